@@ -25,8 +25,8 @@ const KEPT_BYTES: usize = 1 << 20;
 
 static AFTER_PEAK: OnceLock<Thread> = OnceLock::new();
 
-/// Registers a thread to be unparked after each peak in memory use, when the allocator holds much free memory. A peak ends
-/// when a memory pool's use falls from over a quarter of its limit to under an eighth. Only the first call has an effect.
+/// Registers a thread to wake after each memory peak, so that it can release free memory. A peak ends when a pool's
+/// use falls from over 1/4 of its limit to under 1/8. Only the first call has an effect.
 pub fn unpark_after_peaks(thread: Thread) {
     AFTER_PEAK.get_or_init(|| thread);
 }
@@ -66,8 +66,8 @@ impl MemoryPool {
         MemoryPool::within(Some(self.clone()), self.claimant, limit)
     }
 
-    /// Returns the sub-pool that all memory accounts of `claimant` borrow from. The sub-pool lends at most the claimant's
-    /// fair share ([`allowance`]).
+    /// Returns the sub-pool that limits `claimant`, such as a role, to its fair share ([`allowance`]). All memory accounts
+    /// of the claimant borrow from this sub-pool.
     pub fn share_of(self: &Arc<Self>, claimant: Claimant) -> Arc<MemoryPool> {
         if claimant == self.claimant {
             return self.clone();
@@ -122,7 +122,7 @@ impl MemoryPool {
         Loan { pool, bytes }
     }
 
-    /// Bytes that accounts have borrowed.
+    /// The number of bytes that memory accounts currently hold from this pool.
     pub fn used(&self) -> usize {
         self.used.load(Ordering::Relaxed)
     }
@@ -208,7 +208,8 @@ impl MemoryAccount {
         }
     }
 
-    /// Charges `bytes`; nothing is charged when it fails.
+    /// Adds `bytes` to the account's memory use. Fails with 53200, and adds nothing, if that would exceed the limit of the
+    /// account or its pool.
     pub fn charge(&self, bytes: usize) -> Result<()> {
         let used = self
             .used
@@ -284,12 +285,12 @@ impl MemoryAccount {
         self.used.load(Ordering::Relaxed)
     }
 
-    /// Returns the claimant, such as a role, whose fair share of the memory pool this account uses.
+    /// Returns who this account's memory is charged to, such as a role. The memory counts against their fair share.
     pub fn claimant(&self) -> Claimant {
         (self.pool.as_ref()).map_or(Claimant::Superuser, |pool| pool.claimant)
     }
 
-    /// Bytes that the owner may hold at a time.
+    /// The maximum number of bytes that may be charged to this account at one time.
     pub fn limit(&self) -> usize {
         self.limit
     }
@@ -324,7 +325,8 @@ impl Charge {
         self.bytes
     }
 
-    /// Adds `bytes` to the charge. Adds nothing if it fails.
+    /// Charges `bytes` more to the memory account, until this guard is dropped. Fails with 53200, and charges nothing, if
+    /// that would exceed a memory limit.
     pub fn add(&mut self, bytes: usize) -> Result<()> {
         self.account.charge(bytes)?;
         self.bytes += bytes;
@@ -332,7 +334,8 @@ impl Charge {
     }
 }
 
-/// A memory charge that is released when its last clone is dropped. Equality comparisons ignore it.
+/// Keeps bytes charged to a memory account until the last clone is dropped. It has no effect on `==`, so a struct that
+/// contains it is compared by its other fields.
 #[derive(Clone, Debug, Default)]
 pub struct SharedCharge {
     _charge: Option<Arc<Charge>>,

@@ -26,7 +26,8 @@ pub trait TimeSource: Send + Sync {
     fn monotonic_ns(&self) -> u64;
 }
 
-/// The process-wide commit clock.
+/// The commit clock: an increasing counter, based on wall time, that provides commit timestamps and MVCC snapshots. The
+/// whole process shares one.
 pub struct Clock {
     last: AtomicU64,
     /// The wall time counts only up to this timestamp. See [`Clock::set_ceiling`].
@@ -48,16 +49,16 @@ impl Clock {
         }
     }
 
-    /// Sets whether the node is a follower in a cluster. On a follower, the clock generates values that are unique on that
-    /// node but are not commit timestamps.
+    /// Tells the clock whether this node is a follower in a cluster. On a follower, `next` and `reserve` use a separate
+    /// local counter. Their values are then unique only on this node, and are not commit timestamps.
     pub fn set_following(&self, is_following: bool) {
         self.is_following.store(is_following, Ordering::SeqCst);
     }
 
-    /// Sets the ceiling of the commit clock. Above the ceiling, the clock no longer follows the wall time.
+    /// Limits how far the wall time can advance the commit clock.
     ///
-    /// A leader logs its ceiling, and the next leader starts above that value. So new commits get higher timestamps than
-    /// any that a client has seen, even if the nodes' wall clocks differ.
+    /// This keeps timestamps increasing after a failover, even if the nodes' wall clocks differ. Each leader logs its
+    /// ceiling, and the next leader starts above that value.
     pub fn set_ceiling(&self, ceiling: CommitTs) {
         self.ceiling.store(ceiling.0, Ordering::SeqCst);
     }
@@ -115,8 +116,8 @@ impl Snapshots {
         Arc::new(Snapshots { slots, clock })
     }
 
-    /// Returns the oldest snapshot in use, or the clock's current value if no statement is running. History at or below it
-    /// may be trimmed.
+    /// Returns the oldest snapshot in use, or the clock's current value if no statement is running. MVCC history up to
+    /// this timestamp may be removed.
     pub fn oldest(&self) -> CommitTs {
         let now = self.clock.now().0;
         let held = self.slots.iter().map(|s| s.load(Ordering::SeqCst)).min();
@@ -147,7 +148,8 @@ impl SlotState {
     }
 }
 
-/// A thread's handle to its slot in [`Snapshots`]. Clones share the slot.
+/// The handle through which one thread takes MVCC snapshots. It publishes the thread's oldest snapshot in
+/// [`Snapshots`], so that cores keep the row versions that it needs. Clones share the same entry there.
 #[derive(Clone)]
 pub struct SnapshotSlot(Rc<SlotState>);
 
@@ -171,7 +173,8 @@ impl SnapshotSlot {
     }
 }
 
-/// Keeps a snapshot readable until it is dropped.
+/// Registers an MVCC snapshot as in use. Until the guard is dropped, the cores keep the row versions that the snapshot
+/// can see.
 pub struct SnapshotGuard {
     slot: SnapshotSlot,
     snapshot: CommitTs,

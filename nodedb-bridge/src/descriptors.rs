@@ -26,7 +26,8 @@ fn reserve_of(limit: usize) -> usize {
     (limit / 4).min(DESCRIPTOR_RESERVE_MAX)
 }
 
-/// The number of file descriptors that are reserved for the store and the cluster's own connections.
+/// The number of file descriptors that clients may not use. They are kept free for data files and for connections
+/// between cluster nodes.
 pub fn reserve() -> usize {
     reserve_of(ffi::descriptor_limit())
 }
@@ -47,15 +48,15 @@ pub fn check<T: AsRawFd>(opened: T) -> io::Result<T> {
     }
 }
 
-/// Whether an error says that the process or the system has no descriptor left.
+/// Whether an I/O error means "too many open files", in this process (`EMFILE`) or in the system (`ENFILE`).
 pub fn are_exhausted(error: &io::Error) -> bool {
     matches!(error.raw_os_error(), Some(libc::EMFILE | libc::ENFILE))
 }
 
-/// The connections that have not authenticated yet. Clones share the same set.
+/// Tracks and limits the connections that have not authenticated yet. Clones share the same set.
 ///
-/// A new connection is never refused, because idle ones could then lock everybody out. At the limit, the oldest connection
-/// of the address with the most connections is evicted.
+/// At the limit, the address with the most connections loses its oldest one. New connections are always accepted, so
+/// idle connections cannot lock other clients out.
 #[derive(Clone, Default)]
 pub struct Openings(Arc<Mutex<State>>);
 
@@ -66,7 +67,8 @@ struct State {
     last_number: u64,
 }
 
-/// A guard that counts one connection as unauthenticated in [`Openings`], until the guard is dropped.
+/// A guard for a client connection that has not logged in yet. Until the guard is dropped, the connection counts
+/// against the limit on unauthenticated connections ([`Openings`]).
 pub struct Opening {
     all: Openings,
     address: Claimant,
@@ -137,7 +139,8 @@ impl Drop for Opening {
 }
 
 impl Eviction {
-    /// Completes if the connection is evicted, and otherwise never.
+    /// Waits until this unauthenticated connection must be closed to make room for a newer one. If that never happens, the
+    /// future never completes.
     pub async fn happened(self) {
         if self.0.await.is_err() {
             std::future::pending().await

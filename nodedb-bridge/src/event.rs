@@ -17,18 +17,19 @@ pub enum EventOp {
     Delete,
 }
 
-/// An event for a change of one row. It identifies the row by its row id (`surrogate`) together with its insert timestamp
-/// (`birth`). So row ids can be reused without waiting for subscribers.
+/// An insert, update or delete of one row. Row ids can be reused before a subscriber reads the event. So the event
+/// identifies the row by both its id (`surrogate`) and its insert timestamp (`birth`).
 #[derive(Clone, PartialEq, Debug)]
 pub struct WriteEvent {
     pub collection: CollectionId,
     pub surrogate: Surrogate,
-    /// Commit timestamp of the row's insert.
+    /// The commit timestamp at which the row was first inserted. Row ids are reused, so this tells apart rows that had the
+    /// same id.
     pub birth: CommitTs,
     pub op: EventOp,
-    /// Canonical key bytes.
+    /// The encoded primary key of the changed row.
     pub key: Arc<[u8]>,
-    /// The stored row before the change.
+    /// The row before the change, in its storage encoding. `None` for an insert.
     pub before: Option<Arc<[u8]>>,
     /// The stored row after the change.
     pub after: Option<Arc<[u8]>>,
@@ -46,11 +47,12 @@ pub struct EventBatch {
     pub part: u32,
     pub commit_ts: CommitTs,
     pub events: Vec<WriteEvent>,
-    /// The memory charge for the batch's large rows.
+    /// Keeps the large rows in `events` charged to a memory account for as long as the batch exists.
     pub memory: SharedCharge,
 }
 
-/// A message from a core to the event plane: a batch, or a notice that batches did not fit into the ring.
+/// A message from a core to the event plane. It is either a batch of row changes, or a notice that some changes were
+/// not sent because the ring was full.
 #[derive(Debug)]
 pub enum Emitted {
     Batch(EventBatch),

@@ -12,7 +12,8 @@ use nodedb_types::json::Path;
 use nodedb_types::row::RowView;
 use nodedb_types::{DataType, Result};
 
-/// An expression over columns of one collection.
+/// A SQL expression over the columns of one collection, such as a `WHERE` condition. A core evaluates it for a whole
+/// Arrow batch of rows at once.
 pub trait BatchExpression: Send + Sync + Debug {
     /// The columns and fields that the expression reads, in the order in which the input batch holds them.
     fn inputs(&self) -> Vec<Input>;
@@ -25,8 +26,8 @@ pub trait BatchExpression: Send + Sync + Debug {
         false
     }
 
-    /// The ranges to which a predicate restricts integer, date or timestamp columns. The predicate is never true for a row
-    /// whose value is NULL or outside the range.
+    /// Returns the column ranges that this predicate requires, such as 1 to 5 for `a BETWEEN 1 AND 5`. A matching row has
+    /// a non-NULL value in each range. Only integer, date and timestamp columns are covered.
     fn bounds(&self) -> &[Bounds] {
         &[]
     }
@@ -40,9 +41,10 @@ pub trait BatchExpression: Send + Sync + Debug {
 /// column.
 #[derive(Clone, PartialEq, Debug)]
 pub struct Input {
-    /// The column's position in the collection.
+    /// The column that the expression reads, as a position among the collection's columns.
     pub column: usize,
-    /// The path to a field of the document in the column. The rest of the document is not copied.
+    /// The path of the field to read, if the expression needs only one field of a document column. This avoids copying the
+    /// whole document. `None` reads the whole column.
     pub path: Option<Arc<Path>>,
 }
 
@@ -64,12 +66,13 @@ impl Input {
     }
 }
 
-/// The minimum and maximum value that a predicate allows for a column.
+/// The range in which a column's value must lie for a predicate to be true, such as 1 to 5 for `a BETWEEN 1 AND 5`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Bounds {
-    /// The column's position in the collection.
+    /// The column that these bounds restrict, as a position among the collection's columns.
     pub column: usize,
-    /// The lower bound: an integer's value, a date's days since 1970, or a timestamp's microseconds since 1970.
+    /// The smallest column value that the predicate allows. A date is given in days since 1970, and a timestamp in
+    /// microseconds since 1970.
     pub least: i64,
     pub largest: i64,
 }
@@ -80,23 +83,24 @@ pub trait RowTest: Send + Sync + Debug {
     /// evaluation error.
     fn holds(&self, row: &[u8]) -> Result<bool>;
 
-    /// Positions of the columns that the condition reads.
+    /// The columns that this predicate reads, as positions among the table's columns.
     fn columns(&self) -> &[usize];
 }
 
-/// Computes how a write by key changes the existing row. It runs while the key is locked.
+/// Decides whether an existing row is kept, replaced or deleted, for example in an `UPDATE` by primary key. The core
+/// calls it while the row's key is locked.
 pub trait RowRewrite: Send + Sync + Debug {
     /// Decides what happens to `current`, the stored row. `proposed` is the `excluded` row of an `INSERT … ON CONFLICT`.
     /// Both are encoded by `nodedb_types::row`.
     fn rewrite(&self, current: &[u8], proposed: Option<&[u8]>) -> Result<Rewrite>;
 }
 
-/// The outcome of a [`RowRewrite`].
+/// What an update or delete by key does to the existing row: keep, replace or delete it. A [`RowRewrite`] returns it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Rewrite {
     /// The write's condition does not hold. The row stays unchanged and is not counted as affected.
     Keep,
-    /// The new encoded row. Its key is that of the current row.
+    /// Replaces the existing row with this encoded row, which must have the same primary key.
     Replace(Vec<u8>),
     Delete,
 }

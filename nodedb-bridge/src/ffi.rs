@@ -20,8 +20,8 @@ pub(crate) fn return_free_memory() {
     }
 }
 
-/// Gives the unused pages of the calling thread's stack back to the system. After a recursion they stay resident otherwise.
-/// It is for spawned threads, and costs a few microseconds.
+/// Returns the calling thread's unused stack pages to the system, for example after a deep recursion. It is meant for
+/// spawned threads, and costs a few microseconds.
 pub fn return_free_stack() {
     /// Stays resident below the caller's frame, for the next ordinary statement.
     const KEPT_BYTES: usize = 128 << 10;

@@ -9,33 +9,35 @@ use std::sync::Arc;
 
 use nodedb_types::{CollectionId, CommitTs, Failure, ShardId, SqlState};
 
-/// A command that reads and writes a few rows by key. Its result must depend only on the rows and the time, because it may
-/// run several times.
+/// A command that a core runs on a few rows by key, such as a Redis `INCR`. The core may restart it, for example after
+/// loading a row from disk. So its result must depend only on the rows and on `KeyRows::now_us`.
 pub trait KeyOperation: Send + Sync + Debug {
-    /// Runs the operation and returns the answer for the client.
+    /// Runs the operation, such as a Redis command, reading and writing through `rows`. Returns the encoded answer for the
+    /// client.
     fn run(&self, rows: &mut dyn KeyRows) -> Result<Box<[u8]>, Stop>;
 
-    /// The key of a row that the operation will read from its first table. This is a prefetch hint: the core loads the rows
-    /// of several operations into the processor's cache at once.
+    /// A prefetch hint: the key of a row that this operation will read from the first table in `Run::collections`. The core
+    /// uses the hints of several operations to load their rows into the CPU cache together.
     fn first_key(&self) -> Option<&[u8]> {
         None
     }
 
-    /// Whether the operation may write more than `ROW_BYTES_MAX` even if the rows that it reads are small. A core then runs
-    /// it on another thread.
+    /// Whether the operation can turn small rows into a write larger than `ROW_BYTES_MAX`. If so, the core runs the
+    /// operation on another thread.
     fn is_large(&self) -> bool {
         false
     }
 }
 
-/// Why a key operation has ended early.
+/// The reason why a `KeyOperation`, such as a Redis command, did not run to completion.
 #[derive(Debug)]
 pub enum Stop {
     /// The operation needs rows that are not loaded yet. It runs again when they are.
     Unread,
-    /// The operation returns this answer, and its writes are discarded.
+    /// The operation has rejected the client's command, and its writes are discarded. The bytes are the encoded answer for
+    /// the client.
     Refused(Box<[u8]>),
-    /// The whole request fails.
+    /// The operation hit an error. The whole request fails, so none of the operations in it takes effect.
     Failed(Failure),
 }
 
@@ -47,18 +49,19 @@ impl From<Failure> for Stop {
 
 const NEEDS_TRANSACTION: &str = "a large row must be written in a transaction";
 
-/// Returns the retryable error which says that an autocommit write needs a transaction. It is used for a large row, which
-/// may not fit into one WAL frame.
+/// Creates the error that tells the caller to retry an autocommit write inside a transaction. A large row needs this,
+/// because it may not fit into one WAL frame.
 pub fn needs_transaction() -> Failure {
     Failure::new(SqlState::SerializationFailure, NEEDS_TRANSACTION).retryable()
 }
 
-/// Whether the failure is [`needs_transaction`].
+/// Whether this error tells the caller to retry an autocommit write inside a transaction, because a row is large.
+/// [`needs_transaction`] creates such errors.
 pub fn asks_for_transaction(failure: &Failure) -> bool {
     failure.retry() && failure.message() == NEEDS_TRANSACTION
 }
 
-/// A row that a key operation has read.
+/// A stored row and its version, as returned to a command that reads by key, such as a Redis `GET`.
 #[derive(Debug, Clone)]
 pub struct KeyRow {
     /// The row, encoded by `nodedb_types::row`.
@@ -66,38 +69,45 @@ pub struct KeyRow {
     /// The row's version, which changes with each commit that writes the row. It is 0 if the current request has written
     /// the row.
     pub version: CommitTs,
-    /// Whether the row has expired, so that other readers no longer see it.
+    /// Whether the row's time to live has run out. Key operations, such as Redis commands, still get such a row, but SQL
+    /// queries no longer see it.
     pub is_expired: bool,
 }
 
-/// The maximum number of rows that a key operation can list. A core reads that many in one turn.
+/// The maximum number of rows that one prefix scan (`KeyRows::list`) may return. It is small enough for a core to read
+/// them in one turn.
 pub const LISTED_MAX: usize = 2048;
 
-/// A row with the bytes of its key.
+/// One result of a prefix scan with `KeyRows::list`: the encoded primary key, and the row.
 pub type ListedRow = (Arc<[u8]>, KeyRow);
 
-/// The rows that a key operation works on. All of them are on one shard.
+/// The interface through which a key operation, such as a Redis command, reads and writes rows. All rows of one
+/// operation are on the same shard.
 pub trait KeyRows {
     /// The current time, in microseconds since 1970.
     fn now_us(&self) -> i64;
 
-    /// Announces the keys that the operation will read, so that their rows can be loaded together.
+    /// Announces the keys that the operation is about to read, so that the core can load their rows together. `table` is a
+    /// position in `Run::collections`.
     fn expect(&mut self, table: usize, keys: &[Vec<u8>]) -> Result<(), Stop>;
 
     /// Returns the row with this key, or `None` if there is none. `table` is a position in [`Run::collections`].
     fn get(&mut self, table: usize, key: &[u8]) -> Result<Option<KeyRow>, Stop>;
 
-    /// Returns the rows whose keys have this prefix, in key order. The request fails if there are more than [`LISTED_MAX`].
+    /// Returns the rows whose keys start with `prefix`, in key order. `table` is a position in `Run::collections`. The
+    /// request fails if there are more than [`LISTED_MAX`] rows.
     ///
-    /// The operation must first read a guard row. That is a row which is also written whenever any of the listed rows is
-    /// written.
+    /// This does not lock the key range. To exclude concurrent writers, choose one row to act as its lock: read that row
+    /// before this call, and have every writer of the range write it too.
     fn list(&mut self, table: usize, prefix: &[u8]) -> Result<Arc<[ListedRow]>, Stop>;
 
-    /// Inserts, replaces or deletes the row under a key. Fails in a read-only request.
+    /// Inserts or replaces the row with this key, or deletes it if `row` is `None`. `table` is a position in
+    /// `Run::collections`. Fails in a read-only request.
     fn put(&mut self, table: usize, key: &[u8], row: Option<Vec<u8>>) -> Result<(), Stop>;
 }
 
-/// A request to run a sequence of key operations on one core.
+/// A request to run several commands on one core, each of which reads or writes a few rows by key. Redis commands are
+/// an example. The commands of one request take effect together or not at all.
 #[derive(Debug, Clone)]
 pub struct Run {
     pub collections: Arc<[CollectionId]>,

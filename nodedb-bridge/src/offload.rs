@@ -41,8 +41,8 @@ thread_local! {
     static INLINE_NS: Cell<u64> = const { Cell::new(INLINE_NS_MAX) };
 }
 
-/// Runs a task with a larger time budget. Each of its synchronous computations (budget scopes) may run `factor` times as
-/// long as usual.
+/// Runs `task` with a larger time budget. Each synchronous computation in the task may run `factor` times as long as
+/// usual.
 pub async fn with_longer_scopes<T>(factor: u64, task: impl Future<Output = T>) -> T {
     struct Restore(u64);
     impl Drop for Restore {
@@ -79,7 +79,7 @@ impl Stop {
     }
 }
 
-/// Enforces the time and memory limits of the computations (budget scopes) that run on one thread.
+/// Enforces time and memory limits on the computations of one thread.
 pub struct Supervisor {
     /// `None` on a thread that serves many statements, where a scope has a fixed amount of CPU time.
     stop: Option<Stop>,
@@ -99,13 +99,15 @@ fn stack_position() -> usize {
 }
 
 impl Supervisor {
-    /// Enforces limits on the calling thread while it works for one statement.
+    /// Supervises the computations of the calling thread, which works for a single statement. Their memory is charged to
+    /// `account`, and they are cancelled when `stop` is raised.
     pub fn of_statement(stop: Stop, account: Arc<MemoryAccount>) -> Governed {
         Supervisor::govern(Some(stop), Box::new(move || account.clone()))
     }
 
-    /// Enforces time and memory limits on the calling worker or core thread. `account` is called to get the account that a
-    /// large computation is charged to.
+    /// Enforces time and memory limits on computations that run on the calling thread. It is for threads that many
+    /// statements share: control workers and cores. `account` supplies the memory account to charge when a computation
+    /// grows large.
     pub fn of_shared_thread(account: impl Fn() -> Arc<MemoryAccount> + 'static) -> Governed {
         Supervisor::govern(None, Box::new(account))
     }
@@ -200,7 +202,8 @@ impl Offload {
         Offload::named("offload", OFFLOAD_THREADS_MAX)
     }
 
-    /// Creates a separate pool of threads for one kind of work.
+    /// Creates a separate thread pool for one kind of long computation. `name` names its threads, and `places` is the
+    /// number of jobs that may run at once.
     pub fn named(name: &'static str, places: usize) -> std::io::Result<Offload> {
         let threads = Threads::new(threads::Config {
             name,
@@ -239,22 +242,26 @@ impl Offload {
         })
     }
 
-    /// Drops a value on one of the threads. Freeing tens of megabytes takes milliseconds.
+    /// Drops a large value on one of the pool's threads. This keeps the caller from stalling, because freeing tens of
+    /// megabytes takes milliseconds.
     pub fn discard(&self, value: impl Send + 'static) {
         self.0.discard(value);
     }
 }
 
-/// Runs computations on behalf of a client, for a task that has no access to the client's session.
+/// Lets a task outside a client's session run computations for that client. They run on the offload threads, and are
+/// charged to the client's memory account.
 #[derive(Clone, Debug)]
 pub struct Delegate {
-    /// The offload threads. `None` in a simulation, where the work runs on the calling thread.
+    /// The thread pool that runs the client's long computations. `None` in simulation tests, where they run on the calling
+    /// thread.
     pub threads: Option<Arc<Offload>>,
     pub account: Arc<MemoryAccount>,
 }
 
 impl Delegate {
-    /// Runs `work` like [`Offload::start`]. Dropping the future stops it.
+    /// Runs `work` on the thread pool for long computations, and charges its memory to the client's account. Fails as
+    /// [`Offload::start`] does. Dropping the future stops the work.
     pub async fn run<T: Send + 'static>(
         self,
         work: impl FnOnce() -> Result<T> + Send + 'static,
@@ -266,7 +273,8 @@ impl Delegate {
     }
 }
 
-/// The result of an offloaded computation. Dropping it stops the computation.
+/// A handle for getting the result of a long computation that runs on another thread. Dropping the handle stops the
+/// computation.
 pub struct Job<T> {
     result: oneshot::Receiver<Result<T>>,
     stop: Stop,

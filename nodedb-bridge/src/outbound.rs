@@ -36,7 +36,7 @@ pub struct Request<'a> {
 pub struct Answer {
     pub status: u16,
     pub retry_after: Option<Duration>,
-    /// The target of a redirect, which the client does not follow.
+    /// The URL that an HTTP redirect points to. The HTTP client does not follow redirects.
     pub location: Option<String>,
     /// The response body. It is empty unless the request set `answer_bytes_max`. For a status other than 2xx, only a short
     /// body is kept.

@@ -25,8 +25,8 @@ use crate::event::EventBatch;
 use crate::expression::RowTest;
 use crate::offload::Delegate;
 
-/// A position in the total order of events: (commit timestamp, shard, LSN, part). The part matters when the rows of a
-/// commit in one shard are read back in pieces.
+/// A position in the total order of events: (commit timestamp, shard, LSN, part). A large commit is read from the log
+/// in several batches, and `part` numbers them.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
 pub struct EventPosition {
     pub commit_ts: CommitTs,
@@ -36,7 +36,7 @@ pub struct EventPosition {
 }
 
 impl EventPosition {
-    /// Returns the position just before all events of commits at or after `commit_ts`.
+    /// Returns the position at which to start reading, to get all events with a commit timestamp of `commit_ts` or later.
     pub fn at(commit_ts: CommitTs) -> EventPosition {
         EventPosition {
             commit_ts,
@@ -49,16 +49,18 @@ impl EventPosition {
 #[derive(Clone, PartialEq, Debug)]
 pub struct LogQuery {
     pub collection: CollectionId,
-    /// The first event wanted. `None`: the oldest that is kept.
+    /// The position of the first event to read. `None` starts at the oldest event that the WAL retains.
     pub from: Option<EventPosition>,
-    /// The start of the stream. Earlier commits are not returned, even if the log still has them.
+    /// The commit timestamp at which the change stream begins. Earlier commits are not returned, even if the WAL still has
+    /// them.
     pub since: CommitTs,
     /// The exclusive upper bound on the commit timestamps to read. All commits below it are known to be in the logs.
     pub before: CommitTs,
     /// The timestamp of the table's next schema change, if the read must stop there. The read stops at `until` or `before`,
     /// whichever is earlier, and excludes that timestamp.
     pub until: CommitTs,
-    /// The number of bytes at the end of the log that may be read. Older records are treated as removed.
+    /// The change stream's retention, in bytes. Only this much of the newest WAL may be read, even if older records still
+    /// exist.
     pub retention_bytes: u64,
     /// The approximate maximum size of the rows in one page, in bytes. A page holds the rows of at least one log record.
     pub bytes_max: usize,
@@ -78,13 +80,11 @@ pub struct LogPage {
     pub bytes_read: u64,
 }
 
-/// Reads committed changes back from the logs of all cores, including cores that no longer exist.
-///
-/// Calls block while they read, so they run on a dedicated thread. A page may have no batches. If it has a next position,
-/// the read has still made progress.
+/// Reads committed changes from all WALs, including those left by an earlier run with more cores. Calls block, so they
+/// run on a dedicated thread. An empty page does not mean the end: continue if it has a next position.
 pub trait EventLog {
-    /// Reads the next page of changes. Fails with 55000, naming the oldest position, if `query.from` is no longer retained.
-    /// Fails with XX001 or 58030 if the log cannot be read.
+    /// Reads one page of a collection's committed changes from the WAL. Fails with 55000 if the WAL no longer goes back to
+    /// `query.from`. That error names the oldest available position. Fails with XX001 or 58030 if the WAL is unreadable.
     fn page(&mut self, query: &LogQuery) -> Result<LogPage>;
 }
 
@@ -92,7 +92,7 @@ pub trait EventLog {
 /// a failure.
 pub type OpenEventLog = Box<dyn Fn() -> Result<Box<dyn EventLog>> + Send>;
 
-/// One change as a stream shows it.
+/// One event of a change stream, in the form that clients receive.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct StreamEvent {
     pub commit_ts: CommitTs,
@@ -100,7 +100,7 @@ pub struct StreamEvent {
     /// are counted too, so the number does not depend on row policies. It is 0 for a row that comes from a snapshot of the
     /// table.
     pub ordinal: u32,
-    /// `insert`, `update`, `delete`, or the name of a [`TableEvent`].
+    /// The kind of change: `insert`, `update` or `delete` for a row, and `truncate` or `reset` for a [`TableEvent`].
     pub op: &'static str,
     /// The row's key columns as a JSON object. For a table without a primary key, it is the hidden row id as a number.
     /// `None` for a [`TableEvent`].
@@ -110,7 +110,7 @@ pub struct StreamEvent {
     /// The whole row after the change. `None` for a delete.
     pub after: Option<String>,
     pub actor: ActorId,
-    /// The memory charge for the event's large rows.
+    /// Keeps large rows in `before` and `after` charged to a memory account for as long as the event exists.
     pub memory: SharedCharge,
 }
 
@@ -125,19 +125,21 @@ pub const STREAM_COLUMNS: [(&str, DataType); 7] = [
     ("role_name", DataType::Text(None)),
 ];
 
-/// An event about the whole table. It comes before the row events of its commit.
+/// A change stream event that affects the whole table, such as a truncation. Within a commit, it comes before the
+/// events of single rows.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum TableEvent {
     /// The table was truncated, and is now empty.
     Truncate,
-    /// Rows have changed without row events, so a reader must read the table again.
+    /// The table has changed without an event for each row, for example in a table rewrite. The change stream's reader must
+    /// read the whole table again.
     Reset,
 }
 
 impl TableEvent {
     pub const ALL: [TableEvent; 2] = [TableEvent::Truncate, TableEvent::Reset];
 
-    /// The value of the column `op`.
+    /// The event's name in the `op` column of a change stream: `truncate` or `reset`.
     pub fn name(self) -> &'static str {
         match self {
             TableEvent::Truncate => "truncate",
@@ -146,8 +148,8 @@ impl TableEvent {
     }
 }
 
-/// One version of a change stream's table, which lasts from one schema change to the next. It also defines which columns
-/// and rows a particular reader may see.
+/// Describes a change stream's table for the period between two schema changes. It also defines which columns and rows
+/// the stream's reader may see.
 #[derive(Clone, Debug)]
 pub struct TableVersion {
     /// The first commit of this table version. The version ends where the next one begins.
@@ -157,9 +159,10 @@ pub struct TableVersion {
     pub event: Option<TableEvent>,
     /// The definition of the collection that held the rows during this version of the table.
     pub collection: Arc<Collection>,
-    /// Positions of the columns that events show.
+    /// The columns that the change stream's reader sees in its events, as positions among the columns of `collection`.
     pub columns: Arc<[usize]>,
-    /// Fields that are removed from documents.
+    /// The names of the document fields that the change stream's reader may not see. They are removed from the rows in its
+    /// events.
     pub hidden_fields: Arc<[String]>,
     /// The predicate for the rows that the reader may see. `None` allows all rows. A row that becomes visible is shown as
     /// an insert, and one that becomes invisible as a delete.
@@ -169,16 +172,18 @@ pub struct TableVersion {
 /// A request to read a change stream.
 #[derive(Clone, Debug)]
 pub struct StreamRequest {
-    /// The versions of the table, oldest first. There is at least one, and the read does not go back before the first.
+    /// The history of the stream's table across schema changes, oldest version first. It is never empty. Events from before
+    /// the first version are not read.
     pub versions: Vec<TableVersion>,
-    /// Bytes of log that the stream keeps.
+    /// The change stream's retention: how many bytes of WAL are kept for its readers.
     pub retention_bytes: u64,
     /// The first commit to read, inclusive. `None` starts at the oldest commit that is retained.
     pub since: Option<CommitTs>,
-    /// Whether the read continues with later commits. Otherwise it ends with the last commit before the read began.
+    /// Whether to keep waiting for new commits, like `tail -f`. If false, only the commits from before the request are
+    /// read.
     pub follow: bool,
-    /// Runs the row filters of `versions` on behalf of the reader. The read counts against the fair share of the owner of
-    /// the delegate's memory account.
+    /// Evaluates the filters that decide which rows the stream's reader may see, on a separate thread pool. It also holds
+    /// the reader's memory account, so that the read counts against the reader's fair share.
     pub delegate: Delegate,
 }
 
@@ -188,12 +193,14 @@ pub trait StreamReader: Send + Sync {
     /// read, and with 57P01 if the event plane has stopped.
     fn open(&self, request: StreamRequest) -> Result<StreamRows>;
 
-    /// Queues a consumer's request. Dropping the receiver cancels it. Fails with 53300 or 57P01, as [`StreamReader::open`]
-    /// does.
+    /// Asks the event plane for change events on behalf of a consumer, such as a webhook. The reply arrives on the returned
+    /// channel, and dropping the channel cancels the request. Fails with 53300 if there are too many readers, and with
+    /// 57P01 if the event plane has stopped.
     fn feed(&self, request: FeedRequest) -> Result<oneshot::Receiver<Result<FeedPage>>>;
 }
 
-/// A consumer's request to the event plane.
+/// A request from a consumer, such as a webhook, to the event plane. It either reads a page of change events or waits
+/// for new ones.
 #[derive(Clone, Debug)]
 pub enum FeedRequest {
     /// Reads a page of a collection's events, from `from` up to but excluding `until`.
@@ -213,7 +220,8 @@ pub enum FeedRequest {
     },
 }
 
-/// A page of events in their stored form. A batch may also contain events of other collections.
+/// A page of change events for a consumer, such as a webhook. The rows are still in their storage encoding. The page
+/// may include events of collections that the consumer did not ask for.
 #[derive(Debug)]
 pub struct FeedPage {
     pub batches: Vec<Arc<EventBatch>>,
@@ -224,8 +232,8 @@ pub struct FeedPage {
 /// The channel on which the event plane answers a [`FeedRequest`].
 pub type FeedAnswer = oneshot::Sender<Result<FeedPage>>;
 
-/// The rows of a change stream in commit order, in pieces of bounded size. The event plane prepares one piece ahead and
-/// then waits for the reader. Dropping this ends the read.
+/// The receiving end of a change stream. It yields events in commit order, in batches of bounded size. The event plane
+/// prepares only one batch ahead. Dropping this ends the read.
 pub struct StreamRows {
     pieces: mpsc::Receiver<StreamItem>,
     /// The end or a failure was seen.
@@ -242,16 +250,19 @@ enum StreamItem {
     End,
 }
 
-/// The event plane's end of [`StreamRows`].
+/// The sending end of the channel that carries a change stream's events from the event plane to one reader. The
+/// receiving end is [`StreamRows`].
 pub struct StreamSender {
     pieces: mpsc::Sender<StreamItem>,
     end: Option<oneshot::Receiver<CommitTs>>,
 }
 
-/// A future that completes when the reader drops its [`StreamRows`].
+/// Tells the event plane that a client has stopped reading a change stream. This future completes when the client's
+/// [`StreamRows`] is dropped.
 pub struct ReaderGone(oneshot::Receiver<()>);
 
-/// Creates the sending and the receiving end of a stream read.
+/// Creates the channel for one read of a change stream. Returns the event plane's sending end, a future that completes
+/// when the reader is dropped, and the reader's receiving end.
 pub fn stream_rows() -> (StreamSender, ReaderGone, StreamRows) {
     let (tx, rx) = mpsc::channel(0);
     let (open, gone) = oneshot::channel();
@@ -271,7 +282,7 @@ pub fn stream_rows() -> (StreamSender, ReaderGone, StreamRows) {
 }
 
 impl StreamRows {
-    /// Ends the read before this commit. Only the first call has an effect.
+    /// Makes this read of a change stream stop before the commit timestamp `end`. Only the first call has an effect.
     pub fn end_before(&mut self, end: CommitTs) {
         if let Some(sender) = self.end_sender.take() {
             self.end = end;
@@ -280,8 +291,9 @@ impl StreamRows {
         }
     }
 
-    /// Returns the next batch of events. Returns `None` at the end of the read, which is never reached while following new
-    /// commits. An error is always the last item. The error is 57P01 if the event plane stopped before the end.
+    /// Waits for the next batch of the change stream's events. Returns `None` when the read is complete. A read that
+    /// follows new commits keeps waiting instead. Nothing comes after an error. The error is 57P01 if the event plane
+    /// stopped during the read.
     pub async fn next(&mut self) -> Option<Result<Vec<StreamEvent>>> {
         poll_fn(|cx| self.poll_next(cx)).await
     }
@@ -315,7 +327,8 @@ impl StreamRows {
 }
 
 impl StreamSender {
-    /// Waits until the reader calls [`StreamRows::end_before`]. Completes at most once.
+    /// Waits until the change stream's reader sets an end with [`StreamRows::end_before`]. Returns the commit timestamp
+    /// before which sending must stop. After that, further calls never complete.
     pub async fn end_requested(&mut self) -> CommitTs {
         if let Some(end) = &mut self.end {
             let end = end.await;
@@ -327,12 +340,13 @@ impl StreamSender {
         std::future::pending().await
     }
 
-    /// Sends a piece as soon as there is room. Returns false if the reader has gone.
+    /// Sends a batch of events or an error, and waits if the channel is full. Returns false if the reader was dropped.
     pub async fn send(&mut self, piece: Result<Vec<StreamEvent>>) -> bool {
         self.put(StreamItem::Events(piece)).await
     }
 
-    /// Signals the normal end of the read. Without this call, the reader sees a shutdown.
+    /// Tells the change stream's reader that all events have been sent. If the sender is dropped without this call, the
+    /// reader gets error 57P01 (shutdown).
     pub async fn end(mut self) {
         self.put(StreamItem::End).await;
     }
@@ -381,8 +395,8 @@ pub trait Backups: Send + Sync {
     fn begin(&self, target: &Path, cancelled: Arc<AtomicBool>) -> Result<Box<dyn Backup>>;
 }
 
-/// A backup in progress. If it is dropped unfinished, the directory still holds the previous backup. The next backup
-/// removes the files that this one has copied.
+/// A backup in progress. Dropping it unfinished leaves the previous backup in the target directory intact. The files
+/// copied so far stay there until the next backup removes them.
 pub trait Backup: Send {
     /// Whether the backup needs new checkpoints of all shards as its starting point. If so, every core must write them
     /// before the backup continues.
@@ -405,6 +419,6 @@ pub struct BackupReport {
     pub since: CommitTs,
     /// The bytes that this backup has copied.
     pub copied_bytes: u64,
-    /// Bytes of the whole directory.
+    /// The total size of the backup directory in bytes, including what it keeps from earlier backups.
     pub bytes: u64,
 }

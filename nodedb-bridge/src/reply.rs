@@ -33,38 +33,40 @@ use crate::plan::{LockWait, Locked, ScanReport, TextStatistics};
 use crate::report::CoreReport;
 use crate::wake::Wake;
 
-/// One message of a reply.
+/// One message in the stream with which a core replies to a request, such as a batch of rows or an error.
 #[derive(Debug)]
 pub enum Frame {
     /// A batch of rows. It has at most `FRAME_BYTES_MAX` bytes, unless it is a single row.
     Batch(RecordBatch),
-    /// One row of the columns asked for, encoded by `nodedb_types::row`.
+    /// The reply to a `GetRow` request: the requested columns of one row, encoded by `nodedb_types::row`.
     Row(Box<[u8]>),
     /// The number of rows that a counting query has matched.
     Count(u64),
     /// The number of rows that a write has changed.
     Written(u64),
-    /// The answers of key operations, in their order.
+    /// The encoded answer to each command of an `Op::Run` or `Op::Look` request, in request order.
     Answers(Vec<Box<[u8]>>),
     /// The statistics that BM25 scores need, for the shards of one core.
     Statistics(TextStatistics),
-    /// A participant's final vote in two-phase commit, which says that it is ready to commit. `chunks` lists the additional
-    /// transaction ids under which the participant has logged chunks of bulk loads.
+    /// A participant's final "yes" vote in two-phase commit. If the participant has logged bulk-load chunks under separate
+    /// transaction ids, `chunks` lists those ids.
     Vote {
         prepare_ts: CommitTs,
         chunks: Box<[TxnId]>,
     },
-    /// The answer to a Prepare that has committed the transaction.
+    /// The transaction has committed at this timestamp. A core sends this instead of a vote, when a `Prepare` request let
+    /// it commit at once.
     Committed(CommitTs),
     /// The result for each row of a lock request.
     Locked(Vec<Locked>),
-    /// Transactions that wait for one another's locks.
+    /// The reply to `Op::Waits`: which transactions are waiting for row locks on this core, and which ones hold those
+    /// locks.
     Waits(Vec<LockWait>),
     /// A report on the core, such as its state after recovery.
     Report(Box<CoreReport>),
-    /// The progress of a long operation, in finished and total units.
+    /// The progress of an index build on this core: `done` out of `total` rows.
     Progress { done: u64, total: u64 },
-    /// The last frame of a stream that succeeded.
+    /// The last frame of a successful reply. It carries a set query's execution statistics, if they were requested.
     End(Option<Box<ScanReport>>),
     /// The last frame of a stream that failed.
     Failed(Failure),
@@ -93,8 +95,8 @@ impl Header {
     }
 }
 
-/// A group of reply streams that one task reads. The task can continue only when every stream in the group has delivered
-/// its complete reply.
+/// Groups the reply streams of a request that went to several cores. The task that reads them needs all replies, so it
+/// is woken when they are complete, instead of for every frame.
 pub struct Gathering {
     /// Streams that have not ended.
     left: Countdown,
@@ -166,18 +168,18 @@ pub struct ReplyWriter {
 /// Whether the reader must be notified of a frame that was just sent.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Sent {
-    /// The reader must be notified through the [`Doorbell`] of [`ReplyWriter::worker`].
+    /// The core must wake the reader for the frame that it has just sent. It uses the [`Doorbell`] of the reader's control
+    /// worker ([`ReplyWriter::worker`]).
     News,
-    /// The reader needs no notification yet. It is notified with a later frame.
+    /// The frame is in the reply stream, but the core need not wake the reader for it. A later frame will wake the reader.
     Quietly,
 }
 
 impl ReplyWriter {
-    /// Attaches a memory meter to a new reply stream. The stream and its batches then count against a role's share of
-    /// memory, until both ends are dropped.
+    /// Counts the memory of a new reply stream and its unread batches in `meter`, until both ends are dropped.
     ///
-    /// The stream must not be part of a [`Gathering`] (a group of streams that one task reads), because that task is not
-    /// woken for a single batch.
+    /// Panics if the stream is part of a [`Gathering`]. The writer could then deadlock: it would wait for the reader to
+    /// free memory, while the reader waits for the complete reply.
     pub fn meter(&mut self, reader: &mut ReplyReader, meter: Meter) {
         assert!(self.header.gathering.is_none(), "it could wait for ever");
         self.meter = Some(Arc::new(meter));
@@ -213,13 +215,14 @@ impl ReplyWriter {
         }
     }
 
-    /// Whether the last frame has been sent. The reader then needs no notification when the writer is dropped.
+    /// Whether the reply's final frame, `End` or `Failed`, has been sent. If so, the reader need not be woken when this
+    /// writer is dropped.
     pub fn has_ended(&self) -> bool {
         self.ended
     }
 
-    /// Marks the writer as gone, so that nothing more is sent. If no last frame was sent, the caller must notify the reader
-    /// afterwards.
+    /// Closes the core's end of the reply stream. If neither `End` nor `Failed` was sent, the caller must then wake the
+    /// reader, so that it stops waiting.
     pub fn leave(&mut self) {
         if std::mem::replace(&mut self.left, true) {
             return;
@@ -249,21 +252,20 @@ impl ReplyWriter {
         }
     }
 
-    /// Whether the reader was told of frames and has not taken them yet.
+    /// Whether the stream holds frames that the reader has not taken yet. Always false for a stream in a `Gathering`, whose
+    /// reader is not notified of each frame.
     pub fn has_backlog(&self) -> bool {
         self.header.gathering.is_none() && self.ring.slots() < self.ring.buffer().capacity()
     }
 
-    /// Checks whether the reader is waiting for this stream rather than busy. Returns true if the reader has waited for a
-    /// frame since the last probe. Always returns true for a stream in a [`Gathering`].
-    ///
-    /// After a true result, the caller must wake the reader through the doorbell. An idle reader then waits again, so the
-    /// next probe returns true too.
+    /// Checks whether the stream's reader is idle: it has waited for a frame since the previous call. After a true result,
+    /// wake the reader, so that it can register as waiting again before the next call. Always true for a stream in a
+    /// [`Gathering`].
     pub fn probe(&self) -> bool {
         self.header.gathering.is_some() || !self.header.is_probed.swap(true, Ordering::Relaxed)
     }
 
-    /// Whether the reader has gone, so that the work may stop.
+    /// Whether the reader of this reply stream was dropped. The core may then stop working on the request.
     pub fn is_cancelled(&self) -> bool {
         self.header.cancelled.load(Ordering::Relaxed)
     }
@@ -292,7 +294,8 @@ pub struct ReplyReader {
 }
 
 impl ReplyReader {
-    /// The next frame; `None` when the writer has gone.
+    /// Waits for the next frame of the core's reply. Returns `None` once the core has closed the stream and no frames
+    /// remain.
     pub async fn next(&mut self) -> Option<Frame> {
         poll_fn(|cx| self.poll_next(cx)).await
     }
@@ -335,7 +338,7 @@ impl Drop for ReplyReader {
     }
 }
 
-/// A core's end of the ring that tells one worker which of its reply streams have new frames.
+/// Notifies one control worker that reply streams have new frames. It is the core's end of a notification ring.
 pub struct Doorbell {
     ring: rtrb::Producer<Arc<Header>>,
     wake: Arc<Wake>,
@@ -343,7 +346,8 @@ pub struct Doorbell {
 }
 
 impl Doorbell {
-    /// Queues a notification for the stream's reader. Does nothing if the stream is still queued from an earlier call.
+    /// Notes that a reply stream has new frames, so that the next `ring` wakes its reader. Does nothing if a notification
+    /// for this stream is already pending.
     pub fn queue(&mut self, stream: &Arc<Header>) {
         if stream.queued.add() {
             let pushed = self.ring.push(stream.clone());
@@ -353,8 +357,8 @@ impl Doorbell {
         }
     }
 
-    /// Wakes the worker if any stream was queued since the last call, and returns whether it did. So a batch of
-    /// notifications costs one wake-up.
+    /// Wakes the control worker if `queue` has announced new reply frames since the last call. Returns whether it woke the
+    /// worker. This lets many replies share one wake-up.
     pub fn ring(&mut self) -> bool {
         let has_news = std::mem::take(&mut self.rung);
         if has_news {
@@ -364,8 +368,7 @@ impl Doorbell {
     }
 }
 
-/// A worker's end of the rings on which cores announce new reply frames (the doorbells). It wakes the tasks that read those
-/// reply streams.
+/// Wakes a worker's tasks when their reply streams have new frames. It reads the cores' notification rings.
 pub struct Pump {
     rings: Vec<rtrb::Consumer<Arc<Header>>>,
     wake: Arc<Wake>,
@@ -385,7 +388,7 @@ impl Pump {
         woken
     }
 
-    /// The wake-up handle that the worker sleeps on.
+    /// The handle that wakes this pump's control worker. Cores signal it when reply streams have new frames.
     pub fn wake(&self) -> &Arc<Wake> {
         &self.wake
     }

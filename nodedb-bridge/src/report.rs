@@ -8,16 +8,16 @@ use nodedb_types::{Collection, CollectionId, Index};
 /// A core's state, as asked for by `Op::Report`.
 #[derive(Debug, Clone, Default)]
 pub struct CoreReport {
-    /// Collections that the core's shards know, with their schema.
+    /// The definitions of the collections that exist on this core's shards.
     pub collections: Vec<Arc<Collection>>,
     pub indexes: Vec<Arc<Index>>,
-    /// Each user collection with the number of log bytes that are retained for its change streams. The number is `None` if
-    /// the collection emits no events. A collection has several entries only if the core's shards disagree.
+    /// The log retention of each user collection for change streams, in bytes. `None` means that the collection emits no
+    /// events. A collection appears more than once only if the core's shards disagree.
     pub emitting: Vec<(CollectionId, Option<NonZeroU64>)>,
     /// The tables that are set aside (out of service) because a shard of the node cannot load or replay them. The core may
     /// have only a placeholder for their definitions.
     pub set_aside: Vec<CollectionId>,
-    /// Live rows of user collections.
+    /// The number of rows in user collections on this core, not counting deleted rows.
     pub rows: u64,
     /// A histogram of turns by CPU time. The buckets are up to 100, 250, 500, 1000 and 2000 microseconds, and longer.
     pub turns_cpu: [u64; 6],
@@ -29,14 +29,14 @@ pub struct CoreReport {
     /// The size of the existing WAL segments in bytes. It covers the log that a restart reads, the log that streams retain,
     /// and segments prepared in advance.
     pub wal_bytes: u64,
-    /// The number of commits whose events did not fit into the event ring. A commit counts once per shard. Change streams
-    /// read these events from the log instead.
+    /// The number of commits whose events were not sent to the event plane, because the ring was full. Change streams read
+    /// those events from the WAL instead. A commit counts once for each shard.
     pub events_left_to_log: u64,
     /// The core's memory use, by purpose.
     pub memory: MemoryReport,
     pub pages: PageReport,
     pub checkpoints: CheckpointReport,
-    /// Set when the core is read-only until restart.
+    /// The error that has made the core read-only until restart, if there was one.
     pub read_only: Option<nodedb_types::Failure>,
 }
 
@@ -45,7 +45,7 @@ pub struct CoreReport {
 pub struct MemoryReport {
     /// The bytes used by row versions.
     pub rows: u64,
-    /// The bytes used by the keys and locations of rows.
+    /// The bytes used to hold each row's primary key and the location where the row is stored.
     pub keys: u64,
     /// The bytes used by indexes.
     pub indexes: u64,
@@ -54,7 +54,7 @@ pub struct MemoryReport {
 /// Statistics of a core's buffer pool. It caches pages of rows and indexes, which checkpoints write to disk.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct PageReport {
-    /// The bytes of pages in memory.
+    /// The current size of all pages in the core's buffer pool, in bytes.
     pub bytes: u64,
     /// The bytes of dirty pages. They stay in memory until a checkpoint writes them.
     pub unwritten_bytes: u64,
@@ -69,7 +69,7 @@ pub struct PageReport {
 /// Statistics of the checkpoints of a core's shards since startup.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct CheckpointReport {
-    /// The number of finished checkpoints, counted per shard.
+    /// The number of checkpoints that have finished since startup. Each shard's checkpoint counts as one.
     pub ended: u64,
     /// The number of checkpoint rounds that were postponed for lack of space.
     pub abandoned: u64,

@@ -35,7 +35,8 @@ pub struct Statement {
 }
 
 impl Statement {
-    /// Records in the trace, if there is one, that the statement is about to commit at this timestamp.
+    /// Links a commit timestamp to the statement's trace, just before the commit. Consumers of the commit's events, such as
+    /// webhooks, can then continue that trace. Does nothing if the statement is not traced.
     pub fn note_commit(&self, commit_ts: CommitTs) {
         if let Some(trace) = &self.trace {
             trace.note_commit(commit_ts);
@@ -58,19 +59,21 @@ pub enum Op {
     GetRow(GetRow),
     /// Writes rows by key. Replies with `Batch` frames if rows are to be returned, and then with `Written`.
     Write(WriteBatch),
-    /// Runs key operations. Replies with `Answers`.
+    /// Runs commands that read and write a few rows by key, such as Redis commands. Replies with `Answers`.
     Run(Run),
-    /// Runs read-only key operations at the statement's snapshot. Replies with `Answers`.
+    /// Runs read-only commands on rows by key, such as a Redis `GET`. They read at the statement's snapshot and take no
+    /// locks. Replies with `Answers`.
     Look(Run),
     /// Runs a set query. Replies with `Batch` frames or with `Count`.
     Query(Arc<SetQuery>),
-    /// Collects the BM25 statistics of this core's shards, as the first round of a text ranking. Replies with `Statistics`.
+    /// Collects document and term counts from this core's shards, before a BM25 ranking runs. The counts of all cores are
+    /// summed, so that scores are comparable across shards. Replies with `Statistics`.
     RankStatistics {
         collection: CollectionId,
         index: nodedb_types::IndexId,
         rank: IndexRank,
     },
-    /// Stages rows for a transaction. Replies only with `End`.
+    /// Buffers a transaction's new rows on this core until it commits. Replies only with `End`.
     Stage(StageRows),
     /// Adds rows of a bulk load to a transaction. Replies only with `End`.
     Load(LoadRows),
@@ -80,13 +83,15 @@ pub enum Op {
     Undo(Undo),
     /// Lists the transactions that wait for locks. Replies with `Waits`.
     Waits,
-    /// Prepares a transaction. Replies with `Vote`, or with `Committed` if an open transaction is committed at once.
+    /// Runs the first phase of two-phase commit on this core, and replies with `Vote`. If `Prepare::may_commit` is set, the
+    /// core may instead commit at once and reply with `Committed`.
     Prepare(Prepare),
     /// Validates the reads of a serializable transaction. Replies only with `End`.
     Validate(Validate),
     /// Logs the decision to commit. Replies only with `End`, once the decision is durable.
     CommitDecision(CommitDecision),
-    /// Ends a transaction on this core. Replies only with `End`, once the outcome is logged, applied and durable.
+    /// Tells this core that a transaction has committed or aborted. The only reply is `End`, which is sent once the outcome
+    /// is applied and durable.
     Finish(Finish),
     /// Runs a step of a schema change. An index build replies with `Progress` frames. The step is durable when `End`
     /// arrives.
@@ -99,8 +104,7 @@ pub enum Op {
     /// Checkpoints the core's shards. Replies only with `End`, once each shard has a checkpoint that began after the
     /// request.
     Checkpoint,
-    /// Waits until every commit up to `until` is in the core's log, and the end of that log is published. Replies only with
-    /// `End`.
+    /// Waits until log readers can see all of this core's commits up to `until`. Replies only with `End`.
     WaitLogged { until: CommitTs },
 }
 

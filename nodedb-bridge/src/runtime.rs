@@ -15,8 +15,8 @@ pub trait Runtime {
     /// Spawns a task on this thread. It runs to its end even if the caller is dropped.
     fn spawn(&self, task: LocalBoxFuture<'static, ()>);
 
-    /// Attributes the running time of the calling task to this claimant's fair share (B2). The same applies to tasks that
-    /// it spawns from now on.
+    /// Counts the calling task's running time against this claimant's fair share (B2). Tasks that it spawns later inherit
+    /// the claimant.
     fn work_for(&self, _claimant: Claimant) {}
 
     /// Returns a future that completes when the monotonic clock (`TimeSource::monotonic_ns`) reaches `ns`.

@@ -52,19 +52,20 @@ pub fn prompt() {
     change(|attributes| attributes.sched_runtime = PROMPT_SLICE_NS);
 }
 
-/// Gives the calling thread the scheduler time slice of a data plane core. Threads that have called [`prompt`] can then
-/// preempt it. The calling thread may still yield its processor.
+/// Asks Linux for a time slice of 0.2 ms for the calling thread. The data plane's threads use it. Control workers have
+/// a shorter slice ([`prompt`]), so they can preempt these threads.
 pub fn steady() {
     change(|attributes| attributes.sched_runtime = STEADY_SLICE_NS);
 }
 
-/// Lowers the priority of the calling thread and of the threads that it starts. The thread must not yield afterwards.
+/// Lowers the scheduling priority of the calling thread and of the threads that it starts. The thread must not yield
+/// the CPU afterwards: it gets a time slice of 100 ms, and Linux would delay it by the unused part.
 pub fn low_priority() {
     lower(LOW_NICE, LOW_SLICE_NS);
 }
 
-/// Lowers the calling thread's priority further than [`low_priority`] and enables its yield points.
-/// Threads that it starts inherit the priority, but do not yield.
+/// Lowers the calling thread's scheduling priority for a bulk load, to below [`low_priority`]. From then on, the thread
+/// gives up the CPU when it calls `yield_point`. Threads that it starts inherit only the priority.
 pub fn bulk_priority() {
     lower(BULK_NICE, BULK_SLICE_NS);
     yield_point::begin();
@@ -120,7 +121,7 @@ pub fn processors() -> Vec<usize> {
     }
 }
 
-/// Pins a thread to these processors.
+/// Pins a thread to a set of CPUs, given by their numbers. A refusal by the operating system is ignored.
 pub fn keep(thread: ThreadId, processors: &[usize]) {
     let mut set = no_processors();
     for cpu in processors {

@@ -23,9 +23,10 @@ use nodedb_types::role::{Right, Role};
 /// A party that has a fair share of the node's resources: a role, the superusers, or a client address.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub enum Claimant {
-    /// All superusers, and the node's own work.
+    /// One share of resources that all superusers and the node's internal work use together.
     Superuser,
-    /// The role that has logged in, or the owner of a job. `SET ROLE` does not change it.
+    /// A role's fair share of resources. A session uses the share of its login role, even after `SET ROLE`. A background
+    /// job uses the share of its owner.
     Role(RoleId),
     /// The clients from one network address that have not logged in yet.
     Address(IpAddr),
@@ -120,7 +121,7 @@ impl Shares {
         })
     }
 
-    /// The units that all claimants hold.
+    /// The number of units of the resource that are in use, summed over all roles and other holders.
     pub fn total(&self) -> usize {
         lock(&self.0).total
     }

@@ -196,7 +196,8 @@ impl<S: Send + 'static> Threads<S> {
         Some(Ticket(Some((pool.clone(), claimant, number))))
     }
 
-    /// Drops a value on one of the pool's threads, or on the calling thread if no slot is free.
+    /// Drops `value` on one of the pool's threads, so that the caller does not spend time freeing it. If the pool cannot
+    /// take the job, the value is dropped on the calling thread.
     pub fn discard(&self, value: impl Send + 'static) {
         drop(self.submit(Claimant::Superuser, move |_, _| drop(value)));
     }

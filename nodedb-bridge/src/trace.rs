@@ -80,12 +80,13 @@ pub enum Attribute {
     Integer(i64),
 }
 
-/// The exported data of a span.
+/// The data of one tracing span, for export through OpenTelemetry.
 #[derive(Clone, Debug)]
 pub struct SpanData {
     pub context: SpanContext,
     pub parent_id: Option<u64>,
-    /// A link to a span in another trace. The details of this span's work are recorded under that linked span.
+    /// An optional link to a span in another trace. When several traces share one piece of work, such as a batch of events,
+    /// only one span records the details and the others link to it.
     pub link: Option<SpanContext>,
     pub name: String,
     pub kind: SpanKind,
@@ -96,7 +97,7 @@ pub struct SpanData {
     pub has_failed: bool,
 }
 
-/// Makes and collects the spans of a node.
+/// Creates a node's spans for distributed tracing, and queues the finished ones for export.
 pub struct Tracer {
     time: Arc<dyn TimeSource>,
     /// The share of new traces that is sampled, 0 to 1.
@@ -122,7 +123,9 @@ fn mix(mut x: u64) -> u64 {
 }
 
 impl Tracer {
-    /// Creates a tracer and the queue of its finished spans. Poll the queue, and never block on it.
+    /// Creates a tracer, and the queue that receives its finished spans. Poll the queue, and never block on it.
+    ///
+    /// `ratio` is the fraction of new traces to sample. `seeds` initializes the generator of trace and span ids.
     pub fn new(
         time: Arc<dyn TimeSource>,
         ratio: f64,
@@ -151,8 +154,8 @@ impl Tracer {
         mix(mix(counter.fetch_add(1, Ordering::Relaxed)) ^ key).max(1)
     }
 
-    /// Creates the context of a new span under `parent`. The span is sampled if its parent is. Without a parent, the span
-    /// begins a new trace.
+    /// Creates the ids and the sampling decision for a new tracing span. The span inherits its trace id and sampling
+    /// decision from `parent`. Without a parent, it begins a new trace.
     pub fn context(&self, parent: Option<SpanContext>) -> SpanContext {
         let span_id = self.id();
         let Some(parent) = parent else {
@@ -200,26 +203,27 @@ impl Tracer {
         guard
     }
 
-    /// Moves recently traced commits from their queue into the tracer's lookup table, to make room in the queue. Takes a
-    /// lock.
+    /// Drains the queue of recently traced commits, so that it does not fill up. The commits move to the map in which
+    /// `of_commit` finds a commit's span. Takes a lock.
     pub fn sort_commits(&self) {
         drop(self.commits());
     }
 
-    /// Returns the span that made the commit at `commit_ts`, if it is remembered. Takes a lock.
+    /// Returns the tracing span in which the commit at `commit_ts` was made, so that consumers of its events can continue
+    /// the trace. Returns `None` if the tracer has no record of the commit. Takes a lock.
     pub fn of_commit(self: &Arc<Self>, commit_ts: CommitTs) -> Option<Parent> {
         let context = *self.commits().known.get(&commit_ts)?;
         let tracer = self.clone();
         Some(Parent { tracer, context })
     }
 
-    /// The number of spans that were dropped since the last call.
+    /// Returns how many tracing spans were lost instead of exported since the last call, and resets the count.
     pub fn take_dropped(&self) -> u64 {
         self.dropped.swap(0, Ordering::Relaxed)
     }
 }
 
-/// A sampled span that can be the parent of new spans. It may already have ended.
+/// A handle for creating child spans under a span of a sampled trace. It stays usable after that span has ended.
 #[derive(Clone)]
 pub struct Parent {
     tracer: Arc<Tracer>,
@@ -246,7 +250,7 @@ impl Parent {
     }
 }
 
-/// A span in progress. It ends when it is dropped.
+/// A tracing span that is in progress. It ends when it is dropped.
 pub struct Span(Box<(Arc<Tracer>, SpanData)>);
 
 impl Span {
@@ -277,7 +281,8 @@ impl Span {
         self.0.1.context.is_sampled = false;
     }
 
-    /// Records the SQLSTATE. The message is left out, because it can quote rows.
+    /// Marks the span as failed and records the error's SQLSTATE. The error message is omitted, because it may contain row
+    /// data.
     pub fn fail(&mut self, failure: &Failure) {
         if !std::mem::replace(&mut self.0.1.has_failed, true) {
             self.text("error.type", failure.sqlstate());

@@ -5,14 +5,15 @@ use nodedb_types::{CoreId, Failure, IndexId, RelationName, Result, ShardId};
 /// A notification from a core to control. Each core sends them to the first control worker over a separate ring.
 #[derive(Debug)]
 pub enum Upcall {
-    /// A round of checkpoints has ended.
+    /// A core has finished checkpointing its shards, or has failed to. `outcome` says which.
     Checkpointed {
         core: CoreId,
-        /// The number of shards and the number of bytes that were written, or the error that ended the checkpoint round.
+        /// On success, the pair (shards checkpointed, bytes written). Otherwise, the error that stopped the checkpoints.
         outcome: Result<(u64, u64)>,
         took_ns: u64,
     },
-    /// Whether the core refuses writes because the disk is full. Sent at each change, in order.
+    /// Reports that a core has started (`is_full` is true) or stopped refusing writes because of a full disk. These reports
+    /// arrive in order.
     DiskFull { core: CoreId, is_full: bool },
     /// An index has failed on a shard and is invalid until `REINDEX` (N1). Sent again after each start.
     IndexInvalid {
@@ -27,6 +28,6 @@ pub enum Upcall {
         table: String,
         why: String,
     },
-    /// The core is read-only until restart (W1).
+    /// Reports that a core refuses writes until restart, after a failed disk write or sync (W1). `why` is the error.
     ReadOnly { core: CoreId, why: Failure },
 }

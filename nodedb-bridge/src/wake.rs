@@ -11,7 +11,8 @@ use std::sync::atomic::{AtomicBool, AtomicI32, AtomicUsize, Ordering};
 use crate::flag::Waiting;
 use crate::schedule;
 
-/// The wake-up handle of one thread that can sleep. That thread, the owner, waits for [`Wake::fd`] in any way it likes.
+/// A handle with which other threads wake one sleeping thread, called its owner. The owner sleeps by waiting for the
+/// eventfd [`Wake::fd`] to become readable.
 #[derive(Debug)]
 pub struct Wake {
     sleeping: Waiting,
@@ -62,8 +63,9 @@ impl Wake {
         }
     }
 
-    /// Wakes the owning thread ahead of a message that will be sent soon, and pins it to `processor`. The thread can detect
-    /// an early wake-up with [`Wake::was_ahead`]. If it goes back to sleep before the message arrives, it is woken again.
+    /// Wakes this handle's thread early, before a message for it is sent, and pins it to the CPU `processor`.
+    ///
+    /// [`Wake::was_ahead`] tells the thread that it was woken early. If it goes back to sleep, the message wakes it again.
     pub fn notify_ahead(&self, processor: usize) {
         if self.sleeping.take_early() {
             self.ahead.store(true, Ordering::Relaxed);
@@ -72,8 +74,8 @@ impl Wake {
         }
     }
 
-    /// Whether the owner was woken early, for a message that may not have been sent yet. The owner calls this after waking.
-    /// The call clears the flag.
+    /// Whether `notify_ahead` woke this handle's thread early, for a message that may not have been sent yet. The thread
+    /// calls this after waking. The call resets the answer to false.
     pub fn was_ahead(&self) -> bool {
         self.ahead.load(Ordering::Relaxed) && self.ahead.swap(false, Ordering::Relaxed)
     }
@@ -86,12 +88,13 @@ impl Wake {
         }
     }
 
-    /// Registers the calling thread as the owner, and allows the threads that wake it to move it to another processor.
+    /// Registers the calling thread as the one that this handle wakes. Other threads may then change its CPU affinity when
+    /// they wake it.
     pub fn may_be_moved(&self) {
         self.owner.store(schedule::this_thread(), Ordering::Relaxed);
     }
 
-    /// Writes the eventfd whether or not the owner sleeps.
+    /// Sends a wake-up through the eventfd, without first checking whether this handle's thread is asleep.
     pub fn force(&self) {
         let one: u64 = 1;
         // SAFETY: eight readable bytes are handed to write, as an eventfd takes them.
@@ -106,13 +109,13 @@ impl Wake {
         self.sleeping.announce();
     }
 
-    /// Announces that the owning thread is awake. A wake-up that is already on its way stays in the eventfd. At worst, the
-    /// next wait ends at once.
+    /// Announces that the owning thread is awake. A concurrent wake-up may still arrive, which only makes the next wait
+    /// return early.
     pub fn awake(&self) {
         self.sleeping.withdraw();
     }
 
-    /// Empties the eventfd without waiting.
+    /// Clears pending wake-ups by reading this handle's eventfd. It does not block.
     pub fn drain(&self) {
         let mut count: u64 = 0;
         // SAFETY: eight writable bytes are handed to read; the descriptor does not block.

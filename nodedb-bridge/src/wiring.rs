@@ -20,23 +20,23 @@ use crate::set_aside::SetAsideList;
 use crate::upcall::Upcall;
 use crate::wake::Wake;
 
-/// The ring ends and wake-up handles that one core owns.
+/// One core's ends of the rings that connect it to other threads, with the handles for waking threads.
 pub struct CoreEnds {
     pub core: CoreId,
     /// The incoming request rings, one per worker.
     pub requests: Vec<rtrb::Consumer<Request>>,
-    /// The doorbells that announce replies, one per worker.
+    /// For each control worker, the handle with which this core notifies it of new replies.
     pub doorbells: Vec<Doorbell>,
     pub upcalls: rtrb::Producer<Upcall>,
-    /// Wakes worker 0, which reads the upcalls.
+    /// The handle that wakes control worker 0. That worker reads the upcalls, the notifications that cores send unasked.
     pub upcall_wake: Arc<Wake>,
     pub events: rtrb::Producer<Emitted>,
     pub event_wake: Arc<Wake>,
     pub low: Arc<LowMark>,
-    /// The position up to which the core's WAL is durable. The core updates it before it raises its low-water mark `low`.
-    /// So after reading `low`, a thread finds all commits below that mark in the log up to this position.
+    /// The position up to which the core's WAL is durable. The core updates this before its low-water mark `low`. So if a
+    /// thread reads `low` first, this position covers all commits below that mark.
     pub log_end: Arc<AtomicU64>,
-    /// Bytes that all cores together have logged since the start.
+    /// The total number of bytes that all cores have written to their WALs since they started.
     pub logged: Arc<AtomicU64>,
     /// The tables that are set aside (out of service) because a shard cannot use them. All cores share this list.
     pub set_aside: Arc<SetAsideList>,
@@ -45,42 +45,43 @@ pub struct CoreEnds {
     pub replica: Option<ReplicaEnds>,
 }
 
-/// The ring ends and wake-up handles that one control worker owns.
+/// One control worker's ends of the rings to and from the cores, with the handles for waking threads.
 pub struct WorkerEnds {
     pub worker: u16,
     /// The outgoing request rings, one per core.
     pub requests: Vec<rtrb::Producer<Request>>,
     /// The wake-up handle of each core.
     pub core_wakes: Vec<Arc<Wake>>,
-    /// The reply memory of each core. All workers share it.
+    /// For each core, the memory pool that its open scans use. All control workers share these pools.
     pub reply_memory: Vec<ReplyMemory>,
     pub pump: Pump,
     /// The rings on which cores send notifications without a request (upcalls), one ring per core. Only worker 0 has them.
     pub upcalls: Vec<rtrb::Consumer<Upcall>>,
 }
 
-/// The ring ends and wake-up handles that the event plane owns.
+/// The event plane's ends of the rings from the cores, with the handles that wake the threads on either side.
 pub struct EventEnds {
     /// The incoming event rings, one per core.
     pub events: Vec<rtrb::Consumer<Emitted>>,
-    /// The low-water mark of each core, below which all its commits have been emitted.
+    /// The low-water mark of each core. This is a timestamp: the core has sent all its earlier commits to the event plane.
     pub low: Vec<Arc<LowMark>>,
-    /// The durable end of each core's log, for the implementation of `port::EventLog`.
+    /// For each core, the position up to which its WAL is durable. The implementation of `port::EventLog` reads these.
     pub log_ends: Vec<Arc<AtomicU64>>,
-    /// The wake-up handle of each core. A core may need waking because it waits for room in its event ring, in order to
-    /// report that the ring has overflowed.
+    /// The wake-up handle of each core. After an event ring overflows, its core must be woken once there is room, so that
+    /// it can report the overflow.
     pub core_wakes: Vec<Arc<Wake>>,
     pub wake: Arc<Wake>,
 }
 
-/// The capacities of the rings. The simulation makes them tiny, so that the code for full rings runs all the time.
+/// The capacities of the rings between the planes. Simulation tests make them tiny, to exercise the handling of full
+/// rings.
 #[derive(Clone, Copy, Debug)]
 pub struct Depths {
     pub requests: usize,
     pub streams: usize,
     pub upcalls: usize,
     pub events: usize,
-    /// The [`ReplyMemory`] of one core, in bytes.
+    /// The limit on the memory that the open scans of one core may use, in bytes. See [`ReplyMemory`].
     pub reply_bytes: usize,
 }
 

@@ -72,9 +72,10 @@ fn note_size(bytes: usize) {
     }
 }
 
-/// Limits the free memory that glibc keeps, by setting its trim and mmap thresholds to fixed values. By default, glibc
-/// raises these thresholds after large blocks are freed. Each thread can then keep up to 64 MiB that is not charged to any
-/// account.
+/// Limits how much freed memory glibc's allocator keeps, by fixing its trim and mmap thresholds.
+///
+/// By default, glibc raises these thresholds after large blocks are freed. Each thread could then keep up to 64 MiB
+/// that the server's memory accounting does not see.
 pub fn limit_free_memory() {
     #[cfg(all(target_env = "gnu", not(feature = "jemalloc")))]
     {
@@ -91,11 +92,11 @@ pub fn limit_free_memory() {
     }
 }
 
-/// Starts a thread that returns glibc's free memory to the system. Without it, small free blocks would stay in one thread's
-/// arena while the next large statement grows another arena.
+/// Starts a thread that returns freed memory from glibc's allocator to the operating system, so that it does not pile
+/// up in per-thread arenas.
 ///
-/// The trimming thread wakes when a large block is allocated, and after a peak in the memory use of statements. It acts
-/// only if the process holds more than `limit / 2` bytes.
+/// `limit` is the node's memory limit in bytes. The thread wakes after a large allocation or a memory peak, and acts
+/// only if resident memory exceeds half of the limit.
 pub fn start_trimmer(limit: u64) {
     #[cfg(all(target_env = "gnu", not(feature = "jemalloc")))]
     {

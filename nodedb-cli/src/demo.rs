@@ -51,7 +51,8 @@ const LINE_CHARS_MAX: usize = 120;
 /// The longest wait for an update of the live query.
 const PATIENCE: Duration = Duration::from_secs(60);
 
-/// Loads the demo data unless an earlier run did, and runs the demo query. `full` is a folder with the whole data set.
+/// Runs `ndb demo`: loads the demo data unless an earlier run did, and runs the demo query. `full` is an optional
+/// folder with the complete data set. With `check`, the results are verified by brute force.
 pub async fn run(client: &Client, full: Option<&Path>, check: bool) -> Result<()> {
     data::prepare(client, full).await?;
     // An earlier run may have been interrupted.

@@ -17,7 +17,7 @@ pub struct Embedded {
 }
 
 impl Embedded {
-    /// Opens a data directory, making it if needed, on free ports of 127.0.0.1.
+    /// Starts a node inside this process, listening on free ports of 127.0.0.1. Creates `data_dir` if it does not exist.
     pub async fn open(data_dir: &Path) -> Result<Embedded> {
         // What would be a line of a server's log is of interest here only when something is wrong.
         log::start(&LogConfig {

@@ -6,12 +6,12 @@ pub enum Kind {
     /// A keyword, or a name without quotes.
     Word,
     QuotedName,
-    /// A string constant, also with dollar quotes.
+    /// A string literal, in single quotes or dollar quotes.
     Text,
     Number,
     Comment,
     Space,
-    /// Any other single character.
+    /// A single character that is not part of any other kind of token, such as `;` or `(`.
     Symbol,
 }
 
@@ -19,7 +19,7 @@ pub enum Kind {
 pub struct Token<'t> {
     pub kind: Kind,
     pub text: &'t str,
-    /// The offset of the token's first byte.
+    /// The byte offset at which the token starts in the SQL text.
     pub start: usize,
     /// Whether the token is an unclosed quote or comment. It then extends to the end of the text.
     pub is_open: bool,
@@ -40,7 +40,8 @@ impl Token<'_> {
     }
 }
 
-/// The tokens of any text. Together they cover all of it.
+/// Splits SQL text into tokens. It accepts any input, and every byte belongs to a token, including white space and
+/// comments.
 pub fn tokens(text: &str) -> impl Iterator<Item = Token<'_>> {
     let (mut start, mut braces) = (0, 0usize);
     std::iter::from_fn(move || {

@@ -109,8 +109,8 @@ impl Cell<'_> {
         Ok(uses <= most)
     }
 
-    /// Returns the row's rank in descending order of the column, from 1, or `None` if the row does not exist. Rows with
-    /// equal values have the same rank.
+    /// Returns the rank of this cell's row when the table is sorted by the cell's column. The highest value has rank 1, and
+    /// equal values share a rank. Returns `None` if the row does not exist.
     pub async fn rank(&self) -> Result<Option<u64>> {
         let Some(own) = self.get().await? else {
             return Ok(None);

@@ -11,9 +11,8 @@ use crate::connection::Connection;
 use crate::servers::Servers;
 use crate::{Query, Rows};
 
-/// Runs statements and requests. A [`Client`](crate::Client) and a
-/// [`Transaction`](crate::Transaction) are channels, so a function that takes `&Channel` works in
-/// both.
+/// The handle through which SQL statements and other requests are sent to the server. A function that takes `&Channel`
+/// can be called with either a [`Client`](crate::Client) or a [`Transaction`](crate::Transaction).
 pub struct Channel {
     /// The connection that was opened first. A transaction never uses another one.
     pub(crate) connection: Connection,

@@ -9,11 +9,11 @@ use crate::{Channel, Rows};
 const PIECE_BYTES: usize = 64 << 10;
 
 impl Channel {
-    /// Starts a `COPY … FROM STDIN` or `COPY … TO STDOUT`. Move its data with [`Rows::send_data`] and [`Rows::end_data`],
-    /// or with [`Rows::next_data`]. Then [`Rows::finish`] gives the number of rows.
+    /// Starts a `COPY … FROM STDIN` or `COPY … TO STDOUT`. To load, call [`Rows::send_data`] and then [`Rows::end_data`].
+    /// To export, call [`Rows::next_data`]. Afterwards, [`Rows::finish`] returns the number of rows.
     ///
-    /// A load is atomic: if it fails, or the answer is dropped before the end of the data, no row is written. Send no
-    /// other request on this connection until the data has ended. Fails with 0A000 if the server is too old.
+    /// A load is atomic. It writes nothing if it fails, or if the `Rows` is dropped before the data ends. Send no other
+    /// request on this connection until the data has ended. Fails with 0A000 if the server is too old.
     pub async fn copy(&self, statement: &str) -> Result<Rows> {
         let text = statement.to_owned();
         self.current().await?.send(&Request::Copy { text }).await
@@ -33,7 +33,7 @@ impl Rows {
         Ok(())
     }
 
-    /// Says that all data of a [`Channel::copy`] is sent.
+    /// Tells the server that all data of a `COPY … FROM STDIN` has been sent. See [`Channel::copy`].
     pub async fn end_data(&mut self) -> Result<()> {
         self.answer.send_data(&[]).await
     }

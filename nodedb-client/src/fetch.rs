@@ -33,29 +33,28 @@ impl From<Query> for Fetch {
 }
 
 impl Fetch {
-    /// Also fetches each row's child rows, which refer to it by a foreign key. The filter, order and limit of `rows` apply
-    /// separately to the children of each parent.
+    /// Extends the fetch with each row's children: the rows that refer to it by a foreign key. They are returned under
+    /// `name`. The filter, order and limit of `rows` apply separately to the children of each parent.
     pub fn many(self, name: &str, rows: impl Into<Fetch>) -> Fetch {
         self.with(name, true, rows.into())
     }
 
-    /// Also fetches, for each row, the parent row that its foreign key refers to. A parent that does not match the filter
-    /// of `row` is left out.
+    /// Extends the fetch with each row's parent: the row that its foreign key refers to. The parent is returned under
+    /// `name`, unless the filter of `row` excludes it.
     pub fn one(self, name: &str, row: impl Into<Fetch>) -> Fetch {
         self.with(name, false, row.into())
     }
 
-    /// Chooses the foreign key by which these related rows are found, if there are several. `foreign_key` is the
-    /// constraint's name or a referencing column.
+    /// Chooses the foreign key that joins this nested fetch to the outer one, for tables that are related by several.
+    /// `foreign_key` is the name of the constraint or of a referencing column.
     pub fn via(mut self, foreign_key: &str) -> Fetch {
         self.via = Some(foreign_key.to_owned());
         self
     }
 
-    /// Limits the size of the fetch. `depth` is the maximum number of levels below the root. `rows` is the maximum total
-    /// number of rows, as calculated from the limits of all levels.
-    ///
-    /// The default is 4 levels and 10,000 rows. A budget has an effect only on the root of a fetch.
+    /// Limits the fetch to `depth` levels of related rows, and to `rows` rows in total. The total is calculated from the
+    /// limit of each level, not from the actual result. The default is 4 levels and 10,000 rows. Only the outermost
+    /// fetch's budget applies.
     pub fn budget(mut self, depth: u32, rows: u64) -> Fetch {
         self.budget = Budget { depth, rows };
         self
@@ -72,7 +71,7 @@ impl Fetch {
     }
 }
 
-/// A row with its related rows.
+/// One result row of a `Fetch`, with the rows related to it by foreign keys nested inside.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Tree {
     cells: Vec<(String, Value)>,
@@ -196,8 +195,10 @@ from_value! {
 }
 
 impl Channel {
-    /// Runs a fetch as one statement. Fails with 54000 if the result could exceed the fetch's budget of levels and rows.
-    /// The root and each to-many relation therefore need a limit.
+    /// Reads rows together with their related rows, in one statement.
+    ///
+    /// Fails with 54000 if the result could exceed the depth or row count that `Fetch::budget` allows. To bound the row
+    /// count, set a limit on the top-level query and on each nested fetch of child rows.
     pub async fn fetch<T: FromTree>(&self, fetch: impl Into<Fetch>) -> Result<Vec<T>> {
         let Fetch { level, budget, .. } = fetch.into();
         let request = wire::Fetch {

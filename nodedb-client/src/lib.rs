@@ -116,18 +116,18 @@ impl Deref for Client {
 }
 
 impl Client {
-    /// Connects to `ndb://host:port`, or with TLS to `ndbs://host:port`. The default port is 6433. With TLS, the server's
-    /// certificate is verified against the system's trusted roots, or against a PEM file: `ndbs://host:port?ca=FILE`.
+    /// Connects to `ndb://host:port`, or with TLS to `ndbs://host:port`. The default port is 6433. The server's
+    /// certificate is verified against the system's trusted roots, or against a PEM file given as `?ca=FILE`.
     ///
     /// To log in, put `user:password@` before the host, or use `token:` with an access token. A token is sent to other
     /// machines only over TLS. A client certificate that names the user also works: `?cert=FILE&key=FILE`.
     ///
-    /// For a cluster, list its nodes: `ndb://host1:port,host2:port`. The first node that answers is used. When its
-    /// connection ends, the requests in flight fail, or the next request if there are none. No request is retried, because
-    /// a write may have taken effect. The request after that reconnects, in a new session.
+    /// For a cluster, list its nodes: `ndb://host1:port,host2:port`. The first node that answers is used. If the
+    /// connection is lost, the running requests fail. If none are running, the next request fails. Later requests
+    /// reconnect, in a new session. Failed requests are not retried, because a write may have taken effect.
     ///
-    /// Fails with 58030 if there is no server or its certificate cannot be verified, and with 08P01 if it speaks another
-    /// protocol.
+    /// Fails with 58030 if there is no server or its certificate cannot be verified. Fails with 08P01 if the server speaks
+    /// another protocol.
     pub async fn connect(url: &str) -> Result<Client> {
         Client::open(Arc::new(Servers::new(url)?)).await
     }
@@ -200,17 +200,18 @@ impl Client {
         Client::open(Arc::new(self.spares.servers.in_database(database))).await
     }
 
-    /// `host:port` of the server that has accepted the last connection.
+    /// Returns the `host:port` of the server that this client most recently connected to.
     pub fn server(&self) -> String {
         self.spares.servers.last()
     }
 
-    /// Whether the client's original connection is known to have ended. This does not contact the server.
+    /// Whether the connection that this client was created with is known to be closed. This does not contact the server.
     pub fn is_closed(&self) -> bool {
         self.channel.connection.has_ended()
     }
 
-    /// Closes the client's original connection at once. Its requests fail, and the server rolls its transaction back.
+    /// Closes the connection that this client was created with, without waiting. Requests on that connection fail, and the
+    /// server rolls back any transaction that is open on it.
     pub fn close(&self) {
         self.channel.connection.close();
     }
@@ -220,7 +221,7 @@ impl Client {
         self.transaction_state().await.map(|_| ())
     }
 
-    /// Asks the server for the state of this session.
+    /// Asks the server whether this session is idle, in a transaction, or in a failed transaction.
     pub async fn transaction_state(&self) -> Result<TransactionState> {
         let answer = self.channel.current().await?.send(&Request::Ping).await?;
         Ok(match answer.finish().await?.command.as_str() {

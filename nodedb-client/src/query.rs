@@ -33,7 +33,8 @@ pub fn not(filter: Filter) -> Filter {
     Filter(Term::Not(Box::new(filter.0)))
 }
 
-/// Creates a filter that calls a predicate by its lowercase name. The server decides which names are valid.
+/// Creates a filter that calls a predicate function, such as `text_match`. `name` must be lowercase. Only the server
+/// checks whether the function exists.
 pub fn call(name: &str, arguments: Vec<Argument>) -> Filter {
     Filter(Term::Call {
         name: name.to_owned(),
@@ -101,17 +102,20 @@ pub fn text_search(query: &str) -> Filter {
     call("text_search", vec![Argument::Collection, query])
 }
 
-/// Matches rows like [`text_match`], but uses the text index of one column.
+/// Creates a full-text filter that searches only `column`, using that column's text index. `query` has the syntax of
+/// [`text_match`].
 pub fn text_match_in(column: &str, query: &str) -> Filter {
     compare("text_match", column, vec![query.into()])
 }
 
-/// Matches rows like [`text_search`], but uses the text index of one column.
+/// Creates a full-text filter that searches only `column`, using that column's text index. `query` has the search-box
+/// syntax of [`text_search`].
 pub fn text_search_in(column: &str, query: &str) -> Filter {
     compare("text_search", column, vec![query.into()])
 }
 
-/// Matches rows whose column is within `metres` of a point, which is given in degrees.
+/// Creates a spatial filter that matches rows whose `column` is within `metres` of a point. The point's `longitude` and
+/// `latitude` are in degrees.
 pub fn st_dwithin(column: &str, longitude: f64, latitude: f64, metres: f64) -> Filter {
     let mut ewkb = vec![1, 1, 0, 0, 0x20, 0xe6, 0x10, 0, 0];
     ewkb.extend_from_slice(&longitude.to_le_bytes());
@@ -123,7 +127,7 @@ pub fn st_dwithin(column: &str, longitude: f64, latitude: f64, metres: f64) -> F
     )
 }
 
-/// A set query under construction.
+/// A builder for a query on one collection, with a filter, an order and a limit.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Query(pub(crate) SetQuery);
 

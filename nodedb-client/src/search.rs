@@ -6,7 +6,7 @@ use nodedb_types::{Failure, Result, SqlState, Value};
 
 use crate::{Channel, IntoValue, Query, Row};
 
-/// An order of rows, best first.
+/// A way to order search results with the best match first, such as by vector distance or by BM25 score.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Ranking(wire::Ranking);
 
@@ -41,7 +41,7 @@ impl Ranking {
         self
     }
 
-    /// Sets the ranking's weight in [`Query::fuse`]. The default is 1.
+    /// Sets how much this ranking counts when [`Query::fuse`] combines it with other rankings. The default weight is 1.
     pub fn weight(mut self, weight: f64) -> Ranking {
         self.0.weight = weight;
         self
@@ -49,7 +49,8 @@ impl Ranking {
 }
 
 impl Query {
-    /// Orders the rows by a ranking, best first. The distance or score is returned as a last column, whose name is `score`.
+    /// Orders the rows by a ranking, best first. Each row's distance or score is appended as a result column, and `score`
+    /// is the name for that column.
     pub fn rank_by(mut self, ranking: Ranking, score: &str) -> Query {
         self.0.order = Order::Rank {
             name: ranking.0.name,
@@ -114,17 +115,19 @@ impl Query {
         self
     }
 
-    /// Sets a fixed number of candidates for a vector search, like `hnsw.ef_search`, instead of a target recall.
+    /// Sets how many candidates a vector search considers, like the setting `hnsw.ef_search`. The search then uses this
+    /// fixed number instead of aiming for a target recall.
     pub fn ef_search(mut self, candidates: u32) -> Query {
         self.0.options.accuracy = Some(Accuracy::EfSearch(candidates));
         self
     }
 }
 
-/// One value of a facet.
+/// One entry of a search facet: a distinct value of a column, with the number of matching rows that have it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct FacetValue {
-    /// The facet value: a string unchanged, and any other value as JSON text. `None` for NULL.
+    /// The column value whose occurrences were counted, or `None` for NULL. A string is given as it is, and any other type
+    /// as JSON text.
     pub value: Option<String>,
     pub count: u64,
 }
@@ -149,7 +152,8 @@ impl FacetValue {
 }
 
 impl Row {
-    /// The values of a facet, the most frequent first. `None` if the column of that name is no facet.
+    /// Returns the values and counts in the facet column `name`, most frequent first. Returns `None` if that column is not
+    /// a facet. `Query::facet` adds such columns.
     pub fn facet(&self, name: &str) -> Option<Vec<FacetValue>> {
         let Value::Jsonb(text) = self.get(name)? else {
             return None;
@@ -161,19 +165,21 @@ impl Row {
     }
 }
 
-/// A row of the answer of `EXPLAIN WHY`.
+/// One output row of `EXPLAIN WHY`, which explains why a query does or does not return a given row. Each step covers
+/// one part of the query, such as a condition or a ranking.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Step {
-    /// The name of the step, such as `condition 1`, `ranking 2` or `order`. The last step is `result`.
+    /// The name of this step in the output of `EXPLAIN WHY`, such as `condition 1`, `ranking 2` or `order`. The last step
+    /// is named `result`.
     pub step: String,
-    /// The step's expression as SQL, with the query's values as parameters.
+    /// The SQL expression that this `EXPLAIN WHY` step evaluates. The query's constants appear as parameter placeholders.
     pub expression: Option<String>,
     /// The values that decided the outcome of this `EXPLAIN WHY` step. In the final `result` step, it is the reason why the
     /// query does or does not return the row.
     pub value: Option<String>,
-    /// Whether the row passed this step. `None` if a condition is unknown.
+    /// Whether the row passed this `EXPLAIN WHY` step. `None` if the step is a condition that evaluated to NULL.
     pub passed: Option<bool>,
-    /// The row's rank in this step, counted from 1.
+    /// The row's position in the ordering that this `EXPLAIN WHY` step describes, counted from 1.
     pub rank: Option<u64>,
 }
 
@@ -217,7 +223,8 @@ impl Query {
         self.rank_by(Ranking::nearest(column, operator, to), score)
     }
 
-    /// Best text matches first by BM25; the score comes back as a last column named `score`.
+    /// Orders the rows by their BM25 score for the full-text query `text`, best first. The score is appended as a result
+    /// column, and `score` is the name for that column.
     pub fn best_match(self, text: &str, score: &str) -> Query {
         self.rank_by(Ranking::best_match(text), score)
     }

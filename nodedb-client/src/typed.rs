@@ -86,7 +86,7 @@ impl<T: Field> Field for Vec<Option<T>> {
 pub struct Cells<'a>(std::iter::Zip<std::slice::Iter<'a, &'a str>, std::slice::Iter<'a, Value>>);
 
 impl Cells<'_> {
-    /// The next value. Fails with 42804 if the type cannot hold it.
+    /// Reads the row's next column as a `T`. Fails with 42804 if the value cannot be converted to `T`.
     pub fn take<T: Field>(&mut self) -> Result<T> {
         let (name, value) = self.0.next().unwrap_or((&"", &Value::Null));
         T::decode(value.clone()).ok_or_else(|| {
@@ -99,7 +99,7 @@ impl Cells<'_> {
     }
 }
 
-/// A row of a table or a view.
+/// A Rust type that represents one row of a table or view. It supplies the names of the table and its columns.
 pub trait Relation: Sized {
     const TABLE: &'static str;
     const COLUMNS: &'static [&'static str];
@@ -115,7 +115,7 @@ pub trait Keyed: Relation {
     fn has_key(key: Self::Key) -> Condition<Self>;
 }
 
-/// A relation that can be written.
+/// The row type of a table or view that accepts inserts, updates and deletes.
 pub trait Writable: Relation {
     type Insert;
 
@@ -123,13 +123,14 @@ pub trait Writable: Relation {
     fn assignments(row: Self::Insert) -> Vec<Option<Assignment<Self>>>;
 }
 
-/// A column of the relation `R` with values of the type `T`.
+/// A typed reference to a table column. `R` is the table's row type, and `T` is the Rust type of the column's values.
+/// `IS_WRITABLE` says whether the column can be assigned to.
 pub struct Column<R, T, const IS_WRITABLE: bool>(&'static str, PhantomData<(R, T)>);
 
-/// A conjunction of comparisons.
+/// A `WHERE` condition on the table with the row type `R`. It is a list of column comparisons, joined by `AND`.
 pub struct Condition<R>(Vec<(&'static str, &'static str, Value)>, PhantomData<R>);
 
-/// A new value for a column.
+/// A column and the value to write to it in an `INSERT` or `UPDATE`. `R` is the table's row type.
 pub struct Assignment<R>(&'static str, Value, PhantomData<R>);
 
 /// A column to sort by, with its direction.
@@ -173,7 +174,7 @@ fn bind(params: &mut Vec<Value>, value: Value) -> String {
 }
 
 impl<R> Condition<R> {
-    /// True for every row.
+    /// Creates a condition that matches every row.
     pub fn all() -> Self {
         Condition(Vec::new(), PhantomData)
     }

@@ -268,7 +268,7 @@ pub fn status(data_dir: &Path) -> Result<Vec<NodeInfo>> {
     }
 }
 
-/// Removes a node for good. Fails with 55000 if no majority of the rest is reachable.
+/// Permanently removes a node from the cluster. Fails with 55000 unless a majority of the remaining nodes is reachable.
 pub fn remove(data_dir: &Path, node: NodeId) -> Result<()> {
     ask(data_dir, &Request::Remove(node)).map(drop)
 }

@@ -36,8 +36,8 @@ pub struct Holds(Mutex<BTreeMap<NodeId, Hold>>);
 pub struct Sending<'a> {
     holds: &'a Holds,
     node: NodeId,
-    /// Set this to true once the node has received the snapshot. The Raft log entries are then retained even after this
-    /// guard is dropped.
+    /// Whether the Raft snapshot has reached the receiving node. The sender sets it. If true, the log entries after the
+    /// snapshot stay retained when this guard is dropped, so that the node can catch up.
     pub has_arrived: bool,
 }
 
@@ -58,9 +58,10 @@ impl Drop for Sending<'_> {
 }
 
 impl Holds {
-    /// Starts to retain the Raft log entries after index `after`, while a snapshot is sent to `node`. If the leader has
-    /// already stopped retaining entries for this node for lack of disk space, it does not resume before the returned guard
-    /// is dropped.
+    /// Retains the Raft log entries after index `after` while a snapshot is sent to `node`.
+    ///
+    /// The leader may already have given up on this node for lack of disk space. In that case, the returned guard retains
+    /// nothing.
     pub fn begin(&self, node: NodeId, after: u64) -> Sending<'_> {
         let mut all = lock(&self.0);
         let earlier = all.remove(&node);
@@ -86,8 +87,8 @@ impl Holds {
         all.get(&node).is_some_and(|hold| hold.is_abandoned)
     }
 
-    /// Stops retaining the Raft log entries that nodes have received since their snapshots. `matched` returns the index of
-    /// the last entry that a node has, or `None` if that node needs no retained entries any more.
+    /// Releases the retained Raft log entries that lagging nodes have received by now. The callback `matched` gives the
+    /// index of the last entry that a node has. If it gives `None`, all entries retained for that node are released.
     pub fn advance(&self, matched: impl Fn(NodeId) -> Option<u64>) {
         lock(&self.0).retain(|node, hold| {
             if hold.senders > 0 {
@@ -103,11 +104,11 @@ impl Holds {
         });
     }
 
-    /// Returns the index up to which the Raft log may be purged. This is `unneeded`, or a lower index if a node that is
-    /// catching up still needs those entries.
+    /// Returns the index up to which the Raft log may be purged without losing entries that a node needs to catch up. The
+    /// result is at most `unneeded`, the index that the caller wants to purge up to.
     ///
-    /// `forced` returns the last entry that must be removed for lack of disk space. If a node needs that entry, the leader
-    /// stops retaining entries for the node.
+    /// Disk space takes priority. `forced` returns the index up to which the log must be purged to free space. A node that
+    /// needs any of those entries is marked as abandoned and ignored.
     pub fn limit(&self, unneeded: u64, forced: impl Fn() -> u64) -> u64 {
         let mut limit = unneeded;
         for (node, hold) in lock(&self.0).iter_mut() {

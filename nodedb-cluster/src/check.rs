@@ -56,8 +56,8 @@ async fn fetch(shared: &Shared, node: NodeId, index: u64) -> io::Result<Vec<Tabl
     Err(io::Error::other("the leader has changed"))
 }
 
-/// Compares the table digests of all other nodes with this node's, for the `CHECK CLUSTER` entry at `index`. Returns the
-/// differences.
+/// Runs the comparison of `CHECK CLUSTER`, and returns where other nodes' table digests (row counts and hashes) differ
+/// from this node's. `index` identifies the Raft entry at which all nodes computed their digests.
 pub async fn compare(shared: &Shared, index: u64) -> io::Result<Vec<Difference>> {
     let own = fetch(shared, shared.id(), index).await?;
     let mut differences = Vec::new();

@@ -32,7 +32,7 @@ const POLL: Duration = Duration::from_millis(100);
 /// After a handover the node lets the others elect a leader for so long.
 const HANDOVER_PAUSE: Duration = Duration::from_secs(3);
 
-/// A command from the server to the Raft driver.
+/// A command from the server to the Raft driver, the task that connects the cores to Raft.
 pub enum Order {
     BeginTenure,
     /// Ends this node's tenure as leader, and asks another node to take over: the given node, or else the most suitable
@@ -79,7 +79,8 @@ impl Driver {
         }
     }
 
-    /// Runs until `orders` is closed.
+    /// Runs the loop that connects the cores to Raft: it proposes their WAL records and delivers committed entries to them.
+    /// It ends when `orders`, the channel of commands from the server, is closed.
     pub async fn run(mut self, mut orders: mpsc::Receiver<Order>) -> io::Result<()> {
         let (shared, wake) = (self.shared.clone(), self.link.ends().wake.clone());
         let woken = crate::watch::watch(wake.clone())?;

@@ -77,7 +77,7 @@ fn authority_parameters(cluster: u64) -> CertificateParams {
 }
 
 impl Identity {
-    /// Creates a new cluster authority, and the identity of a node in that cluster.
+    /// Creates the certificate authority of a new cluster, and issues the TLS identity of `node` from it.
     pub fn create(node: NodeId) -> io::Result<Identity> {
         let cluster = u64::from_le_bytes(random()?);
         let key = KeyPair::generate().map_err(invalid)?;
@@ -94,7 +94,7 @@ impl Identity {
         authority.issue(node)
     }
 
-    /// Issues an identity for another node of this cluster.
+    /// Issues a TLS certificate and key for another node, signed by this cluster's certificate authority.
     pub fn issue(&self, node: NodeId) -> io::Result<Identity> {
         let issue = || {
             let authority_key = KeyPair::try_from(&self.authority_key[..])?;
@@ -177,8 +177,8 @@ impl Token {
         decode(&URL_SAFE_NO_PAD.decode(text).ok()?).ok()
     }
 
-    /// Creates the TLS connector for a joining node. It has no client certificate, and trusts the nodes whose certificates
-    /// `authority` has signed. Returns `None` if that authority does not match the join token.
+    /// Creates the TLS connector for a joining node, without a client certificate. The connector trusts the CA certificate
+    /// `authority`. Returns `None` if that certificate does not match the join token.
     pub fn connector(&self, authority: &[u8]) -> Option<TlsConnector> {
         let is_own = hash(authority) == self.authority_hash;
         is_own.then(|| connector(authority, None).ok())?

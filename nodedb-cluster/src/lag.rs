@@ -22,7 +22,7 @@ struct Mark {
     made: Duration,
 }
 
-/// The committed entries that are not applied.
+/// Tracks the Raft entries that are committed but not yet applied, to measure replication lag.
 #[derive(Default)]
 pub struct Backlog {
     marks: VecDeque<Mark>,
@@ -34,7 +34,8 @@ pub struct Backlog {
 }
 
 impl Backlog {
-    /// Notes that the entries up to `index` are committed. `leader_ms` is the leader's clock at that entry, if it is known.
+    /// Records that the Raft entries up to `index` are committed as of `now`, for measuring replication lag. `leader_ms` is
+    /// the time of that entry by the leader's clock, if known.
     pub fn note(&mut self, index: u64, leader_ms: Option<u64>, now: Instant) {
         if index <= self.last_index {
             return;

@@ -32,16 +32,17 @@ const CEILING_MARGIN: u64 = 1 << 23;
 /// The payload of an entry in the Raft log.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum Command {
-    /// Begins a leader's tenure. `tenure` is its random id.
+    /// The Raft entry that begins a leader's tenure. `tenure` is a random id for the tenure, and `ceiling` is the initial
+    /// upper bound on the leader's commit clock.
     Begin { tenure: u64, ceiling: u64 },
     Step {
         tenure: u64,
         /// The entry's sequence number within the leader's tenure, from 1.
         number: u64,
-        /// The ceiling of the leader's commit clock. The next leader's timestamps start above it. See
-        /// [`Clock::set_ceiling`].
+        /// The upper bound on this leader's commit clock. The next leader starts above it, so that commit timestamps keep
+        /// increasing after a failover. See [`Clock::set_ceiling`].
         ceiling: u64,
-        /// The closed timestamp: earlier Raft entries contain all commits up to this timestamp, including their outcomes.
+        /// The closed timestamp. Every commit up to this timestamp is fully recorded in earlier Raft entries.
         closed: u64,
         body: Body,
     },
@@ -49,9 +50,10 @@ pub enum Command {
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum Body {
-    /// WAL records, one after the other. There may be none.
+    /// The WAL records that this Raft entry replicates, concatenated. The buffer may be empty.
     Records(Blob),
-    /// A `CHECK CLUSTER` entry, which makes every node compute the digests of its rows.
+    /// The Raft entry of a `CHECK CLUSTER`. It makes every node count and hash its rows at the same log position, so that
+    /// the nodes can be compared.
     Check,
 }
 
@@ -74,14 +76,14 @@ pub struct Sequence {
 /// Faults to inject into a cluster node, to prove that the tests detect such bugs.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Faults {
-    /// Tells the cores that an entry is committed as soon as it is proposed, before a quorum has it.
+    /// A fault for tests: tells the cores that a Raft entry is committed as soon as it is proposed, before a quorum has it.
     pub answer_before_quorum: bool,
-    /// Applies Raft entries without checking their leader tenure and sequence number. Only a new Raft term then ends a
-    /// tenure.
+    /// A fault for tests: skips the check that each Raft entry has the expected leader and sequence number. With this
+    /// fault, a leader also steps down only when a new Raft term begins.
     pub ignore_numbers: bool,
-    /// Makes a leader answer requests without checking its lease, so it does not know whether a majority still follows it.
+    /// A fault for tests: the leader answers requests without checking its lease, even though it may have been replaced.
     pub no_lease_check: bool,
-    /// Delivers no entries to the cores, so that they lag.
+    /// A fault for tests: the node delivers no Raft entries to its cores, so its data falls behind the cluster's.
     pub feed_nothing: bool,
 }
 
@@ -120,8 +122,8 @@ pub struct Link {
     ends: RaftEnds,
     clock: Arc<Clock>,
     pub faults: Faults,
-    /// The size in bytes at which a Raft entry is proposed even though an earlier one is still in flight. The default is
-    /// [`EAGER_BYTES`]. A test can change it to get more entries in flight.
+    /// The number of queued WAL bytes at which the leader proposes a new Raft entry, even if the previous entry is not
+    /// committed yet. The default is [`EAGER_BYTES`]. Tests change it to get more entries in flight.
     pub eager_bytes: usize,
     sequence: Sequence,
     tenure: Option<Tenure>,
@@ -137,7 +139,8 @@ pub struct Link {
     checked: Checked,
 }
 
-/// The newest timestamp up to which the leader's cores have applied all commits.
+/// Returns the leader's closed timestamp: the newest timestamp up to which its cores have applied all commits. `low`
+/// holds the low-water mark of each core.
 pub fn closed_timestamp(clock: &Clock, low: &[Arc<LowMark>]) -> CommitTs {
     // The clock comes first: a core lowers its mark before it takes a timestamp.
     let now = clock.now().0;
@@ -190,8 +193,8 @@ impl Link {
         self.applied
     }
 
-    /// Returns the Raft index after which delivery to the cores would resume following a restart. The cores would not need
-    /// the entries up to this index again.
+    /// Returns the Raft index up to which the cores no longer need the log. After a restart, delivery resumes with the
+    /// next entry.
     pub fn resumable(&self) -> u64 {
         self.resumable
     }
@@ -201,7 +204,7 @@ impl Link {
         self.closed
     }
 
-    /// Whether this link has proposed the Raft entry that begins its tenure as leader.
+    /// Whether this node has proposed the Raft entry that begins its tenure as leader. The entry may not be committed yet.
     pub fn has_tenure(&self) -> bool {
         self.tenure.is_some()
     }
@@ -222,14 +225,14 @@ impl Link {
         self.ends.proposals.iter().any(|ring| !ring.is_empty())
     }
 
-    /// Whether the cores can take another entry.
+    /// Whether another committed Raft entry can be delivered to the cores now.
     pub fn has_room(&self) -> bool {
         self.unapplied_bytes < UNAPPLIED_BYTES_MAX
             && self.ends.deliveries.iter().all(|ring| !ring.is_full())
     }
 
-    /// Delivers the next committed entry to the cores. `command` is `None` for an entry that is internal to Raft.
-    /// [`Link::has_room`] must hold.
+    /// Delivers the next committed Raft entry to the cores. `command` is the entry's payload, or `None` if the entry is
+    /// internal to Raft. Panics unless [`Link::has_room`] returns true.
     pub fn feed(&mut self, index: u64, command: Option<&Command>) {
         assert_eq!(index, self.fed + 1, "entries are fed in order");
         assert!(self.has_room(), "the caller checked for room");
@@ -406,8 +409,10 @@ impl Link {
         self.tenure.iter_mut().for_each(|t| t.wants_check = true);
     }
 
-    /// Collects the messages that the cores have sent, until they fill one Raft entry. Returns the digests of a `CHECK
-    /// CLUSTER` once all cores have sent theirs.
+    /// Reads the cores' messages, and buffers their proposed WAL records for the next Raft entry until that entry is full.
+    ///
+    /// A message can also carry table digests for `CHECK CLUSTER`. Returns these digests once every core has sent its own,
+    /// and otherwise `None`.
     pub fn gather(&mut self) -> Option<Checked> {
         let mut complete = None;
         let mut has_taken = true;
@@ -499,7 +504,7 @@ impl Link {
     }
 }
 
-/// Bytes that serde copies as a whole, and that clones share.
+/// A byte buffer that is cheap to clone. Serde encodes it as one block instead of byte by byte.
 #[derive(Clone, Default, PartialEq, Eq)]
 pub struct Blob(pub bytes::Bytes);
 

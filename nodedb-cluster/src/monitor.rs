@@ -181,7 +181,8 @@ async fn change(shared: &Shared, change: ChangeMembers<NodeId, BasicNode>) -> bo
     shared.raft().change_membership(change, false).await.is_ok()
 }
 
-/// Removes a voter or a learner. False if this node has lost the lead meanwhile.
+/// Removes `node` from the cluster, whether it is a Raft voter or a learner. Returns false if the local node stopped
+/// being the leader during the call.
 pub async fn remove(shared: &Shared, node: NodeId) -> bool {
     let nodes = BTreeSet::from([node]);
     let is_voter = shared.members().iter().any(|m| m.id == node && m.is_voter);

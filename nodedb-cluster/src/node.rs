@@ -45,7 +45,8 @@ pub struct ClusterConfig {
     pub faults: Faults,
 }
 
-/// The running Raft thread. Its methods block. The server calls them from the thread that opens and closes the cores.
+/// The server's handle for controlling the Raft thread. Its methods block. The server calls them from the thread that
+/// starts and stops the cores.
 pub struct Cluster {
     handle: Handle,
     driver: Option<tokio::task::JoinHandle<()>>,
@@ -86,7 +87,8 @@ pub fn failure(error: &io::Error) -> Failure {
     }
 }
 
-/// Opens the log, and completes the installation of a snapshot that a crash has interrupted.
+/// Opens the Raft log of a data directory. If a crash interrupted the installation of a Raft snapshot, this also
+/// finishes the installation.
 pub fn open_log(data_dir: &Path) -> io::Result<RaftLog> {
     let log = RaftLog::open(&data_dir.join(crate::FOLDER))?;
     snapshot::complete(data_dir, &log)?;
@@ -302,17 +304,17 @@ impl Handle {
         self.shared.id()
     }
 
-    /// The members, as this node knows them.
+    /// Returns the cluster's members, with the latest information that this node has about each.
     pub fn nodes(&self) -> Vec<NodeInfo> {
         describe(self.shared.members())
     }
 
-    /// Returns the leader's id, or `None` unless the leader is another node that is reachable.
+    /// Returns the id of the cluster's leader. Returns `None` if the leader is unknown, is unreachable, or is this node.
     pub fn leader(&self) -> Option<NodeId> {
         self.shared.view.borrow().leader
     }
 
-    /// Waits until [`Handle::leader`] no longer returns `leader`.
+    /// Waits until the node `leader` stops being the leader or becomes unreachable, as reported by [`Handle::leader`].
     pub async fn leader_lost(&self, leader: NodeId) {
         let mut view = self.shared.view.subscribe();
         // The sender lives as long as `self`.
@@ -336,18 +338,19 @@ impl Handle {
         CommitTs(self.shared.progress.closed.load(Ordering::SeqCst))
     }
 
-    /// Returns an upper bound on the commit timestamps in all Raft entries that were committed since this node started.
+    /// Returns an upper bound on the cluster's commit timestamps. It covers the Raft entries committed since this node
+    /// started.
     pub fn ceiling(&self) -> CommitTs {
         CommitTs(self.shared.progress.ceiling.load(Ordering::SeqCst))
     }
 
-    /// Opens a connection that carries a client's bytes to a leader.
+    /// Opens a connection to the leader, over which this follower relays the traffic of one client.
     pub async fn dial_relay(&self, leader: NodeId) -> io::Result<Stream> {
         self.shared.connect(leader, Purpose::Relay).await
     }
 
-    /// Accepts a connection from [`Handle::dial_relay`], and returns it with the peer's node id. Fails unless the peer is a
-    /// reachable member.
+    /// Accepts a connection on which a follower relays one of its clients (see [`Handle::dial_relay`]). Returns the stream
+    /// and the follower's node id. Fails unless the follower is a reachable cluster member.
     pub async fn accept_relay(&self, socket: TcpStream) -> io::Result<(Stream, NodeId)> {
         match wire::within(wire::CONNECT_MAX, serve::greet(&self.shared, socket)).await? {
             (stream, Hello::Member { node, .. })
@@ -402,7 +405,8 @@ impl Handle {
         }
     }
 
-    /// Compares the rows of all nodes with those of this leader. Commits wait while the leader hashes its own rows.
+    /// Runs `CHECK CLUSTER` on the leader: compares every other node's rows with its own, and returns the differences.
+    /// Commits wait while the leader hashes its rows.
     pub async fn check(&self) -> Result<Vec<Difference>> {
         let own = self.clone();
         let check = async move {

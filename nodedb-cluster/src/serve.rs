@@ -79,8 +79,8 @@ async fn open(
     Ok(None)
 }
 
-/// Performs the accepting side of the handshake. If it returns a [`Hello::Member`], the peer's certificate has proved that
-/// identity.
+/// Performs the TLS handshake on an incoming cluster connection, and reads the peer's first message. If that is a
+/// [`Hello::Member`], its node id has been verified against the peer's certificate.
 pub async fn greet(shared: &Shared, socket: TcpStream) -> io::Result<(Stream, Hello)> {
     let mut stream = shared.tls.1.accept(socket).await?;
     let hello = wire::receive(&mut stream, GREETING_BYTES_MAX).await?;

@@ -41,7 +41,7 @@ fn progress(data_dir: &Path) -> PathBuf {
     data_dir.join(crate::FOLDER).join("incoming-progress")
 }
 
-/// Whether a transfer can be resumed.
+/// Whether the data directory holds a partly received Raft snapshot whose transfer can be resumed.
 pub fn is_resumable(data_dir: &Path) -> bool {
     progress(data_dir).exists()
 }
@@ -61,7 +61,8 @@ pub fn discard(data_dir: &Path) -> io::Result<()> {
 }
 
 impl Staging {
-    /// Starts or resumes receiving a transfer. Files left by a different transfer are removed.
+    /// Starts or resumes receiving a Raft snapshot. `transfer` is the id of the snapshot transfer. Files left by a transfer
+    /// with another id are removed.
     pub fn open(data_dir: PathBuf, transfer: u64) -> io::Result<Staging> {
         let saved = read_file::<Staged>(&progress(&data_dir)).ok();
         let saved = saved.filter(|saved| saved.transfer == transfer);
@@ -81,7 +82,7 @@ impl Staging {
         })
     }
 
-    /// Writes the next piece.
+    /// Writes the next received piece of a Raft snapshot to its staging file.
     pub fn write(&mut self, piece: FilePiece) -> io::Result<()> {
         let (name, bytes) = (piece.name, piece.bytes.0);
         if self.open.as_ref().is_none_or(|(open, _)| *open != name) {
@@ -121,14 +122,15 @@ impl Staging {
         File::open(self.data_dir.join(crate::FOLDER))?.sync_all()
     }
 
-    /// Makes the pieces so far durable. A later attempt continues after them.
+    /// Syncs the Raft snapshot pieces received so far to disk. If the transfer is interrupted, it resumes after them.
     pub fn save(&mut self) -> io::Result<()> {
         self.unsynced = 0;
         self.sync_all()?;
         write_file(&progress(&self.data_dir), &self.staged)
     }
 
-    /// Makes all pieces durable. The transfer cannot be resumed after this, because its files may be moved.
+    /// Syncs a fully received Raft snapshot to disk. The transfer cannot be resumed afterwards, because installing the
+    /// snapshot moves its files.
     pub fn finish(&mut self) -> io::Result<()> {
         self.sync_all()?;
         forget_progress(&self.data_dir)

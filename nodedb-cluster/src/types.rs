@@ -27,7 +27,8 @@ pub type Vote = VoteOf<Types>;
 /// A position in the Raft log, with the cluster's metadata as of that entry, such as its members.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Position {
-    /// The id of the log entry. `None` on a node that has joined and has no data yet.
+    /// The id of the Raft log entry at this position. `None` on a node that has just joined the cluster and has no data
+    /// yet.
     pub log_id: Option<LogId>,
     pub members: Arc<Members>,
     /// The highest node id that was ever assigned.
@@ -41,8 +42,8 @@ impl Position {
         self.log_id.map_or(0, |id| id.index)
     }
 
-    /// Fails with `InvalidData` unless `entry` can follow this position: it has the next index, and no earlier term. Entries
-    /// come from the disk and from other nodes, so this is not an assertion.
+    /// Checks that `entry` can directly follow this position. It must have the next index, and the same or a higher term.
+    /// Otherwise this fails with `InvalidData`. It does not panic, because entries come from disk or the network.
     pub fn check_next(&self, entry: &Entry) -> io::Result<()> {
         let index = self.index() + 1;
         if entry.log_id.index != index {
@@ -57,7 +58,8 @@ impl Position {
         Ok(())
     }
 
-    /// Advances the position to `entry`, the next entry of the log. The caller must update `sequence`.
+    /// Advances this position to `entry`, the next entry of the Raft log, and applies any membership change in it. The
+    /// field `sequence` is left for the caller to update.
     pub fn advance(&mut self, entry: &Entry) {
         self.log_id = Some(entry.log_id);
         if let EntryPayload::Membership(members) = &entry.payload {
@@ -80,7 +82,7 @@ impl Position {
     }
 }
 
-/// Appends a value in postcard's encoding.
+/// Serializes `value` with the `postcard` crate, appends the bytes to `out`, and returns `out`.
 pub fn encode<T: Serialize>(value: &T, out: Vec<u8>) -> Vec<u8> {
     postcard::to_extend(value, out).expect("all sequences have a length")
 }
@@ -89,7 +91,7 @@ pub fn decode<T: serde::de::DeserializeOwned>(bytes: &[u8]) -> io::Result<T> {
     postcard::from_bytes(bytes).map_err(invalid)
 }
 
-/// The error for bytes that are damaged, or that another program has sent.
+/// Creates the I/O error for data that is corrupt or is not in the cluster's format. `what` describes the problem.
 pub fn invalid(what: impl std::fmt::Display) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, what.to_string())
 }

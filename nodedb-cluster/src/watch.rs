@@ -8,7 +8,7 @@ use nodedb_bridge::wake::Wake;
 use tokio::io::Interest;
 use tokio::io::unix::AsyncFd;
 
-/// Keeps the eventfd open for as long as Tokio watches it.
+/// A wake-up handle whose eventfd is registered with Tokio. It keeps the eventfd open during the registration.
 pub struct Watched(Arc<Wake>);
 
 impl AsRawFd for Watched {
@@ -17,7 +17,7 @@ impl AsRawFd for Watched {
     }
 }
 
-/// Registers the eventfd with the runtime that this is called in.
+/// Registers the eventfd of `wake` with the current Tokio runtime, so that an async task can wait for wake-ups.
 pub fn watch(wake: Arc<Wake>) -> io::Result<AsyncFd<Watched>> {
     // SAFETY: the descriptor stays open and the same for as long as `Watched` lives, and is dropped
     // with the registration.

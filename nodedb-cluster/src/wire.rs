@@ -24,7 +24,7 @@ const VERSION: u16 = 3;
 /// The Raft group. All shards belong to one.
 const GROUP: u16 = 0;
 
-/// The maximum size of a message from a member, in bytes.
+/// The maximum size of a network message from another cluster node, in bytes.
 pub const MESSAGE_BYTES_MAX: usize = 64 << 20;
 pub const GREETING_BYTES_MAX: usize = 4 << 10;
 /// The timeout for opening a connection, including its handshake.
@@ -36,17 +36,19 @@ pub type Stream = TlsStream<TcpStream>;
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[repr(u8)]
 pub enum Purpose {
-    /// A joining node fetches the certificate of the cluster's authority, without TLS.
+    /// A joining node fetches the cluster's CA certificate. This connection does not use TLS.
     Authority = 1,
     Requests = 2,
-    /// The connection relays the bytes of a client.
+    /// A follower uses the connection to relay one client's traffic to the leader.
     Relay = 3,
 }
 
-/// The first message over TLS.
+/// The first message on a connection to a cluster node, after the TLS handshake. The sender either identifies itself as
+/// a member or asks to join.
 #[derive(Clone, Serialize, Deserialize)]
 pub enum Hello {
-    /// The greeting of a cluster member. `address` is where the node listens; the command `ndb cluster` sends none.
+    /// Identifies the sender as a cluster member. `address` is where the sender listens. It is `None` if the sender is the
+    /// `ndb cluster` command.
     Member {
         node: NodeId,
         address: Option<String>,
@@ -74,7 +76,7 @@ pub struct Status {
     /// The ids of the collections that the node has set aside because it cannot use them. `None` while the node loads its
     /// data.
     pub set_aside: Option<Vec<u32>>,
-    /// The index of the last committed entry in the node's log.
+    /// The index of the last committed entry in the reporting node's Raft log.
     pub committed: u64,
     pub applied: u64,
     /// How far the node's cores are behind the cluster, in milliseconds.
@@ -83,7 +85,8 @@ pub struct Status {
     pub version: String,
 }
 
-/// The digest of a table in one shard: the shard, the collection, the shard's LSN, the number of rows and their hash.
+/// A summary of one table's rows in one shard, which `CHECK CLUSTER` compares between nodes. The fields are the shard
+/// id, the table id, the shard's LSN, the row count and the hash of the rows.
 pub type TableDigest = (u16, u32, u64, u64, u64);
 
 #[derive(Serialize, Deserialize)]
@@ -92,8 +95,8 @@ pub enum Request {
     Vote(VoteRequest<Types>),
     PreVote(VoteRequest<Types>),
     TransferLeader(TransferLeaderRequest<Types>),
-    /// Starts a snapshot transfer. The receiver answers with [`Response::Staged`]. Then the [`Piece`]s follow, and the
-    /// final response.
+    /// Starts the transfer of a Raft snapshot. The receiver answers with [`Response::Staged`], which says how many pieces
+    /// it already has. The sender then sends the remaining [`Piece`]s and waits for a final response.
     Snapshot(Transfer),
     /// Tells the receiver that it cannot catch up. The leader has no disk space to keep the log entries that follow the
     /// receiver's snapshot.
@@ -102,12 +105,13 @@ pub enum Request {
     /// Asks the leader for a timestamp at or above all acknowledged commits. The reply also has the Raft index that a
     /// follower must apply before it can read at that timestamp.
     ReadPoint,
-    /// Asks for the table digests that the `CHECK CLUSTER` entry with this index has produced.
+    /// Asks a node for the row counts and hashes of its tables, for `CHECK CLUSTER`. The number is the index of the Raft
+    /// entry that started the check.
     Digests(u64),
     Nodes,
     Remove(NodeId),
     Transfer(Option<NodeId>),
-    /// Gives the superuser this password.
+    /// Asks to change the superuser's password to the given string.
     SetPassword(String),
 }
 
@@ -116,7 +120,8 @@ pub enum Response {
     Append(AppendEntriesResponse<Types>),
     Vote(VoteResponse<Types>),
     TransferLeader(TransferLeaderResponse<Types>),
-    /// The number of pieces of this snapshot that the receiver already has.
+    /// The reply to the start of a Raft snapshot transfer. It holds the number of pieces that the receiver already has, so
+    /// that an interrupted transfer can resume after them.
     Staged(u64),
     Snapshot(SnapshotResponse<Types>),
     Status(Status),
@@ -128,11 +133,11 @@ pub enum Response {
     Nodes(Vec<Member>),
     Joined(Box<Identity>),
     Done,
-    /// The sender must repeat the request. If a node is given, the request goes to that node, and otherwise to the same
-    /// node again.
+    /// Tells the requester to try again. It holds the id and address of the node to ask instead, or `None` to ask the same
+    /// node.
     Retry(Option<(NodeId, String)>),
     Refused(String),
-    /// The sender is no longer a member.
+    /// The node that sent the request has been removed from the cluster.
     Removed,
 }
 
@@ -148,7 +153,7 @@ pub struct Member {
     pub is_reachable: bool,
 }
 
-/// A snapshot that is being sent.
+/// Describes a Raft snapshot that the leader sends to another node, including its log position and its size.
 #[derive(Clone, Serialize, Deserialize)]
 pub struct Transfer {
     /// The random id of the transfer. It stays the same when the transfer is resumed.
@@ -158,7 +163,7 @@ pub struct Transfer {
     pub bytes: u64,
 }
 
-/// Bytes of a file of a snapshot.
+/// A chunk of one data file, sent as part of a Raft snapshot.
 #[derive(Serialize, Deserialize)]
 pub struct FilePiece {
     /// The file's path, relative to the data directory.
@@ -167,20 +172,20 @@ pub struct FilePiece {
     pub bytes: Blob,
 }
 
-/// A part of a snapshot.
+/// One message of a Raft snapshot transfer: either a chunk of a file, or the end marker.
 #[derive(Serialize, Deserialize)]
 pub enum Piece {
     File(FilePiece),
     End,
 }
 
-/// Fails with `TimedOut` if the work takes too long.
+/// Awaits `work` with the timeout `most`. Fails with `TimedOut` if the timeout expires.
 pub async fn within<T>(most: Duration, work: impl Future<Output = io::Result<T>>) -> io::Result<T> {
     // reason: a partition drops packets without a word.
     tokio::time::timeout(most, work).await?
 }
 
-/// Opens a connection and says what it is for.
+/// Opens a TCP connection to the cluster node at `address`, and sends `purpose` to tell it what the connection is for.
 pub async fn dial(address: &str, purpose: Purpose) -> io::Result<TcpStream> {
     let mut socket = TcpStream::connect(address).await?;
     socket.set_nodelay(true)?;
@@ -208,7 +213,7 @@ pub async fn read_purpose(socket: &mut TcpStream) -> io::Result<Purpose> {
     purpose.ok_or_else(|| invalid("the peer requested an unknown connection type"))
 }
 
-/// Opens a connection to the node with this name, and greets it.
+/// Opens a TLS connection to the node `name` at `address`, and sends `hello`.
 pub async fn connect(
     connector: &TlsConnector,
     address: &str,

@@ -20,7 +20,7 @@ use crate::node::Worker;
 
 /// A job that the node runs in the background on its own behalf.
 pub trait BackgroundJob: Send {
-    /// Makes one pass. Between its transactions it must check [`JobContext::must_stop`].
+    /// Runs the background job once. An implementation must check [`JobContext::must_stop`] between its transactions.
     fn run<'a>(&'a mut self, context: &'a JobContext) -> LocalBoxFuture<'a, Result<()>>;
 }
 
@@ -41,12 +41,13 @@ impl JobContext {
         }
     }
 
-    /// Whether the run must end early, because the scheduler or the node stops.
+    /// Whether the background job must end its current run early, because the scheduler or the node is shutting down.
     pub fn must_stop(&self) -> bool {
         self.stop.load(Ordering::Relaxed) || self.worker.node.shutdown.has_begun()
     }
 
-    /// Starts a task that outlives this run. It must check [`JobContext::must_stop`] too, and end when the node stops.
+    /// Starts a task that may continue after the current run of the background job has ended. The task must check
+    /// [`JobContext::must_stop`], and end when the node stops.
     pub fn spawn<F>(&self, task: impl FnOnce(JobContext) -> F + Send + 'static) -> Result<()>
     where
         F: Future<Output = ()> + 'static,
@@ -118,7 +119,7 @@ pub type JobTask = Box<dyn FnOnce(Rc<Worker>) -> LocalBoxFuture<'static, ()> + S
 /// A function that passes a run of a background job to a worker.
 pub type Spawn = Box<dyn Fn(JobTask) -> Result<()> + Send + Sync>;
 
-/// Holds the jobs, with their state between runs.
+/// Runs the node's background jobs by name. It owns the jobs, so each keeps its state from one run to the next.
 pub struct JobRunner {
     jobs: HashMap<&'static str, Arc<Mutex<Box<dyn BackgroundJob>>>>,
     spawn: Arc<Spawn>,
@@ -130,7 +131,8 @@ impl JobRunner {
         JobRunner { jobs, spawn }
     }
 
-    /// Adds a job and returns the work that runs it once. Panics if the name is taken.
+    /// Registers a background job under `name`. Returns a `Work` value that can be scheduled to run the job once. Panics if
+    /// the name is taken.
     pub fn add(&mut self, name: &'static str, job: Box<dyn BackgroundJob>) -> Work {
         let other = self.jobs.insert(name, Arc::new(Mutex::new(job)));
         assert!(other.is_none(), "two background jobs are named {name}");

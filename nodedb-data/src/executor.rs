@@ -186,7 +186,7 @@ impl Executor {
         self.tasks() < TASKS_MAX / 2
     }
 
-    /// Tasks that panicked so far.
+    /// The number of tasks on this core that have panicked so far.
     pub fn panics(&self) -> u64 {
         self.panics
     }
@@ -196,7 +196,7 @@ impl Executor {
         self.failure.take()
     }
 
-    /// True when `run` has something to poll.
+    /// Whether any task is ready to run.
     pub fn has_ready(&self) -> bool {
         !self.queue.is_empty()
             || !self.spawned.borrow().is_empty()
@@ -227,8 +227,8 @@ impl Executor {
         self.poll(slot);
     }
 
-    /// Polls the ready tasks, and the tasks that they wake, for a few rounds or until the budget is spent. Calls `between`
-    /// after each round. Returns true if it did any work.
+    /// Polls the runnable tasks in rounds, so that a task woken by another can run in the same turn. Stops after a few
+    /// rounds or when `budget` is used up. Calls `between` after each round. Returns true if it did any work.
     pub fn run(&mut self, budget: &Budget, mut between: impl FnMut()) -> bool {
         self.start_spawned();
         let is_behind = !self.queue.is_empty();
@@ -373,7 +373,8 @@ impl Signal {
         !self.waiting.borrow().is_empty()
     }
 
-    /// Waits for the first `notify` after this call (not after the first poll).
+    /// Returns a future that completes at the next `notify`. A notification counts even if it comes before the future is
+    /// first polled.
     pub fn wait(&self) -> impl Future<Output = ()> + '_ {
         let since = self.generation.get();
         let mut registered = false;
@@ -414,7 +415,7 @@ impl Timers {
         }
     }
 
-    /// The next deadline.
+    /// The earliest time at which a sleeping task must be woken, in nanoseconds. `None` if no task has a deadline.
     pub fn next_ns(&self) -> Option<u64> {
         self.waiting
             .borrow()
@@ -432,7 +433,7 @@ impl Timers {
     }
 }
 
-/// The future that [`Timers::until`] returns.
+/// A future that makes a task sleep until a deadline. [`Timers::until`] creates it.
 pub struct Sleep<'a> {
     timers: &'a Timers,
     at_ns: Option<u64>,

@@ -121,7 +121,8 @@ async fn has_content(io: &IoHandle, path: &Path) -> Result<bool, IoError> {
     Ok(bytes? > 0)
 }
 
-/// Returns the files that the inventory lists but that are absent or empty.
+/// Returns the WAL and shard files that must exist, according to the data directory's inventory, but are absent or
+/// empty.
 pub async fn missing(io: &IoHandle, data_dir: &Path) -> Result<Vec<PathBuf>, IoError> {
     let mut missing = Vec::new();
     for file in list(io, data_dir).await? {

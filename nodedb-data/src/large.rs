@@ -38,12 +38,15 @@ const AHEAD_SHARE: usize = 16;
 /// Longest pause between two looks at the memory or the client, nanoseconds.
 const PAUSE_NS_MAX: u64 = 16 * POLL_NS;
 
-/// The purpose for which an out-of-line value is read.
+/// Says whether a large (out-of-line) value is read for a reply or for an expression. The two uses need different
+/// amounts of memory.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Purpose {
-    /// The value is sent to the requester, which may hold it in memory until the next value arrives.
+    /// The out-of-line value is read to be sent in a reply. The receiver may keep it in memory until the next value
+    /// arrives.
     Send,
-    /// The value is the input of an expression, which may copy it. The value is released after the evaluation.
+    /// The out-of-line value is read to evaluate an expression, which may copy it. Its memory is freed after the
+    /// evaluation.
     Compute,
 }
 
@@ -65,8 +68,8 @@ impl LargeBytes {
         charged.map(|()| large)
     }
 
-    /// Takes ownership of a buffer without charging it to the statement's memory account. The sender of the buffer has
-    /// already been charged for it.
+    /// Wraps a large buffer without counting it against the statement's memory limit. Use it for a buffer that was already
+    /// counted before it was sent to this core.
     pub fn uncharged(task: Task<'_>, bytes: Vec<u8>) -> LargeBytes {
         let offload = task.host.offload().cloned();
         LargeBytes {
@@ -96,8 +99,10 @@ impl Drop for LargeBytes {
     }
 }
 
-/// Reads piece number `at` of a large row's out-of-line values, and passes it to `see`. `place` is the location of these
-/// values. Fails with 72000 if they have been freed.
+/// Reads one piece of a large row and passes it to `see`.
+///
+/// A large row stores its long values out of line, in numbered pieces. `place` locates the row's pieces, and `at` is
+/// the piece number. Fails with 72000 if the pieces have been freed.
 pub async fn read_piece<T>(
     rows: &dyn Rows,
     budget: &Budget,
@@ -282,9 +287,9 @@ impl Task<'_> {
             .await
     }
 
-    /// Fills in the out-of-line values of a one-row batch that was built from `stub` (a row whose long values are stored
-    /// out of line). The values replace NULL placeholders. For each column of the batch, `inputs` names the row's column
-    /// that it comes from, if any.
+    /// Loads a large row's out-of-line values into a one-row batch, replacing their NULL placeholders.
+    ///
+    /// `stub` is the inline part of the row. `inputs` maps each batch column to its source column in the row, if any.
     pub async fn complete(
         self,
         rows: &dyn Rows,
@@ -321,8 +326,10 @@ impl Task<'_> {
             .map_err(|error| Failure::internal(format!("a large row: {error}")))
     }
 
-    /// Builds a one-row batch from `stub` (a row whose long values are stored out of line), and reads in the out-of-line
-    /// values that it needs. `inputs` selects the columns or document fields, and `named` has the name and type of each.
+    /// Builds a one-row batch from a large row, loading out-of-line values as needed.
+    ///
+    /// `stub` is the inline part of the row. `inputs` selects the columns or document fields, and `named` gives their
+    /// names and types.
     pub async fn batch_of(
         self,
         rows: &dyn Rows,

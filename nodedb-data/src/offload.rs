@@ -17,21 +17,23 @@ use nodedb_types::{CoreId, Failure, Result, SqlState, budget};
 
 use crate::pace::Budget;
 
-/// The interval at which a task polls for the result of offloaded work, in nanoseconds.
+/// How often a task checks whether the work that it handed to another thread has finished, in nanoseconds.
 pub const POLL_NS: u64 = 1_000_000;
 
-/// The receiver of a request's reply.
+/// The receiver of a core's reply, as a task on the core sees it. The task can ask whether the receiver is keeping up
+/// with the reply.
 pub trait Requester {
     fn is_cancelled(&self) -> bool;
 
     /// Whether the requester has reply frames that it has not read yet.
     fn has_backlog(&self) -> bool;
 
-    /// Whether the requester has waited for a reply frame since the last call.
+    /// Whether the requester is idle: it has waited for a reply frame since the last call. A task that is short of memory
+    /// uses this to decide how long to keep waiting for it.
     fn probe(&self) -> bool;
 }
 
-/// The context that a long computation needs on a core: the host, the statement and the requester.
+/// The context of a long computation on a core. It is used to offload work and to check for cancellation.
 #[derive(Clone, Copy)]
 pub struct Task<'a> {
     pub host: &'a dyn Host,
@@ -56,8 +58,9 @@ impl Task<'_> {
         Box::pin(self.offload(move || expression.evaluate(&batch))).await?
     }
 
-    /// Runs `work` on another thread and waits for it. The outer error means that the request has ended. The inner result
-    /// is that of `work`.
+    /// Runs `work` on another thread and waits for its result.
+    ///
+    /// The inner `Result` comes from `work`. An outer error means that the request has ended, for example by a timeout.
     pub async fn offload<T: Send + 'static>(
         self,
         work: impl FnOnce() -> Result<T> + Send + 'static,
@@ -91,7 +94,7 @@ impl Task<'_> {
         }
     }
 
-    /// Frees a large value on another thread.
+    /// Drops `value` on another thread, so that freeing a lot of memory does not stall the core.
     pub fn discard(self, value: impl Send + 'static) {
         if let Some(offload) = self.host.offload() {
             offload.discard(value);
@@ -99,8 +102,9 @@ impl Task<'_> {
     }
 }
 
-/// A computation of a row's new version that is waiting to move to another thread. It holds the [`RowRewrite`], the current
-/// row, and the row that an upsert proposes, if any.
+/// A slow row update that is waiting to be computed on another thread.
+///
+/// The fields are the [`RowRewrite`], the current row and, for an upsert, the proposed row.
 pub type Pending = (Arc<dyn RowRewrite>, Arc<[u8]>, Option<Box<[u8]>>);
 
 /// Computes the new version of a row for a write, and moves slow computations to another thread.
@@ -115,8 +119,10 @@ pub struct Rewriter {
 }
 
 impl Rewriter {
-    /// Computes the new version of the row `current`. If that takes too long or involves a large value, the computation is
-    /// left pending and [`Rewrite::Keep`] is returned as a placeholder. See [`Rewriter::is_pending`].
+    /// Applies the update `with` to the row `current`. For an upsert, `proposed` is the row that was to be inserted.
+    ///
+    /// An update that is slow or involves a large value is not computed here. The call then returns [`Rewrite::Keep`] as a
+    /// placeholder, [`Rewriter::is_pending`] becomes true, and the caller must run the update on another thread.
     pub fn rewrite(
         &mut self,
         with: &Arc<dyn RowRewrite>,
@@ -158,8 +164,9 @@ impl Rewriter {
         self.pending.take()
     }
 
-    /// Stores the new version of the row `current`, which another thread has computed. A large new row is given as a stub
-    /// (a row whose long values are stored out of line).
+    /// Saves the result of a row update that was computed on another thread. `current` is the row before the update.
+    ///
+    /// If the new row is large, its long values must already be stored out of line.
     pub fn resolve(&mut self, current: Arc<[u8]>, result: Result<Rewrite>) {
         self.known = Some((current, result));
     }
@@ -170,7 +177,8 @@ pub fn is_inline(row: &[u8]) -> bool {
     row.len() <= ROW_BYTES_MAX && !is_stub(row)
 }
 
-/// Whether the array is too large to process within one turn.
+/// Whether an Arrow array uses more than `ROW_BYTES_MAX` bytes of memory, which is too much for a core to process in
+/// one turn.
 pub fn is_large(array: &ArrayRef) -> bool {
     array.get_buffer_memory_size() > ROW_BYTES_MAX
 }
@@ -187,12 +195,13 @@ pub trait Host {
     /// The CPU time of this thread, in nanoseconds.
     fn cpu_ns(&self) -> u64;
 
-    /// Returns the threads that run computations that are too long for a turn. Returns `None` in a simulation.
+    /// Returns the thread pool for slow computations, or `None` in a simulation.
     fn offload(&self) -> Option<&Offload> {
         None
     }
 
-    /// Sleeps until [`Host::monotonic_ns`] reaches `at_ns`. A host that does not offload work may return at once.
+    /// Sleeps until [`Host::monotonic_ns`] reaches `at_ns`. Tasks use it to wait for work on other threads, so an
+    /// implementation without such threads may return at once.
     fn sleep_until(&self, _at_ns: u64) -> Pin<Box<dyn Future<Output = ()> + '_>> {
         Box::pin(std::future::ready(()))
     }

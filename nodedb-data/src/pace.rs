@@ -10,38 +10,42 @@ use std::fmt;
 use std::future::poll_fn;
 use std::task::{Context, Poll, Waker};
 
-/// The work units that one turn may spend: 50 microseconds at 100 ns per unit. The fixed overhead of a turn is about a
-/// thirtieth of that.
+/// The work budget of one turn of a core. A unit is about 100 ns of CPU time, so a turn lasts about 50 microseconds.
+/// That is about 30 times the fixed overhead of a turn.
 pub const UNITS_PER_TURN: u32 = 500;
-/// The number of work units between two checks for newly arrived requests, which end the turn early.
+/// How often a core checks for new requests during a turn, in work units (about 100 ns of CPU time each). If a request
+/// has arrived, the turn ends early.
 pub const LOOK_UNITS: u32 = 100;
 /// The maximum number of work units by which a turn may exceed its budget. A turn exceeds it when its last step cannot be
 /// split. This limit keeps every turn below a millisecond.
 pub const OVERDRAFT_MAX: u32 = 8_500;
 
-/// The cost of finding one row and accessing its values, in work units.
+/// The cost of finding one row and accessing its values, in work units (about 100 ns of CPU time each).
 pub const ROW_READ: u32 = 3;
-/// The cost of reading the columns of one row during a scan in storage order, in work units.
+/// The cost of reading the columns of one row during a sequential scan, in work units (about 100 ns of CPU time each).
 pub const ROW_SCANNED: u32 = 1;
-/// The number of columnar cells that are decoded in one work unit.
+/// The number of column values that can be decoded from columnar storage in one work unit (about 100 ns of CPU time).
 pub const CELLS_PER_UNIT: usize = 32;
-/// The cost of one set operation on a block of row ids (at most 8 KiB), in work units.
+/// The cost of one union, intersection or difference on a block of 65,536 row ids, in work units (about 100 ns of CPU
+/// time each).
 pub const BLOCK_OPERATION: u32 = 4;
-/// The cost of one step of an ordered scan over an index in memory, in work units.
+/// The cost of advancing an ordered scan of an in-memory index by one step, in work units (about 100 ns of CPU time
+/// each).
 pub const INDEX_STEP: u32 = 1;
 /// The fixed cost of evaluating an expression over a batch, in work units. Each row adds [`EXPRESSION_ROW`].
 pub const EXPRESSION_CALL: u32 = 20;
-/// The cost in work units of evaluating an expression for one row. It includes copying the row into the batch if the row is
-/// read on its own.
+/// The cost per row of evaluating a SQL expression, in work units (about 100 ns of CPU time each). It includes copying
+/// the row into the expression's input batch.
 pub const EXPRESSION_ROW: u32 = 6;
-/// The number of rows that are processed per work unit in a batch. It applies to evaluating an ordinary expression and to
-/// adding rows to their groups.
+/// The number of rows in a batch that can be grouped, or run through a typical expression, in one work unit (about 100
+/// ns of CPU time).
 pub const ROWS_PER_UNIT: u32 = 2;
 
 /// Tells whether something has arrived that should not wait for the end of the turn.
 type Arrivals = Box<dyn Fn() -> bool>;
 
-/// The work units that a core may still spend in its current turn. All tasks of the core share this budget.
+/// The amount of work that a core may still do in its current turn, in units of about 100 ns of CPU time. All tasks of
+/// the core share this budget.
 pub struct Budget {
     left: Cell<u32>,
     overdrawn: Cell<u32>,
@@ -81,8 +85,8 @@ impl Budget {
         }
     }
 
-    /// Begins a turn with `units` to spend. Newly arrived requests cannot end this turn early until
-    /// [`Budget::look_for_arrivals`] is called.
+    /// Resets the budget to `units` of work at the start of a turn. It also turns off the check that ends a turn early when
+    /// a request arrives. [`Budget::look_for_arrivals`] turns that check on again.
     pub fn refill(&self, units: u32) {
         self.left.set(units);
         self.overdrawn.set(0);
@@ -104,7 +108,8 @@ impl Budget {
         self.look_at.set(self.left.get().saturating_sub(LOOK_UNITS));
     }
 
-    /// Spends `units`. Returns true if some budget is left, so that the work may continue.
+    /// Deducts `units` of estimated CPU work from the current turn's budget. Returns true if the caller may keep working,
+    /// and false if it must yield.
     #[inline]
     pub fn spend(&self, units: u32) -> bool {
         let left = self.left.get();
@@ -149,7 +154,7 @@ impl Budget {
         self.left.get() == 0
     }
 
-    /// Waits until the core's current turn has budget left. The task stays runnable while it waits.
+    /// Returns at once if the current turn has work budget left. Otherwise yields until a later turn has some.
     pub async fn turn(&self) {
         poll_fn(|cx| self.poll_turn(cx)).await;
     }
@@ -183,18 +188,21 @@ impl Budget {
     }
 }
 
-/// The work budget and the waker of the current turn, which are passed to a pollable step of work.
+/// The context for polling an incremental operation: the current turn's work budget and the task's waker.
 ///
-/// A step is called only while some budget is left, and it does at least one indivisible piece of work. It returns
-/// `Pending` in two cases. If [`Turn::spend`] reported that the budget is used up, the step is called again in a later
-/// turn. If the step needs a page that is not in memory, [`Turn::waker`] is woken once the page has been read.
+/// An operation is polled only while budget is left, and it does at least one piece of work. It returns `Pending` in
+/// two cases:
+///
+/// * [`Turn::spend`] reported that the budget is used up. The operation is polled again in a later turn.
+/// * A page is not in memory. [`Turn::waker`] is woken once the page has been read.
 pub struct Turn<'a> {
     pub budget: &'a Budget,
     pub waker: &'a Waker,
 }
 
 impl Turn<'_> {
-    /// Spends `units`. Returns true if the work may continue in this turn.
+    /// Deducts `units` of estimated CPU work from this turn's budget. Returns true if the caller may keep working, and
+    /// false if it must yield.
     #[must_use]
     pub fn spend(&self, units: u32) -> bool {
         self.budget.spend(units)

@@ -4,7 +4,7 @@ mod block;
 
 pub use block::{BlockBuilder, BlockSet, Ids};
 
-/// A set of row ids, stored as one [`BlockSet`] for each non-empty block, in block order.
+/// A set of row ids. It has one [`BlockSet`] for each non-empty block of 65,536 ids, in ascending order.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct RowSet {
     blocks: Vec<(u16, BlockSet)>,
@@ -69,19 +69,20 @@ impl RowSet {
         was
     }
 
-    /// Returns the set's row ids in one block, or `None` if it has none there.
+    /// Returns the set's row ids whose high 16 bits are `block`, or `None` if there are none.
     pub fn block(&self, block: u16) -> Option<&BlockSet> {
         let at = self.position(block).ok()?;
         Some(&self.blocks[at].1)
     }
 
-    /// Returns the first block at or above `from` in which the set has row ids.
+    /// Returns the number of the first block of 65,536 row ids in which the set has members. The search starts at block
+    /// `from`.
     pub fn next_block(&self, from: u16) -> Option<u16> {
         let at = self.blocks.partition_point(|(block, _)| *block < from);
         self.blocks.get(at).map(|(block, _)| *block)
     }
 
-    /// Adds `ids`, which are row ids within `block`, to the set.
+    /// Adds the row ids whose high 16 bits are `block` and whose low 16 bits are in `ids`.
     pub fn union_block(&mut self, block: u16, ids: &BlockSet) {
         if ids.is_empty() {
             return;
@@ -100,8 +101,8 @@ impl RowSet {
         }
     }
 
-    /// Adds the ids of one block. If the set does not have that block yet, which is the usual case, it takes over `ids`
-    /// without a copy.
+    /// Adds the row ids whose high 16 bits are `block` and whose low 16 bits are in `ids`. If the set has no ids in that
+    /// block yet, `ids` is moved in without a copy.
     pub fn add_block(&mut self, block: u16, ids: BlockSet) {
         match self.position(block) {
             Err(at) if !ids.is_empty() => {
@@ -112,7 +113,7 @@ impl RowSet {
         }
     }
 
-    /// Removes the given ids of one block from the set.
+    /// Removes the row ids whose high 16 bits are `block` and whose low 16 bits are in `ids`.
     pub fn subtract_block(&mut self, block: u16, ids: &BlockSet) {
         let Ok(at) = self.position(block) else {
             return;
@@ -206,7 +207,8 @@ impl FromIterator<u32> for RowSet {
     }
 }
 
-/// Builds a [`RowSet`] incrementally. It uses 8 KiB for each block, so the cost of adding ids does not grow with the set.
+/// Builds a [`RowSet`] incrementally. It uses an 8 KiB bitmap for each block of 65,536 row ids, so adding an id stays
+/// cheap as the set grows.
 #[derive(Default)]
 pub struct RowSetBuilder {
     /// By ascending block.
@@ -227,7 +229,7 @@ impl RowSetBuilder {
         }
     }
 
-    /// Returns the builder for one block, and creates it if needed.
+    /// Returns the builder for the row ids whose high 16 bits are `block`, and creates it if needed.
     pub fn block(&mut self, block: u16) -> &mut BlockBuilder {
         if self.blocks.get(self.hint).is_none_or(|b| b.0 != block) {
             let found = self.blocks.binary_search_by_key(&block, |b| b.0);

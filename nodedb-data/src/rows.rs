@@ -36,7 +36,7 @@ pub struct Version<'a> {
     pub surrogate: Surrogate,
     /// When this version was committed.
     pub version: CommitTs,
-    /// When the row's first version was committed.
+    /// The commit timestamp of the insert that created the row. Updates do not change it.
     pub birth: CommitTs,
 }
 
@@ -46,7 +46,7 @@ pub struct KeyCursor {
     pub direction: Direction,
     /// The last key that the cursor returned.
     pub after: Option<Box<[u8]>>,
-    /// The page read that the next entries are waiting for.
+    /// The disk read that must finish before the cursor can return more keys.
     pub reading: PendingRead,
 }
 
@@ -66,40 +66,43 @@ pub trait Rows {
 
     fn collection(&self) -> Arc<Collection>;
 
-    /// Returns the row log that stores the out-of-line values of the table's rows.
+    /// Returns the table's row log, if it has one. Readers use it to fetch out-of-line values, which are too large to be
+    /// stored in their rows.
     fn row_log(&self) -> Option<&RefCell<RowLog>> {
         None
     }
 
-    /// Returns the index with this id, if this shard has it. A reader may keep using the index after `DROP INDEX`. Its
-    /// results stay correct, because [`Rows::changed_since`] reports the rows that change later.
+    /// Returns the index with this id, if this shard has it. A running query may keep using it after `DROP INDEX`, when it
+    /// is no longer updated. That is safe, because the query rechecks all rows that changed after its snapshot.
     fn index(&self, index: IndexId) -> Option<SharedIndex>;
 
-    /// The number of live rows in the latest applied state.
+    /// The number of rows in this shard of the table, as of the latest applied commit. Deleted rows do not count.
     fn rows_alive(&self) -> u64;
 
-    /// Returns the live rows of a block in the latest applied state.
+    /// Returns the rows that exist as of the latest applied commit, within one block of 65,536 row ids.
     fn alive(&self, block: u16) -> BlockSet;
 
-    /// Returns the first block at or above `from` that has live rows.
+    /// Returns the number of the first block of 65,536 row ids in which the table has rows. The search starts at block
+    /// `from`.
     fn next_alive_block(&self, from: u16) -> Option<u16>;
 
-    /// Returns the rows of a block that were written or deleted after `snapshot` (called the set U). A row joins this set
-    /// before its versions or index entries change.
+    /// Returns the rows that were written or deleted after `snapshot`, within one block of 65,536 row ids. A query cannot
+    /// trust the indexes for these rows (the code calls them U). A row joins the set before its versions or index entries
+    /// change.
     ///
-    /// Fails with 72000 if the snapshot is so old that some of these changes have been forgotten.
-    /// [`Rows::next_changed_block`] and [`Rows::changed_after`] fail in the same way.
+    /// Fails with 72000 if the snapshot is too old, as do [`Rows::next_changed_block`] and [`Rows::changed_after`].
     fn changed_since(&self, snapshot: CommitTs, block: u16) -> Result<BlockSet>;
 
-    /// Returns the first block at or above `from` that has rows which changed after `snapshot`. See
-    /// [`Rows::changed_since`].
+    /// Returns the number of the first block of 65,536 row ids that has a row written or deleted after `snapshot`. The
+    /// search starts at block `from`. [`Rows::changed_since`] returns the rows themselves.
     fn next_changed_block(&self, snapshot: CommitTs, from: u16) -> Result<Option<u16>>;
 
     /// Returns the current position in the table's sequence of changes. [`Rows::changed_after`] with this mark returns the
     /// rows that change from now on.
     fn mark(&self) -> Mark;
 
-    /// Returns the rows that changed at or after `mark`. `snapshot` is the snapshot of the reader that took the mark.
+    /// Returns the rows that have changed since `mark` was taken with `Rows::mark`. Fails with 72000 if the query's
+    /// `snapshot` is too old, because some changes may then have been forgotten.
     fn changed_after(&self, mark: Mark, snapshot: CommitTs) -> Result<RowSet>;
 
     /// Calls `see` with the version of a row that is visible at `snapshot`. Returns false if no version is visible. Fails
@@ -131,9 +134,10 @@ pub trait Rows {
         self.poll_read(surrogate, CommitTs(u64::MAX), reading, turn, see)
     }
 
-    /// Reads the rows in `ids` with [`Rows::poll_read`], and calls `see` for each until it returns false. `done` counts the
-    /// finished rows, and each call resumes there. Fails with XX000 if a row is not visible at the snapshot. The shard
-    /// charges the work units.
+    /// Calls `see` with each row in `ids` as of `snapshot`, until `see` returns false. `done` counts the finished rows, so
+    /// that a call after `Pending` resumes there. Fails with XX000 if a row is not visible at `snapshot`.
+    ///
+    /// Unlike [`Rows::poll_read`], it charges the turn's work budget itself.
     fn poll_each(
         &self,
         ids: &[u32],
@@ -156,9 +160,10 @@ pub trait Rows {
         Poll::Ready(Ok(()))
     }
 
-    /// Reads the `wanted` columns from columnar storage, for some leading rows of `ids`. Returns `None` if none of the rows
-    /// is stored in columnar form. The ids must ascend, and each row must be visible at the snapshot. The shard charges the
-    /// work units.
+    /// Reads the `wanted` columns of the rows `ids` from columnar storage. One call may cover only a prefix of `ids`.
+    ///
+    /// Returns `None` if none of the rows is in columnar storage. The ids must ascend, and each row must be visible at
+    /// `snapshot`. This method charges the work budget itself.
     fn poll_columns(
         &self,
         ids: &[u32],
@@ -171,8 +176,8 @@ pub trait Rows {
         Poll::Ready(Ok(None))
     }
 
-    /// Returns how many leading rows of `ids` can be skipped unread, because zone maps show that their values are outside
-    /// `bounds`. The rules of [`Rows::poll_columns`] apply.
+    /// Returns how many rows at the start of `ids` a scan can skip, because zone maps show that their values are outside
+    /// `bounds`. As for [`Rows::poll_columns`], the ids must ascend and each row must be visible at `snapshot`.
     fn poll_pruned(
         &self,
         ids: &[u32],
@@ -185,7 +190,8 @@ pub trait Rows {
         Poll::Ready(Ok(0))
     }
 
-    /// Looks up the row with this key in the applied state. `reading` is used as in [`Rows::poll_read`].
+    /// Returns the id of the row with this primary key, as of the latest applied commit. `reading` tracks the disk read:
+    /// pass a new one for each key, and the same one again after `Pending`.
     fn poll_find(
         &self,
         key: &[u8],
@@ -193,8 +199,9 @@ pub trait Rows {
         turn: &Turn<'_>,
     ) -> Poll<Result<Option<Surrogate>>>;
 
-    /// Appends up to `max` entries of the applied key index to `entries`, in the cursor's direction, and advances the
-    /// cursor past them. At the end of the index it appends nothing.
+    /// Appends the next primary keys and their row ids to `entries`, and advances `cursor`.
+    ///
+    /// Reads up to `max` keys from the table's latest applied state. Appends nothing at the end of the index.
     fn poll_keys(
         &self,
         cursor: &mut KeyCursor,

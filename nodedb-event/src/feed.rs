@@ -20,7 +20,8 @@ use crate::shared::{Counted, Shared};
 const PROGRESS_MS: u64 = 1000;
 const NO_END: CommitTs = CommitTs(u64::MAX);
 
-/// Answers one request of a consumer. It stops early if the consumer goes away.
+/// Answers one request of an event consumer: either reads a page of write events, or waits until there are new ones. It
+/// stops early if the consumer no longer waits for the answer.
 pub async fn serve(shared: Rc<Shared>, request: FeedRequest, mut answer: FeedAnswer) {
     let _open = Counted::new(&shared.feed_requests);
     shared.feed_requested_at.set(shared.bus.borrow().now());

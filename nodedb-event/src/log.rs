@@ -19,19 +19,20 @@ type Job = (LogQuery, LogPermit, Answer);
 /// so a reader that goes away meanwhile leaves none before its place in the queue is free.
 const QUEUE: usize = STREAM_LOG_READERS_MAX;
 
-/// The readers' handle to the thread that reads the WAL.
+/// The handle through which change streams and consumers request past events from the thread that reads the WAL.
 pub struct LogClient {
     jobs: SyncSender<Job>,
 }
 
-/// Serves requests for WAL pages one at a time, on the thread that owns the server.
+/// Reads pages of events from the WAL for a `LogClient`, one request at a time.
 pub struct LogServer {
     queue: Receiver<Job>,
     open: OpenLog,
     log: Option<Box<dyn EventLog>>,
 }
 
-/// A function that opens the event log. Unlike [`OpenEventLog`], it cannot be sent to another thread.
+/// A function that opens the WAL for reading past write events. Unlike [`OpenEventLog`], it cannot be sent to another
+/// thread.
 pub type OpenLog = Box<dyn Fn() -> Result<Box<dyn EventLog>>>;
 
 impl LogClient {
@@ -52,8 +53,8 @@ impl LogClient {
         (LogClient { jobs }, LogServer::new(queue, open))
     }
 
-    /// Reads one page of events from the WAL, and returns it together with `permit`. The caller must keep the permit as
-    /// long as it holds the page.
+    /// Reads one page of write events from the WAL. `permit` limits how many such pages are in memory at once. It is handed
+    /// back with the page, and the caller must keep it as long as it holds the page.
     pub async fn page(&self, query: LogQuery, permit: LogPermit) -> Result<(LogPage, LogPermit)> {
         let (answer, answered) = oneshot::channel();
         self.jobs
@@ -82,7 +83,7 @@ impl LogServer {
         }
     }
 
-    /// Serves the next waiting request for a page, if there is one.
+    /// Serves one queued request to read a page of events from the WAL. Does nothing if the queue is empty.
     pub fn step(&mut self) {
         if let Ok(job) = self.queue.try_recv() {
             self.answer(job);

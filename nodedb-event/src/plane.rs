@@ -155,12 +155,12 @@ impl Plane {
         self.shared.clone()
     }
 
-    /// Whether a stream is being read, or a live query exists.
+    /// Whether anyone is reading a change stream, or any live query exists.
     pub fn is_read(&self) -> bool {
         self.readers.total() > 0 || self.shared.live.exists()
     }
 
-    /// Whether a consumer waits for events, or is about to ask for more.
+    /// Whether any event consumer is active: it has a request for events in progress, or has made one recently.
     pub fn is_consumed(&self) -> bool {
         let (now, last) = (
             self.shared.bus.borrow().now(),
@@ -170,7 +170,7 @@ impl Plane {
         is_recent || self.shared.feed_requests.get() > 0
     }
 
-    /// Drains the cores' event rings. If more commits have become final, it wakes the readers and returns true.
+    /// Drains the cores' event rings. If more commits are now ready to read, wakes the readers and returns true.
     pub fn drain(&self) -> bool {
         self.shared.drain()
     }
@@ -252,7 +252,7 @@ impl EventPlane {
         self.router.clone()
     }
 
-    /// Runs a scheduler on the plane's thread.
+    /// Moves a scheduler of background jobs to the event plane's thread. Returns the handle that starts and stops it.
     pub fn schedule(&self, scheduler: Scheduler) -> SchedulerHandle {
         SchedulerHandle::spawn(&self.runtime, scheduler)
     }

@@ -6,28 +6,30 @@ use std::time::Duration;
 
 use nodedb_types::limits::{CONSUMER_BACKOFF_MS_MAX, CONSUMER_BACKOFF_MS_MIN};
 
-/// The policy for a batch of events that keeps failing.
+/// What an event consumer does with a batch of events that it repeatedly fails to process.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum OnFailure {
     /// The batch is retried until it succeeds.
     Retry,
     /// The batch is halved until the failing event is isolated. That event becomes a dead letter.
     IsolateEvent,
-    /// All events of the batch become dead letters.
+    /// The consumer gives up on the whole batch, and stores all its events as dead letters.
     RejectBatch,
 }
 
-/// The details of one failed attempt to apply a batch of events.
+/// Describes an event consumer's failed attempt to process a batch of events. `Retries::after` uses it to decide
+/// whether to retry.
 #[derive(Clone, Copy)]
 pub struct FailedBatch {
     /// The number of events in the batch.
     pub events: usize,
-    /// Whether a smaller batch could succeed.
+    /// Whether a retry with fewer events could avoid this failure, so that halving the batch is worth trying.
     pub is_helped_by_halving: bool,
-    /// Whether the failure is transient because it is caused by the server's state, such as a full disk. A transient
-    /// failure never turns events into dead letters.
+    /// Whether the server's state caused the failure, such as a full disk. The events are then not at fault, so the
+    /// consumer retries them instead of storing them as dead letters.
     pub is_transient: bool,
-    /// The maximum number of attempts for this kind of failure. When it is reached, the events become dead letters.
+    /// The maximum number of attempts for the error that this batch failed with. After that many, the consumer gives up on
+    /// the events and stores them as dead letters.
     pub attempts_max: u32,
 }
 
@@ -36,13 +38,14 @@ pub struct FailedBatch {
 pub enum NextStep {
     /// Try a smaller batch at once.
     TrySmaller,
-    /// Try again after [`Retries::pause`].
+    /// Wait for the backoff delay that [`Retries::pause`] returns, then try the failed events again.
     Pause,
     /// Give up on the batch, and turn its events into dead letters.
     SetAside,
 }
 
-/// The failures of one consumer since its last success, and the size of its next batch.
+/// The retry state of one event consumer. It counts the failures since the last success, which determine the next
+/// pause, and limits the size of the next batch.
 pub struct Retries {
     policy: OnFailure,
     events_max: usize,
@@ -66,17 +69,19 @@ impl Retries {
         self.events_max
     }
 
-    /// The number of failed attempts to apply the current events. Transient failures are not counted.
+    /// The number of times that the consumer has failed to process its current events. Transient failures, such as a full
+    /// disk, are not counted.
     pub fn attempts(&self) -> u32 {
         self.attempts
     }
 
-    /// Whether a failure was counted since the last success.
+    /// Whether the event consumer has failed at least once since its last success.
     pub fn is_failing(&self) -> bool {
         self.failures > 0
     }
 
-    /// Lets the next batch be twice as large. Call it after a batch was applied.
+    /// Doubles the limit on the number of events in the consumer's next batch. Call it after a batch has succeeded, so that
+    /// the limit recovers after failures have halved it.
     pub fn grow(&mut self) {
         self.events_max = self.events_max.saturating_mul(2);
     }
@@ -92,7 +97,7 @@ impl Retries {
         self.attempts = 0;
     }
 
-    /// Counts a failure of any kind, which doubles the next pause.
+    /// Counts one failure of the event consumer, transient or not. This doubles the pause before its next retry.
     pub fn count_failure(&mut self) {
         self.failures = self.failures.saturating_add(1);
     }
@@ -117,7 +122,8 @@ impl Retries {
         }
     }
 
-    /// The pause before the next attempt (exponential backoff).
+    /// Returns how long the event consumer should wait before it retries. The delay grows exponentially with the number of
+    /// failures.
     pub fn pause(&self) -> Duration {
         let doubled_ms = CONSUMER_BACKOFF_MS_MIN << self.failures.saturating_sub(1).min(16);
         Duration::from_millis(doubled_ms.min(CONSUMER_BACKOFF_MS_MAX))

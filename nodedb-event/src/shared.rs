@@ -79,8 +79,8 @@ impl Shared {
         permit.expect("nobody closes the permits")
     }
 
-    /// Completes when other readers have waited too long for a permit to read the WAL. A stalled reader must then give up
-    /// its permit.
+    /// Completes when change stream readers or consumers have waited too long for one of the limited permits to read the
+    /// WAL. A reader that holds a permit while its client is stalled awaits this, and then gives up the permit.
     pub async fn wanted(&self) {
         loop {
             // Taken before the look, so that one who comes in between is not missed.

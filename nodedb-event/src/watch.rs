@@ -8,7 +8,8 @@ use nodedb_bridge::wake::Wake;
 use tokio::io::Interest;
 use tokio::io::unix::AsyncFd;
 
-/// Keeps the eventfd open for as long as Tokio watches it.
+/// Wraps a thread's wake-up handle so that Tokio can poll its eventfd. The wrapper keeps the eventfd open while it is
+/// registered.
 pub struct Watched(Arc<Wake>);
 
 impl AsRawFd for Watched {
@@ -17,7 +18,8 @@ impl AsRawFd for Watched {
     }
 }
 
-/// Registers the eventfd with the current Tokio runtime.
+/// Registers the eventfd of the wake-up handle `wake` with the current Tokio runtime, so that a task can await wake-ups
+/// from other threads.
 pub fn watch(wake: Arc<Wake>) -> io::Result<AsyncFd<Watched>> {
     // SAFETY: the descriptor stays open and the same for as long as `Watched` lives, and is dropped
     // with the registration.

@@ -27,21 +27,22 @@ pub struct Analyzed {
     /// The number of rows that the statement returned or changed.
     pub rows: u64,
     pub elapsed_ns: u64,
-    /// The report of each core for each scan.
+    /// The statistics of the plan's table scans, with one entry for each scan on each core.
     pub runs: Vec<ScanRun>,
 }
 
 /// The output of `EXPLAIN` for a plan, both as text lines and as JSON nodes.
 #[derive(Default)]
 pub struct Explained {
-    /// The text form.
+    /// The lines of `EXPLAIN` output in the text format.
     pub lines: Vec<String>,
     /// The nodes in the same order, each with its depth.
     nodes: Vec<(usize, json::Members)>,
 }
 
 impl Explained {
-    /// Appends the plan of a part of the statement that runs before the main part. The plan is indented under `title`.
+    /// Appends the `EXPLAIN` output of a subplan that runs before the main statement, such as a write in `WITH`. It is
+    /// shown indented under `title`. `kind` is its node type in the JSON format, such as `InitPlan`.
     pub fn add_part(&mut self, kind: &str, title: String, part: Explained) {
         self.add_node(0, kind, &title);
         self.lines.push(title);
@@ -54,7 +55,8 @@ impl Explained {
         );
     }
 
-    /// Appends the plan of the statement's main part, after the plans of any parts that run earlier.
+    /// Appends `rest`, the `EXPLAIN` output of the main statement. Call it after adding the subplans that run first, such
+    /// as writes in a `WITH` clause.
     pub fn add(&mut self, rest: Explained) {
         self.lines.extend(rest.lines);
         self.nodes.extend(rest.nodes);

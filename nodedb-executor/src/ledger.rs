@@ -14,10 +14,10 @@ impl ByteLedger {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Charges `bytes` to a claimant (such as a role). Returns the total bytes that all claimants held before the charge,
-    /// or `None` if this claimant would exceed its fair share.
+    /// Reserves `bytes` of the shared resource for a claimant (such as a role). Returns the total that all claimants held
+    /// before this call. Returns `None` and reserves nothing if the claimant would exceed its fair share.
     ///
-    /// `capacity` computes the capacity of the resource from the bytes currently held.
+    /// `capacity` is called with that total, and must return the size of the whole resource in bytes.
     pub fn take(
         &self,
         claimant: Claimant,

@@ -10,16 +10,17 @@ use nodedb_sql::statement::array::{BOUNDS, TILE_EXTENTS};
 use nodedb_types::failure::Object;
 use nodedb_types::{Collection, DataType, Engine, Failure, Index, Result, SqlState, Value};
 
-/// The name of the option `dense` of an array table. It decides whether cells that were never written count as cells with
-/// default values.
+/// The name of the array table option `dense`. In a dense array, unwritten cells exist and have default values.
 pub const DENSE: &str = "dense";
-/// The `CREATE` option that names the tile index of an array table. Dumps use this option, and it is not stored.
+/// The name of the `CREATE` option with which a dump preserves the name of an array table's tile index. That index
+/// finds the cells in each tile (fixed-size box) of the array. The option itself is not stored.
 pub const TILE_INDEX: &str = "tile_index";
-/// The `CREATE` option that lists the key columns of an array table by number, counted from 1. Dumps need it, because
-/// `pg_dump` creates a table without its key. The option is not stored.
+/// The name of the `CREATE` option that says which columns are an array table's dimensions, by column number from 1.
+/// Normally the primary key says that, but `pg_dump` creates a table without its key. The option is not stored.
 pub const DIMENSIONS: &str = "dimensions";
 
-/// The function that computes the number of a tile.
+/// The name of the SQL function that computes which tile contains a cell of an array table. A tile is a fixed-size box
+/// of cells.
 pub const TILE_FUNCTION: &str = "ndb_tile";
 
 /// The tiles of a slice are the product of one list for each dimension, so their number grows fast.
@@ -32,7 +33,8 @@ pub struct Dimension {
     /// The lowest coordinate of the dimension. Both `low` and `high` are inclusive.
     pub low: i64,
     pub high: i64,
-    /// The length of a tile along this dimension, in coordinates. It is at least 1.
+    /// The number of cells that one tile spans along this dimension, at least 1. Tiles are the fixed-size boxes into which
+    /// an array table is divided.
     pub extent: i64,
 }
 
@@ -106,7 +108,7 @@ pub fn engine_name(table: &Collection) -> &'static str {
     }
 }
 
-/// Returns the error 42809 for a relation that is used as an array but is not one.
+/// Returns the error 42809 for a statement that needs an array table, when the relation `name` is not one.
 pub fn not_an_array(name: &str) -> Failure {
     Failure::new(
         SqlState::WrongObjectType,
@@ -141,7 +143,8 @@ impl Shape {
         is_array(table).then(|| Shape::read(table).ok())?
     }
 
-    /// Reads the shape from a table's key and options. Fails with 42P16 if they do not describe an array.
+    /// Derives an array table's dimensions, bounds and tile sizes from its primary key and table options. Fails with 42P16
+    /// if these do not describe an array.
     pub fn read(table: &Collection) -> Result<Shape> {
         let count = table.key.len();
         if !(1..=DIMENSIONS_MAX).contains(&count) {
@@ -212,7 +215,8 @@ fn dimension(table: &Collection, at: usize, (bounds, extent): (&str, &str)) -> R
     })
 }
 
-/// Prepares the rows written to an array table: it checks the coordinates of each cell and computes its tile number.
+/// Prepares rows for writing to an array table, where each row is one cell. It checks that the cell is within bounds,
+/// and computes which tile (fixed-size box of cells) contains it.
 #[derive(Debug)]
 pub struct Tiling {
     array: Arc<Collection>,
@@ -234,7 +238,8 @@ impl Tiling {
         dimensions.filter_map(|d| Some((*d, integer(&row[d.column])?)))
     }
 
-    /// Sets a row's tile column to the value of [`TILE_FUNCTION`], without the cost of evaluating an expression.
+    /// Computes which tile (fixed-size box of cells) of an array table contains `row`, and stores the tile's number in the
+    /// row's hidden tile column. It is a faster equivalent of evaluating [`TILE_FUNCTION`].
     pub fn fill(&self, row: &mut [Value]) {
         let number = tile_number(self.cell(row));
         row[self.tile_column] = number.map_or(Value::Null, Value::Int8);

@@ -67,7 +67,8 @@ impl Evaluated {
         }
     }
 
-    /// Returns the position in the array of the value for `row`. It is 0 if all rows share one value.
+    /// Returns the index at which this result's Arrow array holds the value for the input row `row`. That is `row` itself,
+    /// or 0 if the result is a single value for all rows.
     pub fn at(&self, row: usize) -> usize {
         if self.scalar { 0 } else { row }
     }

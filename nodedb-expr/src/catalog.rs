@@ -35,13 +35,13 @@ pub use nodedb_types::name::similar;
 
 /// A snapshot of the catalog.
 pub trait Catalog: Send + Sync {
-    /// Returns all schemas that were created. The list does not include `public`.
+    /// Returns all schemas that users have created. The built-in schema `public` is not included.
     fn namespaces(&self) -> Vec<Arc<Namespace>>;
 
     /// Returns all roles, ordered by name.
     fn roles(&self) -> Vec<Arc<Role>>;
 
-    /// Returns the privileges with which statements are bound against this catalog.
+    /// Returns the privileges of the role for which statements are being bound. The binder uses them for its access checks.
     fn who(&self) -> Arc<Authority>;
 
     /// Returns the privileges of a role, including those inherited from the roles that it belongs to.
@@ -64,7 +64,8 @@ pub trait Catalog: Send + Sync {
     /// A user collection by its name.
     fn collection(&self, name: &RelationName) -> Option<Arc<Collection>>;
 
-    /// The indexes of a collection, in every state.
+    /// Returns all indexes of a collection, including those that queries may not use, such as an index that is still being
+    /// built.
     fn indexes(&self, collection: CollectionId) -> Vec<Arc<Index>>;
 
     /// Returns the indexes of a collection, which may be a table or the history of a system-versioned table.
@@ -125,7 +126,7 @@ pub trait Catalog: Send + Sync {
         Vec::new()
     }
 
-    /// The functions and procedures of one name.
+    /// Returns all overloads of the user-defined function or procedure with this name.
     fn routines_named(&self, _name: &RelationName) -> Vec<Arc<Routine>> {
         Vec::new()
     }
@@ -149,7 +150,7 @@ pub trait Catalog: Send + Sync {
         Vec::new()
     }
 
-    /// A routine by its id.
+    /// Looks up a user-defined function or procedure by its id.
     fn routine(&self, id: CollectionId) -> Option<Arc<Routine>> {
         let built_in = crate::routine::library().cloned();
         self.routines()
@@ -184,10 +185,11 @@ pub trait Catalog: Send + Sync {
         None
     }
 
-    /// Returns the virtual table with this name, if the implementer of the catalog provides it.
+    /// Looks up a virtual table by name. Returns `None` if this catalog does not provide it.
     fn virtual_table(&self, schema: &str, name: &str) -> Option<Arc<dyn VirtualTable>>;
 
-    /// Returns the node's statistics counters for an object, as column values for the statistics views.
+    /// Returns the activity counters of an object such as a database or an index, for the `pg_stat_*` views. Each counter
+    /// is a pair of a column name and a value.
     fn counters(&self, _of: Counted<'_>) -> Fields {
         Fields::new()
     }
@@ -203,7 +205,8 @@ pub trait Catalog: Send + Sync {
         Vec::new()
     }
 
-    /// Returns the interface to the server's files, or `None` if files cannot be read here.
+    /// Returns the interface through which statements read and write files on the server, or `None` if this catalog offers
+    /// no file access.
     fn files(&self) -> Option<Arc<dyn Files>> {
         None
     }
@@ -212,7 +215,7 @@ pub trait Catalog: Send + Sync {
 /// One row of a `pg_catalog` table, as pairs of a column name and a value.
 pub type Fields = Vec<(&'static str, nodedb_types::Value)>;
 
-/// An object that the node keeps counters for.
+/// An object, such as a database or an index, for which the node counts activity for the `pg_stat_*` views.
 #[derive(Clone, Copy)]
 pub enum Counted<'a> {
     Database(nodedb_types::DatabaseId),
@@ -221,7 +224,7 @@ pub enum Counted<'a> {
     Index(&'a Collection, Option<nodedb_types::IndexId>),
 }
 
-/// A system view that shows the current state of the running node.
+/// Identifies a system view whose rows come from the running node, such as `pg_locks` or `pg_cursors`.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum StateView {
     Cursors,
@@ -231,15 +234,15 @@ pub enum StateView {
     StatementsInfo,
 }
 
-/// Reads files of the server as tables.
+/// The interface through which statements read files on the server as tables, and write rows to files.
 pub trait Files: Send + Sync {
     /// Opens all files that match `path` as one table. The last part of the path may contain `*` and `?`. Fails with 58P01
     /// if no file matches, 42501 if a file may not be read, 0A000 for unsupported content, and 42804 if the files have
     /// different columns.
     fn table(&self, path: &str) -> Result<Arc<dyn VirtualTable>>;
 
-    /// Opens a file as a table for an import. Reading a time with nanosecond precision from it fails, whereas
-    /// [`Files::table`] truncates such a time.
+    /// Opens a file as a table, for an import that must not lose precision. Reading fails on a time value that is finer
+    /// than a microsecond, whereas [`Files::table`] would truncate it.
     fn exact_table(&self, path: &str) -> Result<Arc<dyn VirtualTable>>;
 
     /// Starts writing a file with these columns, in the format that the path's extension names. An existing file stays
@@ -256,7 +259,7 @@ pub trait FileWriter {
     fn finish(self: Box<Self>) -> Result<()>;
 }
 
-/// A system collection that superusers can read.
+/// A `pg_catalog` table whose rows are stored on the cores, such as the audit log `ndb_audit`. Superusers can read it.
 pub struct SystemTable {
     /// The definition of the system collection. It has no key, because its rows are not assigned to shards by key.
     pub collection: Arc<Collection>,
@@ -270,12 +273,12 @@ pub trait Sessions: Send + Sync {
     /// 42501 if the requesting role `by` lacks the privilege.
     fn signal(&self, by: RoleId, process_id: i32, signal: Signal) -> Result<bool>;
 
-    /// The channels that a session listens to.
+    /// Returns the notification channels to which the given session has subscribed with `LISTEN`.
     fn channels(&self, _process_id: i32) -> Vec<String> {
         Vec::new()
     }
 
-    /// The fraction of the notification queue that is in use.
+    /// Returns how full the queue of `NOTIFY` messages is, from 0 to 1.
     fn notification_queue_usage(&self) -> f64 {
         0.0
     }
@@ -295,7 +298,7 @@ pub trait Sessions: Send + Sync {
 pub enum Signal {
     /// Cancels the session's running statement, which fails with 57014.
     Cancel,
-    /// The session ends with 57P01.
+    /// Terminates the session, as `pg_terminate_backend` does. The session ends with the error 57P01.
     Terminate,
 }
 
@@ -316,7 +319,8 @@ pub enum SequenceRef<'a> {
     Name(&'a str),
 }
 
-/// The key of an advisory lock. Keys of different variants never refer to the same lock.
+/// The key of an advisory lock: one `bigint` or two `integer`s. The two forms are separate key spaces, so they never
+/// conflict.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum AdvisoryKey {
     One(i64),
@@ -333,8 +337,10 @@ pub struct AdvisoryLock {
 
 /// The interface through which one statement takes and releases its session's advisory locks. Its methods never block.
 pub trait AdvisoryLocks: Send + Sync {
-    /// Tries to take an advisory lock, and returns whether it succeeded. If another session holds a conflicting lock and
-    /// `waits` is set, the call returns an error instead of false. That error causes the statement to be retried later.
+    /// Tries to take an advisory lock without blocking, and returns whether it succeeded.
+    ///
+    /// Set `waits` if the SQL function must wait for the lock, like `pg_advisory_lock`. A conflict then returns an error
+    /// instead of false, and that error makes the statement run again later.
     fn lock(&self, lock: AdvisoryLock, waits: bool) -> Result<bool>;
 
     /// Releases a session-level advisory lock. Returns false if the session does not hold it.
@@ -357,10 +363,12 @@ pub trait Sequences: AdvisoryLocks + Notifications {
     /// sequence, and 2200H if the sequence is exhausted.
     fn next(&self, sequence: SequenceRef<'_>) -> Result<i64>;
 
-    /// The session's last value of the sequence; 55000 when it has none.
+    /// Implements `currval`: returns the value that this session last got from the sequence. Fails with 55000 if there is
+    /// none yet.
     fn current(&self, sequence: SequenceRef<'_>) -> Result<i64>;
 
-    /// The session's last value of any sequence; 55000 when it has none.
+    /// Implements `lastval`: returns the value that this session last got from any sequence. Fails with 55000 if there is
+    /// none yet.
     fn last(&self) -> Result<i64>;
 
     /// Sets the last value of a sequence, or its next value if `is_called` is false. Fails with 22003 if the value is out
@@ -400,19 +408,19 @@ pub trait VirtualTable: Send + Sync {
         false
     }
 
-    /// Reads the given columns of all rows, one batch at a time. The positions must be ascending. Returns `None` if the
-    /// table can only return all rows at once.
+    /// Returns an iterator that reads the table one batch at a time. It reads only the columns at the given positions,
+    /// which must be in ascending order. Returns `None` if the table can only return all rows at once.
     fn pieces(&self, _columns: &[usize]) -> Option<Pieces> {
         None
     }
 
-    /// How many rows there are, if that is known beforehand.
+    /// Returns the table's number of rows, if it is known without reading them.
     fn count(&self) -> Option<u64> {
         None
     }
 
-    /// If this table holds the rows that an earlier part of the statement returned, returns the position of that part in
-    /// the statement. Otherwise returns `None`.
+    /// If this table holds the result of a sub-statement that runs before the main statement, such as a write in `WITH`,
+    /// returns that sub-statement's position in `Environment::written`. Otherwise returns `None`.
     fn written_by(&self) -> Option<usize> {
         None
     }
@@ -423,7 +431,8 @@ pub trait VirtualTable: Send + Sync {
 pub struct ResultColumn {
     pub name: String,
     pub data_type: DataType,
-    /// The type that is reported to clients of the PostgreSQL protocol, if it differs from `data_type`.
+    /// The type to report to PostgreSQL clients instead of `data_type`, if any. For example, an `oid` column is computed as
+    /// a `bigint` but reported as `oid`.
     pub shown_as: Option<CatalogType>,
     pub source: ColumnSource,
 }
@@ -454,9 +463,10 @@ pub struct SessionInfo {
     pub database: String,
     /// The version that `version()` and `server_version` report, such as `15.0 (NodeDB 0.1.0)`.
     pub server_version: String,
-    /// The process id that identifies the session in its cancel key.
+    /// The number that identifies the session, in place of PostgreSQL's backend process id. A client sends it to cancel the
+    /// session's statement.
     pub process_id: i32,
-    /// The session's time zone and text formats.
+    /// The session's settings for converting values to and from text, such as its time zone.
     pub style: Style,
     pub text: crate::text_search::TextSettings,
     /// The search path, in which names without a schema are looked up.
@@ -464,11 +474,14 @@ pub struct SessionInfo {
     /// The setting `row_security`. If it is true, row policies filter rows. If it is false, a statement that is subject to
     /// a row policy fails instead.
     pub row_security: bool,
-    /// The setting `system_time`, a timestamp or the number of a commit.
+    /// The setting `system_time`: the timestamp or commit number as of which the session reads system-versioned tables.
+    /// `None` if it is not set.
     pub system_time: Option<Arc<str>>,
-    /// The role of the calling statement, if this is a nested statement that runs as another role.
+    /// The name of the original role, if this nested statement runs as a different role than the statement that caused it.
+    /// `user` then holds the role that it runs as.
     pub acts_for: Option<String>,
-    /// The roles that the setting `trusted_owners` lists. `None` if all roles are trusted.
+    /// The setting `trusted_owners`: the roles whose tables, views and routines a statement may use. Superusers and the
+    /// statement's own role are always trusted. `None` if all roles are trusted.
     pub trusted_owners: Option<Vec<String>>,
 }
 

@@ -94,7 +94,7 @@ pub(crate) fn is_lossless(from: DataType, to: DataType) -> bool {
     ) || is_widening(from, to)
 }
 
-/// PostgreSQL's category of a type.
+/// Returns the letter of a type's category, as in PostgreSQL's `pg_type.typcategory`. For example, arrays have `A`.
 pub fn category(data_type: DataType) -> &'static str {
     match data_type {
         DataType::Array(_) => "A",
@@ -118,7 +118,8 @@ fn any_rows(left: DataType, right: DataType) -> Option<DataType> {
     }
 }
 
-/// The type in which values of two types are compared, if they can be.
+/// Returns the type to which both operands are cast when a `left` value is compared with a `right` value. `None` if the
+/// two types cannot be compared.
 pub fn comparison_type(left: DataType, right: DataType) -> Option<DataType> {
     if left == right {
         return Some(left);
@@ -174,8 +175,10 @@ pub fn exact_type(left: DataType, right: DataType) -> DataType {
     }
 }
 
-/// Returns the common type of the branches of `CASE`, `COALESCE`, `UNION`, `VALUES` and the like. `None` stands for a
-/// literal of unknown type. If all types are unknown, the result is `text`.
+/// Returns the common type of the branches of a construct such as `CASE`, `COALESCE`, `UNION` or `VALUES`. `what` names
+/// the construct in the error message.
+///
+/// In `types`, `None` stands for a literal of unknown type. If all types are unknown, the result is `text`.
 pub fn common_type(
     what: &str,
     types: impl IntoIterator<Item = Option<DataType>>,
@@ -211,7 +214,7 @@ pub fn common_type(
     Ok(common.unwrap_or(DataType::Text(None)))
 }
 
-/// Whether `CAST(from AS to)` exists.
+/// Whether an explicit `CAST` can convert a value of the type `from` to the type `to`.
 pub fn casts_explicitly(from: DataType, to: DataType) -> bool {
     let (from, to) = (plain(from), plain(to));
     let text = DataType::Text(None);

@@ -12,7 +12,7 @@ use icu_locale_core::Locale;
 use nodedb_types::datatype::table::citext::CITEXT;
 use nodedb_types::{DataType, Failure, Result, SqlState, budget};
 
-/// The name of the database's own collation, which is by code point.
+/// The name of the default collation, which sorts text by Unicode code point.
 pub const DEFAULT: &str = "default";
 
 /// The collations that sort by code point, with their OIDs.
@@ -38,7 +38,8 @@ pub fn oid(name: &str) -> i64 {
     }
 }
 
-/// The locale of a name such as `de-DE-x-icu`, `de_DE` or `de_DE.utf8`.
+/// Parses a collation name such as `de-DE-x-icu`, `de_DE` or `de_DE.utf8` into its locale. Returns `None` if the name
+/// has none of these forms.
 pub fn locale(name: &str) -> Option<Locale> {
     if let Some(tag) = name.strip_suffix("-x-icu") {
         return tag.parse().ok();

@@ -7,11 +7,12 @@ use nodedb_types::access::Access;
 use nodedb_types::value::oid;
 use nodedb_types::{CollectionId, DataType, RelationName, RoleId};
 
-/// An extension that can be installed.
+/// The description of a PostgreSQL extension that is built into NodeDB and can be installed with `CREATE EXTENSION`.
 #[derive(PartialEq, Debug)]
 pub struct Package {
     pub name: &'static str,
-    /// The catalog id of the installed extension. It is fixed, so two transactions cannot both install the extension.
+    /// The catalog id that the extension gets when it is installed. The id is a constant, so two concurrent
+    /// `CREATE EXTENSION` statements conflict on it and only one succeeds.
     pub id: CollectionId,
     pub version: &'static str,
     pub summary: &'static str,
@@ -139,7 +140,7 @@ impl Package {
     }
 }
 
-/// An installed extension.
+/// The catalog entry of a PostgreSQL extension that was installed with `CREATE EXTENSION`.
 #[derive(Clone, PartialEq, Debug)]
 pub struct Extension {
     pub package: &'static Package,

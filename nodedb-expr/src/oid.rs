@@ -54,7 +54,8 @@ pub fn default_oid(table: &Collection, column: usize) -> i64 {
     DEFAULT_OIDS + (i64::from(table.first_id().0) * COLUMNS_MAX as i64 + column as i64) % (1 << 28)
 }
 
-/// Returns the OID of the rewrite rule that PostgreSQL would have for a view.
+/// Returns the OID of a view's rewrite rule. PostgreSQL implements each view as such a rule. NodeDB has no rules, so it
+/// derives the OID from `view`.
 pub fn rule_oid(view: i64) -> i64 {
     RULE_OIDS + view
 }

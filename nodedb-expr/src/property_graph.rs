@@ -21,24 +21,24 @@ use sqlparser::ast;
 
 #[derive(Clone, PartialEq, Debug)]
 pub struct PropertyGraph {
-    /// The property graph stored as a view, which holds its id, name, owner, dependencies and query.
+    /// The graph's catalog entry, with its id, name, owner and dependencies. The catalog stores a property graph as a view.
     pub view: Arc<View>,
     /// The vertex tables, then the edge tables.
     pub elements: Vec<Element>,
 }
 
-/// A vertex table or an edge table.
+/// A table that supplies vertices or edges to a property graph.
 #[derive(Clone, PartialEq, Debug)]
 pub struct Element {
-    /// The alias of the element table. It is unique in the graph.
+    /// The name of this vertex or edge table within the property graph. No other table of the graph has the same alias.
     pub alias: String,
-    /// The number of key columns of the element table. It is 0 for an edge table without a key.
+    /// The number of columns in the key of this vertex or edge table. It is 0 for an edge table without a key.
     pub key_width: usize,
     /// For an edge table, the positions of its source and destination vertex tables in the graph's list of elements.
     pub ends: Option<[usize; 2]>,
-    /// The labels of the element table. There is at least one.
+    /// The graph labels that the vertices or edges of this table carry. There is at least one.
     pub labels: Vec<Label>,
-    /// The property names of all labels of the element table.
+    /// The names of all properties of this vertex or edge table, whichever of its labels they belong to.
     pub properties: Vec<String>,
 }
 
@@ -63,7 +63,8 @@ pub struct ElementQuery {
     pub table: ast::ObjectName,
     pub alias: Option<ast::TableAlias>,
     pub key: Vec<ast::Expr>,
-    /// The source key and the destination key. Both are empty for a vertex table.
+    /// For an edge table of a property graph, the expressions that give the key of an edge's source vertex, and those for
+    /// its destination vertex. Both lists are empty for a vertex table.
     pub ends: [Vec<ast::Expr>; 2],
     pub properties: Vec<ast::Expr>,
 }
@@ -79,8 +80,8 @@ impl PropertyGraph {
         element.ends.map_or([0, 0], widths)
     }
 
-    /// Returns three lists of column types for a vertex or edge table: those of its key, its source key and its destination
-    /// key.
+    /// Returns the key column types of the vertex or edge table at position `element`, as
+    /// `[own key, source vertex key, destination vertex key]`. The last two lists are empty for a vertex table.
     pub fn key_types(&self, element: usize) -> [Vec<DataType>; 3] {
         let width = |e: &Element| {
             e.key_width + self.end_widths(e).iter().sum::<usize>() + e.properties.len()
@@ -92,7 +93,8 @@ impl PropertyGraph {
         [element.key_width, source, destination].map(|count| types.by_ref().take(count).collect())
     }
 
-    /// Returns the type of a property. All element tables agree on it, except for length and precision.
+    /// Returns the type of the property `name`, without length or precision. The type is the same in every vertex or edge
+    /// table that has the property. Returns `None` if no table has it.
     pub fn property_type(&self, name: &str) -> Option<DataType> {
         let mut start = 0;
         for element in &self.elements {

@@ -215,8 +215,8 @@ fn shape(modifiers: &[String], geography: bool) -> Result<DataType> {
     }
 }
 
-/// Returns the catalog type for a declared type whose values are stored as another type. Examples are `name`, `oid`, and
-/// `varchar` without a length. Returns `None` for all other types.
+/// Recognizes PostgreSQL types that NodeDB stores as another type. Examples are `name`, `oid`, and `varchar`
+/// without a length. Returns `None` for all other types.
 pub fn catalog_type(declared: &ast::DataType) -> Option<CatalogType> {
     use ast::DataType as T;
     match declared {

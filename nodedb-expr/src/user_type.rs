@@ -35,8 +35,8 @@ pub enum Body {
 pub struct Composite {
     row: RowType,
     definition: Option<Pin>,
-    /// The number of attributes that the composite type has ever had, including dropped ones. The next new attribute gets
-    /// this number as its slot.
+    /// The number of attributes ever added to the composite type, including dropped ones. The next attribute gets its
+    /// number from this count, so the numbers of dropped attributes are not reused.
     pub slots: usize,
 }
 
@@ -51,7 +51,7 @@ pub struct Domain {
     pub checks: Vec<Check>,
 }
 
-/// The resolved type of a declaration: a data type, and the domain if the declaration names one.
+/// The result of resolving a type name: a data type, plus the domain's id if the name refers to a domain.
 #[derive(Clone, Copy, PartialEq, Debug)]
 pub struct Declared {
     pub data_type: DataType,
@@ -112,7 +112,8 @@ impl UserType {
         oid::of_type(self.id)
     }
 
-    /// Returns the resolved type of a column or variable that is declared with this user-defined type.
+    /// Returns the type that a column gets when it is declared with this enum, composite type or domain. For a domain, that
+    /// is its base type together with the domain's id.
     pub fn declared(&self) -> Declared {
         match &self.body {
             Body::Enum(labels) => labels.data_type().into(),
@@ -160,8 +161,9 @@ impl UserType {
         })
     }
 
-    /// Returns a copy of the type in which its attribute types or its base type are replaced, or `None` if nothing changes.
-    /// `link` is called for each of those types, and returns the replacement or `None` to keep the type.
+    /// Returns a copy of this composite type or domain in which the types that it contains are brought up to date, as
+    /// needed after `ALTER TYPE`. `link` returns the new version of a contained type, or `None` if it is current. Returns
+    /// `None` if all are current.
     pub fn linked(&self, link: impl Fn(DataType) -> Option<DataType>) -> Option<UserType> {
         self.parts().iter().find_map(|part| link(part.data_type))?;
         let relink = |of: &mut DataType| *of = link(*of).unwrap_or(*of);

@@ -166,9 +166,11 @@ pub struct Chain {
     pub order: Vec<SortKey>,
     pub limit: Option<u64>,
     pub offset: u64,
-    /// The definitions of the columns that operators above the scan produce, as expressions over the scan's columns.
+    /// The definitions of the query's computed columns, such as `a + b AS c`. Each entry is a column id and its expression,
+    /// which refers only to columns of the table scan.
     pub meaning: Vec<(ColumnId, Expr)>,
-    /// The ids of the result columns that hold the row count, if the query only counts its rows. Otherwise `None`.
+    /// Set if the query only counts rows, as `SELECT count(*) FROM t` does. Holds the ids of the result columns that
+    /// receive the count.
     pub count: Option<Vec<ColumnId>>,
     /// It has a security barrier, so only leakproof conditions may be added.
     has_barrier: bool,
@@ -195,13 +197,15 @@ impl Chain {
         })
     }
 
-    /// Returns the expression that computes a column from the scan's columns.
+    /// Returns the definition of the query's column `id` in terms of the scanned table's columns. For `c` in
+    /// `SELECT a + b AS c FROM t`, this is `a + b`.
     pub fn column(&self, id: ColumnId, data_type: DataType) -> Expr {
         self.resolve(Expr::column(id, data_type))
     }
 }
 
-/// Converts a relational tree to a [`Chain`]. Returns `None` if it is not a chain of operators over one scan.
+/// Flattens a query tree on one table into a [`Chain`]: one scan with its conditions, order and limit. Returns `None`
+/// if the tree has another shape, such as a join.
 pub fn chain_of(rel: &Rel) -> Option<Chain> {
     match rel {
         Rel::Scan(scan) if scan.collection.is_partitioned() => None,
@@ -424,8 +428,8 @@ fn get_plan(
     })))
 }
 
-/// Plans a read by primary key, if the conditions `conjuncts` fix the whole key. Also returns the result expressions
-/// `shown`, rewritten to refer to the read's output columns.
+/// Plans a read by primary key. Returns `None` unless the conditions in `conjuncts` give a value for every key
+/// column. `shown` is the select list; it is returned rewritten to use the read's output columns.
 pub fn get_of(
     scan: &Scan,
     conjuncts: &[Expr],
@@ -496,8 +500,9 @@ fn output_positions(e: Expr, scan: &Scan, output: &mut Vec<OutputColumn>) -> Opt
 /// Keys of several columns that conditions are multiplied out to, at the most.
 const KEYS_MAX: usize = 4096;
 
-/// Extracts the primary keys that `conjuncts` select. Returns the encoded keys and the remaining conditions, or `None` if
-/// the conditions do not fix the whole key.
+/// Finds the primary keys that a scan's conditions select, such as 1 and 2 for `id IN (1, 2)`. Returns the encoded keys
+/// and the conditions that must still be checked. Returns `None` if `conjuncts` gives no values for some key column, or
+/// if the values combine into too many keys.
 #[allow(clippy::type_complexity)]
 pub fn keys_of(
     scan: &Scan,

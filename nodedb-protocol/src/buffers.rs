@@ -11,11 +11,11 @@ use nodedb_executor::ByteLedger;
 use nodedb_types::limits::{MESSAGE_BYTES_MAX, VALUE_BYTES_MAX};
 use nodedb_types::{Failure, Result, SqlState};
 
-/// The size in bytes up to which a buffer does not count against the memory limit for large buffers.
+/// The size in bytes up to which a client connection's buffer does not count against the memory budget for messages.
 pub const UNCOUNTED_BYTES_MAX: usize = 256 << 10;
 
-/// A handle to a node's memory budget for large connection buffers. Each handle charges its reservations to one claimant,
-/// such as a role, which has its own share of the budget.
+/// A handle to the node's memory budget for large connection buffers. The budget is divided into shares, for
+/// example by role. Each handle draws on one share.
 pub struct Buffers {
     used: Arc<ByteLedger>,
     claimant: Claimant,
@@ -29,7 +29,8 @@ pub struct Reservation {
 }
 
 impl Buffers {
-    /// Creates a budget of `limit` bytes. The limit is raised, if needed, to the maximum size of a value.
+    /// Creates a memory budget of `limit` bytes for large connection buffers. A limit below the maximum size of one SQL
+    /// value is raised to that size.
     pub fn new(limit: usize) -> Arc<Buffers> {
         Arc::new(Buffers {
             used: Arc::default(),
@@ -38,7 +39,8 @@ impl Buffers {
         })
     }
 
-    /// Returns a handle to the same budget that charges `claimant`, a client that has logged in.
+    /// Returns another handle to this memory budget. Its reservations count against the share of `claimant`, a client that
+    /// has logged in.
     pub fn of(&self, claimant: Claimant) -> Arc<Buffers> {
         Arc::new(Buffers {
             used: self.used.clone(),
@@ -47,8 +49,9 @@ impl Buffers {
         })
     }
 
-    /// Reserves memory for a buffer. Returns `None` if the buffer is too small to count. Fails with 53200 at the limit,
-    /// unless this is the only large buffer.
+    /// Reserves `bytes` of the memory budget for a connection's buffer. Returns `None` for up to 256 KiB, which needs no
+    /// reservation. Fails with 53200 if the budget has no room, except that a buffer may exceed it when no other is
+    /// reserved.
     pub fn reserve(self: &Arc<Self>, bytes: usize) -> Result<Option<Reservation>> {
         if bytes <= UNCOUNTED_BYTES_MAX {
             return Ok(None);
@@ -101,9 +104,9 @@ impl Counted {
         }
     }
 
-    /// Creates a reservation for memory that has no size limit of its own, such as a decoded request. Normally, a buffer
-    /// may exceed the budget if it is the only large one. For this reservation, that exception applies only up to the
-    /// maximum size of a message.
+    /// Creates an empty memory reservation that has a hard limit, for data that could grow without end, such as a decoded
+    /// request. An ordinary reservation may exceed the memory budget while it is the only large one. This one may do so
+    /// only up to the maximum message size.
     pub fn bounded(buffers: &Arc<Buffers>) -> Counted {
         Counted {
             alone_bytes_max: MESSAGE_BYTES_MAX,
@@ -111,13 +114,14 @@ impl Counted {
         }
     }
 
-    /// Divides by `count` the size up to which this buffer is not charged to the memory budget. Use it for a connection
-    /// that holds `count` buffers at once.
+    /// Lowers the size up to which this buffer is exempt from the memory budget, to 1/`count` of the usual size. Use it
+    /// when one connection holds `count` buffers, so that together they get only one exemption.
     pub fn divide_uncounted(&mut self, count: usize) {
         self.uncounted_bytes_max = UNCOUNTED_BYTES_MAX / count;
     }
 
-    /// Changes the size of the reservation to `bytes`. Fails like [`Buffers::reserve`].
+    /// Reserves `bytes` of the memory budget for the buffer, in place of its previous reservation. Fails if the budget has
+    /// no room; see [`Buffers::reserve`].
     pub fn resize(&mut self, bytes: usize) -> Result<()> {
         self.reservation = None;
         if bytes > self.uncounted_bytes_max {

@@ -17,7 +17,7 @@ const COLUMNS_MAX: usize = 32_768;
 /// The longest schema as JSON, bytes.
 const BYTES_MAX: usize = 4 << 20;
 
-/// The tables and views that a client uses.
+/// The definitions of the tables and views that a generated client library expects the database to have.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct ClientSchema {
     pub tables: Vec<Table>,
@@ -27,10 +27,10 @@ pub struct ClientSchema {
 pub struct Table {
     pub schema: String,
     pub name: String,
-    /// The columns of the primary key, in its order.
+    /// The names of the primary key's columns, in key order.
     pub key: Vec<String>,
     pub columns: Vec<Column>,
-    /// Whether the relation is a view, a materialized view or a topic, which the client does not write.
+    /// Whether a generated client may only read this relation. This is true for views, materialized views and topics.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub read_only: bool,
 }
@@ -46,8 +46,8 @@ pub struct Column {
     pub default: bool,
     /// Whether the column is generated, so that it cannot be written.
     pub generated: bool,
-    /// The [spelling](DataType::spelling) of the type that the column's values have in results. Only code generators use
-    /// it; the schema check ignores it.
+    /// The type name that query results report for this column. Generators of client code use it. It is ignored when a
+    /// client's schema is compared with the catalog.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub sent_as: Option<String>,
 }

@@ -32,15 +32,16 @@ const LAST_MAX: Duration = Duration::from_secs(2);
 
 /// The settings for exporting spans to an OpenTelemetry collector.
 pub struct Collector {
-    /// The URL of the collector, with or without `/v1/traces`.
+    /// The URL of the OpenTelemetry collector that receives trace spans. The suffix `/v1/traces` is optional.
     pub endpoint: String,
     /// The HTTP headers that are sent with each request to the collector.
     pub headers: Vec<(String, String)>,
-    /// The share of new traces that is sampled, 0 to 1.
+    /// The fraction of new traces that are sampled for export to the OpenTelemetry collector, from 0 to 1.
     pub ratio: f64,
 }
 
-/// The handle of the thread that exports spans. Dropping it sends the remaining spans.
+/// The handle of the thread that sends trace spans to an OpenTelemetry collector. Dropping it sends the remaining
+/// spans.
 pub struct Exporter {
     stop: Option<oneshot::Sender<()>>,
     thread: Option<JoinHandle<()>>,
@@ -55,8 +56,8 @@ impl Drop for Exporter {
 }
 
 impl Exporter {
-    /// Starts the thread that exports spans, and returns it with its tracer. Fails with 22023 for a malformed endpoint. The
-    /// collector need not be up.
+    /// Starts the thread that sends trace spans to an OpenTelemetry collector. Returns the thread's handle, and the tracer
+    /// that records the spans. Fails with 22023 for a malformed endpoint URL. The collector need not be reachable yet.
     pub fn start(
         mut collector: Collector,
         time: Arc<dyn TimeSource>,

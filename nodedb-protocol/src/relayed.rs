@@ -18,8 +18,9 @@ use crate::shared::Listening;
 use crate::stream::Stream;
 use crate::{line, native, pgwire, resp};
 
-/// Serves a client that another node relays to this one. `opening` counts the connection against the connection limits
-/// until the relaying node has authenticated. The connection is closed if `evicted` completes before that authentication.
+/// Serves a client whose connection another node of the cluster relays to this one. That node must authenticate first.
+/// Until it has, `opening` counts the connection against the connection limits, and the connection is closed if the
+/// future `evicted` completes.
 pub async fn serve(
     socket: TcpStream,
     worker: Rc<Worker>,

@@ -53,7 +53,7 @@ impl<'a> Declared<'a> {
     }
 }
 
-/// A statement that is ready to be given parameters.
+/// A prepared statement: parsed, bound if it is a query or a write, and ready to run with parameter values.
 pub struct Prepared {
     pub parsed: Arc<Parsed>,
     /// The parameter types that the client declared.
@@ -66,7 +66,8 @@ pub struct Prepared {
     pub columns: Option<Arc<[ResultColumn]>>,
     /// The version of the catalog that the statement was bound against.
     pub catalog_version: u64,
-    /// The version of the preparing session's settings at the time of binding.
+    /// The session's counter of settings changes when this statement was bound. A statement that shows settings is out of
+    /// date once the counter has moved on.
     pub settings_version: u64,
     /// The role with whose privileges the statement was bound.
     pub role: RoleId,
@@ -74,16 +75,17 @@ pub struct Prepared {
     pub path: Arc<SearchPath>,
     pub row_security: bool,
     pub system_time: Option<Arc<str>>,
-    /// The memory charge for the bound statement, if that is large.
+    /// The memory reservation for the bound statement. `None` if the statement is small.
     pub memory: Option<Charge>,
     /// The statement's query id in `pg_stat_statements`. It is set when the statement is first measured.
     pub query_id: std::cell::OnceCell<u64>,
 }
 
-/// The variables that a statement was bound with.
+/// Links a statement in a function or procedure to the variables in its scope. The binder turns each variable that the
+/// statement uses into a statement parameter.
 pub struct BoundVariables {
     pub all: Arc<Variables>,
-    /// The variable that each parameter of the statement stands for.
+    /// For each statement parameter, the routine variable that supplies its value.
     pub uses: Vec<VariableUse>,
 }
 
@@ -95,7 +97,7 @@ pub enum Kind {
         bound: Arc<Bound>,
         options: ExplainOptions,
     },
-    /// Any other statement. Its exact kind is examined when it runs.
+    /// A statement that is not bound in advance, such as DDL or `SET`. Its syntax tree is interpreted when it runs.
     Utility,
 }
 
@@ -117,7 +119,8 @@ impl Prepared {
         }
     }
 
-    /// For a statement inside a routine, returns the variable that each parameter stands for.
+    /// For a statement in a function or procedure, returns the variable behind each statement parameter. The binder turns
+    /// each variable that the statement uses into a parameter.
     pub fn variable_uses(&self) -> &[VariableUse] {
         self.variables.as_ref().map_or(&[], |bound| &bound.uses)
     }
@@ -127,8 +130,8 @@ impl Prepared {
         self.parsed.text.len() * (TREE_BYTES_PER_TEXT_BYTE + 1) + self.bound_bytes()
     }
 
-    /// Estimates the memory in bytes that this prepared statement occupies. Long literals count for less here than in the
-    /// plan cache's estimate.
+    /// Estimates the bytes of memory that a session needs to keep this prepared statement: its SQL text, its syntax tree
+    /// and its bound form.
     pub fn kept_bytes(&self) -> usize {
         let text = &self.parsed.text;
         let syntax: usize = text.split('\'').step_by(2).map(str::len).sum();
@@ -154,8 +157,8 @@ impl Prepared {
             + self.hints.len() * size_of::<Option<DataType>>()
     }
 
-    /// Fails with 0A000 unless the statement's parameter types and result columns equal the given ones, which the client
-    /// was told earlier.
+    /// Checks that the statement still has the parameter types and result columns that were described to the client
+    /// earlier. Fails with 0A000 if they differ from `parameters` and `columns`.
     pub fn check_shape(
         &self,
         parameters: &[DataType],
@@ -173,8 +176,8 @@ impl Prepared {
         self.parsed.writes()
     }
 
-    /// Whether the statement has effects that are tied to its transaction, such as writes, locks or notifications. This
-    /// includes the effects of the functions that it calls, which the syntax alone does not show.
+    /// Whether the statement has transactional side effects, such as writes, locks or notifications. The effects of
+    /// called functions are included.
     pub fn acts(&self) -> bool {
         matches!(&self.kind, Kind::Bound(bound) if bound.has_effects()) || self.parsed.acts()
     }
@@ -187,7 +190,8 @@ impl Prepared {
         )
     }
 
-    /// Returns the type that clients are told for the parameter at `at`, if it differs from the parameter's internal type.
+    /// Returns the type to report to clients for the statement parameter at index `at`, if it is a catalog type such as
+    /// `oid`. `None` means that the parameter's internal type is reported.
     pub fn parameter_shown(&self, at: usize) -> Option<CatalogType> {
         match &self.kind {
             Kind::Bound(bound) | Kind::Explain { bound, .. } => {
@@ -295,7 +299,8 @@ impl PlanCache {
         Some(entry.prepared.clone())
     }
 
-    /// Adds a statement to the cache, unless this is its first use or it is too large.
+    /// Offers a prepared statement to the plan cache. It is cached only if the same statement was offered before, so that
+    /// one-off statements do not fill the cache. A statement that is too large is never cached.
     pub fn put(
         &self,
         database: DatabaseId,

@@ -268,7 +268,7 @@ impl Settings {
         Ok(self.value(definition(name)?))
     }
 
-    /// Returns the canonical spelling of a setting's name.
+    /// Returns the official spelling of a setting's name, such as `TimeZone` for `timezone`. Fails for an unknown setting.
     pub fn canonical_name(name: &str) -> Result<String> {
         match own_name(name) {
             Some(name) => Ok(name),
@@ -428,7 +428,8 @@ impl Settings {
         }
     }
 
-    /// Takes the changed settings that must be reported to the client. Each change is returned once.
+    /// Returns the name and new value of each changed setting that the client must be told about (`ParameterStatus` in the
+    /// PostgreSQL protocol). Each change is returned only once.
     pub fn take_reported(&mut self) -> Vec<(&'static str, String)> {
         std::mem::take(&mut self.reported)
     }
@@ -503,8 +504,8 @@ impl Settings {
         SearchPath::of(names.collect())
     }
 
-    /// Sets the isolation level and access mode that the settings show for the current transaction. `None` means that there
-    /// is no transaction.
+    /// Sets the isolation level and access mode that `SHOW` reports for the current transaction, as in
+    /// `SHOW transaction_isolation`. The transaction itself is not changed. Pass `None` outside a transaction.
     pub fn show_transaction(&mut self, modes: Option<Modes>) {
         self.transaction = modes;
     }
@@ -514,7 +515,7 @@ impl Settings {
         self.values.get(SESSION_USER).map_or("", String::as_str)
     }
 
-    /// The role that `SET ROLE` has named.
+    /// Returns the role chosen with `SET ROLE`, or `None` if no role is set.
     pub fn role(&self) -> Option<&str> {
         let role = self.values.get("role").map(String::as_str);
         role.filter(|role| *role != "none")
@@ -527,7 +528,8 @@ impl Settings {
             .is_none_or(|value| value == "on")
     }
 
-    /// The value of the setting `system_time`, or `None` if it is empty.
+    /// Returns the setting `system_time`: the past time or commit at which the session reads system-versioned tables.
+    /// `None` if it is not set.
     pub fn system_time(&self) -> Option<&str> {
         self.values
             .get(SYSTEM_TIME)
@@ -597,7 +599,7 @@ impl Settings {
         }
     }
 
-    /// Restores an earlier value of a setting.
+    /// Sets the setting `name` back to `value`, which it had earlier. The value is not validated again.
     pub fn restore(&mut self, name: &str, value: &str) {
         if let Some(name) = own_name(name) {
             Arc::make_mut(&mut self.own).insert(name, value.to_owned());
@@ -817,13 +819,15 @@ fn moment(value: &str) -> std::result::Result<String, Refusal> {
     }
 }
 
-/// Whether a session may run on a follower.
+/// The setting `follower_reads`: whether a follower node of a cluster may serve a session's reads itself, instead of
+/// relaying the session to the leader.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum FollowerReads {
     Off,
     /// The session may run on a follower. Each statement sees every commit that was acknowledged before it began.
     On,
-    /// The session may run on a follower, and reads what that follower has applied. It needs no leader.
+    /// The session may read from a follower node, even if the cluster has no leader. It sees only the commits that the
+    /// follower has applied, so the data may be out of date.
     Stale,
 }
 

@@ -124,7 +124,7 @@ fn open_target(target: &Path, data_dir: &Path) -> Result<(PathBuf, File)> {
 /// The point in time to which a backup is restored.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Moment {
-    /// The last commit in the backup.
+    /// Restores everything in the backup, up to and including its last commit.
     Newest,
     /// Restores all commits up to and including this one.
     Commit(CommitTs),

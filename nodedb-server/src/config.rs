@@ -34,7 +34,7 @@ const CLUSTER_PORT: u16 = 6434;
 /// Which I/O backend the cores use.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum IoSetting {
-    /// io_uring, or threads where the host forbids it.
+    /// Uses io_uring for I/O if the operating system allows it. Otherwise falls back to I/O threads.
     Auto,
     Uring,
     Threads,
@@ -51,7 +51,7 @@ pub struct Config {
     pub native_port: u16,
     /// The port for Redis clients (RESP). `None` disables the listener.
     pub resp_port: Option<u16>,
-    /// The TCP port for points in line protocol. `None` disables the listener.
+    /// The TCP port that accepts time-series data in InfluxDB line protocol. `None` disables the listener.
     pub points_port: Option<u16>,
     /// Whether clients may use TLS. It is false for a node that only its own process connects to.
     pub has_tls: bool,
@@ -73,11 +73,12 @@ pub struct Config {
     pub reply_retention: Duration,
     pub consumers: ConsumerConfig,
     pub cluster: ClusterSettings,
-    /// The sites whose pages may use the HTTP interface.
+    /// The web origins from which a browser page may call the HTTP API (CORS).
     pub http_allow_origin: nodedb_protocol::http::Origins,
     /// A file with the superuser's password.
     pub superuser_password: Option<PathBuf>,
-    /// The number of WAL bytes that are retained for the next backup.
+    /// The maximum number of WAL bytes to retain after a backup, for use by the next backup. 0 retains none, and `None`
+    /// selects the default.
     pub backup_log: Option<u64>,
     /// The configuration of the server log: what is logged, and where it is written.
     pub log: LogConfig,
@@ -108,7 +109,8 @@ pub struct Given {
     pub name: &'static str,
     /// The value as it was written, or `(hidden)` for a secret.
     pub value: String,
-    /// The source of the value: a flag, `the environment`, or the path of a file.
+    /// Where the value of a server setting came from: a command-line flag, the path of a configuration file, or the literal
+    /// text `the environment`.
     pub origin: String,
 }
 

@@ -28,11 +28,11 @@ pub const FORMAT: u32 = 6;
 pub struct Manifest {
     pub format: u32,
     pub shards: u16,
-    /// The number of row ids in one id range (here called an extent). A table has `extents` such ranges, and range `e`
-    /// belongs to shard `e mod shards`.
+    /// The number of row ids per extent. An extent is a range of ids, and extent `e` belongs to shard `e mod shards`.
     pub extent_ids: u32,
     pub extents: u32,
-    /// The database id, in hexadecimal. Every log contains it, so that a log of another database is never read.
+    /// The random id of this data directory, in hexadecimal. Every WAL contains it, so that a WAL from an unrelated
+    /// directory is never replayed.
     pub database: String,
     /// The seed of the hash that spreads keys over shards, in hexadecimal.
     pub seed: String,

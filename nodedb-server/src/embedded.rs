@@ -68,7 +68,8 @@ impl EmbeddedNode {
         Ok(EmbeddedNode { planes, lock, pass })
     }
 
-    /// Returns the secret with which a client logs in as the superuser, regardless of any passwords.
+    /// Returns the secret that logs a client in to this embedded node as the superuser. It works whatever the superuser's
+    /// password is.
     pub fn pass(&self) -> &str {
         &self.pass
     }
@@ -85,7 +86,7 @@ impl EmbeddedNode {
         }
     }
 
-    /// Ends the sessions, closes the files and releases the lock.
+    /// Shuts the node down: ends its sessions, closes its files and unlocks its data directory.
     pub fn stop(self) -> Result<()> {
         let stopped = self.planes.stop();
         // A forked child shares the lock, and would keep it after this process has closed the file.

@@ -93,8 +93,7 @@ impl Node {
         })
     }
 
-    /// Returns a URL with which this process can connect to the node without knowing a password. This applies to a
-    /// standalone node.
+    /// Returns a URL that lets this process connect to its standalone node without a password.
     pub fn own_url(&self) -> &str {
         &self.own_url
     }

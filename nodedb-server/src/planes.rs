@@ -66,8 +66,7 @@ pub(crate) struct Planes {
     pub layout: Layout,
     /// The database files that a backup or a cluster snapshot copies.
     pub source: Source,
-    /// The Raft thread's side of the ring buffers between that thread and the cores. `None` unless the node is in a
-    /// cluster.
+    /// The ring endpoints through which the Raft thread talks to the cores. `None` outside a cluster.
     pub raft_ends: Option<RaftEnds>,
     pub replica: Option<Arc<Replica>>,
     io: IoChoice,
@@ -206,7 +205,8 @@ impl Planes {
         })
     }
 
-    /// Runs a task on the first worker and waits for its result. Stops waiting if the node's tenure as leader ends.
+    /// Runs `task` on the first control plane worker, and blocks until it has the result. In a cluster, fails if this node
+    /// stops being the leader in the meantime.
     pub fn run<T, F>(&self, task: impl FnOnce(Rc<Worker>) -> F + Send + 'static) -> Result<T>
     where
         T: Send + 'static,

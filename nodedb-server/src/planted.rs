@@ -26,8 +26,8 @@ pub fn of_raft() -> link::Faults {
     }
 }
 
-/// Whether the test fault `no_room` is active. With it, a leader acts as if it had no space to retain the log for a node
-/// that is catching up.
+/// Whether the test fault `no_room` is active. It simulates a leader without space to keep the log for a lagging
+/// node.
 pub fn has_no_room() -> bool {
     is_planted("no_room")
 }

@@ -25,7 +25,7 @@ pub fn unused(processors: u16, shards: u16) -> Option<String> {
         .then(|| format!("only {shards} of {processors} processors are used for the data plane, one for each shard"))
 }
 
-/// The advice that accompanies the warning about [`unused`] processors.
+/// The hint for the warning that the data plane cannot use all processors, because there are too few shards.
 pub const UNUSED_ADVICE: &str =
     "The number of shards is fixed. For more cores, load a dump into a new data directory.";
 
@@ -34,7 +34,8 @@ pub const UNUSED_ADVICE: &str =
 pub(crate) struct Pinning(Vec<(usize, UnixDatagram)>);
 
 impl Pinning {
-    /// Claims one processor for each of `cores` cores. Claims none if too few are free.
+    /// Reserves one CPU for each of `cores` data plane threads, so that other nodes on this machine do not pin theirs to
+    /// it. Reserves nothing if too few CPUs are free, and the threads then stay unpinned.
     pub fn take(cores: u16) -> Pinning {
         Pinning::among("nodedb-processor", &schedule::processors(), cores)
     }
@@ -52,7 +53,7 @@ impl Pinning {
         }
     }
 
-    /// Returns the processor to which `core` is pinned, or `None` if the cores are not pinned.
+    /// Returns the CPU to which the data plane thread number `core` is pinned, or `None` if the threads are not pinned.
     pub fn of_core(&self, core: u16) -> Option<usize> {
         let claim = self.0.get(usize::from(core));
         claim.map(|(processor, _)| *processor)

@@ -100,8 +100,8 @@ impl Sockets {
         })
     }
 
-    /// Accepts clients until the workers of `pool` stop. The sockets then stay bound as long as `self` lives. New clients
-    /// wait until this method is called again with another pool.
+    /// Starts accepting clients of all protocols on the workers of `pool`. If those workers stop, the sockets stay open,
+    /// and new clients wait until this method is called with another pool.
     pub fn serve(&self, pool: &Pool, node: &Arc<nodedb_control::node::Node>) -> Result<()> {
         accept(&self.pg, pool, node, pgwire::connection::serve)?;
         accept(&self.native, pool, node, native::serve)?;

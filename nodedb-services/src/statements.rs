@@ -18,8 +18,8 @@ use nodedb_types::{DataType, Failure, Result, Value};
 use crate::supervisor::statement as consumer;
 use crate::{functions, stream, topic};
 
-/// Makes the statements and functions of the services available to all sessions of this process. Call it before the first
-/// session starts. Further calls do nothing.
+/// Registers the SQL statements and functions that `nodedb-services` implements, for all sessions of this process. Call
+/// it before the first session starts. Further calls do nothing.
 pub fn register() {
     services::register(&All);
 }

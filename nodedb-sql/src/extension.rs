@@ -38,7 +38,7 @@ pub(crate) use pattern::graph_table_argument;
 
 const TAG_QUOTE: char = '`';
 
-/// Whether a table is named with `ONLY`.
+/// Whether a table reference is written as `ONLY name`, which excludes the table's partitions.
 pub fn is_only(factor: &ast::TableFactor) -> bool {
     matches!(
         factor,
@@ -123,7 +123,8 @@ pub(crate) fn symmetric(low: Expr) -> Expr {
     Expr::Tuple(vec![Tag::Symmetric.expr(), low])
 }
 
-/// Decodes the `low` operand of a parsed `BETWEEN`. Returns the actual lower bound, and whether the range is `SYMMETRIC`.
+/// Returns the lower bound of a `BETWEEN`, and whether it is `BETWEEN SYMMETRIC`. The parser packs both into the `low`
+/// operand, because sqlparser's tree has no field for `SYMMETRIC`.
 pub fn lower_bound(low: &Expr) -> (&Expr, bool) {
     match low {
         Expr::Tuple(pair) if pair.len() == 2 && Tag::Symmetric.is_expr(&pair[0]) => {
@@ -150,7 +151,8 @@ pub fn explain_why(key: Expr, query: ast::Statement) -> ast::Statement {
     }
 }
 
-/// Returns the row key and the query of an `EXPLAIN WHY` statement, or `None` for any other statement.
+/// Returns the `key` and `query` of `EXPLAIN WHY key query`, or `None` for any other statement. `key` is the primary
+/// key of the row to explain.
 pub fn explained_row(statement: &ast::Statement) -> Option<(&Expr, &ast::Query)> {
     let ast::Statement::Explain {
         statement,
@@ -188,8 +190,8 @@ pub fn using(list: &[ObjectName]) -> (&[ObjectName], Option<&ObjectName>) {
     }
 }
 
-/// Returns whether an `ASOF JOIN` is a left join, which keeps rows without a match. Returns `None` if the user wrote the
-/// `MATCH_CONDITION` clause explicitly.
+/// Decodes the kind of an `ASOF JOIN`: true for a left join, false for an inner join. The parser stores the kind in
+/// `match_condition`. Returns `None` if that holds a real `MATCH_CONDITION` clause instead.
 pub fn is_left_asof(match_condition: &Expr) -> Option<bool> {
     let is_left = Tag::LeftAsOf.is_expr(match_condition);
     (is_left || Tag::InnerAsOf.is_expr(match_condition)).then_some(is_left)
@@ -218,7 +220,7 @@ pub fn row_lock(clause: &LockClause) -> (LockStrength, Vec<&Ident>) {
     (strength, tables.collect())
 }
 
-/// The rows that a window frame leaves out.
+/// The `EXCLUDE` clause of a window function's frame, such as `EXCLUDE CURRENT ROW`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Exclusion {
     NoOthers,
@@ -248,7 +250,8 @@ impl Exclusion {
     }
 }
 
-/// Returns the name of the window that `window` is based on, and the frame's `EXCLUDE` clause. Either may be absent.
+/// Returns two optional parts of a window definition: the named window that it extends (`w` in `OVER (w ORDER BY x)`),
+/// and its frame's `EXCLUDE` clause.
 pub fn window_base(window: &WindowSpec) -> (Option<Ident>, Option<Exclusion>) {
     let name = window.window_name.as_ref();
     let tag = name.filter(|name| name.quote_style == Some(TAG_QUOTE));
@@ -265,7 +268,8 @@ pub fn window_base(window: &WindowSpec) -> (Option<Ident>, Option<Exclusion>) {
     found.unwrap_or((name.cloned(), None))
 }
 
-/// Returns a `window_name` that keeps the window's `EXCLUDE` clause but drops its base window.
+/// Returns the `window_name` to use once the named window `w` in `OVER (w …)` has been inlined. The parser also stores
+/// the frame's `EXCLUDE` clause in that field, so the result keeps only that clause, if there is one.
 pub fn without_base(window: &WindowSpec) -> Option<Ident> {
     let (_, exclusion) = window_base(window);
     exclusion.map(|exclusion| Tag::Exclude(exclusion).ident())
@@ -305,11 +309,12 @@ pub fn insert_columns(list: &[ObjectName]) -> (&[ObjectName], Option<Overriding>
     found.unwrap_or((list, None))
 }
 
-/// The conflict target: the text between `ON CONFLICT` and `DO`.
+/// The part of an `INSERT` between `ON CONFLICT` and `DO`. It selects the unique index or constraint whose conflicts
+/// are handled.
 pub enum Arbiter<'a> {
     Columns(&'a [Ident]),
-    /// The columns or expressions that identify a unique index, and an optional `WHERE` condition. To match a partial
-    /// index, the condition must imply the index's predicate.
+    /// `ON CONFLICT (columns) [WHERE condition]`: selects a unique index by its columns or expressions. A partial index
+    /// matches only if the condition implies the index's predicate.
     Index(Vec<&'a Expr>, Option<&'a Expr>),
     Constraint(&'a ObjectName),
 }
@@ -360,7 +365,8 @@ pub(crate) fn subscript(position: Expr) -> ObjectNamePart {
     })
 }
 
-/// Returns the subscript expression if this part of an assignment target is a non-constant array subscript.
+/// Returns the subscript `i` if `part` is the `[i]` of an assignment target, as in `SET a[i] = …`. Returns `None` for a
+/// constant subscript or any other part.
 pub fn subscript_of(part: &ObjectNamePart) -> Option<&Expr> {
     match part {
         ObjectNamePart::Function(node) if Tag::Subscript.is(&node.name) => match &node.args[..] {
@@ -381,7 +387,8 @@ pub(crate) fn slice(bounds: [Option<Expr>; 2]) -> ObjectNamePart {
     })
 }
 
-/// Returns the lower and upper bound if this part of an assignment target is an array slice. Either bound may be omitted.
+/// Returns the two bounds if `part` is the array slice of an assignment target, as in `SET a[2:5] = …`. An omitted
+/// bound is `None`.
 pub fn slice_of(part: &ObjectNamePart) -> Option<[Option<&Expr>; 2]> {
     let bounds: &[FunctionArg; 2] = match part {
         ObjectNamePart::Function(node) if Tag::Subscript.is(&node.name) => {

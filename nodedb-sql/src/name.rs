@@ -29,7 +29,8 @@ pub fn ident(name: &str) -> Ident {
     }
 }
 
-/// Returns an object's name, case-folded as by [`lowered`]. Fails with 42601 if the name is empty.
+/// Returns an identifier's name, in lower case unless it is quoted, and truncated to the maximum name length. Fails
+/// with 42601 if the name is empty.
 pub fn fold(ident: &Ident) -> Result<String> {
     let name = lowered(ident);
     if name.is_empty() {

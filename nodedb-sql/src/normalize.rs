@@ -52,7 +52,8 @@ pub fn fingerprint(text: &str, keeps_constants: bool) -> u64 {
     hasher.finish()
 }
 
-/// Replaces each constant in a statement's text with a parameter. The new parameters are numbered after the existing ones.
+/// Replaces each constant in a statement's text with a parameter, numbered after the existing ones. For example,
+/// `a = $1 AND b = 5` becomes `a = $1 AND b = $2`.
 pub fn without_constants(text: &str) -> String {
     rewritten(text, true)
 }

@@ -22,7 +22,7 @@ pub fn writes(query: &ast::Query) -> bool {
     written_in(query).is_some() || tables.into_iter().any(|t| written_in(&t.query).is_some())
 }
 
-/// Whether a query is a select list and nothing else.
+/// Whether a query is only `SELECT` and a list of expressions, without `FROM`, `WHERE` or any other clause.
 pub fn is_bare_select(query: &ast::Query) -> bool {
     let ast::SetExpr::Select(select) = &*query.body else {
         return false;

@@ -12,12 +12,14 @@ pub fn stored_expression(expression: &Expr) -> Result<String> {
     verified(expression, parse::expression)
 }
 
-/// Prints a view's query as the text to store in the catalog. Fails like [`stored_expression`].
+/// Prints a view's query as SQL text to store in the catalog. Fails with 0A000 unless that text parses back to the same
+/// tree.
 pub fn stored_query(query: &ast::Query) -> Result<String> {
     verified(query, parse::query)
 }
 
-/// Prints a schedule's statement as the text to store in the catalog. Fails like [`stored_expression`].
+/// Prints the statement that a schedule runs, as SQL text to store in the catalog. Fails with 0A000 unless that text
+/// parses back to the same tree.
 pub fn stored_statement(statement: &parse::Statement) -> Result<String> {
     verified(statement, |text| {
         match <[_; 1]>::try_from(parse::parse(text)?) {

@@ -22,18 +22,20 @@ fn hash(seed: u64, text: &str) -> u64 {
     (hash ^ hash >> 31) & NUMBER_MAX
 }
 
-/// Returns the hash bucket of a row. `key` is the row's [`key_text`]. A bucket count of 0 means that the replica sent no
-/// digests, and is treated as 1.
+/// Hashes a row's primary key to a bucket number below `buckets`. Sync compares a replica's rows with the server's
+/// bucket by bucket. `key` comes from [`key_text`]. A `buckets` of 0 is treated as 1.
 pub fn bucket(key: &str, buckets: usize) -> usize {
     (hash(0, key) % buckets.max(1) as u64) as usize
 }
 
-/// Returns the number of hash buckets for a replica's copy of a table with `rows` rows.
+/// Returns into how many buckets a sync replica groups a table of `rows` rows, to compare it with the server's bucket
+/// by bucket. It aims at 4 rows per bucket, up to `BUCKETS_MAX` buckets.
 pub fn buckets_for(rows: usize) -> usize {
     rows.div_ceil(BUCKET_ROWS).min(BUCKETS_MAX)
 }
 
-/// Returns the digest of each bucket: the sum of the hashes of its rows. Each row is given as its key text and its hash.
+/// Groups rows into `buckets` buckets by key, and returns each bucket's digest: the sum of its row hashes. Sync
+/// compares digests to find where a replica differs from the server. `rows` yields each row's key text and hash.
 pub fn digests<'a>(rows: impl Iterator<Item = (&'a String, u64)>, buckets: usize) -> Vec<u64> {
     let mut sums = vec![0_u64; buckets];
     for (key, hash) in rows {
@@ -45,7 +47,8 @@ pub fn digests<'a>(rows: impl Iterator<Item = (&'a String, u64)>, buckets: usize
 }
 
 impl Row {
-    /// Creates a row and computes its hash. `values` must include the key columns.
+    /// Creates a row to send to a sync replica. Also hashes `values` and `version`, so that an outdated copy of the row can
+    /// be detected. `values` must include the key columns.
     pub fn new(key: Object, values: Object, version: u64) -> Row {
         let hash = hash(hash(version, ""), &to_json(&values));
         Row {
@@ -66,8 +69,9 @@ pub struct Sent {
 }
 
 impl Sent {
-    /// Compares a replica's digests with all rows of its subscription. Returns the new [`Sent`] record and the difference
-    /// to send.
+    /// Finds the rows that a sync replica lacks. Rows are grouped into buckets by key, and a bucket is resent if its digest
+    /// (sum of row hashes) differs from the replica's in `theirs`. `rows` holds all subscribed rows on the server. Returns
+    /// a record of the rows that the replica will then have, and the changes to send.
     pub fn reconcile(theirs: &[u64], rows: Vec<Row>) -> (Sent, Difference) {
         let (mut sent, buckets) = (Sent::default(), theirs.len().max(1));
         let rows = Vec::from_iter(rows.into_iter().map(|row| {
@@ -90,8 +94,9 @@ impl Sent {
         (sent, difference)
     }
 
-    /// Records the subscription's current `rows`, and returns how they differ from the rows sent before. A key in `keys`
-    /// that is missing from `rows` counts as removed. If `keys` is `None`, all previously sent keys are checked.
+    /// Compares the server's current `rows` with those already sent to the sync replica. Returns the difference, and
+    /// records it as sent. `keys` limits the comparison to these primary keys, and `None` compares all. A compared row that
+    /// was sent but is missing from `rows` is reported as removed.
     pub fn update(&mut self, keys: Option<&[Object]>, rows: Vec<Row>) -> Difference {
         let mut present =
             BTreeMap::from_iter(rows.into_iter().map(|row| (key_text(&row.key), row)));
@@ -129,7 +134,7 @@ impl Sent {
         }
     }
 
-    /// The estimated memory use of this record, in bytes.
+    /// Returns the estimated memory that the keys and hashes of the sent rows take, in bytes.
     pub fn bytes(&self) -> usize {
         self.bytes
     }

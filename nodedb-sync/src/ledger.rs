@@ -11,16 +11,17 @@ const TEXT_BYTES_MAX: usize = 512;
 
 #[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize)]
 pub struct Ledger {
-    /// The number of the last change that was merged or refused.
+    /// The sequence number of the sync replica's last change that the server has processed, by merging or refusing it.
     pub applied: u64,
-    /// The errors of the replica's transactions that the server refused. A reply may be lost, so each error is kept until
-    /// the replica confirms that it has arrived.
+    /// The errors of this replica's refused transactions. A reply can be lost, so the server keeps each error until the
+    /// replica confirms it.
     pub refused: Vec<Refusal>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub held: Option<Held>,
 }
 
-/// The first parts of a transaction that spans several pushes. The server has stored them but not applied them.
+/// Tracks a large transaction that arrives in several pushes. The server stores the parts, and applies nothing until
+/// the last one arrives.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Held {
     transaction: u64,
@@ -30,8 +31,9 @@ pub struct Held {
 }
 
 impl Ledger {
-    /// Starts processing a push, and returns its unprocessed changes, grouped by transaction. The first group may continue
-    /// an incomplete transaction from an earlier push, and the last group may be incomplete.
+    /// Returns the changes in a sync push that the server has not processed yet, grouped by transaction. The first and last
+    /// groups may be parts of transactions that span several pushes. Also forgets the saved errors that the replica
+    /// confirms it has received.
     pub fn admit<'a>(&mut self, push: &'a PushRequest) -> Vec<&'a [Change]> {
         self.refused
             .retain(|refusal| refusal.number > push.confirmed);
@@ -52,13 +54,14 @@ impl Ledger {
         Vec::from_iter(new.chunk_by(|a, b| a.transaction() == b.transaction()))
     }
 
-    /// Returns how many parts of an incomplete transaction the server has stored, or 0 if there is no such transaction.
+    /// Returns how many parts have arrived of a transaction that the replica is sending in several pushes. Returns 0 if no
+    /// such transaction is in progress.
     pub fn parts(&self) -> u32 {
         self.held.map_or(0, |held| held.parts)
     }
 
-    /// Records that the server has stored another part of an incomplete transaction. `last` is the last change of that
-    /// part.
+    /// Records that the server has stored one more part of a transaction that spans several sync pushes. `last` is the last
+    /// change in that part.
     pub fn hold(&mut self, last: &Change) {
         self.held = Some(Held {
             transaction: last.transaction(),

@@ -30,33 +30,37 @@ pub use replica::{Edit, Effects, Refused, Replica, Write};
 /// A JSON object that maps column names to values.
 pub type Object = serde_json::Map<String, serde_json::Value>;
 
-/// The largest integer that JavaScript holds exactly.
+/// The largest number that the sync protocol uses for sequence numbers, times and hashes. It is JavaScript's
+/// `Number.MAX_SAFE_INTEGER`, so that browsers can represent them exactly.
 pub const NUMBER_MAX: u64 = (1 << 53) - 1;
 /// The maximum number of changes in one push. A larger transaction is sent in several pushes.
 pub const PUSH_CHANGES_MAX: usize = 256;
-/// The size in bytes at which a replica stops adding changes to a push.
+/// A soft limit on the size of a sync push request, in bytes of JSON. Once it is reached, the replica leaves further
+/// changes for the next push.
 pub const PUSH_BYTES: usize = 1 << 20;
-/// The maximum size of one change as JSON, in bytes. A larger change could exceed the request limit and block all later
-/// changes.
+/// The maximum size of one row change of a sync replica, in bytes of JSON. A larger change might never fit into a push
+/// request, and would then block all later changes.
 pub const CHANGE_BYTES_MAX: usize = 8 << 20;
-/// The maximum number of JSON values in one change. A larger change could exceed the request limit and block all later
-/// changes.
+/// The maximum number of JSON values, including nested ones, in one row change of a sync replica. A larger change might
+/// never fit into a push request, and would then block all later changes.
 pub const CHANGE_VALUES_MAX: usize = 1 << 17;
-/// The maximum nesting depth of a JSON value in a message. The parser's limit is 128 for the whole message.
+/// The maximum nesting depth of a column's JSON value in a sync message. It leaves room for the enclosing message
+/// within the JSON parser's limit of 128 levels.
 pub const VALUE_DEPTH_MAX: usize = 100;
-/// The maximum number of tables in one pull.
+/// The maximum number of tables that a sync replica can ask for in one pull request.
 pub const PULL_TABLES_MAX: usize = 64;
 /// The longest time that a pull waits for changes, in milliseconds. Proxies end idle requests after a similar time.
 pub const PULL_WAIT_MS_MAX: u32 = 60_000;
-/// The maximum number of hash buckets, and so of digests, for one table in a pull.
+/// The maximum number of buckets into which a sync replica groups a table's rows to compare them with the server's. A
+/// pull request carries one digest per bucket.
 pub const BUCKETS_MAX: usize = 4096;
-/// The maximum time in microseconds by which a change's timestamp may be ahead of the server's clock. It limits how long a
-/// change from a replica with a fast clock can win all conflicts.
+/// How far a change's timestamp may be ahead of the server's clock, in microseconds. The later timestamp wins a
+/// conflict, so this limits the advantage of a replica with a fast clock.
 pub const CLOCK_AHEAD_US_MAX: u64 = 300_000_000;
 /// The maximum length of a replica's id, in bytes.
 pub const REPLICA_ID_BYTES_MAX: usize = 64;
 
-/// A failure, with its SQLSTATE.
+/// An offline sync error: a SQLSTATE and a message.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize)]
 pub struct Error {
     pub code: &'static str,

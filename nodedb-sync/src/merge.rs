@@ -16,7 +16,8 @@ use crate::{Change, Op};
 /// Identifies a column by a number that stays the same when the column is renamed.
 pub type Field = usize;
 
-/// The author and the time of the last write to a field.
+/// Records who last wrote some columns of a synced row, and when. The server uses it to detect and resolve conflicts
+/// between replicas.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Stamp {
     #[serde(rename = "t")]
@@ -29,14 +30,14 @@ pub struct Stamp {
     pub replica: String,
     #[serde(rename = "u")]
     pub role: u32,
-    /// The hash of the value that the replica pushed for each field. The stored value may differ, because of a trigger or a
-    /// schema change.
+    /// For each column in this write, a hash of the value that the replica pushed. It lets the server tell whether the
+    /// stored value is still that one, since a trigger or a schema change may have altered it.
     #[serde(rename = "h", default, skip_serializing_if = "Vec::is_empty")]
     pub pushed: Vec<(Field, u64)>,
 }
 
-/// The server's merge metadata for one row: its version and the last write of each field. The default value stands for a
-/// row that was written before sync was enabled.
+/// What the server stores about one synced row to resolve conflicts: the row's version, and who last wrote each column
+/// and when. `Stamps::default()` describes a row that has not been written since sync was enabled.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct Stamps {
     #[serde(rename = "v")]
@@ -52,7 +53,7 @@ pub struct Stamps {
     writes: Vec<(Vec<Field>, Stamp)>,
 }
 
-/// The result of the merge for one field that a change sets.
+/// Whether a column value that a sync replica has pushed conflicts with the stored value, and if so, which one wins.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Outcome {
     /// There is no conflict: the writer had seen the stored value, so the new value replaces it.
@@ -62,17 +63,19 @@ pub enum Outcome {
     Loses,
 }
 
-/// The action that the server takes for a pushed change.
+/// What the server does with a row change that a sync replica has pushed, once conflicts are resolved.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Action {
     Insert,
-    /// Updates the row. Holds the merge outcome for each field that the change sets.
+    /// Updates the row. For each column that the replica's change sets, the list says whether the new value replaces the
+    /// stored one or loses a conflict.
     Update(Vec<Outcome>),
-    /// Deletes the row. Holds the concurrent writes that are lost by the deletion.
+    /// Deletes the row. Lists the columns with a write that the deleting replica had not seen, each with that write's
+    /// author and time. These writes are lost.
     Delete(Vec<(Field, Stamp)>),
     /// Discards the update, because a concurrent deletion of the row wins over it.
     Lose,
-    /// Refuses an update, because the row does not exist and has no tombstone.
+    /// Refuses a replica's update, because the server has neither the row nor a record of its deletion.
     Refuse,
     /// Does nothing, because the row to delete was already deleted.
     Nothing,
@@ -93,8 +96,8 @@ impl Stamps {
             .map(|(_, stamp)| stamp)
     }
 
-    /// Decides how to merge a change that `replica` pushed. `exists` says whether the table has the row. `fields` are the
-    /// fields that the change sets.
+    /// Decides what a change that `replica` has pushed does to this row, and who wins any conflicts. It modifies nothing.
+    /// `exists` says whether the table has the row. `fields` are the columns that the change sets.
     pub fn merge(&self, exists: bool, replica: &str, change: &Change, fields: &[Field]) -> Action {
         let is_concurrent =
             |stamp: &&Stamp| stamp.replica != replica && stamp.version > change.seen.unwrap_or(0);
@@ -131,14 +134,14 @@ impl Stamps {
         self.version = at_least_us.max(self.version + 1);
     }
 
-    /// Records that the row was inserted, and discards the stamps (last-write records) of all its fields.
+    /// Records that the synced row was inserted: advances its version, and forgets who wrote its columns before.
     pub fn insert(&mut self, now_us: u64) {
         self.advance(now_us);
         (self.created, self.is_deleted, self.writes) = (self.version, false, Vec::new());
     }
 
-    /// Records the hashes of the field values that a replica pushed. They go into [`Stamp::pushed`] of the row's last
-    /// write.
+    /// Attaches to the row's last write a hash of each column value that the replica pushed. The hashes later tell whether
+    /// a stored value is still the pushed one, or was altered, for example by a trigger.
     pub fn set_pushed(&mut self, hashes: Vec<(Field, u64)>) {
         if let Some((_, stamp)) = self
             .writes
@@ -149,14 +152,17 @@ impl Stamps {
         }
     }
 
-    /// Records that the row was deleted. Its merge metadata then serves as a tombstone.
+    /// Records that the synced row was deleted. These stamps remain as a tombstone, so that concurrent updates from other
+    /// replicas lose to the deletion.
     pub fn delete(&mut self, now_us: u64) {
         self.advance(now_us);
         (self.is_deleted, self.writes) = (true, Vec::new());
     }
 
-    /// Records a write of `fields`. For a change from a replica, `pushed` holds the replica's id and the change's time. It
-    /// is `None` for the server's own write, which never conflicts with earlier writes.
+    /// Records who wrote the columns `fields` of a synced row and when, so that later conflicts can be detected.
+    ///
+    /// If a replica made the write, `pushed` holds its id and the time of its change. Pass `None` for a write made directly
+    /// on the server.
     pub fn write(&mut self, fields: &[Field], pushed: Option<(&str, u64)>, role: u32, now_us: u64) {
         let (replica, time_us) = pushed.unwrap_or_default();
         self.advance(now_us.max(time_us));

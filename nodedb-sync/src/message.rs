@@ -36,16 +36,18 @@ pub struct Change {
     /// The amount that an update adds to each counter column.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub add: BTreeMap<String, i64>,
-    /// The time of the change, in microseconds. It is normally read from the replica's clock, but is moved forward if the
-    /// replica has seen a later write of the row.
+    /// The time of the change by the replica's clock, in microseconds. If the row already has a later timestamp, this
+    /// time is moved forward to keep the writes in order.
     pub time_us: u64,
-    /// The server version of the row that this change is based on. `None` if the row came from the replica's own insert.
+    /// The version of the server's row that the replica had when it made this change. Later writes by others may conflict
+    /// with the change. `None` if the replica inserted the row itself and has not pulled it yet.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub seen: Option<u64>,
-    /// The number of the last change in this change's transaction. `None` if this change is the last.
+    /// The sequence number of the last change in this change's transaction. `None` if this change is itself the last.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub until: Option<u64>,
-    /// The trigger that made this change on the replica, if any. The server skips the change if it has the same trigger.
+    /// The trigger that made this change on the replica, if any. If the server has the same trigger, it skips the change,
+    /// so that the trigger's effect is not applied twice.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub trigger: Option<Trigger>,
 }
@@ -59,7 +61,7 @@ pub struct Trigger {
 }
 
 impl Change {
-    /// Returns the id of this change's transaction, which is the number of the transaction's last change.
+    /// Returns the id of this change's transaction. The id is the sequence number of the transaction's last change.
     pub fn transaction(&self) -> u64 {
         self.until.unwrap_or(self.number)
     }
@@ -106,23 +108,23 @@ impl Change {
 #[serde(deny_unknown_fields)]
 pub struct PushRequest {
     pub replica: String,
-    /// The replica knows the outcome of all its changes up to this change number. The server can therefore discard the
-    /// errors that it has kept for them.
+    /// The sequence number up to which the replica knows whether its changes were merged or refused. The server can stop
+    /// keeping the errors of those changes.
     #[serde(default)]
     pub confirmed: u64,
     /// Whether all values, including those of JSON columns, are strings in PostgreSQL's text format.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub text: bool,
-    /// If this push continues an incomplete transaction, the number of the last change that the server has already stored.
-    /// The value comes from [`PushReply::held`].
+    /// Set if this push continues a transaction that is too large for one push. It is the sequence number of the last
+    /// change that the server already has, copied from [`PushReply::held`].
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub after: Option<u64>,
     pub changes: Vec<Change>,
 }
 
 impl PushRequest {
-    /// Validates the replica id, the number of changes, their numbering and their transaction boundaries. Fails with 22023
-    /// or 54000.
+    /// Validates the request. Fails with 54000 if it has too many changes. Fails with 22023 if the replica id, the changes'
+    /// sequence numbers or the transaction boundaries are invalid.
     pub fn check(&self) -> Result<(), Error> {
         check_replica(&self.replica)?;
         if self.changes.len() > PUSH_CHANGES_MAX {
@@ -157,9 +159,9 @@ impl PushRequest {
 /// The error with which a pushed transaction was refused. The transaction had no effect.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Refusal {
-    /// The number of the last change of the refused transaction.
+    /// Identifies the refused transaction: the sequence number that the sync replica gave to its last change.
     pub number: u64,
-    /// The SQLSTATE.
+    /// The SQLSTATE of the error with which the server refused the replica's transaction.
     pub code: String,
     pub message: String,
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -170,10 +172,11 @@ pub struct Refusal {
 pub struct PushReply {
     /// The change number up to which the server has merged or refused all of the replica's changes.
     pub applied: u64,
-    /// The errors of all refused transactions whose outcome the replica has not yet confirmed.
+    /// The errors of the replica's transactions that the server has refused. Every reply repeats an error until the replica
+    /// acknowledges it in `PushRequest::confirmed`.
     pub refused: Vec<Refusal>,
-    /// If the server has stored part of an incomplete transaction, the number of the last stored change. The stored changes
-    /// have not been applied yet.
+    /// Set while a transaction that spans several pushes is incomplete: the sequence number of the last change received so
+    /// far. The server holds these changes, and applies them only when the rest arrives.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub held: Option<u64>,
     /// The server's current time, in microseconds.
@@ -206,8 +209,9 @@ pub struct PullTable {
     pub params: Vec<Value>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub columns: Option<Vec<String>>,
-    /// The digest of the replica's rows in each hash bucket; see [`crate::digest`]. Empty if the replica has no rows, or if
-    /// the request has a `position` instead.
+    /// A summary of the replica's rows, from which the server finds what to send. Rows are grouped into buckets by key, and
+    /// each digest is the sum of one bucket's row hashes. Empty if the replica has no rows, or if the request identifies
+    /// them by a `position` token.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub digests: Vec<u64>,
 }
@@ -219,14 +223,15 @@ pub struct PullRequest {
     /// The id of this request, which the reply repeats.
     #[serde(default)]
     pub request: u64,
-    /// The `applied` change number from the last reply that the replica received. If the server's number is now higher, the
-    /// server has news for the replica.
+    /// The sequence number of the replica's last change that its pulled rows already include. If the server has processed
+    /// later changes, it replies without waiting.
     #[serde(default)]
     pub applied: u64,
     /// How long the server waits for changes before it replies, in milliseconds.
     #[serde(default)]
     pub wait_ms: u32,
-    /// The `position` from the previous pull reply. The replica can send it once, in place of the digests of its rows.
+    /// A single-use token from the previous pull reply, by which the server recalls which rows it has sent to the replica.
+    /// Without it, the replica describes its rows in `PullTable::digests`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub position: Option<String>,
     /// Asks for values as strings in PostgreSQL's text format.
@@ -236,7 +241,8 @@ pub struct PullRequest {
 }
 
 impl PullRequest {
-    /// Fails with 22023 or 54000 if the request exceeds a limit.
+    /// Validates the request. Fails with 22023 if the replica id is invalid or `wait_ms` is too long, and with 54000 if
+    /// there are too many tables or digests.
     pub fn check(&self) -> Result<(), Error> {
         check_replica(&self.replica)?;
         if self.wait_ms > PULL_WAIT_MS_MAX {
@@ -272,7 +278,8 @@ pub struct Column {
     pub data_type: String,
 }
 
-/// The columns of a table that a replica gets.
+/// The definition of a synced table, as the server sends it to a replica. It lists the primary key, the replicated
+/// columns, and the counter columns, whose concurrent updates are added up.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct Schema {
     pub key: Vec<String>,
@@ -280,25 +287,26 @@ pub struct Schema {
     pub counters: Vec<String>,
 }
 
-/// A row as the server has it.
+/// A table row as the server sends it to a sync replica, with its version and its hash.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 pub struct Row {
     pub key: Object,
     /// The row's column values, including the key columns.
     pub values: Object,
-    /// The row's version. It increases with each write, and is never less than the timestamp of any write to the row. It is
-    /// 0 if the row has not been written since sync was enabled.
+    /// The row's version on the server: a timestamp in microseconds that increases with each write. It is never earlier
+    /// than the time of any write to the row. It is 0 if the row has not been written since sync was enabled.
     pub version: u64,
     pub hash: u64,
 }
 
-/// The changes that bring a replica's copy of a table up to date. `cleared`, `removed` and `rows` are applied in that
-/// order.
+/// The changes that bring a sync replica's copy of a table up to date. The replica discards its rows in the hash
+/// buckets `cleared`, then deletes the keys in `removed`, and then stores `rows`.
 #[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize)]
 pub struct Difference {
     pub table: String,
     pub schema: Schema,
-    /// The hash buckets in which the replica must discard all its rows.
+    /// The numbers of the buckets (groups of rows by key hash) in which the replica differs from the server. The replica
+    /// discards all its rows in these buckets, and `rows` holds their replacements.
     pub cleared: Vec<usize>,
     pub removed: Vec<Object>,
     pub rows: Vec<Row>,
@@ -314,19 +322,20 @@ impl Difference {
 #[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize)]
 pub struct PullReply {
     pub request: u64,
-    /// The position to send with the next pull. `None` if the server did not recognise the request's position; the reply
-    /// then carries nothing else.
+    /// A token that identifies which rows the replica now has. The replica sends it with its next pull. `None` means that
+    /// the reply is empty and the replica must pull again, for example because its previous token was unknown.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub position: Option<String>,
-    /// The number of the replica's last change that is reflected in the returned rows. Later changes are not reflected.
+    /// The sequence number of the replica's last pushed change that the rows in this reply reflect.
     pub applied: u64,
     pub refused: Vec<Refusal>,
     pub time_us: u64,
-    /// The difference for each table, in the order of the request.
+    /// The changes that bring the replica's copy of each table up to date. The tables are in the order of the request.
     pub tables: Vec<Difference>,
 }
 
-/// Fails with 22023 unless `id` is a valid replica id.
+/// Validates the id of a sync replica. Fails with 22023 unless it has 1 to 64 ASCII letters, digits, dashes and
+/// underscores.
 pub fn check_replica(id: &str) -> Result<(), Error> {
     let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"-_".contains(&byte);
     match (1..=REPLICA_ID_BYTES_MAX).contains(&id.len()) && id.bytes().all(is_plain) {
@@ -337,7 +346,7 @@ pub fn check_replica(id: &str) -> Result<(), Error> {
     }
 }
 
-/// Whether a value is nested too deeply for a message.
+/// Whether a JSON value is nested too deeply to be sent in a sync message: more than `VALUE_DEPTH_MAX` levels.
 pub fn is_too_deep(value: &Value) -> bool {
     fn exceeds(value: &Value, depth: usize) -> bool {
         match value {
@@ -349,11 +358,12 @@ pub fn is_too_deep(value: &Value) -> bool {
     exceeds(value, VALUE_DEPTH_MAX)
 }
 
-/// The key of the wrapper object `{"$json": "…"}`. The wrapper replaces a value that a message cannot carry unchanged, and
-/// holds that value's JSON as a string.
+/// The key of the wrapper object `{"$json": "…"}`. Some JSON values cannot be sent unchanged in a message. They are
+/// serialized to a string and sent in this wrapper.
 pub const WRAPPED: &str = "$json";
 
-/// Returns the JSON text inside a [`WRAPPED`] object, or `None` for any other value.
+/// Returns the string inside `{"$json": "…"}`, or `None` for any other value. Sync messages use this wrapper for JSON
+/// values that cannot be sent unchanged.
 pub fn unwrapped(value: &Value) -> Option<&str> {
     let object = value.as_object().filter(|object| object.len() == 1)?;
     object.get(WRAPPED)?.as_str()

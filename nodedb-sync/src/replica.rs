@@ -37,7 +37,7 @@ pub struct Edit {
     pub add: BTreeMap<String, i64>,
 }
 
-/// One write of a transaction.
+/// An insert, update or delete of one row, within a transaction that the application runs on a sync replica.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 pub struct Write {
     /// The table's name on the server.
@@ -49,19 +49,20 @@ pub struct Write {
     pub trigger: Option<Trigger>,
 }
 
-/// A local change that was rolled back because its transaction was refused. `refusal.number` holds the sequence number of
-/// this change, rather than of the transaction's last change.
+/// A sync replica's change that was rolled back because its transaction was refused, together with the error.
+/// `refusal.number` is the sequence number of this change, not of the transaction's last change.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 pub struct Refused {
     pub change: Change,
     pub refusal: Refusal,
 }
 
-/// The work that a replica leaves to its host application, such as storing records and refreshing changed rows.
+/// What the application must do after a call to a sync replica, which does no I/O itself. It saves `records`, refreshes
+/// the `changed` rows, and reports the `refused` changes.
 #[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize)]
 pub struct Effects {
-    /// The replica's state records that the application must persist, in order. Each is a name and its contents. Contents
-    /// of `None` mean that the record must be deleted.
+    /// The key-value writes that the application must store atomically and in order, so that the replica survives a
+    /// restart. A value of `None` deletes the key.
     pub records: Vec<(String, Option<String>)>,
     /// The rows whose visible contents may have changed, each as a table name and a key.
     pub changed: Vec<(String, Object)>,
@@ -158,8 +159,8 @@ impl Replica {
         Ok(replica)
     }
 
-    /// Restores a replica from all its stored records, given in any order. Fails with XX001 if they are damaged or of a
-    /// newer format.
+    /// Restores a replica from the `(name, contents)` pairs that the application has saved from `Effects::records`. Their
+    /// order does not matter. Fails with XX001 if they are damaged or of a newer format.
     pub fn load(records: impl IntoIterator<Item = (String, String)>) -> Result<Replica, Error> {
         let damaged = || {
             Error::new(
@@ -300,7 +301,7 @@ impl Replica {
             .is_some_and(|schema| schema.counters.iter().any(|name| name == column))
     }
 
-    /// The number of local changes that are not yet part of the rows pulled from the server.
+    /// Returns the number of pending local changes. A change is pending until a pull returns its result from the server.
     pub fn pending(&self) -> usize {
         self.pending.len()
     }
@@ -373,7 +374,8 @@ impl Replica {
             .collect()
     }
 
-    /// Writes one row as a transaction of its own. See [`Replica::write_all`].
+    /// Inserts, updates or deletes one row in a transaction of its own, and returns the change's sequence number. Fails
+    /// like [`Replica::write_all`].
     pub fn write(
         &mut self,
         table: &str,
@@ -582,11 +584,11 @@ impl Replica {
         }
     }
 
-    /// Detects that another copy of this replica has pushed, and rolls back the local changes that the server would
-    /// therefore skip (W4).
+    /// Rolls back the local changes that another copy of this replica has overtaken, and reports them as refused (W4).
     ///
-    /// `applied` is the number of the last change that the server has processed. If no pending change has that number, the
-    /// unacknowledged changes with lower numbers are rolled back.
+    /// The server skips changes with sequence numbers up to `applied`, the last that it has processed for this replica id.
+    /// If `applied` is new and not among the pending changes, another copy with the same id has pushed it. Unacknowledged
+    /// changes with lower numbers would then be lost silently.
     pub fn refuse_overtaken(&mut self, applied: u64) {
         if applied <= self.head.acknowledged || self.pending.contains_key(&applied) {
             return;
@@ -604,7 +606,8 @@ impl Replica {
         }
     }
 
-    /// Processes the reply to a push. It accepts the reply to any earlier push, however late it arrives.
+    /// Processes the server's reply to a push: marks local changes as acknowledged, and rolls back refused transactions.
+    /// Replies may arrive late or out of order.
     pub fn pushed(&mut self, reply: PushReply, now_us: u64) {
         let applied = reply.applied.min(NUMBER_MAX);
         for refusal in &reply.refused {
@@ -625,7 +628,8 @@ impl Replica {
         });
     }
 
-    /// Builds a pull request for all subscriptions. Replies to earlier pulls are ignored from now on.
+    /// Builds the request that asks the server for changes to all subscribed tables. The server may wait up to `wait_ms`
+    /// for a change. From now on, the replica ignores replies to its earlier pull requests.
     pub fn pull_request(&mut self, wait_ms: u32, now_us: u64) -> PullRequest {
         // By the clock, so that it also differs from the requests before a restart.
         self.last_request = now_us.min(NUMBER_MAX / 2).max(self.last_request + 1);

@@ -6,7 +6,8 @@
 use std::io::Write;
 use std::path::PathBuf;
 
-/// Whether `NODEDB_TEST_LEVEL` selects the full level. Panics on an unknown level.
+/// Whether the environment variable `NODEDB_TEST_LEVEL` asks for a full test run instead of a quick one. Panics on an
+/// unknown value.
 pub fn is_full() -> bool {
     match std::env::var("NODEDB_TEST_LEVEL").as_deref() {
         Ok("full") => true,
@@ -15,18 +16,18 @@ pub fn is_full() -> bool {
     }
 }
 
-/// Returns `quick` or `full`, according to the current test level.
+/// Returns `full` in a full test run, and `quick` otherwise. The environment variable `NODEDB_TEST_LEVEL` decides.
 pub fn by_level<T>(quick: T, full: T) -> T {
     if is_full() { full } else { quick }
 }
 
-/// Returns the number of random test cases to run: `full` at the full test level, and an eighth of `full` at the quick
-/// level.
+/// Returns how many random test cases to run. A full test run uses `full` cases, and a quick run uses an eighth.
 pub fn cases(full: u32) -> u32 {
     by_level(full.div_ceil(8), full)
 }
 
-/// Returns the numbers of cores that a slow test should use at the current test level. The test runs once for each number.
+/// Returns the numbers of data plane cores to run a slow test with: 2 in a quick test run, and 1, 2 and 4 in a full
+/// one.
 pub fn core_counts() -> Vec<u16> {
     by_level(vec![2], vec![1, 2, 4])
 }

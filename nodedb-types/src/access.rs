@@ -210,13 +210,13 @@ impl ObjectKind {
     }
 }
 
-/// The target of a grant: a whole object, or a part of it.
+/// What a grant applies to: a whole object, or one column or change stream of a table.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Part {
     Whole,
-    /// A column, identified by its position.
+    /// The grant applies to one column, identified by its position in the table.
     Column(usize),
-    /// One change stream of the collection, as the target of a grant.
+    /// The grant applies to one change stream of the table.
     Stream(StreamId),
 }
 
@@ -313,8 +313,8 @@ impl Access {
         }
     }
 
-    /// Returns the privileges that `who` was granted on one part of the object. Grants on the whole object are not
-    /// included.
+    /// Returns the privileges that `who` was granted specifically on `part`, such as one column. Grants on the whole object
+    /// are not included.
     pub fn allows_part(&self, part: Part, who: &Authority) -> Privileges {
         let parts = self.parts.iter().filter(|grant| grant.part == part);
         parts.fold(Privileges::NONE, |all, grant| {
@@ -367,7 +367,7 @@ fn granted(grants: &[Grant], who: &Authority) -> Privileges {
     own.fold(Privileges::NONE, |all, grant| all.and(grant.what))
 }
 
-/// Merges the grants that differ only in their privileges, and drops empty grants.
+/// Combines grants with the same grantor, grantee and target into one. Removes grants that have no privileges.
 pub fn merge(grants: &mut Vec<Grant>) {
     let mut merged: Vec<Grant> = Vec::with_capacity(grants.len());
     for grant in grants.drain(..) {
@@ -391,7 +391,7 @@ pub fn merge(grants: &mut Vec<Grant>) {
 pub struct Authority {
     pub role: RoleId,
     pub is_superuser: bool,
-    /// Whether row policies are bypassed.
+    /// Whether the role is exempt from row-level security, as with `BYPASSRLS`.
     pub bypasses_policies: bool,
     /// Tables to which an internal statement has full access. Neither privileges nor row policies are checked for them.
     pub unrestricted_tables: Vec<RelationName>,
@@ -414,8 +414,8 @@ impl Authority {
         }
     }
 
-    /// The node's own superuser authority. It is used to resolve the names and types of definitions; no statement runs with
-    /// it (S2).
+    /// Returns a superuser authority for the server's internal use. It only serves to resolve names and types in catalog
+    /// definitions. No statement runs with it (S2).
     pub fn of_node() -> Authority {
         Authority {
             is_superuser: true,
@@ -437,12 +437,13 @@ pub struct Policies {
     pub is_enabled: bool,
     /// Whether the policies also apply to the collection's owner (`FORCE ROW LEVEL SECURITY`).
     pub is_forced: bool,
-    /// The policies, sorted by name.
+    /// All row-level security policies of the table, sorted by name.
     pub all: Vec<Policy>,
 }
 
 impl Policies {
-    /// Whether these row policies apply to `who`.
+    /// Whether row-level security restricts `who` on this table. False if it is disabled, or if `who` may bypass it. The
+    /// owner, named in `access`, is restricted only with `FORCE ROW LEVEL SECURITY`.
     pub fn hold_for(&self, access: &Access, who: &Authority) -> bool {
         self.is_enabled && !who.bypasses_policies && (self.is_forced || !access.is_owned_by(who))
     }
@@ -493,19 +494,19 @@ pub struct Policy {
     pub check: Option<Condition>,
 }
 
-/// The `USING` or `WITH CHECK` condition of a row policy. Its meaning does not depend on the session, and does not change
-/// when columns are added to other tables.
+/// The `USING` or `WITH CHECK` condition of a row policy. Its names resolve the same way in every session, even
+/// after other tables gain columns.
 #[derive(Clone, PartialEq, Debug, Default)]
 pub struct Condition {
     /// The condition as SQL. Relations outside `public` are qualified with their schema.
     pub text: String,
-    /// The relations that the condition's subqueries read. Each is paired with its column count at the time the condition
-    /// was defined.
+    /// The tables and views that the subqueries of this row policy condition read. Each comes with its column count when
+    /// the condition was defined, so that columns added later cannot change what a name refers to.
     pub reads: Vec<(RelationName, usize)>,
 }
 
 impl Condition {
-    /// Creates a condition that reads only the row itself, and no other relations.
+    /// Creates a row policy condition from SQL text that has no subqueries on other tables.
     pub fn of(text: &str) -> Condition {
         Condition {
             text: text.to_owned(),

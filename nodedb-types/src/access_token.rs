@@ -38,7 +38,8 @@ impl AccessToken {
     }
 }
 
-/// Builds the text of a new token from its role and random bytes.
+/// Builds the string that a client presents as its access token. It contains the id of `role` and the random bytes in
+/// `secret`.
 pub fn new_text(role: RoleId, secret: [u8; SECRET_BYTES]) -> String {
     let mut text = format!("{PREFIX}{}_", role.0);
     for byte in secret {

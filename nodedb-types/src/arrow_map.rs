@@ -138,8 +138,8 @@ pub fn field(name: &str, data_type: &DataType, nullable: bool) -> Field {
     field.with_metadata([(TYPE_KEY.to_owned(), data_type.unrounded().spelling())].into())
 }
 
-/// Returns the SQL type of an Arrow field: the type in its metadata, or else the default for its Arrow type. Fails with
-/// XX000 if no SQL type maps to that Arrow type.
+/// Returns the SQL type of an Arrow field. It is read from the field's metadata if present, and otherwise inferred from
+/// the Arrow type. Fails with XX000 if no SQL type maps to that Arrow type.
 pub fn data_type_of(field: &Field) -> Result<DataType> {
     let spelling = field.metadata().get(TYPE_KEY);
     match spelling.and_then(|spelling| DataType::from_spelling(spelling)) {

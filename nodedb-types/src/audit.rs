@@ -14,7 +14,7 @@ use crate::{Value, text};
 
 pub type Hash = [u8; 32];
 
-/// The value that serves as the previous hash for the first row of the audit log.
+/// The start of the audit log's hash chain. The first row uses it in place of the previous row's hash.
 pub const BEGINNING: Hash = [0; 32];
 
 /// Returns the hash of an audit log row. `before` is the hash of the previous row. `values` are the row's columns without

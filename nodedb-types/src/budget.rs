@@ -28,26 +28,27 @@ const ALLOCATED_BYTES_PER_UNIT: isize = 256;
 /// Memory that a scope may hold without a review.
 const UNREVIEWED_BYTES: usize = 1 << 20;
 
-/// A request from a running computation (a [`scope`]) to its [`Governor`]. It states how much work and memory the
-/// computation needs in order to continue.
+/// A running computation's request to continue: how much work it will do next, and how much memory it needs. The
+/// thread's [`Governor`] checks it against the time and memory limits.
 #[derive(Clone, Copy, Debug)]
 pub struct Demand {
     /// Whether the computation runs as an [`attempt`], which may be abandoned and repeated on another thread.
     pub is_attempt: bool,
-    /// The units of work that the computation will do before the governor checks it again.
+    /// The size of the computation's next step, in units of work. One unit is about one loop iteration.
     pub units: usize,
-    /// The bytes of memory that the scope holds or is about to allocate.
+    /// The total memory that the computation needs, in bytes: what it holds now plus what it is about to allocate.
     pub bytes: usize,
 }
 
 /// Enforces the time, memory and cancellation limits of one thread. It decides at intervals whether the running computation
 /// (a [`scope`]) may continue.
 pub trait Governor {
-    /// Decides whether a computation may continue. Returns how many bytes it may hold, which is at least `demand.bytes`. An
-    /// error aborts the computation.
+    /// Checks the running computation for cancellation and against its time and memory limits. An error aborts the
+    /// computation. Otherwise returns how many bytes of memory it may hold, which is at least `demand.bytes`.
     fn review(&self, demand: Demand) -> Result<usize>;
 
-    /// Called at the end of each computation that this governor has reviewed.
+    /// Tells the governor that the running computation has ended, so that it can release the memory that it granted. It is
+    /// called only if `review` was called for that computation.
     fn release(&self);
 }
 
@@ -85,7 +86,8 @@ thread_local! {
 /// The payload of the unwinding. `None`: an attempt was given up.
 struct Interrupt(Option<Failure>);
 
-/// A guard that restores the thread's previous [`Governor`] on drop.
+/// The guard that `govern` returns. Dropping it restores the thread's previous [`Governor`] (the object that enforces
+/// time and memory limits).
 pub struct Governed(Option<Rc<dyn Governor>>);
 
 impl Drop for Governed {
@@ -94,13 +96,16 @@ impl Drop for Governed {
     }
 }
 
-/// Installs `governor` to enforce limits on the calling thread's computations. A thread without a governor has no limits.
+/// Installs `governor` to enforce time, memory and cancellation limits on the calling thread, until the returned guard
+/// is dropped. A thread without a governor has no limits.
 #[must_use]
 pub fn govern(governor: Rc<dyn Governor>) -> Governed {
     Governed(GOVERNOR.replace(Some(governor)))
 }
 
-/// Runs `work` under the thread's time, memory and cancellation limits. A nested call is part of the enclosing scope.
+/// Runs `work` under the thread's time and memory limits. If `work` exceeds a limit or is cancelled, it is interrupted
+/// and the error is returned. If calls of `scope` are nested, they share the limits, and the outermost call returns
+/// that error.
 pub fn scope<T>(work: impl FnOnce() -> Result<T>) -> Result<T> {
     run(Mode::Scope, work).unwrap_or_else(|| Err(Failure::internal("a scope was given up")))
 }
@@ -111,8 +116,9 @@ pub fn attempt<T>(work: impl FnOnce() -> Result<T>) -> Option<Result<T>> {
     run(Mode::Attempt, work)
 }
 
-/// Runs optional work, such as constant folding. Returns `None` if the work is too expensive, without failing the enclosing
-/// scope. Inside an [`attempt`], the work counts as part of that attempt.
+/// Runs work that can be skipped, such as constant folding. If the work takes too much time or memory, it is abandoned
+/// and the result is `None`, but the statement goes on. Inside an [`attempt`] (a trial run), the whole attempt is
+/// abandoned instead.
 pub fn optional<T>(work: impl FnOnce() -> T) -> Option<T> {
     if STATE.with(|state| state.mode.get()) != Mode::Scope {
         return Some(work());
@@ -177,17 +183,20 @@ fn leave() {
     }
 }
 
-/// Charges one unit of work to the current scope: one iteration of a loop, or one node of a tree.
+/// Reports one unit of work, such as a loop iteration or a visited tree node. Call it in long loops so that they can be
+/// interrupted. Every few thousand units, it aborts the computation if that is cancelled or over its time or memory
+/// limit.
 pub fn tick() {
     spend(1);
 }
 
-/// Wraps an iterator so that it calls [`tick`] for each item.
+/// Wraps an iterator so that a timeout or a cancellation can interrupt a loop over it. It calls [`tick`] for each item.
 pub fn ticking<I: IntoIterator>(items: I) -> impl Iterator<Item = I::Item> {
     items.into_iter().inspect(|_| tick())
 }
 
-/// Charges `units` of upcoming work to the current scope.
+/// Reports that the running computation is about to do `units` of work, where a unit is about one loop iteration. Every
+/// few thousand units, this aborts the computation if it is cancelled or over its time or memory limit.
 pub fn spend(units: usize) {
     let units = isize::try_from(units).unwrap_or(isize::MAX);
     let is_due = STATE.with(|state| {
@@ -199,12 +208,14 @@ pub fn spend(units: usize) {
     }
 }
 
-/// Charges the current scope for the work of scanning `bytes` bytes once. Call it before the scan.
+/// Reports that the running computation is about to scan `bytes` bytes, so that its time limit and cancellation are
+/// checked often enough. Call it before the scan. A failed check aborts the computation.
 pub fn scan(bytes: usize) {
     spend(1 + bytes / BYTES_PER_UNIT);
 }
 
-/// Checks an upcoming allocation of `bytes` bytes against the memory limit of the current scope.
+/// Checks that the running computation may allocate `bytes` more bytes, and aborts it if that would exceed its memory
+/// limit. Call it before a large allocation.
 pub fn reserve(bytes: usize) {
     let granted = STATE.with(|state| state.granted.get());
     if held().saturating_add(bytes) > granted.unwrap_or(UNREVIEWED_BYTES) {
@@ -213,8 +224,8 @@ pub fn reserve(bytes: usize) {
     tick();
 }
 
-/// Returns the number of bytes that the current scope has allocated and not freed. Always zero unless the global allocator
-/// counts allocations.
+/// Returns the bytes that the running computation (the enclosing `scope` call) has allocated and not freed. It is 0
+/// outside a scope, and in a program whose global allocator does not call `note_allocation`.
 pub fn held() -> usize {
     STATE.with(|state| match state.mode.get() {
         Mode::Scope | Mode::Attempt => state.held.get().max(0).unsigned_abs(),
@@ -222,15 +233,17 @@ pub fn held() -> usize {
     })
 }
 
-/// Aborts the current [`scope`] with `failure`. It is for code that cannot return an error.
+/// Aborts the running computation by unwinding the stack, so that the outermost [`scope`] call returns `failure`. It is
+/// for code that cannot return a `Result`. Outside a scope it does nothing.
 pub fn fail(failure: Failure) {
     if matches!(STATE.with(|s| s.mode.get()), Mode::Scope | Mode::Attempt) {
         interrupt(Some(failure));
     }
 }
 
-/// Call this before a side effect that can be neither repeated nor undone. If the code runs inside an [`attempt`], the
-/// attempt is abandoned here, before the effect happens.
+/// Call this before a side effect that must not run twice. Inside an [`attempt`] (a trial run that may be restarted on
+/// another thread), it abandons the trial run at once, so the effect happens only in the rerun. Elsewhere it does
+/// nothing.
 pub fn before_effect() {
     if STATE.with(|state| state.mode.get()) == Mode::Attempt {
         interrupt(None);

@@ -7,13 +7,14 @@ use std::collections::BTreeMap;
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Described {
     Object,
-    /// A column, identified by its position.
+    /// The target of `COMMENT ON COLUMN`: the column at this position in its table or view.
     Column(usize),
-    /// A check constraint or a foreign key.
+    /// The target of `COMMENT ON CONSTRAINT`: the `CHECK` constraint or foreign key with this name.
     Constraint(String),
-    /// A primary key or unique constraint, as opposed to the index behind it.
+    /// The target of `COMMENT ON CONSTRAINT` for a primary key or a unique constraint. The constraint's index has a
+    /// separate comment.
     Key,
-    /// The index behind a primary key.
+    /// The target of `COMMENT ON INDEX` for the index of a table's primary key.
     KeyIndex,
 }
 

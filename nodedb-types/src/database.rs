@@ -5,10 +5,10 @@ use std::sync::Arc;
 use crate::access::Access;
 use crate::id::DatabaseId;
 
-/// The name of [`DatabaseId::DEFAULT`].
+/// The name of the database that a client connects to unless it names another. Its id is [`DatabaseId::DEFAULT`].
 pub const DEFAULT_DATABASE: &str = "nodedb";
 
-/// Names and values of settings that new sessions begin with.
+/// The `(name, value)` pairs from `ALTER DATABASE … SET` or `ALTER ROLE … SET`. New sessions start with these settings.
 pub type StoredSettings = Vec<(String, String)>;
 
 #[derive(Clone, PartialEq, Debug)]
@@ -26,7 +26,8 @@ pub struct Database {
 }
 
 impl Database {
-    /// Creates a database definition with the default options.
+    /// Creates the definition of a database that accepts any number of connections and is not a template. `access` holds
+    /// its owner and grants.
     pub fn new(id: DatabaseId, name: &str, access: Access) -> Database {
         Database {
             id,
@@ -40,7 +41,7 @@ impl Database {
         }
     }
 
-    /// The initial definitions of the databases that every node has.
+    /// Returns the initial definitions of the four built-in databases: `nodedb`, `template1`, `template0` and `postgres`.
     pub fn built_in() -> [Database; 4] {
         let plain = |id, name| Database::new(id, name, Access::default());
         [

@@ -58,8 +58,8 @@ impl Dialect {
         }
     }
 
-    /// Appends a row and its line ending, in a form that [`Dialect::fields`] reads back. `quoted` says, by position, which
-    /// fields are always quoted.
+    /// Appends `fields` to `out` as one row of CSV or `COPY` text, with a line ending. A field that is `None` is written as
+    /// NULL. In CSV, `quoted[i]` forces quotes around field `i`. [`Dialect::fields`] parses the row back.
     pub fn write<'a>(
         &self,
         fields: impl Iterator<Item = Option<&'a str>>,
@@ -303,7 +303,7 @@ impl Rows {
         &self.dialect
     }
 
-    /// The number of buffered bytes of the incomplete row.
+    /// The number of input bytes that are buffered but have not been returned as a row yet.
     pub fn pending_bytes(&self) -> usize {
         self.buffer.len() - self.start
     }
@@ -313,7 +313,8 @@ impl Rows {
         self.lines.1
     }
 
-    /// Adds a chunk of the text. The caller should read all complete rows before it adds the next chunk.
+    /// Appends the next piece of CSV or `COPY` text to the parser's buffer. Read all complete rows with `next_row` before
+    /// adding another piece.
     pub fn add(&mut self, piece: &[u8]) {
         if self.has_ended {
             return;

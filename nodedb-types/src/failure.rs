@@ -36,7 +36,8 @@ struct Body {
     names: Option<Box<Names>>,
 }
 
-/// The schema, table and type names that a routine attaches to an error that it raises. These objects need not exist.
+/// The schema, table and type names that a user's function attaches to an error with `RAISE`. They are plain text, so
+/// the named objects need not exist.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub struct Names {
     pub schema: Option<String>,
@@ -44,7 +45,8 @@ pub struct Names {
     pub data_type: Option<String>,
 }
 
-/// The table, column and constraint that a constraint violation reports.
+/// The names of the table, column and constraint that an error is about. Errors for constraint violations report them
+/// to the client.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub struct Object {
     pub table: Option<RelationName>,
@@ -70,8 +72,9 @@ impl Failure {
         }))
     }
 
-    /// Creates an error that clients see with an arbitrary SQLSTATE. Internally its [`Failure::code`] is
-    /// [`SqlState::RaiseException`], so the server never mistakes it for a conflict or an internal fault.
+    /// Creates an error with a user-chosen SQLSTATE, as `RAISE` does. Clients see `sqlstate`, but inside the server
+    /// [`Failure::code`] returns [`SqlState::RaiseException`]. So a user's 40001, for example, is not mistaken for a real
+    /// conflict and retried.
     pub fn raised(sqlstate: &str, message: impl Into<String>) -> Failure {
         let mut failure = Failure::new(SqlState::RaiseException, message);
         failure.0.raised = Some(sqlstate.into());
@@ -125,14 +128,16 @@ impl Failure {
         self
     }
 
-    /// Removes the error's position, for a statement whose text did not come from the client.
+    /// Removes the character position that points to the error in the SQL text. Use it if the client did not send that
+    /// text.
     #[must_use]
     pub fn without_position(mut self) -> Failure {
         self.0.position = None;
         self
     }
 
-    /// Appends a line to the error's context. The context is limited to [`CONTEXT_BYTES_MAX`].
+    /// Appends a line to the error's `CONTEXT` field, which tells the client where the error occurred. The line is dropped
+    /// if the field has already reached [`CONTEXT_BYTES_MAX`].
     #[must_use]
     pub fn with_context(mut self, line: impl AsRef<str>) -> Failure {
         let (context, line) = (self.0.context.get_or_insert_default(), line.as_ref());
@@ -158,8 +163,8 @@ impl Failure {
         self
     }
 
-    /// Marks the error as retryable with a new plan. The statement may succeed if it is bound to a newer catalog, but not
-    /// with the same plan.
+    /// Marks the error as retryable, but only after the statement is planned again with the current catalog. For example,
+    /// an index that the old plan uses has become invalid.
     #[must_use]
     pub fn for_new_plan(mut self) -> Failure {
         self.0.needs_new_plan = true;
@@ -234,8 +239,8 @@ impl Failure {
         self.0.needs_new_plan
     }
 
-    /// Whether the error was caused by row values (SQLSTATE class 21, 22 or 54), rather than by the server or the
-    /// statement's form. The same rows always cause the same error, whenever and wherever they are evaluated.
+    /// Whether the data caused this error, as in a division by zero (SQLSTATE class 21, 22 or 54). Such an error is
+    /// deterministic: the same rows always fail in the same way.
     pub fn is_of_values(&self) -> bool {
         let code = self.0.code.code();
         ["21", "22", "54"]

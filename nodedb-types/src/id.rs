@@ -67,7 +67,8 @@ impl DatabaseId {
     /// The lowest id of a database that a user creates.
     pub const CREATED_MIN: u32 = 16_385;
 
-    /// The database's OID in `pg_database`. The templates have the same OIDs as in PostgreSQL, because clients know them.
+    /// The database's OID in `pg_database`. `template0`, `template1` and `postgres` have the same OIDs as in PostgreSQL,
+    /// because clients rely on those numbers.
     pub fn oid(self) -> u32 {
         match self {
             DatabaseId::DEFAULT => 16_384,
@@ -80,13 +81,12 @@ impl DatabaseId {
 }
 
 impl NamespaceId {
-    /// The boundary between two ranges of schema ids. User-created schemas have ids below it, and the schemas of temporary
-    /// tables have ids from it upwards.
+    /// The exclusive upper bound for the ids of user-created schemas. The ids of temporary schemas start here.
     pub const MADE_MAX: u32 = 1 << 18;
     /// The schema `public`.
     pub const PUBLIC: NamespaceId = NamespaceId(0);
-    /// A reserved id that refers to no schema. The catalog uses it as the key of the database's own row, in the system
-    /// table that lists the schemas.
+    /// A reserved schema id that stands for the whole database. The system table that lists schemas also has one row about
+    /// the database itself, and this id is its key.
     pub const DATABASE: NamespaceId = NamespaceId(u32::MAX);
 }
 
@@ -101,7 +101,7 @@ impl ShardId {
 }
 
 impl ActorId {
-    /// The actor id that stands for the server itself.
+    /// Identifies the server itself, rather than a role, as the writer of a row.
     pub const SYSTEM: ActorId = ActorId(0);
     /// The low bits are the role. The high bits count the async triggers that have led to the write.
     const ROLE_BITS: u32 = 27;
@@ -114,16 +114,15 @@ impl ActorId {
         crate::RoleId(self.0 & ((1 << Self::ROLE_BITS) - 1))
     }
 
-    /// The number of async triggers that led to the write: 0 for a client's write, and one more for each trigger in the
-    /// chain.
+    /// Returns how many async triggers in a row led to the write that carries this id. It is 0 for a client's write, 1 for
+    /// a write by a trigger that the client's write fired, and so on.
     pub fn depth(self) -> u8 {
         (self.0 >> Self::ROLE_BITS) as u8
     }
 }
 
 impl CommitTs {
-    /// Returns the earliest wall-clock time at which this commit timestamp can have been assigned, in milliseconds since
-    /// the Unix epoch.
+    /// Returns the wall-clock part of the commit timestamp, in milliseconds since the Unix epoch.
     pub fn unix_ms(self) -> u64 {
         self.0 >> 16
     }
@@ -157,7 +156,8 @@ impl Surrogate {
         self.0.get()
     }
 
-    /// The number of the block of 65,536 ids that contains this id. A block is one container of a roaring bitmap.
+    /// Returns this row id divided by 65,536: the number of the block of ids that it belongs to. Each block is one
+    /// container of a roaring bitmap.
     pub fn block(self) -> u16 {
         (self.get() >> 16) as u16
     }

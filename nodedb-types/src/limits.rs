@@ -5,24 +5,26 @@ pub const SHARDS_MIN: u16 = 4;
 /// The maximum number of shards. Each step of a schema change writes a record per shard, which must stay cheap.
 pub const SHARDS_MAX: u16 = 256;
 
-/// The maximum size in bytes of a row that is stored entirely inline. It lets the row and its before image fit in one WAL
-/// frame. If a row is larger, its longest values are stored out of line.
+/// The maximum size in bytes of a row that is stored in one piece. In a larger row, the longest values are stored
+/// separately (out of line). The limit lets the old and the new version of an updated row fit in one WAL frame.
 pub const ROW_BYTES_MAX: usize = 480 << 10;
-/// The headroom in bytes that the current version of a system-versioned row must leave below [`ROW_BYTES_MAX`]. The version
-/// grows when an update or delete ends it: it gains a role name and any columns that were added since it was written.
+/// The bytes by which the current version of a system-versioned row must stay below [`ROW_BYTES_MAX`]. The version
+/// needs this room when an `UPDATE` or `DELETE` ends it. It then gains the name of the role that ended it, and any
+/// columns added since it was written.
 pub const VERSION_END_BYTES: usize = 1 << 10;
 /// The maximum size of a stored value, in bytes. A statement that reads or writes a value holds a few copies of it in
 /// memory.
 pub const VALUE_BYTES_MAX: usize = 64 << 20;
 /// The maximum size of a row including its out-of-line values, in bytes.
 pub const LARGE_ROW_BYTES_MAX: usize = 2 * VALUE_BYTES_MAX + ROW_BYTES_MAX;
-/// The maximum bytes of large rows (rows with out-of-line values) that one transaction may log on one core, including
-/// before images. In a bulk load, the limit applies to each chunk.
+/// The maximum bytes of large rows (rows with out-of-line values) that one transaction may write to one core's WAL. The
+/// old versions of changed rows count too. In a bulk load, each chunk of rows has its own limit.
 ///
-/// The limit is needed because the transaction's outcome record lists every WAL frame of these rows.
+/// The limit bounds the size of the commit record, which lists every WAL frame of these rows.
 pub const LARGE_COMMIT_BYTES_MAX: u64 = 2 << 30;
-/// How long, in milliseconds, the read of an out-of-line value waits for spare memory beyond what the value itself needs.
-/// The wait helps because earlier values may still occupy memory while they are sent to the client.
+/// How long the read of a large (out-of-line) value waits until there is spare memory for copies of the value, in
+/// milliseconds. Meanwhile, values that were read earlier can be sent and freed. After this time, the read starts as
+/// soon as the value itself fits.
 pub const LARGE_READ_SPARE_WAIT_MS: u64 = 2_000;
 /// How long the read of an out-of-line value waits for enough memory to hold the value, in milliseconds. Then it fails
 /// with 53200.
@@ -36,32 +38,34 @@ pub const FRAME_BYTES_MAX: usize = 256 << 10;
 pub const WAL_FRAME_BYTES_MAX: usize = 1 << 20;
 /// The capacity, in messages, of a ring between a core and the Raft thread. When it is full, the sender waits.
 pub const REPLICA_RING: usize = 4096;
-/// The maximum size in bytes of the replicated records that a core has proposed or received but not yet applied. At the
-/// limit, the core waits before it takes more.
+/// The maximum bytes of Raft-replicated WAL records that may wait for one core to apply them. At the limit, the core
+/// waits before it proposes or accepts more records.
 pub const REPLICA_UNAPPLIED_BYTES_MAX: usize = 8 << 20;
-/// The maximum size of a WAL segment, in bytes. Segments are small because a core keeps two of them after a checkpoint.
-/// Creating a segment costs two syncs and filling it with zeros.
+/// The maximum size of a WAL segment file, in bytes. Larger segments would waste disk space, because each core keeps
+/// two even after a checkpoint. Smaller ones would be created more often, and each new file is zero-filled and synced
+/// twice.
 pub const WAL_SEGMENT_BYTES_MAX: u32 = 4 << 20;
-/// The maximum size in bytes of one chunk of uncommitted (staged) rows that is sent to a core.
+/// The maximum bytes of rows in one request that sends a transaction's uncommitted (staged) writes to a core.
 pub const STAGE_CHUNK_BYTES_MAX: usize = 1 << 20;
-/// The size in bytes above which a `COPY` starts writing its rows while it is still reading input. A smaller `COPY` is
-/// buffered and written all at once, either in one turn of one core or as one set of uncommitted (staged) rows.
+/// The input size in bytes above which a `COPY` becomes a bulk load. A bulk load writes rows while it still reads
+/// input. A smaller `COPY` buffers all its rows and writes them at once.
 pub const LOAD_BYTES_MIN: usize = 512 << 10;
-/// The size in bytes of the chunks in which a core logs the rows of a bulk load. Applying a chunk takes about 20 ms, during
-/// which other commits wait.
+/// The bytes of bulk-loaded rows that a core collects before it writes them to the WAL as one chunk. Chunks are kept
+/// small because other commits wait while one is applied, which takes about 20 ms.
 pub const LOAD_CHUNK_BYTES_MIN: usize = 2 << 20;
-/// The maximum number of bulk-load chunks in one transaction. The commit decisions for all of them must fit one WAL frame.
+/// The maximum number of chunks (batches of rows in the WAL) that bulk loads may write in one transaction. The commit
+/// logs a decision for each chunk, and all decisions must fit in one WAL frame.
 pub const LOAD_CHUNKS_MAX: usize = 16 << 10;
-/// The maximum size in bytes of the time-series points that are buffered for one table, so that duplicates are merged
-/// before they are written. A typical request fits.
+/// The maximum bytes of incoming time-series points that are buffered for one table. In this buffer, points with the
+/// same tags and time are merged before they are written. It is large enough for a typical line protocol request.
 pub const MERGED_POINTS_BYTES_MAX: usize = 8 << 20;
 /// How long the deletion of expired rows waits for a lock, in milliseconds. It is short because waiting delays the cleanup
 /// of other rows and tables.
 pub const RETENTION_LOCK_WAIT_MS: u64 = 50;
 /// The number of failed deletions of expired rows after which the retention job moves on to the next table.
 pub const RETENTION_FAILURES_MAX: u32 = 32;
-/// The maximum number of expired rows that one expiry pass over a key-value table skips because they are locked. The keys
-/// of skipped rows are held in memory.
+/// The maximum number of locked rows that are skipped while expired rows are deleted from a key-value table. Their keys
+/// are kept in memory. At the limit, this round of deletion ends.
 pub const EXPIRY_SKIPPED_MAX: usize = 16 << 10;
 /// The maximum memory for one statement's new rows and buffered replies, in bytes.
 pub const STATEMENT_BYTES_MAX: usize = 256 << 20;
@@ -69,20 +73,21 @@ pub const STATEMENT_BYTES_MAX: usize = 256 << 20;
 pub const KEY_BYTES_MAX: usize = 1024;
 /// Longest `VARCHAR(n)` and `CHAR(n)`, as in PostgreSQL.
 pub const CHARACTERS_MAX: u32 = 10_485_760;
-/// The maximum number of dimensions of a vector. It keeps the row under [`ROW_BYTES_MAX`].
+/// The maximum number of dimensions of a `vector` value. A vector of this size still fits within the row size limit,
+/// [`ROW_BYTES_MAX`].
 pub const VECTOR_DIMENSIONS_MAX: usize = 16_000;
 /// The maximum number of dimensions of a `sparsevec`, as in pgvector. At most [`VECTOR_DIMENSIONS_MAX`] of its elements may
 /// be non-zero.
 pub const SPARSE_DIMENSIONS_MAX: u32 = 1_000_000_000;
-/// Longest bit string: the longest `BIT(n)` of PostgreSQL.
+/// The maximum length of a bit string in bits. It is the largest `n` that PostgreSQL allows in `BIT(n)`.
 pub const BITS_MAX: u32 = 83_886_080;
 /// The largest `LIMIT` for which a vector search uses the approximate graph index. A larger `LIMIT` gets an exact search.
 pub const VECTOR_WALK_ROWS_MAX: u64 = 1000;
 /// The maximum number of graph nodes that one search of a vector index visits, which bounds its memory. A search that needs
 /// more falls back to a scan.
 pub const VECTOR_WALK_VISITS_MAX: u64 = 100_000;
-/// The maximum number of kinds of vector query for which a node tracks the recall. A kind is a combination of index, result
-/// size and filter. The least recently used kind is evicted.
+/// The maximum number of entries in a node's recall statistics for vector searches. There is one entry per
+/// combination of index, result size and filter. The least recently used entry is evicted.
 pub const VECTOR_RECALL_KINDS_MAX: usize = 1024;
 /// The maximum nesting depth of geometry collections. It bounds the recursion of the code that reads them.
 pub const GEOMETRY_DEPTH_MAX: usize = 64;
@@ -92,42 +97,44 @@ pub const LEXEME_BYTES_MAX: usize = 2046;
 pub const LEXEMES_BYTES_MAX: usize = (1 << 20) - 1;
 /// The highest word position in a `tsvector`, as in PostgreSQL. Later words are all given this position.
 pub const LEXEME_POSITION_MAX: u16 = (1 << 14) - 1;
-/// The maximum number of positions of one lexeme, as in PostgreSQL. Later positions are dropped.
+/// The maximum number of word positions that a `tsvector` stores for one lexeme, as in PostgreSQL. Later positions are
+/// dropped.
 pub const LEXEME_POSITIONS_MAX: usize = 256;
 /// The maximum depth of a `tsquery` tree, which is read recursively. A chain of `&` has one level for each word.
 pub const TSQUERY_DEPTH_MAX: usize = 4096;
 /// The maximum depth of a `jsonpath` tree, which is read recursively. Each step of the path is one level.
 pub const JSONPATH_DEPTH_MAX: usize = 1024;
-/// The maximum number of lexemes in a `tsvector` from which a `gin` index extracts keys in one turn. A row with a larger
-/// value is treated as a possible match in every search. [`INVERTED_BYTES_MAX`] is the matching limit for text, documents
-/// and arrays.
+/// The maximum number of lexemes in a `tsvector` for a `gin` index to index them individually. A row with more lexemes
+/// is returned as a possible match by every search of the index. [`INVERTED_BYTES_MAX`] is the corresponding limit for
+/// text, documents and arrays.
 pub const INVERTED_LEXEMES_MAX: usize = 2048;
 pub const INVERTED_BYTES_MAX: usize = 8 << 10;
-/// The maximum number of keys that one condition looks up in a `gin` index. Further keys are checked against the row
-/// itself.
+/// The maximum number of keys, such as array elements or lexemes, that one condition looks up in a `gin` index. Any
+/// further keys of the condition are checked on the rows that the index finds.
 pub const INVERTED_LOOKUPS_MAX: usize = 128;
 /// The maximum number of columns in a collection, as in PostgreSQL.
 pub const COLUMNS_MAX: usize = 1600;
 /// The maximum number of entries in a select list, as in PostgreSQL. Without a limit, nested subqueries that use `*` could
 /// double the number at each level.
 pub const SELECT_LIST_MAX: usize = 1664;
-/// The maximum nesting depth of rows and arrays in a value. Values are read recursively, and each level doubles the quotes
-/// in the text form.
+/// The maximum nesting depth of composite values (`ROW(…)`) and arrays. It bounds the recursion that reads a value. It
+/// also bounds the value's text form, in which each level doubles the number of quote characters.
 pub const ROW_DEPTH_MAX: usize = 16;
 /// The maximum number of labels of an enum. All labels must fit one catalog row.
 pub const ENUM_LABELS_MAX: usize = 4096;
-/// The cleanup interval of the type registry, in bytes of newly registered definitions. Each cleanup removes the unused
-/// definitions of row types and enums. Unused definitions occupy at most about twice this size.
+/// How often the in-memory registry of row types and enums frees unused definitions: once per this many bytes of newly
+/// registered ones. Unused definitions therefore take at most about twice this size.
 pub const TYPE_SWEEP_BYTES: usize = 2 << 20;
 /// The maximum length of a name in bytes, as in PostgreSQL.
 pub const NAME_BYTES_MAX: usize = 63;
-/// The maximum number of access tokens of a role. They are stored in the role's catalog row, and a login compares all of
-/// them.
+/// The maximum number of access tokens of a role. It is limited because all of them are stored in the role's catalog
+/// row, and a login checks the client's token against each one.
 pub const ACCESS_TOKENS_MAX: usize = 100;
 
 /// The maximum length of a statement's text, in bytes.
 pub const STATEMENT_TEXT_BYTES_MAX: usize = 16 << 20;
-/// Deepest nesting of parentheses and the like in a statement.
+/// The maximum nesting depth of a statement, such as of its parentheses and subqueries. Deeper nesting fails with
+/// 54001.
 pub const STATEMENT_DEPTH_MAX: usize = 256;
 /// The maximum length of a chain of operators in a statement, such as `a + b + c`. Planning a longer chain would recurse
 /// too deeply.
@@ -142,132 +149,142 @@ pub const GROUPING_SETS_MAX: usize = 4096;
 /// The maximum number of grouping sets for which aggregation is pushed down to the cores. Each set needs a hash table on
 /// each core. With more sets, the executor aggregates the rows itself.
 pub const CORE_GROUPING_SETS_MAX: usize = 64;
-/// The maximum number of facets in one query. Each takes two grouping keys, and the executor supports at most 64 keys.
+/// The maximum number of `facet()` calls in one query. A facet counts the query's rows per value, such as per brand.
+/// Each facet needs two `GROUP BY` keys, and the executor supports at most 64.
 pub const FACETS_MAX: usize = 30;
-/// The maximum number of rankings that `rrf` fuses. Each ranking is a query on all cores.
+/// The maximum number of rankings that one call of `rrf` (reciprocal rank fusion) combines in a hybrid search. Each
+/// ranking runs as a separate query on all cores.
 pub const RANKINGS_MAX: usize = 16;
-/// The maximum number of conditions that `EXPLAIN WHY` tests. Each test reads the row twice.
+/// The maximum number of conditions that `EXPLAIN WHY` tests. That statement shows why a query does or does not return
+/// a given row, and reads the row twice per condition.
 pub const EXPLAINED_CONDITIONS_MAX: usize = 200;
-/// The maximum number of segment crossings in one polygon overlay or one buffer operation. The geometry library keeps a
-/// node in memory for each crossing, and cannot be interrupted.
+/// The maximum number of points where segments cross in one `ST_Buffer` or one polygon overlay (a union, intersection
+/// or difference). The geometry library allocates memory for each crossing, and cannot be interrupted once it runs.
 pub const GEOMETRY_CROSSINGS_MAX: usize = 1 << 17;
-/// The maximum number of segments in one polygon overlay or one buffer operation.
+/// The maximum number of line segments in one `ST_Buffer` or one polygon overlay (a union, intersection or difference).
 pub const GEOMETRY_SEGMENTS_MAX: usize = 1 << 19;
-/// The maximum number of segment pairs with overlapping bounding boxes in one polygon overlay or one buffer operation. The
-/// geometry library may test each pair.
+/// The maximum number of segment pairs to test for intersection in one `ST_Buffer` or one polygon overlay (a union,
+/// intersection or difference). Only pairs whose bounding boxes overlap are counted.
 pub const GEOMETRY_PAIRS_MAX: usize = 1 << 23;
 /// The maximum number of cells that one call of an H3 function returns. All of them are held in memory at once.
 pub const H3_CELLS_MAX: usize = 1 << 20;
-/// Most parameters of a statement: the protocol counts them in 16 bits.
+/// The maximum number of parameters (`$1`, `$2`, …) of a statement. PostgreSQL's wire protocol sends their count in 16
+/// bits.
 pub const PARAMETERS_MAX: usize = 65_535;
-/// The maximum number of values, names, rows and terms in one native request. Each takes much more space in memory than on
-/// the wire.
+/// The maximum number of items, such as values, names and rows, in one request of the native protocol. More fail with
+/// 54000. A byte limit is not enough, because a decoded item is much larger than its wire form.
 pub const NATIVE_ITEMS_MAX: usize = 4 * PARAMETERS_MAX;
-/// The maximum size of a client's message, in bytes. It is checked before the body is read. The largest `bytea` fits in
-/// hexadecimal form.
+/// The maximum size of one protocol message from a client, in bytes. The declared length is checked before the body is
+/// read. The limit leaves room for the largest `bytea` value written in hexadecimal.
 pub const MESSAGE_BYTES_MAX: usize = 2 * VALUE_BYTES_MAX + (1 << 20);
 
 /// The capacity of the request ring between one worker and one core.
 pub const REQUEST_RING: usize = 1024;
-/// The credits of a reply stream: the number of frames that a core may send ahead of the reader.
+/// The maximum number of unread frames (messages) in a core's reply stream. Each frame takes one credit, and a core
+/// without credits waits for the reader.
 pub const REPLY_CREDITS: usize = 8;
-/// The maximum number of reply streams that one worker has open. Each stream takes at most one slot in the worker's wake-up
-/// ring (its doorbell).
+/// The maximum number of reply streams from the cores that one control plane worker may have open. It also bounds the
+/// worker's queue of wake-ups, where each stream needs at most one slot.
 pub const STREAMS_PER_WORKER_MAX: usize = 16_384;
-/// The maximum number of scans that non-superuser roles may have open on one core. The limit leaves each worker enough
-/// reply streams for one request per connection.
+/// The maximum number of open scans on one core, not counting those of superusers. Each scan occupies one of a limited
+/// number of reply streams. This limit leaves enough streams free for one request from every connection.
 pub const SCANS_PER_CORE_MAX: usize = 6144;
 const _: () = assert!(SCANS_PER_CORE_MAX + CONNECTIONS_MAX < STREAMS_PER_WORKER_MAX);
-/// The minimum memory that a core has for open scans and their unread rows, in bytes.
+/// The lower bound for a core's limit on reply memory, in bytes. Reply memory holds open scans, and result rows that
+/// the control plane has not read yet.
 pub const REPLY_MEMORY_BYTES_MIN: usize = 64 << 20;
 /// The capacity, in events, of a core's ring to the event plane.
 pub const EVENT_RING: usize = 4096;
 /// The maximum number of logged-in connections over all protocols. The same limit applies to sessions.
 pub const CONNECTIONS_MAX: usize = 10_000;
-/// The maximum number of connections that have not logged in yet. At the limit, a new connection evicts another one. The
-/// victim is the oldest from the client address that has the most of these connections.
+/// The maximum number of connections that have not logged in yet. At the limit, the client address with the most
+/// such connections loses its oldest one.
 pub const OPENINGS_MAX: usize = 1024;
-/// The lower bound of the limit on connections that have not logged in yet. Even a node with little memory allows this
-/// many, so that a client pool can open all its connections at once.
+/// The lower bound for the limit on connections that have not logged in yet. Even a node with little memory allows this
+/// many, so that a client's pool can open all its connections at once.
 pub const OPENINGS_MIN: usize = 128;
-/// The memory in bytes that one connection may hold before it logs in. The total for all such connections is limited to the
-/// size of the node's statement memory.
+/// The memory that one connection may hold before it logs in, in bytes. The node uses this size to decide how many
+/// such connections it can afford.
 pub const OPENING_BYTES: usize = 2 * HTTP_HEAD_BYTES_MAX;
 /// The maximum size of the request line and headers of an HTTP request, in bytes. They are read before the login. A larger
 /// request gets the status 431.
 pub const HTTP_HEAD_BYTES_MAX: usize = 64 << 10;
-/// The maximum number of file descriptors that are reserved for the store: several for each shard.
+/// The maximum number of file descriptors that are reserved for storage files and for connections between cluster
+/// nodes. The reserve is a quarter of the process's descriptor limit, up to this number.
 pub const DESCRIPTOR_RESERVE_MAX: usize = 8 * SHARDS_MAX as usize;
-/// The maximum number of concurrent password checks for clients that send their password. Further logins wait.
+/// The maximum number of threads that verify passwords sent by clients at login. When all are busy, further logins
+/// wait.
 pub const PASSWORD_CHECKS_MAX: usize = 4;
-/// The divisor that sets the superusers' reserve: `1 / SUPERUSER_SHARE` of each shared resource is reserved for them.
+/// Reserves `1 / SUPERUSER_SHARE` of each shared resource, such as connections or memory, for superusers.
 pub const SUPERUSER_SHARE: usize = 16;
-/// The fair-share factor for shared resources. A role's usage may be at most this factor times the amount that is still
-/// free. After the superusers' reserve is deducted, this lets a single role use three quarters of the capacity.
+/// Keeps one role from using up a shared resource, such as connections or memory. A role may hold at most this many
+/// times the amount that is still free. With the value 4, a single role can take 4/5 of what is available to
+/// non-superusers.
 pub const SHARE_OF_FREE_MAX: usize = 4;
-/// Limits the memory for the catalog definitions of all non-superuser roles. The limit is the node's statement memory
-/// divided by this number.
+/// Limits the memory for the definitions of tables and other catalog objects that non-superusers own. Together these
+/// definitions may use `1 / CATALOG_SHARE_OF_NODE` of the node's memory budget for statements.
 pub const CATALOG_SHARE_OF_NODE: usize = 2;
-/// The fixed memory charged for each catalog definition, in bytes, in addition to its stored row. It covers map entries and
-/// state on the cores.
+/// The estimated memory overhead of one catalog object, such as a table, in bytes. It covers the object's entries in
+/// lookup maps and its state on the cores. It counts against the catalog's memory limit, on top of the definition's own
+/// size.
 pub const DEFINITION_BYTES_MIN: usize = 2 << 10;
-/// The multiplier that converts the stored size of a catalog definition to the memory charged for it. It allows for the
-/// larger decoded form, and for older versions that catalog snapshots still hold.
+/// The factor that estimates the memory use of a catalog definition, such as a table's, from its stored size. It allows
+/// for the larger decoded form, and for older versions that catalog snapshots still hold.
 pub const DEFINITION_COPIES: usize = 2;
-/// The maximum stored size of the definition of a table, an index or another object, in bytes. It leaves headroom in the
-/// catalog row, because a definition can grow when it is restored from a dump: default names are spelled out, and ids
-/// change.
+/// The maximum stored size of one catalog definition, such as a table's, in bytes. A definition must fit in one row of
+/// a system table. This limit leaves a margin in that row, because a dump and restore can make the definition longer.
 pub const DEFINITION_BYTES_MAX: usize = ROW_BYTES_MAX - (16 << 10);
 /// The maximum length of `search_path`, in bytes. The parsed schema names take much more memory than the text, and each
 /// plan keeps its own search path.
 pub const SEARCH_PATH_BYTES_MAX: usize = 16 << 10;
 /// The maximum number of open transactions that span several HTTP requests. Each holds a session whose client may be gone.
 pub const HTTP_TRANSACTIONS_MAX: usize = 1000;
-/// The maximum size in bytes of an HTTP reply that is saved so that a retry of the idempotent request can return it. The
-/// reply must fit in one row.
+/// The maximum size of a saved reply to an idempotent HTTP request, in bytes. The server stores the reply in one
+/// row, and returns it again if the client retries.
 pub const REPLY_BYTES_MAX: usize = 256 << 10;
 /// The maximum length of the `Idempotency-Key` of an HTTP request, in bytes.
 pub const REPLY_KEY_BYTES_MAX: usize = 255;
 /// The maximum number of prepared statements and portals together in one session.
 pub const PREPARED_PER_SESSION_MAX: usize = 10_000;
 
-/// Limits the memory that all sessions together keep between statements. The limit is the node's statement memory divided
-/// by this number. The rest stays available to running statements.
+/// Limits the memory that all sessions keep between statements, such as for prepared statements. Together they may
+/// use `1 / KEPT_SHARE_OF_NODE` of the node's memory budget for statements.
 pub const KEPT_SHARE_OF_NODE: usize = 2;
-/// Limits the memory that one session keeps between statements, so that a few sessions cannot use up the shared pool. The
-/// limit is the node's statement memory divided by this number.
+/// Limits the memory that one session keeps between statements, such as for prepared statements. A session may use
+/// `1 / KEPT_SHARE_OF_SESSION` of the node's memory budget for statements.
 pub const KEPT_SHARE_OF_SESSION: usize = 8;
-/// Limits the memory for caching the trees of prepared statements. A tree is cached only while the memory kept between
-/// statements stays below its limit divided by this number, both for the session and for the node.
-///
-/// The rest is reserved for state that cannot be rebuilt: statement texts, portals, cursor rows and savepoints.
+/// Limits the memory for the plans (trees) of prepared statements. A plan is kept only if the session and the node each
+/// use at most `1 / KEPT_SHARE_OF_TREES` of their budget for state between statements. Otherwise the statement is
+/// prepared again from its text. This leaves room for state that cannot be rebuilt, such as cursor rows.
 pub const KEPT_SHARE_OF_TREES: usize = 2;
-/// The maximum bytes of padded `CHAR(n)` values in one batch of a result, unless a single row has more.
+/// The maximum bytes that the `CHAR(n)` values in one result batch may take after they are padded with spaces. A larger
+/// batch is split, but each part has at least one row.
 pub const PADDED_BATCH_BYTES_MAX: usize = 1 << 20;
-/// The maximum memory in which `COPY … TO` sorts a table, in bytes. If the table turns out to be larger, the rows read up
-/// to then are discarded, and the table is read again and sent unsorted.
+/// The maximum memory that `COPY … TO` uses to sort a table, in bytes. If the table does not fit, the export starts
+/// over and sends the rows unsorted.
 pub const SORTED_EXPORT_BYTES_MAX: usize = 32 << 20;
 /// Limits the memory in which `COPY … TO` sorts a table. The limit is the statement's memory limit divided by this number.
 pub const SORTED_EXPORT_SHARE: usize = 8;
-/// Limits the memory that the open cursors and suspended portals of one session hold while they run. The limit is the
-/// node's statement memory divided by this number.
+/// Limits the memory for one session's open cursors and suspended portals. They may use
+/// `1 / CURSOR_SHARE_OF_SESSION` of the node's memory budget for statements.
 pub const CURSOR_SHARE_OF_SESSION: usize = 2;
-/// The maximum combined number of suspended portals and non-`HOLD` cursors in one session. Each may occupy an executor
-/// thread.
+/// The maximum number of partly read queries in one session: cursors without `WITH HOLD`, plus suspended pgwire
+/// portals. Each may occupy an executor thread.
 pub const CURSORS_PER_SESSION_MAX: usize = 256;
 /// The fixed bytes charged for each open cursor or suspended portal, in addition to the memory of its statement.
 pub const PAUSED_QUERY_BYTES: usize = 64 << 10;
 /// The maximum size of a notification's payload in bytes, as in PostgreSQL.
 pub const NOTIFY_PAYLOAD_BYTES_MAX: usize = 7999;
-/// The maximum bytes of notifications in one transaction. They are kept in memory until it commits. More fail with 54000.
+/// The maximum bytes of `NOTIFY` messages that one transaction may send. They are kept in memory until it commits.
+/// Exceeding the limit fails with 54000.
 pub const NOTIFY_TRANSACTION_BYTES_MAX: usize = 32 << 20;
-/// The maximum size in bytes of the committed notifications that listeners have not read yet. Beyond it, the listener with
-/// the largest backlog is disconnected.
+/// The maximum bytes of committed `NOTIFY` messages that listening sessions have not read yet. Beyond this limit, the
+/// session with the largest backlog is disconnected.
 pub const NOTIFY_QUEUE_BYTES_MAX: usize = 4 * NOTIFY_TRANSACTION_BYTES_MAX;
 /// The maximum number of channels that one session listens to. More fail with 54000.
 pub const LISTEN_CHANNELS_MAX: usize = 10_000;
-/// The maximum number of queries that are paused because their clients are not reading results. A paused query keeps its
-/// executor thread, but does not count as running.
+/// The maximum number of queries that are paused because their clients are not reading results. A paused query keeps
+/// its executor thread, but does not count against the limit on running queries.
 pub const PAUSED_QUERIES_MAX: usize = 8 * CURSORS_PER_SESSION_MAX;
 
 /// The maximum depth of nested routine calls in a session. Each level takes a part of the worker's stack. A deeper call
@@ -278,37 +295,43 @@ pub const ROUTINE_DEPTH_MAX: usize = 512;
 /// reports how many.
 pub const NOTICE_BYTES_MAX: usize = 1 << 20;
 
-/// The maximum length of an error's context, in bytes. Once it is reached, the lines for outer routine calls are omitted.
+/// The maximum length in bytes of an error's `CONTEXT` field, which lists the function calls that led to the error,
+/// innermost first. Once the limit is reached, the remaining outer calls are omitted.
 pub const CONTEXT_BYTES_MAX: usize = 16 << 10;
-/// The maximum number of query threads that may be waiting for a called routine to return. A call beyond the limit fails
-/// with 53000. Waiting threads do not count as running, because the routine may need a thread of its own.
+/// The maximum number of queries that may wait at once for a user-defined function to return. A further call fails with
+/// 53000. A waiting query does not count against the limit on running queries, because the function may need to run
+/// queries too.
 pub const CALLING_QUERIES_MAX: usize = 2048;
 
 /// The maximum number of parameters of a routine, as in PostgreSQL.
 pub const ROUTINE_PARAMETERS_MAX: usize = 100;
-/// The maximum bytes of one session's settings, including their names. Every bound statement gets a copy.
+/// The maximum total size in bytes of the names and values of one session's settings (`SET`). It is limited because the
+/// settings are copied for every statement that is bound.
 pub const SETTINGS_BYTES_MAX: usize = 1 << 20;
 /// The maximum number of advisory locks that one session holds. Each is an entry in a table that all sessions share.
 pub const ADVISORY_LOCKS_PER_SESSION_MAX: usize = 20_000;
 
-/// The stack size of a thread that parses, plans or evaluates statements, in bytes. All of these recurse over the
-/// statement. Only pages that are touched take memory.
+/// The stack size of a thread that parses, plans or evaluates statements, in bytes. It is large because these steps
+/// recurse over the statement's tree. Only the used part of a stack takes physical memory.
 pub const STACK_BYTES: usize = 256 << 20;
-/// The CPU time in nanoseconds after which a worker or a core offloads a computation to another thread. It equals the
-/// maximum length of a core's turn.
+/// The CPU time that a computation may use directly on a worker or a core, in nanoseconds. After that, this first
+/// attempt is abandoned and the computation restarts on a separate thread, where it does not block other sessions.
 pub const ATTEMPT_NS_MAX: u64 = TURN_MAX_US * 1000;
-/// The largest uninterruptible step, in units of work, that a computation may run without being offloaded. A larger step is
-/// moved to another thread before it begins. The limit equals about one pass over a megabyte.
+/// The most work that a computation may do in one uninterruptible step on a worker or a core. A unit is about one loop
+/// iteration, and the limit equals a scan of one megabyte. A computation that needs a larger step is restarted on a
+/// separate thread.
 pub const ATTEMPT_UNITS_MAX: usize = 1 << 16;
-/// The maximum CPU time of a computation that cannot be offloaded, in nanoseconds. Other sessions wait for it.
+/// The CPU time limit, in nanoseconds, for a computation that runs directly on a worker or a core and cannot move to a
+/// separate thread. It blocks other sessions while it runs, so beyond the limit its statement fails with 54001.
 pub const INLINE_NS_MAX: u64 = 500_000_000;
-/// The bytes that a computation may use without being charged to a memory account. They suffice to evaluate expressions on
-/// an ordinary batch, even while the statement's operators hold all of its memory.
+/// The bytes that one computation, such as evaluating an expression on a batch, may allocate without counting against a
+/// memory limit. So expressions still work when a statement's joins and sorts have taken all its memory.
 pub const SCOPE_FREE_BYTES: usize = 4 << 20;
-/// The maximum number of offloaded computations that run at a time, each on its own thread.
+/// The maximum number of threads for long computations that were moved off a worker or a core. Each thread runs one
+/// computation.
 pub const OFFLOAD_THREADS_MAX: usize = 32;
-/// The maximum number of queries that wait for a thread. The same limit applies to offloaded computations. More fail
-/// with 53300.
+/// The maximum number of jobs that may wait in the queue of a thread pool. A job is a query, or a long computation that
+/// was moved off a worker or a core. Further jobs fail with 53300.
 pub const WAITING_JOBS_MAX: usize = CONNECTIONS_MAX;
 
 /// The CPU time that one turn of a core aims to stay below, in microseconds (P2).
@@ -321,29 +344,34 @@ pub const TURN_MAX_US: u64 = 2_000;
 pub const BLOCK_IDS: u32 = 65_536;
 /// The number of consecutive row ids in one id range of a collection. Each range belongs to one shard.
 pub const IDS_PER_RANGE: u32 = BLOCK_IDS;
-/// The number of row ids in one chunk of a per-row lookup table. The store keeps row locations in one array per chunk, and
-/// an index does the same with its values.
+/// The number of row ids that one chunk of a per-row array covers. Arrays that are indexed by row id, such as the row
+/// store's array of row locations, are split into chunks of this size.
 pub const CHUNK_IDS: u32 = 1_024;
 
-/// The maximum number of levels below the root in a fetch of related rows. Each level becomes two levels of subqueries.
+/// The maximum nesting depth of a fetch request, which reads rows together with their related rows. For example,
+/// customers with their orders have depth 1. Each level adds two nested subqueries to the plan.
 pub const FETCH_DEPTH_MAX: u32 = 8;
-/// The maximum number of relations in one fetch of related rows. Each adds a scan and a join to the plan.
+/// The maximum number of relationships, such as from customers to their orders, that one fetch request may follow to
+/// read related rows. Each adds a scan and a join to the plan.
 pub const FETCH_RELATIONS_MAX: usize = 64;
-/// The maximum number of rows that a fetch of related rows may request, as computed from its row limits. The request's own
-/// budget cannot raise this maximum, because the rows are held in memory.
+/// The maximum number of rows in one fetch request, which reads rows together with their related rows. It is checked
+/// against the worst case, in which every nesting level returns as many rows as its limit allows. A client cannot raise
+/// it, because the rows are held in memory.
 pub const FETCH_ROWS_MAX: u64 = 1_000_000;
 
 /// The maximum number of rows over which a core evaluates an expression in one step.
 pub const EXPRESSION_ROWS_MAX: usize = 256;
-/// The maximum number of attempts of a multi-shard statement that runs into a locked key. Then it fails with 40001.
+/// The maximum number of times that the server runs a statement that keeps hitting a retryable conflict, such as a
+/// locked key in a multi-shard write or a concurrent schema change. After that, the statement fails with 40001.
 pub const STATEMENT_RETRIES_MAX: u32 = 10;
 /// The maximum number of attempts of a schema change before it fails with 40001. It is retried whenever another transaction
 /// commits a change to the same definitions first. The limit is high because many sessions may rewrite one table at once.
 pub const SCHEMA_CHANGE_ATTEMPTS_MAX: u32 = 1000;
-/// The maximum bytes of old row versions that a core keeps for MVCC snapshots. Beyond it the oldest statement fails.
+/// The maximum bytes of old row versions that a core keeps for MVCC snapshots. Beyond this limit, the statement with
+/// the oldest snapshot fails.
 pub const HISTORY_BYTES_MAX: usize = 256 << 20;
-/// The capacity of the node's list of unusable (set-aside) tables. Each pair of a table and a shard takes one entry. If the
-/// list is full, access to a further unusable table is refused only by the affected shard.
+/// The capacity of the node's list of tables that failed to load or recover, with one entry per table and failed shard.
+/// All cores refuse access to a listed table. If the list is full, only the failed shards refuse access.
 pub const SET_ASIDE_LISTED_MAX: usize = 4096;
 /// The minimum size of a core's buffer pool for rows and key pages, in bytes. The pool must hold several times as many
 /// pages as the running statements need at one moment.
@@ -354,28 +382,33 @@ pub const PROCESS_BYTES: usize = 64 << 20;
 /// The memory in bytes that is reserved on each core for WAL, checkpoint and read buffers. These buffers are not charged to
 /// any memory account.
 pub const CORE_BUFFER_BYTES: usize = 16 << 20;
-/// The minimum memory that a core allows for indexes, in bytes.
+/// The lower bound for a core's index memory limit, in bytes. Indexes may use this much even on a node with little
+/// memory.
 pub const INDEX_BYTES_MIN: usize = 4 << 20;
-/// The maximum number of partitions of a topic. A read by a consumer group looks at the offsets of all of them.
+/// The maximum number of partitions of a message topic. It is limited because every read by a consumer group checks the
+/// offset of each partition.
 pub const TOPIC_PARTITIONS_MAX: u16 = 256;
 /// The maximum bytes of the key and the value of a topic message, which is stored as a row. A larger message fails
 /// with 54000.
 pub const TOPIC_MESSAGE_BYTES_MAX: usize = ROW_BYTES_MAX - 1024;
 /// The number of messages or events that a consumer group reads at a time if there is no `LIMIT`.
 pub const GROUP_BATCH_ROWS: u64 = 100;
-/// The size in bytes at which a consumer group's batch ends, even if its `LIMIT` has not been reached.
+/// The maximum bytes of messages or events that a consumer group gets in one read. The read stops once it reaches this
+/// size, even if it has fewer rows than its `LIMIT`.
 pub const GROUP_BATCH_BYTES: usize = 8 << 20;
-/// The maximum number of schedules that one role may own. The same limit applies separately to consumer groups. Both keep
-/// state in memory. Creating more fails with 54000.
+/// The maximum number of schedules that one role may own. The same limit applies separately to its consumer groups.
+/// Both keep state in memory. Creating more fails with 54000.
 pub const OWNED_CONSUMERS_MAX: usize = 1024;
-/// The maximum number of scheduled jobs that run at a time. Each takes a session. Other runs wait, and may be missed.
+/// The maximum number of scheduled jobs that run at once, each in its own session. Further jobs wait, and so may miss
+/// their scheduled time.
 pub const SCHEDULE_RUNS_MAX: usize = 32;
-/// The maximum number of one owner's scheduled jobs that run at a time, so that one role cannot delay the schedules of all
-/// others.
+/// The maximum number of concurrently running scheduled jobs per owner. It keeps one role from delaying everyone
+/// else's schedules.
 pub const SCHEDULE_RUNS_OF_OWNER_MAX: usize = 8;
 /// The default number of past runs that a schedule's history keeps.
 pub const SCHEDULE_HISTORY: u32 = 100;
-/// The maximum number of runs that a schedule's history can keep. Finding the oldest runs reads the keys of all of them.
+/// The maximum number of past runs that a schedule's history can keep. It is limited because finding the oldest entries
+/// requires a scan of all keys in the history.
 pub const SCHEDULE_HISTORY_MAX: u32 = 10_000;
 /// The grace period of a schedule that skips missed runs, in seconds. A run that is late by less than this still starts.
 pub const SCHEDULE_GRACE_SECONDS: i64 = 60;
@@ -383,58 +416,62 @@ pub const SCHEDULE_GRACE_SECONDS: i64 = 60;
 pub const STREAM_TABLES_MAX: usize = 32;
 /// The default amount of WAL that is retained for a change stream, in bytes. Only a superuser may choose more.
 pub const STREAM_RETENTION_BYTES: u64 = 1 << 30;
-/// The maximum number of `truncate` and `reset` events that a change stream keeps. Each one keeps an old table definition
-/// in memory. At the limit, the stream discards all history before the oldest of these events that it still keeps.
+/// The maximum number of whole-table events that a change stream keeps: `truncate`, and `reset` after a schema change.
+/// Each keeps the table's previous definition in memory. At the limit, the stream drops its oldest events.
 pub const STREAM_TABLE_EVENTS_MAX: usize = 1024;
-/// The maximum total number of columns in the old table definitions that one change stream keeps. It bounds their memory at
-/// a few megabytes.
+/// The maximum total number of columns in the old table definitions that one change stream keeps. A stream keeps the
+/// previous definition whenever its table is altered or truncated. The limit bounds their memory at a few megabytes.
 pub const STREAM_HISTORY_COLUMNS_MAX: usize = 32 * STREAM_TABLE_EVENTS_MAX;
 /// The maximum number of open change stream readers. An idle reader holds almost no memory. A reader whose client has
-/// stalled holds three pages of about [`STREAM_PAGE_BYTES`].
+/// stopped reading holds three batches of events, each of about [`STREAM_PAGE_BYTES`].
 pub const STREAM_READERS_MAX: usize = 1024;
-/// The maximum number of change stream readers that read from the WAL at a time. Each holds a page of it. The others wait
-/// for their turn.
+/// The maximum number of change stream readers that may read from the WAL at once. Each keeps a batch of WAL data in
+/// memory. Further readers wait.
 pub const STREAM_LOG_READERS_MAX: usize = 64;
-/// The time in milliseconds for which a change stream reader with a stalled client may block other readers from reading the
-/// WAL. After that, the events that it has read but not sent must be read again.
+/// How long a stalled change stream reader may keep its slot for reading the WAL while other readers wait for one, in
+/// milliseconds. It then releases the slot, and must read its unsent events again later.
 pub const STREAM_LOG_STALL_MS_MAX: u64 = 500;
-/// The size of one page of change stream rows that is prepared for a reader. It is measured in bytes of the rows' stored
-/// form.
+/// The size in bytes of one batch (page) of events that a change stream reader takes at a time. Rows are measured in
+/// their storage format.
 pub const STREAM_PAGE_BYTES: usize = 64 << 10;
-/// The amount of change stream rows that is read from the WAL as one page, in bytes of their stored form. The WAL is read
-/// in whole blocks, so smaller pages would read the same blocks repeatedly.
+/// How many bytes of stored rows a change stream reads from the WAL at a time. The WAL is read in whole blocks, so
+/// smaller reads would fetch the same blocks repeatedly.
 pub const STREAM_LOG_PAGE_BYTES: usize = 512 << 10;
-/// The size of the in-memory window of recent change events, in stored bytes. Readers get these events without reading the
-/// WAL.
+/// The size in bytes of the in-memory buffer of recent change events, with rows measured in their storage format.
+/// Change stream readers get these events without reading the WAL.
 pub const STREAM_WINDOW_BYTES: usize = 2 << 20;
-/// The maximum stored bytes of change events that are buffered until slower cores catch up. Beyond it they are dropped, and
-/// read from the WAL later.
+/// The maximum bytes of change events that the event plane buffers while it waits for earlier events from slower cores.
+/// Events beyond the limit are dropped from memory, and are later read from the WAL.
 pub const STREAM_PENDING_BYTES_MAX: usize = 4 << 20;
 /// The maximum rate at which change streams read the WAL, in bytes per second. They share the disk with writers.
 pub const STREAM_LOG_BYTES_PER_SECOND: u64 = 128 << 20;
-/// The maximum total number of feeds of all background consumers. A feed delivers the events of one table to one consumer.
-/// Each consumer holds in memory one page of events per feed, plus one batch.
+/// The maximum number of feeds across all background consumers. A feed delivers one table's events to one consumer,
+/// and holds one page of events in memory.
 pub const CONSUMER_FEEDS_MAX: usize = 512;
-/// The number of events that a consumer applies in one transaction.
+/// The number of write events that a background consumer, such as an incremental view, processes in one transaction.
 pub const CONSUMER_BATCH_EVENTS: usize = 1024;
-/// The size of the batch of events that a consumer applies in one transaction, in stored bytes.
+/// The bytes of write events that a background consumer, such as an incremental view, processes in one transaction.
+/// Rows are measured in their storage format.
 pub const CONSUMER_BATCH_BYTES: usize = 512 << 10;
-/// The maximum bytes of WAL that are retained for a lagging consumer, further limited to a quarter of the free space.
-/// Beyond it the consumer stops.
+/// The maximum bytes of WAL that are kept for a background consumer, such as a webhook, that has fallen behind. At most
+/// a quarter of the free disk space is used for this. A consumer that falls further behind stops.
 pub const CONSUMER_LOG_BYTES_MAX: u64 = 16 << 30;
-/// The number of bytes by which the WAL must grow before an idle consumer saves its position, even though it has received
-/// no events.
+/// The bytes of new WAL after which a background consumer saves its read position, even if it had no events to process.
+/// Otherwise its old position would keep old WAL from being released.
 pub const CONSUMER_SAVE_BYTES: u64 = 32 << 20;
 /// The pause in milliseconds before a consumer retries after its first failure. The pause doubles with each further
 /// failure.
 pub const CONSUMER_BACKOFF_MS_MIN: u64 = 50;
 /// The longest pause of a consumer before it retries after a failure, in milliseconds.
 pub const CONSUMER_BACKOFF_MS_MAX: u64 = 30_000;
-/// The timeout of a consumer's statement, or of one call of an async trigger.
+/// The timeout for each statement that a background consumer of write events runs, in milliseconds. It also applies to
+/// each call of an async trigger.
 pub const CONSUMER_CALL_MS_MAX: u64 = 60_000;
-/// How long a consumer waits for a lock. Then it releases its own locks, and tries again later.
+/// How long a background consumer, such as an async trigger, waits for a lock, in milliseconds. It then releases the
+/// locks that it holds, and tries again later.
 pub const CONSUMER_LOCK_WAIT_MS: u64 = 5_000;
-/// The number of times that an async trigger may fail on one event. After that, the event becomes a dead letter.
+/// The number of times that an async trigger may fail on one event. After that, the event is set aside in the dead
+/// letter list, and the trigger moves on.
 pub const ASYNC_TRIGGER_ATTEMPTS: u32 = 5;
 /// How long an async trigger works on a batch of events before it commits, in milliseconds. This keeps it from holding
 /// locks for long.
@@ -444,12 +481,13 @@ pub const ASYNC_TRIGGER_DEPTH_MAX: u8 = 16;
 /// The maximum number of dead letters (events set aside after repeated failures) of one consumer. At the limit, the
 /// consumer keeps retrying a failing event instead of setting it aside.
 pub const DEAD_LETTERS_MAX: u32 = 10_000;
-/// The maximum number of dead letters that one statement lists.
+/// The maximum number of dead letters that one statement lists. A dead letter is an event that a consumer, such as an
+/// async trigger, has set aside after repeated failures.
 pub const DEAD_LETTERS_SHOWN_MAX: u64 = 1_000;
-/// The maximum size of an event that is shown in the list of dead letters, in bytes of JSON. A larger event can still be
-/// retried.
+/// The maximum size in bytes of the JSON that is shown for a dead letter (an event set aside after repeated failures).
+/// A larger event is listed without its JSON, but can still be retried.
 pub const DEAD_LETTER_SHOWN_BYTES_MAX: usize = 16 << 10;
-/// The maximum number of webhooks in a database. Each has one connection and one batch.
+/// The maximum number of webhooks in a database. Each webhook holds one HTTP connection and one batch of events.
 pub const WEBHOOKS_MAX: usize = 128;
 /// The longest pause, in seconds, that a webhook's receiver can request with `Retry-After`.
 pub const WEBHOOK_RETRY_AFTER_SECONDS_MAX: u64 = 3_600;
@@ -460,9 +498,9 @@ pub const EMBEDDING_REQUEST_BYTES: usize = 512 << 10;
 /// The maximum total number of vector elements that one request to an embedding model asks for. It bounds the size of the
 /// response.
 pub const EMBEDDING_REQUEST_ELEMENTS_MAX: usize = 512 << 10;
-/// The number of keys that one step of a table scan collects when it looks for rows without an embedding.
+/// The batch size, in keys, of the table scan that finds rows without an embedding.
 pub const EMBEDDING_SCAN_ROWS: usize = 8_192;
-/// The number of attempts that one call of `embed()` makes when the endpoint is unavailable.
+/// How many times the SQL function `embed()` tries its request if the embedding model's server is unavailable.
 pub const EMBED_ATTEMPTS: u32 = 4;
 
 /// The maximum number of live queries on a node. A query counts once for each table that it reads. More fail with 53300.
@@ -472,29 +510,32 @@ pub const LIVE_ROWS_MAX: usize = 100_000;
 /// The minimum pause between two runs of a live query, in milliseconds. A query that takes longer than this pauses for as
 /// long as it ran.
 pub const LIVE_PAUSE_MS_MIN: u64 = 100;
-/// The polling interval in milliseconds for a live query whose result can change without a write.
+/// How often a live query is rerun if its result can change without a write, in milliseconds. An example is a query
+/// that depends on `now()`.
 pub const LIVE_POLL_MS: u64 = 1000;
 /// The maximum size in bytes of the changed rows that are queued for the live queries of one session. If the queue
 /// overflows, a query is run again instead of being updated from the changes.
 pub const LIVE_INBOX_BYTES_MAX: usize = 4 << 20;
-/// Limits the memory for changed rows that are queued for the live queries of all sessions. The limit is the node's
-/// statement memory divided by this number.
+/// Limits the memory for row changes that are queued for live queries. All sessions together may use
+/// `1 / LIVE_INBOX_SHARE_OF_NODE` of the node's memory budget for statements.
 pub const LIVE_INBOX_SHARE_OF_NODE: usize = 8;
-/// The maximum number of alternatives in one condition of a live query, such as the values of an `IN` list. A longer
-/// condition is not indexed.
+/// The maximum number of alternatives, such as `IN` list values, in a condition that is used to match writes to live
+/// queries. The server indexes the conditions of live queries to find the queries that a write affects. A condition
+/// with more alternatives is left out of that index.
 pub const LIVE_TERMS_MAX: usize = 1024;
 /// The default limit on the WAL that is retained for the next backup, in bytes. Beyond it, the next backup is a full
 /// backup.
 pub const BACKUP_LOG_BYTES: u64 = 4 << 30;
-/// The minimum number of sequence values that are reserved on disk at a time. A crash may skip the reserved values.
+/// The minimum number of values that a sequence reserves with one disk write, so that `nextval` need not write each
+/// time. After a crash, reserved values that were not used may be skipped.
 pub const SEQUENCE_RESERVED_MIN: u64 = 32;
-/// The maximum number of sequence values that are reserved on disk at a time. Reservations grow to this size for a sequence
-/// that uses them up within a second.
+/// The maximum number of values that a sequence reserves with one disk write. A sequence that uses up a reservation
+/// within a second doubles the next one, up to this limit.
 pub const SEQUENCE_RESERVED_MAX: u64 = 1 << 16;
 /// The capacity of a worker's plan cache, in statements.
 pub const PLAN_CACHE_ENTRIES: usize = 1024;
-/// The maximum number of hashes that a worker keeps of statements that it has seen only once. A statement enters the plan
-/// cache on its second use.
+/// The maximum number of statement hashes that a worker keeps in order to recognise a repeated statement. The plan
+/// cache needs them because it admits a statement only on its second use.
 pub const PLAN_CACHE_SEEN_MAX: usize = 8 * PLAN_CACHE_ENTRIES;
 /// The approximate memory limit for all statements in a plan cache, in bytes.
 pub const PLAN_CACHE_BYTES: usize = 64 << 20;
@@ -523,7 +564,8 @@ pub const NUMERIC_WHOLE_DIGITS_MAX: i32 = 131_072;
 /// The maximum number of digits after the decimal point of a `numeric`, as in PostgreSQL.
 pub const NUMERIC_SCALE_MAX: i32 = 16_383;
 
-/// The largest precision and scale that a `numeric` can declare, and the largest scale of an inexact result.
+/// The largest `p` and `s` in the type `numeric(p, s)`. It also limits the digits after the decimal point in a result
+/// that must be rounded, such as a quotient or a power.
 pub const NUMERIC_PRECISION_MAX: u16 = 1000;
 
 /// The maximum number of dimensions of an array value, as in PostgreSQL.
@@ -544,35 +586,38 @@ pub const STATEMENT_STATISTICS_TEXT_BYTES_MAX: usize = 8 << 10;
 /// devices stay offline.
 pub const SYNC_RETENTION_SECONDS: u64 = 30 * 86_400;
 
-/// The maximum number of changed keys per table that a sync pull looks up individually. If more keys have changed, the pull
-/// reads all rows of the subscription.
+/// The maximum number of changed rows per table that offline sync reads by key when a replica asks for changes. If more
+/// rows have changed, it reads all rows that the replica subscribes to.
 pub const SYNC_KEYS_MAX: usize = 1024;
 
-/// The maximum memory in bytes for the log of recently written keys, from which a sync pull learns what has changed. If the
-/// log has dropped keys that a pull needs, the pull reads all rows of the subscription.
+/// The maximum size in bytes of offline sync's in-memory log of recently written keys. When a replica asks for changes,
+/// the log tells which rows to read. If the log does not reach back far enough, all subscribed rows are read.
 pub const SYNC_LOG_BYTES_MAX: usize = 8 << 20;
 
-/// Limits the memory for the saved positions of sync pulls. The limit is the node's statement memory divided by this
-/// number. Beyond it, the oldest positions are evicted.
+/// Limits the memory in which offline sync remembers what it has sent to each replica (the replica's position). All
+/// positions together may use `1 / SYNC_POSITIONS_SHARE_OF_NODE` of the node's memory budget for statements. Beyond
+/// that, the oldest are evicted.
 pub const SYNC_POSITIONS_SHARE_OF_NODE: usize = 8;
 
-/// The minimum polling interval in milliseconds for a sync subscription whose rows depend on other tables or on the clock.
+/// The minimum pause before offline sync reads a polled subscription again, in milliseconds. A subscription is polled
+/// if its rows can change without a write to its table, because they depend on other tables or on the current time.
 pub const SYNC_POLL_MS: u64 = 1000;
 
-/// The interval at which every sync subscription is read in full, in milliseconds. A pull position that is unused for this
-/// long is discarded.
+/// How often offline sync reads all rows of a subscription instead of only the changed ones, in milliseconds. It is
+/// also how long the server remembers what it has sent to a replica that no longer asks for changes.
 pub const SYNC_REFRESH_MS: u64 = 300_000;
 
-/// The maximum size of the reply to a subscription's pull, in bytes. A larger reply stops the subscription with an error.
+/// The maximum size in bytes of a reply that this node accepts when it pulls changes from another server for a sync
+/// subscription. A larger reply stops the subscription with an error.
 pub const SYNC_REPLY_BYTES_MAX: usize = 1 << 30;
 
-/// The lock timeout of a sync subscription, in milliseconds. It applies when another writer holds a lock in the
-/// subscription's tables. It is short so that the subscription backs off before deadlock detection could abort a client's
-/// transaction.
+/// How long a sync subscription waits for a lock on the local tables that it keeps up to date, in milliseconds. The
+/// wait is short so that, in a deadlock with a client's transaction, the subscription gives up first.
 pub const SYNC_LOCK_WAIT_MS: u64 = 50;
 
 /// The maximum number of databases on a node. Each background job visits all of them every second.
 pub const DATABASES_MAX: usize = 1000;
 
-/// How long a statement that needs exclusive use of a database waits for other clients to disconnect, as in PostgreSQL.
+/// How long a statement such as `DROP DATABASE` waits for other clients to disconnect from the database, in
+/// milliseconds. If some remain, the statement fails, as in PostgreSQL.
 pub const DATABASE_LEAVE_WAIT_MS: u64 = 5000;

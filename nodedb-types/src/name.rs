@@ -41,7 +41,7 @@ impl RelationName {
         self.schema.as_deref().unwrap_or(PUBLIC)
     }
 
-    /// Returns the name of another relation in the same schema.
+    /// Returns `name` qualified with the same schema as `self`.
     #[must_use]
     pub fn beside(&self, name: impl Into<String>) -> RelationName {
         RelationName {
@@ -64,8 +64,8 @@ impl RelationName {
         }
     }
 
-    /// Returns the schema and the name as one string, which is the form that the catalog and the cores store. For the
-    /// schema `public` it is the name alone.
+    /// Encodes the qualified name as the single string that the catalog and the cores store: the schema, a NUL character,
+    /// and the name. For the schema `public`, it is just the name.
     pub fn spelling(&self) -> String {
         match &self.schema {
             None => self.name.clone(),
@@ -142,7 +142,7 @@ impl SearchPath {
         }
     }
 
-    /// The memory that its names take, in bytes.
+    /// Returns the memory used by the path's schema names, in bytes.
     pub fn bytes(&self) -> usize {
         self.schemas
             .iter()
@@ -150,7 +150,8 @@ impl SearchPath {
             .sum()
     }
 
-    /// Whether this path resolves names from a stored definition, rather than names from a user's statement.
+    /// Whether this search path is for SQL that is stored in the catalog, such as a view's query. False for the search path
+    /// of a client's own statements.
     pub fn is_of_definitions(&self) -> bool {
         self.is_of_definitions
     }
@@ -162,8 +163,8 @@ impl SearchPath {
         self
     }
 
-    /// Resolves a relation name. An unqualified name gets the first schema in which `exists` finds it. If there is none,
-    /// the result is a name that no relation can have.
+    /// Resolves a relation name against this search path. An unqualified name gets the first schema for which `exists`
+    /// returns true. If there is no match, it gets a placeholder schema, so a later lookup fails.
     pub fn find(
         &self,
         schema: Option<&str>,

@@ -66,7 +66,7 @@ enum Form<T> {
     NaN,
 }
 
-/// A `numeric`, compared by value.
+/// A SQL `numeric`: an exact decimal number. Comparisons ignore the scale, so `1.0` equals `1.00`.
 #[derive(Clone, Debug)]
 pub struct Numeric(Form<Box<str>>);
 
@@ -161,7 +161,8 @@ impl Numeric {
         Numeric(Form::Narrow(value as i128, 0))
     }
 
-    /// Converts an element of an Arrow `Decimal128` array, which may be [`DECIMAL_NAN`].
+    /// Converts an element of an Arrow `Decimal128` array to the numeric `unscaled / 10^scale`. The special value
+    /// [`DECIMAL_NAN`] gives NaN.
     #[inline]
     pub fn from_decimal128(unscaled: i128, scale: u8) -> Result<Numeric> {
         match unscaled {
@@ -269,7 +270,8 @@ impl Numeric {
         }
     }
 
-    /// Returns the value as an unscaled integer and a scale. `None` if it is not finite or has more than 38 digits.
+    /// Returns the value as `(digits, scale)`, such as `(1234, 2)` for 12.34. `None` for NaN, an infinity, or a value with
+    /// more than 38 digits.
     #[inline]
     pub fn narrow(&self) -> Option<(i128, u8)> {
         match self.0 {
@@ -358,7 +360,8 @@ impl Numeric {
         Ok(sized.narrow().map_or(DECIMAL_NAN, |(unscaled, _)| unscaled))
     }
 
-    /// The decimal exponent of the first non-zero digit. Returns 0 for zero, NaN and the infinities.
+    /// Returns the power of ten of the first non-zero digit: 2 for 123.4, and -2 for 0.05. Returns 0 for zero, NaN and the
+    /// infinities.
     pub fn weight(&self) -> i32 {
         match self.0 {
             Form::Narrow(0, _) => 0,

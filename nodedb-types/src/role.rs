@@ -18,7 +18,7 @@ impl RoleId {
     pub const MADE_MIN: u32 = 16_384;
 }
 
-/// The name of [`RoleId::OWNER`].
+/// The name of the built-in superuser, whose id is [`RoleId::OWNER`].
 pub const OWNER: &str = "nodedb";
 
 /// A role attribute that `CREATE ROLE` can set, such as `LOGIN` or `SUPERUSER`.
@@ -44,7 +44,8 @@ impl Right {
         Right::BypassRls,
     ];
 
-    /// The attribute's SQL keyword, in lower case. With the prefix `no`, the keyword removes the attribute.
+    /// Returns the keyword for this attribute in `CREATE ROLE`, in lower case, such as `login`. Its negation has the prefix
+    /// `no`, as in `nologin`.
     pub fn word(self) -> &'static str {
         match self {
             Right::Superuser => "superuser",
@@ -62,7 +63,7 @@ impl Right {
 pub struct Role {
     pub id: RoleId,
     pub name: Arc<str>,
-    /// The role's attributes, without duplicates.
+    /// The role's attributes, such as `LOGIN` or `SUPERUSER`, without duplicates.
     pub rights: Vec<Right>,
     /// The maximum number of concurrent sessions of the role.
     pub connections_max: Option<u32>,
@@ -101,8 +102,8 @@ pub struct DefaultGrant {
 }
 
 impl Role {
-    /// Whether this role has revoked the default `PUBLIC` privileges for the objects of this kind that it creates in
-    /// `database`.
+    /// Whether objects of `kind` that this role creates in `database` get no automatic grants to `PUBLIC`. True after
+    /// `ALTER DEFAULT PRIVILEGES … REVOKE … FROM PUBLIC`.
     pub fn withholds(&self, database: DatabaseId, kind: ObjectKind) -> bool {
         self.defaults_in(database)
             .any(|grant| grant.kind == kind && grant.what.is_empty())

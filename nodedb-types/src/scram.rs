@@ -66,7 +66,8 @@ fn salted(password: &str, salt: &[u8], iterations: u32) -> Key {
     all
 }
 
-/// The stored SCRAM form of a password. It suffices to verify a client's proof, but not to produce one.
+/// The salted password hash that the server stores for SCRAM logins. It lets the server check that a client knows
+/// the password. The hash alone is not enough to log in.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Verifier {
     iterations: u32,
@@ -76,7 +77,8 @@ pub struct Verifier {
 }
 
 impl Verifier {
-    /// Derives the verifier of a password. This takes some milliseconds of CPU time.
+    /// Computes the salted hash of `password` that the server stores for SCRAM logins. This takes some milliseconds of
+    /// CPU time.
     pub fn new(password: &str, salt: [u8; SALT_BYTES]) -> Verifier {
         Verifier::derived(password, &salt, ITERATIONS)
     }
@@ -103,7 +105,8 @@ impl Verifier {
         }
     }
 
-    /// Reads `SCRAM-SHA-256$iterations:salt$stored key:server key`.
+    /// Parses a stored password hash in PostgreSQL's format,
+    /// `SCRAM-SHA-256$<iterations>:<salt>$<stored key>:<server key>`. `None` if the text is not a valid one.
     pub fn parse(text: &str) -> Option<Verifier> {
         let (mechanism, rest) = text.split_once('$')?;
         let (salt, keys) = rest.split_once('$')?;
@@ -119,7 +122,8 @@ impl Verifier {
         })
     }
 
-    /// Whether `password` matches this verifier. It takes as long as [`Verifier::new`].
+    /// Whether `password` is the one that this SCRAM verifier was derived from. The check hashes the password, which
+    /// takes some milliseconds of CPU time.
     pub fn fits(&self, password: &str) -> bool {
         let given = Verifier::derived(password, &self.salt, self.iterations);
         is_same(&given.stored_key, &self.stored_key)
@@ -167,8 +171,9 @@ pub struct Exchange {
 }
 
 impl Exchange {
-    /// Starts an exchange with the client's first message. `certificate` is the certificate hash for channel binding. Fails
-    /// with 08P01 for a malformed message.
+    /// Starts the server's side of a SCRAM login. `first` is the client's first message, and `verifier` is the user's
+    /// stored password hash. `certificate` is the hash of the server's TLS certificate, for channel binding. Fails with
+    /// 08P01 for a malformed message.
     pub fn begin(
         first: &str,
         verifier: Verifier,
@@ -210,7 +215,7 @@ impl Exchange {
         })
     }
 
-    /// The server's reply to the client's first message.
+    /// Returns the SCRAM challenge, which the server sends in reply to the client's first login message.
     pub fn challenge(&self) -> &str {
         &self.challenge
     }
@@ -259,8 +264,8 @@ impl Proof {
         format!("n,,{}", self.first)
     }
 
-    /// Answers the server's SCRAM challenge. Returns the client's next message and the expected server reply. That reply
-    /// proves that the server knows the password.
+    /// Answers the server's SCRAM challenge. Returns `(message to send, expected reply)`. The caller must compare the
+    /// server's reply with the expected one, to verify that the server knows the password too.
     pub fn answer(&self, challenge: &str) -> Result<(String, String)> {
         let mut fields = challenge.split(',');
         let nonce = attribute(&mut fields, "r")?;

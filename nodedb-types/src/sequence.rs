@@ -19,13 +19,14 @@ pub struct Sequence {
     pub increment: i64,
     pub min: i64,
     pub max: i64,
-    /// The declared `CACHE` size. It is only reported to clients; values are reserved for all sessions together.
+    /// The `CACHE` option of `CREATE SEQUENCE`. It is shown to clients but has no effect, because sessions do not cache
+    /// sequence values individually.
     pub cache: i64,
     pub is_cycle: bool,
     pub owner: Option<Owner>,
     /// The id of the stored row that holds the sequence's current value. `ALTER SEQUENCE … RESTART` assigns a new id.
     pub values: u32,
-    /// The first value that the sequence returns. It applies only until the sequence has stored a current value.
+    /// The first value that the sequence returns. It is ignored once the sequence has a stored current value.
     pub first: i64,
     pub comments: Comments,
     pub access: Access,
@@ -40,16 +41,16 @@ pub struct Owner {
     pub is_identity: bool,
 }
 
-/// The current state of a sequence: its last value, and whether a call has returned that value.
+/// The current state of a sequence: its last value, and whether `nextval` has already returned that value.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Position {
     pub last_value: i64,
-    /// Whether a call has already returned `last_value`. If not, the next call returns `last_value` itself.
+    /// Whether `nextval` has already returned `last_value`. If not, the next `nextval` returns `last_value` itself.
     pub is_called: bool,
 }
 
 impl Sequence {
-    /// The position of the sequence before its first call.
+    /// Returns the initial state of the sequence, before the first call of `nextval`.
     pub fn beginning(&self) -> Position {
         Position {
             last_value: self.first,
@@ -81,10 +82,9 @@ impl Sequence {
         }
     }
 
-    /// Computes where the sequence would be after taking up to `calls` more values. Returns the new position and the number
-    /// of values taken, which is at least one. `None` if the sequence is exhausted.
-    ///
-    /// It stops early at the sequence's bound instead of wrapping around.
+    /// Computes the state that the sequence reaches from `position` after `calls` calls of `nextval`. It stops early at
+    /// the sequence's minimum or maximum. Returns the new state and the number of values taken, which is at least one.
+    /// `None` if the sequence is already exhausted.
     pub fn ahead(&self, position: Position, calls: u64) -> Option<(Position, u64)> {
         let first = self.next(position).ok()?;
         let bound = if self.increment > 0 {

@@ -4,7 +4,8 @@ use std::fmt;
 
 macro_rules! states {
     ($($name:ident = $code:literal, $text:literal;)*) => {
-        /// A five-character SQLSTATE. Routines can raise others, see [`crate::Failure::raised`].
+        /// A five-character SQLSTATE that the server knows by name. A user's PL/pgSQL code can also raise codes that are
+        /// not listed here, see [`crate::Failure::raised`].
         #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
         pub enum SqlState { $(#[doc = $text] $name,)* }
 

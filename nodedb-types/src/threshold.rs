@@ -15,8 +15,8 @@ pub fn lower_thresholds() {
     ARE_LOW.store(true, Ordering::Relaxed);
 }
 
-/// Selects the value of a size threshold at which the server switches to another code path. Returns `usual`, unless this is
-/// a debug build and [`lower_thresholds`] was called; then it returns `low`.
+/// Returns the size at which the caller should switch to its code path for large input. This is normally `usual`.
+/// In a debug build it is `low` after [`lower_thresholds`], so that tests reach that path with little data.
 #[inline]
 pub fn threshold<T>(usual: T, low: T) -> T {
     match cfg!(debug_assertions) && ARE_LOW.load(Ordering::Relaxed) {

@@ -51,7 +51,7 @@ pub enum Value {
     Vector(Vec<f32>),
     /// EWKB bytes of a planar geometry.
     Geometry(Vec<u8>),
-    /// EWKB bytes of a geometry on the ellipsoid, SRID 4326.
+    /// A `geography` value: a shape in WGS 84 longitude and latitude (SRID 4326), in PostGIS's binary format EWKB.
     Geography(Vec<u8>),
     Array(Array),
     Logical(LogicalValue),
@@ -97,8 +97,8 @@ impl Value {
         of.map_or("unknown".into(), |of| of.plain_name())
     }
 
-    /// Pads a `char(n)` value with its trailing blanks, for output as an array element or a row field. Other values are
-    /// returned unchanged.
+    /// If the type `of` is `char(n)`, pads the text with blanks to `n` characters. Such values are stored without
+    /// trailing blanks, but are output with them. Other values are returned unchanged.
     #[must_use]
     pub fn padded(self, of: &DataType) -> Value {
         match (self, *of) {

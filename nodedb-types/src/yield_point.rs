@@ -9,7 +9,8 @@ use std::time::{Duration, Instant};
 /// How long a yielding thread computes between two yields. Two of them on one
 /// processor would otherwise spend most of their time on context switches.
 const SLICE: Duration = Duration::from_micros(20);
-/// The number of items that a loop processes between two calls of [`yield_point`].
+/// How many iterations a long-running loop should do between two calls of [`yield_point`], which lets other threads
+/// run.
 pub const ITEMS: usize = 16;
 
 thread_local! {
@@ -17,12 +18,14 @@ thread_local! {
     static SINCE: Cell<Option<Instant>> = const { Cell::new(None) };
 }
 
-/// Enables [`yield_point`] on the calling thread. Without this call, yield points do nothing.
+/// Makes the calling thread give way to other threads during long computations. From now on, its calls of
+/// [`yield_point`] yield the CPU once per time slice. Without `begin`, those calls do nothing.
 pub fn begin() {
     SINCE.set(Some(Instant::now()));
 }
 
-/// Yields the processor if the calling thread has called [`begin`] and has used up its time slice.
+/// Lets other threads run during a long, low-priority computation. It yields the CPU if a time slice has passed
+/// since the last yield. It does nothing on a thread that has not called [`begin`].
 pub fn yield_point() {
     if SINCE.get().is_some_and(|since| since.elapsed() >= SLICE) {
         std::thread::yield_now();

@@ -12,7 +12,7 @@ use timing::Timing;
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Missed {
     Skip,
-    /// Only the latest missed run is executed.
+    /// If a schedule has missed several runs, it catches up by executing only the latest one.
     Once,
     All,
 }
@@ -42,21 +42,22 @@ pub struct Schedule {
     pub since: i64,
     pub missed: Missed,
     pub timeout_us: Option<i64>,
-    /// The number of runs that are kept; at least one.
+    /// How many past runs of this schedule are kept in `sys.schedule_runs`. It is at least 1.
     pub history: u32,
     pub search_path: String,
-    /// The SQL statement to run. Its names are resolved at each run, like those in the body of a function.
+    /// The SQL statement to run. Object names in the statement are resolved again at each run.
     pub statement: String,
 }
 
 impl Schedule {
-    /// Returns the first due time after `last`, the due time of the previous run.
+    /// Returns when the schedule is next due, in seconds since 1970. `last` is when its previous run was due, or `None` if
+    /// it has not run yet.
     pub fn next(&self, last: Option<i64>) -> Option<i64> {
         self.timing.next(last.unwrap_or(self.since).max(self.since))
     }
 
-    /// Applies the schedule's policy for missed runs. `next` is the next due time, which has already passed at `now`.
-    /// Returns the due time to handle, and whether to run the statement for it.
+    /// Applies the schedule's policy for missed runs. `next` is the due time of the oldest outstanding run. Returns the due
+    /// time of the run to handle now, and whether to execute that run (true) or skip it (false).
     pub fn choose(&self, next: i64, now: i64) -> (i64, bool) {
         if self.missed == Missed::All {
             return (next, true);
@@ -76,9 +77,10 @@ pub struct Run {
     pub due: i64,
     pub started_us: Option<i64>,
     pub duration_us: Option<i64>,
-    /// `started`, `succeeded`, `failed` or `missed`.
+    /// The state of this run of the schedule: `started`, `succeeded`, `failed` or `missed`.
     pub status: String,
     pub sqlstate: Option<String>,
-    /// The command tag, or the message of the error.
+    /// The outcome of the scheduled statement: its command tag (such as `DELETE 3`) if it succeeded, or the error message
+    /// if it failed.
     pub result: Option<String>,
 }

@@ -16,7 +16,7 @@ const EXPRESSION_BYTES_MAX: usize = 1024;
 #[derive(Clone, PartialEq, Debug)]
 pub enum Timing {
     Cron(Box<Cron>),
-    /// Due at every multiple of this number of seconds.
+    /// A fixed interval in seconds. The schedule is due whenever the Unix time is a multiple of it.
     Every(i64),
 }
 
@@ -94,7 +94,7 @@ impl Timing {
         }
     }
 
-    /// Returns the first due time later than `after`.
+    /// Returns the first time later than `after` at which the schedule is due. Times are in seconds since 1970.
     pub fn next(&self, after: i64) -> Option<i64> {
         match self {
             Timing::Cron(cron) => cron.next(after),
@@ -102,7 +102,8 @@ impl Timing {
         }
     }
 
-    /// Returns the last due time that is not later than `now`. `first` must be a due time that is not later than `now`.
+    /// Returns the most recent time, up to and including `now`, at which the schedule was due. The search starts at
+    /// `first`, which must itself be a due time at or before `now`.
     pub fn latest(&self, first: i64, now: i64) -> i64 {
         let (mut due, mut none_after) = (first, now);
         while due < none_after {

@@ -37,13 +37,13 @@ pub struct Watch {
     /// The filter for changed rows. A row can affect the query only if it satisfies every clause. An empty list matches all
     /// rows.
     pub clauses: Vec<Clause>,
-    /// Whether the query receives the changed rows. If not, a change only marks the query as stale.
+    /// Whether the live query is sent the changed rows themselves. If false, it is only told that it must run again.
     pub takes_rows: bool,
     pub query: QueryId,
     pub inbox: Arc<Inbox>,
 }
 
-/// The event plane's interface for live queries.
+/// The interface through which live queries subscribe to the changes of tables. The event plane implements it.
 pub trait LiveRouter: Send + Sync {
     /// Registers a live query's watch on a table. The watch receives all commits that get their timestamps after this call,
     /// and perhaps earlier ones. Fails with 53300 if there are too many watches, and with 57P01 if the event plane has
@@ -53,13 +53,14 @@ pub trait LiveRouter: Send + Sync {
     fn unwatch(&self, id: WatchId);
 }
 
-/// The newest state of a changed row.
+/// Tells a live query that a row has changed. It holds only the row's newest state.
 #[derive(Clone, Debug)]
 pub struct RowChange {
-    /// Canonical key bytes.
+    /// The encoded primary key of the changed row.
     pub key: Arc<[u8]>,
     pub commit_ts: CommitTs,
-    /// The stored row. `None` if it was deleted, or cannot be in the query's result any more.
+    /// The row after the change, in its storage encoding. `None` if the row was deleted, or can no longer be in the live
+    /// query's result.
     pub row: Option<Arc<[u8]>>,
 }
 
@@ -72,13 +73,14 @@ impl RowChange {
 /// The pending changes of the tables that one live query reads.
 #[derive(Debug)]
 pub enum Changes {
-    /// The changed rows, indexed by their keys.
+    /// The changed rows that the live query has yet to process, by encoded primary key. Each entry holds the row's newest
+    /// state, and the charge for the memory that it occupies.
     Rows(BTreeMap<Arc<[u8]>, (RowChange, Charge)>),
-    /// The query must run again.
+    /// The live query's result may be out of date, and the changed rows are not available. The query must run again.
     Stale,
 }
 
-/// The changes that wait for the live queries of one session.
+/// A queue of row changes from the event plane, which the live queries of one session have yet to process.
 pub struct Inbox {
     waiting: Mutex<BTreeMap<QueryId, Changes>>,
     account: Arc<MemoryAccount>,
@@ -99,8 +101,8 @@ impl Inbox {
         self.waiting.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Queues the changes of complete commits, in commit order. The reader sees all of them or none. A `None` in place of a
-    /// change marks that query as stale.
+    /// Queues row changes for the session's live queries. Pass whole commits, in commit order. The session sees all changes
+    /// of one call at once. A `None` in place of a change means that the query must run again.
     pub fn put(&self, changes: Vec<(QueryId, Option<RowChange>)>) {
         let mut waiting = self.lock();
         for (query, change) in changes {
@@ -124,7 +126,7 @@ impl Inbox {
         std::mem::take(&mut self.lock())
     }
 
-    /// Waits until there is something to take. Only one task may wait.
+    /// Waits until the inbox has a change for one of the session's live queries. Only one task may wait at a time.
     pub async fn filled(&self) {
         poll_fn(|cx| {
             self.reader.register(cx.waker());

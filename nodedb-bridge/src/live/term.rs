@@ -20,39 +20,49 @@ const VALUE_BYTES_MAX: usize = 256 << 10;
 /// least one term.
 pub type Clause = Vec<Term>;
 
-/// A property of a row by which the event plane indexes the conditions of live queries, such as the hash of a column.
-/// Columns are given by their positions in the collection.
+/// A property of a row, such as the hash of one column. The event plane uses it as a lookup key, to find the live
+/// queries that a changed row may affect. Columns are given by position.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Dimension {
-    /// The hash of a column's value.
+    /// Matches rows to live queries by the hash of a column's value, for conditions such as `a = 1`. It holds the column's
+    /// position and type.
     Hash(usize, DataType),
-    /// The first bytes of the column value's key encoding, which sorts like the values.
+    /// Matches rows to live queries by the first 16 bytes of a column's sort key, for range conditions such as `a > 5`. It
+    /// holds the column's position and type.
     Order(usize, DataType),
-    /// The hash of each word's stem.
+    /// Matches rows to live queries by the hashes of their word stems, for full-text conditions. It holds the positions of
+    /// the text columns, and the analyzer that splits them into words.
     Stems(Vec<usize>, Arc<Analyzer>),
-    /// The first bytes of each word.
+    /// Matches rows to live queries by the first 16 bytes of each word, for prefix searches such as `data*`. It holds the
+    /// positions of the text columns, and the analyzer that splits them into words.
     Words(Vec<usize>, Arc<Analyzer>),
-    /// The bounding box of a geometry.
+    /// Matches rows to live queries by the bounding box of a geometry, for spatial conditions. It holds the position of the
+    /// geometry column.
     Plane(usize),
-    /// Longitude and latitude of a point.
+    /// Matches rows to live queries by the longitude and latitude of a point, for spatial conditions. It holds the position
+    /// of the point's column.
     Globe(usize),
 }
 
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub enum Region {
-    /// An interval that includes both ends. It is empty if the start is greater than the end.
+    /// The inclusive range of hashes or sort keys that a live query's condition accepts. It is empty if the start is
+    /// greater than the end.
     Interval(u128, u128),
-    /// `[min x, min y, max x, max y]`.
+    /// The bounding box of a live query's spatial condition, as `[min x, min y, max x, max y]`.
     Area([f64; 4]),
 }
 
-/// The values that a row has in a [`Dimension`]. They are matched against the conditions of live queries.
+/// The lookup values of a changed row, such as the hashes of its words or its bounding box. The event plane uses them
+/// to find the live queries that the row may affect. A [`Dimension`] defines how they are computed.
 #[derive(Debug, PartialEq)]
 pub enum Position {
-    /// The row's values in this dimension, such as the hashes of its words. The list is empty if the row has no such value.
+    /// The numbers by which a changed row is matched to live queries, such as the hashes of its words. The list is empty if
+    /// the row yields none, as for a text without words.
     Points(Vec<u128>),
     Area([f64; 4]),
-    /// The row's values in this dimension could not be determined, so the row may match any condition.
+    /// The lookup values of the changed row could not be computed, for example because its text is too long. The row is
+    /// assumed to match any live query's condition on those values.
     Unknown,
 }
 
@@ -76,8 +86,8 @@ fn hashed(bytes: &[u8]) -> Region {
 }
 
 impl Term {
-    /// Creates the term `column = value`. `value` has the column's type and may be NULL. Returns `None` for a type without
-    /// a key encoding.
+    /// Creates the condition `column = value` for a live query. `value` has the column's type and may be NULL. Returns
+    /// `None` if values of that type cannot be encoded as index keys.
     pub fn equal(column: usize, data_type: DataType, value: &Value) -> Option<Term> {
         Some(Term {
             dimension: Dimension::Hash(column, data_type),
@@ -85,7 +95,8 @@ impl Term {
         })
     }
 
-    /// Creates a term that requires the column to lie between `low` and `high`, which have the column's type.
+    /// Creates a range condition for a live query: `column` must lie between `low` and `high`. Both bounds must have the
+    /// type `data_type`.
     pub fn range(
         column: usize,
         data_type: DataType,
@@ -105,7 +116,7 @@ impl Term {
         })
     }
 
-    /// Creates a term that requires a word with this stem in one of the columns.
+    /// Creates a full-text condition for a live query: one of `columns` must contain a word with this stem.
     pub fn stem(columns: &[usize], analyzer: &Arc<Analyzer>, stem: &str) -> Term {
         Term {
             dimension: Dimension::Stems(columns.to_vec(), analyzer.clone()),
@@ -113,7 +124,7 @@ impl Term {
         }
     }
 
-    /// Creates a term that requires a word with this prefix in one of the columns.
+    /// Creates a full-text condition for a live query: one of `columns` must contain a word that starts with `prefix`.
     pub fn prefix(columns: &[usize], analyzer: &Arc<Analyzer>, prefix: &str) -> Term {
         let bytes = prefix.as_bytes();
         Term {
@@ -124,8 +135,8 @@ impl Term {
 }
 
 impl Dimension {
-    /// Computes the values that an encoded row has in this dimension. They are matched against the conditions of live
-    /// queries.
+    /// Computes the lookup values of an encoded row, such as the hash of one column. The event plane uses them to find the
+    /// live queries that a change to the row may affect.
     pub fn locate(&self, row: &[u8]) -> Position {
         let position = RowView::new(row).ok().and_then(|row| self.position(&row));
         position.unwrap_or(Position::Unknown)

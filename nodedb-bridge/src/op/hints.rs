@@ -8,20 +8,21 @@ use nodedb_types::ShardId;
 
 #[derive(Debug, Clone, Default)]
 pub struct Hints {
-    /// A cache for the evaluated row set, if other queries of the statement need the same set.
+    /// A cache for the ids of the rows that pass the query's filter. It is set if several queries of one statement have the
+    /// same filter, so that they can reuse the result.
     pub shared: Option<SharedSet>,
-    /// Whether the receiver needs only rows that have a score. If so, it discards rows without a score and rows with a text
-    /// score of 0.
+    /// Whether the core may omit rows that have no score or a text score of 0. The receiver would discard them.
     pub is_scored_only: bool,
 }
 
-/// A shard's evaluated row set. Its concrete type is known only to the data plane.
+/// The set of rows that passed a query's filter on one shard. It is `dyn Any` because only the data plane knows the
+/// concrete type.
 pub type ShardRows = dyn Any + Send + Sync;
 
-/// A cache for the row set of several queries that have the same conditions and the same snapshot.
+/// Caches which rows pass a filter, for several set queries that have the same filter and snapshot.
 ///
-/// The first query that evaluates the set on a shard stores it, and the others read it. Only the shard's core uses its
-/// slot, so no thread waits for another. The sets are freed with the last query.
+/// The first query to evaluate the filter on a shard stores the result, and the others reuse it. Each shard has its own
+/// entry, which only its core uses, so no thread waits. The cache is freed with the last query.
 #[derive(Clone)]
 pub struct SharedSet(Arc<[OnceLock<Box<ShardRows>>]>);
 
@@ -34,7 +35,7 @@ impl SharedSet {
         Some(&**self.0.get(usize::from(shard.0))?.get()?)
     }
 
-    /// Stores a shard's rows, unless another query has done so.
+    /// Caches the set of rows that passed the filter on `shard`. Does nothing if another query has already cached it.
     pub fn store(&self, shard: ShardId, rows: Box<ShardRows>) {
         if let Some(slot) = self.0.get(usize::from(shard.0)) {
             slot.get_or_init(|| rows);

@@ -27,8 +27,8 @@ use keys::{Maker, Tag};
 /// Most columns: PostgreSQL's figure.
 const COLUMNS_MAX: usize = 32;
 
-/// A predicate of an inverted index, given as a Boolean formula over index keys. It is true for the rows whose keys satisfy
-/// the formula. For any other row it is false, or unknown if the row's first indexed column is NULL.
+/// A predicate that an inverted index (`gin` or `gist`) answers, such as "the row has the index keys A and B". For a
+/// row that does not match, the result is unknown if its first indexed column is NULL, and false otherwise.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Op {
     pub keys: Keys,
@@ -58,7 +58,8 @@ pub static GIST: Contract = Contract {
     ..GIN
 };
 
-/// The operator class of an indexed column, which defines how a value is split into keys.
+/// The operator class of a column in an inverted index (`gin` or `gist`). It defines how a value is split into index
+/// keys, for example a text into trigrams.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Class {
     Json,
@@ -70,8 +71,8 @@ pub enum Class {
 }
 
 impl Class {
-    /// Returns the class of each column of the index. Fails with 42704 for an unknown operator class, and with 42804 for a
-    /// class of another data type.
+    /// Returns the operator class of each column of an inverted index. Fails with 42704 if an operator class is unknown,
+    /// and with 42804 if it does not fit its column's type.
     pub fn of_columns(collection: &Collection, index: &Index) -> Result<Vec<Class>> {
         let class = |(at, column): (usize, &usize)| {
             let data_type = collection.columns[*column].data_type.unrounded();
@@ -140,8 +141,10 @@ impl Class {
         }
     }
 
-    /// Returns a placeholder index key that means "too large". It is used for a value that is stored out of line, so that
-    /// the value need not be read. Returns `None` if this operator class must read the value to index it.
+    /// Indexes a large value without reading it, by returning the placeholder key "too large". Searches treat a row with
+    /// that key as a candidate. Returns `None` if this operator class needs the whole value.
+    ///
+    /// `at` is the column's position in the index. `first_byte` starts the value, and tells whether JSON is an object.
     pub fn key_of_unread(self, at: usize, first_byte: u8) -> Option<Key> {
         let is_enough = match self {
             Class::Json => first_byte == b'{',
@@ -233,8 +236,8 @@ pub fn is_its(index: &Index) -> bool {
     [GIN.method, GIST.method].contains(&&*index.method)
 }
 
-/// Builds an index predicate that selects candidate rows: a superset of those for which `call` is true. Returns `None` if
-/// the index cannot help. The predicate does not tell where the call is false or unknown.
+/// Builds an index predicate that finds all rows that may satisfy `call`. The caller must recheck these rows. For all
+/// other rows, `call` may be either false or unknown. Returns `None` if the index cannot help.
 pub fn candidates(collection: &Collection, index: &Index, call: &Call) -> Option<IndexOp> {
     use Argument::{Column, Constant};
     let (name, column, value, rest) = match (&*call.name, &call.arguments[..]) {

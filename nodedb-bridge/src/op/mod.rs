@@ -76,7 +76,8 @@ fn shown(value: &Value) -> String {
     }
 }
 
-/// An argument of a call: a column of the collection, a constant, or the collection itself.
+/// An argument of a function call or comparison that an index may answer. It is a column, a constant, or a whole
+/// collection, such as `docs` in `text_match(docs, 'rust')`.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Argument {
     Column(usize),
@@ -96,7 +97,7 @@ pub struct Call {
 /// Characters of a value that a predicate for people shows.
 const VALUE_CHARS_SHOWN: usize = 40;
 
-/// Options of an index in canonical form, as `WITH (name = value)` lists them.
+/// The `WITH (name = value)` options of an index, as normalized (name, value) pairs.
 pub type IndexOptions = Vec<(String, String)>;
 
 /// The planner's interface to an index method.
@@ -107,10 +108,11 @@ pub struct Contract {
     pub aliases: &'static [&'static str],
     /// Whether the index keeps its columns in order, so that `ASC` and `DESC` have an effect.
     pub sorts: bool,
-    /// Checks a `CREATE INDEX` (columns, operator class, options); fails with 22023, 42804 or
-    /// 0A000. Gives the options in canonical form.
+    /// Validates the columns, operator class and options of a `CREATE INDEX`. Returns the options in normalized form. Fails
+    /// with 22023, 42804 or 0A000 if the index method does not accept the definition.
     pub check_index: fn(&Collection, &Index) -> Result<IndexOptions>,
-    /// Returns the index predicate that answers a call exactly, or `None` if the index cannot answer it.
+    /// Translates a SQL condition, such as `a > 5`, into an index predicate that selects exactly the same rows. Returns
+    /// `None` if the index cannot answer the condition.
     pub predicate: fn(&Collection, &Index, &Call) -> Result<Option<IndexOp>>,
     /// Combines two index predicates into one that is their conjunction, if that is possible.
     pub both: fn(&IndexOp, &IndexOp) -> Option<IndexOp>,

@@ -15,7 +15,7 @@ use super::{Argument, Call, Contract, IndexOp, IndexOptions, IndexRank, shown};
 /// predicate except [`Op::IsNull`] and [`Op::Leading`] is unknown.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Op {
-    /// `col IN (values)`; one value for equality.
+    /// The condition `col IN (values)`. An equality, `col = value`, is represented as a list of one value.
     In(Vec<Value>),
     /// `col IN (values)` for a long list, which is already encoded as sorted keys.
     Listed(List),
@@ -24,8 +24,8 @@ pub enum Op {
         high: Bound<Value>,
     },
     IsNull,
-    /// A conjunction with one condition for each leading index column, in column order. Each condition but the last tests
-    /// for a single value or for NULL. The result is true or false, never unknown.
+    /// One condition for each leading index column, in column order, such as `a = 1 AND b > 5`. All conditions except the
+    /// last must be an equality or `IS NULL`. The result is never unknown.
     Leading(Vec<Op>),
 }
 
@@ -49,7 +49,8 @@ pub struct List {
 }
 
 impl List {
-    /// Creates a list from values of one type. NULLs match nothing.
+    /// Encodes and sorts the values of an `IN` list, which must all have one type. NULLs are left out, because they match
+    /// no row.
     pub fn new(mut values: Vec<Value>) -> Result<List> {
         let bytes = SortedKeys::of_values(&values)?;
         values.truncate(SHOWN_MAX + 1);
@@ -59,8 +60,8 @@ impl List {
         })
     }
 
-    /// Creates an `IN` list from keys that the statement has computed at run time. `EXPLAIN` does not show these keys,
-    /// because they may come from the tables behind a view.
+    /// Creates an `IN` list from keys that were computed at run time. `EXPLAIN` does not show them, because that could
+    /// reveal data that a view hides from the user.
     pub fn of_sorted(bytes: SortedKeys) -> List {
         List {
             first: Vec::new(),
@@ -73,8 +74,8 @@ impl List {
     }
 }
 
-/// Returns how many leading columns of an ordered index can be read from the index entries alone. Floats, numerics and
-/// intervals cannot be read that way, because different values that compare as equal share one key.
+/// Returns how many leading columns an index-only scan can read from an ordered index. It cannot read floats, numerics
+/// or intervals, because equal values such as `1.0` and `1.00` share one key.
 pub fn readable_columns(collection: &Collection, index: &Index) -> usize {
     let is_readable = |(at, column): &(usize, &usize)| {
         let data_type = collection.columns[**column].data_type;
@@ -300,21 +301,23 @@ fn listed(op: Op) -> Result<Op> {
     })
 }
 
-/// The part of a conjunction that the leading columns of an ordered index can answer.
+/// The conditions that an ordered index answers with its leading columns. For example, an index on `(a, b)` answers
+/// the first two conditions of `a = 1 AND b > 5 AND c = 2`.
 #[derive(Debug)]
 pub struct Leading {
     /// One predicate for each leading column of the index.
     pub ops: Vec<Op>,
-    /// The number of leading columns that have the same value in all matching rows.
+    /// The number of leading index columns that the conditions fix to a single value. It is 1 for `a = 1 AND b > 5` with an
+    /// index on `(a, b)`.
     pub fixed: usize,
-    /// The positions of the conditions that the index answers.
+    /// The conditions that the index answers, as positions in the `calls` that were passed to `Leading::of`.
     pub answered: Vec<usize>,
 }
 
 impl Leading {
-    /// Finds the conditions of a conjunction that the leading columns of an ordered index can answer. `calls` has one entry
-    /// per condition: the function call or comparison, or `None` for any other kind of condition. `is not null` on a column
-    /// counts as a call.
+    /// Finds the conditions that an ordered index can answer with its leading columns. Returns `None` if there are none.
+    /// `calls` has one entry for each ANDed condition of the query. An entry is `None` unless the condition is a function
+    /// call, a comparison or `IS NOT NULL`.
     pub fn of(
         collection: &Collection,
         index: &Index,
@@ -430,7 +433,9 @@ fn narrower((known, mut answered): (Op, Vec<usize>), (op, at): (Op, usize)) -> (
     (known, answered)
 }
 
-/// Converts a call to a predicate on the column `of`, if an ordered index on that column could answer it.
+/// Converts a comparison with constants, such as `a > 5`, into a predicate for an ordered index. `of` is the position
+/// of the indexed column in the collection. Returns `None` if `call` tests another column, or the index cannot answer
+/// it.
 pub fn of_column(collection: &Collection, of: usize, call: &Call) -> Option<Op> {
     let Some(Argument::Column(column)) = call.arguments.first() else {
         return None;

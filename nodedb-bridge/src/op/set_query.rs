@@ -15,11 +15,13 @@ use crate::expression::BatchExpression;
 use crate::op::vector::RecallSample;
 use crate::op::{IndexOp, IndexRank, ordered};
 
-/// A read of one collection.
+/// A query on one collection, which a core evaluates on its shards. It filters rows by combining sets of row ids,
+/// applies an order and a limit, and returns rows, a count or partial aggregates.
 #[derive(Debug, Clone)]
 pub struct SetQuery {
     pub collection: CollectionId,
-    /// The only shard to read, if the key is known. `None` reads all shards of the core.
+    /// Restricts the query to one shard, when the filter fixes the primary key and thus the shard. `None` reads all shards
+    /// of the core.
     pub shard: Option<ShardId>,
     pub sources: Vec<Source>,
     /// The Boolean expression that selects the rows. It refers to the predicates in `sources` by position.
@@ -28,13 +30,14 @@ pub struct SetQuery {
     /// The maximum number of rows that this core needs to send.
     pub limit: Option<u64>,
     pub output: Output,
-    /// Report the size of every set and the time spent, in the stream's last frame.
+    /// Whether the core reports row counts and timings for `EXPLAIN ANALYZE`. They arrive in the last frame of its reply.
     pub explain: bool,
     pub hints: Hints,
 }
 
 impl SetQuery {
-    /// Creates a query that counts the rows of a collection that are in `set`.
+    /// Creates a query that counts the rows that pass a filter. `sources` are the filter's predicates, and `set` combines
+    /// them with AND, OR and NOT.
     pub fn count(collection: CollectionId, sources: Vec<Source>, set: SetExpr) -> SetQuery {
         SetQuery {
             collection,
@@ -49,8 +52,8 @@ impl SetQuery {
         }
     }
 
-    /// Returns the positions of the query's predicates in `sources`, if the filter only ANDs predicates together. Otherwise
-    /// returns `None`.
+    /// If the query's filter is a plain `a AND b AND …`, returns the positions of those predicates in `sources`. Returns
+    /// `None` for any other filter, such as one with OR or NOT.
     pub fn conjuncts(&self) -> Option<impl Iterator<Item = usize> + Clone> {
         let terms = match &self.set {
             SetExpr::All => &[],
@@ -65,9 +68,11 @@ impl SetQuery {
         is_plain.then(|| terms.iter().filter_map(source))
     }
 
-    /// Returns the position of the query's single index or key lookup in `sources`. Returns `None` unless the filter is a
-    /// plain conjunction with exactly one such lookup. Also returns `None` if the query is ordered or shares its row set
-    /// with other queries.
+    /// Finds the only predicate that uses an index or the primary key, and returns its position in `sources`. It is the
+    /// candidate for an index-only scan.
+    ///
+    /// Returns `None` unless the filter is a plain AND with exactly one such predicate. Also returns `None` if the query
+    /// has an order, or shares its filter result with other queries.
     pub fn sole_lookup(&self) -> Option<usize> {
         if !matches!(self.order, Order::Any) || self.hints.shared.is_some() {
             return None;
@@ -117,19 +122,20 @@ impl SetQuery {
 /// it is unknown.
 #[derive(Debug, Clone)]
 pub enum Source {
-    /// Answered by an index.
+    /// A predicate, `op`, that is evaluated by a lookup in `index`.
     Index { index: IndexId, op: IndexOp },
-    /// A condition on the key, answered by the key index. Values have the key column's type.
+    /// A condition on the primary key, such as `id > 5`, which the primary key index answers. Its constants have the key
+    /// column's type.
     Keys(ordered::Op),
     /// The row's primary key is in the given list.
     KeyList(Arc<KeyList>),
-    /// A Boolean expression that is evaluated on rows. It runs only on the rows that other predicates have left.
+    /// A Boolean expression that is evaluated row by row. It skips rows that other predicates have already ruled out.
     Expression(Arc<dyn BatchExpression>),
 }
 
 impl Source {
-    /// Returns the sorted sets of keys that this predicate looks up. There is one set per shard, or a single set for all
-    /// shards. The result is empty if the predicate has no key list.
+    /// Returns the encoded values of this predicate's `IN` list. A `KeyList` has one sorted set per shard. An `Op::Listed`
+    /// has a single set for all shards. Other predicates return an empty slice.
     pub fn sorted_keys(&self) -> &[SortedKeys] {
         match self {
             Source::KeyList(list) => &list.by_shard,
@@ -148,7 +154,8 @@ impl Source {
     }
 }
 
-/// The primary keys that a condition lists, grouped by shard. Each shard looks up only the keys that it can hold.
+/// The primary keys of a condition such as `id IN (1, 2, 3)`. They are grouped by shard, so that no shard looks up keys
+/// that belong to another.
 #[derive(Debug, Clone, PartialEq)]
 pub struct KeyList {
     op: Option<ordered::Op>,
@@ -156,8 +163,8 @@ pub struct KeyList {
 }
 
 impl KeyList {
-    /// Creates a list from values of the key column's type. NULLs match no key. `shards` and `seed` are those of the data
-    /// directory.
+    /// Encodes primary key values and groups them by shard. The values must have the key column's type, and NULLs are left
+    /// out. `shards` and `seed` are the data directory's shard count and the seed of its key hash.
     pub fn new(values: Vec<Value>, shards: u16, seed: u64) -> Result<KeyList> {
         Ok(KeyList {
             by_shard: SortedKeys::of_values(&values)?.by_shard(shards, seed),
@@ -165,7 +172,8 @@ impl KeyList {
         })
     }
 
-    /// Creates a list from sorted keys that the statement has computed.
+    /// Creates a list from primary keys that were computed at run time and are already sorted. `shards` is the number of
+    /// shards, and `seed` is the seed of the hash that assigns keys to them.
     pub fn of_sorted(keys: SortedKeys, shards: u16, seed: u64) -> KeyList {
         KeyList {
             by_shard: keys.by_shard(shards, seed),
@@ -173,7 +181,8 @@ impl KeyList {
         }
     }
 
-    /// Creates a list from encoded keys, each with its shard. The values of the keys are not known.
+    /// Creates a list from encoded primary keys, each paired with the shard that owns it. `shards` is the total number of
+    /// shards. The keys are not decoded, so `op` returns `None` for this list.
     pub fn of_bytes(keys: impl IntoIterator<Item = (ShardId, Box<[u8]>)>, shards: u16) -> KeyList {
         let mut by_shard = vec![Vec::new(); usize::from(shards)];
         for (shard, key) in keys {
@@ -194,31 +203,32 @@ impl KeyList {
         }
     }
 
-    /// The keys that a shard may hold.
+    /// Returns the keys of this list that `shard` must look up.
     pub fn of_shard(&self, shard: ShardId) -> SortedKeys {
         let keys = self.by_shard.get(usize::from(shard.0)).cloned();
         keys.unwrap_or_default()
     }
 
-    /// Returns the list as a predicate for an ordered index, or `None` if only the encoded keys are known.
+    /// Returns these keys as an `IN` predicate for an ordered index. Returns `None` if the list was built from raw key
+    /// bytes, as by `of_bytes`.
     pub fn op(&self) -> Option<&ordered::Op> {
         self.op.as_ref()
     }
 }
 
-/// A Boolean expression over the predicates of a set query. `Not` takes the complement within the live rows, but a row
-/// whose result is unknown stays unknown.
+/// Combines the predicates of a set query with AND, OR and NOT. As in SQL, `Not` selects the live rows for which its
+/// operand is false, and unknown stays unknown.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum SetExpr {
-    /// All live rows.
+    /// Selects every row of the collection, like `WHERE true`.
     All,
-    /// No row.
+    /// Selects no rows, like `WHERE false`.
     Nothing,
     Source(usize),
     And(Vec<SetExpr>),
     Or(Vec<SetExpr>),
     Not(Box<SetExpr>),
-    /// True where the operand is unknown; never unknown itself.
+    /// SQL's `IS UNKNOWN`: true for the rows where the inner condition is NULL, and false for all other rows.
     IsUnknown(Box<SetExpr>),
 }
 
@@ -228,11 +238,12 @@ pub enum Direction {
     Descending,
 }
 
-/// The order in which a core sends rows; control merges the streams of the cores by it.
+/// The order in which each core sends the rows of a set query. The control plane keeps this order when it merges the
+/// cores' results.
 #[derive(Debug, Clone)]
 pub enum Order {
     Any,
-    /// By canonical key bytes.
+    /// Ordered by the bytes of the encoded primary key, in the given direction.
     Key(Direction),
     /// Ordered by the columns of an ordered index, as `Index::walk_order` defines it, and then by ascending key.
     Index {
@@ -275,8 +286,8 @@ pub struct Grouping {
     /// The values that are computed for each row. Group keys and aggregates refer to them by position.
     pub values: Vec<Operand>,
     pub keys: Vec<usize>,
-    /// The grouping sets. If there are any, the rows are grouped by each set instead of by `keys`. A batch then holds the
-    /// groups of one set, with the position of that set as its last column (`Int32`).
+    /// The group keys of each set in `GROUPING SETS`. If this list is not empty, it is used instead of `keys`. Each result
+    /// batch then belongs to one set, and its last column (`Int32`) is that set's position in this list.
     pub sets: Vec<Vec<usize>>,
     pub aggregates: Vec<PartialAggregate>,
 }
@@ -291,43 +302,43 @@ pub enum Operand {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct PartialAggregate {
     pub measure: Measure,
-    /// The position of the value to aggregate. NULLs are skipped. `None` counts every row, and is valid only for
-    /// [`Measure::Count`].
+    /// The aggregate's argument, as a position in `Grouping::values`. NULL values are skipped. `None` stands for
+    /// `count(*)`, and is valid only with [`Measure::Count`].
     pub of: Option<usize>,
-    /// The position of a Boolean value that filters the input. Only rows for which it is true are aggregated.
+    /// The aggregate's `FILTER (WHERE …)` condition, as a position in `Grouping::values`. Only rows for which it is true
+    /// are aggregated.
     pub filter: Option<usize>,
 }
 
 /// An aggregate function that cores compute per group. All except `Count` return NULL for a group without values.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Measure {
-    /// The count, as `Int64`.
+    /// SQL's `count`: the number of rows or non-NULL values in the group, as `Int64`.
     Count,
-    /// The sum. Floats sum to a `Float64`, and unconstrained numerics to an unconstrained numeric.
-    ///
-    /// Integers and `numeric(p, s)` sum to an exact `Decimal256(76, 0)`, which counts units of the type's last digit. The
-    /// greatest `i256` stands for NaN.
+    /// The sum. Floats yield a `Float64`, and plain `numeric` yields a `numeric`. Integers and `numeric(p, s)` yield an
+    /// exact, unscaled `Decimal256(76, 0)`: at scale 2, 1.25 becomes 125. The greatest `i256` stands for NaN.
     Sum,
     /// The minimum in SQL's order, with the type of the input. It supports booleans, numbers, dates, timestamps and text.
     Least,
     Greatest,
 }
 
-/// A column of the batches that come back.
+/// One column of the result batches that a core returns for a request. It is a table column, or other data about the
+/// row, such as its id or score.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum OutputColumn {
-    /// A column of the collection, typed as `nodedb_types::arrow_map` says.
+    /// The value of the collection's column at this position. `nodedb_types::arrow_map` defines its Arrow type.
     Column(usize),
     /// The row's encoded key (`Binary`). Every sort order uses it to break ties.
     Key,
-    /// The row id (`Int64`), by which a later staged write refers to the row.
+    /// The row id (`Int64`). A later write uses it to identify the row.
     Surrogate,
     /// The commit timestamp of the row version that was read (`Int64`).
     Version,
     /// The row's shard (`Int32`).
     Shard,
-    /// The row's truth value for the predicate at this position in the query's sources. It is a Boolean, or NULL for
-    /// unknown.
+    /// Whether the row satisfies one of the query's predicates: true, false, or NULL for unknown. The number is the
+    /// predicate's position in `SetQuery::sources`.
     Truth(usize),
     /// The row's distance or score in the query's ranking (`Float64`).
     Score,
@@ -337,11 +348,13 @@ pub enum OutputColumn {
 /// shard.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct TextStatistics {
-    /// Live documents.
+    /// The number of rows in the full-text index, not counting deleted ones. BM25 calls them documents.
     pub documents: u64,
-    /// The total number of tokens in the live documents.
+    /// The total number of tokens in all rows of the full-text index, not counting deleted rows. BM25 derives the average
+    /// document length from it.
     pub tokens: u64,
-    /// For each scored term, the number of live documents that contain it. The terms are in the ranker's order.
+    /// For each query term that contributes to the BM25 score, the number of rows that contain it. Deleted rows are not
+    /// counted. The entries are in the order in which the terms are scored.
     pub document_frequency: Vec<u64>,
 }
 
@@ -360,7 +373,7 @@ impl TextStatistics {
         }
     }
 
-    /// Adds the statistics of another core.
+    /// Adds another core's document and token counts to these, so that BM25 scores use the totals of all cores.
     pub fn merge(&mut self, other: &TextStatistics) {
         self.documents += other.documents;
         self.tokens += other.tokens;
@@ -378,15 +391,16 @@ impl TextStatistics {
     }
 }
 
-/// One core's execution statistics for a set query. On request they are sent with the last frame.
+/// One core's execution statistics for a set query, as `EXPLAIN ANALYZE` shows them. The core sends them in the last
+/// frame of its reply if `SetQuery::explain` is set.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct ScanReport {
     pub core: u16,
     /// One report for each predicate of the query, in the order of the query's `sources`.
     pub sources: Vec<SourceReport>,
-    /// Live rows of the table in the shards that were asked.
+    /// The number of rows that the table has in the scanned shards, before any filter. Deleted rows are not counted.
     pub table_rows: u64,
-    /// The number of rows in the final set, if the set was built completely.
+    /// The number of rows that passed the query's whole filter. `None` if the filter was not evaluated for all rows.
     pub set_rows: Option<u64>,
     /// Whether the query reused the row set that an earlier query of the same statement had computed.
     pub is_set_reused: bool,
@@ -408,12 +422,13 @@ pub struct ScanReport {
 pub struct SourceReport {
     /// The index or method that answered the predicate, such as `packages_text (fulltext)`.
     pub source: String,
-    /// Rows for which the predicate was found true, in the blocks that were visited.
+    /// The number of rows that matched the predicate. Rows in blocks that the scan skipped are not counted.
     pub rows: u64,
     /// The number of rows that matched this predicate and were not already ruled out by an earlier one.
     pub rows_kept: u64,
     pub blocks: u64,
-    /// The predicate's position in the evaluation order, counted from 1. The order is the one used on the largest shard.
+    /// The predicate's place in the order in which the query's predicates were evaluated, starting at 1. Shards may use
+    /// different orders. This is the order of the largest shard.
     pub step: usize,
     /// The CPU time spent on this predicate, in nanoseconds.
     pub cpu_ns: u64,

@@ -140,7 +140,7 @@ impl SortedKeys {
         }
     }
 
-    /// Whether the bytes are one of the keys, or begin with one.
+    /// Whether some key in this set equals `bytes` or is a prefix of `bytes`.
     pub fn begins(&self, bytes: &[u8]) -> bool {
         match &self.0 {
             Form::Bytes(keys) => {

@@ -19,12 +19,14 @@ const SHAPE_CHARS_SHOWN: usize = 200;
 /// Largest shape that the index compares with a column of points, bytes: some 1,000 vertices.
 const SHAPE_BYTES_MAX: usize = 16 << 10;
 
-/// A predicate between the indexed column and a constant shape (EWKB of the column's kind).
+/// A predicate that a spatial index answers. It compares the indexed column with a constant shape. The shape is encoded
+/// as EWKB, and has the column's type: geometry or geography.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Op {
-    /// `ST_DWithin(col, shape, distance)`: metres for GEOGRAPHY, the plane's unit for GEOMETRY.
+    /// `ST_DWithin(col, shape, distance)`: the indexed column's value is at most `distance` away from `shape`. The distance
+    /// is in metres for `GEOGRAPHY`, and in coordinate units for `GEOMETRY`.
     DWithin { shape: Value, distance: f64 },
-    /// `ST_Intersects(col, shape)`.
+    /// `ST_Intersects(col, shape)`: the indexed column's value has at least one point in common with `shape`.
     Intersects { shape: Value },
     /// `ST_Within(col, shape)`: the column's value lies within the shape.
     Within { shape: Value },
@@ -35,12 +37,15 @@ pub enum Op {
     Candidates { boxes: Vec<Bounds>, srid: i32 },
 }
 
-/// `ORDER BY column <-> shape`, or by `ST_Distance`: nearest first.
+/// A nearest-first ranking of rows by their distance to a constant shape. It implements `ORDER BY column <-> shape` and
+/// `ORDER BY ST_Distance(column, shape)`.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Rank {
-    /// The shape to measure the distance to, as EWKB of the column's spatial type.
+    /// The constant shape in `ORDER BY column <-> shape`, encoded as EWKB. It has the same type as the column: geometry or
+    /// geography.
     pub shape: Value,
-    /// Whether the column is the first argument of the distance. The order of the arguments can affect rounding.
+    /// True for `ST_Distance(column, shape)`, and false for `ST_Distance(shape, column)`. The order is kept because it can
+    /// affect how the distance is rounded.
     pub is_column_first: bool,
 }
 
@@ -161,8 +166,9 @@ pub fn may_fail(collection: &Collection, index: &Index, op: &IndexOp) -> bool {
     !has_places && !matches!(op, Op::Candidates { .. })
 }
 
-/// Builds a spatial index predicate that selects candidate rows for `call`. The candidates include every row for which the
-/// call is true or raises an error. The predicate is unknown where the column is NULL.
+/// Builds a bounding-box prefilter on a spatial index, for a call such as `ST_DWithin(col, shape, 10)`. It selects at
+/// least the rows for which the call is true or raises an error, and is unknown where `col` is NULL. Returns `None` if
+/// the index cannot help.
 pub fn candidates(index: &Index, call: &Call) -> Option<IndexOp> {
     let (shape, _, rest) = shape_beside(index, call)?;
     let distance = match (call.name.as_str(), rest) {

@@ -26,29 +26,33 @@ use super::{Argument, Call, Contract, IndexOp, IndexOptions, IndexRank};
 
 pub use parse::{parse, parse_web};
 
-/// A parsed query. The index analyses its words.
+/// A parsed full-text query. Its words are not yet tokenized or stemmed.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Query {
     /// One word as the user typed it. If the analyzer splits it into several tokens, they must occur consecutively.
     Word(String),
-    /// `word*`: matches like a word, except that its last token is an unstemmed prefix.
+    /// A prefix search, such as `data*`. The prefix is not stemmed. If the analyzer splits the text into several tokens,
+    /// only the last one is treated as a prefix.
     Prefix(String),
-    /// Words that must follow each other.
+    /// A phrase search, such as `"quick fox"`: the words must occur consecutively, in this order.
     Phrase(String),
     /// `word~1`: matches the word, and all words within this edit distance of it.
     Fuzzy(String, u32),
-    /// `"a b"~2`: a phrase whose words may be out of place by this many positions.
+    /// A proximity search, such as `"a b"~2`. It holds the phrase and its tolerance in word positions. For example, the
+    /// text `a x b` matches with a tolerance of 1 or more.
     Near(String, u32),
     /// `query^2`: multiplies the scores of the query's terms by this factor.
     Boost(f64, Box<Query>),
-    /// Restricts a query to one column, which is given by its position in the index and by its name.
+    /// Restricts a full-text subquery to one column, as in `title:rust`. It holds the column's position in the index, the
+    /// column's name, and the subquery.
     In(usize, String, Box<Query>),
     And(Vec<Query>),
     Or(Vec<Query>),
     Not(Box<Query>),
 }
 
-/// A SQL function that a full-text index answers: `name(collection or column, 'query')`.
+/// Describes a SQL function for full-text search, such as `text_match`. Its arguments are the collection or column to
+/// search, and the query text.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct TextFunction {
     pub name: &'static str,
@@ -88,13 +92,15 @@ pub struct Op {
 #[derive(Debug, Clone, PartialEq)]
 pub struct Rank {
     pub query: Arc<Query>,
-    /// The BM25 statistics of all shards. They are filled in after the round of requests that collects them.
+    /// The document and term counts for BM25, summed over all shards. `None` until the control plane has collected them
+    /// from the cores, which it does before the ranking runs.
     pub statistics: Option<Arc<TextStatistics>>,
-    /// The query that selects the rows over which the BM25 statistics are computed. `None` means all rows.
+    /// Restricts the BM25 statistics to some rows, such as those that a row policy allows. `None` means all rows.
     pub of: Option<Counted>,
 }
 
-/// A count query that selects the rows that BM25 statistics cover. Equality compares the pointers.
+/// A query that selects the rows over which BM25 statistics are counted, such as those that a row policy allows. Two
+/// `Counted` are equal only if they share the same `Arc`.
 #[derive(Debug, Clone)]
 pub struct Counted(pub Arc<SetQuery>);
 

@@ -12,7 +12,8 @@ use nodedb_types::{DataType, Failure, Result, SqlState};
 
 use super::{Argument, Call, Contract, IndexOptions, IndexRank};
 
-/// `ORDER BY column <=> query`, nearest first.
+/// A vector search: ranks rows by the distance between a vector column and a constant vector, nearest first. In SQL it
+/// is, for example, `ORDER BY column <=> query`.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Rank {
     pub column: usize,
@@ -22,25 +23,28 @@ pub struct Rank {
     pub search: Search,
 }
 
-/// How an index looks for the nearest rows.
+/// The strategy of a vector search: exact, approximate through the HNSW graph, or a trial run that measures recall.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub enum Search {
     #[default]
     Exact,
-    /// An approximate search. It holds an optional effort setting for each class of filter selectivity ([`filter_class`]).
-    /// A shard searches its HNSW graph if there is a setting for the filter's class and the search is cheaper than a scan.
-    /// Otherwise the shard scans its rows.
+    /// An approximate vector search through the HNSW graph. How many candidates it needs depends on the fraction of rows
+    /// that pass the filter, so the array has one entry per range of that fraction ([`filter_class`]). A shard scans its
+    /// rows instead if the entry is `None`, or if a scan is cheaper.
     Walk(Arc<[Option<Effort>; FILTER_CLASSES]>),
     /// Measures the recall of the vector index instead of returning rows. The query's report has the [`RecallSample`].
     Sample,
 }
 
-/// The effort of an HNSW graph search.
+/// How thorough an approximate vector search (HNSW) is: the number of candidates that it keeps, and the recall that was
+/// measured with that number.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub struct Effort {
-    /// The number of candidates that the search keeps.
+    /// The number of candidate neighbours that an HNSW vector search keeps. More candidates give better recall, but take
+    /// longer.
     pub ef: u32,
-    /// The recall that was measured at this effort, for `EXPLAIN ANALYZE`.
+    /// The recall that was measured with this `ef`: the fraction of the true nearest rows that the vector search found.
+    /// `EXPLAIN ANALYZE` shows it.
     pub recall: Option<f32>,
 }
 
@@ -53,8 +57,8 @@ impl Search {
     }
 }
 
-/// The boundaries between the selectivity classes of a filtered vector search. Each value is the minimum percentage of
-/// indexed rows that pass the filter in that class.
+/// The lower bounds of the selectivity classes for filtered vector searches, in percent. For example, a filter is in
+/// class 0 if at least 70% of the indexed rows pass it.
 pub const FILTER_PERCENTS: [u64; 4] = [70, 20, 5, 0];
 pub const FILTER_CLASSES: usize = FILTER_PERCENTS.len();
 
@@ -64,11 +68,12 @@ pub fn filter_class(allowed: u64, rows: u64) -> usize {
     FILTER_PERCENTS.partition_point(|percent| allowed * 100 < rows * percent)
 }
 
-/// The number of `ef` values that a recall sample tries.
+/// The number of steps in measuring a vector index's recall. Each step repeats the HNSW search with more candidates
+/// (`ef`).
 pub const EFFORT_STEPS: usize = 16;
 
-/// Returns the HNSW candidate count (`ef`) that a recall measurement tries at `step`, for a query that wants `k` rows. The
-/// count doubles every two steps.
+/// Returns the number of HNSW candidates (`ef`) to try at `step` of a recall measurement. The measurement repeats a
+/// search for the `k` nearest rows with a growing `ef`, which doubles every two steps.
 pub fn ef_of_step(k: u64, step: usize) -> u32 {
     let ef = k.clamp(8, 1 << 16) << (step / 2);
     (ef + step as u64 % 2 * ef * 2 / 5) as u32
@@ -78,19 +83,21 @@ pub fn ef_of_step(k: u64, step: usize) -> u32 {
 /// by HNSW searches of increasing effort.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct RecallSample {
-    /// The true nearest rows of each shard that has an HNSW graph. Each pair holds a row's distance and the lowest effort
-    /// step at which the graph search found the row. The step is [`EFFORT_STEPS`] if the row was never found.
+    /// The results of the exact vector search on each shard that has an HNSW graph, as (distance, step) pairs. The
+    /// approximate search is repeated in steps, with more candidates each time. `step` is the first one that found the row,
+    /// or [`EFFORT_STEPS`] if none did.
     pub rows: Vec<(f64, usize)>,
-    /// For each class of filter selectivity, whether some shard searched its HNSW graph with a filter of that class.
+    /// The ranges of filter selectivity for which recall was measured, with one entry per range of `FILTER_PERCENTS`. An
+    /// entry is true if some shard ran an HNSW search with a filter in that range.
     pub classes: [bool; FILTER_CLASSES],
-    /// The total number of nodes in the HNSW graphs.
+    /// The number of vectors in the index's HNSW graphs, summed over the measured shards.
     pub nodes: u64,
-    /// The number of nodes that were added to or removed from the graphs since the server started.
+    /// The number of vectors that were added to or removed from the index's HNSW graphs since the server started.
     pub changes: u64,
 }
 
 impl RecallSample {
-    /// Adds the sample of another core.
+    /// Merges another core's measurement of vector search recall into this one.
     pub fn merge(&mut self, other: RecallSample) {
         self.rows.extend(other.rows);
         for (mine, theirs) in self.classes.iter_mut().zip(other.classes) {
@@ -101,7 +108,7 @@ impl RecallSample {
     }
 }
 
-/// The options of an index, with pgvector's names, defaults and ranges.
+/// The `WITH` options of an HNSW vector index. Their names, defaults and allowed ranges are the same as in pgvector.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Options {
     /// The number of links per node on the upper levels of the HNSW graph. The lowest level has twice as many.
@@ -120,7 +127,7 @@ impl Default for Options {
 }
 
 impl Options {
-    /// Parses the options of an index. Fails with 22023 for an unknown or invalid option.
+    /// Parses the `WITH` options of a vector index, such as `m`. Fails with 22023 for an unknown or invalid option.
     pub fn of(index: &Index) -> Result<Options> {
         let mut options = Options::default();
         for (name, value) in &index.options {
@@ -140,7 +147,7 @@ impl Options {
     }
 }
 
-/// The value of an option; fails with 22023 unless it is an integer in the range.
+/// Parses `value` as the integer option `name` of a vector index. Fails with 22023 unless it is an integer in `range`.
 pub fn integer_option(name: &str, value: &str, range: RangeInclusive<i64>) -> Result<usize> {
     let Ok(number) = value.trim().parse::<i64>() else {
         let message = format!("invalid value for integer option \"{name}\": {value}");
@@ -159,7 +166,7 @@ fn invalid(message: String) -> Failure {
     Failure::new(SqlState::InvalidParameterValue, message)
 }
 
-/// The name of pgvector's IVFFlat access method. It creates the same index as `hnsw`.
+/// The name of pgvector's IVFFlat index method. NodeDB accepts `USING ivfflat`, but builds an HNSW index for it.
 pub const IVFFLAT: &str = "ivfflat";
 
 pub static CONTRACT: Contract = Contract {
@@ -183,7 +190,8 @@ fn classes_of(type_name: &str) -> Vec<String> {
     distances.iter().map(class).collect()
 }
 
-/// Returns the column type that a vector index's operator class applies to.
+/// Returns the column type for a vector operator class, such as `halfvec` for `halfvec_l2_ops`. Returns `None` for an
+/// unknown operator class.
 pub fn type_of_class(class: &str) -> Option<DataType> {
     let (type_name, _) = class.split_once('_')?;
     let exists = classes_of(type_name).iter().any(|own| own == class);

@@ -3,7 +3,7 @@
 
 use nodedb_types::limits::STAGE_CHUNK_BYTES_MAX;
 
-/// A row of a [`RowList`].
+/// One row of a bulk load, with its key and its line number in the input. It borrows from a [`RowList`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct LoadRow<'a> {
     pub key: &'a [u8],
@@ -21,7 +21,7 @@ struct Entry {
     line: u64,
 }
 
-/// Rows in the order in which they were pushed.
+/// A list of encoded rows and their keys for a bulk load, packed into one buffer in insertion order.
 #[derive(Debug, Clone, Default)]
 pub struct RowList {
     bytes: Vec<u8>,
@@ -66,17 +66,17 @@ impl RowList {
         self.entries.is_empty()
     }
 
-    /// Bytes of all keys and contents.
+    /// The total size of the encoded keys and rows in the list, in bytes.
     pub fn bytes(&self) -> usize {
         self.bytes.len()
     }
 
-    /// Bytes of all keys.
+    /// The total size of the encoded keys of all rows in the list, in bytes.
     pub fn key_bytes(&self) -> usize {
         self.key_bytes
     }
 
-    /// The row at a position below the length.
+    /// Returns the row at index `at`. Panics if the index is out of bounds.
     #[inline]
     pub fn get(&self, at: usize) -> LoadRow<'_> {
         let start = at.checked_sub(1).map_or(0, |last| self.entries[last].end);

@@ -5,7 +5,8 @@ use std::sync::Arc;
 
 use nodedb_types::{Collection, CollectionId, CommitTs, Index, IndexId};
 
-/// One step of a schema change. A core logs it for each of its shards and answers when durable.
+/// One step of a schema change, such as adding an index. A core logs the step for each of its shards, and replies once
+/// those log records are durable.
 #[derive(Debug, Clone)]
 pub enum SchemaStep {
     /// Creates a collection, or installs a new schema version of an existing one.
@@ -18,23 +19,23 @@ pub enum SchemaStep {
         index: IndexId,
         snapshot: CommitTs,
     },
-    /// Makes the index available to readers.
+    /// Makes a newly built index available to queries.
     PublishIndex(IndexId),
     DropIndex(IndexId),
-    /// Turns change capture for a collection on or off, and sets how many bytes of log its change streams retain. While
-    /// capture is on, writes are logged with before images and emitted as events. The core replies after all running writes
-    /// that lack a before image have ended.
+    /// Turns change capture (CDC) on or off for a collection, and sets its log retention in bytes. While capture is on,
+    /// each write also logs the old row and emits an event. Before it replies, the core waits for any running writes that
+    /// do not log the old row.
     SetEmit {
         collection: CollectionId,
         retention_bytes: Option<NonZeroU64>,
     },
-    /// Sets whether live queries read the collection. If they do, its writes are emitted as events, although writes already
-    /// in progress may lack their before images. This step is not logged, because live queries end with the process.
+    /// Sets whether the collection emits write events for live queries. Events of writes that are already running may lack
+    /// the old row. This step is not logged, because live queries do not survive a restart.
     Watch {
         collection: CollectionId,
         is_watched: bool,
-        /// A sequence number that orders the `Watch` steps of different workers. A core ignores a step that is older than
-        /// the last one it has seen.
+        /// Orders the `Watch` requests, which turn a collection's events for live queries on or off. Requests from different
+        /// control workers can arrive out of order, so a core ignores a number below the last one that it has seen.
         sequence: u64,
     },
 }

@@ -9,7 +9,8 @@ use super::RowList;
 use crate::expression::{BatchExpression, RowRewrite};
 use crate::plan::{OutputColumn, SetQuery};
 
-/// Reads rows by key on one core. Missing keys give no row; order follows `keys`.
+/// A request to read rows by primary key on one core. The rows come back in the order of `keys`. A key that has no row
+/// is skipped.
 #[derive(Debug, Clone)]
 pub struct Get {
     pub collection: CollectionId,
@@ -36,7 +37,8 @@ pub struct GetRow {
 pub struct WriteBatch {
     pub collection: CollectionId,
     pub rows: Vec<RowWrite>,
-    /// Columns of the changed rows to send back: the new row, or the old one of a delete.
+    /// The columns to send back for each changed row, as for `RETURNING`. Inserts and updates return the new values, and
+    /// deletes return the old ones.
     pub returning: Option<Arc<[OutputColumn]>>,
 }
 
@@ -49,8 +51,8 @@ pub struct RowWrite {
 }
 
 impl RowWrite {
-    /// Whether the outcome of the write depends on the existing row. It is false for a plain insert, even though that
-    /// checks for a duplicate key.
+    /// Whether this write also counts as a read of the existing row, for the conflict check of a serializable transaction.
+    /// It is true for updates, deletes and `ON CONFLICT`. It is false for a plain insert and for `Put`.
     pub fn reads(&self) -> bool {
         match &self.action {
             RowAction::Insert { on_conflict, .. } => !matches!(on_conflict, OnConflict::Fail),
@@ -62,20 +64,22 @@ impl RowWrite {
 
 #[derive(Debug, Clone)]
 pub enum RowAction {
-    /// Inserts `row`, which is encoded by `nodedb_types::row`.
+    /// Inserts `row`, which is encoded by `nodedb_types::row`. `on_conflict` decides what happens if the key already
+    /// exists.
     Insert {
         row: Box<[u8]>,
         on_conflict: OnConflict,
     },
-    /// Insert or replace.
+    /// Inserts `row`, replacing any existing row with the same key.
     Put { row: Box<[u8]> },
-    /// Update or delete the row if there is one.
+    /// Passes the existing row to a callback, which decides whether to update, delete or keep it. Does nothing if no row
+    /// has the key.
     Rewrite(Arc<dyn RowRewrite>),
 }
 
 #[derive(Debug, Clone)]
 pub enum OnConflict {
-    /// Fails with 23505 (unique violation).
+    /// The insert fails with 23505 (unique violation) if a row with its key exists.
     Fail,
     Nothing,
     Rewrite(Arc<dyn RowRewrite>),
@@ -90,16 +94,16 @@ pub type CommandNumber = u32;
 pub struct TransactionRef {
     pub txn: TxnId,
     pub command: CommandNumber,
-    /// The command number at which the statement reads. It is lower than `command` if routines have run nested statements
-    /// since the statement began.
+    /// The statement's original command number, which decides what its reads see. If the statement calls a routine that
+    /// runs nested statements, `command` advances but this number does not.
     pub first: CommandNumber,
-    /// The command numbers of savepoints and cursors, in ascending order. The row versions that are visible at these
-    /// numbers are kept.
+    /// The statement numbers at which the transaction's savepoints and cursors were created, in ascending order. The core
+    /// keeps the row versions that were visible at these points, because a rollback or a fetch may need them.
     pub points: Arc<[CommandNumber]>,
     /// Whether the whole transaction reads at one snapshot. If so, writing a row that has changed since that snapshot fails
     /// with 40001.
     pub keeps_snapshot: bool,
-    /// Longest wait for the lock of one row.
+    /// The setting `lock_timeout`: how long the statement may wait for one row lock, in nanoseconds. `None` means no limit.
     pub lock_timeout_ns: Option<u64>,
 }
 
@@ -115,13 +119,13 @@ pub struct Undo {
 /// The mode in which a transaction locks a row without writing it. The variants go from weakest to strongest.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Lock {
-    /// Other transactions cannot delete the row or change its key.
+    /// `FOR KEY SHARE`: other transactions cannot delete the row or change its key.
     KeyShare,
-    /// Other transactions cannot change the row.
+    /// `FOR SHARE`: other transactions cannot update or delete the row.
     Share,
-    /// Other transactions cannot change the row, and can lock it only with `KeyShare`.
+    /// `FOR NO KEY UPDATE`: other transactions cannot change the row, and can lock it only `FOR KEY SHARE`.
     NoKeyUpdate,
-    /// Other transactions cannot lock the row in any mode.
+    /// `FOR UPDATE`: other transactions can neither change the row nor lock it in any mode.
     Update,
 }
 
@@ -141,7 +145,7 @@ impl Lock {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum LockWaiting {
     Wait,
-    /// Fails with 55P03 instead of waiting.
+    /// `NOWAIT`: fails with 55P03 instead of waiting for the row lock.
     Fail,
     Skip,
 }
@@ -159,7 +163,8 @@ pub struct LockRows {
 pub struct LockRow {
     pub shard: ShardId,
     pub key: Box<[u8]>,
-    /// The row id and version that were read. `None` locks the current version, whichever it is.
+    /// The row id and commit timestamp that the row had when the statement read it. They let the core detect a change since
+    /// then. `None` locks the current version without that check.
     pub read: Option<(Surrogate, CommitTs)>,
 }
 
@@ -167,23 +172,24 @@ pub struct LockRow {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Locked {
     Held,
-    /// The row was skipped, because another transaction has locked it.
+    /// The row was not locked, because another transaction holds its lock and the statement has `SKIP LOCKED`.
     Skipped,
-    /// The row was deleted or updated after it was read. An updated row is now locked, and the query must run again.
+    /// Another transaction has updated or deleted the row since the query read it. If it was updated, the lock is taken
+    /// anyway, and the query must run again to see the new version.
     Changed,
 }
 
 /// A transaction that waits for the lock of a row.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct LockWait {
-    /// The id of the wait, unique on its core.
+    /// Distinguishes this wait for a row lock from all other waits on the same core.
     pub id: u64,
     pub waiter: TxnId,
     pub holder: TxnId,
 }
 
-/// A request to stage a chunk of a statement's new rows on one core. Staged rows have no commit timestamp and are
-/// invisible. Rows that are staged in an open transaction are locked at once. Rows that are staged outside of one block no
+/// A request to buffer (stage) some of a statement's new rows on one core until the commit. Staged rows are invisible
+/// and have no commit timestamp. Inside an open transaction, staging locks the rows at once. Otherwise it blocks no
 /// other writer.
 #[derive(Debug, Clone)]
 pub struct StageRows {
@@ -201,13 +207,14 @@ pub struct StagedRow {
     pub row: Option<Box<[u8]>>,
 }
 
-/// A precondition on the key of a staged row, which is checked when the transaction prepares. If it does not hold, the core
-/// votes no.
+/// What a buffered write expects to find under its primary key: for example no row, or the version that it read. The
+/// core checks this in the first phase of two-phase commit, and votes to abort if it does not hold.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Expected {
-    /// No row may have this key. Otherwise Prepare fails with 23505.
+    /// The key must be unused, as for an insert. If a row has it, preparing the transaction fails with 23505.
     Absent,
-    /// The newest version must be the one that was read. Otherwise Prepare fails with a retryable 40001.
+    /// The row must be unchanged since the statement read it: it still has this row id and commit timestamp. Otherwise
+    /// preparing the transaction fails with a retryable 40001.
     Version {
         surrogate: Surrogate,
         version: CommitTs,
@@ -242,35 +249,36 @@ pub struct Prepare {
     pub txn: TxnId,
     /// All shards that take part in the transaction. The commit decision is logged in the lowest of them.
     pub participants: Arc<[ShardId]>,
-    /// Whether the core may commit right after preparing. It is set only for the core with the lowest shard, after any
-    /// other participating cores have voted.
+    /// Whether the core may commit an open transaction at once, instead of voting.
     ///
-    /// The core then commits an open transaction at once if its rows fit into one WAL frame. That frame also records the
-    /// commit decision for the other cores. The request fails with 40003 if it is unknown whether the frame became durable.
+    /// It is set only for the core with the lowest shard, after all other participants have voted. The core commits if its
+    /// rows fit into one WAL frame. That frame also serves as the commit decision. If the frame's durability is unknown,
+    /// the request fails with 40003.
     pub may_commit: bool,
 }
 
-/// A request to check, at commit, that the data read by a serializable transaction is still unchanged. Fails with 40001 if
-/// the data has changed.
+/// A request to check a serializable transaction's reads at commit. Fails with 40001 if the data has changed.
 ///
-/// The request is sent between the votes and the commit decision. It carries the commit timestamp as its statement's
-/// snapshot.
+/// In two-phase commit, it is sent after the votes and before the decision. The request's snapshot is the commit
+/// timestamp.
 #[derive(Debug, Clone)]
 pub struct Validate {
     pub txn: TxnId,
-    /// The snapshot at which the transaction has read.
+    /// The MVCC snapshot that the transaction read from. Validation looks for changes that were committed after it.
     pub since: CommitTs,
     /// The transaction's read set: the rows that each of these queries selects.
     pub reads: Arc<[Arc<SetQuery>]>,
 }
 
-/// Makes the decision to commit durable. Sent to the core of the lowest participating shard.
+/// A request to durably log the commit decision of a two-phase commit. It goes to the core that owns the transaction's
+/// lowest-numbered shard.
 #[derive(Debug, Clone)]
 pub struct CommitDecision {
     pub txn: TxnId,
     pub commit_ts: CommitTs,
     pub participants: Arc<[ShardId]>,
-    /// The additional transaction ids under which the cores have logged chunks of this transaction's bulk loads.
+    /// The additional transaction ids that this decision commits. A bulk load logs its rows in chunks, under ids that
+    /// differ from `txn`.
     pub chunks: Arc<[TxnId]>,
 }
 

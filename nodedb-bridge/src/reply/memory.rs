@@ -19,12 +19,13 @@ use crate::share::Claimant;
 /// Scans that a role may open even if the batches of other roles have used up the memory.
 const SCANS_ALWAYS_ALLOWED: usize = 16;
 
-/// The memory for the open scans of one core. Clones share it.
+/// One core's memory budget for open scans, including the result batches that their readers have not taken yet. Clones
+/// share the budget.
 #[derive(Clone)]
 pub struct ReplyMemory(Arc<MemoryPool>);
 
-/// Charges the memory of one open scan, including its unread batches. The charge counts against the share that the scan's
-/// role has in a core's reply memory.
+/// Tracks the memory of one open scan, including its unread batches. This memory counts against the role's fair share
+/// on that core.
 pub struct Meter {
     share: Arc<MemoryPool>,
     _scan: Loan,
@@ -35,8 +36,9 @@ impl ReplyMemory {
         ReplyMemory(MemoryPool::new(bytes))
     }
 
-    /// Admits a new scan and returns the meter that tracks its memory. Fails with 53200 if the claimant has used up its
-    /// share. Returns `None` for a superuser, whose scans are not counted.
+    /// Reserves memory for a new scan, and returns a meter that tracks the scan's further use. `claimant` is the role that
+    /// runs the scan. Fails with 53200 if that role has used up its fair share. Returns `None` for a superuser, whose scans
+    /// are not limited.
     pub fn admit(&self, claimant: Claimant) -> Result<Option<Meter>> {
         if claimant == Claimant::Superuser {
             return Ok(None);

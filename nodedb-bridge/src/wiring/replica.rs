@@ -26,32 +26,34 @@ pub enum Delivery {
     /// A sequence of committed WAL records, which may belong to any shard. After a restart, some of them may already be in
     /// the WAL.
     Records { index: u64, records: Bytes },
-    /// This node begins its tenure as the leader. All earlier Raft entries have been delivered.
+    /// Tells the core that this node has become the leader. The core has already received all earlier Raft entries.
     Promote,
-    /// Tells a core that Raft has committed its oldest pending proposals. `appends` is the number of these proposals.
+    /// Tells a core that Raft has committed batches of WAL records that the core proposed. `appends` is the number of
+    /// batches, counted from the oldest pending one.
     Committed { index: u64, appends: u32 },
-    /// Asks the core for digests of all its rows as of the Raft entry `index`.
+    /// Asks the core to count and hash the rows of each table as of the Raft entry `index`, for `CHECK CLUSTER`.
     Check { index: u64 },
 }
 
 /// A message from a core to the Raft thread.
 #[derive(Debug)]
 pub enum FromCore {
-    /// The WAL records of one append, proposed to Raft. They are committed together or not at all.
+    /// A batch of WAL records that a core asks Raft to replicate. They are committed together or not at all.
     Proposal(Bytes),
-    /// The answer to [`Delivery::Check`].
+    /// The row counts and hashes of the core's tables as of the Raft entry `index`, for `CHECK CLUSTER`. This answers
+    /// [`Delivery::Check`].
     Digests { index: u64, tables: Vec<Digest> },
 }
 
-/// Summarizes the rows of one collection in one shard.
+/// The row count and hash of one table in one shard. `CHECK CLUSTER` compares these digests between nodes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Digest {
     pub shard: ShardId,
     pub collection: CollectionId,
-    /// The LSN of the shard's last record.
+    /// The LSN of the shard's last WAL record when the digest was computed.
     pub lsn: Lsn,
     pub rows: u64,
-    /// A checksum of the rows. Each row's id, key and values are hashed, and the hashes are summed.
+    /// A hash of the table's rows in this shard. It is the sum of one hash per row, over the row's id, key and values.
     pub hash: u64,
 }
 
@@ -60,9 +62,9 @@ pub struct Digest {
 pub struct CoreProgress {
     /// The index of the last Raft entry that the core has made durable in its WAL and applied.
     pub applied: AtomicU64,
-    /// The index of the oldest applied Raft entry that the core would need again after a restart, or `u64::MAX` if there is
-    /// none. An entry is needed if it holds the decision of a transaction whose outcome the core has not logged yet. The
-    /// core updates this field before `applied`.
+    /// The index of the oldest applied Raft entry that a restart must replay, or `u64::MAX` if none. An entry with a
+    /// commit decision is needed until the core has logged that transaction's outcome. The core updates this field before
+    /// `applied`.
     pub needed_from: AtomicU64,
     /// The time at which the running WAL flush began, in monotonic nanoseconds. It is 0 if no flush is running.
     pub flushing_since_ns: AtomicU64,
@@ -98,32 +100,33 @@ impl Replica {
         self.lease_until_ns.fetch_max(until_ns, Ordering::SeqCst);
     }
 
-    /// Whether this node's tenure as leader has ended. After that, a proposal that was not reported as committed has an
-    /// unknown outcome.
+    /// Whether this node's tenure as leader has ended. If so, writes that were still waiting for Raft may or may not have
+    /// been committed.
     pub fn is_over(&self) -> bool {
         self.is_over.load(Ordering::SeqCst)
     }
 
-    /// Ends this node's tenure as leader without waking the cores. [`RaftEnds::end_tenure`] must be called afterwards.
+    /// Marks this node's tenure as leader as ended. This only sets a flag, so [`RaftEnds::end_tenure`] must be called
+    /// afterwards to wake the cores.
     pub fn end(&self) {
         self.is_over.store(true, Ordering::SeqCst);
     }
 
-    /// Whether all cores take writes.
+    /// Whether all cores of this node have switched from follower to leader, and so accept writes.
     pub fn is_promoted(&self) -> bool {
         let is_promoted = |core: &CoreProgress| core.is_promoted.load(Ordering::SeqCst);
         self.cores.iter().all(is_promoted)
     }
 
-    /// Records that this follower has applied a commit to a collection.
+    /// Records that this follower has applied the commit at `commit_ts` to a system table. Does nothing for other tables.
     pub fn note_changed(&self, collection: CollectionId, commit_ts: CommitTs) {
         if let Some(changed) = self.changed.get(collection.0 as usize) {
             changed.fetch_max(commit_ts.0, Ordering::SeqCst);
         }
     }
 
-    /// Returns the timestamp of the newest commit to a system collection that this follower has applied. Only commits since
-    /// the follower's cores started are counted.
+    /// Returns the timestamp of the last commit that this follower has applied to the system table `collection`. It is 0 if
+    /// there has been none since the cores started.
     pub fn changed(&self, collection: CollectionId) -> CommitTs {
         CommitTs(self.changed[collection.0 as usize].load(Ordering::SeqCst))
     }
@@ -149,7 +152,8 @@ pub struct RaftEnds {
 }
 
 impl RaftEnds {
-    /// Ends the tenure for good. Listeners stop answering, and cores fail the writes that they have proposed.
+    /// Permanently ends this node's current tenure as leader. Listeners stop answering clients, and the cores fail the
+    /// writes that still wait for Raft to commit them.
     pub fn end_tenure(&self) {
         self.replica.end();
         self.core_wakes.iter().for_each(|wake| wake.force());
@@ -206,17 +210,17 @@ pub fn wire(
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct NodeInfo {
     pub id: u64,
-    /// `leader`, `follower` or `learner`.
+    /// The node's Raft role: `leader`, `follower` or `learner`.
     pub role: &'static str,
     /// The address at which the other nodes reach this node.
     pub peer: String,
-    /// The address at which PostgreSQL clients reach the node. `None` until the node has answered.
+    /// The address at which PostgreSQL clients reach the node. `None` until the node has reported its status.
     pub pg: Option<String>,
     pub http: Option<String>,
     pub native: Option<String>,
     /// The number of committed Raft entries that the node had not applied when it last answered.
     pub lag_entries: Option<u64>,
-    /// The node's replication lag when it last answered, in seconds of the leader's clock.
+    /// The node's replication lag in seconds, from its latest status report. It is measured with the leader's clock.
     pub lag_seconds: Option<f64>,
     /// The reason why the node cannot lead, or a note that it does not answer.
     pub problem: Option<String>,

@@ -26,8 +26,8 @@ struct Hit<'a> {
     facts: Vec<Value>,
 }
 
-/// Compares the server's answers to the demo query with answers that are computed locally. Returns the number of search
-/// embeddings for which they were compared.
+/// Checks the server's results for the demo query against locally computed ones. Returns how many of `queries` were
+/// checked.
 pub async fn compare(client: &Client, queries: &[Query]) -> Result<usize> {
     let packages = ask(client, PACKAGES, &[]).await?;
     let depends = ask(client, DEPENDS, &[]).await?;

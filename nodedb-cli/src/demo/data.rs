@@ -64,7 +64,8 @@ const AFTER_LOADING: [&str; 16] = [
      SOURCE KEY (from_name) REFERENCES packages (name) DESTINATION KEY (to_name) REFERENCES packages (name))",
 ];
 
-/// Returns the synthetic values that the demo query must find for a package: its stars, downloads, crashes and coverage.
+/// Returns the synthetic statistics of the software package `id` in the demo data: its stars, downloads, crashes and
+/// coverage. They are the expected values when the demo query's result is checked.
 pub fn made_up(id: i64) -> [Value; 4] {
     let coverage = |release: i64| 50 + id * release % 47;
     [
@@ -79,7 +80,7 @@ pub fn made_up(id: i64) -> [Value; 4] {
     ]
 }
 
-/// A text and its embedding.
+/// A search text for the demo's vector search, with its embedding.
 pub struct Query {
     pub text: String,
     pub embedding: Vec<f32>,
@@ -110,7 +111,8 @@ async fn claim(client: &Client) -> Result<()> {
     Ok(())
 }
 
-/// Loads the tables, unless an earlier run did.
+/// Creates and loads the tables of `ndb demo`, unless an earlier run did. `full` is a folder with the complete data
+/// set. Without it, the built-in data is loaded.
 pub async fn prepare(client: &Client, full: Option<&Path>) -> Result<()> {
     let packages = file(full, "packages.parquet", PACKAGES)?;
     let depends = file(full, "depends.parquet", DEPENDS)?;

@@ -11,7 +11,8 @@ use nodedb_server::cluster;
 use super::{PATIENCE, QUESTION, ask, data, first_text};
 use crate::cluster::local::{self, Options};
 
-/// Runs the failover demo on three nodes, whose folders are in `dir`. The other arguments are those of [`super::run`].
+/// Runs the failover demo on a local three-node cluster, with its data under `dir`. `full` is an optional folder with
+/// the complete demo data set. With `check`, the demo query's results are verified by brute force.
 pub async fn run(dir: &Path, full: Option<&Path>, check: bool) -> Result<()> {
     let mut out = io::stdout();
     let mut nodes = local::start(&Options {

@@ -82,7 +82,8 @@ const CHECKS: &[(&str, Check)] = &[
     ("clock source", clock_source),
 ];
 
-/// Runs all checks and prints their findings. The exit code is 1 if a check finds an error. Warnings do not affect it.
+/// Runs the diagnostic checks of `ndb doctor` and prints their findings. The exit code is 1 if a check finds an error.
+/// Warnings do not affect it.
 pub fn run(settings: &Settings) -> Result<Exit> {
     let (config, mut out) = (settings.load()?, io::stdout());
     let mut levels = Vec::new();

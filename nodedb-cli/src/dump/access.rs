@@ -146,7 +146,8 @@ fn write_routine(routine: &Row, dump: &Dump, out: &mut Script) -> Result<()> {
     On::whole(kind, object.to_owned()).write(&known, owner, routine.field(3), out)
 }
 
-/// Writes the owner and the privileges of a model. `object` is the word `MODEL` followed by the model's name.
+/// Writes the dump's statements that set the owner and the privileges of an embedding model. `object` is the word
+/// `MODEL` followed by the model's name.
 pub fn write_model(
     object: String,
     owner: &str,

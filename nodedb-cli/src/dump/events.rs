@@ -33,8 +33,8 @@ const PAUSED_WEBHOOKS: &str =
 pub struct Events {
     pub topics: Script,
     pub consumers: Script,
-    /// The statements that set the retention of topics. They run after the consumers are created, because a consumer's
-    /// position may point to expired messages.
+    /// The statements that set how long topics keep their messages. A dump places them after the consumers are created,
+    /// because a consumer's saved position may point to messages that retention would delete.
     pub retention: Script,
 }
 

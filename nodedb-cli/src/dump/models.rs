@@ -29,8 +29,10 @@ pub struct Models {
     pub embeddings: Script,
 }
 
-/// Reads the statements for the models and their `EMBED` clauses. Only a superuser can read the API keys. For other roles
-/// the models are left out, and their columns become plain columns.
+/// Builds the dump's statements for embedding models, and for the `EMBED` clauses of columns.
+///
+/// Only a superuser can read a model's API key. So a dump by any other role omits the models, and has plain columns in
+/// place of the `EMBED` columns.
 pub async fn read(client: &Client, dump: &Dump) -> Result<Models> {
     let mut out = Models::default();
     if dump.postgres {

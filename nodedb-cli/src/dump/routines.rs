@@ -66,7 +66,7 @@ impl Routines {
         self.waiting.iter().any(|r| may_call(expression, r))
     }
 
-    /// Whether a routine requires this table or view.
+    /// Whether any function or procedure in the dump depends on the table or view `relation`.
     pub fn require(&self, relation: &str) -> bool {
         self.dependencies
             .iter()
@@ -126,7 +126,7 @@ impl Routines {
         })
     }
 
-    /// The names of the routines that could not be written, because they depend on objects that the dump leaves out.
+    /// Returns the names of the functions and procedures that the dump omits, because they depend on objects outside it.
     pub fn left_out(&self) -> impl Iterator<Item = &str> {
         self.waiting.iter().map(|routine| routine.text(2))
     }

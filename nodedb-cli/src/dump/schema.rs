@@ -28,14 +28,14 @@ pub struct Table {
     /// The table's schema-qualified name, quoted for SQL.
     pub name: String,
     pub columns: Vec<String>,
-    /// The columns that are computed when the rows are loaded.
+    /// The names of the table's generated columns. The server recomputes their values when the dump is restored.
     pub generated: Vec<String>,
     /// Whether the table has a column that names catalog objects, such as one of type `regclass`. If so, the table's rows
     /// are loaded only after those objects are created.
     pub has_names: bool,
 }
 
-/// The schema statements of a dump, divided into those before the rows and those after them.
+/// The DDL statements of a dump. They are grouped by whether they run before or after the table rows are loaded.
 #[derive(PartialEq)]
 pub struct Schema {
     pub before: Script,
@@ -45,8 +45,8 @@ pub struct Schema {
     /// The statements of a dump that create views and indexes, and the routines that depend on them.
     pub derived: Script,
     pub after: Script,
-    /// The statements that set the retention of time series. They run after the foreign keys are created, so that no
-    /// referenced row is deleted as expired.
+    /// The statements that set the retention of time series. They run after the foreign keys are created. Otherwise
+    /// retention could delete a row that is still referenced.
     pub retention: Script,
 }
 

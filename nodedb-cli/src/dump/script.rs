@@ -26,7 +26,8 @@ impl<W: Write> Script<W> {
         Script(out)
     }
 
-    /// Called by `writeln!`. Fails unless the text is white space, or exactly one statement with its semicolon.
+    /// Writes one SQL statement to the dump. This is the method that `writeln!` calls. Fails unless the text is exactly one
+    /// statement with its semicolon, or only white space.
     pub fn write_fmt(&mut self, statement: Arguments<'_>) -> Result<()> {
         let text = statement.to_string();
         let statement = text.trim_ascii();

@@ -23,8 +23,8 @@ const UNFINISHED: &str = "SELECT pg_get_indexdef(c.oid) FROM pg_catalog.pg_index
      JOIN pg_catalog.pg_class c ON c.oid = i.indexrelid \
      WHERE c.relkind = 'I' AND NOT i.indisvalid AND NOT i.indisunique ORDER BY c.oid";
 
-/// Writes the table and index settings that are in the catalog but not in the `CREATE` statements. `is_dumped` tells
-/// whether the dump contains a relation. Writes nothing in a dump for PostgreSQL, because such a dump may lack the indexes.
+/// Dumps the table and index settings that `CREATE` statements omit, such as `REPLICA IDENTITY`. `is_dumped` tells
+/// whether the dump contains a relation. Does nothing in a dump for PostgreSQL, which may lack the indexes.
 pub async fn write(
     client: &Client,
     dump: &Dump,

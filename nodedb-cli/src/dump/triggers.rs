@@ -13,16 +13,16 @@ const TRIGGERS: &str = "SELECT quote_ident(n.nspname) || '.' || quote_ident(c.re
      FROM pg_trigger t JOIN pg_class c ON c.oid = t.tgrelid JOIN pg_namespace n ON n.oid = c.relnamespace \
      ORDER BY 7, cardinality(partition_ancestors(c.oid)), 1, 2";
 
-/// The query that returns each `INSTEAD OF` trigger's definition and the OID of its view. Such a trigger is dumped right
-/// after its view, because a routine with a SQL-standard (unquoted) body may write to the view.
+/// A query for all `INSTEAD OF` triggers, each with its view's OID. These triggers are dumped right after their views.
+/// A routine with a `BEGIN ATOMIC` body may need them to write to a view.
 pub const INSTEAD: &str = "SELECT tgrelid, pg_get_triggerdef(oid) FROM pg_trigger WHERE (tgtype & 64) <> 0 ORDER BY tgname";
 
-/// Writes the ordinary triggers to `early`, and returns the statements that create the async triggers. `is_dumped` tells
-/// whether the dump contains a relation.
+/// Writes ordinary triggers to `early`, and returns a separate script for async triggers. `is_dumped` tells whether
+/// the dump contains a relation.
 ///
-/// The returned statements must run after all owners and grants are set, because an async trigger runs in the background as
-/// its table's owner. They create the trigger only if the table has its original owner. So the trigger never runs as the
-/// role that loads the dump.
+/// An async trigger runs as its table's owner, so the returned script must follow all owners and grants. The script
+/// creates a trigger only if its table has the original owner. This keeps the trigger from running as the role that
+/// loads the dump.
 pub async fn write(
     client: &Client,
     dump: &Dump,

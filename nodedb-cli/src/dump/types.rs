@@ -25,12 +25,12 @@ const CHECKS: &str = "SELECT contypid, quote_ident(conname), pg_get_constraintde
 /// The statements of a dump for enums, composite types and domains.
 #[derive(Default)]
 pub struct Types {
-    /// The statements that create the types. They come before the tables.
+    /// The statements that create user-defined types. A dump places them before the tables.
     pub definitions: Script,
-    /// The defaults and constraints of domains. Each pair holds an expression and the statement that adds it to its domain.
-    /// The expressions can name any type, function or relation.
+    /// The statements of a dump that add defaults and constraints to domains, as (expression, statement) pairs. They are
+    /// separate from the type definitions, because an expression can depend on any type, function or relation.
     pub constraints: Vec<(String, String)>,
-    /// The statements that set the owners of the types. They come after the roles.
+    /// The statements that set the owners of user-defined types. A dump places them after the statements that create roles.
     pub owners: Script,
 }
 

@@ -21,7 +21,7 @@ use nodedb_types::{DataType, Failure, Result, SqlState};
 use crate::load::parquet_values::Nanoseconds;
 use crate::load::source::{FileFormat, by_ending};
 
-/// The files that the server's process can read.
+/// Gives SQL statements access to files on the server's machine, as in `SELECT … FROM 'file.parquet'`.
 pub struct LocalFiles;
 
 impl LocalFiles {

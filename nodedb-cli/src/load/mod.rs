@@ -42,7 +42,7 @@ const PRECISIONS: &str = "SELECT a.attname::pg_catalog.text, greatest(a.atttypmo
     FROM pg_catalog.pg_attribute a JOIN pg_catalog.pg_type t ON t.oid = a.atttypid \
     WHERE a.attrelid = pg_catalog.to_regclass($1) AND greatest(a.atttypmod, t.typtypmod) >= 0";
 
-/// Names and types of a collection's columns, as the server tells them.
+/// Asks the server for the names and types of a collection's columns.
 pub async fn columns_of(client: &Client, collection: &str) -> Result<Vec<(String, DataType)>> {
     let sql = format!("SELECT * FROM {} LIMIT 0", quoted_relation(collection));
     let mut rows = client.sql(&sql, &[]).await?;
@@ -76,7 +76,8 @@ pub fn quoted_relation(name: &str) -> String {
     name.split('.').map(quoted).collect::<Vec<_>>().join(".")
 }
 
-/// Inserts rows in batches and shows progress on a terminal after half a second.
+/// Inserts the rows of an imported file into a table, in batches. On a terminal, it shows a progress bar once the
+/// import has run for half a second.
 pub struct Loader<'a> {
     client: &'a Client,
     collection: String,
@@ -186,7 +187,8 @@ impl<'a> Loader<'a> {
         })
     }
 
-    /// The type of the source's column `at`.
+    /// Returns the type of the table column that an input column is loaded into. `at` is the column's position in the
+    /// input.
     pub fn data_type(&self, at: usize) -> &DataType {
         &self.columns[self.chosen[at]].1
     }

@@ -36,7 +36,7 @@ use parquet::file::reader::ChunkReader;
 const NANOS_PER_MICRO: i64 = 1_000;
 const NANOS_PER_SECOND: i64 = 1_000_000_000;
 
-/// Reads the metadata of a file.
+/// Opens a Parquet file: reads its metadata, and returns a builder for a reader of its rows.
 pub fn open<R: ChunkReader + 'static>(source: R) -> parquet::errors::Result<Builder<R>> {
     let mut metadata = ArrowReaderMetadata::load(&source, ArrowReaderOptions::new())?;
     let leaves = metadata.parquet_schema().columns().iter();
@@ -133,8 +133,8 @@ fn type_of(arrow: &Arrow) -> DataType {
     }
 }
 
-/// Whether timestamps with nanoseconds are refused or truncated when a Parquet file is read. No SQL timestamp type can
-/// store nanoseconds, but a conversion to text keeps them.
+/// Whether to refuse or truncate a Parquet timestamp with nanoseconds, which SQL timestamps cannot store. A conversion
+/// to text always keeps the nanoseconds.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Nanoseconds {
     Refused,

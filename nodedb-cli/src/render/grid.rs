@@ -39,12 +39,12 @@ pub enum Expanded {
     Auto,
 }
 
-/// The display options of a result table. The default shows everything unchanged.
+/// The options for displaying a query result as a table. By default, no rows or values are truncated.
 #[derive(Clone, Debug, Default)]
 pub struct Layout {
     /// The width of the terminal in columns. `None` for other outputs.
     pub width: Option<usize>,
-    /// Whether values are shown in full even on a terminal.
+    /// Whether long values are shown in full. If false, they are truncated when the output is a terminal.
     pub keeps_values: bool,
     pub rows_max: Option<usize>,
     pub expanded: Expanded,

@@ -93,7 +93,7 @@ impl Shell {
         }
     }
 
-    /// Runs the text of each `-c`, up to the first that fails.
+    /// Runs the SQL or shell commands that were given with `-c` on the command line. Stops at the first failure.
     pub async fn run_arguments(&mut self, texts: &[String]) -> Result<Exit> {
         for text in texts {
             let is_command = input::is_command(split::skip_blank(text));
@@ -106,7 +106,7 @@ impl Shell {
         Ok(Exit::Good)
     }
 
-    /// Runs a script.
+    /// Runs the SQL statements and shell commands in the file at `path`.
     pub async fn run_file(&mut self, path: &Path) -> Result<Exit> {
         let text = std::fs::read_to_string(path);
         let text = text.with_context(|| format!("cannot read {}", path.display()))?;

@@ -51,7 +51,7 @@ impl Output {
         terminal_size().filter(|_| self.file.is_none())
     }
 
-    /// The layout of the next table.
+    /// Returns the display options for the next query result, using the terminal's current width.
     pub fn layout(&self) -> Layout {
         let mut layout = self.layout.clone();
         layout.width = self.screen().map(|(columns, _)| columns);

@@ -24,7 +24,7 @@ pub(super) struct Progress {
     /// The number of bytes that a `COPY` has transferred so far.
     pub bytes: Cell<u64>,
     pub bytes_total: Option<u64>,
-    /// Whether the statement may build an index.
+    /// Whether the running statement may build an index. If so, the shell asks the server for the build's progress.
     pub has_job: bool,
     job: Cell<Option<String>>,
     is_drawn: Cell<bool>,

@@ -6,8 +6,8 @@
 /// Words of the grammar that look like calls.
 const KEYWORDS: [&str; 3] = ["coalesce", "nullif", "substring"];
 
-/// Qualifies each function call in one of the shell's own queries with `pg_catalog`. A call is a lowercase word directly
-/// before `(`.
+/// Prefixes each function call in `sql` with `pg_catalog.`, so that the shell's own queries cannot call a user's
+/// function by accident. Any lowercase word directly before `(` counts as a call, except keywords such as `coalesce`.
 pub fn qualified(sql: &str) -> String {
     let (mut out, mut quote, mut word) = (String::new(), None, 0);
     for c in sql.chars() {

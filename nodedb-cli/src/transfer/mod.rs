@@ -111,12 +111,13 @@ fn is_url(source: &str) -> bool {
     source.starts_with("postgres://") || source.starts_with("postgresql://")
 }
 
-/// Whether the argument of `ndb import` is a whole database.
+/// Whether the source of `ndb import` is a whole database: a PostgreSQL URL or a SQLite file.
 pub fn is_database(source: &Path) -> bool {
     source.to_str().is_some_and(is_url) || sqlite::is_database(source)
 }
 
-/// Copies a database into the server at `url`, or into an embedded node in `data_dir`.
+/// Imports a whole database. `source` is a PostgreSQL URL or a SQLite file. The target is the server at `url`, or an
+/// embedded node in `data_dir` if `url` is `None`.
 pub async fn run(source: &Path, url: Option<&str>, data_dir: &Path) -> Result<Exit> {
     match source.to_str().filter(|source| is_url(source)) {
         Some(source) => run_from(postgres::Postgres::connect(source).await?, url, data_dir).await,

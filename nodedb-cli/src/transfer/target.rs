@@ -34,8 +34,10 @@ impl Target {
         Ok(Target(client))
     }
 
-    /// Adds `public` to the search path. Fails if one of `statements` could then call another role's routine. Without this
-    /// check, the server would refuse the call only midway through the import.
+    /// Sets the search path of the import's session to `public`.
+    ///
+    /// First it checks whether any of `statements` might call a function in `public` that another role owns, and fails if
+    /// so. The server would refuse such a call, but only midway through the import.
     pub async fn use_public(&self, statements: impl Iterator<Item = &String>) -> Result<()> {
         let text = String::from_iter(statements.map(String::as_str));
         let text = text
@@ -81,9 +83,10 @@ impl Target {
         count(&self.0, table).await
     }
 
-    /// Runs a query on the import's target server, and returns two digests (hashes of rows). The first covers the query's
-    /// rows. The second is empty and has the same column types, so the caller can fill it with the source's rows. `seconds`
-    /// is the query's time limit, or 0 for none.
+    /// Runs a query on the import's target server and hashes its rows, for comparison with the source.
+    ///
+    /// Returns that digest, and an empty digest for the caller to fill with the source's rows. `seconds` is the query's
+    /// time limit, or 0 for none.
     pub async fn digest(
         &self,
         query: &str,
@@ -121,8 +124,8 @@ impl Target {
         Ok(())
     }
 
-    /// Runs the steps, and retries the failed ones until no more succeed. Returns the steps that still fail, each with its
-    /// reason.
+    /// Runs the SQL statement of each step on the import's target server. Failed steps are retried until a whole round
+    /// makes no progress. Returns the steps that still fail, each with its error message.
     pub async fn run_all(&self, mut steps: Vec<Step>) -> Result<Vec<(Step, String)>> {
         loop {
             let (tried, mut failed) = (steps.len(), Vec::new());
@@ -284,7 +287,7 @@ impl<'a> Loader<'a> {
         })
     }
 
-    /// Commits the rows that were added.
+    /// Sends the buffered rows to the import's target server in one `COPY`, which commits them.
     pub async fn flush(&mut self) -> Result<()> {
         let mut batch = Bytes::from(std::mem::take(&mut self.batch));
         let sent = async {

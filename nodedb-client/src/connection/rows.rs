@@ -75,7 +75,7 @@ impl Rows {
         }
     }
 
-    /// All rows that are left.
+    /// Reads all remaining rows of the response into a vector.
     pub async fn collect(mut self) -> Result<Vec<Row>> {
         let mut rows = Vec::new();
         while let Some(row) = self.next().await? {
@@ -84,7 +84,7 @@ impl Rows {
         Ok(rows)
     }
 
-    /// Reads to the end and gives the command tag.
+    /// Discards the remaining rows, and returns the server's final message with the command tag and the row count.
     pub async fn finish(mut self) -> Result<Done> {
         while self.next_batch().await?.is_some() {}
         self.done
@@ -108,18 +108,19 @@ impl Rows {
         }
     }
 
-    /// The command tag, once every row was read.
+    /// Returns the server's final message, with the command tag and the row count. `None` until all rows have been read.
     pub fn done(&self) -> Option<&Done> {
         self.done.as_ref()
     }
 
-    /// The notices that have arrived so far. All are there once the answer has ended or failed.
+    /// Returns the notices that the server has sent for this request so far. The list is complete once the response has
+    /// ended or failed.
     pub fn notices(&self) -> &[Notice] {
         &self.notices
     }
 
-    /// Returns a handle that cancels the request. Dropping the rows also cancels the request, but the handle lets the
-    /// caller still learn whether a write took effect.
+    /// Returns a handle that cancels the request. Use it instead of dropping the rows if you need to know whether a write
+    /// took effect.
     pub fn canceller(&self) -> Canceller {
         self.answer.canceller()
     }

@@ -458,7 +458,8 @@ impl Durable {
     }
 }
 
-/// Creates the completion callback of a write, and the handle that waits for it.
+/// Creates a callback and a handle for one write to the Raft log. The writer thread calls the callback when the write
+/// is durable or has failed, and the handle waits for that call.
 pub fn durable() -> (Done, Durable) {
     let (sender, receiver) = oneshot::channel();
     // The caller may have stopped waiting.

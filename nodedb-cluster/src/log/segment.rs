@@ -21,7 +21,7 @@ const HEADER_BYTES: usize = 20;
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Marks {
     pub vote: Option<Vote>,
-    /// The last entry that was removed from the front.
+    /// The id of the newest entry that has been purged from the start of the Raft log, if any.
     pub purged: Option<LogId>,
     /// The Raft log position up to which the cores' WALs hold all entries.
     pub saved: Position,
@@ -29,13 +29,14 @@ pub struct Marks {
 
 #[derive(Debug, Serialize, Deserialize)]
 pub enum Record {
-    /// The first record of each segment. It says how many bytes of the previous segment are valid.
+    /// The first record in each segment file of the Raft log. It holds the valid length of the previous segment, and a copy
+    /// of the log's metadata.
     Start {
         previous_bytes: u32,
         marks: Marks,
     },
     Entry(Entry),
-    /// Removes all entries after this one.
+    /// Removes all Raft log entries after the entry with the given id. `None` removes all entries.
     Truncate(Option<LogId>),
     Marks(Marks),
 }
@@ -44,7 +45,7 @@ pub fn path(dir: &Path, segment: u32) -> PathBuf {
     dir.join(format!("log-{segment:010}"))
 }
 
-/// The numbers of the segments in a folder, ascending.
+/// Returns the numbers of the Raft log's segment files in `dir`, in ascending order.
 pub fn list(dir: &Path) -> io::Result<Vec<u32>> {
     let mut segments = Vec::new();
     for entry in fs::read_dir(dir)? {
@@ -56,7 +57,7 @@ pub fn list(dir: &Path) -> io::Result<Vec<u32>> {
     Ok(segments)
 }
 
-/// Creates an empty segment and makes it durable.
+/// Creates an empty segment file of the Raft log, with the number `segment`, and syncs it to disk.
 pub fn create(dir: &Path, segment: u32) -> io::Result<File> {
     let aside = dir.join("log.new");
     let file = File::create(&aside)?;
@@ -101,7 +102,8 @@ fn whole(bytes: &[u8]) -> Option<&[u8]> {
     is_right.then_some(record)
 }
 
-/// Reads the record at the start of `bytes` and gives its length; `None` if there is no whole one.
+/// Decodes the Raft log record at the start of `bytes`, and returns it with its length in bytes. Returns `None` if
+/// there is no complete record.
 pub fn get(bytes: &[u8]) -> io::Result<Option<(Record, u32)>> {
     let Some(record) = whole(bytes) else {
         return Ok(None);

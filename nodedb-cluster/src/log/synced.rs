@@ -16,14 +16,16 @@ pub fn open(dir: &Path) -> io::Result<File> {
     options.open(dir.join(NAME))
 }
 
-/// Records the durable end of the log. `end` has the segment in its high 32 bits and the offset in the low ones.
+/// Records in `file` how far the Raft log is durable. `end` has the segment number in its high 32 bits, and the byte
+/// offset within that segment in its low 32 bits.
 pub fn write(file: &File, end: u64) -> io::Result<()> {
     let end = end.to_le_bytes();
     let crc = crc32c::crc32c(&end).to_le_bytes();
     file.write_all_at(&[&end[..], &crc].concat(), 0)
 }
 
-/// Reads the durable end of the log as a segment and an offset. Returns `None` if the file is missing or invalid.
+/// Reads the file in `dir` that records how far the Raft log is durable. Returns a segment number and a byte offset in
+/// that segment, or `None` if the file is missing or invalid.
 pub fn read(dir: &Path) -> Option<(u32, u32)> {
     let bytes = fs::read(dir.join(NAME)).ok()?;
     let (end, crc) = bytes.split_first_chunk()?;

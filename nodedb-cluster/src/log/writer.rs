@@ -17,10 +17,10 @@ use crate::types::lock;
 /// Pause between two attempts on a full disk.
 const RETRY: Duration = Duration::from_millis(100);
 
-/// Called when a job is durable or has failed.
+/// A callback that runs when a write to the Raft log has become durable or has failed.
 pub type Done = Box<dyn FnOnce(io::Result<()>) + Send>;
 
-/// Bytes to write to a segment. A write at offset 0 creates the segment.
+/// A pending write to a segment file of the Raft log. A write at offset 0 creates the file.
 pub struct Write {
     pub segment: u32,
     pub offset: u32,
@@ -29,24 +29,24 @@ pub struct Write {
 
 pub struct Job {
     pub writes: Vec<Write>,
-    /// The segments to remove after the job's writes, oldest first.
+    /// The numbers of the Raft log segment files to delete after this job's writes, oldest first.
     pub remove: Vec<u32>,
     pub done: Done,
 }
 
-/// The progress that the log's writer thread publishes.
+/// The state that the Raft log's writer thread shares with other threads, such as how far the log is durable.
 #[derive(Default)]
 pub struct Progress {
     /// The durable end: the segment in the high 32 bits, the offset in the low ones.
     synced: AtomicU64,
     pub busy_since: Mutex<Option<Instant>>,
     pub is_disk_full: AtomicBool,
-    /// Whether the log is closed. The writer then no longer waits for space on a full disk.
+    /// Whether the Raft log has been closed. If so, the writer thread stops waiting for free space when the disk is full.
     pub is_closed: AtomicBool,
 }
 
 impl Progress {
-    /// The segment and the offset up to which the log is durable.
+    /// Returns how far the Raft log is durable, as a segment number and a byte offset within that segment.
     pub fn synced(&self) -> (u32, u32) {
         let synced = self.synced.load(Ordering::Acquire);
         ((synced >> 32) as u32, synced as u32)
@@ -57,7 +57,7 @@ pub struct Writer {
     pub dir: PathBuf,
     pub progress: Arc<Progress>,
     pub file: Option<File>,
-    /// The file that records the durable end of the log. See [`synced`].
+    /// The file that records up to which position the Raft log has been synced to disk. See [`synced`].
     pub synced: File,
 }
 

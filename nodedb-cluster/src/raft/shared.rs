@@ -44,28 +44,29 @@ pub type Raft = openraft::Raft<Types, Machine>;
 pub enum Event {
     /// This node has won an election, and may [begin a tenure](crate::Cluster::begin_tenure).
     Elected,
-    /// This node's tenure as leader has ended. The server must open new cores.
+    /// This node has stopped being the leader. The server must restart its cores.
     TenureOver,
-    /// An operator wants another node to lead. The server first ends its sessions, and then gives up the leadership.
+    /// An administrator has asked to transfer the leadership to the given node. The server first ends its sessions, and
+    /// then steps down.
     HandOver(NodeId),
-    /// An operator gives the superuser a password. The server answers when that is committed.
+    /// An administrator has asked to change the superuser's password. The server replies on the oneshot channel once the
+    /// change is committed.
     SetPassword(String, oneshot::Sender<Result<(), Failure>>),
-    /// A snapshot has arrived. The server closes its cores and then runs the installation.
+    /// A Raft snapshot has arrived from the leader. The server must stop its cores, and then call `Install::run` to replace
+    /// its data files with the snapshot.
     Install(Install),
-    /// The node cannot go on: it was removed, or its Raft log has failed.
+    /// The node must stop, because it was removed from the cluster or its Raft log has failed.
     Failed(Failure),
 }
 
 /// The Raft thread's interface to the server. No call may block.
 pub trait Host: Send + Sync {
     fn tell(&self, event: Event);
-    /// Hands the server a connection over which a follower relays a client. The server must pass it to
-    /// [`crate::Handle::accept_relay`].
-    ///
-    /// The connection counts as unauthenticated until `opening` is dropped. The server must close it if `evicted`
-    /// completes.
+    /// Gives the server a client connection that a follower has forwarded. The server must pass it to
+    /// [`crate::Handle::accept_relay`], and must close it if `evicted` completes. The connection counts as unauthenticated
+    /// until `opening` is dropped.
     fn relay(&self, socket: std::net::TcpStream, opening: Opening, evicted: BoxFuture<'static, ()>);
-    /// Returns access to the node's data files for sending a snapshot, or `None` if the cores are not open.
+    /// Returns a reader of the node's data files, for sending them as a Raft snapshot. `None` if the cores are not running.
     fn files(&self) -> Option<Box<dyn SnapshotFiles>>;
     /// The free bytes on the disk of the data directory.
     fn free_bytes(&self) -> u64;
@@ -78,7 +79,7 @@ pub struct Cores {
     pub low: Vec<Arc<LowMark>>,
 }
 
-/// The progress of the open cores through the Raft log. See [`crate::link::Link`].
+/// How far this node's running cores have got in applying the Raft log. See [`crate::link::Link`].
 #[derive(Default)]
 pub struct Progress {
     pub fed: AtomicU64,
@@ -87,10 +88,11 @@ pub struct Progress {
     /// The committed entries of this node's log that are not applied yet.
     pub backlog: Mutex<Backlog>,
     pub reported: Mutex<Backlog>,
-    /// The highest clock ceiling in the committed entries.
+    /// An upper bound on the cluster's commit timestamps. Leaders announce such bounds in their Raft entries, and this is
+    /// the highest one that is committed.
     pub ceiling: AtomicU64,
-    /// The number of tasks that wait for the cores to apply a Raft entry (`applied`). While there are any, the Raft driver
-    /// polls the cores often.
+    /// The number of tasks that are waiting for the cores to apply a Raft entry. While it is above 0, the cores' progress
+    /// is polled more often.
     pub waiters: AtomicUsize,
     pub wanted: Notify,
     /// The Raft index of the last `CHECK CLUSTER` entry that was delivered to the cores.
@@ -111,9 +113,9 @@ pub struct Peer {
 /// the leader depend on this view.
 #[derive(Clone, Default, PartialEq, Eq)]
 pub struct View {
-    /// The leader's id, or `None` unless the leader is another node that is reachable.
+    /// The id of the cluster's leader. `None` if the leader is unknown, is unreachable, or is this node.
     pub leader: Option<NodeId>,
-    /// The members that answer.
+    /// The ids of the cluster members that this node can currently reach.
     pub reachable: Vec<NodeId>,
 }
 
@@ -133,7 +135,8 @@ pub struct Shared {
     pub raft: OnceLock<Raft>,
     /// The position of the last committed Raft entry. The position's `sequence` field is not kept up to date.
     pub committed: watch::Sender<Position>,
-    /// The Raft log position from which delivery resumes when the cores are reopened. They need all entries after it.
+    /// The Raft log position from which the cores resume if they are restarted. All later entries must then be delivered to
+    /// them.
     pub resumable: Mutex<Position>,
     pub cores: Mutex<Option<Arc<Cores>>>,
     pub progress: Progress,
@@ -168,7 +171,8 @@ impl Shared {
         lock(&self.cores).clone()
     }
 
-    /// Returns the open cores if this node currently leads: they accept writes and hold the lease.
+    /// Returns the cores' shared state if this node is the active leader, or else `None`. Active means that all cores
+    /// accept writes and the node holds the leader's lease.
     pub fn leading(&self) -> Option<Arc<Cores>> {
         let cores = self.cores()?;
         (cores.replica.is_promoted() && cores.replica.holds_lease()).then_some(cores)
@@ -218,7 +222,7 @@ impl Shared {
         lag(&self.progress.backlog).max(lag(&self.progress.reported))
     }
 
-    /// Returns the reason why this node should not lead, if there is one (R6).
+    /// Returns why this node is unfit to be the leader, such as a full disk or a wrong clock (R6). `None` if it is fit.
     pub fn problem(&self) -> Option<&'static str> {
         if let Some(problem) = self.snapshots.problem() {
             return Some(problem);
@@ -277,7 +281,7 @@ impl Shared {
         }
     }
 
-    /// All members, by number.
+    /// Returns all members of the cluster, sorted by node id.
     pub fn members(&self) -> Vec<Member> {
         let (members, leader) = self.metrics(|m| (m.membership_config.clone(), m.current_leader));
         let member = |(&id, _)| {
@@ -297,7 +301,7 @@ impl Shared {
         members.nodes().map(member).collect()
     }
 
-    /// Brings [`Shared::view`] up to date.
+    /// Recomputes which node leads and which members are reachable, and publishes that in [`Shared::view`].
     pub fn refresh_view(&self) {
         let members = self
             .members()

@@ -44,14 +44,14 @@ const ABANDONED: &str = "the leader's disk has no room for the log that it needs
 /// The data files of a running node, to be sent as a Raft snapshot. They stay consistent until this object is dropped.
 /// Calls may block.
 pub trait SnapshotFiles: Send {
-    /// Determines the data to copy, and returns its size in bytes.
+    /// Decides which data the Raft snapshot will contain, and returns its total size in bytes.
     fn begin(&mut self) -> io::Result<u64>;
     /// Reads the snapshot piece with this number, counted from 0. Returns `None` after the last piece. A piece has at most
     /// a few MiB.
     fn read(&mut self, piece: u64) -> io::Result<Option<FilePiece>>;
 }
 
-/// The state of the snapshot transfers in progress.
+/// The state of the Raft snapshots that this node is sending or receiving.
 pub struct Transfers {
     pub holds: Holds,
     /// Held while a snapshot is received. It has the end of the last attempt, whose files may be left.
@@ -233,8 +233,8 @@ async fn refuse(shared: &Shared, why: &'static str, pause: Duration) -> io::Resu
     Ok(())
 }
 
-/// Handles the leader's notice that this node cannot catch up, because the leader has no disk space to keep the needed log
-/// entries. If this node is still joining, it stops. If it is already a member, it tries again later.
+/// Handles the leader's notice that this node cannot catch up. The leader sends it when it lacks disk space for the
+/// needed log entries. A joining node then stops, and an existing member tries again later.
 pub async fn abandoned(shared: &Shared) -> io::Result<Response> {
     let _alone = shared.snapshots.receiving.lock().await;
     let message = format!("node {} cannot catch up: {ABANDONED}", shared.id());
@@ -303,7 +303,7 @@ async fn copy_and_install(
     Ok(Response::Snapshot(response))
 }
 
-/// A received Raft snapshot that is ready to be installed once the cores are closed.
+/// A Raft snapshot that this node has fully received. It can replace the node's data files once the cores have stopped.
 pub struct Install {
     shared: Arc<Shared>,
     position: Position,

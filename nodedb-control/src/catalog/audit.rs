@@ -43,8 +43,8 @@ pub(crate) const HASH: usize = COLUMNS.len() - 1;
 /// see only these rows.
 pub const SEALED: &str = "number > 0";
 
-/// Returns the definition of the audit log table that queries use. It declares no primary key, because audit rows are not
-/// sharded by key hash and so cannot be looked up by key.
+/// Returns the definition of the audit log table, as queries see it. It has no primary key: audit rows are not sharded
+/// by key, so a lookup by key would not work.
 pub fn table() -> Arc<Collection> {
     let own = system::collection(AUDIT);
     Arc::new(Collection {
@@ -98,8 +98,10 @@ impl Layout {
         last_tenth.contains(&number) && number % self.step() == 0
     }
 
-    /// Builds the audit row which records that old audit rows were removed to make room for the row `number` (W4). The new
-    /// row is not yet numbered or hashed (sealed). Returns `None` if no rows are removed.
+    /// Builds the `REMOVE AUDIT ROWS` row, which records that a full audit log has dropped its oldest rows to make room for
+    /// row `number` (W4). Returns `None` if that row fits without dropping any.
+    ///
+    /// The `number` and hash columns of the returned row are still NULL.
     pub fn removal_at(self, number: i64, now_us: i64) -> Option<Vec<Value>> {
         let (first, end) = (self.first_kept(number - 1), self.first_kept(number));
         let text = |text: &str| Value::Text(text.to_owned());
@@ -177,7 +179,8 @@ pub struct Log {
     pub(crate) last: futures::lock::Mutex<Option<Last>>,
     /// Whether a task is already scheduled to seal new audit rows, that is, to number them and add them to the hash chain.
     pub(crate) is_due: AtomicBool,
-    /// The number of row ids that a collection can have in this data directory. It is 2^32 unless it is set.
+    /// The number of row ids that a table can use in this data directory, or 2^32 if unset. It determines how many rows the
+    /// audit log can hold.
     pub row_ids: OnceLock<u64>,
 }
 

@@ -23,7 +23,8 @@ pub(crate) const COLUMNS: [(&str, DataType, bool); 7] = [
     ("letters", DataType::Int8, true),
 ];
 
-/// Columns of `sys.dead_letters`.
+/// The columns of `sys.dead_letters`, the table of events that a consumer failed to process. Each tuple is a column's
+/// name, its type, and whether it is `NOT NULL`.
 pub const LETTER_COLUMNS: [(&str, DataType, bool); 8] = [
     ("id", DataType::Int8, true),
     ("commit_ts", DataType::Int8, true),
@@ -57,8 +58,8 @@ impl Kind {
         }
     }
 
-    /// Whether this kind of event consumer is run by a task of `nodedb_services::consumer`. A statement can wait only for
-    /// consumers of such kinds.
+    /// Whether consumers of this kind run as a background task in `nodedb_services::consumer`. This is true for all kinds
+    /// except schedules and consumer groups. A statement can wait for a consumer only if it has such a task.
     pub fn has_task(self) -> bool {
         match self {
             Kind::Trigger | Kind::View | Kind::Webhook | Kind::Embedding => true,
@@ -77,8 +78,8 @@ pub struct Definition {
     pub owner: RoleId,
 }
 
-/// A consumer's position in the event stream. It has processed all commits before `commit_ts`, and the events of that
-/// commit up to `number`.
+/// How far an event consumer has read. It has processed all commits before `commit_ts`. Within the commit at
+/// `commit_ts`, it has processed the events numbered up to `number`.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Position {
     pub commit_ts: CommitTs,
@@ -98,7 +99,7 @@ impl Position {
     }
 }
 
-/// Every consumer of the catalog.
+/// Returns all event consumers that are defined in the catalog, such as async triggers and webhooks.
 pub fn all(catalog: &Snapshot) -> Vec<Definition> {
     selected(catalog, |_| true)
 }
@@ -152,7 +153,7 @@ pub fn find(catalog: &Snapshot, id: CollectionId) -> Option<Definition> {
     selected(catalog, |known| known == id).pop()
 }
 
-/// A relation's name, with its schema unless that is `public`.
+/// Formats a relation's name for display. The schema is included unless it is `public`.
 pub fn shown(name: &RelationName) -> String {
     match name.schema() {
         PUBLIC => name.to_string(),
@@ -160,9 +161,11 @@ pub fn shown(name: &RelationName) -> String {
     }
 }
 
-/// A placeholder for [`Stream::created`] in a consumer's feed (its internal change stream). It is used until the
-/// transaction that creates the feed commits, and is then replaced by the commit timestamp. At startup it is replaced by
-/// the version of the feed's catalog row.
+/// A placeholder for [`Stream::created`] that means "when the creating transaction commits". It is used for the
+/// internal change streams of event consumers.
+///
+/// The commit replaces it with the real timestamp. After a restart, the commit timestamp of the stream's catalog row is
+/// used.
 pub const AT_COMMIT: CommitTs = CommitTs(0);
 
 /// Returns the name of a consumer's feed (an internal change stream). The name contains NUL, so it cannot collide with an
@@ -179,7 +182,8 @@ pub fn is_feed(stream: &Stream) -> bool {
     stream.name.starts_with('\0')
 }
 
-/// Returns a consumer's feeds (its internal change streams), in the order of the tables that it reads.
+/// Returns the feeds of an event consumer. A feed is an internal change stream, and a consumer has one for each table
+/// that it reads. They are in the same order as those tables.
 pub fn feeds(catalog: &Snapshot, consumer: CollectionId) -> Vec<Arc<Stream>> {
     let prefix = feed_prefix(consumer);
     let feeds = catalog.all_feeds();

@@ -10,7 +10,8 @@ use serde_json::{Map, Value as Json, json};
 
 use super::{access, system};
 
-/// The key of the row with this id in `sys.schemas` or `sys.objects`.
+/// Builds the primary key of a row in `sys.schemas` or `sys.objects`. It packs the database and the id of the schema or
+/// object into one integer.
 pub fn key(database: DatabaseId, id: u32) -> Value {
     let high = if database == DatabaseId::DEFAULT {
         0
@@ -45,7 +46,7 @@ pub(super) fn put(definition: &mut Map<String, Json>, database: DatabaseId) {
     }
 }
 
-/// The database of a row of `sys.collections` or `sys.sequences`, whose last column is the definition.
+/// Returns the database id stored in a `sys.collections` or `sys.sequences` row.
 pub fn of_row(row: &[Value]) -> Result<DatabaseId> {
     let definition = system::json_of(row.last().unwrap_or(&Value::Null))?;
     Ok(member(&definition))

@@ -20,19 +20,20 @@ pub enum Address {
     Table(RelationName),
     Sequence(RelationName),
     Object(Kind, RelationName),
-    /// A part of a table, by its name.
+    /// A part of a table, such as a column or an index. The fields are the table, the kind of part, and the part's name.
     Part(RelationName, Part, String),
-    /// An attribute of a composite type or a constraint of a domain.
+    /// A part of a user-defined type: an attribute of a composite type, or a constraint of a domain. The fields are the
+    /// type, the kind of part, and the part's name.
     OfType(RelationName, Part, String),
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Part {
     Column,
-    /// The default of a column. The part has the column's name.
+    /// A column's `DEFAULT` expression. It is identified by the column's name.
     Default,
     Constraint,
-    /// The `EMBED` clause of a column. The part has the column's name.
+    /// A column's `EMBED` clause, which fills the column with embeddings. It is identified by the column's name.
     Embedding,
     Index,
     Policy,
@@ -129,13 +130,13 @@ pub struct Edge {
     pub required: Address,
 }
 
-/// Returns one dependency edge for each object that directly depends on `required`.
+/// Returns one edge for each object that directly depends on `required`.
 ///
-/// If `required` is a table, the result includes its change streams. It omits the table's other parts, which are always
-/// dropped with the table.
+/// For a table, this includes its change streams. Its other parts are omitted, because they are always dropped with
+/// it.
 ///
-/// If `required` is a part of a table, the result has only the definitions that name the part in a literal. A column's
-/// dependents are instead found by the binder, and passed to `ddl::cascade`.
+/// For a part of a table, this finds only references in literals, such as `'name'::regclass`. The binder finds a
+/// column's dependents separately, and passes them to `ddl::cascade`.
 pub fn edges_to(catalog: &Snapshot, required: &Address) -> Vec<Edge> {
     let mut indirect = Vec::new();
     let mut dependents = match required {
@@ -167,8 +168,11 @@ pub fn edges_to(catalog: &Snapshot, required: &Address) -> Vec<Edge> {
     direct.chain(indirect).collect()
 }
 
-/// Follows dependency `edges` transitively, depth first, and returns one edge for each dependent object. Objects in
-/// `targets` are omitted. A part of a table is also omitted if the whole table is dropped.
+/// Finds everything that depends, directly or indirectly, on `targets`, the objects being dropped. The search starts
+/// from `edges` and is depth first.
+///
+/// Returns one edge per dependent object. It omits the targets themselves, and the parts of a table that is dropped as
+/// a whole.
 pub fn closure(catalog: &Snapshot, edges: Vec<Edge>, targets: &[Address]) -> Vec<Edge> {
     let (mut all, mut seen) = (Vec::new(), BTreeSet::new());
     let mut next: Vec<Edge> = edges.into_iter().rev().collect();

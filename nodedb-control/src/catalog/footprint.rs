@@ -40,8 +40,8 @@ impl Footprints {
         self.credit.store(bytes, Relaxed);
     }
 
-    /// Deducts `bytes` from the amount by which the catalog may grow before its total size must be measured again. Returns
-    /// false if too little of that amount is left.
+    /// Deducts `bytes` from the credit: the amount by which the catalog may grow before its memory use must be measured
+    /// again. Returns false if too little credit is left, and the caller must then measure.
     pub fn spend_credit(&self, bytes: usize) -> bool {
         let rest = |credit: usize| (credit > bytes).then(|| credit - bytes);
         self.credit.fetch_update(Relaxed, Relaxed, rest).is_ok()
@@ -68,7 +68,7 @@ impl Footprints {
         Ok(bytes)
     }
 
-    /// Returns the estimated size in bytes of the definition that a change creates, if it creates one.
+    /// Estimates the bytes of memory used by the catalog definition that a schema change creates, if any.
     pub fn of_change(&self, change: &Change) -> Result<usize> {
         match change {
             Change::MakeCollection(new) | Change::ChangeCollection(new) => {
@@ -93,7 +93,8 @@ impl Footprints {
         }
     }
 
-    /// Returns the total size in bytes of the definitions in these catalogs, for each owner that is not a superuser.
+    /// Returns, for each role, the estimated bytes of memory used by the definitions that it owns in `catalogs`. Superusers
+    /// are left out.
     pub fn by_owner(&self, catalogs: &[Arc<Snapshot>]) -> Result<BTreeMap<RoleId, usize>> {
         let (mut all, mut is_counted) = (BTreeMap::new(), BTreeMap::new());
         for catalog in catalogs {
@@ -125,8 +126,8 @@ fn definitions(catalog: &Snapshot) -> impl Iterator<Item = Change> {
         .chain((catalog.all_namespaces().into_iter()).map(Change::MakeNamespace))
 }
 
-/// Finds the old definition in the catalog `before` that `change` replaces. Returns a change that would create this old
-/// definition.
+/// Returns the old definition that `change` replaces, if the catalog `before` has one. The definition is wrapped in a
+/// `Change`.
 pub fn replaced(before: &Snapshot, change: &Change) -> Option<Change> {
     use Change::{ChangeCollection, ChangeIndex, MakeCollection, MakeIndex, PutObject};
     let is_earlier = |old: &Change| match (old, change) {
@@ -147,8 +148,8 @@ pub fn replaced(before: &Snapshot, change: &Change) -> Option<Change> {
     }
 }
 
-/// Returns a copy of a catalog change without the parts that a dump would omit: dropped columns, and the ids that a table
-/// rewrite replaces. Use the copy only to measure its size.
+/// Returns a copy of a schema change without what a dump leaves out: dropped columns and some internal ids. Use the
+/// copy only to measure the definition's size, and never apply it to the catalog.
 pub fn as_dumped(change: &Change) -> Change {
     const NO_ID: CollectionId = CollectionId(0);
     match change {
@@ -175,7 +176,8 @@ pub fn as_dumped(change: &Change) -> Change {
     }
 }
 
-/// The owner of the definition that a change makes. Indexes and streams belong to the owner of their table.
+/// Returns the owner of the object that a schema change creates or alters. For an index or a change stream, it returns
+/// the owner of the table.
 pub fn owner(catalog: &Snapshot, change: &Change) -> Option<RoleId> {
     let of_table = |id| Some(catalog.collection_by_id(id)?.access.owner);
     match change {

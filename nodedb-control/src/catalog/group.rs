@@ -28,14 +28,15 @@ pub enum Source {
 #[derive(Clone, PartialEq, Debug)]
 pub struct Group {
     pub id: CollectionId,
-    /// The group's name in the catalog. See [`Group::key`].
+    /// The consumer group's name. Its schema part is empty, because groups belong to no schema.
     pub name: RelationName,
     pub source: Source,
     pub access: Access,
 }
 
 impl Group {
-    /// Returns the catalog name of a consumer group. Like change streams, groups belong to no schema.
+    /// Converts a consumer group's name to its lookup key in the catalog. The key's schema is empty, because groups belong
+    /// to no schema.
     pub fn key(name: &str) -> RelationName {
         RelationName::new("", name)
     }
@@ -76,8 +77,8 @@ pub struct Position {
     /// Where the consumer group reads next: an offset in a topic's partition, or a commit timestamp in a change stream. For
     /// a stream, 0 means its beginning.
     pub next: i64,
-    /// In a change stream, the number of the last event that the group has consumed from the commit with timestamp `next`.
-    /// It is 0 if the group has consumed none.
+    /// For a change stream, the number of the last event that the consumer group has consumed within its current commit, or
+    /// 0 for none. The field `next` holds that commit's timestamp.
     pub events: i64,
     /// The time at which a member of the consumer group last moved this position, in microseconds since 1970. It is 0 if
     /// the position was never moved.

@@ -9,7 +9,7 @@ use nodedb_types::{
     Collection, Column, DataType, Engine, Failure, Index, Result, SqlState, Value, text,
 };
 
-/// The name of the table option that sets how long rows live, unless an `INSERT` gives their expiry.
+/// The name of the table option for the default lifetime of rows. An `INSERT` can override it with an explicit expiry.
 pub const TTL: &str = "ttl";
 
 /// The name of the table option that sets when a write is acknowledged. The value `commit` waits until the write is
@@ -49,8 +49,8 @@ fn default_of(ttl: &str) -> Result<String> {
     Ok(format!("now() + '{shown}'::interval"))
 }
 
-/// Applies the options of a key-value table. The option `ttl` sets the default of the column `expires_at`. `is_new` means
-/// that the table is being created, in which case the column is added if it is missing.
+/// Validates the `durability` and `ttl` options of a key-value table, and turns `ttl` into the default of the column
+/// `expires_at`. If the table is being created (`is_new`) with a `ttl` and lacks that column, the column is added.
 pub fn apply(collection: &mut Collection, is_new: bool) -> Result<()> {
     if collection.engine != Engine::Kv {
         return Ok(());
@@ -88,8 +88,8 @@ pub fn apply(collection: &mut Collection, is_new: bool) -> Result<()> {
     Ok(())
 }
 
-/// Updates the default of the column `expires_at` after a table's options have changed. `old` is the previous definition.
-/// An existing default is removed only if it came from the `ttl` option of `old`.
+/// Updates a key-value table after its options were altered, so that the default of the column `expires_at` follows the
+/// `ttl` option. `old` is the table's previous definition. If it had a `ttl`, the old default is removed first.
 pub fn change(collection: &mut Collection, old: &Collection) -> Result<()> {
     if old.options.iter().any(|(name, _)| name == TTL)
         && let Some(column) = collection.expiry()
@@ -99,9 +99,8 @@ pub fn change(collection: &mut Collection, old: &Collection) -> Result<()> {
     apply(collection, false)
 }
 
-/// Removes the table option `ttl` if it no longer matches the default of `expires_at`. That happens when the column is
-/// dropped or renamed, or gets another type or default. Otherwise a table recreated from these options would get the old
-/// default back.
+/// Removes the table option `ttl` if it no longer matches the default of `expires_at`. This happens when that column
+/// is dropped, renamed or altered. A stale option would bring back the old default when the table is recreated.
 pub fn drop_void_ttl(collection: &mut Collection) {
     let default = collection.expiry();
     let default = default.and_then(|at| collection.columns[at].default.clone());

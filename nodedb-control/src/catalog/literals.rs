@@ -19,7 +19,8 @@ use super::{Snapshot, serial};
 
 /// A reference from a stored definition to another object, through a literal such as `'t'::regclass`.
 pub struct Reference {
-    /// The definition that contains the literal. It must be dropped if the named object is dropped.
+    /// The object whose definition contains the literal, such as a view that uses `'t'::regclass`. It must be dropped if
+    /// `t` is dropped.
     pub definition: Address,
     pub literal: ObjectLiteral,
 }

@@ -19,20 +19,20 @@ const OPTION_BYTES_MAX: usize = 4096;
 #[derive(Clone, PartialEq, Debug)]
 pub struct Model {
     pub id: CollectionId,
-    /// The model's name in the catalog. See [`Model::key`].
+    /// The embedding model's name. Its schema part is empty, because models belong to no schema.
     pub name: RelationName,
     pub options: Options,
     pub access: Access,
 }
 
 impl Model {
-    /// Returns the catalog name of a model. Models belong to no schema, so the string in `embed('name', …)` means the same
-    /// in every session.
+    /// Converts an embedding model's name to its lookup key in the catalog. The key has no schema, so `embed('name', …)`
+    /// finds the same model whatever the search path is.
     pub fn key(name: &str) -> RelationName {
         RelationName::new("", name)
     }
 
-    /// Fails with 42501 unless the role has `USAGE`.
+    /// Checks that the role `who` has the `USAGE` privilege on this embedding model. Fails with 42501 if not.
     pub fn check_usage(&self, who: &Authority) -> Result<()> {
         match self
             .access
@@ -47,9 +47,9 @@ impl Model {
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Provider {
-    /// An HTTP endpoint in OpenAI's format.
+    /// The embeddings come from an HTTP endpoint with an OpenAI-compatible API.
     OpenAi,
-    /// The server computes the vectors itself.
+    /// The embedding model runs inside the database server.
     Local,
 }
 
@@ -62,7 +62,7 @@ impl Provider {
     }
 }
 
-/// The bearer token of an endpoint.
+/// The API key for an embedding model's HTTP endpoint. It is sent as a bearer token.
 #[derive(Clone, PartialEq)]
 pub struct ApiKey(pub String);
 
@@ -76,17 +76,18 @@ impl fmt::Debug for ApiKey {
 pub struct Options {
     pub provider: Provider,
     pub url: Option<String>,
-    /// The model's name at the HTTP endpoint. For a local model, it is the name on the model hub, or the folder that holds
-    /// the model.
+    /// The name by which the HTTP endpoint knows the embedding model. For a model that runs locally, it is its name on the
+    /// model hub, or the folder that holds its files.
     pub model: Option<String>,
     pub api_key: Option<ApiKey>,
-    /// The number of dimensions of the model's vectors, or 0 until it is known.
+    /// The number of dimensions of the embedding model's vectors, or 0 if it is not known yet.
     pub dimensions: u32,
-    /// Whether requests include the number of dimensions, for a model that can shorten its vectors.
+    /// Whether requests to the embedding endpoint state the wanted number of dimensions. Some models can return shorter
+    /// vectors when asked.
     pub send_dimensions: bool,
-    /// The number of texts in one request.
+    /// The configured maximum number of texts in one request to the embedding model.
     pub batch_size: u32,
-    /// The timeout for a whole request to the endpoint, including connecting, in milliseconds.
+    /// The timeout for one HTTP request to the embedding endpoint, in milliseconds. It includes the time to connect.
     pub timeout_ms: u32,
 }
 
@@ -110,7 +111,7 @@ pub fn invalid(message: impl Into<String>) -> Failure {
 }
 
 impl Options {
-    /// Returns the name and value of each option that is set, in the form that [`Options::set`] accepts.
+    /// Returns the options that are set for an embedding model, as (name, value) pairs that [`Options::set`] accepts.
     pub fn list(&self) -> impl Iterator<Item = (&'static str, String)> {
         let all = [
             ("provider", Some(self.provider.name().to_owned())),
@@ -126,8 +127,8 @@ impl Options {
             .filter_map(|(name, value)| Some((name, value?)))
     }
 
-    /// Sets an option by name. An empty string unsets a text option. Fails with 22023 for an unknown name or an invalid
-    /// value. The error does not quote the value.
+    /// Sets an option of an embedding model by name. An empty string unsets a text option. Fails with 22023 for an unknown
+    /// name or an invalid value. The error omits the value, which could be an API key.
     pub fn set(&mut self, name: &str, value: &str) -> Result<()> {
         if value.len() > OPTION_BYTES_MAX {
             return Err(invalid(format!(
@@ -175,7 +176,8 @@ impl Options {
         Ok(())
     }
 
-    /// The maximum number of texts in one request.
+    /// Returns the maximum number of texts in one request to the embedding model. This is `batch_size`, or fewer if the
+    /// resulting vectors would exceed `EMBEDDING_REQUEST_ELEMENTS_MAX` elements in total.
     pub fn texts_max(&self) -> usize {
         (self.batch_size as usize)
             .min(EMBEDDING_REQUEST_ELEMENTS_MAX / self.dimensions.max(1) as usize)
@@ -191,7 +193,7 @@ impl Snapshot {
             })
     }
 
-    /// Looks up a model by name. Fails with 42704 if it does not exist.
+    /// Looks up an embedding model by name. Fails with 42704 if it does not exist.
     pub fn model(&self, name: &str) -> Result<&Arc<Model>> {
         match self.object(Kind::Model, &Model::key(name)) {
             Some(Object::Model(model)) => Ok(model),
@@ -207,7 +209,7 @@ impl Snapshot {
         found.ok_or_else(|| Failure::internal("an embedding without its model"))
     }
 
-    /// Every column with `EMBED`, with its table.
+    /// Iterates over the `EMBED` clauses of all columns in the catalog, each paired with its table.
     pub fn all_embeddings(&self) -> impl Iterator<Item = (&Arc<Collection>, &Embedding)> {
         self.all_collections().flat_map(|table| {
             table
@@ -227,7 +229,7 @@ pub fn address(table: &Collection, embedding: &Embedding) -> Address {
     )
 }
 
-/// Returns the `EMBED` clauses that use the model with this name.
+/// Returns the columns' `EMBED` clauses that use the embedding model `name`.
 pub fn dependents(catalog: &Snapshot, name: &str) -> Vec<Address> {
     let id = catalog.model(name).ok().map(|model| model.id);
     let using = catalog

@@ -42,8 +42,8 @@ pub enum Change {
     MakeHiddenIndex(IndexId),
     /// Records that the table of a change stream was truncated or rewritten, or that its columns changed.
     Stream(PendingEvent),
-    /// Adds a consumer's feed (its internal change stream), or moves the feed to another collection. `undo` is the step
-    /// that the cores run after a rollback.
+    /// Adds a feed, or points an existing feed at another table. A feed is the internal change stream through which an
+    /// event consumer reads a table. `undo` is what the cores must run if the transaction rolls back.
     PutFeed {
         feed: Arc<Stream>,
         undo: Option<SchemaStep>,
@@ -61,7 +61,7 @@ pub enum Change {
         new: NodeSequence,
     },
     DropSequence(NodeSequence),
-    /// Creates an object, or replaces its definition.
+    /// Creates or replaces a catalog object, such as a view, a type or a function.
     PutObject(Object),
     DropObject(Object),
     MakeNamespace(Arc<Namespace>),
@@ -78,7 +78,7 @@ pub enum Change {
 pub enum Leftover {
     OfCores(SchemaStep),
     Values(Arc<Values>),
-    /// A collection that must stop emitting change events, unless it still has a change stream.
+    /// Turns off the change events of this table, unless a change stream still reads it.
     Events(CollectionId),
 }
 
@@ -160,8 +160,8 @@ impl Pending {
         self.changes.borrow_mut().push((command, change));
     }
 
-    /// Charges the memory of newly added schema changes to an account, until they are committed or undone. Fails with 53200
-    /// if the memory limit is exceeded.
+    /// Charges a memory account for the pending schema changes that have not been charged yet. `bytes` gives the size of a
+    /// change. The charge lasts until the change is committed or undone. Fails with 53200 if the memory limit is exceeded.
     pub fn charge(
         &self,
         account: impl FnOnce() -> Arc<MemoryAccount>,
@@ -183,7 +183,7 @@ impl Pending {
         own.map(|(_, change)| change.clone()).collect()
     }
 
-    /// The catalog as the transaction's session sees it.
+    /// Returns the newest committed catalog with this transaction's uncommitted schema changes applied.
     pub fn catalog(&self, published: &Published, clock: &Clock) -> Arc<Snapshot> {
         let published = published.load();
         if self.is_empty() {
@@ -224,8 +224,8 @@ impl Pending {
         filled.collect()
     }
 
-    /// Returns the table events, such as a truncation, that the commit will add to change streams. Only the latest event of
-    /// each stream is returned.
+    /// Returns this transaction's schema changes, such as a `TRUNCATE`, that change streams must report once it commits. If
+    /// a stream has several, only the last one is returned.
     pub fn stream_events(&self) -> Vec<PendingEvent> {
         let mut events: Vec<PendingEvent> = Vec::new();
         for (_, change) in self.changes.borrow().iter() {
@@ -237,9 +237,8 @@ impl Pending {
         events
     }
 
-    /// Whether the pending schema changes alter privileges, policies, views or routines. If so, a plan from before the
-    /// changes could show rows that are now hidden. New and temporary objects do not count, because no other session's plan
-    /// uses them.
+    /// Whether this transaction's uncommitted DDL could restrict access to rows, by altering privileges, row policies,
+    /// views or routines. New and temporary objects are ignored, because no other session's query plan can use them.
     pub fn may_restrict(&self, published: &Published) -> bool {
         let changes = self.changes.borrow();
         let old = std::cell::LazyCell::new(|| published.load());
@@ -261,7 +260,7 @@ impl Pending {
         })
     }
 
-    /// Whether a role was created, changed or dropped.
+    /// Whether this transaction has created, altered or dropped a role.
     pub fn changes_roles(&self) -> bool {
         let is_role = |change: &Change| matches!(change, Change::MakeRole(_) | Change::DropRole(_));
         self.changes
@@ -270,7 +269,8 @@ impl Pending {
             .any(|(_, change)| is_role(change))
     }
 
-    /// Publishes the pending changes to the catalog. Returns the leftovers that the caller must clean up.
+    /// Makes the schema changes of a committed transaction visible in `published`, the catalog of its database. Returns the
+    /// resources that the caller must still release, such as the storage of dropped tables.
     pub fn commit(
         &self,
         (all, published): (&Catalogs, &Arc<Published>),
@@ -297,7 +297,8 @@ impl Pending {
         steps.collect()
     }
 
-    /// Undoes the changes of the statements from number `from` on. Returns the leftovers that the caller must clean up.
+    /// Rolls back the schema changes that the transaction made in statement number `from` and later statements. Returns the
+    /// resources that the caller must still release, such as the storage of a table whose creation was undone.
     pub fn undo(&self, from: CommandNumber) -> Vec<Leftover> {
         let mut changes = self.changes.borrow_mut();
         let kept = changes.partition_point(|(command, _)| *command < from);

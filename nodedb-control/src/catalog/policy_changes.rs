@@ -14,14 +14,14 @@ use tokio::sync::watch;
 /// Changes that are remembered. A statement from before them is planned again, whatever it reads.
 const FINISHED_MAX: usize = 256;
 
-/// A counter of finished commits that change policies, privileges or views. A commit has finished when it is published or
-/// has failed.
+/// A version number for policies, privileges and views. It increases each time a commit that changes them is published
+/// or fails.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Epoch(u64);
 
 impl Epoch {
-    /// A special epoch that skips the check for concurrent policy changes. It is for work that no policy applies to, or
-    /// that checks the catalog itself.
+    /// An epoch that disables the check for concurrent policy changes. Use it if no policy applies, or if the caller does
+    /// its own check.
     pub const UNCHECKED: Epoch = Epoch(u64::MAX);
 }
 
@@ -35,8 +35,8 @@ struct Changes {
     finished: VecDeque<Tables>,
 }
 
-/// Tracks the commits that change policies, privileges or views, so that an older plan does not read rows that were
-/// committed under the new rules.
+/// Tracks the commits that change policies, privileges or views. Statements check it so that they never read new rows
+/// under outdated access rules.
 #[derive(Default)]
 pub struct PolicyChanges {
     changes: watch::Sender<Changes>,
@@ -61,7 +61,8 @@ impl PolicyChanges {
         Epoch(self.epoch.load(Ordering::SeqCst))
     }
 
-    /// Announces a commit that changes the policies of `tables`. It must be called before any snapshot can see the commit.
+    /// Records that a commit is about to change the access rules of `tables`, so that concurrent statements do not read new
+    /// rows under the old rules. Call it before any MVCC snapshot can see the commit.
     pub fn announce(&self, tables: Tables) -> Announced<'_> {
         self.changes.send_modify(|changes| {
             changes.running.push(tables.clone());
@@ -73,7 +74,8 @@ impl PolicyChanges {
         }
     }
 
-    /// Whether the policies of one of these tables are changing, or have changed since `seen`.
+    /// Whether the access rules of any table in `read` have changed since version `seen`, or a change is being committed.
+    /// Also true if `seen` is too old to tell.
     pub fn has_changed(
         &self,
         seen: Epoch,

@@ -57,7 +57,7 @@ impl Published {
     }
 }
 
-/// The catalogs of a node.
+/// The current catalogs of all databases on this node, one for each database.
 #[derive(Debug)]
 pub struct Catalogs {
     default: Arc<Published>,
@@ -147,13 +147,13 @@ impl Catalogs {
         self.changed.notified()
     }
 
-    /// Creates an empty catalog for a database that is being created. It is not registered until the change that adds the
-    /// database is published.
+    /// Creates the empty catalog of a new database for `CREATE DATABASE`. The catalog is not yet added to `Catalogs`. That
+    /// happens when the new database is published at commit.
     pub fn unlisted(&self, id: DatabaseId) -> Arc<Published> {
         Published::new(self.lock().numbered(self.shared().empty_beside(id)))
     }
 
-    /// Replaces the newest snapshot of a database with the result of applying `next` to it.
+    /// Changes the catalog of one database, `of`. `next` gets its current snapshot and returns the new one to publish.
     pub fn change(&self, of: &Arc<Published>, next: impl FnOnce(Snapshot) -> Snapshot) {
         let (mut all, shared) = (self.lock(), self.shared());
         // A catalog that is not listed has missed the changes of roles.
@@ -166,8 +166,8 @@ impl Catalogs {
         self.changed.notify_waiters();
     }
 
-    /// Marks an index as invalid in all catalogs, so that statements are bound again. Returns false if it was already
-    /// marked.
+    /// Marks an index as invalid in the catalogs of all databases. Cached statements are then planned again, without the
+    /// index. Returns false if it was already invalid.
     pub fn invalidate_index(&self, id: IndexId) -> bool {
         let mut all = self.lock();
         if all.invalid_indexes.contains(&id) {
@@ -181,8 +181,8 @@ impl Catalogs {
         true
     }
 
-    /// Publishes the reloaded catalogs in `read`. `succeed` gets each new snapshot and the snapshot that it replaces, and
-    /// returns the snapshot to publish.
+    /// Replaces the catalogs of databases with the reloaded snapshots in `read`, one per database. What is published is the
+    /// result of `succeed(new, old)`, which lets the caller carry state over from the old snapshot.
     pub fn replace(&self, read: Vec<Snapshot>, succeed: impl Fn(Snapshot, &Snapshot) -> Snapshot) {
         let (mut all, first) = (self.lock(), read.first().cloned());
         for snapshot in read {

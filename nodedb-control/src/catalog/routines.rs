@@ -34,7 +34,7 @@ impl Snapshot {
             .filter(move |routine| routine.name == *name)
     }
 
-    /// Looks up a routine by its [`Routine::key`].
+    /// Looks up one overload of a function or procedure. `key` must come from [`Routine::key`], not be the plain name.
     pub fn routine(&self, key: &RelationName) -> Option<&Arc<Routine>> {
         self.object(Kind::Routine, key)?.as_routine()
     }
@@ -90,9 +90,9 @@ impl Snapshot {
         })
     }
 
-    /// Qualifies the routine calls in an expression with their schemas, for storage in a table's or a domain's definition
-    /// (Q2). Fails with 42501 if the expression names a schema that the role may not use, because stored names are not
-    /// checked again.
+    /// Adds the schema to each call of a user-defined function in an expression, before it is stored in a table or domain
+    /// definition (Q2). Fails with 42501 if the role lacks `USAGE` on a schema that the expression names. That privilege is
+    /// checked only now, and not when the stored expression runs.
     pub fn with_routine_schemas(&self, expression: &Expr) -> Result<Expr> {
         self.check_schemas_in(expression)?;
         let (mut is_changed, mut checked) = (false, Ok(()));
@@ -204,7 +204,8 @@ struct Search<'a> {
     before: Option<BindContext<'a>>,
 }
 
-/// The views, routines, domains and parts of tables that call a routine.
+/// Returns the catalog objects that call `routine`: views, other routines, domains, and parts of a table's definition
+/// such as check constraints.
 pub fn callers_of_routine(catalog: &Snapshot, routine: &Routine) -> Vec<Address> {
     callers(catalog, routine.id, &[&*routine.name])
 }
@@ -215,14 +216,14 @@ pub(super) fn callers(catalog: &Snapshot, id: CollectionId, names: &[&str]) -> V
     search(catalog, None, id, names)
 }
 
-/// Returns the stored definitions whose calls are affected by a new or renamed `routine`. Such a call would now resolve to
-/// `routine`, or would become ambiguous.
+/// Returns the stored definitions, such as views, whose meaning a new or renamed `routine` would change. Each has a
+/// call that would now resolve to `routine` or become ambiguous.
 pub fn captured_by(catalog: &Snapshot, before: &Snapshot, routine: &Routine) -> Vec<Address> {
     search(catalog, Some(before), routine.id, &[&*routine.name])
 }
 
-/// Returns the stored definitions that call one of the functions in `names`, and that bind in the catalog `before` but no
-/// longer in `catalog`.
+/// Returns the stored definitions, such as views, whose calls to the functions in `names` are newly broken. They were
+/// valid in the old catalog `before`, but are invalid in `catalog`.
 pub fn broken_callers(catalog: &Snapshot, before: &Snapshot, names: &[&str]) -> Vec<Address> {
     // No routine has this id.
     search(catalog, Some(before), CollectionId(0), names)

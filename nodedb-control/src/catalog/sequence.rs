@@ -67,9 +67,10 @@ impl State {
 /// The result of one call of `nextval`.
 pub struct Taken {
     pub value: i64,
-    /// The serial number of this call among all calls on the sequence.
+    /// The value of the sequence's call counter after this `nextval`. A gap between two such numbers shows a statement that
+    /// someone else has used the sequence in between.
     pub call: u64,
-    /// The sequence's position before the call.
+    /// The sequence's position before this `nextval` call. It is kept so that the call can be undone.
     pub before: Position,
 }
 
@@ -80,7 +81,8 @@ pub(crate) struct Reservation {
     epoch: u64,
 }
 
-/// The current position and reservation of a sequence, shared by all sessions.
+/// The in-memory state of a SQL sequence, which all sessions share. It tracks the current value, and how far `nextval`
+/// can advance before another disk write is needed.
 #[derive(Debug)]
 pub struct Values {
     /// The key of the sequence's row in `sys.sequence_values`.
@@ -129,7 +131,8 @@ impl Values {
         })
     }
 
-    /// Returns an independent copy of the sequence's state, for calls that no other session should notice.
+    /// Returns a private copy of the sequence's state, for a trial run of a statement. Calling `nextval` on the copy does
+    /// not advance the real sequence.
     pub fn copy(&self) -> Arc<Values> {
         Values::of(self.id, *self.lock(), Row::Gone)
     }
@@ -142,7 +145,8 @@ impl Values {
         self.lock().position
     }
 
-    /// The number of further `nextval` calls that the current reservation covers.
+    /// Returns how many more `nextval` calls the sequence can serve without a disk write. Values are reserved on disk in
+    /// advance.
     pub fn reserved(&self) -> u64 {
         let state = self.lock();
         state.covered.saturating_sub(state.calls)
@@ -166,7 +170,8 @@ impl Values {
         })
     }
 
-    /// Moves the sequence to `position`. This counts as a call on the sequence. Returns the serial number of that call.
+    /// Moves the sequence to `position`, as `setval` does. Increments the sequence's counter of calls, and returns the new
+    /// count.
     pub fn set(&self, position: Position) -> u64 {
         let mut state = self.lock();
         state.uncover();

@@ -40,13 +40,14 @@ pub(crate) fn literal(name: &RelationName) -> Sql {
     sql!("{}::regclass", Sql::string(&shown))
 }
 
-/// Resolves a relation name in a stored column default. A name without a schema is in `public`.
+/// Builds the qualified name of a sequence that a stored column default refers to, as in `nextval('s')`. A missing
+/// schema means `public`. The search path is not used.
 pub fn kept(schema: Option<&str>, name: &str) -> RelationName {
     RelationName::new(schema.unwrap_or(PUBLIC), name)
 }
 
-/// Finds the sequences that a column default calls. Returns their names, and the default's text rewritten to use the
-/// resolved names. `meant` resolves an optional schema and a name to a relation.
+/// Finds the sequences that a column default names in calls such as `nextval('s')`. The callback `meant` resolves each
+/// (schema, name) as written to a qualified name. Returns the qualified names, and `default` rewritten to use them.
 pub fn called(
     default: &str,
     meant: impl Fn(Option<&str>, &str) -> RelationName,

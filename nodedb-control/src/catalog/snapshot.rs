@@ -36,7 +36,8 @@ use super::object::{Kind, Object};
 use super::sequence::Values;
 use super::stream_history::History;
 
-/// A sequence's definition together with its current position and reservation. All catalog snapshots share that state.
+/// A SQL sequence on a running node: its definition, and the mutable state that `nextval` advances. That state is not
+/// versioned: all catalog snapshots point to the same copy.
 #[derive(Clone, Debug)]
 pub struct NodeSequence {
     pub definition: Arc<Sequence>,
@@ -171,7 +172,8 @@ impl Snapshot {
         })
     }
 
-    /// Fails with 42501 for a name in a schema that the role may not use.
+    /// Fails with 42501 if the current role lacks the `USAGE` privilege on `schema`. `None`, which stands for an
+    /// unqualified name, always passes.
     pub fn check_uses(&self, schema: Option<&str>) -> Result<()> {
         match schema.filter(|schema| !self.uses(schema)) {
             Some(schema) => Err(denied("schema", schema)),
@@ -179,7 +181,8 @@ impl Snapshot {
         }
     }
 
-    /// Resolves a relation name from a statement. The relation need not exist.
+    /// Qualifies the name of a table or other relation with its schema, using the search path. It is not an error if no
+    /// such relation exists.
     pub fn relation(&self, name: &ast::ObjectName) -> Result<RelationName> {
         let (schema, name) = name::relation(name)?;
         self.check_uses(schema.as_deref())?;
@@ -249,7 +252,8 @@ impl Snapshot {
         (!self.is_public_dropped).then(known)
     }
 
-    /// Looks up a schema by name. It finds `public` even if that has no catalog row yet, but finds no temporary schema.
+    /// Looks up a schema by name. The built-in schema `public` is found even if it was never stored in the system tables.
+    /// The schemas that hold temporary tables are not searched.
     pub fn schema(&self, name: &str) -> Option<Arc<Namespace>> {
         match name {
             PUBLIC => self.public(),
@@ -360,24 +364,25 @@ impl Snapshot {
         next
     }
 
-    /// Prepares a reloaded catalog to replace `before`. It carries over the commit timestamps at which collections were
-    /// filled, as in a table rewrite (see `with_filled`).
+    /// Prepares this reloaded catalog to replace `before`, by copying the commit timestamps of past table rewrites and bulk
+    /// copies. They tell whether an MVCC snapshot is too old to see all rows of a table. See `with_filled`.
     #[must_use]
     pub fn succeeding(mut self, before: &Snapshot) -> Snapshot {
         self.filled = before.filled.clone();
         self
     }
 
-    /// Records that these collections were filled with rows in separate commits, as in a table rewrite. `at` is the commit
-    /// timestamp of the transaction that published the collections.
+    /// Records that the collections `ids` have all of their rows only at timestamp `at` and later. Use it after an
+    /// operation such as a table rewrite, which copies rows in several commits. A read at an earlier timestamp could miss
+    /// rows.
     #[must_use]
     pub fn with_filled(mut self, ids: &[CollectionId], at: CommitTs) -> Snapshot {
         self.filled.extend(ids.iter().map(|id| (*id, at)));
         self
     }
 
-    /// Whether the collection was filled (as in a table rewrite) and published after `snapshot`. If so, a read at that
-    /// snapshot would miss rows.
+    /// Whether `snapshot` is too old to see all rows of the collection. This happens if the rows were copied into it
+    /// later, as in a table rewrite.
     pub fn is_filled_after(&self, id: CollectionId, snapshot: CommitTs) -> bool {
         self.filled.get(&id).is_some_and(|at| *at > snapshot)
     }
@@ -543,7 +548,8 @@ impl Snapshot {
         self.sequences.values()
     }
 
-    /// Returns a 42809 error if `name` belongs to a relation that is not of the `wanted` kind.
+    /// Builds the 42809 error for a relation of the wrong kind, such as `"v" is not a table`. Call it after the lookup of
+    /// `name` as the `wanted` kind has failed. Returns `None` if no relation of any kind has that name.
     pub fn of_other_kind(&self, name: &RelationName, wanted: &str) -> Option<Failure> {
         let kind = if let Some(collection) = self.collection(name) {
             match collection.materialized {
@@ -616,8 +622,8 @@ impl Snapshot {
         names.filter_map(|name| self.indexes.get(name))
     }
 
-    /// Returns the indexes of a collection, oldest first. Indexes are copied in this order, because a text search uses the
-    /// oldest index that fits.
+    /// Returns the indexes of a collection, oldest first. Use this order when copying them to another collection. Full-text
+    /// search picks the oldest suitable index, so a different order could make it pick a different one.
     pub fn indexes_by_age(&self, collection: CollectionId) -> Vec<&Arc<Index>> {
         let mut all: Vec<_> = self.indexes_of(collection).collect();
         all.sort_by_key(|index| index.id.0);
@@ -675,18 +681,20 @@ impl Snapshot {
     }
 }
 
-/// The tables of `pg_catalog` that show the node's sessions.
+/// Supplies the system views that show runtime state, such as the node's sessions and statistics counters. A catalog
+/// snapshot does not contain this data.
 pub trait SessionTables: Send + Sync {
     fn table(self: Arc<Self>, name: &str, reader: &SessionCatalog)
     -> Option<Arc<dyn VirtualTable>>;
 
-    /// Returns the node's counters for an object, as columns of the statistics views. See [`Catalog::counters`].
+    /// Returns the usage statistics of an object such as a table, as column values for the `pg_stat_*` views. See
+    /// [`Catalog::counters`].
     fn counters(&self, _of: Counted<'_>, _reader: &SessionCatalog) -> Fields {
         Fields::new()
     }
 
-    /// Returns the rows of a system view that shows the node's state, as seen by the session with this process id. See
-    /// [`Catalog::state`].
+    /// Returns the rows of a system view that reports the node's runtime state. `_process_id` identifies the session that
+    /// is querying the view. See [`Catalog::state`].
     fn state(&self, _view: StateView, _process_id: i32, _reader: &SessionCatalog) -> Vec<Fields> {
         Vec::new()
     }
@@ -696,7 +704,8 @@ pub trait SessionTables: Send + Sync {
         0
     }
 
-    /// Returns the virtual table `ndb_consumers`, if it is available.
+    /// Returns the virtual table `ndb_consumers`, which shows the status of event consumers. The default implementation
+    /// returns `None`.
     fn consumers(
         self: Arc<Self>,
         _: Arc<Snapshot>,
@@ -706,7 +715,7 @@ pub trait SessionTables: Send + Sync {
     }
 }
 
-/// A catalog snapshot as one session sees it.
+/// A catalog snapshot combined with one session's role and privileges. That session's statements are bound against it.
 pub struct SessionCatalog {
     pub snapshot: Arc<Snapshot>,
     pub settings: Vec<Setting>,

@@ -43,30 +43,33 @@ pub(super) const COLUMNS: [(&str, DataType, bool); 8] = [
     ("columns", DataType::Jsonb, true),
 ];
 
-/// The number of the first entry in a change stream's history.
+/// The number of the first schema change in a change stream's history. Later schema changes are numbered upwards from
+/// it.
 pub const FIRST_NUMBER: u32 = 1;
 
 /// An entry in a change stream's history: one committed schema change of the stream's table.
 #[derive(Clone, Debug)]
 pub struct Entry {
-    /// The entry's number in its stream's history. The numbers have no gaps.
+    /// The sequence number of this schema change within the change stream's history. The numbers are consecutive.
     pub number: u32,
     pub event: TableEvent,
     pub commit_ts: CommitTs,
     /// The table's definition and privileges before the transaction that changed it.
     pub before: Arc<Collection>,
-    /// The user-defined types of the table's columns, as they were before the change. They may have been changed or dropped
-    /// since.
+    /// The definitions of the user-defined types that the table's columns had before this schema change. The entry keeps
+    /// its own copy, because the types may be altered or dropped later.
     pub types: Vec<Arc<UserType>>,
 }
 
 /// The retained schema changes of a change stream's table, oldest first.
 pub type History = Arc<[Entry]>;
 
-/// An entry of a stream's history whose transaction has not committed yet.
+/// An uncommitted schema change of a table that has a change stream. On commit it is added to the stream's history of
+/// schema changes.
 #[derive(Clone, Debug)]
 pub struct PendingEvent {
-    /// The change stream. It refers to the collection that holds the table's rows after the schema change.
+    /// The change stream of the altered table, as it is after the schema change. If the table was rewritten and so got a
+    /// new collection id, the stream has that new id.
     pub stream: Arc<Stream>,
     pub(crate) number: u32,
     pub(crate) event: TableEvent,
@@ -166,17 +169,18 @@ pub(super) fn with_committed(
     catalog
 }
 
-/// A placeholder stream id under which [`Commits`] lists the commit of every schema change. Live queries wait until these
-/// commits are published, because one transaction may both reduce a role's access and write rows.
+/// A wildcard id for waiting in [`Commits`] on all schema changes, not only those of one change stream. Live queries
+/// wait on it, so that they never show rows from a transaction that also revoked access to those rows.
 pub const ANY_STREAM: StreamId = StreamId(u32::MAX);
 
-/// Tracks the commits that add entries to a change stream's history, until the entries are published in the catalog. For
-/// each commit it holds the stream's id and a lower bound of the commit timestamp.
+/// Tracks schema changes that are committing but not yet visible in the catalog. Readers of change streams wait for
+/// them. Each entry holds the affected stream and a lower bound of the commit timestamp.
 #[derive(Default)]
 pub struct Commits(watch::Sender<BTreeSet<(StreamId, CommitTs)>>);
 
 impl Commits {
-    /// Waits until the catalog has all history entries of the change stream that were committed up to `until`.
+    /// Waits until the catalog shows every schema change of the change stream's table that committed up to `until`. The
+    /// wait is needed because a schema change reaches the catalog only after its commit.
     pub async fn published(&self, stream: StreamId, until: CommitTs) {
         let earlier = (stream, CommitTs(0))..(stream, until);
         let mut commits = self.0.subscribe();
@@ -192,8 +196,8 @@ pub struct Announced<'a> {
     keys: Vec<(StreamId, CommitTs)>,
 }
 
-/// Registers the commit of a transaction in [`Commits`]. Returns `None` if the transaction changes no schema. Call it
-/// before the commit timestamp is taken.
+/// Records in [`Commits`] that a transaction is committing schema changes, so that readers of change streams wait for
+/// the new catalog. Call it before taking the commit timestamp. Returns `None` if `changes` is empty.
 pub fn announce<'a>(
     commits: &'a Commits,
     clock: &Clock,

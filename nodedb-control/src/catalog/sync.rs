@@ -63,7 +63,8 @@ impl Kind {
         .concat()
     }
 
-    /// Splits a key of `sys.sync` into its kind, database, object and remaining bytes. It is the inverse of [`Kind::key`].
+    /// Decodes a key of `sys.sync`, the system table for offline sync. Returns the kind of record, the ids of the database
+    /// and the object that the record belongs to, and the rest of the key. It is the inverse of [`Kind::key`].
     pub fn parse(key: &[u8]) -> Option<(Kind, DatabaseId, CollectionId, &[u8])> {
         let (first, rest) = key.split_first()?;
         let kinds = [
@@ -86,8 +87,8 @@ impl Kind {
     }
 }
 
-/// Shortens a byte string so that it fits as the last part of a `sys.sync` key. A long input is replaced by a prefix of it
-/// plus a hash, so the first byte is always kept.
+/// Limits the length of a byte string that goes into a key of the system table `sys.sync`. A short input is returned
+/// unchanged. A long one is replaced by its leading bytes, followed by the SHA-256 hash of the whole input.
 pub fn shortened(part: &[u8]) -> Vec<u8> {
     match part.len() < PART_BYTES_MAX {
         true => part.to_vec(),
@@ -99,8 +100,8 @@ pub fn shortened(part: &[u8]) -> Vec<u8> {
     }
 }
 
-/// Returns the `sys.sync` key under which a table row's stamps (its merge metadata) are stored. `row_key` is the row's
-/// encoded key.
+/// Returns the key in `sys.sync` for the stamps of one table row. Stamps record when and by which replica the row's
+/// values were written, so that offline sync can resolve conflicts. `row_key` is the row's encoded primary key.
 pub fn stamps_key(database: DatabaseId, table: &Collection, row_key: &[u8]) -> Vec<u8> {
     let epoch = table.properties.synced.as_ref().map_or(0, |own| own.epoch);
     Kind::Stamps.key(
@@ -110,8 +111,8 @@ pub fn stamps_key(database: DatabaseId, table: &Collection, row_key: &[u8]) -> V
     )
 }
 
-/// Returns the shard that stores the `sys.sync` row with this key. A table row's stamps (its merge metadata) are usually on
-/// the same shard as that row.
+/// Returns the shard that stores this key of `sys.sync`, the system table for offline sync. The merge metadata of a
+/// table row is placed by the hash of that row's key. All other entries are on the catalog's shard.
 pub fn shard_of(key: &[u8], seed: u64, shards: u16) -> ShardId {
     let stamps = Kind::parse(key).filter(|(kind, ..)| *kind == Kind::Stamps);
     // The row's key follows the epoch.
@@ -121,28 +122,29 @@ pub fn shard_of(key: &[u8], seed: u64, shards: u16) -> ShardId {
     }
 }
 
-/// A sync conflict. It records either a value that lost against another write, or a change to a subscribed table that the
-/// server refused.
+/// A record of a write that offline sync did not keep. Either a conflicting write won, or the server refused a change
+/// that a replica had made.
 #[derive(Serialize, Deserialize)]
 pub struct Conflict {
-    /// The primary key of the affected row, as JSON text. The field `value` is JSON text too.
+    /// The primary key of the row that had the sync conflict, as JSON text.
     pub key: String,
-    /// The position of the affected column. `None` if the conflict concerns a whole change.
+    /// The position in the table of the column whose value lost in the sync conflict. `None` if the conflict is about a
+    /// change to the row as a whole.
     pub column: Option<usize>,
     pub value: Option<String>,
     pub reason: String,
-    /// The id of the replica that made the write. Empty if the server made it.
+    /// The id of the replica whose write lost in the sync conflict. Empty if that write was made on the server.
     pub replica: String,
     pub role: u32,
-    /// Whether the losing value is exactly the value that `role` sent from its replica. A trigger or a schema change may
-    /// have altered the value since.
+    /// Whether the value that lost the sync conflict is exactly what the writing `role` uploaded, unchanged by triggers or
+    /// schema changes. A role that is subject to row policies may see a losing value only if it uploaded that value itself.
     pub is_pushed: bool,
     pub written_us: u64,
     pub detail: Option<String>,
 }
 
-/// Returns the positions of the columns that a subscribed table shares with the server. The replica computes the other
-/// columns itself.
+/// Returns the positions of the columns that offline sync transfers between a replica's table and the server. Generated
+/// columns and embeddings are left out unless they are in the primary key, because the replica computes them itself.
 pub fn shared_columns(table: &Collection) -> Vec<usize> {
     let is_embedded = |at: usize| {
         table
@@ -167,10 +169,10 @@ impl Snapshot {
 
 /// The address of a sync server, parsed from `http[s]://[user:password@ | token@]host[:port][/database]`.
 pub struct Endpoint {
-    /// The scheme, the host and the port.
+    /// The base URL of the sync server: `http[s]://host[:port]`.
     pub origin: String,
     pub database: Option<String>,
-    /// The value of the header `Authorization`.
+    /// The HTTP `Authorization` header for requests to the sync server. `None` if the server's URL has no credentials.
     pub authorization: Option<String>,
 }
 
@@ -186,7 +188,8 @@ fn percent_decoded(text: &str) -> Option<String> {
 }
 
 impl Endpoint {
-    /// Parses a connection string. Fails with 22023 if it is invalid. The error message does not quote the string.
+    /// Parses the URL of a sync server. Fails with 22023 if it is invalid. The error message leaves out the URL, because it
+    /// may contain a password.
     pub fn parse(connection: &Connection) -> Result<Endpoint> {
         Endpoint::read(&connection.0).ok_or_else(|| {
             Failure::new(SqlState::InvalidParameterValue, "invalid connection string").with_hint(

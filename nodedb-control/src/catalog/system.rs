@@ -46,7 +46,8 @@ pub const COLLECTIONS: CollectionId = CollectionId(1);
 pub const INDEXES: CollectionId = CollectionId(2);
 pub const STREAMS: CollectionId = CollectionId(3);
 pub const COUNTERS: CollectionId = CollectionId(4);
-/// The id of `sys.names`. Two transactions that create relations with the same name conflict on a row of this table.
+/// The id of the system table `sys.names`, which keeps relation names unique. If two transactions create relations with
+/// the same name, they write the same row of this table and so conflict.
 pub const NAMES: CollectionId = CollectionId(5);
 pub const SEQUENCES: CollectionId = CollectionId(6);
 /// The id of `sys.sequence_values`. It is written outside of transactions, so getting a sequence value never waits for a
@@ -60,7 +61,8 @@ pub const AUDIT: CollectionId = CollectionId(11);
 pub const STREAM_HISTORY: CollectionId = CollectionId(12);
 pub const CONSUMERS: CollectionId = CollectionId(13);
 pub const DEAD_LETTERS: CollectionId = CollectionId(14);
-/// The id of `sys.replies`, which keeps HTTP replies in case a client repeats its request.
+/// The id of the system table `sys.replies`. It stores HTTP responses, so that a client that retries a request can get
+/// the stored response.
 pub const REPLIES: CollectionId = CollectionId(16);
 pub const PARTITIONS: CollectionId = CollectionId(17);
 pub const GROUP_POSITIONS: CollectionId = CollectionId(18);
@@ -68,8 +70,8 @@ pub const SCHEDULE_RUNS: CollectionId = CollectionId(19);
 pub const STREAM_OPTIONS: CollectionId = CollectionId(20);
 pub const SYNC: CollectionId = CollectionId(24);
 
-/// Builds the key of a system table row that belongs to the object `of`, such as a partition of a topic. The key is `of *
-/// 2^32 + number`.
+/// Builds the primary key for a system table that has several numbered rows per object: `of * 2^32 + number`. For
+/// example, `of` is the id of a topic and `number` is one of its partitions.
 pub fn part_key(of: CollectionId, number: u32) -> Value {
     Value::Int8((i64::from(of.0) << 32) | i64::from(number))
 }

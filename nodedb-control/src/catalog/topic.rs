@@ -137,12 +137,13 @@ impl Topic {
     }
 }
 
-/// A row of `sys.partitions`. The retained offsets are `first..next`.
+/// The state of one partition of a topic, stored as a row of `sys.partitions`. The partition holds the messages with
+/// the offsets `first..next`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Partition {
     pub first: i64,
     pub next: i64,
-    /// The total size in bytes of the keys and values of the retained messages.
+    /// The total size in bytes of the keys and values of all messages that this topic partition currently stores.
     pub bytes: i64,
 }
 

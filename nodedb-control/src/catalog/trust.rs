@@ -9,8 +9,9 @@ use nodedb_types::{Failure, RelationName, Result, RoleId, SqlState};
 use super::Snapshot;
 
 impl Snapshot {
-    /// Fails with 42501 unless the session trusts the owners of these objects (see the setting `trusted_owners`).
-    /// Superusers and the session's own role are always trusted.
+    /// Checks that the session may use these tables, views or routines under the setting `trusted_owners`. Each object is
+    /// given as (owner, name). Fails with 42501 if an owner is not listed in the setting, unless it is a superuser or the
+    /// session's own role.
     pub fn check_trusted<'a>(
         &self,
         session: &SessionInfo,

@@ -43,13 +43,14 @@ pub fn with_type_names(
         .unwrap_or_else(|| text.to_owned())
 }
 
-/// Resolves a type name from a stored definition. `None` unless the name has a schema.
+/// Converts a type name of the form `schema.name`, as found in SQL text that the catalog stores, to a `RelationName`.
+/// Returns `None` for an unqualified name: no search path is applied.
 pub fn stored_name(written: &ObjectName) -> Option<RelationName> {
     let (schema, name) = relation(written).ok()?;
     Some(RelationName::new(&schema?, name))
 }
 
-/// Qualifies the names of user-defined types in the text of an expression with their schemas.
+/// Schema-qualifies the user-defined types in an expression's text. For example, `x::mood` becomes `x::public.mood`.
 pub fn qualified(catalog: &Snapshot, expression: &str) -> String {
     if catalog.all_types().next().is_none() {
         return expression.to_owned();
@@ -63,8 +64,8 @@ pub fn qualified(catalog: &Snapshot, expression: &str) -> String {
     })
 }
 
-/// Qualifies the names of user-defined types in a parsed expression with their schemas. An expression that needs no change
-/// keeps its source positions.
+/// Adds the schema to each name of a user-defined type in an expression: `x::mood` becomes `x::public.mood`. If there
+/// is nothing to add, it returns the original expression, whose nodes keep their positions in the SQL text.
 pub fn with_schemas(catalog: &Snapshot, expression: Expr) -> Result<Expr> {
     let text = stored_expression(&expression)?;
     match qualified(catalog, &text) {
@@ -73,7 +74,7 @@ pub fn with_schemas(catalog: &Snapshot, expression: Expr) -> Result<Expr> {
     }
 }
 
-/// Qualifies the names of user-defined types with their schemas in a table's defaults, generated columns and checks.
+/// Schema-qualifies the user-defined types in a table's defaults, generated columns and checks.
 pub fn qualify_table(catalog: &Snapshot, table: &mut Collection) {
     for column in &mut table.columns {
         if column.is_hidden && column.is_generated && !column.name.is_empty() {
@@ -86,7 +87,7 @@ pub fn qualify_table(catalog: &Snapshot, table: &mut Collection) {
     }
 }
 
-/// Returns the ids of the user-defined types that the stored text of an expression or a query names.
+/// Returns the ids of the user-defined types in `text`, which is a stored expression or query.
 pub fn named(catalog: &Snapshot, text: &str, is_query: bool) -> Vec<CollectionId> {
     let mut found = Vec::new();
     if text.contains('.') {

@@ -15,7 +15,7 @@ use super::object::{Kind, Object};
 #[derive(Clone, PartialEq, Debug)]
 pub struct Webhook {
     pub id: CollectionId,
-    /// The webhook's name, in the form of a catalog key. See [`Webhook::key`].
+    /// The webhook's name. [`Webhook::key`] wraps it in a `RelationName`, the type by which the catalog looks up objects.
     pub name: RelationName,
     pub source: Source,
     pub url: String,
@@ -60,9 +60,10 @@ impl fmt::Debug for Secret {
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Options {
-    /// The maximum number of events in one request.
+    /// The maximum number of events that a webhook sends in one HTTP request.
     pub batch_size: u32,
-    /// The maximum number of attempts to send a batch. If they all fail, the batch's events become dead letters.
+    /// The maximum number of times that a webhook tries to send one batch of events. If all attempts fail, the events are
+    /// stored as undeliverable (dead letters).
     pub max_attempts: u32,
     /// The timeout in milliseconds for a whole request, including the time to connect.
     pub timeout_ms: u32,

@@ -46,7 +46,8 @@ fn check_permitted(ddl: &DdlContext, role: &Role) -> Result<()> {
     }
 }
 
-/// Creates an access token for a role, and returns its text. The text is not stored anywhere.
+/// Creates an access token for a role, and returns the secret that clients log in with. Only a hash is stored, so the
+/// secret cannot be retrieved later.
 pub async fn create(
     ddl: &DdlContext,
     name: String,

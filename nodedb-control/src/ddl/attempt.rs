@@ -139,8 +139,9 @@ fn published(context: &StatementContext) -> Snapshot {
     }
 }
 
-/// Runs the schema change `task` as the statement `command`. It retries if another transaction has changed a definition
-/// that the task read. Fails with 40001 after [`SCHEMA_CHANGE_ATTEMPTS_MAX`] attempts.
+/// Runs `task`, which carries out one DDL statement. `command` identifies that statement within its transaction. The
+/// task is retried if another transaction has changed a definition that it read. Fails with 40001 after
+/// [`SCHEMA_CHANGE_ATTEMPTS_MAX`] attempts.
 pub async fn run<T>(
     mut context: StatementContext,
     mut command: Command,

@@ -270,7 +270,8 @@ impl DdlContext {
         now.ok_or_else(|| self.outdated())
     }
 
-    /// Locks the table of this name, and returns its definition. `may` checks the role's rights.
+    /// Locks the named table for a schema change, and returns its definition. The callback `may` must return an error if
+    /// the current role is not allowed to make the change.
     pub async fn table(
         &self,
         name: &RelationName,

@@ -28,7 +28,7 @@ const ROWS_AT_A_TIME: usize = 1024;
 /// The point from which a new consumer receives events.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Start {
-    /// The consumer starts with the transactions that commit after the one that creates it.
+    /// The consumer receives only transactions that commit after its own creation has committed.
     AfterCommit,
     /// The consumer starts with the transaction that creates it. It receives all writes of that transaction, including
     /// those from before the consumer was created.
@@ -98,8 +98,8 @@ pub async fn set_position(ddl: &DdlContext, id: CollectionId, to: Position) -> R
     ddl.write(system::CONSUMERS, vec![row]).await.map(drop)
 }
 
-/// Deletes the rows, feeds and dead letters of the consumers that a statement has dropped. `before` is the catalog at the
-/// start of the statement.
+/// Cleans up after the event consumers that a statement has dropped. It deletes their stored state, their hidden change
+/// streams and their failed events (dead letters). `before` is the catalog at the start of the statement.
 pub async fn forget_dropped(ddl: &DdlContext, before: &Snapshot) -> Result<()> {
     let mut gone = consumer::all(before);
     if gone.is_empty() {
@@ -137,9 +137,9 @@ pub async fn forget_dropped(ddl: &DdlContext, before: &Snapshot) -> Result<()> {
     Ok(())
 }
 
-/// Pauses each consumer that the statement has given a new owner, and returns a notice for each. Otherwise the previous
-/// owner's code would at once run with the new owner's privileges (S2). Consumer groups, and consumers that a superuser
-/// owned, are not paused.
+/// Pauses the consumers whose owner the statement has changed, and returns a notice for each. This keeps the old
+/// owner's code from running with the new owner's privileges (S2). It skips consumer groups, and consumers whose old
+/// owner was a superuser.
 pub async fn pause_reassigned(ddl: &DdlContext, before: &Snapshot) -> Result<Vec<Failure>> {
     let mut owners = BTreeMap::new();
     owners.extend(consumer::all(before).iter().map(|old| (old.id, old.owner)));

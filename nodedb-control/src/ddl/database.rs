@@ -30,7 +30,8 @@ use crate::persist::store;
 /// The pause between two looks whether the sessions of a database have ended, nanoseconds.
 const LOOK_AGAIN_NS: u64 = 5_000_000;
 
-/// Runs `CREATE`, `ALTER` or `DROP DATABASE`. For `CREATE` and `DROP`, `ddl` must be a context in the named database.
+/// Runs `CREATE`, `ALTER` or `DROP DATABASE`. For `CREATE` and `DROP`, `ddl` must use the catalog of the database that
+/// is being created or dropped, not that of the session's database.
 pub async fn run(
     ddl: &DdlContext,
     statement: DatabaseStatement,

@@ -82,7 +82,8 @@ impl DdlContext {
         }
     }
 
-    /// Fails with 42501 unless the role owns a relation or its schema.
+    /// Checks that the current role may drop the relation `name`. Fails with 42501 unless the role owns the relation or the
+    /// schema that contains it.
     pub fn may_drop(&self, name: &RelationName) -> Result<()> {
         let schema = self.catalog().schema(name.schema());
         match schema.is_some_and(|schema| schema.access.is_owned_by(&self.who())) {

@@ -50,8 +50,9 @@ pub(super) fn charge_pending(ddl: &DdlContext) -> Result<()> {
     (ddl.command.transaction.schema).charge(|| ddl.context.account(), bytes)
 }
 
-/// Checks the size limits for definitions after a statement has made all of its changes. `before` is the catalog at the
-/// start of the statement. `is_loading` is true while a superuser loads a dump.
+/// Checks that the definitions that a DDL statement has added or changed fit the catalog's memory limits. Call it at
+/// the end of the statement. `before` is the catalog at its start. `is_loading` is true while a superuser loads a dump,
+/// and turns off the size limit for single definitions.
 pub async fn check_statement(
     ddl: &DdlContext,
     before: &Arc<Snapshot>,

@@ -105,7 +105,8 @@ async fn insert(ddl: &DdlContext, mut sequences: Vec<Sequence>, stop: &mut Stop)
     Ok(())
 }
 
-/// Creates the sequences that new columns own, and locks the sequences that the collection's defaults call.
+/// Creates the sequences for new columns, such as `serial` columns. Also locks the sequences used in the collection's
+/// column defaults.
 pub async fn make_owned(
     ddl: &DdlContext,
     collection: &Collection,

@@ -51,8 +51,8 @@ impl Stop {
         }
     }
 
-    /// Counts one step of a loop. Every few steps it yields, and fails if the schema change was cancelled. So a change that
-    /// never waits for a lock does not monopolize its worker (P5).
+    /// Call this once per iteration of a long loop in a schema change. Every few calls it yields to the worker's other
+    /// tasks, so that the loop does not starve them (P5). It then also fails if the schema change was cancelled.
     pub async fn step(&mut self) -> Result<()> {
         self.steps = (self.steps + 1) % STEPS_PER_YIELD;
         if self.steps > 0 {

@@ -16,7 +16,8 @@ use crate::node::Worker;
 use crate::persist::cores::{emit_step, everywhere};
 use crate::persist::store;
 
-/// Whether change events have the same columns under the old and the new definition of a collection.
+/// Whether two definitions of a table have the same column names, types and positions, so that its change stream events
+/// have the same layout under both.
 pub fn has_same_columns(old: &Collection, new: &Collection) -> bool {
     fn shown(table: &Collection) -> impl Iterator<Item = (usize, &str, DataType)> {
         let columns = table.kept().map(|at| (at, &table.columns[at]));

@@ -42,10 +42,11 @@ pub fn unexpected(frame: &Frame) -> Failure {
 /// A core's reply to the prepare request of a two-phase commit.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Vote {
-    /// The core has prepared the transaction and waits for the commit decision. It has logged the transaction in chunks
-    /// with these ids, and the decision applies to the chunks too.
+    /// The core has prepared the transaction and waits for the commit decision. The list has extra transaction ids that
+    /// must commit together with it: a bulk load logs its rows in chunks, each under its own id.
     Ready(Vec<TxnId>),
-    /// The core was the last participant to be asked, and has committed at this timestamp.
+    /// The core has committed the transaction at this timestamp. In two-phase commit, the core that is asked last can
+    /// commit at once, because all other cores have prepared.
     Committed(CommitTs),
 }
 
@@ -66,11 +67,10 @@ impl Gathered {
         self.readers.len()
     }
 
-    /// Reads all reply streams to their end, and passes each data frame to `take` with the index of its stream. A failure
-    /// stops the work on all cores.
+    /// Reads the replies of all cores to their end. `take` gets the index of the reply stream and each data frame.
     ///
-    /// If row values cause the error, the call first waits for the lower-numbered cores to finish. So the reported error
-    /// does not depend on timing.
+    /// If a core fails, the other requests are cancelled. For a data error, such as a division by zero, it first waits for
+    /// the lower-numbered cores and returns the error of the lowest one. So the reported error does not depend on timing.
     pub async fn drain(mut self, mut take: impl FnMut(usize, Frame) -> Result<()>) -> Result<()> {
         let mut failed = None;
         poll_fn(|cx| {
@@ -197,7 +197,7 @@ impl Dispatcher {
         all
     }
 
-    /// Reads the reply to a write: the returned rows, and the number of rows changed.
+    /// Reads a core's reply to a write request. Returns the rows for `RETURNING` and the number of rows changed.
     pub async fn written(&self, reader: ReplyReader) -> Result<(Vec<RecordBatch>, u64)> {
         let (mut batches, mut rows) = (Vec::new(), 0);
         self.drain(reader, |frame| match frame {
@@ -215,7 +215,7 @@ impl Dispatcher {
         Ok((batches, rows))
     }
 
-    /// Reads a reply that holds the results of key operations.
+    /// Reads a reply that holds the results of key operations, such as Redis commands.
     pub async fn answers(&self, reader: ReplyReader) -> Result<Vec<Box<[u8]>>> {
         self.one(reader, |frame| match frame {
             Frame::Answers(answers) => Ok(answers),

@@ -86,8 +86,8 @@ impl Streams {
 }
 
 impl Dispatcher {
-    /// Creates a dispatcher, taking the request rings out of `ends`. The parts that receive replies and other messages from
-    /// the cores stay with the caller.
+    /// Creates the dispatcher of one worker. `ends` holds the worker's ends of the rings to and from the cores. Only the
+    /// request rings are moved out of it, so the caller must still receive what the cores send.
     pub fn of_ends(
         ends: &mut WorkerEnds,
         streams_max: usize,
@@ -122,8 +122,8 @@ impl Dispatcher {
         Dispatcher(inner)
     }
 
-    /// Sets the processor on which each core is woken when a request goes to all cores. The call has no effect unless
-    /// `processors` has exactly one entry per core.
+    /// Assigns a CPU to each core thread. A request to all cores then wakes each thread on its own CPU. Does nothing
+    /// unless `processors` has exactly one entry per core.
     pub fn spread_over(&self, processors: Vec<usize>) {
         if processors.len() == self.0.channels.len() {
             // The first call counts.
@@ -131,8 +131,9 @@ impl Dispatcher {
         }
     }
 
-    /// Wakes sleeping cores early, because a request to all cores is expected. It skips the core that is assigned to the
-    /// current processor. An idle processor takes 20 to 50 µs to wake, about as long as it takes to read and plan a query.
+    /// Wakes the sleeping data-plane threads ahead of a query, so that they are ready when its requests arrive. An idle CPU
+    /// takes 20 to 50 µs to wake, about as long as it takes to read and plan a query. The thread assigned to the caller's
+    /// own CPU is skipped, since that CPU is not idle.
     pub fn wake_ahead(&self) {
         let Some(processors) = self.0.processors.get() else {
             return;
@@ -282,8 +283,8 @@ impl Dispatcher {
         Gathered::new(readers)
     }
 
-    /// Wakes the senders that wait for space in a request ring or for a free reply stream. The worker's reply pump calls it
-    /// after waking the readers of new replies.
+    /// Wakes the tasks that wait to send a request to a core, because its ring was full or all reply streams were in use.
+    /// The worker calls this after it has processed new replies from the cores, since there may be room again.
     pub fn on_news(&self) {
         self.0.news.set(self.0.news.get() + 1);
         for waker in self.0.waiting.take() {

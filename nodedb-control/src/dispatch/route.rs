@@ -50,16 +50,18 @@ pub enum Pace {
     /// All cores run their parts of the statement at once. Two statements that lock rows in this way can deadlock, because
     /// each may get its locks first on a different core.
     Parallel,
-    /// The parts run one after another, in core order. Two statements that both do this cannot deadlock across cores.
+    /// The statement runs on one core at a time, in ascending order of core id. Two such statements take their row locks in
+    /// the same order of cores, so they cannot deadlock across cores.
     CoreByCore,
 }
 
 impl Pace {
-    /// The row limit for running a statement one core at a time. If a statement changes or locks more existing rows than
-    /// this, the cores work in parallel.
+    /// A statement that changes or locks at most this many existing rows visits the cores one after another, which avoids
+    /// deadlocks across cores. A larger statement runs on all cores in parallel.
     pub const CORE_BY_CORE_ROWS_MAX: usize = 1000;
 
-    /// Chooses between parallel and core-by-core execution for a statement that may wait for locks on `rows` rows.
+    /// Chooses whether a statement that locks `rows` rows visits the cores one after another or in parallel. A small
+    /// statement visits them one after another, which avoids deadlocks across cores.
     pub fn for_locking(rows: usize) -> Pace {
         match rows <= threshold(Pace::CORE_BY_CORE_ROWS_MAX, 1) {
             true => Pace::CoreByCore,
@@ -91,7 +93,8 @@ impl Dispatcher {
         self.send(self.core_of(shard), statement, op)
     }
 
-    /// Like [`Dispatcher::send_to`], but returns the operation instead of waiting.
+    /// Sends a request to the core that owns `shard`, without waiting. Returns `Err(op)` if the core's ring is full or too
+    /// many reply streams are open. [`Dispatcher::send_to`] waits in these cases.
     // The operation is returned on a rare path, so its size does not matter.
     #[allow(clippy::result_large_err)]
     pub fn try_send_to(

@@ -8,12 +8,12 @@ use nodedb_types::{Result, Value};
 
 use crate::node::Worker;
 
-/// The size in bytes from which a message or a statement's parameters are processed on another thread instead of the
-/// worker. A worker handles this many bytes in about 0.1 ms.
+/// Client messages and statement parameters of at least this many bytes are processed on another thread, so that they
+/// do not stall the worker thread. Processing this much data takes about 0.1 ms.
 pub const BYTES: usize = 32 << 10;
 
-/// Whether these parameters are so large that they should be applied to the statement on another thread instead of the
-/// worker.
+/// Whether a statement's parameter values (`$1`, `$2`, …) take so many bytes that processing them would stall the
+/// worker thread. The caller should then process them on another thread.
 pub fn is_large(parameters: &[Value]) -> bool {
     let mut bytes = std::mem::size_of_val(parameters);
     parameters.iter().any(|value| {

@@ -55,7 +55,8 @@ pub struct Computer {
 }
 
 impl StatementContext {
-    /// Creates a memory account that counts against the memory share of the statement's role.
+    /// Creates a memory account, which tracks the bytes that a part of this statement holds. The bytes count against the
+    /// memory limit of the role that runs the statement.
     pub fn account(&self) -> Arc<MemoryAccount> {
         self.deadline.account(&self.worker.node)
     }
@@ -73,11 +74,9 @@ impl Computer {
         Computer { worker, deadline }
     }
 
-    /// Tries to run `work` on the worker. Returns `None` if `cost` rules that out or if the work takes too long. The caller
-    /// must then [`offload`] the work.
-    ///
-    /// Many short steps add up. So this yields to the worker's other tasks once the steps together have used up a time
-    /// slice.
+    /// Tries to run the computation `work` on this worker thread. Returns `None` if it took too long and was abandoned, or
+    /// if `cost` says that it might be slow and has side effects. The caller must then [`offload`] it to another thread.
+    /// May yield to the worker's other tasks, so that a series of calls does not starve them.
     pub async fn attempt<T>(
         &self,
         cost: Cost,
@@ -99,7 +98,9 @@ impl Computer {
         done
     }
 
-    /// Like [`Computer::run`] for work that borrows its input. `owned` makes a copy of the work for another thread.
+    /// Like [`Computer::run`], but avoids copying the input of a short computation. `work` may borrow its input, and is
+    /// tried on this worker thread. Only if the computation must move to another thread is `owned` called, to build an
+    /// equivalent closure that owns its input.
     pub async fn run_or<T: Send + 'static, W: FnOnce() -> Result<T> + Send + 'static>(
         &self,
         cost: Cost,
@@ -112,7 +113,7 @@ impl Computer {
         }
     }
 
-    /// Whether a trigger fires for these rows: it has no `WHEN` condition, or the condition is true.
+    /// Whether a trigger's `WHEN` condition is true for the `OLD` and `NEW` rows. Also true if it has no such condition.
     pub async fn fires(
         &self,
         trigger: &PlannedTrigger,
@@ -129,8 +130,9 @@ impl Computer {
         self.run_or(cost, || trigger.applies(old, new), owned).await
     }
 
-    /// Runs `work` on the worker, or on another thread if it is long. `work` may be called twice, unless `cost` says that
-    /// it has side effects.
+    /// Runs the computation `work` without blocking the worker thread for long. If `cost` allows, `work` is first tried on
+    /// this thread. If it takes too long, it starts over on another thread, so it can be called twice. Work that `cost`
+    /// marks as having side effects is called only once.
     pub async fn run<T: Send + 'static>(
         &self,
         cost: Cost,

@@ -29,8 +29,8 @@ use crate::transaction::StatementContext;
 /// A batch, and a row in it.
 type Position = (usize, usize);
 
-/// Starts the query of a `COPY … TO` like [`read::start`], but sorts the rows of a single table by key if memory allows.
-/// `columns` are the result columns.
+/// Starts the query of a `COPY … TO`, whose result has these `columns`. An export of one table is sorted by primary
+/// key, so that the same data gives the same dump. If the sort does not fit in memory, the rows are sent unsorted.
 pub async fn start(
     context: StatementContext,
     plan: Plan,

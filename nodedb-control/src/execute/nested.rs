@@ -63,7 +63,8 @@ pub struct RunAs {
 }
 
 impl RunAs {
-    /// Runs nested statements as the role of the enclosing statement.
+    /// Returns a `RunAs` for the role that runs the current statement. Internal statements that are run through it have
+    /// that role's privileges.
     pub fn role_of(context: &StatementContext) -> RunAs {
         RunAs {
             role: context.info.role,
@@ -73,7 +74,8 @@ impl RunAs {
         }
     }
 
-    /// Runs nested statements as `role`, with access to all rows of a table that the enclosing statement has locked.
+    /// Returns a `RunAs` that runs internal statements as `role`, with access to all rows of `table`. The statement that
+    /// starts them must have locked the table.
     pub fn role_with(role: RoleId, table: &RelationName) -> RunAs {
         RunAs {
             role,
@@ -83,8 +85,8 @@ impl RunAs {
         }
     }
 
-    /// Runs nested statements as the owner of a table, with access to all of its rows. PostgreSQL enforces foreign keys in
-    /// this way.
+    /// Returns a `RunAs` that runs internal statements as the owner of `table`, with access to all of its rows. PostgreSQL
+    /// uses the same privileges for foreign key checks.
     pub fn owner_of(table: &Collection) -> RunAs {
         RunAs {
             role: table.access.owner,
@@ -154,7 +156,8 @@ impl RunAs {
         writer.run(&nested, first, again).await
     }
 
-    /// Plans a nested statement, and updates `context` so that the plan can run in it.
+    /// Plans an internal statement, such as a constraint check, with the privileges of this `RunAs`. It also prepares
+    /// `context` for the plan, so the caller must run the plan with the same `context`.
     pub fn plan(
         &self,
         context: &mut StatementContext,
@@ -287,8 +290,8 @@ impl RunAs {
         bound.instantiate(parameters, &environment)
     }
 
-    /// Builds the environment in which a nested statement's expressions are evaluated. If `calls_sequences` is set, it also
-    /// stores the state of the sequence calls in `context`.
+    /// Builds the environment for evaluating a nested statement's expressions. Set `calls_sequences` if the statement
+    /// calls functions such as `nextval`. Those calls are then tracked in `context`.
     pub fn environment(
         &self,
         catalog: Arc<Snapshot>,

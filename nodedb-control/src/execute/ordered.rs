@@ -28,7 +28,7 @@ impl Ordered {
         }
     }
 
-    /// Returns the next rows in merged order, or an empty list at the end.
+    /// Merges the sorted replies of the cores, and returns the next rows in sort order. Returns an empty list at the end.
     pub async fn next(&mut self) -> Result<Vec<RecordBatch>> {
         let mut at = 0;
         while at < self.cores.len() {

@@ -20,8 +20,8 @@ use crate::transaction::StatementContext;
 
 pub type Rows = LocalBoxStream<'static, Result<RecordBatch>>;
 
-/// Starts a query, and returns once its first rows are ready. So if the plan is stale, the caller learns it in time to plan
-/// again. The returned rows keep their snapshot alive.
+/// Starts a query and waits for its first rows. Because it waits, a plan that a schema change has outdated fails in
+/// this call, and the caller can still plan again. The returned `Rows` holds the query's MVCC snapshot.
 pub async fn start(context: StatementContext, plan: Plan) -> Result<Rows> {
     let deadline = context.deadline.clone();
     deadline.guard(begin(context, plan)).await?
@@ -124,8 +124,9 @@ pub async fn ask_keys(
     readers
 }
 
-/// Adds the inputs that a query's ranking needs at run time. A text ranking gets the full-text statistics of all cores, so
-/// that scores do not depend on where rows are stored. A vector ranking gets the effort to spend on the index search.
+/// Completes a search query with the data that its ranking needs at run time. A full-text search gets the term
+/// statistics of all cores, so that scores do not depend on where rows are stored. A vector search gets the setting for
+/// how much of the index to search.
 pub async fn with_statistics(
     context: &StatementContext,
     statement: &Arc<Statement>,

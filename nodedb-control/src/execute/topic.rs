@@ -52,8 +52,8 @@ pub async fn partitions(worker: &Worker, topic: &Collection) -> Result<Vec<Parti
     partitions_at(worker, &worker.system_statement(snapshot.snapshot()), topic).await
 }
 
-/// Reads the range of retained offsets for each partition of a topic, as `statement` sees them. The result is empty at a
-/// snapshot from before the topic was created.
+/// Reads the range of message offsets that each partition of a topic retains, at the MVCC snapshot of `statement`.
+/// Returns an empty list if that snapshot is older than the topic.
 pub async fn partitions_at(
     worker: &Worker,
     statement: &Arc<Statement>,
@@ -83,7 +83,8 @@ pub async fn read(
     read_at(worker, &statement, topic, (partition, retained), offsets).await
 }
 
-/// Fails with 55000 if retention has deleted the message with this offset.
+/// Fails with 55000 if retention has deleted the topic's message at `offset` in `partition`. `retained` is the range of
+/// offsets that this partition still holds.
 pub fn check_retained(
     topic: &Collection,
     (partition, retained): (u16, &Partition),
@@ -103,8 +104,9 @@ pub fn check_retained(
     ))
 }
 
-/// Reads a topic partition's messages from the start of `offsets`, up to a total size of about [`GROUP_BATCH_BYTES`].
-/// `retained` is the partition's range of retained offsets, and must have been read at the snapshot of `statement`.
+/// Reads the messages in the range `offsets` from one partition of a topic. It stops early once it has read about
+/// [`GROUP_BATCH_BYTES`] bytes. `retained` says which offsets the partition holds. The caller must have read it at the
+/// same MVCC snapshot, that of `statement`.
 pub async fn read_at(
     worker: &Worker,
     statement: &Arc<Statement>,
@@ -130,7 +132,7 @@ pub async fn read_at(
     Ok(messages)
 }
 
-/// The shard and the key of a message's row.
+/// Returns the shard and the encoded key of the row that stores a topic's message at `offset` in `partition`.
 pub fn row_key(
     worker: &Worker,
     topic: &Collection,

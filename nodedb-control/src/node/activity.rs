@@ -37,7 +37,7 @@ pub struct Origin {
     pub client: Option<SocketAddr>,
     /// The TLS parameters of the connection. `None` if it is not encrypted.
     pub encryption: Option<Encryption>,
-    /// The database that the client asked for, if it differs from the worker's database.
+    /// The database that the client asked to connect to. `None` means the database of the `Worker` that opens the session.
     pub database: Option<DatabaseId>,
 }
 
@@ -88,7 +88,8 @@ pub struct Activity {
     present: Mutex<Present>,
 }
 
-/// The part of a session's activity that changes with every statement.
+/// What a session is doing right now: the text of its statement, whether it is running, and whose row locks it waits
+/// for.
 #[derive(Clone, Default)]
 pub struct Present {
     pub application: Arc<str>,
@@ -270,7 +271,7 @@ fn is_of_server(code: SqlState) -> bool {
     ["53", "58", "XX"].contains(&&code.code()[..2])
 }
 
-/// Truncates a text to the maximum length that is shown or logged.
+/// Truncates text, such as a statement's SQL, to at most `SHOWN_BYTES_MAX` bytes for display or logging.
 pub fn cut(text: &str) -> &str {
     &text[..text.floor_char_boundary(SHOWN_BYTES_MAX)]
 }

@@ -9,17 +9,17 @@ use nodedb_bridge::key_operation::PlacedOperation;
 use nodedb_types::{ActorId, CollectionId, Result};
 use tokio::sync::Notify;
 
-/// The tables that a batch of key operations works on.
+/// The tables used by a batch of key operations, such as Redis commands.
 #[derive(Clone, Debug)]
 pub struct OperationTables {
     pub collections: Arc<[CollectionId]>,
-    /// Whether the key operations reply before their writes are durable. This is ignored if the operations involve several
-    /// cores.
+    /// Whether the batch of key operations (such as Redis commands) is acknowledged before its writes are durable. It has
+    /// no effect on a batch that involves several cores.
     pub is_lazy: bool,
 }
 
-/// The result of a key operation in a batch. `None` means that the operation had no effect, and must be sent again
-/// separately.
+/// The encoded reply or the error for one key operation (such as a Redis command) in a batch. `None` means that the
+/// operation was not applied, and the caller must run it again outside the batch.
 pub type Outcome = Option<Result<Box<[u8]>>>;
 
 /// A batch takes no more clients from so many operations on, or from so many bytes of their requests.
@@ -27,7 +27,8 @@ const OPERATIONS_MAX: usize = 512;
 
 const BYTES_MAX: usize = 128 << 10;
 
-/// The batches of key operations that a worker is collecting or has sent.
+/// The key operations, such as Redis commands, that one worker groups into batches for the cores. It holds the batches
+/// that are still being filled and those already sent.
 #[derive(Default)]
 pub struct Batches {
     pub(crate) open: RefCell<Vec<Rc<Batch>>>,

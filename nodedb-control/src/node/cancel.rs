@@ -143,10 +143,10 @@ pub struct Deadline {
     /// The time at which the statement times out, in nanoseconds of the monotonic clock.
     pub deadline_ns: Option<u64>,
     pub runtime: Rc<dyn Runtime>,
-    /// The memory pool that the statement draws on, normally its role's share. A query that the client can pause, as in a
-    /// cursor, gets only a part of that share. `None` means that the memory is charged to the node itself.
+    /// The pool that the statement's memory is charged to. Normally it is the pool of the statement's role. A query that
+    /// the client can pause, such as a cursor, may use only part of that pool. `None` means the node-wide pool.
     pub pool: Option<Arc<MemoryPool>>,
-    /// The statement's span, if it is traced.
+    /// The tracing span of the statement, which is the parent of the spans of its steps. `None` if it is not traced.
     pub trace: Option<Arc<Parent>>,
 }
 
@@ -156,8 +156,7 @@ impl Deadline {
         node.account_in(self.pool.as_ref().unwrap_or(&node.memory))
     }
 
-    /// Returns the party that is charged for the statement's use of shared resources, such as its login role. Each party
-    /// gets a fair share.
+    /// Returns whose fair share of memory and threads the statement uses. Normally that is the role that logged in.
     pub fn claimant(&self) -> Claimant {
         (self.pool.as_ref()).map_or(Claimant::Superuser, |pool| pool.claimant())
     }

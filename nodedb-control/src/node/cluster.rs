@@ -14,7 +14,7 @@ use super::recall_table::{batch_of, columns_of};
 
 /// The interface through which sessions reach the Raft thread. The server provides it.
 pub trait Raft: Send + Sync {
-    /// The number of this node.
+    /// The id of this node within the cluster.
     fn id(&self) -> u64;
     /// The current Raft term. Each election increases it.
     fn term(&self) -> u64;
@@ -23,16 +23,17 @@ pub trait Raft: Send + Sync {
     fn closed(&self) -> CommitTs;
     /// An upper bound for the timestamps of all Raft entries that were committed since this node started.
     fn ceiling(&self) -> CommitTs;
-    /// Waits until this follower has applied all commits that were acknowledged before the call. Returns a closed
-    /// timestamp, up to which the follower has applied everything, that includes these commits. Fails with 57P03 after a
-    /// timeout of some seconds.
+    /// Waits until this follower has applied every commit acknowledged before the call.
+    ///
+    /// Returns a timestamp that is safe to read at and includes those commits. Fails with 57P03 after a timeout of some
+    /// seconds.
     fn read_point(&self) -> BoxFuture<'_, Result<CommitTs>>;
     /// Compares the rows on every node with those on this node, the leader, and returns the differences.
     fn check(&self) -> BoxFuture<'_, Result<Vec<Difference>>>;
 }
 
-/// Whether a control plane follows or leads in its cluster. The role never changes back from leader to follower: a node
-/// that loses the leadership starts a new control plane.
+/// Whether this node is a follower, is becoming the leader, or is the leader of its cluster. The value only advances in
+/// that order. A leader that loses its leadership restarts its control plane, which begins again as a follower.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Role {
     /// The node is a follower. It relays its clients to the leader, and serves only sessions that ask for follower reads.
@@ -42,17 +43,18 @@ pub enum Role {
     Leading,
 }
 
-/// The owner of a catalog row: a database, or another catalog row.
+/// What a row of a system table belongs to: directly to a database, or to another such row. For example, the row that
+/// defines an index belongs to the row that defines its table.
 #[derive(Clone, Copy, Debug)]
 pub enum RowOwner {
     Database(DatabaseId),
-    /// The owner is the row with this key in this system collection. For example, a table's row owns the rows of its
-    /// indexes.
+    /// The catalog row belongs to another catalog row, given as (system table id, primary key). For example, the row that
+    /// defines an index belongs to the row that defines its table.
     Row(CollectionId, i64),
 }
 
-/// An overview of the catalog's rows. It maps a system collection and a key to the row's commit timestamp and the row's
-/// owner.
+/// The metadata with which a follower detects changes to the catalog. For each row of the system tables, it maps
+/// (system table id, primary key) to (commit timestamp, the database or row that it belongs to).
 pub type CatalogRows = BTreeMap<(CollectionId, i64), (i64, RowOwner)>;
 
 /// The control plane's cluster state. It exists only on a node that belongs to a cluster.
@@ -60,10 +62,11 @@ pub struct Cluster {
     pub raft: Box<dyn Raft>,
     pub replica: Arc<Replica>,
     role: watch::Sender<Role>,
-    /// The snapshot at which a follower last read the catalog. Only the holder of this lock may advance the follower's
-    /// clock.
+    /// The timestamp at which this follower last loaded the catalog from the system tables, or `None` before the first
+    /// load. The mutex must also be held to advance the follower's commit clock.
     pub catalog_read_at: futures::lock::Mutex<Option<CommitTs>>,
-    /// The catalog's rows as of `catalog_read_at`. Lock `catalog_read_at` before this mutex.
+    /// The keys and commit timestamps of the system table rows, from when this follower last loaded the catalog. They are
+    /// used to detect what has changed since. Lock `catalog_read_at` before this mutex.
     pub catalog_rows: futures::lock::Mutex<CatalogRows>,
 }
 

@@ -38,22 +38,25 @@ pub enum State {
 pub struct Progress {
     pub state: State,
     pub is_paused: bool,
-    /// Whether the consumer is held back because the node was restored from a backup. Only [`Consumers::list`] sets this.
+    /// Whether the consumer is waiting to be resumed after the node was restored from a backup. The field is filled in only
+    /// in the results of [`Consumers::list`].
     pub is_held: bool,
     pub is_dropped: bool,
-    /// The snapshot at which the consumer's stored row was last read.
+    /// The snapshot timestamp at which this progress was last refreshed from `sys.consumers`. Reads can finish out of
+    /// order, so a read with an older timestamp is ignored.
     pub read_at: CommitTs,
     pub position: Position,
-    /// The consumer reached `position` using this version of the catalog or a newer one.
+    /// The consumer was using this version of the catalog, or a newer one, when it had processed the events up to
+    /// `position`. It tells whether the consumer has picked up a schema change.
     pub catalog_version: u64,
-    /// The commit timestamp stored in the consumer's row. It lags behind `position` while there are no events for the
-    /// consumer.
+    /// The consumer's read position as last saved in `sys.consumers`, as a commit timestamp. While there are no events to
+    /// process, the in-memory `position` advances without always being saved, so this can be older.
     pub saved: CommitTs,
     pub events: u64,
     pub failures: u64,
     pub dead_letters: u32,
-    /// The number of source changes that an incremental view ignored because their time bucket was frozen (older than the
-    /// source's retention).
+    /// The number of changes in the source table that an incremental view ignored because they came too late. The view
+    /// stops updating a time bucket once the bucket is older than the source table's retention period.
     pub dropped: u64,
     /// The consumer's most recent failure. A later success does not clear it.
     pub error: Option<Failure>,
@@ -71,7 +74,8 @@ impl Progress {
         }
     }
 
-    /// Returns the age of the consumer's position in seconds, or 0 if it is idle. `None` if it has no position yet.
+    /// Returns how many seconds the consumer is behind: the time from the last commit that it has processed until `now_ms`.
+    /// Returns 0 if it is idle and waiting for new events, and `None` if it has no read position yet.
     pub fn lag_seconds(&self, now_ms: u64) -> Option<f64> {
         match self.position.commit_ts {
             _ if self.state == State::Waiting && !self.is_paused && !self.is_held => Some(0.0),
@@ -120,7 +124,8 @@ impl Status {
         self.wake.send_modify(|_| {});
     }
 
-    /// Makes the consumer's task read its stored row again, without waiting for a backoff to end.
+    /// Tells the consumer's task that its stored state has changed, so that the task reloads it. This also wakes a task
+    /// that is waiting to retry after a failure.
     pub fn altered(&self) {
         self.wake.send_modify(|changes| *changes += 1);
     }
@@ -129,11 +134,11 @@ impl Status {
         self.wake.subscribe()
     }
 
-    /// Waits until the consumer has applied all commits up to `until` and uses the definitions of `catalog_version`. Fails
-    /// with 55000 if the consumer is paused, stopped or dropped.
+    /// Waits until the consumer has processed all commits up to `until`, and uses at least version `catalog_version` of the
+    /// catalog. Fails with 55000 if the consumer is paused, stopped or dropped.
     ///
-    /// The version is needed because a schema change reaches the catalog only after its commit. In between, the consumer
-    /// can move past that commit with the old definitions.
+    /// Waiting for `until` alone would not guarantee that the consumer knows of a schema change, because the new catalog is
+    /// published only after the change commits.
     pub async fn wait_for(&self, until: CommitTs, catalog_version: u64) -> Result<()> {
         let mut progress = self.progress.subscribe();
         self.wake();
@@ -165,8 +170,8 @@ impl Status {
 pub struct LogHold {
     /// The number of bytes that all cores have written to the WAL since startup.
     pub logged: Arc<AtomicU64>,
-    /// The start of the WAL that consumers still need, as a value of the byte counter `logged`. It is 0 if the oldest
-    /// consumer position is from before this startup, and `u64::MAX` if no consumer needs the log.
+    /// The oldest WAL position that a consumer still needs, in bytes written since startup. It is 0 if a consumer needs
+    /// WAL from before startup, and `u64::MAX` if no WAL is needed.
     pub needed_from: Arc<AtomicU64>,
 }
 
@@ -176,9 +181,10 @@ pub struct LogHold {
 pub struct LogSamples(VecDeque<(CommitTs, u64)>);
 
 impl LogSamples {
-    /// Tells the cores how much WAL to keep for the consumer that is furthest behind. `newest` must return a timestamp at
-    /// least as high as that of every logged commit. `saved` returns a consumer's stored position, or `None` if the
-    /// consumer needs no log.
+    /// Tells the cores how much WAL to keep, so that the slowest consumer can still read its events.
+    ///
+    /// `newest` must return an upper bound for the timestamps of all commits in the WAL. `saved` maps a consumer's id to
+    /// the commit timestamp that it has saved as its position, or to `None` if the consumer needs no WAL.
     pub fn hold_log(
         &mut self,
         node: &super::Node,
@@ -224,9 +230,10 @@ impl LogSamples {
 pub struct Consumers {
     all: Mutex<BTreeMap<CollectionId, Arc<Status>>>,
     pub held: HeldJobs,
-    /// The counters through which consumers retain WAL. The server sets them at startup.
+    /// The counters that tell the cores how much WAL to keep for events that consumers have not yet processed. The server
+    /// sets this field at startup.
     pub log: OnceLock<LogHold>,
-    /// The interface for requests to other servers. The server sets it at startup.
+    /// The client for calls to external servers, such as webhook receivers and embedding APIs. It is set at startup.
     pub outbound: OnceLock<Box<dyn Outbound>>,
     /// The embedding models that run in this process. The server sets them at startup, if it was built with the local
     /// provider.
@@ -244,12 +251,12 @@ impl Consumers {
         self.entries().entry(id).or_default().clone()
     }
 
-    /// The ids of all consumers that have a status.
+    /// Returns the ids of the event consumers whose progress this node tracks in memory.
     pub fn ids(&self) -> BTreeSet<CollectionId> {
         self.entries().keys().copied().collect()
     }
 
-    /// Removes the status of a consumer that was dropped, and ends the waits for it.
+    /// Removes the in-memory status of a dropped consumer. Callers that are waiting for it to catch up get an error.
     pub fn remove(&self, id: CollectionId) {
         if let Some(status) = self.entries().remove(&id) {
             status.update(|progress| progress.is_dropped = true);
@@ -257,7 +264,8 @@ impl Consumers {
         }
     }
 
-    /// Returns the interface for requests to other servers. Fails with 0A000 if this node has none.
+    /// Returns the client that this node uses to call external servers, such as webhook receivers. Fails with 0A000 if the
+    /// node was started without such a client.
     pub fn outbound(&self) -> Result<&dyn Outbound> {
         let outbound = self.outbound.get().map(|outbound| &**outbound);
         outbound.ok_or_else(|| Failure::unsupported("a request to another server on this node"))

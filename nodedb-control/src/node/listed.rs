@@ -15,8 +15,8 @@ pub enum Details {
     Statement {
         /// The type OIDs of the statement's parameters.
         parameters: Vec<u32>,
-        /// The text `PREPARE … AS ` that precedes the statement, if it was prepared with SQL. The statement's own text is
-        /// stored separately, and shared with the statement.
+        /// The `PREPARE … AS ` prefix of the statement's text, if it was prepared with SQL. The rest of the text is stored
+        /// separately.
         head: Option<String>,
     },
     Cursor {
@@ -118,7 +118,7 @@ impl Entry {
 }
 
 impl Listing {
-    /// Counts one execution of the listed prepared statement.
+    /// Increments the execution count of the prepared statement that this handle refers to.
     pub fn count_run(&self) {
         self.runs.fetch_add(1, Ordering::Relaxed);
     }

@@ -19,11 +19,12 @@ pub struct Live {
     pub router: OnceLock<Arc<dyn LiveRouter>>,
     /// The memory pool for changed rows that wait in the inboxes of live queries.
     pub memory: Arc<MemoryPool>,
-    /// The quota of watched tables. A live query takes one unit for each table that it reads.
+    /// Limits how many tables live queries may watch at a time. Each live query counts once for each table that it reads.
     pub watches: Shares,
     /// The number of live queries that currently exist.
     pub queries: AtomicU64,
-    /// The number of times that a live query was run in full, including its first run.
+    /// The total number of times that live queries have computed their whole result. The first run of each query counts
+    /// too.
     pub runs: AtomicU64,
     /// The number of changed rows that were passed to live queries.
     pub rows_tested: AtomicU64,
@@ -72,8 +73,8 @@ impl Live {
         self.tables.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Registers a live query as a reader of a table. It may return a schema step that turns the table's write events on.
-    /// The caller must then apply the step on all cores and call [`Live::emitted`].
+    /// Records that a live query watches a table. If the cores do not yet emit the table's write events for live queries,
+    /// returns the request that turns them on. The caller must send it to all cores and then call [`Live::emitted`].
     pub fn enter(&self, collection: CollectionId) -> Option<SchemaStep> {
         let mut tables = self.tables();
         let watched = tables.watched.entry(collection).or_default();
@@ -87,8 +88,8 @@ impl Live {
         }
     }
 
-    /// Unregisters a reader that [`Live::enter`] has registered. For the last reader it returns the step that turns the
-    /// table's events off.
+    /// Records that a live query no longer watches a table, which undoes [`Live::enter`]. If no other live query watches
+    /// the table, returns the request that tells the cores to stop emitting its write events for live queries.
     pub fn leave(&self, collection: CollectionId) -> Option<SchemaStep> {
         let mut tables = self.tables();
         let watched = tables.watched.get_mut(&collection)?;

@@ -76,8 +76,8 @@ pub struct NodeConfig {
     pub statement_memory_max: usize,
     /// The maximum number of bytes that all statements together may hold in memory.
     pub statements_memory_max: usize,
-    /// The size in bytes above which a `COPY` starts to stream its rows to the cores before its input has ended. Each
-    /// request to a core then holds about half this size.
+    /// The number of bytes that a `COPY` buffers before it starts streaming rows to the cores. Each request to a core then
+    /// holds about half this size.
     pub load_bytes_min: usize,
     pub logging: Logging,
 }
@@ -93,7 +93,7 @@ pub struct Node {
     pub clock: Arc<Clock>,
     pub catalogs: Catalogs,
     pub footprints: Footprints,
-    /// The lock that is held while a catalog id is allocated.
+    /// Serialises the allocation of ids for new catalog objects, such as tables and indexes.
     pub ids: futures::lock::Mutex<()>,
     pub jobs: Jobs,
     pub audit: audit::Log,
@@ -111,7 +111,8 @@ pub struct Node {
     pub shutdown: Shutdown,
     /// The threads that run relational plans. If `None`, such a plan runs on the thread that reads its result.
     pub executor: Option<nodedb_executor::Executor>,
-    /// The threads that run long steps of statements. If unset, a worker runs these steps itself.
+    /// The thread pool for long computations, such as slow expressions, that would stall a control-plane worker. If it is
+    /// not set, the worker runs them itself.
     pub offload: OnceLock<Arc<Offload>>,
     pub row_ids: RowIds,
     /// Serves change streams. The server sets it at startup.
@@ -123,7 +124,7 @@ pub struct Node {
     pub sync: sync::State,
     /// Makes backups. The server sets it at startup.
     pub backups: OnceLock<Box<dyn Backups>>,
-    /// Reads files as tables. The program that embeds the server sets it.
+    /// Lets queries read files on the server's machine as tables. The program that embeds the server supplies it.
     pub files: OnceLock<Arc<dyn Files>>,
     /// The tracer, which the server sets at startup if it exports traces.
     pub tracer: OnceLock<Arc<Tracer>>,
@@ -263,8 +264,8 @@ impl Node {
             .is_some_and(|known| known.role() == cluster::Role::Following)
     }
 
-    /// Creates a memory account that counts against the fair share of `claimant`. Statements use [`Deadline::account`]
-    /// instead.
+    /// Creates an account that tracks memory use and charges it to `claimant`, such as a role. The memory counts against
+    /// that claimant's share of the node's memory. For a running statement, use [`Deadline::account`] instead.
     pub fn account(&self, claimant: Claimant) -> Arc<MemoryAccount> {
         self.account_in(&self.memory.share_of(claimant))
     }
@@ -276,7 +277,8 @@ impl Node {
     }
 }
 
-/// A worker thread's context for one database. The sessions on that worker share it, and it never leaves the thread.
+/// A handle to a control-plane worker thread, paired with the catalog of one database. Sessions use it to reach the
+/// catalog and the cores. It is used only on that thread.
 pub struct Worker {
     pub catalog: Arc<Published>,
     state: Rc<WorkerState>,
@@ -303,14 +305,14 @@ pub struct WorkerState {
     /// The cache of compiled routine bodies. It is stored as `Any` because its type is defined in the higher session layer.
     pub routines: std::cell::OnceCell<Box<dyn std::any::Any>>,
     pub batches: Batches,
-    /// The time in nanoseconds that this worker has spent on computations since it last yielded from one to its other
-    /// tasks.
+    /// How long this worker has spent evaluating expressions without yielding, in nanoseconds. Once it exceeds a time
+    /// slice, evaluation yields to the worker's other tasks and resets it to 0.
     pub computed_ns: std::cell::Cell<u64>,
     pub counted: statistics::Cache,
 }
 
 impl Worker {
-    /// Creates a worker whose context is the default database.
+    /// Creates the state of one control-plane worker thread. The returned handle uses the catalog of the default database.
     pub fn new(node: Arc<Node>, dispatcher: Dispatcher, slot: SnapshotSlot) -> Rc<Worker> {
         let catalog = node.catalogs.default_database().clone();
         let state = Rc::new(WorkerState {
@@ -360,14 +362,13 @@ impl Worker {
             .database(self.database(), &self.node.catalogs)
     }
 
-    /// Creates the statement descriptor that the server's own requests to the cores carry. These requests read at
-    /// `snapshot`.
+    /// Creates a `Statement` for the server's internal requests to the cores. The requests read at `snapshot`.
     pub fn system_statement(&self, snapshot: CommitTs) -> Arc<Statement> {
         self.statement_for(Claimant::Superuser, snapshot)
     }
 
-    /// Creates a statement descriptor for requests to the cores that have no session and no deadline. Its memory counts
-    /// against the fair share of `claimant`.
+    /// Creates the `Statement` that requests to the cores must carry, for internal work that has no session and no timeout.
+    /// The requests read at `snapshot`, and their memory is charged to `claimant`.
     pub fn statement_for(&self, claimant: Claimant, snapshot: CommitTs) -> Arc<Statement> {
         Arc::new(Statement {
             session: SessionId(0),

@@ -23,7 +23,7 @@ const ENVELOPE_BYTES: usize = 256 << 10;
 /// A larger answer is parsed on another thread.
 const INLINE_ANSWER_BYTES: usize = 64 << 10;
 
-/// Models that run in the server's process. `nodedb-server` implements it behind a cargo feature.
+/// Runs text embedding models inside the server process. `nodedb-server` implements it behind a cargo feature.
 pub trait LocalModels: Send + Sync {
     /// Returns one embedding vector for each text. `model` is a name on the model hub, or the absolute path of a folder.
     /// The first call loads the model, and dropping the future stops the work.
@@ -45,13 +45,13 @@ struct Item {
     embedding: Vec<f32>,
 }
 
-/// Calls models, and keeps its connection between the calls.
+/// A client for embedding models. It reuses its connection between calls.
 #[derive(Default)]
 pub struct Embedder {
     client: Option<Box<dyn Client>>,
     /// How long to wait before a retry, as requested by the last response of the model's endpoint.
     pub retry_after: Duration,
-    /// Whether the last call failed with an error that is probably temporary.
+    /// Whether the last request to the embedding model failed in a way that is worth a retry, such as HTTP 429 or 5xx.
     pub is_unavailable: bool,
 }
 

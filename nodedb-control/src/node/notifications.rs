@@ -48,10 +48,10 @@ pub enum Subscription {
     Unlisten(Option<String>),
 }
 
-/// The notifications and subscription changes that one transaction publishes when it commits.
+/// The `NOTIFY`, `LISTEN` and `UNLISTEN` commands of one transaction, which take effect when it commits.
 pub struct Publication {
     pub session: SessionId,
-    /// Only listeners in this database get the notifications.
+    /// The database in which `NOTIFY` ran. Only sessions that listen in the same database receive the notifications.
     pub database: DatabaseId,
     /// The transaction's `LISTEN` and `UNLISTEN` changes. They are applied first, so a session that listens and notifies in
     /// one transaction receives its own notifications.
@@ -74,7 +74,7 @@ impl Drop for Batch {
     }
 }
 
-/// A session's subscriptions and its unread notifications.
+/// One session's `LISTEN` state: the channels that it listens on, and the notifications that it has not yet read.
 pub struct Listener {
     session: SessionId,
     database: DatabaseId,
@@ -191,7 +191,7 @@ impl Listener {
     }
 }
 
-/// The node's queue of notifications.
+/// The node-wide queue that delivers `NOTIFY` messages to the sessions that `LISTEN` for them, in commit order.
 #[derive(Default)]
 pub struct Queue {
     state: Mutex<State>,
@@ -210,8 +210,8 @@ struct State {
 /// The notifications of a commit, and the signal that they are delivered.
 type Waiting = (Publication, oneshot::Sender<()>);
 
-/// A transaction's place in the delivery order of notifications. If the ticket is dropped without a commit, nothing is
-/// published.
+/// A committing transaction's reserved place in the `NOTIFY` queue, which keeps notifications in commit order. Dropping
+/// the ticket without calling `commit` gives up the place and sends nothing.
 pub struct Ticket<'q> {
     queue: &'q Queue,
     taken: CommitTs,
@@ -219,8 +219,8 @@ pub struct Ticket<'q> {
 }
 
 impl Queue {
-    /// Reserves a place in the delivery order of notifications for a transaction that is about to commit. Call this before
-    /// the commit gets its timestamp.
+    /// Reserves a place in the `NOTIFY` queue for a transaction that is about to commit, so that notifications are
+    /// delivered in commit order. Call it before the commit gets its timestamp.
     pub fn ticket(&self, clock: &Clock) -> Ticket<'_> {
         let mut state = locked(&self.state);
         let taken = clock.next();
@@ -243,7 +243,7 @@ impl Queue {
         channels.into_iter().flatten().collect()
     }
 
-    /// Ends all subscriptions of a session, at once.
+    /// Makes a session stop listening on all channels, like `UNLISTEN *`. It takes effect immediately, not at commit.
     pub fn unlisten_all(&self, listener: &Arc<Listener>) {
         locked(&self.state).subscribe(listener, Subscription::Unlisten(None));
     }
@@ -337,8 +337,8 @@ impl State {
 }
 
 impl Ticket<'_> {
-    /// Publishes the notifications of a committed transaction. The returned receiver completes once the notifications have
-    /// reached the listeners. Delivery waits only for commits that began earlier.
+    /// Publishes the `NOTIFY` messages of a transaction that committed at `at`. To keep commit order, they may wait for
+    /// commits that began earlier. The returned receiver completes once they have reached the listening sessions.
     pub fn commit(mut self, at: CommitTs, publication: Publication) -> oneshot::Receiver<()> {
         let (published, receiver) = oneshot::channel();
         self.is_committed = true;

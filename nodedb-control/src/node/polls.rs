@@ -5,7 +5,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 /// Upper bounds of the classes, microseconds; the last class is above them all.
 const BOUNDS_US: [u64; 5] = [100, 250, 500, 1000, 2000];
 
-/// A histogram of the wall time of task polls on all control workers.
+/// A histogram of how long async tasks run before they yield (the wall time of one poll), over all control-plane
+/// workers.
 #[derive(Debug, Default)]
 pub struct Polls([AtomicU64; 6]);
 

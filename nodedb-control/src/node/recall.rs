@@ -25,8 +25,8 @@ const IDLE_GAP_MAX: u32 = 256;
 /// The margin assumes that the next sample misses this share of its rows. Else a few perfect samples would pass.
 const ASSUMED_MISS: f64 = 0.3;
 
-/// A class of vector queries that share their recall samples. They use the same index, want a similar number of rows, and
-/// have similar filters.
+/// A group of similar vector searches, for which recall (the fraction of the true nearest rows found) is measured
+/// together. They use the same index, ask for about as many rows, and filter on the same columns.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Kind {
     index: IndexId,
@@ -37,8 +37,9 @@ pub struct Kind {
 }
 
 impl Kind {
-    /// Returns the class of a query for the `k` nearest rows on the vector index `index`. `filter` is a fingerprint of what
-    /// the query's conditions read. `k` must not be 0.
+    /// Returns the group in which the recall of a vector search for the `k` nearest rows is measured. Searches are in the
+    /// same group if they agree in `index`, `filter` and `k.ilog2()`. `filter` is a hash of the indexes and columns that
+    /// the search's conditions read. `k` must not be 0.
     pub fn new(index: IndexId, k: u64, filter: u64) -> Kind {
         let size = k.ilog2();
         Kind {
@@ -137,7 +138,8 @@ impl Recalls {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Counts a vector query of this kind, and returns true if its recall should be sampled.
+    /// Decides whether a vector search should also measure its recall, the fraction of the true nearest rows that it finds.
+    /// Only every nth search of each `kind` is measured. Call it once per search, because it advances that count.
     pub fn is_sample_due(&self, kind: Kind) -> bool {
         let Kinds { measured, queries } = &mut *self.kinds();
         if measured.len() >= VECTOR_RECALL_KINDS_MAX
@@ -154,7 +156,8 @@ impl Recalls {
         is_due
     }
 
-    /// Records the recall sample of a vector query that asked for `k` rows.
+    /// Records a measurement of how many of the true `k` nearest rows a vector search found (its recall). Later searches of
+    /// the same `kind` use such samples to decide how much of the index to search.
     pub fn record(&self, kind: Kind, k: u64, mut sample: RecallSample) {
         sample.rows.retain(|(distance, _)| !distance.is_nan());
         sample
@@ -186,7 +189,9 @@ impl Recalls {
         of.left = of.gap;
     }
 
-    /// Chooses how much effort a vector index search needs to find the `k` nearest rows with a mean recall of `target`.
+    /// Chooses how much of a vector index to search, so that on average the fraction `target` of the true `k` nearest rows
+    /// is found. It uses the recall measured for earlier queries of this `kind`. If these measurements do not show that an
+    /// approximate search reaches `target`, it chooses an exact search.
     pub fn search(&self, kind: Kind, k: u64, target: f32) -> Search {
         let mut kinds = self.kinds();
         let Some(of) = kinds.measured.get_mut(&kind) else {

@@ -26,7 +26,8 @@ pub struct Registry {
     shares: Shares,
     pub notifications: Queue,
     pub consumers: Consumers,
-    /// The recall samples that the sessions' vector queries have measured.
+    /// Measurements of how many of the true nearest rows vector searches have found (their recall). Later searches use them
+    /// to decide how much of an index to search.
     pub recalls: Recalls,
     pub(super) node: std::sync::OnceLock<std::sync::Weak<super::Node>>,
     /// The cluster state. The server sets it at startup if the node belongs to a cluster.

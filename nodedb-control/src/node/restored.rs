@@ -22,7 +22,8 @@ struct RestoredCopy {
     resumed: BTreeSet<CollectionId>,
 }
 
-/// Tracks the jobs that are held back after a restore from a backup. It holds no jobs on a node that was not restored.
+/// Tracks which background jobs are paused because the node was restored from a backup. The original may still be in
+/// production, so the copy calls no other servers and runs no schedules or retention until `RESUME JOBS`.
 #[derive(Default)]
 pub struct HeldJobs(Mutex<Option<RestoredCopy>>);
 
@@ -31,19 +32,22 @@ impl HeldJobs {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Holds back the background jobs of a restored data directory. `database` is the directory's id. The server calls this
-    /// before the catalog is read.
+    /// Pauses schedules, retention and calls to other servers, because the node was restored from a backup. They stay
+    /// paused until `RESUME JOBS`. `database` is the id of the restored data directory. Called before the catalog is
+    /// loaded.
     pub fn hold(&self, database: u64) {
         let resumed = BTreeSet::new();
         *self.copy() = Some(RestoredCopy { database, resumed });
     }
 
-    /// Returns the id of the restored data directory while its background jobs are held back, and `None` otherwise.
+    /// Returns the id of the data directory if it was restored from a backup and its background jobs are still paused.
+    /// Returns `None` after `RESUME JOBS`, or if the directory was not restored.
     pub fn database(&self) -> Option<u64> {
         self.copy().as_ref().map(|copy| copy.database)
     }
 
-    /// Whether a consumer is held back because the node was restored from a backup.
+    /// Whether the consumer `id` must stay paused because the node was restored from a backup. This keeps a restored copy
+    /// from calling other servers or running schedules until a user resumes its jobs.
     pub fn holds(&self, kind: Kind, id: CollectionId) -> bool {
         let can_be_held = match kind {
             Kind::Schedule | Kind::Webhook | Kind::Embedding => true,

@@ -26,7 +26,8 @@ pub struct State {
     subscriptions: Mutex<BTreeMap<CollectionId, Status>>,
 }
 
-/// The status of the task that syncs a subscription.
+/// The status of the background task that syncs a subscription with its remote server: whether the task is running,
+/// when it last synced, and its last error.
 #[derive(Clone, Default)]
 pub struct Status {
     pub is_running: bool,
@@ -63,19 +64,22 @@ struct Log {
 #[derive(Default)]
 pub struct Writes {
     log: Mutex<Log>,
-    /// The wake-up channels by table. A channel fires when a transaction that has written the table ends.
+    /// Lets offline sync wait for changes to a table. The waiters are woken when a transaction that wrote to that table
+    /// ends.
     pub wakeups: Wakeups,
 }
 
 impl Writes {
-    /// Returns the next serial number in the log of written keys. A transaction gets its number when it ends.
+    /// Returns the current end of the list of finished transactions that offline sync keeps. Pass this number to `since`
+    /// later to get the primary keys of the rows written in the meantime.
     pub fn next(&self) -> u64 {
         let log = locked(&self.log);
         log.first + log.ended.len() as u64
     }
 
-    /// Returns the keys of `table` that recent transactions have written. This covers all open transactions, and the ended
-    /// ones whose serial number is `number` or higher. `None` means that any key may have been written.
+    /// Returns the primary keys of the rows of `table` that were written since `Writes::next` returned `number`. It
+    /// includes all writes of transactions that were still open then. `None` means that the keys are not known, so any row
+    /// may have changed.
     pub fn since(&self, number: u64, table: CollectionId) -> Keys {
         let log = locked(&self.log);
         let ended = log
@@ -96,7 +100,8 @@ impl Writes {
     }
 }
 
-/// A guard that tracks the written keys of an open transaction. Dropping it marks the transaction as ended.
+/// A guard that records the keys of the rows that a transaction writes, so that offline sync can find the changed rows.
+/// Dropping the guard marks the transaction as ended.
 pub struct Writing {
     node: Arc<Node>,
     id: u64,
@@ -154,25 +159,28 @@ impl Drop for Writing {
     }
 }
 
-/// The sync server's record of one subscription of a replica. It says which data was sent to the replica, and how that data
-/// was read.
+/// Records what the sync server has sent to a replica for one subscription. It also records the privileges and the
+/// catalog version used to read that data.
 pub struct Copied {
     pub sent: Sent,
     pub table: Arc<Collection>,
     pub who: Arc<Authority>,
     pub catalog_version: u64,
-    /// Whether the subscription's rows can change without a write to the table, so that it must be polled.
+    /// Whether the sync server must re-read the subscribed rows regularly instead of waiting for writes. This is needed if
+    /// the rows that the replica should get can change without a write to the table.
     pub is_polled: bool,
-    /// The time when the subscription was last read in full, in nanoseconds of the monotonic clock. `cost_ns` is the
-    /// duration of that read.
+    /// When the sync server last read all rows that the replica subscribes to, in nanoseconds of the monotonic clock. The
+    /// next full read is scheduled from this time.
     pub read_ns: u64,
     pub cost_ns: u64,
 }
 
-/// What the sync server remembers about a replica after it has answered that replica's pull request.
+/// The sync server's record of the data that it has sent to one replica. With it, the replica's next pull request needs
+/// to return only the changes.
 #[derive(Default)]
 pub struct Position {
-    /// The value of [`Writes::next`] just before the pull took its snapshot.
+    /// The value of [`Writes::next`], a count of finished transactions, just before the replica's last sync pull took its
+    /// snapshot. The next pull looks for changed rows only in the transactions that had not finished by then.
     pub writes: u64,
     pub copies: Vec<Copied>,
 }
@@ -187,8 +195,8 @@ impl Position {
     }
 }
 
-/// The key under which the sync server stores a replica's pull position. The first field is the time of storing, in
-/// microseconds since 1970. The second is a hash of the request and a random number.
+/// The lookup key for the sync server's record of how far a replica has pulled changes. The `u64` is the time when the
+/// record was stored, in microseconds since 1970. The `u128` is a hash over the pull request and a random number.
 pub type PositionName = (u64, u128);
 
 #[derive(Default)]
@@ -210,8 +218,8 @@ impl Positions {
         Some(position)
     }
 
-    /// Stores a replica's position after a sync pull. It evicts the oldest of the other positions to keep the total size
-    /// within `bytes_max`.
+    /// Remembers how far a replica has pulled changes in offline sync, under the key `name`. If the stored positions would
+    /// take more than `bytes_max` bytes, the oldest are evicted first.
     pub fn put(&self, name: PositionName, position: Position, bytes_max: usize) {
         let mut stored = locked(&self.0);
         while stored.bytes + position.bytes() > bytes_max
@@ -233,7 +241,8 @@ impl Positions {
         drop(stored);
     }
 
-    /// Whether a sync pull position that was stored at `time_us` may have been evicted for lack of memory.
+    /// Whether the sync server has evicted any replica's position for lack of memory at or after `time_us`. If so, a
+    /// position that was stored at `time_us` may have been lost that way.
     pub fn was_crowded_after(&self, time_us: u64) -> bool {
         locked(&self.0).crowded_us >= time_us
     }

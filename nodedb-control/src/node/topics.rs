@@ -15,8 +15,8 @@ impl Default for Wakeups {
 }
 
 impl Wakeups {
-    /// Returns a receiver that is notified after each later commit that publishes to the topic. It is sometimes notified
-    /// for other topics too.
+    /// Returns a receiver that is woken whenever a transaction commits new messages to `topic`. Messages for other topics
+    /// can wake it too, so a wake-up does not guarantee that `topic` has new messages.
     pub fn subscribe(&self, topic: CollectionId) -> watch::Receiver<()> {
         self.0[topic.0 as usize % CHANNELS].subscribe()
     }

@@ -142,8 +142,8 @@ async fn read_last(worker: &Worker) -> Result<Last> {
     }
 }
 
-/// Seals the audit log rows of all commits so far, by numbering them and adding them to the hash chain. The work continues
-/// even if the caller is dropped.
+/// Seals all committed rows of the audit log: numbers them and adds them to the hash chain that makes tampering
+/// detectable. The work continues even if the returned future is dropped.
 pub async fn seal(worker: &Rc<Worker>) -> Result<()> {
     let own = worker.clone();
     let task = async move { seal_all(&own).await };
@@ -298,8 +298,8 @@ async fn content(
     Ok(rows)
 }
 
-/// Schedules a background task that will soon add the new audit log rows to the hash chain. If such a task is already
-/// scheduled, no second one is started.
+/// Schedules a background task that seals the new rows of the audit log: it adds them to the hash chain that makes
+/// tampering detectable. Does nothing if the task is already scheduled.
 pub fn seal_soon(worker: &Rc<Worker>) {
     if worker.node.audit.is_due.swap(true, Ordering::SeqCst) {
         return;

@@ -31,7 +31,8 @@ use crate::catalog::{database, namespace, role, serial, stream, system, trigger}
 use crate::node::Worker;
 use crate::shutdown;
 
-/// Loads and publishes the catalog at startup. It also drops objects on the cores that have no catalog row.
+/// Loads and publishes the catalog at startup. Also drops orphans: objects that exist on the cores but not in the
+/// catalog.
 pub async fn boot(worker: &Rc<Worker>) -> Result<()> {
     let reports = reports(worker).await?;
     make_system_collections(worker, &reports).await?;

@@ -19,14 +19,16 @@ use crate::catalog::consumer::{COLUMNS, Position};
 use crate::catalog::system::{self, CONSUMERS, DEAD_LETTERS};
 use crate::node::Worker;
 
-/// A row of `sys.consumers`.
+/// The stored state of an event consumer, such as its read position and whether it is paused. It is a row of the system
+/// table `sys.consumers`.
 #[derive(Clone, Debug, Default)]
 pub struct Row {
     pub position: Position,
     pub is_paused: bool,
-    /// The number assigned to the consumer's most recent dead letter.
+    /// The sequence number of the consumer's newest dead letter (an event that it failed to process). Its next dead letter
+    /// gets this number plus 1.
     pub last_letter: u32,
-    /// The count of dead letters that the consumer currently has.
+    /// The number of dead letters currently stored for the consumer. A dead letter is an event that it failed to process.
     pub letters: u32,
 }
 
@@ -75,25 +77,28 @@ impl Row {
     }
 }
 
-/// A change of a consumer's row.
+/// An update to the stored state of an event consumer, such as advancing its read position or pausing it.
 #[derive(Debug)]
 pub enum Edit {
-    /// Moves the consumer's position from `from` to `to`, and adds `letters` to its count of dead letters. It changes
-    /// nothing if the consumer is paused or is not at `from`.
+    /// Records that a consumer has processed the events between the positions `from` and `to`. `letters` is how many of
+    /// them failed and were stored as dead letters. It changes nothing if the consumer is paused or its position is not
+    /// `from`.
     Advance {
         from: Position,
         to: Position,
         letters: u32,
     },
     MoveTo(Position),
-    /// Raises one entry of the `offsets` in the consumer's position to at least `to`. `offset` is the index of that entry.
-    /// This edit also locks the consumer's row.
+    /// Sets element number `offset` of the consumer's `position.offsets` to `to`, unless it is already higher. An
+    /// incremental view keeps its retention cutoff in that list, and advances it this way. It also locks the consumer's
+    /// stored row.
     Raise {
         offset: usize,
         to: i64,
     },
     Pause(bool),
-    /// Lowers the consumer's count of dead letters by this number, after they were deleted.
+    /// Subtracts this number from the consumer's count of dead letters (events that it failed to process). Used after that
+    /// many dead letters were deleted.
     Forget(u32),
 }
 
@@ -181,12 +186,14 @@ fn show(worker: &Worker, id: CollectionId, row: &Row, read_at: CommitTs) {
     });
 }
 
-/// Returns the key of a dead letter's row: the consumer's id times 2^32 plus the letter's number.
+/// Returns the primary key under which a dead letter (an event that a consumer failed to process) is stored. The key is
+/// `consumer * 2^32 + number`, where `number` counts the dead letters of that consumer.
 pub fn letter_key(consumer: CollectionId, number: u32) -> Value {
     Value::Int8((i64::from(consumer.0) << 32) | i64::from(number))
 }
 
-/// Reads the first `width` columns of a consumer's dead letters, oldest first.
+/// Reads a consumer's dead letters (the events that it failed to process), oldest first. Returns at most `limit` rows,
+/// each with only its first `width` columns.
 pub async fn letters(
     worker: &Worker,
     consumer: CollectionId,

@@ -12,8 +12,8 @@ use super::sequence;
 use crate::catalog::pending::Leftover;
 use crate::node::Worker;
 
-/// Applies a schema step on every core. It also enforces the limit on the number of columns, hidden ones included. The
-/// check is here because every collection definition passes this point before it is logged (N1).
+/// Sends one step of a schema change, such as creating a collection, to every core and waits until all have applied it.
+/// A collection with too many columns, counting hidden ones, is refused first so that it never reaches the WAL (N1).
 pub async fn everywhere(worker: &Worker, step: &SchemaStep) -> Result<()> {
     if let SchemaStep::CreateCollection(collection) = step {
         check_width(collection.columns.len())?;
@@ -29,8 +29,9 @@ pub async fn everywhere(worker: &Worker, step: &SchemaStep) -> Result<()> {
 /// Pause before a sweep that found the disk full tries again, nanoseconds.
 const SWEEP_AGAIN_NS: u64 = 1_000_000_000;
 
-/// Removes a dropped object from the cores, after its schema change has ended. Failures are not reported. On a full disk it
-/// retries, and after any other failure the next startup removes the object.
+/// Sends all cores a cleanup `step`, such as removing a dropped table, after a schema change has committed or rolled
+/// back. It returns no errors, because the next startup cleans up whatever remains. A removal that fails on a full disk
+/// is also retried in the background.
 pub async fn sweep(worker: &Rc<Worker>, step: SchemaStep) {
     let full = |swept: Result<()>| swept.is_err_and(|f| f.code() == SqlState::DiskFull);
     // An old definition must not be applied after a newer one. The cores have it in memory even if they could not log it,

@@ -116,8 +116,9 @@ async fn read_catalogs(
     Ok(())
 }
 
-/// Waits until a session on a follower may begin a statement. Fails with 57P03 if the follower needs the leader and cannot
-/// reach it, or if it has become the leader itself.
+/// Waits until this follower has caught up with the leader, before a statement reads on it. It does not wait if `mode`
+/// allows stale reads and the catalog is loaded. Fails with 57P03 if it must reach the leader and cannot, or if this
+/// node has become the leader.
 pub async fn prepare_read(worker: &Worker, cluster: &Cluster, mode: FollowerReads) -> Result<()> {
     match mode == FollowerReads::Stale && has_catalog(cluster).await {
         true => Ok(()),
@@ -138,13 +139,13 @@ async fn catch_up(worker: &Worker, cluster: &Cluster) -> Result<()> {
     }
 }
 
-/// Whether a follower has loaded the catalog that matches its commit clock. It waits while the catalog is being read.
+/// Whether this follower has loaded its catalog. Waits if a load is in progress.
 pub async fn has_catalog(cluster: &Cluster) -> bool {
     cluster.catalog_read_at.lock().await.is_some()
 }
 
-/// On a follower, waits a limited time for a catalog newer than `version`. The cores apply a schema change before the
-/// follower's catalog shows it, and in between they refuse plans made with the old catalog.
+/// Waits, with a timeout, until this follower's catalog is newer than `version`. Call it before planning again after a
+/// core has rejected a plan as outdated. On a follower, a schema change reaches the cores before the catalog.
 pub async fn later_catalog(worker: &Worker, version: u64) {
     let (catalog, runtime) = (&worker.catalog, &*worker.runtime);
     let changed = catalog.changed();
@@ -201,7 +202,8 @@ async fn hold_log(worker: &Worker, cluster: &Cluster, samples: &mut LogSamples) 
     samples.hold_log(node, newest, saved);
 }
 
-/// Terminates all sessions of a follower that is about to become the leader. Its commit clock may then advance freely.
+/// Prepares this follower to become the leader: sets its role to `Promoting`, waits for a running catalog reload to
+/// finish, and terminates all sessions. Only after this may the caller advance the commit clock as a leader does.
 pub async fn stop_following(worker: &Worker, cluster: &Cluster) {
     cluster.advance(Role::Promoting);
     let _idle = cluster.catalog_read_at.lock().await;

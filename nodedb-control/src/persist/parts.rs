@@ -16,11 +16,11 @@ use nodedb_types::{CollectionId, DataType, Result, ShardId, Value};
 use crate::catalog::system;
 use crate::node::Worker;
 
-/// The number of small rows that fit into one request to a core.
+/// The batch size, in rows, for requests to a core that carry small system table rows.
 pub const ROWS_AT_A_TIME: usize = 1024;
 
-/// Reads all rows that belong to the object `of` from a system collection, such as the partitions of a topic. They are
-/// ordered by their number within the object.
+/// Reads the rows in the system table `collection` that belong to the object `of`, in key order. For example, a topic
+/// has one row in `sys.partitions` for each of its partitions.
 pub async fn rows(
     worker: &Worker,
     statement: &Arc<Statement>,
@@ -37,7 +37,8 @@ pub async fn rows(
     .await
 }
 
-/// Reads the keys of all rows that belong to the object `of` from a system collection, such as the partitions of a topic.
+/// Reads the primary keys of the rows in the system table `collection` that belong to the object `of`. For example, a
+/// topic has one row in `sys.partitions` for each of its partitions.
 pub async fn keys(
     worker: &Worker,
     statement: &Arc<Statement>,
@@ -54,7 +55,8 @@ pub async fn keys(
     Ok(rows.into_iter().flatten().collect())
 }
 
-/// Reads the highest-numbered row of the object `of` from a system collection, if there is one.
+/// Among the rows in the system table `collection` that belong to the object `of`, reads the one with the highest key.
+/// An example is the row for a topic's last partition. Returns `None` if the object has no rows there.
 pub async fn last(
     worker: &Worker,
     statement: &Arc<Statement>,

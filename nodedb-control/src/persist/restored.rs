@@ -41,7 +41,8 @@ pub(super) async fn load(worker: &Worker) -> Result<()> {
     Ok(())
 }
 
-/// Durably releases one consumer that was held back after a restore.
+/// Allows the consumer `id` to run again in a database that was restored from a backup, where consumers start out
+/// paused. The permission is stored, so it survives a restart.
 pub async fn resume(worker: &Worker, id: CollectionId) -> Result<()> {
     let held = &worker.node.sessions.consumers.held;
     if let Some(database) = held.database() {

@@ -51,13 +51,14 @@ impl Scope {
         }
     }
 
-    /// Reads the rows of a system collection that are within this scope. `id` must be one of [`OF_DATABASES`].
+    /// Reads catalog rows from the system table `id`: all rows for `Scope::All`, and otherwise only the rows of the
+    /// databases that have changed. `id` must be listed in [`OF_DATABASES`].
     pub async fn scan(&self, worker: &Worker, id: CollectionId) -> Result<Vec<Vec<Value>>> {
         store::read(worker, id, self.condition(worker, id)?, usize::MAX, None).await
     }
 
-    /// Reads the rows of a system collection that are within this scope, and appends each row's commit timestamp as an
-    /// extra value.
+    /// Reads the rows of the system table `id` for the databases that this scope selects: all, or only the changed ones.
+    /// Each row gets its commit timestamp as an extra last column.
     pub async fn scan_with_commits(
         &self,
         worker: &Worker,

@@ -49,7 +49,8 @@ pub fn row_replace(collection: CollectionId, values: &[Value]) -> Result<RowWrit
     named(&values[0], RowAction::Rewrite(Arc::new(Replace(row))))
 }
 
-/// Builds a write that applies `rewrite` to the row with this key, if that row exists.
+/// Builds a write that updates the system table row with this key, if the row exists. `rewrite` computes the new row
+/// from the old one.
 pub fn row_rewrite(key: &Value, rewrite: Arc<dyn RowRewrite>) -> Result<RowWrite> {
     named(key, RowAction::Rewrite(rewrite))
 }
@@ -101,7 +102,7 @@ fn encode(collection: CollectionId, values: &[Value]) -> Result<Box<[u8]>> {
     Ok(row.into())
 }
 
-/// Inserts or replaces a row; durable when it returns.
+/// Inserts a row into a system collection, or replaces the row with the same key. The write is durable on return.
 pub async fn put(worker: &Worker, collection: CollectionId, values: Vec<Value>) -> Result<()> {
     put_all(worker, collection, &[values]).await
 }
@@ -123,7 +124,7 @@ pub async fn put_all(worker: &Worker, collection: CollectionId, rows: &[Vec<Valu
     Ok(())
 }
 
-/// Deletes the row with this key, if there is one.
+/// Deletes the row with this key from a system collection, if the row exists.
 pub async fn delete(worker: &Worker, collection: CollectionId, key: &Value) -> Result<()> {
     write(worker, collection, vec![row_delete(key)?]).await
 }
@@ -159,8 +160,8 @@ pub async fn scan(worker: &Worker, id: CollectionId) -> Result<Vec<Vec<Value>>> 
     read(worker, id, None, width, None).await
 }
 
-/// Reads the first `width` columns of the rows that satisfy `condition`, and appends each row's commit timestamp as an
-/// extra value.
+/// Reads the rows of system table `id` that satisfy `condition`. Each result has the row's first `width` columns,
+/// followed by the timestamp of the commit that wrote the row.
 pub async fn read_with_commits(
     worker: &Worker,
     id: CollectionId,
@@ -172,7 +173,7 @@ pub async fn read_with_commits(
     read_columns(worker, id, condition, &columns, None).await
 }
 
-/// Builds a predicate that selects the rows with these keys.
+/// Builds a predicate that selects rows of a system table by their primary keys.
 pub fn with_keys(worker: &Worker, keys: &[Value]) -> Result<Source> {
     let keys = keys.iter();
     let keys = keys.map(|key| Ok((ShardId::CATALOG, key::of(key)?.into())));
@@ -187,7 +188,7 @@ pub async fn get(worker: &Worker, id: CollectionId, key: &Value) -> Result<Optio
     Ok(rows.into_iter().next())
 }
 
-/// Reads the row with this key from a system collection, as `statement` sees it.
+/// Reads the row with this key from system table `id`, using the snapshot and the transaction of `statement`.
 pub async fn get_in(
     worker: &Worker,
     statement: &Arc<Statement>,

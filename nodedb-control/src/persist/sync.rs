@@ -38,14 +38,14 @@ pub struct Entry {
     pub key: Vec<u8>,
     pub time_us: u64,
     pub expires: bool,
-    /// The entry's JSON data. It is empty if the entry was read without its data.
+    /// The contents of this offline sync entry, as JSON. Empty if the read that returned the entry did not ask for them.
     pub data: Vec<u8>,
     /// The commit timestamp of the transaction that wrote the entry. It is set only in entries that were read from the
     /// table.
     pub commit: u64,
 }
 
-/// Whether a read needs [`Entry::data`].
+/// Selects whether a read of the system table `sys.sync` also fetches each entry's JSON contents ([`Entry::data`]).
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Data {
     With,
@@ -150,7 +150,7 @@ pub fn delete(key: Vec<u8>) -> Result<RowWrite> {
     store::row_delete(&Value::Bytea(key))
 }
 
-/// Routes a write to `sys.sync` by setting its shard from its key.
+/// Sets `row.shard` to the shard that owns the row's key in `sys.sync`, the system table for offline sync.
 pub fn place(worker: &Worker, row: &mut RowWrite) -> Result<()> {
     let config = &worker.node.config;
     let (Value::Bytea(key), _) = key::decode(&row.key, &DataType::Bytea)? else {
@@ -184,10 +184,9 @@ pub async fn get(
     Ok(entries)
 }
 
-/// Reads one page of `sys.sync`. `keys` is `(prefix, after)`, and the page has the first [`PAGE_ROWS`] rows whose keys
-/// begin with `prefix` and are greater than `after`.
-///
-/// It reads only shard 0. So it cannot list the merge metadata of rows (stamps), which is spread over all shards.
+/// Reads up to [`PAGE_ROWS`] rows of `sys.sync`, the system table for offline sync, in key order. `keys` is
+/// `(prefix, after)`: a key must begin with `prefix` and be greater than `after`. It reads only shard 0, so it cannot
+/// list the per-row merge metadata (stamps), which is spread over all shards.
 pub async fn page(
     worker: &Worker,
     statement: &Arc<Statement>,
@@ -197,8 +196,8 @@ pub async fn page(
     page_of(worker, statement, ShardId::CATALOG, keys, data).await
 }
 
-/// Reads the first [`PAGE_ROWS`] rows of `sys.sync` on one shard whose keys begin with `prefix` and are greater than
-/// `after`.
+/// Reads up to [`PAGE_ROWS`] rows from one shard of `sys.sync`, the system table for offline sync, in key order. A
+/// row's key must begin with `prefix` and be greater than `after`.
 pub async fn page_of(
     worker: &Worker,
     statement: &Arc<Statement>,

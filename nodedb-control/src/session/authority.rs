@@ -35,8 +35,8 @@ pub fn may_connect(catalog: &Snapshot, role: &Role) -> Result<()> {
     }
 }
 
-/// Removes row values from an error if the role may not see them. That is the case if row policies hide some of the table's
-/// rows from the role, or if the role may not read the whole table.
+/// Removes the `DETAIL` of an error about a table if it could reveal row values that `role` may not see. That is the
+/// case if the table's row policies apply to the role, or if the role lacks `SELECT` on the table.
 pub fn redacted(catalog: &Snapshot, role: RoleId, failure: Failure) -> Failure {
     let (Some(table), Some(_)) = (&failure.object().table, failure.detail()) else {
         return failure;
@@ -63,17 +63,19 @@ pub(super) struct Login {
     pub name: Arc<str>,
     /// Whether the node has opened the session for its own maintenance.
     pub is_of_node: bool,
-    /// The tables that statements may use if this is a maintenance session of the node. See [`Session::of_owner`].
+    /// For the session of a background job: the only tables that its statements may name. The first is the table that the
+    /// job works on (see [`Session::of_owner`]).
     pub tables: Vec<Arc<Collection>>,
-    /// Whether the session has asked for `follower_reads`. It is then limited to what a follower can do, even on the
-    /// leader.
+    /// Whether the client has turned on `follower_reads`, which lets a follower in a cluster answer its queries. The
+    /// session is then read-only, even if it is connected to the leader.
     pub is_read_only: bool,
     /// Whether the session is permanently restricted to reads. See [`Session::confine`].
     pub is_confined: bool,
     /// Whether a client of the native protocol has declared that it is the only user of this session. Only then may it
     /// begin and end transactions with SQL statements.
     pub is_exclusive: bool,
-    /// The length of the chain of async triggers that led to this session's writes, where each trigger fired the next.
+    /// The length of the chain of async triggers that led to this session's writes, where each trigger's write fired the
+    /// next trigger. It is 0 for a client's session.
     pub event_depth: u8,
 }
 
@@ -99,15 +101,16 @@ impl Session {
         }
     }
 
-    /// Returns the authority with which the session's next statement runs.
+    /// Returns the role and privileges for the session's next statement.
     pub fn who(&self) -> Arc<Authority> {
         let mut who = self.catalog().authority(self.info.role);
         who.unrestricted_tables = self.unrestricted_tables();
         Arc::new(who)
     }
 
-    /// Returns a filter that applies the role's row policies to a collection, or `None` if the role may see all rows. Set
-    /// `follows` if the filter outlives this statement, so that `now()` keeps advancing in the filter.
+    /// Returns a filter that passes the rows of table `of` that row-level security lets the session's role see. Returns
+    /// `None` if the role may see all rows. If `follows` is true, `now()` in a policy follows the clock instead of staying
+    /// fixed. Use that for a filter that outlives the statement.
     pub fn rows_seen(
         &self,
         of: &Arc<Collection>,
@@ -205,7 +208,8 @@ impl Session {
         }
     }
 
-    /// Fails if the client has started the session with a role that it may not use.
+    /// Checks the `session_authorization` and `role` settings with which the client has started the session. Fails if the
+    /// logged-in user may not switch to those roles.
     pub fn check_role(&self) -> Result<()> {
         self.may_become(self.settings.session_user())?;
         match self.settings.role() {

@@ -83,14 +83,15 @@ impl Session {
         }
     }
 
-    /// Discards the time that the session has spent on preparing statements, so that it does not count towards the next
-    /// statement's timeout.
+    /// Resets the session's measured time for preparing statements. Otherwise that time would count towards the
+    /// `statement_timeout` of the next statement that runs.
     pub fn forget_preparing(&self) {
         self.preparing.ns.set(0);
     }
 
-    /// Runs one step of statement preparation on another thread. The time counts towards the statement's timeout. The
-    /// memory that `work` has allocated stays charged until the returned charge is dropped.
+    /// Runs `work`, a step of preparing a statement, on another thread so that it does not block the worker. The time
+    /// counts towards the statement's timeout. Returns the result and, if it takes much memory, a charge that counts that
+    /// memory against the limit until it is dropped.
     pub async fn prepare_aside<T: Send + 'static>(
         &self,
         work: impl FnOnce() -> Result<T> + Send + 'static,
@@ -156,8 +157,8 @@ impl Session {
         prepared.inspect_err(|f| self.activity().failed(text, f))
     }
 
-    /// Prepares a syntax tree that has no SQL text. `shape` is its key in the plan cache, and must differ from every
-    /// possible SQL text.
+    /// Prepares a statement that was built as a syntax tree instead of being parsed. The plan cache is keyed by SQL text,
+    /// so the caller supplies the substitute key `shape`. It must not collide with real SQL; including a NUL ensures that.
     pub async fn prepare_tree(
         &self,
         shape: String,
@@ -178,8 +179,8 @@ impl Session {
         prepared.inspect_err(|f| self.activity().failed(&parsed.text, f))
     }
 
-    /// Prepares `part`, which is a piece of the prepared statement `of` or the whole of it. It gets the same declared
-    /// parameters as `of`.
+    /// Prepares a statement that is nested in another, such as the query of `DECLARE CURSOR`. `part` inherits the declared
+    /// parameters of the enclosing statement `of`. It may also be that whole statement, in order to prepare it again.
     pub async fn prepare_part(&self, part: &Arc<Parsed>, of: &Prepared) -> Result<Rc<Prepared>> {
         let prepared = self.prepare_declared(part, of.declared()).await?;
         match prepared.variable_uses() == of.variable_uses() {
@@ -260,8 +261,8 @@ impl Session {
         self.bind(parsed.clone(), declared, Some(offloaded))
     }
 
-    /// Prepares and runs a statement that the server has built from a template. Parameter types are inferred from the
-    /// values.
+    /// Prepares and runs an internal statement, which the server has built as a syntax tree. The types of its parameters
+    /// are taken from the values in `parameters`.
     pub async fn run_built(&mut self, statement: &Sql, parameters: &[Value]) -> Result<Execution> {
         let types: Vec<_> = parameters.iter().map(Value::data_type_hint).collect();
         let prepared = self

@@ -221,8 +221,8 @@ impl Session {
         self.begin_rows(table, Vec::new(), options, &"COPY".into(), none)
     }
 
-    /// Begins a bulk write through the `COPY` path, for rows that the caller has already decoded. `positions` lists the
-    /// columns that have values. `text` is shown as the running statement.
+    /// Begins a bulk write that works like `COPY FROM`, but takes rows that are already decoded, as the line protocol has
+    /// them. `positions` lists the table columns for which each row gives values. `text` appears in `pg_stat_activity`.
     pub fn write_rows(
         &self,
         collection: &Arc<Collection>,
@@ -435,7 +435,8 @@ impl CopyIn {
     }
 
     /// Adds a row to the `COPY`, moving its column values out of `values`. `line` is the row's line number in the input.
-    /// `Ok(Err(_))` means that only this row failed and was skipped.
+    /// `Ok(Err(_))` means that this row was rejected, but more rows can be added. `Err(_)` means that the `COPY` has
+    /// failed.
     pub async fn push(
         &mut self,
         values: &mut [Value],
@@ -453,8 +454,8 @@ impl CopyIn {
         self.maker.takes_cells()
     }
 
-    /// Adds a row from the encoded bytes of all columns of the table ([`RowMaker::make_of_cells`]). Returns false if the
-    /// row does not fit the table. [`CopyIn::push`] then reports the reason.
+    /// Adds a row to the bulk write. `cells` has one already encoded value per table column. Returns false, without adding
+    /// the row, if it is not valid for the table. To learn why, pass the same row to [`CopyIn::push`].
     pub fn push_cells(&mut self, cells: &[Option<&[u8]>], line: u64) -> Result<bool> {
         let Some(made) = self.maker.make_of_cells(cells) else {
             return Ok(false);
@@ -545,7 +546,8 @@ impl CopyIn {
         )))
     }
 
-    /// Finishes a bulk write that [`Session::write_rows`] has begun, by writing the remaining rows. It fires no triggers.
+    /// Writes the rows that are still buffered, and completes a bulk write that was begun by [`Session::write_rows`].
+    /// Panics if the write has to fire triggers.
     pub async fn finish(mut self) -> Result<Execution> {
         assert!(
             self.triggering.is_none(),

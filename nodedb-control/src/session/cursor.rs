@@ -194,8 +194,8 @@ pub(super) struct Named {
 }
 
 impl Named {
-    /// Closes the session's cursors at the end of a transaction. Cursors `WITH HOLD` stay open, except those that a rolled
-    /// back transaction has declared. `undoes` is true for a rollback.
+    /// Closes the session's cursors at the end of a transaction, except cursors `WITH HOLD`. On a rollback (`undoes`), it
+    /// also closes the `WITH HOLD` cursors declared in this transaction.
     pub fn end_transaction(&mut self, undoes: bool) {
         self.cursors.retain(|_, cursor| {
             let is_new = cursor.declared_in.take().is_some();
@@ -203,7 +203,8 @@ impl Named {
         });
     }
 
-    /// Closes the cursors that were declared by the command with the number `from` or a later one.
+    /// Closes the cursors that were declared in the rolled-back part of a transaction. `from` is the number of the first
+    /// statement that was rolled back.
     pub fn undo(&mut self, from: CommandNumber) {
         self.cursors
             .retain(|_, cursor| cursor.declared_in.is_none_or(|at| at < from));

@@ -32,7 +32,8 @@ pub enum Tag {
 }
 
 impl Tag {
-    /// Returns the text of the command tag. `sent` is the number of rows sent to the client in this run.
+    /// Formats the command tag for the client, such as `SELECT 5`. `sent` is the number of rows sent to the client. Only
+    /// `Tag::Rows` uses it.
     pub fn text(&self, sent: u64) -> String {
         match self {
             Tag::Rows(word) => format!("{word} {sent}"),
@@ -220,8 +221,8 @@ impl Execution {
         self
     }
 
-    /// Takes the single row of the result, for callers that decode rows themselves. Returns `None` if the rows come in
-    /// batches, or if no row is left.
+    /// If the result is a single encoded row, as for a point select, removes and returns it. This lets the caller decode it
+    /// without an Arrow batch. Returns `None` if the result is empty, comes in batches, or was already taken.
     pub fn take_row(&mut self) -> Option<Box<[u8]>> {
         match std::mem::replace(&mut self.rows, Rows::None) {
             Rows::Row(row) => {
@@ -235,8 +236,8 @@ impl Execution {
         }
     }
 
-    /// Whether the result comes as a stream of batches. If false, at most the single row of [`Execution::take_row`] is
-    /// left.
+    /// Whether the result is a stream of Arrow batches. If not, it has at most one row, which [`Execution::take_row`]
+    /// returns.
     pub fn has_batches(&self) -> bool {
         matches!(self.rows, Rows::Stream(_))
     }

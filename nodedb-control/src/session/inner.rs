@@ -37,15 +37,15 @@ pub(super) struct Inner {
     savepoints: Cell<u64>,
     /// When the outermost statement began, microseconds since 1970.
     statement_us: Cell<i64>,
-    /// Whether the running routines may only read. See `routine::restricted`.
+    /// Whether the functions and procedures that the session is now running are forbidden to write.
     pub is_restricted: Cell<bool>,
-    /// Whether the running routines are isolated, so that they can leave no state behind in the session. See
-    /// `routine::isolated`.
+    /// Whether the session is running a trigger as another role, for example in a foreign key cascade. Such a trigger
+    /// cannot see or leave behind temporary objects, prepared statements or cursors. See `routine::isolated`.
     pub is_isolated: Cell<bool>,
     pub notices: Rc<Notices>,
     pub tracing: super::trace::Tracing,
-    /// The write that records the running execution of a schedule. The session keeps it until it is committed, so that the
-    /// row can be inserted again after a rollback.
+    /// While a schedule runs a procedure: the insert of the row that records this run of the schedule. If the procedure
+    /// runs `ROLLBACK`, the row is lost, and is inserted again from here. Cleared when the procedure commits.
     pub claim: RefCell<Option<nodedb_bridge::plan::RowWrite>>,
     pub model_calls: Cell<super::routine::embed::Calls>,
 }
@@ -108,8 +108,8 @@ impl Inner {
         levels.last().map(|level| level.deadline.clone())
     }
 
-    /// Inside a non-volatile function, returns the command of the calling statement, because the function must see the same
-    /// data. Returns `None` outside of such a function.
+    /// Returns the statement that called the running `STABLE` or `IMMUTABLE` function. The function must see the same data
+    /// as that statement. Returns `None` outside of such a function.
     pub fn reads_as(&self) -> Option<Command> {
         self.levels.borrow().last()?.reads_as.clone()
     }
@@ -128,20 +128,21 @@ impl Inner {
         }
     }
 
-    /// Describes where each calling routine is currently executing, from the innermost caller to the outermost. The
-    /// innermost routine itself is left out.
+    /// Returns the call stack of the running PL/pgSQL routine, for the `CONTEXT` of an error. There is one line per calling
+    /// routine, beginning with the direct caller. The running routine itself is left out.
     pub fn outer_positions(&self) -> Vec<String> {
         let levels = self.levels.borrow();
         let outer = levels.iter().rev().skip(1);
         outer.filter_map(|l| Some(l.position.as_ref()?())).collect()
     }
 
-    /// Generates a new savepoint name that no client can write in SQL.
+    /// Generates a name for the internal savepoint of a PL/pgSQL block with `EXCEPTION` handlers. The name begins with a
+    /// NUL, so it cannot clash with a client's savepoint.
     pub fn savepoint_name(&self) -> String {
         format!("\0{}", self.savepoints.replace(self.savepoints.get() + 1))
     }
 
-    /// Sets whether the next `CALL` or `DO` statement inside a routine may end the transaction.
+    /// Sets whether the procedure or `DO` block that the running routine calls next may use `COMMIT` and `ROLLBACK`.
     pub fn pass_commit(&self, may_commit: bool) {
         self.passes_commit.set(may_commit);
     }
@@ -183,8 +184,8 @@ impl Session {
         Ok(Nested { inner, depth })
     }
 
-    /// Fails with 57014 if the statement is cancelled or has timed out. Otherwise yields to the worker's other tasks if the
-    /// routines have used up their time slice.
+    /// Keeps a long-running function or procedure from monopolizing its worker thread: yields to other tasks if its time
+    /// slice is used up. Fails with 57014 if the statement was cancelled or has timed out.
     pub async fn pace(&self, deadline: &Deadline) -> Result<()> {
         deadline.check()?;
         let (runtime, inner) = (&self.worker.runtime, &self.inner);
@@ -203,8 +204,8 @@ impl Session {
         Ok(())
     }
 
-    /// Runs `work` in the session's transaction, or in a new one if there is none. `work` receives a flag that says whether
-    /// it may commit.
+    /// Runs `work` in the session's open transaction. If there is none, uses a new one, which commits if `work` succeeds
+    /// and rolls back otherwise. The `bool` tells `work` whether it may itself run `COMMIT`, as a procedure can.
     pub async fn in_transaction<T>(
         &mut self,
         deadline: &Deadline,

@@ -8,12 +8,12 @@ use serde::Deserialize;
 use serde_json::Value as Json;
 use serde_json::value::RawValue;
 
-/// Converts the JSON text of a parameter to a value of `data_type`. The text must be valid JSON without surrounding
-/// whitespace. The function takes text, because parsing the JSON first would round long numbers.
+/// Converts a JSON parameter to a value of `data_type`. `json` must be valid JSON without surrounding whitespace. It
+/// is passed as text so that long numbers are not rounded.
 ///
-/// A JSON string or number is read as a literal of the type. So the content of a string for `jsonb` is parsed as JSON. A
-/// JSON array becomes a vector, an array or a document, and an object becomes a row or a document. Fails with 42804 for any
-/// other type.
+/// A string or a number is parsed as a literal of the type. For example, `"[1]"` as `jsonb` gives the array `[1]`. An
+/// array converts to a vector, an array or a document. An object converts to a row or a document. Other combinations
+/// fail with 42804.
 pub fn parameter(json: &str, data_type: &DataType) -> Result<Value> {
     match data_type {
         DataType::Array(element) if json.starts_with('[') => array(json, *element, parameter),
@@ -22,8 +22,8 @@ pub fn parameter(json: &str, data_type: &DataType) -> Result<Value> {
     }
 }
 
-/// Converts JSON text to a value of `data_type`; the inverse of [`write()`]. Unlike in [`parameter`], a string for `json`
-/// or `jsonb` stays a JSON string and is not parsed as JSON text.
+/// Converts JSON text to a SQL value of `data_type`. It is the inverse of [`write()`]. A JSON string that is converted
+/// to `json` or `jsonb` stays a string: `"[1]"` does not become an array, as it does in [`parameter`].
 pub fn read(json: &str, data_type: &DataType) -> Result<Value> {
     let mismatch = || {
         let message = format!(
@@ -104,8 +104,8 @@ pub fn validated(json: &str) -> Result<&str> {
 /// How the names begin to which serde_json gives a meaning of its own.
 const RESERVED: &str = "$serde_json::private::";
 
-/// Checks that parsing a valid JSON text into [`Json`] loses nothing. Fails with 22003 if a number would be rounded, and
-/// with 22023 if a member would be replaced by a duplicate.
+/// Checks that parsing a valid JSON text into [`Json`] loses nothing. Fails with 22003 if a number would be rounded,
+/// and with 22023 if an object has a key that the JSON parser reserves for its own use.
 pub fn check_exact(json: &str) -> Result<()> {
     let digits = |number: &str| {
         let mantissa = number.split(['e', 'E']).next().unwrap_or_default();

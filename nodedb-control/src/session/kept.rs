@@ -27,7 +27,8 @@ use crate::node::Node;
 
 pub(super) struct Kept {
     account: Arc<MemoryAccount>,
-    /// The memory pool for the session's statements: its role's share of the node's statement memory.
+    /// The pool from which the session's statements reserve memory. The node's memory for statements is shared out among
+    /// roles, and this pool is the share of the session's role.
     pub statements: Arc<MemoryPool>,
     /// The memory pool for the session's queries that can be paused in a cursor or a portal.
     pub cursors: Arc<MemoryPool>,
@@ -44,7 +45,8 @@ pub struct Paused {
     _memory: Charge,
 }
 
-/// A prepared statement that a session keeps, either complete or with its plan evicted.
+/// A prepared statement that a session stores for later execution. Its plan may have been evicted to save memory. In
+/// that case the statement is prepared again before it runs.
 #[derive(Clone)]
 pub enum KeptStatement {
     Whole(Rc<Prepared>),
@@ -118,12 +120,13 @@ impl Session {
         self.worker.node.account_in(&self.kept.statements)
     }
 
-    /// Returns the party that is charged for the session's use of shared resources, so that each party gets a fair share.
+    /// Returns who is charged for the session's use of shared resources, such as connections and memory.
     pub fn claimant(&self) -> Claimant {
         self.kept.statements.claimant()
     }
 
-    /// Creates a handle that runs computations on the session's behalf. It is for work that outlives the current statement.
+    /// Creates a handle for running expensive computations on the node's helper threads. Their memory is charged to the
+    /// session's role. The handle remains usable after the current statement has ended.
     pub fn delegate(&self) -> Delegate {
         Delegate {
             threads: self.worker.node.offload.get().cloned(),
@@ -131,8 +134,8 @@ impl Session {
         }
     }
 
-    /// Registers a query as paused while it waits for its client. Fails with 54000 if the session has too many paused
-    /// queries, and with 53200 if memory is short.
+    /// Counts one more open cursor or portal against the session's limits, until the returned guard is dropped. Fails with
+    /// 54000 if the session has too many of them, and with 53200 if there is no memory for another.
     pub fn pause(&self) -> Result<Paused> {
         if self.kept.paused.used() >= CURSORS_PER_SESSION_MAX * PAUSED_QUERY_BYTES {
             let message =
@@ -144,8 +147,9 @@ impl Session {
         Ok(Paused { _memory })
     }
 
-    /// Keeps a statement that was prepared from `text`. Charges the statement's memory plus `more` bytes to the session.
-    /// Fails with 53200 if there is no memory even for the text.
+    /// Accounts for a prepared statement that the session stores for later use. Returns what to store, and the charge for
+    /// its memory plus `more` extra bytes. If memory is short, the plan is dropped, and is rebuilt from the SQL `text` when
+    /// needed. Fails with 53200 if even the text does not fit.
     pub fn keep_statement(
         &self,
         text: &str,
@@ -165,8 +169,8 @@ impl Session {
         Ok((KeptStatement::Evicted(Rc::new(evicted)), memory))
     }
 
-    /// Returns a kept statement, and prepares it again if it was evicted. Fails with 0A000 if its parameters or columns
-    /// have changed.
+    /// Returns a stored prepared statement in runnable form. If its plan was evicted to save memory, prepares it again.
+    /// That fails with 0A000 if its parameter types or result columns have changed.
     pub async fn restore(&self, statement: &KeptStatement) -> Result<Rc<Prepared>> {
         let evicted = match statement {
             KeptStatement::Whole(prepared) => return Ok(prepared.clone()),
@@ -187,7 +191,8 @@ impl Session {
         charge.add(bytes.saturating_sub(charge.bytes()))
     }
 
-    /// Charges memory that the session keeps beyond the present statement. Fails with 53200 at its limit.
+    /// Reserves `bytes` of memory for something that outlives the current statement, such as a prepared statement. Fails
+    /// with 53200 if that would exceed the limit for such memory.
     pub fn keep(&self, bytes: usize) -> Result<Charge> {
         let account = &self.kept.account;
         let mut charge = Charge::new(account.clone());

@@ -30,7 +30,8 @@ pub struct Tables {
 }
 
 impl Tables {
-    /// Fails with 42501 unless the role may read the tables, and write them if `writes`.
+    /// Checks the session's privileges on the tables that key operations, such as Redis commands, use. Fails with 42501 if
+    /// it may not read them, or if `writes` is true and it may not write them.
     pub fn check(&self, writes: bool) -> Result<()> {
         let needed = &self.denied[..=usize::from(writes)];
         needed.iter().flatten().next().cloned().map_or(Ok(()), Err)
@@ -46,7 +47,8 @@ pub struct Shape {
 }
 
 impl Shape {
-    /// Looks up the table with the expected name. Returns it only if it also has the expected columns and no constraints.
+    /// Looks up the table that this `Shape` describes. Returns `None` if no table has that name, or if the table has
+    /// different columns or extra constraints.
     pub fn find<'c>(&self, catalog: &'c Snapshot) -> Option<&'c Arc<Collection>> {
         let table = catalog.collection(&self.name);
         table.filter(|table| check(table, self).is_ok())
@@ -54,8 +56,9 @@ impl Shape {
 }
 
 impl Session {
-    /// Looks up the tables that `shapes` describes, or reuses `known` if the catalog has not changed. Returns `None` if the
-    /// first table does not exist. Fails with 42809 if a table has an unexpected definition.
+    /// Looks up the tables that store the data of key operations, such as Redis commands. `shapes` gives their names and
+    /// expected definitions. `known` is an earlier result, which is reused if the catalog has not changed since.
+    /// Returns `None` if the first table does not exist. Fails with 42809 if a table's definition is not as expected.
     pub fn tables<const N: usize>(
         &self,
         known: Option<&Tables>,
@@ -121,8 +124,8 @@ impl Session {
         }))
     }
 
-    /// Assigns a key operation to the shard that owns its rows. `key` is the encoded key of the operation's row in the
-    /// first of `tables`.
+    /// Pairs a key operation, such as a Redis command, with the shard that owns `key`. `key` is an encoded primary key of
+    /// the first table in `tables`.
     pub fn placed(
         &self,
         tables: &Tables,
@@ -136,9 +139,9 @@ impl Session {
         }
     }
 
-    /// Runs key operations in a batch shared with other sessions. Their writes are not atomic as a group. `bytes` is the
-    /// size of their requests. Returns `None` if the operations cannot join a batch, and the caller must then run them
-    /// separately.
+    /// Runs key operations, such as Redis commands, in a batch shared with other sessions. They are not atomic as a group.
+    /// `bytes` is the size of their requests, and `writes` says whether any of them writes. Returns `None` if batching is
+    /// not possible, for example inside a transaction. The caller must then run them without a batch.
     pub async fn run_in_batch(
         &self,
         tables: &Tables,
@@ -182,7 +185,8 @@ impl Session {
         Some(outcomes)
     }
 
-    /// Runs key operations that write, without making them atomic as a group. Returns the result of each operation.
+    /// Runs key operations that write, such as Redis `SET`, independently: one can fail while the others take effect.
+    /// Returns one result per operation. `command` is the statement text for `pg_stat_activity`.
     pub async fn run_operations_apart(
         &self,
         tables: &Tables,
@@ -210,7 +214,8 @@ impl Session {
         found
     }
 
-    /// Runs key operations as one statement. `command` is the text that the log and `pg_stat_activity` show.
+    /// Runs key operations, such as Redis commands, as one statement, and returns their replies. `writes` says whether any
+    /// of them writes. `command` is the statement text for the server log and `pg_stat_activity`.
     pub async fn run_operations(
         &self,
         tables: &Tables,

@@ -26,8 +26,8 @@ pub fn table_changed() -> Failure {
 }
 
 impl Session {
-    /// Creates a session for a background job that accesses rows by their keys or through `RunAs`. The session cannot bind
-    /// a statement that names a table.
+    /// Creates a session for a background job that the node runs on its own behalf. SQL that names a table is refused in
+    /// this session. So the job must either access rows by key, or act as a specific role through `RunAs`.
     pub fn of_node(worker: &Rc<Worker>, origin: Origin) -> Result<Session> {
         Session::of_job(worker, origin, RoleId::OWNER)
     }

@@ -133,7 +133,8 @@ pub struct Session {
     preparing: Preparing,
     kept: kept::Kept,
     inner: Rc<inner::Inner>,
-    /// Whether the client can pause the next statement by fetching only some of its rows from a portal.
+    /// Whether the client will fetch the next statement's rows in portions, so that the statement may stay suspended
+    /// between fetches. Its memory then comes from the pool for cursors.
     pub is_pausing: bool,
 }
 
@@ -148,8 +149,8 @@ struct Preparing {
 }
 
 impl Session {
-    /// Creates a session without checking the role's `CONNECT` privilege. It is for background work that a table's
-    /// definition sets off, such as an async trigger.
+    /// Creates a session without checking the role's `CONNECT` privilege. Used for a table's background work, such as
+    /// async triggers.
     pub fn without_connect_check<'a>(
         worker: &Rc<Worker>,
         origin: Origin,
@@ -281,7 +282,7 @@ impl Session {
         Arc::make_mut(&mut self.info).path = Arc::new(path);
     }
 
-    /// The worker that runs the session, with the catalog of the session's database.
+    /// Returns the worker on whose thread the session runs. Catalog lookups through it refer to the session's database.
     pub fn worker(&self) -> &Rc<Worker> {
         &self.worker
     }
@@ -295,7 +296,7 @@ impl Session {
         &self.info.style
     }
 
-    /// The process id that identifies the session in its cancel key.
+    /// Returns the number that stands in for PostgreSQL's backend process id. A cancel request names the session by it.
     pub fn process(&self) -> u32 {
         self.registered.id.0 as u32
     }

@@ -26,7 +26,8 @@ use crate::transaction::{Command, StatementContext};
 /// The interface through which a session runs the statements and functions of change streams, topics, consumers, schedules
 /// and sync.
 pub trait Services: Sync {
-    /// Returns the parameter types of a statement. `hints` are the types that the client has declared.
+    /// Returns the types of the parameters (`$1`, `$2`, …) of a statement that the services run, such as one on a change
+    /// stream or a topic. `hints` are the types that the client has declared.
     fn parameters(
         &self,
         statement: &Statement,
@@ -36,8 +37,8 @@ pub trait Services: Sync {
     /// Returns the result columns of a statement, or `None` if it returns no rows.
     fn columns(&self, statement: &Statement) -> Result<Option<Arc<[ResultColumn]>>>;
 
-    /// Runs a statement. The session has already checked that the current role and transaction mode allow this kind of
-    /// statement.
+    /// Runs a statement on a change stream, topic, consumer, schedule or offline sync. The session has already checked that
+    /// the current role and transaction mode allow the statement.
     fn run<'a>(
         &self,
         session: &'a mut Session,
@@ -46,7 +47,8 @@ pub trait Services: Sync {
         deadline: Deadline,
     ) -> LocalBoxFuture<'a, Result<Execution>>;
 
-    /// Runs a built-in function. `reading` identifies the calling statement and its snapshot.
+    /// Runs a built-in SQL function that the event services implement, such as one that reads a change stream. `call` holds
+    /// the arguments. `reading` identifies the calling statement and its snapshot.
     fn call<'a>(
         &self,
         session: &'a mut Session,
@@ -60,7 +62,8 @@ pub trait Services: Sync {
 /// The services have no state of their own, so all nodes of a process share them.
 static REGISTERED: OnceLock<&'static dyn Services> = OnceLock::new();
 
-/// Installs the services for all sessions of this process. Only the first call has an effect.
+/// Installs the implementation of change streams, topics, consumers, schedules and offline sync, which all sessions of
+/// this process then call. Only the first call has an effect.
 pub fn register(services: &'static dyn Services) {
     REGISTERED.get_or_init(|| services);
 }
@@ -71,7 +74,7 @@ pub(super) fn registered() -> Result<&'static dyn Services> {
 }
 
 impl Session {
-    /// The role, database, search path and formats with which the session's statements are bound.
+    /// Returns the session state that the binder needs, such as the current role, the database and the search path.
     pub fn info(&self) -> &Arc<SessionInfo> {
         &self.info
     }
@@ -81,19 +84,20 @@ impl Session {
         self.login.id
     }
 
-    /// Returns the policy epoch (a counter of row policy changes) that the session saved just before it last checked a
-    /// prepared statement against the catalog.
+    /// Returns the change counter of row policies, as the session read it when it last validated a prepared statement. If
+    /// the counter has advanced since, the statement's plan may contain outdated policies.
     pub fn policy_epoch(&self) -> Epoch {
         self.preparing.policies.get()
     }
 
-    /// Returns the length of the chain of async triggers that led to this session's writes. It is 0 for a client's session.
+    /// Returns the length of the chain of async triggers that led to this session's writes, where each trigger's write
+    /// fired the next trigger. It is 0 for a client's session.
     pub fn event_depth(&self) -> u8 {
         self.login.event_depth
     }
 
-    /// Sets the length of the chain of async triggers that led to this session's writes. The events of the session's
-    /// commits carry this number.
+    /// Sets the length of the chain of async triggers that led to this session's writes. The session's write events carry
+    /// this number, so that triggers that keep firing each other can be stopped.
     pub fn set_event_depth(&mut self, depth: u8) {
         self.login.event_depth = depth;
     }
@@ -103,22 +107,23 @@ impl Session {
         self.inner.tracing.current().map(|span| span.context)
     }
 
-    /// Records the session's further work under this span.
+    /// Makes `span` the parent tracing span of the work that the session does from now on.
     pub fn set_current_span(&self, span: &Span) {
         self.inner.tracing.set_current(Some(span));
     }
 
-    /// Creates a statement context that can write in the open transaction. The context always gets a new command number,
-    /// even inside a non-volatile function.
+    /// Creates the context for a write by a service, such as publishing to a topic, as a new statement of the open
+    /// transaction. The statement sees the latest committed data, even inside a `STABLE` function. Fails if no transaction
+    /// is open.
     pub fn writing_context(&self, deadline: &Deadline) -> Result<StatementContext> {
         let mut context = self.statement_context([].into(), deadline);
         context.command = Some(context.require_command()?.again().at_newest());
         Ok(context)
     }
 
-    /// Runs a scheduled statement in the open transaction, and returns its command tag. `claim` is the row that records
-    /// this run of the schedule; the transaction has already inserted it. If the statement ends the transaction, a new one
-    /// is open on return.
+    /// Runs the statement of a schedule in the open transaction, and returns its command tag. `claim` is the row that
+    /// records this run of the schedule; the caller has already inserted it in that transaction. Some statements, such as
+    /// `CALL`, can commit the transaction. This function then leaves a new one open.
     pub async fn run_scheduled(&mut self, parsed: &Arc<Parsed>, claim: RowWrite) -> Result<String> {
         let (prepared, none) = (self.prepare(parsed, &[]).await?, Arc::default());
         if !prepared.parameters.is_empty() {

@@ -66,8 +66,8 @@ impl Counted {
         self.has_ended = false;
     }
 
-    /// Counts a failed autocommit statement as one rollback in the statistics. Counts nothing if the statement itself ended
-    /// a transaction.
+    /// Counts a failed autocommit statement as one rollback in the transaction statistics. Does not count it if the
+    /// statement itself ended a transaction, because that has been counted already.
     pub fn fail_alone(&mut self) {
         if !self.has_ended {
             self.end_transaction(false);

@@ -120,8 +120,8 @@ impl Session {
         }
     }
 
-    /// Begins a transaction block for a client that requests it without SQL. Fails with 25001 if a transaction is already
-    /// open.
+    /// Begins a transaction as `BEGIN` does, but through a direct call instead of SQL. Fails with 25001 if a transaction is
+    /// already open.
     pub fn begin_block(&mut self, modes: Modes) -> Result<()> {
         if self.is_in_transaction() {
             return Err(Failure::new(

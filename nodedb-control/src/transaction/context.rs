@@ -38,16 +38,17 @@ pub struct StatementContext {
     pub info: Arc<SessionInfo>,
     pub settings: ShownSettings,
     pub session: nodedb_types::SessionId,
-    /// The actor that is recorded with the statement's writes, in the WAL and in CDC events.
+    /// The author of the statement's writes, as recorded in the WAL and in CDC events.
     pub actor: nodedb_types::ActorId,
     pub deadline: Deadline,
     pub schema_versions: SchemaVersions,
     /// The version of the catalog that the statement was planned for.
     pub catalog_version: u64,
-    /// The policy epoch (a counter of row policy changes) at the time when the statement's plan was checked against the
-    /// catalog.
+    /// The value of the change counter of row policies when the statement's plan was last validated. It is used to detect
+    /// that a policy of the statement's tables has changed since.
     pub policies: Epoch,
-    /// A flag that is set when the statement broadcasts a query to all cores.
+    /// Set when the statement sends a query to all cores. The session then expects the next statement to do so too, and
+    /// wakes the cores as soon as more input arrives from the client.
     pub asked_all: Rc<Cell<bool>>,
     /// The statement's transaction and its command number in that transaction. `None` outside of a transaction.
     pub command: Option<Command>,
@@ -56,12 +57,13 @@ pub struct StatementContext {
     pub accuracy: Accuracy,
     /// The isolation level to use if the statement runs in autocommit mode.
     pub isolation: Isolation,
-    /// The shared table locks of an autocommit write. They are held until every part of the write has finished.
+    /// A guard for the table locks that an autocommit write holds in shared mode. The locks are released when the last
+    /// clone of the guard is dropped, so they last until the whole write has finished.
     pub shared: Option<Rc<dyn Any>>,
     /// The state of the statement's calls to sequence functions. `None` if it calls none.
     pub(crate) sequences: Option<Arc<Calls>>,
-    /// The channel through which the statement asks its session to run routines. `None` if the session does not accept such
-    /// calls from this statement.
+    /// The channel through which the running statement asks its session to execute user-defined functions and triggers.
+    /// `None` if the statement cannot call any.
     pub routines: Option<RoutineCalls>,
     /// The session's advisory locks.
     pub locks: Arc<SessionLocks>,
@@ -72,7 +74,7 @@ pub struct StatementContext {
 }
 
 impl StatementContext {
-    /// Returns the statement's command. Fails with an internal error if the statement is not in a transaction.
+    /// Returns the statement's handle on its open transaction. Fails with an internal error if it is not in a transaction.
     pub fn require_command(&self) -> Result<&Command> {
         let command = self.command.as_ref();
         command.ok_or_else(|| Failure::internal("a nested statement has no transaction"))

@@ -15,7 +15,7 @@ use nodedb_types::{Collection, CollectionId, Failure, Result, SqlState};
 
 use super::{Command, StatementContext, Transaction};
 
-/// A queued check of one constraint.
+/// A constraint check that a transaction has postponed, such as that of a deferred foreign key.
 pub trait DeferredCheck {
     /// Whether the check reads or verifies rows of this table.
     fn concerns(&self, table: CollectionId) -> bool;
@@ -23,13 +23,13 @@ pub trait DeferredCheck {
     /// The approximate memory of the queued check, in bytes.
     fn bytes(&self) -> usize;
 
-    /// Whether the deferred check is a trigger call, which needs a channel to the session to run its function.
+    /// Whether this check calls a trigger function. If so, it needs the session to run that function.
     fn calls_routine(&self) -> bool {
         false
     }
 
-    /// Runs the check and returns true. If the constraint is still deferred and `is_commit` is false, returns false without
-    /// running it.
+    /// Runs the constraint check if it is due, and returns whether it ran. It is due at the commit (`is_commit`), or when
+    /// the constraint is no longer deferred. A violation is returned as an error.
     fn run<'a>(
         &'a self,
         context: &'a StatementContext,
@@ -56,7 +56,7 @@ struct Entry {
     _memory: Charge,
 }
 
-/// The deferred checks of a transaction.
+/// The work that a transaction has postponed until its commit, such as the checks of `DEFERRED` constraints.
 #[derive(Default)]
 pub struct Deferred {
     /// The keys that the transaction has written in synced tables. After the transaction has ended, sync replicas read
@@ -195,7 +195,8 @@ impl Deferred {
             .retain(|(_, id)| *id != table);
     }
 
-    /// Fails with 55006 while a check of the table's rows is pending.
+    /// Fails with 55006 if the transaction has a deferred constraint check on this table that has not run yet. The table
+    /// must not be altered until it has.
     pub fn check_settled(&self, table: &Collection) -> Result<()> {
         let is_pending =
             |entry: &Entry| entry.passed_in.is_none() && entry.check.concerns(table.id);

@@ -96,7 +96,8 @@ pub struct Transaction {
     is_audited: Cell<bool>,
 }
 
-/// A statement of an open transaction.
+/// The handle through which one statement reads and writes in an open transaction. It holds the transaction and the
+/// statement's number within it.
 #[derive(Clone)]
 pub struct Command {
     pub transaction: Rc<Transaction>,
@@ -108,7 +109,8 @@ pub struct Command {
     snapshot: Option<SnapshotGuard>,
 }
 
-/// A guard that keeps the row versions visible to a statement from being freed while its result is still being read.
+/// A guard for a statement whose result is still being read. While it exists, the row versions that the statement sees
+/// are kept, even if later statements of the same transaction change those rows.
 pub struct Cursor {
     reading: Rc<RefCell<BTreeMap<CommandNumber, u32>>>,
     lost: Rc<RefCell<Vec<(CommandNumber, CommandNumber)>>>,
@@ -169,7 +171,8 @@ impl Transaction {
         })
     }
 
-    /// Begins a session's transaction block. The memory of its read set is charged to `account`.
+    /// Begins a transaction that can span several statements of a session, as after `BEGIN`. If it is serializable, it
+    /// records what it reads, and the memory for that is charged to `account`.
     pub fn block(
         worker: &Rc<Worker>,
         isolation: Isolation,
@@ -207,7 +210,8 @@ impl Transaction {
         tables
     }
 
-    /// Whether a statement of this transaction still has tables in use while it waits for a routine to return.
+    /// Whether a statement of this transaction is in the middle of using tables while it waits for a function or trigger
+    /// that it has called.
     pub fn has_tables_in_use(&self) -> bool {
         let all = self.in_use.borrow();
         all.iter()
@@ -245,14 +249,16 @@ impl Transaction {
         self.relations.borrow_mut().push((command, held));
     }
 
-    /// Takes over the transaction-level advisory locks that the last statement has acquired.
+    /// Stores the advisory locks that the last statement took with functions such as `pg_advisory_xact_lock`, so that the
+    /// transaction keeps holding them after that statement.
     pub fn keep_advisory(&self, locks: Vec<advisory::Held>) {
         let last = self.last.get();
         let locks = locks.into_iter().map(|held| (last, held));
         self.advisory.borrow_mut().extend(locks);
     }
 
-    /// Records that the transaction has written an audit log row, so that the audit log is sealed after the commit.
+    /// Notes that the transaction has written a row to the audit log. After the commit, that row must be added to the log's
+    /// hash chain.
     pub fn note_audited(&self) {
         self.is_audited.set(true);
     }
@@ -294,7 +300,8 @@ impl Transaction {
         Err(Failure::new(SqlState::ActiveTransaction, message))
     }
 
-    /// Begins the next statement of the transaction.
+    /// Begins the next statement of the transaction, by giving it the next command number. The statement reads and writes
+    /// through the returned handle.
     pub fn command(self: &Rc<Self>, lock_timeouts: LockTimeouts) -> Command {
         let command = self.last.get() + 1;
         // A number that wrapped around would hide the transaction's own writes from it.
@@ -672,13 +679,15 @@ async fn abort(worker: Rc<Worker>, txn: TxnId, cores: Vec<CoreId>, steps: Vec<Le
 }
 
 impl Command {
-    /// Returns a guard that preserves the row versions visible to this command. Dropping the guard releases them.
+    /// Returns a guard that keeps the row versions that this statement sees, even if later statements of the transaction
+    /// change those rows. Hold it for as long as the statement's result is being read.
     pub fn cursor(&self) -> Cursor {
         self.transaction.cursor_at(self.transaction_ref.command)
     }
 
-    /// The read set in which the command records its reads. `None` unless the transaction is serializable, and also for a
-    /// command that reads the latest committed data.
+    /// Returns the read set in which a serializable transaction records what it reads, to detect conflicts. Returns `None`
+    /// at other isolation levels, and if this command reads the latest committed data instead of the transaction's
+    /// snapshot.
     pub fn reads(&self) -> Option<&Reads> {
         let is_serializable = self.transaction.isolation() == Isolation::Serializable;
         (is_serializable && !self.is_newest).then_some(&self.transaction.reads)
@@ -778,7 +787,7 @@ impl Command {
         }
     }
 
-    /// Begins a new command in the same transaction, for a retry of this one at a new snapshot.
+    /// Returns a command with a new number in the same transaction. Used to retry this statement at a new snapshot.
     pub fn again(&self) -> Command {
         self.transaction.command(self.lock_timeouts)
     }

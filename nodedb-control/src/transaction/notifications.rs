@@ -96,8 +96,9 @@ impl Outbox {
         self.0.borrow().is_none()
     }
 
-    /// Queues notifications to be sent at the commit. `command` must not decrease from call to call. Fails with 54000 if
-    /// the limit for notifications is exceeded, and with 53200 if memory is short.
+    /// Queues `NOTIFY` messages, to be sent when the transaction commits. `command` is the number of the sending statement,
+    /// and must not decrease from call to call. Fails with 54000 if the transaction exceeds its limit for notifications,
+    /// and with 53200 if memory is short.
     pub fn notify(
         &self,
         command: CommandNumber,
@@ -114,7 +115,8 @@ impl Outbox {
         })
     }
 
-    /// Queues a `LISTEN` or `UNLISTEN` for the commit. Fails with 54000 if the session could end up with too many channels.
+    /// Queues a `LISTEN` or `UNLISTEN`, which takes effect when the transaction commits. Fails with 54000 if the session
+    /// could then be listening to more than `LISTEN_CHANNELS_MAX` channels.
     pub fn subscribe(
         &self,
         command: CommandNumber,

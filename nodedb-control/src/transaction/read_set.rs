@@ -74,8 +74,8 @@ impl All {
 }
 
 impl Reads {
-    /// Charges the memory for recording further reads to `account`. If a read would exceed the memory limit, it is recorded
-    /// as a read of its whole collection.
+    /// Sets the memory account that pays for this read set from now on. If there is no memory to record a read precisely,
+    /// it is recorded as a read of the whole table.
     pub fn charge_to(&self, account: Arc<MemoryAccount>) {
         let mut all = self.0.borrow_mut();
         all.memory = Some(Charge::new(account.clone()));
@@ -128,8 +128,9 @@ impl Reads {
         all.sets.retain(|query| query.collection != collection);
     }
 
-    /// Finds the queries in the read set that used a dropped index, and records each as a read of its whole collection
-    /// instead.
+    /// Replaces each query that used a dropped index with a read of its whole table, in the read set of a serializable
+    /// transaction. Such a query can no longer be evaluated to detect conflicts. `is_gone` tells whether an index was
+    /// dropped.
     pub fn widen_without(&self, is_gone: impl Fn(IndexId) -> bool) {
         let all = &mut *self.0.borrow_mut();
         let is_lost =
@@ -140,8 +141,8 @@ impl Reads {
         all.whole.extend(lost.map(|query| query.collection));
     }
 
-    /// Records a read of the whole collection in place of the individual queries on it. Used after a rollback has removed
-    /// newly added columns from the collection.
+    /// Replaces the queries on `collection` in a serializable transaction's read set with one read of the whole table.
+    /// Called when a rollback removes newly added columns, because the recorded queries may refer to them.
     pub fn widen(&self, collection: CollectionId) {
         let all = &mut *self.0.borrow_mut();
         let lost = all
@@ -150,7 +151,8 @@ impl Reads {
         all.whole.extend(lost.map(|query| query.collection));
     }
 
-    /// Empties the read set and returns it as set queries. `shards` is the number of shards in the data directory.
+    /// Empties the read set of a serializable transaction, and returns its reads as set queries. The commit uses them to
+    /// check whether another transaction has changed what was read. `shards` is the number of shards in the data directory.
     pub fn take(&self, shards: u16) -> Vec<Arc<SetQuery>> {
         let all = self.0.take();
         assert!(all.sets.len() <= READS_MAX, "the read set is bounded");

@@ -16,8 +16,8 @@ type Steps = Vec<(CommandNumber, Option<RowWrite>)>;
 
 #[derive(Default)]
 pub struct Replay {
-    /// The id of the sync replica whose changes are being applied. That replica also counts as the writer of rows that
-    /// cascades and triggers change.
+    /// The id of the sync replica whose changes are being applied. Writes made by cascades and triggers are attributed to
+    /// this replica too.
     pub replica: RefCell<Option<String>>,
     /// Whether the transaction belongs to a subscription, and writes the rows that it has pulled.
     pub is_pull: Cell<bool>,
@@ -26,15 +26,15 @@ pub struct Replay {
 }
 
 impl Replay {
-    /// Postpones the insert of a unique index entry until all changes from a sync replica are applied. Used when those
-    /// changes are applied with constraint checks postponed to the end (a relaxed replay).
+    /// Offline sync: defers inserting a unique index entry until all changes from the replica are applied, so that
+    /// uniqueness is checked only at the end. Used while `is_relaxed` is set.
     pub fn postpone(&self, command: CommandNumber, entry: Entry, insert: RowWrite) {
         let mut all = self.postponed.borrow_mut();
         all.entry(entry).or_default().push((command, Some(insert)));
     }
 
-    /// Cancels the postponed insert of a unique index entry. Returns false if the insert was not postponed, in which case
-    /// the entry is already in the index.
+    /// Offline sync: cancels the deferred insert of a unique index entry, because its row was changed again or deleted.
+    /// Returns false if no such insert is pending. The entry is then already in the index, and the caller must delete it.
     pub fn withdraw(&self, command: CommandNumber, entry: impl FnOnce() -> Entry) -> bool {
         if !self.is_relaxed.get() {
             return false;
@@ -48,8 +48,8 @@ impl Replay {
         }
     }
 
-    /// Stops postponing constraint checks for the changes from a sync replica. Returns the postponed inserts of unique
-    /// index entries, grouped by table and index.
+    /// Offline sync: ends the deferral of uniqueness checks, after all changes from a replica have been applied. Returns
+    /// the unique index entries that the caller must now insert, grouped by table and index.
     pub fn finish(&self) -> BTreeMap<(CollectionId, IndexId), Vec<RowWrite>> {
         self.is_relaxed.set(false);
         let mut all = BTreeMap::<_, Vec<_>>::new();

@@ -19,14 +19,15 @@ use nodedb_types::{Collection, Failure, Result, RoleId, Value};
 
 use super::{Command, Cursor};
 
-/// One call of a routine.
+/// A request to call a function or procedure once: which one, with which arguments, and as which role.
 pub struct Invocation {
     pub callee: Arc<Callee>,
-    /// The arguments: one value for each input parameter, of the parameter's actual type.
+    /// The arguments of the function or procedure call, one per input parameter. Each has the type that its parameter has
+    /// in this call.
     pub arguments: Vec<Value>,
     pub trigger: Option<TriggerData>,
-    /// The role that was in effect where the call originated, such as the table's owner in a referential action. `None`
-    /// means the session's role.
+    /// The role as which the routine is called, or `None` for the session's current role. For example, a trigger that is
+    /// fired by `ON DELETE CASCADE` is called as the owner of the table.
     pub role: Option<RoleId>,
 }
 
@@ -48,7 +49,7 @@ pub struct TriggerData {
 #[derive(Clone)]
 pub struct TransitionTable {
     pub name: Arc<str>,
-    /// The rows, as an array of the table's row type.
+    /// The rows that a trigger sees as its `OLD TABLE` or `NEW TABLE`. They form one array value, with one element per row.
     pub rows: Arc<Value>,
 }
 
@@ -81,7 +82,7 @@ pub enum Returned {
     Set(Vec<Value>),
     /// The rows of a set-returning routine, produced on demand by a separate task.
     Pieces(Pieces),
-    /// The row that a trigger's function has returned, with a value for each column of the table.
+    /// The result of a trigger function: a row with one value per table column, or `None` if the function returned NULL.
     Trigger(Option<Vec<Value>>),
 }
 
@@ -113,7 +114,8 @@ pub(crate) struct Requests {
     pub shared: Rc<Shared>,
 }
 
-/// The statement's end of the channel through which it asks its session to call routines.
+/// A handle with which a running statement asks its session to execute user-defined functions and triggers. It is the
+/// sending end of a channel.
 #[derive(Clone)]
 pub struct RoutineCalls {
     port: Arc<Port>,
@@ -125,9 +127,10 @@ pub struct RoutineCalls {
 pub(crate) struct Shared {
     /// The command under which the statement reads now. What it sees is kept while routines write.
     reading: RefCell<Option<(Command, Cursor)>>,
-    /// The number of the last statement that a routine has run.
+    /// The command number of the latest nested statement, that is, one run by a function or trigger that the outer
+    /// statement has called. It tells the outer statement whether any nested statement has run since it began.
     pub last_inner: Cell<CommandNumber>,
-    /// If set, routines run as this role, and can only read.
+    /// If set, the functions that the statement calls run as this role, and can change neither tables nor the session.
     pub restricted_to: Cell<Option<RoleId>>,
 }
 

@@ -80,8 +80,8 @@ impl Mode {
         matches!(self, Mode::ReadWrite | Mode::ReadOnly)
     }
 
-    /// Creates the 25006 error for a command that this mode forbids because it would affect other sessions. `what` names
-    /// the command.
+    /// Builds the error "cannot execute `what` in a read-only session" (25006). In the mode `FollowerReads`, the message
+    /// names the setting `follower_reads` instead.
     pub fn refusal(self, what: &str) -> Failure {
         let session = match self {
             Mode::FollowerReads => "a session with follower_reads",
@@ -232,7 +232,8 @@ impl Calls {
         act(&mut uses[at])
     }
 
-    /// Whether the statement has called `setval`, which [`Calls::give_back`] cannot undo.
+    /// Whether the statement has called `setval`. This matters for a retry of the statement, because the call cannot be
+    /// undone.
     pub fn has_set(&self) -> bool {
         self.lock().iter().any(|used| used.is_set)
     }
@@ -255,7 +256,8 @@ impl Calls {
         }
     }
 
-    /// Wraps the rows of a query, so that each batch is delayed until its sequence values are reserved on disk.
+    /// Wraps a query's result stream so that clients see only durable `nextval` values. Each batch waits until its
+    /// sequence values are reserved on disk.
     pub fn before(self: Arc<Self>, rows: Rows, worker: Rc<Worker>) -> Rows {
         let wait_reserved = move |batch| {
             let (calls, worker) = (self.clone(), worker.clone());
@@ -264,7 +266,8 @@ impl Calls {
         rows.and_then(wait_reserved).boxed_local()
     }
 
-    /// Waits until the sequence values that the statement has taken are reserved on disk. No client may see them earlier.
+    /// Waits until the disk records that the statement's `nextval` values are used up. Clients must not see the values
+    /// before that, because after a crash the sequence could return them again.
     pub async fn wait_reserved(&self, worker: &Rc<Worker>) -> Result<()> {
         if self.is_trial {
             return Ok(());

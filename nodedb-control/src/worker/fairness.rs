@@ -25,8 +25,8 @@ const DEBT_PER_PAUSE: u64 = 8;
 /// roles that are paused for it.
 #[derive(Default)]
 pub(super) struct Fairness {
-    /// The role of the task that is being polled. `None` if the task works for a superuser, for the node itself, or for a
-    /// client that has not logged in.
+    /// The database role that is charged for the worker time of the task now running. `None` if that task works for a
+    /// superuser, for the node itself, or for a client that has not logged in.
     pub role: Cell<Option<RoleId>>,
     /// For each role with a debt, the time at which it is paid off.
     paid_at_ns: RefCell<BTreeMap<RoleId, u64>>,
@@ -43,8 +43,8 @@ impl Fairness {
         tasks.map(|tasks| tasks.push(task.clone())).is_some()
     }
 
-    /// Charges the duration of one task poll to a role. If the role must now pause, returns the length of the pause in
-    /// nanoseconds.
+    /// Charges `role` for the time from `from_ns` to `until_ns`, during which one of its tasks ran on this worker. If the
+    /// role has now exceeded its fair share, returns how many nanoseconds its tasks must pause.
     pub fn count(&self, role: RoleId, from_ns: u64, until_ns: u64) -> Option<u64> {
         let poll_ns = until_ns.saturating_sub(from_ns);
         if poll_ns < LONG_POLL_NS {
@@ -61,7 +61,7 @@ impl Fairness {
         Some(debt_ns / DEBT_PER_PAUSE)
     }
 
-    /// Ends the pause of a role.
+    /// Wakes the tasks of a role that was paused for using more than its fair share of the worker's time.
     pub fn resume(&self, role: RoleId) {
         let tasks = self.paused.borrow_mut().remove(&role);
         tasks.into_iter().flatten().for_each(Waker::wake);

@@ -38,13 +38,14 @@ pub struct PoolConfig {
     /// The maximum number of reply streams that a worker may have open with one core. It is also the capacity of the ring
     /// through which the core signals replies (the doorbell ring).
     pub streams_max: usize,
-    /// How long an idle worker polls before it parks, in nanoseconds. It is 0 on machines with few processors.
+    /// How long an idle worker polls for replies from the data plane before it sleeps, in nanoseconds. It is 0 on machines
+    /// with few CPUs.
     pub spin_ns: u64,
-    /// Whether to keep the threads of cores on separate CPUs when they receive a request at the same time. Set when the
-    /// machine has exactly one CPU for each core thread.
+    /// Whether a request that goes to all data plane threads wakes each of them on a different CPU. Set when the machine
+    /// has exactly as many CPUs as data plane threads.
     pub spreads: bool,
-    /// The number of workers that run background jobs and consumers (event workers). They are the last workers in the list
-    /// passed to `start`; the others answer clients.
+    /// How many of the worker threads run background jobs and consumers instead of answering clients. `start` gives this
+    /// task to the last workers in its list.
     pub event_workers: usize,
 }
 
@@ -101,8 +102,8 @@ pub struct Threads {
     node: Arc<Node>,
 }
 
-/// Starts one worker thread for each element of `ends`. Each element holds one worker's endpoints of its queues to the
-/// cores. Panics if `config` leaves no control worker.
+/// Starts the control and event worker threads, one per element of `ends`. An element holds one worker's ends of the
+/// rings to the cores. The last `config.event_workers` threads are event workers. Panics if that is all of them.
 pub fn start(
     ends: Vec<WorkerEnds>,
     node: &Arc<Node>,

@@ -23,11 +23,11 @@ impl AsRawFd for Watched {
     }
 }
 
-/// Wakes a worker's tasks when the cores signal that replies are ready. Runs until the future is dropped. When idle, it
-/// polls for `spin_ns` before it sleeps. The worker's sockets and other tasks are served between polls.
+/// A worker's loop that wakes its tasks when their replies arrive from the cores. It runs until the future is dropped.
+/// When idle, it polls for `spin_ns` nanoseconds before it sleeps, and lets other tasks run between polls.
 ///
-/// On the first worker, it also passes each message that a core sends through `upcalls` (one ring per core) to `on_upcall`.
-/// Fails if Tokio cannot watch the eventfd.
+/// `upcalls` are the rings for messages that the cores send unasked, such as "disk full". Only the first worker has
+/// them. Each such message is passed to `on_upcall`. Fails if Tokio cannot watch the eventfd that wakes the worker.
 pub async fn pump(
     mut bells: Pump,
     mut upcalls: Vec<rtrb::Consumer<Upcall>>,

@@ -83,7 +83,9 @@ impl By {
         Ok(())
     }
 
-    /// Adds the audit log row for a statement that has changed the catalog. `before` is the catalog before the change.
+    /// Records a DDL statement in the audit log, with the objects that it has changed. Does nothing if there are none.
+    /// `outer_command` identifies the statement in its transaction, and `command` is its tag, such as `DROP TABLE`.
+    /// `before` is the catalog before the change.
     pub async fn changed(
         &self,
         outer_command: &Command,
@@ -130,8 +132,8 @@ impl By {
             .await
     }
 
-    /// Writes several catalog rows together with their audit log row, in a transaction of their own. Each row comes with
-    /// the id of its collection.
+    /// Writes rows to system tables and records the change in the audit log, all in one new transaction. Each row is paired
+    /// with the id of its table. `command` and `object` tell the audit log what was done, and to what.
     pub async fn autocommit_all(
         &self,
         command: &str,

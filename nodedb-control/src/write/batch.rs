@@ -31,7 +31,8 @@ const GATHER_NS: u64 = 1_000_000;
 /// How long a batch waits for locks, nanoseconds.
 const WAIT_NS: u64 = 20_000_000;
 
-/// The properties that key operations must share to run in the same batch.
+/// Decides which key operations, such as Redis commands, can be sent to a core in one batch: all of these fields must
+/// be equal.
 #[derive(Clone, Copy)]
 pub struct Kind<'a> {
     pub on: &'a OperationTables,
@@ -54,10 +55,9 @@ impl Drop for Sent<'_> {
 }
 
 impl Batches {
-    /// Adds a client's key operations to a batch that is shared with other clients. The writes are not atomic as a group.
-    /// `bytes` is the size of the client's requests.
-    ///
-    /// The client must have the privileges for the operations, and must not be in a transaction.
+    /// Adds a client's key operations, such as Redis commands, to a batch shared with other clients, and returns a future
+    /// of their results. They are not atomic as a group. `bytes` is the size of their requests. `context` is called only if
+    /// a new batch is needed. The caller must have checked that the client has the privileges and is not in a transaction.
     pub fn add(
         &self,
         kind: Kind<'_>,

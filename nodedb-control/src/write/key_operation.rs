@@ -17,8 +17,8 @@ use crate::transaction::deadlock::unless_deadlocked;
 use crate::transaction::locks::table;
 use crate::transaction::{Command, StatementContext};
 
-/// Runs operations atomically and returns their answers. Fails with 40001 (retry) if the schema has changed since
-/// `context` was made.
+/// Runs key operations, such as Redis commands, atomically and returns their results. Fails with 40001 (retry) if the
+/// schema has changed since `context` was made.
 pub async fn run(
     context: &StatementContext,
     on: &OperationTables,
@@ -47,7 +47,8 @@ pub async fn run(
     Box::pin(in_own_transaction(context, on, operations)).await
 }
 
-/// Runs key operations that need not be atomic as a group, with one commit per core. Returns the result of each.
+/// Runs key operations, such as Redis commands, with a separate commit on each core, and returns one result per
+/// operation. If a core's commit fails, all of its operations fail, but those on other cores are unaffected.
 pub async fn run_apart(
     context: &StatementContext,
     on: &OperationTables,
@@ -64,7 +65,8 @@ pub async fn run_apart(
     positions.gather(futures::future::join_all(parts).await)
 }
 
-/// Runs operations that only read. Outside of a transaction they lock nothing and read at one snapshot.
+/// Runs read-only key operations, such as Redis `GET`. Outside of a transaction, they share one snapshot and take no
+/// locks.
 pub async fn look(
     context: &StatementContext,
     on: &OperationTables,

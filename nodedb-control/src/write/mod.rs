@@ -76,13 +76,14 @@ const CONFLICT_RETRIES_MAX: u32 = 8;
 #[derive(Debug, Default)]
 pub struct Done {
     pub affected: u64,
-    /// The result rows of the `RETURNING` clause, with its output list already applied.
+    /// The rows that the `RETURNING` clause sends to the client. Its expressions are already evaluated.
     pub returning: Vec<RecordBatch>,
-    /// The memory charge for the rows of `RETURNING`.
+    /// Counts the `RETURNING` rows against the memory limit until it is dropped.
     pub memory: Option<Charge>,
 }
 
-/// Runs a write until it is durable or has failed. `again` builds a new plan for each retry.
+/// Runs a write statement. Inside a transaction, the changes stay uncommitted. Otherwise they are committed before this
+/// returns. `first` is the plan for the first attempt, and `again` builds a new plan for each retry after a conflict.
 pub async fn write(
     context: &StatementContext,
     first: WritePlan,

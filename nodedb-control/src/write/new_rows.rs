@@ -55,7 +55,8 @@ impl NewRows {
         })
     }
 
-    /// Whether the table has no unique indexes and no foreign keys for the load to maintain.
+    /// Whether a bulk load has nothing to check or maintain here, because the table has no unique indexes and no foreign
+    /// keys.
     pub fn is_empty(&self) -> bool {
         self.entries.is_empty() && self.references.is_empty()
     }
@@ -70,8 +71,8 @@ impl NewRows {
         Ok(())
     }
 
-    /// Locks the rows referenced by the foreign key values collected so far. Skips deferred foreign keys. Fails with 23503
-    /// if a referenced row does not exist.
+    /// Checks the foreign keys of the rows added since the last call, and locks the rows that they reference. Fails with
+    /// 23503 if a referenced row does not exist. For a deferred foreign key, it only queues the check.
     pub async fn check_references(
         &mut self,
         context: &StatementContext,

@@ -107,7 +107,7 @@ pub(super) struct Pipeline {
 }
 
 impl Pipeline {
-    /// Fires the `BEFORE` triggers and writes the rows of a plan (stages 1 and 2 of the write pipeline).
+    /// Runs the first two stages of a write statement: fires its `BEFORE` triggers and writes its rows.
     pub async fn write(
         &mut self,
         context: &StatementContext,
@@ -262,7 +262,8 @@ impl Pipeline {
         }
     }
 
-    /// Creates the pipeline for a bulk load that has already written `rows` rows.
+    /// Creates a write pipeline for the work that remains after a bulk load, such as writing the audit log. The load has
+    /// already written its rows and their unique index entries. `rows` is the number of rows.
     pub fn after_load(table: &Arc<Collection>, rows: u64) -> Pipeline {
         let written = Written {
             collection: table.clone(),
@@ -282,8 +283,8 @@ impl Pipeline {
         }
     }
 
-    /// Runs stages 3 to 7 of the write pipeline for the queued writes: unique indexes, foreign keys, sync and audit,
-    /// `AFTER` triggers, and the final constraint checks.
+    /// Completes a statement whose rows have been written, by running stages 3 to 7 of the write pipeline: unique indexes,
+    /// foreign keys, offline sync and the audit log, `AFTER` triggers, and the final constraint checks.
     pub async fn finish(mut self, context: &StatementContext, command: &Command) -> Result<()> {
         let (mut checks, mut exclusions) = (Vec::new(), Vec::new());
         let mut actions = foreign_key::Actions::default();

@@ -36,7 +36,8 @@ pub(crate) fn is_unseen_duplicate(failure: &Failure) -> bool {
     failure.code() == SqlState::UniqueViolation && failure.retry()
 }
 
-/// Runs a write inside an open transaction. `again` builds a new plan for each retry.
+/// Runs a write statement inside an open transaction, and retries it after a conflict where that is possible. `first`
+/// is the plan for the first attempt. `again` builds the plan for each retry.
 pub async fn write(
     context: &StatementContext,
     command: &Command,
@@ -106,7 +107,8 @@ pub(crate) async fn try_again(
     Ok(())
 }
 
-/// Runs one write as a transaction of its own.
+/// Runs one write statement in a transaction of its own, and commits it. `first` is the plan for the first attempt.
+/// `again` builds a new plan for each retry after a conflict.
 pub async fn autocommit(
     context: &StatementContext,
     first: WritePlan,
@@ -277,8 +279,8 @@ async fn in_parts(
     })
 }
 
-/// Writes rows of a system collection as part of the transaction, and returns the number of changed rows. It works on the
-/// newest row versions at every isolation level.
+/// Writes rows to a system table within the transaction, and returns the number of changed rows. At every isolation
+/// level it changes the newest version of a row, even one that the transaction's snapshot cannot see.
 pub async fn write_system(
     context: &StatementContext,
     command: &Command,

@@ -30,12 +30,13 @@ use crate::persist::sync::{Entry, PAGE_ROWS, now_us};
 use crate::transaction::routine_calls::TriggerData;
 use crate::transaction::{Command, StatementContext, Transaction};
 
-/// A local write to a subscribed table, as the sync outbox stores it. Values are in the text format.
+/// Offline sync: a write that was made on this node to a table that it replicates from another server. It waits in the
+/// outbox until it is sent to that server. Its column values are stored as text.
 #[derive(Serialize, Deserialize)]
 pub struct LocalWrite {
     #[serde(flatten)]
     pub write: Write,
-    /// The number of the writing statement within its transaction.
+    /// Which statement of its transaction made this write, given as that statement's number.
     #[serde(default)]
     pub statement: Option<u32>,
     /// What an update has added to each integer column. Only the server's schema says which of them are counters.

@@ -118,7 +118,8 @@ async fn append_to(
     Ok(())
 }
 
-/// Deletes the oldest messages of a partition, in the caller's transaction.
+/// Deletes messages from the beginning of a topic's partition, in the caller's transaction. `oldest` lists the messages
+/// to delete.
 pub async fn trim(
     context: &StatementContext,
     topic: &Collection,

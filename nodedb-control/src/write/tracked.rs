@@ -30,20 +30,22 @@ pub(super) struct Written {
     pub collection: Arc<Collection>,
     pub command: plan::Command,
     pub affected: u64,
-    /// The positions of the columns whose old and new values are tracked.
+    /// The positions of the table columns whose old and new values are recorded in `changes`, because later stages of the
+    /// write, such as constraint checks, need them.
     pub watched: Arc<[usize]>,
-    /// The old and new values of the changed rows. Empty if no column is tracked.
+    /// For each changed row, its old and new values in the columns that `watched` lists. Empty if `watched` is empty.
     pub changes: Vec<Change>,
-    /// The indexes in `changes` at which the second and later writes begin, if several writes were merged into this one.
-    /// Writes are merged so that their triggers fire together.
+    /// The indexes in `changes` at which the second and later writes begin, if several writes to the table were merged into
+    /// this one. Writes are merged so that their triggers fire together.
     pub merged_at: Vec<usize>,
-    /// Whether the entries of the unique indexes are already written.
+    /// Whether the table's unique indexes have already been updated for this write, so the pipeline can skip that stage.
     pub is_indexed: bool,
     /// The triggers to fire for this write, if any.
     pub triggers: Option<Arc<Triggers>>,
-    /// The role under which the triggers run. Set if a nested statement made the write.
+    /// The role as which this write's triggers run. It is set if the write comes from a nested statement, such as the
+    /// cascade of a foreign key. `None` means the session's role.
     pub role: Option<nodedb_types::RoleId>,
-    /// The start and end of the `FOR PORTION OF` period, if the write has one.
+    /// For an `UPDATE` or `DELETE` with `FOR PORTION OF`: the start and end of the time period that it changes.
     pub portion: Option<Box<[Value; 2]>>,
 }
 

@@ -33,7 +33,7 @@ pub(crate) struct Entries {
     /// The hidden collection that stores the entries of the unique index.
     pub collection: Collection,
     types: Vec<DataType>,
-    /// The positions of the table columns that an entry is computed from.
+    /// The positions of the table columns from which this unique index computes a row's index entry.
     pub columns: Vec<usize>,
     column_types: Vec<DataType>,
 }
@@ -60,8 +60,9 @@ impl Entries {
         })
     }
 
-    /// Computes a row's index entry from its values in [`Entries::columns`]. Returns `None` if the row has no entry. Fails
-    /// with 54000 if the values are too long.
+    /// Computes the entry of one table row in this unique index. `values` are the row's values of [`Entries::columns`], and
+    /// `row_key` is its key in the table. Returns `None` if the index leaves this row out. Fails with 54000 if the values
+    /// are too long for an index key.
     pub fn entry(&self, values: Vec<Value>, row_key: &[u8]) -> Result<Option<Entry>> {
         let Some(mut values) = self.index.entry(values)? else {
             return Ok(None);
@@ -73,7 +74,8 @@ impl Entries {
         Ok(Some(Entry { key, row }))
     }
 
-    /// The output columns that a scan of the table must return for [`Entries::of_batch`].
+    /// Returns the columns to read from the table in order to compute this unique index's entries with
+    /// [`Entries::of_batch`]: the columns that the index uses, followed by the row's key.
     pub fn output(&self) -> Vec<OutputColumn> {
         let columns = self.columns.iter().copied().map(OutputColumn::Column);
         columns.chain([OutputColumn::Key]).collect()
@@ -93,8 +95,8 @@ impl Entries {
         Ok(all)
     }
 
-    /// Converts a duplicate key error from the index's hidden collection to a unique violation (23505) of the index itself.
-    /// Other errors are returned unchanged.
+    /// Rewrites a duplicate key error (23505) so that it names this unique index and `table`. The original error names the
+    /// hidden table that stores the index's entries. Other errors are returned unchanged.
     pub fn failure(&self, table: &Collection, failure: Failure) -> Failure {
         if failure.code() != SqlState::UniqueViolation {
             return failure;

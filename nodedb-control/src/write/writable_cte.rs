@@ -19,30 +19,34 @@ use crate::execute::read;
 use crate::transaction::locks::table;
 use crate::transaction::{Command, StatementContext};
 
-/// A statement with a data-modifying `WITH` clause or row-locking subqueries, split into parts that are planned and run one
-/// after another.
+/// A statement that is planned and run as a sequence of parts. Used for data-modifying `WITH` clauses and for
+/// row-locking subqueries.
 pub trait Parts {
-    /// Returns the number of sub-statements that run before the main statement.
+    /// Returns how many sub-statements of the data-modifying `WITH` query run before its main statement.
     fn before(&self) -> usize;
 
-    /// The collections that the parts of the statement write.
+    /// Returns the tables that a data-modifying `WITH` query writes, over all of its sub-statements.
     fn collections(&self) -> Vec<CollectionId>;
 
-    /// Plans the part at position `at`. `written` holds the rows that the earlier parts have returned.
+    /// Plans one sub-statement of a data-modifying `WITH` query. `at` is its position among the sub-statements. `written`
+    /// holds the rows that the earlier ones have returned.
     fn plan(
         &self,
         at: usize,
         written: &[Arc<dyn VirtualTable>],
     ) -> impl Future<Output = Result<Plan>>;
 
-    /// Wraps the rows that the part at position `at` has returned as a virtual table, for [`Parts::plan`].
+    /// Turns the `RETURNING` rows of sub-statement number `at` of a `WITH` query into a virtual table. Pass that table to
+    /// [`Parts::plan`], so that later sub-statements can read it.
     fn written(&self, at: usize, rows: Vec<RecordBatch>) -> Result<Arc<dyn VirtualTable>>;
 
-    /// Called before a retry, in which all parts are planned again.
+    /// Prepares for a retry of the data-modifying `WITH` query, before its sub-statements are planned again. Where that is
+    /// safe, it makes the `nextval` values of the failed attempt available again.
     fn again(&self);
 }
 
-/// Runs all parts of a statement, in the caller's transaction or in one of their own. Returns the result of the last part.
+/// Runs a data-modifying `WITH` query, whose sub-statements are `parts`, and returns the result of the last one. They
+/// run in the caller's transaction, or together in a new one if there is none.
 pub async fn run(context: &StatementContext, parts: &impl Parts) -> Result<Done> {
     if let Some(command) = &context.command {
         return within(context, command, parts).await;

@@ -152,7 +152,7 @@ async fn read_root(
     Ok(Some((Root::newest(&blocks, database, shard), problems)))
 }
 
-/// Verifies a stopped data directory by reading every byte of its checkpoints and logs.
+/// Checks the data directory of a stopped server for damage, by reading every byte of its checkpoints and WAL.
 pub async fn check_data(
     io: &Rc<IoHandle>,
     data_dir: &Path,

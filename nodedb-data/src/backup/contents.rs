@@ -36,11 +36,11 @@ const VERSION: u32 = 1;
 /// The name of one file in a backup.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Name {
-    /// The manifest of the data directory.
+    /// The copy of the data directory's `manifest` file, which holds fixed parameters such as the number of shards.
     Manifest,
     /// A copy of a shard's file, as of the checkpoint of a base backup.
     Shard { base: u32, shard: ShardId },
-    /// Consecutive frames from one segment of the WAL.
+    /// A backup file that holds a part of the WAL: consecutive frames copied from one WAL segment.
     Log {
         run: u32,
         chain: ChainId,
@@ -113,24 +113,25 @@ impl Sum {
     }
 }
 
-/// A stretch of WAL in a backup that has no gaps.
+/// One gapless sequence of WAL records in a backup, called a run. The runs of a backup are numbered.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Run {
     pub number: u32,
-    /// The commit timestamp up to which this stretch of WAL contains all commits.
+    /// Every commit up to this timestamp is covered by this sequence of backed-up WAL. So it is the latest point in time to
+    /// which the sequence can be replayed.
     pub until: CommitTs,
 }
 
-/// A base backup: one checkpoint of every shard, from which the backed-up WAL continues.
+/// A base backup: a full copy of the data, made of one checkpoint per shard. A restore replays WAL on top of it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Base {
     pub number: u32,
-    /// The number of the WAL run (a stretch of WAL without gaps) that continues from this base backup.
+    /// Identifies the WAL to replay on top of this base backup. A backup stores WAL as numbered, gapless sequences (runs).
     pub run: u32,
     /// The earliest point in time that can be restored from this base.
     pub since: CommitTs,
-    /// The size in bytes of the backed-up WAL at the time when this base backup was taken. Only the gapless stretch of WAL
-    /// (the run) that this base belongs to is counted.
+    /// The size in bytes of the backed-up WAL sequence `run` at the time when this base backup was taken. The growth of
+    /// that sequence since then decides when the next base backup is due.
     pub log_bytes: u64,
 }
 
@@ -182,7 +183,8 @@ impl Contents {
         Some((since, until))
     }
 
-    /// Returns the earliest and the latest restorable point in time for each gapless run of WAL in the backup.
+    /// Returns the periods to which this backup can be restored, as pairs of earliest and latest commit timestamp. There is
+    /// more than one period if the backup's WAL has gaps.
     pub fn ranges(&self) -> Vec<(CommitTs, CommitTs)> {
         let range = |run: &Run| {
             let bases = self.bases.iter().filter(|base| base.run == run.number);
@@ -192,7 +194,7 @@ impl Contents {
         self.runs.iter().filter_map(range).collect()
     }
 
-    /// Returns the newest base backup that can be restored to `moment`, if any.
+    /// Returns the newest base backup from which replaying the WAL can reach the time `moment`, if there is one.
     pub fn base_for(&self, moment: CommitTs) -> Option<Base> {
         let reaches = |base: &&Base| {
             let mut runs = self.runs.iter();

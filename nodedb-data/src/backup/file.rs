@@ -89,8 +89,8 @@ impl NewFile {
         finished
     }
 
-    /// Syncs and closes the file, and returns its length and checksum. The file's name becomes durable with the next sync
-    /// of its directory.
+    /// Syncs and closes the file, and returns its length and checksum. The caller must still sync the directory, or the
+    /// file may be missing after a crash.
     pub async fn finish(mut self) -> Result<Sum> {
         self.flush().await?;
         assert_eq!(self.buf.len(), 0, "the checksum covers only written bytes");
@@ -133,7 +133,7 @@ impl Reader {
         }))
     }
 
-    /// The length of the file now.
+    /// Returns the current size of the file, in bytes.
     pub async fn size(&self) -> Result<u64> {
         Ok(self.io.size(self.file).await?)
     }

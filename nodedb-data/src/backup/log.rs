@@ -25,11 +25,11 @@ use crate::wal::{
 /// The progress of copying a gapless stretch of WAL (a run) into a backup.
 pub struct LogCopy {
     pub run: u32,
-    /// The position up to which each WAL chain has been copied. A chain is the log that one core writes between two
-    /// restarts. Chains begun by later restarts are not listed, and must be copied in full.
+    /// The position up to which each WAL chain has been copied into the backup. A chain is the log that one core writes
+    /// during one run of the server. A newer chain that has no entry yet is copied from its beginning.
     pub ends: BTreeMap<ChainId, Position>,
-    /// For each shard, the LSN of the last record known to be in the backup. That record is either in the WAL copied so
-    /// far, or in the base backup from which the copy started.
+    /// For each shard, the LSN of the last WAL record that the backup is known to cover, either by the WAL copied so far or
+    /// by the checkpoints at which the copy started.
     pub lsns: BTreeMap<ShardId, Lsn>,
     /// The files that this copy has written, with their lengths and checksums.
     pub files: Vec<(Name, Sum)>,
@@ -43,8 +43,8 @@ pub struct Target<'a> {
 }
 
 impl LogCopy {
-    /// Resumes copying the WAL where an existing backup ends. Returns `None` if the backup has no WAL run (a stretch of WAL
-    /// without gaps) to continue.
+    /// Prepares to continue copying the WAL from the point where an existing backup ends. `contents` is that backup's list
+    /// of contents. Returns `None` if it lists no WAL to continue from.
     pub fn after(contents: &Contents) -> Option<LogCopy> {
         let run = contents.runs.last()?.number;
         let mut ends = BTreeMap::new();
@@ -70,8 +70,8 @@ impl LogCopy {
         })
     }
 
-    /// Begins copying a new gapless run of WAL, starting at the checkpoints `roots`. Each core's WAL is copied from the
-    /// first segment that recovery would read.
+    /// Prepares to copy the WAL that follows a base backup, whose shard checkpoints are `roots`. Each core's WAL is copied
+    /// from the first segment that recovery would read. `run` is the number of this WAL sequence within the backup.
     pub fn from_base(run: u32, roots: &[Root]) -> LogCopy {
         let mut ends = BTreeMap::new();
         for root in roots {
@@ -88,11 +88,9 @@ impl LogCopy {
         }
     }
 
-    /// Copies the WAL that is older than the base backup's checkpoints and that the node still retains. This is the first
-    /// step of copying a new stretch of WAL.
-    ///
-    /// A restored node needs this older WAL for change stream readers and for lagging consumers. Recovery does not need it,
-    /// so it may have gaps.
+    /// Copies into the backup the WAL that is older than the backup's checkpoints but is still on disk. After a restore,
+    /// change streams and consumers that were behind need it to catch up. Recovery does not need it, so it may have gaps.
+    /// Panics if any WAL has been copied before.
     pub async fn copy_retained(&mut self, source: &Source, target: &Target<'_>) -> Result<()> {
         assert!(self.files.is_empty(), "nothing was copied before");
         let (io, wal) = (target.io, source.data_dir.join("wal"));
@@ -124,8 +122,8 @@ impl LogCopy {
         Ok(())
     }
 
-    /// Copies the WAL that has become durable since the last copy. Returns false if part of that WAL has already been
-    /// removed, or if the copied WAL does not reach the checkpoints `roots`.
+    /// Copies into the backup the WAL that has become durable since the previous copy. Returns false if the backup's WAL
+    /// would be incomplete: a needed segment has already been deleted, or the WAL ends before the checkpoints in `roots`.
     pub async fn extend(
         &mut self,
         source: &Source,

@@ -26,14 +26,15 @@ use crate::wal::watermarks::{Hold, LogWatermarks};
 /// Space that a backup leaves on its disk, bytes: the node may write to the same one.
 const FREE_BYTES_MIN: u64 = 16 << 20;
 
-/// A description of the node that is being backed up.
+/// What a backup needs to know about the running node that it copies, such as its data directory and how far each
+/// core's WAL is durable.
 #[derive(Clone)]
 pub struct Source {
     pub data_dir: PathBuf,
     /// The manifest of the data directory, as it was when the node opened it.
     pub manifest: String,
     pub database: u64,
-    /// A counter that identifies the current start of the server.
+    /// The server's startup counter, which increases with every restart.
     pub epoch: u32,
     pub shards: u16,
     /// The minimum amount of WAL between two base backups, in bytes. A new base backup is taken once the WAL since the last
@@ -42,12 +43,12 @@ pub struct Source {
     /// For each core, the position up to which its WAL is durable.
     pub log_ends: Vec<Arc<AtomicU64>>,
     pub watermarks: LogWatermarks,
-    /// Whether the node is part of a cluster. If so, the backup may also hold WAL from other nodes, whose WAL chains have
-    /// the same names as this node's.
+    /// Whether the node is part of a cluster. If so, another node may have written the existing backup. So this node must
+    /// check that the backup's WAL is its own before it appends to it.
     pub is_replica: bool,
 }
 
-/// A backup that is being made.
+/// Writes a backup by copying a node's checkpoints and WAL into a target directory.
 pub struct BackupWriter {
     source: Source,
     target: PathBuf,
@@ -151,13 +152,14 @@ impl BackupWriter {
         }
     }
 
-    /// Whether this backup must take a new base backup. If so, the cores must write checkpoints first.
+    /// Whether the cores must write checkpoints before the copying begins. This is so when the backup will copy the shard
+    /// files (a base backup), and not only the WAL since the previous backup.
     pub fn needs_checkpoint(&self) -> bool {
         self.has_base
     }
 
-    /// Returns the range of commit timestamps that cannot be restored, or `None` if there is none. Such a gap arises when
-    /// this backup cannot continue the WAL of the previous one. Call it after [`BackupWriter::copy`].
+    /// Returns the start and end of the period before this backup to which point-in-time recovery is impossible, if any.
+    /// There is such a gap when WAL is missing between the previous backup and this one. Call after [`BackupWriter::copy`].
     pub fn gap(&self) -> Option<(CommitTs, CommitTs)> {
         let [.., before, base] = &self.contents.bases[..] else {
             return None;
@@ -166,7 +168,8 @@ impl BackupWriter {
         (self.has_base && base.run != before.run).then_some((run.until, base.since))
     }
 
-    /// Uses the current checkpoints of all shards as the new base of the backup.
+    /// Selects each shard's latest checkpoint as the full copy (base backup) that this backup will contain. The cores must
+    /// have written these checkpoints already. Panics unless `needs_checkpoint` is true.
     pub async fn take_checkpoint(&mut self, io: &Rc<IoHandle>) -> Result<()> {
         assert!(self.has_base, "checkpoints are taken only for a new base");
         self.read_roots(io).await?;

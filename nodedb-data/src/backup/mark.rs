@@ -18,7 +18,7 @@ use crate::wal::{ChainId, Position};
 pub const MARK: &str = "backed-up";
 const MARK_NEW: &str = "backed-up.new";
 
-/// For each WAL chain, the position up to which the last backup has copied it.
+/// The position up to which each WAL chain is backed up. A chain is one core's log between two restarts.
 pub type Ends = BTreeMap<ChainId, Position>;
 
 fn encode(ends: &Ends) -> String {

@@ -69,8 +69,8 @@ impl<'a> Backup<'a> {
         file::read_listed(self.io, &path, sum).await
     }
 
-    /// Returns the newest base backup that can be restored to `moment`. Fails with 22023 if the backup does not cover that
-    /// moment.
+    /// Returns the newest base backup from which replaying the WAL can reach the time `moment`. Fails with 22023 if there
+    /// is none.
     pub fn base_for(&self, moment: CommitTs) -> Result<Base> {
         self.contents.base_for(moment).ok_or_else(|| {
             let range =
@@ -84,8 +84,8 @@ impl<'a> Backup<'a> {
         })
     }
 
-    /// Restores all commits up to `until` by creating the folders `store`, `wal` and `inventory` in a data directory.
-    /// `database` is the id of the restored database.
+    /// Restores the backup into `data_dir`, with all commits up to the timestamp `until`. It creates the folders `store`,
+    /// `wal` and `inventory`. `database` is the id of the new data directory, which is written into the restored files.
     pub async fn restore(
         &self,
         data_dir: &Path,

@@ -18,8 +18,8 @@ impl State {
         self.await_checkpoint(reply).await
     }
 
-    /// Handles `Op::WaitLogged`: waits until all commits of this core up to `until` are in the WAL. Its later commits have
-    /// larger timestamps.
+    /// Waits until every commit of this core with a timestamp up to `until` is in the WAL, where a backup can copy it.
+    /// After that, the core commits only with timestamps above `until`. This is the handler of `Op::WaitLogged`.
     pub async fn wait_logged(&self, until: CommitTs, reply: &Reply) -> Result<()> {
         loop {
             self.read_only.check()?;

@@ -41,7 +41,7 @@ const LOG_BYTES_MIN: u64 = 1 << 20;
 /// So many bytes of the files are worth a checkpoint that frees them.
 const PENDING_FREE_BYTES_MIN: u64 = 1 << 20;
 
-/// The state of a core's checkpoints.
+/// Tracks checkpointing on one core: whether a checkpoint is due or running, and how the last one ended.
 #[derive(Default)]
 pub struct Checkpoint {
     /// Units that applying took since the last round began.
@@ -64,9 +64,10 @@ pub struct Checkpoint {
     applied_at: Cell<Position>,
     /// Decisions in this core's chain that a start may have to look up.
     decisions: RefCell<VecDeque<(TxnId, Position)>>,
-    /// Folder of the shards' files.
+    /// The directory that holds the shard files, to which checkpoints are written.
     pub store_dir: RefCell<PathBuf>,
-    /// The WAL directory, and the logs (WAL chains) that remain in it from earlier starts of the server.
+    /// The path of the WAL directory, and the WAL chains that earlier runs of the server have left in it. A chain is the
+    /// log that one core wrote during one run.
     pub older: RefCell<(PathBuf, Vec<Chain>)>,
     /// Every shard here has a checkpoint of this start.
     is_checkpointed: Cell<bool>,
@@ -82,7 +83,7 @@ pub struct CheckpointStats {
     pub abandoned: u64,
     /// The number of bytes that checkpoints have written.
     pub bytes: u64,
-    /// The number of indexes that were loaded from their snapshots at startup.
+    /// The number of indexes that were loaded from a saved copy at startup, instead of being rebuilt from the table's rows.
     pub index_snapshots: u64,
 }
 
@@ -92,18 +93,20 @@ impl Checkpoint {
         self.applied_at.set(at);
     }
 
-    /// Adds the cost of applying one WAL record, in pace units, to the estimated work of crash recovery.
+    /// Adds the CPU work of applying one WAL record to the total since the last checkpoint. The total estimates the cost of
+    /// crash recovery, and triggers a checkpoint when it gets too large.
     pub fn note_units(&self, units: u32) {
         let so_far = self.replay_units.get();
         self.replay_units.set(so_far + u64::from(units));
     }
 
-    /// The estimated work, in pace units, that recovery would need to replay the WAL since the last checkpoints.
+    /// Returns the estimated CPU work of replaying the WAL since the last checkpoints, in pace units.
     pub fn replay_units(&self) -> u64 {
         self.replay_units.get()
     }
 
-    /// Records that the commit decision of `txn` is durable in the WAL frame at `at`.
+    /// Remembers that the two-phase commit decision for `txn` is durable in this core's WAL, in the frame at position `at`.
+    /// Recovery may have to look the decision up there.
     pub fn note_decision(&self, txn: TxnId, at: Position) {
         self.decisions.borrow_mut().push_back((txn, at));
     }
@@ -130,8 +133,8 @@ impl State {
         }
     }
 
-    /// Requests checkpoints of the core's shards if they would free a lot of space in the WAL or in the shards' files.
-    /// Called once the rows of a finished bulk load are in columnar storage.
+    /// Requests a checkpoint after a bulk load, if that would free much space in the WAL or in the shard files. Called when
+    /// the loaded rows have been converted to columnar storage.
     pub fn checkpoint_after_load(&self) {
         let log_bytes = self.wal().stats().bytes - self.checkpoint.log_bytes.get();
         let pending_free: u64 = self.shards.values().map(Shard::pending_free_bytes).sum();
@@ -164,8 +167,8 @@ impl State {
         self.watermarks.all_recovered() && !has_inherited
     }
 
-    /// Requests checkpoints of the core's shards and waits for them. Checkpoints that began before this call do not count.
-    /// Fails if the checkpoints fail.
+    /// Requests new checkpoints of the core's shards and waits until they are written, or returns their error. If
+    /// checkpoints are already in progress, it waits for the next ones.
     pub async fn await_checkpoint(&self, reply: &Reply) -> Result<()> {
         let wanted = self.checkpoint.begun.get() + 1;
         self.want_checkpoint();
@@ -339,8 +342,8 @@ impl State {
         }
     }
 
-    /// Takes a snapshot of a shard if the checkpoint task has requested one. The task that applies commits calls this
-    /// between two commits.
+    /// Captures a shard's current state for a checkpoint, if the checkpoint task is waiting for that. The task that applies
+    /// commits calls this between two commits, so that the captured state has no half-applied commit.
     pub fn snapshot_if_asked(&self) {
         let Some(shard) = self.checkpoint.to_snapshot.take() else {
             return;

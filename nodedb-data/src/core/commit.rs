@@ -53,7 +53,8 @@ pub const FRAME_RECORDS_BYTES_MAX: usize = WAL_FRAME_BYTES_MAX - FRAME_HEADER_BY
 /// record header, because a follower prepends an empty record.
 pub const RECORDS_BYTES_MAX: usize = FRAME_RECORDS_BYTES_MAX - RECORD_HEADER_BYTES;
 
-/// A handle that signals when records appended to the WAL have been applied, or have failed.
+/// A handle for waiting on records that were appended to the WAL. It reports when their changes have been applied to
+/// the tables, or the error if that has failed.
 pub struct Ticket {
     /// The shard and the LSN of each appended record.
     pub lsns: Vec<(ShardId, Lsn)>,
@@ -91,7 +92,8 @@ pub struct Draft {
 }
 
 impl Draft {
-    /// Creates a WAL record without a transaction or a collection.
+    /// Creates a WAL record that is yet to be appended. Its transaction id, collection id, schema version and commit
+    /// timestamp have default values. The caller sets those that the record needs.
     pub fn new(kind: RecordKind, shard: ShardId, payload: Vec<u8>) -> Draft {
         Draft {
             kind,
@@ -126,8 +128,8 @@ pub struct Part {
     pub table: Rc<Table>,
     pub schema: SchemaVersion,
     pub effects: Vec<RowEffect>,
-    /// The rows that one chunk of a bulk load inserts into the table. Empty for other writes. If there are such rows, the
-    /// part has no other row changes.
+    /// The rows that a bulk load, such as `COPY`, inserts into the table. Empty for other writes, which put their row
+    /// changes in `effects` instead.
     pub loaded: Vec<Inserts>,
     /// Whether any of the changed rows has values stored out of line, before or after the change.
     pub has_large: bool,
@@ -151,12 +153,14 @@ pub enum WorkKind {
         owner: Rc<IntentOwner>,
         actor: ActorId,
         parts: Vec<Part>,
-        /// The transaction whose two-phase commit decision is logged in the same frame, if any.
+        /// Set if the WAL frame with these records also holds the decision of a two-phase commit. It is the id of the
+        /// transaction that was decided.
         decides: Option<TxnId>,
     },
     /// The appended records log one two-phase commit decision that applies to all of these transactions.
     Decision(Vec<TxnId>),
-    /// The appended records are the Prepare records of this transaction, which hold its rows.
+    /// The first phase of a two-phase commit: the WAL records are `Prepare` records with the rows that this transaction
+    /// has written.
     Prepared(Rc<Transaction>),
     Finished(Rc<Transaction>, Outcome),
     Schema(Vec<ShardId>, SchemaRecord),
@@ -200,8 +204,8 @@ impl State {
         }
     }
 
-    /// Waits until the WAL's current commit group has room for `bytes` of records. The caller must append them in the same
-    /// turn. Fails if they can never fit, if the node is read-only, or if the disk is full.
+    /// Waits until the WAL's next group commit has room for `bytes` bytes of records. The caller must then append them
+    /// without yielding first. Fails if they are too large for any group, if the node is read-only, or if the disk is full.
     pub async fn reserve(&self, bytes: usize) -> Result<()> {
         loop {
             self.reserve_outcome(bytes).await?;
@@ -234,7 +238,8 @@ impl State {
         }
     }
 
-    /// Appends records to the WAL. Room for them must have been reserved in this turn.
+    /// Appends records to the WAL, and returns a ticket to wait on. `what` says what to do once they are durable. The
+    /// caller must have reserved WAL space for them earlier in the same turn.
     pub fn append(&self, drafts: &[Draft], what: WorkKind) -> Result<Rc<Ticket>> {
         self.append_work(drafts, what, true)
     }
@@ -570,8 +575,8 @@ impl State {
         }
     }
 
-    /// Applies the rows of one commit and emits their write events. Then marks `owner` as finished. `owner` is the
-    /// statement or transaction that holds the rows' write intents.
+    /// Applies the rows of one commit to the store and the indexes, and emits their write events. `owner` is the statement
+    /// or transaction that holds the rows' write intents. It is marked as finished at the end.
     pub async fn apply_rows(
         &self,
         owner: &Rc<IntentOwner>,

@@ -22,7 +22,7 @@ const MOVE_UNITS: u32 = 10;
 const COPY_BYTES_PER_UNIT: usize = 512;
 
 impl State {
-    /// The core's background task that compacts sparse segments of the row logs.
+    /// The core's background task that compacts the row store. It rewrites segments that have few live rows.
     pub async fn compaction_loop(self: Rc<State>) {
         loop {
             let released = self.maintenance.released.wait();

@@ -19,20 +19,20 @@ const CHECKPOINT_LOG_BYTES: u64 = 64 << 20;
 /// Faults that can be injected into a core, to prove that the test suites would detect them.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Faults {
-    /// Updates of rows are not applied to the indexes.
+    /// For tests: makes the core skip updating the indexes when a row is updated.
     pub drop_index_updates: bool,
-    /// Writes are acknowledged when they are appended to the WAL, before they are durable.
+    /// For tests: makes the core acknowledge a write as soon as it is appended to the WAL, before it is durable.
     pub acknowledge_early: bool,
-    /// WAL replay skips the outcome records of transactions.
+    /// For tests: makes WAL replay skip the records that say whether a prepared transaction has committed or aborted.
     pub forget_outcomes: bool,
-    /// A follower lets Raft discard a two-phase commit decision too early: before the follower has written the
-    /// transaction's outcome to its own WAL.
+    /// For tests: injects a bug into a cluster follower. The follower lets Raft discard the decision of a two-phase commit
+    /// before it has written the transaction's outcome to its own WAL.
     pub release_decisions_early: bool,
-    /// Applying an update to a user table fails.
+    /// For tests: makes the core fail whenever it applies a row update to a user table.
     pub fail_updates: bool,
-    /// Makes a task of the core panic at the given place.
+    /// For tests: makes the core panic. The value selects where the panic happens.
     pub panics_in: Option<PanicIn>,
-    /// Makes an index fail when it applies an update to an indexed column. Building the index still succeeds.
+    /// For tests: makes an index fail when an indexed column of a row is updated. Building the index is not affected.
     pub in_index: Option<IndexFault>,
 }
 
@@ -41,7 +41,7 @@ pub struct Faults {
 pub enum PanicIn {
     /// The background task that applies commits panics the first time that it applies rows.
     Apply,
-    /// The request that prepares a transaction panics after it has placed the write intents.
+    /// The core panics in the prepare phase of a two-phase commit, after it has recorded the transaction's write intents.
     Prepare,
 }
 
@@ -57,26 +57,32 @@ pub struct CoreConfig {
     pub space: IdSpace,
     /// The data directory; the log is in its folder `wal`.
     pub data_dir: PathBuf,
-    /// The database id from the data directory's manifest. A WAL with another id is not read.
+    /// The id of this data directory, from its `manifest` file. It is not the id of a SQL database. WAL files that carry
+    /// another id are not read.
     pub database: u64,
-    /// A counter that identifies the current start of the server. It increases with every start (`wal::next_epoch`).
+    /// The server's startup counter, which increases with every restart (`wal::next_epoch`).
     pub epoch: u32,
-    /// The maximum size in bytes of the row versions that are kept for old snapshots.
+    /// The limit on the total size of the old row versions that this core keeps for MVCC snapshots, in bytes. Above it, old
+    /// versions are freed even if a snapshot still needs them.
     pub history_bytes_max: usize,
-    /// The shards are checkpointed after this much work has been spent on applying commits, in pace units (estimated CPU
-    /// work). This bounds the replay work of recovery.
+    /// The core starts a checkpoint when it has spent this much work on applying commits since the last one. This limits
+    /// how long recovery takes. The work is counted in pace units, an estimate of CPU time.
     pub checkpoint_units: u64,
-    /// The shards are checkpointed after this many bytes of WAL.
+    /// The core checkpoints its shards at the latest when it has written this many bytes of WAL since the last checkpoint.
     pub checkpoint_log_bytes: u64,
-    /// The maximum size in bytes of the WAL that is retained for the next backup. See `core::retention`.
+    /// The maximum amount of WAL, in bytes, that the core keeps because no backup has copied it yet. Beyond this limit the
+    /// WAL is deleted anyway, and the next backup must be a full one.
     pub backup_log_bytes: u64,
     /// The size limit of the buffer pool in bytes. Dirty pages may push the pool above it; see `store::buffer_pool`.
     pub buffer_pool_bytes_max: usize,
-    /// The limit in bytes for memory that cannot be evicted: indexes, sets of rows and row locations. See `core::memory`.
+    /// The core's limit, in bytes, for data that must stay in memory: indexes, bitmaps of row ids, and the locations of
+    /// rows. See `core::memory`.
     pub fixed_bytes_max: usize,
-    /// The combined limit for the buffer pool and the memory that cannot be evicted, in bytes.
+    /// The core's memory limit for data, in bytes. It covers the buffer pool together with the structures that must stay in
+    /// memory, such as indexes and row locations.
     pub data_bytes_max: usize,
-    /// The minimum size in bytes of one chunk of a bulk load. The rows of a chunk are written to the WAL together.
+    /// A core buffers the rows of a bulk load and writes them to the WAL in chunks. This is the minimum size of a chunk, in
+    /// bytes. A transaction with a low memory limit uses smaller chunks.
     pub load_chunk_bytes_min: usize,
     /// The interval between checks for rows to convert to columnar storage, in nanoseconds. See `core::columnar`.
     pub columnar_interval_ns: u64,

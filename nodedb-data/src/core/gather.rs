@@ -38,7 +38,8 @@ pub trait CheckedRow {
     fn schema(&self) -> SchemaVersion;
     /// The row id, or `None` for a new row that has not got one yet.
     fn surrogate(&self) -> Option<Surrogate>;
-    /// Gives a new row its id and records the id in the write intent.
+    /// Assigns the row id `surrogate` to a newly inserted row, and records it in the row's write intent, which `owner`
+    /// holds.
     fn name(&mut self, surrogate: Surrogate, owner: &Rc<IntentOwner>);
     fn effect(&self) -> RowEffect;
 }
@@ -85,7 +86,8 @@ impl State {
         tables
     }
 
-    /// Gives each new row its id.
+    /// Allocates a row id for each newly inserted row in `rows`, and records it in the row's write intent, which `owner`
+    /// holds. Fails if a table has run out of row ids.
     pub async fn give_surrogates<R: CheckedRow>(
         &self,
         rows: &mut [R],
@@ -162,7 +164,8 @@ impl State {
         }
     }
 
-    /// Frees the row effects of `parts`, over several turns if there are many.
+    /// Frees the memory of the row changes in `parts`. If there are many, it takes several turns, so as not to stall the
+    /// core.
     pub async fn drop_parts(&self, parts: Vec<Part>) {
         for part in parts {
             self.drop_rows(part.effects).await;

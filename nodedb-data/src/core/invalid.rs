@@ -11,7 +11,8 @@ use super::state::State;
 use crate::shard::table::Table;
 
 impl State {
-    /// Reports the indexes of a table that have become invalid since the last call.
+    /// Tells the control plane which indexes of the table have failed and become invalid since the last call. If there are
+    /// any, also requests a checkpoint.
     pub fn report_invalid(&self, table: &Table) {
         for (index, why) in table.take_invalidated() {
             self.upcall(Upcall::IndexInvalid {
@@ -23,8 +24,9 @@ impl State {
         }
     }
 
-    /// Finishes building an index during recovery or on a follower. Plans may already use the index, so a failed build
-    /// marks it invalid. The exception is an I/O error (58030), which is returned because the index is not at fault.
+    /// Finishes building an index during recovery or on a follower. If the build fails, the index is marked invalid and
+    /// `Ok` is returned; it is not dropped, because query plans may already use it. An I/O error (58030) is returned
+    /// instead, because it is no fault of the index.
     pub async fn build_or_invalidate(&self, id: IndexId) -> Result<()> {
         // The index exists nowhere if its table was dropped meanwhile.
         for (table, part) in &self.index_parts(id).unwrap_or_default() {
@@ -41,8 +43,8 @@ impl State {
         Ok(())
     }
 
-    /// Discards those indexes of a table in which a damaged page was found. Returns false if there are none. During
-    /// recovery the indexes are rebuilt. After recovery they are marked invalid instead, because readers may be using them.
+    /// Discards each index of the table that has a corrupt page, and returns whether there was one. During recovery, such
+    /// an index is emptied so that it is rebuilt. Later it is only marked invalid, because queries may be using it.
     pub async fn give_up_damaged_indexes(&self, table: &Table) -> Result<bool> {
         let mut any = false;
         for index in table.indexes() {

@@ -28,7 +28,7 @@ use snapshot::Snapshot;
 const LAZY_COMMITS_MAX: usize = 128;
 
 impl State {
-    /// Handles `Op::Run`: runs the key operations of a request atomically.
+    /// Handles `Op::Run`: atomically runs a request's key operations, such as Redis commands.
     pub async fn run_operations(
         &self,
         statement: &Statement,
@@ -95,7 +95,7 @@ impl State {
         reply.send(Frame::Answers(answers)).await
     }
 
-    /// Handles `Op::Look`: runs read-only key operations at the statement's snapshot.
+    /// Handles `Op::Look`: runs read-only key operations, such as Redis `GET`, at the statement's MVCC snapshot.
     pub async fn look(&self, statement: &Statement, run: &Run, reply: &Reply) -> Result<()> {
         self.check_schema_versions(statement)?;
         let mut source = Snapshot {

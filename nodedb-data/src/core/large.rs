@@ -230,7 +230,8 @@ impl State {
         Ok(())
     }
 
-    /// The core's background task that frees unused out-of-line values in one shard.
+    /// The core's background task that frees one shard's large values when they are no longer used. Such values are stored
+    /// in pieces, separately from their rows.
     pub async fn free_pieces_loop(self: Rc<State>, shard: ShardId) {
         let log = self.shards[&shard].log.clone();
         let unused = log.borrow().unused();

@@ -11,7 +11,8 @@ use std::sync::Arc;
 use nodedb_bridge::plan::LockWait;
 use nodedb_types::{CollectionId, TxnId};
 
-/// The maximum number of turns for which a request leaves a free row lock to requests that have waited longer (B1).
+/// When a row lock is free, a request lets requests that queued earlier take it first. It yields to them for at most
+/// this many turns, and then tries to take the lock itself (B1).
 pub const DEFERRALS_MAX: usize = 4;
 
 /// A row, and a number that grows with each waiter.
@@ -25,7 +26,8 @@ pub struct LockWaits {
     next: Cell<u64>,
 }
 
-/// A guard that keeps an edge in the wait-for graph until it is dropped.
+/// Records, for deadlock detection, that a transaction is waiting for a row lock of the transaction `holder`. Dropping
+/// the guard removes the record.
 pub struct LockWaitGuard<'a> {
     waits: &'a LockWaits,
     id: u64,
@@ -55,7 +57,7 @@ impl LockWaits {
         waits.iter().map(wait).collect()
     }
 
-    /// Joins the end of a row's queue.
+    /// Adds the calling request to the end of the queue of those waiting to lock a row. Dropping the ticket removes it.
     pub fn join(&self, table: CollectionId, key: &Arc<[u8]>) -> Ticket<'_> {
         let place = (table, key.clone(), self.next_number());
         self.queues.borrow_mut().insert(place.clone());

@@ -55,8 +55,8 @@ pub struct Maintenance {
     trimmed_to: Cell<CommitTs>,
     /// Tables that were looked at in turn without finding anything, and the snapshot below which.
     fruitless: Cell<(CommitTs, usize)>,
-    /// Whether an index has processed a backlog of rows in the background since the core started. That work is not in the
-    /// WAL, so the core writes a checkpoint when it stops.
+    /// Whether background maintenance has worked on an index that lagged behind its table, at any time since the core
+    /// started. The WAL does not record that work, so the core then writes a checkpoint at shutdown to preserve it.
     pub has_caught_up: Cell<bool>,
     /// Signals that old row versions were freed, so segments of the row store may now be worth compacting.
     pub released: Signal,

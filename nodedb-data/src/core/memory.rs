@@ -38,7 +38,8 @@ pub struct FixedMemory {
 }
 
 impl State {
-    /// Measures how much non-evictable memory a table uses, and adjusts the size of the buffer pool.
+    /// Updates the core's count of the memory that this table holds outside the buffer pool, such as in its indexes. Then
+    /// resizes the buffer pool to fit into the memory that remains.
     pub fn measure(&self, table: &Table) {
         let bytes = match table.is_dropped() {
             true => 0,
@@ -92,8 +93,8 @@ impl State {
         has_space
     }
 
-    /// Records that the core has just written out all the dirty pages that it could. The pages that are still dirty are
-    /// counted as unwritable.
+    /// Call this after trying to write all dirty pages to disk. Pages that are still dirty could not be written, for
+    /// example because the disk is full. Their size is remembered, so that they do not trigger another attempt at once.
     pub fn note_written(&self) {
         self.fixed_memory.unwritable.set(self.buffer_pool.dirty());
     }
@@ -135,10 +136,9 @@ impl State {
         self.check_growth(&more)
     }
 
-    /// Fails with 53200 if there is not enough memory for the index entries of these rows. It yields between steps, so it
-    /// suits any number of rows.
-    ///
-    /// The rows' expected memory is added to `more`, which may already count earlier rows that are not applied yet.
+    /// Fails with 53200 if the index entries for the row changes in `parts` would not fit in memory. It yields regularly,
+    /// so it suits any number of rows. `more` is the memory that earlier, not yet applied rows will need. This call adds
+    /// the needs of `parts` to it, and checks the total.
     pub async fn check_memory_in_turns(&self, parts: &[Part], more: &mut Growth) -> Result<()> {
         for part in parts {
             for effects in part.effects.chunks(EFFECTS_PER_STEP) {
@@ -184,7 +184,8 @@ impl State {
 /// Rows that are looked at without a pause.
 const EFFECTS_PER_STEP: usize = 64;
 
-/// The additional memory that pending writes will need in indexes and row sets.
+/// An estimate of how much more memory the indexes and row id bitmaps will take once pending writes are applied. It is
+/// used to refuse writes that would exceed the core's memory limit.
 #[derive(Clone, Copy, Default)]
 pub struct Growth {
     has_rows: bool,

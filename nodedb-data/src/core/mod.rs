@@ -97,7 +97,7 @@ const _: () = assert!(
 /// The outcome of one turn of a core.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Progress {
-    /// There is more to do at once.
+    /// The core has more work ready, so its next turn should run without waiting.
     Busy,
     /// The core has nothing to do until a message arrives, an I/O completes, or the time `until_ns` (nanoseconds) is
     /// reached. [`Core::has_news`] tells whether something has arrived meanwhile. `worked` is true if the turn did any
@@ -233,7 +233,8 @@ impl Core {
         self.state.replication.is_some()
     }
 
-    /// Returns by how much the core's last turn exceeded its work budget, in pace units (P2).
+    /// Returns by how much the core's last turn exceeded its budget of CPU work (P2). The result is in pace units, the
+    /// core's estimate of CPU time.
     pub fn overdrawn(&self) -> u32 {
         self.state.budget.overdrawn()
     }
@@ -243,7 +244,7 @@ impl Core {
         self.state.shards.values().map(Shard::row_bytes).sum()
     }
 
-    /// Reports which rows and pages are in the buffer pool.
+    /// Returns the statistics of the core's buffer pool, such as the sizes of its cached and its dirty pages.
     pub fn pages(&self) -> PageReport {
         page_report(&self.state.buffer_pool)
     }
@@ -371,7 +372,8 @@ impl Core {
         &self.state.io
     }
 
-    /// Whether the last turn has sent something that a worker waits for.
+    /// Whether the core sent a reply to a worker in its last turn. If so, the core's thread yields its CPU, so that the
+    /// worker can run.
     pub fn has_answered(&self) -> bool {
         self.has_answered
     }

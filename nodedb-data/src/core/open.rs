@@ -97,7 +97,8 @@ impl State {
         open.get(&txn)?.own_rows(table)
     }
 
-    /// Returns the table as the statement sees it, including the uncommitted writes of its own transaction.
+    /// Returns the rows of `table` for a statement to read: the committed rows, overlaid with the uncommitted writes of the
+    /// statement's own transaction.
     pub fn view(&self, statement: &Statement, table: Rc<Table>) -> Rc<dyn Rows> {
         let Some(transaction_ref) = &statement.transaction_ref else {
             return table;
@@ -258,10 +259,9 @@ impl State {
         reply.send(Frame::Locked(outcomes)).await
     }
 
-    /// Handles `Op::Undo`: rolls back statements of an open transaction.
-    ///
-    /// The core may not know the transaction, if its first request was cancelled before it began. The transaction is then
-    /// registered, because the commit will still ask this core for a vote.
+    /// Handles `Op::Undo`: rolls back what an open transaction has written on this core from statement `undo.from` on.
+    /// The core may not know the transaction yet, if its first request was cancelled before it ran. The core then registers
+    /// the transaction, because it will still be asked to take part in the commit.
     pub async fn undo(&self, statement: &Statement, undo: Undo) {
         let transaction = self.know(undo.txn, statement);
         self.until_idle(&transaction).await;
@@ -609,7 +609,8 @@ impl Writer<'_> {
         Ok(())
     }
 
-    /// Locks a row for a key operation, and returns its newest version, including the transaction's own writes.
+    /// Locks the row with this key for update, and returns its newest version, including the transaction's own writes.
+    /// Returns `None` if there is no such row. Key operations, such as Redis commands, use this inside a transaction.
     pub async fn read_locked(
         &self,
         table: &Rc<Table>,
@@ -628,8 +629,9 @@ impl Writer<'_> {
         Ok(newest)
     }
 
-    /// Stores a row's new content as an uncommitted write, and returns the row id. The transaction must already hold the
-    /// row's lock, or must have found the row unlocked in the current turn.
+    /// Stores `after` as the transaction's uncommitted version of a row, and returns the row id. `None` deletes the row.
+    /// `newest` is the version that it replaces. The transaction must already hold the row's lock, or must have found the
+    /// row unlocked in the current turn.
     pub async fn put(
         &self,
         table: &Rc<Table>,
@@ -673,7 +675,8 @@ impl Writer<'_> {
         }
     }
 
-    /// Locks a row and applies a write by key to its newest version. Returns true if the row was changed.
+    /// Inserts, updates or deletes the row with the key `row.key`, within the open transaction. It locks the row and works
+    /// on its newest version. `output` receives the row for `RETURNING`. Returns whether the row was changed.
     pub async fn write(
         &self,
         table: &Rc<Table>,

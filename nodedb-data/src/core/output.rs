@@ -17,7 +17,8 @@ use super::state::State;
 use crate::large::Purpose;
 use crate::offload::Task;
 
-/// A row that a read by key or `RETURNING` sends to the control plane.
+/// One result row, with its key, row id and version, before it is added to a reply batch. Used for lookups by key and
+/// for `RETURNING`.
 pub struct OutputRow<'a> {
     pub shard: ShardId,
     pub surrogate: Surrogate,
@@ -32,8 +33,8 @@ struct Stub {
     row: Vec<u8>,
 }
 
-/// Collects rows into Arrow batches that each fit one reply frame. A row with a requested out-of-line value gets a batch of
-/// its own.
+/// Collects result rows into Arrow batches that each fit into one reply message. A row gets a batch of its own if one
+/// of its output columns holds a large value that is stored separately from the row.
 pub struct Output {
     collection: Arc<Collection>,
     columns: Arc<[OutputColumn]>,
@@ -43,7 +44,8 @@ pub struct Output {
 }
 
 impl Output {
-    /// Creates a batch builder for these output columns. Fails for columns that only a set query can produce.
+    /// Creates a builder that turns rows of `collection` into Arrow batches with these `columns`. Fails if one of the
+    /// columns cannot be taken from a row, but is computed by a set query.
     pub fn new(collection: Arc<Collection>, columns: Arc<[OutputColumn]>) -> Result<Output> {
         let fields = columns
             .iter()
@@ -95,12 +97,12 @@ impl Output {
         Ok(())
     }
 
-    /// True when the batch should be sent.
+    /// Whether enough rows have been collected that the caller should send them before adding more.
     pub fn is_full(&self) -> bool {
         self.builder.bytes() >= FRAME_BYTES_MAX / 2 || !self.ended.is_empty()
     }
 
-    /// Sends the rows collected since the last call.
+    /// Sends the rows collected since the last call to the control plane, as Arrow batches on `reply`.
     pub async fn send(
         &mut self,
         state: &State,

@@ -14,7 +14,8 @@ pub struct Queue {
     moved: Signal,
 }
 
-/// A guard for a task's place in the queue. Dropping the guard lets the next task continue.
+/// A task's place in a first-come, first-served queue that lets a core's tasks work one at a time. Dropping the guard
+/// lets the next task continue.
 pub struct QueueGuard<'a> {
     queue: &'a Queue,
     number: u64,

@@ -131,7 +131,8 @@ impl State {
         }
     }
 
-    /// Waits until all commits to this key that the statement's snapshot must see are applied.
+    /// Waits until the row with this key is up to date for the statement's snapshot: every commit that changes the row and
+    /// is visible to the snapshot has been applied to the store.
     pub async fn wait_key_applied(
         &self,
         table: &Table,

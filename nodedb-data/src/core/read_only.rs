@@ -12,7 +12,7 @@ use nodedb_types::{Failure, Result, SqlState};
 pub struct ReadOnlyFlag(Arc<OnceLock<Failure>>);
 
 impl ReadOnlyFlag {
-    /// Makes the node read-only. True for the first call.
+    /// Makes the node read-only because of the failure `why`. Returns false if it was read-only already.
     pub fn set(&self, why: Failure) -> bool {
         self.0.set(why).is_ok()
     }

@@ -133,12 +133,14 @@ impl Waiters {
         !due.is_empty()
     }
 
-    /// Checks a few of the waiting tasks and wakes those that can continue. Each task is checked every few turns.
+    /// Checks the next few waiting tasks, round-robin, and wakes each whose reply stream has gained credit or was
+    /// cancelled. Returns true if it woke any.
     pub fn look(&self) -> bool {
         self.look_at(self.cursor.get(), LOOKS_PER_TURN)
     }
 
-    /// Checks all waiting tasks and wakes those that can continue. Called before the core parks.
+    /// Wakes every waiting task whose reply stream has gained credit or was cancelled. Returns true if it woke any. The
+    /// core calls it before it sleeps.
     pub fn look_at_all(&self) -> bool {
         self.look_at(0, usize::MAX)
     }
@@ -177,7 +179,7 @@ impl Reply {
         self.stream.writer.borrow().is_cancelled()
     }
 
-    /// Waits until the reader of the reply has gone.
+    /// Waits until the request is cancelled, which happens when the control plane stops reading the reply.
     pub async fn cancelled(&self) {
         poll_fn(|context| {
             if self.is_cancelled() {
@@ -189,7 +191,8 @@ impl Reply {
         .await;
     }
 
-    /// Sends a frame, waiting for credit. Fails with 57014 when the reader has gone.
+    /// Sends one frame of the reply, after waiting for flow-control credit. Fails with 57014 if the control plane has
+    /// stopped reading the reply.
     pub async fn send(&self, frame: Frame) -> Result<()> {
         let mut sink = ReplySink {
             stream: self.stream.clone(),

@@ -47,7 +47,8 @@ impl Retention {
         }
     }
 
-    /// Records the progress of the WAL chain: its durable end, and the total bytes logged in it so far.
+    /// Records how far this core's WAL has grown. `end` is its durable end, and `bytes` is the total that the core has
+    /// logged since the server started.
     pub fn note(&self, end: Position, bytes: u64) {
         let more = bytes - self.counted.replace(bytes);
         let logged = match more {
@@ -100,11 +101,7 @@ impl State {
         )
     }
 
-    /// Returns the earliest position in this core's current WAL chain that change streams still need. Segments that end
-    /// before this position are not needed.
-    ///
-    /// Only the streams of this core's own tables are considered. That is enough, because every collection has tables on
-    /// every core.
+    /// Returns the oldest position in this core's current WAL that any change stream of the node still needs.
     pub fn streams_need_from(&self) -> Position {
         let first = self.retention.first_needed(self.kept_for_streams());
         Position::new(first, 0)

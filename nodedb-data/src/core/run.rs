@@ -47,12 +47,12 @@ pub enum IoChoice {
 #[derive(Clone, Debug)]
 pub struct ThreadConfig {
     pub io: IoChoice,
-    /// The processor to pin the thread to. A pinned thread also spins briefly before it parks. `None` unless there are
-    /// enough processors (cpus >= cores + workers + 1).
+    /// The number of the CPU to pin the thread to. When idle, a pinned thread spins briefly before it sleeps. `None` unless
+    /// the machine has a CPU for each data plane thread and each control worker, plus one more.
     pub pin_to: Option<usize>,
 }
 
-/// A running core.
+/// A handle to the thread that runs one core of the data plane.
 pub struct CoreThread {
     thread: JoinHandle<Result<(), Failure>>,
     stop: Arc<AtomicBool>,

@@ -248,7 +248,7 @@ impl State {
         Ok(())
     }
 
-    /// Returns the part of an index on each shard of this core, with its table.
+    /// Returns every instance of an index on this core, one per shard. Each is paired with that shard's table.
     pub fn index_parts(&self, id: IndexId) -> Result<Vec<(Rc<Table>, TableIndex)>> {
         let tables = self.shards.values().flat_map(|s| s.tables());
         let parts: Vec<_> = tables
@@ -294,7 +294,7 @@ impl State {
         reply.send(Frame::Progress { done, total: done }).await
     }
 
-    /// Finishes building an index on all shards of this core, when no client is waiting for it.
+    /// Adds all remaining rows to an index that is being built, on every shard of this core. It sends no progress reports.
     pub async fn build_whole(&self, id: IndexId) -> Result<()> {
         for (table, part) in &self.index_parts(id)? {
             self.build_part(table, part).await?;
@@ -337,7 +337,8 @@ impl State {
         Ok(())
     }
 
-    /// Adds the next rows to an index that is being built. Returns false when the index is complete.
+    /// Adds the table's next few rows to an index that is being built, and adds their count to `done`. Returns false when
+    /// there is nothing more to add.
     pub async fn build_step(
         &self,
         table: &Rc<Table>,
@@ -382,8 +383,8 @@ impl State {
         Ok(true)
     }
 
-    /// Returns this core's indexes, for `Op::Report`. An index is reported as complete and usable by plans (public) only if
-    /// that is true on every shard of the core.
+    /// Returns this core's indexes, for `Op::Report`. An index is reported as ready for queries only if it is ready on all
+    /// of the core's shards.
     pub fn known_indexes(&self) -> Vec<Arc<Index>> {
         let mut known: Vec<Arc<Index>> = Vec::new();
         for table in self.shards.values().flat_map(|s| s.tables()) {

@@ -64,8 +64,8 @@ impl State {
         }
     }
 
-    /// Takes a table out of service (sets it aside) because a logged schema change for it cannot be read or applied. If the
-    /// table does not exist yet, a placeholder is created and set aside.
+    /// Takes a table out of service (sets it aside) because `step`, a schema change in the WAL, cannot be decoded or
+    /// applied. If `step` was to create the table, an empty placeholder table is set aside instead.
     pub fn set_step_aside(&self, shard: ShardId, step: &[u8], failure: Failure) -> Result<()> {
         if let Some(collection) = placeholder(step) {
             let id = collection.id;
@@ -106,7 +106,8 @@ impl State {
         marked.map_or(Ok(()), |table| Err(table.set_aside_failure()))
     }
 
-    /// Fails with XX001 if a table that `parts` writes to has since been taken out of service (set aside).
+    /// Fails with XX001 if any of the row changes in `parts` is for a table that has been taken out of service (set aside)
+    /// after a failure.
     pub fn check_parts_usable(&self, parts: &[Part]) -> Result<()> {
         parts.iter().try_for_each(|part| {
             self.check_not_set_aside(part.table.id)?;
@@ -125,7 +126,8 @@ impl State {
         })
     }
 
-    /// Injects a failure for an update of a user table, if a test has enabled that fault.
+    /// A hook for fault injection. Fails if a test has enabled the fault `fail_updates`, and `effects` updates a row of a
+    /// user table.
     pub fn planted_failure(&self, table: &Table, effects: &[RowEffect]) -> Result<()> {
         let is_update = |effect: &RowEffect| effect.op == EventOp::Update;
         match self.config.faults.fail_updates
@@ -137,8 +139,8 @@ impl State {
         }
     }
 
-    /// Copies the WAL records of out-of-service tables to separate files. These records were never applied, and would
-    /// otherwise be lost. A checkpoint calls this after it has taken its snapshot.
+    /// Saves the WAL records that were skipped because their table is out of service after a failure. A checkpoint calls
+    /// this to copy them to separate files, since they would be lost when the old WAL is deleted.
     pub async fn copy_out_skipped(&self, shard: &Shard) -> Result<()> {
         for table in shard.tables().iter().filter(|table| table.take_copy_due()) {
             if let Err(failure) = self.copy_out(shard, table.id).await {

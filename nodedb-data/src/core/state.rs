@@ -70,8 +70,8 @@ pub struct State {
     pub catalog: RefCell<BTreeMap<CollectionId, Arc<Collection>>>,
     /// The tables that any core of the node has taken out of service after a failure.
     pub set_aside: Arc<SetAsideList>,
-    /// The timestamp at which an index was last added on this core. Rows that were validated earlier have not been checked
-    /// against that index, which may reject them.
+    /// The timestamp at which an index was last added on this core. Pending rows validated before this time must be
+    /// checked again, because the new index may reject them.
     pub index_added_ts: Cell<CommitTs>,
     /// The core's write-ahead log. It is set at the end of recovery.
     pub wal: OnceCell<Rc<Wal<Work>>>,
@@ -81,20 +81,23 @@ pub struct State {
     /// Signals that a WAL append was applied or discarded, a write intent was released, or a transaction's outcome was
     /// decided.
     pub changed: Signal,
-    /// The statements and transactions whose rows are logged, prepared or decided, but not yet sent to the event plane.
-    /// They hold back the watermark `low`, below which all commits have been sent.
+    /// The statements and transactions that are committing but have not emitted their write events yet. The core tells the
+    /// event plane that its events are complete only up to the oldest of them.
     pub active: RefCell<Vec<Rc<IntentOwner>>>,
-    /// The transactions in two-phase commit that have not voted yet, or whose outcome is not yet logged on this core.
+    /// The transactions that are going through two-phase commit on this core. Each stays here until its commit or abort is
+    /// logged.
     pub transactions: RefCell<BTreeMap<TxnId, Rc<Transaction>>>,
     /// The open transactions, in which clients may still write. They can last a long time.
     pub open: RefCell<BTreeMap<TxnId, Rc<Transaction>>>,
-    /// The queue that lets batches of key operations be planned one at a time.
+    /// Makes batches of key-value operations plan their writes one batch at a time. Two batches often share a key, so if
+    /// they were planned concurrently, one would have to start over.
     pub batches: Queue,
     pub hints: KeyHints,
     pub lock_waits: LockWaits,
     pub maintenance: Maintenance,
     pub fixed_memory: FixedMemory,
-    /// The number of committed bulk loads that are being applied.
+    /// The number of committed bulk loads that this core is still applying. They hold memory until they finish, so a new
+    /// load that is short of memory waits for them instead of failing.
     pub loads_applied: Cell<u32>,
     /// The number of `CHECK COLLECTION` requests that currently block commits from being applied, so that rows and indexes
     /// do not change under them.
@@ -150,7 +153,8 @@ impl State {
         }
     }
 
-    /// Fails with 40001 (retry) when a collection that the statement names has changed.
+    /// Checks that the statement was planned for the current schema of each collection that it uses. Fails with 40001
+    /// (retry) if one has been altered or dropped since.
     pub fn check_schema_versions(&self, statement: &Statement) -> Result<()> {
         let catalog = self.catalog.borrow();
         for (id, version) in &*statement.schema_versions {
@@ -162,8 +166,8 @@ impl State {
         Ok(())
     }
 
-    /// Takes a new commit timestamp. First lowers the event watermark `low` if necessary, so that the event plane does not
-    /// treat the new commit as already emitted.
+    /// Takes a new commit timestamp from the clock. It first holds back the progress that this core reports to the event
+    /// plane, so that the new commit is not mistaken for one whose events were already sent.
     pub fn next_ts(&self) -> CommitTs {
         self.emitter.hold_low(self.clock.now());
         self.clock.next()
@@ -182,8 +186,8 @@ impl State {
         self.wait_unhurried(event, statement, reply).await
     }
 
-    /// Waits for `event` without forcing a WAL flush. Use it only if the event does not depend on unflushed records. Fails
-    /// if the request is cancelled or the statement's deadline passes first.
+    /// Waits for the future `event`. Unlike `wait_for`, it does not ask for an early WAL flush, so `event` must not depend
+    /// on unflushed records. Fails if the request is cancelled or the statement's deadline passes first.
     pub async fn wait_unhurried(
         &self,
         event: impl Future<Output = ()>,
@@ -225,7 +229,8 @@ impl State {
         }
     }
 
-    /// Makes the node read-only. A cluster node stops instead, so that the others go on without it (R6).
+    /// Makes the node read-only after the disk failure `why`. In a cluster the node stops instead, so that the other nodes
+    /// continue without it (R6).
     pub fn set_read_only(&self, why: &Failure) {
         if self.replication.is_some() {
             self.break_with(why.clone());
@@ -243,14 +248,14 @@ impl State {
         self.broken.borrow_mut().get_or_insert(failure);
     }
 
-    /// Registers a statement or transaction whose rows are in the WAL but not yet sent to the event plane. The event
-    /// watermark does not advance past a registered entry.
+    /// Adds a statement or transaction to the list of commits in progress. Until `leave` removes it, the core does not tell
+    /// the event plane that its events are complete past that commit.
     pub fn enter(&self, owner: &Rc<IntentOwner>) {
         self.active.borrow_mut().push(owner.clone());
     }
 
-    /// Unregisters a statement or transaction after its rows were sent to the event plane or discarded. It then no longer
-    /// holds back the event watermark.
+    /// Removes a statement or transaction from the list of commits in progress, once its write events are emitted or it has
+    /// aborted. The core can then tell the event plane that its events are complete past that commit.
     pub fn leave(&self, owner: &Rc<IntentOwner>) {
         self.active.borrow_mut().retain(|o| !Rc::ptr_eq(o, owner));
     }
@@ -263,8 +268,8 @@ impl State {
         self.watermarks.publish_open(self.config.core, oldest);
     }
 
-    /// Publishes two marks of this core's progress: the timestamp below which all its commits have been sent to the event
-    /// plane, and the position up to which its WAL is durable.
+    /// Tells the event plane how far this core's WAL is durable, and publishes the core's watermark `low`. The core has
+    /// emitted the write events of all commits with a timestamp below `low`.
     pub fn publish_low(&self) {
         let active = self.active.borrow();
         let low = active.iter().filter_map(|o| o.lower_bound()).min();
@@ -274,12 +279,13 @@ impl State {
         self.emitter.publish(low, end);
     }
 
-    /// Waits until the WAL records of `ticket` are applied or have failed.
+    /// Waits until the WAL append that `ticket` tracks has been applied. Returns an error if the append has failed.
     pub async fn finished(&self, ticket: &Rc<Ticket>) -> Result<()> {
         ticket.wait().await
     }
 
-    /// Waits until no `CHECK COLLECTION` request blocks commits from being applied.
+    /// Waits until this core may apply commits. `CHECK COLLECTION` holds them back, so that rows and indexes do not change
+    /// while it compares them.
     pub async fn apply_allowed(&self) {
         while self.apply_held.get() > 0 {
             self.apply_released.wait().await;
@@ -299,7 +305,7 @@ impl State {
         }
     }
 
-    /// Charges pace units to the current turn, and yields until the next turn if its budget is used up.
+    /// Charges `units` of estimated CPU work to the current turn. Yields until the next turn if the budget is used up.
     pub async fn spend(&self, units: u32) {
         if !self.budget.spend(units) {
             self.budget.turn().await;
@@ -311,7 +317,8 @@ impl State {
         self.clock.time().unix_us()
     }
 
-    /// Charges pace units for work that cannot be cancelled. A large amount is spread over several turns.
+    /// Charges `units` of estimated CPU work for an operation that cannot be cancelled. A large amount is spread over
+    /// several turns.
     pub async fn spend_large(&self, mut units: u32) {
         while units > UNITS_PER_TURN {
             self.spend(UNITS_PER_TURN).await;

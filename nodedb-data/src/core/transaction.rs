@@ -70,8 +70,8 @@ enum Stage {
 pub struct Transaction {
     pub id: TxnId,
     pub owner: Rc<IntentOwner>,
-    /// The actor that is recorded with the transaction's writes. It is [`ActorId::SYSTEM`] if this core has only received a
-    /// rollback to a savepoint for the transaction.
+    /// The author that is recorded with the transaction's writes. It may start as [`ActorId::SYSTEM`], and is then replaced
+    /// by the author of the first statement that writes on this core.
     pub actor: Cell<ActorId>,
     stage: Cell<Stage>,
     /// The clock when it voted.
@@ -81,8 +81,8 @@ pub struct Transaction {
     prepared_at: RefCell<Vec<PreparedAt>>,
     account: Option<Arc<MemoryAccount>>,
     charged: Cell<usize>,
-    /// Whether this is an open transaction of a client. Such a transaction keeps track of the rows that it has locked and
-    /// written.
+    /// Whether a client writes to this transaction statement by statement, so that it must track the rows that it has
+    /// locked and written. False, for example, for a transaction recovered from the WAL.
     pub is_open: bool,
     own: RefCell<BTreeMap<(ShardId, CollectionId), OwnTable>>,
     indexes_seen: IndexesSeen,
@@ -161,7 +161,8 @@ impl Drop for Transaction {
 }
 
 impl OwnTable {
-    /// Releases or restores the write intent on a row, after the transaction has rolled back a write or a lock of that row.
+    /// Updates a row's write intent after the transaction has rolled back a write or a lock of that row. If the transaction
+    /// still locks the row, the intent gets its earlier pending version back. Otherwise the intent is removed.
     pub fn give_back(&self, undone: Undone, owner: &Rc<IntentOwner>) {
         let mut intents = self.table.intents.borrow_mut();
         match undone {
@@ -177,8 +178,8 @@ impl OwnTable {
 }
 
 impl Transaction {
-    /// Whether a client is running this transaction. Returns false for a transaction recovered from the WAL, and for the
-    /// internal transaction that logs one chunk of a bulk load. Such a chunk is prepared long before the commit.
+    /// Whether a client is running this transaction. False for transactions recovered from the WAL. Also false for the
+    /// internal transactions that log the chunks of a bulk load.
     pub fn has_client(&self) -> bool {
         self.account.is_some()
     }
@@ -235,7 +236,8 @@ impl Transaction {
         entry.rows.clone()
     }
 
-    /// Takes a shared lock on a row, on behalf of the statement with the number `command`.
+    /// Takes a shared lock on the row with this key. `command` is the statement's number within the transaction. It is
+    /// recorded so that a rollback of that statement can release the lock.
     pub fn share(&self, table: &Rc<Table>, key: &Arc<[u8]>, lock: Lock, command: CommandNumber) {
         if table.intents.borrow_mut().share(key, &self.owner, lock) {
             let held = (Some(command), table.clone(), key.clone());
@@ -243,8 +245,8 @@ impl Transaction {
         }
     }
 
-    /// Releases the most recent shared row lock, if a statement numbered `from` or later took it. Returns whether it
-    /// released one.
+    /// Releases the transaction's newest shared row lock as part of a rollback. `from` is the number of the first statement
+    /// to roll back; locks of earlier statements are kept. Returns whether a lock was released.
     pub fn unshare_last(&self, from: CommandNumber) -> bool {
         let mut held = self.held.borrow_mut();
         let Some((_, table, key)) = held.pop_if(|(command, ..)| *command >= Some(from)) else {
@@ -288,15 +290,15 @@ impl Transaction {
         self.parts.borrow().clone()
     }
 
-    /// Puts the transaction into the prepared phase of two-phase commit. In that phase it has voted, but its commit or
-    /// abort is not in the WAL yet.
+    /// Marks the transaction as prepared: it has voted in two-phase commit, but its commit or abort is not in the WAL yet.
+    /// It is also called to return to that state when logging the commit or abort has failed.
     pub fn reopen(&self) {
         let voted = Phase::Prepared(Some(self.prepare_ts.get()));
         self.owner.set_phase(voted);
     }
 
-    /// Charges `bytes` of memory to the transaction until it is dropped. The memory counts against the first statement that
-    /// sent rows for the transaction.
+    /// Counts `bytes` of memory as used by the transaction, until it is dropped. They are charged to the memory account of
+    /// the transaction's first statement that sent rows to this core.
     pub fn charge(&self, bytes: usize) -> Result<()> {
         if let Some(account) = &self.account {
             account.charge(bytes)?;
@@ -313,7 +315,8 @@ impl Transaction {
         }
     }
 
-    /// Records that Prepare records of the transaction are durable in the WAL frame at `at`.
+    /// Remembers where the transaction's Prepare records are, once they are durable. `chain` and `at` locate their WAL
+    /// frame, and `lsns` gives their shards and LSNs.
     pub fn note_prepared(&self, lsns: &[(ShardId, Lsn)], chain: ChainId, at: Position) {
         let mut prepared_at = self.prepared_at.borrow_mut();
         for &(shard, lsn) in lsns {
@@ -343,7 +346,8 @@ impl Transaction {
             .min()
     }
 
-    /// Builds the WAL records for the transaction's outcome: one for each shard in which it has prepared rows.
+    /// Builds the WAL records that mark the transaction as committed or aborted. There is one for each shard in which it
+    /// has prepared rows.
     pub fn outcome_records(&self, outcome: Outcome) -> Vec<Draft> {
         let (kind, commit_ts) = match outcome {
             Outcome::Committed(ts) => (RecordKind::Decided, ts),
@@ -364,7 +368,8 @@ impl Transaction {
 }
 
 impl State {
-    /// Handles `Op::Stage`: stores rows of a transaction on this core until it is prepared.
+    /// Handles `Op::Stage`: buffers some of a transaction's row writes on this core, ahead of the prepare phase of
+    /// two-phase commit.
     pub async fn stage(
         &self,
         statement: &Statement,
@@ -837,8 +842,8 @@ pub fn locked() -> Failure {
     .retryable()
 }
 
-/// Fails with 40001 (retry) if updated or deleted rows lack the before images that a change stream needs. That happens if
-/// the stream was started while the rows' WAL records were being built.
+/// Checks that updates and deletes include the old row, if a change stream needs it. Fails with 40001 (retry)
+/// otherwise. That happens if the stream started while the WAL records were being built.
 pub fn check_before_images(parts: &[Part]) -> Result<()> {
     let lacks = |e: &RowEffect| e.op != EventOp::Insert && e.before.is_none();
     let incomplete = |p: &&Part| p.table.emit.get().is_some() && p.effects.iter().any(lacks);

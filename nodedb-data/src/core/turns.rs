@@ -31,14 +31,11 @@ fn class(ns: u64) -> usize {
     BOUNDS_US.partition_point(|bound| ns > bound * 1000)
 }
 
-/// Estimates the CPU time of each turn of a core. It reads the thread's CPU clock only rarely, because that is a system
-/// call.
+/// Estimates the CPU time of each turn of a core, while rarely reading the thread's CPU clock (a system call).
 ///
-/// A very short turn (one in the first histogram bucket) is charged its wall time, without reading the clock. A longer turn
-/// is charged the CPU time since the last reading, capped at its wall time.
-///
-/// The estimate is never too low. It can be too high by up to [`UNTOLD_NS`], because it may include earlier short turns.
-/// This bound assumes that the work between two turns takes at most [`BETWEEN_NS`].
+/// For a very short turn, the estimate is its wall time. For a longer turn, it is the CPU time since the clock was last
+/// read, capped at the wall time. That may include earlier short turns, so it can be up to [`UNTOLD_NS`] too high,
+/// provided that the work between two turns takes at most [`BETWEEN_NS`]. It is never too low.
 #[derive(Debug, Default)]
 pub struct Meter {
     /// CPU time when it was asked for last.
@@ -57,6 +54,7 @@ impl Meter {
     }
 
     /// Marks the end of a turn that took `wall_ns` of wall time, and returns its estimated CPU time in nanoseconds.
+    /// `clock` reads the thread's CPU time, and is not called for very short turns.
     pub fn end(&mut self, wall_ns: u64, clock: impl FnOnce() -> u64) -> u64 {
         if class(wall_ns) == 0 {
             self.untold_ns += wall_ns;
@@ -71,8 +69,8 @@ impl Meter {
         used.min(wall_ns)
     }
 
-    /// Tells the meter that the thread will do other work before the next turn. The meter allows for that work when it
-    /// estimates CPU time.
+    /// Accounts for the CPU time that the thread uses between two turns, for example to yield or go to sleep. It assumes
+    /// the fixed amount `BETWEEN_NS` instead of reading the CPU clock.
     pub fn pause(&mut self) {
         self.untold_ns += BETWEEN_NS;
     }

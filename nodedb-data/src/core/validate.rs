@@ -24,7 +24,8 @@ use crate::shard::intent::Phase;
 use crate::shard::table::Table;
 
 impl State {
-    /// Handles `Op::Validate`: checks that the reads of a serializable transaction still hold at its commit timestamp.
+    /// Handles `Op::Validate`, the commit check of a serializable transaction. Fails if other commits may have changed the
+    /// result of one of its reads, between its snapshot and its commit timestamp.
     pub async fn validate(
         self: &Rc<State>,
         statement: &Arc<Statement>,

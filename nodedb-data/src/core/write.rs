@@ -42,7 +42,7 @@ use crate::wal::RecordKind;
 /// Units for checking a row.
 const CHECK_UNITS: u32 = 10;
 
-/// A row change in a write plan. It has passed its checks and is locked by a write intent.
+/// One row that a statement is about to write. The change has passed its checks, and a write intent locks the row.
 pub struct PlannedRow {
     pub table: Rc<Table>,
     pub key: Arc<[u8]>,
@@ -73,7 +73,7 @@ pub struct Plan<'a> {
     pub is_lazy: bool,
 }
 
-/// A write plan whose records have been appended to the WAL's current commit group.
+/// A statement's row changes after they were appended to the WAL. They become durable with the next group commit.
 pub struct Logged<'a> {
     plan: Plan<'a>,
     commit_ts: CommitTs,
@@ -190,8 +190,8 @@ impl State {
         Ok(Some(plan))
     }
 
-    /// Whether an explicit transaction holds the lock on the row. Such a lock can last a long time, so an autocommit write
-    /// does not wait for it on the core. The control plane uses a cancellable wait instead.
+    /// Whether an open client transaction has locked the row with this key. Such a lock can last a long time, so an
+    /// autocommit write leaves the waiting to the control plane, where it can be cancelled.
     pub fn is_held_open(&self, table: &Table, key: &[u8]) -> bool {
         let holder = table.intents.borrow().holder(key);
         holder.is_some_and(|txn| self.open.borrow().contains_key(&txn))
@@ -512,7 +512,8 @@ impl CheckedRow for PlannedRow {
     }
 }
 
-/// Builds the effect (insert, update or delete) that changes a row from `base` to `after`. They must not both be `None`.
+/// Describes a row change as an insert, update or delete, for the WAL. `base` is the old version (`None` for an
+/// insert), and `after` is the new row (`None` for a delete). They must not both be `None`.
 pub fn row_effect(
     table: &Table,
     key: &Arc<[u8]>,
@@ -535,10 +536,11 @@ pub fn row_effect(
     }
 }
 
-/// Computes the row that results from applying a write to `current`. Returns `None` if nothing changes, and `Some(None)` if
-/// the row is deleted.
+/// Computes what the write `row` does to the existing row `current`. Returns `None` for no change, `Some(None)` for a
+/// delete, and otherwise the new row.
 ///
-/// `again` is true if the batch has already written this key. A row that has expired by `now_us` counts as absent.
+/// `again` is true if the same write request has already written this key. If `current` has expired by `now_us`, it is
+/// treated as absent.
 pub fn decide(
     table: &Table,
     row: &RowWrite,
@@ -587,7 +589,7 @@ pub fn decide(
     }
 }
 
-/// Fails with 54000 if a key is longer than the limit.
+/// Fails with 54000 if an encoded primary key is longer than `KEY_BYTES_MAX` bytes.
 pub fn check_key(key: &[u8]) -> Result<()> {
     if key.len() <= KEY_BYTES_MAX {
         return Ok(());
@@ -601,7 +603,8 @@ pub fn check_key(key: &[u8]) -> Result<()> {
     ))
 }
 
-/// Fails with 54000 if a row is larger than the limit, or with the error of an index that rejects the row.
+/// Fails with 54000 if the encoded row is larger than `ROW_BYTES_MAX`. Also fails if one of the table's indexes rejects
+/// the row.
 pub fn check_row(table: &Table, row: &[u8]) -> Result<()> {
     if row.len() > ROW_BYTES_MAX {
         return Err(Failure::new(

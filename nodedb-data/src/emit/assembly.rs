@@ -30,7 +30,8 @@ pub struct Assembly {
 }
 
 impl Assembly {
-    /// Begins to reassemble a row from its image in the WAL. If the row has no out-of-line values, it is complete at once.
+    /// Begins to rebuild a whole row from the WAL, where its large (out-of-line) values are logged separately. `image` is
+    /// the row without those values. If it has none, the row is complete at once.
     pub fn new(image: Arc<[u8]>) -> Result<Assembly> {
         let mut values = Vec::new();
         if !is_stub(&image) {
@@ -68,7 +69,8 @@ impl Assembly {
         self.missing == 0
     }
 
-    /// Copies a piece of the out-of-line values into the row. Pieces must be added in reverse order, last piece first.
+    /// Copies one piece of a large row's out-of-line values from the WAL into the row that is being reassembled. Pieces
+    /// must be added in reverse order, last piece first.
     pub fn add(&mut self, piece: &Piece<'_>) -> Result<()> {
         if piece.offset + piece.bytes.len() != self.missing {
             return Err(malformed("a piece of a large row is missing"));

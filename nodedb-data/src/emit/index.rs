@@ -25,7 +25,7 @@ use crate::wal::{
     list_segments,
 };
 
-/// The approximate number of WAL bytes that one entry (block) of the sparse WAL index covers.
+/// The approximate number of WAL bytes per entry of the sparse index that maps commit timestamps to WAL positions.
 pub const BLOCK_BYTES: u64 = 256 << 10;
 
 /// An entry of the sparse WAL index. It covers consecutive frames of one WAL segment, and records the range of their commit
@@ -35,19 +35,21 @@ pub struct Block {
     pub from: Position,
     pub to: Position,
     pub bytes: u64,
-    /// The largest timestamp among the block's commits to user collections, or 0 if there are none.
+    /// The newest commit timestamp in this stretch of the WAL. Only commits to user collections count, and it is 0 if there
+    /// are none.
     pub max_ts: CommitTs,
     /// Of the smallest; `u64::MAX`: there is none.
     min_ts: CommitTs,
-    /// A lower bound for the commit timestamps in this block and in all later blocks of the chain.
+    /// A lower bound for all commit timestamps from this block to the end of its WAL chain (one core's log between two
+    /// restarts).
     pub bound: CommitTs,
     /// Everything logged before the block in this chain, or in any chain of an earlier start, has
     /// a timestamp below this.
     stamp: Option<CommitTs>,
 }
 
-/// The sparse index from commit timestamps to positions in one WAL chain. It covers the part of the chain that has been
-/// scanned so far.
+/// A sparse index from commit timestamps to positions in one WAL chain (one core's log between two restarts). It covers
+/// the part of the chain that has been read so far.
 pub struct ChainIndex {
     pub chain: Chain,
     indexed: Position,
@@ -60,7 +62,8 @@ pub struct ChainIndex {
     needed_until: BTreeMap<(ChainId, u32), CommitTs>,
 }
 
-/// A sparse index from commit timestamps to positions in all WAL chains.
+/// A sparse index from commit timestamps to positions in the WALs of all cores. Change streams use it to find where to
+/// start reading.
 pub struct LogIndex {
     io: Rc<IoHandle>,
     dir: PathBuf,
@@ -84,10 +87,10 @@ impl LogIndex {
         }
     }
 
-    /// Brings the WAL index up to date, reading about `bytes_max` bytes of new WAL at most, and forgets removed segments.
-    /// Returns the number of bytes read, and whether the index has caught up.
+    /// Extends this index of commit timestamps over newly written WAL, and forgets deleted WAL segments. It reads at most
+    /// about `bytes_max` bytes. `log_end` returns the durable end of a given core's WAL.
     ///
-    /// `log_end` returns the position up to which a given core's current WAL is durable.
+    /// Returns the number of bytes read, and whether the index has caught up.
     pub async fn refresh(
         &mut self,
         log_end: impl Fn(u16) -> Option<Position>,
@@ -180,14 +183,14 @@ impl LogIndex {
         ChainReader::new(io, &self.dir, self.database, chain, Some(from))
     }
 
-    /// Whether the WAL segment with the frame at `at` still exists.
+    /// Whether position `at` of the WAL chain `id` can still be read, because its segment file has not been deleted.
     pub fn holds(&self, id: ChainId, at: Position) -> bool {
         let chain = self.chains.get(&id);
         chain.is_some_and(|c| c.chain.segments.contains(&at.segment()))
     }
 
-    /// Returns the timestamp from which the WAL is complete: it still has every commit at or after that timestamp. The
-    /// module's documentation explains how the timestamp is found.
+    /// Returns the oldest commit timestamp from which a change stream can read without gaps. The WAL still has every commit
+    /// at or after it.
     pub fn complete_from(&self) -> CommitTs {
         let mut from = CommitTs(0);
         let oldest = self.chains.keys().next().map_or(1, |id| id.epoch);
@@ -317,7 +320,7 @@ impl ChainIndex {
         Ok(())
     }
 
-    /// Returns the first block of the WAL index whose frames end after `position`.
+    /// Returns the index entry (block) that covers the WAL position `position`, or else the next entry after that position.
     pub fn block_after(&self, position: Position) -> Option<&Block> {
         self.blocks
             .get(self.blocks.partition_point(|b| b.to <= position))

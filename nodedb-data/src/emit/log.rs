@@ -61,8 +61,8 @@ type Frames = Rc<[(ChainId, Position)]>;
 pub struct EventLogConfig {
     pub data_dir: PathBuf,
     pub database: u64,
-    /// A counter that identifies the current start of the server. The WAL written since this start is read only up to each
-    /// core's position in `log_ends`.
+    /// The number of the current server run, which increases at every start. The WALs of this run are still being written,
+    /// so each is read only up to its durable end in `log_ends`.
     pub epoch: u32,
     pub log_ends: Vec<Arc<AtomicU64>>,
     /// The memory pool that is charged when large rows are reassembled from the WAL.

@@ -81,15 +81,16 @@ impl Emitter {
         said
     }
 
-    /// The number of event batches so far that were not sent through the ring and must be read from the WAL.
+    /// The number of event batches so far that the core has not put into its event ring, for example because the ring was
+    /// full. The event plane must read them from the WAL.
     pub fn left_to_log(&self) -> u64 {
         self.left_to_log.get()
     }
 
-    /// Whether the core can now tell the event plane about commits that did not fit into the event ring. True if such a
-    /// report is pending and the ring has room for it.
+    /// Whether the event ring has overflowed, and now has room for the message that tells the event plane to read the
+    /// missed commits from the WAL.
     ///
-    /// The core checks this before it sleeps. If the event plane finds the ring full, it wakes the core.
+    /// The core checks this before it sleeps. If the ring is still full, the event plane wakes the core later.
     pub fn can_report_overflow(&self) -> bool {
         self.left_out.get().is_some() && self.ring.borrow().slots() > 0
     }
@@ -100,10 +101,9 @@ impl Emitter {
         pushed
     }
 
-    /// Publishes the core's progress to the event plane. All commits below `low` have been emitted, and the WAL is durable
-    /// up to `log_end`.
-    ///
-    /// `low` is stored last, so a reader that sees it can find those commits in the ring or in the WAL.
+    /// Tells the event plane that this core has emitted all commits with timestamps below `low`, and that its WAL is
+    /// durable up to `log_end`. `low` is published last, so once the event plane sees it, those commits can be read from
+    /// the ring or the WAL.
     pub fn publish(&self, low: CommitTs, log_end: Position) {
         self.log_end.store(log_end.to_bits(), Ordering::SeqCst);
         // What was left out and not spoken of holds it down, or its absence would look final.
@@ -114,16 +114,16 @@ impl Emitter {
         }
     }
 
-    /// Lowers the published event watermark to `now`, if it is higher. This keeps the event plane from treating a new
-    /// commit as already emitted. Call it before taking a commit timestamp, or before voting in a two-phase commit at
-    /// `now`.
+    /// Lowers this core's watermark to `now`, if it is higher. The event plane assumes that all commits below the watermark
+    /// have been emitted, so a new commit must not fall below it. Call this before taking a commit timestamp, or before
+    /// voting in a two-phase commit at `now`.
     pub fn hold_low(&self, now: CommitTs) {
         if self.low.low.load(Ordering::Relaxed) > now.0 {
             self.low.low.store(now.0, Ordering::SeqCst);
         }
     }
 
-    /// Wakes the event plane if events were sent or the watermark has moved since the last call.
+    /// Wakes the event plane (rings its doorbell) if this core has sent events or published progress since the last call.
     pub fn ring(&self) {
         if self.rung.take() {
             self.wake.notify();

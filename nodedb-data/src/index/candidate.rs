@@ -5,7 +5,8 @@ use std::cmp::Ordering;
 /// A priority queue entry: an item and a lower bound of its distance. A `BinaryHeap` pops the smallest bound first, and
 /// breaks ties by the smallest item.
 pub(super) struct Candidate<T> {
-    /// The lower bound of the item's distance. It is never NaN.
+    /// A lower bound of the distance between `item` and the target of the search. The smallest bound is visited first. It
+    /// is never NaN.
     pub bound: f64,
     pub item: T,
 }

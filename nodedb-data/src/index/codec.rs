@@ -44,7 +44,7 @@ impl<'a> Reader<'a> {
         self.at == self.bytes.len()
     }
 
-    /// Returns the number of unread bytes. An item count in the snapshot is invalid if it exceeds this number.
+    /// Returns the number of unread bytes. Decoders use it as an upper bound to reject corrupt item counts.
     pub fn left(&self) -> usize {
         self.bytes.len() - self.at
     }
@@ -88,10 +88,12 @@ impl<'a> Reader<'a> {
     }
 }
 
-/// Numbered sets of row ids, as an index snapshot stores them. Empty sets are left out.
+/// The sets of row ids that are decoded from an index snapshot, such as the set of rows with NULL. The key is the
+/// number that the index gave the set when saving it. Empty sets are left out.
 pub type Sets = BTreeMap<u32, RowSet>;
 
-/// Creates a part of an index snapshot that stores numbered sets of rows.
+/// Creates the part `id` of an index snapshot from sets of row ids, such as the set of rows with NULL. Each set comes
+/// with a number that identifies it when the snapshot is loaded.
 pub fn sets_part<'a>(id: u64, sets: impl IntoIterator<Item = (u32, &'a RowSet)>) -> SnapshotPart {
     let mut entries = Vec::new();
     for (set, rows) in sets {
@@ -104,7 +106,8 @@ pub fn sets_part<'a>(id: u64, sets: impl IntoIterator<Item = (u32, &'a RowSet)>)
     })
 }
 
-/// Reads one entry of a snapshot part that [`sets_part`] has written, and adds the entry's row ids to `sets`.
+/// Decodes one block of row ids from an index snapshot, and adds it to the set in `sets` that it belongs to. It reads
+/// the format that [`sets_part`] writes.
 pub fn read_set_entry(reader: &mut Reader<'_>, sets: &mut Sets) -> Result<()> {
     let rows = sets.entry(reader.u32()?).or_default();
     let (block, len) = read_block_head(reader)?;
@@ -120,7 +123,8 @@ pub fn ids_bytes(len: usize) -> usize {
     (2 * len).min(BITMAP_BYTES)
 }
 
-/// Encodes a block of at most [`LIST_MAX`] ascending ids and appends it to `out`.
+/// Encodes one block of a set of row ids as a list, and appends it to `out`. `block` is the high 16 bits of the row
+/// ids, and `ids` yields their low 16 bits in ascending order. There must be 1 to [`LIST_MAX`] of them.
 pub fn write_list(block: u16, ids: impl ExactSizeIterator<Item = u16>, out: &mut Vec<u8>) {
     out.extend(block.to_le_bytes());
     out.extend(((ids.len() - 1) as u16).to_le_bytes());
@@ -149,7 +153,8 @@ pub fn read_block_head(reader: &mut Reader<'_>) -> Result<(u16, usize)> {
     Ok((reader.u16()?, usize::from(reader.u16()?) + 1))
 }
 
-/// Reads the `len` ids of a block, which follow the block's header.
+/// Decodes one block of a set of row ids from an index snapshot. Call it after `read_block_head`, which returns the
+/// number of ids, `len`.
 pub fn read_ids(reader: &mut Reader<'_>, len: usize) -> Result<BlockSet> {
     let bytes = reader.take(ids_bytes(len))?;
     if len <= LIST_MAX {

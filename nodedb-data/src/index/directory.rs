@@ -36,8 +36,8 @@ impl Directory {
         (found == first).then_some(page)
     }
 
-    /// Returns the page that holds the range of row ids beginning at `first`, in a directory whose ranges all have `rows`
-    /// ids. If the ranges have no gaps between them, the page is found without a search.
+    /// Returns the index page for the range of row ids that begins at `first`, like `get`. It is faster if every page
+    /// covers `rows` row ids and there are no gaps, because it then needs no search.
     #[inline]
     pub fn get_spaced(&self, first: u32, rows: u32) -> Option<PageId> {
         let entries = self.blocks.get(&block_of(first))?;
@@ -48,15 +48,16 @@ impl Directory {
         }
     }
 
-    /// Returns the last range of row ids that begins at or before `row`. Only ranges in the same block of 65,536 ids as
-    /// `row` are considered.
+    /// Finds the last index page whose range of row ids begins at or before `row`. Returns the range's first row id and the
+    /// page id. It searches only the block of 65,536 ids that contains `row`.
     pub fn floor(&self, row: u32) -> Option<Entry> {
         let entries = self.blocks.get(&block_of(row))?;
         let behind = entries.partition_point(|(first, _)| *first <= row);
         entries[..behind].last().copied()
     }
 
-    /// Returns the first range of row ids that begins at or after `row`.
+    /// Finds the first index page whose range of row ids begins at or after `row`. Returns the range's first row id and the
+    /// page id.
     pub fn ceiling(&self, row: u32) -> Option<Entry> {
         self.blocks.range(block_of(row)..).find_map(|(_, entries)| {
             let at = entries.partition_point(|(first, _)| *first < row);

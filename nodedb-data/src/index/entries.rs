@@ -8,14 +8,17 @@ use crate::row_set::{RowSet, RowSetBuilder};
 const BATCH_BYTES_MAX: usize = 64 << 10;
 
 pub struct EntrySink {
-    /// For each column of the batch, its position in the table. No position occurs twice.
+    /// The table columns that this index-only scan returns, as positions in the table, in output order. No column occurs
+    /// twice.
     pub columns: Vec<usize>,
     pub batch: BatchBuilder,
-    /// The maximum number of rows in a batch.
+    /// The maximum number of rows in one output batch of this index-only scan.
     pub rows_max: usize,
-    /// The rows whose index entries must be skipped.
+    /// The rows that this index-only scan must skip, because they changed after the query's snapshot. The query checks
+    /// their visible versions afterwards.
     pub skipped: RowSet,
-    /// The rows whose index entries have been read so far.
+    /// The rows that this index-only scan has returned so far. They are remembered so that a row that changes during the
+    /// scan is not returned twice.
     pub taken: RowSetBuilder,
 }
 

@@ -28,10 +28,12 @@ use crate::executor::message_of;
 use crate::pace::{Budget, Turn};
 use crate::row_set::{BlockSet, RowSet};
 
-/// A type-erased predicate that an index method has prepared for evaluation.
+/// The state for evaluating one predicate with an index. Its concrete type depends on the index method, and is erased
+/// here.
 pub struct Source(Box<dyn Any>);
 
-/// A type-erased ranking that an index method has prepared, such as a search by distance or by text score.
+/// The state of one search that ranks rows by distance or text relevance. Its concrete type depends on the index
+/// method, and is erased here.
 pub struct Ranking(Box<dyn Any>);
 
 /// The type-erased state of a scan that hashes all entries of an index, for `CHECK COLLECTION`.
@@ -131,10 +133,11 @@ impl<E: IndexMethod> Erased<E> {
 
 /// The object-safe form of [`IndexMethod`], without associated types. Most methods are documented there.
 pub trait DynIndexMethod {
-    /// Sets the display name of the index: its name and its method, such as `packages_text (fulltext)`.
+    /// Gives the index the label that `describe` returns, such as `packages_text (fulltext)`. ("Call" here means "to
+    /// name".)
     fn call(&mut self, name: String);
 
-    /// Returns the display name of the index, which [`DynIndexMethod::call`] has set.
+    /// Returns the index's name and method for display, such as `packages_text (fulltext)`.
     fn describe(&self) -> &str;
 
     /// Marks the index as invalid. An index that is already invalid keeps its first cause.
@@ -151,7 +154,8 @@ pub trait DynIndexMethod {
     /// Returns the error that made the index invalid, but only once, so that it is not reported twice.
     fn take_new_cause(&mut self) -> Option<Failure>;
 
-    /// Test: makes the next [`DynIndexMethod::apply`] fail or panic.
+    /// Injects a fault for a test. The next [`DynIndexMethod::apply`] panics if `panics` is true, and fails with an error
+    /// otherwise.
     fn plant(&mut self, panics: bool);
     fn pages(&self) -> &Pages;
     fn pin(

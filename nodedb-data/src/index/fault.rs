@@ -3,8 +3,8 @@
 /// A failure that a test injects into an index method.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct IndexFault {
-    /// The name of the index method that fails, such as `gin`. `None` means all methods.
+    /// The kind of index into which the test injects the failure, such as `gin`. `None` means every kind.
     pub method: Option<&'static str>,
-    /// Whether the index method panics instead of returning an error.
+    /// Whether the injected failure is a panic. If false, the index returns an error.
     pub panics: bool,
 }

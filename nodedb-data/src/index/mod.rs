@@ -101,12 +101,14 @@ pub struct Truth {
 pub struct Estimate {
     /// The estimated number of rows for which the predicate is true.
     pub rows: u64,
-    /// The work units needed before the next block can be evaluated. It is 0 once the predicate is fully prepared.
+    /// The one-time cost that remains before the index can return matches for the predicate, in work units (about 100 ns of
+    /// CPU time each). It is 0 once that preparation is done.
     pub setup: u64,
-    /// The work units for evaluating the predicate for all rows, not counting `setup`. Evaluating it for only some rows
-    /// costs less.
+    /// The cost of evaluating the predicate for all rows through the index, in work units (about 100 ns of CPU time each).
+    /// The one-time cost in `setup` is not included.
     pub whole: u64,
-    /// The work units for evaluating the predicate on a single row, not counting the read of the row.
+    /// The cost of testing the predicate on one row that has already been read, in work units (about 100 ns of CPU time
+    /// each).
     pub row: u32,
 }
 
@@ -114,14 +116,13 @@ pub struct Estimate {
 /// with statistics.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Ranked {
-    /// The best `k` rows as (score, row id), best first, plus all rows that tie with the k-th. Ties are in any order. Rows
-    /// without a score are left out.
-    ///
-    /// A score is NaN only if the row's distance or relevance really is NaN. Such rows rank last.
+    /// The top-k rows of the search as (score, row id), best first. All rows that tie with the k-th are included, in any
+    /// order. Rows without a score are left out, and rows whose distance or relevance is NaN come last.
     pub rows: Vec<(f64, u32)>,
-    /// The name of the ranking strategy, for display, such as `scan`.
+    /// The name of the algorithm with which the index found the best rows, such as `scan`. It is used only for display.
     pub how: &'static str,
-    /// The number of candidate rows that the ranking chose from.
+    /// The number of candidate rows among which the search picked the best ones. `scored` says how many of them had their
+    /// score computed.
     pub seen: u64,
     /// The number of candidate rows whose score was computed. The others were skipped because a bound on their score ruled
     /// them out.
@@ -133,7 +134,8 @@ pub struct Ranked {
 /// The statistics of one search of an HNSW graph.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct Walked {
-    /// The [selectivity class](nodedb_bridge::op::vector::filter_class) of the vector search's filter.
+    /// The share of rows that pass the vector search's filter, as a bucket from 0 (at least 70%) to 3 (under 5%). It is
+    /// recorded because recall depends on that share.
     pub class: usize,
     pub effort: Effort,
     /// The number of HNSW graph nodes whose distance the vector search estimated.
@@ -152,8 +154,8 @@ pub type OrderPosition = (Box<[u8]>, u32);
 /// Chunks whose checksum is zero are left out.
 pub type Hashes = BTreeMap<u32, u64>;
 
-/// XORs the hash of an index entry into the checksum of the chunk that contains the row id `surrogate`. Mixing in the same
-/// hash again removes it.
+/// Adds one index entry to the checksums that `CHECK COLLECTION` compares. There is one checksum per 1,024 row ids, and
+/// the entry's `hash` is XORed into the one for the row id `surrogate`. A second identical call undoes the first.
 pub fn mix(hashes: &mut Hashes, surrogate: u32, hash: u64) {
     let chunk = surrogate / CHUNK_IDS;
     let sum = hashes.entry(chunk).or_default();
@@ -163,14 +165,16 @@ pub fn mix(hashes: &mut Hashes, surrogate: u32, hash: u64) {
     }
 }
 
-/// An index of one collection on one shard.
+/// The interface that each kind of index implements, such as `btree` or `hnsw`. An instance is one index of one
+/// collection on one shard.
 pub trait IndexMethod: 'static {
-    /// A predicate that has been prepared for evaluation with this index, by encoding its constants and analysing any
-    /// search text. It also holds the position of the block-by-block evaluation.
+    /// The state for evaluating one predicate with this index. It holds the predicate's encoded constants or analysed
+    /// search text, and how far the evaluation has got.
     type Source: 'static;
-    /// A prepared ranking, with the state of its execution.
+    /// The state of one search that ranks rows with this index, such as a nearest-neighbour or BM25 search. The query keeps
+    /// it between turns.
     type Ranking: 'static;
-    /// The state of a walk over all entries for [`IndexMethod::poll_hashes`].
+    /// The progress of `CHECK COLLECTION` while it hashes all entries of the index with [`IndexMethod::poll_hashes`].
     type HashScan: Default + 'static;
 
     fn pages(&self) -> &Pages;
@@ -184,9 +188,11 @@ pub trait IndexMethod: 'static {
         after: Option<&RowView<'_>>,
     ) -> Result<()>;
 
-    /// Updates the index for a row that was inserted (only `after`), updated (both) or deleted (only `before`). Both views
-    /// are rows of the indexed table. The call is idempotent: during an index build, `before` may be missing from the index
-    /// and `after` may be in it already.
+    /// Updates the index for a changed table row. An insert passes only `after`, an update passes both, and a delete passes
+    /// only `before`.
+    ///
+    /// It must be idempotent: during an index build, `before` may be missing from the index and `after` may be in it
+    /// already.
     fn apply(
         &mut self,
         surrogate: Surrogate,
@@ -201,8 +207,8 @@ pub trait IndexMethod: 'static {
     /// [`IndexMethod::apply`].
     fn check_row(&self, row: &RowView<'_>) -> Result<()>;
 
-    /// Whether the index can accept a row that has this out-of-line value. Indexes cannot read such values, so this is true
-    /// only if the index does not need the value's contents.
+    /// Whether the index can handle a row without reading `value`, a large value that is stored outside the row. Indexes
+    /// cannot read such values, so false means that the index cannot accept the row.
     fn takes_unread(&self, value: &OutOfLine) -> bool {
         let _ = value;
         false
@@ -248,8 +254,8 @@ pub trait IndexMethod: 'static {
         turn: &Turn<'_>,
     ) -> Poll<Result<Truth>>;
 
-    /// Evaluates the predicate on a single row, without reading the index. The result equals that of
-    /// [`IndexMethod::poll_block`]. `None` means unknown.
+    /// Evaluates the predicate `source` on one row's values, without reading the index. Returns `None` for SQL's unknown
+    /// (NULL). The result must agree with what [`IndexMethod::poll_block`] finds through the index.
     fn matches(&self, source: &Self::Source, row: &RowView<'_>) -> Result<Option<bool>>;
 
     /// Whether [`IndexMethod::read_entries`] can return these table columns for the predicate (an index-only read).
@@ -258,8 +264,9 @@ pub trait IndexMethod: 'static {
         false
     }
 
-    /// Appends the columns of the next matching rows to `sink`, reading only the index entries as of the latest applied
-    /// commit. Returns true at the end, and false if it must be called again.
+    /// Continues an index-only scan: appends the column values of the next entries that match the predicate `source` to
+    /// `sink`. The values are as of the latest applied commit. Returns true at the end, and false if it must be called
+    /// again.
     fn read_entries(
         &self,
         source: &mut Self::Source,
@@ -270,31 +277,32 @@ pub trait IndexMethod: 'static {
         Err(Failure::internal("the index has no values of columns").into())
     }
 
-    /// Prepares a ranking of rows by distance or text score. Fails if `rank` belongs to another index method.
+    /// Prepares a search that ranks rows by distance or text relevance. `poll_rank` then runs it. Fails if this kind of
+    /// index does not support `rank`.
     fn ranking(&self, rank: &IndexRank) -> Result<Self::Ranking> {
         let _ = rank;
         Err(Failure::internal("the index does not rank"))
     }
 
-    /// Tells the ranking that it may omit rows that score worse than `score`. The caller already has enough rows that are
-    /// at least as good. This optional call must come before the ranking begins.
+    /// Gives a top-k search a cutoff: it may skip rows that score worse than `score`, because the caller already has enough
+    /// rows that are at least as good. The call is optional, and must come before the first `poll_rank`.
     fn confine(&self, ranking: &mut Self::Ranking, score: f64) {
         let _ = (ranking, score);
     }
 
-    /// Tries to make the ranking apply a predicate of the same index itself, so that the predicate's row set need not be
-    /// built. Returns true on success. The ranking then skips rows that do not match, and every matching row has a score.
+    /// Tries to make the search `ranking` apply the predicate `source` itself, so that the set of matching rows need not be
+    /// built first. Both must use this index. The call is optional, and must come before the first `poll_rank`.
     ///
-    /// This optional call must come before the ranking begins.
+    /// If it returns true, the search skips rows that do not match, and gives every matching row a score.
     fn restrict(&self, ranking: &mut Self::Ranking, source: &Self::Source) -> bool {
         let _ = (ranking, source);
         false
     }
 
-    /// Ranks the live rows in `allowed` and returns the best `k`. `allowed` and `k` must be the same in all calls for one
-    /// ranking.
+    /// Runs the search `ranking`, and returns the `k` rows in `allowed` with the best distance or text relevance. After
+    /// `Pending`, call it again with the same `allowed` and `k`.
     ///
-    /// Some rows may have changed since the ranking was prepared. The caller corrects the result for those.
+    /// The result need not be right for rows that change during the search, because the caller rechecks them.
     fn poll_rank(
         &self,
         ranking: &mut Self::Ranking,
@@ -306,16 +314,16 @@ pub trait IndexMethod: 'static {
         Poll::Ready(Err(Failure::internal("the index does not rank")))
     }
 
-    /// Computes the score of a single row, without reading the index. Returns `None` if the row has no score.
+    /// Computes one row's distance or text relevance for the search `ranking`, from the row's values and without reading
+    /// the index. Returns `None` if the row has no score.
     fn score(&self, ranking: &Self::Ranking, row: &RowView<'_>) -> Result<Option<f64>> {
         let _ = (ranking, row);
         Err(Failure::internal("the index does not rank"))
     }
 
-    /// Returns this shard's full-text statistics, as of the latest applied commit. Scoring needs the statistics of all
-    /// shards.
-    ///
-    /// If the row set `of` is given, only its rows are counted. The caller prepares `ranking` just for this call.
+    /// Returns this shard's share of the corpus statistics that BM25 scoring needs, as of the latest applied commit. If the
+    /// row set `of` is given, only its rows are counted. `ranking` describes the search, and must not be used for anything
+    /// else.
     fn poll_statistics(
         &self,
         ranking: &mut Self::Ranking,
@@ -326,7 +334,8 @@ pub trait IndexMethod: 'static {
         Poll::Ready(Err(Failure::internal("the index keeps no statistics")))
     }
 
-    /// Computes one row's contribution to the text statistics, without reading the index.
+    /// Computes one row's contribution to the corpus statistics for BM25 scoring. It uses the row's text, and does not read
+    /// the index.
     fn row_statistics(&self, ranking: &Self::Ranking, row: &RowView<'_>) -> Result<TextStatistics> {
         let _ = (ranking, row);
         Err(Failure::internal("the index keeps no statistics"))
@@ -378,9 +387,9 @@ pub trait IndexMethod: 'static {
     /// [`IndexMethod::poll_hashes`].
     fn row_hash(&self, surrogate: Surrogate, row: &RowView<'_>) -> Result<u64>;
 
-    /// Computes checksums of the entries that the index actually holds, using the same hash as [`IndexMethod::row_hash`].
-    /// Each call continues the scan and XORs the new entries into `hashes`, which has one checksum for each chunk of row
-    /// ids.
+    /// Scans the index and computes checksums of its entries, for `CHECK COLLECTION` to compare with those of the rows
+    /// ([`IndexMethod::row_hash`]). Each call continues from `hash_scan` and updates `hashes`, which has one checksum per
+    /// 1,024 row ids.
     fn poll_hashes(
         &self,
         hash_scan: &mut Self::HashScan,
@@ -401,8 +410,8 @@ pub trait IndexMethod: 'static {
         Ok(())
     }
 
-    /// Whether the index has a backlog of rows that [`IndexMethod::work`] must still process. Queries are slower until
-    /// then. Even a busy core gives time to such a backlog, and an index build waits for it.
+    /// Whether the index has a backlog of rows for its background work ([`IndexMethod::work`]). A backlog slows queries
+    /// down, so even a busy core spends time on it. An index build does not finish until the backlog is empty.
     fn is_behind(&self) -> bool {
         false
     }
@@ -418,17 +427,18 @@ pub trait IndexMethod: 'static {
         (0, 0)
     }
 
-    /// Prepares the index so that the next [`IndexMethod::save`] has little data to copy, by finishing pending data or
-    /// making it immutable. More commits may be applied between this call and `save`.
+    /// Gets the index ready for a checkpoint, so that [`IndexMethod::save`] has little to copy. For example, it makes
+    /// recently added data immutable, so that the checkpoint can share it. More commits may be applied before `save` is
+    /// called.
     fn poll_prepare_save(&mut self, turn: &Turn<'_>) -> Poll<Result<()>> {
         let _ = turn;
         Poll::Ready(Ok(()))
     }
 
-    /// Takes a [`snapshot`] of the index for a checkpoint. It is called between two commits, must return at once, and may
-    /// copy at most about 1 MiB.
+    /// Takes a [`snapshot`] of the index for a checkpoint. Returns `None` if the index is not saved, and must be rebuilt
+    /// from the rows at startup.
     ///
-    /// Returns `None` if the index has no snapshot. It is then rebuilt from the rows at startup.
+    /// It is called between two commits. To keep the turn short, it must not wait or copy more than about 1 MiB.
     fn save(&mut self) -> Result<Option<IndexSnapshot>> {
         Ok(None)
     }
@@ -439,14 +449,15 @@ pub trait IndexMethod: 'static {
         0
     }
 
-    /// Begins to load a snapshot into an empty index; `parts` calls of `load_part` follow. Fails
-    /// with XX001 for invalid bytes.
+    /// Begins to restore an empty index from the snapshot in a checkpoint, given the snapshot's header. `load_part` is then
+    /// called for each of its `parts` parts. Fails with XX001 if the header is invalid.
     fn load(&mut self, header: &[u8], parts: usize) -> Result<()> {
         let _ = (header, parts);
         Err(snapshot::malformed("its index method has no snapshots"))
     }
 
-    /// Loads the next part of a snapshot. After the last part the index is complete.
+    /// Decodes the next part of the index's saved snapshot at startup. It is called after `load`, for each part in order.
+    /// After the last part, the index is fully loaded.
     fn load_part(&mut self, part: &mut LoadedPart<'_>, budget: &Budget) -> Step<()> {
         let _ = (part, budget);
         Err(snapshot::malformed("its index method has no snapshots").into())

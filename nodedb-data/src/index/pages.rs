@@ -51,7 +51,7 @@ pub trait Content: Any {
     fn memory(&self) -> usize;
 }
 
-/// A page in memory.
+/// An index page in memory, either as its on-disk bytes or decoded.
 #[derive(Clone)]
 pub enum Page {
     Encoded(Rc<[u8]>),
@@ -177,7 +177,8 @@ impl Pages {
         }
     }
 
-    /// Checks that all pinned pages are in memory. If some are not, starts to read a few of them and returns a page miss.
+    /// Checks that all index pages requested with `pin` have been loaded into memory. If not, starts to read a few of the
+    /// missing ones, and returns a `PageMiss` to wait on.
     pub fn check_pinned(&self) -> Result<(), PageMiss> {
         let (pinned, page_table) = (self.0.pinned.borrow(), self.0.page_table.borrow());
         let in_use = pinned.iter().filter(|id| page_table.contains(id.0));
@@ -212,8 +213,10 @@ impl Pages {
         self.decoded(id, page)
     }
 
-    /// Calls `change` to modify a page. The page must be pinned, or have been added or read in this turn. If a reader or a
-    /// checkpoint holds the page, it is copied first.
+    /// Calls `change` to modify an index page. If a query or a checkpoint still uses the page, a copy is modified
+    /// (copy-on-write).
+    ///
+    /// It never reads from disk, so the page must be pinned, or have been added or read in this turn.
     pub fn change<T: Content + Clone, R>(
         &self,
         id: PageId,
@@ -231,13 +234,14 @@ impl Pages {
         Ok(result)
     }
 
-    /// Frees a page now.
+    /// Frees an index page immediately, and makes its id available for reuse.
     pub fn remove(&self, id: PageId) {
         self.0.page_table.borrow_mut().remove(id.0);
         self.0.free.borrow_mut().push(id);
     }
 
-    /// Frees the pages that belonged to dropped [`PageList`]s, in steps.
+    /// Frees the index pages of [`PageList`]s that have been dropped. It stops when `budget` is used up, and the next call
+    /// continues.
     pub fn collect(&self, budget: &Budget) -> Step<()> {
         while let Some(id) = self.0.released.borrow_mut().pop() {
             self.remove(id);
@@ -246,7 +250,8 @@ impl Pages {
         Ok(())
     }
 
-    /// Frees all pages of the index, in steps. The index must have no readers left.
+    /// Frees all pages of an index that no query uses any more. It stops when `budget` is used up, and the next call
+    /// continues.
     pub fn dismantle(&self, budget: &Budget) -> Step<()> {
         while let Some(last) = self.0.end.get().checked_sub(1) {
             self.0.end.set(last);
@@ -261,24 +266,25 @@ impl Pages {
         (self.0.end.get() as usize).saturating_sub(self.0.free.borrow().len())
     }
 
-    /// The bytes of memory that remain in use when all pages are evicted.
+    /// The bytes of memory used to keep track of the index's pages. The contents of the pages are not counted.
     pub fn bytes(&self) -> usize {
         self.count() * ENTRY_BYTES
     }
 
-    /// Allocates an id for a new part of the index's snapshot.
+    /// Allocates an id for a new or changed part of the index's snapshot. A checkpoint skips parts whose id it has already
+    /// written, so changed data needs a new id.
     pub fn part_id(&self) -> u64 {
         self.0.last_part.update(|last| last + 1);
         self.0.last_part.get()
     }
 
-    /// Returns a snapshot of the current pages.
+    /// Returns a copy-on-write snapshot of the index's pages, for a checkpoint to write.
     pub fn save(&self) -> PageTable<Page> {
         self.0.page_table.borrow().clone()
     }
 
-    /// Installs the pages of a loaded snapshot. `parts` are the ids of the snapshot's parts. The index must not have any
-    /// pages yet.
+    /// Installs the pages of an index that is being loaded from a checkpoint. The index must not have any pages yet.
+    /// `parts` lists the ids of the loaded snapshot's parts, so that new parts get higher ids.
     pub fn load(&self, page_table: PageTable<Page>, parts: impl Iterator<Item = u64>) {
         let end = page_table.numbers().last().map_or(0, |id| id + 1);
         let free = (0..end).filter(|id| !page_table.contains(*id));
@@ -289,8 +295,8 @@ impl Pages {
         self.0.last_part.set(parts.max().unwrap_or(0));
     }
 
-    /// Reads a page id (4 bytes) from a page directory in an index snapshot, and marks that page as in use. Fails with
-    /// XX001 if the page does not exist or is already marked.
+    /// Reads a 4-byte page id from the index snapshot that is being loaded, and marks that page as in use. Unmarked pages
+    /// are freed after the load. Fails with XX001 if the page does not exist or is already marked.
     pub fn adopt(&self, reader: &mut Reader<'_>) -> Result<PageId> {
         let id = reader.u32()?;
         match self.0.unreferenced.borrow_mut().remove(id) {
@@ -299,8 +305,8 @@ impl Pages {
         }
     }
 
-    /// Frees the pages of a loaded snapshot that none of the index's page directories refers to. Call it after all page
-    /// directories have been read.
+    /// Frees the pages that were loaded from a checkpoint but that the index has not claimed with `adopt`. Call it after
+    /// the index has read all its page ids.
     pub fn release_unreferenced(&self) {
         let unreferenced = self.0.unreferenced.take();
         self.0
@@ -333,7 +339,8 @@ impl PageList {
         self.ids.push(self.pages.add(content));
     }
 
-    /// Reads a page id from a snapshot and appends that page to the list. See [`Pages::adopt`].
+    /// Reads a page id from the index snapshot that is being loaded, marks that page as in use, and appends it to this
+    /// list. Fails with XX001 if the page is missing or already in use.
     pub fn adopt(&mut self, reader: &mut Reader<'_>) -> Result<()> {
         self.ids.push(self.pages.adopt(reader)?);
         Ok(())

@@ -35,7 +35,8 @@ const CAUSE_BYTES_MAX: usize = 1024;
 /// Bytes of a part that are read or written for a unit.
 const BYTES_PER_UNIT: usize = 256;
 
-/// A snapshot of the memory-resident data of an index, taken between two commits.
+/// The in-memory data of an index as a checkpoint saves it: a small header and a list of parts. It is captured between
+/// two commits. The index's pages are saved separately.
 pub struct IndexSnapshot {
     /// The header, with the format version, counts and parameters. It has at most [`SNAPSHOT_HEADER_BYTES_MAX`] bytes.
     pub header: Vec<u8>,
@@ -44,8 +45,8 @@ pub struct IndexSnapshot {
 }
 
 impl IndexSnapshot {
-    /// Creates an index snapshot. Its header consists of the version (2 bytes), the number of parts (4 bytes), and then the
-    /// bytes in `more`.
+    /// Creates an index snapshot for a checkpoint. Its header holds the format `version` (2 bytes), the number of parts (4
+    /// bytes), and then `more`, the index method's own fields.
     pub fn new(version: u16, more: &[u8], parts: Vec<SnapshotPart>) -> IndexSnapshot {
         let count = parts.len() as u32;
         let header = [&version.to_le_bytes()[..], &count.to_le_bytes(), more].concat();
@@ -70,7 +71,8 @@ pub fn invalid_cause(header: &[u8]) -> Option<Failure> {
     Some(Failure::received(sqlstate, message))
 }
 
-/// Checks the version and the number of parts in a snapshot header, and returns the `N` bytes that follow them.
+/// Decodes the header of an index snapshot, and returns the `N` bytes that are specific to the index method. Fails with
+/// XX001 unless the header has the expected format `version` and number of `parts`.
 pub fn read_header<const N: usize>(header: &[u8], version: u16, parts: usize) -> Result<[u8; N]> {
     let mut reader = Reader::new(header);
     if reader.u16()? != version || reader.u32()? as usize != parts {
@@ -84,7 +86,8 @@ pub fn read_header<const N: usize>(header: &[u8], version: u16, parts: usize) ->
 /// Appends the entry at a cursor, which is 0 at first, and returns the next cursor; `None` at the end.
 type WriteEntry = Box<dyn Fn(u64, &mut Vec<u8>) -> Option<u64>>;
 
-/// One part of an index snapshot. A checkpoint writes the whole part, or skips it if it is already on disk.
+/// A piece of an index's in-memory data, such as a set of row ids, as a checkpoint saves it. A part that is unchanged
+/// since the last checkpoint keeps its id and is not written again.
 pub struct SnapshotPart {
     pub id: u64,
     entry: WriteEntry,
@@ -101,8 +104,8 @@ impl SnapshotPart {
         }
     }
 
-    /// Creates a snapshot part with `count` entries. The callback `entry` receives the position of an entry and encodes
-    /// that entry.
+    /// Creates the part `id` of an index snapshot, as a list of `count` entries. When a checkpoint writes the part,
+    /// `entry(i, out)` must append the bytes of entry `i` to `out`.
     pub fn list(
         id: u64,
         count: usize,
@@ -116,8 +119,8 @@ impl SnapshotPart {
         })
     }
 
-    /// Encodes the part's entries into `out`, starting at `cursor`. Stops once `out` has at least `enough` bytes. Returns
-    /// true if more entries may follow.
+    /// Encodes the next entries of this part of an index snapshot into `out`, until `out` has at least `enough` bytes.
+    /// `cursor` keeps the position between calls. Returns false when all entries are written.
     pub fn write(
         &self,
         cursor: &mut u64,
@@ -142,7 +145,7 @@ pub struct LoadedPart<'a> {
     /// The position of the part in [`IndexSnapshot::parts`].
     pub number: usize,
     pub id: u64,
-    /// The bytes of the part that have not been read yet.
+    /// The reader over the remaining, not yet decoded bytes of this part of the index snapshot.
     pub reader: Reader<'a>,
 }
 
@@ -155,7 +158,8 @@ impl<'a> LoadedPart<'a> {
         }
     }
 
-    /// Decodes the rest of the part by calling `entry` repeatedly, until no bytes are left.
+    /// Decodes the remaining entries of this part of an index snapshot, by calling `entry` once for each. It stops when
+    /// `budget` is used up, and the next call continues.
     pub fn entries(
         &mut self,
         budget: &Budget,
@@ -175,11 +179,13 @@ impl<'a> LoadedPart<'a> {
 
 #[cfg(test)]
 thread_local! {
-    /// An offset that tests add to the version of each snapshot that is written, to simulate another release.
+    /// A number that tests add to the format version of each saved index snapshot, so that it appears to come from another
+    /// release.
     pub static VERSIONS_AHEAD: std::cell::Cell<u16> = const { std::cell::Cell::new(0) };
 }
 
-/// Adds [`VERSIONS_AHEAD`] to the version in an index snapshot's header, and returns the header.
+/// Makes an index snapshot's header look as if another release wrote it, for tests. It adds [`VERSIONS_AHEAD`] to the
+/// format version.
 #[cfg(test)]
 pub fn of_other_version(mut header: Vec<u8>) -> Vec<u8> {
     if let Some(version) = header.first_chunk_mut() {
@@ -189,7 +195,7 @@ pub fn of_other_version(mut header: Vec<u8>) -> Vec<u8> {
     header
 }
 
-/// The error for an invalid snapshot: XX001.
+/// Creates the XX001 error for a saved index snapshot that cannot be decoded. `what` describes the defect.
 pub fn malformed(what: &str) -> Failure {
     Failure::new(
         SqlState::DataCorrupted,

@@ -13,9 +13,9 @@ use crate::store::buffer_pool::PageMiss;
 /// The reason why a step of index work stopped before it was finished.
 #[derive(Debug)]
 pub enum Stop {
-    /// The turn's budget of work units is used up.
+    /// The core's current turn has used up its CPU budget. The index operation continues in a later turn.
     Spent,
-    /// A page must be read first.
+    /// The index operation needs a page that is not in memory. It can be repeated once the page has been read from disk.
     PageMiss(PageMiss),
     Failed(Failure),
 }
@@ -34,7 +34,8 @@ impl From<Failure> for Stop {
     }
 }
 
-/// Charges `units` for finished work. Returns [`Stop::Spent`] if the budget is used up.
+/// Deducts `units` of estimated CPU work from the turn's budget. Returns [`Stop::Spent`] if that uses it up, so that
+/// `?` pauses the index operation.
 pub fn pay(budget: &Budget, units: u32) -> Step<()> {
     match budget.spend(units) {
         true => Ok(()),
@@ -42,7 +43,8 @@ pub fn pay(budget: &Budget, units: u32) -> Step<()> {
     }
 }
 
-/// Converts a `Poll` to a `Step`, for work that is pending only when the budget is used up.
+/// Converts a `Poll` to a `Step`, the result of resumable index work. `Pending` becomes `Stop::Spent`, so use it only
+/// for work that pauses because the turn's budget is used up.
 pub fn paced<T>(polled: Poll<T>) -> Step<T> {
     match polled {
         Poll::Ready(value) => Ok(value),
@@ -50,7 +52,9 @@ pub fn paced<T>(polled: Poll<T>) -> Step<T> {
     }
 }
 
-/// Runs a step and reads the pages that it misses. Fails with XX001 or 58030 when one cannot be read.
+/// Runs `step`, a resumable piece of index work. If it needs a page from disk, reads the page and runs it again.
+/// Returns `Pending` during the read, or when the turn's budget is used up. Fails with XX001 or 58030 if a page cannot
+/// be read.
 pub fn poll<T>(turn: &Turn<'_>, mut step: impl FnMut() -> Step<T>) -> Poll<Result<T>> {
     loop {
         match step() {
@@ -62,8 +66,8 @@ pub fn poll<T>(turn: &Turn<'_>, mut step: impl FnMut() -> Step<T>) -> Poll<Resul
     }
 }
 
-/// Discards the result of a step of index work that no task waits for. If the step needed a page that is not in memory,
-/// starts reading that page for the next try. A read error is reported to the page's next reader.
+/// Discards the result of a step of background index work, without waiting. If the step needed a page that is not in
+/// memory, starts to read it for the next attempt. If that read fails, the next user of the page gets the error.
 pub fn leave<T>(step: Step<T>) {
     if let Err(Stop::PageMiss(miss)) = step {
         drop(miss.fetch());

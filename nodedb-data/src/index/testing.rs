@@ -26,7 +26,7 @@ pub fn resident_pages() -> Pages {
     Pages::new(&BufferPool::alone(usize::MAX, false))
 }
 
-/// Runs a step to completion, in turns of `units` work units each.
+/// Calls the resumable index operation `step` until it finishes. Each simulated turn gives it a work budget of `units`.
 pub fn complete<T>(units: u32, mut step: impl FnMut(&Budget) -> Step<T>) -> Result<T> {
     loop {
         let budget = Budget::new(units);
@@ -94,8 +94,8 @@ pub fn write_part(part: &SnapshotPart, units: u32) -> Vec<u8> {
     out
 }
 
-/// Serializes an index snapshot as a checkpoint would write it. `before` is an earlier snapshot: if a part has the same id
-/// in both, the call asserts that its bytes are unchanged.
+/// Serializes an index snapshot as a checkpoint would, with a work budget of `units` per turn. If an earlier snapshot
+/// `before` is given, asserts that snapshot parts with the same id have the same bytes in both.
 pub fn write(
     (saved, pages): &(IndexSnapshot, PageTable<Page>),
     before: Option<&SavedIndex>,

@@ -51,7 +51,7 @@ impl Default for AlignedBuf {
 }
 
 impl AlignedBuf {
-    /// Allocates a buffer of `len` zero bytes. Its capacity is `len` rounded up to whole blocks, and at least one block.
+    /// Allocates a buffer of `len` zero bytes. Its capacity is `len` rounded up to a multiple of 4,096, and at least 4,096.
     pub fn zeroed(len: usize) -> AlignedBuf {
         let capacity = round_up(len.max(1));
         let layout = Self::layout(capacity);
@@ -76,7 +76,8 @@ impl AlignedBuf {
         self.capacity
     }
 
-    /// Changes how many bytes are read or written; the bytes themselves stay as they are.
+    /// Sets the buffer's length, which is the number of bytes that a read or write transfers. The content does not change.
+    /// Panics if `len` exceeds the capacity.
     pub fn set_len(&mut self, len: usize) {
         assert!(
             len <= self.capacity,
@@ -159,8 +160,8 @@ impl BufPool {
         }
     }
 
-    /// Allocates buffers of the largest sizes in advance and touches their pages. The page faults of one such buffer take
-    /// half a millisecond, which is too long once the core serves requests (P2).
+    /// Fills the pool with buffers of the largest sizes, and touches their memory in advance. Otherwise the first use of
+    /// such a buffer would stall the core for half a millisecond with page faults (P2).
     pub fn warm(&mut self) {
         for capacity in [KEPT_BYTES_MAX / 4, KEPT_BYTES_MAX / 2, KEPT_BYTES_MAX] {
             for _ in 0..kept_max(capacity).min(WARMED) {

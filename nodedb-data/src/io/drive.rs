@@ -11,7 +11,8 @@ use std::task::{Context, Poll, Wake, Waker};
 
 use super::IoHandle;
 
-/// A future that is polled alongside the main future, and is dropped when the main future ends.
+/// A background future for `run_with`. It is polled while that function's `main` future runs, and is dropped when
+/// `main` ends.
 pub type Background = Pin<Box<dyn Future<Output = ()>>>;
 
 /// Set by any waker of the futures that are driven.

@@ -19,8 +19,8 @@ pub enum IoErrorKind {
     Os(i32),
 }
 
-/// The stage at which an I/O operation failed. The stage matters for a full disk, which is harmless during a write but not
-/// during a sync.
+/// The kind of file operation that failed. It decides how a full disk is handled: a failed write can be retried, but a
+/// failed sync may have lost data.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Stage {
     Open,
@@ -28,7 +28,7 @@ pub enum Stage {
     Write,
     Sync,
     Allocate,
-    /// Changing a name: rename, unlink, make a directory.
+    /// Changing a directory entry: renaming or deleting a file, or creating a directory.
     Name,
     /// Querying a file's name or size.
     Inspect,
@@ -66,8 +66,8 @@ impl IoError {
         IoError::from_errno(errno, stage)
     }
 
-    /// Whether the operation failed for lack of disk space or file descriptors, and left the file in a known state. It is
-    /// false for a sync that reports a full disk, because any failed sync may have dropped pages.
+    /// Whether the operation ran out of disk space or file descriptors, and can safely be retried later. Always false for a
+    /// failed sync, because the kernel may then have discarded unwritten data.
     pub fn is_no_space(&self) -> bool {
         self.kind == IoErrorKind::NoSpace && self.stage != Stage::Sync
             || self.kind == IoErrorKind::NoDescriptor

@@ -63,7 +63,8 @@ impl IoHandle {
         count
     }
 
-    /// Blocks the thread until an I/O operation may have finished, the core's eventfd is written, or `timeout` has passed.
+    /// Blocks the core's thread until an I/O operation finishes, another thread wakes the core, or `timeout` passes. It may
+    /// return early.
     pub fn wait(&self, timeout: Option<Duration>) {
         self.inner.borrow_mut().io.wait(timeout);
     }
@@ -83,7 +84,7 @@ impl IoHandle {
         self.pool.borrow_mut().take(len)
     }
 
-    /// Allocates large buffers in advance, so that no request has to wait for their memory.
+    /// Fills the pool of I/O buffers with large buffers in advance, so that their page faults do not delay a request later.
     pub fn warm(&self) {
         self.pool.borrow_mut().warm();
     }
@@ -137,7 +138,7 @@ impl IoHandle {
         (result.map(|value| bytes(value) as usize), buf)
     }
 
-    /// Writes the whole of `buf` at `offset`.
+    /// Writes all of `buf` to the file at `offset`, without a sync. The buffer is handed back even if the write fails.
     pub async fn write(
         &self,
         file: FileId,

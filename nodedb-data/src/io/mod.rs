@@ -53,7 +53,7 @@ pub enum Create {
     Never,
     /// The file is created if it is missing.
     IfMissing,
-    /// The file must be missing ([`IoErrorKind::Exists`] otherwise).
+    /// Creates the file, and fails with [`IoErrorKind::Exists`] if it already exists.
     New,
 }
 
@@ -149,8 +149,8 @@ pub enum IoOp {
     CreateDir {
         path: PathBuf,
     },
-    /// Lists a directory. Yields [`IoValue::Names`] in ascending order. Use it only at start-up: io_uring has no such
-    /// operation, so that backend runs it in the submitting thread.
+    /// Lists the names in a directory, in ascending order, as [`IoValue::Names`]. Use it only at start-up, because it can
+    /// block the core: io_uring cannot list a directory asynchronously.
     ListDir {
         path: PathBuf,
     },
@@ -182,7 +182,7 @@ pub enum IoValue {
 pub struct Completion {
     pub token: Token,
     pub result: Result<IoValue, IoError>,
-    /// The buffer of a read or write.
+    /// The buffer that was submitted with a read or write, handed back to the caller. `None` for other operations.
     pub buf: Option<AlignedBuf>,
 }
 
@@ -195,11 +195,11 @@ pub trait Io {
     /// were appended.
     fn reap(&mut self, out: &mut Vec<Completion>) -> usize;
 
-    /// Blocks until an I/O operation may have finished, the core's eventfd is written, or `timeout` has passed. It resets
-    /// the eventfd. It may return early, so the caller must check again.
+    /// Blocks until an I/O operation finishes, another thread wakes the core through its eventfd, or `timeout` passes. It
+    /// resets the eventfd. It may return early, so the caller must check whether there is work.
     fn wait(&mut self, timeout: Option<Duration>);
 
-    /// Operations submitted and not yet reaped.
+    /// The number of submitted I/O operations whose results `reap` has not returned yet.
     fn in_flight(&self) -> usize;
 
     /// True when no operation will ever complete again: the simulated machine has lost power.

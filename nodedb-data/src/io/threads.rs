@@ -57,7 +57,7 @@ struct Outcome {
 }
 
 impl ThreadIo {
-    /// Creates the backend and starts its threads. `wake` is the signal that wakes the core.
+    /// Creates the I/O backend and starts its threads. A signal on `wake` interrupts the core's wait for I/O.
     pub fn new(wake: Option<Arc<Wake>>) -> std::io::Result<ThreadIo> {
         let finished = Wake::new()?;
         let (sender, outcomes) = channel();

@@ -165,7 +165,8 @@ fn new_ring(entries: u32) -> std::io::Result<IoUring> {
 }
 
 impl UringIo {
-    /// Creates the backend. Call it on the thread that will use it. `wake` is the signal that wakes the core.
+    /// Creates the io_uring backend. Call it on the thread that will use it. A signal on `wake` interrupts the core's wait
+    /// for I/O.
     pub fn new(wake: Option<Arc<Wake>>) -> std::io::Result<UringIo> {
         let ring = new_ring(ENTRIES)?;
         Ok(UringIo {

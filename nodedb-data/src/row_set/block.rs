@@ -226,7 +226,7 @@ impl BlockSet {
         ids
     }
 
-    /// Appends the first `most` ids at or above `low` to `to`.
+    /// Appends the set's ids that are `>= low` to the vector `to`, in ascending order. `most` limits how many are appended.
     pub fn ids_from(&self, low: u16, most: usize, to: &mut Vec<u16>) {
         match &self.0 {
             Form::Sparse(list) => {
@@ -296,8 +296,8 @@ impl BlockSet {
         }
     }
 
-    /// Appends up to `most` of the set's ids to `to`, starting at `low`. Each is expanded to a full 32-bit row id in
-    /// `block`.
+    /// Appends the set's ids that are `>= low` to the vector `to`, as full 32-bit row ids. `block` supplies their high 16
+    /// bits, and `most` limits how many are appended.
     pub fn surrogates_from(&self, block: u16, low: u16, most: usize, to: &mut Vec<u32>) {
         let whole = |low: u16| u32::from(block) << 16 | u32::from(low);
         // Told apart here, not for each id.
@@ -307,13 +307,15 @@ impl BlockSet {
         }
     }
 
-    /// Iterates over the set in ascending order, and expands each id to a full 32-bit row id in `block`.
+    /// Iterates over the set's row ids in ascending order, as full 32-bit ids. The set stores only the low 16 bits, and
+    /// `block` supplies the high 16 bits.
     pub fn surrogates(&self, block: u16) -> impl Iterator<Item = u32> + '_ {
         let base = u32::from(block) << 16;
         self.iter().map(move |low| base | u32::from(low))
     }
 
-    /// Returns the set's ids as a list of full 32-bit row ids in `block`. See [`BlockSet::surrogates`].
+    /// Returns the set's row ids as full 32-bit ids, in ascending order. The set stores only the low 16 bits, and `block`
+    /// supplies the high 16 bits.
     pub fn to_surrogates(&self, block: u16) -> Vec<u32> {
         let Form::Dense { words, .. } = &self.0 else {
             return self.surrogates(block).collect();

@@ -51,8 +51,8 @@ impl Changes {
         self.record_run(commit, IdRun::one(surrogate));
     }
 
-    /// Records that the rows with the consecutive ids `ids` are written or deleted at `commit`. Together they count as one
-    /// change.
+    /// Records that the commit at `commit` writes or deletes a run of rows with consecutive ids. The whole run takes only
+    /// one entry in the list of changes.
     pub fn record_run(&mut self, commit: CommitTs, ids: IdRun) {
         let mark = self.mark();
         self.log.push((commit, ids));
@@ -65,7 +65,8 @@ impl Changes {
         }
     }
 
-    /// Returns the current position in the sequence of changes. All changes recorded from now on are at or after it.
+    /// Returns a bookmark at the current end of the table's list of row changes. Pass it to `after` later to learn which
+    /// rows have changed since.
     pub fn mark(&self) -> Mark {
         Mark(self.first + self.log.len() as u64)
     }
@@ -85,7 +86,8 @@ impl Changes {
         above.flat_map(|change| change.ids.lows()).collect()
     }
 
-    /// Returns the first block at or above `from` with a row that was written or deleted after `snapshot`.
+    /// Returns the number of the first block of 65,536 row ids that has a row written or deleted after `snapshot`. The
+    /// search starts at block `from`.
     pub fn next_block(&self, snapshot: CommitTs, from: u16) -> Option<u16> {
         if self.newest <= snapshot {
             return None;
@@ -101,8 +103,8 @@ impl Changes {
             .map(|(block, _)| *block)
     }
 
-    /// Returns the rows that changed at or after `mark`, regardless of their commit timestamps. Changes that
-    /// [`Changes::trim`] has discarded are left out. A reader that still holds its snapshot does not need them.
+    /// Returns the rows whose changes were recorded since `mark` was taken, whatever their commit timestamps. Changes that
+    /// [`Changes::trim`] has already discarded are left out.
     pub fn after(&self, mark: Mark) -> RowSet {
         let skip = (mark.0.saturating_sub(self.first) as usize).min(self.log.len());
         let rows = self.log.iter_from(skip);
@@ -110,18 +112,19 @@ impl Changes {
         rows.map(Surrogate::get).collect()
     }
 
-    /// The number of changes that are currently kept.
+    /// The number of entries in the table's list of recent row changes. `trim` reduces it.
     pub fn remembered(&self) -> usize {
         self.log.len()
     }
 
-    /// The oldest snapshot for which all later changes are still known.
+    /// The oldest snapshot for which this tracker can still tell which rows have changed since. Earlier changes have been
+    /// discarded.
     pub fn floor(&self) -> CommitTs {
         self.floor
     }
 
-    /// Discards up to `max` changes that were committed at or before `oldest`. Returns true if more may be left. Readers
-    /// with older snapshots must then fail; see [`Changes::floor`].
+    /// Forgets up to `max` row changes that were committed at or before `oldest`. Returns true if more may be left. It
+    /// raises [`Changes::floor`], so that a query that would need a forgotten change fails.
     pub fn trim(&mut self, oldest: CommitTs, max: usize) -> bool {
         for _ in 0..max {
             match self.log.front() {

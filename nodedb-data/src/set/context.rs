@@ -16,21 +16,21 @@ use nodedb_types::{CommitTs, CoreId, Failure, Result, SqlState};
 use crate::offload::{Host, Requester, Task};
 use crate::pace::{Budget, Turn};
 
-/// The destination of the frames of one reply.
+/// The stream through which a query on a core sends its result frames to the control plane.
 pub trait Sink {
     /// Sends the reply frame in `frame`, leaving `None` there, if the reader has granted flow-control credit. Without
     /// credit it returns `Pending`, and the task is woken when credit may be available.
     fn poll_send(&mut self, frame: &mut Option<Frame>, cx: &mut TaskContext<'_>) -> Poll<()>;
 
-    /// Whether the reader of the reply has gone away.
+    /// Whether the control plane has stopped reading the reply, which cancels the query.
     fn is_cancelled(&self) -> bool;
 
-    /// Whether the reader has frames that it has not read yet.
+    /// Whether the query has sent result frames that the control plane has not read yet.
     fn has_backlog(&self) -> bool {
         false
     }
 
-    /// Whether the reader has waited for a frame since the last call.
+    /// Whether the receiver of the query's results is idle: it has waited for a reply frame since the last call.
     fn probe(&self) -> bool {
         true
     }
@@ -87,7 +87,7 @@ impl Context {
         self.host.budget()
     }
 
-    /// CPU time measured by [`Context::metered`].
+    /// The CPU time that the query has used inside [`Context::metered`], in nanoseconds.
     pub fn cpu_ns(&self) -> u64 {
         self.cpu_ns.get()
     }
@@ -116,8 +116,8 @@ impl Context {
         }
     }
 
-    /// Charges `units` for finished work. If the budget is used up, waits for the next turn and then checks for
-    /// cancellation and timeout.
+    /// Deducts `units` of estimated CPU work from the current turn's budget. If that uses it up, waits for the next turn,
+    /// and then fails if the query was cancelled or has timed out.
     pub async fn spend(&self, units: u32) -> Result<()> {
         if self.budget().spend(units) {
             return Ok(());
@@ -144,7 +144,8 @@ impl Context {
         }
     }
 
-    /// Drives a pollable step to completion. Checks for cancellation and timeout each time the step resumes.
+    /// Calls `step` repeatedly until it returns `Ready`, over as many turns as that takes. Fails if the query is cancelled
+    /// or times out in between.
     pub async fn drive<T>(&self, mut step: impl FnMut(&Turn<'_>) -> Poll<Result<T>>) -> Result<T> {
         let mut first = true;
         self.budget()
@@ -167,7 +168,7 @@ impl Context {
         .await
     }
 
-    /// Runs `work`. If `measure` is true, adds up the CPU time of its polls.
+    /// Runs `work`. If `measure` is true, adds the CPU time that it uses to the query's total, which `cpu_ns` returns.
     pub async fn metered<T>(&self, measure: bool, work: impl Future<Output = T>) -> T {
         let mut work: Pin<Box<dyn Future<Output = T> + '_>> = Box::pin(work);
         poll_fn(|cx| {

@@ -33,14 +33,14 @@ struct Totals {
     from_index: u64,
 }
 
-/// Runs a set query over this core's shards of a table. Returns the scan's statistics if the query's `explain` is set. A
-/// count with a limit stops counting at the limit.
+/// Runs a set query over this core's shards of a table, and sends the results through `cx`. Returns the scan's
+/// statistics if `query.explain` is set. If the query counts rows and has a limit, it stops counting there.
 ///
-/// Before the call, the caller must wait for the commits that the statement must see. After the call, it must send the last
-/// frame of the reply.
+/// The caller must first wait for the commits that the statement must see, and must afterwards send the reply's last
+/// frame.
 ///
-/// Fails with 57014 if the query is cancelled, with 53200 if the statement's memory is used up, with 72000 if its snapshot
-/// is too old, or with the error of an expression.
+/// Fails with 57014 if the query is cancelled, 53200 if the statement's memory is used up, 72000 if its snapshot is too
+/// old, or with the error of an expression.
 pub async fn run(
     query: &SetQuery,
     shards: Vec<Rc<dyn Rows>>,

@@ -46,12 +46,14 @@ pub fn units_of(rows: usize, bytes: usize) -> u32 {
     rows as u32 * ROW_UNITS + (bytes / COPY_BYTES_PER_UNIT) as u32
 }
 
-/// The result of one step of releasing row versions.
+/// The result of one step of garbage collection in a table, which frees old row versions or the data of a dropped
+/// table.
 #[derive(Clone, Copy, Debug)]
 pub struct Released {
-    /// The amount of work that the step did, expressed as a number of released row versions.
+    /// The number of row versions that this garbage collection step has freed. Other cleanup, such as freeing pages, is
+    /// counted as an equivalent number of versions.
     pub versions: usize,
-    /// Whether more may be left to release.
+    /// Whether more row versions may be left to free, so that the caller should run another cleanup step.
     pub more: bool,
 }
 
@@ -76,8 +78,10 @@ impl RowChange<'_> {
 }
 
 impl Table {
-    /// Applies one committed row change (an insert, update or delete) atomically, and returns the cost in work units. If it
-    /// returns a page miss, nothing has been applied.
+    /// Applies one committed insert, update or delete atomically to the table and its indexes. Returns the CPU cost, in the
+    /// work units that limit a core's turn.
+    ///
+    /// After a page miss nothing has been applied, so the caller can load the page and try again.
     pub fn try_apply(&self, effect: &RowEffect, commit: Commit) -> Result<Result<u32>, PageMiss> {
         let _whole = Critical;
         let stamped = match self.stamped(effect, commit.commit_ts) {
@@ -308,9 +312,10 @@ impl Table {
         }
     }
 
-    /// Releases up to `max` old row versions that no snapshot at or above `oldest` can see. If `forced` is given, versions
-    /// up to that timestamp are released even if snapshots still need them. Readers of those snapshots then fail
-    /// with 72000.
+    /// Frees up to `max` old row versions that no snapshot needs any more. `oldest` is the oldest snapshot in use.
+    ///
+    /// If `forced` is a later timestamp, it takes the place of `oldest`. Reads with snapshots before it may then fail with
+    /// 72000 (snapshot too old).
     pub fn trim(&self, oldest: CommitTs, forced: Option<CommitTs>, max: usize) -> Released {
         let bound = forced.map_or(oldest, |f| f.max(oldest));
         let mut changes = self.changes.borrow_mut();

@@ -154,7 +154,10 @@ impl Table {
 }
 
 impl Shard {
-    /// Captures the current state of the shard for a checkpoint. No commit may be half applied.
+    /// Captures the current state of the shard for a checkpoint. Do not call it while a commit is half applied.
+    ///
+    /// `mark` has the checkpoint's metadata, such as the WAL position for recovery. `open` lists the transactions that are
+    /// prepared for two-phase commit but not finished.
     pub fn snapshot(&self, mark: CheckpointInfo, open: Vec<TxnId>) -> ShardSnapshot {
         assert!(
             self.applied_lsn.get() <= self.durable_lsn.get(),
@@ -209,9 +212,10 @@ impl Shard {
         table.reset_index(id);
     }
 
-    /// Writes dirty pages of rows, keys and indexes to free blocks of the shard's file, so that they can be evicted. This
-    /// may run while a commit is half applied, because recovery does not use these blocks before the next checkpoint. It
-    /// fails with the same errors as a checkpoint.
+    /// Writes dirty pages to the shard's file between checkpoints, so that they can be evicted.
+    ///
+    /// It is safe to call while a commit is half applied. The pages go to free blocks, which recovery ignores until the
+    /// next checkpoint. Fails with the same errors as a checkpoint.
     pub async fn write_out(&self, io: &Rc<IoHandle>, dir: &Path, budget: &Budget) -> Result<()> {
         let _writing = self.store.begin_writing().await;
         let file = self.store_file(io, dir).await?;
@@ -237,11 +241,12 @@ impl Shard {
         writer.flush().await
     }
 
-    /// Writes a snapshot of the shard as its new checkpoint, and returns the number of bytes written. Fails with 53100 if
-    /// the disk is full, and with 58030 on an I/O error. After a failure the previous checkpoint stays valid.
+    /// Writes `snapshot` as the shard's new checkpoint, and returns the number of bytes written.
     ///
-    /// The callback `held` returns true while a backup is reading earlier checkpoints. Their extents are not freed during
-    /// that time. The callback `is_at_rest` returns true if nothing has been logged for a while.
+    /// `held` returns true while a backup is reading older checkpoints. Their disk space is then kept. `is_at_rest`
+    /// returns true if nothing has been logged for a while. More free space is then returned to the file system.
+    ///
+    /// Fails with 53100 if the disk is full, and with 58030 on an I/O error. The previous checkpoint then stays valid.
     pub async fn write_checkpoint(
         &self,
         snapshot: ShardSnapshot,
@@ -517,7 +522,7 @@ pub async fn read_manifest(reader: &mut ExtentReader<'_>, root: &Root) -> Result
 /// the shard.
 pub struct LoadedShard {
     pub manifest: Manifest,
-    /// The number of indexes that were loaded from their snapshots.
+    /// The number of indexes whose content was loaded from the checkpoint, instead of being rebuilt from the rows.
     pub index_snapshots: u64,
     /// The dropped tables whose rows still have to be freed.
     pub dropped: Vec<Rc<Table>>,

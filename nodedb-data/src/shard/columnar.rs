@@ -37,13 +37,14 @@ const COPIED_CELLS_MAX: usize = 1024;
 const ADMITTED_MAX: usize = 1024;
 const SEARCHES_MAX: usize = 32;
 
-/// The conversion between row storage and columnar storage that a range of row ids needs next.
+/// The next action for a range of row ids: convert it to columnar storage, convert it back, or do nothing.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum RangeAction {
     Nothing,
-    /// Convert the new rows that follow the range's existing row groups into one more row group.
+    /// Convert only the rows whose ids come after the existing columnar row groups of this id range. They become an
+    /// additional row group.
     Tail,
-    /// Rewrite all rows of the range into new row groups.
+    /// Rebuild the columnar storage for this range of row ids: write all its rows into new row groups.
     All,
     /// Move the id range's remaining columnar rows back to the row log (the row store).
     ToRowLog,
@@ -59,7 +60,8 @@ pub struct CopiedRow {
     key: Option<i64>,
 }
 
-/// The state of a conversion that copies rows of one id range into a new row group.
+/// The state of a running conversion to columnar storage. It copies rows from one range of row ids into a new row
+/// group.
 pub struct Conversion {
     id_range: u32,
     /// The first ordinal, the next one, and the end.
@@ -70,18 +72,19 @@ pub struct Conversion {
     collection: Arc<Collection>,
     builder: RowGroupBuilder,
     rows: Vec<CopiedRow>,
-    /// Whether some rows were skipped and must be converted to columnar form later, because a snapshot still reads an older
-    /// version of them.
+    /// Whether the conversion skipped rows because a snapshot still reads their older versions. These rows must be
+    /// converted later.
     pub is_held_back: bool,
 }
 
 /// The result of one step of copying rows into a row group.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct CopyProgress {
-    /// The number of values that the step copied.
+    /// The number of column values that this step of a conversion to columnar storage has copied.
     pub cells: usize,
     pub bytes: usize,
-    /// Whether this was the last step, because the row group is full or no rows are left.
+    /// Whether the conversion to columnar storage has finished copying rows into this row group, because the group is full
+    /// or no rows are left.
     pub is_last: bool,
 }
 
@@ -90,17 +93,19 @@ impl Conversion {
         &self.rows
     }
 
-    /// The ordinal (the shard's own row number) at which the columnar conversion began.
+    /// The row at which this conversion to columnar storage began, as an index into the row ids that belong to the shard.
     pub fn first(&self) -> u64 {
         self.first
     }
 
-    /// The ordinal (the shard's own row number) at which the columnar conversion continues.
+    /// The row at which this conversion to columnar storage continues, as an index into the row ids that belong to the
+    /// shard.
     pub fn next(&self) -> u64 {
         self.next
     }
 
-    /// Takes the copied rows and returns an encoder for their row group. Returns `None` if no rows were copied.
+    /// Takes the rows that this conversion to columnar storage has collected, and returns an encoder that turns them into a
+    /// row group. Returns `None` if there are no rows.
     pub fn encode(&mut self) -> Option<Encoder> {
         let empty = RowGroupBuilder::new(&self.collection, 0, 0);
         let builder = std::mem::replace(&mut self.builder, empty);
@@ -119,8 +124,8 @@ impl Table {
         self.columns.as_ref().map_or(0, |c| c.borrow().newest())
     }
 
-    /// Returns the ranges of row ids that may need a conversion to or from columnar storage. Also returns the number of row
-    /// changes so far.
+    /// Returns the ranges of row ids whose rows may need to move to or from columnar storage. The second value counts the
+    /// table's row changes. By comparing it between calls, the caller sees whether the table is still being written.
     pub fn touched_id_ranges(&self) -> (Vec<u32>, u64) {
         let columns = self.columns.as_ref().map(|columns| columns.borrow());
         columns.map_or_else(Default::default, |c| (c.touched(), c.changes()))
@@ -137,16 +142,16 @@ impl Table {
         u64::from(id_range) * self.ids.borrow().share.ids_per_range()
     }
 
-    /// Marks an id range as one that must be checked for columnar conversion, or clears the mark. A change to one of its
-    /// rows sets the mark again.
+    /// Marks or unmarks a range of row ids as changed ("touched"). Marked ranges are later checked to see whether their
+    /// rows should move to or from columnar storage. Any change to a row in the range marks it again.
     pub fn set_touched(&self, id_range: u32, is_touched: bool) {
         if let Some(columns) = &self.columns {
             columns.borrow_mut().set_touched(id_range, is_touched);
         }
     }
 
-    /// Decides which conversion to or from columnar storage an id range needs now. `is_quiet` is true if no row of the
-    /// table has changed for a while.
+    /// Decides whether the rows in a range of row ids should now move to columnar storage, move back to the row store, or
+    /// stay where they are. `is_quiet` is true if no row of the table has changed for a while.
     pub fn due(&self, id_range: u32, is_quiet: bool) -> RangeAction {
         let Some(columns) = &self.columns else {
             return RangeAction::Nothing;
@@ -226,8 +231,8 @@ impl Table {
         }
     }
 
-    /// Copies the next few rows into the columnar row group that `conversion` is building. A row is copied only if all
-    /// snapshots at or above `oldest` see its newest version.
+    /// Copies the next few rows into the columnar row group that `conversion` is building. `oldest` is the oldest snapshot
+    /// in use. Rows that have changed after it are left out, because every snapshot must see the copied version.
     ///
     /// Fails if a row cannot be converted or the table's definition has changed. The caller must then discard the
     /// conversion.
@@ -336,7 +341,8 @@ impl Table {
         })
     }
 
-    /// Whether a conversion is still valid: the table was neither dropped nor altered since the conversion began.
+    /// Whether a running conversion of rows to columnar storage may continue. It may not if the table was dropped or
+    /// altered after the conversion began.
     pub fn is_convertible(&self, conversion: &Conversion) -> bool {
         !self.is_dropped() && Arc::ptr_eq(&conversion.collection, &self.collection.borrow())
     }
@@ -352,9 +358,11 @@ impl Table {
         columns.borrow_mut().put(conversion.id_range, encoded)
     }
 
-    /// Switches the first few of `rows` over to their copies in the new columnar row group. A row that has changed since it
-    /// was copied is not switched. Returns how many rows were handled. Returns `None` if the row group became empty and has
-    /// been dropped.
+    /// Does one step of finishing a conversion to columnar storage: makes reads of the first few `rows` use their copies in
+    /// the new `row_group`. A row that has changed since it was copied is skipped.
+    ///
+    /// Returns how many rows were handled, including skipped ones. Returns `None` if the row group has meanwhile lost all
+    /// its rows and was dropped.
     pub fn admit_some(
         &self,
         conversion: &Conversion,
@@ -441,8 +449,8 @@ impl Table {
         rows
     }
 
-    /// Moves a row from columnar storage back to the row log. Does nothing if the row is already there, or if columns that
-    /// were added later have made it too large for the row log.
+    /// Moves a row from columnar storage back to the row log (the shard's row store). Does nothing if it is already there.
+    /// A row that `ADD COLUMN` has since made too large for the row log stays in columnar storage.
     pub fn move_to_row_log(&self, surrogate: Surrogate) -> Result<(), PageMiss> {
         if self.newest_location(surrogate) != Location::COLUMNS {
             return Ok(());

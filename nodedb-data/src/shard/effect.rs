@@ -49,7 +49,7 @@ pub const EFFECT_OVERHEAD: usize = 23;
 pub struct RowEffect {
     pub op: EventOp,
     pub surrogate: Surrogate,
-    /// The commit timestamp of the row's insert. `None` if this commit inserts the row.
+    /// The commit timestamp at which the changed row was originally inserted. It is `None` if this change is that insert.
     pub birth: Option<CommitTs>,
     pub key: Arc<[u8]>,
     /// The new row; empty when it is deleted.
@@ -84,11 +84,11 @@ impl RowEffect {
     }
 }
 
-/// One piece of a large row's out-of-line values, as the WAL stores it. The piece belongs to the row's before image or
-/// after image.
+/// One piece of a large row's data in the WAL. Values that are stored outside their row are logged in several pieces.
+/// `is_before` says whether this piece belongs to the row as it was before the change, or to the new row.
 pub struct Piece<'a> {
     pub is_before: bool,
-    /// The total size in bytes of all out-of-line pieces of the row image.
+    /// The combined size of all pieces of this large row, in bytes.
     pub total: usize,
     pub offset: usize,
     pub bytes: &'a [u8],
@@ -107,8 +107,8 @@ impl<'a> Piece<'a> {
         out.extend_from_slice(self.bytes);
     }
 
-    /// Decodes a piece of a large row's out-of-line values from the remaining fields of a Prepare record. Returns `None` if
-    /// the record holds row changes instead.
+    /// Decodes one piece of a large row's values, which the WAL stores in several pieces. `fields` is the unread rest of a
+    /// transaction's Prepare record. Returns `None` if that record holds ordinary row changes instead.
     pub fn read(mut fields: Fields<'a>) -> Result<Option<Piece<'a>>> {
         if fields.u32()? != 0 || fields.end().is_ok() {
             return Ok(None);
@@ -161,7 +161,7 @@ impl EffectRef<'_> {
         }
     }
 
-    /// Encodes the effect and appends it to a WAL payload.
+    /// Encodes this insert, update or delete of a row, and appends it to `out`, the payload of a WAL record.
     #[inline(always)]
     pub fn encode(self, out: &mut Vec<u8>) {
         debug_assert!(
@@ -196,7 +196,7 @@ pub fn encode(effect: &RowEffect, out: &mut Vec<u8>) {
     effect.borrowed().encode(out);
 }
 
-/// Creates the effect that inserts a new row.
+/// Describes the insert of a new row as a row change, the form in which the WAL records it.
 pub fn insert<'a>(surrogate: Surrogate, key: &'a [u8], row: &'a [u8]) -> EffectRef<'a> {
     EffectRef {
         op: EventOp::Insert,
@@ -208,13 +208,15 @@ pub fn insert<'a>(surrogate: Surrogate, key: &'a [u8], row: &'a [u8]) -> EffectR
     }
 }
 
-/// Decodes a count and that many row effects from a WAL payload.
+/// Decodes a list of row changes (inserts, updates and deletes) from the payload of a WAL record, including the count
+/// that precedes them.
 pub fn decode(fields: &mut Fields<'_>) -> Result<Vec<RowEffect>> {
     let count = fields.u32()?;
     (0..count).map(|_| Ok(read(fields)?.copied())).collect()
 }
 
-/// Decodes one row effect. The caller must already have read the count that precedes the first effect.
+/// Decodes the next row change (an insert, update or delete) from the payload of a WAL record. The list of changes
+/// starts with their count, which the caller must already have read.
 pub fn read<'a>(fields: &mut Fields<'a>) -> Result<EffectRef<'a>> {
     let kind = fields.u8()?;
     let op = match kind & !HAS_BEFORE {

@@ -30,7 +30,7 @@ type Bucket = [Cell<u64>; 4];
 
 const ID: u64 = u32::MAX as u64;
 
-/// A core's cache from hot keys to row ids. It allocates no memory until the first key is found.
+/// A core's cache of the row ids of frequently read keys. It allocates its memory when the first entry is added.
 #[derive(Default)]
 pub struct KeyHints(OnceCell<Box<[Bucket]>>);
 

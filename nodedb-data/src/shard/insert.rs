@@ -35,7 +35,7 @@ pub struct Inserts {
     ids: Vec<IdRun>,
 }
 
-/// A run of rows from [`Inserts`] that have consecutive ids.
+/// A slice of the new rows of a bulk load ([`Inserts`]). The rows in it have consecutive row ids.
 #[derive(Clone, Copy)]
 pub struct Run<'a> {
     rows: &'a RowList,
@@ -93,13 +93,14 @@ impl<'a> Run<'a> {
         self.ids.iter().zip(rows)
     }
 
-    /// Copies the first row into a [`RowEffect`] that inserts it.
+    /// Returns the insert of the first of these bulk-loaded rows as an ordinary row change. The row is copied.
     pub fn first_effect(self) -> RowEffect {
         let row = self.rows.get(self.from);
         effect::insert(self.ids.first(), row.key, row.row).copied()
     }
 
-    /// Returns the part of this run of rows at the positions `rows`, or `None` if that part is empty.
+    /// Returns a slice of these bulk-loaded rows, or `None` if the slice is empty. For example, `0..2` selects the first
+    /// two.
     pub fn part(self, rows: Range<usize>) -> Option<Run<'a>> {
         Some(Run {
             rows: self.rows,
@@ -114,7 +115,7 @@ pub struct Inserted {
     pub rows: usize,
     /// The total size of the inserted rows' contents, in bytes.
     pub bytes: usize,
-    /// The cost of the insert, in work units.
+    /// The CPU cost of inserting these rows. It is in work units, which limit the length of a core's turn.
     pub units: u32,
 }
 

@@ -37,7 +37,7 @@ use crate::chunks::SplitMap;
 use crate::executor::Signal;
 use crate::row_set::RowSet;
 
-/// The phase of a statement or transaction that holds write intents.
+/// How far a statement or transaction that holds write intents has come on its way to commit or abort.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Phase {
     /// The statement or transaction is still running its checks. Nothing has been written to the WAL yet.
@@ -45,14 +45,14 @@ pub enum Phase {
     /// The change has been appended to the WAL with this commit timestamp. It is waiting for the group commit, and will
     /// then be applied.
     Logged(CommitTs),
-    /// The transaction is in phase one of two-phase commit, and its rows are logged or about to be. The timestamp is `None`
-    /// until the transaction has voted.
+    /// The transaction is in phase one of two-phase commit. Its rows are in the WAL or about to be written there. The value
+    /// is the earliest timestamp at which it can commit, or `None` until this core has voted to commit.
     Prepared(Option<CommitTs>),
     /// The transaction is known to commit at this timestamp, and its changes will be applied.
     Decided(CommitTs),
-    /// The owner's changes have been applied to the table.
+    /// The statement or transaction has committed, and its changes have been applied to the table.
     Applied,
-    /// The owner was aborted, and none of its changes take effect.
+    /// The statement or transaction was aborted, and none of its changes take effect.
     Aborted,
 }
 
@@ -61,7 +61,7 @@ pub enum Phase {
 pub struct IntentOwner {
     phase: Cell<Phase>,
     txn: Option<TxnId>,
-    /// Notified when the owner releases a write intent or ends.
+    /// Wakes the waiting tasks when this statement or transaction releases a write intent or ends.
     pub released: Signal,
 }
 
@@ -89,7 +89,8 @@ impl IntentOwner {
         self.txn
     }
 
-    /// Whether a reader at `snapshot` must wait until this owner has finished.
+    /// Whether a read at `snapshot` must wait for this statement or transaction. That is so if it is in the middle of a
+    /// commit whose timestamp may be at or before `snapshot`.
     pub fn delays(&self, snapshot: CommitTs) -> bool {
         match self.phase() {
             Phase::Planning | Phase::Prepared(None) | Phase::Applied | Phase::Aborted => false,
@@ -106,8 +107,9 @@ impl IntentOwner {
         }
     }
 
-    /// Returns a lower bound of the commit timestamp of this statement or transaction. Returns `None` if it has already
-    /// finished. Also returns `None` if it has no timestamp yet and has not voted in two-phase commit.
+    /// Returns the earliest timestamp at which this statement or transaction can commit.
+    ///
+    /// Returns `None` if it has finished or has no timestamp yet. In two-phase commit, it gets one when it votes.
     pub fn lower_bound(&self) -> Option<CommitTs> {
         match self.phase() {
             Phase::Logged(ts) | Phase::Decided(ts) | Phase::Prepared(Some(ts)) => Some(ts),
@@ -124,26 +126,28 @@ impl IntentOwner {
     }
 }
 
-/// The statements and transactions whose pending writes a writer has built on before those writes were applied. The writer
-/// depends on their outcome.
+/// The other statements and transactions whose pending writes one writing statement has read. Its own results are valid
+/// only if those writes commit.
 #[derive(Default, Debug)]
 pub struct Dependencies(Vec<Rc<IntentOwner>>);
 
-/// The combined state of the pending writes that a writer depends on. See [`Dependencies`].
+/// Whether the pending writes that a statement has built on have since been logged, applied or aborted. It sums up the
+/// state of all statements and transactions in [`Dependencies`].
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum DependencyState {
-    /// All writes that the writer depends on are applied.
+    /// All pending writes that this statement has built on have since been committed and applied to their tables.
     Applied,
-    /// All writes that the writer depends on are in the WAL. So any record that the writer appends now comes after them.
+    /// This statement has built on pending writes of other statements, and all of those are already in the WAL. So it may
+    /// append its own records now, and they will be replayed after those writes.
     Logged,
-    /// A write that the writer depends on was aborted, or its commit must be logged again. The writer's results that are
-    /// based on that write are no longer valid.
+    /// The statement has built on another statement's pending write, which was then aborted or must be written to the WAL
+    /// again. Results that were computed from that write are no longer valid.
     Lost,
 }
 
 impl Dependencies {
-    /// Records that the writer has read a pending row version of `owner`, and so depends on that owner. Does nothing for
-    /// `None`.
+    /// Records that this statement has read a pending write of `owner`, so its results are valid only if that write
+    /// commits. `None` means that the row came from the table itself, and nothing is recorded.
     pub fn add(&mut self, owner: Option<Rc<IntentOwner>>) {
         let Some(owner) = owner else { return };
         if !self.0.last().is_some_and(|last| Rc::ptr_eq(last, &owner)) {
@@ -166,7 +170,7 @@ impl Dependencies {
     }
 }
 
-/// The newest version of a row, on which the next write builds.
+/// The newest version of a row. It is the version that the next write to the row will replace.
 #[derive(Clone, Debug)]
 pub struct NewestVersion {
     pub surrogate: Surrogate,
@@ -181,12 +185,13 @@ pub struct NewestVersion {
 pub struct IntentRow {
     /// The row id. It is `None` while a new row has not been assigned one.
     pub surrogate: Option<Surrogate>,
-    /// The commit timestamp of the row's insert. `None` if the intent's owner inserts the row.
+    /// The commit timestamp at which the row was originally inserted. It is `None` if the statement or transaction that
+    /// holds this write intent is inserting the row itself.
     pub birth: Option<CommitTs>,
     /// The new content of the row. `None` if the row is deleted, or ends up not being inserted.
     pub row: Option<Arc<[u8]>>,
-    /// Whether the write intent is an exclusive lock, even if it does not change the row. No other transaction may then
-    /// take any lock on the row.
+    /// Whether the write intent locks the row exclusively, so that other transactions cannot even take a shared lock on it.
+    /// It can also be true for a row that was only locked, not written.
     pub is_whole: bool,
 }
 
@@ -221,36 +226,41 @@ struct WriteIntent {
     after: IntentRow,
 }
 
-/// The state of a key as a writer finds it, taking write intents into account.
+/// What a statement finds when it wants to write the row with a given key: whether someone else has locked the row, and
+/// if not, which version the write would replace.
 pub enum KeyState {
-    /// The key has no write intent, so the writer must use the row that is applied to the table.
+    /// The key has no write intent. So the newest version of its row, if there is one, is the committed one in the table.
     Applied,
     /// The key is locked by the write intent of another statement or transaction that has not committed yet.
     Locked,
-    /// The writer may proceed. The value is the row's state after the last write intent on the key.
+    /// No other writer blocks the row, so the caller may change it. The value has the row's newest version, which may still
+    /// be in a write intent.
     Row(WritableRow),
-    /// The writer itself already has a write intent on the key. The value is its pending row version.
+    /// The statement or transaction that wants to write the key already has a write intent on it. The value is the
+    /// uncommitted row version in that intent.
     Own(IntentRow),
 }
 
-/// The result of checking a key for writes that a reader's snapshot includes but that are not applied yet. The reader finds
-/// no such write, finds a logged row version, or has to wait.
+/// Tells a reader whether a pending write affects its read of a key. A write is pending until it has been applied to
+/// the table.
 pub enum PendingWrite {
     Nothing,
-    /// The snapshot includes a commit that is in the WAL but not applied yet, and this is the row after the last such
-    /// commit. The commit may not be durable yet.
+    /// The reader must use this row version, which is in the WAL but not yet applied to the table.
+    ///
+    /// It is the newest version in the reader's snapshot. Its commit may not be durable yet.
     Logged(Option<NewestVersion>),
-    /// The reader has to wait for the end of a transaction.
+    /// A transaction that wrote the row is in the middle of its commit, and the snapshot of the read may include it. The
+    /// read has to wait until the transaction ends.
     Unknown,
 }
 
-/// The current state of a row that no write intent blocks, so that the next writer may change it.
+/// The current state of a row that a writer may change without waiting for a lock.
 #[derive(Clone, Debug)]
 pub struct WritableRow {
     /// The newest version of the row, or `None` if no row has the key.
     pub newest: Option<NewestVersion>,
-    /// The statement or transaction that wrote this row version. It is `None` if the version has already been applied to
-    /// the table.
+    /// The statement or transaction whose write intent holds this version of the row. It is `None` if the version comes
+    /// from the table itself, because its commit has already been applied.
     pub owner: Option<Rc<IntentOwner>>,
 }
 
@@ -277,19 +287,20 @@ impl WriteIntents {
         self.new_ids.contains(id.get()) || self.loads.names(id)
     }
 
-    /// Returns the first id above `after` that a write intent has reserved for a new row.
+    /// Returns the lowest row id above `after` that a write intent or a bulk load has reserved for a new row.
     pub fn next_named(&self, after: Surrogate) -> Option<u32> {
         let after = Some(after.get());
         let own = self.new_ids.next_after(after);
         own.into_iter().chain(self.loads.next_named(after)).min()
     }
 
-    /// How many ids are reserved for new rows.
+    /// The number of row ids that write intents and bulk loads have reserved for rows that they are inserting.
     pub fn new_ids(&self) -> u64 {
         self.new_ids.len() + self.loads.new_ids()
     }
 
-    /// Returns the state of the write intents on a key, as `writer` sees it.
+    /// Checks the write intents on `key` before `writer` changes that row. The result says whether someone else has locked
+    /// the row, and whether there is a pending version that the write must build on.
     pub fn find(&self, key: &[u8], writer: &Rc<IntentOwner>) -> KeyState {
         // What is over is taken out piece by piece and counts for nothing meanwhile.
         let counts = |c: &&WriteIntent| !c.owner.is_over();
@@ -334,14 +345,15 @@ impl WriteIntents {
         owner.or_else(|| self.loads.holder(key))?.txn()
     }
 
-    /// Returns the owner of the last write intent on the key. Returns `None` if there is none, or if any transaction has a
-    /// shared lock on the key.
+    /// Returns the statement or transaction that holds the newest write intent on the row with this key. Returns `None` if
+    /// the row has no write intent, or if any transaction has a shared lock on it.
     pub fn sole_owner(&self, key: &[u8]) -> Option<Rc<IntentOwner>> {
         let last = self.by_key.get(key)?.iter().rfind(|c| !c.owner.is_over())?;
         (!self.is_shared(key)).then(|| last.owner.clone())
     }
 
-    /// Whether another transaction's `lock` is compatible with the current write intent on the key.
+    /// Whether the write intent on the row with this key allows another transaction to take `lock` on the row. Returns true
+    /// if the row has no write intent.
     pub fn admits(&self, key: &[u8], lock: Lock) -> bool {
         let intents = self.by_key.get(key).into_iter().flatten();
         let mut open = intents.rev().filter(|intent| !intent.owner.is_over());
@@ -369,7 +381,7 @@ impl WriteIntents {
         self.sharers(key, writer, lock).next().is_some()
     }
 
-    /// Whether writing `after` would conflict with another transaction's shared lock on the key.
+    /// Whether another transaction's shared lock on the row `key` keeps `writer` from writing the new version `after`.
     pub fn is_shared_against(
         &self,
         key: &[u8],
@@ -421,8 +433,10 @@ impl WriteIntents {
         self.unshare(key, owner);
     }
 
-    /// Places or replaces the writer's write intent on the key. The writer must have checked the key's state in the same
-    /// turn, without yielding in between.
+    /// Locks the row with this key for `writer`, and records `after` as its pending version. This replaces an earlier write
+    /// intent of `writer` on that row.
+    ///
+    /// The caller must have checked that nobody else locks the row, and must not have yielded since that check.
     pub fn put(&mut self, key: &Arc<[u8]>, writer: &Rc<IntentOwner>, after: IntentRow) {
         if let Some(id) = after.new_id() {
             self.new_ids.insert(id.get());
@@ -467,8 +481,8 @@ impl WriteIntents {
         }
     }
 
-    /// Registers a statement or transaction whose changes to this table are logged or prepared. Readers of the whole table
-    /// can then wait for it.
+    /// Registers a statement or transaction that is in the middle of committing changes to this table. A table scan can
+    /// then wait for that commit, if its snapshot may include it.
     pub fn enter(&mut self, owner: &Rc<IntentOwner>) {
         if !self.owners.iter().any(|o| Rc::ptr_eq(o, owner)) {
             self.owners.push(owner.clone());
@@ -485,13 +499,15 @@ impl WriteIntents {
         self.owners.iter().any(|o| o.delays(snapshot))
     }
 
-    /// The statements and transactions whose changes to this table are logged or prepared.
+    /// The statements and transactions that are in the middle of committing changes to this table. They have written them
+    /// to the WAL or prepared them for two-phase commit. A table scan may have to wait for them.
     pub fn owners(&self) -> &[Rc<IntentOwner>] {
         &self.owners
     }
 
-    /// Checks whether the key has a write that is not applied yet but that a reader at `snapshot` must see, and returns
-    /// that write.
+    /// Checks whether a reader at `snapshot` must see a pending write to `key`, or must wait for one.
+    ///
+    /// A write is pending until it has been applied to the table.
     pub fn pending(&self, key: &[u8], snapshot: CommitTs) -> PendingWrite {
         if self.loads.delay_key(key, snapshot) {
             return PendingWrite::Unknown;

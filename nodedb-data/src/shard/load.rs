@@ -105,7 +105,8 @@ struct Load {
     ids: RowSet,
 }
 
-/// The compact write intents of all bulk loads into one table.
+/// The key locks and reserved row ids of all running bulk loads into one table. They take the place of ordinary write
+/// intents, which would need more memory.
 #[derive(Default)]
 pub struct Loads(Vec<Load>);
 
@@ -131,7 +132,8 @@ impl Loads {
         holder.is_some_and(|holder| Rc::ptr_eq(holder, owner))
     }
 
-    /// Locks a key for the owner's bulk load. The key must not be locked yet.
+    /// Locks the key of a row that a bulk load inserts. `owner` is the loading transaction, and `command` is the number of
+    /// the statement within it. The key must not be locked yet.
     pub fn put_intent(&mut self, key: &[u8], owner: &Rc<IntentOwner>, command: CommandNumber) {
         let is_it = |load: &Load| load.command == command && Rc::ptr_eq(&load.owner, owner);
         let at = self.0.iter().position(is_it).unwrap_or_else(|| {
@@ -146,7 +148,8 @@ impl Loads {
         self.0[at].keys.insert(key);
     }
 
-    /// Reserves these row ids for the rows of the owner's bulk load.
+    /// Reserves the row ids `ids` for the new rows of a bulk load, so that no other insert takes them. `owner` is the
+    /// loading transaction, and `command` is the number of the statement within it.
     pub fn name(&mut self, ids: IdRun, owner: &Rc<IntentOwner>, command: CommandNumber) {
         debug_assert!(!self.names(ids.first()), "an id is reserved once");
         let is_it = |load: &&mut Load| load.command == command && Rc::ptr_eq(&load.owner, owner);

@@ -21,8 +21,8 @@ const ROOT_HEADER_BYTES: usize = 128;
 /// Most extents of a manifest.
 const MANIFEST_EXTENTS_MAX: usize = (BLOCK_BYTES - ROOT_HEADER_BYTES) / Extent::ENCODED;
 
-/// The root block of a shard's file, which recovery reads first. It says how far the checkpoint reaches and where its
-/// manifest is.
+/// The block of a shard's file that recovery reads first. It says where a checkpoint's manifest (its table of contents)
+/// is stored, and at which WAL position replay starts.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Root {
     pub database: u64,
@@ -37,14 +37,14 @@ pub struct Root {
     /// The WAL chain (one core's log for one run of the server) that the shard was writing to at the checkpoint. Recovery
     /// needs no older chain.
     pub chain: ChainId,
-    /// The position in `chain` at which recovery starts to read.
+    /// The WAL position at which recovery from this checkpoint starts to read. The field `chain` says in which log it lies.
     pub from: Position,
     pub manifest: Vec<Extent>,
 }
 
 impl Root {
-    /// Encodes the checkpoint's root block. Fails with 54000 if the manifest is stored in more extents than the root block
-    /// can list.
+    /// Encodes the checkpoint's root block. That block lists the places in the file that hold the checkpoint's manifest
+    /// (its table of contents). Fails with 54000 if this list does not fit.
     pub fn encode(&self) -> Result<Vec<u8>> {
         if self.manifest.len() > MANIFEST_EXTENTS_MAX {
             return Err(nodedb_types::Failure::new(
@@ -146,7 +146,8 @@ fn root_crc(bytes: &[u8]) -> u32 {
     crc32c::crc32c_append(crc32c::crc32c(&bytes[..12]), &bytes[16..])
 }
 
-/// A list of page groups. Each has its group number and the extent that stores its page table.
+/// Where a checkpoint has stored a set of pages, such as those of an index. The pages are divided into numbered groups.
+/// Each pair is a group's number and the place in the shard's file that lists the locations of the group's pages.
 pub type PageGroups = Vec<(u32, Extent)>;
 
 /// The table of contents of a shard's checkpoint: its row log segments, its tables and its open transactions.
@@ -170,7 +171,8 @@ pub struct TableEntry {
     /// Whether the table was dropped and its rows still have to be freed.
     pub dropped: bool,
     pub set_aside: Option<SetAsideMark>,
-    /// The position at which the shard continues to search for free row ids. See `store::ids`.
+    /// The saved cursor of the table's row id allocator. After a restart, the search for a free row id continues here. It
+    /// is an index into the ids that belong to this shard, not a row id itself.
     pub next_id: u64,
     /// The root page of the key index.
     pub keys_root: u32,
@@ -191,28 +193,30 @@ pub struct SetAsideMark {
     pub has_skipped: bool,
 }
 
-/// The manifest entry for a table's columnar storage.
+/// The entry in a checkpoint's table of contents that says where the pages of a table's columnar storage are.
 #[derive(Clone, PartialEq, Debug)]
 pub struct ColumnsEntry {
     pub heads: PageGroups,
     pub parts: PageGroups,
-    /// The page number for the next page that is added to `parts`.
+    /// The number to give to the next new page of column data. `parts` lists the existing pages.
     pub next: u32,
 }
 
-/// The manifest entry for one index of a table.
+/// What a shard's checkpoint records about one index: its definition and, if it was saved, where its content is stored.
 #[derive(Clone, PartialEq, Debug)]
 pub struct IndexEntry {
     pub definition: Arc<Index>,
     pub index_snapshot: Option<SnapshotEntry>,
 }
 
-/// The manifest entry for an index snapshot: its header, and the locations of its pages and parts.
+/// Describes the saved content of one index in a checkpoint: the index's own header bytes, and where the rest of its
+/// data is in the shard's file.
 #[derive(Clone, PartialEq, Debug)]
 pub struct SnapshotEntry {
     pub header: Vec<u8>,
     pub pages: Option<PageGroups>,
-    /// The parts of the index snapshot. Each has an id and the extents that store it.
+    /// The saved in-memory data of the index, which is divided into parts. Each pair is a part's id and the runs of blocks
+    /// in the shard's file that store it.
     pub parts: Vec<(u64, Vec<Extent>)>,
 }
 
@@ -269,7 +273,8 @@ impl Manifest {
 }
 
 impl TableEntry {
-    /// Returns the disk space that this table uses in the checkpoint: all its page groups, and all its other extents.
+    /// Returns where the table's data is in the shard's file, as of this checkpoint. The first value locates the lists of
+    /// its pages. The second locates the data that is stored outside pages.
     pub fn extents(&self) -> (PageGroups, Vec<Extent>) {
         let (mut groups, mut parts) = ([&self.pages[..], &self.locations[..]].concat(), Vec::new());
         if let Some(columns) = &self.columns {
@@ -365,7 +370,8 @@ impl TableEntry {
 }
 
 impl SnapshotEntry {
-    /// Returns the page groups of the index snapshot, and the extents of its parts.
+    /// Returns where the index's saved content is in the shard's file. The first value locates the lists of its pages. The
+    /// second locates the data that it stores outside pages.
     pub fn extents(&self) -> (PageGroups, Vec<Extent>) {
         let parts = self.parts.iter().flat_map(|(_, extents)| extents);
         (
@@ -450,8 +456,8 @@ fn table(fields: &mut Fields<'_>) -> Result<(u32, Extent)> {
     Ok((number, extent(fields)?))
 }
 
-/// Checks that the WAL segment in which each checkpoint's replay starts still exists, and returns the paths of the missing
-/// segments. The check does not rely on the data directory's file inventory.
+/// Returns the paths of WAL segment files that recovery needs but that are missing. For each checkpoint in `roots`, it
+/// checks only the segment at which replay starts. `chains` lists the segments that exist in the directory `wal`.
 pub fn missing_for<'a>(
     roots: impl Iterator<Item = &'a Root>,
     chains: &[Chain],

@@ -30,7 +30,8 @@ use crate::store::row_log::RowLog;
 use checkpoint::Store;
 use table::Table;
 
-/// One shard of a core.
+/// One shard (a hash partition of all tables), as its owning core holds it: the tables' rows and indexes, its LSN
+/// counters and its checkpoint file.
 pub struct Shard {
     pub id: ShardId,
     /// Its ids of every collection.
@@ -125,8 +126,8 @@ impl Shard {
         self.applied_lsn.set(lsn);
     }
 
-    /// Takes back all LSNs above the durable LSN, so that they are assigned again. Call it after unsynced WAL records were
-    /// abandoned.
+    /// Resets the shard's LSN counter to the last durable LSN, so that the higher LSNs are assigned again. Call it after
+    /// abandoning WAL records that were not yet synced to disk.
     pub fn rewind(&self) {
         self.last_lsn.set(self.durable_lsn.get());
     }
@@ -139,7 +140,8 @@ impl Shard {
         self.tables.borrow().values().cloned().collect()
     }
 
-    /// Creates the collection's table on this shard, or updates an existing table to the new schema version.
+    /// Creates this shard's part of the table that `collection` defines. If it exists already, only its definition is
+    /// replaced.
     pub fn create(&self, collection: &Arc<Collection>) -> Rc<Table> {
         let mut tables = self.tables.borrow_mut();
         let table = tables.entry(collection.id).or_insert_with(|| {
@@ -169,8 +171,8 @@ impl Shard {
         self.log.borrow_mut().take_sparse()
     }
 
-    /// Compacts the row version at `offset` in a row log segment. The newest version of a live row is moved to the end of
-    /// the row log. An older version stays in place for the snapshots that read it.
+    /// Does one step of compacting a segment of the row log (the shard's row store): handles the row version at byte
+    /// `offset`. If it is the newest version of a live row, it is moved to the end of the log. Any other version stays.
     ///
     /// Returns the version's size in bytes and whether it was moved, or `None` at the end of the segment.
     pub fn compact(&self, segment: u32, offset: usize) -> Result<Option<(usize, bool)>, PageMiss> {

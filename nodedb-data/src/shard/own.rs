@@ -34,7 +34,7 @@ type Content = Option<Arc<[u8]>>;
 pub struct OwnRow {
     /// The newest committed version of the row. It cannot change while the row is locked.
     pub base: Option<NewestVersion>,
-    /// The row id: that of the committed version, or the id assigned to a new row.
+    /// The row id. An existing row keeps its id, and a new row has `None` until an id is assigned.
     pub surrogate: Option<Surrogate>,
     locked_at: CommandNumber,
     /// Nobody else may lock it in any way.
@@ -76,7 +76,7 @@ impl OwnRow {
         self.versions.last().is_some_and(|(at, _)| *at >= command)
     }
 
-    /// Returns the pending version that the row's write intent must hold.
+    /// Returns the row's state after the transaction's latest write, in the form that the row's write intent stores.
     pub fn intent_row(&self) -> IntentRow {
         IntentRow {
             surrogate: self.surrogate,
@@ -154,14 +154,15 @@ fn push_step(steps: &mut Chunks<Step>, command: CommandNumber, key: Arc<[u8]>) {
     });
 }
 
-/// The change to a row's write intent that results from rolling back one of a transaction's locks or writes.
+/// What happens to a row's write intent when a rollback undoes one lock or write of that row.
 pub enum Undone {
     /// The write intent does not change, because the lock or write belongs to an earlier statement that is not being rolled
     /// back.
     Nothing,
-    /// The transaction no longer locks the row with this key.
+    /// The rollback step has released the transaction's lock on a row. The value is the row's key.
     Released(Arc<[u8]>),
-    /// The row with this key stays locked, with this pending version.
+    /// After the rollback step, the transaction still locks the row. The fields are the row's key and the uncommitted
+    /// version that its write intent must now hold.
     Held(Arc<[u8]>, IntentRow),
 }
 
@@ -170,7 +171,8 @@ impl OwnRows {
         self.by_key.get(key)
     }
 
-    /// Records that the transaction has locked a row. Does nothing if it has locked the row already.
+    /// Records that the transaction's statement `command` has locked the row `key`. `base` is the row's newest committed
+    /// version, or `None` if the row does not exist. Does nothing if the transaction has locked the row already.
     pub fn lock(&mut self, key: &Arc<[u8]>, base: Option<NewestVersion>, command: CommandNumber) {
         if self.by_key.get(&**key).is_some() {
             return;
@@ -193,8 +195,10 @@ impl OwnRows {
         }
     }
 
-    /// Records that the statement `command` has written a row. The row must be locked and have a row id. Returns the size
-    /// in bytes of the row's older uncommitted versions that this write discards.
+    /// Records that the transaction's statement `command` has written a row. The row must be locked and have a row id.
+    ///
+    /// It discards the transaction's earlier versions of the row that no statement can see any more, and returns their size
+    /// in bytes. `points` lists the earlier statements whose view of the row must be preserved.
     pub fn write(
         &mut self,
         key: &Arc<[u8]>,
@@ -252,8 +256,11 @@ impl OwnRows {
         Some(self.take_back(step.key, from, false))
     }
 
-    /// Rolls back one row's writes by the statement `from` and later statements, but keeps the row locked. `place`
-    /// identifies the row by its position in the transaction's list of locks and writes.
+    /// Rolls one row back to its state before the statement `from`, but keeps the row locked. `place` selects the row by an
+    /// index into the transaction's list of locks and writes.
+    ///
+    /// Returns the resulting change to the row's write intent, and the size in bytes of the discarded versions. Returns
+    /// `None` if `place` is past the end of the list.
     pub fn undo_at(&mut self, place: usize, from: CommandNumber) -> Option<(Undone, usize)> {
         let key = self.steps.iter_from(place).next()?.key.clone();
         Some(self.take_back(key, from, true))
@@ -276,8 +283,8 @@ impl OwnRows {
         self.steps.len()
     }
 
-    /// Searches the transaction's list of locks and writes for the first entry of the statement `from` or a later one, and
-    /// returns its position.
+    /// Returns the index of the first lock or write that statement `from` or a later statement has made. The index is into
+    /// the transaction's chronological list of its locks and writes in this table.
     pub fn steps_from(&self, from: CommandNumber) -> usize {
         self.steps.partition_point(|step| step.command_max < from)
     }
@@ -311,9 +318,11 @@ impl OwnRows {
         (Undone::Held(key, intent_row), dropped)
     }
 
-    /// Removes and returns the transaction's next locked row, when the transaction ends. It follows the transaction's list
-    /// of locks and writes, in which a row can appear several times. Returns `Some(None)` for a row that was already
-    /// returned, and `None` at the end of the list.
+    /// Removes one of the rows that the transaction has locked, and returns it with its key. When the transaction ends,
+    /// call it until it returns `None`.
+    ///
+    /// A row that several statements wrote comes up several times. Each repeat returns `Some(None)`, which the caller
+    /// skips.
     #[allow(clippy::option_option)]
     pub fn take_next(&mut self) -> Option<Option<(Arc<[u8]>, OwnRow)>> {
         let Step { key, .. } = self.steps.pop_front().or_else(|| self.passed.pop())?;
@@ -324,8 +333,10 @@ impl OwnRows {
         Some(row.map(|row| (key, row)))
     }
 
-    /// Returns the transaction's own version of the row with this key, as the statement `command` sees it. `None` means
-    /// that the committed version applies, and `Some(None)` that the row is deleted.
+    /// Returns the transaction's uncommitted version of the row with this key that is visible to its statement `command`.
+    ///
+    /// `None` means that no such version exists, so the caller must read the committed row. `Some(None)` means that the
+    /// transaction has deleted the row.
     pub fn by_key(&self, key: &[u8], command: CommandNumber) -> Option<Option<OwnVersion<'_>>> {
         let row = self.by_key.get(key)?;
         let content = row.seen_by(command)?;

@@ -47,18 +47,21 @@ pub fn check_readable(kind: RecordKind, payload: &[u8]) -> Result<()> {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PreparedAt {
     pub shard: ShardId,
-    /// The LSN of the last Prepare record.
+    /// The LSN of the last Prepare record that the transaction wrote for this shard, in phase one of two-phase commit.
     pub lsn: Lsn,
-    /// The location of each WAL frame that has one of the Prepare records, in log order. On a follower that was restarted,
-    /// the frames may lie in several WAL chains.
+    /// Where the transaction's Prepare records are, in log order. Each pair is a WAL chain (one core's log for one run of
+    /// the server) and the position of a frame in it. The chains can differ if a follower was restarted between the
+    /// records.
     pub frames: Vec<(ChainId, Position)>,
 }
 
 impl PreparedAt {
-    /// Appends this location to `out`, as the payload of the WAL record that logs the transaction's outcome.
+    /// Appends the WAL positions of a transaction's Prepare records to `out`. They form the payload of the record that logs
+    /// the outcome of its two-phase commit.
     ///
-    /// For each WAL chain it writes the LSN (8 bytes), the chain's epoch (4) and core (2), the number of frames (2) and the
-    /// position of each frame (8). If there are no frames, it writes only the LSN.
+    /// The positions are grouped by WAL chain (one core's log for one run of the server). Each group has the LSN (8 bytes),
+    /// the chain's epoch (4) and core (2), the number of WAL frames (2) and the position of each frame (8). If there are no
+    /// frames, only the LSN is written.
     pub fn encode(&self, out: &mut Vec<u8>) {
         if self.frames.is_empty() {
             out.extend_from_slice(&self.lsn.0.to_le_bytes());
@@ -76,7 +79,8 @@ impl PreparedAt {
         }
     }
 
-    /// Decodes the location of a transaction's Prepare records from the payload of its Decided record in `shard`.
+    /// Decodes where the Prepare records of a two-phase commit are in the WAL. `payload` comes from the Decided record,
+    /// which logs the transaction's outcome for `shard`.
     pub fn decode(shard: ShardId, payload: &[u8]) -> Result<PreparedAt> {
         let fields = &mut Fields::new(payload);
         let mut frames = Vec::new();
@@ -95,8 +99,9 @@ impl PreparedAt {
         }
     }
 
-    /// Records where a Prepare record was written in the WAL. `all` has one entry for each shard, and the entry for `shard`
-    /// is created if needed.
+    /// Notes in `all` that a transaction has written a Prepare record (two-phase commit) for `shard`. The record has the
+    /// LSN `lsn` and lies at position `at` of the log `chain`. `all` has one entry per shard, which is added if it is
+    /// missing.
     pub fn note(all: &mut Vec<PreparedAt>, shard: ShardId, lsn: Lsn, chain: ChainId, at: Position) {
         match all.iter_mut().find(|p| p.shard == shard) {
             Some(known) => {

@@ -229,8 +229,10 @@ fn collection_head(fields: &mut Fields<'_>) -> Result<Collection> {
     })
 }
 
-/// Creates a placeholder table definition without columns from the WAL record that creates or alters the table. It is the
-/// fallback for a record that [`decode_step`] cannot decode completely.
+/// Builds a stand-in table definition without columns from a logged schema change that cannot be fully decoded.
+/// Recovery needs it to mark the table as damaged instead of failing to start.
+///
+/// Returns `None` unless the WAL record `payload` creates or alters a user table.
 pub fn placeholder(payload: &[u8]) -> Option<Arc<Collection>> {
     let ([1 | 7], rest) = payload.split_first_chunk::<1>()? else {
         return None;

@@ -29,8 +29,7 @@ pub fn is_of_table(failure: &Failure) -> bool {
 }
 
 impl SetAsideMark {
-    /// Creates the record that a table is set aside (taken out of service) because of `failure`. Initially it says that
-    /// none of the table's WAL records have been skipped.
+    /// Creates the record that a damaged table is set aside (out of service), with the message of `failure` as the reason.
     pub fn new(failure: &Failure) -> SetAsideMark {
         SetAsideMark {
             why: failure.message().chars().take(REASON_CHARS_MAX).collect(),
@@ -50,8 +49,10 @@ impl Table {
         state.as_ref().map(|state| state.mark.clone())
     }
 
-    /// Sets the table aside, which takes it out of service as damaged. If it is already set aside, the original reason is
-    /// kept.
+    /// Takes the table out of service as damaged ("sets it aside"), for the reason in `mark`. Does nothing if it is already
+    /// set aside.
+    ///
+    /// If the table failed to load, `unloaded` is its entry in the checkpoint. Later checkpoints write that entry again.
     pub fn mark_set_aside(&self, mark: SetAsideMark, unloaded: Option<Rc<TableEntry>>) {
         assert!(!self.id.is_system(), "a node needs its system tables");
         self.set_aside.borrow_mut().get_or_insert(SetAside {
@@ -61,8 +62,9 @@ impl Table {
         });
     }
 
-    /// Returns true if the table is set aside (out of service as damaged), so that its committed WAL records must be
-    /// skipped. In that case it also flags the table, so that the next checkpoint saves a copy of the skipped records.
+    /// Returns true if the caller must skip a committed WAL record, because this table is damaged and out of service.
+    ///
+    /// The table remembers the skip, so that the next checkpoint saves a copy of the skipped records.
     pub fn skips_record(&self) -> bool {
         let mut state = self.set_aside.borrow_mut();
         if let Some(state) = &mut *state {
@@ -71,8 +73,8 @@ impl Table {
         state.is_some()
     }
 
-    /// Whether this damaged table has skipped a WAL record since the last call. If so, the caller must save a copy of the
-    /// skipped records.
+    /// Whether a WAL record for this table was skipped since the last call, because the table is out of service as damaged.
+    /// If so, the caller must copy the skipped records to a separate file, or they would be lost.
     pub fn take_copy_due(&self) -> bool {
         let mut state = self.set_aside.borrow_mut();
         state

@@ -50,7 +50,7 @@ impl TableIndex {
         surrogate.get() <= self.built.get()
     }
 
-    /// Fails with the cause if the index is invalid.
+    /// Fails if an earlier error has made the index invalid (unusable until `REINDEX`). The failure gives that cause.
     pub fn check_valid(&self) -> Result<()> {
         self.method.borrow().check_valid()
     }
@@ -102,8 +102,8 @@ pub struct Table {
     /// The values that older rows have in columns that were added later, encoded as one row. A row that was written before
     /// a column was added takes that column's value from here.
     pub(super) added: RefCell<Option<Arc<[u8]>>>,
-    /// The amount of recent WAL, in bytes, to retain for the table's change streams. If it is set, changes are logged with
-    /// before images and emitted as events.
+    /// Set if the table has change streams. Its row changes are then emitted as events, and the WAL also records the old
+    /// rows. The number is how many bytes of recent WAL to retain for the streams.
     pub emit: Cell<Option<NonZeroU64>>,
     /// The last `SchemaStep::Watch`: its sequence number, and whether live queries read the table.
     watched: Cell<(u64, bool)>,
@@ -124,11 +124,14 @@ pub struct Table {
     indexes_added: Cell<u64>,
     pub(super) dropped: Cell<bool>,
     pub(super) set_aside: RefCell<Option<SetAside>>,
-    /// Whether the table is in the core's list of tables that have old row versions.
+    /// Whether the core has queued this table for a cleanup of its old row versions. It keeps the table from being queued
+    /// twice.
     pub is_aged: Cell<bool>,
-    /// Whether the table is in the core's list of tables whose indexes may need merging.
+    /// Whether the core has queued this table for background work on its indexes, such as merging. It keeps the table from
+    /// being queued twice.
     pub is_unmerged: Cell<bool>,
-    /// The table's non-evictable memory in bytes, as last measured. This amount is included in the core's `FixedMemory`.
+    /// The last measured size in bytes of the table's memory that the buffer pool cannot evict. It is this table's part of
+    /// the core-wide total in `FixedMemory`.
     pub measured: Cell<usize>,
     /// Fault injection for tests: if set, row updates are not applied to the indexes.
     pub loses_updates: Cell<bool>,
@@ -193,7 +196,7 @@ impl Table {
         self.collection.borrow().clone()
     }
 
-    /// Whether the table has a declared primary key. If not, its rows have hidden keys.
+    /// Whether the table has a declared primary key. If not, each row gets a generated number as its hidden key.
     pub fn has_key(&self) -> bool {
         self.collection.borrow().has_key()
     }
@@ -222,7 +225,7 @@ impl Table {
         }
     }
 
-    /// The number of live rows in the latest applied state.
+    /// The number of rows that the table has on this shard. Writes whose commit has not been applied yet do not count.
     pub fn rows(&self) -> u64 {
         self.alive.borrow().len()
     }
@@ -256,7 +259,10 @@ impl Table {
         Ok(None)
     }
 
-    /// Allocates a run of up to `most` consecutive free row ids for new rows. Otherwise it works like [`Table::take_id`].
+    /// Allocates up to `most` consecutive row ids for new rows. The caller must reserve them in the same turn.
+    ///
+    /// Returns `None` if a short search found no free id, and the caller should then try again. Fails with 54000 if all ids
+    /// of the shard are in use.
     pub fn take_ids(&self, most: u32) -> Result<Option<IdRun>> {
         assert!(most > 0, "at least one id is wanted");
         let Some(first) = self.take_id()? else {
@@ -276,7 +282,7 @@ impl Table {
         Ok(Some(IdRun::new(first, more as u16)))
     }
 
-    /// The share of the row id space that belongs to this table's shard.
+    /// Returns which of the table's row ids belong to this shard.
     pub fn share(&self) -> ShardIds {
         self.ids.borrow().share
     }
@@ -323,14 +329,15 @@ impl Table {
         })))
     }
 
-    /// Returns whether `writer` may write the key, and the newest version of the key's row. If the key has no write intent,
-    /// the row is looked up in the table, so the result is never [`KeyState::Applied`].
+    /// Looks up the newest version of the row with this key, and checks whether `writer` may change it.
+    ///
+    /// Never returns [`KeyState::Applied`]: if the key has no write intent, this method reads the row from the table.
     pub fn newest(&self, key: &[u8], writer: &Rc<IntentOwner>) -> Result<KeyState, PageMiss> {
         self.newest_by(key, writer, || self.surrogate_of(key))
     }
 
-    /// Returns the state of a key like [`Table::newest`], but calls `find` instead of [`Table::surrogate_of`] to look up
-    /// the row id.
+    /// Looks up the newest version of the row with this key, and checks whether `writer` may change it. Unlike
+    /// [`Table::newest`], it lets the caller supply the lookup from the key to the row id, as `find`.
     pub fn newest_by(
         &self,
         key: &[u8],
@@ -430,15 +437,12 @@ impl Table {
         }
     }
 
-    /// Makes one attempt to read the row version that is visible at `snapshot`, for [`Table::visible`]. The caller must
-    /// just have checked that `snapshot` is not too old.
+    /// Calls `see` with the row version that is visible at `snapshot`, or returns `None` if there is none. Unlike
+    /// [`Table::visible`], it returns a page miss instead of waiting for the disk. The caller must just have checked that
+    /// `snapshot` is not too old.
     ///
-    /// `at` is the row version to start at, or [`Location::NONE`] for the newest. After a page miss, `at` holds the version
-    /// to resume at, so a long version chain need not be in memory all at once. That location stays valid as long as the
-    /// snapshot does, because the snapshot keeps the older versions from being released.
-    ///
-    /// The location of the newest version is not saved in `at`, but looked up on each attempt. That version may be a
-    /// visible tombstone, which can be released while the caller waits for the page.
+    /// `at` remembers how far the search got in the row's chain of versions. Set it to [`Location::NONE`] for the first
+    /// attempt, and pass it again after a page miss. It stays valid as long as the snapshot does.
     pub fn visible_from<T>(
         &self,
         surrogate: Surrogate,
@@ -469,7 +473,8 @@ impl Table {
         Ok(None)
     }
 
-    /// Fails with 72000 if the snapshot is too old: its row versions, or the record of later changes, have been released.
+    /// Checks that the table can still be read at `snapshot`. Fails with 72000 (snapshot too old) if the MVCC history that
+    /// it needs has been freed, and with XX001 if the table is out of service as damaged.
     pub fn check_snapshot(&self, snapshot: CommitTs) -> Result<()> {
         // A reader may have waited for a commit that is now applied in part.
         self.check_usable()?;
@@ -644,7 +649,7 @@ impl Table {
         }
     }
 
-    /// Removes the index. Readers that hold it continue.
+    /// Removes the index `id` from the table and returns it, if it exists. Queries that are already using it can finish.
     pub fn drop_index(&self, id: IndexId) -> Option<SharedIndex> {
         let mut indexes = self.indexes.borrow_mut();
         let at = indexes.iter().position(|i| i.definition.id == id)?;
@@ -681,12 +686,13 @@ impl Table {
         !self.indexes.borrow().is_empty()
     }
 
-    /// The table's non-evictable memory in bytes, not counting the row locations.
+    /// The bytes of memory that the table's indexes and its set of live row ids use outside the buffer pool. This memory
+    /// cannot be evicted.
     pub fn fixed_bytes(&self) -> usize {
         self.index_bytes() + self.alive.borrow().heap_bytes()
     }
 
-    /// The bytes of memory that the sets of live rows and of changed rows use.
+    /// Returns the bytes of memory used by the table's sets of row ids: the rows that exist, and the recently changed rows.
     pub fn set_bytes(&self) -> usize {
         self.alive.borrow().heap_bytes() + self.changes.borrow().heap_bytes()
     }

@@ -48,7 +48,7 @@ const READS_AHEAD_MAX: usize = 32;
 pub enum PageKind {
     Rows,
     Keys,
-    /// Row locations, 8 bytes for each row. These pages are never evicted.
+    /// Pages of the map from a row id to the place where the row is stored, with 8 bytes per row. They are never evicted.
     Locations,
     Indexes,
 }
@@ -69,7 +69,7 @@ impl PageKind {
 /// The counters of a buffer pool since startup.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub struct BufferPoolStats {
-    /// Pages read back from the shards' files.
+    /// The number of pages that the buffer pool has read from disk.
     pub read: u64,
     /// Pages dropped from memory.
     pub evicted: u64,
@@ -78,7 +78,8 @@ pub struct BufferPoolStats {
 /// Starts a task of the core.
 type Spawn = Box<dyn Fn(LocalFuture)>;
 
-/// The cost in work units of each page that the eviction clock visits.
+/// The cost of examining one page of the buffer pool for eviction. It is in work units, which limit the length of a
+/// core's turn.
 pub const SWEEP_UNITS: u32 = 4;
 
 /// The buffer pool of one core.
@@ -107,13 +108,14 @@ pub struct BufferPool {
     spawn: Spawn,
 }
 
-/// A page of any type, as the buffer pool sees it.
+/// The operations that the buffer pool needs to evict a page and read it back, whatever the type of its content.
 pub trait PooledPage {
-    /// Returns the page's location on disk, from which an evicted page can be read back. Returns `None` if the page is in
-    /// memory.
+    /// Returns where an evicted page can be read back from, or `None` if the page is in memory. The `Extent` is its
+    /// position in the shard's file, and the `PendingFreeList` gives access to that file.
     fn stored_at(&self) -> Option<(Extent, Rc<PendingFreeList>)>;
 
-    /// Decodes the page from its bytes; false when they are invalid.
+    /// Restores the content of an evicted page from the `bytes` that were read from disk. Returns false if they are
+    /// invalid.
     fn fill(&self, bytes: &[u8]) -> bool;
 
     /// Makes the page available to readers, after it has been read from disk.
@@ -122,7 +124,8 @@ pub trait PooledPage {
     /// For fault injection: makes the next read of the page a page miss.
     fn expire(&self);
 
-    /// Called when the eviction clock visits the page. Returns true if the page was evicted.
+    /// Offers the page for eviction. The buffer pool calls it when its clock algorithm passes the page in search of memory
+    /// to free. Returns true if the page was evicted.
     fn pass(&self) -> bool;
 
     /// The disk read of this page that is in progress, or the last read if it failed.
@@ -176,7 +179,8 @@ impl BufferPool {
         self.limit.set(limit);
     }
 
-    /// Whether a page may be read before it is needed.
+    /// Whether another page may be prefetched from disk now. It is false if too many page reads are already running, and in
+    /// tests that simulate page misses.
     pub fn may_read_ahead(&self) -> bool {
         self.faults.is_none() && self.reads.get() < READS_AHEAD_MAX
     }
@@ -211,7 +215,8 @@ impl BufferPool {
         self.hand.borrow().len() > 2 * self.entries.get() + STALE_ENTRIES_MAX
     }
 
-    /// Whether there is anything for [`BufferPool::sweep`] to do.
+    /// Whether [`BufferPool::sweep`] should run: the pool is over its memory limit, or its eviction queue has many entries
+    /// for pages that no longer exist.
     pub fn needs_sweep(&self) -> bool {
         self.is_over() || self.has_stale_entries()
     }
@@ -312,7 +317,8 @@ impl BufferPool {
     }
 }
 
-/// A page miss: the page must be read before the step can continue.
+/// The error that a needed page is not in memory. The caller must load the page from disk through this value, and then
+/// retry the operation.
 #[derive(Clone)]
 pub struct PageMiss(Rc<dyn PooledPage>);
 
@@ -352,8 +358,10 @@ impl PageMiss {
         }
     }
 
-    /// Starts or joins the read of the page, like [`PageMiss::fetch`], for a caller that keeps no state between polls. If
-    /// the read fails, the error is stored with the page and returned to the next caller that polls.
+    /// Starts to load the missing page from disk, unless that is already under way, and polls the load. Use it instead of
+    /// [`PageMiss::fetch`] if you cannot keep a future between polls.
+    ///
+    /// If the load fails, the next poll for this page returns the error.
     pub fn poll(self, waker: &Waker) -> Poll<Result<()>> {
         let failed = self
             .0
@@ -395,7 +403,7 @@ async fn read(page: &dyn PooledPage, extent: Extent, pending_free: &PendingFreeL
     }
 }
 
-/// One read of a page from the disk.
+/// The shared state of a disk read that loads one page: its result, and the tasks that wait for it.
 #[derive(Default)]
 pub struct PageRead {
     result: RefCell<Option<Result<()>>>,
@@ -436,11 +444,11 @@ impl fmt::Debug for Fetch {
     }
 }
 
-/// The progress of a pollable row read, kept while it waits for a page.
+/// The saved state of a row read, so that it can resume after a page has been loaded from disk.
 #[derive(Clone, Default, Debug)]
 pub struct PendingRead {
-    /// The location of the next row version to examine, or [`Location::NONE`] to start at the newest version. The location
-    /// stays valid as long as the snapshot's row versions are kept.
+    /// Where the read resumes in the row's chain of versions, once the missing page is loaded. [`Location::NONE`] means at
+    /// the newest version. The location stays valid as long as the row versions for the read's snapshot are kept.
     pub at: Location,
     fetch: Option<Fetch>,
 }
@@ -458,7 +466,8 @@ impl PendingRead {
         polled
     }
 
-    /// Starts to read a page and waits for it.
+    /// Starts to load the page that caused `miss` from disk. Returns `Poll::Pending` if the page has not arrived yet, and
+    /// wakes `waker` when it has.
     pub fn poll_fetch(&mut self, miss: PageMiss, waker: &Waker) -> Poll<Result<()>> {
         self.fetch = Some(miss.fetch());
         self.poll(waker)
@@ -477,7 +486,8 @@ impl BufferPool {
         BufferPool::new(limit, faults, budget, Box::new(spawn))
     }
 
-    /// Creates a buffer pool for tests in which every read is a page miss, except for the last `readable` pages read.
+    /// Creates a test buffer pool that keeps only the `readable` most recently loaded pages. Reading any other page causes
+    /// a page miss.
     pub fn forgetful(readable: usize) -> Rc<BufferPool> {
         let mut buffer_pool = BufferPool::alone(usize::MAX, true);
         Rc::get_mut(&mut buffer_pool).unwrap().faults = Some(readable);

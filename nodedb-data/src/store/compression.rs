@@ -44,9 +44,10 @@ impl Default for Compressor {
 }
 
 impl Compressor {
-    /// Compresses the content of an extent and pads it to whole disk blocks. Returns `None` if compression would not save a
-    /// block. `is_segment` is true if the content is a row log segment. The caller should [recycle](Compressor::recycle)
-    /// the returned buffer.
+    /// Compresses `content` for a shard's file and pads it to whole blocks. Returns `None` if that would not save a block.
+    /// The caller should [recycle](Compressor::recycle) the returned buffer.
+    ///
+    /// Set `is_segment` if `content` is a segment of the row store. Its rows are then delta-encoded first.
     pub async fn compress(
         &mut self,
         content: &[u8],

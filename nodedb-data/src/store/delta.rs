@@ -50,8 +50,8 @@ fn lengths(words: &[u64; WORDS]) -> (usize, usize) {
     (len, len.next_multiple_of(8) - len)
 }
 
-/// Delta-encodes the row versions of a segment and appends them to `out`. Returns false if the bytes are not valid row
-/// versions.
+/// Compresses a segment of the row store by keeping only how each row version differs from the one stored before it.
+/// Appends the result to `out`. Returns false if `segment` does not consist of valid row versions.
 pub fn delta_encode(mut segment: &[u8], out: &mut Vec<u8>) -> bool {
     let mut before = PreviousVersion::nothing();
     while !segment.is_empty() {
@@ -116,7 +116,8 @@ fn put_body(body: &[u8], before: &mut PreviousVersion, out: &mut Vec<u8>) {
     before.start = *start;
 }
 
-/// Decodes the output of [`delta_encode`] into `segment`. Returns false if the deltas are invalid.
+/// Restores a segment of the row store from `deltas`, the compressed form that [`delta_encode`] has produced. `segment`
+/// receives the bytes and must have the original length. Returns false if `deltas` is invalid.
 pub fn delta_decode(mut deltas: &[u8], mut segment: &mut [u8]) -> bool {
     let mut before = PreviousVersion::nothing();
     while !segment.is_empty() {

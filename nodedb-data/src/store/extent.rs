@@ -21,7 +21,8 @@ use super::file::OpenFile;
 pub const BLOCK_BYTES: usize = 8192;
 /// The maximum size of an extent in bytes. It is large enough for the largest row together with its key and header.
 pub const EXTENT_BYTES_MAX: usize = 1 << 20;
-/// The first block of a shard's file that extents may use. The blocks before it are the two checkpoint root blocks.
+/// The number of the first block of a shard's file that can be allocated for data. Blocks 0 and 1 are reserved for the
+/// checkpoint roots, from which recovery finds the checkpoint.
 pub const FIRST_BLOCK: u32 = 2;
 /// Free runs that are looked at for a fit before the file is made longer.
 const RUNS_TRIED: usize = 64;
@@ -47,8 +48,8 @@ pub struct Extent {
 }
 
 impl Extent {
-    /// The size of an encoded extent in bytes: 4 for the first block, 4 for the fields `bytes` and `compressed` together,
-    /// and 4 for the CRC-32C.
+    /// The size in bytes of an encoded `Extent`, which is only the reference to a run of file blocks. It has 4 bytes for
+    /// the first block's number, 4 for the fields `bytes` and `compressed` together, and 4 for the CRC-32C.
     pub const ENCODED: usize = 12;
 
     pub fn blocks(self) -> u32 {
@@ -58,7 +59,8 @@ impl Extent {
         }
     }
 
-    /// The number of stored bytes, which the checksum covers. For a compressed extent it is the full size of its blocks.
+    /// The number of bytes on disk that this extent's checksum covers. Without compression it is the size of the content.
+    /// With compression it is the size of all the extent's blocks, including padding.
     pub fn stored_bytes(self) -> usize {
         match self.compressed {
             0 => self.bytes as usize,
@@ -78,7 +80,7 @@ impl Extent {
         out.extend_from_slice(&self.crc.to_le_bytes());
     }
 
-    /// Decodes an extent. Returns `None` for invalid bytes.
+    /// Decodes the reference to a run of file blocks: its position, size and checksum. Returns `None` for invalid bytes.
     pub fn decode(bytes: &[u8]) -> Option<Extent> {
         let (block, rest) = bytes.split_first_chunk()?;
         let (size, rest) = rest.split_first_chunk()?;
@@ -123,7 +125,7 @@ impl PendingFreeList {
         }
     }
 
-    /// The open file that the extents belong to. It is `None` in tests that need no file.
+    /// The shard's file, whose unused blocks this list collects. It is `None` in tests that need no file.
     pub fn file(&self) -> Option<&OpenFile> {
         self.file.as_ref()
     }
@@ -141,7 +143,8 @@ impl PendingFreeList {
     }
 }
 
-/// Owns an extent. Dropping it puts the extent on the pending-free list.
+/// The owning handle for an extent (a run of blocks in a shard's file). Dropping it only queues the blocks to be freed,
+/// because the last checkpoint may still refer to them.
 pub struct OwnedExtent {
     extent: Extent,
     pending_free: Rc<PendingFreeList>,
@@ -170,7 +173,7 @@ impl Drop for OwnedExtent {
     }
 }
 
-/// The free blocks of a file.
+/// Tracks the free blocks of a shard's file, and allocates contiguous runs of them.
 #[derive(Debug)]
 pub struct BlockAllocator {
     /// Runs by their first block, with their lengths; no two of them touch.
@@ -232,9 +235,9 @@ impl BlockAllocator {
         self.put_back(extent.block, extent.blocks());
     }
 
-    /// Takes the next run of free blocks at or after `from` out of the allocator, and returns its first block and its
-    /// length. The free space after the last extent counts as a final run. That run ends at the highest block that has been
-    /// used since startup.
+    /// Allocates the next run of free blocks at or after `from`. Returns its first block and its length.
+    ///
+    /// Free space at the end of the file also counts as a run, up to the highest block used since startup.
     pub fn take_run(&mut self, from: u32) -> Option<(u32, u32)> {
         if let Some((&first, &len)) = self.free.range(from..).next() {
             self.free.remove(&first);
@@ -282,7 +285,7 @@ impl BlockAllocator {
         self.end
     }
 
-    /// The number of free blocks before the end of the last extent in use.
+    /// The number of free blocks in the shard's file, not counting those after the last block in use.
     pub fn free(&self) -> u64 {
         self.free.values().map(|&len| u64::from(len)).sum()
     }

@@ -36,15 +36,16 @@ const FREED_BYTES_MIN: u64 = 256 << 10;
 /// Shortest free run that is worth returning to the file system, in blocks. Tests return every run.
 const LONG_RUN: u32 = if cfg!(test) { 1 } else { 32 };
 
-/// Charges the work units for copying and checksumming `bytes` bytes. Waits for the next turn if the budget is used up.
+/// Charges `budget` for the CPU work of copying and checksumming `bytes` bytes. Waits for the core's next turn if the
+/// budget is used up.
 pub async fn spend_bytes(budget: &Budget, bytes: usize) {
     if !budget.spend((bytes / BYTES_PER_UNIT) as u32 + 1) {
         budget.turn().await;
     }
 }
 
-/// Charges the work units for reading an extent, including its decompression. Waits for the next turn if the budget is used
-/// up.
+/// Charges `budget` for the CPU work of reading and decompressing `extent`, a run of blocks in a shard's file. Waits
+/// for the core's next turn if the budget is used up.
 pub async fn spend_extent(budget: &Budget, extent: Extent) {
     if extent.compressed > 0 && !budget.spend(decompress_units(extent.bytes as usize)) {
         budget.turn().await;
@@ -231,8 +232,8 @@ impl StoreFile {
         file.read_roots().await
     }
 
-    /// Writes a checkpoint's root block and syncs it. `sequence` selects which of the file's two root blocks is
-    /// overwritten.
+    /// Writes the root block of checkpoint number `sequence`, from which recovery finds the checkpoint, and syncs it. The
+    /// file has two root blocks. Checkpoints alternate between them, so the previous root survives a failed write.
     pub async fn write_root(&self, sequence: u64, root: &[u8]) -> Result<(), IoError> {
         assert!(!self.is_unsynced.get(), "a root names what is durable");
         assert!(root.len() <= BLOCK_BYTES, "a root fits one block");
@@ -258,7 +259,8 @@ impl StoreFile {
         Ok(())
     }
 
-    /// Marks the extents of the loaded checkpoint as in use. Fails if two of them overlap.
+    /// Marks the file blocks that the loaded checkpoint occupies as in use, so that they are not allocated again. Fails if
+    /// two of the `extents` overlap.
     pub fn occupy(&self, extents: Vec<Extent>) -> Result<()> {
         let map = BlockAllocator::around(extents);
         *self.blocks.borrow_mut() =
@@ -266,7 +268,8 @@ impl StoreFile {
         Ok(())
     }
 
-    /// Takes ownership of an extent that the loaded checkpoint refers to.
+    /// Wraps an extent (a run of blocks in the shard's file) of the loaded checkpoint in an owning handle. Dropping the
+    /// handle queues the blocks to be freed.
     pub fn own(&self, extent: Extent) -> OwnedExtent {
         OwnedExtent::new(extent, &self.pending_free)
     }
@@ -277,8 +280,10 @@ impl StoreFile {
         self.pending_free.take()
     }
 
-    /// Takes the unused extents that no checkpoint refers to, so that the caller may free them at once. Such extents come
-    /// from writing dirty pages between two checkpoints. Call it at the start of each such write.
+    /// Removes and returns the unused extents (runs of file blocks) that no checkpoint refers to, so the caller may free
+    /// them at once. They arise when a dirty page is written between two checkpoints and then becomes outdated.
+    ///
+    /// Call this each time before writing dirty pages outside a checkpoint.
     pub fn take_unnamed(&self) -> Vec<Extent> {
         let mut unnamed = self.unnamed.borrow_mut();
         let unnamed = unnamed.get_or_insert_default();
@@ -291,7 +296,8 @@ impl StoreFile {
         taken
     }
 
-    /// Returns extents to the pending-free list, because the checkpoint that took them did not complete.
+    /// Queues unused runs of file blocks again, so that a later checkpoint frees them. Call it if the checkpoint that was
+    /// going to free them did not complete.
     pub fn put_back(&self, extents: Vec<Extent>) {
         self.pending_free.put_back(extents);
     }
@@ -307,8 +313,9 @@ impl StoreFile {
         unused.for_each(|&p| blocks.release(p));
     }
 
-    /// Returns long runs of free blocks to the file system, if the free space has grown considerably since the last time.
-    /// `is_at_rest` is true if no writes will reuse the space soon. Smaller amounts are then returned too.
+    /// Returns unused space in the shard's file to the file system, if enough has become free since this was last done.
+    /// Normally only long runs of free blocks are returned. `is_at_rest` means that no writes will reuse the space soon, so
+    /// short runs may be returned too.
     pub async fn give_back(&self, budget: &Budget, is_at_rest: bool) {
         let (end, free) = self.bytes();
         let free_before = self.given_back.get().min(free);
@@ -483,7 +490,8 @@ impl<'a> ExtentWriter<'a> {
         Ok(stored)
     }
 
-    /// Writes any number of bytes as extents.
+    /// Writes `bytes` to the shard's file, split into as many extents (runs of blocks) as their length requires. Returns
+    /// the extents in order.
     pub async fn put_all(&mut self, bytes: &[u8]) -> Result<Vec<OwnedExtent>> {
         let mut all = Vec::new();
         for part in bytes.chunks(WINDOW_BYTES) {
@@ -515,8 +523,8 @@ impl<'a> ExtentWriter<'a> {
         Ok(())
     }
 
-    /// Writes the dirty pages of `page_table` to the file. For each page group it also writes the table that locates the
-    /// group's pages. Returns each group's number and the extent that stores that table.
+    /// Writes the dirty pages of `page_table` to the shard's file. The pages are divided into numbered groups, and a list
+    /// of the pages' locations is stored for each group. Returns each group's number with the location of its list.
     pub async fn put_pages<L: Pageable>(
         &mut self,
         page_table: &PageTable<L>,
@@ -608,25 +616,30 @@ impl<'a> ExtentReader<'a> {
         }
     }
 
-    /// Finishes reading, and marks every extent that was read or skipped as in use.
+    /// Ends the loading of a checkpoint. Marks all file blocks that this reader has read or skipped as in use, so that they
+    /// are not allocated again.
     pub fn finish(mut self) -> Result<()> {
         self.file.occupy(std::mem::take(&mut self.seen))
     }
 
-    /// Notes that an extent is in use without reading it.
+    /// Records that the checkpoint being loaded occupies the file blocks `extent`, without reading them. This keeps them
+    /// from being allocated again.
     pub fn skip(&mut self, extent: Extent) {
         self.seen.push(extent);
     }
 
-    /// The number of extents that were read or skipped, for [`ExtentReader::keep`].
+    /// The number of extents (runs of file blocks) that this reader has read or skipped so far. Save it before loading a
+    /// table or index. If the load fails, [`ExtentReader::keep`] uses it to find the extents that the load has read.
     pub fn count(&self) -> usize {
         self.seen.len()
     }
 
-    /// Protects the extents of a table or index that failed to load, so that they are not overwritten.
+    /// Keeps the disk space of a table or index from being reused after it has failed to load. It protects these extents
+    /// (runs of blocks in the shard's file):
     ///
-    /// It protects the extents in `kept`, the page groups in `groups`, and every page of these groups that can be located.
-    /// It also protects all extents that were read after [`ExtentReader::count`] returned `count`.
+    /// * All that the failed load has read. `count` is the value of [`ExtentReader::count`] before that load.
+    /// * The extents in `groups`, each of which holds a list of pages. The listed pages too, unless the list is corrupt.
+    /// * The extents in `kept`.
     pub async fn keep(
         &mut self,
         count: usize,
@@ -651,9 +664,10 @@ impl<'a> ExtentReader<'a> {
         Ok(())
     }
 
-    /// Loads evictable pages that several tables share, like [`ExtentReader::get_pages`]. The load does not fail on a
-    /// damaged page, but returns the extents of all damaged pages. Such a page is read again when it is needed, so only the
-    /// queries that need it fail.
+    /// Loads pages like [`ExtentReader::get_pages`], but returns the extents of damaged pages instead of failing.
+    ///
+    /// Use it for evictable pages that several tables share. A damaged page is read again on demand, so it fails only the
+    /// queries that need it.
     pub async fn get_shared_pages<L: Pageable>(
         &mut self,
         tables: &[(u32, Extent)],
@@ -713,9 +727,11 @@ impl<'a> ExtentReader<'a> {
         Ok(all)
     }
 
-    /// Loads page groups from a checkpoint into `page_table`. `tables` has each group's number and the extent that lists
-    /// its pages. Pages that are never evicted are all loaded. Evictable pages are loaded only while the buffer pool has
-    /// room.
+    /// Restores the pages of `page_table` from a checkpoint. A checkpoint lists pages in numbered groups. Each pair in
+    /// `tables` is a group's number and the file location of its list.
+    ///
+    /// Evictable pages are read only while the buffer pool has room, and the rest stay on disk until they are needed. Pages
+    /// that cannot be evicted are all read.
     pub async fn get_pages<L: Pageable>(
         &mut self,
         tables: &[(u32, Extent)],

@@ -8,11 +8,12 @@ use std::collections::BTreeSet;
 
 use super::page_table::GROUP;
 
-/// The used bytes and the live bytes of one row log segment.
+/// How full one segment of the row store is. `used` counts the bytes of all row versions written to it, and `live` the
+/// bytes of those that are still needed.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub struct Fill {
     pub used: u32,
-    /// The bytes of row versions that have not been released.
+    /// The bytes in this segment that hold row versions that are still needed, as current versions or for old snapshots.
     pub live: u32,
 }
 
@@ -28,8 +29,8 @@ struct Group {
     used: usize,
 }
 
-/// Tracks the live bytes of each segment of a row log. It allocates memory by groups of segments, and only for groups that
-/// are in use.
+/// Tracks how full each segment of a shard's row store is: how many of its bytes belong to row versions that are still
+/// needed. This shows which segments are worth compacting.
 #[derive(Default)]
 pub struct Fills {
     groups: Vec<Option<Group>>,
@@ -48,7 +49,8 @@ impl Fills {
         group.map_or(Fill::default(), |group| group.fills[at])
     }
 
-    /// Adds `more` to the used bytes and live bytes of a row log segment.
+    /// Accounts for row versions that were added to a segment of the row store. `more` has their total size (`used`), and
+    /// the size of those that are still needed (`live`).
     pub fn add(&mut self, segment: u32, more: Fill) {
         let (group, at) = split(segment);
         if self.groups.len() <= group {
@@ -65,7 +67,8 @@ impl Fills {
         self.live_bytes += more.live as usize;
     }
 
-    /// Subtracts `bytes` from a segment's live bytes, and returns the live bytes that remain.
+    /// Records that `bytes` bytes of row versions in a segment of the row store are no longer needed. Returns the number of
+    /// bytes that are still needed in that segment.
     pub fn release(&mut self, segment: u32, bytes: u32) -> u32 {
         let (group, at) = split(segment);
         let group = self.groups[group].as_mut().expect("it holds live bytes");
@@ -87,7 +90,7 @@ impl Fills {
         }
     }
 
-    /// Removes a segment in which nothing is live.
+    /// Stops tracking how full a segment of the row log (the shard's row store) is. Panics if it still has live bytes.
     pub fn remove(&mut self, segment: u32) {
         self.sparse.remove(&segment);
         let (group, at) = split(segment);
@@ -110,7 +113,7 @@ impl Fills {
         Some(found)
     }
 
-    /// Bytes that are live in all segments.
+    /// The total size in bytes of the row versions that are still needed, over all segments of the shard's row store.
     pub fn live_bytes(&self) -> usize {
         self.live_bytes
     }

@@ -18,20 +18,24 @@ use nodedb_types::{CommitTs, Surrogate};
 use super::row_log::Location;
 use crate::chunks::Chunks;
 
-/// The MVCC history entry for one applied write of a row. It records the row version that the write replaced, and the
-/// tombstone if the write was a delete. Both are released once no older snapshot exists.
+/// An entry in the MVCC history, which records what to clean up after one row write.
+///
+/// It points to the replaced row version and, for a delete, to the tombstone. Both are released when no snapshot is
+/// older than the write.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Entry {
-    /// The maximum commit timestamp among this history entry and all earlier entries.
+    /// The highest commit timestamp of this row change and all earlier ones in the MVCC history. It never decreases from
+    /// entry to entry, even if commits are applied out of timestamp order.
     pub running_max: CommitTs,
     pub surrogate: Surrogate,
     /// The location of the superseded row version, or [`Location::NONE`] if there was none.
     pub older: Location,
-    /// The tombstone, if the applied version deleted the row.
+    /// The marker of the row's deletion, if this history entry records a delete. It is `None` for an insert or update.
     pub tombstone: Option<Box<Tombstone>>,
 }
 
-/// The record of a deleted row: its key and the location of the deleting version.
+/// Lets older snapshots find a deleted row. It has the row's key, and the location of the version that marks the
+/// delete.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Tombstone {
     pub key: Arc<[u8]>,
@@ -58,7 +62,8 @@ pub struct History {
 }
 
 impl History {
-    /// Starts an empty history at the timestamp of a loaded checkpoint. Snapshots below `floor` cannot be read.
+    /// Starts an empty MVCC history after a checkpoint was loaded. `floor` is the checkpoint's timestamp. Snapshots older
+    /// than that cannot be read.
     pub fn begin_at(&mut self, floor: CommitTs) {
         assert_eq!(
             self.entries.len(),
@@ -68,8 +73,10 @@ impl History {
         self.floor = floor;
     }
 
-    /// Adds the history entry for an applied row version. If the version is a delete, the deleted row can be looked up by
-    /// its key until the entry is removed.
+    /// Records a committed change of a row, for the snapshots that are older than `commit_ts`. `older` is the location of
+    /// the version that the change replaced.
+    ///
+    /// `tombstone` is given for a delete. It lets those snapshots still find the deleted row by its key.
     pub fn push(
         &mut self,
         commit_ts: CommitTs,
@@ -107,7 +114,7 @@ impl History {
         }
     }
 
-    /// The oldest snapshot timestamp that can still be read.
+    /// The timestamp of the oldest snapshot that can still read this table. Row versions for older snapshots may be gone.
     pub fn floor(&self) -> CommitTs {
         self.floor
     }
@@ -123,19 +130,22 @@ impl History {
         self.bytes + self.entries.len() * size_of::<Entry>()
     }
 
-    /// Returns the `running_max` timestamp of the oldest entry in the MVCC history. If that entry is released while still
-    /// in use, snapshots older than this timestamp can no longer be read.
+    /// Returns the timestamp of the oldest row change that is still remembered for MVCC, or `None` if there is none. That
+    /// change can be forgotten once no snapshot is older than this timestamp.
     pub fn oldest(&self) -> Option<CommitTs> {
         self.entries.front().map(|e| e.running_max)
     }
 
-    /// Returns the maximum commit timestamp among the `count` oldest entries of the MVCC history.
+    /// Returns the oldest snapshot that would stay readable if the first `count` entries of the MVCC history were freed.
+    /// This is the highest commit timestamp among them. Returns `None` if there are no such entries.
     pub fn end_of(&self, count: usize) -> Option<CommitTs> {
         let last = self.entries.len().min(count).checked_sub(1)?;
         Some(self.entries[last].running_max)
     }
 
-    /// Removes and returns the oldest entry, unless a snapshot at or above `oldest` needs its versions.
+    /// Removes and returns the first entry of the MVCC history, so that the caller can free the old row version it refers
+    /// to. `oldest` is the oldest snapshot that must stay readable. Returns `None` if that snapshot may still need the
+    /// entry, or if the history is empty.
     pub fn pop_below(&mut self, oldest: CommitTs) -> Option<Entry> {
         if self.entries.front()?.running_max > oldest {
             return None;

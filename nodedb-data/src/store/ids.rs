@@ -32,9 +32,10 @@ use crate::row_set::BlockSet;
 /// The layout that divides each collection's row ids among the shards. It is fixed for the life of a data directory.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct IdSpace {
-    /// The number of ids in one id range. It is a power of two.
+    /// The number of consecutive row ids in one range. Each range belongs to one shard. The number is a power of two.
     pub ids_per_range: u32,
-    /// The number of id ranges of a collection. It is a power of two, and each shard has at least one range.
+    /// The number of ranges into which a table's row ids are divided. It is a power of two. Each shard owns at least one
+    /// range.
     pub id_ranges: u32,
 }
 
@@ -48,7 +49,8 @@ impl Default for IdSpace {
 }
 
 impl IdSpace {
-    /// Whether the id space is well-formed and divides evenly among `shards` shards.
+    /// Whether this division of row ids into ranges works for `shards` shards. The size and the number of the ranges must
+    /// be powers of two, all ids must fit in 32 bits, and every shard must get the same number of ranges.
     pub fn is_valid(&self, shards: u16) -> bool {
         self.ids_per_range.is_power_of_two()
             && self.id_ranges.is_power_of_two()
@@ -78,7 +80,7 @@ impl ShardIds {
         }
     }
 
-    /// The number of row ids in one id range. These ids have consecutive ordinals (the shard's own row numbers).
+    /// The number of row ids in one id range. Row ids are assigned to shards in whole ranges.
     pub fn ids_per_range(&self) -> u64 {
         u64::from(self.space.ids_per_range)
     }
@@ -97,7 +99,8 @@ impl ShardIds {
         u64::from(self.space.id_ranges >> shard_bits) << id_range_bits
     }
 
-    /// The number of rows that the shard can hold. It excludes id 0, which is never used.
+    /// The maximum number of rows that one table can have on this shard. It is the number of row ids that the shard owns,
+    /// not counting id 0, which is never used.
     pub fn capacity(&self) -> u64 {
         self.ordinals() - u64::from(self.shard.0 == 0)
     }
@@ -112,8 +115,8 @@ impl ShardIds {
         id.and_then(Surrogate::new)
     }
 
-    /// Converts a row id to its ordinal (the shard's own row number). Returns `None` if the id belongs to another shard or
-    /// to no id range.
+    /// Converts a row id to its *ordinal*: its index, from 0, among the ids that belong to this shard. Returns `None` if
+    /// the id does not belong to this shard.
     pub fn ordinal(&self, surrogate: Surrogate) -> Option<u64> {
         let (id, (id_range_bits, shard_bits)) = (surrogate.get(), self.bits());
         let id_range = id >> id_range_bits;
@@ -123,8 +126,8 @@ impl ShardIds {
         is_own.then(|| before + u64::from(id & (self.space.ids_per_range - 1)))
     }
 
-    /// Whether each chunk of the row location table covers consecutive row ids. This is true if the size of an id range is
-    /// a multiple of the chunk size, [`CHUNK_IDS`].
+    /// Whether every chunk (page) of the map from row ids to row locations covers consecutive ids. A shard owns its ids in
+    /// separate ranges, so this holds if the size of a range is a multiple of the chunk size, [`CHUNK_IDS`].
     pub fn has_whole_chunks(&self) -> bool {
         self.space.ids_per_range.is_multiple_of(CHUNK_IDS)
     }
@@ -176,7 +179,7 @@ impl IdRun {
         self.first.block()
     }
 
-    /// The low 16 bits of the run's ids, which are their positions within their block.
+    /// The low 16 bits of this run's row ids, from the first id to the last. All its ids have the same high 16 bits.
     pub fn lows(self) -> RangeInclusive<u16> {
         let low = self.first.get() as u16;
         low..=low + self.more
@@ -186,7 +189,8 @@ impl IdRun {
         BlockSet::range(*self.lows().start(), *self.lows().end())
     }
 
-    /// Returns the part of the run at the positions `ids`, or `None` if that part is empty.
+    /// Returns a slice of this run of consecutive row ids, or `None` if the slice is empty. `ids` holds indexes into the
+    /// run: `0..2` selects its first two ids.
     pub fn part(self, ids: Range<usize>) -> Option<IdRun> {
         let more = ids.end.min(self.len()).checked_sub(ids.start + 1)?;
         let first = Surrogate::new(self.first.get() + ids.start as u32)?;
@@ -204,8 +208,8 @@ impl IdRun {
     }
 }
 
-/// Allocates the row ids of one collection on one shard. It moves a cursor through the ordinals, which number the shard's
-/// own ids from 0.
+/// Allocates the row ids of one table on one shard. To find free ids, it moves a cursor through the ids that belong to
+/// the shard. The cursor is an *ordinal*: 0 stands for the shard's first id, 1 for its second, and so on.
 #[derive(Clone, Copy, Debug)]
 pub struct IdAllocator {
     pub share: ShardIds,
@@ -224,20 +228,22 @@ impl IdAllocator {
         }
     }
 
-    /// Restores the row id allocator from a checkpoint. `next` is the saved cursor, and everything from `end` on is free.
-    /// Both are ordinals (the shard's own row numbers). Returns false if either is out of range for the shard.
+    /// Restores the row id allocator from a checkpoint. The search for free ids resumes at `next`, and no id from `end` on
+    /// is in use. Both are indexes into the ids that belong to this shard. Returns false if either is out of range.
     pub fn restore(&mut self, next: u64, end: u64) -> bool {
         self.next = next;
         self.grow_to(next.max(end));
         next.max(end) <= self.share.ordinals()
     }
 
-    /// The position of the cursor, to be saved for [`IdAllocator::restore`].
+    /// Where the search for a free row id continues, as an index into the ids that belong to this shard. A checkpoint saves
+    /// it for [`IdAllocator::restore`].
     pub fn next(&self) -> u64 {
         self.next
     }
 
-    /// Moves the allocator's cursor past a row id that a WAL record has assigned to a new row.
+    /// Tells the allocator that a WAL record has given the id `surrogate` to a new row. The search for free row ids then
+    /// continues after that id.
     pub fn observe(&mut self, surrogate: Surrogate) {
         if let Some(ordinal) = self.share.ordinal(surrogate) {
             debug_assert_eq!(
@@ -255,9 +261,11 @@ impl IdAllocator {
         self.end = self.end.max(whole.min(self.share.ordinals()));
     }
 
-    /// Returns the next range in which to search for a free row id, as ordinals (the shard's own row numbers). The range
-    /// lies within one chunk of the row location table. `used` is the number of ids in use, and must be below the shard's
-    /// capacity.
+    /// Returns the next candidates to search for a free row id, as indexes into the ids that belong to this shard. They all
+    /// lie in one page of the map from row ids to row locations.
+    ///
+    /// `used` is the number of ids in use, and must be below the shard's capacity. When the search reaches the end of the
+    /// ids used so far, it goes on to new ids if at least half are in use. Otherwise it starts again from 0.
     pub fn candidates(&mut self, used: u64) -> Range<u64> {
         assert!(used < self.share.capacity(), "the caller refuses the row");
         if self.next >= self.end {
@@ -272,15 +280,17 @@ impl IdAllocator {
         self.next..self.end.min((self.next / chunk + 1) * chunk)
     }
 
-    /// Returns the range that directly follows the last allocated row id, as ordinals (the shard's own row numbers). It
-    /// ends at the end of the current id range or of the current chunk of the row location table, whichever comes first.
+    /// Returns the candidates for extending the last allocated row id into a run of consecutive ids. They are given as
+    /// indexes into the ids that belong to this shard. The caller must still check that they are free.
+    ///
+    /// The result stays within one id range, and within one page of the map from row ids to row locations.
     pub fn following(&self) -> Range<u64> {
         let together = u64::from(CHUNK_IDS).min(self.share.ids_per_range());
         self.next..self.end.min(self.next.next_multiple_of(together))
     }
 
-    /// Moves the row id allocator's cursor to `ordinal` (the shard's own row number). All lower ordinals are now in use or
-    /// were skipped.
+    /// Makes the search for free row ids continue at `ordinal`, an index into the ids that belong to this shard. Call it
+    /// after taking or skipping the ids before that index.
     pub fn advance(&mut self, ordinal: u64) {
         debug_assert!(
             ordinal <= self.end,

@@ -148,8 +148,8 @@ impl KeyIndex {
         }
     }
 
-    /// Inserts the first of `entries`, and possibly some following entries that belong directly after it in the same leaf.
-    /// Returns the number of entries inserted. The keys must not be in the index yet.
+    /// Inserts one or more of the leading key-value pairs of `entries`, and returns how many. The keys must not be in the
+    /// index yet. It inserts more than one pair only if the keys ascend and go next to each other in one B+tree leaf.
     pub fn insert_some(
         &mut self,
         store: &mut PageStore,
@@ -206,8 +206,8 @@ impl KeyIndex {
         }
     }
 
-    /// Removes the first of `entries`, and any following entries that come directly after it in the same leaf. Returns the
-    /// number of entries removed. The entries must be in the index.
+    /// Removes one or more of the leading key-value pairs of `entries` from the index, and returns how many. They must all
+    /// be in the index. It removes more than one pair only if they are next to each other in one B+tree leaf.
     pub fn remove_some<K: AsRef<[u8]>>(
         &mut self,
         store: &mut PageStore,

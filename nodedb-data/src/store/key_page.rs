@@ -14,19 +14,23 @@ use super::buffer_pool::{BufferPool, PageKind, PageMiss};
 use super::extent::BLOCK_BYTES;
 use super::page_table::{PageTable, Pageable};
 
-/// The maximum size of a page, in bytes. It holds several keys of the maximum length.
+/// The maximum size in bytes of a page of the key index (the B+tree from row keys to row ids). Such a page holds
+/// several keys of the maximum length.
 pub const PAGE_BYTES: usize = 8192;
-/// The minimum size of a page, in bytes. It is small because most tables have few or no rows on a shard.
+/// The minimum size in bytes of a page of the key index (the B+tree from row keys to row ids). It is small because most
+/// tables have few or no rows on a shard.
 pub const PAGE_BYTES_MIN: usize = 64;
 
 const _: () = assert!(PAGE_BYTES == BLOCK_BYTES);
 const _: () = assert!(PAGE_BYTES.is_power_of_two() && PAGE_BYTES_MIN.is_power_of_two());
 
-/// The id of a page within its store. It is reused after the page is freed.
+/// The number of a page within one key index (the B+tree from row keys to row ids). It is reused after the page is
+/// freed.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct PageId(pub u32);
 
-/// The bytes of one page. The length is a power of two. The first four bytes are reserved and zero.
+/// The bytes of one page of the key index (the B+tree from row keys to row ids). The length is a power of two. The
+/// first four bytes are reserved and zero.
 pub type Page = [u8];
 
 fn is_page_size(bytes: usize) -> bool {
@@ -47,7 +51,8 @@ impl Pageable for Box<Page> {
     }
 }
 
-/// The pages of a key index at the moment of a snapshot.
+/// A copy-on-write snapshot of the pages of a key index (the B+tree from row keys to row ids). A checkpoint writes it
+/// to disk while the index continues to change.
 #[derive(Clone)]
 pub struct KeyPagesSnapshot(pub(crate) PageTable<Box<Page>>);
 
@@ -80,7 +85,8 @@ impl PageStore {
         }
     }
 
-    /// Takes a copy-on-write snapshot of the pages. Later changes of the store do not affect it.
+    /// Takes a copy-on-write snapshot of the key index's pages, for a checkpoint. Later changes to the index do not affect
+    /// it.
     pub fn snapshot(&self) -> KeyPagesSnapshot {
         KeyPagesSnapshot(self.pages.clone())
     }
@@ -105,7 +111,8 @@ impl PageStore {
         self.free.push(id);
     }
 
-    /// Frees up to `max` pages other than `kept`. Returns false if there were none to free.
+    /// Frees up to `max` pages of a dropped table's key index. Returns false if there were none to free. It spares `kept`,
+    /// the root page, because a checkpoint may still refer to it.
     pub fn release_some(&mut self, kept: PageId, max: usize) -> bool {
         let others = self.pages.numbers().filter(|id| *id != kept.0);
         let gone: Vec<u32> = others.take(max).collect();
@@ -124,14 +131,16 @@ impl PageStore {
         Ok(Ref::map(self.pages.read(id.0)?, |page| &**page))
     }
 
-    /// Replaces the content of the page `id`. The page must have been read earlier in the same turn.
+    /// Replaces the content of the key index page `id`. The caller must have read the page earlier in the same turn, which
+    /// ensures that it is in memory.
     pub fn replace(&mut self, id: PageId, page: Box<Page>) {
         assert!(is_page_size(page.len()), "a reader accepts the page's size");
         *self.pages.change(id.0) = page;
         self.pages.recharge(id.0);
     }
 
-    /// Borrows a page mutably. The page must have been read or allocated in this turn.
+    /// Borrows a page of the key index mutably. The caller must have read or allocated the page earlier in the same turn,
+    /// which ensures that it is in memory.
     pub fn change(&mut self, id: PageId) -> RefMut<'_, Page> {
         RefMut::map(self.pages.change(id.0), |page| &mut **page)
     }

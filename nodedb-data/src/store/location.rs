@@ -24,8 +24,8 @@ const CHUNK: usize = CHUNK_IDS as usize;
 /// Locations that a chunk has memory for at first.
 const CHUNK_MIN: usize = 8;
 
-/// One chunk of the row location table. It covers [`CHUNK_IDS`] consecutive ordinals (the shard's own row numbers), but
-/// allocates memory only up to the last one that has a location.
+/// One page of the map from row ids to the storage locations of their rows. It has slots for [`CHUNK_IDS`] successive
+/// row ids of the shard, but allocates memory only up to the last occupied slot.
 #[derive(Clone, Default)]
 pub struct Chunk {
     locations: Vec<Location>,
@@ -94,7 +94,8 @@ pub struct LocationTable {
     used: u64,
 }
 
-/// Looks up row locations, and caches the chunk of the last lookup.
+/// Looks up where rows are stored, by row id. It remembers the page of the location table that it used last, so a
+/// series of lookups of nearby ids is fast.
 pub struct Finder<'a> {
     table: &'a LocationTable,
     /// The ids whose locations stand in the chunk, in order and from its first slot on.
@@ -130,7 +131,8 @@ impl LocationTable {
         LocationTable::from_snapshot(PageTable::new(buffer_pool, PageKind::Locations), share)
     }
 
-    /// Restores a location table from a snapshot of its chunks.
+    /// Restores the map from row ids to row locations from its saved pages, `chunks`. `share` says which row ids belong to
+    /// this shard.
     pub fn from_snapshot(chunks: PageTable<Chunk>, share: ShardIds) -> LocationTable {
         let used = chunks.iter_from(0).map(|(_, chunk)| chunk.used as u64);
         LocationTable {
@@ -140,7 +142,7 @@ impl LocationTable {
         }
     }
 
-    /// Takes a copy-on-write snapshot of the chunks. Later changes of the table do not affect it.
+    /// Takes a copy-on-write snapshot of this map from row ids to storage locations. Later changes do not affect it.
     pub fn snapshot(&self) -> PageTable<Chunk> {
         self.chunks.clone()
     }
@@ -175,8 +177,8 @@ impl LocationTable {
         self.set_all([(surrogate, location)]);
     }
 
-    /// Sets the locations of several rows. It is fastest if consecutive rows are in one chunk. Returns how many of the rows
-    /// already had a location.
+    /// Records where the newest version of each of `rows` is stored. Returns how many of the rows already had a location.
+    /// It is fastest if rows with nearby ids follow each other.
     pub fn set_all(&mut self, rows: impl IntoIterator<Item = (Surrogate, Location)>) -> usize {
         let share = self.share;
         let placed = |(surrogate, location)| {
@@ -222,8 +224,8 @@ impl LocationTable {
         }
     }
 
-    /// Counts the consecutive unused ordinals (the shard's own row numbers) at the start of `ordinals`. The range must lie
-    /// in one chunk of the location table.
+    /// Counts the consecutive free row ids at the start of `ordinals`, a range of indexes into the ids that belong to this
+    /// shard. The range must lie within one chunk (page) of this location table.
     pub fn free_from(&self, ordinals: Range<u64>) -> u64 {
         debug_assert!(are_in_one_chunk(&ordinals), "only one chunk is searched");
         let Some(chunk) = self.chunks.peek(split(ordinals.start).0) else {
@@ -233,8 +235,8 @@ impl LocationTable {
         free.count() as u64
     }
 
-    /// Returns the first unused ordinal (the shard's own row number) in `ordinals`. The range must lie in one chunk of the
-    /// location table.
+    /// Finds the first free row id in `ordinals`. The argument and the result are indexes into the ids that belong to this
+    /// shard. The range must lie within one chunk (page) of this location table.
     pub fn first_free(&self, ordinals: Range<u64>) -> Option<u64> {
         debug_assert!(are_in_one_chunk(&ordinals), "only one chunk is searched");
         let mut ordinals = ordinals;
@@ -267,7 +269,8 @@ impl LocationTable {
         used
     }
 
-    /// Returns the highest ordinal (the shard's own row number) in use plus one, or 0 if the table is empty.
+    /// Returns one past the highest row id in use, or 0 if none is in use. The result is an index into the ids that belong
+    /// to this shard, not a row id itself.
     pub fn end(&self) -> u64 {
         let Some(number) = self.chunks.numbers().last() else {
             return 0;
@@ -277,8 +280,8 @@ impl LocationTable {
         u64::from(number) * u64::from(CHUNK_IDS) + last.map_or(0, |slot| slot as u64 + 1)
     }
 
-    /// Removes and returns up to `max` row locations, starting at the lowest row id. A chunk of the location table is freed
-    /// once it is empty. Returns `None` if no chunk is left.
+    /// Removes and returns the locations of up to `max` rows, lowest row ids first. Call it repeatedly to free a dropped
+    /// table in small steps. Returns `None` when nothing is left.
     pub fn take_some(&mut self, max: usize) -> Option<Vec<Location>> {
         let number = self.chunks.numbers().next()?;
         let mut chunk = self.chunks.change(number);

@@ -60,7 +60,8 @@ pub fn enlarged(page: &Page) -> Option<Box<Page>> {
     Some(larger)
 }
 
-/// Initializes `page` as an empty page at the tree level `level`.
+/// Initializes `page` as a B+tree node without keys. `level` is 0 for a leaf. For an inner node, `first_child` is the
+/// page id of its leftmost child.
 pub fn init(page: &mut Page, level: u8, first_child: u32) {
     page.fill(0);
     page[4] = level;
@@ -140,7 +141,8 @@ pub fn search(page: &Page, wanted: &[u8]) -> Result<usize, usize> {
     Err(low)
 }
 
-/// Returns which child of an inner page to follow for a key: 0 for the first child, and n for the child of cell n - 1.
+/// Returns the index of the child to follow when searching an inner B+tree page for the key `wanted`. Index 0 is the
+/// leftmost child. Index `n` is the child that is stored with the key in slot `n - 1`.
 pub fn child_slot(page: &Page, wanted: &[u8]) -> usize {
     match search(page, wanted) {
         Ok(slot) => slot + 1,
@@ -218,7 +220,7 @@ fn copy_cells(from: &Page, to: &mut Page) {
     }
 }
 
-/// Moves the cells from `from` on into the empty page `right`.
+/// Splits a B+tree page: moves the entries at index `from` and above into the empty page `right`.
 pub fn split_off(page: &mut Page, from: usize, right: &mut Page) {
     assert_eq!(count(right), 0, "a split fills an empty page");
     let cells = count(page);

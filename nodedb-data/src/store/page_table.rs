@@ -19,16 +19,19 @@ use std::rc::Rc;
 use super::buffer_pool::{BufferPool, PageKind, PageMiss, PageRead, PooledPage};
 use super::extent::{Extent, OwnedExtent, PendingFreeList};
 
-/// The number of pages in a page group. It is chosen so that the on-disk list of a group's pages fits into one disk block.
+/// The number of consecutive page numbers that form a *page group*. A checkpoint stores one list of page locations per
+/// group, and this size lets the list fit into one disk block.
 pub const GROUP: usize = 512;
-/// The size in bytes of one page's entry in the on-disk table of its page group.
+/// The size in bytes of one entry in a checkpoint's list of pages. An entry has the page's location in the shard's
+/// file, and 4 bytes of metadata.
 pub const ENTRY_BYTES: usize = Extent::ENCODED + 4;
 
 const _: () = assert!(GROUP * ENTRY_BYTES <= super::extent::BLOCK_BYTES);
 
 /// The content of a page, which can be written to disk as bytes and read back.
 pub trait Pageable: Clone + 'static {
-    /// Whether pages of this type are segments of the row log, which hold row versions.
+    /// Whether pages of this type are segments of the row store. Their rows are then delta-encoded when a page is
+    /// compressed for the disk.
     const IS_SEGMENT: bool = false;
 
     /// Appends the page's on-disk form to `out`. It must have from 1 to [`super::extent::EXTENT_BYTES_MAX`] bytes.
@@ -41,7 +44,8 @@ pub trait Pageable: Clone + 'static {
     fn memory(&self) -> usize;
 }
 
-/// The extent that stores the list of a page group's pages, if that list has been written to disk.
+/// Where the list of page locations for one group of pages is stored in the shard's file. It holds `None` until that
+/// list has been written.
 #[derive(Default)]
 pub struct GroupExtent(RefCell<Option<OwnedExtent>>);
 
@@ -59,7 +63,8 @@ impl GroupExtent {
     }
 }
 
-/// A page with the extent that stores it. Its content may be evicted.
+/// The buffer pool's handle for one page. It holds the page's content unless that is evicted, and the page's location
+/// on disk unless the page is dirty.
 pub struct PageFrame<L> {
     /// `None` only if the page is stored.
     content: RefCell<Option<L>>,
@@ -269,7 +274,8 @@ impl<L> Drop for PageFrame<L> {
     }
 }
 
-/// A group of consecutively numbered pages. It also has the extent in which the list of these pages is stored on disk.
+/// A group of consecutively numbered pages in a page table. A checkpoint writes one list of page locations per group,
+/// and the group remembers where that list is on disk.
 pub struct Group<L> {
     entries: Vec<Option<PageEntry<L>>>,
     pub mark: GroupExtent,
@@ -290,8 +296,9 @@ impl<L> Clone for PageEntry<L> {
 }
 
 impl<L> Group<L> {
-    /// Iterates over the page numbers of the group, up to its last page. Each item is a page and its note (a number that
-    /// the owning structure stores with the page), or `None` if the page number is unused.
+    /// Iterates over the group's page slots, up to the last occupied one.
+    ///
+    /// Yields each page with its caller-defined metadata (its note), or `None` for an empty slot.
     pub fn entries(&self) -> impl Iterator<Item = Option<(&Rc<PageFrame<L>>, u32)>> {
         let last = self.entries.iter().rposition(Option::is_some);
         let used = &self.entries[..last.map_or(0, |l| l + 1)];
@@ -316,8 +323,8 @@ impl<L> Clone for PageTable<L> {
     }
 }
 
-/// One loaded entry of a page group: the page and its note (a number set by the owning structure). It is `None` for an
-/// unused page number.
+/// One page as it is restored from a checkpoint, or `None` for an unused page number. The `u32` is metadata that the
+/// page's owner has stored with it, such as a byte count.
 pub type LoadedEntry<L> = Option<(Rc<PageFrame<L>>, u32)>;
 
 fn split(number: u32) -> (usize, usize) {
@@ -342,7 +349,7 @@ impl<L> PageTable<L> {
         self.entry(number).is_some()
     }
 
-    /// Returns a page's note, which is a number that the owning structure stores with the page.
+    /// Returns a page's note: a caller-defined number, such as a byte count, that is stored with the page.
     pub fn note(&self, number: u32) -> Option<u32> {
         Some(self.entry(number)?.note)
     }
@@ -400,7 +407,7 @@ impl<L> PageTable<L> {
         &mut group.entries[at]
     }
 
-    /// Removes a page. Its group is removed too if it becomes empty.
+    /// Removes the page `number` from this page table.
     pub fn remove(&mut self, number: u32) {
         *self.entry_mut(number) = None;
         let (group, _) = split(number);
@@ -413,7 +420,7 @@ impl<L> PageTable<L> {
         }
     }
 
-    /// Sets the note of an existing page. The note is a number that the owning structure stores with the page.
+    /// Sets the note of an existing page. A note is a caller-defined number, such as a byte count.
     pub fn set_note(&mut self, number: u32, note: u32) {
         let entry = self.entry_mut(number).as_mut();
         entry.expect("a page in use exists").note = note;
@@ -427,12 +434,14 @@ impl<L: Pageable> PageTable<L> {
         entry.expect("a page in use exists").frame.read()
     }
 
-    /// Borrows a page if it exists and is in memory. Page misses that tests inject do not affect this call.
+    /// Borrows the page `number`, or returns `None` if it does not exist or is not in memory. It never causes a page miss,
+    /// not even in tests that simulate them.
     pub fn peek(&self, number: u32) -> Option<Ref<'_, L>> {
         self.entry(number)?.frame.peek()
     }
 
-    /// Iterates over the pages from number `from` on, in ascending order. Panics if pages of this kind can be evicted.
+    /// Iterates over the pages whose numbers are `from` or higher, in ascending order. It cannot read from disk, so it
+    /// panics if this page table holds a kind of page that the buffer pool may evict.
     pub fn iter_from(&self, from: u32) -> impl Iterator<Item = (u32, Ref<'_, L>)> {
         assert!(
             !self.kind.is_evictable(),
@@ -444,7 +453,7 @@ impl<L: Pageable> PageTable<L> {
         })
     }
 
-    /// Inserts a new page under `number`. `note` is a number that the owning structure stores with the page.
+    /// Inserts a new page under `number`. `note` is caller-defined metadata to store with the page.
     pub fn put(&mut self, number: u32, page: L, note: u32) {
         let frame = PageFrame::new(Some(page), None, &self.buffer_pool, self.kind);
         *self.entry_mut(number) = Some(PageEntry { frame, note });
@@ -470,8 +479,8 @@ impl<L: Pageable> PageTable<L> {
         })
     }
 
-    /// Replaces the in-memory representation of a page without making the page dirty. `page` must encode to the same bytes
-    /// as the old representation.
+    /// Replaces the page `number` in memory with another form of the same content, such as its decoded form. The page does
+    /// not become dirty, so `page` must encode to the same bytes as the old form.
     pub fn convert(&self, number: u32, page: L) {
         let frame = &self.entry(number).expect("a page in use exists").frame;
         debug_assert!(
@@ -482,7 +491,8 @@ impl<L: Pageable> PageTable<L> {
         frame.content.replace(Some(page));
     }
 
-    /// Pins or unpins a page, if it exists. Returns whether the page was pinned before the call.
+    /// Pins the page `number` so that it cannot be evicted, or unpins it if `is_pinned` is false. Returns whether it was
+    /// pinned before. Returns false if the page does not exist.
     pub fn set_pinned(&self, number: u32, is_pinned: bool) -> bool {
         self.entry(number)
             .is_some_and(|entry| entry.frame.set_pinned(is_pinned))
@@ -495,13 +505,15 @@ impl<L: Pageable> PageTable<L> {
         entry.frame.charge(memory.unwrap_or(0));
     }
 
-    /// Whether the buffer pool has room to keep another page of this table in memory at startup.
+    /// Whether the buffer pool has room for another page of this page table. Startup asks this to decide whether to read a
+    /// page now or leave it on disk.
     pub fn wants(&self) -> bool {
         self.buffer_pool.has_room(self.kind)
     }
 
-    /// Creates a clean [`PageFrame`] for a page that a checkpoint stored in the extent `stored`. The frame is passed to
-    /// [`PageTable::restore`]. If `page` is `None`, the content is read on demand.
+    /// Creates a clean [`PageFrame`] for a checkpointed page, for use with [`PageTable::restore`].
+    ///
+    /// `stored` is the page's location on disk. If `page` is `None`, the content is read on demand.
     pub fn stored(&self, page: Option<L>, stored: OwnedExtent) -> Rc<PageFrame<L>> {
         PageFrame::new(page, Some(stored), &self.buffer_pool, self.kind)
     }
@@ -530,8 +542,8 @@ impl<L: Pageable> PageTable<L> {
 pub mod tests {
     use super::*;
 
-    /// The size of a test page, in bytes. Two such pages together exceed the amount of clean pages that the buffer pool
-    /// never evicts.
+    /// The size of a test page, in bytes. The buffer pool always keeps a minimum amount of clean data, and two test pages
+    /// exceed that minimum.
     pub const BYTES: usize = 600 << 10;
 
     impl Pageable for u32 {

@@ -143,7 +143,7 @@ pub struct Version<'a> {
     pub schema: SchemaVersion,
     pub actor: ActorId,
     pub shard: ShardId,
-    /// The row was deleted at `commit_ts`; `row` is empty.
+    /// Whether this version marks the deletion of the row, at `commit_ts`. If so, `row` is empty.
     pub deleted: bool,
     /// The row's key, in its canonical byte encoding.
     pub key: &'a [u8],
@@ -223,7 +223,7 @@ impl Segment {
         }
     }
 
-    /// The version at a location of this segment.
+    /// Returns the row version that is stored at `location`, which must lie in this segment of the shard's row store.
     #[inline(always)]
     pub fn version(&self, location: Location) -> Version<'_> {
         let (at, len) = (location.offset(), location.bytes());
@@ -305,8 +305,8 @@ impl RowLog {
         RowLog::from_snapshot(PageTable::new(buffer_pool, PageKind::Rows), 0)
     }
 
-    /// Restores a row log from a snapshot of its segments. Only the newest versions of existing rows count as live. `next`
-    /// is the number of the next segment.
+    /// Restores a row log (a shard's row store) from the `segments` of a checkpoint. Only the current versions of rows are
+    /// still needed, so all others count as dead space. `next` is the number that the next new segment will get.
     pub fn from_snapshot(mut segments: PageTable<Segment>, next: u32) -> RowLog {
         let numbers = segments.numbers();
         let dead = numbers.filter(|&n| segments.note(n) == Some(0) || n >= next);
@@ -332,8 +332,8 @@ impl RowLog {
         }
     }
 
-    /// Takes a copy-on-write snapshot of the segments, and returns it with the number of the next segment. Later changes of
-    /// the log do not affect it.
+    /// Takes a copy-on-write snapshot of this row log (the shard's row store), for a checkpoint. Returns its segments, and
+    /// the number that the next new segment will get.
     pub fn snapshot(&self) -> (PageTable<Segment>, u32) {
         (self.segments.clone(), self.next)
     }
@@ -389,8 +389,8 @@ impl RowLog {
         }
     }
 
-    /// Appends a row version to the row log and returns its location. Its bytes count as live. Unless it is a tombstone, it
-    /// is also counted as the current version of its row.
+    /// Appends a row version to the row log (the shard's row store) and returns its location. It is accounted as its row's
+    /// current version, unless it marks a delete.
     pub fn append(&mut self, version: &Version<'_>) -> Location {
         if is_stub(version.row) {
             return self.put_stub(version);
@@ -466,7 +466,7 @@ impl RowLog {
         self.segments.set_note(number, note);
     }
 
-    /// Records that a version is no longer the newest version of an existing row. It stays readable for older snapshots.
+    /// Records that an update or delete has replaced the row version at `location`. It stays readable for older snapshots.
     pub fn supersede(&mut self, location: Location) {
         debug_assert!(!location.is_deletion(), "a tombstone is never current");
         self.add_current(segment_of(location), -(location.bytes() as i64));
@@ -499,14 +499,16 @@ impl RowLog {
         }
     }
 
-    /// Releases a version that is neither current nor needed by a reader. Its bytes are reclaimed when its segment is
-    /// freed.
+    /// Counts the row version at `location` as dead space. Call it when the version is outdated and no reader needs it. The
+    /// space is reclaimed later, when the whole segment that contains the version is freed.
     pub fn release(&mut self, location: Location) {
         self.release_bytes(segment_of(location), location.bytes());
     }
 
-    /// Marks several current row versions of one segment as superseded, and releases them. `one` is the location of any of
-    /// them, and `bytes` is their total size.
+    /// Counts several row versions as dead space at once, without keeping them for snapshots. They must be the current
+    /// versions of their rows and lie in one segment.
+    ///
+    /// `one` is the location of any of them, and only identifies the segment. `bytes` is their total size.
     pub fn discard(&mut self, one: Location, bytes: usize) {
         self.add_current(segment_of(one), -(bytes as i64));
         self.release_bytes(segment_of(one), bytes);
@@ -523,8 +525,8 @@ impl RowLog {
         self.fills.take_sparse(self.last())
     }
 
-    /// Returns the version at an offset of a segment, even if it has been released. `None` at the end of the segment, or if
-    /// the segment has been freed.
+    /// Identifies the row version that starts at byte `offset` of `segment`, even if that version is dead. Compaction uses
+    /// it to walk through a segment. Returns `None` at the end of the segment, or if the segment has been freed.
     pub fn find(&self, segment: u32, offset: usize) -> Result<Option<VersionInfo>, PageMiss> {
         if !self.segments.contains(segment) {
             return Ok(None);
@@ -542,8 +544,10 @@ impl RowLog {
         }))
     }
 
-    /// Moves the newest version of an existing row to the end of the row log, and returns its new location. The row
-    /// location table must hold the only reference to the old location.
+    /// Moves the row version at `location` to the end of the row log, for compaction. Returns its new location.
+    ///
+    /// It must be the newest version of a live row. Nothing but the map from row ids to locations may refer to the old
+    /// location, and the caller must update that map.
     pub fn relocate(&mut self, location: Location) -> Result<Location, PageMiss> {
         debug_assert!(!location.is_deletion(), "compaction moves only live rows");
         let bytes = self.read(location)?.0.to_vec();
@@ -552,20 +556,22 @@ impl RowLog {
         Ok(moved)
     }
 
-    /// Whether a location that was read from a checkpoint is plausible for this row log. Call it only right after the row
-    /// log was loaded.
+    /// Checks a row location from a checkpoint for corruption: returns whether it lies within an existing segment of this
+    /// row log. Call it only right after loading the checkpoint, because it uses the segments' sizes on disk.
     pub fn could_hold(&self, location: Location) -> bool {
         let extent = location.segment().and_then(|n| self.segments.extent(n));
         let end = location.offset() + location.bytes();
         location.bytes() >= HEADER_BYTES && extent.is_some_and(|p| end <= p.bytes as usize)
     }
 
-    /// Returns the extent that stores a location's segment, if that segment is on disk.
+    /// Returns the run of file blocks that holds the segment with the row version at `location`. Returns `None` if that
+    /// segment is not on disk.
     pub fn extent_of(&self, location: Location) -> Option<super::extent::Extent> {
         self.segments.extent(location.segment()?)
     }
 
-    /// The total size in bytes of the row versions that have not been released.
+    /// The total size in bytes of the row versions that are still needed: the current ones, and old ones kept for
+    /// snapshots.
     pub fn live_bytes(&self) -> usize {
         self.fills.live_bytes()
     }

@@ -17,9 +17,10 @@ use crate::io::{IoError, IoErrorKind, IoHandle, OpenMode};
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Chain {
     pub id: ChainId,
-    /// Numbers of the segments that exist, ascending.
+    /// The numbers of this WAL chain's segment files that exist on disk, in ascending order.
     pub segments: Vec<u32>,
-    /// The final end position of the WAL chain. If it is `None`, the end must be found by reading the chain.
+    /// The position at which this log ends, if a later run of the server has recorded it. If it is `None`, the end must be
+    /// found by reading the log.
     pub end: Option<Position>,
 }
 
@@ -38,10 +39,11 @@ pub async fn open_dir(io: &IoHandle, data_dir: &Path) -> Result<PathBuf, WalErro
     Ok(dir)
 }
 
-/// Lists the WAL chains in a directory, ordered by epoch and core. A chain's end position is included if a newer chain has
-/// recorded it.
+/// Lists the WAL chains in `dir`. A chain is the log that one core wrote during one run of the server. The result is
+/// ordered by run, and then by core.
 ///
-/// Fails with [`WalError::Corrupt`] if two chains record different ends for the same chain.
+/// Newer chains record where older ones end, and these ends are included. Fails with [`WalError::Corrupt`] if two
+/// chains record different ends for the same chain.
 pub async fn scan_chains(
     io: &Rc<IoHandle>,
     dir: &Path,
@@ -72,8 +74,8 @@ pub async fn list_segments(
     Ok(segments)
 }
 
-/// Returns the end position of each older WAL chain, as newer chains have recorded it. The result includes chains that have
-/// since been removed.
+/// Returns where each older WAL chain ends. A chain is the log that one core wrote during one run of the server, and
+/// the chains of later runs record its end. The result includes chains whose files have since been removed.
 ///
 /// Fails with [`WalError::Corrupt`] if two chains record different ends for the same chain.
 pub async fn all_logged_ends(
@@ -137,23 +139,25 @@ async fn logged_ends(
     Ok(ends)
 }
 
-/// Returns the epoch for a new start of the server: one more than the highest epoch of `chains`.
+/// Returns the number (*epoch*) for the server run that is starting. It is one more than the highest epoch among
+/// `chains`, the WALs of earlier runs.
 pub fn next_epoch(chains: &[Chain]) -> u32 {
     chains.iter().map(|chain| chain.id.epoch).max().unwrap_or(0) + 1
 }
 
-/// Returns the epoch for a new start of the server, given the file names in the WAL directory. The code that starts the
-/// cores uses it.
+/// Returns the number (*epoch*) for the server run that is starting. It is one more than the highest epoch found in
+/// `names`, the file names in the WAL directory.
 pub fn epoch_after(names: &[String]) -> u32 {
     let epochs = names.iter().filter_map(|name| parse_segment_name(name));
     epochs.map(|(chain, _)| chain.epoch).max().unwrap_or(0) + 1
 }
 
 impl Chain {
-    /// Returns the position at which to start reading the retained part of the WAL chain.
+    /// Returns where to start reading this WAL chain (one core's log for one run of the server). This is normally the start
+    /// of its oldest segment file.
     ///
-    /// If the segments right after segment 0 have been removed, reading starts after that gap. Segment 0 is then kept only
-    /// because it records where older chains end.
+    /// Segment 0 is skipped if the segments directly after it were removed. It was then kept only because it records where
+    /// older chains end.
     pub fn beginning(&self) -> Position {
         match self.segments[..] {
             [0, next, ..] if next > 1 => Position::new(next, 0),
@@ -182,8 +186,10 @@ impl Chain {
         Ok(used)
     }
 
-    /// Removes the WAL segments beyond the end of this chain, and returns how many were removed. These segments are unused
-    /// or hold a torn write. Call it only after every new chain has recorded where this chain ends.
+    /// Removes the WAL segment files that lie after the end of this chain, and returns how many it removed. They are unused
+    /// or hold a torn write. The chain is one core's log from an earlier run of the server.
+    ///
+    /// Call it only after every core's new log has recorded where this chain ends.
     pub async fn trim(&mut self, io: &IoHandle, dir: &Path) -> Result<usize, WalError> {
         let end = self
             .end
@@ -192,11 +198,11 @@ impl Chain {
             .await
     }
 
-    /// Removes the segments of an older WAL chain that lie wholly before `position`, and returns how many were removed. A
-    /// position past the last segment removes all of them.
+    /// Removes the WAL segment files that lie wholly before `position`, and returns how many it removed. This chain is one
+    /// core's log from an earlier run of the server. A position past its last segment removes all segments.
     ///
-    /// If `names_ends` is true, the first segment is kept, because it records where earlier chains end. For that reason,
-    /// chains must be released oldest first.
+    /// A chain's first segment records where earlier chains end. Set `names_ends` to keep that segment. For the same
+    /// reason, chains must be released oldest first.
     pub async fn release_before(
         &mut self,
         io: &IoHandle,

@@ -66,7 +66,7 @@ const _: () = assert!(WAL_FRAME_BYTES_MAX.is_multiple_of(FRAME_ALIGNMENT));
 pub struct Position(u64);
 
 impl Position {
-    /// The position at which every WAL chain begins.
+    /// Offset 0 of segment 0. Each core starts a new WAL at this position in every run of the server.
     pub const START: Position = Position(0);
 
     pub fn new(segment: u32, offset: u32) -> Position {
@@ -119,8 +119,8 @@ impl fmt::Display for ChainId {
 
 macro_rules! kinds {
     ($($(#[$doc:meta])* $name:ident = $code:literal,)*) => {
-        /// The kind of a WAL record. The WAL module defines the payload format of `ChainEnd` only. The code of the data
-        /// plane's cores defines all other payloads.
+        /// The kind of a WAL record, which determines the format of its payload. The WAL module reads only the payload of
+        /// `ChainEnd`, which says where a log from an earlier server run ends. It treats all other payloads as opaque bytes.
         #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
         #[repr(u8)]
         pub enum RecordKind { $($(#[$doc])* $name = $code,)* }
@@ -247,7 +247,8 @@ pub fn encode_records<'a>(records: impl Iterator<Item = Record<'a>> + Clone) -> 
     out
 }
 
-/// Iterates over the WAL records in `bytes`, which this process must have encoded itself.
+/// Iterates over the WAL records in `bytes`. It panics on a malformed record, so use it only on bytes that this process
+/// has encoded itself.
 pub fn records_of(mut bytes: &[u8]) -> impl Iterator<Item = Record<'_>> {
     std::iter::from_fn(move || {
         let decoded = decode_record(bytes);
@@ -280,7 +281,8 @@ pub fn decode_record(bytes: &[u8]) -> Option<(Record<'_>, usize)> {
     ))
 }
 
-/// The payload of a WAL record that says where an older WAL chain ends.
+/// The payload of a WAL record that says where an older WAL chain ends. A chain is the log that one core wrote during
+/// one run of the server.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct ChainEnd {
     pub chain: ChainId,
@@ -296,7 +298,8 @@ impl ChainEnd {
         out
     }
 
-    /// Decodes the payload of a `ChainEnd` record. Returns `None` if it is malformed.
+    /// Decodes the payload of a WAL record that says where a core's log from an earlier run of the server ends. Returns
+    /// `None` if it is malformed.
     pub fn decode(payload: &[u8]) -> Option<ChainEnd> {
         if payload.len() != CHAIN_END_BYTES || u16_at(payload, 6) != 0 {
             return None;
@@ -331,7 +334,7 @@ impl FrameHeader {
         round_up(FRAME_HEADER_BYTES + self.payload_bytes as usize)
     }
 
-    /// Where the frame ends.
+    /// The position in the WAL just after this frame (a checksummed batch of records).
     pub fn end(&self) -> Position {
         self.position.plus(self.frame_bytes())
     }
@@ -360,8 +363,8 @@ impl FrameHeader {
         frame[CRC_AT..FRAME_HEADER_BYTES].copy_from_slice(&crc.to_le_bytes());
     }
 
-    /// Returns the format version of a frame if it differs from this release's version. Frames of all versions begin with
-    /// the magic number and the version.
+    /// Detects a WAL frame in another release's format. Returns the format version of the frame at the start of `bytes`, if
+    /// it differs from ours. This works for any release, because all frames begin with the magic number and the version.
     pub fn other_version(bytes: &[u8]) -> Option<u16> {
         let head = bytes.get(..FRAME_HEADER_BYTES)?;
         let version = u16_at(head, 4);
@@ -404,8 +407,10 @@ pub(super) fn payload<'a>(header: &FrameHeader, frame: &'a [u8]) -> &'a [u8] {
     &frame[FRAME_HEADER_BYTES..FRAME_HEADER_BYTES + header.payload_bytes as usize]
 }
 
-/// Rewrites the first frame of `bytes` in place: sets its database id, and sets each record's kind to the result of `kind`.
-/// Returns the original header, or `None` if the frame is invalid.
+/// Rewrites the WAL frame at the start of `bytes` in place, for work on backup files. It sets the frame's database id
+/// to `database`, gives each record the kind that the callback `kind` returns, and updates the checksum.
+///
+/// Returns the original frame header, or `None` if the frame is invalid.
 pub fn revise_frame(
     bytes: &mut [u8],
     database: u64,

@@ -36,17 +36,19 @@ impl<T> Durable<T> {
         self.value
     }
 
-    /// The start position of the frame that holds the statement's records.
+    /// The WAL position at which the statement's records can be read back: the start of the frame (batch of records) that
+    /// contains them.
     pub fn position(&self) -> Position {
         self.position
     }
 
-    /// The end position of the frame that holds the statement's records. The chain is durable up to here.
+    /// The WAL position just after the frame (batch of records) that contains the statement's records. The core's WAL is on
+    /// disk up to this position.
     pub fn end(&self) -> Position {
         self.end
     }
 
-    /// Transforms the value and keeps the proof of durability.
+    /// Applies `change` to the wrapped value. The result still proves that the same WAL records are on disk.
     pub fn map<U>(self, change: impl FnOnce(T) -> U) -> Durable<U> {
         Durable {
             value: change(self.value),

@@ -9,7 +9,7 @@ use nodedb_types::{Failure, SqlState};
 use super::codec::{ChainId, Position, VERSION};
 use crate::io::IoError;
 
-/// A failure of the log.
+/// An error in writing or reading the write-ahead log.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum WalError {
     /// The disk is full. Records that were not yet durable are discarded, and later appends may succeed.
@@ -18,7 +18,8 @@ pub enum WalError {
     /// The records of one statement are too large for one WAL frame.
     #[error("the records of one statement take {bytes} bytes")]
     TooLarge { bytes: usize },
-    /// The open commit group is full. Wait for [`super::Wal::room`] and append again.
+    /// The batch of records that waits for the next WAL flush (group commit) is full. Wait for [`super::Wal::room`], and
+    /// then append again.
     #[error("the log's open group is full")]
     Full,
     /// A write or sync failed. The log refuses all appends until the restart.

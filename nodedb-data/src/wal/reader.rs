@@ -26,12 +26,12 @@ pub struct Frame {
 }
 
 impl Frame {
-    /// The position at which the frame begins.
+    /// The position in the WAL at which this frame (a checksummed batch of records) begins.
     pub fn position(&self) -> Position {
         self.header.position
     }
 
-    /// The position at which the frame ends.
+    /// The position in the WAL just after this frame (a checksummed batch of records).
     pub fn end(&self) -> Position {
         self.header.end()
     }
@@ -64,7 +64,8 @@ impl Frame {
     }
 }
 
-/// Yields the valid frames of one chain.
+/// Reads the valid frames (checksummed batches of records) of one WAL chain in order. A chain is the log that one core
+/// wrote during one run of the server.
 pub struct ChainReader {
     io: Rc<IoHandle>,
     dir: PathBuf,
@@ -89,8 +90,10 @@ struct OpenSegment {
 }
 
 impl ChainReader {
-    /// Creates a reader of a chain that starts at `from`, or at the oldest existing segment if that is `None`. `from` must
-    /// be a frame boundary, such as [`Frame::end`] or [`super::Durable::end`].
+    /// Creates a reader for `chain`, which is one core's WAL for one run of the server. Reading starts at `from`, or at the
+    /// oldest existing segment file if `from` is `None`.
+    ///
+    /// `from` must be a frame boundary, such as [`Frame::end`] or [`super::Durable::end`].
     pub fn new(
         io: Rc<IoHandle>,
         dir: &Path,

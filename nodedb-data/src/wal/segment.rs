@@ -25,7 +25,7 @@ const LEFT_SEGMENTS: u64 = 2;
 /// The directory, identity and segment sizes of a core's WAL.
 #[derive(Clone, Debug)]
 pub struct WalConfig {
-    /// The directory of the segments; see [`super::open_dir`].
+    /// The directory that holds the WAL segment files. [`super::open_dir`] returns it.
     pub dir: PathBuf,
     /// The id of the database that the log belongs to. Frames with another id are never read.
     pub database: u64,
@@ -236,7 +236,7 @@ async fn fill(io: &IoHandle, file: FileId, dir: &Path, bytes: u32) -> Result<(),
     io.sync_dir(dir).await
 }
 
-/// The name of a segment's file.
+/// Returns the file name of WAL segment number `segment`. `chain` identifies the core and the server run that write it.
 pub fn segment_name(chain: ChainId, segment: u32) -> String {
     format!(
         "wal-{:08}-{:05}-{segment:08}.log",

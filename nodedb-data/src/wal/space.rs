@@ -162,16 +162,17 @@ impl<T> Wal<T> {
         state.failure.is_none() && (state.is_full || !state.begun)
     }
 
-    /// Waits until [`Wal::is_full`] equals `is_full`, or the log has failed.
+    /// Waits until the WAL has run out of disk space (if `is_full` is true) or has space (if it is false). Also returns if
+    /// the WAL has failed.
     pub async fn until_full(&self, is_full: bool) {
         let is_so = || (self.is_full() == is_full || self.failure().is_some()).then_some(());
         self.changed.until(is_so).await;
     }
 
-    /// Checks that there is disk space for new writes. If the disk was full, it tries again to create WAL segments, and
-    /// fails with [`WalError::NoSpace`] if the disk is still full.
+    /// Checks that the WAL has disk space for new writes. If the disk was full, it tries again to create segment files, and
+    /// fails with [`WalError::NoSpace`] if there is still no space.
     ///
-    /// If the WAL chain has no first segment yet, the next flush creates it and reports any failure.
+    /// It does not create the first segment after a server start. The next flush does that, and reports any failure.
     pub async fn space(&self) -> Result<(), WalError> {
         {
             let state = &mut *self.state.borrow_mut();

@@ -29,7 +29,8 @@ struct BackedUp {
     ends: Box<[AtomicU64]>,
 }
 
-/// The watermarks that all cores of a node share, so that no core removes WAL that is still needed.
+/// Tracks how far recovery, checkpoints, backups, consumers and open transactions have progressed. All cores share it,
+/// so that none removes WAL that is still needed.
 #[derive(Clone, Debug)]
 pub struct LogWatermarks(Arc<Inner>);
 
@@ -54,8 +55,9 @@ impl LogWatermarks {
         LogWatermarks::after_backup(cores, BTreeMap::new())
     }
 
-    /// Creates the WAL watermarks for a node that has a backup. `older` maps each WAL chain of an earlier server run to the
-    /// position up to which the last backup has copied it.
+    /// Creates the WAL watermarks for a node that already has a backup.
+    ///
+    /// `older` says how far the last backup has copied each WAL chain from earlier server runs.
     pub fn after_backup(cores: u16, older: BTreeMap<ChainId, Position>) -> LogWatermarks {
         LogWatermarks(Arc::new(Inner {
             backed_up: BackedUp {
@@ -94,8 +96,8 @@ impl LogWatermarks {
         self.is_all(&self.0.recovered)
     }
 
-    /// Records that a core has checkpointed all its shards, and that these checkpoints refer to its current WAL chain. Each
-    /// core calls it once.
+    /// Records that one more core has checkpointed all its shards since the server started. Each core calls it once. When
+    /// all cores have done so, recovery no longer needs the WAL of earlier server runs.
     pub fn note_checkpointed(&self) {
         self.0.checkpointed.fetch_add(1, Ordering::AcqRel);
     }
@@ -104,7 +106,7 @@ impl LogWatermarks {
         self.is_all(&self.0.checkpointed)
     }
 
-    /// Records that the WAL chains of earlier starts have been removed.
+    /// Records that the WAL files from earlier runs of the server have been removed.
     pub fn note_older_gone(&self) {
         self.0.older_gone.store(true, Ordering::Release);
     }
@@ -113,7 +115,8 @@ impl LogWatermarks {
         self.0.older_gone.load(Ordering::Acquire)
     }
 
-    /// Records that a backup has copied the current WAL chains up to `ends`, and all earlier chains completely.
+    /// Records how much WAL a backup has copied, so that it need not be kept for the next backup. `ends` has the position
+    /// reached in each core's current WAL. The WAL of earlier server runs counts as fully copied.
     pub fn note_backed_up(&self, ends: &BTreeMap<ChainId, Position>) {
         let backed_up = &self.0.backed_up;
         for (chain, end) in ends {
@@ -123,7 +126,8 @@ impl LogWatermarks {
         backed_up.is_there.store(true, Ordering::SeqCst);
     }
 
-    /// Returns the position up to which the last backup has copied a core's current chain. `None` if there is no backup.
+    /// Returns how far the last backup has copied the WAL that `core` has written since the server started. `None` if there
+    /// is no backup.
     pub fn backed_up(&self, core: CoreId) -> Option<Position> {
         let backed_up = &self.0.backed_up;
         let end = backed_up.ends[usize::from(core.0)].load(Ordering::SeqCst);
@@ -131,8 +135,8 @@ impl LogWatermarks {
         is_there.then_some(Position::from_bits(end))
     }
 
-    /// Returns how far the last backup has copied a WAL chain of an earlier server run. `None` if no backup needs any of
-    /// that chain.
+    /// Returns how far the last backup has copied `chain`, the WAL that one core wrote in an earlier server run. Returns
+    /// `None` if none of it must be kept for the next backup.
     pub fn backed_up_of_older(&self, chain: ChainId) -> Option<Position> {
         let backed_up = &self.0.backed_up;
         let last = backed_up.older.keys().next_back()?.epoch;
@@ -148,7 +152,8 @@ impl LogWatermarks {
         Hold::new(self, |inner| &inner.log_holds)
     }
 
-    /// Prevents the overwriting of extents that a checkpoint refers to, until the returned guard is dropped.
+    /// Keeps the cores from overwriting the file ranges (extents) that a checkpoint refers to, so that a backup can copy
+    /// them. The protection lasts until the returned guard is dropped.
     pub fn hold_extents(&self) -> Hold {
         Hold::new(self, |inner| &inner.extent_holds)
     }

@@ -38,8 +38,8 @@ use super::space::{NextSegment, Segment, Spare};
 use crate::inventory;
 use crate::io::{FileId, IoError, IoHandle, IoOp};
 
-/// The write-ahead log of a core. `T` is the value that a statement appends with its records and gets back once they are
-/// durable.
+/// The write-ahead log of one core. Each append carries a token of type `T`, which is not logged. `flush` returns the
+/// token once the append's records are durable.
 pub struct Wal<T> {
     pub(super) io: Rc<IoHandle>,
     pub(super) config: WalConfig,
@@ -91,7 +91,7 @@ impl<T> State<T> {
     }
 }
 
-/// Statistics of a core's WAL, counted since its current chain began.
+/// Counters of what one core has written to its WAL since the server started.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub struct WalStats {
     /// The number of commit groups that were written and synced.
@@ -109,23 +109,26 @@ pub struct Refused<T> {
     pub value: T,
 }
 
-/// A WAL flush that failed. The appends in `abandoned` are not known to be durable.
+/// The error of a failed WAL flush, together with the appends that it could not confirm as durable.
 #[derive(Debug)]
 pub struct FlushFailed<T> {
-    /// The cause of the failure.
+    /// Why the flush failed, which determines the fate of the records that it could not make durable.
     ///
-    /// After [`WalError::NoSpace`], no abandoned record will be found after a crash. The log continues from the last
-    /// durable frame, and the abandoned LSNs and timestamps are free again. After [`WalError::Failed`], the outcome is
-    /// unknown and the log refuses all appends.
+    /// After [`WalError::NoSpace`], recovery will never find these records. The WAL continues from its durable end, and
+    /// their LSNs and timestamps may be reused.
+    ///
+    /// After [`WalError::Failed`], they may or may not be on disk, and the WAL refuses all further appends.
     pub error: WalError,
-    /// The values that were passed with the abandoned appends, in log order. The appends in the failed flush are abandoned,
-    /// and so are all later ones.
+    /// The `value` argument of each `Wal::append` call that is not known to be durable, in log order. This covers the
+    /// appends in the failed flush and all later ones.
     pub abandoned: Vec<T>,
 }
 
 impl<T> Wal<T> {
-    /// Begins a WAL chain: creates its first segment and durably records where older chains end. If the disk is full, this
-    /// is postponed to the first flush that finds space; see [`Wal::begun`].
+    /// Creates a core's WAL for this run of the server. It creates the first segment file and durably stores `ends` in it,
+    /// which says where the WAL of earlier runs ends.
+    ///
+    /// If the disk is full, the file is created by the first flush that finds space; see [`Wal::begun`].
     pub async fn create(
         io: Rc<IoHandle>,
         config: WalConfig,
@@ -177,32 +180,31 @@ impl<T> Wal<T> {
         }
     }
 
-    /// Waits until the WAL chain has begun. It has begun once its first segment exists and durably records where older
-    /// chains end.
+    /// Waits until this core's WAL has its first segment file since the server started. A full disk can delay that. By
+    /// then, the file durably records where the WAL of earlier server runs ends.
     pub async fn begun(&self) {
         let is_begun = || self.has_begun().then_some(());
         self.changed.until(is_begun).await;
     }
 
-    /// Whether the WAL chain has begun by creating its first segment. It is false until there is disk space for that
-    /// segment.
+    /// Whether this core's WAL has created its first segment file since the server started. A full disk can delay that.
     pub fn has_begun(&self) -> bool {
         self.state.borrow().begun
     }
 
-    /// Adds the records of one statement to the open commit group. The next flush makes them durable atomically and returns
-    /// `value`.
+    /// Buffers the records of one statement for the next group commit. The flush makes them durable atomically, and then
+    /// hands `value` back to identify this append.
     ///
-    /// Fails with [`WalError::TooLarge`], with [`WalError::Full`] (see [`Wal::room`]) and, after a failure, with
-    /// [`WalError::Failed`].
+    /// Fails with [`WalError::TooLarge`] if the records are too large, with [`WalError::Full`] if the buffer has no room
+    /// now (see [`Wal::room`]), and with [`WalError::Failed`] after an earlier I/O failure.
     pub fn append(&self, records: &[Record<'_>], value: T) -> Result<(), Refused<T>> {
         self.add(records, value)?;
         self.state.borrow_mut().has_statements = true;
         Ok(())
     }
 
-    /// Appends the records of a transaction's outcome. Unlike the records of [`Wal::append`], they are logged even on a
-    /// full disk.
+    /// Appends the WAL records that say whether a transaction has committed or aborted. Unlike the records of
+    /// [`Wal::append`], they are logged even on a full disk.
     pub fn append_outcome(&self, records: &[Record<'_>], value: T) -> Result<(), Refused<T>> {
         self.add(records, value)
     }
@@ -228,15 +230,18 @@ impl<T> Wal<T> {
         Ok(())
     }
 
-    /// Waits until the open commit group has room for records of `record_bytes` bytes (see [`Record::encoded_bytes`]). An
-    /// append can still fail with [`WalError::Full`] if another task takes the room first.
+    /// Waits until `record_bytes` more bytes of records fit into the buffer for the next group commit.
+    /// [`Record::encoded_bytes`] gives the size of a record.
+    ///
+    /// The room is not reserved, so an append can still fail with [`WalError::Full`] if another task takes it first.
     pub async fn room(&self, record_bytes: usize) {
         self.changed
             .until(|| self.has_room(record_bytes).then_some(()))
             .await;
     }
 
-    /// Whether [`Wal::room`] would return at once: the open commit group has room for the records, or the log has failed.
+    /// Whether `record_bytes` more bytes of records fit into the buffer for the next group commit. It is also true if the
+    /// WAL has failed, because [`Wal::room`] does not wait in that case either.
     pub fn has_room(&self, record_bytes: usize) -> bool {
         let state = self.state.borrow();
         state.failure.is_some() || state.group.has_room(FRAME_HEADER_BYTES + record_bytes)
@@ -262,7 +267,8 @@ impl<T> Wal<T> {
         }
     }
 
-    /// Waits until a flush is due: [`Wal::hurry`] was called, the commit group is large, or the WAL has failed.
+    /// Waits until the WAL should be flushed: [`Wal::hurry`] was called, the unflushed records have grown large, or the WAL
+    /// has failed.
     pub async fn due(&self) {
         let is_due = || {
             let state = self.state.borrow();
@@ -271,8 +277,8 @@ impl<T> Wal<T> {
         self.appended.until(is_due).await;
     }
 
-    /// Writes and syncs as many of the appended records as fit into the current WAL segment. Returns the values of the
-    /// appends that are now durable, in log order. The list is empty if nothing was appended.
+    /// Writes and syncs as many of the appended records as fit into the current WAL segment. For each append that is now
+    /// durable, returns the `value` that was passed to `append`, in log order. The list is empty if nothing was appended.
     ///
     /// Only one task may flush. Panics if another flush is in flight.
     pub async fn flush(&self) -> Result<Vec<Durable<T>>, FlushFailed<T>> {
@@ -286,8 +292,8 @@ impl<T> Wal<T> {
         result
     }
 
-    /// Creates the first segment of the WAL chain, if a full disk had postponed that and there is now space. The task that
-    /// flushes the WAL calls it.
+    /// Tries again to create the WAL's first segment file, if the disk was too full for it when the server started. Only
+    /// the task that flushes the WAL may call it.
     pub async fn try_begin(&self) {
         assert!(
             !self.flushing.replace(true),
@@ -314,8 +320,10 @@ impl<T> Wal<T> {
         is_idle && (has_room || !state.is_full)
     }
 
-    /// Writes a frame that records how far the WAL is durable, if [`Wal::needs_seal`] is true. This is a flush, so only the
-    /// flushing task may call it. Returns the values of any appends that became durable in the same flush.
+    /// Seals an idle WAL: writes a marker that records how far the WAL is durable. Does nothing unless [`Wal::needs_seal`]
+    /// is true.
+    ///
+    /// It calls `flush` and returns its result, so only the task that flushes the WAL may call it.
     pub async fn seal(&self) -> Result<Vec<Durable<T>>, FlushFailed<T>> {
         if !self.needs_seal() {
             return Ok(Vec::new());
@@ -338,7 +346,8 @@ impl<T> Wal<T> {
         Ok(flushed)
     }
 
-    /// Ends [`Wal::prepare_segments`] and closes the files. The caller must have flushed all appended records.
+    /// Closes the WAL's files, and stops the task that creates segments in advance ([`Wal::prepare_segments`]). The caller
+    /// must have flushed all appended records.
     pub async fn close(&self) -> Result<(), WalError> {
         self.state.borrow_mut().closed = true;
         self.changed.notify();
@@ -363,8 +372,8 @@ impl<T> Wal<T> {
         self.state.borrow().durable
     }
 
-    /// Returns a description of the WAL chain up to its durable end. A [`super::ChainReader`] can use it to read the chain
-    /// while writing continues.
+    /// Describes the durable part of the WAL that this core has written since the server started. With the result, a
+    /// [`super::ChainReader`] can read that part while writing continues.
     pub fn chain(&self) -> Chain {
         let state = self.state.borrow();
         Chain {
@@ -393,14 +402,14 @@ impl<T> Wal<T> {
         used.sum::<u64>() + u64::from(ready) + u64::from(spare)
     }
 
-    /// Records that all older WAL chains have been removed. This chain's first segment was kept because it records where
-    /// they end, and it may now be released.
+    /// Records that the WAL of earlier server runs has been removed. This allows the first segment of the current run to be
+    /// removed too. It had to be kept because it records where the earlier WAL ends.
     pub fn older_chains_released(&self) {
         self.state.borrow_mut().holds_ends = false;
     }
 
-    /// Removes the WAL segments that lie wholly before `position`, except the segment that is being written. While older
-    /// WAL chains exist, the first segment is kept too, because it records where they end.
+    /// Removes the WAL segments that lie wholly before `position`, except the one that is being written. While WAL from
+    /// earlier server runs exists, this run's first segment is kept too, because it records where that WAL ends.
     pub async fn release_before(&self, position: Position) -> Result<(), WalError> {
         let unneeded: Vec<u32> = {
             let state = self.state.borrow();

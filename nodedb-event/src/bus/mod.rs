@@ -42,15 +42,16 @@ impl Default for BusLimits {
     }
 }
 
-/// The result of [`Bus::next`], which tells a reader where its next events are.
+/// Tells a reader of write events how to get its next events: take them from memory, read them from the WAL, or wait.
+/// [`Bus::next`] returns it.
 #[derive(Debug)]
 pub enum Next {
     /// The events are still in the bus's in-memory window of recent events. The variant holds their batches and the
     /// position at which the reader continues.
     Window(Vec<Arc<EventBatch>>, EventPosition),
-    /// The events must be read from the WAL, up to but excluding the commit `before`.
+    /// The reader's next events are not in memory. It must read them from the WAL, up to but excluding the commit `before`.
     Log { before: CommitTs },
-    /// The reader must wait, because no events at or after its position have their final place in the commit order yet.
+    /// No further events are ready, so the reader must wait. An event is ready once all earlier events have arrived.
     Wait,
 }
 
@@ -87,7 +88,8 @@ impl Bus {
         self.final_before
     }
 
-    /// Returns the in-memory window of the newest events whose order is final.
+    /// Returns the in-memory buffer of recent events. It holds an event only once all earlier events have arrived from the
+    /// cores.
     pub fn window(&self) -> &Window {
         &self.window
     }
@@ -97,7 +99,8 @@ impl Bus {
         self.clock.now()
     }
 
-    /// Moves all events out of the cores' rings into the bus. Returns true if [`Bus::final_before`] has advanced.
+    /// Moves all events out of the cores' rings into the bus. Returns true if more commits are now ready to read, which
+    /// means that [`Bus::final_before`] has advanced.
     pub fn drain(&mut self) -> bool {
         let final_before = self.mark();
         for core in 0..self.ends.events.len() {

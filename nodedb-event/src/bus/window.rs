@@ -9,8 +9,9 @@ use nodedb_types::{CollectionId, CommitTs};
 
 use super::{batch_bytes, position};
 
-/// The in-memory window of recent events, in commit order. It has no gaps from [`Window::start`] up to the last commit
-/// whose place in that order is final.
+/// An in-memory buffer of recent events, in commit order.
+///
+/// It has no gaps from [`Window::start`] on. An event is added only after all earlier events have arrived.
 pub struct Window {
     start: CommitTs,
     batches: VecDeque<Arc<EventBatch>>,
@@ -54,7 +55,8 @@ impl Window {
         }
     }
 
-    /// Empties the window. Commits before `start` are then available only from the WAL.
+    /// Discards all events that are buffered in memory, and continues buffering at the commit `start`. Readers must then
+    /// get earlier commits from the WAL.
     pub fn restart(&mut self, start: CommitTs) {
         self.batches.clear();
         self.bytes = 0;

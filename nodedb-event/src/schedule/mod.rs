@@ -32,7 +32,7 @@ const RETRY_US: i64 = 10 * SECOND_US;
 /// The pause of a run whose owner has its share of the node's runs.
 const SHARE_WAIT_NS: u64 = 20_000_000;
 
-/// The tasks and next due times of one database's schedules.
+/// Tracks the schedules of one database: when each is due next, and whether a task is handling it.
 pub struct Schedules {
     /// Each with when its task is needed next, in microseconds since 1970. The task holds a second reference.
     known: HashMap<CollectionId, (Arc<Schedule>, Arc<AtomicI64>)>,

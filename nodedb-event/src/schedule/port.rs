@@ -10,7 +10,7 @@ use nodedb_types::{Result, RoleId};
 /// The interface through which schedules use one database. It provides their definitions and run history, and runs a
 /// statement as a role.
 pub trait Database: Clone + 'static {
-    /// The tasks and timers of the calling thread.
+    /// Returns the async runtime of the calling thread, which schedules use to spawn tasks and to sleep.
     fn runtime(&self) -> &dyn Runtime;
 
     /// The wall clock, in microseconds since 1970.
@@ -25,14 +25,16 @@ pub trait Database: Clone + 'static {
     /// Returns the committed definitions of all schedules.
     fn schedules(&self) -> Vec<Arc<Schedule>>;
 
-    /// Whether a definition has been neither replaced nor dropped.
+    /// Whether `schedule` is still the current definition of its schedule. It is false once the schedule has been changed
+    /// or dropped.
     fn is_current(&self, schedule: &Arc<Schedule>) -> bool;
 
     /// Whether a schedule is paused, or is on hold after a restore.
     fn is_paused(&self, schedule: &Schedule) -> bool;
 
-    /// Reloads from storage whether a schedule is paused. This is needed because changing a schedule's owner records the
-    /// pause only in storage.
+    /// Reloads a schedule's paused state from storage.
+    ///
+    /// The state in memory can be stale, because a change of owner pauses the schedule only in storage.
     fn reload_pause(&self, schedule: &Schedule) -> impl Future<Output = Result<()>>;
 
     /// Returns the claimant (the holder of a fair share of resources) that is charged for the scheduled runs of `role`.
@@ -41,11 +43,11 @@ pub trait Database: Clone + 'static {
     /// The newest run in a schedule's history.
     fn last_run(&self, schedule: &Schedule) -> impl Future<Output = Result<Option<Run>>>;
 
-    /// Runs a schedule's statement as the schedule's owner, and records the run in the history within the same transaction.
-    /// Does nothing if the history already has a run for this due time.
+    /// Runs a schedule's statement as the schedule's owner. Does nothing if the run history already has an entry for the
+    /// same due time.
     ///
-    /// The history row is first written as `started`. On success, it is replaced with the row that `succeeded` builds from
-    /// the command tag.
+    /// `started` is the history entry for this run, and is written in the statement's transaction. If the statement
+    /// succeeds, `succeeded` is called with its command tag, and returns the entry that replaces `started`.
     fn run_as_owner(
         &self,
         schedule: &Schedule,

@@ -44,7 +44,8 @@ impl Cadence {
         }
     }
 
-    /// Lengthens the pause after a slow run, to `factor` times the duration of that run.
+    /// Returns a cadence in which the pause after each run of the job is also at least `factor` times as long as that run.
+    /// So a slow job runs less often.
     #[must_use]
     pub fn throttled(self, factor: u32) -> Cadence {
         Cadence {

@@ -10,8 +10,8 @@ use nodedb_bridge::port::{StreamEvent, TableVersion};
 use nodedb_types::row::RowView;
 use nodedb_types::{ActorId, DataType, Failure, Result, SqlState, Value, budget, json, key};
 
-/// Returns the change stream event that announces a new version of a table's definition. Returns `None` if this version has
-/// no event.
+/// Returns the change stream event for the table-wide change, such as a truncation, that began `version` of a table.
+/// Returns `None` if the version did not begin with such a change.
 pub fn table_event(version: &TableVersion) -> Option<StreamEvent> {
     Some(StreamEvent {
         commit_ts: version.since,
@@ -25,7 +25,7 @@ pub fn table_event(version: &TableVersion) -> Option<StreamEvent> {
     })
 }
 
-/// A group of changes, about one page in size, that are not yet rendered as stream events.
+/// A group of row changes that are converted into change stream events together.
 pub struct Piece {
     render: Arc<Render>,
     table_event: Option<StreamEvent>,
@@ -46,7 +46,10 @@ impl Piece {
         self.table_event.is_none() && self.changes.is_empty()
     }
 
-    /// Adds the change at position `at` of a batch. Returns the approximate size of its rendered text, in bytes.
+    /// Queues the row change `batch.events[at]` for conversion into a change stream event. Returns the approximate size of
+    /// that event's text, in bytes.
+    ///
+    /// `ordinal` is the number of the change among its table's changes in the same commit, starting at 1.
     pub fn add(&mut self, batch: &Arc<EventBatch>, at: usize, ordinal: u32) -> usize {
         self.changes.push((batch.clone(), at, ordinal));
         let event = &batch.events[at];
@@ -75,7 +78,7 @@ impl Piece {
     }
 }
 
-/// Renders the changes of one table version as rows of a change stream.
+/// Converts a table's row changes into change stream events. It is valid for one version of the table's definition.
 pub struct Render {
     names: Vec<String>,
     /// What the names and their punctuation add to the text of a row.

@@ -23,7 +23,7 @@ use crate::bus::position;
 pub const COLLECTION: CollectionId = CollectionId(2000);
 /// Rows of a commit that the log gives as one part.
 const PART_ROWS: usize = 5;
-/// Batches of a page of the log.
+/// The maximum number of event batches in one page of the fake WAL.
 pub const PAGE_PARTS: usize = 3;
 const TYPES: [DataType; 2] = [DataType::Int8, DataType::Text(None)];
 
@@ -68,13 +68,13 @@ fn image(id: i64, name: &str) -> Arc<[u8]> {
     row::encode(&values, &TYPES).unwrap().into()
 }
 
-/// What the cores have committed, by position.
+/// A fake WAL for tests. It keeps the committed event batches in memory, ordered by position.
 #[derive(Clone, Default)]
 pub struct Log {
     pub batches: Arc<Mutex<BTreeMap<EventPosition, EventBatch>>>,
     pub oldest: Arc<AtomicU64>,
     pub pages: Arc<AtomicU64>,
-    /// Batches that were read back.
+    /// The number of event batches that have been read from this log.
     pub given: Arc<AtomicU64>,
 }
 
@@ -128,7 +128,7 @@ impl EventLog for Log {
     }
 }
 
-/// Two cores of two shards.
+/// A fake node for tests. It has two cores with one shard each.
 pub struct Node {
     pub clock: Arc<Clock>,
     pub cores: Vec<CoreEnds>,
@@ -173,14 +173,15 @@ impl Node {
         Box::new(move || Ok(Box::new(log.clone()) as Box<dyn EventLog>))
     }
 
-    /// Takes a timestamp and holds the core's mark below it.
+    /// Starts a simulated commit on `core`, and returns its timestamp. The event plane sees the commit as in progress until
+    /// `finish` is called.
     pub fn begin(&mut self, core: usize) -> CommitTs {
         let low = &self.cores[core].low.low;
         low.fetch_min(self.clock.now().0, Ordering::SeqCst);
         self.clock.next()
     }
 
-    /// Logs and emits what was begun, and nothing more is under way on the core.
+    /// Completes the commit that `begin` started: logs and emits its events, and publishes the core's watermark.
     pub fn finish(&mut self, core: usize, commit_ts: CommitTs, events: Vec<WriteEvent>) {
         self.lsn += 1;
         let batch = EventBatch {
@@ -216,7 +217,7 @@ impl Node {
         self.cores[core].event_wake.notify();
     }
 
-    /// What a core's step does: says what it left out when there is room.
+    /// Simulates one turn of each core. The core tries to report any event ring overflow, and publishes its watermark.
     pub fn step(&mut self) {
         for core in 0..2 {
             self.report_overflow(core);
@@ -224,7 +225,7 @@ impl Node {
         }
     }
 
-    /// One inserted row as a commit.
+    /// Commits the insert of one row on `core`, and returns the commit timestamp.
     pub fn insert(&mut self, core: usize, id: i64) -> CommitTs {
         let ts = self.begin(core);
         self.finish(core, ts, vec![insert(ts, id)]);
@@ -268,7 +269,8 @@ pub fn open(plane: &EventPlane, since: Option<u64>, follow: bool) -> Result<Stre
     plane.streams().open(request(since, follow))
 }
 
-/// A read of the stream of [`COLLECTION`].
+/// Creates a request to read the change stream of the test table [`COLLECTION`], starting at the commit `since`. With
+/// `follow`, the read also waits for new commits.
 pub fn request(since: Option<u64>, follow: bool) -> StreamRequest {
     let version = TableVersion {
         since: CommitTs(1),
@@ -290,18 +292,18 @@ pub fn request(since: Option<u64>, follow: bool) -> StreamRequest {
     }
 }
 
-/// Runs a future of a test.
+/// Runs a future to completion on a new single-threaded runtime.
 pub fn wait<T>(future: impl Future<Output = T>) -> T {
     let mut runtime = tokio::runtime::Builder::new_current_thread();
     runtime.build().unwrap().block_on(future)
 }
 
-/// All rows of a read that ends.
+/// Blocks until the change stream ends, and returns all its events.
 pub fn all(rows: &mut StreamRows) -> Result<Vec<StreamEvent>> {
     wait(to_end(rows))
 }
 
-/// As [`all`], beside others.
+/// Collects all events of a change stream. This is the async version of [`all`].
 pub async fn to_end(rows: &mut StreamRows) -> Result<Vec<StreamEvent>> {
     let mut found = Vec::new();
     while let Some(piece) = rows.next().await {
@@ -310,7 +312,7 @@ pub async fn to_end(rows: &mut StreamRows) -> Result<Vec<StreamEvent>> {
     Ok(found)
 }
 
-/// The next `count` rows of a read that follows.
+/// Blocks until at least `count` more events have arrived, and returns them. Panics if the stream ends or fails.
 pub fn some(rows: &mut StreamRows, count: usize) -> Vec<StreamEvent> {
     wait(async {
         let mut found = Vec::new();

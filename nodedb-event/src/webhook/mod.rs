@@ -20,11 +20,11 @@ use ring::{digest, hmac};
 pub struct Delivery<'a> {
     pub webhook: CollectionId,
     pub url: &'a str,
-    /// The key that signs the request.
+    /// The webhook's secret key, with which the HTTP request is signed (HMAC-SHA256).
     pub secret: &'a [u8],
     /// The timeout for the whole request, including the time to connect.
     pub timeout_ms: u32,
-    /// One JSON object for each event.
+    /// The events to send to the webhook's receiver, each as the text of a JSON object.
     pub events: &'a [&'a str],
     /// The trace span that is passed to the webhook's receiver in the `traceparent` header, if the events are traced.
     pub trace: Option<SpanContext>,
@@ -38,7 +38,8 @@ pub struct Sender {
 }
 
 impl Sender {
-    /// Sends one batch. Fails with 39000 unless the receiver answers with 2xx in time.
+    /// Sends one batch of events to the webhook's receiver in an HTTP request. Fails with 39000 unless a 2xx response
+    /// arrives within the delivery's timeout.
     pub async fn send(
         &mut self,
         delivery: &Delivery<'_>,

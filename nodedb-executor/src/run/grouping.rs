@@ -75,20 +75,25 @@ pub(super) fn output(at: usize, data_type: DataType) -> Expr {
 /// The grouping keys, which refer to the input's columns by position.
 pub(super) struct Keys {
     pub keys: Vec<Expr>,
-    /// For each grouping set, the positions of its keys. `None` for a plain `GROUP BY`.
+    /// The grouping sets of `GROUPING SETS`, `ROLLUP` or `CUBE`. Each set is a list of positions among the query's grouping
+    /// keys. `None` for a plain `GROUP BY`.
     pub sets: Option<Vec<Vec<usize>>>,
 }
 
 /// The grouping keys and aggregate calls, in the form that DataFusion's aggregation takes.
 pub(super) struct Prepared {
-    /// The columns that are computed before the aggregation: the keys, then the arguments and filters.
+    /// The columns to compute for each input row before it is aggregated: first the `GROUP BY` keys, then the aggregates'
+    /// arguments and `FILTER` conditions.
     pub cells: Cells,
     pub groups: Vec<(Arc<dyn PhysicalExpr>, String)>,
-    /// The aggregate functions, one for each call. After them comes one first-value aggregate for each grouping key that
-    /// was converted for comparison. It recovers that key's original value.
+    /// The aggregate functions to compute: one for each aggregate call in the query, followed by helpers.
+    ///
+    /// There is a helper for each `GROUP BY` key that must be converted before it can be compared. The helper keeps the
+    /// group's first unconverted value, which is what the query outputs.
     pub functions: Vec<Arc<AggregateFunctionExpr>>,
     pub filters: Vec<Option<Arc<dyn PhysicalExpr>>>,
-    /// For each grouping key, whether the grouped value can be output directly, without recovering the original value.
+    /// For each `GROUP BY` key, whether the value that rows are grouped by is also the value to output. It is false if the
+    /// key had to be converted for comparison. A helper aggregate in `functions` then supplies the original value.
     pub shown: Vec<bool>,
 }
 

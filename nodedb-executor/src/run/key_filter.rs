@@ -41,7 +41,7 @@ pub(super) struct KeyFilter {
     /// Whether the join keys come from a filtered input. If they come from a whole table, the runtime filter is seldom
     /// worth testing on each row.
     pub is_selective: bool,
-    /// A guess at the number of keys.
+    /// The estimated number of join keys that this runtime filter will receive from the join input that is read first.
     pub likely_keys: f64,
     keys: Arc<Mutex<Option<Arc<JoinKeys>>>>,
 }

@@ -128,8 +128,7 @@ pub(super) struct KeySet {
     factor: u64,
     shift: u32,
     words: Vec<u64>,
-    /// How densely the keys fill their range: the approximate fraction of the integers from the smallest to the largest key
-    /// that are in the set.
+    /// The approximate fraction of the key range that is in the set. For the keys 1, 2 and 10, it is about 0.3.
     pub density: f64,
     _charge: Charge,
 }

@@ -70,8 +70,8 @@ pub use threads::{Executor, ExecutorConfig, RowStream};
 
 /// The interface through which the executor reads rows. The control plane implements it for one statement.
 pub trait Scans: Send + Sync {
-    /// Starts a set query on every core, and returns one stream per core. For a full-text ranking, the statistics are
-    /// collected before the streams start.
+    /// Starts a set query on every core, and returns one reply stream per core. If the query ranks by full-text score, it
+    /// first collects the text statistics that scoring needs.
     fn query(&self, query: SetQuery) -> BoxFuture<'static, Result<Vec<ScanStream>>>;
 
     /// Reads rows by key; missing keys give no row.
@@ -93,9 +93,10 @@ pub enum ScanItem {
 pub struct RunContext {
     pub scans: Arc<dyn Scans>,
     pub account: Arc<MemoryAccount>,
-    /// The interface for calling routines, if the statement's session serves such calls.
+    /// Lets the plan call user-defined functions, which the statement's session runs. `None` if the session does not run
+    /// them for this plan.
     pub routines: Option<Arc<dyn Routines>>,
-    /// The collector of reports for `EXPLAIN`, if they are wanted; see [`Reports`].
+    /// Collects the plan or the scan statistics for `EXPLAIN`. `None` if the query is not being explained.
     pub explain: Option<Reports>,
     /// Whether the rows that the statement sees satisfy all non-deferrable foreign keys, so that a plan may rely on them.
     pub foreign_keys_hold: bool,
@@ -112,7 +113,8 @@ pub struct ScanRun {
 }
 
 impl ScanRun {
-    /// Wraps a core's report for a plan that is a single set query.
+    /// Wraps one core's scan statistics for `EXPLAIN ANALYZE`, when the whole plan is a single set query. Such a plan has
+    /// only one scan, so no scan id is recorded.
     pub fn of_plan(report: ScanReport) -> ScanRun {
         ScanRun {
             scan_id: None,
@@ -138,7 +140,8 @@ impl Reports {
         }
     }
 
-    /// Returns the plan, which is available once the query's stream has ended. `None` if the query needs no plan.
+    /// Returns the description of the plan for `EXPLAIN`. It is available once the query's result stream has ended. `None`
+    /// before that, or if the query needs no relational plan.
     pub fn outline(&self) -> Option<&Outline> {
         self.outline.as_ref()?.get()
     }
@@ -162,7 +165,8 @@ impl Reports {
     }
 }
 
-/// Runs a query in the task that polls the stream: one partition, no thread, no spilling.
+/// Runs a plan directly in the task that polls the returned stream, instead of on an executor thread. The plan runs
+/// without parallelism and cannot spill to disk.
 pub fn run_inline(
     plan: RelationalPlan,
     context: RunContext,

@@ -29,8 +29,7 @@ pub struct Outline {
 
 pub(crate) struct Planned {
     pub graph: Graph,
-    /// The columns that the root of the plan must produce. The field `parts` lists those that each shared subplan must
-    /// produce.
+    /// The columns that the root of the plan must produce.
     pub wanted: Wanted,
     pub parts: Vec<Wanted>,
 }
@@ -38,11 +37,13 @@ pub(crate) struct Planned {
 /// The description of a scan for `EXPLAIN`: the request to the cores, and the work that is left to the executor.
 pub(crate) struct ScanOutline {
     pub asked: Asked,
-    /// The conditions that the executor tests on the rows that the cores return.
+    /// The scan's remaining conditions, which are not pushed down to the cores. The executor tests them on the returned
+    /// rows.
     pub rest: Vec<Expr>,
     pub offset: u64,
     pub limit: Option<u64>,
-    /// Whether the scan was planned with a placeholder, because its sort order depends on a value that is not known yet.
+    /// Whether `EXPLAIN` planned this scan with a dummy value in place of a subquery's result. That happens if the scan's
+    /// sort order depends on a subquery that has not run yet.
     pub is_guessed: bool,
 }
 

@@ -381,9 +381,8 @@ fn stand_in(
 /// A subquery that is evaluated before the query around it.
 pub(super) struct Apart {
     pub subquery: Subquery,
-    /// A dummy value that stands in for the subquery's result in `EXPLAIN`, so that the planner picks the same index as it
-    /// would for the real value. Only its type and dimensions matter. `None` if no index can rank rows by a value of this
-    /// type.
+    /// A dummy value with the type and vector dimensions of the subquery's result. `EXPLAIN` does not run the subquery, so
+    /// it plans with this value to pick the same index as a real run. `None` if no index can rank rows by this type.
     pub like: Option<Value>,
 }
 

@@ -289,7 +289,7 @@ pub(super) struct Ready {
     pub expressions: Vec<Expr>,
     pub offset: u64,
     pub limit: Option<u64>,
-    /// The id of the scan, for its reports; see [`ScanRun`].
+    /// The id of the scan within its plan. `EXPLAIN ANALYZE` uses it to match the cores' statistics to this scan.
     pub scan_id: u32,
 }
 

@@ -49,7 +49,7 @@ pub struct TemporaryFilesConfig {
     pub free_bytes: fn(&Path) -> io::Result<u64>,
 }
 
-/// The temporary files of a node.
+/// Creates the node's temporary files, such as those that queries spill to, and limits their total size.
 #[derive(Clone, Debug)]
 pub struct TemporaryFiles(Arc<Budget>);
 
@@ -93,7 +93,7 @@ impl TemporaryFiles {
         self.create_with_ending("")
     }
 
-    /// A new, empty file whose name ends with `ending`.
+    /// Creates an empty temporary file whose name has the suffix `ending`.
     pub fn create_with_ending(&self, ending: &'static str) -> nodedb_types::Result<TemporaryFile> {
         static NEXT: AtomicU64 = AtomicU64::new(0);
         let number = NEXT.fetch_add(1, Ordering::Relaxed);

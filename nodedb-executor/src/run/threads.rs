@@ -42,7 +42,8 @@ const COMPUTATIONS_PER_THREAD_MAX: usize = 64;
 
 #[derive(Clone, Debug)]
 pub struct ExecutorConfig {
-    /// The number of threads for computations other than queries; see [`Executor::compute`].
+    /// The number of threads that run the short computations passed to [`Executor::compute`]. Queries do not count towards
+    /// it: `queries_max` limits them.
     pub threads: usize,
     /// The maximum number of queries that run at the same time.
     pub queries_max: usize,
@@ -176,7 +177,7 @@ pub struct Executor {
 }
 
 impl Executor {
-    /// Starts the threads. Fails if a thread cannot be created.
+    /// Creates the executor and starts its threads. Fails if a thread cannot be created.
     pub fn new(config: ExecutorConfig) -> std::io::Result<Executor> {
         let mut computations = Vec::new();
         for number in 0..config.threads.max(1) {

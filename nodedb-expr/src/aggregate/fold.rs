@@ -12,23 +12,27 @@ use arrow::array::ArrayRef;
 use nodedb_types::arrow_map::value_at;
 use nodedb_types::{DataType, Result, Value};
 
-/// The transition, combine and final functions of an aggregate.
+/// An aggregate implemented as a fold over its input rows. It has an initial state, and functions to add a row to a
+/// state, merge two states, and compute the result.
 pub struct Fold {
     /// The name of the aggregate that this fold implements. It identifies the fold.
     pub name: &'static str,
     /// The initial state of the aggregate, before any row is added. Each value in a state has a fixed type and size, and is
     /// never NULL.
     pub initial: &'static [Value],
-    /// Adds the arguments of a row to a state. Rows with a NULL argument are skipped.
+    /// Updates the aggregate's state (first parameter) with one row's argument values (second parameter). It is not called
+    /// for a row with a NULL argument.
     pub transition: fn(&mut [Value], &[Value]) -> Result<()>,
-    /// Merges the second aggregate state into the first. The rows of the second state come later.
+    /// Merges two partial states of the aggregate, and stores the result in the first. The first state must cover earlier
+    /// input rows than the second.
     pub combine: fn(&mut [Value], &[Value]) -> Result<()>,
     /// Computes the aggregate's result from a state. The result must be NULL for the initial state.
     pub finish: fn(&[Value]) -> Result<Value>,
 }
 
 impl Fold {
-    /// Adds one row of the argument columns to a state.
+    /// Updates the aggregate's running `state` with one input row. The aggregate's arguments are the values at position
+    /// `row` of `columns`. The row is skipped if any of them is NULL.
     pub fn add<'a>(
         &self,
         state: &mut [Value],

@@ -215,11 +215,12 @@ pub static AGGREGATES: &[Aggregate] = &[
 static COUNT_STAR: Aggregate =
     Aggregate::new("count", AggregateKind::CountStar, signature::count_rows);
 
-/// An aggregate function.
+/// The definition of a built-in aggregate function, including its name, the argument types that it accepts, and its
+/// documentation.
 pub struct Aggregate {
     pub name: &'static str,
     pub aliases: &'static [&'static str],
-    /// One line for the reference documentation.
+    /// A one-line description of the aggregate function, for the reference documentation.
     pub summary: &'static str,
     /// Whether it can be called with `OVER`.
     pub has_window_form: bool,
@@ -229,17 +230,18 @@ pub struct Aggregate {
     pub distinct: Distinct,
 }
 
-/// How an aggregate reads an argument that is a field of a document.
+/// How an aggregate treats an argument that is a document field, which has no declared SQL type. It reads the field as
+/// `jsonb`, converts it to a fixed type, or refuses it.
 #[derive(Clone, Copy)]
 pub enum Fields {
     AsJsonb,
-    /// The field is read as this type. Values of other types become NULL.
+    /// The aggregate reads a document field as this SQL type. A field that holds a value of another type is read as NULL.
     As(DataType),
     /// The aggregate refuses a document field, unless the query casts it to a type.
     Refused,
 }
 
-/// The effect of `DISTINCT` in a call of an aggregate.
+/// Whether an aggregate function applies, ignores or refuses `DISTINCT` in a call such as `count(DISTINCT x)`.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Distinct {
     Applied,
@@ -248,7 +250,8 @@ pub enum Distinct {
     Refused,
 }
 
-/// Identifies the implementation of an aggregate. Some planner rules apply only to certain kinds.
+/// Identifies a built-in aggregate function, such as `sum` or `min`. It selects the implementation, and lets the
+/// planner recognize particular aggregates.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum AggregateKind {
     CountStar,

@@ -13,7 +13,8 @@ use crate::function::datetime::{combine, scaled};
 use crate::function::record::internal;
 use crate::function::{Argument, Function};
 
-/// The names of the ordered-set and hypothetical-set aggregates, each with a line for the reference documentation.
+/// The aggregates that are called with `WITHIN GROUP`, such as `percentile_cont`. Each entry is a name and a one-line
+/// description for the reference documentation.
 pub static ORDERED_SETS: [(&str, &str); 7] = [
     ("mode", "the most frequent value"),
     (
@@ -33,8 +34,8 @@ pub static ORDERED_SETS: [(&str, &str); 7] = [
     ("cume_dist", "the share of the rows up to a further row"),
 ];
 
-/// Encodes the direction and NULL order of a sort key as one character. [`FINISH`] takes a string of these characters as
-/// its third argument.
+/// Encodes `ASC` or `DESC` and the NULL order of one sort key in `WITHIN GROUP (ORDER BY …)` as a character.
+/// [`FINISH`], which computes such aggregates, takes one character per key in its third argument.
 pub fn direction(is_descending: bool, are_nulls_first: bool) -> char {
     char::from(b'0' + u8::from(is_descending) + 2 * u8::from(are_nulls_first))
 }
@@ -57,9 +58,10 @@ fn total(a: &[Value], b: &[Value], directions: &[u8]) -> Ordering {
     compare(a, b, directions).unwrap_or(Ordering::Equal)
 }
 
-/// The function that computes an ordered-set aggregate from the collected values of a group. Its arguments are the
-/// aggregate's name, the array of values, the sort directions of the keys, and the direct arguments. If no directions are
-/// given, the array is taken as already sorted.
+/// The internal function that computes a `WITHIN GROUP` aggregate, such as `percentile_cont(0.5)`, for one group.
+///
+/// Its arguments are the aggregate's name, an array of the group's values, a string of the `ORDER BY` directions, and
+/// the direct arguments (here `0.5`). An empty string of directions means that the array is already sorted.
 pub static FINISH: Function = internal("within_group", &[Argument::Any], |values, returns| {
     let [
         Value::Text(name),

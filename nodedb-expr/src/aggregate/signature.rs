@@ -12,10 +12,11 @@ use crate::function::resolve::{ambiguous, undefined};
 
 const TEXT: DataType = DataType::Text(None);
 
-/// The types that the arguments of a call are cast to, and the type of its result.
+/// The resolved signature of an aggregate call: the types to which its arguments are cast, and its result type.
 pub type Signature = (Vec<DataType>, DataType);
 
-/// The arguments of a call as they were written.
+/// The function name and argument types of an aggregate call, before any casts are added. The call's signature is
+/// resolved from them.
 pub struct Given<'a> {
     pub name: &'a str,
     /// The type of each argument, or `None` for a literal or parameter of unknown type.

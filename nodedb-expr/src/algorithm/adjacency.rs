@@ -6,14 +6,15 @@ use nodedb_types::budget;
 
 use super::{Vertex, filled};
 
-/// The edge list of a graph, in any order. It has only edges whose two vertices exist.
+/// The input of a graph algorithm, as an unordered list of edges. Edges whose source or destination vertex does not
+/// exist are left out.
 pub struct Edges {
     pub vertices: usize,
     pub is_weighted: bool,
     pub chunks: Vec<Chunk>,
 }
 
-/// The edges of one batch of rows.
+/// A part of a graph's edge list: the edges that were read from one batch of an edge table's rows.
 #[derive(Default)]
 pub struct Chunk {
     /// The source and the destination of each edge.

@@ -25,10 +25,11 @@ pub const NO_VERTEX: Vertex = Vertex::MAX;
 #[derive(Debug)]
 pub struct Algorithm {
     pub name: &'static str,
-    /// The names of the algorithm's options, other than `vertices` and `edges`. If the first name is `source`, a call
-    /// passes the source vertex as its second argument.
+    /// The names of the options that this graph algorithm accepts, besides the common options `vertices` and `edges`. If
+    /// the list starts with `source`, the SQL function takes the start vertex as its second argument.
     pub options: &'static [&'static str],
-    /// The algorithm's result columns, which follow the column `key`.
+    /// The names and kinds of the columns that this graph algorithm computes. In the result, they come after the column
+    /// `key`, which identifies the vertex.
     pub columns: &'static [(&'static str, ColumnKind)],
     pub run: fn(&Edges, &Options) -> Result<Answer>,
 }
@@ -84,25 +85,28 @@ impl Algorithm {
     }
 }
 
-/// A bound call of a graph algorithm.
+/// A call of a graph algorithm, with its graph and tables resolved. The plan operator that runs it has these inputs:
 ///
-/// The operator's first input is one row with the values of `options`. The second input has the keys of the source
-/// vertices. Then comes one input per vertex table, with its keys. Last comes one input per edge table, with the source
-/// key, destination key and optional weight of each edge.
+/// 1. One row with the values of `options`.
+/// 2. The keys of the vertices that the algorithm starts from.
+/// 3. For each vertex table, its keys.
+/// 4. For each edge table, the source key, destination key and optional weight of its edges.
 #[derive(Debug)]
 pub struct Call {
     pub algorithm: &'static Algorithm,
     /// The graph's name, for `EXPLAIN`.
     pub graph: String,
     pub options: Vec<String>,
-    /// The aliases of the vertex tables.
+    /// The aliases that the property graph gives to the vertex tables on which the algorithm runs.
     pub tables: Vec<String>,
     /// For each edge table, the positions in `tables` of its source and destination vertex tables.
     pub ends: Vec<[usize; 2]>,
-    /// The position in `tables` of the table that holds the source vertices, if the call has sources.
+    /// The vertex table that contains the graph algorithm's start vertices, as a position in `tables`. `None` if the call
+    /// names no start vertices.
     pub source_table: Option<usize>,
     pub is_weighted: bool,
-    /// The type of all vertex keys. Integer keys of edges and sources may have another width.
+    /// The type of the key column of all vertex tables. If it is an integer type, edges and start vertices may give their
+    /// vertex keys in a narrower or wider integer type.
     pub key_type: DataType,
 }
 
@@ -132,10 +136,11 @@ impl Call {
     }
 }
 
-/// The options of a graph algorithm whose values are known only at run time. Each algorithm has its own defaults.
+/// The run-time options of a graph algorithm, such as the number of iterations. Each algorithm has its own defaults.
 #[derive(Default)]
 pub struct Options {
-    /// The source vertices, if any were given, in ascending order and without duplicates.
+    /// The vertices from which the graph algorithm starts, such as the origins of shortest paths. They are sorted and
+    /// distinct. `None` if the call names none.
     pub sources: Option<Vec<Vertex>>,
     direction: Direction,
     damping: Option<f64>,
@@ -148,7 +153,8 @@ pub struct Options {
 }
 
 impl Options {
-    /// Returns the type of the run-time option with this name, or `None` if there is no such option.
+    /// Returns the SQL type of a graph algorithm's option, such as `bigint` for `iterations`. `None` if `Options` has no
+    /// option with this name.
     pub fn type_of(name: &str) -> Option<DataType> {
         Some(match name {
             "direction" => DataType::Text(None),
@@ -191,7 +197,8 @@ impl Options {
 
 /// The result rows of a graph algorithm, stored by column.
 pub struct Answer {
-    /// The result columns: first the vertex of each row, then the algorithm's own columns.
+    /// The result columns of a graph algorithm. The first says which vertex a row is about, and the others hold the values
+    /// computed for it.
     pub columns: Vec<Column>,
 }
 
@@ -227,7 +234,7 @@ impl Answer {
     }
 }
 
-/// Creates a vector of `len` copies of `value`. Its memory is charged before it is allocated.
+/// Returns `vec![value; len]`, after charging its size to the statement's memory budget.
 pub fn filled<T: Clone>(len: usize, value: T) -> Vec<T> {
     budget::reserve(len.saturating_mul(size_of::<T>()));
     vec![value; len]

@@ -12,11 +12,12 @@ use super::{Answer, Column, Edges, NO_VERTEX, Options, Vertex, filled};
 /// are reset.
 pub(super) struct Search<'a> {
     graph: &'a Adjacency,
-    /// The distance of each vertex from the sources. It is infinite for a vertex that was not reached.
+    /// For each vertex, the length of the shortest path from any start vertex of the search. It is infinite for a vertex
+    /// that was not reached.
     pub distances: Vec<f64>,
     /// The previous vertex of a shortest path.
     parents: Vec<Vertex>,
-    /// The vertices that are reached, nearest first.
+    /// The vertices that the shortest-path search has reached, in order of their distance from its start vertices.
     pub reached: Vec<Vertex>,
     /// The bits of a float that is not negative have its order.
     queue: BinaryHeap<Reverse<(u64, Vertex)>>,
@@ -33,7 +34,8 @@ impl<'a> Search<'a> {
         }
     }
 
-    /// Finds the shortest paths from `sources`. `depth_max` applies only to a graph without weights.
+    /// Finds the shortest paths from the vertices `sources`, replacing the results of the previous search. In an unweighted
+    /// graph, paths have at most `depth_max` edges. In a weighted graph, `depth_max` is ignored.
     pub fn run(&mut self, sources: &[Vertex], depth_max: f64) {
         for vertex in self.reached.drain(..) {
             self.distances[vertex as usize] = f64::INFINITY;

@@ -4,13 +4,15 @@ use std::any::Any;
 use std::fmt;
 use std::sync::OnceLock;
 
-/// A cache in a catalog snapshot. It holds one value, whose type is defined in a higher crate. The snapshot is immutable
-/// and owns the cache, so nothing is ever invalidated.
+/// A cache for data derived from one catalog snapshot. The snapshot is immutable, so the cache is never invalidated.
+///
+/// It holds a single value. The value is type-erased, because its type is defined in a crate that depends on this one.
 #[derive(Default)]
 pub struct CatalogCache(OnceLock<Box<dyn Any + Send + Sync>>);
 
 impl CatalogCache {
-    /// Returns the cached value, which the first call creates. `None` if the first call asked for another type.
+    /// Returns the single value in this cache. The first call creates it with `T::default()`, and so fixes its type. A
+    /// later call with a different `T` returns `None`.
     pub fn get<T: Any + Default + Send + Sync>(&self) -> Option<&T> {
         self.0.get_or_init(|| Box::<T>::default()).downcast_ref()
     }

@@ -13,22 +13,24 @@ pub struct Environment {
     pub statement_us: i64,
     /// Seed of `random()` in this statement.
     pub random_seed: u64,
-    /// The seed for hashing row keys. Like `shards`, it comes from the data directory's manifest.
+    /// The seed of the hash function that maps a row's key to its shard. It is fixed for a data directory.
     pub key_seed: u64,
     pub shards: u16,
-    /// The generator of hidden row ids. Each call returns ids that were never used before in this data directory.
+    /// Generates the hidden keys for rows of tables that have no primary key. It never returns the same number twice in one
+    /// data directory. These are not the 32-bit row ids that indexes use.
     pub row_ids: RowIds,
     pub session: Arc<SessionInfo>,
     /// The interface through which SQL functions inspect and signal the sessions of the node.
     pub sessions: Arc<dyn Sessions>,
     /// The interface to sequences, if the statement calls sequence functions; see `nodedb_query::Bound::calls_sequences`.
     pub sequences: Option<Arc<dyn Sequences>>,
-    /// The rows returned so far by earlier parts of the statement. There is one table per part, in order.
+    /// The results of the sub-statements that run before the main statement, such as writes in a `WITH` clause. There is
+    /// one table for each that has run so far, in order.
     pub written: Vec<Arc<dyn VirtualTable>>,
     /// The trigger nesting depth: the number of trigger function calls that enclose the statement.
     pub trigger_depth: usize,
 }
 
-/// A generator of hidden row ids, such as the commit clock. It reserves the given number of consecutive ids and returns the
-/// first.
+/// A function that generates the hidden keys for rows of tables that have no primary key. Called with `n`, it reserves
+/// `n` consecutive numbers and returns the first. These are not the 32-bit row ids that indexes use.
 pub type RowIds = Arc<dyn Fn(u64) -> u64 + Send + Sync>;

@@ -43,7 +43,8 @@ pub enum Object {
     Table(Arc<Collection>),
     View(Arc<View>),
     Sequence(Arc<Sequence>),
-    /// An index, a property graph, a composite type or a table of the catalog.
+    /// A relation for which only the access privileges are kept: an index, a property graph, a composite type or a system
+    /// catalog table.
     Other(Access),
 }
 
@@ -64,7 +65,8 @@ impl Relation {
         }
     }
 
-    /// The columns of a table or a view, with their positions.
+    /// Returns the position and name of each column of a table or view, without hidden columns. The list is empty for other
+    /// relations.
     pub fn columns(&self) -> Vec<(usize, &str)> {
         match &self.object {
             Object::Table(table) => {
@@ -87,7 +89,8 @@ impl Relation {
 
 /// Looks up the names, comments and definitions of catalog objects by their OIDs.
 pub trait NameLookup {
-    /// Returns the name of an object, or its OID as text if there is no such object.
+    /// Returns the name of the catalog object `oid`, or the OID as text if there is no such object. `registry` says which
+    /// kind of object to look for, such as a relation for `regclass`.
     fn name_of(&self, registry: Registry, oid: i64) -> String;
 
     /// Looks up the OID of an object by its name. If there is no such object, it fails if `must_exist` is set and returns

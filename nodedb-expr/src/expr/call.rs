@@ -25,8 +25,8 @@ use crate::size::{check_length, heap_bytes};
 /// Calls that are sent to the session at once.
 const CALLS_PER_REQUEST: usize = 64;
 
-/// Evaluates several expressions that may call routines over a batch. If the order of the calls matters, each row is
-/// finished before the next.
+/// Evaluates each expression for all rows of `batch`, and returns one array per expression. `routines` runs the calls
+/// of user-defined functions. If side effects make the order of calls matter, it evaluates one row at a time.
 pub async fn evaluate_all(
     expressions: &[Expr],
     batch: &RecordBatch,
@@ -50,8 +50,11 @@ pub async fn evaluate_all(
     columns.iter().map(whole).collect()
 }
 
-/// Whether the expressions must be evaluated row by row to keep their calls in order. This is true if they call routines or
-/// sequence functions more than once, and at least one call has side effects.
+/// Whether the expressions must be evaluated one row at a time, so that their side effects happen in the right order.
+/// An example is `nextval('s'), currval('s')`.
+///
+/// This is true if they contain several calls of user-defined or sequence functions, and at least one call has side
+/// effects.
 pub fn is_ordered<'e>(expressions: impl IntoIterator<Item = &'e Expr>) -> bool {
     let (mut calls, mut has_effects) = (0, false);
     for e in expressions {
@@ -62,7 +65,8 @@ pub fn is_ordered<'e>(expressions: impl IntoIterator<Item = &'e Expr>) -> bool {
     calls > 1 && has_effects
 }
 
-/// Whether an expression, apart from its routine calls, is cheap enough to be evaluated on a session's worker thread.
+/// Whether an expression is cheap enough to evaluate on the session's Tokio worker: it is small, and no built-in
+/// function in it handles values that can be long. The cost of user-defined functions is not considered.
 pub fn is_light(e: &Expr) -> bool {
     const NODES_MAX: usize = 256;
     let mut nodes = 0;

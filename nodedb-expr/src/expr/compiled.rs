@@ -241,7 +241,8 @@ impl BatchExpression for Compiled {
     }
 }
 
-/// Replaces column ids by positions in a batch.
+/// Rewrites each column reference in `expr` from a column id to the column's position in the input batch, as evaluation
+/// requires. `position` does the mapping. If it returns `None`, the result is an internal error.
 pub fn positioned(expr: Expr, position: &mut dyn FnMut(ColumnId) -> Option<usize>) -> Result<Expr> {
     expr.transform(&mut |e| match e {
         Expr::Column { id, data_type, .. } => {

@@ -29,8 +29,9 @@ use crate::size::{check_length, heap_bytes};
 /// Rows of an operation over whole arrays that count as one unit of work.
 const ROWS_PER_UNIT: usize = 16;
 
-/// Evaluates an expression for each row of `batch`. For an empty batch it evaluates nothing, not even constants, so that a
-/// one-value operand is never combined with an empty array.
+/// Evaluates an expression for each row of `batch`.
+///
+/// For an empty batch, it returns an empty array without evaluating anything, not even constants.
 pub fn evaluate(expr: &Expr, batch: &RecordBatch) -> Result<ArrayRef> {
     if batch.num_rows() == 0 {
         return Ok(new_empty_array(&arrow_type(&expr.data_type())));

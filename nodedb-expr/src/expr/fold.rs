@@ -18,7 +18,8 @@ use crate::volatility::Volatility;
 /// An odd number near 2^64 divided by the golden ratio: its multiples are spread evenly.
 const APART: u64 = 0x9E37_79B9_7F4A_7C15;
 
-/// Parameters and environment of one execution.
+/// The values that become known when a statement is executed: its parameters and its environment (time, session).
+/// Constant folding substitutes them into expressions.
 pub struct Given<'a> {
     pub parameters: &'a [Value],
     pub environment: &'a Environment,
@@ -51,13 +52,13 @@ impl<'a> Given<'a> {
         value.clone().coerce(data_type)
     }
 
-    /// Substitutes parameters and environment values into an expression, and folds its constant parts. A constant part
-    /// whose evaluation fails is left unchanged, because it may never be reached.
+    /// Simplifies an expression for one execution: fills in parameters and values such as `now()`, then evaluates the
+    /// constant parts. A part that fails, such as `1 / 0`, is left as it is, because the query may never reach it.
     pub fn fold(&self, expr: Expr) -> Result<Expr> {
         expr.transform(&mut |e| self.fold_node(e))
     }
 
-    /// Evaluates an expression to a single value, for the places where SQL requires one value per statement.
+    /// Evaluates an expression that reads no columns, and returns its value.
     pub fn value(&self, expr: &Expr) -> Result<Value> {
         budget::tick();
         match expr {
@@ -88,7 +89,8 @@ impl<'a> Given<'a> {
         }
     }
 
-    /// Folds one expression node whose operands are already folded.
+    /// Does constant folding for the top node of `e` only: replaces it with its value if that is known for this execution.
+    /// Its operands must already be folded.
     pub fn fold_node(&self, e: Expr) -> Result<Expr> {
         match e {
             Expr::Parameter(index, data_type) => Ok(Expr::Constant(
@@ -174,7 +176,8 @@ pub struct Preparation {
 }
 
 impl Preparation {
-    /// Folds one expression node of a bound statement. Its operands must already be folded.
+    /// Does constant folding for the top node of `e` only, while a statement is being prepared. Its operands must already
+    /// be folded.
     pub fn fold_node(&mut self, e: Expr) -> Expr {
         let is_left = match &e {
             Expr::Constant(..) | Expr::And(_) | Expr::Or(_) => true,
@@ -251,8 +254,8 @@ fn in_elements(operand: Box<Expr>, array: &Expr) -> Result<Expr> {
     Ok(Expr::InList(operand, list))
 }
 
-/// Casts a constant directly, without building a one-row array. This matters for a large `INSERT`, which has a cast for
-/// each value.
+/// Casts the constant `operand` to the type `to`. If that fails, returns an unevaluated cast expression instead. It
+/// builds no Arrow array, which speeds up a large `INSERT` with a cast for each value.
 pub fn cast_constant(operand: Box<Expr>, to: DataType, explicit: bool) -> Expr {
     let cast = match operand.constant() {
         Some(value) if operand.data_type() == to => Ok(value.clone()),

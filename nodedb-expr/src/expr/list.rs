@@ -100,7 +100,7 @@ impl Lookup {
 }
 
 impl ConstantSet {
-    /// Builds a set from `values`, each of which must be NULL or have the type `data_type`.
+    /// Builds the lookup set for the constants of an `IN` list. Each of `values` must be NULL or have the type `data_type`.
     pub fn new(values: Vec<Value>, data_type: DataType) -> Result<ConstantSet> {
         let all = values.len();
         let values: Vec<Value> = values.into_iter().filter(|v| !v.is_null()).collect();
@@ -122,8 +122,8 @@ impl ConstantSet {
         })
     }
 
-    /// Builds a set of constants from the result of a subquery. An index looks up all values of such a set together, and
-    /// `EXPLAIN` does not show them.
+    /// Builds the set for an `IN` test from the values that a subquery returned. Unlike the constants of a written `IN`
+    /// list, these values are not shown by `EXPLAIN`. An index looks them all up together.
     pub fn computed(values: Vec<Value>, data_type: DataType) -> Result<ConstantSet> {
         Ok(ConstantSet {
             is_computed: true,
@@ -135,8 +135,8 @@ impl ConstantSet {
         self.is_computed
     }
 
-    /// Builds a set from an `IN` list. Returns `None` if the list is too short to benefit, or has an item that is not a
-    /// constant.
+    /// Builds a lookup set for `operand IN (list)`. Returns `None` if an item is not a constant, or if the list is so short
+    /// that a set is not worth building.
     pub fn of(operand: &Expr, list: &[Expr]) -> Option<ConstantSet> {
         if list.len() <= threshold(LIST_MAX, 1) {
             return None;

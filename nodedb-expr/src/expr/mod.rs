@@ -52,7 +52,8 @@ pub enum Unknown {
     Parameter(usize),
 }
 
-/// The state that volatile calls depend on besides their arguments. All calls of a statement share it.
+/// The state that volatile functions such as `random()` and `nextval` need besides their arguments. All calls in one
+/// statement share it.
 pub struct State {
     /// The counter from which the next call of `random()` derives its value.
     pub numbers: AtomicU64,
@@ -81,7 +82,8 @@ pub enum Expr {
         arguments: Vec<Expr>,
         returns: DataType,
     },
-    /// A call of a volatile function. Its state is filled in when the plan is instantiated.
+    /// A call of a volatile function, such as `random()` or `nextval`. The state that it needs, such as access to
+    /// sequences, is filled in for each execution of the plan.
     Volatile {
         function: &'static Function,
         arguments: Vec<Expr>,
@@ -96,13 +98,14 @@ pub enum Expr {
         returns: DataType,
         lookup: SharedLookup,
     },
-    /// A call of a routine, which the session runs. Only [`call`] evaluates it.
+    /// A call of a user-defined function. The session must run the function, so only the evaluator in [`call`] can handle
+    /// this node.
     Routine {
         callee: Arc<Callee>,
         arguments: Vec<Expr>,
     },
     Compare(CompareOp, Box<Expr>, Box<Expr>),
-    /// `IS NOT DISTINCT FROM`.
+    /// `a IS NOT DISTINCT FROM b`: an equality test in which NULL equals NULL, and whose result is never NULL.
     Same(Box<Expr>, Box<Expr>),
     And(Vec<Expr>),
     Or(Vec<Expr>),
@@ -112,7 +115,8 @@ pub enum Expr {
     InList(Box<Expr>, Vec<Expr>),
     /// An [`Expr::InList`] with many constants, converted to a set once their values are known.
     InSet(Box<Expr>, Arc<ConstantSet>),
-    /// `operand = ANY (array)`. The array's elements have the operand's type.
+    /// Tests whether a value (the first expression) is an element of an array (the second), as in `x = ANY (array)`. The
+    /// elements have the same type as the value.
     InArray(Box<Expr>, Box<Expr>),
     Case {
         branches: Vec<(Expr, Expr)>,
@@ -223,7 +227,7 @@ impl Expr {
         }
     }
 
-    /// `AND` of the terms; true when there are none.
+    /// Combines the conditions `terms` with `AND`. Returns the constant `true` if the list is empty.
     pub fn all(mut terms: Vec<Expr>) -> Expr {
         match terms.len() {
             0 => Expr::bool(true),
@@ -232,7 +236,7 @@ impl Expr {
         }
     }
 
-    /// The terms of a conjunction.
+    /// Splits a condition at its `AND`s: `a AND (b AND c)` gives `[a, b, c]`. The constant `true` gives an empty list.
     pub fn conjuncts(self) -> Vec<Expr> {
         match self {
             Expr::And(terms) => terms.into_iter().flat_map(Expr::conjuncts).collect(),
@@ -248,7 +252,7 @@ impl Expr {
         }
     }
 
-    /// Strips the lossless casts from the top of the expression.
+    /// Returns the expression without its outer lossless casts. For an `integer` column `n`, `n::bigint` gives `n`.
     pub fn without_widening(&self) -> &Expr {
         match self {
             Expr::Cast { operand, to, .. }
@@ -260,7 +264,8 @@ impl Expr {
         }
     }
 
-    /// Returns the column if the expression is a column reference, possibly under lossless casts.
+    /// Returns the column's id if the expression is just a column reference. Lossless casts around it, such as from
+    /// `integer` to `bigint`, are ignored.
     pub fn as_column(&self) -> Option<ColumnId> {
         match self.without_widening() {
             Expr::Column { id, .. } => Some(*id),
@@ -276,8 +281,8 @@ impl Expr {
         }
     }
 
-    /// Iterates over the operands in order. For a subquery, it yields the left operand but does not enter the subquery's
-    /// plan.
+    /// Iterates over the expression's direct operands, in order. For `x IN (SELECT …)`, it yields only `x` and nothing from
+    /// inside the subquery.
     pub fn children(&self) -> impl Iterator<Item = &Expr> {
         operands!(self, &)
     }
@@ -307,7 +312,8 @@ impl Expr {
         f(self)
     }
 
-    /// Replaces each topmost subexpression for which `f` returns a replacement.
+    /// Rewrites the expression from the top down. Where `f` returns `Some`, that result replaces the subexpression and is
+    /// not searched further.
     pub fn replace(mut self, f: &dyn Fn(&Expr) -> Option<Expr>) -> Expr {
         if let Some(other) = f(&self) {
             budget::tick();

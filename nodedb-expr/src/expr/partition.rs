@@ -31,7 +31,8 @@ pub struct Leaf {
     pub scan: Scan,
     /// For each column of the root table, its position in this partition. `None` for a hidden column.
     pub positions: Vec<Option<usize>>,
-    /// For each index in the scan of the root table, the matching index of this partition, or `None` if it has none.
+    /// Maps the indexes of the partitioned (root) table to this partition's own indexes. Entry `i` corresponds to
+    /// `Scan::indexes[i]`, and is `None` if the partition has no such index.
     pub indexes: Vec<Option<Arc<Index>>>,
 }
 
@@ -80,7 +81,7 @@ impl Level {
         }
     }
 
-    /// Sorts the ranges of the partitions. It must be called after the last [`Level::add`].
+    /// Sorts the key ranges of this table's child partitions, for later lookups. Call it after the last [`Level::add`].
     pub fn sorted(mut self) -> Level {
         self.ranges.sort();
         self

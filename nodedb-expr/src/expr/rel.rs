@@ -31,7 +31,8 @@ pub use crate::aggregate::AggregateKind;
 pub use crate::expr::ColumnId;
 pub use query::{Query, row_count};
 
-/// A relational operator.
+/// A node of a logical query plan, such as a scan, a filter or a join. It owns its inputs, so it also stands for the
+/// whole tree below it.
 #[derive(Clone, Debug)]
 pub enum Rel {
     Scan(Scan),
@@ -58,26 +59,31 @@ pub enum Rel {
         right: Box<Rel>,
         on: Expr,
     },
-    /// A mark join, which implements `EXISTS`, `IN` and `ANY`. It returns each row of `left` with an added Boolean column.
-    /// That column is the three-valued `OR` of `compare` over all rows of `right` that satisfy `on`.
+    /// A mark join, which implements `EXISTS`, `IN` and `ANY`. It adds a Boolean column to each row of `left`.
+    ///
+    /// The join evaluates `compare` against each row of `right` that satisfies `on`. The new column is the SQL `OR` of
+    /// these results, so it can be NULL.
     Mark {
         left: Box<Rel>,
         right: Box<Rel>,
         column: ColumnId,
         on: Expr,
-        /// The comparisons of a left value with a right value, combined with `AND`. The list is empty for `EXISTS`.
+        /// The comparisons that a mark join makes for `IN` or `ANY`, combined with `AND`. Each is an operator, an expression on
+        /// the left row, and an expression on the right row. The list is empty for `EXISTS`.
         compare: Vec<(CompareOp, Expr, Expr)>,
     },
     /// Reads the rows of a subplan that is shared by several operators.
     Shared {
         part: usize,
-        /// The id and type of each column of the shared subplan, in its order.
+        /// The ids and types under which this operator outputs the columns of the shared subplan, in the subplan's column
+        /// order.
         columns: Vec<(ColumnId, DataType)>,
     },
     Aggregate {
         input: Box<Rel>,
         keys: Vec<(ColumnId, Expr)>,
-        /// For each grouping set, the positions of its keys. `None` for a plain `GROUP BY`.
+        /// The grouping sets of `GROUPING SETS`, `ROLLUP` or `CUBE`. Each set is a list of positions among the operator's
+        /// grouping keys. `None` for a plain `GROUP BY`.
         sets: Option<Vec<Vec<usize>>>,
         /// The aggregate calls, each with the id of its result column.
         aggregates: Vec<(ColumnId, AggregateCall)>,
@@ -118,12 +124,14 @@ pub enum Rel {
         step: Box<Rel>,
         all: bool,
     },
-    /// The working table inside a recursive step, which holds the rows of the previous round.
+    /// The self-reference inside a `WITH RECURSIVE` query. It reads the working table, which holds the rows of the previous
+    /// iteration.
     Working {
         name: String,
         columns: Vec<(ColumnId, DataType)>,
     },
-    /// A graph walk, which finds the paths that match a quantified edge pattern.
+    /// A graph walk: finds the paths in a property graph that match an edge pattern with a repeat count, such as
+    /// `-[e]->{1,3}`.
     Walk(Box<walk::Walk>),
     /// Evaluates set-returning functions, and repeats each input row once for each returned value. A function that returns
     /// fewer values than another is padded with NULL.
@@ -137,7 +145,7 @@ pub enum Rel {
         inputs: Vec<Rel>,
         columns: Vec<(ColumnId, DataType)>,
     },
-    /// `generate_series(start, stop, step)`.
+    /// Produces the rows of `generate_series(start, stop, step)`: one column with the values from `start` to `stop`.
     Series {
         column: ColumnId,
         data_type: DataType,
@@ -153,9 +161,9 @@ pub struct Scan {
     /// The name or alias by which the statement refers to the collection.
     pub name: String,
     pub collection: Arc<Collection>,
-    /// The collection's indexes that are in the public state, so that queries may use them.
+    /// The indexes of the scanned collection that are ready for queries to use.
     pub indexes: Arc<[Arc<Index>]>,
-    /// The id of each column of the collection.
+    /// The ids by which the plan's expressions refer to the scanned collection's columns, in the collection's column order.
     pub columns: Vec<ColumnId>,
     /// The ids of the four system columns that identify a row: its row id, version, shard and key.
     pub identity: [ColumnId; 4],
@@ -163,13 +171,14 @@ pub struct Scan {
     pub extras: Vec<Extra>,
     /// The hidden columns that back expression indexes, each with the expression that it stores.
     pub computed: Vec<(ColumnId, Expr)>,
-    /// The number of shards and the seed of the key hash. They are set when a plan is made for an execution.
+    /// The number of shards and the seed of the key hash, which together tell the planner which shard holds a key. `None`
+    /// until the statement is planned for an execution.
     pub shards: Option<(u16, u64)>,
-    /// The condition of the table's row policies, if that condition depends only on the row itself. The plan also applies
-    /// it as a filter above the scan.
+    /// The condition that the table's row policies put on each row. The plan also applies it as a filter above the scan.
+    /// Policies that depend on data outside the row are not included, and set `is_fenced` instead.
     pub allowed: Option<Expr>,
-    /// Whether the visibility of a row depends on data outside that row. For example, this is true for a row policy that
-    /// reads other data, and so cannot be stored in `allowed`.
+    /// Whether a row's visibility depends on data outside that row, as with a row policy that reads another table. If so,
+    /// the policy condition in `allowed` is not enough to decide which rows the user may see.
     pub is_fenced: bool,
     pub hints: ScanHints,
     /// The tree of partitions, if the scan reads a partitioned table.
@@ -182,9 +191,10 @@ pub struct Extra {
     pub column: ColumnId,
     pub index: Arc<Index>,
     pub function: &'static TextFunction,
-    /// The search query: the argument of the call that says what to search for.
+    /// What to search for: the query argument of a search function such as `text_match` or `bm25_score`.
     pub query: Expr,
-    /// The position of the searched column, if the call names one column instead of the whole relation.
+    /// The position in the table of the column that a function such as `text_match` searches. `None` if the call names the
+    /// whole table instead of one column.
     pub on_column: Option<usize>,
 }
 
@@ -201,12 +211,14 @@ impl Extra {
 }
 
 impl Scan {
-    /// Position of a column in the collection.
+    /// Returns the position of the column `id` in the scanned collection's definition, or `None` if it is not one of that
+    /// collection's columns.
     pub fn position(&self, id: ColumnId) -> Option<usize> {
         self.columns.iter().position(|c| *c == id)
     }
 
-    /// The columns that identify a row: [`Scan::identity`], and for a partitioned table the OID of the row's partition.
+    /// Returns the ids and types of the system columns that identify a scanned row: its row id, version, shard and key. For
+    /// a partitioned table, the OID of the row's partition follows.
     pub fn row_identity(&self) -> impl Iterator<Item = (ColumnId, DataType)> + use<> {
         let types = [
             DataType::Int8,
@@ -221,8 +233,8 @@ impl Scan {
         self.identity.into_iter().zip(types).chain(partition)
     }
 
-    /// Returns all columns that the scan can supply: the collection's columns, the row's identity, and the values from
-    /// indexes.
+    /// Returns all columns that the scan can output: the collection's own columns, the system columns that identify a row,
+    /// and search results from indexes, such as `bm25_score`.
     pub fn visible(&self) -> Vec<(ColumnId, DataType)> {
         let own = self.columns.iter().zip(&self.collection.columns);
         let own = own.map(|(id, c)| (*id, c.data_type.unrounded()));
@@ -237,8 +249,8 @@ impl Scan {
         own.chain(identity).chain(extras).collect()
     }
 
-    /// If `condition` tests the row's key with `IN` against a set of constants, returns those constants as encoded keys.
-    /// Otherwise returns `None`.
+    /// If `condition` has the form `key IN (constants)`, returns the constants. Here `key` is the scan's system column that
+    /// holds each row's encoded key.
     pub fn key_set<'e>(&self, condition: &'e Expr) -> Option<&'e [Value]> {
         match condition {
             Expr::InSet(key, set) if key.as_column() == Some(self.identity[3]) => {
@@ -248,11 +260,10 @@ impl Scan {
         }
     }
 
-    /// Whether `condition` uses index-supplied values only as Boolean terms, such as `text_match(…)` under `AND`, `OR` or
-    /// `NOT`.
+    /// Whether the scan itself can handle all search functions in `condition`.
     ///
-    /// Returns false if it uses a score, or nests a match inside another kind of expression. Only the executor can test
-    /// such a condition.
+    /// A scan can handle matches such as `text_match(…)` under `AND`, `OR`, `NOT` or `IS NULL`. Scores, and matches inside
+    /// other expressions, must be tested by the executor.
     pub fn is_plain(&self, condition: &Expr) -> bool {
         let extra = |id: ColumnId| self.extras.iter().find(|extra| extra.column == id);
         match condition {
@@ -286,7 +297,8 @@ pub enum JoinKind {
     Semi,
     /// Rows of the left side that have no match. Gives the left side's columns only.
     Anti,
-    /// As `Left`, but a left row with more than one match fails the statement (21000).
+    /// A left join that allows at most one match per left row, as a scalar subquery requires. A second match fails the
+    /// statement with 21000.
     Single,
 }
 
@@ -336,7 +348,8 @@ pub enum WindowKind {
     LastValue,
     NthValue,
     Aggregate(AggregateKind),
-    /// A call of `rrf` or `facet`. The binder rewrites these calls, so they never appear in a plan.
+    /// A call of `rrf` (reciprocal rank fusion), which combines several rankings. Like `Facet`, it is rewritten by the
+    /// binder and never appears in a plan.
     Fusion,
     Facet,
 }
@@ -389,14 +402,15 @@ pub struct Frame {
     pub exclude: Exclude,
 }
 
-/// The rows that are excluded from the frame.
+/// The `EXCLUDE` clause of a window frame, which removes the current row, the rows that tie with it, or both.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Exclude {
     NoOthers,
     CurrentRow,
-    /// The current row and its peers.
+    /// `EXCLUDE GROUP`: the window frame leaves out the current row and all rows that tie with it in the `ORDER BY`.
     Group,
-    /// The peers of the current row, but not the row itself.
+    /// `EXCLUDE TIES`: the window frame leaves out the rows that tie with the current row in the `ORDER BY`, but not the
+    /// current row itself.
     Ties,
 }
 
@@ -407,8 +421,8 @@ pub enum FrameUnits {
     Groups,
 }
 
-/// The start or the end of a window frame. An offset refers to no column of the input, so it is the same for all rows of a
-/// partition.
+/// The start or the end of a window frame, such as `3 PRECEDING`. The offset (here 3) cannot refer to input columns, so
+/// it is the same for all rows of a partition.
 #[derive(Clone, Debug)]
 pub enum FrameBound {
     /// `offset PRECEDING`, or `UNBOUNDED PRECEDING` for `None`.
@@ -453,23 +467,25 @@ impl SetCall {
 
 #[derive(Clone, Debug)]
 pub enum SetCallKind {
-    /// `generate_series(start, stop, step)`.
+    /// A call of `generate_series(start, stop, step)`, which returns one row for each value from `start` to `stop`.
     Series,
     Function(&'static SetFunction),
-    /// A call of a routine, which the session runs. A routine that does not return a set produces one row.
+    /// A call of a user-defined function, which the session runs. If the function does not return a set, the call produces
+    /// one row.
     Routine(Arc<Callee>),
-    /// `WITH ORDINALITY`: numbers the rows that the other set-returning calls produce for one input row.
+    /// The column of `WITH ORDINALITY`. It numbers the rows that the set-returning functions produce, and starts again for
+    /// each input row.
     Ordinality,
 }
 
-/// A query used as a value.
+/// A subquery inside an expression, such as `(SELECT …)` or `x IN (SELECT …)`.
 #[derive(Clone)]
 pub struct Subquery {
     pub kind: SubqueryKind,
     pub rel: Rel,
     /// The subquery's output columns.
     pub columns: Vec<(ColumnId, DataType)>,
-    /// The left side of IN and ANY.
+    /// The value that is compared with the subquery's rows, such as `x` in `x IN (SELECT …)` or `x < ANY (SELECT …)`.
     pub operand: Option<Expr>,
 }
 
@@ -477,11 +493,11 @@ pub struct Subquery {
 pub enum SubqueryKind {
     Scalar,
     Exists,
-    /// `operand IN (subquery)`.
+    /// The subquery is used as in `x IN (SELECT …)`: the operand must equal one of its rows.
     In,
-    /// `operand op ANY (subquery)`.
+    /// The subquery is used as in `x < ANY (SELECT …)`: the given comparison must hold for at least one of its rows.
     Any(CompareOp),
-    /// `operand op ALL (subquery)`.
+    /// The subquery is used as in `x < ALL (SELECT …)`: the given comparison must hold for all of its rows.
     All(CompareOp),
 }
 
@@ -504,7 +520,7 @@ impl fmt::Debug for Subquery {
 }
 
 impl Rel {
-    /// Inputs, left to right.
+    /// Returns the operator's direct inputs (its children in the plan), from left to right.
     pub fn inputs(&self) -> Vec<&Rel> {
         budget::tick();
         match self {
@@ -561,7 +577,8 @@ impl Rel {
         }
     }
 
-    /// Expressions of this operator, not those of its inputs.
+    /// Returns the expressions that this operator itself holds, such as a filter's condition. It does not descend into the
+    /// operator's inputs.
     pub fn expressions(&self) -> Vec<&Expr> {
         fn keys(order: &[SortKey]) -> impl Iterator<Item = &Expr> {
             order.iter().map(|k| &k.expr)

@@ -11,8 +11,8 @@ use super::{ColumnId, Expr};
 use crate::function::{Kernel, cast};
 use crate::size::check_length;
 
-/// Whether values of the type survive a round trip through Arrow unchanged. In Arrow, numerics without a fixed scale lose
-/// trailing zeros, and intervals have another range.
+/// Whether values of the type stay the same when they are stored in an Arrow array and read back. This is false for
+/// `numeric` (trailing zeros can be lost), `interval` (Arrow's range differs) and `char(n)` (blank padding).
 pub fn is_same_in_arrow(data_type: &DataType) -> bool {
     match data_type {
         // What is shown has blanks that the row has not.
@@ -43,8 +43,11 @@ pub fn is_same_in_arrow(data_type: &DataType) -> bool {
     }
 }
 
-/// Evaluates a simple expression for one row, with the same result as [`super::eval`]. `column` returns a column's value.
-/// If the result is `None`, the caller must use `eval`.
+/// Evaluates an expression for one row without building Arrow arrays, as a fast path for writes by key. `column`
+/// supplies the row's values.
+///
+/// Returns `None` if the expression fails or the fast path cannot handle it. The caller must then use [`super::eval`].
+/// Any other result is the same as that of `eval`.
 pub fn value(expr: &Expr, column: &impl Fn(ColumnId) -> Option<Value>) -> Option<Value> {
     if !is_same_in_arrow(&expr.data_type()) {
         return None;

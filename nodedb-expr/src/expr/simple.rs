@@ -21,16 +21,19 @@ use crate::size::{check_length, heap_bytes};
 /// Most nodes of an expression that counts as light.
 const LIGHT_NODES_MAX: usize = 64;
 
-/// The parameters and the environment with which a simple expression is evaluated.
+/// Supplies the parameter values and the environment (time, session) for evaluating a `SimpleExpression`, which is an
+/// expression that needs no query plan.
 pub trait Inputs {
-    /// The value of a parameter, which has the parameter's type.
+    /// Returns the value of the expression's parameter `index`. The value must have the type that was declared for that
+    /// parameter.
     fn parameter(&self, index: usize) -> Result<Value>;
 
     /// Creates a new environment for one evaluation, so that `random()` returns a different value each time.
     fn environment(&self) -> Environment;
 }
 
-/// An expression that can be evaluated repeatedly without a plan.
+/// An expression in a user-defined routine that is evaluated directly, without a query plan. It has no subqueries and
+/// no side effects.
 pub struct SimpleExpression {
     expr: Expr,
     data_type: DataType,
@@ -57,7 +60,8 @@ impl SimpleExpression {
         })
     }
 
-    /// Whether the expression takes only a few integer operations, so that it can run without a [`budget`] scope.
+    /// Whether the expression is only a few operations on integers and Booleans. It is then cheap enough to evaluate
+    /// without tracking its time and memory in a [`budget`].
     pub fn is_light(&self) -> bool {
         self.is_light
     }

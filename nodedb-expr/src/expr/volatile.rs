@@ -40,7 +40,7 @@ impl Expr {
         self.calls(Sought::Effects)
     }
 
-    /// Whether the expression or one of its subqueries calls a routine that was not inlined.
+    /// Whether the expression or one of its subqueries calls a user-defined function. Inlined functions do not count.
     pub fn calls_routine(&self) -> bool {
         self.calls(Sought::Routines)
     }
@@ -94,7 +94,7 @@ impl Rel {
         self.calls(Sought::Routines)
     }
 
-    /// Whether the relation calls `pg_notify`.
+    /// Whether an expression in this query tree calls `pg_notify`.
     pub fn notifies(&self) -> bool {
         self.calls(Sought::Notifications)
     }

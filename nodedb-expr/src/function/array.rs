@@ -198,7 +198,7 @@ const fn typed(
     Function::new(name, arguments, returns, Kernel::Typed(kernel), summary)
 }
 
-/// Builds an array of the type `returns` from `items`.
+/// Builds the value of `ARRAY[…]` from its elements `items`. `returns` is the array's type.
 pub fn made(items: &[Value], returns: &DataType) -> Result<Value> {
     match returns {
         DataType::Array(element) => Array::new(*element, items).map(Value::Array),

@@ -14,7 +14,7 @@ use super::{
 use crate::catalog::Registry;
 use crate::catalog::lookup::{CatalogLookup, Definition};
 
-/// The function behind `pg_partition_ancestors`.
+/// The name of the internal function that implements `pg_partition_ancestors`.
 pub const PARTITION_ANCESTORS: &str = "partition_ancestors";
 
 type Look = fn(&[Value], &dyn CatalogLookup) -> Result<Value>;

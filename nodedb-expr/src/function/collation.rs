@@ -6,12 +6,13 @@ use super::record::internal;
 use super::{Argument, Function, arguments};
 use crate::collation::key;
 
-/// The function behind `text COLLATE name`. It returns the text unchanged.
+/// The function that represents `text COLLATE name` in an expression. It only marks the text with a collation, so
+/// evaluating it returns the text unchanged.
 pub static COLLATE: Function = internal("collate", &[Argument::Any; 2], |values, _| {
     Ok(values[0].clone())
 });
 
-/// The function that computes the collation key of a text under a named collation.
+/// The function that computes the sort key of a text: a value that sorts as the text does under a given collation.
 pub static KEY: Function = internal(
     "collation_key",
     &[Argument::Any; 2],

@@ -104,7 +104,8 @@ pub fn sortable(array: &ArrayRef) -> ArrayRef {
     }
 }
 
-/// Converts an array to its key form, in which equal values have equal bits and sort in SQL order.
+/// Converts an Arrow array to a form that can be hashed and sorted directly. Values that are equal in SQL, such as 0.0
+/// and -0.0, get the same bits, and Arrow's sort order becomes SQL's.
 pub fn key_form(array: &ArrayRef, data_type: &DataType) -> ArrayRef {
     match is_compared_by_key(data_type) {
         true => keys(array, data_type),
@@ -112,8 +113,8 @@ pub fn key_form(array: &ArrayRef, data_type: &DataType) -> ArrayRef {
     }
 }
 
-/// Whether values of this type must be encoded with [`key::sortable`] to be compared. If so, [`key_form`] returns those
-/// encoded bytes.
+/// Whether values of this type are compared by first encoding them as sortable bytes ([`key::sortable`]). This is true
+/// for arrays, records and `jsonb`, among others.
 pub fn is_compared_by_key(data_type: &DataType) -> bool {
     use DataType::{Array, Jsonb, Numeric, Record};
     matches!(data_type, Array(_) | Record(_) | Jsonb | Numeric(None)) || data_type.has_normal_form()
@@ -131,7 +132,8 @@ fn keys(array: &ArrayRef, data_type: &DataType) -> ArrayRef {
     Arc::new(keys.finish())
 }
 
-/// Returns the Arrow type that [`sortable`] produces for an array of the type `arrow`.
+/// Returns the Arrow type that an array of type `arrow` has after [`sortable`] has converted it for sorting in SQL
+/// order.
 pub fn sortable_type(arrow: &Arrow) -> Arrow {
     match arrow {
         Arrow::Interval(IntervalUnit::MonthDayNano) => Decimal128Type::DATA_TYPE,
@@ -214,7 +216,7 @@ fn by_value(
     Ok(results.into())
 }
 
-/// The order of two values of one type, neither NULL.
+/// Compares two values in SQL sort order. They must have the same type, and neither may be NULL.
 pub fn order(a: &Value, b: &Value) -> Result<Ordering> {
     budget::tick();
     Ok(match (a, b) {
@@ -257,7 +259,7 @@ fn floats(a: f64, b: f64) -> Ordering {
         .unwrap_or_else(|| a.is_nan().cmp(&b.is_nan()))
 }
 
-/// Whether rows may be sorted by the type.
+/// Whether values of this type have a sort order, so that they can be used in `ORDER BY`.
 pub fn is_ordered(data_type: DataType) -> bool {
     data_type.comparison() == Comparison::Order
 }
@@ -267,13 +269,14 @@ pub fn has_equality(data_type: DataType) -> bool {
     data_type.comparison() != Comparison::None
 }
 
-/// Fails with 42883 if one of the types cannot be grouped or deduplicated.
+/// Fails with 42883 if one of `types` has no equality operator, which `GROUP BY` and `DISTINCT` need.
 pub fn require_equality(types: impl IntoIterator<Item = DataType>) -> Result<()> {
     let mut types = types.into_iter();
     types.try_for_each(|of| require_comparison(of, "an equality operator"))
 }
 
-/// Fails with 42883 if the type has no comparison operators. `what` names the required operator, for the error message.
+/// Fails with 42883 if values of the type cannot be compared for equality. The message is "could not identify `what`
+/// for type …".
 pub fn require_comparison(data_type: DataType, what: &str) -> Result<()> {
     if has_equality(data_type) {
         return Ok(());

@@ -40,8 +40,8 @@ pub(super) fn multiply(operands: &[Evaluated], returns: &DataType) -> Option<Arr
     binary(operands, returns, product)
 }
 
-/// Casts an array of integers or numerics to a numeric type with at least the same scale. Returns `None` if this fast path
-/// does not apply.
+/// The fast path for casting a whole Arrow array of integers or numerics to `numeric(p, s)`. Returns `None` if it
+/// cannot do the cast, for example because `to` has fewer decimal places than `from`.
 pub fn cast(array: &ArrayRef, from: &DataType, to: &DataType) -> Option<ArrayRef> {
     let more = digits(*to)?.1.checked_sub(digits(*from)?.1)?;
     let wide: Decimal128Array = match from {

@@ -26,8 +26,8 @@ pub const READ: &str = "field_as";
 pub const READ_OWN: &str = "field_strictly_as";
 /// The name of the function that converts a document's field to a given type. It fails if the value cannot be converted.
 pub const INTO: &str = "field_into";
-/// The name of the function that parses a text as a JSON number, and returns a fallback value if that fails. The function
-/// [`SCALAR`] does the same, but also accepts JSON Booleans.
+/// The name of the function that parses text as a JSON number, and returns a fallback value if that fails. The related
+/// function [`SCALAR`] also accepts `true` and `false`.
 pub const NUMBER: &str = "json_number";
 pub const SCALAR: &str = "json_scalar";
 /// The name of the function that sets a field of a JSON object. [`UNSET`] removes a field.

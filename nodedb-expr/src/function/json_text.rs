@@ -55,7 +55,7 @@ fn members<'a>(pairs: impl IntoIterator<Item = (&'a Value, &'a Value)>) -> Resul
     Ok(out)
 }
 
-/// The result of `json_agg`.
+/// Builds the result of `json_agg`: a JSON array of the aggregated values `items`.
 pub fn aggregated_array<'a>(items: impl IntoIterator<Item = &'a Value>) -> Result<Value> {
     array(
         items,
@@ -63,7 +63,7 @@ pub fn aggregated_array<'a>(items: impl IntoIterator<Item = &'a Value>) -> Resul
     )
 }
 
-/// The result of `json_object_agg`. No key may be NULL.
+/// Builds the result of `json_object_agg`: a JSON object from the aggregated `(key, value)` pairs. No key may be NULL.
 pub fn aggregated_object<'a>(
     pairs: impl IntoIterator<Item = (&'a Value, &'a Value)>,
 ) -> Result<Value> {

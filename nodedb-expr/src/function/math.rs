@@ -46,8 +46,8 @@ fn whole_numeric(types: &[DataType]) -> DataType {
     rounded_type(same_numeric(types), 0)
 }
 
-/// Returns the result type of rounding a numeric of the type `of` to `scale` digits. It has one more digit before the
-/// point, because rounding up may need it.
+/// Returns the result type of rounding a numeric of type `of` to `scale` decimal places. The result has room for one
+/// more digit before the point, because 9.99 can round to 10.0.
 pub fn rounded_type(of: DataType, scale: u8) -> DataType {
     digits(of).map_or(NUMERIC_TYPE, |(all, own)| sized(all - own + 1, scale))
 }

@@ -98,22 +98,24 @@ pub enum Argument {
     Any,
     /// All `Same` arguments of a call are cast to their common type.
     Same,
-    /// An array. All `Array` and `Element` arguments of a call share one common element type.
+    /// The argument may be any array. All `Array` and `Element` arguments of one call get the same element type, as in
+    /// `array_append(array, element)`.
     Array,
-    /// A value of the call's common element type; see [`Argument::Array`].
+    /// The argument has the element type of the call's array arguments, like `x` in `array_append(array, x)`.
     Element,
-    /// A range. All ranges, multiranges and bounds of a call have one subtype.
+    /// The argument may be any range type. All range, multirange and bound arguments of one call must have the same element
+    /// type, such as `integer` for `int4range`.
     Range,
     Multirange,
-    /// A value of the subtype of the call's ranges; see [`Argument::Range`].
+    /// The argument is a single value of a range's element type, such as the `5` in `int4range(1, 9) @> 5`.
     Bound,
 }
 
-/// The type of a result.
+/// How the return type of a built-in function is determined: it is either fixed or derived from the argument types.
 #[derive(Clone, Copy)]
 pub enum Returns {
     Is(DataType),
-    /// The result has the common type of the [`Argument::Same`] arguments.
+    /// The return type is the common type to which the function's [`Argument::Same`] arguments are cast.
     Same,
     /// The result type is computed from the argument types by this function.
     Of(fn(&[DataType]) -> DataType),
@@ -125,32 +127,38 @@ type ArrayKernel = fn(&[Evaluated], usize, &DataType) -> Result<ArrayRef>;
 /// also reports all failures.
 type FastPath = fn(&[Evaluated], &DataType) -> Option<ArrayRef>;
 
-/// The implementation of a function. The variants differ in what they receive.
+/// The Rust code that implements a built-in SQL function. The variants differ in what the code is given, such as one
+/// row's arguments, whole Arrow arrays, or access to the catalog.
 #[derive(Clone, Copy)]
 pub enum Kernel {
     Row(fn(&[Value]) -> Result<Value>),
-    /// Computes one row, and also receives the result type.
+    /// An implementation that is called once per row, with the argument values and the call's return type.
     Typed(fn(&[Value], &DataType) -> Result<Value>),
     Array(ArrayKernel),
     Stable(fn(&[Value], &Environment) -> Result<Value>),
-    /// A volatile function that derives its value from a number, which is different for every row.
+    /// The implementation of a function like `random()`. It receives a counter that differs for every row, and uses it as
+    /// the seed of its result.
     Volatile(fn(u64) -> Value),
     /// A function that is called anew for each row but has no side effects, such as one that reads the clock or draws
     /// random bytes.
     PerRow(fn(&[Value], &dyn Sessions) -> Result<Value>),
-    /// Acts on other sessions.
+    /// The implementation of a function that inspects or signals other sessions, such as `pg_blocking_pids` or
+    /// `pg_cancel_backend`. It also receives the calling role.
     Session(fn(&[Value], RoleId, &dyn Sessions) -> Result<Value>),
-    /// Acts on sequences. Rows are evaluated one by one, and the calls within a row from left to right.
+    /// The implementation of a sequence function, such as `nextval`. Because of their side effects, such calls run in a
+    /// fixed order: row by row, and from left to right within a row.
     Sequence(fn(&[Value], &dyn Sequences) -> Result<Value>),
-    /// Acts on the session's advisory locks. Rows are evaluated one by one, and the calls within a row from left to right.
+    /// The implementation of an advisory lock function, such as `pg_advisory_lock`. Because of their side effects, such
+    /// calls run in a fixed order: row by row, and from left to right within a row.
     Lock(fn(&[Value], &dyn AdvisoryLocks) -> Result<Value>),
-    /// Queues a notification. Rows are evaluated one by one, and the calls within a row from left to right.
+    /// The implementation of `pg_notify`, which queues a notification. Because of this side effect, calls run in a fixed
+    /// order: row by row, and from left to right within a row.
     Notify(fn(&[Value], &dyn Notifications) -> Result<Value>),
-    /// Reads the catalog.
+    /// The implementation of a function that reads the catalog, such as `has_table_privilege`.
     Access(fn(&[Value], &dyn CatalogLookup) -> Result<Value>),
 }
 
-/// A function or operator.
+/// The definition of one overload of a built-in SQL function or operator: its name, types and implementation.
 pub struct Function {
     pub name: &'static str,
     pub arguments: &'static [Argument],
@@ -205,18 +213,20 @@ impl Function {
         self
     }
 
-    /// Makes the function non-strict, so that its kernel is also called with NULL arguments.
+    /// Makes the function non-strict: its implementation is called even if an argument is NULL. By default, a NULL argument
+    /// gives a NULL result without a call.
     pub const fn sees_null(mut self) -> Function {
         self.strict = false;
         self
     }
 
-    /// Whether the function acts on sequences, advisory locks or notifications.
+    /// Whether this is a sequence function such as `nextval`, or one that is treated like them because of its side effects:
+    /// an advisory lock function or `pg_notify`.
     pub fn is_of_sequences(&self) -> bool {
         matches!(self.kernel, Kernel::Sequence(_)) || self.takes_locks() || self.notifies()
     }
 
-    /// Whether a call changes something beyond the statement's result.
+    /// Whether calling the function has side effects, as `nextval` does.
     pub fn has_effects(&self) -> bool {
         match self.kernel {
             Kernel::Sequence(_) => matches!(self.name, "nextval" | "setval"),

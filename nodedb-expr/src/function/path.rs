@@ -4,8 +4,8 @@ use nodedb_types::{DataType, Result, Value, key};
 
 use super::{Argument, Function, row, wrong_arguments};
 
-/// The function that returns a byte string which identifies a vertex or an edge within its graph. Its arguments are
-/// `(table, key…)`.
+/// The function that returns a byte string which identifies a vertex or an edge within its property graph. Its
+/// arguments are the position of the vertex or edge table in the graph, followed by the row's key values.
 pub static ELEMENT_ID: Function = row(
     "element_id",
     &[Argument::Any],

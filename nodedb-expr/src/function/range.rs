@@ -173,7 +173,7 @@ pub fn aggregated<'a>(
     value_of(all, of, "")
 }
 
-/// The ranges of a multirange as an array, for `unnest`.
+/// The function that converts a multirange to an array of its ranges. It is used to implement `unnest` of a multirange.
 pub static AS_ARRAY: Function = internal("multirange_parts", &[M], |values, of| {
     let part = |range| value_of(vec![range], &of.element_or_self(), "");
     let parts = ranges(&values[0])?.into_iter().map(part);

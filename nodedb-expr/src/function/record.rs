@@ -46,11 +46,10 @@ pub static FIELD_AT: Function = internal(
     |values, _| arguments!(values, Value::Record(row), Value::Int4(at) => row.get(*at as usize)),
 );
 
-/// The function behind an assignment to a part of a row or array. It takes the whole value, the new part, and then the
-/// steps of the path to that part.
+/// The function that assigns to a part of a row or array, as in `SET a[1].x = 5`.
 ///
-/// Each step is a field position counted from 0, the subscripts of an element as `integer[]`, or the bounds of a slice as
-/// `bigint[]`. [`OPEN_BOUND`] stands for an omitted bound.
+/// Its arguments are `(whole, new_part, step…)`. Each step selects a field (its position, from 0), an element
+/// (subscripts as `integer[]`) or a slice (bounds as `bigint[]`). [`OPEN_BOUND`] stands for an omitted bound.
 pub static WITH_PART: Function =
     internal("with_part", &[Argument::Any], |values, of| match values {
         [whole, part, path @ ..] => with_part(whole.clone(), *of, path, part),
@@ -59,7 +58,8 @@ pub static WITH_PART: Function =
     .variadic()
     .sees_null();
 
-/// The function that tests a row value with `IS NULL` if its second argument is true, and with `IS NOT NULL` otherwise.
+/// The function that implements `row IS NULL` (all fields are NULL) and `row IS NOT NULL` (no field is NULL). Its
+/// second argument is true for the former and false for the latter.
 pub static FIELDS_ARE_NULL: Function =
     internal("row_is_null", &[ANY_ROW, BOOL], |values, _| match values {
         [Value::Record(row), Value::Bool(wanted)] => {
@@ -89,8 +89,9 @@ pub static READ_IN_STYLE: Function = internal("session_row", &[TEXT, TEXT], |val
     })
 });
 
-/// The function that converts to text those parts of a value whose output depends on the session's time zone and text
-/// formats. Other parts stay unchanged. If its last argument is true, it uses the text forms of JSON.
+/// The function that replaces parts of a value by their text, where that text depends on session settings. An example
+/// is a row's `timestamptz` fields, which depend on the time zone. Its arguments are the value, the session's time zone
+/// and formats, and whether the text is meant for JSON.
 pub static SHOWN_IN_STYLE: Function = internal(
     "session_fields",
     &[Argument::Any, TEXT, BOOL],
@@ -134,7 +135,8 @@ fn to_native(row: &Record) -> Result<Value> {
     Ok(Value::Bytea(wire::encode_row(names.zip(&values))))
 }
 
-/// The marker for an omitted bound of an array slice; see [`WITH_PART`].
+/// The value that stands for an omitted bound in an assignment to an array slice, such as the upper bound in
+/// `SET a[2:] = …`.
 pub const OPEN_BOUND: i64 = i64::MIN;
 
 fn with_part(whole: Value, of: DataType, path: &[Value], part: &Value) -> Result<Value> {
@@ -181,8 +183,9 @@ pub(super) fn named_style(name: &str) -> Result<Style> {
     Style::named(name).ok_or_else(|| Failure::internal(format!("unknown style {name}")))
 }
 
-/// Returns the result type of [`SHOWN_IN_STYLE`] for a value of the type `of`. With `is_json`, floats and dates are not
-/// converted to text: floats stay numbers, and dates keep their ISO form.
+/// Returns the type that a value of type `of` has after it is formatted with the session's time zone and text formats
+/// (`style`). A scalar becomes text if `style` affects its output, and otherwise keeps its type. For JSON output
+/// (`is_json`), floats, `date` and `timestamp` always keep their type.
 pub fn type_in_style(of: DataType, style: &Style, is_json: bool) -> DataType {
     let stays = matches!(
         of.element_or_self().unrounded(),

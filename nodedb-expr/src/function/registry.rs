@@ -20,8 +20,8 @@ pub const NAME: &str = "registered_name";
 pub(super) const OIDS_TYPE: DataType = DataType::Array(nodedb_types::value::Element::Int8);
 pub(super) const OIDS: super::Argument = super::Argument::Is(OIDS_TYPE);
 
-/// Normalizes the name of a catalog object to the spelling that the binder uses. `text` is the name as written for
-/// `regclass` or a similar type.
+/// Normalizes the case and quoting of an object name that is cast to `regclass` or a similar type. For example,
+/// `Public."t"` becomes `public.t`. `registry` is the kind of object, such as a relation or a role.
 pub fn canonical(registry: Registry, text: &str) -> Result<String> {
     let invalid = || Failure::new(SqlState::InvalidName, "invalid name syntax");
     Ok(match registry {

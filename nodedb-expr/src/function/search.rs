@@ -18,14 +18,16 @@ use super::set::SetFunction;
 use super::{Argument, Function, INT8, TEXT_TYPE, array, compare, row, wrong_arguments};
 use crate::batch::Evaluated;
 
-/// The type of a ranking: an array of row keys as bytes, best first.
+/// The SQL type in which a ranked search result is passed to rank fusion (`rrf`): an array of encoded row keys, with
+/// the best row first.
 pub const KEYS: DataType = DataType::Array(Element::Bytea);
 pub const WEIGHTS: DataType = DataType::Array(Element::Float8);
 
 /// The constant of the paper.
 const K_DEFAULT: f64 = 60.0;
 
-/// The function that computes a row's score in reciprocal rank fusion. Its arguments are `(key, k, weights, ranking…)`.
+/// The function that combines a row's ranks in several search rankings into one score, by reciprocal rank fusion:
+/// `Σ weight / (k + rank)`. Its arguments are `(key, k, weights, ranking…)`, where `key` identifies the row.
 pub static FUSED_SCORE: Function = array(
     "rrf",
     &[Argument::Any],
@@ -36,8 +38,9 @@ pub static FUSED_SCORE: Function = array(
 .variadic()
 .sees_null();
 
-/// The function that returns the keys of the best `count` rows in reciprocal rank fusion, including ties. Its arguments are
-/// `(count, k, weights, ranking…)`. A count of NULL takes all rows.
+/// The function that combines several search rankings by reciprocal rank fusion, and returns the keys of the best rows.
+/// Its arguments are `(count, k, weights, ranking…)`. A row scores `weight / (k + rank)` in each ranking. The best
+/// `count` rows are taken, plus ties, or all rows if `count` is NULL.
 pub static FUSED_KEYS: Function = row(
     "rrf_keys",
     &[Argument::Any],
@@ -48,8 +51,8 @@ pub static FUSED_KEYS: Function = row(
 .variadic()
 .sees_null();
 
-/// The function that returns the position of the last row of a result page. Its arguments are `(limit, offset, least)`. It
-/// returns the greater of `limit + offset` and `least`, or NULL if there is no limit.
+/// The function that computes how many top rows a search needs in order to satisfy `LIMIT` and `OFFSET`. Its arguments
+/// are `(limit, offset, minimum)`. It returns `max(limit + offset, minimum)`, or NULL if there is no limit.
 pub static PAGE_END: Function = row(
     "page_end",
     &[INT8, INT8, INT8],
@@ -59,8 +62,8 @@ pub static PAGE_END: Function = row(
 )
 .sees_null();
 
-/// The function that returns the error message of an uncorrelated subquery, or NULL if the subquery succeeds. Its kernel
-/// always returns NULL; on a failure, the executor replaces the call with the message.
+/// The function `error_of(subquery)`, which yields the error message of an uncorrelated subquery, or NULL on success.
+/// The code here covers only success. On failure, the executor replaces the whole call with the message.
 pub static ERROR_OF: Function = row(
     "error_of",
     &[Argument::Any],
@@ -70,8 +73,9 @@ pub static ERROR_OF: Function = row(
 )
 .sees_null();
 
-/// The set-returning function that gives the values which a facet counts for a row. For a JSON array it returns the
-/// distinct elements, and for anything else the value itself.
+/// The set-returning function that splits a JSON value into the items to count for a search facet.
+///
+/// An array yields its distinct elements. Any other value yields itself.
 pub static FACET_VALUES: SetFunction = SetFunction {
     name: "facet_values",
     arguments: &[DataType::Jsonb],

@@ -19,7 +19,7 @@ pub struct SetFunction {
     pub name: &'static str,
     pub arguments: &'static [DataType],
     pub returns: DataType,
-    /// Whether the function returns no rows if any argument is NULL. Its kernel is then not called.
+    /// Whether a NULL argument makes the function return no rows, without its implementation being called.
     pub is_strict: bool,
     pub kernel: fn(&[Value]) -> Result<Vec<Value>>,
 }
@@ -181,8 +181,9 @@ const DUMP_SHAPE: &str = "st_dump.geom";
 
 pub type Columns = &'static [(&'static str, &'static str)];
 
-/// Looks up a set-returning function that has several result columns. Each column is computed by a function of its own, and
-/// all of these return the same number of rows. Returns the name of each column with the name of its function.
+/// Returns the result columns of the set-returning function `name`, if it has several, as `jsonb_each` does. Each
+/// column is computed by a separate internal function, so an entry is `(column name, function name)`. These functions
+/// all return the same number of rows.
 pub fn record(name: &str) -> Option<Columns> {
     match name {
         "jsonb_each" => Some(&[("key", EACH_KEY), ("value", EACH_VALUE)]),

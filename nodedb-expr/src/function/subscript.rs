@@ -111,8 +111,9 @@ pub fn with_element(
     Array::shaped(of, &all, &items).map(Value::Array)
 }
 
-/// Returns a copy of the array `whole` with a slice replaced by the first elements of `source`. A bound that is `None`
-/// defaults to the array's own bound.
+/// Implements assignment to an array slice, `whole[lower:upper] = source`, and returns the new array. `of` is the
+/// element type. `bounds` has a lower and an upper bound per dimension; `None` stands for the bound of `whole`. Surplus
+/// elements of `source` are ignored.
 pub fn with_slice(
     whole: &Value,
     of: Element,

@@ -124,10 +124,11 @@ pub(super) static FUNCTIONS: &[Function] = &[
     stable("show_limit", &[], F4, |_, e| Ok(Value::Float4(e.session.text.thresholds[0] as f32)), "`pg_trgm.similarity_threshold`"),
 ];
 
-/// The operators of `pg_trgm`. The binder resolves them separately, and passes the session's similarity threshold to those
-/// that return a Boolean.
+/// The operators of `pg_trgm`, such as `%` and `<->`. Those that return a Boolean take the session's similarity
+/// threshold as a hidden third argument.
 ///
-/// As ordinary overloads, they would make untyped literals and document fields resolve to text when used with `%` or `<->`.
+/// They are kept out of ordinary overload resolution. Otherwise `%` (also modulo) and `<->` (also vector distance)
+/// would treat untyped literals and document fields as text.
 #[rustfmt::skip]
 pub static OPERATORS: &[Function] = &[
     row("%", &[TEXT, TEXT, FLOAT8], B, |v| Whole.reaches(v, false), "`similarity` reaches the session's threshold"),

@@ -17,8 +17,9 @@ pub static ENUM_LAST: Function =
 
 pub static ENUM_RANGE: Function = internal("enum_range", ANY, range).variadic().sees_null();
 
-/// The internal function that enforces a domain's constraints. It returns its first argument, or fails if a constraint is
-/// violated. The other arguments are the domain's name, its NOT NULL flag, and a result and a name for each constraint.
+/// The internal function that checks a value against a domain's constraints, and returns it if it passes. Its arguments
+/// are the value, the domain's name and its NOT NULL flag. Two more follow for each CHECK constraint: its already
+/// evaluated result, and its name.
 pub static DOMAIN_CHECK: Function = internal("domain_check", ANY, check).variadic().sees_null();
 
 fn enum_of(data_type: &DataType) -> Result<Enum> {

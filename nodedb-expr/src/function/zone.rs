@@ -21,9 +21,9 @@ const TZ: DataType = DataType::TimestampTz;
 const MOMENTS_TYPE: DataType = DataType::Array(Element::TimestampTz);
 const MOMENTS: Argument = Argument::Is(MOMENTS_TYPE);
 
-/// Returns the name of the variant of `function` that uses the session's time zone instead of UTC, if there is one. The
-/// variant takes the zone's name as an extra last argument. If it takes a timestamp and an interval, the timestamp must
-/// come first.
+/// Returns the name of the variant of a `timestamptz` function that uses the session's time zone, such as
+/// `session_trunc` for `date_trunc`. Returns `None` if there is no such variant. The variant takes the zone's name as
+/// an extra last argument. For `interval + timestamptz`, the caller must swap the operands.
 pub fn counterpart(function: &Function) -> Option<&'static str> {
     if !function.arguments.contains(&TIMESTAMPTZ) {
         return None;
@@ -283,8 +283,9 @@ pub(super) static FUNCTIONS: &[Function] = &[
     ),
 ];
 
-/// Returns the name of the helper function that formats the `timestamptz` arguments of `function` in the session's time
-/// zone. Returns `None` unless `function` accepts any type and returns text or JSON.
+/// Returns the name of the function that converts `timestamptz` arguments of `function` to the session's time zone:
+/// `session_text` or `session_json`. Only functions that turn arbitrary values into text or JSON need this, such as
+/// `row_to_json`. Returns `None` for all others.
 pub fn shown_for(function: &Function) -> Option<&'static str> {
     use super::Returns::Is;
     let is_any = |a: &Argument| matches!(a, Argument::Any | Argument::Array);

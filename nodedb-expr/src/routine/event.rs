@@ -109,8 +109,8 @@ pub(super) fn routines() -> impl Iterator<Item = &'static Arc<Routine>> {
     ROUTINES.iter()
 }
 
-/// Whether `name` is a built-in function of the event plane (streams, topics, schedules and the like) that takes no
-/// arguments. Such a function can be queried like a view of `pg_catalog`.
+/// Whether `name` is a built-in function that lists event plane objects, such as streams or schedules. These
+/// functions take no arguments, and can be queried like `pg_catalog` views.
 pub fn is_listing(name: &str) -> bool {
     FUNCTIONS
         .iter()
@@ -118,7 +118,8 @@ pub fn is_listing(name: &str) -> bool {
 }
 
 impl Routine {
-    /// Whether the routine returns its rows incrementally, in chunks. See [`super::Routines::open`].
+    /// Whether this is a built-in function that reads a change stream. Such a function returns its rows in chunks as they
+    /// are requested, instead of all at once.
     pub fn is_streaming(&self) -> bool {
         matches!(
             self.language,

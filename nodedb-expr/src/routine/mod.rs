@@ -57,7 +57,8 @@ pub struct Routine {
 pub enum Language {
     Sql,
     PlPgSql,
-    /// A built-in function that needs the session.
+    /// A built-in function, such as `pg_sleep` or `set_config`. It is run like a user-defined routine because it needs
+    /// access to the session.
     Internal(Internal),
 }
 
@@ -77,8 +78,8 @@ impl Language {
     }
 }
 
-/// The syntax in which a routine's body was written: a quoted string, `RETURN` or `BEGIN ATOMIC`. The two unquoted forms
-/// are stored with resolved names, and with `RETURN` turned into `SELECT`.
+/// How a routine's body was written: as a quoted string, with `RETURN`, or with `BEGIN ATOMIC`. An unquoted body is
+/// stored with its names resolved. `RETURN x` is stored as `SELECT x`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Form {
     Quoted,
@@ -95,12 +96,14 @@ pub struct Parameter {
     pub default: Option<String>,
 }
 
-/// The type of a parameter or a result. It has no length or precision.
+/// A type as written in a definition, such as a parameter or return type in `CREATE FUNCTION`. A length or precision,
+/// like the 10 of `varchar(10)`, is not kept.
 #[derive(Clone, PartialEq, Debug)]
 pub enum Declared {
-    /// A built-in type.
+    /// A built-in type, such as `integer` or `text`.
     Is(DataType),
-    /// A user-defined type, or the row type of a table. It can be altered, so it is looked up for each call site.
+    /// A user-defined type or a table's row type. Only its name is stored, because its definition can be altered. The name
+    /// is looked up for each call of the function that declares it.
     Named {
         name: RelationName,
         is_array: bool,
@@ -117,8 +120,8 @@ impl Declared {
 /// A polymorphic type such as `anyelement`, which is resolved from the arguments of a call.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Polymorphic {
-    /// Whether the arguments are converted to a common type, as for `anycompatible`. If false, they must all have the same
-    /// type.
+    /// Whether this type belongs to the `anycompatible` family, whose arguments are cast to a common type. If false, it
+    /// belongs to the `anyelement` family, whose arguments must already agree in type.
     pub is_compatible: bool,
     pub shape: Shape,
 }
@@ -163,7 +166,7 @@ impl Polymorphic {
         })
     }
 
-    /// Returns the polymorphic type of this array type's elements.
+    /// Returns the element type of this polymorphic array type, such as `anyelement` for `anyarray`.
     pub fn element(self) -> Polymorphic {
         let shape = Shape::Element;
         Polymorphic { shape, ..self }
@@ -208,8 +211,8 @@ impl Default for Attributes {
     }
 }
 
-/// The dependencies of a routine: the objects that its parameter defaults and its unquoted body refer to. A quoted body
-/// creates no dependencies.
+/// The catalog objects that a function or procedure depends on, because its parameter defaults or its body refer to
+/// them. A body that is written as a string (`AS $$ … $$`) creates no dependencies.
 #[derive(Clone, Default, PartialEq, Debug)]
 pub struct Requires {
     pub relations: Vec<RelationName>,
@@ -293,20 +296,21 @@ impl Routine {
         self.inputs().any(is_it)
     }
 
-    /// The OID of its row in `pg_proc`.
+    /// Returns the routine's OID in `pg_proc`.
     pub fn oid(&self) -> i64 {
         crate::oid::collection_oid(self.id)
     }
 
-    /// Returns the routine's SQL texts whose names were resolved at creation: its parameter defaults, and its body if that
-    /// is unquoted.
+    /// Returns the SQL texts of the routine whose names were resolved when it was created. These are the parameter
+    /// defaults, and the body unless it is written as a string (`AS $$ … $$`).
     pub fn bound_texts(&self) -> impl Iterator<Item = &str> {
         let parameters = self.parameters.iter();
         let defaults = parameters.filter_map(|parameter| parameter.default.as_deref());
         defaults.chain((self.form != Form::Quoted).then_some(&*self.source))
     }
 
-    /// Returns the tables, views and types that the routine depends on through its signature or its unquoted body.
+    /// Returns the tables, views and types that this function or procedure depends on through its signature or its body. A
+    /// body that is written as a string (`AS $$ … $$`) does not count.
     pub fn required_relations(&self) -> impl Iterator<Item = &RelationName> {
         let parameters = self.parameters.iter().map(|p| &p.declared);
         let named = parameters
@@ -330,15 +334,16 @@ impl Routine {
     }
 }
 
-/// A routine with its types resolved for one call site.
+/// A user-defined function or procedure, with the concrete parameter and return types that it has in one call.
 pub struct Callee {
     pub routine: Arc<Routine>,
-    /// The type of each of [`Routine::parameters`].
+    /// The type of each parameter of the routine, in declared order, as resolved for this call.
     pub parameters: Vec<DataType>,
     /// The type of the result. For a set-returning function it is the type of one row, and for a procedure the row type of
     /// its output parameters.
     pub returns: DataType,
-    /// The fields that a result must have. Empty for a scalar, and for a record of unknown shape.
+    /// The names and types of the fields, if the routine returns a row. Empty for a scalar, and for a record with
+    /// unknown fields.
     pub columns: Vec<(String, DataType)>,
     /// A cache of the routine's body, compiled for the types of this call site.
     pub compiled: Compiled,
@@ -355,7 +360,7 @@ impl Callee {
         }
     }
 
-    /// The names and types of the input parameters. A name may be empty.
+    /// Returns the names and types of the called routine's input parameters. An unnamed parameter has an empty name.
     pub fn inputs(&self) -> impl Iterator<Item = (&str, DataType)> {
         let all = self.routine.parameters.iter().zip(&self.parameters);
         let inputs = all.filter(|(parameter, _)| parameter.mode.is_input());
@@ -373,18 +378,20 @@ impl fmt::Debug for Callee {
     }
 }
 
-/// The procedure that a `CALL` runs. The statement's plan computes the arguments.
+/// The target of a `CALL` statement: the procedure, and which arguments belong to its output parameters. The argument
+/// values are not stored here; the statement's plan computes them.
 #[derive(Debug)]
 pub struct ProcedureCall {
     pub callee: Arc<Callee>,
-    /// For each output parameter, the position of its argument in the statement, if it has one.
+    /// For each output parameter of the procedure, the position of its argument in the `CALL` statement. An entry is `None`
+    /// if the `CALL` gives no argument for that parameter.
     pub outputs: Vec<Option<usize>>,
 }
 
 /// A stream of the rows that one call of a set-returning function produces, in chunks.
 pub type Pieces = futures::stream::BoxStream<'static, Result<Vec<Value>>>;
 
-/// Runs routines for one statement. The session implements it.
+/// The interface through which a running statement calls user-defined functions. The session implements it.
 pub trait Routines: Send + Sync {
     /// Calls a function once for each list of arguments, in order. Returns one result per call or, for a set-returning
     /// function, the rows of all calls.
@@ -405,7 +412,8 @@ pub trait Routines: Send + Sync {
     }
 }
 
-/// Creates the 0A000 error for a routine call in a place that cannot wait for the session to run it.
+/// Creates the 0A000 error for calling a user-defined function where that is not supported. `place` ends the message,
+/// as in "calling function f(integer) in a policy".
 pub fn not_callable(callee: &Callee, place: &str) -> Failure {
     let signature = callee.routine.signature();
     Failure::unsupported(format!("calling function {signature} {place}")).with_hint(

@@ -9,8 +9,9 @@ use super::{Routine, RoutineKind};
 use crate::volatility::Volatility;
 
 impl Routine {
-    /// Applies the options of a `CREATE` or `ALTER` statement to the routine. The names and values in `SET` options must
-    /// already be canonical.
+    /// Sets the routine's attributes from the options of `CREATE FUNCTION` or `ALTER FUNCTION`, such as `IMMUTABLE` or
+    /// `STRICT`. Fails for a repeated option, and for a function-only option on a procedure. The caller must already have
+    /// normalized the setting names and values in `SET` options.
     pub fn set_options(&mut self, options: &[RoutineOption]) -> Result<()> {
         for (at, option) in options.iter().enumerate() {
             if options[..at]

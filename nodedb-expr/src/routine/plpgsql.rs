@@ -8,7 +8,7 @@ use nodedb_types::datatype::table::pseudo::VOID;
 
 use super::{Declared, Routine, RoutineKind};
 
-/// The parsed body of a routine.
+/// Returns the syntax tree of a PL/pgSQL function or procedure. The source is parsed on first use and then cached.
 pub fn body(routine: &Routine) -> Result<Arc<Body>> {
     routine
         .compiled

@@ -26,7 +26,9 @@ impl fmt::Display for Declared {
 }
 
 impl Routine {
-    /// Returns the routine's parameter list as SQL text, without the columns of `RETURNS TABLE`.
+    /// Returns the parameter list of this function or procedure as SQL text, such as `a integer, OUT b text`. The columns
+    /// of `RETURNS TABLE` are left out. `with_defaults` adds the `DEFAULT` clauses. With `is_qualified`, even types in the
+    /// schema `public` are written with their schema.
     pub fn arguments_text(&self, with_defaults: bool, is_qualified: bool) -> String {
         let one = |parameter: &Parameter| {
             let mode = match parameter.mode {
@@ -49,7 +51,8 @@ impl Routine {
         all.map(one).collect::<Vec<_>>().join(", ")
     }
 
-    /// Returns the SQL text that follows `RETURNS`, or `None` for a procedure.
+    /// Returns a function's return type as it is written after `RETURNS`, such as `SETOF integer`. Returns `None` for a
+    /// procedure. With `is_qualified`, even types in the schema `public` are written with their schema.
     pub fn result_text(&self, is_qualified: bool) -> Option<String> {
         let columns = self.parameters.iter().filter(|p| p.mode == Mode::Table);
         let columns: Vec<String> = columns.map(|column| named(column, is_qualified)).collect();
@@ -69,7 +72,8 @@ impl Routine {
         }
     }
 
-    /// Returns the text of the statement that creates or replaces the routine.
+    /// Returns the `CREATE OR REPLACE` statement for this function or procedure. With `is_qualified`, even types in the
+    /// schema `public` are written with their schema.
     pub fn definition(&self, is_qualified: bool) -> String {
         let (kind, name) = (self.kind.name().to_uppercase(), qualified(&self.name));
         let arguments = self.arguments_text(true, is_qualified);

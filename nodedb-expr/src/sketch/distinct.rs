@@ -38,7 +38,7 @@ impl Default for Distinct {
 }
 
 impl Distinct {
-    /// Adds a value by its hash of 64 bits.
+    /// Adds a value to this approximate distinct count. `hash` is the value's 64-bit hash.
     pub fn add(&mut self, hash: u64) {
         let register = (hash >> (64 - BITS)) as u16;
         let value = ((hash << BITS) | (1 << (BITS - 1))).leading_zeros() as u8 + 1;

@@ -33,7 +33,8 @@ fn invalid() -> Failure {
 }
 
 impl Sketch {
-    /// Decodes a sketch. Fails with 22023 if the bytes are not a valid sketch.
+    /// Decodes a sketch: the summary of values that `percentile_agg` or `hyperloglog` returns. Fails with 22023 if the
+    /// bytes are not a valid sketch.
     pub fn read(bytes: &[u8]) -> Result<Sketch> {
         match bytes.first() {
             Some(&quantiles::KIND) => Quantiles::read(bytes).map(Sketch::Quantiles),
@@ -49,7 +50,8 @@ impl Sketch {
         }
     }
 
-    /// Merges `other` into this sketch. Fails with 22023 if the two are of different kinds.
+    /// Adds the values summarised in `other` to this summary. Fails with 22023 if one estimates percentiles and the other a
+    /// distinct count.
     pub fn merge(&mut self, other: &Sketch) -> Result<()> {
         match (self, other) {
             (Sketch::Quantiles(own), Sketch::Quantiles(other)) => own.merge(other),

@@ -73,8 +73,8 @@ impl Quantiles {
         self.count = self.count.saturating_add(other.count);
     }
 
-    /// Estimates a percentile, where `part` is a fraction from 0 to 1. This is the smallest value at or below which that
-    /// fraction of all values lies. Returns `None` if the sketch is empty.
+    /// Estimates a percentile. `part` is a fraction from 0 to 1, such as 0.5 for the median. Like `percentile_disc`, it
+    /// does not interpolate. Returns `None` if the sketch is empty.
     pub fn at(&self, part: f64) -> Option<f64> {
         let rank = ((self.count as f64 * part).ceil() as u64).clamp(1, self.count.max(1));
         let mut seen = 0u64;

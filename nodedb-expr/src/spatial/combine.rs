@@ -14,8 +14,8 @@ pub enum Combination {
 }
 
 impl Combination {
-    /// Combines geometries, or arrays of geometries, into one geometry. NULLs are skipped, and the result is NULL if
-    /// nothing remains.
+    /// Combines geometries, or arrays of them, into one, as `ST_Collect`, `ST_Union` or `ST_MakeLine` does. NULLs are
+    /// skipped. The result is NULL if there is nothing to combine.
     pub fn of<'a>(self, values: impl IntoIterator<Item = &'a Value>) -> Result<Value> {
         let mut all = Vec::new();
         for value in values {

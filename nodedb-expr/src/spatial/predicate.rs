@@ -24,7 +24,7 @@ pub struct Predicate {
     pub is_geodetic: bool,
 }
 
-/// A shape that is prepared as the operand of a spatial predicate.
+/// A geometry or geography, converted to the form in which a spatial predicate such as `ST_Intersects` can test it.
 pub enum Operand {
     Plane(Prepared),
     Globe(Spherical),
@@ -32,7 +32,8 @@ pub enum Operand {
 }
 
 impl Predicate {
-    /// Looks up a spatial predicate by the name of its function or operator.
+    /// Returns the spatial predicate for a function or operator name, such as `st_dwithin` or `&&`. With `is_geodetic`, it
+    /// works on the globe (`geography`) instead of in the plane (`geometry`).
     pub fn named(name: &str, is_geodetic: bool) -> Option<Predicate> {
         let question = match name {
             "st_dwithin" => Question::Near,
@@ -55,8 +56,8 @@ impl Predicate {
         self.question != Question::Boxes
     }
 
-    /// Whether the spatial predicate can be true only if the bounding boxes of its two shapes ([`Predicate::boxes`])
-    /// intersect.
+    /// Whether two shapes can satisfy this predicate only if their bounding boxes ([`Predicate::boxes`]) intersect. The
+    /// boxes can then be used to rule out pairs cheaply. It is false for `ST_Disjoint`, for example.
     pub fn is_local(self) -> bool {
         self.question != Question::Relation(Relation::Disjoint)
             && !(self.is_geodetic && self.question == Question::Boxes)

@@ -57,7 +57,8 @@ pub(crate) fn transformed(geometry: &Geometry, srid: i32) -> Result<Geometry> {
     Geometry::of_shape(shape, srid)
 }
 
-/// The box of a map tile in Web Mercator.
+/// Returns the bounding box, in Web Mercator metres, of the map tile in column `x` and row `y` at the level `zoom`.
+/// Fails if there is no such tile.
 pub fn tile(zoom: i32, x: i32, y: i32) -> Result<Bounds> {
     let count = (0..32).contains(&zoom).then(|| 1i64 << zoom);
     let has = |count: &i64| {

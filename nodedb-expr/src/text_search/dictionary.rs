@@ -133,7 +133,8 @@ pub(crate) fn for_kind(configuration: Dictionary, kind: Kind) -> Option<Dictiona
 /// Turns the tokens of a text into lexemes, and counts their positions.
 pub(super) struct Lexer {
     configuration: Dictionary,
-    /// The position of the last word that was read, starting at 1. Stop words are counted.
+    /// The number of words of the text that have been read so far, including stop words. It is the `tsvector` position of
+    /// the latest word.
     pub position: usize,
 }
 

@@ -19,9 +19,11 @@ use nodedb_types::datatype::table::regconfig::REGCONFIG;
 /// The settings of a session that text search and `pg_trgm` depend on.
 #[derive(Clone, PartialEq, Debug)]
 pub struct TextSettings {
-    /// `default_text_search_config`, a `regconfig`.
+    /// The session's setting `default_text_search_config`, as a value of type `regconfig`. Full-text functions use it when
+    /// a call names no configuration.
     pub configuration: Value,
-    /// The session's three trigram similarity thresholds, in the order of [`TextSettings::THRESHOLDS`].
+    /// The session's values of the `pg_trgm` settings `similarity_threshold`, `word_similarity_threshold` and
+    /// `strict_word_similarity_threshold`, in this order.
     pub thresholds: [f64; 3],
 }
 
@@ -33,8 +35,8 @@ impl TextSettings {
         "pg_trgm.strict_word_similarity_threshold",
     ];
 
-    /// Stores the already validated value of a setting. Does nothing unless the setting belongs to text search or
-    /// `pg_trgm`.
+    /// Records the new value of the session setting `name`, if it is the default text search configuration or a `pg_trgm`
+    /// threshold. Other settings are ignored. The caller must have validated `value`.
     pub fn note(&mut self, name: &str, value: &str) {
         if name == Self::CONFIGURATION {
             self.configuration =

@@ -63,7 +63,8 @@ pub(super) fn together(scan: &Scan, conditions: &[Expr]) -> Result<Option<(Sourc
 /// A row order that a composite index provides.
 pub(super) struct Along {
     pub order: Order,
-    /// The number of leading index columns that the conditions fix.
+    /// The number of leading columns of the composite index whose values the `WHERE` clause fixes. It is 1 for
+    /// `WHERE a = 5 ORDER BY b` with an index on `(a, b)`.
     pub fixed: usize,
 }
 

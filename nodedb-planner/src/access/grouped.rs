@@ -20,13 +20,13 @@ use super::lookup::prefer_covering;
 use super::scan::hints_of;
 use super::{Chain, Sources, chain_of, get_of, is_outside};
 
-/// An aggregation that is pushed down to the cores. It holds the set query that returns partial aggregates, and says which
-/// result columns belong to each aggregate call.
+/// An aggregation that is pushed down to the cores, which return partial aggregates.
 pub struct Grouped {
     /// The id of the table scan whose rows are aggregated.
     pub scan_id: u32,
     pub query: SetQuery,
-    /// The partial-aggregate columns of each aggregate call, in the order of the calls.
+    /// For each aggregate call of the query, in order: which columns of the cores' replies hold its partial results, such
+    /// as the sum and the count for `avg`.
     pub states: Vec<States>,
 }
 
@@ -34,14 +34,17 @@ pub struct Grouped {
 /// after the grouping keys.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct States {
-    /// The position of the column that counts the rows, or the non-NULL values.
+    /// The position of an aggregate's partial count in the rows that the cores return. Position 0 is the first column after
+    /// the grouping keys. `None` if the aggregate needs no count.
     pub count: Option<usize>,
-    /// The position of the column with the sum, the minimum or the maximum.
+    /// The position of an aggregate's partial sum, minimum or maximum in the rows that the cores return. Position 0 is the
+    /// first column after the grouping keys.
     pub value: Option<usize>,
 }
 
-/// Plans the aggregation of `input` by `keys` as a set query that runs on the cores. Returns `None` if the cores cannot
-/// compute it.
+/// Plans a `GROUP BY` as a set query in which the cores compute partial aggregates. `keys` are the grouping
+/// expressions, `sets` any `GROUPING SETS` as positions in `keys`, and `calls` the aggregates. Returns `None` if the
+/// aggregation is not suited to the cores.
 pub fn grouped(
     input: &Rel,
     keys: &[Expr],

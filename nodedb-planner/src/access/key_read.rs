@@ -32,7 +32,8 @@ pub struct KeyRead {
 pub struct FixedKey(Vec<(Expr, DataType)>);
 
 impl FixedKey {
-    /// Returns the key that `conjuncts` select. `None` unless they fix every key column and test nothing else.
+    /// Extracts the primary key from conditions of the form `a = $1 AND b = 2`. Returns `None` unless `conjuncts` gives one
+    /// value for every key column and contains no other condition.
     pub fn of(scan: &Scan, conjuncts: &[Expr]) -> Option<FixedKey> {
         let collection = &scan.collection;
         if !collection.has_key() || conjuncts.len() != collection.key.len() {
@@ -56,8 +57,8 @@ impl FixedKey {
             .map(FixedKey)
     }
 
-    /// Encodes the key with the given parameter values. Returns `None` if no row can have this key, or if a value cannot be
-    /// compared as a key. The caller then falls back to general planning.
+    /// Returns the encoded primary key, with `parameters` filled in for `$1`, `$2` and so on. Returns `None` if a value is
+    /// missing or has no equivalent in its key column's type. The caller then plans the query in the ordinary way.
     pub fn bytes(&self, parameters: &[Value]) -> Result<Option<Box<[u8]>>> {
         let mut key = Vec::new();
         for (given, column_type) in &self.0 {
@@ -123,8 +124,9 @@ impl KeyRead {
         })
     }
 
-    /// Returns a direct request for the row, without a plan. `None` if the read needs a full plan, or if no row can have
-    /// the key.
+    /// Builds the request for a point select, which fetches one row by primary key without planning. `key_seed` (the seed
+    /// of the key hash) and `shards` (the shard count) determine the row's shard. Returns `None` if the query needs a full
+    /// plan, or if no row can have the key.
     pub fn row(&self, parameters: &[Value], key_seed: u64, shards: u16) -> Result<Option<GetRow>> {
         let Some(columns) = &self.shown else {
             return Ok(None);
@@ -140,8 +142,8 @@ impl KeyRead {
         }))
     }
 
-    /// Returns the plan for one execution. `None` if a value cannot be compared as a key; the caller then falls back to
-    /// general planning.
+    /// Fills in the parameter values of this read by primary key, and returns the plan for one execution. Returns `None` if
+    /// the values cannot be converted to a key. The caller then plans the query in the ordinary way.
     pub fn instantiate(&self, given: &Given<'_>) -> Result<Option<GetPlan>> {
         let mut key = Some(Vec::new());
         for (e, column_type) in &self.key.0 {

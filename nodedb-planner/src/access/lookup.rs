@@ -27,12 +27,12 @@ const COLUMNAR_SPEED: u64 = 16;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Lookup {
-    /// Looks the values up in the primary key, which consists of this one column.
+    /// Rows are looked up by primary key. The searched column is the table's only key column.
     Key,
-    /// Looks the values up as prefixes of a composite primary key, which begins with this column.
+    /// Rows are looked up by a prefix of the primary key. The searched column is the first of several key columns.
     KeyPrefix,
     Index(IndexId),
-    /// Looks the values up in an index that holds all needed columns, so that no rows are read.
+    /// Rows are looked up in this covering index. It stores all columns that the query needs, so the table is not read.
     Covering(IndexId),
 }
 
@@ -89,8 +89,8 @@ impl Lookup {
             .or_else(|| Lookup::of(scan, column))
     }
 
-    /// Returns the largest number of keys for which lookups are cheaper than a full scan. `rows` is the table's row count.
-    /// `is_selective` means that the keys probably match only some of the rows.
+    /// Returns up to how many keys it is cheaper to look each one up than to scan the whole table. `rows` is the table's
+    /// row count, if known. `is_selective` says that the keys probably match only part of the table.
     pub fn keys_max(self, scan: &Scan, rows: Option<u64>, is_selective: bool) -> usize {
         let shards = u64::from(scan.shards.map_or(1, |(shards, _)| shards));
         let speed = match scan.collection.engine.has_columns() {
@@ -126,8 +126,8 @@ impl Lookup {
     }
 }
 
-/// Converts `values` to sorted lookup keys for a column of `data_type`. Returns `None` if a value cannot be compared within
-/// that type.
+/// Encodes `values` as sorted keys, for looking them up in a column of `data_type`. Values that cannot occur in the
+/// column are left out. Returns `None` if a value cannot be compared using the column's type, so no lookup is possible.
 pub fn keys_of_values<'v>(
     values: impl IntoIterator<Item = &'v Value>,
     data_type: &DataType,

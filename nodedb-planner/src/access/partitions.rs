@@ -30,8 +30,8 @@ pub(super) fn expand(rel: &mut Rel) -> Result<()> {
     })
 }
 
-/// Returns the positions of the leaf partitions in which the scan `id` can find rows. The constants of `rel` must already
-/// be folded.
+/// Partition pruning: returns the positions of the leaf partitions that can hold rows matching the query `rel`. `id`
+/// identifies the scan of the partitioned table within `rel`. Constant expressions in `rel` must already be evaluated.
 pub fn leaves_of(mut rel: Rel, id: u32) -> Result<Vec<usize>> {
     let mut found = Vec::new();
     visit(&mut rel, Vec::new(), &mut |scan, leaves| {
@@ -258,7 +258,9 @@ fn ranges(term: &Expr, key: &Expr, is_whole: bool) -> Option<Vec<KeyRange>> {
     }
 }
 
-/// Adapts a text search (`extra`) on a partitioned table to one leaf partition and that partition's index.
+/// Rewrites a full-text search (`extra`) on a partitioned table (`root`) to use the index of the partition `leaf`.
+/// Fails if the partition lacks that index. Also fails for a relevance score, because scores of different partitions
+/// are not comparable.
 pub fn leaf_extra(root: &Scan, leaf: &Leaf, extra: &Extra) -> Result<Extra> {
     // Each partition has statistics of its own, so their scores are not comparable.
     if extra.is_score() {

@@ -13,12 +13,11 @@ use super::lookup::prefer_covering;
 use super::{Chain, Sources, bare_column, composite, extra_rank, merge_keys, rank_of};
 use crate::plan::Merge;
 
-/// A planned scan: a set query, the order in which its streams are merged, and the expressions that are computed from its
-/// output.
+/// The plan of a table scan: what the cores read, how their replies are merged, and what is computed afterwards.
 pub struct ScanPlan {
     pub query: SetQuery,
     pub merge: Option<Merge>,
-    /// The result expressions, over the output columns of the set query.
+    /// The select list of the scan. It is evaluated on the columns that the cores return for the set query.
     pub expressions: Vec<Expr>,
 }
 
@@ -32,8 +31,8 @@ pub struct ScanRequest<'a> {
     pub limit: Option<u64>,
 }
 
-/// Plans a single-table query ([`Chain`]) as one set query. Returns `None` if the cores cannot produce the requested row
-/// order.
+/// Plans a single-table query as one set query. `shown` is its select list. Returns `None` if the cores cannot produce
+/// the requested row order.
 pub fn plan_scan(chain: &Chain, shown: &[Expr]) -> Result<Option<ScanPlan>> {
     let limited = chain.limit.is_some();
     let indexed = IndexedExpressions::of(&chain.scan, &chain.conjuncts);
@@ -138,7 +137,7 @@ fn order_of(
 }
 
 impl ScanRequest<'_> {
-    /// Plans the set query that provides the result expressions `shown`.
+    /// Plans this scan as a set query. `shown` is the select list, which determines the columns that the cores must return.
     pub fn plan(mut self, shown: Vec<Expr>) -> Result<ScanPlan> {
         let mut sources = Sources::new(self.scan);
         sources.walks_keys = matches!(self.order, Order::Key(_)) && self.limit.is_some();

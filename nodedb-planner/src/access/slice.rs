@@ -30,8 +30,9 @@ pub(super) fn tiles(scan: &Scan, conjuncts: &mut Vec<Expr>) -> Result<Option<Sou
     select(scan, conjuncts, &[])
 }
 
-/// Returns the source that selects the array tiles which the keys of a join touch. `keys` pairs column positions with their
-/// possible values. `None` if the table is not an array, or if all tiles are needed.
+/// Builds the index lookup that limits a scan of an array table to the tiles (blocks of cells) that can match a join.
+/// Each entry of `keys` is a column position and the values that the join looks for in that column. Returns `None` if
+/// the table is not an array table, or if all tiles are needed.
 pub fn tiles_of_keys(scan: &Scan, keys: &[(usize, Vec<i64>)]) -> Result<Option<Source>> {
     select(scan, &mut Vec::new(), keys)
 }
@@ -200,7 +201,8 @@ fn intersection(a: &[(i64, i64)], b: &[(i64, i64)]) -> Intervals<i64> {
     both
 }
 
-/// Describes the tile selection of an array slice for `EXPLAIN`.
+/// Returns the `EXPLAIN` text for how many tiles (blocks of cells) of an array table the index lookup `op` selects,
+/// such as "4 of 100 tiles". Returns `None` unless `op` is a list or a closed range of tiles.
 pub fn show(shape: &Shape, op: &IndexOp) -> Option<String> {
     let count = match op {
         IndexOp::Ordered(Op::Listed(list)) => list.bytes().len() as u64,

@@ -25,12 +25,12 @@ pub use rows::{Matches, RowQuery};
 /// 400 days, an hour, a minute and a second: every function of the clock has another value after this time.
 const LATER_US: i64 = (400 * 86_400 + 3661) * 1_000_000;
 
-/// A live query with its parameters filled in.
+/// The plan for keeping a live query's result up to date: which tables to watch, and how to evaluate their changes.
 pub struct LivePlan {
-    /// One entry for each scan of the live query: the scanned table, and the clauses that a changed row must satisfy to
-    /// affect the result.
+    /// The tables that the live query reads, each with filter conditions. A changed row can affect the query's result only
+    /// if it satisfies these conditions. A table that is scanned twice has two entries.
     pub tables: Vec<(CollectionId, Vec<Clause>)>,
-    /// The row-by-row test, if changed rows can be tested without running the whole query again.
+    /// Evaluates the live query on just the changed rows. `None` if the whole query must run again after a change.
     pub rows: Option<Arc<RowQuery>>,
     /// The result columns that identify a row from one run of the live query to the next. `None` means all columns.
     pub identity: Option<Arc<[usize]>>,

@@ -83,11 +83,12 @@ pub struct RowQuery {
     projection: Projection,
 }
 
-/// The tested rows that belong to the result of a live query.
+/// The rows that passed a live query's filter, out of a list of candidate rows.
 pub struct Matches {
-    /// The positions of the matching rows among the tested rows, ascending.
+    /// The positions, in ascending order, of the rows that passed the live query's filter. They index the list of rows that
+    /// was given to `RowQuery::test`.
     pub positions: Vec<usize>,
-    /// The result columns of the matching rows.
+    /// The rows that passed the live query's filter, with the columns of its select list.
     pub batch: RecordBatch,
 }
 
@@ -160,13 +161,14 @@ impl RowQuery {
         }))
     }
 
-    /// Plans the query that reads the live query's whole result. The plan returns one extra column, with the canonical key
-    /// bytes of each row.
+    /// Plans the query that reads a live query's whole result. Each row gets one extra column with its encoded key, which
+    /// identifies the row.
     pub fn plan(&self, environment: &Environment) -> Result<Plan> {
         budget::scope(|| plan_chain(&self.chain, &self.keyed, &Given::new(&[], environment)))
     }
 
-    /// Whether `other`, another binding of the same live query, is certain to produce the same rows.
+    /// Whether `self` and `other` are certain to produce the same rows. It is used to compare a live query's old plan with
+    /// its new one, after the query's names have been resolved again.
     pub fn is_same(&self, other: &RowQuery) -> bool {
         let (mine, theirs) = (&self.chain.scan, &other.chain.scan);
         let same_extra = |(a, b): (&Extra, &Extra)| a.is_equivalent(b);
@@ -183,8 +185,8 @@ impl RowQuery {
             && !self.shown.iter().chain(&self.conditions).any(has_user_type)
     }
 
-    /// Tests which of the stored `rows` belong to the live query's result. Do not show its errors to the client: they may
-    /// quote a row that the query itself would not have evaluated.
+    /// Finds which of the encoded table `rows` belong to the live query's result. If this fails, do not show the error to
+    /// the client. It may reveal values of a row that a normal run of the query would never have evaluated.
     pub fn test(&self, rows: &[Arc<[u8]>]) -> Result<Matches> {
         let mut batch = self.batch_of(rows)?;
         let mut positions: Vec<usize> = (0..rows.len()).collect();

@@ -21,9 +21,9 @@ use super::failing_row;
 /// The kinds of rows that a write checks against row policies and view check options.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Checked {
-    /// The rows that an `INSERT` proposes, whether they conflict or not.
+    /// All rows that an `INSERT` tries to add, including those that `ON CONFLICT` then skips or turns into updates.
     Proposed,
-    /// The existing rows that `ON CONFLICT DO UPDATE` finds.
+    /// The existing rows with which new rows conflict in `INSERT … ON CONFLICT DO UPDATE`, before they are updated.
     Conflicting,
     Inserted,
     /// The new versions of the rows that the write updates.
@@ -33,7 +33,8 @@ pub enum Checked {
 /// The row policy or view check option that a written row violates.
 #[derive(Clone, Debug)]
 pub enum Violation {
-    /// The row violates the named restrictive policy or, for `None`, passes none of the permissive policies.
+    /// The row violates row-level security. `Some` names the restrictive policy that rejects the row. `None` means that no
+    /// permissive policy accepts it.
     Policy(Option<String>),
     /// The row policies do not allow the role to change the existing row.
     Hidden,
@@ -68,8 +69,9 @@ impl Violation {
 
 pub struct CheckQuery {
     pub rows: Checked,
-    /// The query that finds a written row which violates a row policy or check option. A placeholder table stands for the
-    /// written rows. The result has the target table's columns, followed by an index into `violations`.
+    /// The query that finds written rows that violate a row policy or a view's `WITH CHECK OPTION`. It reads the written
+    /// rows as if they were a table. Each result row is an offending row plus an index into `self.violations`, which says
+    /// what rule it broke.
     pub query: Query,
     pub violations: Vec<Violation>,
 }
@@ -82,7 +84,7 @@ pub struct CheckQueries {
     pub environment: Environment,
 }
 
-/// The rows of a write that a check query tests.
+/// The written rows to check against row policies and `WITH CHECK OPTION`, either encoded or as an Arrow batch.
 pub enum CheckedRows {
     Encoded(Vec<Box<[u8]>>),
     /// The rows as an Arrow batch, whose last columns are the table's columns.
@@ -90,7 +92,8 @@ pub enum CheckedRows {
 }
 
 impl CheckQueries {
-    /// Whether there is a check query for this kind of rows.
+    /// Whether rows of the kind `rows`, such as inserted or updated rows, must be checked against a row policy or a view's
+    /// `WITH CHECK OPTION`.
     pub fn covers(&self, rows: Checked) -> bool {
         self.queries.iter().any(|query| query.rows == rows)
     }
@@ -100,7 +103,8 @@ impl CheckQueries {
         found.ok_or_else(|| Failure::internal("rows without a check query"))
     }
 
-    /// Fails with 42501 (row policy) or 44000 (check option) if `found`, the result of the check query, contains a row.
+    /// Fails if the query that looks for violating rows has found one; `found` is its result. The error is 42501 for a row
+    /// policy, and 44000 for a view's `WITH CHECK OPTION`.
     pub fn verify(&self, kind: Checked, found: &[RecordBatch]) -> Result<()> {
         let Some(batch) = found.iter().find(|batch| batch.num_rows() > 0) else {
             return Ok(());

@@ -13,13 +13,14 @@ use nodedb_types::{Collection, CollectionId, Failure, Result, Value};
 
 use super::write::Identity;
 
-/// A table whose rows a locking query locks.
+/// A table whose rows are locked by `SELECT … FOR UPDATE` or a similar query.
 #[derive(Clone)]
 pub struct LockTarget {
     pub collection: Arc<Collection>,
     /// For a partitioned table, maps the OID of each partition to its collection.
     pub partitions: BTreeMap<i64, CollectionId>,
-    /// The position, in the query's output, of the first column that identifies a row of this table.
+    /// The position of the first output column that identifies this table's row. A locking query returns such extra columns
+    /// for each table whose rows it locks.
     pub first: usize,
 }
 
@@ -41,8 +42,8 @@ pub struct LockPlan {
 const READ_AHEAD: u64 = 32;
 
 impl LockPlan {
-    /// Returns the number of rows to read first in order to lock `wanted` rows. With `SKIP LOCKED` it may be more than
-    /// `wanted`.
+    /// Returns how many rows a locking query such as `SELECT … FOR UPDATE` should read at first, in order to lock `wanted`
+    /// rows. With `SKIP LOCKED` this can be more than `wanted`, because other transactions may have locked some rows.
     pub fn first_read(&self, wanted: u64) -> u64 {
         match self.waiting == LockWaiting::Skip && !self.query.rel.is_volatile() {
             true => wanted.saturating_add(READ_AHEAD),
@@ -50,7 +51,7 @@ impl LockPlan {
         }
     }
 
-    /// Returns the batch with only the columns that the client selected.
+    /// Removes the extra columns that were read only to lock the rows, and returns the columns that the client selected.
     pub fn shown(&self, batch: &RecordBatch) -> Result<RecordBatch> {
         let columns: Vec<usize> = (0..self.shown).collect();
         batch

@@ -11,7 +11,7 @@ use arrow::row::{RowConverter, Rows, SortField};
 use nodedb_expr::function::compare::key_form;
 use nodedb_types::{DataType, Failure, Result};
 
-/// The order of a set query's rows, as sort keys over its output columns.
+/// The sort keys by which the cores' replies to a set query are merged. They refer to the query's output columns.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Merge {
     pub keys: Vec<MergeKey>,
@@ -21,7 +21,7 @@ pub struct Merge {
 pub struct MergeKey {
     /// The position of the sort key among the set query's output columns.
     pub column: usize,
-    /// The SQL type. Arrow alone cannot tell jsonb from text, and they sort differently.
+    /// The SQL type of the sort key. The Arrow type is not enough: `jsonb` and `text` share one, but sort differently.
     pub data_type: DataType,
     pub descending: bool,
     pub nulls_first: bool,
@@ -45,7 +45,7 @@ fn internal(error: arrow::error::ArrowError) -> Failure {
 }
 
 impl Merge {
-    /// Sorts an unordered batch by the merge keys, keeping at most `limit` rows.
+    /// Sorts the rows of one batch by the sort keys in `self.keys`. Returns the first `limit` rows, or all for `None`.
     pub fn sort(&self, batch: &RecordBatch, limit: Option<usize>) -> Result<RecordBatch> {
         let columns: Vec<SortColumn> = self
             .keys
@@ -103,8 +103,9 @@ impl Merge {
         interleave(&all, &picks)
     }
 
-    /// Merges `heads`, one non-empty batch from each sorted stream. It stops as soon as one batch is used up, because that
-    /// stream's next batch may hold earlier rows. Returns the merged rows, and the number of rows taken from each batch.
+    /// Performs one step of merging sorted streams. `heads` has the next batch of each stream; none may be empty. The step
+    /// ends when one batch is used up, because the next row in order may be in that stream's following batch. Returns the
+    /// merged rows, and how many were taken from each batch.
     pub fn first(&self, heads: &[RecordBatch]) -> Result<(Vec<RecordBatch>, Vec<usize>)> {
         if let [head] = heads {
             return Ok((vec![head.clone()], vec![head.num_rows()]));

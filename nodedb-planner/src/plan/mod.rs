@@ -54,13 +54,14 @@ pub struct GetPlan {
     pub projection: Arc<Projection>,
 }
 
-/// The plan of a set query that is sent to every core. Control merges the replies by `merge`, skips `offset` rows, takes
-/// `limit` rows and applies the projection. With [`nodedb_bridge::plan::Output::Count`] it adds up the counts and passes
-/// the sum to [`Projection::apply_count`] instead.
+/// The plan of a single-table query that runs on every core. The control plane merges the replies, and then applies
+/// `offset`, `limit` and the projection. For [`nodedb_bridge::plan::Output::Count`], it instead sums the counts and
+/// calls [`Projection::apply_count`].
 pub struct SetPlan {
     pub collection: Arc<Collection>,
     pub query: Arc<SetQuery>,
-    /// The sort keys by which the cores' replies are merged, over the query's output columns. `None` if any order will do.
+    /// The sort keys by which the cores' sorted replies are merged into one result. They refer to the set query's output
+    /// columns. `None` if the row order does not matter.
     pub merge: Option<Merge>,
     pub offset: u64,
     pub limit: Option<u64>,

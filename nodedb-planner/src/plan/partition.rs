@@ -8,12 +8,13 @@ use nodedb_types::{CollectionId, Result};
 use super::WritePlan;
 use super::trigger::Input;
 
-/// The plan for one execution of a write to a partitioned table. Its fields are steps that run in declaration order, all at
-/// the same snapshot.
+/// The plan of a write to a partitioned table. Its three parts run in order, on one snapshot: the writes that are
+/// already planned (`plans`), the updates that may move rows between partitions (`updated`), and the inserts
+/// (`inserted`).
 pub struct PartitionedWrite {
     pub plans: Vec<WritePlan>,
-    /// The leaf partitions that an `UPDATE` reads, each with the rows found there. These rows are passed to
-    /// [`Router::separate`].
+    /// The rows that an `UPDATE` changes, as `(position of the leaf partition, its rows)`. [`Router::separate`] decides
+    /// which of them stay in their partition and which move to another.
     pub updated: Vec<(usize, Input)>,
     /// The rows to insert. They are passed to [`Router::route`], together with the rows that an `UPDATE` moves between
     /// partitions.
@@ -34,25 +35,27 @@ impl PartitionedWrite {
 /// The planned insertion of rows into one leaf partition.
 pub struct Routed {
     pub plan: WritePlan,
-    /// The positions of this partition's rows among all rows that were routed.
+    /// The positions of this partition's rows in the input of `Router::route`, which splits inserted rows by partition.
     pub positions: Vec<usize>,
 }
 
 /// Divides rows among the leaves of a partitioned table, and plans their writes. The binder implements it.
 pub trait Router: Send + Sync {
-    /// All leaves of the table.
+    /// Returns the ids of all leaf partitions of the partitioned table.
     fn leaves(&self) -> Vec<CollectionId>;
 
     /// Returns the names of the constraints, in all leaf partitions, that the write's `ON CONFLICT` handles.
     fn takes_conflicts_of(&self) -> Vec<String>;
 
-    /// Plans the insertion of rows that have the columns of the partitioned table. Fails with 23514 for a row that no
-    /// partition takes.
+    /// Assigns each row of `batches` to its partition, and plans the inserts into those partitions. The rows have the
+    /// parent table's columns. Fails with 23514 if a row belongs to no partition.
     fn route(&self, batches: &[RecordBatch]) -> Result<Vec<Routed>>;
 
-    /// Splits the rows that an `UPDATE` has read in the leaf partition `at`: some move to another partition, and the others
-    /// stay. Returns the plans that delete the moving rows and update the staying rows, without empty plans. Also returns
-    /// the new values of the moving rows, for [`Router::route`].
+    /// Plans the `UPDATE` of the rows `batches` in the leaf partition at position `at`. Rows whose new values belong to
+    /// another partition must move there.
+    ///
+    /// Returns `(plans, moved)`. The plans update the rows that stay and delete those that move; empty plans are omitted.
+    /// `moved` has the new values of the rows that move. Pass it to [`Router::route`] to insert them.
     fn separate(
         &self,
         at: usize,

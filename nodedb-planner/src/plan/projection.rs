@@ -15,12 +15,13 @@ use nodedb_types::{Result, SqlState, budget};
 /// The cost class of a list of expressions. It decides on which thread they are evaluated.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Cost {
-    /// The expressions take only a few steps for each row.
+    /// The expressions are cheap: evaluating them takes only a few operations per row.
     Small,
-    /// The expressions may take long, but have no side effects. An evaluation can start on the current thread and be
-    /// restarted on another one.
+    /// The expressions may take long, but have no side effects. So they can be tried on the current thread, and evaluated
+    /// again on another thread if they prove slow.
     Unknown,
-    /// The expressions may take long and cannot be repeated, because they call sequences or take locks.
+    /// The expressions may take long and have side effects, such as `nextval` or an advisory lock. So their evaluation must
+    /// not be abandoned and restarted on another thread.
     UnknownWithEffects,
 }
 
@@ -86,7 +87,8 @@ impl Projection {
         Projection::new(columns, expressions)
     }
 
-    /// Computes the result rows of a batch like [`Projection::apply`], for expressions that call routines.
+    /// Evaluates the projection for each row of `batch`. Unlike [`Projection::apply`], it supports calls of user-defined
+    /// functions, which it runs through `routines`.
     pub async fn call(&self, batch: &RecordBatch, routines: &dyn Routines) -> Result<RecordBatch> {
         let arrays = call::evaluate_all(&self.expressions, batch, routines).await?;
         batch_of(self.schema.clone(), arrays, batch.num_rows())
@@ -111,7 +113,7 @@ impl Projection {
         self.cost
     }
 
-    /// Whether the projection calls sequence functions or takes locks.
+    /// Whether evaluating the projection has side effects, such as calling `nextval` or taking an advisory lock.
     pub fn has_effects(&self) -> bool {
         self.expressions.iter().any(|e| e.sequence_calls() > 0)
     }
@@ -130,8 +132,8 @@ impl Projection {
         self.expressions.iter().any(is_repeated)
     }
 
-    /// Computes the result rows for a batch. Their Arrow types follow `nodedb_types::arrow_map`. If an expression fails,
-    /// this fails with the same SQLSTATE.
+    /// Evaluates the projection's expressions for each row of `batch`, and returns one column per expression. The Arrow
+    /// types are those of `nodedb_types::arrow_map`. If an expression fails, its SQLSTATE is passed on.
     pub fn apply(&self, batch: &RecordBatch) -> Result<RecordBatch> {
         budget::scope(|| self.compute(batch))
     }
@@ -160,7 +162,8 @@ impl Projection {
         RecordBatch::try_from_iter_with_nullable([("count", array, false)]).map_err(arrow_failure)
     }
 
-    /// Applies the projection to a row count, and returns the single result row.
+    /// Computes the single result row of a counting query, such as `SELECT count(*) + 1 FROM t`, from the row count
+    /// `count`.
     pub fn apply_count(&self, count: u64) -> Result<RecordBatch> {
         self.apply(&Projection::count_batch(count)?)
     }

@@ -5,7 +5,7 @@ use nodedb_expr::catalog::environment::Environment;
 use nodedb_expr::expr::{ColumnId, Expr};
 use nodedb_expr::rel::{Query, Rel};
 
-/// A query for the relational executor, parameters filled in.
+/// The plan of a query that the relational executor runs. Parameters such as `$1` are already replaced by their values.
 pub struct RelationalPlan {
     pub query: Query,
     pub environment: Environment,
@@ -20,8 +20,8 @@ impl RelationalPlan {
         self.query.rel.calls_routine()
     }
 
-    /// Whether the plan is a `SELECT` without `FROM` that calls routines and otherwise has only cheap expressions. Such a
-    /// plan needs no thread of its own.
+    /// Whether the query only calls user-defined functions, as `SELECT f(1)` does: it has no `FROM`, and its other
+    /// expressions are cheap. Such a query can run without an executor thread.
     pub fn is_only_calls(&self) -> bool {
         let expressions = one_row(self).unwrap_or_default();
         let mut all = expressions.iter().map(|(_, e)| e);

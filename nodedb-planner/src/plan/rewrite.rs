@@ -30,8 +30,9 @@ pub struct Change {
 }
 
 impl Change {
-    /// Creates the `Change` that a statement applies to one row. `position` maps a column id to its position among the
-    /// existing row's columns followed by the proposed row's columns.
+    /// Creates the per-row action of an `UPDATE`, a `DELETE` or `ON CONFLICT DO UPDATE`, from its `WHERE` condition and its
+    /// `SET` assignments. `position` gives the input position of each column that they use. The input is the existing row,
+    /// followed in an upsert by the `EXCLUDED` row.
     pub fn new(
         collection: &Collection,
         condition: Option<Expr>,

@@ -53,7 +53,9 @@ pub struct Checks {
 }
 
 impl Checks {
-    /// Creates the checks for new rows of a collection. `position` maps a column id to its position in the row.
+    /// Creates the checks for a table's new rows. `generated` has the position and expression of each generated column, and
+    /// `conditions` the name and expression of each CHECK constraint. `position` maps the column ids in the expressions to
+    /// positions in the row.
     pub fn new(
         collection: Arc<Collection>,
         generated: Vec<(usize, Expr)>,
@@ -91,7 +93,8 @@ impl Checks {
         }))
     }
 
-    /// Creates checks that accept every row unchanged. They are used while triggers may still change the row.
+    /// Creates no-op checks, which accept every row. They stand in for the real checks until triggers have finished
+    /// changing the row.
     pub fn postponed(table: &Collection) -> Result<Arc<Checks>> {
         let lenient = Collection {
             key: Vec::new(),
@@ -129,7 +132,8 @@ impl Checks {
         builder.finish()
     }
 
-    /// Computes the generated columns of a row, then checks it.
+    /// Fills in the generated columns of the new row `values`, then checks the row against the table's NOT NULL and CHECK
+    /// constraints and its row policies.
     pub fn complete(&self, values: &mut [Value]) -> Result<()> {
         self.fill(values)?;
         self.check(values)

@@ -17,8 +17,8 @@ use nodedb_types::{Collection, DataType, Index, Result, ShardId, Value, key};
 use super::Returning;
 use super::write::{Staged, affected_twice, expected, types};
 
-/// One row's values in the watched columns, before and after a statement. Watched columns are those that unique or foreign
-/// keys depend on.
+/// The old and new values of one changed row, for checking unique and foreign keys. It holds only the columns that
+/// these keys need.
 #[derive(Debug)]
 pub struct Change {
     pub before: Option<Watched>,
@@ -33,8 +33,8 @@ pub struct Watched {
 }
 
 impl Watched {
-    /// Returns the row's values in `columns`, or `None` if one of them is NULL. `watched` lists the table columns whose
-    /// values `self` stores, and must include `columns`.
+    /// Returns the row's values in `columns`, such as the columns of a foreign key, or `None` if one is NULL. `self` stores
+    /// only some of the table's columns. `watched` must list their positions, and `columns` must be among them.
     pub fn known(&self, watched: &[usize], columns: &[usize]) -> Option<Vec<&Value>> {
         let value = |column: &usize| {
             let at = watched.iter().position(|w| w == column)?;
@@ -43,8 +43,8 @@ impl Watched {
         columns.iter().map(value).collect()
     }
 
-    /// Returns the row's values in `columns`. `watched` lists the table columns whose values `self` stores, and must
-    /// include `columns`.
+    /// Returns the row's values in `columns`, such as the columns of a foreign key. `self` stores only some of the table's
+    /// columns. `watched` must list their positions, and `columns` must be among them.
     pub fn of(&self, watched: &[usize], columns: &[usize]) -> Vec<Value> {
         let value = |column: &usize| {
             self.values
@@ -82,7 +82,8 @@ fn entry_of(row: &[u8], index: &Index, types: &[DataType]) -> Result<Option<Box<
 }
 
 impl Arbiters {
-    /// Returns, for each arbiter index, the index keys that the new rows of `writes` would have.
+    /// Returns the index keys of the rows that `writes` inserts, for looking up conflicts. There is one list for each
+    /// unique index that `ON CONFLICT` checks.
     pub fn entries(
         &self,
         collection: &Collection,
@@ -101,8 +102,8 @@ impl Arbiters {
     }
 }
 
-/// Returns the columns that the control plane reads from existing rows before it stages a write. They are the row id
-/// (surrogate), version, key and shard, followed by every table column.
+/// Returns the columns to fetch from an existing row in order to compute its new version. They are the row id
+/// (surrogate), version, key and shard, followed by all table columns.
 pub fn existing_output(collection: &Collection) -> Arc<[OutputColumn]> {
     [
         OutputColumn::Surrogate,
@@ -158,24 +159,25 @@ fn read_existing(
     Ok(found)
 }
 
-/// The context for computing writes by primary key in the control plane instead of on a core. Each write is applied to its
-/// existing row, and the resulting rows are staged in the transaction.
+/// Computes the new rows of a write in the control plane, instead of on a core. It applies each change to the
+/// existing row with the same primary key. The results become the transaction's pending (staged) rows.
 pub struct Staging<'a> {
     pub collection: &'a Collection,
     /// The current time in microseconds since 1970. Rows that have expired by then count as absent.
     pub now_us: i64,
     pub returning: Option<&'a Returning>,
-    /// The columns whose old and new values must be reported.
+    /// The positions of the table columns that unique or foreign keys depend on. Their old and new values are reported for
+    /// each written row, so that those constraints can be checked.
     pub watched: &'a [usize],
-    /// The unique indexes in which `ON CONFLICT` looks for conflicts. For each index, a map gives the existing rows that
-    /// conflict with the new rows.
+    /// The unique indexes that `ON CONFLICT` checks, and one map per index with the conflicts found there. Each map leads
+    /// from an index entry to the primary key of the row that already has it.
     pub arbiters: Option<(&'a Arbiters, Vec<Taken>)>,
 }
 
 impl Staging<'_> {
-    /// Applies each write to its existing row, if any, and returns the rows to stage. `existing` holds the rows that have
-    /// the keys of `writes`, and the rows that conflict with them in an arbiter index. Its columns are those of
-    /// [`existing_output`].
+    /// Computes the new row versions that result from applying `writes` to the table's current rows. `existing` must hold
+    /// every current row that a write matches, by primary key or in a unique index that `ON CONFLICT` checks. Its batches
+    /// must have the columns that [`existing_output`] returns.
     pub fn stage(mut self, writes: Vec<RowWrite>, existing: &[RecordBatch]) -> Result<Staged> {
         let collection = self.collection;
         let existing = read_existing(collection, existing, self.now_us)?;

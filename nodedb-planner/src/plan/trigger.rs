@@ -21,7 +21,8 @@ use super::{Command, Cost, Folded, Plan, ROW_IDENTITY, Sink, SinkKind, shard_of}
 /// The enabled triggers that one write can fire.
 #[derive(Debug, Clone)]
 pub struct Triggers {
-    /// The events that the write can cause, in the order in which their `BEFORE` statement triggers fire.
+    /// The trigger events (such as `INSERT` and `UPDATE`) that the statement can cause. Its statement-level `BEFORE`
+    /// triggers fire in the order of this list.
     pub events: Vec<Event>,
     /// The triggers in firing order. A trigger for several events has an entry for each.
     pub all: Vec<PlannedTrigger>,
@@ -35,12 +36,13 @@ pub struct PlannedTrigger {
     pub condition: Option<Condition>,
 }
 
-/// The `WHEN` condition of a trigger. The column ids in its expression are positions in `reads`.
+/// The `WHEN` condition of a trigger. Its expression refers to `OLD` and `NEW` columns by their index in the list
+/// `reads`.
 #[derive(Debug, Clone)]
 pub struct Condition {
     pub expr: Expr,
-    /// The values that the condition reads. Each has a flag that is true for the new row and false for the old one, a
-    /// column position and a type.
+    /// The columns that the condition reads, as `(is_new, position, type)`. `is_new` is true for `NEW.x` and false for
+    /// `OLD.x`.
     pub reads: Vec<(bool, usize, DataType)>,
 }
 
@@ -72,7 +74,8 @@ impl Triggers {
             .any(|trigger| trigger.definition.timing == Timing::InsteadOf)
     }
 
-    /// Whether the triggers need the complete values of the written rows.
+    /// Whether the write must provide whole rows to its triggers. This is so for row-level triggers, for triggers with
+    /// transition tables, and whenever triggers make it write rows one at a time.
     pub fn need_rows(&self) -> bool {
         let mut all = self.all.iter().map(|trigger| &trigger.definition);
         self.is_row_by_row()
@@ -81,7 +84,8 @@ impl Triggers {
 }
 
 impl PlannedTrigger {
-    /// Returns the cost of the trigger's `WHEN` condition, or `None` if it has none.
+    /// Returns how expensive the trigger's `WHEN` condition is, which decides on which thread it is evaluated. Returns
+    /// `None` if the trigger has no condition.
     pub fn cost_of_condition(&self) -> Option<Cost> {
         (self.condition.as_ref()).map(|condition| Cost::of([&condition.expr]))
     }
@@ -131,27 +135,29 @@ pub struct RowByRow {
     pub sink: RowSink,
 }
 
-/// The input rows of a write, either as ready batches or as a plan that reads them. They have the layout that the write's
-/// [`Sink`] expects.
+/// The input rows of a write: either batches that are already computed, or a query plan that produces them. Their
+/// columns depend on the kind of statement, as `SinkKind` describes.
 pub enum Input {
     Ready(Vec<RecordBatch>),
     Read(Box<Plan>),
 }
 
-/// The change that a statement proposes for one row: the event, the old values and the new values.
+/// The change that a statement is about to make to one row, as it is passed to triggers: the operation (insert, update
+/// or delete), and the `OLD` and `NEW` rows.
 pub struct Candidate {
     pub event: Event,
     pub old: Option<Vec<Value>>,
-    /// The proposed new row. Its generated columns are still NULL.
+    /// The row that the statement wants to write. Its generated columns are NULL, because they are computed only after the
+    /// `BEFORE` triggers have run.
     pub new: Option<Vec<Value>>,
 }
 
-/// Turns the input of a [`RowByRow`] into writes.
+/// Converts the input rows of a statement into writes one row at a time, so that triggers can run for each row first.
 #[derive(Clone)]
 pub struct RowSink {
     pub sink: Arc<Sink>,
-    /// The checks for rows that `ON CONFLICT DO UPDATE` changes. Set only if there are `BEFORE UPDATE` row triggers; the
-    /// rows are then checked after these triggers.
+    /// The constraint checks to run on rows that `ON CONFLICT DO UPDATE` changes, once the `BEFORE UPDATE` row triggers
+    /// have run. `None` if there are no such triggers, because the checks then need not be delayed.
     pub upsert_checks: Option<Arc<Checks>>,
 }
 
@@ -186,7 +192,8 @@ impl RowSink {
         }
     }
 
-    /// Returns the row version that was read for input row `row`, as a lock request. Returns `None` for a row to insert.
+    /// Builds a lock request for the table row that is about to be updated or deleted. Its key and version are taken from
+    /// position `row` of `batch`. Returns `None` for an insert, which has no existing row to lock.
     pub fn version(&self, batch: &RecordBatch, row: usize) -> Result<Option<LockRow>> {
         if self.event(batch, row) == Event::Insert {
             return Ok(None);
@@ -234,7 +241,8 @@ impl RowSink {
         RecordBatch::try_from_iter_with_nullable(named).map_err(arrow_failure)
     }
 
-    /// Converts one input row into writes, like [`Sink::fold`]. `new` holds the values that the row's triggers returned.
+    /// Checks and encodes the row at position `row` of `batch`, and returns the writes for it. If the row's triggers have
+    /// returned values, pass them as `new`; they replace the new values in `batch`.
     pub fn fold(&self, batch: &RecordBatch, row: usize, new: Option<&[Value]>) -> Result<Folded> {
         budget::scope(|| self.sink.fold(&self.with_values(batch, row, new)?))
     }
@@ -252,14 +260,14 @@ impl RowSink {
         })
     }
 
-    /// Whether the new rows of `ON CONFLICT DO UPDATE` are still unchecked, so that the caller must pass them to
-    /// [`RowSink::upserted`].
+    /// Whether the caller must pass each row that `ON CONFLICT DO UPDATE` updates to [`RowSink::upserted`], which computes
+    /// the row's generated columns and checks its constraints.
     pub fn leaves_upserts_unchecked(&self) -> bool {
         self.upsert_checks.is_some()
     }
 
-    /// Computes the generated columns of the row `new` and checks it. Returns the write that replaces the row `old`, whose
-    /// primary key is `key`.
+    /// Builds the write with which `ON CONFLICT DO UPDATE` replaces the row `old` by `new`. It first computes the generated
+    /// columns of `new` and checks its constraints. `key` is the primary key of `old`; changing it fails with 0A000.
     pub fn upserted(&self, key: &[u8], old: &[Value], mut new: Vec<Value>) -> Result<RowWrite> {
         let table = &self.sink.collection;
         let checks = self.upsert_checks.as_ref().unwrap_or(&self.sink.checks);
@@ -279,7 +287,7 @@ impl RowSink {
     }
 }
 
-/// Returns the row version that a staged row replaces, as a lock request. Returns `None` for a new row.
+/// Builds a request to lock the existing row version that `row` will replace. Returns `None` if `row` is new.
 pub fn version_of(row: StagedRow) -> Option<LockRow> {
     let Expected::Version { surrogate, version } = row.expected else {
         return None;

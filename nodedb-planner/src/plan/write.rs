@@ -43,14 +43,14 @@ pub enum Command {
     Copy,
 }
 
-/// A statement that writes one collection.
+/// The plan of a statement that changes the rows of one table, such as an `INSERT`, `UPDATE` or `DELETE`.
 pub struct WritePlan {
     pub command: Command,
     pub collection: Arc<Collection>,
     pub returning: Option<Arc<Returning>>,
     pub source: WriteSource,
-    /// The columns that unique or foreign keys depend on. The control plane must track their old and new values. The list
-    /// may be empty.
+    /// The positions of the table columns that unique or foreign keys depend on. The control plane tracks their old and new
+    /// values, in order to check those constraints. The list may be empty.
     pub watched: Arc<[usize]>,
     pub arbiters: Option<Arbiters>,
     /// Whether the write has `ON CONFLICT DO UPDATE … WHERE`, which locks a row before it tests the condition.
@@ -63,7 +63,9 @@ pub struct WritePlan {
 }
 
 impl WritePlan {
-    /// Whether the control plane needs the values of the written rows, and so must compute these rows itself.
+    /// Whether the control plane must see the written rows, and so computes them itself instead of leaving that to a core.
+    /// This is needed to check unique or foreign keys, to run queries for row policies or `WITH CHECK OPTION`, and to write
+    /// to a partitioned table.
     pub fn is_tracked(&self) -> bool {
         !self.watched.is_empty() || self.check_queries.is_some() || self.collection.is_partitioned()
     }
@@ -92,27 +94,28 @@ impl WritePlan {
     }
 }
 
-/// The `RETURNING` clause of a write: the columns that it needs of the changed rows, and the expressions over them.
+/// The plan of a `RETURNING` clause: which columns to take from the changed rows, and what to compute from them.
 #[derive(Debug)]
 pub struct Returning {
-    /// The columns that a core sends back for a write by key.
+    /// The columns of each changed row that the `RETURNING` list needs. If the write addresses its rows by primary key, the
+    /// core sends these columns back in its reply.
     pub output: Arc<[OutputColumn]>,
-    /// The `RETURNING` expressions, over the columns of `output`.
+    /// The expressions of the `RETURNING` list. Their input is the changed rows, with the columns listed in `self.output`.
     pub projection: Arc<Projection>,
-    /// The second evaluation step of a `RETURNING` list that calls routines. This step runs after the write, and computes
-    /// the final result from the output of `projection`. `None` if no routine is called.
+    /// The second stage of a `RETURNING` list that calls user-defined functions. It runs after the write, and makes those
+    /// calls on the output of the first stage, `self.projection`. `None` if there are no such calls.
     pub calls: Option<Projection>,
 }
 
 pub enum WriteSource {
     /// Row writes whose full primary keys are already known. No key occurs twice.
     Keyed(Vec<RowWrite>),
-    /// The rows come from running the plan `read`. Its batches are passed to the sink.
+    /// The input rows of the write come from running the query plan `read`. `sink` turns them into row writes.
     Read {
         read: Box<Plan>,
         sink: Arc<Sink>,
     },
-    /// The rows are already computed. Their batches are passed to the sink.
+    /// The input rows of the write are already computed, in `batches`. `sink` turns them into row writes.
     Ready {
         batches: Vec<RecordBatch>,
         sink: Arc<Sink>,
@@ -123,14 +126,15 @@ pub enum WriteSource {
 
 /// The writes that a [`Sink`] produces from one batch of input rows.
 pub enum Folded {
-    /// The writes by key of an `INSERT … SELECT`, as in [`WriteSource::Keyed`]. The caller must still check the whole
-    /// statement for duplicate keys with [`check_distinct`](Sink::check_distinct).
+    /// The row writes of an `INSERT … SELECT`. They may contain the same primary key twice. So the caller must collect all
+    /// writes of the statement and pass them to [`check_distinct`](Sink::check_distinct).
     Writes(Vec<RowWrite>),
-    /// The rows to stage for an `UPDATE` or `DELETE`.
+    /// The row changes of an `UPDATE` or `DELETE`, ready to be recorded as write intents.
     Staged(Staged),
 }
 
-/// The rows that a write stages, with the row count and the `RETURNING` rows for the client.
+/// The computed outcome of a write: the row changes to record as write intents, and the row count and `RETURNING` rows
+/// for the client.
 #[derive(Debug, Default)]
 pub struct Staged {
     pub rows: Vec<StagedRow>,
@@ -140,20 +144,21 @@ pub struct Staged {
     pub returning: Option<RecordBatch>,
     /// The old and new values of each changed row, in the columns that unique or foreign keys depend on.
     pub changes: Vec<Change>,
-    /// The existing rows that an upsert conflicted with but did not change. Each must be locked at the row version that was
-    /// read.
+    /// The existing rows that `INSERT … ON CONFLICT` conflicted with but left unchanged. The caller must still lock each of
+    /// them, in the version that was read.
     pub unchanged: Vec<LockRow>,
 }
 
-/// Converts the batches that a write statement reads into row writes.
+/// The last step of a write that reads its input, such as `INSERT … SELECT` or `UPDATE … WHERE`. It turns each batch of
+/// input rows into row writes.
 pub struct Sink {
     pub collection: Arc<Collection>,
     pub kind: SinkKind,
     pub returning: Option<Arc<Returning>>,
     pub checks: Arc<Checks>,
     pub environment: Environment,
-    /// The columns whose changes are tracked. For an `UPDATE` or `DELETE`, their old values are the last columns of the
-    /// input.
+    /// The positions of the table columns whose changes are tracked, in order to check unique and foreign keys. For an
+    /// `UPDATE` or `DELETE`, each input row ends with the old values of these columns.
     pub watched: Arc<[usize]>,
 }
 
@@ -164,13 +169,13 @@ pub enum SinkKind {
         /// Whether `ON CONFLICT` also looks for conflicts in unique indexes other than the primary key.
         has_arbiters: bool,
     },
-    /// An `UPDATE`. The input columns are surrogate, version, shard and key, followed by the new row.
+    /// An `UPDATE`. Each input row holds the existing row's id, version, shard and key, followed by its new column values.
     Update,
-    /// A `DELETE`. The input columns are surrogate, version, shard and key, followed by the old row if anything is to be
-    /// returned.
+    /// A `DELETE`. Each input row holds the id, version, shard and key of a row to delete. With `RETURNING`, the row's
+    /// column values follow.
     Delete,
-    /// A `MERGE`. The input is that of an `UPDATE`, plus a last column with the row's action as an index into `commands`.
-    /// The identity columns of a row to insert are NULL.
+    /// A `MERGE`. Each input row has three parts: the existing row's id, version, shard and key (NULL for an insert); the
+    /// new row; and an index into `commands`, which says whether to insert, update or delete.
     Merge { commands: Arc<[Command]> },
 }
 
@@ -183,8 +188,9 @@ pub const ROW_IDENTITY: [OutputColumn; 4] = [
 ];
 
 impl Returning {
-    /// Returns the cost class of computing a write's rows and its `RETURNING` list. It is never small, because the checks
-    /// can be arbitrary expressions.
+    /// Returns the `Cost` of a write's expressions, which decides on which thread they are evaluated. It is
+    /// `UnknownWithEffects` if `returning` has side effects, and otherwise `Unknown`. It is never `Small`, because
+    /// constraints can contain arbitrary expressions.
     pub fn cost_of_write(returning: Option<&Returning>) -> Cost {
         match returning.is_some_and(|returning| returning.projection.has_effects()) {
             true => Cost::UnknownWithEffects,
@@ -206,8 +212,9 @@ impl Sink {
         Returning::cost_of_write(self.returning.as_deref())
     }
 
-    /// Checks, encodes and routes the rows of a batch.
-    /// Fails with 23502, 22001, 22003 and the like when a row does not fit the collection.
+    /// Turns a batch of input rows into row writes. Each new row is checked against the table's constraints, encoded, and
+    /// assigned to its shard. Fails if a row is invalid, for example with 23502 (NULL), 22001 (too long) or 22003 (out of
+    /// range).
     pub fn fold(&self, batch: &RecordBatch) -> Result<Folded> {
         match &self.kind {
             SinkKind::Insert { on_conflict, .. } => {
@@ -234,8 +241,9 @@ impl Sink {
         }
     }
 
-    /// Removes or rejects writes that repeat the primary key of an earlier write in the same statement. Returns the writes
-    /// unchanged if `ON CONFLICT` also checks other unique indexes.
+    /// Handles writes that repeat a primary key within one statement. Depending on `ON CONFLICT`, a repeat is an error
+    /// (23505 without it, 21000 for `DO UPDATE`) or is dropped (`DO NOTHING`). If `ON CONFLICT` also checks other unique
+    /// indexes, `writes` is returned unchanged, because conflicts are then resolved later, row by row.
     pub fn check_distinct(&self, writes: Vec<RowWrite>) -> Result<Vec<RowWrite>> {
         // They are told apart row by row then.
         if let SinkKind::Insert {
@@ -626,8 +634,8 @@ pub fn affected_twice() -> Failure {
     )
 }
 
-/// Keeps only the first write of each primary key. A duplicate fails with 23505 for a plain `INSERT`, and with 21000 for
-/// `DO UPDATE`. A duplicate is silently dropped for `DO NOTHING`, or if it is a repeated change of the same row.
+/// Removes or rejects writes with duplicate primary keys. A duplicate fails with 23505 in a plain `INSERT`, and
+/// with 21000 under `ON CONFLICT DO UPDATE`. In all other cases, only the first write is kept.
 pub fn distinct(collection: &Collection, writes: Vec<RowWrite>) -> Result<Vec<RowWrite>> {
     if writes.len() < 2 {
         return Ok(writes);

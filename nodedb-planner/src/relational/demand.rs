@@ -14,8 +14,8 @@ fn add(e: &Expr, wanted: &mut Wanted) {
     wanted.extend(e.columns().into_iter().map(|(id, _)| id));
 }
 
-/// Returns `wanted` plus the output columns of `rel` whose expressions have side effects. Such columns must be computed
-/// even if nothing reads them. Only projections have them ([`super::operands`]).
+/// Returns the output columns that the operator `rel` must compute. These are the columns that its parent reads
+/// (`wanted`), plus any whose expressions have side effects, such as `nextval`.
 pub fn with_effects<'w>(rel: &Rel, wanted: &'w Wanted) -> Cow<'w, Wanted> {
     let mut all = Cow::Borrowed(wanted);
     if let Rel::Project { expressions, .. } = rel {
@@ -26,7 +26,8 @@ pub fn with_effects<'w>(rel: &Rel, wanted: &'w Wanted) -> Cow<'w, Wanted> {
     all
 }
 
-/// Returns the columns that each input of an operator must provide, so that the operator can produce `wanted`.
+/// Returns, for each input of the relational operator `rel`, the columns that it must provide. `wanted` is the set of
+/// columns that `rel` itself must produce.
 pub fn of_inputs(rel: &Rel, wanted: &Wanted) -> Vec<Wanted> {
     let wanted = &*with_effects(rel, wanted);
     match rel {
@@ -89,7 +90,8 @@ pub fn of_inputs(rel: &Rel, wanted: &Wanted) -> Vec<Wanted> {
     }
 }
 
-/// Returns, for each shared subplan, the columns that are needed by the operators that read it.
+/// Returns, for each shared subplan of a query, the columns that it must compute because some operator reads them.
+/// `shown` is the set of the query's result columns.
 pub fn of_parts(graph: &Graph, shown: &Wanted) -> Vec<Wanted> {
     let mut parts = vec![Wanted::new(); graph.parts.len()];
     let mut changed = walk(graph, &graph.root, shown, &mut parts);

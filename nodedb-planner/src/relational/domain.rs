@@ -16,7 +16,7 @@ use super::size::Sizes;
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Domain {
     pub scan: u32,
-    /// Rows of the collection.
+    /// The number of rows in the table that contains the column being estimated.
     pub rows: f64,
     pub values: f64,
     is_key: bool,

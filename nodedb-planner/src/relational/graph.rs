@@ -33,7 +33,7 @@ pub struct Graph {
 #[derive(Debug)]
 pub struct Part {
     pub rel: Rel,
-    /// The output columns of the shared subplan. Each is one of the columns that `rel` exposes to the operators above it.
+    /// The columns that this shared subplan passes to its readers. Its query tree, `self.rel`, may produce more.
     pub columns: Columns,
     /// The cached row estimate of the shared subplan, set once its plan is final. Without the cache, estimation could take
     /// `2^n` steps for `n` subplans, if each reads the previous one twice.
@@ -86,8 +86,8 @@ impl Graph {
         }
     }
 
-    /// Whether a shared subplan reads the working table (the previous iteration) of a recursive query, directly or through
-    /// other subplans.
+    /// Whether the shared subplan at position `part` reads the rows of the previous iteration (the working table) of the
+    /// `WITH RECURSIVE` query named `recursion`. Reading them through another subplan counts too.
     pub fn reads_working(&self, part: usize, recursion: &str) -> bool {
         let mut is_seen = vec![false; self.parts.len()];
         let mut pending = vec![&self.parts[part].rel];
@@ -137,8 +137,8 @@ impl Graph {
     }
 }
 
-/// Returns the columns of `rel` that an operator above it may refer to. Unlike [`Rel::columns`], this includes a scan's row
-/// identity columns and the columns that its indexes compute.
+/// Returns the columns of `rel` that its parent operator may refer to. Unlike [`Rel::columns`], this includes a scan's
+/// hidden columns: those that identify a row, and those that an index computes, such as a search score.
 pub fn visible(rel: &Rel) -> Columns {
     match rel {
         Rel::Scan(scan) => scan.visible(),

@@ -47,8 +47,9 @@ pub use unnest::row_number;
 /// Most operators of one plan.
 const OPERATORS_MAX: usize = 50_000;
 
-/// Builds the relational plan of a query whose parameters are filled in. If `foreign_keys_hold`, the plan may rely on
-/// foreign keys; see `nodedb_executor::RunContext`.
+/// Builds the relational plan of the query `rel`, whose parameters must be filled in. `sizes` has the tables' row
+/// counts. `foreign_keys_hold` says that the visible rows satisfy all non-deferrable foreign keys, so the plan may skip
+/// checks that those make redundant.
 pub fn plan(mut rel: Rel, sizes: Sizes, foreign_keys_hold: bool) -> Result<Graph> {
     // Whose column it is follows from its id from here on.
     let Ok(()) = rel.map_expressions::<Infallible>(&mut |e| {

@@ -11,11 +11,12 @@ use crate::access::lookup::{FEW_KEYS, Lookup};
 /// A guess at the rows that a key of a filter matches.
 const ROWS_PER_KEY: f64 = 10.0;
 
-/// The planner's estimate for a selective filter on join keys that is pushed down into one side of a join.
+/// The planner's estimate for a join optimisation in which the key values found on one side filter the other side. It
+/// says how many values there will be, and whether an index can look them up.
 pub struct KeyEstimate {
-    /// The estimated number of join keys in the filter.
+    /// The estimated number of key values that one side of a join supplies in order to filter the other side.
     pub keys: f64,
-    /// Whether the filtered side of the join looks the keys up through an index.
+    /// Whether an index is used to find the rows on one side of a join that match the key values from the other side.
     pub is_looked_up: bool,
 }
 
@@ -28,7 +29,8 @@ pub struct Sides {
 }
 
 impl Graph {
-    /// Estimates the sides of a join, and chooses the smaller one to be kept in memory.
+    /// Estimates the row counts of a join's left and right input, and chooses which to keep in memory (the build side).
+    /// `keys` estimates, for each input, the filters by join key that will reduce its rows.
     pub fn sides(&self, kind: JoinKind, sides: [&Rel; 2], keys: &[Vec<KeyEstimate>; 2]) -> Sides {
         let [left, mut right] = [0, 1].map(|at| self.rows_under(sides[at], &keys[at], kind));
         // Without statistics, a subquery that an index answers is taken for much smaller than its estimate.
@@ -84,8 +86,8 @@ impl Graph {
     }
 }
 
-/// Whether a join side with `rows` rows is small enough to be read first, so that its keys can filter the other side.
-/// `other_rows` is the row count of the other side.
+/// Whether a join input with `rows` rows is small enough, compared with the other input's `other_rows`, to be read
+/// first. Its join key values can then be used to filter the other input.
 pub fn is_small_beside(rows: f64, other_rows: f64) -> bool {
     rows <= FEW_KEYS as f64 || rows * 2.0 < other_rows
 }

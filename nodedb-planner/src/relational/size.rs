@@ -32,7 +32,7 @@ impl Sizes {
 }
 
 impl Graph {
-    /// Returns the row count of the scanned table, or `None` if its rows were not counted.
+    /// Returns the row count of the scanned table, or `None` if the planner was given no count for it.
     pub fn counted_rows(&self, scan: &Scan) -> Option<u64> {
         self.sizes.0.get(&scan.collection.id).copied()
     }

@@ -97,7 +97,7 @@ pub fn columns_json(columns: &[ResultColumn]) -> Json {
 pub struct Body {
     pub shape: Shape,
     pub text: String,
-    /// The number of rows written so far.
+    /// The number of result rows that have been written to this HTTP reply so far.
     pub rows: u64,
     /// The maximum size of a buffered JSON reply, in bytes.
     pub most: usize,
@@ -111,7 +111,8 @@ pub struct Body {
     begun: Option<oneshot::Sender<Begun>>,
 }
 
-/// The error of a failed request. For a list of statements it includes the number of the failed one, starting at 1.
+/// The error of a failed HTTP request. If the request had several statements, it also says which one failed, counting
+/// from 1.
 #[derive(Debug)]
 pub struct Refusal {
     pub failure: Failure,
@@ -158,8 +159,8 @@ impl Refusal {
     }
 }
 
-/// The first message that a worker sends about an HTTP request that it runs. `Ok` means that the reply body follows; `Err`
-/// says why the request failed.
+/// Tells the HTTP handler whether a request has started successfully on its worker. `Ok` means that the reply body
+/// follows. `Err` says why the request failed.
 pub type Begun = std::result::Result<(), Refusal>;
 
 impl Body {
@@ -292,8 +293,9 @@ impl Body {
         async move { pieces.closed().await }
     }
 
-    /// Finishes the HTTP reply. A failure sets the HTTP status if nothing has been sent yet, and otherwise becomes an
-    /// `error` line. A successful CSV or Arrow reply ends with an empty chunk.
+    /// Finishes the HTTP reply. If `ended` is an error and nothing has been sent yet, the error sets the HTTP status. If
+    /// sending has begun, an NDJSON reply gets a last `error` line, and a CSV or Arrow reply is cut off. A complete CSV or
+    /// Arrow reply ends with an empty chunk.
     pub async fn end(mut self, ended: std::result::Result<(), Refusal>) {
         if let Err(refusal) = ended {
             if let Some(begun) = self.begun.take() {

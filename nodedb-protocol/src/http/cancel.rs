@@ -37,7 +37,8 @@ struct Wish {
     waker: AtomicWaker,
 }
 
-/// The registration of a request's `Query-Id`, if it has one. Dropping it frees the id.
+/// A guard that keeps a request registered under its optional `Query-Id` header, so that it can be cancelled.
+/// Dropping the guard frees the id.
 #[derive(Default)]
 pub struct Named(Option<(Arc<Queries>, Key, Arc<Wish>)>);
 

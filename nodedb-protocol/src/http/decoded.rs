@@ -15,7 +15,8 @@ const VALUE_BYTES: usize = 2 * size_of::<serde_json::Value>();
 /// The first allocation of an array or object has room for several values.
 const CONTAINER_BYTES: usize = 3 * VALUE_BYTES;
 
-/// A memory reservation for a request body and the values decoded from it. It is charged to a role's share.
+/// A memory reservation for an HTTP request body and the values decoded from it. It counts against the share of the
+/// memory budget that belongs to the client's role.
 pub struct BodyMemory {
     _body: Bytes,
     values: Counted,
@@ -37,13 +38,13 @@ impl BodyMemory {
         }
     }
 
-    /// Reserves memory for all values that a JSON text decodes to. Fails with 53200 at the limit.
+    /// Reserves the memory that `json` will occupy once it is decoded. Fails with 53200 if the memory budget has no room.
     pub fn count(&mut self, json: &[u8]) -> Result<()> {
         self.count_levels(json, usize::MAX)
     }
 
-    /// Reserves memory for the values in the outer `levels` of a JSON text; deeper levels stay undecoded. Fails with 53200
-    /// at the limit.
+    /// Reserves the memory needed to decode `json` down to a nesting depth of `levels`. Use it when deeper values will stay
+    /// undecoded. Fails with 53200 if the memory budget has no room.
     pub fn count_levels(&mut self, json: &[u8], levels: usize) -> Result<()> {
         self.values_bytes += decoded_bytes(json, levels);
         self.values.resize(self.values_bytes)

@@ -220,7 +220,8 @@ impl BatchExpression for Expired {
     }
 }
 
-/// The background job that deletes stored replies after their retention time.
+/// The background job that deletes old HTTP replies from `sys.replies`. They are stored there so that a request
+/// repeated with the same `Idempotency-Key` gets the same reply.
 pub struct ReplyCleanup {
     pub kept: Duration,
 }

@@ -46,9 +46,10 @@ pub struct Query {
     pub int8_as_string: bool,
     /// Whether the request's session is restricted to reading. See [`Session::confine`].
     pub is_read_only: bool,
-    /// The schema that the client was generated for. It is checked against the catalog before the statements run.
+    /// The definitions of the tables and views that a generated client library expects. They are compared with the catalog
+    /// before the request's statements run.
     pub schema: Option<ClientSchema>,
-    /// The registration of the request's `Query-Id` header, by which it can be cancelled.
+    /// Keeps this request registered under its `Query-Id` header, so that a client can cancel the request by that id.
     pub named: Named,
     pub trace: Option<SpanContext>,
     _memory: Option<BodyMemory>,

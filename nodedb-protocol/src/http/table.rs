@@ -107,7 +107,7 @@ fn sent_as(data_type: DataType) -> DataType {
     }
 }
 
-/// The field of a column, with a type that any Arrow library reads.
+/// Builds the Arrow field for a result column, using only types that every Arrow library can read.
 pub fn standard_field(name: &str, data_type: DataType) -> Field {
     let arrow = match data_type {
         DataType::Array(element) => Arrow::List(Arc::new(standard_field("item", element.into()))),
@@ -123,8 +123,8 @@ pub fn standard_field(name: &str, data_type: DataType) -> Field {
     Field::new(name, arrow, true).with_metadata(extension.into_iter().chain([own]).collect())
 }
 
-/// Converts a column to the Arrow type of its [`standard_field`]. Fails with 0A000 for a numeric NaN and for a
-/// multidimensional array.
+/// Converts a result column to an Arrow type that every Arrow library can read, for sending to a client. Fails with
+/// 0A000 for a numeric NaN and for a multidimensional array.
 pub fn standard_array(array: &ArrayRef, data_type: DataType) -> Result<ArrayRef> {
     let values = (0..array.len()).map(|row| arrow_map::value_at(array, row, &data_type));
     let DataType::Array(element) = data_type else {

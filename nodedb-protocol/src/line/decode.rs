@@ -36,7 +36,7 @@ pub struct Point<'a> {
     pub measurement: Cow<'a, str>,
     pub tags: Vec<(Cow<'a, str>, Cow<'a, str>)>,
     pub fields: Vec<(Cow<'a, str>, Field<'a>)>,
-    /// The point's timestamp, if it has one, in the precision of the request.
+    /// The timestamp as written in the line, if it has one. Its unit is set by the request, such as seconds or nanoseconds.
     pub time: Option<i64>,
 }
 
@@ -46,8 +46,8 @@ impl Point<'_> {
         self.tags.len() + self.fields.len()
     }
 
-    /// Estimates the work of processing this point. A point with a typical number of tags and fields costs 1. The cost is
-    /// quadratic in the number of tags and fields, because their names are compared with each other.
+    /// Estimates the work of processing this line protocol point, in units of one typical point. The estimate grows with
+    /// the square of the number of tags and fields, because their names are compared with each other.
     pub fn cost(&self) -> u64 {
         1 + (self.width() as u64 / 16).pow(2)
     }
@@ -114,12 +114,13 @@ impl<'a> Lines<'a> {
         }
     }
 
-    /// The number of the line in which the last point began.
+    /// Returns the number of the input line on which the most recently read line protocol point begins.
     pub fn line(&self) -> u64 {
         self.line
     }
 
-    /// Returns the line of text on which the last point began, even if that point could not be parsed.
+    /// Returns the input line on which the most recently read line protocol point begins. It is available even if that
+    /// point had a syntax error.
     pub fn shown(&self) -> &'a str {
         let rest = &self.text[self.begin..];
         rest.lines().next().unwrap_or(rest)
@@ -130,7 +131,7 @@ impl<'a> Lines<'a> {
         &self.text[self.at..]
     }
 
-    /// The number of the line that [`Lines::rest`] begins with.
+    /// Returns the line number of the first line that has not been read yet.
     pub fn next_line(&self) -> u64 {
         self.line + self.feeds
     }
@@ -167,7 +168,8 @@ impl<'a> Lines<'a> {
         self.feeds = memchr::memchr_iter(b'\n', passed).count() as u64;
     }
 
-    /// Reads the next point; `None` at the end of the text.
+    /// Parses the next line protocol point into `point`, skipping comments and empty lines. Returns `None` at the end of
+    /// the text, and `Some(Err(_))` for a line with a syntax error.
     pub fn next(&mut self, point: &mut Point<'a>) -> Option<Result<()>> {
         loop {
             self.line = self.next_line();

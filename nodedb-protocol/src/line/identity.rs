@@ -36,8 +36,9 @@ impl TagSet {
         }
     }
 
-    /// Computes the id of a point that has a timestamp. `nanos` is the sub-microsecond part of the timestamp, in
-    /// nanoseconds. `value(i)` returns the value of the point's tag at position `i`.
+    /// Computes the id that tells apart line protocol points of the same microsecond. It consists of `nanos`, the
+    /// timestamp's nanoseconds beyond the microsecond, and a hash of the tags. `value(i)` must return the value of the
+    /// line's tag at position `i`.
     pub fn id<'v>(&mut self, nanos: u16, value: impl Fn(usize) -> &'v [u8]) -> PointId {
         self.bytes.clear();
         for (name, place) in &self.names {
@@ -52,7 +53,8 @@ impl TagSet {
     }
 }
 
-/// Builds a unique id for a point without a timestamp, from the numbers of its request and its line.
+/// Builds a unique id for a line protocol point that has no timestamp. `request` is a number that identifies the write
+/// request, and `line` is the point's line number in it.
 pub fn unique(request: u64, line: u64) -> PointId {
     (0xFFFF << 112 | u128::from(request) << 48 | u128::from(line)).to_be_bytes()
 }

@@ -88,14 +88,15 @@ enum Mode {
     Merge,
 }
 
-/// The schema into which points are written, and the precision of their timestamps.
+/// Where and how a line protocol request writes its data: the target schema, and the unit of the request's timestamps.
 pub struct Target {
     pub schema: String,
     pub precision: Precision,
 }
 
 impl Target {
-    /// Creates the target for an InfluxDB database or bucket name, which names a schema in NodeDB.
+    /// Creates the destination of a line protocol write. `database` is the InfluxDB database or bucket that the client has
+    /// named. NodeDB uses it as a schema name.
     pub fn new(database: &str, precision: Precision) -> Target {
         let schema = match database {
             "" | DEFAULT_DATABASE => PUBLIC,
@@ -108,10 +109,10 @@ impl Target {
     }
 }
 
-/// A line that was rejected, with the reason.
+/// A line of a line protocol request that was rejected, with the reason.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Refused {
-    /// The number of the line, starting at 1.
+    /// The number of the rejected line within the line protocol text, starting at 1.
     pub line: u64,
     pub reason: String,
 }
@@ -120,7 +121,7 @@ pub struct Refused {
 #[derive(Debug, Default, PartialEq)]
 pub struct Written {
     pub rows: u64,
-    /// The first few rejected lines.
+    /// The first few lines of the line protocol request that were rejected, each with the reason.
     pub refused: Vec<Refused>,
     pub refused_count: u64,
 }

@@ -28,12 +28,13 @@ pub struct Template {
 pub struct Line {
     /// The length of the line in bytes, including its line feed.
     pub bytes: usize,
-    /// The line's timestamp, if it has one, in the precision of the request.
+    /// The timestamp as written in the line, if it has one. Its unit is set by the request, such as seconds or nanoseconds.
     pub time: Option<i64>,
 }
 
 impl Template {
-    /// Creates a template from a decoded point. Returns `None` if one of its names needs escapes.
+    /// Records the measurement, tag and field names of a line protocol point, so that later lines with the same names can
+    /// be parsed faster. Returns `None` if a name contains a character that must be escaped.
     pub fn of(point: &Point<'_>) -> Option<Template> {
         let is_plain = |name: &str| !name.bytes().any(|byte| OF_NAME[usize::from(byte)]);
         let names = point.tags.iter().map(|(name, _)| name);
@@ -52,8 +53,9 @@ impl Template {
         Some(Template { before, tags })
     }
 
-    /// Reads the first line of `text`, or returns `None` if it does not match the template. `values` receives the tag
-    /// values, then the field values.
+    /// Parses the first line of the line protocol `text`, if it has the same measurement, tag names and field names as this
+    /// template. `values` receives the tag values, then the field values. Returns `None` if the line does not match or
+    /// needs the full parser, for example because of escapes.
     pub fn read<'a>(&self, text: &'a str, values: &mut Vec<Plain<'a>>) -> Option<Line> {
         values.clear();
         let (bytes, mut at) = (text.as_bytes(), 0);

@@ -30,8 +30,8 @@ pub struct Connections {
     known: Shares,
 }
 
-/// A connection's slot under the node's connection limits. Clones share the slot. The default value holds no slot; the
-/// process that embeds the node uses it.
+/// A permit that counts one connection against the node's connection limits. Clones share the permit. The default
+/// value is not counted, and is for in-process connections to an embedded node.
 #[derive(Clone, Default)]
 pub struct Admission(Arc<Mutex<State>>);
 

@@ -103,8 +103,7 @@ impl Logins {
         secret.ok_or_else(|| Failure::internal("a secret that was set is not there"))
     }
 
-    /// Returns the secret with which a process logs in to the node that it embeds. The secret is accepted whether or not
-    /// passwords are set.
+    /// Returns a secret with which a client inside the server's own process logs in as the superuser, without a password.
     pub fn pass(&self) -> Result<String> {
         let pass = authenticated(self.secret()?, b"the node's own process");
         Ok(pass.iter().map(|byte| format!("{byte:02x}")).collect())
@@ -283,7 +282,8 @@ fn note_failure(node: &Node, origin: Origin, user: &str) {
     tracing::warn!(user, client, protocol, "a login has failed");
 }
 
-/// Authenticates a client that sends its password itself, as HTTP clients do with each request. Returns the client's role.
+/// Authenticates a client by its plaintext password, and returns its role. HTTP clients log in this way on each
+/// request.
 pub async fn with_password(
     node: &Node,
     user: &str,
@@ -378,7 +378,7 @@ pub async fn with_token(node: &Node, token: &str, origin: Origin) -> Result<Arc<
     ))
 }
 
-/// How long a login session lasts.
+/// The expiry of an HTTP login session: its deadline, and whether it has been ended early.
 pub struct Lifetime {
     end: Instant,
     has_ended: AtomicBool,
@@ -409,11 +409,11 @@ pub struct Admitted {
     /// The role as it was defined at the time of the login.
     pub role: Arc<Role>,
     pub origin: Origin,
-    /// The user that the client's certificate names.
+    /// The user name in the client's TLS certificate, if it has presented one.
     pub certified: Option<Arc<str>>,
     /// Hash of the access token, if the client sent one.
     pub token: Option<[u8; 32]>,
-    /// The lifetime of the login session, if the login belongs to one.
+    /// The expiry of the client's HTTP login session. `None` if the client has not authenticated through such a session.
     pub session: Option<Arc<Lifetime>>,
 }
 
@@ -423,7 +423,7 @@ impl Admitted {
         self.current_role(node).map(drop)
     }
 
-    /// Returns the current definition of the logged-in role. Fails like [`Admitted::check`].
+    /// Returns the current catalog entry of the logged-in role. Fails with 28000 if the login is no longer valid.
     pub fn current_role(&self, node: &Node) -> Result<Arc<Role>> {
         let role = match &self.token {
             Some(hash) => {
@@ -470,7 +470,8 @@ fn has_token(role: &Role, hash: &[u8; 32], now_us: i64) -> bool {
         && role.tokens.iter().any(|known| known.fits(hash, now_us))
 }
 
-/// Authenticates a client that presents the secret of [`Logins::pass`], and returns the superuser.
+/// Logs in a client from the server's own process, and returns the superuser role. `pass` must be the internal secret
+/// that [`Logins::pass`] returns.
 pub fn with_pass(node: &Node, pass: &str) -> Result<Arc<Role>> {
     match is_same(node.shared().logins.pass()?.as_bytes(), pass.as_bytes()) {
         true => Ok(node.catalogs.shared().owner()),

@@ -48,14 +48,14 @@ pub type Tunnel = tokio_rustls::TlsStream<TcpStream>;
 
 /// The interface through which listeners reach the other nodes of the cluster. The server implements it.
 pub trait Peers: Send + Sync {
-    /// Returns the number of the leader, if the leader is another node and is reachable.
+    /// Returns the node id of the cluster's leader. Returns `None` if this node is the leader, or no leader is reachable.
     fn leader(&self) -> Option<u64>;
-    /// Completes when [`Peers::leader`] no longer returns the node `leader`.
+    /// Completes when the node `leader` is no longer the cluster's leader, or can no longer be reached.
     fn leader_lost(&self, leader: u64) -> BoxFuture<'_, ()>;
     /// Completes when `node` stops answering or is removed from the cluster.
     fn node_lost(&self, node: u64) -> BoxFuture<'_, ()>;
     fn dial(&self, node: u64) -> BoxFuture<'_, io::Result<Tunnel>>;
-    /// Accepts a tunnel that another node has opened with `dial`. Returns it with the number of that node.
+    /// Accepts a TLS connection that another node has opened to relay a client. Returns the connection and that node's id.
     fn accept(&self, socket: TcpStream) -> BoxFuture<'_, io::Result<(Tunnel, u64)>>;
 }
 
@@ -151,10 +151,9 @@ async fn introduce(
 }
 
 impl Upstream {
-    /// Relays bytes between the client and the leader, until the leader closes the connection or is lost.
-    ///
-    /// If this node shuts down, it first waits for the answer to the client's pending request. It then closes its sending
-    /// half of the tunnel, and the leader ends the session (with 57P01 over pgwire).
+    /// Relays bytes between the client and the leader, until the leader disconnects or becomes unreachable. If this
+    /// node shuts down, the client's pending request is still answered. The tunnel is then half-closed, and the leader
+    /// ends the session (57P01 over pgwire).
     pub async fn carry(self, node: &Node, stream: &mut Stream) {
         let peers = node.shared().peers.get().expect("it has a cluster");
         let client = stream.client();
@@ -233,9 +232,9 @@ async fn unless(
     }
 }
 
-/// Relays a client to the leader if necessary. Returns true if this node should serve the client itself. Returns false once
-/// the relayed connection has closed, or if there is no leader. Use it for protocols that cannot report why a connection
-/// closes.
+/// Returns true if this node should serve the client itself. Otherwise it relays the connection to the cluster's
+/// leader, and returns false when the connection has closed. If there is no leader, it returns false without telling
+/// the client, so use it only for protocols that cannot report that error.
 pub async fn is_served_here(node: &Node, stream: &mut Stream, protocol: Protocol) -> bool {
     if node.cluster().is_none() {
         return true;

@@ -16,7 +16,7 @@ use crate::relay::Peers;
 use crate::stream::Stream;
 use crate::tls::Tls;
 
-/// The state of a node's listeners. It is made on first use and lives as long as the node.
+/// The state that all protocol listeners of a node share. It is created on first use and lives as long as the node.
 pub struct Shared {
     /// The memory budget for the large messages that connections hold.
     pub buffers: Arc<Buffers>,
@@ -33,7 +33,7 @@ pub struct Shared {
 }
 
 impl Shared {
-    /// Returns a handle to the memory budget for large messages that charges the share of `role`.
+    /// Returns a handle to `role`'s share of the memory budget for large messages.
     pub fn buffers_of(&self, role: &Role) -> Arc<Buffers> {
         self.buffers.of(Claimant::of_role(role))
     }

@@ -238,7 +238,7 @@ impl Stream {
         }
     }
 
-    /// The user that the client's certificate names.
+    /// Returns the user name in the client's TLS certificate, if it has presented one.
     pub fn certified(&self) -> Option<String> {
         let Transport::Tls(stream) = &self.transport else {
             return self.introduction()?.certified.clone();

@@ -4,7 +4,7 @@
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
-/// Hosts and networks that are allowed although they are not public.
+/// The private hosts and networks to which the server may open outbound connections.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct AllowList {
     names: Vec<String>,
@@ -85,7 +85,8 @@ impl AllowList {
         Ok(list)
     }
 
-    /// Whether the server may connect to this address of a host.
+    /// Whether the server may open an outbound connection to `host` at the IP `address`. A public address is always
+    /// allowed. For any other address, the allow list must contain its network or the host name.
     pub fn allows(&self, host: &str, address: IpAddr) -> bool {
         let address = address.to_canonical();
         let is_in = |network: &Network| contains(network, address);

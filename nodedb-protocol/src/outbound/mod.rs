@@ -49,8 +49,8 @@ impl Http {
         Http(Arc::new(Shared { allowed, tls }))
     }
 
-    /// Creates a client factory that may connect to the host of `url`, even if that host is private. It is for URLs that
-    /// the operator has configured. Fails with 22023 if the URL is malformed.
+    /// Creates a factory of outbound HTTP clients that may connect to the host of `url`, even at a private address. Use it
+    /// for URLs from the server's own configuration. Fails with 22023 if the URL is malformed.
     pub fn trusting(url: &str) -> Result<Http> {
         let invalid = |why: &str| {
             let message = why.replace("webhook URL", "URL");

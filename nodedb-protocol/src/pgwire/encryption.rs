@@ -16,7 +16,7 @@ fn violation(message: &str) -> End {
     End::Broken(Failure::new(SqlState::ProtocolViolation, message))
 }
 
-/// Does the TLS handshake if the client begins with it.
+/// Performs the TLS handshake for a client that starts TLS directly, without sending an SSLRequest first.
 pub async fn direct(socket: &mut Socket, tls: Option<&Tls>) -> Result<(), End> {
     socket.stream.open(tls, Protocol::Postgres).await?;
     if socket.stream.lacks_protocol_name() {

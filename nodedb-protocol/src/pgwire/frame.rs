@@ -23,7 +23,7 @@ const CODE_SSL: u32 = 80_877_103;
 const CODE_GSS: u32 = 80_877_104;
 const CODE_CANCEL: u32 = 80_877_102;
 
-/// The first message of a connection.
+/// The first message that a pgwire client sends on a connection, such as a startup message or a request for TLS.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Opening {
     /// The client requests TLS encryption.
@@ -41,7 +41,7 @@ pub enum Opening {
     },
 }
 
-/// A message after the start-up.
+/// A decoded pgwire message that a client sends after connection start-up.
 #[derive(Debug, PartialEq)]
 pub enum Message {
     Query(String),
@@ -181,7 +181,7 @@ pub fn proof(buffer: &mut BytesMut) -> Result<Option<Bytes>> {
     frame(buffer).map(|frame| frame.map(|frame| frame.body))
 }
 
-/// Decodes the initial SASL response into the mechanism that the client has chosen and its first message.
+/// Decodes a SASLInitialResponse. Returns the name of the chosen mechanism and the client's first SCRAM message.
 pub fn first_proof(message: Bytes) -> Result<(String, String)> {
     let mut body = Body::new(message);
     let mechanism = body.string()?;

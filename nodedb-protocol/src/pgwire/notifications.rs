@@ -10,7 +10,8 @@ use super::frame::Frame;
 use super::reply::{encoded, message};
 use super::socket::{End, OUT_BYTES, Socket};
 
-/// Writes unread notifications until the output buffer is full. The rest follows when the connection is idle.
+/// Writes the session's unread `NOTIFY` notifications to `out`, until that buffer is full. Any that remain are sent
+/// when the connection is idle.
 pub fn write(out: &mut BytesMut, session: &Session) {
     if !session.receives_notifications() {
         return;
@@ -26,8 +27,7 @@ pub fn write(out: &mut BytesMut, session: &Session) {
     });
 }
 
-/// Waits for the next message of a client that listens for notifications, and sends it the notifications that arrive
-/// meanwhile.
+/// Waits for the client's next message. While waiting, forwards `NOTIFY` notifications to the client.
 pub async fn next_frame(socket: &mut Socket, session: &Session) -> Result<Frame, End> {
     loop {
         // A client that does not read stops this here, so its backlog stays in the queue, which has a limit.

@@ -14,7 +14,7 @@ const SAME_BYTES_MIN: usize = 256;
 /// Decodes the parameters of a Bind message. It holds copies of what it needs from the statement and the session, so that
 /// decoding can run on another thread.
 pub(super) struct Decoder {
-    /// For each parameter, its internal type, and the type that is reported to the client if the two differ.
+    /// The types of each parameter, as `(internal, reported to the client)`. The second is `None` if both are the same.
     pub types: Vec<(DataType, Option<CatalogType>)>,
     pub style: Style,
     pub encoding: Encoding,

@@ -94,7 +94,7 @@ pub fn ready(out: &mut BytesMut, status: Status) {
     message(out, b'Z', |out| out.put_u8(letter));
 }
 
-/// Writes a message that has no body.
+/// Writes a pgwire message that has no body, only the type byte `kind` and the length.
 pub fn empty(out: &mut BytesMut, kind: u8) {
     message(out, kind, |_| {});
 }
@@ -110,7 +110,7 @@ pub fn command_complete(out: &mut BytesMut, tag: &str) {
     message(out, b'C', |out| string(out, tag));
 }
 
-/// Writes the CommandComplete message of a statement that returned or changed `rows` rows.
+/// Writes a CommandComplete message whose tag is `word` followed by the row count `rows`, such as `UPDATE 3`.
 pub fn rows_complete(out: &mut BytesMut, word: &str, rows: u64) {
     message(out, b'C', |out| {
         out.put_slice(word.as_bytes());
@@ -172,8 +172,8 @@ pub fn row_description(
     });
 }
 
-/// Returns the wire format of column `i`. As in a Bind message, `formats` has one entry per column, or a single entry for
-/// all columns, or is empty for text.
+/// Returns whether column `i` is sent as text or binary. As in a Bind message, `formats` has one entry per column, or a
+/// single entry that applies to all. An empty list means that all columns are text.
 pub fn format_of(formats: &[Format], i: usize) -> Format {
     match formats {
         [] => Format::Text,

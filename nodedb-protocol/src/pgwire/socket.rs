@@ -67,7 +67,8 @@ impl Socket {
         }
     }
 
-    /// Writes an error to the output buffer. `offset` is added to the error's position, as in [`reply::failure`].
+    /// Writes an ErrorResponse message to the output buffer. If the error points at a position in the SQL text, `offset` is
+    /// added to that position.
     pub fn put_error(&mut self, failure: &Failure, offset: u32) {
         reply::failure(
             &mut self.out,
@@ -120,7 +121,7 @@ impl Socket {
         Ok(self.stream.shutdown().await?)
     }
 
-    /// Sends the output buffer if it holds at least [`OUT_BYTES`].
+    /// Sends the buffered output to the client if it has reached 64 KiB ([`OUT_BYTES`]). Otherwise does nothing.
     pub async fn flush_if_full(&mut self) -> Result<(), End> {
         match self.out.len() >= OUT_BYTES {
             true => self.flush().await,
@@ -145,8 +146,8 @@ impl Socket {
         }
     }
 
-    /// Reads the connection's first message. Also returns the raw bytes of that message and of all input received after it.
-    /// No output is pending at this point.
+    /// Reads the first message of a pgwire connection. Also returns the raw bytes received from that message onwards, which
+    /// a follower needs in order to relay them to the leader. It does not flush the output before it waits.
     pub async fn opening(&mut self) -> Result<(Opening, Bytes), End> {
         loop {
             let bytes = Bytes::copy_from_slice(&self.input);
@@ -168,7 +169,7 @@ impl Socket {
         }
     }
 
-    /// Whether input beyond the messages read so far has arrived.
+    /// Whether the input buffer holds bytes from the client that have not been read as a message yet.
     pub fn has_input(&self) -> bool {
         !self.input.is_empty()
     }
@@ -178,7 +179,8 @@ impl Socket {
         self.frame_after(|| ()).await
     }
 
-    /// Reads the next message like [`Socket::frame`], and calls `on_input` whenever more input has arrived.
+    /// Reads the client's next pgwire message, without decoding it. Calls `on_input` each time more bytes have arrived from
+    /// the network.
     pub async fn frame_after(&mut self, on_input: impl Fn()) -> Result<Frame, End> {
         loop {
             let held = self.input.len();

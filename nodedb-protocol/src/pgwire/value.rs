@@ -46,9 +46,10 @@ const OID_OF_OIDS: u32 = 26;
 /// The settings for encoding result rows: the column formats, the text style and the client encoding.
 #[derive(Clone, Copy)]
 pub struct Form<'a> {
-    /// The wire formats: one entry per column, or a single entry for all columns, or empty for text.
+    /// Whether each result column is sent as text or binary. There is one entry per column, or a single entry that applies
+    /// to all. An empty list means that all columns are text.
     pub formats: &'a [Format],
-    /// The session's output style, which applies to values in text format.
+    /// The session's settings for formatting values as text, such as its time zone. Columns in binary format ignore them.
     pub style: &'a Style,
     pub encoding: Encoding,
 }
@@ -82,8 +83,9 @@ pub fn decode_encoded(bytes: &[u8], data_type: &DataType, encoding: Encoding) ->
     }
 }
 
-/// Decodes a parameter value. `shown` is the type that the client sees, if it differs from `data_type`. `bytes` is `None`
-/// for NULL.
+/// Decodes a statement parameter from a pgwire Bind message into a value of `data_type`. `bytes` is `None` for NULL.
+/// `shown` is the type that was reported to the client, if that differs. For example, the client sends an `oid` in four
+/// bytes, but NodeDB holds it as `int8`.
 pub fn decode_shown(
     bytes: Option<&[u8]>,
     format: Format,
@@ -436,8 +438,8 @@ fn encode_items(
     }
 }
 
-/// Writes a row in the storage encoding as a DataRow message. The output equals that of [`data_rows`] for the same row in a
-/// batch.
+/// Converts one row from the storage format to a DataRow message. [`data_rows`] produces the same bytes from an
+/// Arrow batch.
 pub fn data_row(
     out: &mut BytesMut,
     row: &[u8],

@@ -57,7 +57,7 @@ struct Request {
     timeout: Option<Duration>,
 }
 
-/// A blocking command that is waiting for a key.
+/// A blocking Redis command, such as `BLPOP`, that is waiting for data to arrive in one of its keys.
 pub struct Blocked {
     request: Request,
     pub deadline: Option<Instant>,
@@ -170,8 +170,8 @@ fn parse_read(words: &[Bytes]) -> Answer<Request> {
     })
 }
 
-/// Runs a blocking Redis command, one of [`COMMANDS`]. If the command has to wait, this marks the client as blocked and
-/// returns an empty reply. `name` must be in lower case.
+/// Runs a blocking Redis command, such as `BLPOP`. If it has to wait for data, it is stored in `client.blocked`, and
+/// the returned reply has no bytes. `name` is the command name in lower case, and `words` is the whole request.
 pub async fn answer(client: &mut Client, name: &[u8], words: &[Bytes]) -> Result<Reply> {
     let mut request = match parse(name, words) {
         Ok(request) => request,

@@ -23,21 +23,21 @@ pub enum Run {
     Items(Kind, items::Function),
 }
 
-/// The marker that a Redis command's key operation returns in place of a reply. It means that the value has too many items
-/// to read at once.
+/// The marker that a core returns in place of a reply, if a Redis value such as a hash has too many items to read at
+/// once. The listener then answers the command through its separate path for large values.
 pub const LARGE: &[u8] = &[0];
 
-/// The way in which the replies for a command's keys are combined into one reply.
+/// How the per-key results of a Redis command are combined into one reply, such as by summing them or listing them.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Fold {
-    /// The command has a single key, whose reply is used unchanged.
+    /// The Redis command has only one key, so there are no per-key replies to combine. The one reply is sent unchanged.
     Only,
     Sum,
     Array,
     Ok,
 }
 
-/// The definition of a Redis command that runs as one key operation for each of its keys.
+/// The definition of a Redis command that runs directly on the cores, once for each of its keys.
 pub struct Command {
     pub name: &'static str,
     /// The number of arguments that the command takes, including its name. A negative value `-n` means at least `n`.
@@ -257,7 +257,7 @@ pub fn fits(arity: i32, words: usize) -> bool {
     }
 }
 
-/// The key operation that runs a command on one of its keys.
+/// The part of a Redis command that concerns one key. It runs on the core that owns the key.
 #[derive(Debug)]
 pub struct Step {
     run: Run,
@@ -267,7 +267,7 @@ pub struct Step {
     place: Option<Vec<u8>>,
 }
 
-/// The key operations of a request. Most have one.
+/// The steps of one Redis command, each of which works on one key. Most commands have a single step.
 pub type Steps = SmallVec<[Arc<Step>; 1]>;
 
 impl Step {
@@ -319,8 +319,8 @@ impl KeyOperation for Step {
     }
 }
 
-/// Creates the 54000 error for a Redis command that would read too many items. It applies only to a command that runs
-/// atomically with other commands.
+/// Creates the 54000 error for a Redis command that needs more items, such as list elements, than a core reads at once.
+/// It is used only if the command runs atomically with others, as in `MULTI`.
 pub fn large() -> Failure {
     Failure::new(
         SqlState::ProgramLimitExceeded,
@@ -366,13 +366,13 @@ fn on_items(keys: &mut Keys<'_>, call: &Call, kind: Kind, run: items::Function) 
     Ok(reply)
 }
 
-/// One Redis request, translated into key operations.
+/// One Redis request, split into steps that each work on a single key. For example, `MGET a b` has two steps.
 pub struct Unit {
     pub steps: Steps,
     pub fold: Fold,
     pub writes: bool,
-    /// Whether the request must run by itself, because it writes several keys or may be too large for a key operation.
-    /// Other requests wait until it has ended.
+    /// Whether this Redis request must not be batched with others. That is so if it writes several keys, or if it may touch
+    /// more elements than a core handles at once, as `LTRIM` may.
     pub is_alone: bool,
     pub version: Version,
     /// The total size in bytes of the request's command name and arguments.
@@ -381,8 +381,9 @@ pub struct Unit {
 }
 
 impl Command {
-    /// Translates a Redis request into key operations. Its arity must already be checked. `bytes` is the total size of its
-    /// name and arguments. Returns `None` if the last key lacks its value, as in an incomplete `MSET`.
+    /// Splits a Redis request into steps that each work on a single key. The caller must have checked the number of
+    /// arguments. `bytes` is the total size of the command name and arguments. Returns `None` if the last key lacks its
+    /// value, as in `MSET a 1 b`.
     pub fn unit(&self, mut call: Call, bytes: usize) -> Option<Unit> {
         call.is_part = self.writes && self.step > 0 && call.len() > self.step + 1;
         let (version, words) = (call.version, call.words.clone());
@@ -415,7 +416,8 @@ impl Command {
 }
 
 impl Unit {
-    /// Creates a unit from internal key operations that do not come from a client's request.
+    /// Builds a request from `steps`, operations on Redis keys that the server issues itself, such as the checks of
+    /// `WATCH`. The request counts as a write, and is never batched with other requests.
     pub fn of(steps: Steps) -> Unit {
         Unit {
             steps,
@@ -433,7 +435,8 @@ impl Unit {
         &self.words
     }
 
-    /// Combines the answers of the request's key operations into one reply, and appends it to `out`.
+    /// Builds the reply to this Redis request, and appends it to `out`. `answers` has the encoded result for each of the
+    /// request's keys. For `MGET`, for example, they are combined into an array.
     pub fn reply(&self, answers: impl IntoIterator<Item = Box<[u8]>>, out: &mut Vec<u8>) {
         let mut answers = answers.into_iter();
         if self.fold == Fold::Only

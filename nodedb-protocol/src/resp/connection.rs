@@ -219,7 +219,7 @@ impl Client {
         }
     }
 
-    /// Waits until a published message may have arrived.
+    /// Waits until a Redis pub/sub message may be ready for this client. Never completes if the client is not a subscriber.
     pub async fn message_arrived(&self) {
         match &self.subscriber {
             Some(subscriber) => subscriber.arrived().await,
@@ -362,7 +362,8 @@ impl Client {
         version.await.map(drop)
     }
 
-    /// Answers requests in their order, until one of them blocks.
+    /// Runs a client's Redis requests in order, and appends their replies to `out`. Stops early if a blocking command, such
+    /// as `BLPOP`, has to wait.
     pub async fn answer_all(&mut self, requests: Vec<Words>, out: &mut Vec<u8>) {
         let bytes = requests.iter().map(|words| footprint(words)).sum();
         match self.hold(Held::Requests, bytes) {

@@ -55,7 +55,7 @@ pub struct Databases {
     known: [Option<Tables>; DATABASES],
 }
 
-/// Consecutive requests of a pipeline that run together.
+/// Consecutive pipelined requests of one Redis client that run as one batch. They are either all reads or all writes.
 #[derive(Default)]
 pub struct Group {
     pub units: Vec<Unit>,
@@ -135,7 +135,7 @@ pub fn error_of(failure: &Failure) -> Reply {
 }
 
 impl Databases {
-    /// The tables of a database; `None` when it has none.
+    /// Returns the tables that store the Redis database with this number, or `None` if they have not been created yet.
     pub fn tables(&mut self, session: &Session, database: usize) -> Result<Option<Tables>> {
         let known = &mut self.known[database];
         *known = session.tables(known.as_ref(), || shapes(database))?;
@@ -157,8 +157,8 @@ impl Databases {
         }
     }
 
-    /// Runs a group of pipelined requests in one batch with the requests of other clients. Returns the outcome of each key
-    /// operation, or `None` if the group has to run by itself.
+    /// Runs a client's pipelined requests in a batch shared with other clients. Returns one outcome per key of each
+    /// request, or `None` if the requests cannot be batched.
     pub async fn run_in_batch(
         &self,
         session: &Session,
@@ -174,7 +174,8 @@ impl Databases {
         run.await
     }
 
-    /// Runs the key operations of several Redis requests (`units`) together. Returns the answers, grouped by request.
+    /// Runs several Redis requests (`units`) together on the Redis database `database`. Returns one list per request, with
+    /// the encoded result for each of its keys.
     pub async fn run(
         &mut self,
         session: &mut Session,
@@ -194,9 +195,9 @@ impl Databases {
         Ok(each.collect())
     }
 
-    /// Runs Redis commands that each write one key, and returns the result of each. The commands succeed or fail
-    /// independently, and those on the same key keep their order. `found` holds the outcomes of the commands that have
-    /// already run in a batch.
+    /// Runs Redis commands that each write one key, and returns the encoded reply of each. They succeed or fail
+    /// independently. Writes to the same key run in order. `found` has the outcomes of an earlier attempt: a command that
+    /// has one is not run again.
     pub async fn run_apart(
         &mut self,
         session: &mut Session,
@@ -334,7 +335,8 @@ impl Databases {
         })
     }
 
-    /// Runs the commands that a `MULTI` has queued. Returns `None` instead if one of the `watched` keys has changed.
+    /// Runs `units`, the Redis commands queued since `MULTI`. Returns them together with the encoded replies of each.
+    /// Returns `None` instead if one of the `watched` keys has changed since `WATCH`.
     pub async fn run_unless_changed(
         &mut self,
         session: &mut Session,

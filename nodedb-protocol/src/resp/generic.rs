@@ -36,8 +36,8 @@ pub fn version(keys: &mut Keys<'_>, call: &Call) -> Answer {
     Ok(Reply::Raw(Box::from(version.to_le_bytes())))
 }
 
-/// Implements the internal command that reads the row of a Redis key; clients cannot send it. The reply is `+` followed by
-/// the encoded row, in which a string's value is left out. The reply is empty if the key does not exist.
+/// Reads the row that stores a Redis key. This command is internal; clients cannot send it. The reply is `+`
+/// followed by the encoded row, or empty if the key does not exist. For a string key, the value is omitted.
 pub fn row(keys: &mut Keys<'_>, call: &Call) -> Answer {
     let Some(mut entry) = keys.find(call.word(1))? else {
         return Ok(Reply::Raw(Box::default()));

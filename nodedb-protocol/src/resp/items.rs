@@ -96,7 +96,7 @@ fn random_places(items: &[Item], call: &Call) -> Answer<Option<Vec<usize>>> {
     }))
 }
 
-/// `SRANDMEMBER`, `HRANDFIELD` and `ZRANDMEMBER`.
+/// Implements `SRANDMEMBER`, `HRANDFIELD` and `ZRANDMEMBER`, which reply with randomly chosen items.
 pub fn random(items: &[Item], call: &Call) -> Answer<Done> {
     let shows = match call.len() {
         2 | 3 => None,
@@ -284,7 +284,7 @@ fn places(items: &[Item], by: By, low: &[u8], high: &[u8]) -> Answer<std::ops::R
     Ok(low..high.max(low))
 }
 
-/// The parsed arguments of a range command on a sorted set.
+/// The parsed arguments of a Redis command that selects a range of a sorted set, such as `ZRANGE`.
 pub struct Asked {
     pub by: By,
     pub descends: bool,
@@ -295,7 +295,8 @@ pub struct Asked {
     pub bounds: [usize; 2],
 }
 
-/// Parses the arguments of a range command on a sorted set.
+/// Parses a Redis command that selects a range of a sorted set, such as `ZRANGE`. `by` (rank, score or name) and
+/// `descends` are what the command's name implies. The `ZRANGE` options `BYSCORE`, `BYLEX` and `REV` override them.
 pub fn asked(call: &Call, mut by: By, mut descends: bool) -> Answer<Asked> {
     let is_general = call.is(0, "zrange");
     let (mut with_scores, mut limit) = (false, None);

@@ -30,7 +30,7 @@ use ring::digest::{SHA256, digest};
 use super::items::Item;
 use super::reply::Reply;
 
-/// The index of the keys table (one row per Redis key) among the tables that a key operation accesses.
+/// The position of the keys table in the list of tables that store a Redis database. It has one row per Redis key.
 pub const KEYS: usize = 0;
 pub const ITEMS: usize = 1;
 pub const SCORES: usize = 2;
@@ -105,29 +105,30 @@ impl Kind {
     }
 }
 
-/// The decoded row of a Redis key in the table of keys.
+/// The stored state of one Redis key: its type, its expiry time and, for a string, its value. The items of other types,
+/// such as hash fields, are stored in rows of their own.
 #[derive(Clone, PartialEq, Debug)]
 pub struct Entry {
     pub kind: Kind,
-    /// The value of a string, or the last id of a stream.
+    /// For a Redis string, its value. For a Redis stream, the id of the last entry that was added. Empty for other types.
     pub value: Vec<u8>,
     /// The id that links a Redis key to the rows that store its items, such as hash fields or list elements.
     pub id: i64,
     pub length: i64,
-    /// For a Redis list, the position of its first element. For a sorted set, the number of members whose names are
-    /// shortened in their rows' primary keys because they are too long.
+    /// For a Redis list, the position of its first element. A sorted set reuses this field to count the members whose
+    /// names are too long for a primary key.
     pub first: i64,
     /// The time at which the key expires, in microseconds since 1970.
     pub expires_us: Option<i64>,
 }
 
-/// Why a command ends early.
+/// The reason why a Redis command on a key stops without its normal reply.
 #[derive(Debug)]
 pub enum Halt {
     Stop(Stop),
     /// The command ends with this error reply, and has written nothing.
     Error(Reply),
-    /// The Redis value has more items than one key operation can read.
+    /// The key has more items, such as hash fields or list elements, than a core may read in a single operation.
     Large,
 }
 
@@ -137,8 +138,8 @@ impl Halt {
         Halt::Error(Reply::error(text))
     }
 
-    /// Returns the error reply that ended a Redis command early. Call it outside of key operations, where only the `Error`
-    /// variant can occur; any other variant becomes an internal error.
+    /// Returns the Redis error reply in a `Halt::Error`. It is for code that reads no rows, such as argument parsing. No
+    /// other variant can arise there, so any other becomes an internal error.
     pub fn into_reply(self) -> Result<Reply, Failure> {
         match self {
             Halt::Error(error) => Ok(error),
@@ -183,7 +184,7 @@ impl Entry {
         }
     }
 
-    /// Decodes the row of a key. Fails with XX001 if the bytes are not a valid row of a key.
+    /// Decodes the stored row of a Redis key. Fails with XX001 if the row is corrupt.
     pub fn decode(bytes: &[u8]) -> Result<Entry, Failure> {
         let view = RowView::new(bytes)?;
         let column = |at: usize| view.column(at, &KEY_COLUMNS[at].1);
@@ -305,8 +306,8 @@ impl<'a> Keys<'a> {
         Ok(found.map_or(0, |found| found.version.0))
     }
 
-    /// Returns the row of a key, or `None` if the key does not exist. Fails with `WRONGTYPE` if its value is of another
-    /// kind.
+    /// Reads the row of the Redis key `name`, or returns `None` if the key does not exist. Fails with `WRONGTYPE` if the
+    /// key's Redis type is not `kind`.
     pub fn of_kind(&mut self, name: &[u8], kind: Kind) -> Answer<Option<Entry>> {
         match self.find(name)? {
             Some(entry) if entry.kind != kind => wrong_type(),
@@ -314,7 +315,7 @@ impl<'a> Keys<'a> {
         }
     }
 
-    /// Writes the row of a key. If its expiry time has already passed, the key is deleted instead.
+    /// Stores `entry` as the row of the Redis key `name`. If `entry` has already expired, deletes the key instead.
     pub fn save(&mut self, name: &[u8], entry: &Entry) -> Answer<()> {
         if entry.expires_us.is_some_and(|at| at <= self.rows.now_us()) {
             return self.delete(name);
@@ -337,7 +338,7 @@ impl<'a> Keys<'a> {
         }
     }
 
-    /// Deletes a key that has expired.
+    /// Deletes the Redis key `name` if it has expired. Otherwise does nothing.
     pub fn collect(&mut self, name: &[u8]) -> Answer<()> {
         if self.find(name)?.is_none() {
             let place = self.place(name)?;
@@ -380,8 +381,8 @@ impl<'a> Keys<'a> {
         Ok(self.rows.put(DROPPED, &bytes, Some(row))?)
     }
 
-    /// Creates the row of a Redis key that holds a new, empty container value, such as a hash or a list. `seed` becomes the
-    /// value's id, and must differ for each command.
+    /// Creates the entry for a new, empty Redis container, such as a hash or a list. `seed` becomes the container's id,
+    /// and must differ for each command.
     pub fn new_entry(&self, kind: Kind, seed: u64) -> Entry {
         Entry {
             kind,
@@ -431,8 +432,8 @@ impl<'a> Keys<'a> {
         Ok(self.rows.get(table, &bytes)?.map(|found| found.row))
     }
 
-    /// Returns the value of a hash field or a list element, or an empty value for a set member. `None` if the item does not
-    /// exist.
+    /// Reads one item of the Redis key `name`, whose internal id is `id`. Returns the value of a hash field or list
+    /// element, or empty bytes for a set member. Returns `None` if `item` does not exist.
     pub fn item(&mut self, name: &[u8], id: i64, item: &[u8]) -> Answer<Option<Vec<u8>>> {
         let Some(row) = self.item_row(ITEMS, name, id, item)? else {
             return Ok(None);
@@ -457,7 +458,8 @@ impl<'a> Keys<'a> {
         })
     }
 
-    /// Returns all items of a key's value. The members of a sorted set are ordered by score.
+    /// Reads all items of the Redis key `name`, such as its hash fields or set members. `entry` is the key's own row. The
+    /// members of a sorted set are ordered by score. Fails with `Halt::Large` if there are too many to read at once.
     pub fn items(&mut self, name: &[u8], entry: &Entry) -> Answer<Vec<Item>> {
         if entry.length as usize > LISTED_MAX / 2 {
             return Err(Halt::Large);
@@ -496,7 +498,8 @@ impl<'a> Keys<'a> {
         self.put(SCORES, name, id, member, Some(&score.to_le_bytes()))
     }
 
-    /// Writes an entry of a stream.
+    /// Stores one entry in the Redis stream `name`. `id` is the stream's internal id, `entry` is the encoded entry id, and
+    /// `fields` holds the entry's encoded fields and values.
     pub fn put_entry(&mut self, name: &[u8], id: i64, entry: &[u8], fields: &[u8]) -> Answer<()> {
         let bytes = place_of_item(name, id, entry)?;
         let cells = [name, &id.to_le_bytes(), entry, fields, &0f64.to_le_bytes()];

@@ -27,7 +27,8 @@ use super::{large_streams, together};
 /// Items that one command removes.
 const REMOVED_MAX: usize = 500;
 
-/// Runs a Redis command on a key that has too many items for one key operation, and returns its reply.
+/// Runs a Redis command on a large value, and returns the reply. A value is large if it has more items, such as hash
+/// fields or list elements, than a core handles in a single operation.
 pub async fn answer(client: &mut Client, words: &[Bytes]) -> Result<Reply> {
     let command = named(&words[0]);
     if command.is_some_and(|command| command.name.starts_with('x')) {

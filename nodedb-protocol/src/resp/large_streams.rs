@@ -16,7 +16,8 @@ use super::streams::{Options, Range, decode_id, fields, id_text, last_id, shown}
 use super::together;
 use super::words::is;
 
-/// Answers `XADD`, `XTRIM`, `XRANGE` or `XREVRANGE`.
+/// Runs `XADD`, `XTRIM`, `XRANGE` or `XREVRANGE` on a Redis stream that has too many entries for a single operation on
+/// a core. Returns the reply.
 pub async fn answer(client: &mut Client, words: &[Bytes]) -> Result<Reply> {
     if is(&words[0], "xadd") || is(&words[0], "xtrim") {
         return together::run(client, words, true, |client, words| {
@@ -43,8 +44,8 @@ async fn find(client: &mut Client, key: &Bytes) -> Result<Result<Option<Entry>, 
     })
 }
 
-/// Reads a range of entries from a Redis stream. `stream` is the row of the stream's key. No transaction is needed, because
-/// the entries remain readable even if the key has been deleted since `stream` was read.
+/// Reads a range of entries from a Redis stream. `stream` is the stream's row in the table of keys. No transaction
+/// is needed, because the entries stay readable for a while after the key is deleted.
 pub async fn read(
     client: &mut Client,
     key: &Bytes,
@@ -116,7 +117,8 @@ fn id_word(name: &[u8]) -> Bytes {
     id_text(decode_id(name)).into()
 }
 
-/// Copies a stream to a key that does not exist, inside a transaction.
+/// Copies the Redis stream at the key `from` to the key `to`, entry by entry. `to` must not exist, and the caller must
+/// have begun a transaction.
 pub async fn copy(client: &mut Client, from: &Bytes, to: &Bytes) -> Result<()> {
     let Ok(Some(stream)) = find(client, from).await? else {
         return Ok(());

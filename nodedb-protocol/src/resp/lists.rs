@@ -236,7 +236,8 @@ fn rewrite(keys: &mut Keys<'_>, name: &[u8], mut list: Entry, values: &[Vec<u8>]
     keys.save_counted(name, &list)
 }
 
-/// Removes up to `count` elements that equal `value`. A negative count removes from the end, and 0 removes all of them.
+/// Implements Redis `LREM` on `values`: removes the first `count` elements that equal `value`. A negative `count`
+/// removes the last ones instead, and 0 removes all of them.
 pub fn take_out<T: AsRef<[u8]>>(values: &mut Vec<T>, count: i64, value: &[u8]) {
     let mut left = match count {
         0 => u64::MAX,

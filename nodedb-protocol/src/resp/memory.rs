@@ -13,13 +13,14 @@ const WORD_BYTES: usize = 128;
 /// A category of the memory that a Redis client holds on the server.
 #[derive(Clone, Copy)]
 pub enum Held {
-    /// Requests that are being answered, or that wait behind a blocked one.
+    /// Memory for the Redis requests that a client has sent and that have no reply yet. This includes requests that are
+    /// queued behind a blocking command such as `BLPOP`.
     Requests,
-    /// The client's watched keys, and the commands that it has queued since `MULTI`.
+    /// Memory for a Redis transaction: the keys named in `WATCH`, and the commands queued since `MULTI`.
     Transaction,
-    /// The parts of a reply that is not complete.
+    /// Memory for the partial replies of a long Redis command that is split into parts. They are held until it finishes.
     Parts,
-    /// Finished replies that are held until the replies to later requests are ready.
+    /// Memory for encoded Redis replies that are not sent yet, because the rest of the client's pipeline is still running.
     Replies,
 }
 
@@ -47,8 +48,8 @@ impl Memory {
         self.counted.resize(self.bytes.iter().sum())
     }
 
-    /// Charges the client's memory to another role's share, `buffers`. The new charge begins the next time that the amount
-    /// changes.
+    /// Charges this Redis client's memory to `buffers` from now on. Call it when the client logs in, with the memory budget
+    /// of its new role. Nothing is charged there until the client's memory use next changes.
     pub fn move_to(&mut self, buffers: &Arc<Buffers>) {
         self.counted = Counted::bounded(buffers);
     }

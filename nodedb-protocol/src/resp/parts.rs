@@ -10,7 +10,7 @@ use super::connection::Client;
 use super::reply::{Reply, joined};
 use super::{sorted, together};
 
-/// The maximum number of items in one key operation, when a Redis command with many arguments is split into several.
+/// The maximum number of items per part when a long Redis command is split into parts.
 pub const ITEMS_MAX: usize = 512;
 const BYTES_MAX: usize = 256 << 10;
 
@@ -50,7 +50,8 @@ fn end(words: &[Bytes], from: usize, size: usize) -> usize {
     from + fitting.map(<[Bytes]>::len).sum::<usize>()
 }
 
-/// Whether a Redis command is too long for one key operation. `bytes` is the total size of its name and arguments.
+/// Whether a Redis command has too many or too large arguments for a single operation on a core, so that it must be
+/// split. `bytes` is the total size of its name and arguments.
 pub fn is_long(words: &[Bytes], bytes: usize) -> bool {
     (words.len() > ITEMS_MAX || bytes > BYTES_MAX)
         && form(words).is_some_and(|(first, size, _)| {
@@ -58,8 +59,8 @@ pub fn is_long(words: &[Bytes], bytes: usize) -> bool {
         })
 }
 
-/// Splits a Redis command with many arguments into several key operations, and runs them as one transaction. Returns the
-/// reply.
+/// Runs a Redis command that has too many arguments for a single operation on a core, and returns its reply. The
+/// command is split into parts, which run in one transaction.
 pub async fn answer(client: &mut Client, words: &[Bytes]) -> Result<Reply> {
     // Also where it only reads, it locks its key.
     together::run(client, words, true, |client, words| {
@@ -106,7 +107,8 @@ fn refused(error: Vec<u8>, has_written: bool) -> Result<Reply> {
     ))
 }
 
-/// Runs a Redis command as a transaction. Use it for a command that writes more than a core can write in one step.
+/// Runs the Redis command `words` in a transaction of its own. This is the fallback for a command that has failed with
+/// 54000 because it writes too much data for a single operation on a core.
 pub async fn as_transaction(client: &mut Client, words: &[Bytes]) -> Result<Reply> {
     together::run(client, words, true, |client, words| {
         async { Ok(Reply::Raw(client.alone(words.to_vec()).await?.into())) }.boxed_local()

@@ -84,7 +84,7 @@ struct Backlog {
 /// the commit.
 pub struct Delivery(Arc<Mailbox>, Message);
 
-/// The subscriptions of one connection. They end when this is dropped.
+/// The Redis pub/sub subscriptions of one connection. Dropping this value ends them.
 pub struct Subscriber {
     broker: Arc<Broker>,
     number: u64,
@@ -204,7 +204,7 @@ impl Subscriber {
         }
     }
 
-    /// Waits until there may be a message.
+    /// Waits until a Redis pub/sub message may be ready for this subscriber. It can also wake when there is none.
     pub async fn arrived(&self) {
         self.mailbox.arrived.notified().await;
     }
@@ -261,7 +261,7 @@ pub fn receive(client: &mut Client, out: &mut Vec<u8>, bytes_max: usize) {
     }
 }
 
-/// Whether a command starts or ends subscriptions.
+/// Whether `name` is a Redis command that starts or ends pub/sub subscriptions, such as `SUBSCRIBE`.
 pub fn changes_subscriptions(name: &[u8]) -> bool {
     let all = ["subscribe", "psubscribe", "unsubscribe", "punsubscribe"];
     all.iter().any(|own| is(name, own))
@@ -281,7 +281,8 @@ pub fn refusal(client: &Client, name: &[u8]) -> Option<Reply> {
     })
 }
 
-/// Answers one of [`COMMANDS`]. `name` is in lower case.
+/// Runs a Redis pub/sub command, such as `PUBLISH` or `SUBSCRIBE`, and returns its reply. `name` is the command name in
+/// lower case, and `words` is the whole request.
 pub async fn answer(client: &mut Client, name: &[u8], words: &[Bytes]) -> Result<Reply> {
     let kind = if name[0] == b'p' { PATTERNS } else { CHANNELS };
     if name.ends_with(b"unsubscribe") {

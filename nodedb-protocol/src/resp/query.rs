@@ -44,31 +44,33 @@ impl Table {
 /// An internal SQL statement on the tables of one Redis database.
 #[derive(Clone, Copy, PartialEq, Eq, Hash)]
 pub enum Query {
-    /// The number of keys, and of keys with an expiry time.
+    /// Counts the keys of a Redis database. Returns two numbers: all keys, and the keys that have an expiry time.
     CountKeys,
     AllKeys,
     /// Reads the first `$1` Redis keys, with their types.
     FirstKeys,
-    /// Reads the next `$1` keys after the key `$2`, with their types.
+    /// Reads the next page of Redis keys, with their types. `$1` is the page size, and `$2` is the key to continue after.
     NextKeys,
-    /// The names and values of the items of the key `$1`.
+    /// Reads the name and value of every item, such as a hash field, that is stored under the Redis key `$1`.
     AllItems,
-    /// The names and scores of the members of the sorted set `$1`.
+    /// Reads the name and score of every member of the Redis sorted set whose key is `$1`.
     AllMembers,
-    /// Reads the names and values of up to `$5` stream entries with ids from `$3` to `$4`. The stream has the key `$1` and
-    /// the id `$2`.
+    /// Reads up to `$5` entries of a Redis stream, with entry ids from `$3` to `$4`. `$1` is the stream's key, and `$2`
+    /// is its internal id.
     Entries {
         descends: bool,
     },
-    /// Reads the id and the length of the sorted set `$1`. Also reads the number of members whose names are too long for a
-    /// primary key and are shortened there.
+    /// Reads the metadata of the sorted set `$1`: its id, its length and its number of overlong member names. A name is
+    /// overlong if it does not fit in a primary key.
     SortedSet,
-    /// Reads members of the sorted set with the key `$1` and the id `$2`.
+    /// Queries the members of a Redis sorted set. `Filter` selects the members, and `Output` says what to return about
+    /// them. `$1` is the set's key, and `$2` is its internal id.
     Members(Output, Filter),
-    /// Reads up to `$1` Redis keys, with their ids, that were deleted at least a minute ago. The delay lets running
-    /// commands still read the items of a deleted key.
+    /// Lists up to `$1` deleted Redis keys, with their internal ids, whose items (such as hash fields) are due for cleanup.
+    /// A key is listed only one minute after its deletion, because running commands may still be reading its items.
     DroppedKeys,
-    /// Deletes the rows with the key `$1` and the id `$2`.
+    /// Removes the rows that a deleted Redis key has left in the given table. `$1` is the key's name, and `$2` is its
+    /// internal id, which tells it apart from a newer key of the same name.
     DeleteKey(Table),
     DeleteAll(Table),
 }
@@ -78,15 +80,15 @@ pub enum Query {
 pub enum Output {
     Count,
     Score,
-    /// The members' names and scores, in the order of the set. The limit and the offset are the parameters after those of
-    /// the filter.
+    /// Selects the names and scores of a Redis sorted set's members, in the set's order (reversed if `descends`). The last
+    /// two parameters of the SQL query are its `LIMIT` and `OFFSET`.
     Ordered {
         descends: bool,
     },
 }
 
-/// Conditions on the members of a sorted set. Each condition takes one parameter, starting at `$3`. The conditions on the
-/// score come first.
+/// The `WHERE` conditions of an internal SQL query on a Redis sorted set: bounds on the members' scores and names. The
+/// values of the bounds are passed as `$3`, `$4` and so on, scores first.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Default)]
 pub struct Filter {
     pub score: [Option<Comparison>; 2],
@@ -121,7 +123,7 @@ thread_local! {
 }
 
 impl Query {
-    /// Runs the statement and returns all its rows.
+    /// Runs this internal SQL statement on the tables of the Redis database `database`, and returns all result rows.
     pub async fn run(
         self,
         session: &mut Session,

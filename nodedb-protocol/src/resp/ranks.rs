@@ -23,12 +23,13 @@ struct Set {
     length: i64,
 }
 
-/// The result of looking up the data that a command needs from a large sorted set.
+/// The result of querying a large sorted set on behalf of a Redis command.
 pub enum Found {
     Reply(Reply),
-    /// The sorted set members that the command needs, and the command to run on just these members.
+    /// A query has found the sorted set members that the Redis command needs. The caller gets the reply by running the
+    /// `Call` on only these members.
     Members(Vec<Item>, Call),
-    /// The command needs all members of the set.
+    /// No query could narrow down the members that the Redis command needs. The caller must read the whole sorted set.
     All,
 }
 
@@ -156,7 +157,8 @@ fn by_name(score: f64, low: &[u8], high: &[u8]) -> Condition {
     (Filter { score, name }, parameters)
 }
 
-/// Queries a large sorted set for the members that a command needs. The command's arguments must already be validated.
+/// Uses SQL queries to read just the members of a large sorted set that a Redis command such as `ZRANGE` needs. For
+/// some commands, such as `ZRANK`, it computes the reply directly. The command's arguments must already be validated.
 pub async fn find(client: &mut Client, call: &Call) -> Result<Found> {
     let name = call.word(0).to_ascii_lowercase();
     let Some(set) = Set::open(client, &call.words[1]).await? else {

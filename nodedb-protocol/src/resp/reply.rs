@@ -10,7 +10,7 @@
 
 use std::borrow::Cow;
 
-/// The version of the protocol that a client speaks.
+/// The version of the Redis protocol that a client speaks: RESP2 or RESP3.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub enum Version {
     #[default]
@@ -34,7 +34,7 @@ pub enum Reply {
     Set(Vec<Reply>),
     Push(Vec<Reply>),
     Map(Vec<(Reply, Reply)>),
-    /// A reply that is already encoded.
+    /// A Redis reply that is already encoded in the wire protocol (RESP). It is sent unchanged.
     Raw(Box<[u8]>),
 }
 
@@ -127,8 +127,8 @@ fn several(kind: u8, items: &[Reply], version: Version, out: &mut Vec<u8>) {
     }
 }
 
-/// Parses the number that follows the type byte at `at` in an encoded reply, such as the length of an array. Advances `at`
-/// to the next line.
+/// Parses the RESP header line that starts at byte `at` of an encoded Redis reply, and returns its number. For example,
+/// the array header `*3` gives 3. Advances `at` to the next line.
 pub fn header(reply: &[u8], at: &mut usize) -> Option<i64> {
     let line = reply.get(*at + 1..)?;
     let end = line.iter().position(|byte| *byte == b'\r')?;
@@ -150,7 +150,7 @@ pub fn joined(arrays: &[Vec<u8>]) -> Reply {
     Reply::Raw(out.into())
 }
 
-/// Appends the digits of a number.
+/// Appends `n` to `out` as decimal ASCII text, with a minus sign if it is negative.
 pub fn put_integer(n: i64, out: &mut Vec<u8>) {
     let mut digits = [0; 20];
     let mut at = digits.len();

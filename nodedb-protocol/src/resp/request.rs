@@ -8,7 +8,7 @@ use std::sync::Arc;
 use bytes::{Buf, Bytes, BytesMut};
 use smallvec::SmallVec;
 
-/// Limits of one request.
+/// The size limits of one Redis request: how many arguments it may have, and how long each may be.
 #[derive(Clone, Copy, Debug)]
 pub struct Limits {
     pub words: usize,
@@ -21,8 +21,8 @@ pub const UNKNOWN: Limits = Limits {
     words: 10,
     bytes: 16 << 10,
 };
-/// The request limits for an authenticated Redis client. An argument may slightly exceed the maximum size of a value, so
-/// that the error comes from the command instead of the parser.
+/// The request limits for an authenticated Redis client. They allow arguments slightly above the maximum value
+/// size. Such an argument then fails only its command, instead of causing a protocol error.
 pub const KNOWN: Limits = Limits {
     words: 1 << 20,
     bytes: REQUEST_BYTES_MAX,
@@ -32,10 +32,10 @@ pub const REQUEST_BYTES_MAX: usize = nodedb_types::limits::VALUE_BYTES_MAX + (1 
 /// Bytes of a line.
 const LINE_MAX: usize = 64 << 10;
 
-/// A request: the command and its arguments.
+/// A parsed Redis request: the command name, followed by its arguments.
 pub type Words = Arc<[Bytes]>;
 
-/// The message of a protocol error in a request. The connection ends after it.
+/// The error message for a request that violates the Redis protocol. The server closes the connection after this error.
 pub type Broken = String;
 
 /// An incremental parser of RESP requests. It remembers its progress in an incomplete request, so that no input is parsed

@@ -22,8 +22,8 @@ const CURSORS_MAX: u64 = 10_000;
 const COUNT: i64 = 10;
 const COUNT_MAX: i64 = 10_000;
 
-/// Stores the position at which each Redis `SCAN` cursor resumes. A cursor stands for a key name, so only the role that
-/// received the cursor can use it.
+/// Maps each Redis `SCAN` cursor to the key at which the scan resumes. Only the role that received a cursor can use
+/// it.
 #[derive(Default)]
 pub struct Cursors(Mutex<Positions>);
 

@@ -40,8 +40,8 @@ const OTHERS: &[(&str, i32)] = &[
     ("watch", -2),
 ];
 
-/// Returns the name and arity of each remaining Redis command: those that are not key operations and not listed in
-/// [`multi_key`].
+/// Returns the name and argument count (arity) of the Redis commands in three groups: server commands, blocking
+/// commands and pub/sub commands. The ordinary commands on one or several keys are listed separately.
 pub fn others() -> impl Iterator<Item = &'static (&'static str, i32)> {
     OTHERS
         .iter()

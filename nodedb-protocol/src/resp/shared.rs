@@ -12,18 +12,19 @@ use crate::shared::Listening;
 
 #[derive(Default)]
 pub(super) struct Shared {
-    /// The cursors of `SCAN`.
+    /// Maps each cursor of the Redis `SCAN` command to the key at which that scan resumes.
     pub scans: Cursors,
     /// The registry of watched Redis keys that did not exist when a client ran `WATCH` on them.
     pub watches: Arc<Watches>,
-    /// The clients that wait in blocking commands.
+    /// The Redis clients that are waiting for a key in a blocking command, such as `BLPOP`.
     pub waiters: Arc<Waiters>,
-    /// The subscriptions of clients.
+    /// The Redis pub/sub subscriptions of all clients on this node.
     pub broker: Arc<Broker>,
 }
 
 impl Shared {
-    /// Returns the RESP state of a node, and creates it on the first call.
+    /// Returns the state that all Redis connections of a node share, such as pub/sub subscriptions. The first call creates
+    /// it.
     pub fn of(node: &Node) -> &Shared {
         let shared = node.shared().resp.get_or_init(|| Box::<Shared>::default());
         shared.downcast_ref().expect("only this function sets it")

@@ -51,7 +51,7 @@ pub fn parse_id(text: &[u8], sequence: u64) -> Answer<Id> {
     }
 }
 
-/// The fields and values of an entry.
+/// Decodes a stored Redis stream entry into a flat list: field, value, field, value, and so on.
 pub fn fields(item: &Item) -> Vec<Bytes> {
     let array = multi_key::Answer::read(item.value.clone());
     array.texts().unwrap_or_default()
@@ -83,7 +83,8 @@ pub struct Range {
 }
 
 impl Range {
-    /// Creates the range of up to `count` entries after `id`. `id` must be less than `Id::MAX`.
+    /// Creates a range that selects the first `count` entries of a Redis stream after the entry id `id`. `id` must be less
+    /// than `Id::MAX`.
     pub fn after(id: Id, count: usize) -> Range {
         Range {
             ids: id + 1..=Id::MAX,
@@ -92,7 +93,7 @@ impl Range {
         }
     }
 
-    /// Parses `XRANGE` or `XREVRANGE`.
+    /// Parses a Redis `XRANGE` or `XREVRANGE` request into the range of stream entries that it selects.
     pub fn parse(words: &[Bytes]) -> Answer<Range> {
         let descends = is(&words[0], "xrevrange");
         let bound = |text: &[u8], sequence: u64| match text {
@@ -153,7 +154,8 @@ pub struct Options {
     /// Most entries to remove.
     limit: Option<i64>,
     must_exist: bool,
-    /// The position of the command's first argument after the options.
+    /// The position of the first argument after the options of a Redis `XADD` or `XTRIM`. For `XADD`, that argument is the
+    /// new entry's id.
     pub end: usize,
 }
 
@@ -215,8 +217,8 @@ impl Options {
         self.length_max.is_some() || self.id_min.is_some()
     }
 
-    /// Returns the range of entries that trimming removes from a stream with `length` entries, or `None` if it removes
-    /// none.
+    /// Returns the oldest entries that the `MAXLEN` or `MINID` option removes from a Redis stream with `length` entries.
+    /// Returns `None` if there is nothing to trim.
     pub fn excess(&self, length: i64) -> Option<Range> {
         let (last, count) = match (self.id_min, self.length_max) {
             (Some(id), _) => (id.checked_sub(1)?, length),

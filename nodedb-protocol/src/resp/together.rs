@@ -8,10 +8,10 @@ use super::connection::Client;
 use super::reply::Reply;
 use nodedb_sql::statement::transaction::{Isolation, Modes};
 
-/// The maximum number of attempts of a transaction that keeps conflicting with other transactions.
+/// The maximum number of attempts for a Redis command whose transaction keeps conflicting with other transactions.
 pub const TRIES_MAX: u32 = 100;
 
-/// The function that runs the steps of a command inside a transaction.
+/// A function that implements a Redis command inside a transaction. It takes the client and the request's arguments.
 pub type Steps = for<'a> fn(&'a mut Client, &'a [Bytes]) -> LocalBoxFuture<'a, Result<Reply>>;
 
 /// Whether a failure is a serialization failure or a deadlock, so that the transaction can be retried.
@@ -19,8 +19,8 @@ pub fn is_in_the_way(failure: &Failure) -> bool {
     [SqlState::SerializationFailure, SqlState::DeadlockDetected].contains(&failure.code())
 }
 
-/// Runs the steps of a command as a transaction, and retries it after a conflict unless the client is in a transaction
-/// already. Its writes take effect only if its reply is not an error.
+/// Runs a multi-step Redis command as a transaction. An error reply rolls back its writes. After a conflict the
+/// command is retried, unless the client was already in a transaction.
 pub async fn run(
     client: &mut Client,
     words: &[Bytes],

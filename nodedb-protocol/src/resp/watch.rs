@@ -15,7 +15,8 @@ use super::keys::KEYS;
 /// A database, and the bytes of a key in its table.
 type Place = (usize, Box<[u8]>);
 
-/// A node's registry of Redis keys that did not exist when a client ran `WATCH` on them. Only worker threads take its lock.
+/// A node's registry of Redis keys that did not exist when a client ran `WATCH` on them. It counts the writes to each,
+/// so that `EXEC` notices a key that was created and deleted again. Cores never take its lock.
 #[derive(Default)]
 pub struct Watches {
     /// For each key the number of its watchers, and how often it was written.

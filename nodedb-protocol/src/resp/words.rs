@@ -10,8 +10,8 @@ use nodedb_types::budget;
 use super::keys::{Answer, fail};
 use super::reply::Version;
 
-/// Supplies a unique number (a seed) for each Redis request of a client. The numbers come from the commit clock, and are
-/// reserved in blocks.
+/// Supplies a unique number for each Redis request of a client. It seeds random commands such as `SPOP`, and becomes
+/// the id of a hash or list that the request creates. The numbers are reserved in blocks from the commit clock.
 #[derive(Default)]
 pub struct Seeds(Cell<(u64, u64)>);
 
@@ -29,25 +29,26 @@ impl Seeds {
     }
 }
 
-/// A Redis request with its context, such as the protocol version and a unique number (`seed`). The request's outcome
-/// depends only on this struct and the stored rows.
+/// The arguments of one Redis request, with the context needed to run it, such as the protocol version and a random
+/// seed. The request's outcome depends only on this struct and the stored rows.
 #[derive(Clone, Debug)]
 pub struct Call {
     /// The words of the request: the command name, followed by its arguments.
     pub words: Arc<[Bytes]>,
     pub version: Version,
-    /// A number that is different for each request.
+    /// The random seed for Redis commands that pick random items, such as `SPOP`. It is unique to the request, so it also
+    /// serves as the internal id of a hash, list or other container that the request creates.
     pub seed: u64,
-    /// Whether the command takes effect atomically with other commands. Such a command cannot be run separately, so it
-    /// fails if it has too many items for one key operation.
+    /// Whether this Redis command runs atomically with others, as in `MULTI`. If so, it fails with 54000 when it needs more
+    /// items, such as list elements, than a core reads at once.
     pub is_together: bool,
     /// Whether this call handles one key of a multi-key command that must write all its keys or none.
     pub is_part: bool,
 }
 
 impl Call {
-    /// Returns the request's argument at position `at`, where the command name is 0. The number of arguments has already
-    /// been checked against the command's arity.
+    /// Returns one argument of the Redis request. Position 0 is the command name. A position past the end gives an empty
+    /// slice.
     pub fn word(&self, at: usize) -> &[u8] {
         self.words.get(at).map_or(&b""[..], |word| &word[..])
     }
@@ -112,7 +113,8 @@ pub fn integer(text: &[u8]) -> Answer<i64> {
     }
 }
 
-/// Parses a floating-point number. Infinity is accepted.
+/// Parses an argument of a Redis command as a floating-point number. An explicit infinity such as `-inf` is accepted.
+/// Returns `None` for malformed text, NaN or overflow.
 pub fn float(text: &[u8]) -> Option<f64> {
     let text = std::str::from_utf8(text).ok()?;
     let begins = text.trim_start_matches(['+', '-']).chars().next()?;
@@ -145,7 +147,8 @@ pub fn range(start: i64, end: i64, length: usize) -> std::ops::Range<usize> {
     }
 }
 
-/// Whether a text fits a pattern with `*`, `?`, `[a-z]`, `[^a]` and `\`.
+/// Whether all of `text` matches a Redis glob pattern, as in `KEYS`. The pattern may use `*`, `?`, `[a-z]` and `[^a]`.
+/// A backslash escapes the next character.
 pub fn matches(pattern: &[u8], text: &[u8]) -> bool {
     let (mut p, mut t) = (0, 0);
     // Where to go on after a star that takes one more byte.

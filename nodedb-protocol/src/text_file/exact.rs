@@ -28,7 +28,7 @@ pub(super) fn changed(type_name: &str, lost: &str, written: &str) -> Failure {
         .with_hint("Use a type that holds the value, or COPY, which converts it as a cast does.")
 }
 
-/// Whether a type can round or truncate a value that it accepts.
+/// Whether parsing text as the type `to` can silently round or truncate the value, as `numeric(5,2)` does with `1.234`.
 pub fn may_change(to: &DataType) -> bool {
     use DataType::{Array, Float4, Float8, Jsonb, Numeric, Text, WideNumeric};
     match to {
@@ -38,8 +38,8 @@ pub fn may_change(to: &DataType) -> bool {
     }
 }
 
-/// Fails like [`parse`] if the type `to` would round or truncate the text. Malformed text is not an error here, because the
-/// code that casts the text later reports it.
+/// Checks that converting `written` to the type `to` loses no data. Fails like [`parse`] if it would be rounded or
+/// truncated. Malformed text passes, because the later cast reports it.
 pub fn check(written: &str, to: &DataType) -> Result<()> {
     // `now` and its like are not supported here, and the other reader may take them.
     let refusals = [SqlState::DataException, SqlState::FeatureNotSupported];

@@ -23,7 +23,7 @@ const EXACT_DIGITS_MAX: usize = 15;
 /// The syntactic form of a value in a text file: a CSV field, or a kind of JSON value.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Written {
-    /// A CSV field. Its text may represent a value of any type.
+    /// The sampled value is a CSV field. CSV has no types, so the type must be guessed from the text alone.
     Field,
     /// A JSON string.
     String,
@@ -33,7 +33,8 @@ pub enum Written {
 }
 
 impl Written {
-    /// The kind of a JSON value that is not null, and its text without quotes.
+    /// Determines whether the raw text of a non-null JSON value is a string, a number, a boolean, or nested (an array or
+    /// object). Also returns the text, without the quotes if it is a string.
     pub fn of_json(value: &str) -> (Written, &str) {
         match value.as_bytes() {
             [b'"', .., b'"'] => (Written::String, &value[1..value.len() - 1]),
@@ -43,7 +44,8 @@ impl Written {
         }
     }
 
-    /// Whether `text` has the syntax of `data_type` and converts to it without loss. It may still be out of range.
+    /// Whether `data_type` is a possible column type for the value `text` when an import infers types. The value must have
+    /// the type's syntax and convert without loss. Whether it lies in the type's range is not checked.
     pub fn suits(self, text: &str, data_type: &DataType) -> bool {
         use Written::{Bool, Field, Number, String};
         match (data_type, self) {

@@ -49,7 +49,8 @@ pub struct Lines<R> {
     source: R,
     /// The number of the line that was read last, starting at 1.
     pub number: u64,
-    /// The maximum size of a record, in bytes. The default is the maximum size of a message.
+    /// The size limit in bytes for one record of the file: a line, or a CSV row that spans lines. A longer record is an
+    /// error.
     pub record_bytes_max: usize,
 }
 
@@ -89,7 +90,7 @@ impl<R: BufRead> Lines<R> {
     }
 }
 
-/// Decodes a line or a field as UTF-8.
+/// Decodes a line or field of an imported text file as UTF-8. Fails if the bytes are not valid UTF-8.
 pub fn utf8(bytes: &[u8]) -> Result<&str> {
     std::str::from_utf8(bytes).map_err(|error| {
         malformed(format!("invalid UTF-8 after {} bytes", error.valid_up_to()))

@@ -32,8 +32,8 @@ pub fn members(object: &str) -> Result<Vec<(String, &str)>> {
     Ok(members)
 }
 
-/// Stores the value of an object's member in the slot `place`. Fails if the slot is already filled, which means that the
-/// object has the member twice.
+/// Stores `value`, the raw text of the JSON field `name`, in `place`. Fails if `place` already has a value, because the
+/// JSON object then has this field twice.
 pub fn place<'a>(place: &mut Option<&'a str>, name: &str, value: &'a str) -> Result<()> {
     match place.replace(value) {
         None => Ok(()),
@@ -88,8 +88,8 @@ pub fn text_of<'a>(written: &'a str, data_type: &DataType) -> Result<Option<Cow<
     }))
 }
 
-/// Checks a JSON object before it is imported into a document collection. Fails if a member belongs to a `declared` column
-/// whose type would round or truncate the member's value.
+/// Checks that a JSON object can be imported into a document collection without loss. Fails if one of the
+/// `declared` columns would round or truncate its value.
 pub fn check_document(object: &str, declared: &[(String, Shape)]) -> Result<()> {
     let is_cast = |of: &Shape| of.may_change() && !of.written_as().is_json();
     if !declared.iter().any(|(_, of)| is_cast(of)) {

@@ -61,7 +61,8 @@ pub fn next_object<'l>(
     members.map(Some)
 }
 
-/// Finds the position of `name` in `names`. It tries `guess` first, because most rows list their members in the same order.
+/// Finds the position of the column `name` in `names`. It tries the position `guess` first, because the JSON objects of
+/// one file usually list their fields in the same order.
 pub fn position(names: &[String], name: &str, guess: usize) -> Option<usize> {
     match names.get(guess).is_some_and(|known| known == name) {
         true => Some(guess),
@@ -78,13 +79,13 @@ pub struct Sample {
 }
 
 impl Sample {
-    /// Adds the first rows of a file to the sample.
+    /// Reads the first rows of a CSV, TSV or NDJSON file, and uses them to refine the inferred column names and types.
     pub fn add(&mut self, lines: Source, format: TextFormat) -> Result<()> {
         let most = SAMPLE_ROWS.saturating_sub(self.rows);
         self.add_rows(lines, format, most.max(FILE_SAMPLE_ROWS_MIN))
     }
 
-    /// Adds up to `most` rows of a file to the sample.
+    /// Reads up to `most` rows of a CSV, TSV or NDJSON file, and uses them to refine the inferred column names and types.
     pub fn add_rows(&mut self, lines: Source, format: TextFormat, most: usize) -> Result<()> {
         let mut reader = Reader::new(lines, format)?;
         let mut places = Vec::new();
@@ -147,7 +148,7 @@ impl Sample {
         Ok(self.names.len() - 1)
     }
 
-    /// Returns the number of rows sampled so far.
+    /// Returns the number of rows read so far from the input files to infer their column types.
     pub fn rows(&self) -> usize {
         self.rows
     }

@@ -15,7 +15,7 @@ const TEXTS: DataType = DataType::Array(Element::Text(None));
 /// `"char"` from text, and includes the fields of a composite type.
 #[derive(Clone)]
 pub enum Shape {
-    /// A type that [`exact`] can check from its `DataType` alone.
+    /// A column type that its `DataType` describes fully, such as `integer` or `numeric(5,2)`.
     Plain(DataType),
     Name,
     Char,
@@ -29,7 +29,8 @@ impl Shape {
         cutting.unwrap_or_else(|| Shape::of_type(column.data_type))
     }
 
-    /// Returns the shape of a built-in type, given its OID and its modifier from `pg_attribute`.
+    /// Describes a built-in column type for an import's check against rounding and truncation. `oid` and `modifier` are the
+    /// column's `atttypid` and `atttypmod`. Returns `None` if `oid` is not a known built-in type.
     pub fn of_oid(oid: u32, modifier: i32) -> Option<Shape> {
         let plain = || Some(nodedb_query::sized(DataType::from_oid(oid)?, modifier));
         let cutting = CatalogType::from_oid(oid).and_then(Shape::cutting);
@@ -57,7 +58,8 @@ impl Shape {
         }
     }
 
-    /// Returns a `DataType` that has the same text syntax as this column type.
+    /// Returns the `DataType` whose text syntax an imported value of this column type uses. It is the type itself for
+    /// `Plain`, `text[]` for `Array`, and `text` otherwise.
     pub fn written_as(&self) -> DataType {
         match self {
             Shape::Plain(of) => *of,
@@ -66,7 +68,7 @@ impl Shape {
         }
     }
 
-    /// Whether the type can round or truncate a value that it accepts. See [`exact::may_change`].
+    /// Whether importing a value into a column of this type can silently round or truncate it, as `numeric(5,2)` can.
     pub fn may_change(&self) -> bool {
         match self {
             Shape::Plain(of) => exact::may_change(of),
@@ -74,7 +76,7 @@ impl Shape {
         }
     }
 
-    /// Fails if the type would round or truncate the text `written`. See [`exact::check`].
+    /// Fails if importing the input text `written` into a column of this type would round or truncate the value.
     pub fn check(&self, written: &str) -> Result<()> {
         match self {
             Shape::Plain(of) => exact::check(written, of),

@@ -33,7 +33,8 @@ use super::{Binder, collation, document, registry, type_of, zone};
 #[derive(Default, Clone)]
 pub(super) struct Grouping {
     pub calls: Vec<(ColumnId, AggregateCall)>,
-    /// The `GROUPING()` calls found so far. Each has a placeholder column and the call's arguments.
+    /// The calls of the SQL function `GROUPING()` found so far in the query. Each pair has the column that stands in for
+    /// the call's result, and the call's arguments.
     pub asked: Vec<(ColumnId, Vec<Expr>)>,
 }
 

@@ -3,8 +3,8 @@
 use super::*;
 
 impl Bound {
-    /// Returns the columns of the written table that unique or foreign keys depend on. The list is empty if the statement
-    /// is not a write.
+    /// Returns the positions of the target table's columns that unique or foreign key checks depend on. The list is empty
+    /// if the statement is not a write.
     pub fn watched(&self) -> Arc<[usize]> {
         match &self.template {
             Template::Write(write) => write.watched(),
@@ -17,12 +17,14 @@ impl Bound {
         &self.parameters
     }
 
-    /// Returns, for each parameter, the type that is reported to the client if it differs from the internal type.
+    /// For each statement parameter, returns the catalog type, such as `oid`, that clients are told in place of its
+    /// internal type. An entry is `None` if clients are told the internal type.
     pub fn parameters_shown(&self) -> &[Option<CatalogType>] {
         &self.parameters_shown
     }
 
-    /// Returns the variable that each parameter stands for, if the statement was bound with [`bind_with`].
+    /// For a statement in a function or procedure, returns the variable behind each statement parameter. [`bind_with`]
+    /// turns each variable that the statement uses into a parameter.
     pub fn variable_uses(&self) -> &[VariableUse] {
         &self.variable_uses
     }
@@ -82,13 +84,14 @@ impl Bound {
         self.hides_rows
     }
 
-    /// Returns the name of one user-defined view that the statement reads or writes, if there is any.
+    /// Returns the name of any one user-defined view that the statement reads or writes, or `None` if it uses no such view.
+    /// It is named in the error if `restrict_nonsystem_relation_kind` forbids views.
     pub fn view(&self) -> Option<&nodedb_types::RelationName> {
         self.view.as_ref()
     }
 
-    /// Returns the roles that own the tables, views and routines used by the statement. Each role comes with the name of
-    /// one such object that it owns.
+    /// Returns the owners of the tables, views and routines that the statement uses. Each owner is paired with one of
+    /// its objects as an example.
     pub fn owners(
         &self,
     ) -> impl Iterator<Item = (nodedb_types::RoleId, &nodedb_types::RelationName)> {
@@ -110,12 +113,14 @@ impl Bound {
         self.notifies
     }
 
-    /// Whether the statement may write, lock or notify even if it looks like a plain query.
+    /// Whether the statement may have side effects even if it is a `SELECT`. That is so if it calls `pg_notify` or a
+    /// user-defined routine, or has a substatement that writes or locks rows.
     pub fn has_effects(&self) -> bool {
         self.notifies || self.calls_routines || matches!(self.template, Template::Parts(..))
     }
 
-    /// Whether the statement calls routines, which its session must run during execution.
+    /// Whether the statement calls user-defined functions or procedures whose bodies the session must run. Inlined
+    /// functions do not count.
     pub fn calls_routines(&self) -> bool {
         self.calls_routines
     }
@@ -152,8 +157,8 @@ impl Bound {
         budget::scope(|| nodedb_planner::live::plan((**query).clone(), &given, is_ordered))
     }
 
-    /// Returns the commands of the parts that run before the main statement, in execution order. These parts are the writes
-    /// in its `WITH` clause and its subqueries that lock rows.
+    /// Returns the kind of each substatement that must run before the main statement, in execution order. A substatement is
+    /// a write in `WITH`, or a subquery that locks rows.
     pub fn writes_before(&self) -> Vec<Command> {
         match &self.template {
             Template::Parts(parts, _) => parts.iter().map(|part| part.command).collect(),
@@ -175,8 +180,8 @@ impl Bound {
         }
     }
 
-    /// Plans the part at position `at` of [`Bound::writes_before`], or the main statement if `at` is past the last part.
-    /// The earlier parts must have run, and [`Environment::written`] must hold their results.
+    /// Plans one substatement, such as a write in `WITH`. `at` is an index into [`Bound::writes_before`]; an index past
+    /// the end selects the main statement. [`Environment::written`] must hold the results of all earlier substatements.
     pub fn instantiate_part(
         &self,
         at: usize,
@@ -194,8 +199,8 @@ impl Bound {
         }
     }
 
-    /// Wraps the rows returned by the statement's part `at`, such as a write in `WITH`, in a virtual table. The table is
-    /// meant for [`Environment::written`].
+    /// Wraps the result of substatement `at`, such as a write in `WITH`, in a virtual table. Add it to
+    /// [`Environment::written`] so that the rest of the statement can read it.
     pub fn written(&self, at: usize, rows: Vec<RecordBatch>) -> Result<Arc<dyn VirtualTable>> {
         match &self.template {
             Template::Parts(parts, _) if at < parts.len() => Ok(parts[at].with_rows(rows)),
@@ -236,12 +241,11 @@ impl Template {
 }
 
 impl Bound {
-    /// Returns a request that reads one row by primary key without a plan, or `None` if the statement needs a plan. To
-    /// qualify, the statement must filter only by the key. It must also select only columns whose values are the same in
-    /// storage and in Arrow.
+    /// Builds the request for a point select, which reads one row by primary key without a plan. The row has the columns of
+    /// [`Bound::columns`]. `key_seed` (the seed of the key hash) and `shards` (their number) determine the row's shard.
     ///
-    /// The request returns the same rows as the plan would, with the columns of [`Bound::columns`]. `key_seed` and `shards`
-    /// are as in [`Environment`].
+    /// Returns `None` if the statement needs a plan. It does if it filters by more than the key, or if a selected column's
+    /// stored value differs from its value in an Arrow batch.
     pub fn row_read(
         &self,
         parameters: &[Value],

@@ -134,7 +134,7 @@ pub fn check_transform(
 /// The columns that a collection's CHECK constraints and generated columns read.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Reads {
-    /// The columns that each CHECK constraint reads.
+    /// For each CHECK constraint of the table, the positions of the columns that it reads.
     pub checks: Vec<BTreeSet<usize>>,
     /// The columns that each generated column reads, keyed by the position of the generated column.
     pub generated: BTreeMap<usize, BTreeSet<usize>>,
@@ -152,10 +152,11 @@ pub fn reads_of(collection: &Arc<Collection>, context: &BindContext<'_>) -> Resu
     })
 }
 
-/// Returns the types of the literals in a collection's stored expressions, in order. The first list is for its CHECK
-/// constraints, the second for its generated columns and indexes. `conditions` are the predicates of its partial indexes.
+/// Returns the types of the literals in a table's definition, to detect whether altering a column changes them. For
+/// example, the literal in `a > '1'` takes the type of `a`.
 ///
-/// A quoted literal takes the type of the column that it is used with, so altering that column's type can change the lists.
+/// The result is `[types in CHECK constraints, types in generated columns and indexes]`, each in order of appearance.
+/// `conditions` are the `WHERE` clauses of the table's partial indexes.
 pub fn literal_types(
     collection: &Arc<Collection>,
     conditions: &[String],
@@ -181,7 +182,7 @@ pub fn literal_types(
     Ok([checks, types(indexed)])
 }
 
-/// The columns that an expression over the rows of a collection reads.
+/// Returns the positions of the columns of `collection` that the SQL text `expression` refers to.
 pub fn reads_in(
     collection: &Arc<Collection>,
     expression: &str,
@@ -200,7 +201,7 @@ fn read_by(e: &Expr, scan: &Scan) -> BTreeSet<usize> {
     columns.filter_map(|(id, _)| scan.position(id)).collect()
 }
 
-/// The type of an expression over the columns of a collection.
+/// Returns the result type of the SQL text `expression`, which may refer to the columns of `collection`.
 pub fn type_over(
     collection: &Arc<Collection>,
     expression: &str,
@@ -303,7 +304,8 @@ fn not_immutable(column: &Column) -> Failure {
     Failure::new(SqlState::InvalidObjectDefinition, message)
 }
 
-/// Whether the default of a column can differ from row to row, because it is volatile or calls a routine.
+/// Whether the default of the column at position `target` can differ from row to row. It can if it is volatile, like
+/// `random()`, or calls a user-defined function that is not inlined.
 pub fn is_default_volatile(
     collection: &Collection,
     target: usize,

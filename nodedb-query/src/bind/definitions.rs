@@ -29,15 +29,14 @@ impl BindContext<'_> {
         Lookup::new(self.snapshot())
     }
 
-    /// Returns the OID of the object that a literal such as `'t'::regclass` names in a stored definition. `None` if there
-    /// is no such object.
+    /// Resolves a literal such as `'t'::regclass` from a stored definition to an OID. Returns `None` if the object does
+    /// not exist.
     pub fn literal_oid(&self, literal: &ObjectLiteral) -> Option<i64> {
         literal.oid(&self.snapshot(), &Arc::default())
     }
 
-    /// Rewrites an object literal such as `'t'::regclass` for a change of search path. Under the path `to`, the result
-    /// names the object that the original names under `from`. Returns `None` if the literal needs no change or names no
-    /// object.
+    /// Rewrites a literal such as `'t'::regclass` so that it keeps its meaning under another search path. `from` is the
+    /// old path, and `to` is the new one. Returns `None` if the literal needs no change or names no object.
     pub fn respelled_literal(
         &self,
         literal: &ObjectLiteral,

@@ -15,7 +15,8 @@ use nodedb_types::{Collection, DataType, Result, Value, text};
 use super::{Binder, define};
 use crate::context::BindContext;
 
-/// The bound expressions of a table's generated columns, the hidden ones included.
+/// The position and bound expression of each generated column of a table. This includes the hidden columns that store
+/// the expressions of indexes and partition keys.
 pub struct Derived(Vec<(usize, Expr)>);
 
 impl Derived {
@@ -31,8 +32,8 @@ impl Derived {
         changed.map(|(at, _)| *at).collect()
     }
 
-    /// Returns the positions of the generated columns that apply a NULL test to a whole value of the composite type
-    /// `type_oid`. Such a test reads all fields of the value.
+    /// Returns the positions of the generated columns that apply `IS [NOT] NULL` to a value of the composite type
+    /// `type_oid`. That test looks at every field, so adding or dropping a field can change its result.
     pub fn testing_all_fields(&self, type_oid: u32) -> Vec<usize> {
         let tests = |e: &Expr| {
             matches!(e, Expr::Call { function, arguments, .. }
@@ -64,15 +65,15 @@ impl Derived {
     }
 }
 
-/// Identifies one rule for a table's rows: a CHECK constraint, a column's domain, or a generated column's expression. Every
-/// stored row has passed the rule, and must pass it again when a dump is loaded.
+/// Identifies an expression that can reject a row: a CHECK constraint, a domain or a generated column. Stored rows
+/// must keep passing it, or a dump of the table would not load.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum RowRule {
-    /// The check constraint at this position.
+    /// A CHECK constraint. Holds its position in the table's list of CHECK constraints.
     Check(usize),
-    /// The domain of the column at this position.
+    /// The constraints of a column's domain type. Holds the column's position in the table.
     Domain(usize),
-    /// The expression of the generated column at this position, which may be hidden.
+    /// The expression of a generated column. Holds the column's position in the table. Hidden columns count too.
     Generated(usize),
 }
 
@@ -100,7 +101,8 @@ impl RowRules {
         Ok(RowRules(all))
     }
 
-    /// Returns the row rules that contain a domain check and whose bound expression has changed since `before`.
+    /// Returns the table's rules that check a value against a domain and that a schema change has added or altered.
+    /// `before` has the rules from before the schema change.
     pub fn with_other_domains(&self, before: &RowRules) -> Vec<RowRule> {
         let tests_domain = |e: &Expr| matches!(e, Expr::Call { function, .. } if function.name == DOMAIN_CHECK.name);
         let changed = self
@@ -110,7 +112,8 @@ impl RowRules {
         changed.map(|(rule, _)| *rule).collect()
     }
 
-    /// Returns the check constraints whose bound expression has changed since `before`.
+    /// Returns the table's CHECK constraints whose bound expression a schema change has altered. `before` has the rules
+    /// from before the schema change.
     pub fn with_other_conditions(&self, before: &RowRules) -> Vec<RowRule> {
         let changed = self.0.iter().filter(|own| !before.0.contains(own));
         let rules = changed.map(|(rule, _)| *rule);

@@ -20,7 +20,7 @@ use super::shared::with_shared;
 use super::{Binder, define, resolve, type_of};
 use crate::context::BindContext;
 
-/// Checks the default and the constraints of a domain.
+/// Validates the default expression and the CHECK constraints in the definition of the SQL domain `name`.
 pub fn check_domain(name: &str, domain: &Domain, context: &BindContext<'_>) -> Result<()> {
     let mut binder = Binder::new(context, &[]);
     let of = domain.base.data_type;

@@ -25,9 +25,10 @@ pub(super) struct Cte {
     pub body: CteBody,
     /// The number of preceding CTEs that this CTE's query can reference.
     pub visible: usize,
-    /// The number of enclosing scopes that this CTE's query can see.
+    /// The number of name scopes that were open where the CTE was defined. Its query sees only the columns of these scopes,
+    /// wherever the CTE is used.
     pub scopes: usize,
-    /// Whether the CTE has been referenced yet.
+    /// Whether the statement has referred to this CTE yet. A CTE that is never used is still bound once, to report errors.
     pub named: bool,
 }
 

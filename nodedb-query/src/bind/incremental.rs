@@ -39,12 +39,12 @@ const BUCKETS: [&str; 3] = ["time_bucket", "date_bin", "date_trunc"];
 /// The bound query of an incrementally maintained view. It is bound with the privileges and row policies of the view's
 /// owner.
 pub struct Incremental {
-    /// The tables that the query reads, in the order of [`View::reads`].
+    /// The source tables of the incremental view, in the same order as in [`View::reads`].
     pub sources: Vec<Arc<Collection>>,
-    /// The positions and types of the incremental view's key columns. The view is maintained by recomputing the rows that
-    /// have certain values in these columns.
+    /// The positions and types of the view's key columns. After a source table changes, only the view rows with
+    /// affected keys are recomputed.
     pub keys: Vec<(usize, Element)>,
-    /// The view's key columns that group a source column into buckets.
+    /// The incremental view's key columns that group the values of a source column into ranges, such as timestamps by hour.
     pub buckets: Vec<Bucket>,
     /// A hash of the query's operators and expressions. It changes when a policy, function or type that the query uses
     /// changes.
@@ -57,8 +57,8 @@ pub struct Incremental {
     _types: Vec<Pin>,
 }
 
-/// A column of an incremental view that divides the values of a source column into buckets. Its value is the start of the
-/// bucket, or the unchanged source value.
+/// A column of an incremental view that groups source values into buckets, such as timestamps by hour. It holds
+/// either the start of the bucket or the source value itself.
 #[derive(Clone)]
 pub struct Bucket {
     pub column: usize,
@@ -145,20 +145,22 @@ impl Incremental {
         self.scans.iter().filter(is_it).count()
     }
 
-    /// Returns the columns of a batch that holds the old and new versions (images) of changed rows from `source`. These are
-    /// the table's columns followed by a boolean. The boolean is true for exactly one image of each change event.
+    /// Returns the columns of a batch that passes changes of the table `source` to an incremental view. Each row of the
+    /// batch is an image: the old or the new version of a changed row.
+    ///
+    /// They are the columns of `source` plus a boolean. It is true for one image per change, so that an update counts once.
     pub fn image_columns(source: &Collection) -> Vec<(String, DataType)> {
         let own = source.columns.iter();
         let own = own.map(|column| (column.name.clone(), column.data_type.unrounded()));
         own.chain([(String::new(), DataType::Bool)]).collect()
     }
 
-    /// Plans queries that find which rows of an incremental view are affected by changes to its source tables. The queries
-    /// return the [`Incremental::keys`] of all affected rows, and possibly of other rows. Returns `None` if too many
-    /// queries would be needed.
+    /// Plans queries that find the view rows to recompute after source tables have changed. The queries return the
+    /// [`Incremental::keys`] of these rows, possibly with false positives. Run them at a snapshot that includes the
+    /// changes. Returns `None` if too many queries would be needed.
     ///
-    /// `images` holds, for each source table, the old and new versions of all changed rows. The queries must read the state
-    /// after the changes. The images may be split over several calls only if the view has a single scan.
+    /// `images` has one batch per source table, with the old and new versions of its changed rows. Pass all changes in
+    /// one call, unless the view has only one scan.
     pub fn affected_keys(
         &self,
         images: &[RecordBatch],
@@ -192,8 +194,9 @@ impl Incremental {
         plans.map(Some)
     }
 
-    /// Plans a query that returns the value of the `bucket` column for each change event. `images` holds the changed rows
-    /// of that column's source table. Rows that the view's owner cannot see are skipped.
+    /// Plans a query that finds which bucket of the incremental view, such as which hour, each source change falls into.
+    /// `bucket` is the view's bucket column, and `images` has the changed rows of its source table. Rows that the view's
+    /// owner cannot see are skipped.
     pub fn buckets_of(
         &self,
         bucket: &Bucket,

@@ -148,7 +148,8 @@ pub use write::{
     NewRow, RowMaker, async_trigger, trigger_condition, truncate_triggers, updatable_columns,
 };
 
-/// A statement that is bound and may be run many times.
+/// A query or write whose names and types have been resolved against the catalog. It can run many times, with different
+/// parameter values.
 pub struct Bound {
     parameters: Vec<DataType>,
     parameters_shown: Vec<Option<CatalogType>>,
@@ -183,10 +184,10 @@ enum Template {
     Parts(Vec<with::Part>, Box<Template>),
 }
 
-/// Binds a `SELECT`, `VALUES`, `INSERT`, `UPDATE` or `DELETE`.
+/// Binds a `SELECT`, `VALUES`, `INSERT`, `UPDATE` or `DELETE`. `parameter_types` has the types that the client declared
+/// for `$1`, `$2` and so on. Undeclared types are inferred.
 ///
-/// `parameter_types`: those the client declared; the rest are inferred.
-/// Fails with the SQLSTATE that PostgreSQL gives, 0A000 for what is not supported.
+/// An invalid statement fails with the same SQLSTATE as in PostgreSQL. An unsupported feature fails with 0A000.
 pub fn bind(
     statement: &ast::Statement,
     parameter_types: &[Option<DataType>],
@@ -195,8 +196,8 @@ pub fn bind(
     budget::scope(|| bind_statement(statement, Binder::new(context, parameter_types)))
 }
 
-/// Binds an internal statement that contains stored definitions. Names are resolved as in stored definitions, ignoring the
-/// session's search path (S3).
+/// Binds an internal statement that contains SQL from the catalog, such as a CHECK expression. Name resolution
+/// ignores the session's search path (S3).
 pub fn bind_stored(
     statement: &ast::Statement,
     parameter_types: &[Option<DataType>],

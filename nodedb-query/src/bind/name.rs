@@ -27,10 +27,12 @@ pub(super) struct NamedColumn {
 #[derive(Clone, Debug)]
 pub(super) struct NamedRelation {
     pub name: String,
-    /// The schema of a table or view that has no alias. Otherwise `None`.
+    /// The schema with which the query may qualify this table or view, as in `public.t.a`. `None` if it has an alias or is
+    /// another kind of `FROM` item.
     pub schema: Option<String>,
     pub columns: Vec<NamedColumn>,
-    /// The columns that a `USING` join has merged. `*` and unqualified names skip them in this relation.
+    /// This relation's join columns in a `JOIN … USING`. `*` and unqualified names skip them, and use the join's single
+    /// merged column instead.
     pub merged: Vec<ColumnId>,
     /// The relation's scan, if the relation is a table.
     pub scan: Option<Arc<Scan>>,
@@ -41,7 +43,8 @@ pub(super) struct NamedRelation {
     /// document.
     pub document: Option<ColumnId>,
     pub renamed: Renamed,
-    /// The system columns, such as `tableoid`, of a relation that has no scan. `*` does not include them.
+    /// The system columns, such as `tableoid`, if this `FROM` item is not a direct table scan. A query can name them, but
+    /// `*` does not include them.
     pub system: Vec<NamedColumn>,
 }
 
@@ -57,8 +60,8 @@ pub(super) struct Scope {
 #[derive(Clone, Debug)]
 pub(super) struct MergedColumn {
     pub column: NamedColumn,
-    /// The index in the scope of the join's first relation. In the expansion of `*`, the merged column comes before that
-    /// relation's columns.
+    /// The index of the join's leftmost table among the scope's relations. `SELECT *` lists this `USING` column just before
+    /// the columns of that table.
     pub before: usize,
 }
 

@@ -40,13 +40,14 @@ impl PartitionCheck {
         Ok(PartitionCheck { columns, condition })
     }
 
-    /// Whether all rows belong to the partition.
+    /// Whether every row in `batch` lies within the bounds of the table partition that is being checked.
     pub fn holds(&self, batch: &RecordBatch) -> Result<bool> {
         budget::scope(|| Ok(eval::holds(&self.condition, batch)?.true_count() == batch.num_rows()))
     }
 }
 
-/// Whether a stored condition of a partitioned table is equivalent to a stored condition of its partition.
+/// Whether a partitioned table's condition `wanted` is equivalent to its partition's condition `own`. Both are SQL
+/// expressions from the catalog. They are compared after binding, so their text may differ.
 pub fn is_same_condition(
     (parent, wanted): (&Collection, &str),
     (partition, own): (&Arc<Collection>, &str),

@@ -61,12 +61,11 @@ impl Relation {
 #[derive(Default)]
 pub(super) struct Permissions {
     readings: Vec<Reading>,
-    /// The columns that the statement references, in binding order. They are recorded only if some relation needs a column
-    /// privilege check, or if `notes_names` is set. `None` marks a reference from a table's own definition, which needs no
-    /// privilege.
+    /// The statement's column references, in binding order. They are recorded only for column privilege checks, or if
+    /// `notes_names` is set. `None` stands for a reference in a table's own definition, which needs no privilege.
     pub named: Vec<Option<ColumnId>>,
-    /// Whether column references are recorded even if no relation needs a column privilege check. It is set for a write to
-    /// a view or under row policies, for example.
+    /// Whether to always record in `named` which columns the statement refers to. If false, they are recorded only when a
+    /// privilege check needs them. It is set for writes to views and under row policies, for example.
     pub notes_names: bool,
 }
 

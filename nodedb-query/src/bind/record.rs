@@ -26,7 +26,7 @@ use super::{Binder, document, registry, resolution, resolve, type_of, variable};
 /// The binder's state for row values, user-defined types and collations.
 #[derive(Default)]
 pub(super) struct Rows {
-    /// The definitions of the statement's enums and row types.
+    /// References that keep the definitions of the statement's enum and composite types alive in the type registry.
     pub pins: Vec<Pin>,
     pub literals: super::stored::Literals,
     /// The columns whose collation is not the default.
@@ -36,7 +36,8 @@ pub(super) struct Rows {
     /// The user-defined types that a stored definition uses. They are collected while the names in the definition are
     /// resolved.
     pub used: BTreeSet<RelationName>,
-    /// Whether the expression being bound is part of a table's definition.
+    /// Whether the expression being bound is part of a table's definition, such as a CHECK constraint. If so, naming a type
+    /// needs no privilege on the type's schema.
     pub is_in_definition: bool,
     /// The first column of each relation on the nullable side of an outer join.
     nullable: HashSet<ColumnId>,

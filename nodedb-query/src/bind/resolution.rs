@@ -16,8 +16,8 @@ use super::state::OptionalDefinition;
 use super::{Binder, define, policy, view};
 use crate::context::BindContext;
 
-/// What one name in a view or row policy resolves to. Resolutions from before and after a schema change are equal if the
-/// name kept its meaning.
+/// What one name in a view or row policy refers to. Comparing it before and after a schema change shows whether the
+/// name has kept its meaning.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Resolution {
     /// The name resolves to a column. If the column belongs to a table, `position` is its position there.
@@ -28,18 +28,20 @@ pub enum Resolution {
         /// for text than for a number.
         family: Option<Cow<'static, str>>,
     },
-    /// A top-level field of a document, or the whole document if `name` is `None`.
+    /// The name resolves to the top-level field `name` of a document table's document, or to the whole document if `name`
+    /// is `None`.
     Field {
         origin: Origin,
         /// The table that holds the document. `None` for a policy's own table and for the sides of an `ASOF JOIN`.
         table: Option<RelationName>,
         name: Option<String>,
     },
-    /// A `NATURAL` or `USING` join on this many columns.
+    /// The number of columns on which a `NATURAL` or `USING` join matches rows. It is recorded to detect a schema change
+    /// that alters the join's meaning.
     Join(usize),
 }
 
-/// The `FROM` item that provides a name.
+/// Identifies the `FROM` item, such as a table or subquery, in which a column name of a view or row policy was found.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Origin {
     /// Query levels between the name and the item.
@@ -68,8 +70,8 @@ pub fn policy_resolutions(
     Ok(binder.definition.take_resolutions().unwrap_or_default())
 }
 
-/// Whether the view's meaning would change if the view were created again from its text. This can happen because a stored
-/// view does not see columns that were added after its creation, while a new view does.
+/// Whether recreating the view from its SQL text would change its meaning. A name in the text might now resolve to
+/// a column that was added after the view was created.
 pub fn is_view_shadowed(view: &Arc<View>, context: &BindContext<'_>) -> bool {
     let new = Arc::new(View {
         reads: Vec::new(),
@@ -78,8 +80,8 @@ pub fn is_view_shadowed(view: &Arc<View>, context: &BindContext<'_>) -> bool {
     view_resolutions(view, context).ok() != view_resolutions(&new, context).ok()
 }
 
-/// Whether a row policy's meaning would change if the policy were created again from its text. This can happen because a
-/// stored policy does not see columns that were added after its creation, while a new policy does.
+/// Whether recreating the row policy from its SQL text would change its meaning. A name in the text might now
+/// resolve to a column that was added after the policy was created.
 pub fn is_policy_shadowed(
     table: &Arc<Collection>,
     condition: &Condition,

@@ -45,7 +45,7 @@ pub struct Rename {
     /// The position of the renamed column, or `None` if the table itself is renamed.
     pub column: Option<usize>,
     pub to: String,
-    /// The schema that the table moves to.
+    /// The new schema, if the table moves to another one (`SET SCHEMA`).
     pub schema: Option<String>,
 }
 
@@ -103,8 +103,8 @@ pub(super) struct Resolver {
     pub edits: Edits,
     /// Names of columns are qualified where at least so many scopes are open. `None`: nowhere.
     qualifies_from: Option<usize>,
-    /// Whether names in the `public` schema are also written with their schema. This is needed if the resulting SQL text
-    /// will be bound under the search path of the session that reads it.
+    /// Whether a name in the `public` schema is printed as `public.t` instead of `t`. This makes the SQL text
+    /// independent of the reader's search path.
     pub qualifies_public: bool,
     rename: Option<Rename>,
     /// The renamed column keeps its old name by a list of aliases.

@@ -17,7 +17,7 @@ use super::write::trigger;
 use super::{Binder, define, domain, policy};
 use crate::context::BindContext;
 
-/// The kind of object that a stored definition belongs to, with the context needed to bind its text.
+/// Where a stored SQL text is used, such as in a default or a view. Each variant holds the context for binding it.
 #[derive(Clone, Copy)]
 pub enum Place<'a> {
     /// The default expression of a column or a domain. Holds the type of that column or domain.
@@ -26,7 +26,7 @@ pub enum Place<'a> {
     Row(&'a Arc<Collection>, Option<DataType>),
     Policy(&'a Arc<Collection>, &'a Condition),
     View(&'a View),
-    /// The condition of a trigger.
+    /// The SQL text is the `WHEN` condition of a trigger on this table.
     When(&'a Collection),
     /// The constraint of a domain. Holds the domain's base type.
     Constraint(DataType),
@@ -35,10 +35,11 @@ pub enum Place<'a> {
 /// The enum and row literals in a stored definition, each with its position in the text.
 pub(super) type Literals = Vec<(u32, Value)>;
 
-/// Binds a stored definition again after `ALTER TYPE`, and returns its result types and its new text.
+/// Updates the SQL text `definition`, such as a view or a default, after `ALTER TYPE`. Its enum and composite literals
+/// are rewritten to fit the altered type. `link` maps an old type to the new one.
 ///
-/// In that text, each enum or row literal is rewritten for the new type, which `link` supplies. The inner result is a 0A000
-/// error if such a literal cannot be located.
+/// Returns the definition's result types and its new text. In place of the text there is a 0A000 error if a literal
+/// that needs rewriting cannot be found in it.
 pub fn rebound(
     place: Place<'_>,
     definition: &str,

@@ -12,11 +12,12 @@ use nodedb_types::{Collection, Result};
 use super::{Binder, define};
 use crate::context::BindContext;
 
-/// A dry run of the expression that computes a column's new value from the existing rows. It counts the rows that would
-/// fail.
+/// A dry run of a schema change that computes new values for a column. It evaluates the column's expression on the
+/// existing rows, and counts the rows for which the change would fail.
 pub struct Trial {
     e: Expr,
-    /// The table columns that the expression reads. Input batches must have these columns, in this order.
+    /// The positions of the table columns that the dry run of a schema change needs as input. The batches passed to
+    /// `failing` must have these columns, in this order.
     pub reads: Vec<usize>,
     refuses_nulls: bool,
 }
@@ -53,7 +54,8 @@ impl Trial {
         })
     }
 
-    /// Counts the rows for which the expression fails or gives a value that the column rejects.
+    /// Counts the `rows` for which a schema change would fail to set a column's new value: either computing the value
+    /// fails, or the column rejects it.
     pub fn failing(&self, rows: &RecordBatch) -> Result<u64> {
         match eval::evaluate(&self.e, rows) {
             Ok(values) if self.refuses_nulls => Ok(values.null_count() as u64),

@@ -22,8 +22,8 @@ pub fn resolve_type(declared: &ast::DataType, context: &BindContext<'_>) -> Resu
     Binder::new(context, &[]).resolve_type(declared)
 }
 
-/// Fails for a type that no column of a table or a view can have: with 42P16 for a pseudo-type, and with 0A000 for the
-/// row type of a relation.
+/// Checks that a table or view column may have the type `of`. Fails with 42P16 for a pseudo-type, and with 0A000
+/// for a relation's row type.
 pub fn check_column_type(column: &str, of: DataType) -> Result<()> {
     match of.element_or_self() {
         _ if of.is_pseudo() => {

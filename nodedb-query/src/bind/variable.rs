@@ -27,17 +27,18 @@ pub struct Variables {
     /// The variables in scope. A later entry shadows an earlier one with the same name.
     pub list: Vec<Variable>,
     pub conflict: Conflict,
-    /// Whether the statement is part of an unquoted routine body, where an unqualified function name always means a
-    /// built-in function.
+    /// Whether the statement's names were resolved when the routine was created, as in a `BEGIN ATOMIC` body. If so, an
+    /// unqualified function name always means a built-in function.
     pub is_resolved: bool,
-    /// The maximum number of rows that the routine reads from the query. The query must not lock rows beyond this number,
-    /// or call functions for them.
+    /// The maximum number of result rows that the enclosing routine uses from the query being bound. For example, it is 1
+    /// for the result of a scalar SQL function. The query must not lock any further rows, or call functions for them.
     pub rows_max: Option<u8>,
     /// Whether the statement is bound only to validate a new routine body, and will not run.
     pub is_only_checked: bool,
 }
 
-/// A name by which a statement can refer to a routine's variable. `$1` also counts as a name.
+/// One name of a variable or argument in a function or procedure. An argument can have two names, such as `total` and
+/// `$1`, and then has a `Variable` for each.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Variable {
     /// The block label or routine name with which the variable's name can be qualified.
@@ -48,12 +49,13 @@ pub struct Variable {
     pub shape: Shape,
 }
 
-/// The kind of value that a variable holds.
+/// What a variable of a function or procedure holds: an ordinary SQL value, or a special one such as `TG_ARGV`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Shape {
-    /// An ordinary value of this type. An unassigned record has the type `record`, without fields.
+    /// The variable holds an ordinary SQL value of this type. For a `record` variable that has not been assigned yet, the
+    /// type has no fields.
     Value(DataType),
-    /// An object identifier such as a `regclass`. Its value is the object's name.
+    /// The variable has an object identifier type, such as `regclass`. It stores the object's name as text, not its OID.
     Registered(Registry),
     /// `TG_ARGV`: an array of texts whose subscripts start at 0.
     TriggerArguments,
@@ -68,11 +70,13 @@ pub enum Conflict {
     UseColumn,
 }
 
-/// The variable, or field of a variable, that supplies the value of a statement parameter.
+/// Says which variable of a function or procedure, or which field of it, supplies one statement parameter. The binder
+/// turns each variable that a statement uses into a parameter.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct VariableUse {
     pub slot: usize,
-    /// The position of the field within the variable, or `None` for the whole variable.
+    /// If the statement uses a field of a record variable, as in `NEW.price`, the position of that field in the record.
+    /// `None` if it uses the whole variable.
     pub field: Option<usize>,
 }
 
@@ -81,7 +85,8 @@ pub struct VariableUse {
 pub(super) struct VariableState {
     /// The routine's variables in scope. `None` outside a routine, and while a stored definition is being bound.
     pub in_scope: Option<Arc<Variables>>,
-    /// The variable that supplies each parameter, if the statement is in a routine.
+    /// In a function or procedure, the binder turns each variable that a statement uses into a statement parameter. This
+    /// lists the variable behind each parameter.
     pub uses: Vec<VariableUse>,
     /// The parameter that is a [`Shape::TriggerArguments`].
     from_zero: Option<usize>,

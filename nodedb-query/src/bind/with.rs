@@ -30,31 +30,34 @@ pub(super) struct Effects {
     pub shows_row_counts: bool,
     /// Whether row policies or a security barrier view hide rows from the statement's role.
     pub hides_rows: bool,
-    /// The first view that the statement reads or writes.
+    /// The first user-defined view that the statement reads or writes. It is named in the error if the setting
+    /// `restrict_nonsystem_relation_kind` forbids views.
     pub view: Option<nodedb_types::RelationName>,
-    /// The owners of the tables, views and routines that the statement uses.
+    /// The owners of the tables, views and routines that the statement uses. They are checked against the setting
+    /// `trusted_owners` before it runs.
     pub owners: super::permit::Owners,
-    /// True if the binder is binding a statement for execution, and false if it only checks a definition. Parts that run
-    /// before the main statement, such as writes in `WITH`, are allowed only if this is true.
+    /// Whether the SQL is bound for execution, rather than to validate a definition. Only then may it contain
+    /// substatements, such as writes in `WITH`.
     pub is_statement: bool,
-    /// Whether the query being bound locks its rows.
+    /// Whether the query being bound is subject to a locking clause, such as `FOR UPDATE`.
     pub locks_rows: bool,
-    /// For each scan under a locking clause such as `FOR UPDATE`, by scan id: the row policy condition that a row must
-    /// satisfy to be locked, if any. The entry is an error if the scan's rows may not be locked at all.
+    /// Says which rows a clause such as `FOR UPDATE` may lock, by scan id. `Ok(None)` allows all rows, `Ok(Some(_))`
+    /// holds a row policy condition, and `Err` forbids locking.
     pub lockable: HashMap<u32, Result<Option<Expr>>>,
-    /// For each scan id under a locking clause: the name by which an `OF` list refers to the scan. `None` inside a `WITH`
-    /// query, which is not locked.
+    /// Maps each scan id to the name that selects it in `FOR UPDATE OF name`. `None` for a scan in a `WITH` query,
+    /// which is not locked.
     pub lock_names: HashMap<u32, Option<String>>,
     /// Whether the statement calls `pg_notify`.
     pub notifies: bool,
     pub parts: Vec<Part>,
-    /// The indexes without which the definition being resolved would not bind. An index id of `None` stands for the table's
-    /// primary key.
+    /// The indexes that the definition being bound depends on, such as a full-text index that a view searches. An index
+    /// id of `None` stands for the table's primary key.
     pub needed_indexes:
         std::cell::RefCell<Vec<(nodedb_types::CollectionId, Option<nodedb_types::IndexId>)>>,
-    /// The number of enclosing views that read with the privileges of another role.
+    /// Counts the views that the binder is currently expanding and that lend their owner's privileges to the querying role.
+    /// A view does so if another role owns it and it is not `security_invoker`.
     pub lending_views: usize,
-    /// The `FOR SYSTEM_TIME` clause of a graph, while the graph's element tables are being bound.
+    /// The `FOR SYSTEM_TIME` clause of the graph query being bound. The graph's vertex and edge tables inherit it.
     pub system_time: Option<super::history::Inherited>,
 }
 
@@ -68,7 +71,8 @@ pub(super) struct Part {
 }
 
 impl Part {
-    /// Wraps the rows that this part returned as a virtual table, which later parts of the statement read.
+    /// Wraps `rows`, the result of this substatement (such as a write in `WITH`), in a virtual table. The rest of the
+    /// statement reads the result from that table.
     pub fn with_rows(&self, rows: Vec<RecordBatch>) -> Arc<dyn VirtualTable> {
         Arc::new(PartRows {
             position: OnceLock::new(),

@@ -43,8 +43,8 @@ pub(super) struct Computed {
 }
 
 impl Computed {
-    /// Returns the cache entry for the snapshot's role and search path. If the catalog has no cache, returns a new, empty
-    /// entry.
+    /// Returns the cache of `pg_catalog` rows and lookup maps that were computed from this catalog snapshot. Each pair of
+    /// role and search path has its own. If the snapshot does not support caching, returns a new, empty one.
     pub fn of(snapshot: &Snapshot) -> Arc<Computed> {
         let Some(cache) = snapshot
             .catalog

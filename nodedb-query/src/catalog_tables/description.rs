@@ -14,9 +14,9 @@ use super::{Row, Snapshot, Table, named};
 /// A `COMMENT ON` text, with its object identified as in `pg_description`.
 pub(crate) struct Description {
     pub object: i64,
-    /// The name of the catalog table that lists the object.
+    /// The `pg_catalog` table that lists the object of this `COMMENT`, such as `pg_class` for a table.
     pub class: &'static str,
-    /// The number of the column that the comment describes, or 0 if it describes the whole object.
+    /// For a `COMMENT ON COLUMN`, the column's one-based number in its table. 0 for a comment on any other object.
     pub column: i32,
     pub text: String,
 }

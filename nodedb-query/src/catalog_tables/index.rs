@@ -103,7 +103,8 @@ impl Listed {
             .copied()
     }
 
-    /// Returns a column's entry in `pg_index.indkey`: its one-based number, or 0 for an expression.
+    /// Converts the position of an indexed column in its table to the one-based number in `pg_index.indkey`. Returns 0 for
+    /// a hidden column, which stands for an index expression.
     pub fn number(&self, column: usize) -> i16 {
         if self.table.columns[column].is_hidden {
             0

@@ -21,7 +21,7 @@ use super::{Lookup, Snapshot, find_relation};
 /// How the names of the object identifier types begin.
 const TYPE_NAMES: [&str; 5] = ["regclass", "regtype", "regproc", "regnamespace", "regrole"];
 
-/// A string literal that is cast to an object identifier type.
+/// A string literal that names a database object through a cast, such as `'t'::regclass`.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ObjectLiteral {
     pub registry: Registry,
@@ -63,7 +63,8 @@ impl ObjectLiteral {
         Some((value.span.start, ObjectLiteral { registry, text }))
     }
 
-    /// Casts a string literal to an object identifier type, so that [`ObjectLiteral::all_in`] finds it in a stored text.
+    /// Builds the syntax tree of a cast such as `'t'::regclass`. `string` is the literal, and `registry` selects the type.
+    /// The literal gets no parentheses, because [`ObjectLiteral::all_in`] would then not recognize it.
     pub fn cast(string: &Expr, registry: Registry) -> Result<Expr> {
         // A template would put the string in parentheses, where it is no longer found.
         let to = Sql::catalog_type(CatalogType::Registered(registry));

@@ -35,7 +35,7 @@ pub(super) struct Type {
     collation: i64,
     element: i64,
     array: i64,
-    /// The name prefix of the type's input and output functions.
+    /// The prefix of the names of the type's I/O functions in `pg_type`. For example, `int4` gives `int4in` and `int4out`.
     pub functions: String,
 }
 

@@ -57,7 +57,7 @@ pub(crate) fn routine_oid(routine: &Routine) -> i64 {
 /// The name of a routine, as the types `regproc` and `regprocedure` show it.
 pub(crate) struct RoutineName {
     pub routine: Arc<Routine>,
-    /// Whether an unqualified call finds the routine.
+    /// Whether the function or procedure is found through the search path, so that its name needs no schema prefix.
     pub is_visible: bool,
     /// Whether its schema has no other of that name.
     is_unique: bool,

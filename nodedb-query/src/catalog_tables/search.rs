@@ -21,7 +21,8 @@ const PROVIDED: [&str; 6] = [
     "pg_stat_ssl",
 ];
 
-/// Whether a system schema has a relation with this name. Relations that exist only in PostgreSQL also count.
+/// Whether `schema.name` is a table or view of `pg_catalog` or `information_schema`. Also true for PostgreSQL's system
+/// relations that NodeDB does not implement.
 pub fn is_system_relation(schema: &str, name: &str) -> bool {
     let has_layout = || !matches!(Layout::find(schema, name), Ok(None));
     match schema {
@@ -36,8 +37,8 @@ pub fn is_system_relation(schema: &str, name: &str) -> bool {
     }
 }
 
-/// Resolves a relation name along a search path. If nothing matches, the returned name refers to no existing relation. The
-/// callback `exists` checks whether a user relation exists.
+/// Resolves the name of a table or view to a schema-qualified name, searching `path` if `schema` is `None`. `exists`
+/// tells whether a user relation exists. A name is returned even if nothing matches, so the caller must look it up.
 pub fn find_relation(
     path: &SearchPath,
     schema: Option<&str>,

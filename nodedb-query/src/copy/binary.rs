@@ -55,7 +55,7 @@ impl Tuples {
         self.buffer.len() - self.start
     }
 
-    /// The 1-based number of the row that was returned last.
+    /// Returns the position of the most recently returned row in the binary `COPY` data. The first row is 1.
     pub fn line(&self) -> u64 {
         self.rows
     }
@@ -65,8 +65,8 @@ impl Tuples {
         bytes.try_into().ok()
     }
 
-    /// Returns the bytes of the next row, starting with its field count. `None` at the end of the data, or if more data is
-    /// needed.
+    /// Returns the next row of binary `COPY` data, starting with its field count. Returns `None` if the data has ended or
+    /// the row is still incomplete. `is_last` says that no more data will arrive.
     pub fn next(&mut self, is_last: bool) -> Result<Option<&[u8]>> {
         if !self.has_begun {
             self.begin()?;

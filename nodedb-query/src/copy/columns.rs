@@ -33,7 +33,7 @@ impl Input {
         }
     }
 
-    /// The number of buffered bytes of the row that is still incomplete.
+    /// Returns the number of bytes of `COPY` input that are buffered because they do not form a complete row yet.
     pub fn pending_bytes(&self) -> usize {
         match self {
             Input::Text(rows) => rows.pending_bytes(),
@@ -41,7 +41,8 @@ impl Input {
         }
     }
 
-    /// The line number of the row that was returned last.
+    /// Returns the line number, within the `COPY` input, of the row that `next` returned last. In the binary format it is
+    /// the row number.
     pub fn line(&self) -> u64 {
         match self {
             Input::Text(rows) => rows.line(),
@@ -49,7 +50,8 @@ impl Input {
         }
     }
 
-    /// Returns the bytes of the next row, for [`Columns::read`]. `is_last` says that no more data will arrive.
+    /// Returns the next row of `COPY` input as raw bytes, which [`Columns::read`] decodes. Returns `None` if no complete
+    /// row is buffered. `is_last` says that no more data will arrive.
     pub fn next(&mut self, is_last: bool) -> Result<Option<&[u8]>> {
         match self {
             Input::Text(rows) => match is_last {
@@ -61,8 +63,8 @@ impl Input {
     }
 }
 
-/// Returns the column's catalog type if it is one like `regclass`, whose input values are object names. `COPY` leaves it to
-/// its internal `INSERT` to resolve those names.
+/// Returns the column's type if it accepts object names as input, as `regclass` does. `COPY` passes such names on
+/// unresolved, and its internal `INSERT` looks them up.
 pub fn named_type(column: &Column) -> Option<CatalogType> {
     column.shown_as.filter(|of| {
         matches!(
@@ -72,11 +74,11 @@ pub fn named_type(column: &Column) -> Option<CatalogType> {
     })
 }
 
-/// The columns of a COPY.
+/// Decodes the input rows of a `COPY FROM` into values. It holds the target table, the copied columns and the options.
 #[derive(Clone)]
 pub struct Columns {
     pub collection: Arc<Collection>,
-    /// The position in the collection of each column of the `COPY`.
+    /// For each column that the `COPY` transfers, its position among the table's columns.
     pub positions: Vec<usize>,
     pub options: Options,
     pub style: Style,

@@ -44,8 +44,8 @@ const OF_CSV: [&str; 5] = [
 const NO_DELIMITERS: &str = "\\.abcdefghijklmnopqrstuvwxyz0123456789";
 
 impl Options {
-    /// Parses and checks the options of a `COPY FROM`. `positions` has the position in the collection of each column of the
-    /// statement.
+    /// Parses and checks `given`, the options of a `COPY FROM`. `positions` says where each copied column is in the table.
+    /// `client` is the session's client encoding.
     pub fn new(
         given: &[(String, CopyValue)],
         collection: &Collection,
@@ -333,7 +333,7 @@ fn marked(
     Ok(marks)
 }
 
-/// The position of a column that a statement names. Fails with 42703 if there is none.
+/// Returns the position of the column `name` among the table's columns. Fails with 42703 if there is no such column.
 pub fn position(collection: &Collection, name: &str) -> Result<usize> {
     collection.target_column(name).ok_or_else(|| {
         Failure::new(

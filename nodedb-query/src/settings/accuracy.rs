@@ -3,14 +3,15 @@
 /// The accuracy that a session requests for its nearest-neighbour searches.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub enum Accuracy {
-    /// The target recall, from the setting `vector_recall`.
+    /// The fraction of the true nearest neighbours that a vector search aims to find, from the setting `vector_recall`.
     Recall(f32),
-    /// A fixed search effort, from the setting `hnsw.ef_search`.
+    /// A fixed size for the candidate list of an HNSW vector search, from the setting `hnsw.ef_search`.
     Ef(u32),
 }
 
 impl Accuracy {
-    /// Creates an accuracy from a target recall. `None` unless the recall is above 0 and at most 1.
+    /// Creates the accuracy of a vector search from `recall`, the fraction of the true nearest neighbours to find. Returns
+    /// `None` unless `recall` is above 0 and at most 1.
     pub fn of_recall(recall: f32) -> Option<Accuracy> {
         (recall > 0.0 && recall <= 1.0).then_some(Accuracy::Recall(recall))
     }

@@ -18,13 +18,15 @@ pub(super) fn role_names(value: &str) -> Checked {
 }
 
 impl Settings {
-    /// Whether the setting `restrict_nonsystem_relation_kind` includes `view`.
+    /// Whether statements are forbidden to use user-defined views, because `restrict_nonsystem_relation_kind` includes
+    /// `view`. Imports and dumps use this setting.
     pub fn restricts_views(&self) -> bool {
         let kinds = self.values.get(RESTRICTED_KINDS);
         kinds.is_some_and(|kinds| kinds.contains("view"))
     }
 
-    /// The roles that `trusted_owners` lists. `None` if all roles are trusted.
+    /// Returns the roles in the setting `trusted_owners`, or `None` if it is `*` (no restriction). A statement may use a
+    /// table, view or routine only if the owner is one of these roles, a superuser, or the statement's own role.
     pub fn trusted_owners(&self) -> Option<Vec<String>> {
         let list = self
             .values

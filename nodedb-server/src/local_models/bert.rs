@@ -141,8 +141,9 @@ impl Bert {
         self.config.hidden_size
     }
 
-    /// Encodes tokenized texts, and returns one row of [`Bert::width`] elements per token. There must be at least one text.
-    /// Each must have 1 to `max_position_embeddings` token ids, all below `vocab_size`.
+    /// Runs the BERT model on tokenized texts. Returns one vector of [`Bert::width`] floats per token, all concatenated.
+    ///
+    /// There must be at least one text. Each must have 1 to `max_position_embeddings` token ids, all below `vocab_size`.
     pub fn encode(&self, texts: &[Vec<usize>]) -> Vec<f32> {
         let (width, epsilon) = (self.width(), self.config.layer_norm_eps);
         let (mut states, mut positions) = (Vec::new(), Vec::new());

@@ -24,7 +24,8 @@ const REDIRECTS_MAX: usize = 5;
 /// Two spellings of a name have the same folder.
 static DOWNLOADING: Mutex<()> = Mutex::const_new(());
 
-/// Returns the folder of a model under `root`, downloading the model first if it is missing.
+/// Returns the folder under `root` that holds the embedding model `model`. Downloads the model from Hugging Face first
+/// if the folder is missing.
 pub async fn fetch(http: &Http, model: &str, root: &Path) -> Result<PathBuf> {
     let (publisher, name) = model.split_once('/').unwrap_or((PUBLISHER, model));
     let is_name = |part: &str| {

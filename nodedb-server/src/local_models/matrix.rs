@@ -1,6 +1,7 @@
 //! The product of matrices, by the SIMD kernels of `matrixmultiply`.
 
-/// A strided view of a matrix: its elements, its row stride and its column stride.
+/// A borrowed matrix, as `(elements, row_stride, column_stride)`. The element in row `i` and column `j` is at
+/// `i * row_stride + j * column_stride`.
 pub type Matrix<'a> = (&'a [f32], usize, usize);
 
 /// Adds the product of `a` (m × k) and `b` (k × n) to `c` (m × n). `stride` is the row stride of `c`. Panics if any slice

@@ -44,7 +44,7 @@ pub struct SentenceModel {
 /// Attention takes memory in the square of the tokens.
 const TOKENS_MAX: usize = 4096;
 
-/// Returns the maximum allowed size of the given model file, in bytes.
+/// Returns the size limit in bytes for one file of an embedding model: 2 GiB for the weights, 64 MiB for any other.
 pub fn file_bytes_max(file: &str) -> usize {
     if file == WEIGHTS { 2 << 30 } else { 64 << 20 }
 }

@@ -46,9 +46,9 @@ pub(crate) trait Source {
 
 pub(crate) struct Batch<E> {
     pub events: Vec<E>,
-    /// For each event, the position from which reading continues after that event.
+    /// For each event in the batch, the stream position from which the consumer resumes after processing that event.
     pub positions: Vec<Position>,
-    /// Where the next batch begins.
+    /// The position in the event stream from which the consumer reads its next batch.
     pub end: Position,
 }
 
@@ -64,12 +64,12 @@ impl<E> Default for Batch<E> {
 
 pub(crate) type Event<H> = <<H as Handler>::Source as Source>::Event;
 
-/// The progress that a consumer's handler has made on a batch of events.
+/// How far a consumer, such as a webhook or an async trigger, got in processing a batch of events.
 pub enum Applied {
-    /// The handler applied this many events from the start of the batch, and at least one.
+    /// The handler applied the first `n` events of the batch, where `n` is at least 1.
     Events(usize),
-    /// The handler applied all events up to `position`, including events that were not in the batch. `events` is the number
-    /// applied.
+    /// The consumer has processed all events up to the stream position `position`, which may lie beyond the batch that it
+    /// was given. `events` is how many it processed.
     Until { position: Position, events: usize },
 }
 

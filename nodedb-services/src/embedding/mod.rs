@@ -44,7 +44,7 @@ const FURTHER_LOCK_WAIT: &str = "10ms";
 /// Failures because of its own values after which a row becomes a dead letter.
 const ATTEMPTS: u32 = 2;
 
-/// Identifies a row that had a text but no embedding vector when it was found.
+/// Identifies a row whose text is waiting for an embedding vector.
 pub struct Pending {
     commit_ts: CommitTs,
     /// The definition that `key` belongs to.

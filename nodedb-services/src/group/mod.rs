@@ -63,8 +63,8 @@ enum Reading {
 }
 
 impl<'a> Member<'a> {
-    /// Prepares a read from the consumer group `group`. `reading` identifies the calling statement within its transaction,
-    /// and supplies that statement's snapshot.
+    /// Prepares to read up to `limit` events from the consumer group `group`. `reading` is the calling statement, if any.
+    /// The read uses that statement's snapshot if the transaction cannot take a newer one, as in `REPEATABLE READ`.
     pub fn new(
         session: &'a Session,
         deadline: &'a Deadline,

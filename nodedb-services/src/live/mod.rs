@@ -78,8 +78,8 @@ impl<'a> LiveQueries<'a> {
         self.session
     }
 
-    /// Starts a live query from a `LIVE SELECT` or a plain query. Returns its id and its first update, which has an `enter`
-    /// event for each row, in result order.
+    /// Starts a live query from a `LIVE SELECT` or a plain query. Returns the query's id and its initial result. That
+    /// result is an update with one `enter` (row added) event per row, in result order.
     pub async fn add(
         &mut self,
         prepared: Rc<Prepared>,
@@ -139,11 +139,11 @@ impl<'a> LiveQueries<'a> {
         Some(query)
     }
 
-    /// Waits until a live query may have an update, and then begins a round of updates for [`LiveQueries::next`] to return.
-    /// It is safe to drop the future.
+    /// Waits until a live query may have changed. Then call [`LiveQueries::next`] to fetch the updates. It is safe to
+    /// drop the future.
     ///
-    /// An error ends all live queries. It means that the session was cancelled or terminated, or that its role may no
-    /// longer connect.
+    /// Fails if the session was cancelled or terminated, or if its role may no longer connect. This ends all live
+    /// queries.
     pub async fn wait(&mut self) -> Result<()> {
         let worker = self.session.worker().clone();
         let (node, runtime) = (&worker.node, &worker.runtime);
@@ -197,8 +197,8 @@ impl<'a> LiveQueries<'a> {
         Ok(())
     }
 
-    /// Returns the next live query update of the round that [`LiveQueries::wait`] began, or `None` when there are no more.
-    /// An error ends only the query whose id comes with it.
+    /// Returns the next pending update, with the id of its live query. After `None`, call [`LiveQueries::wait`] again.
+    /// An error ends only that one query.
     pub async fn next(&mut self) -> Option<(QueryId, Result<Update>)> {
         // The next step would clear a cancel request, so the round ends here and `wait` reports it.
         while !self.session.cancel().is_raised() {

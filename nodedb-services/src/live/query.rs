@@ -41,7 +41,8 @@ const TERM_BYTES: usize = 2 * size_of::<Term>();
 /// One update of a live query: the events that bring the client's copy of the result from one point in time to the next.
 pub struct Update {
     pub columns: Arc<[ResultColumn]>,
-    /// The batches with the row values that the events refer to. They may have more columns than the result.
+    /// The column values of the rows in this live query update. The entries of `events` point into these batches. A batch
+    /// may have extra columns that are not part of the query's result.
     pub batches: Vec<RecordBatch>,
     pub events: Vec<Event>,
     _memory: Charge,
@@ -70,7 +71,8 @@ pub(super) struct LiveQuery {
     memory: Option<Charge>,
     /// Of the last run.
     snapshot: CommitTs,
-    /// The earliest time at which the query may run again, in nanoseconds of the monotonic clock.
+    /// The earliest time at which the live query may run again, in nanoseconds of the monotonic clock. To limit its load,
+    /// the query pauses for at least as long as its last run took.
     pub pause_until_ns: u64,
     /// Whether the client's copy of the result is out of date, so that the query must run again.
     pub is_stale: bool,

@@ -18,7 +18,7 @@ pub(super) const ROW_BYTES: usize = 2 * size_of::<(u128, Held)>();
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum EventKind {
     Enter,
-    /// The row's values or its position in the sort order have changed.
+    /// The row stays in the live query's result, but its values or its place in the sort order have changed.
     Change,
     Leave,
 }
@@ -36,12 +36,13 @@ impl EventKind {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Event {
     pub kind: EventKind,
-    /// The id that identifies the row while it is in the result. Ids begin at 1 and are not reused.
+    /// Identifies the row for as long as it stays in the live query's result. Ids begin at 1 and are not reused.
     pub id: u64,
-    /// For a query with `ORDER BY`: the id of the row before this one, or 0 if it is the first.
+    /// Where the client places this row in the result of a live query with `ORDER BY`: after the row with this id, or first
+    /// if it is 0.
     pub after: Option<u64>,
-    /// The location of the row's values: the index of the batch and of the row in it. `None` for a row that leaves the
-    /// result.
+    /// Where the row's values are in `Update::batches`, as `(batch index, row index)`. `None` if the event removes the row
+    /// from the live query's result.
     pub values: Option<(usize, usize)>,
 }
 
@@ -67,7 +68,8 @@ pub(super) enum Identity {
 #[derive(Clone)]
 pub(super) struct Hasher {
     pub columns: Arc<[ResultColumn]>,
-    /// The hash seed. Clients do not know it, so they cannot write rows whose hashes collide.
+    /// The seed for hashing the rows of a live query's result. It is secret, so that clients cannot craft rows whose hashes
+    /// collide.
     pub seed: u64,
 }
 

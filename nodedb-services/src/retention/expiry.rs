@@ -76,17 +76,17 @@ impl KeyOperation for Collect {
     }
 }
 
-/// Lets the expiry job delete the keys of a protocol such as RESP. Such a protocol has one row for each key, and stores the
-/// key's items in other tables.
+/// Lets the expiry job delete keys whose data spans several tables, such as Redis keys. One table has a row per
+/// key, and the others hold its items, such as hash fields.
 pub trait KeyTables: Sync {
-    /// Returns all tables that store data for the keys in `collection`. `None` if `collection` is not a key table of this
-    /// protocol.
+    /// If `collection` is a table of keys, such as Redis keys, returns all tables that store the data of those keys.
+    /// Returns `None` for any other table.
     fn tables(&self, catalog: &Snapshot, collection: &Collection) -> Option<Arc<[CollectionId]>>;
 
     /// Builds the operation that deletes an expired key. `key` is the encoded primary key of its row.
     fn deletion(&self, key: &[u8]) -> Result<Arc<dyn KeyOperation>>;
 
-    /// Deletes the leftover items that belonged to keys that no longer exist.
+    /// Deletes the items, such as Redis hash fields, whose key no longer exists.
     fn delete_items<'a>(
         &self,
         context: &'a JobContext,

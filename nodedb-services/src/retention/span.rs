@@ -17,14 +17,16 @@ enum Side {
     Above,
 }
 
-/// A subset of a table's expired rows, defined by bounds on column values.
+/// A range of expired rows that the retention job tries to remove with one `DELETE`. The range is defined by bounds on
+/// the time column, and possibly on other columns.
 #[derive(Clone)]
 pub struct Span {
     table: Arc<Collection>,
     /// The position of the time column.
     time: usize,
     bounds: Vec<(usize, Side, Value)>,
-    /// Whether the `DELETE` for this span skips rows that are referenced by other rows of the same table.
+    /// Whether the `DELETE` skips expired rows that a foreign key of the same table still references. It is false at first,
+    /// so that rows that reference each other can be deleted together. It is set after a foreign key violation.
     pub heeds_own_references: bool,
 }
 
@@ -53,13 +55,14 @@ impl Span {
         self.halves(self.time, pivot)
     }
 
-    /// Returns the bounds of the span, which are the parameters of its statements.
+    /// Returns the values that bound this range of expired rows. Pass them as `$1`, `$2` and so on to the statements that
+    /// `summary`, `distinct` and `deletion` build.
     pub fn values(&self) -> Vec<Value> {
         let bounds = self.bounds.iter();
         bounds.map(|(_, _, value)| value.clone()).collect()
     }
 
-    /// Builds the query for the number of rows in the span and for their earliest and latest time.
+    /// Builds the query that counts the expired rows in this range, and finds the minimum and maximum of their time column.
     pub fn summary(&self) -> Sql {
         let time = self.column(self.time);
         sql!(
@@ -71,7 +74,7 @@ impl Span {
         )
     }
 
-    /// Builds the query for the distinct values of a column within the span, in ascending order.
+    /// Builds the query for the distinct values of `column` in this range of expired rows, in ascending order.
     pub fn distinct(&self, column: usize) -> Sql {
         sql!(
             "SELECT DISTINCT {} {} ORDER BY 1",
@@ -80,8 +83,8 @@ impl Span {
         )
     }
 
-    /// Builds the `DELETE` for the rows of the span. It skips rows that are referenced through one of the foreign keys in
-    /// `guards`.
+    /// Builds the `DELETE` for this range of expired rows. It skips rows that a foreign key in `guards` still references.
+    /// Each guard is a referencing table and its foreign key.
     pub fn deletion(&self, guards: &[(&Arc<Collection>, &Reference)]) -> Sql {
         let mut deletion = sql!("DELETE {}", self.rows());
         for (of, reference) in guards {

@@ -28,7 +28,8 @@ use nodedb_types::{CommitTs, Failure, Result, RoleId, SqlState, Value};
 pub struct ScheduleJob(Schedules);
 
 impl ScheduleJob {
-    /// Returns a factory for the jobs of all databases. The jobs share the node's limit on schedule runs.
+    /// Returns a function that creates the `ScheduleJob` of each database. All jobs that it creates share one limit on
+    /// running schedules.
     pub fn factory() -> impl Fn() -> ScheduleJob + Send {
         let all_runs = Shares::default();
         move || ScheduleJob(Schedules::new(all_runs.clone()))

@@ -18,7 +18,7 @@ use nodedb_types::{ActorId, CommitTs, Failure, RelationName, Result, SqlState, V
 use super::reader::Found;
 use super::snapshot::{self, TableScan};
 
-/// A change stream event, with the current names of its table and of the role that wrote it.
+/// A change stream event, together with the current names of the changed table and the writing role.
 pub struct Change {
     event: StreamEvent,
     database: Arc<str>,
@@ -80,7 +80,8 @@ impl Change {
         u64::from(self.table_rank) << 32 | u64::from(self.ordinal)
     }
 
-    /// Whether the event is a row of the stream's initial snapshot. A read cannot be resumed in the middle of the snapshot.
+    /// Whether the event is one of the existing table rows that a stream with the `snapshot` option sends before any
+    /// changes. A client cannot resume its read from such an event.
     pub fn is_of_snapshot(&self) -> bool {
         self.op == snapshot::OP
     }
@@ -91,7 +92,7 @@ impl Change {
         size_of::<[Value; STREAM_COLUMNS.len()]>() + texts.map(String::len).sum::<usize>()
     }
 
-    /// Converts the event to a row with the columns of [`STREAM_COLUMNS`].
+    /// Converts the change event to a result row of `SELECT … FROM STREAM`. [`STREAM_COLUMNS`] lists the columns.
     pub fn into_row(self) -> [Value; STREAM_COLUMNS.len()] {
         let json = |text: Option<String>| text.map_or(Value::Null, Value::Jsonb);
         [
@@ -152,7 +153,8 @@ struct Input {
     ready: VecDeque<Change>,
 }
 
-/// A finite read of a change stream: the events of all its tables in commit order, up to one snapshot.
+/// A read of a change stream that stops at a fixed commit instead of waiting for new ones. It returns the events of all
+/// the stream's tables in commit order.
 pub struct Changes {
     catalog: Arc<Published>,
     pub(super) tables: Vec<Found>,
@@ -164,10 +166,9 @@ pub struct Changes {
 }
 
 impl Changes {
-    /// Opens a read of a change stream. The read ends at the snapshot `until`, which defaults to the present.
-    ///
-    /// If the stream has the option `snapshot` and `since` is `None`, the read returns the tables' rows as of `until`
-    /// instead of their changes.
+    /// Starts reading the change stream `name`, from the commit timestamp `since` up to `until` (by default, now). If
+    /// `since` is `None` and the stream was created with the `snapshot` option, reads the rows of its tables instead of
+    /// changes.
     pub async fn open(
         session: &Session,
         name: &str,

@@ -79,7 +79,9 @@ impl Found {
         Ok(now)
     }
 
-    /// Returns the schema versions of the table from `since` on, as the session's role may see them.
+    /// Returns the table's schema versions, for decoding its change events from `since` on. Each version exposes only the
+    /// columns and rows that the session's role may see. Set `follow` if the read outlives the statement, so that `now()`
+    /// in row policies keeps advancing.
     pub fn versions(
         &self,
         session: &Session,
@@ -123,8 +125,8 @@ impl Found {
         }
     }
 
-    /// Opens a read of the table's events from the event plane. Fails with 55000 if `since` is beyond the newest commit, as
-    /// can happen after an older copy of the data was restored.
+    /// Starts reading this table's change events from the commit timestamp `since`. With `follow`, the read continues with
+    /// future commits. Fails with 55000 if `since` is beyond the newest commit, as can happen after a backup was restored.
     pub fn open(
         &self,
         session: &Session,

@@ -88,7 +88,8 @@ impl TableScan {
         Ok(None)
     }
 
-    /// Returns the next rows of the table as events, possibly an empty list, or `None` at the end.
+    /// Returns the next table rows of a change stream's initial snapshot, as events. The list may be empty even if more
+    /// rows follow. Returns `None` at the end of the table.
     pub async fn next(&mut self) -> Result<Option<Vec<StreamEvent>>> {
         if self.rendering.is_none() {
             self.rendering = self.begin_rendering().await?;

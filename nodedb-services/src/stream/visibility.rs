@@ -18,9 +18,9 @@ use nodedb_types::access::{Authority, Part};
 use nodedb_types::schema::Stream;
 use nodedb_types::{Collection, CommitTs, Failure, Result, SqlState};
 
-/// Returns the schema versions of a table that a change stream needs for events at or after `since`, oldest first. `seen`
-/// tests rows against the row policies, and `filter` against the stream's filter. Both are bound to the table's current
-/// definition.
+/// Returns the table's schema versions for decoding change events from `since` on, oldest first. `seen` tests whether
+/// row policies let `who` see a row, and `filter` tests the stream's `WHERE` condition. Both tests must be compiled for
+/// the table's current definition.
 pub fn versions(
     who: &Authority,
     stream: &Stream,

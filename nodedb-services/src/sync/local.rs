@@ -98,7 +98,7 @@ pub(super) struct Local {
     pub replica: Replica,
     /// The rows that a local constraint refuses, by table and key. They are absent here, and are tried again with each change.
     blocked: Vec<(String, Object)>,
-    /// The most recent error from a local constraint that refused a synced row.
+    /// The most recent error from storing a row pulled from the sync server that violates a local constraint.
     pub problem: Option<Failure>,
     /// Whether local columns were added, dropped or renamed since all rows were last written.
     has_new_layout: bool,
@@ -212,13 +212,14 @@ impl Local {
             .cloned()
     }
 
-    /// Whether the replica has no pending changes and no rows that a local constraint has refused. If so, an empty pull has
-    /// nothing to write.
+    /// Whether the sync replica is idle: no local change awaits the server, and no pulled row awaits a retry after
+    /// violating a local constraint. A pull reply without changes then needs no local write.
     pub fn is_settled(&self) -> bool {
         self.replica.pending() == 0 && self.blocked.is_empty()
     }
 
-    /// Adopts the server's table definitions. Fails with 42804 unless their keys and column types match the local tables.
+    /// Gives the sync replica the table definitions that the server sent in `tables`. Fails with 42804 if a local column
+    /// has a different type than on the server, or is in the primary key on only one side.
     pub async fn set_schemas(&mut self, tables: Vec<Difference>) -> Result<()> {
         for Difference {
             table: remote,
@@ -248,7 +249,7 @@ impl Local {
         Ok(())
     }
 
-    /// Whether the subscription's tables are unchanged in the catalog since the replica was loaded.
+    /// Whether the definitions of the synced tables that were loaded with this replica still match the catalog.
     pub fn is_current(&self) -> bool {
         tables_of(self.session.worker(), self.id) == self.tables
     }
@@ -279,8 +280,8 @@ impl Local {
         Ok(())
     }
 
-    /// Runs `call` on the sync replica, and stores the resulting changes to the replica's own state. `call` must not change
-    /// table rows.
+    /// Runs `call` on the sync replica, and then saves the replica's bookkeeping in one transaction. Use `change_rows`
+    /// instead if `call` can change table rows.
     pub async fn change<T>(&mut self, call: impl FnOnce(&mut Replica) -> T) -> Result<T> {
         let done = call(&mut self.replica);
         let records = self.replica.take_effects().records;
@@ -321,8 +322,8 @@ impl Local {
         }
     }
 
-    /// Hands the queued local writes (the outbox) to the sync replica, and then runs `call` on the replica. Writes the rows
-    /// that changed to the local tables.
+    /// Runs `call` on the sync replica, and writes the rows that it changed to the local tables. Before `call` runs, the
+    /// replica is given the local writes that are queued for the server.
     pub async fn change_rows<T>(&mut self, call: impl FnOnce(&mut Replica) -> T) -> Result<T> {
         self.lock().await?;
         let mut changed = self.take_outbox().await?;

@@ -50,7 +50,8 @@ struct Round<'a> {
     memory: &'a mut Charge,
 }
 
-/// Serves a replica's pull request and returns the reply as JSON. The session is read-only from then on.
+/// Answers a sync replica's request for changed rows (a pull), and returns the reply as JSON. Makes `session`
+/// permanently read-only.
 pub async fn pull(session: &mut Session, request: &PullRequest) -> Result<String> {
     request.check().map_err(failure_of)?;
     session.confine();

@@ -69,10 +69,8 @@ pub(super) fn wakeup_of(replica: &str) -> CollectionId {
     CollectionId(xxhash_rust::xxh3::xxh3_64(replica.as_bytes()) as u32)
 }
 
-/// Merges the new changes that a replica has pushed. Fails with 42501 if the replica belongs to another role.
-///
-/// If the call fails, nothing has changed. A replica's transaction that cannot succeed does not fail the call, but is
-/// listed in the reply.
+/// Merges the changes that a sync replica has pushed. Rejected transactions are listed in the reply, and do not
+/// fail the call. Fails with 42501 if the replica belongs to another role. A failed call changes nothing.
 pub async fn push(session: &mut Session, request: &PushRequest) -> Result<PushReply> {
     request.check().map_err(failure_of)?;
     let mut tries = 1;

@@ -39,8 +39,8 @@ pub(super) struct Source {
 }
 
 impl Source {
-    /// Prepares the query for one table of a pull. Fails if that `SELECT` would fail, and with 55000 if the table is not
-    /// synced.
+    /// Prepares the `SELECT` that reads one table for a replica's pull request. Fails if the query is invalid or not
+    /// permitted, and with 55000 if the table is not synced.
     pub async fn new(session: &Session, wanted: &PullTable, format: Format) -> Result<Source> {
         let (table, who) = (synced_table(session, &wanted.table)?, session.who());
         let others: Vec<usize> = match &wanted.columns {
@@ -128,7 +128,8 @@ impl Source {
         self.format.object(&self.table, &self.table.key, key)
     }
 
-    /// Whether the query must be polled, because its condition or a row policy depends on other rows or on the clock.
+    /// Whether the rows that a sync replica subscribes to must be reread periodically, because watching for writes to them
+    /// is not enough. That is so if the subscription's condition or a row policy depends on other rows or on the clock.
     pub async fn is_polled(&self, session: &Session) -> bool {
         let Kind::Bound(bound) = &self.prepared.kind else {
             return true;
@@ -151,7 +152,8 @@ impl Source {
             .await
     }
 
-    /// Returns the rows of the query that have one of the primary keys in `keys`.
+    /// Reads the rows with the primary keys `keys` for a sync replica. Rows outside the replica's subscription are left
+    /// out.
     pub async fn rows_of(
         &self,
         session: &mut Session,

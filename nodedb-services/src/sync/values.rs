@@ -48,7 +48,8 @@ impl Format {
         })
     }
 
-    /// Builds a JSON object that maps the names of `columns` to `values`.
+    /// Encodes a row for a sync message, as a JSON object keyed by column name. `columns` gives the position in `table` of
+    /// each of the `values`.
     pub fn object<'a>(
         self,
         table: &Collection,

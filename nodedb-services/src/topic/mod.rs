@@ -32,7 +32,8 @@ pub(crate) struct Publisher {
 }
 
 impl Publisher {
-    /// Queues a message for the commit. `value` is NULL, JSON, or JSON text. Fails with 54000 if the message is too large.
+    /// Queues a message, to be published to the topic when the transaction commits. `key` selects the partition and may be
+    /// NULL. `value` is NULL, a JSON value, or text that parses as JSON. Fails with 54000 if the message is too large.
     pub fn publish(&self, key: Value, value: Value) -> Result<()> {
         let key = (!key.is_null()).then(|| {
             let mut shown = String::new();

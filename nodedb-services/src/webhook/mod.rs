@@ -19,7 +19,7 @@ use nodedb_types::{CollectionId, Failure, Result};
 use self::outgoing::{Outgoing, Reader};
 use crate::consumer::{Applied, DeadLetter, Handler, dropped};
 
-/// The consumer handler that passes the events of one webhook to the event plane's [`Sender`].
+/// The consumer that delivers one webhook's events. It hands them to a [`Sender`], which makes the HTTP requests.
 pub struct Forwarder {
     id: CollectionId,
     sender: Sender,

@@ -78,7 +78,8 @@ fn column(item: SelectItem) -> Expr {
     }
 }
 
-/// Decodes the `GraphTable` from the argument of a `GRAPH_TABLE` call. Returns `None` for any other expression.
+/// Decodes the clauses of a `GRAPH_TABLE (…)` query, which the parser packs into one function argument to fit
+/// sqlparser's tree. Returns `None` for any other expression.
 pub fn graph_table(argument: &Expr) -> Option<GraphTable> {
     let [tag, graph, system_time, paths, condition, columns] = items(argument)? else {
         return None;

@@ -20,19 +20,21 @@ pub enum Temporal {
     /// The row versions that are valid at the first point in time but not at the second. Only the SQL function `diff`
     /// produces this variant.
     AsOfExcept(Expr, Expr),
-    /// `FOR SYSTEM_TIME BETWEEN a AND b`. The range includes its end.
+    /// `FOR SYSTEM_TIME BETWEEN a AND b`: the row versions that were current at any time from `a` up to and including `b`.
     Between(Expr, Expr),
-    /// `FOR SYSTEM_TIME FROM a TO b`. The range excludes its end.
+    /// `FOR SYSTEM_TIME FROM a TO b`: the row versions that were current at any time from `a` up to but excluding `b`.
     FromTo(Expr, Expr),
     All,
-    /// `DELETE HISTORY`, with the point in time from its optional `BEFORE SYSTEM_TIME` clause.
+    /// `DELETE HISTORY`: deletes past row versions of a system-versioned table. Holds the cutoff time in
+    /// `BEFORE SYSTEM_TIME`, if one is given.
     History(Option<Expr>),
-    /// `FOR PORTION OF period FROM start TO end`. The period's name is case-folded.
+    /// `FOR PORTION OF period FROM start TO end`: limits an `UPDATE` or `DELETE` to that part of each row's validity
+    /// period. Holds the period's case-folded name, `start` and `end`.
     Portion(String, Expr, Expr),
 }
 
 impl Temporal {
-    /// Returns the temporal clause of a table reference, if it has one.
+    /// Returns the clause such as `FOR SYSTEM_TIME AS OF …` that is attached to a table in a statement, if any.
     pub fn of(factor: &TableFactor) -> Option<Temporal> {
         match factor {
             TableFactor::Table {
@@ -86,7 +88,8 @@ impl Temporal {
         )
     }
 
-    /// Encodes the clause as the `version` field of a table in sqlparser's tree.
+    /// Encodes this clause, such as `FOR SYSTEM_TIME …`, so that sqlparser's tree can carry it in the `version` field of a
+    /// table reference. `Temporal::of` decodes it.
     pub fn version(self) -> TableVersion {
         TableVersion::ForSystemTimeAsOf(self.carrier())
     }

@@ -27,7 +27,8 @@ use reader::Reader;
 /// The routine name that error contexts show for a `DO` block.
 pub const ANONYMOUS: &str = "inline_code_block";
 
-/// The names of a trigger function's special variables. They occupy the first variable slots, in this order.
+/// The names of the predefined variables of a PL/pgSQL trigger function, such as `new` and `tg_op`. They are the first
+/// entries of `Body::variables`, in this order.
 #[rustfmt::skip]
 pub const TRIGGER_VARIABLES: [&str; 12] = [
     "new", "old", "tg_name", "tg_when", "tg_level", "tg_op", "tg_relid", "tg_relname", "tg_table_name",
@@ -40,13 +41,13 @@ pub struct Signature<'a> {
     /// The names of all parameters; an unnamed parameter has an empty name. The parameters occupy the first variable slots.
     pub parameters: Vec<&'a str>,
     pub has_outputs: bool,
-    /// Whether the result is polymorphic, so that `$0` is a variable of the result type. `$0` has the slot after the
-    /// parameters.
+    /// Whether the function has the PL/pgSQL variable `$0` for its result. It does if the return type is polymorphic, such
+    /// as `anyelement`. In `Body::variables`, `$0` follows the parameters.
     pub has_result_variable: bool,
     pub returns: Returns,
 }
 
-/// The kind of a routine's result.
+/// What a PL/pgSQL routine returns, such as nothing, one value or a set of rows.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Returns {
     Void,
@@ -71,7 +72,7 @@ impl Signature<'_> {
 
 /// The position of a variable in [`Body::variables`].
 pub type Slot = usize;
-/// The position of an expression or a statement in [`Body::sql`].
+/// Identifies a SQL expression or statement inside a PL/pgSQL routine, by its index in [`Body::sql`].
 pub type SqlId = usize;
 
 /// The parsed body of a PL/pgSQL routine.
@@ -81,12 +82,13 @@ pub struct Body {
     pub steps: Vec<Step>,
     pub sql: Vec<Embedded>,
     names: Vec<Name>,
-    /// The slot of `FOUND`.
+    /// The index in `variables` of PL/pgSQL's `FOUND` variable, which says whether the last statement found a row.
     pub found: Slot,
-    /// The value of the `#variable_conflict` option, if the body sets it.
+    /// The routine's `#variable_conflict` option, if it has one. It decides what happens when a name could mean either a
+    /// PL/pgSQL variable or a table column.
     pub variable_conflict: Option<&'static str>,
     pub print_strict_params: Option<bool>,
-    /// Whether any `FETCH` or `MOVE` in the body may move a cursor backward.
+    /// Whether the PL/pgSQL routine has a `FETCH` or `MOVE` that may move a cursor backward.
     pub scrolls: bool,
 }
 
@@ -100,20 +102,20 @@ pub struct Declaration {
     pub cursor: Option<BoundCursor>,
 }
 
-/// The type of a variable.
+/// How a PL/pgSQL variable gets its data type, for example from a type name or from `%TYPE`.
 pub enum Type {
     /// The type is not declared in the body, but supplied by each call. This applies to parameters and trigger variables.
     Given,
     Known(nodedb_types::DataType),
     Named(ast::DataType),
-    /// `variable%TYPE` or `record.field%TYPE`.
+    /// `variable%TYPE` or `record.field%TYPE`: the same type as another variable, or as the named field of that variable.
     OfVariable(Slot, Option<String>),
-    /// `table.column%TYPE`.
+    /// `table.column%TYPE`: the variable has the same type as this column.
     OfColumn(ast::ObjectName, String),
-    /// `table%ROWTYPE`.
+    /// `table%ROWTYPE`: the variable holds a row with the columns of this table.
     RowOf(ast::ObjectName),
     Record,
-    /// The type of the variable that holds a `CASE` statement's operand. It is taken from the operand's value.
+    /// The type of the hidden variable that holds `x` in a PL/pgSQL `CASE x WHEN …`. It is whatever type `x` evaluates to.
     Operand,
 }
 
@@ -121,11 +123,12 @@ pub enum Type {
 pub struct BoundCursor {
     pub parameters: Vec<Slot>,
     pub query: SqlId,
-    /// `Some(true)` for `SCROLL`, `Some(false)` for `NO SCROLL`, and `None` if neither is written.
+    /// Whether the cursor is declared as able to move backward: true for `SCROLL`, false for `NO SCROLL`. `None` if the
+    /// declaration has neither.
     pub scrolls: Option<bool>,
 }
 
-/// A name of a variable.
+/// A scope entry that maps a name to a PL/pgSQL variable.
 pub struct Name {
     /// The label of the block or loop that declares the name.
     pub label: Option<Arc<str>>,
@@ -146,19 +149,21 @@ pub struct Embedded {
 
 pub struct Step {
     pub line: u32,
-    /// The kind of statement, as it is shown in an error context.
+    /// A description of the PL/pgSQL statement that this step belongs to, such as `FOR over SELECT rows`. It appears in the
+    /// `CONTEXT` of an error.
     pub what: &'static str,
     pub action: Action,
 }
 
-/// The description that error contexts show (`Step::what`) for the steps that initialize variables.
+/// The text that an error's `CONTEXT` shows if the initialization of a PL/pgSQL variable fails.
 pub const INITIALIZATION: &str = "statement block local variable initialization";
 
 pub enum Action {
-    /// Gives a variable its default, or NULL.
+    /// Sets a PL/pgSQL variable to the default expression in its declaration, or to NULL if it has none.
     Initialize(Slot, Option<SqlId>),
     Assign(Target, SqlId),
-    /// Jumps to another step. First unwinds the run-time stack of loops and blocks to the given height.
+    /// Continues at the step with index `to`. First pops the interpreter's stack down to `height` entries, which ends the
+    /// loops and exception blocks that the jump leaves.
     Jump {
         height: usize,
         to: usize,
@@ -168,21 +173,22 @@ pub enum Action {
         to: usize,
     },
     CaseNotFound,
-    /// Starts a loop by pushing its state onto the run-time stack.
+    /// Starts a `FOR` or `FOREACH` loop, by pushing its iteration state onto the PL/pgSQL interpreter's stack.
     Loop(Box<Iteration>),
     /// Assigns the next item of the innermost loop to `targets`. Jumps to the step `end` if there are no more items.
     Next {
         targets: Vec<Target>,
         end: usize,
     },
-    /// Enters a block with exception handlers by pushing it onto the run-time stack.
+    /// Enters a PL/pgSQL block with an `EXCEPTION` section, by pushing its handlers onto the interpreter's stack.
     Try(Box<Handlers>),
     Run {
         statement: Rows,
         into: Option<IntoClause>,
     },
     Perform(SqlId),
-    /// `CALL` or `DO`. The list has an entry for each argument: its variable, or `None` if the argument is not a variable.
+    /// Runs a `CALL` or `DO` statement. The list says where to store output parameters: it has the variable that is passed
+    /// as each argument, or `None` if the argument is not a variable.
     Call(SqlId, Vec<Option<Target>>),
     Return(Option<Operand>),
     ReturnNext(Option<Operand>),
@@ -202,7 +208,7 @@ pub enum Action {
         query: Rows,
         scrolls: Option<bool>,
     },
-    /// `FETCH`, or `MOVE` if there are no targets.
+    /// Fetches a row from `cursor` into the variables `targets`. If `targets` is empty, only moves the cursor (`MOVE`).
     Fetch {
         cursor: Slot,
         direction: Direction,
@@ -244,7 +250,8 @@ pub enum Operand {
 /// A SQL statement in a PL/pgSQL body that may return rows. It is either static or run by `EXECUTE`.
 pub enum Rows {
     Static(SqlId),
-    /// `EXECUTE text USING arguments`.
+    /// `EXECUTE text USING arguments`: a statement that is built at run time. Holds the expression that yields its SQL
+    /// text, and the expressions for its parameters.
     Dynamic(SqlId, Vec<SqlId>),
 }
 
@@ -256,7 +263,8 @@ pub enum Iteration {
         is_reverse: bool,
     },
     Rows(Rows),
-    /// A loop over a bound cursor whose parameters are already assigned.
+    /// A `FOR` loop over a cursor variable that was declared with its query. Earlier steps have already assigned the
+    /// cursor's arguments.
     Cursor(Slot),
     Elements {
         array: SqlId,
@@ -267,25 +275,28 @@ pub enum Iteration {
 #[derive(Default)]
 pub struct Handlers {
     pub list: Vec<Handler>,
-    /// The slot of the `SQLSTATE` variable. `message` is the slot of `SQLERRM`.
+    /// The index in `Body::variables` of `SQLSTATE`, from which an exception handler reads the caught error's code. The
+    /// field `message` is the index of `SQLERRM`, which holds the error's text.
     pub sqlstate: Slot,
     pub message: Slot,
 }
 
 pub struct Handler {
-    /// The SQLSTATEs that the handler catches. A code that ends in `000` matches its whole class, and `None` is `OTHERS`.
+    /// The SQLSTATEs that this PL/pgSQL exception handler catches. A code that ends in `000` matches all codes with the
+    /// same first two characters. `None` stands for `WHEN OTHERS`.
     pub conditions: Vec<Option<String>>,
     pub start: usize,
 }
 
 #[derive(Default)]
 pub struct Raise {
-    /// The level of the message. `None` raises an exception.
+    /// The severity of the message that `RAISE` reports, such as `NOTICE`. `None` means that it raises an exception.
     pub level: Option<Level>,
-    /// The error condition's name or code as it was written, and its SQLSTATE.
+    /// The error that `RAISE` names, as a pair of the written name or code and its SQLSTATE. An example is
+    /// `("division_by_zero", "22012")`.
     pub condition: Option<(String, String)>,
-    /// The literal pieces of the message's format string, split at the placeholders for its arguments. Empty if there is no
-    /// message.
+    /// The format string of `RAISE`, split at its `%` placeholders. For example, `'got % rows'` becomes
+    /// `["got ", " rows"]`. Empty if there is no format string.
     pub format: Vec<String>,
     pub arguments: Vec<SqlId>,
     pub options: Vec<(RaiseOption, SqlId)>,
@@ -309,7 +320,7 @@ pub enum Diagnostic {
     RowCount,
     Context,
     ExceptionContext,
-    /// A field of the failure that is being handled.
+    /// An item of `GET STACKED DIAGNOSTICS` that reads one field of the caught error, such as its message or hint.
     Field(RaiseOption),
 }
 
@@ -324,8 +335,8 @@ pub enum Direction {
 }
 
 impl Body {
-    /// Returns the number of rows that a statement's `INTO` clause needs to read: 1, or 2 with `STRICT`. Returns `None` if
-    /// there is no such clause.
+    /// Returns how many result rows the PL/pgSQL statement `id` must fetch for its `INTO` clause. That is 1, or 2 for
+    /// `INTO STRICT`, which must detect an extra row. Returns `None` if the statement has no `INTO`.
     pub fn rows_read(&self, id: SqlId) -> Option<u8> {
         self.steps.iter().find_map(|step| match &step.action {
             Action::Run {
@@ -368,7 +379,7 @@ pub fn parse(source: &str, signature: &Signature<'_>) -> Result<Body> {
     })
 }
 
-/// Returns the error context for a failure during the compilation of a PL/pgSQL routine.
+/// Returns the `CONTEXT` text for a compile error at `line` of the PL/pgSQL routine `name`.
 pub fn compilation_context(name: &str, line: u32) -> String {
     format!("compilation of PL/pgSQL function \"{name}\" near line {line}")
 }

@@ -23,32 +23,38 @@ const DOTS: &str = "..";
 pub(super) struct Reader<'a> {
     source: &'a str,
     pub signature: &'a Signature<'a>,
-    /// The tokens of the body. The last one marks the end of the input.
+    /// The tokens of the PL/pgSQL source being parsed. The last one marks the end of the input.
     pub tokens: Vec<TokenWithSpan>,
     /// The byte at which each token starts.
     starts: Vec<usize>,
     pub at: usize,
     pub body: Body,
-    /// The index of the most recently declared variable name that is still in scope.
+    /// The index in `body.names` of the innermost PL/pgSQL variable name in scope. Name lookup starts there and goes
+    /// outward.
     pub scope: Option<usize>,
-    /// The blocks and loops around the next token.
+    /// The PL/pgSQL blocks and loops that enclose the code being parsed.
     pub regions: Vec<Region>,
-    /// The height that the interpreter's stack of loops and exception blocks will have at this point of the body.
+    /// How many entries the PL/pgSQL interpreter's stack will have when it runs the code being parsed. That stack holds the
+    /// state of enclosing loops and of blocks with exception handlers.
     pub height: usize,
-    /// The number of nested statement lists that are currently open.
+    /// How deeply the PL/pgSQL statement being parsed is nested in blocks, loops and branches.
     pub nesting: usize,
-    /// The line and the kind of the statement being parsed.
+    /// The line number and the description of the PL/pgSQL statement being parsed, such as `FOR over SELECT rows`. Run-time
+    /// errors show both in their context.
     pub statement: (u32, &'static str),
 }
 
 /// A block or a loop that `EXIT` can leave.
 pub(super) struct Region {
     pub label: Option<Arc<str>>,
-    /// The height of the run-time stack outside this block or loop.
+    /// The number of entries on the PL/pgSQL interpreter's stack before this block or loop is entered. Leaving it pops the
+    /// stack back to this size.
     pub height: usize,
-    /// For a loop, the step that `CONTINUE` jumps to and the stack height at that step.
+    /// Where `CONTINUE` goes in this loop: the index of the step to jump to, and the size of the interpreter's stack at
+    /// that step. `None` if this is a block and not a loop.
     pub next: Option<(usize, usize)>,
-    /// The positions of the jump steps that target the end of this block or loop.
+    /// The indexes in `body.steps` of the jumps that leave this block or loop, as `EXIT` does. Their destination is filled
+    /// in once its end has been parsed.
     pub exits: Vec<usize>,
 }
 
@@ -169,7 +175,7 @@ impl<'a> Reader<'a> {
         })
     }
 
-    /// The line of the next token.
+    /// Returns the line number of the next token within the PL/pgSQL source.
     pub fn line(&self) -> u32 {
         self.tokens[self.at].span.start.line as u32
     }
@@ -205,7 +211,8 @@ impl<'a> Reader<'a> {
         Ok(lowered(&self.name()?))
     }
 
-    /// Skips tokens until one of `ends` comes next outside parentheses. Returns the range of the skipped tokens.
+    /// Advances to the next token outside parentheses that is in the space-separated list `ends`, without consuming it.
+    /// Returns the range of the skipped tokens. Fails if the statement ends first.
     pub fn until(&mut self, ends: &str) -> ParseResult<Range<usize>> {
         let (from, mut depth) = (self.at, 0usize);
         while depth > 0 || !self.sees_any(ends) {
@@ -229,7 +236,7 @@ impl<'a> Reader<'a> {
         Ok(from..self.at)
     }
 
-    /// Parses `tokens`, which the reader has already consumed, with a rule of the SQL grammar.
+    /// Runs the SQL parser function `rule` on `tokens`, a piece of the PL/pgSQL source that has already been consumed.
     pub fn read<T>(
         &self,
         tokens: Vec<TokenWithSpan>,
@@ -242,7 +249,8 @@ impl<'a> Reader<'a> {
         source.read(tokens, Vec::new(), rule)
     }
 
-    /// Parses an SQL expression up to one of the tokens in `ends`, and adds it to the body's embedded SQL.
+    /// Parses a SQL expression inside PL/pgSQL, and returns its index in `body.sql`. `ends` is a space-separated list of
+    /// the tokens that can end the expression.
     pub fn expression(&mut self, ends: &str) -> ParseResult<SqlId> {
         let range = self.until(ends)?;
         self.expression_of(range)
@@ -255,8 +263,8 @@ impl<'a> Reader<'a> {
         self.select(&[], range, &[])
     }
 
-    /// Builds a `SELECT` and adds it to the body's embedded SQL. The statement consists of the keyword `SELECT`, the tokens
-    /// `before`, the body's tokens in `range`, and the tokens `after`.
+    /// Wraps the PL/pgSQL tokens in `range` in the query `SELECT <before> <range> <after>`. Returns the query's index in
+    /// `body.sql`.
     pub fn select(
         &mut self,
         before: &[Token],
@@ -285,7 +293,8 @@ impl<'a> Reader<'a> {
         }
     }
 
-    /// Joins two token ranges of the body into one statement, and adds it to the body's embedded SQL.
+    /// Parses the tokens in `first` followed by those in `second` as one SQL statement, and returns its index in
+    /// `body.sql`. The two ranges let the caller cut out a PL/pgSQL `INTO` clause between them.
     pub fn statement_of(
         &mut self,
         first: Range<usize>,
@@ -299,7 +308,8 @@ impl<'a> Reader<'a> {
         self.embed(text.trim_end(), tokens)
     }
 
-    /// Parses an SQL statement up to one of the tokens in `ends`, and adds it to the body's embedded SQL.
+    /// Parses a SQL statement inside PL/pgSQL, and returns its index in `body.sql`. `ends` is a space-separated list of the
+    /// tokens that can end the statement.
     pub fn query(&mut self, ends: &str) -> ParseResult<SqlId> {
         let range = self.until(ends)?;
         self.statement_of(range, 0..0)
@@ -339,12 +349,14 @@ impl<'a> Reader<'a> {
         self.body.steps.len() - 1
     }
 
-    /// Appends a jump step and returns its position. Set its destination later with [`Reader::land`].
+    /// Appends a forward jump to the PL/pgSQL steps, and returns its index. Set its destination later with
+    /// [`Reader::land`]. When it runs, the jump pops the interpreter's stack down to `height` entries.
     pub fn emit_jump(&mut self, height: usize) -> usize {
         self.emit(Action::Jump { height, to: 0 })
     }
 
-    /// Sets the destination of the jump at position `jump` to the next step that will be appended.
+    /// Patches a forward jump so that it lands on the next PL/pgSQL step to be emitted. `jump` is the index of the jump in
+    /// `body.steps`.
     pub fn land(&mut self, jump: usize) {
         let here = self.body.steps.len();
         if let Action::Jump { to, .. }
@@ -355,7 +367,8 @@ impl<'a> Reader<'a> {
         }
     }
 
-    /// Adds a variable and brings its name into scope.
+    /// Declares a PL/pgSQL variable in the current scope, and returns its index in `body.variables`. `label` is the label
+    /// of the declaring block or loop.
     pub fn declare(&mut self, name: &str, label: Option<&Arc<str>>, data_type: Type) -> Slot {
         self.body.variables.push(Declaration {
             name: name.into(),
@@ -389,7 +402,7 @@ impl<'a> Reader<'a> {
         Ok(parts)
     }
 
-    /// Resolves a dotted name to a variable and the fields that follow it.
+    /// Resolves a dotted name such as `rec.a.b` to a variable (`rec`) and a path of fields (`a.b`).
     pub fn find(&self, parts: &[String]) -> Option<Target> {
         let names = || self.body.names_from(self.scope);
         let is_record = |name: &Name| {
@@ -431,7 +444,8 @@ impl<'a> Reader<'a> {
         Ok(target)
     }
 
-    /// Parses a variable or field if it is directly followed by one of `ends`. Otherwise returns `None`.
+    /// Parses a PL/pgSQL variable or record field that stands alone, and not at the start of a longer expression. Returns
+    /// `None` unless a token in the space-separated list `ends` directly follows it.
     pub fn only_variable(&mut self, ends: &str) -> Option<Target> {
         let from = self.at;
         let is_name = matches!(self.ahead(0), Token::Word(_) | Token::Placeholder(_))

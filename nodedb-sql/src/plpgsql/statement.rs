@@ -205,7 +205,8 @@ impl Reader<'_> {
         Ok(Action::Run { statement, into })
     }
 
-    /// Parses the `text [USING arguments]` of a dynamic `EXECUTE`, stopping before `end`.
+    /// Parses what follows `EXECUTE` in PL/pgSQL: the expression that yields the SQL text, and optional `USING` arguments.
+    /// Stops before the token `end`.
     pub fn dynamic(&mut self, end: &str) -> ParseResult<Rows> {
         let text = self.expression(&[end, "using"].join(" "))?;
         Ok(Rows::Dynamic(text, self.using(end)?.unwrap_or_default()))

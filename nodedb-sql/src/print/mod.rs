@@ -40,15 +40,16 @@ pub fn with_type_names(
     printer.text
 }
 
-/// Replacements that the printer applies to a syntax tree, keyed by source position. They give a stored definition its
-/// resolved names.
+/// Replacements to apply while printing a syntax tree, keyed by source position. For example, they qualify names
+/// and expand `*` before a view is stored.
 #[derive(Debug, Default)]
 pub struct Edits {
-    /// Replacement name parts for identifiers. An empty list removes the identifier from its qualified name.
+    /// The dotted name to print in place of the identifier at each source position, such as `public.t` for `t`. An empty
+    /// list omits the identifier, for example to remove a qualifier.
     pub names: BTreeMap<Location, Vec<Ident>>,
-    /// Replacement expressions for identifiers and literals.
+    /// The expression to print in place of the identifier or literal at each source position.
     pub operands: BTreeMap<Location, Expr>,
-    /// The select list items that replace each `*`.
+    /// The columns to print in place of each `*` in a select list, keyed by source position.
     pub stars: BTreeMap<Location, Vec<ast::SelectItem>>,
     /// The aliases to add to select list items that have none.
     pub labels: BTreeMap<Location, Ident>,

@@ -16,13 +16,13 @@ pub enum TokenStatement {
         role: Option<Ident>,
         valid_for: String,
     },
-    /// `DROP TOKEN [IF EXISTS] name [FOR role]`.
+    /// `DROP TOKEN [IF EXISTS] name [FOR role]`: deletes an access token.
     Drop {
         name: Ident,
         role: Option<Ident>,
         if_exists: bool,
     },
-    /// `SHOW TOKENS`.
+    /// `SHOW TOKENS`: lists access tokens.
     Show,
 }
 

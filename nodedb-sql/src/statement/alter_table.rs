@@ -27,7 +27,8 @@ pub struct AlterTable {
     pub operations: Vec<Operation>,
 }
 
-/// The kind of relation that the statement names. `ALTER TABLE` accepts all of them.
+/// The keyword after `ALTER`, such as `TABLE`, `VIEW` or `INDEX`. `ALTER TABLE` may also name any other kind of
+/// relation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum RelationKind {
     Table,
@@ -93,8 +94,8 @@ pub enum Operation {
     ReplicaIdentity(ReplicaIdentity),
     /// `CLUSTER ON index`, or `SET WITHOUT CLUSTER` if `None`.
     ClusterOn(Option<Ident>),
-    /// An operation that changes nothing, because it requests what every table already has: no OIDs, the default tablespace
-    /// or the default access method.
+    /// An `ALTER TABLE` operation that is accepted but keeps the table as it is. Examples are `SET WITHOUT OIDS` and
+    /// choosing the default tablespace or access method.
     Keep,
     RowSecurity(RowSecurity),
     Triggers(super::trigger::Switch),
@@ -108,7 +109,8 @@ pub enum Operation {
 
 #[derive(Debug, Clone, PartialEq)]
 pub enum TemporalChange {
-    /// `ADD SYSTEM VERSIONING [USING table [SINCE 'time']]`. Holds the table and the time, if they are given.
+    /// `ADD SYSTEM VERSIONING [USING table [SINCE 'time']]`: starts keeping the history of rows. Holds the `USING` table,
+    /// from which earlier row versions are imported, and the `SINCE` time.
     AddVersioning(Option<(ObjectName, Option<String>)>),
     DropVersioning,
     AddPeriod(table::Period),

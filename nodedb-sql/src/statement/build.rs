@@ -76,8 +76,8 @@ impl Sql {
         Sql::token(Token::make_word(name, Some('"')))
     }
 
-    /// Creates an unqualified name that is quoted only if necessary. This form is used when a rename updates stored
-    /// definitions.
+    /// Creates an unqualified name for a definition that the catalog will store. It is quoted only if necessary, which
+    /// matches how a rename rewrites names in stored definitions.
     pub fn stored_name(name: &str) -> Sql {
         Sql::token(Token::make_word(name, crate::name::ident(name).quote_style))
     }
@@ -154,8 +154,8 @@ impl Sql {
         Ok(stored)
     }
 
-    /// Whether this SQL contains an expression stored in the catalog. Names in such an expression must not be resolved
-    /// along the session's search path.
+    /// Whether this SQL includes an expression from the catalog, such as a column default. If so, the caller must not
+    /// resolve names with the session's `search_path`, which could change what the expression means.
     pub fn has_stored(&self) -> bool {
         self.0.iter().any(|item| matches!(item, Item::Stored))
     }
@@ -178,7 +178,7 @@ impl Sql {
         all
     }
 
-    /// Appends a part.
+    /// Appends the SQL fragment `part` to this one.
     pub fn push(&mut self, part: Sql) {
         self.0.extend(part.0);
     }

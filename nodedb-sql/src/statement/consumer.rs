@@ -18,17 +18,20 @@ pub enum ConsumerStatement {
         with_secrets: bool,
     },
     ShowDeadLetters(Target),
-    /// `WAIT FOR CONSUMER name`, or `WAIT FOR CONSUMERS` (all of them) if `None`.
+    /// `WAIT FOR CONSUMER name`: waits until the consumer has processed all committed events. `None` stands for
+    /// `WAIT FOR CONSUMERS`, which waits for all consumers.
     Wait(Option<Target>),
     Alter {
         target: Target,
         action: Action,
-        /// The ids of the dead letters that the action applies to. Empty means all.
+        /// The ids of the failed events (dead letters) in `RETRY DEAD LETTERS` or `DISCARD DEAD LETTERS`. Empty means all of
+        /// the consumer's dead letters.
         letters: Vec<u32>,
     },
 }
 
-/// A consumer, as `SHOW CONSUMERS` names it.
+/// The name or id by which a statement refers to a consumer, such as a webhook or an async trigger. `SHOW CONSUMERS`
+/// lists the consumers.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Target {
     /// A consumer's name, optionally with its kind to tell apart consumers that share the name.

@@ -33,14 +33,14 @@ pub enum Action {
     },
 }
 
-/// The `SET` or `RESET` clause of a database or a role.
+/// The `SET` or `RESET` clause of `ALTER DATABASE` or `ALTER ROLE`. It changes a setting's default for new sessions.
 #[derive(Debug, Clone, PartialEq)]
 pub enum StoredSetting {
     Set {
         name: String,
         value: String,
     },
-    /// `SET name FROM CURRENT`.
+    /// `SET name FROM CURRENT`: stores the session's current value of the setting as the default for a database or role.
     Current(String),
     /// `RESET name`, or `RESET ALL` if `None`.
     Reset(Option<String>),

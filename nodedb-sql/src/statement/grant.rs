@@ -28,12 +28,13 @@ pub enum GrantStatement {
     },
     /// `ALTER DEFAULT PRIVILEGES`: privileges on objects that are created in the future.
     Defaults {
-        /// The roles whose future objects are affected (`FOR ROLE`). Empty means the current role.
+        /// The roles in `ALTER DEFAULT PRIVILEGES FOR ROLE …`. The privileges apply to the objects that these roles create
+        /// later. Empty means the current role.
         by: Vec<Ident>,
-        /// The schemas in which the defaults apply (`IN SCHEMA`). Empty means all schemas.
+        /// The schemas in `ALTER DEFAULT PRIVILEGES IN SCHEMA …`. Empty means that the statement applies to all schemas.
         schemas: Vec<Ident>,
         what: Vec<Wanted>,
-        /// The kind of object that the defaults apply to. `None` for `ON TYPES`.
+        /// The kind of object in `ALTER DEFAULT PRIVILEGES`, as in `ON TABLES`. `None` stands for `ON TYPES`.
         on: Option<ObjectKind>,
         change: Passing,
     },
@@ -60,7 +61,8 @@ pub struct Wanted {
     pub columns: Vec<Ident>,
 }
 
-/// The grantees of a `GRANT` or `REVOKE`, and the statement's options.
+/// The parts that all forms of `GRANT` and `REVOKE` share: which of the two it is, the roles after `TO` or `FROM`, the
+/// grant option and `CASCADE`.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Passing {
     pub is_grant: bool,
@@ -86,7 +88,7 @@ pub enum Objects {
     RoutinesIn(Option<RoutineKind>, Vec<Ident>),
 }
 
-/// The object of `ALTER … OWNER TO`.
+/// The database object that gets a new owner in `ALTER … OWNER TO`.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Owned {
     /// A relation's name, and the command tag to report for the `ALTER` statement.

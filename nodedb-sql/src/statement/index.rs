@@ -19,7 +19,7 @@ pub struct CreateIndex {
     /// `ON ONLY`: partitions do not get the index.
     pub is_only: bool,
     pub is_unique: bool,
-    /// `NULLS NOT DISTINCT`.
+    /// Whether the unique index treats NULLs as duplicates of each other (`NULLS NOT DISTINCT`).
     pub nulls_are_equal: bool,
     pub if_not_exists: bool,
     pub method: Option<Ident>,
@@ -34,14 +34,14 @@ pub struct CreateIndex {
 pub struct Element {
     pub value: Expr,
     pub operator_class: Option<ObjectName>,
-    /// The parameters of the operator class.
+    /// The options in parentheses after this index column's operator class, as in `column opclass (name = value)`.
     pub class_options: Options,
     pub is_descending: Option<bool>,
     pub are_nulls_first: Option<bool>,
 }
 
 impl Element {
-    /// Creates an index element without an operator class or a sort order.
+    /// Creates an index key from a column or an expression, with no explicit operator class or sort order.
     pub fn of(value: Expr) -> Element {
         Element {
             value,

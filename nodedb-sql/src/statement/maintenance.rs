@@ -23,7 +23,7 @@ pub enum Maintenance {
     CheckCluster,
     Checkpoint,
     Describe(ObjectName),
-    /// `RESUME JOBS`: starts the background jobs that are held after a restore.
+    /// `RESUME JOBS`: resumes the background jobs, such as schedules and webhooks, that restoring a backup has paused.
     ResumeJobs,
     ShowJobs,
     ShowCollections,

@@ -50,7 +50,7 @@ use crate::print::{Print, Printer, when};
 pub use syntax::{Class, STATEMENTS, Syntax, UNSUPPORTED, UNSUPPORTED_OBJECTS};
 pub(crate) use syntax::{QUERY, find, statement};
 
-/// The options of `EXPLAIN` that have an effect.
+/// The options of an `EXPLAIN` statement, such as `ANALYZE`. Options that NodeDB accepts but ignores are left out.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct ExplainOptions {
     /// `ANALYZE`: the statement is executed, not only planned.
@@ -68,12 +68,12 @@ pub enum Statement {
         options: ExplainOptions,
         statement: Box<ast::Statement>,
     },
-    /// A query prefixed with `LIVE`.
+    /// `LIVE SELECT …`: a query that keeps sending updates to the client as its result changes.
     Live(Box<ast::Statement>),
     ExplainAlter(Box<alter_table::AlterTable>),
-    /// `SELECT columns FROM STREAM name [SINCE ts] [LIMIT n]`.
+    /// A read of a change stream: `SELECT columns FROM STREAM name [SINCE ts] [LIMIT n]`.
     ReadStream(Box<stream::StreamRead>),
-    /// `SELECT set_config(…)`.
+    /// A query that only changes settings: `SELECT set_config(…)`.
     SetConfig(Box<setting::SetConfig>),
     Copy(Box<copy::CopyFrom>),
     CopyTo(Box<copy::CopyTo>),

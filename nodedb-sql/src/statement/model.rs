@@ -26,7 +26,8 @@ pub enum Action {
     Owner(Ident),
 }
 
-/// The `EMBED (source) USING model` clause of a column.
+/// The column clause `EMBED (source) USING model`. It fills a vector column with embeddings that `model` computes from
+/// the text in the column `source`.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Embed {
     pub source: Ident,

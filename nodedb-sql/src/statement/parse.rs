@@ -39,20 +39,21 @@ const TOKEN_CHARS_SHOWN: usize = 100;
 pub struct Parsed {
     /// The part of the input text that contains this statement.
     pub text: Arc<str>,
-    /// The number of characters in the whole input before [`Parsed::text`].
+    /// Where this statement's text begins in the parsed SQL string, which may hold several statements. Counted in
+    /// characters from 0.
     pub offset: u32,
     pub statement: Statement,
     /// The statement's entry in the table of supported statements.
     pub syntax: &'static Syntax,
-    /// The memory accounted for the syntax trees, if the input was long. All statements of that input share it.
+    /// The memory reservation for the syntax tree, or `None` if the SQL text was short. Statements that were parsed
+    /// together share it.
     pub memory: Option<Arc<TreeMemory>>,
-    /// The names that must resolve to tables, in a statement that the server has built. If a view has since taken one of
-    /// these names, the statement must not read that view (S3).
+    /// If the server built this statement itself, the names in it that must be tables and not views. Otherwise a user could
+    /// replace such a table with a view, and make the server run the view's code (S3).
     pub tables: Vec<nodedb_types::RelationName>,
 }
 
-/// The size in bytes of an input's syntax trees, with a guard that keeps this memory accounted for. Dropping the guard
-/// releases the charge.
+/// A memory reservation for the syntax trees parsed from one SQL text. Dropping it releases the reservation.
 #[derive(Debug)]
 pub struct TreeMemory {
     pub bytes: usize,
@@ -60,7 +61,7 @@ pub struct TreeMemory {
 }
 
 impl Parsed {
-    /// Wraps a query or write whose source is all of `text`.
+    /// Creates a `Parsed` for a query or write. `text` is the SQL text of just that statement.
     pub fn new(text: &str, statement: Statement) -> Parsed {
         Parsed {
             text: text.into(),
@@ -88,8 +89,8 @@ impl Parsed {
         }
     }
 
-    /// Whether the statement's effect depends on its transaction: it writes, locks, notifies, or begins or ends a
-    /// transaction.
+    /// Whether it matters which transaction the statement runs in. True for writes, queries that lock rows, `LISTEN` and
+    /// `NOTIFY`, transaction control, and statements such as `EXECUTE` that may run a write.
     pub fn acts(&self) -> bool {
         let locks = matches!(&self.statement, Statement::Sql(statement)
             if matches!(&**statement, ast::Statement::Query(query) if !query.locks.is_empty()));
@@ -99,8 +100,8 @@ impl Parsed {
             || matches!(self.syntax.class, Class::Transaction | Class::Prepared)
     }
 
-    /// Whether the statement changes session state that ends or rolls back with its transaction, as `SET` and `SET LOCAL`
-    /// do. If so, the other statements that the client sent with it must run in the same transaction.
+    /// Whether the statement changes transactional session state, as `SET` and `SET LOCAL` do. If so, all statements
+    /// sent together with it must run in one transaction.
     pub fn changes_session(&self) -> bool {
         match &self.statement {
             Statement::Setting(setting) => !matches!(
@@ -233,7 +234,7 @@ pub(crate) fn tokens(text: &str) -> Result<Vec<TokenWithSpan>> {
 #[derive(Default)]
 pub(crate) struct Source<'a> {
     pub text: &'a str,
-    /// The token that follows the tokens being parsed, such as a semicolon.
+    /// The token that terminates the parsed input, such as a semicolon.
     pub end: Option<TokenWithSpan>,
 }
 
@@ -407,7 +408,8 @@ pub fn without_secrets(text: &str) -> Cow<'_, str> {
     }
 }
 
-/// Returns the text after the first occurrence of `word` outside parentheses.
+/// Returns the part of the SQL `text` that follows the first keyword `word` outside parentheses. Fails with 42601 if
+/// there is no such keyword.
 pub fn behind<'a>(text: &'a str, word: &str) -> Result<&'a str> {
     let tokens = budget::scope(|| Ok(tokenize(text).unwrap_or_default()))?;
     let (mut starts, mut depth) = (LineStarts::new(text), 0);
@@ -425,8 +427,9 @@ pub fn behind<'a>(text: &'a str, word: &str) -> Result<&'a str> {
     Err(Failure::new(SqlState::SyntaxError, message))
 }
 
-/// Finds the typed string literals in SQL text: `'a'::t`, `CAST('a' AS t)` and `t 'a'`. Returns pairs of the lower-case
-/// type name and the string. Only one-word type names are recognized, and any word before a string is assumed to be one.
+/// Finds the typed string literals in SQL text: `'a'::t`, `CAST('a' AS t)` and `t 'a'`. Returns
+/// `(type name, string)` pairs, with the name in lower case. The search is approximate: it misses multi-word type
+/// names, and takes any word before a string for a type.
 pub fn typed_literals(text: &str) -> Vec<(String, String)> {
     let tokens = budget::scope(|| Ok(tokenize(text).unwrap_or_default())).unwrap_or_default();
     let tokens = Vec::from_iter(tokens.iter().map(|token| &token.token));

@@ -38,20 +38,22 @@ pub struct CreateGraph {
 pub struct ElementTable {
     pub table: ObjectName,
     pub alias: Option<Ident>,
-    /// The element table's key columns. Empty means its primary key.
+    /// The columns that identify a vertex or edge in this table of a property graph. Empty means the table's primary key.
     pub key: Vec<Ident>,
-    /// The source and the destination of an edge table.
+    /// For an edge table, the `SOURCE` and `DESTINATION` clauses that link it to vertex tables. `None` for a vertex table.
     pub ends: Option<[End; 2]>,
-    /// The element table's labels. There is at least one.
+    /// The labels by which graph patterns match this table's vertices or edges. There is at least one.
     pub labels: Vec<Label>,
 }
 
-/// The `SOURCE` or `DESTINATION` clause of an edge table.
+/// The `SOURCE` or `DESTINATION` clause in a property graph definition. It says how the rows of an edge table reference
+/// the vertex at that end of the edge.
 #[derive(Debug, Clone, PartialEq)]
 pub struct End {
-    /// The edge table's columns that reference the vertex. Empty if a foreign key supplies them.
+    /// The `KEY` columns of the edge table, which reference the vertex table. Empty if they are omitted, in which case the
+    /// columns of a foreign key are used.
     pub key: Vec<Ident>,
-    /// The alias of a vertex table.
+    /// The alias of the vertex table that this end of the edge references.
     pub vertex: Ident,
     /// The referenced columns of the vertex table. Empty means the vertex table's key.
     pub references: Vec<Ident>,
@@ -59,7 +61,8 @@ pub struct End {
 
 #[derive(Debug, Clone, PartialEq)]
 pub struct Label {
-    /// The label's name. `None` for the default label, which is the alias of the element table.
+    /// The name of the vertex or edge label. `None` means the default label, which is named after the table's alias in the
+    /// property graph.
     pub name: Option<Ident>,
     pub properties: Properties,
 }

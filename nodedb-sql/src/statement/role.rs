@@ -55,7 +55,7 @@ pub struct Options {
 }
 
 impl Options {
-    /// Whether a password is the only attribute.
+    /// Whether these role options set or remove the password, and change nothing else.
     pub fn is_password_only(&self) -> bool {
         self.rights.is_empty()
             && self.connections_max.is_none()

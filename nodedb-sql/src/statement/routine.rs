@@ -71,7 +71,8 @@ pub struct CreateRoutine {
     pub parameters: Vec<ParameterDefinition>,
     pub returns: Option<Returns>,
     pub options: Vec<RoutineOption>,
-    /// The routine's unquoted body. A body in a string literal is [`RoutineOption::As`] instead.
+    /// The body of the function or procedure, if it is written as `RETURN …` or `BEGIN ATOMIC … END`. A body written as
+    /// `AS '…'` is in [`RoutineOption::As`] instead.
     pub body: Option<Body>,
 }
 
@@ -81,7 +82,7 @@ pub enum Mode {
     Out,
     InOut,
     Variadic,
-    /// A column of `RETURNS TABLE`.
+    /// The parameter is an output column that is declared in the function's `RETURNS TABLE (…)` clause.
     Table,
 }
 
@@ -115,7 +116,7 @@ pub struct ParameterDefinition {
 #[derive(Debug, Clone, PartialEq)]
 pub enum TypeName {
     Plain(ast::DataType),
-    /// `table.column%TYPE`.
+    /// The type of an existing column, written as `table.column%TYPE`.
     OfColumn(ObjectName),
 }
 

@@ -41,7 +41,7 @@ pub enum SchemaStatement {
         name: Ident,
         owner: Option<Ident>,
         if_not_exists: bool,
-        /// The nested statements of `CREATE SCHEMA`, which create the objects in the schema.
+        /// The statements nested in `CREATE SCHEMA`. They create objects in the new schema.
         elements: Vec<SchemaStatement>,
     },
     RenameSchema {
@@ -53,7 +53,7 @@ pub enum SchemaStatement {
     CreateExtension(CreateExtension),
     Drop(DropStatement),
     Truncate {
-        /// The tables, each with a flag that is true if it is named with `ONLY`.
+        /// The tables to `TRUNCATE`. The flag is true if `ONLY` precedes the table's name.
         tables: Vec<(ObjectName, bool)>,
         restart: bool,
         cascade: bool,

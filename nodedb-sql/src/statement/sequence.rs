@@ -35,7 +35,7 @@ pub enum Action {
     },
 }
 
-/// A sequence option as it is written. Its numbers are kept as text until the option is applied.
+/// One option of `CREATE SEQUENCE` or `ALTER SEQUENCE`, such as `INCREMENT BY 2`. Numbers are kept as unparsed text.
 #[derive(Debug, Clone, PartialEq)]
 pub enum SequenceOption {
     As(ast::DataType),
@@ -48,7 +48,7 @@ pub enum SequenceOption {
     Restart(Option<String>),
     Cache(String),
     Cycle(bool),
-    /// `OWNED BY column`, or `OWNED BY NONE` if `None`.
+    /// `OWNED BY table.column`: the column that the sequence belongs to. `None` stands for `OWNED BY NONE`.
     OwnedBy(Option<ObjectName>),
     /// The `SEQUENCE NAME` option, which names the sequence of an identity column.
     Name(ObjectName),
@@ -220,9 +220,11 @@ impl Options {
         Ok(())
     }
 
-    /// Applies the options to a sequence, and returns the restart value if the sequence restarts. `position` is the
-    /// sequence's current position, or `None` if it is new. `column` is the type of the identity column that owns the
-    /// sequence, if any.
+    /// Validates these options and writes them into `sequence`: its type, increment, bounds and so on. Returns the value to
+    /// restart at, if the sequence restarts.
+    ///
+    /// `position` is how far the sequence has advanced, or `None` if it is new. `column` is the type of the identity column
+    /// that owns it, if any. `data_type` resolves the type name in the `AS` option.
     pub fn define(
         &self,
         sequence: &mut Sequence,

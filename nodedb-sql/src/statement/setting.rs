@@ -11,17 +11,18 @@ use nodedb_types::quote::quoted;
 use sqlparser::parser::Parser;
 use sqlparser::tokenizer::Token;
 
-/// A query of only `set_config` calls, optionally after `current_setting` calls.
+/// A query that only changes settings, such as `SELECT set_config('a', 'b', false)`. Its select list may begin with
+/// `current_setting` calls.
 #[derive(Debug, Clone, PartialEq)]
 pub struct SetConfig {
-    /// The original query.
+    /// The `SELECT set_config(…)` query as the client wrote it.
     pub query: Box<ast::Query>,
-    /// The names of the result columns, one for each call.
+    /// The names of the query's result columns, one for each `current_setting` or `set_config` call.
     pub names: Vec<String>,
-    /// The number of `current_setting` calls.
+    /// How many `current_setting` calls precede the `set_config` calls in the select list.
     pub reads: usize,
-    /// A query that computes all needed values. It returns the results of the `current_setting` calls, followed by the
-    /// three arguments (`text`, `text`, `boolean`) of each `set_config` call.
+    /// A helper query that evaluates the inputs of `SELECT set_config(…)` without changing any setting. Its columns are the
+    /// results of the `current_setting` calls, then the name, value and `is_local` flag of each `set_config` call.
     pub arguments: ast::Statement,
 }
 
@@ -115,13 +116,13 @@ fn call<'a>(item: &'a SelectItem, of: &str) -> Option<Call<'a>> {
 
 #[derive(Debug, Clone, PartialEq)]
 pub enum SettingStatement {
-    /// `SET name = value`. `value` is `None` for `DEFAULT`, and the items of a list are joined by commas.
+    /// `SET name = value`. `value` is `None` for `SET name = DEFAULT`. A list of values becomes one comma-separated string.
     Set {
         name: String,
         value: Option<String>,
         is_local: bool,
     },
-    /// `SET TIME ZONE INTERVAL '…'`.
+    /// `SET TIME ZONE INTERVAL '…'`: sets the session's time zone to a fixed offset from UTC.
     SetZoneOffset {
         interval: String,
         is_local: bool,

@@ -11,10 +11,10 @@ use super::{
 use crate::grammar::{Grammar, ParseResult, is, is_any, unsupported};
 use Class::{Data, Inspection, Prepared, Schema, Session, Superuser, Transaction};
 
-/// The category of a statement, which sessions and listeners need to know before it runs.
+/// The category of a statement, such as data access or schema change. It is known before the statement runs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Class {
-    /// The statement reads or writes rows. Whether it writes can be seen only from its syntax tree.
+    /// A query or a write, such as `SELECT` or `INSERT`. Inspect the syntax tree to find out whether it writes.
     Data,
     /// Changes the catalog, so a read-only transaction refuses it.
     Schema,
@@ -24,19 +24,20 @@ pub enum Class {
     Prepared,
     /// The statement concerns only the state of its own session.
     Session,
-    /// Changes nothing in the database.
+    /// A statement that only observes the database and changes nothing in it, such as `WAIT FOR CONSUMERS`.
     Inspection,
-    /// Changes nothing in the database, and may only be run by a superuser.
+    /// A statement that only a superuser may run, and that does not count as a write to the database.
     Superuser,
 }
 
 /// An entry in the table of supported statements: the leading keywords, parser and command tag of one kind of statement.
 #[derive(Debug)]
 pub struct Syntax {
-    /// The statement's leading keywords. Matching skips [`MODIFIERS`] after `create`, such as `or replace`.
+    /// The leading keywords that identify the statement, such as `create table`. In the SQL text, [`MODIFIERS`] such as
+    /// `OR REPLACE` may follow `CREATE` without affecting the match.
     pub words: &'static str,
     parse: fn(&mut Parser) -> ParseResult<Statement>,
-    /// The command tag, without a count of rows.
+    /// The command tag that tells the client which statement completed, such as `UPDATE`. It excludes the row count.
     pub tag: &'static str,
     pub class: Class,
     /// A short description of the statement, for help and reference texts.

@@ -31,18 +31,19 @@ pub struct CreateTable {
     pub at_commit: Option<AtCommit>,
     /// The query of `CREATE TABLE … AS`. If it is set, the statement has no column definitions.
     pub query: Option<Box<ast::Query>>,
-    /// The explicit names for the leading columns of the query in `CREATE TABLE … AS`.
+    /// The column names in `CREATE TABLE name (a, b, …) AS query`. They rename the first columns of the query.
     pub names: Vec<Ident>,
     /// Whether `CREATE TABLE … AS` fills the table. It is false for `WITH NO DATA`.
     pub with_data: bool,
     pub partition_by: Option<PartitionBy>,
     pub partition_of: Option<PartitionOf>,
-    /// `WITH SYSTEM VERSIONING`.
+    /// Whether the table keeps the history of its rows (`WITH SYSTEM VERSIONING`).
     pub is_versioned: bool,
     pub period: Option<Period>,
 }
 
-/// `PERIOD FOR name (start, end)`.
+/// The table clause `PERIOD FOR name (start, end)`. It names the two columns that hold the time range in which a row is
+/// valid.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Period {
     pub name: Ident,
@@ -52,18 +53,19 @@ pub struct Period {
 /// A list of options as pairs of a case-folded name and a value. An option without a value gets `true`.
 pub type Options = Vec<(String, String)>;
 
-/// `LIKE source INCLUDING …`.
+/// The `LIKE source [INCLUDING …]` clause of `CREATE TABLE`, which copies the column definitions of another table.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Like {
     /// The number of columns that the statement defines before this `LIKE` clause.
     pub position: usize,
     pub source: ObjectName,
-    /// The `INCLUDING` options, as words from [`LIKE_OPTIONS`].
+    /// What `CREATE TABLE … (LIKE source INCLUDING …)` copies besides the columns, such as defaults or indexes. Each entry
+    /// is a word from [`LIKE_OPTIONS`].
     pub included: Vec<&'static str>,
 }
 
-/// The options that `LIKE … INCLUDING` accepts. Compression, storage and extended statistics do not exist here, so nothing
-/// is copied for them.
+/// The words that may follow `INCLUDING` in `CREATE TABLE … (LIKE …)`. Compression, storage and statistics are accepted
+/// but copy nothing, because NodeDB has no such settings.
 pub const LIKE_OPTIONS: [&str; 9] = [
     "comments",
     "compression",
@@ -111,7 +113,7 @@ pub struct Constraint {
 pub struct Attributes {
     pub is_not_valid: bool,
     pub timing: ReferenceTiming,
-    /// `NULLS NOT DISTINCT`.
+    /// Whether the unique constraint treats NULLs as duplicates of each other (`NULLS NOT DISTINCT`).
     pub nulls_are_equal: bool,
     /// Whether the key's last column, a period or a range, is marked `WITHOUT OVERLAPS`.
     pub is_without_overlaps: bool,
@@ -123,7 +125,7 @@ pub struct Attributes {
 #[derive(Debug, Clone, PartialEq)]
 pub struct Exclude {
     pub method: Option<Ident>,
-    /// The elements of the exclusion constraint, each with its operator.
+    /// The columns or expressions that the `EXCLUDE` constraint compares, each with its operator, as in `room WITH =`.
     pub elements: Vec<(Element, String)>,
     pub condition: Option<Expr>,
 }
@@ -143,7 +145,7 @@ pub enum ConstraintKind {
     Unique(Vec<Ident>),
     ForeignKey(ForeignKey),
     Exclude(Exclude),
-    /// `PRIMARY KEY USING INDEX` or `UNIQUE USING INDEX`.
+    /// `PRIMARY KEY USING INDEX` or `UNIQUE USING INDEX`: turns an existing index into a constraint.
     UsingIndex {
         index: Ident,
         is_primary: bool,

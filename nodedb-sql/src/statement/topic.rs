@@ -16,7 +16,8 @@ use crate::sql;
 pub struct CreateTopic {
     pub name: ObjectName,
     pub if_not_exists: bool,
-    /// Whether the existing table of this name is converted into the topic. A dump restores messages in this way.
+    /// Whether the statement converts an existing table of the same name into a topic. Dumps use this to restore a
+    /// topic's messages.
     pub is_from_table: bool,
     pub options: Options,
 }

@@ -11,7 +11,7 @@ use sqlparser::ast::ObjectName;
 /// The isolation level of a transaction.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum Isolation {
-    /// `READ UNCOMMITTED`. It behaves like `READ COMMITTED`, but keeps its own name.
+    /// `READ UNCOMMITTED`. It is reported under this name, but behaves like `READ COMMITTED`.
     ReadUncommitted,
     /// Each statement reads what is committed when it begins.
     #[default]
@@ -58,14 +58,14 @@ impl Isolation {
 pub struct Modes {
     pub isolation: Option<Isolation>,
     pub is_read_only: Option<bool>,
-    /// The `DEFERRABLE` mode. It is reported but has no effect, because a read-only transaction never waits for a snapshot
-    /// or fails because of one.
+    /// The `DEFERRABLE` mode. It is accepted and reported, but has no effect. Read-only transactions do not need it to
+    /// get a safe snapshot.
     pub is_deferrable: Option<bool>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Control {
-    /// `BEGIN` or `START TRANSACTION`. Each has its own command tag.
+    /// `BEGIN` or `START TRANSACTION`. `tag` is the command tag for the reply, which depends on the spelling used.
     Begin {
         tag: &'static str,
         modes: Modes,
@@ -79,9 +79,10 @@ pub enum Control {
     Savepoint(String),
     Release(String),
     RollbackTo(String),
-    /// `SET TRANSACTION`.
+    /// `SET TRANSACTION`: sets the isolation level or other modes of the current transaction.
     Set(Modes),
-    /// `SET SESSION CHARACTERISTICS AS TRANSACTION`.
+    /// `SET SESSION CHARACTERISTICS AS TRANSACTION`: sets defaults, such as the isolation level, for the session's later
+    /// transactions.
     SetSession(Modes),
     /// `SET CONSTRAINTS`. An empty list of names means `ALL`.
     SetConstraints {

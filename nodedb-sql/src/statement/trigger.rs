@@ -31,10 +31,11 @@ pub enum Action {
 #[derive(Debug, Clone, PartialEq)]
 pub struct Definition {
     pub or_replace: bool,
-    /// The timing of a constraint trigger. `None` unless the statement is `CREATE CONSTRAINT TRIGGER`.
+    /// For `CREATE CONSTRAINT TRIGGER`, whether the trigger is `DEFERRABLE` or `INITIALLY DEFERRED`. `None` for an ordinary
+    /// trigger.
     pub constraint: Option<ReferenceTiming>,
     pub timing: Timing,
-    /// The events that fire the trigger, in ascending order.
+    /// The operations that fire the trigger, such as `INSERT` and `UPDATE`. They are sorted, not in the order written.
     pub events: Vec<Event>,
     /// The columns listed in `UPDATE OF`.
     pub columns: Vec<Ident>,

@@ -72,7 +72,7 @@ pub enum AttributeChange {
 #[derive(Debug, Clone, PartialEq)]
 #[expect(clippy::large_enum_variant, reason = "a statement is boxed as a whole")]
 pub enum DomainChange {
-    /// `SET DEFAULT`, `SET NOT NULL`, `DROP NOT NULL` or `ADD CHECK`.
+    /// An `ALTER DOMAIN` that sets the domain's default, sets or drops `NOT NULL`, or adds a `CHECK` constraint.
     Set(DomainClause),
     DropDefault,
     DropConstraint {

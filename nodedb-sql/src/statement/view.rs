@@ -17,7 +17,7 @@ pub struct CreateView {
     pub name: ObjectName,
     pub or_replace: bool,
     pub is_temporary: bool,
-    /// The explicit names for the view's leading columns.
+    /// The column names in `CREATE VIEW name (a, b, …)`. They rename the first columns of the query.
     pub columns: Vec<Ident>,
     /// The view's options, including `WITH CHECK OPTION`.
     pub options: Options,
@@ -28,7 +28,7 @@ pub struct CreateView {
 pub struct CreateMaterializedView {
     pub name: ObjectName,
     pub if_not_exists: bool,
-    /// The explicit names for the materialized view's leading columns.
+    /// The column names in `CREATE MATERIALIZED VIEW name (a, b, …)`. They rename the first columns of the query.
     pub columns: Vec<Ident>,
     pub options: Options,
     pub query: Box<ast::Query>,

@@ -16,17 +16,18 @@ pub struct Hub {
     pub rows: BTreeMap<i64, Values>,
     pub stamps: BTreeMap<i64, Stamps>,
     pub ledgers: BTreeMap<String, Ledger>,
-    /// The held parts of each replica.
+    /// The received parts of each replica's incomplete transaction, by replica id.
     pub held: BTreeMap<String, Vec<Vec<Change>>>,
-    /// What was sent, and the length of `log` then.
+    /// What the test server remembers about each pull, keyed by the `position` token in its reply. Each entry holds the
+    /// rows sent to the replica so far, and the length of `log` at that time.
     pub positions: BTreeMap<String, (Sent, usize)>,
     pub last_position: u64,
-    /// The changes that were not refused, each with its replica and the version that it left.
+    /// The accepted changes. Each entry holds the replica id, the change and the resulting row version.
     pub log: Vec<(String, Change, u64)>,
     pub refused: Vec<(String, u64)>,
 }
 
-/// The only condition that it knows: `b` has the parity of the parameter.
+/// Whether a row passes the test subscription's filter, `b % 2 = $1`. All rows pass if `params` is empty.
 pub fn selects(params: &[Value], values: &Values) -> bool {
     params.first().is_none_or(|parity| *parity == values[1] % 2)
 }
@@ -39,7 +40,8 @@ impl Hub {
         }
     }
 
-    /// An empty `replica` stands for plain SQL.
+    /// Merges a change into the test server's table, or fails with a SQLSTATE. An empty `replica` simulates a SQL write
+    /// on the server.
     pub fn apply(&mut self, replica: &str, change: &Change) -> Result<(), &'static str> {
         change.check(self.now_us).map_err(|error| error.code)?;
         if ["a", "b"]

@@ -12,7 +12,8 @@ pub struct Write<'a> {
     pub replica: &'a str,
     pub change: &'a Change,
     pub time_us: u64,
-    /// `None` if the writer saw only its own insert.
+    /// The generation of the row that the writer saw. Reinserting a deleted key starts a new generation. `None` if the
+    /// writer saw only its own insert.
     pub life: Option<usize>,
 }
 
@@ -49,7 +50,8 @@ impl Model {
         ));
     }
 
-    /// Each field has the value with the greatest time and replica, and the counter is the sum of all.
+    /// Returns the rows that the table should hold, by key. The latest write of each field wins, and the replica id
+    /// breaks ties. The counter column is the sum of all its writes.
     pub fn rows(&self) -> BTreeMap<i64, Values> {
         let row = |writes: &[Stamped]| {
             let values = |name| {

@@ -58,8 +58,8 @@ impl BatchBuilder {
         Ok(())
     }
 
-    /// Like [`BatchBuilder::push`], but takes the value as encoded bytes, as [`RowView::column_bytes`](crate::row::RowView)
-    /// returns them. `data_type` must be the type of both the encoded value and the batch's column.
+    /// Appends an encoded value to `column`, like [`BatchBuilder::push`]. `stored` comes from
+    /// [`RowView::column_bytes`](crate::row::RowView). Both the value and the column must have the type `data_type`.
     #[inline(always)]
     pub fn push_stored(
         &mut self,
@@ -71,7 +71,7 @@ impl BatchBuilder {
         Ok(())
     }
 
-    /// Like [`BatchBuilder::push`], but takes a [`Value`].
+    /// Appends a [`Value`] to `column` in the current row. It fails in the same cases as [`BatchBuilder::push`].
     pub fn push_value(&mut self, column: usize, value: &Value) -> Result<()> {
         self.push(column, ValueRef::from(value))
     }

@@ -10,8 +10,8 @@ use crate::failure::Result;
 use crate::value::{DataType, Element, Value};
 use crate::{json, text};
 
-/// Returns the type to use when a column is sent to another process. Enums and row types are replaced, because other
-/// processes lack their definitions.
+/// Returns the type in which a result column is sent to a native protocol client. Enums become `text` and row types
+/// become `json`, also inside arrays, because the client lacks their definitions. Other types are unchanged.
 pub fn portable_type(data_type: DataType) -> DataType {
     match data_type {
         DataType::Record(_) => JSON,
@@ -23,8 +23,8 @@ pub fn portable_type(data_type: DataType) -> DataType {
     }
 }
 
-/// Converts an Arrow column to its [`portable_type`], which other processes can read without the definitions of enums and
-/// row types.
+/// Converts an Arrow column of `data_type` for a client that lacks the definitions of enums and row types. Enum values
+/// become their labels, and composite values become JSON objects. The result has the [`portable_type`].
 pub fn portable(array: &dyn ArrowArray, data_type: DataType) -> Result<ArrayRef> {
     let to = portable_type(data_type);
     let mut builder = BatchBuilder::new(&[(String::new(), to)]);
@@ -36,8 +36,8 @@ pub fn portable(array: &dyn ArrowArray, data_type: DataType) -> Result<ArrayRef>
     Ok(builder.finish()?.column(0).clone())
 }
 
-/// Converts a value to its [`portable_type`], which other processes can read without the definitions of enums and row
-/// types.
+/// Converts a value of `data_type` for a client that lacks the definitions of enums and row types. An enum value
+/// becomes its label, and a composite value becomes a JSON object. The result has the [`portable_type`].
 pub fn portable_value(value: Value, data_type: DataType) -> Result<Value> {
     match data_type.needs_definition() {
         true => converted(value, portable_type(data_type), json::write_text),

@@ -18,8 +18,10 @@ use crate::numeric::Numeric;
 use crate::sqlstate::SqlState;
 use crate::value::{ArrayView, DataType, RecordView, Value};
 
-/// Reads one cell as a value of `data_type`, the type that [`super::data_type_of`] returns for the array's field. Fails
-/// with XX000 if the array cannot hold that type, and with 22003 or 22008 if the cell is out of the type's range.
+/// Reads one cell of an Arrow array as a SQL value. Get `data_type` by calling [`super::data_type_of`] on the
+/// array's field.
+///
+/// Fails with XX000 if the array cannot hold that type, and with 22003 or 22008 if the cell is out of range.
 pub fn value_at(array: &dyn Array, row: usize, data_type: &DataType) -> Result<Value> {
     if *array.data_type() == Arrow::Null || array.is_null(row) {
         return Ok(Value::Null);

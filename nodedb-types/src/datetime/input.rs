@@ -37,12 +37,14 @@ const WEEKDAYS: [&str; 7] = [
 /// The largest offset from UTC, in seconds: just under 16 hours, as in PostgreSQL.
 pub const ZONE_SECONDS_MAX: i64 = 16 * 3600 - 1;
 
-/// Parses a date into days since 1970-01-01. A time and a zone are allowed and ignored. Fails with 22007 or 22008.
+/// Parses a `date` into days since 1970-01-01. A time of day or a time zone in the text is ignored. Fails with 22007
+/// for malformed text, and with 22008 for a value out of range.
 pub fn parse_date(text: &str) -> Result<i32> {
     parse_date_as(text, DateOrder::default())
 }
 
-/// Like [`parse_date`], but reads an ambiguous year, month and day in the given order.
+/// Parses a `date` like [`parse_date`]. `order` says which number is the day, the month and the year in an ambiguous
+/// date such as `01/02/03`.
 pub fn parse_date_as(text: &str, order: DateOrder) -> Result<i32> {
     if let Some(micros) = infinite(text) {
         return Ok(super::date_of_timestamp(micros));
@@ -59,12 +61,14 @@ pub fn parse_date_as(text: &str, order: DateOrder) -> Result<i32> {
     Ok(days as i32)
 }
 
-/// Parses a timestamp into microseconds since 1970-01-01 00:00. A zone is allowed and ignored. Fails with 22007 or 22008.
+/// Parses a `timestamp` into microseconds since 1970-01-01 00:00. A time zone in the text is ignored. Fails with 22007
+/// for malformed text, and with 22008 for a value out of range.
 pub fn parse_timestamp(text: &str) -> Result<i64> {
     parse_timestamp_as(text, DateOrder::default())
 }
 
-/// Like [`parse_timestamp`], but reads an ambiguous year, month and day in the given order.
+/// Parses a `timestamp` like [`parse_timestamp`]. `order` says which number is the day, the month and the year in an
+/// ambiguous date such as `01/02/03`.
 pub fn parse_timestamp_as(text: &str, order: DateOrder) -> Result<i64> {
     match infinite(text) {
         Some(micros) => Ok(micros),
@@ -72,8 +76,8 @@ pub fn parse_timestamp_as(text: &str, order: DateOrder) -> Result<i64> {
     }
 }
 
-/// Parses a `timestamptz` into microseconds since 1970-01-01 00:00 UTC. A text without a zone is in UTC. Fails with 22007
-/// or 22008, or with 22023 for an unknown zone.
+/// Parses a `timestamptz` into microseconds since 1970-01-01 00:00 UTC. A text without a time zone is read as UTC.
+/// Fails with 22007 for malformed text, 22008 for a value out of range, and 22023 for an unknown zone.
 pub fn parse_timestamptz(text: &str) -> Result<i64> {
     parse_timestamptz_in(text, &TimeZone::default())
 }
@@ -83,7 +87,8 @@ pub fn parse_timestamptz_in(text: &str, zone: &TimeZone) -> Result<i64> {
     parse_timestamptz_as(text, zone, DateOrder::default())
 }
 
-/// Like [`parse_timestamptz_in`], but reads an ambiguous year, month and day in the given order.
+/// Parses a `timestamptz` like [`parse_timestamptz_in`]. `order` says which number is the day, the month and the year
+/// in an ambiguous date such as `01/02/03`.
 pub fn parse_timestamptz_as(text: &str, zone: &TimeZone, order: DateOrder) -> Result<i64> {
     if let Some(micros) = infinite(text) {
         return Ok(micros);
@@ -124,13 +129,14 @@ pub struct TimeOfDay {
     pub midnight: Option<i64>,
 }
 
-/// Parses a time of day. If the text names a zone whose offset varies, it must also contain a date. `kind` is the type name
-/// for error messages.
+/// Parses the text of a `time` or a `timetz`. A text with a zone such as `Europe/Berlin` must also contain a date,
+/// because the zone's offset depends on it. `kind` is the type name for error messages.
 pub fn parse_time(kind: &'static str, text: &str) -> Result<TimeOfDay> {
     parse_time_as(kind, text, DateOrder::default())
 }
 
-/// Like [`parse_time`], but reads an ambiguous year, month and day in the given order.
+/// Parses a time of day like [`parse_time`]. If the text also has an ambiguous date such as `01/02/03`, `order` says
+/// which number is the day, the month and the year.
 pub fn parse_time_as(kind: &'static str, text: &str, order: DateOrder) -> Result<TimeOfDay> {
     let fields = Fields::read_as(kind, text, order, true)?;
     let has_date = fields.year.is_some() || fields.month.is_some() || fields.day.is_some();

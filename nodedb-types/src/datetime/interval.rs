@@ -31,8 +31,8 @@ impl Interval {
         days * i128::from(DAY_US) + i128::from(self.micros)
     }
 
-    /// Builds an interval from a length in microseconds, using the largest units first. [`Interval::span`] of the result
-    /// gives the same length. `None` if the length is out of range.
+    /// Splits a length in microseconds into an interval of 30-day months, days and remaining microseconds.
+    /// [`Interval::span`] converts it back. `None` if the length is out of range.
     pub fn of_span(span: i128) -> Option<Interval> {
         let part = |rest: i128, unit: i128| {
             (rest / unit).clamp(i128::from(i32::MIN), i128::from(i32::MAX)) as i32
@@ -229,7 +229,8 @@ pub fn parse_interval(text: &str) -> Result<Interval> {
     parse_interval_as(text, IntervalStyle::default())
 }
 
-/// Like [`parse_interval`], but follows the given `IntervalStyle` setting.
+/// Parses an interval like [`parse_interval`], under the given `IntervalStyle` setting. Only the SQL standard style
+/// makes a difference: there, a leading minus negates all fields if the text has no other sign.
 pub fn parse_interval_as(text: &str, style: IntervalStyle) -> Result<Interval> {
     let trimmed = text.trim_matches(|c: char| c.is_ascii_whitespace());
     let sum = match trimmed.strip_prefix(['P', 'p']) {

@@ -101,7 +101,7 @@ pub fn timestamp_of_date(days: i32) -> Result<i64> {
         })
 }
 
-/// The date on which a timestamp lies.
+/// Returns the date part of a timestamp. It converts microseconds since 1970 to days since 1970.
 pub fn date_of_timestamp(micros: i64) -> i32 {
     if !is_finite(micros) {
         return if micros < 0 { i32::MIN } else { i32::MAX };
@@ -137,7 +137,7 @@ pub fn format_date(days: i32, out: &mut String) {
     }
 }
 
-/// Appends `YYYY-MM-DD HH:MM:SS[.ffffff]`.
+/// Appends a timestamp, given in microseconds since 1970, to `out` as `YYYY-MM-DD HH:MM:SS[.ffffff]`.
 pub fn format_timestamp(micros: i64, out: &mut String) {
     write_timestamp(micros, "", out);
 }

@@ -15,21 +15,21 @@ const MONTHS: [&str; 12] = [
 /// From the weekday of 1970-01-01 on.
 const WEEKDAYS: [&str; 7] = ["Thu", "Fri", "Sat", "Sun", "Mon", "Tue", "Wed"];
 
-/// How dates and timestamps are written.
+/// The output format for dates and timestamps that the `DateStyle` setting selects, such as `ISO` or `German`.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Default, Debug)]
 pub enum DateFormat {
-    /// `1997-12-17 07:37:16-08`
+    /// The `ISO` output format of the `DateStyle` setting: `1997-12-17 07:37:16-08`.
     #[default]
     Iso,
-    /// `12/17/1997 07:37:16 PST`
+    /// The `SQL` output format of the `DateStyle` setting: `12/17/1997 07:37:16 PST`.
     Sql,
-    /// `Wed Dec 17 07:37:16 1997 PST`
+    /// The `Postgres` output format of the `DateStyle` setting: `Wed Dec 17 07:37:16 1997 PST`.
     Postgres,
-    /// `17.12.1997 07:37:16 PST`
+    /// The `German` output format of the `DateStyle` setting: `17.12.1997 07:37:16 PST`.
     German,
 }
 
-/// The order in which the year, month and day of an ambiguous date are read.
+/// The order of day, month and year in an ambiguous date such as `01/02/03`. It is part of the `DateStyle` setting.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Default, Debug)]
 pub enum DateOrder {
     #[default]
@@ -38,7 +38,8 @@ pub enum DateOrder {
     Ymd,
 }
 
-/// A value of `DateStyle`.
+/// A parsed value of the `DateStyle` setting, such as `ISO, MDY`: the output format of dates, and the order of their
+/// day, month and year.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Default, Debug)]
 pub struct DateStyle {
     pub format: DateFormat,
@@ -46,11 +47,11 @@ pub struct DateStyle {
 }
 
 impl DateStyle {
-    /// Returns the style that results from setting `DateStyle` to `words`, such as `SQL, DMY`. `None` for unknown or
+    /// Returns the style that results from `SET DateStyle` to `words`, such as `SQL, DMY`. `None` for unknown or
     /// conflicting words.
     ///
-    /// An omitted format or order keeps its current value. If `words` contains `default`, the omitted part comes from
-    /// `initial` instead.
+    /// If `words` omits the output format or the day/month order, that part comes from `self`. It comes from `initial`
+    /// instead if `words` includes `default`.
     pub fn changed(self, words: &str, initial: DateStyle) -> Option<DateStyle> {
         let (mut base, mut format, mut order) = (self, None, None);
         for word in words.split(',').filter(|_| !words.trim().is_empty()) {
@@ -91,7 +92,7 @@ impl DateStyle {
         format!("{format}, {order}")
     }
 
-    /// Appends a date, given in days since 1970.
+    /// Formats a date, given in days since 1970, in this style and appends it to `out`.
     pub fn write_date(self, days: i32, out: &mut String) {
         if self.format == DateFormat::Iso || !is_finite_date(days) {
             return format_date(days, out);
@@ -178,18 +179,18 @@ impl Civil {
     }
 }
 
-/// A value of `IntervalStyle`.
+/// The text format of `interval` values, as chosen by the `IntervalStyle` setting.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Default, Debug)]
 pub enum IntervalStyle {
-    /// `1 year 2 mons 3 days 04:05:06`
+    /// Writes intervals in PostgreSQL's default style, such as `1 year 2 mons 3 days 04:05:06`.
     #[default]
     Postgres,
-    /// `@ 1 year 2 mons 3 days 4 hours 5 mins 6 secs`
+    /// Writes intervals with a word for every unit, such as `@ 1 year 2 mons 3 days 4 hours 5 mins 6 secs`.
     Verbose,
     /// The SQL standard style, such as `+1-2 +3 +4:05:06`. In input, a leading minus applies to all fields if there is no
     /// other sign.
     SqlStandard,
-    /// `P1Y2M3DT4H5M6S`
+    /// Writes intervals as ISO 8601 durations, such as `P1Y2M3DT4H5M6S`.
     Iso8601,
 }
 
@@ -210,7 +211,7 @@ impl IntervalStyle {
         }
     }
 
-    /// Appends an interval.
+    /// Formats `interval` as text in this style, and appends it to `out`.
     pub fn write(self, interval: Interval, out: &mut String) {
         match self {
             IntervalStyle::Postgres => format_interval(interval, out),

@@ -72,8 +72,8 @@ fn in_any_case(a: &str, b: &str) -> Ordering {
 }
 
 impl TimeZone {
-    /// Parses a value of the `TimeZone` setting: an IANA name in any case, or a POSIX offset (`<+02>-2`, `UTC+3`), which is
-    /// positive west of UTC.
+    /// Parses a value of the `TimeZone` setting: a case-insensitive IANA name such as `Europe/Berlin`, or a POSIX offset.
+    /// POSIX offsets are positive west of UTC, so `UTC+3` is three hours behind UTC.
     pub fn named(text: &str) -> Option<TimeZone> {
         match NAMES.binary_search_by(|zone| in_any_case(zone.name(), text)) {
             Ok(at) => Some(TimeZone::Named(NAMES[at])),
@@ -86,8 +86,8 @@ impl TimeZone {
         NAMES.iter().copied().map(TimeZone::Named)
     }
 
-    /// Whether daylight saving time is in effect at the given moment. It works only for IANA zones and for moments before
-    /// the year 2100.
+    /// Whether daylight saving time is in effect in this zone at the given Unix time. Always false unless the zone is from
+    /// the IANA database, such as `Europe/Berlin`. The result is valid only before the year 2100.
     pub fn is_daylight(&self, unix_seconds: i64) -> bool {
         let (TimeZone::Named(zone), Some(moment)) =
             (self, DateTime::from_timestamp(unix_seconds, 0))
@@ -98,8 +98,8 @@ impl TimeZone {
         !offset.dst_offset().is_zero()
     }
 
-    /// Parses the zone in an `AT TIME ZONE` operand or in the text of a timestamp. Abbreviations take precedence over zone
-    /// names. Fails with 22023 for an unknown zone.
+    /// Parses a time zone as it is written after `AT TIME ZONE` or inside a timestamp literal. The text is tried first as
+    /// an abbreviation (`PST`), then as a zone name (`Europe/Berlin`) or an offset. Fails with 22023 for an unknown zone.
     pub fn of_operand(text: &str) -> Result<TimeZone> {
         if let Some(minutes) = abbreviation::minutes(text) {
             return Ok(TimeZone::abbreviated(text, i32::from(minutes) * 60));
@@ -117,8 +117,8 @@ impl TimeZone {
         })
     }
 
-    /// Creates a zone with a fixed offset, in seconds east of UTC. It gets the name that PostgreSQL gives to a numeric
-    /// offset.
+    /// Creates a time zone with a fixed offset, in seconds east of UTC. It is named as in PostgreSQL: two hours east is
+    /// `<+02>-02`.
     pub fn of_offset(seconds: i32) -> TimeZone {
         let digits = |seconds: i32| {
             let mut out = String::new();
@@ -218,7 +218,8 @@ impl TimeZone {
         (first == winter && winter == summer).then_some(first)
     }
 
-    /// Returns the offset, in seconds east of UTC, that [`TimeZone::moment`] applies to a local time.
+    /// Returns the zone's offset, in seconds east of UTC, when its clocks show `local_micros`. A time that a clock change
+    /// skips gets the offset from before the change. A time that occurs twice gets the offset from after it.
     pub fn offset_of_local(&self, local_micros: i64) -> Result<i32> {
         Ok(((local_micros - self.moment(local_micros)?) / 1_000_000) as i32)
     }

@@ -74,8 +74,8 @@ pub fn single_precision([x0, y0, x1, y1]: Bounds) -> Bounds {
     [down(x0), down(y0), -down(-x1), -down(-y1)]
 }
 
-/// Expands a search box so that an exact search finds every box that would intersect `bounds` if both were rounded by
-/// [`single_precision`].
+/// Slightly expands the search box of a spatial index lookup, so that the lookup finds every match of the `&&`
+/// operator. `&&` first rounds both boxes outwards to `f32`, so it can match boxes that do not quite intersect.
 pub fn for_single_precision(bounds: Bounds) -> Bounds {
     let [x0, y0, x1, y1] = single_precision(bounds);
     let down = |c: f64| f64::from((c as f32).next_down());

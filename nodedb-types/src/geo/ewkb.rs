@@ -104,8 +104,8 @@ fn put_u32(n: usize, out: &mut Vec<u8>) {
     out.extend(n.to_le_bytes());
 }
 
-/// Decodes a geometry from EWKB. Fails with 22P03 for malformed bytes, 0A000 for Z, M and curves, and 54001 if collections
-/// are nested too deeply.
+/// Decodes a geometry from EWKB, the binary format of PostGIS. Fails with 22P03 for malformed bytes, with 0A000 for Z
+/// or M coordinates and for curves, and with 54001 if geometry collections are nested too deeply.
 pub fn decode(bytes: &[u8]) -> Result<Geometry> {
     let mut reader = Reader { bytes, big: false };
     let (srid, shape) = reader.geometry(None, GEOMETRY_DEPTH_MAX)?;

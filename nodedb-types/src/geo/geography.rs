@@ -40,7 +40,7 @@ pub fn distance_m(a: (f64, f64), b: (f64, f64)) -> f64 {
     (metres * 1e8).round() / 1e8
 }
 
-/// `ST_Distance` of geographies in metres; None where one of them is empty.
+/// Returns the distance between two geographies in metres (`ST_Distance`). `None` if either is empty.
 pub fn distance(a: &Geometry, b: &Geometry) -> Result<Option<f64>> {
     Ok(match points(a, b) {
         Some((a, b)) => Some(distance_m(a, b)),
@@ -57,7 +57,7 @@ pub fn dwithin(a: &Geometry, b: &Geometry, radius_m: f64) -> Result<bool> {
     }
 }
 
-/// `ST_Intersects` of geographies; false where one of them is empty.
+/// Whether two geographies have a point in common (`ST_Intersects`). False if either is empty.
 pub fn intersects(a: &Geometry, b: &Geometry) -> Result<bool> {
     Ok(distance(a, b)?.is_some_and(|metres| metres < INTERSECTS_METRES))
 }
@@ -119,9 +119,8 @@ impl Circle {
         })
     }
 
-    /// Speeds up later point tests by precomputing longitude bounds for each band of latitude, so that few points need
-    /// trigonometry. It costs about as much as a hundred tests, and changes no result. It does nothing for a circle near a
-    /// pole.
+    /// Builds a lookup table that speeds up point-in-circle tests without changing their results. Building it costs
+    /// about as much as a hundred tests. Does nothing for a circle near a pole.
     pub fn prepare(&mut self) {
         if self.bands.is_none() {
             let (inner, outer) = (self.radius_m / RADIUS_MAX, angle_max(self.radius_m));
@@ -129,7 +128,8 @@ impl Circle {
         }
     }
 
-    /// Returns the latitude bands that [`Circle::prepare`] computed for fast point tests. `None` if it has computed none.
+    /// Returns the lookup table that [`Circle::prepare`] built for fast point-in-circle tests. `None` if `prepare` has not
+    /// been called, or could not build a table for this circle.
     pub fn prepared(&self) -> Option<Prepared<'_>> {
         self.bands.as_ref().map(|bands| Prepared { bands })
     }
@@ -205,25 +205,25 @@ impl Circle {
     }
 }
 
-/// The precomputed latitude bands of a circle, for fast point-in-circle tests. [`Circle::decide`] uses them as its fast
-/// path.
+/// A lookup table for fast tests of whether a point lies in a circle on the globe. It cuts the circle into bands of
+/// latitude, and stores the circle's width in each band. [`Circle::decide`] tries it first.
 #[derive(Clone, Copy, Debug)]
 pub struct Prepared<'a> {
     bands: &'a Bands,
 }
 
 impl Prepared<'_> {
-    /// Tests a point against the circle, and returns the pair (certainly inside, certainly outside). If both are false, the
-    /// caller must use [`Circle::decide`]. The test avoids branches on the point's position, which the processor could not
-    /// predict.
+    /// Quickly tests whether a point lies in the circle that this lookup table was built for. Returns
+    /// `(certainly inside, certainly outside)`. If both are false, the caller must use [`Circle::decide`]. For speed, the
+    /// test does not branch on the point's position.
     #[inline]
     pub fn decide(&self, lon: f64, lat: f64) -> (bool, bool) {
         self.bands.decide_any(lon, lat)
     }
 
-    /// Runs [`Prepared::decide`] on 64 points (longitude and latitude in degrees). Returns the inside and outside bit
-    /// masks, with the first point in the lowest bit. It takes about as long as a few single tests, wherever the points
-    /// lie.
+    /// Tests whether each of 64 points lies in the circle, much faster than 64 calls of [`Prepared::decide`]. Each point is
+    /// a longitude and a latitude in degrees. Returns the bit masks `(certainly inside, certainly outside)`, with bit 0 for
+    /// the first point. A point in neither mask needs a more exact test.
     pub fn decide_row(&self, points: &Points) -> (u64, u64) {
         self.bands.decide_row(points)
     }

@@ -25,7 +25,7 @@ const FLAT: f64 = 1e-12;
 /// The part of a coordinate's size by which distances on the plane may be wrong.
 const PLANAR_ROUNDING: f64 = 1e-12;
 
-/// A point on the ellipsoid from which distances are measured.
+/// The point on the globe from which a spatial nearest-neighbour search measures distances.
 #[derive(Clone, Debug)]
 pub struct Origin {
     lon: f64,
@@ -45,7 +45,8 @@ impl Origin {
         (self.lon, self.lat)
     }
 
-    /// Returns a lower bound, in metres, of the distance to any point between two latitudes. It is very cheap to compute.
+    /// Returns a lower bound, in metres, of the distance from this origin to any point between the latitudes `south` and
+    /// `north`. It ignores longitude, so it is very cheap to compute.
     pub fn metres_to_parallels(&self, south: f64, north: f64) -> f64 {
         metres(
             (south - self.lat)
@@ -55,7 +56,8 @@ impl Origin {
         )
     }
 
-    /// Returns a lower bound, in metres, of the distance to any point in a box `[west, south, east, north]` of degrees.
+    /// Returns a lower bound, in metres, of the distance from this origin to any point in a box. The box is
+    /// `[west, south, east, north]` in degrees.
     pub fn metres_to_box(&self, [west, south, east, north]: &[f64; 4]) -> f64 {
         if (*west..=*east).contains(&self.lon) {
             return self.metres_to_parallels(*south, *north);

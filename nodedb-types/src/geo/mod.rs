@@ -158,7 +158,7 @@ impl Geometry {
         self.shape
     }
 
-    /// Fails with 22023 if the other shape is in another reference system.
+    /// Checks that this geometry and `other` have the same SRID (spatial reference id), and fails with 22023 otherwise.
     pub fn check_srid(&self, other: &Geometry) -> Result<()> {
         let system = |of: &Geometry| (of.kind(), of.srid);
         match self.srid == other.srid {
@@ -238,7 +238,8 @@ impl Geometry {
         }
     }
 
-    /// Fails with 22023 if a column requires a kind of geometry and this geometry is of another kind.
+    /// Checks that this geometry is of the kind that a column requires, such as point, and fails with 22023 otherwise. If
+    /// `column` is `None`, any kind is accepted.
     pub fn check_kind(&self, column: Option<Kind>) -> Result<()> {
         match column {
             Some(kind) if kind != self.kind() => Err(invalid(format!(
@@ -262,10 +263,11 @@ impl Geometry {
     }
 }
 
-/// Parses the text input of a spatial column, and returns the EWKB to store.
+/// Parses the text of a `geometry` value, or of a `geography` value if `geography` is set. Returns the EWKB to store.
+/// `kind` is the kind of shape that the column requires, such as point.
 ///
-/// Fails with 22P02 for malformed text, and with 22023 if the subtype differs from `kind`. Fails with 0A000 for Z, M and
-/// curves, and for a geography that is not in WGS 84.
+/// Fails with 22P02 for malformed text, and with 22023 for another kind of shape. Fails with 0A000 for Z or M
+/// coordinates, for curves, and for a geography that is not in WGS 84.
 pub fn parse_text(text: &str, geography: bool, kind: Option<Kind>) -> Result<Vec<u8>> {
     let mut geometry = Geometry::from_text(text)?;
     if geography {

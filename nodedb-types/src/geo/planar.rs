@@ -25,29 +25,33 @@ pub fn dwithin(a: &Geometry, b: &Geometry, radius: f64) -> Result<bool> {
     is_within(&a, &b, radius)
 }
 
-/// [`dwithin`] for prepared shapes.
+/// Whether two shapes are within `radius` of each other. Like [`dwithin`], but takes shapes that are already
+/// indexed.
 pub fn is_within(a: &Prepared, b: &Prepared, radius: f64) -> Result<bool> {
     check_radius(radius)?;
     check_srids(a, b)?;
     Ok(a.nearest(b, radius).is_some())
 }
 
-/// `ST_Intersects`: they have a point in common.
+/// Whether two geometries have a point in common (`ST_Intersects`).
 pub fn intersects(a: &Geometry, b: &Geometry) -> Result<bool> {
     prepared(a, b).map(|(a, b)| a.intersects(&b))
 }
 
-/// `ST_Within(a, b)`: no point of `a` is outside of `b`, and their interiors meet.
+/// Whether `a` lies within `b` (`ST_Within`): no point of `a` is outside `b`, and their interiors have a point in
+/// common.
 pub fn within(a: &Geometry, b: &Geometry) -> Result<bool> {
     prepared(a, b).and_then(|(a, b)| Relation::Within.holds(&a, &b))
 }
 
-/// `ST_Contains(a, b)`: no point of `b` is outside of `a`, and their interiors meet.
+/// Whether `a` contains `b` (`ST_Contains`): no point of `b` is outside `a`, and their interiors have a point in
+/// common.
 pub fn contains(a: &Geometry, b: &Geometry) -> Result<bool> {
     prepared(a, b).and_then(|(a, b)| Relation::Contains.holds(&a, &b))
 }
 
-/// Prepares two geometries for distance and relation tests. Fails with 22023 if their SRIDs differ.
+/// Builds a segment index for each of two geometries, for computing their distance or a predicate such as
+/// `ST_Contains`. Fails with 22023 if their SRIDs differ.
 pub fn prepared(a: &Geometry, b: &Geometry) -> Result<(Prepared, Prepared)> {
     a.check_srid(b)?;
     Ok((Prepared::new(a)?, Prepared::new(b)?))

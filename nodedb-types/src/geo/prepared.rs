@@ -23,7 +23,8 @@ const COORDINATE_MAX: f64 = 1e140;
 /// Children of a node of the tree.
 const FANOUT: usize = 8;
 
-/// The location of a point relative to a shape. The variants are in the order of the rows of a DE-9IM matrix.
+/// Whether a point is in the interior, on the boundary or in the exterior of a shape. The variants are in the same
+/// order as the rows of a DE-9IM intersection matrix.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Location {
     Interior,
@@ -31,26 +32,29 @@ pub enum Location {
     Exterior,
 }
 
-/// The kind of part that a segment belongs to: a point, a line or a polygon ring. The discriminant is the dimension of that
-/// part.
+/// Whether a segment of a geometry represents a point, a part of a line, or an edge of a polygon. Cast to an integer,
+/// it gives the dimension: 0, 1 or 2.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Role {
     Point,
     Line,
-    /// The segment belongs to a polygon ring. The polygon's interior is on its left.
+    /// The segment is an edge of a polygon. Seen from the segment's start towards its end, the polygon's interior is on the
+    /// left.
     Ring,
 }
 
-/// One straight segment of a shape. A point is represented as a segment of zero length, and so is a whole line or ring of
-/// zero length. All other segments have a positive length.
+/// One straight segment of a shape. Its length is zero only if it represents a point, or a line or ring collapsed to
+/// a point.
 #[derive(Clone, Copy, Debug)]
 pub struct Segment {
     pub a: Coord,
     pub b: Coord,
     pub role: Role,
-    /// The index of the line or ring that the segment belongs to.
+    /// Identifies the linestring or polygon ring that this segment belongs to. The points, linestrings and rings of a
+    /// geometry are numbered together, from 0.
     pub chain: u32,
-    /// Identifies the segment's polygon by the index of its outer ring.
+    /// Identifies the polygon that this segment is an edge of, among the polygons of its geometry. The value is the `chain`
+    /// number of that polygon's outer ring, also for the edges of holes.
     pub polygon: u32,
 }
 
@@ -75,7 +79,7 @@ pub fn distance(a: Coord, b: Coord) -> f64 {
     (a.x - b.x).hypot(a.y - b.y)
 }
 
-/// Fails with 22003 for a box with coordinates whose products would overflow.
+/// Checks that a box's coordinates are small enough to multiply without overflow. Fails with 22003 otherwise.
 pub fn check_range(bounds: &Bounds) -> Result<()> {
     let [x0, y0, x1, y1] = *bounds;
     if x0.min(y0) < -COORDINATE_MAX || x1.max(y1) > COORDINATE_MAX {
@@ -127,7 +131,8 @@ impl Segment {
     }
 }
 
-/// A planar shape that is indexed for repeated spatial tests: a list of segments under a tree of bounding boxes.
+/// A planar geometry with an index of its segments, which speeds up repeated intersection and distance tests. The index
+/// is a tree of bounding boxes.
 #[derive(Debug)]
 pub struct Prepared {
     pub(super) srid: i32,
@@ -273,8 +278,8 @@ impl Prepared {
         &self.segments
     }
 
-    /// Returns the boundary points of the shape's lines. A point is on the boundary if lines start or end there an odd
-    /// number of times.
+    /// Returns the end points that form the boundary of the shape's linestrings. A point counts only if an odd number of
+    /// line ends lie on it. So a closed line has none.
     pub fn ends(&self) -> &[Coord] {
         &self.ends
     }
@@ -306,8 +311,10 @@ impl Prepared {
         found.is_ok()
     }
 
-    /// Visits, in order, the segments whose bounding boxes satisfy `is_wanted`. Stops and returns true as soon as `visit`
-    /// returns true. If `is_wanted` accepts a box, it must also accept every enclosing box.
+    /// Calls `visit` with the index and the value of each segment whose bounding box satisfies `is_wanted`, in order. Stops
+    /// and returns true as soon as `visit` returns true.
+    ///
+    /// `is_wanted` also prunes the tree of bounding boxes. So if it accepts a box, it must accept every enclosing box.
     pub fn search(
         &self,
         is_wanted: impl Fn(&Bounds) -> bool,
@@ -336,13 +343,14 @@ impl Prepared {
         })
     }
 
-    /// Like [`Prepared::search`], but visits the segments whose bounding boxes intersect `area`.
+    /// Calls `visit` for each segment whose bounding box intersects `area`. As in [`Prepared::search`], it stops and
+    /// returns true as soon as `visit` returns true.
     pub fn near(&self, area: &Bounds, visit: impl FnMut(usize, &Segment) -> bool) -> bool {
         self.search(|bounds| bounds::meet(bounds, area), visit)
     }
 
-    /// Locates a point relative to the union of the shape's polygons. Only the segments for which `counts` returns true are
-    /// considered.
+    /// Returns whether the point `c` is inside, on the boundary of, or outside the area that the shape's polygons cover.
+    /// Polygon edges for which `counts` returns false are ignored.
     pub fn locate_in_area(&self, c: Coord, counts: impl Fn(&Segment) -> bool) -> Location {
         if self.role() != Role::Ring || !bounds::has(&self.bounds, c) {
             return Location::Exterior;

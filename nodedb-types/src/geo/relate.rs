@@ -15,13 +15,15 @@ use super::{bounds, invalid, mixed_srids};
 use crate::budget;
 use crate::failure::Result;
 
-/// A DE-9IM matrix: the dimensions of the intersections of two shapes' interiors, boundaries and exteriors. -1 marks an
-/// empty intersection.
+/// Describes how two shapes relate, as a 3×3 DE-9IM matrix. The rows are the interior, boundary and exterior of the
+/// first shape, and the columns those of the second. Each cell is the dimension of their intersection, or -1 if it is
+/// empty.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Matrix([[i8; 3]; 3]);
 
 impl Matrix {
-    /// Computes the DE-9IM matrix of two shapes. Fails with 22023 if their reference systems differ.
+    /// Computes how the interiors, boundaries and exteriors of two shapes intersect (their DE-9IM matrix). Fails with 22023
+    /// if their SRIDs differ.
     pub fn of(a: &Prepared, b: &Prepared) -> Result<Matrix> {
         check_srids(a, b)?;
         let mut cells = [[-1, -1, -1], [-1, -1, -1], [-1, -1, 2]];
@@ -71,7 +73,7 @@ pub fn matches(matrix: &str, pattern: &str) -> Result<bool> {
     Ok(symbols_match(matrix.as_bytes(), pattern.as_bytes()))
 }
 
-/// Fails with 22023 for shapes of different reference systems.
+/// Checks that two shapes have the same SRID (spatial reference id), and fails with 22023 otherwise.
 pub fn check_srids(a: &Prepared, b: &Prepared) -> Result<()> {
     match a.srid == b.srid {
         true => Ok(()),
@@ -172,8 +174,8 @@ fn locate_on(shape: &Prepared, s: &Segment, c: Coord, is_rounded: bool) -> Locat
     }
 }
 
-/// A named spatial relation between two shapes, such as `Contains` or `Touches`. For shapes without a common point only
-/// `Disjoint` holds, except that two empty shapes also satisfy `Equals`.
+/// A spatial predicate on two shapes. Each variant stands for a SQL function, such as `Contains` for `ST_Contains`.
+/// Shapes with no common point satisfy only `Disjoint`, except that two empty shapes also satisfy `Equals`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Relation {
     Intersects,
@@ -190,7 +192,7 @@ pub enum Relation {
 }
 
 impl Relation {
-    /// Looks up a relation by the name of its SQL function, such as `st_within`.
+    /// Returns the spatial relation that a SQL function tests, such as `Within` for `st_within`.
     pub fn named(function: &str) -> Option<Relation> {
         Some(match function {
             "st_intersects" => Relation::Intersects,

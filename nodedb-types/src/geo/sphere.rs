@@ -13,7 +13,7 @@ use super::{Geometry, Shape, invalid};
 use crate::budget;
 use crate::failure::{Failure, Result};
 
-/// A direction from the centre of the earth.
+/// A 3D vector `[x, y, z]` from the centre of the earth. Its direction identifies a point on the globe.
 pub type Vector = [f64; 3];
 
 /// The cosine of the largest angle between the centre of a polygon and its vertices.
@@ -45,7 +45,7 @@ pub fn cross(a: Vector, b: Vector) -> Vector {
     ]
 }
 
-/// `a + b * factor`.
+/// Returns the vector sum `a + b * factor`.
 pub fn added(a: Vector, b: Vector, factor: f64) -> Vector {
     std::array::from_fn(|at| a[at] + b[at] * factor)
 }

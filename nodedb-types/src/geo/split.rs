@@ -12,15 +12,16 @@ use crate::budget;
 /// The intersection of two segments.
 #[derive(Clone, Copy, Debug)]
 pub enum Meeting {
-    /// The segments cross at a point in the interior of both. Its coordinates are rounded.
+    /// The two segments cross at this point, which is not an end point of either. The coordinates are computed, so they may
+    /// have a rounding error.
     Crossing(Coord),
     /// The segments touch at an end point of one of them.
     Touch(Coord),
     Overlap(Coord, Coord),
 }
 
-/// Returns the intersection of two line or ring segments, if any. The result does not depend on their order or their
-/// directions.
+/// Returns where the segments `s` and `t` cross, touch or overlap, or `None` if they do not meet. Both must be edges of
+/// lines or polygons, not points. Swapping or reversing them does not change the result.
 pub fn meeting(s: &Segment, t: &Segment) -> Option<Meeting> {
     budget::spend(4);
     let line = |s: &Segment| match by_position(&s.a, &s.b).is_le() {
@@ -66,16 +67,17 @@ pub(super) fn common_point(s: &Segment, t: &Segment) -> Coord {
     }
 }
 
-/// The position of a piece of a split segment relative to one shape. It records on which sides of the piece the shape's
-/// interior lies, and whether the piece runs along one of the shape's lines.
+/// Describes where a piece of a line segment lies relative to a shape. The piece is inside a polygon if the interior is
+/// on both its `left` and its `right`, and on the boundary if it is on one side only. `line` is set if the piece runs
+/// along a linestring.
 #[derive(Clone, Copy, Default, Debug)]
 pub struct Cover {
-    /// Whether the shape's area lies directly to the left of this piece of the segment. The field `right` is for the other
-    /// side.
+    /// Whether the interior of a polygon lies directly to the left of the segment piece that this `Cover` describes.
+    /// `right` says the same for the other side.
     pub left: bool,
     pub right: bool,
-    /// The index of the first line segment of the shape that this piece overlaps. `None` if the piece does not run along
-    /// any of the shape's lines.
+    /// Set if the segment piece that this `Cover` describes runs along a linestring of the shape. The value is the index,
+    /// among the shape's segments, of the first one that the piece overlaps.
     pub line: Option<usize>,
 }
 
@@ -89,16 +91,18 @@ impl Cover {
     }
 }
 
-/// A piece of a segment that was split where it meets other shapes. No line or ring crosses the piece.
+/// A part of a line segment, after the segment was cut at every point where it meets one of `N` shapes. So no edge of
+/// these shapes crosses the piece.
 #[derive(Clone, Copy, Debug)]
 pub struct Piece<const N: usize> {
     pub a: Coord,
     pub b: Coord,
-    /// The position of the piece relative to each of the `N` shapes.
+    /// For each of the `N` shapes that the segment was cut against: whether this piece lies inside it, outside it or on its
+    /// boundary.
     pub covers: [Cover; N],
 }
 
-/// A point where the segment being split meets a segment of one of the shapes.
+/// A point where the line segment that a `Splitter` is cutting touches or crosses a shape.
 #[derive(Clone, Copy, Debug)]
 pub struct Contact {
     pub at: Coord,
@@ -115,12 +119,15 @@ struct Overlap {
     segment: usize,
 }
 
-/// Splits segments at the points where they meet the lines and polygon rings of `N` shapes.
+/// Cuts a line segment into pieces wherever it meets one of `N` shapes, and finds whether each piece lies inside,
+/// outside or on the boundary of each shape. Spatial predicates and the validity test are built on this.
 pub struct Splitter<'a, const N: usize> {
     shapes: [&'a Prepared; N],
-    /// The pieces of the most recently split segment, from its start to its end.
+    /// The output of the last call of `split`: the pieces into which it cut the segment, from the segment's start to its
+    /// end.
     pub pieces: Vec<Piece<N>>,
-    /// The points where the most recently split segment meets the shapes.
+    /// The points that the last call of `split` found where its segment touches or crosses one of the splitter's `N`
+    /// shapes.
     pub contacts: Vec<Contact>,
     overlaps: Vec<Overlap>,
     cuts: Vec<Coord>,
@@ -140,8 +147,8 @@ impl<'a, const N: usize> Splitter<'a, N> {
         }
     }
 
-    /// Splits the segment `s` of a line or ring where it meets the shapes. The results are stored in `pieces` and
-    /// `contacts`.
+    /// Cuts the line or polygon edge `s` wherever it meets one of the splitter's `N` shapes. Stores the resulting parts in
+    /// `self.pieces`, and the meeting points in `self.contacts`.
     pub fn split(&mut self, s: &Segment) {
         let along = s.b - s.a;
         let position = |c: Coord| match along.x.abs() >= along.y.abs() {

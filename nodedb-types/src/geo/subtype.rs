@@ -14,7 +14,8 @@ pub struct Subtype {
 }
 
 impl Subtype {
-    /// Creates a subtype. Returns `None` if it would require nothing: no kind, and an SRID of 0.
+    /// Creates the type modifier of a `geometry` column, as in `geometry(Point, 4326)`. Returns `None` if the column would
+    /// be unrestricted, that is, if `kind` is `None` and `srid` is 0.
     pub fn new(kind: Option<Kind>, srid: i32) -> Option<Subtype> {
         (kind.is_some() || srid != 0).then_some(Subtype { kind, srid })
     }
@@ -26,7 +27,8 @@ impl Subtype {
         }
     }
 
-    /// Parses the text that [`fmt::Display`] writes for a subtype, ignoring case.
+    /// Parses the type modifier of a `geometry` column, such as `Point` or `Point,4326`, ignoring case. `None` if the text
+    /// is invalid, or restricts neither the kind of shape nor the SRID.
     pub fn parse(text: &str) -> Option<Subtype> {
         let (name, srid) = text.split_once(',').unwrap_or((text, "0"));
         let kind = match name.eq_ignore_ascii_case("geometry") {
@@ -45,8 +47,9 @@ impl Subtype {
         self.srid
     }
 
-    /// Checks a geometry against a column's subtype, and returns the value to store. A geometry without an SRID gets the
-    /// column's. Fails with 22023 if the kind or the SRID differs.
+    /// Checks a geometry against the type modifier of a column, as in `geometry(Point, 4326)`, and returns the value to
+    /// store. A geometry without an SRID gets the column's SRID. Fails with 22023 if the kind of shape or the SRID does not
+    /// match.
     pub fn fit(subtype: Option<Subtype>, geometry: Geometry) -> Result<Geometry> {
         let Some(Subtype { kind, srid }) = subtype else {
             return Ok(geometry);

@@ -20,7 +20,8 @@ const DECIMALS: usize = 15;
 /// How much of the text before an error its hint repeats, bytes.
 const HINT_BYTES: usize = 40;
 
-/// Parses WKT or EWKT. Fails with 22P02 for malformed text, and with 0A000 for Z, M and curves.
+/// Parses a geometry from well-known text (WKT or EWKT), such as `POINT(1 2)`. Fails with 22P02 for malformed text, and
+/// with 0A000 for Z or M coordinates and for curves.
 pub fn parse(text: &str) -> Result<Geometry> {
     let mut parser = Parser { text, at: 0 };
     let srid = parser.srid()?;

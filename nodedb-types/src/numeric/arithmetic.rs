@@ -29,8 +29,8 @@ fn ten_to(power: i32) -> BigInt {
 }
 
 impl Numeric {
-    /// Returns a finite value as an unscaled integer. The value equals that integer divided by 10 to the power of
-    /// [`Numeric::scale`].
+    /// Returns the digits of a finite value as an integer, without the decimal point: 12.34 gives 1234. [`Numeric::scale`]
+    /// says how many of the digits were after the point.
     pub fn to_big(&self) -> BigInt {
         if let Some((unscaled, _)) = self.narrow() {
             return unscaled.into();
@@ -61,7 +61,9 @@ impl Numeric {
         Numeric::from_big(&BigInt::from_biguint(sign, (size + 1u32) >> 1u32), scale)
     }
 
-    /// Chooses the scale of an inexact result. `weight` is the estimated decimal exponent of the result's first digit.
+    /// Chooses how many digits to keep after the decimal point in a result that must be rounded, such as a quotient. It
+    /// aims for at least 16 significant digits, and at least the scale of each operand. `weight` estimates the power of ten
+    /// of the result's first digit.
     pub fn result_scale(weight: i32, operands: &[&Numeric]) -> i32 {
         let scales = operands.iter().map(|operand| operand.scale());
         let wanted = scales.fold(SIGNIFICANT_DIGITS_MIN - weight, i32::max);
@@ -81,7 +83,8 @@ impl Numeric {
         })
     }
 
-    /// Returns two finite values as unscaled big integers with a common scale, and that scale.
+    /// Converts `self` and `other`, which must be finite, to integers with a common scale. Returns `(self, other, scale)`.
+    /// For example, 1.5 and 2.25 give `(150, 225, 2)`.
     pub fn aligned_big(&self, other: &Numeric) -> (BigInt, BigInt, i32) {
         let scale = self.scale().max(other.scale());
         let integer = |n: &Numeric| n.to_big() * ten_to(scale - n.scale());
@@ -213,7 +216,7 @@ impl Numeric {
         Numeric::from_big(&(a / b), 0)
     }
 
-    /// The remainder, with the sign of the dividend.
+    /// Returns the remainder of `self` divided by `other`. It has the sign of `self`.
     pub fn checked_rem(&self, other: &Numeric) -> Result<Numeric> {
         match (self.special_quotient(other)?, self.aligned(other)) {
             (Some(special), _) if special.is_finite() => Ok(self.clone()),
@@ -236,7 +239,8 @@ impl Numeric {
         }
     }
 
-    /// Truncates towards zero to `scale` digits after the point. A negative scale truncates before the point.
+    /// Truncates towards zero to `scale` digits after the decimal point. A negative scale truncates to tens, hundreds and
+    /// so on: 1299 with scale -2 gives 1200.
     pub fn truncate(&self, scale: i32) -> Result<Numeric> {
         self.cut(scale, false)
     }

@@ -18,8 +18,8 @@ use crate::row::RowView;
 use crate::schema::{Collection, Column, Index};
 use crate::value::DataType;
 
-/// The system columns that each row version of a system-versioned table has in addition to the table's own. The last one is
-/// internal: users can neither create nor name it.
+/// The names and types of the columns that `WITH SYSTEM VERSIONING` adds to a table. The last column tells the
+/// versions of one row apart in the history's key. Its name is empty, so users cannot refer to it.
 pub const COLUMNS: [(&str, DataType); 7] = [
     ("row_start", DataType::TimestampTz),
     ("row_end", DataType::TimestampTz),
@@ -30,7 +30,7 @@ pub const COLUMNS: [(&str, DataType); 7] = [
     ("", DataType::Int8),
 ];
 
-/// The position of `row_start` in [`COLUMNS`]. In that list, each start column is directly followed by its end column.
+/// The position of `row_start` among the columns that system versioning adds to a table ([`COLUMNS`]).
 pub const START: usize = 0;
 pub const END: usize = 1;
 pub const START_COMMIT: usize = 2;
@@ -39,9 +39,11 @@ pub const START_ROLE: usize = 4;
 pub const END_ROLE: usize = 5;
 pub const VERSION: usize = 6;
 
-/// The end time (`infinity`) and end commit of a row version that is still current, in a system-versioned table.
+/// The end value of a row version that is still current in a system-versioned table. It is stored in `row_end`,
+/// where it reads as `infinity`, and in `row_end_commit`.
 pub const OPEN: i64 = i64::MAX;
-/// The placeholder for the time of an uncommitted change: 9999-12-31 23:59:59.999999 UTC.
+/// The placeholder that a transaction writes to `row_start` or `row_end` of a system-versioned table, because its
+/// commit time is not yet known. It is 9999-12-31 23:59:59.999999 UTC, in microseconds since 1970.
 pub const PENDING_US: i64 = 253_402_300_799_999_999;
 pub const PENDING_COMMIT: i64 = i64::MAX - 1;
 
@@ -52,7 +54,8 @@ pub(crate) const VERSION_KEY_BYTES: usize = 9;
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Versioning {
     pub history: CollectionId,
-    /// The position in the table of the first versioning column, see [`COLUMNS`].
+    /// The position of the `row_start` column in the table. The other columns that system versioning adds ([`COLUMNS`])
+    /// follow it.
     pub first: usize,
     /// The time from which the history is complete, in microseconds since 1970. `i64::MIN` if it has always been complete.
     pub since_us: i64,
@@ -61,8 +64,8 @@ pub struct Versioning {
 }
 
 impl Versioning {
-    /// Returns the earliest time from which the table's history is complete. It takes into account the retention period,
-    /// counted back from `now_us`.
+    /// Returns the time from which a system-versioned table's history is complete, in microseconds since 1970. This is
+    /// `since_us`, or `now_us` minus the retention period if that is later.
     pub fn horizon_us(&self, now_us: i64) -> i64 {
         let kept = self
             .retention
@@ -72,14 +75,15 @@ impl Versioning {
     }
 }
 
-/// Returns the position in [`COLUMNS`] of the versioning column with this name, if statements can use that name.
+/// Looks up a column that system versioning adds, such as `row_start`, and returns its position in [`COLUMNS`].
+/// `None` for any other name, including the empty one.
 pub fn column_named(name: &str) -> Option<usize> {
     COLUMNS[..VERSION].iter().position(|(own, _)| *own == name)
 }
 
 impl Collection {
-    /// Returns the definition of a system-versioned table's history collection. It has the table's name, privileges and
-    /// policies, and no constraints.
+    /// Derives the definition of the hidden collection that stores all row versions of this system-versioned table. It
+    /// has the table's name, privileges and policies, but no constraints. `None` if the table is not system-versioned.
     pub fn history(&self) -> Option<Collection> {
         let versioning = self.properties.versioning.as_ref()?;
         let mut history = Collection {
@@ -110,8 +114,8 @@ impl Collection {
         Some(history)
     }
 
-    /// If this collection is the history of a system-versioned table, returns the position of its first versioning column
-    /// ([`COLUMNS`]). `None` for other collections. It also works on the reduced definition that cores receive.
+    /// If this collection stores the history of a system-versioned table, returns the position of its `row_start`
+    /// column. The other versioning columns ([`COLUMNS`]) follow that one. Returns `None` for any other collection.
     #[inline]
     pub fn history_columns(&self) -> Option<usize> {
         let last = *self.key.last()?;
@@ -119,16 +123,17 @@ impl Collection {
         (column.name.is_empty() && column.data_type == DataType::Int8).then(|| last - VERSION)
     }
 
-    /// The id under which the collection is locked and found in the catalog. For a history collection, this is the id of
-    /// its table.
+    /// Returns the id to use for locks and catalog lookups. This is normally the collection's own id. If the collection
+    /// stores the history of a system-versioned table, it is the id of that table.
     pub fn table_id(&self) -> CollectionId {
         self.properties.history_of.unwrap_or(self.id)
     }
 }
 
 impl Index {
-    /// For an index of a system-versioned table, returns the matching index on the table's history collection. The returned
-    /// index enforces no constraint.
+    /// For an index of a system-versioned table, returns the definition of its counterpart on `history`, the collection
+    /// that stores the table's row versions. The counterpart enforces no unique or exclusion constraint. `None` if the
+    /// index has no counterpart.
     pub fn of_history(&self, history: CollectionId) -> Option<Index> {
         let mut index = Index {
             id: self.properties.history?,
@@ -141,9 +146,9 @@ impl Index {
     }
 }
 
-/// Returns the headroom in bytes that a row needs in order to grow later. In the history of a system-versioned table, a
-/// current row version needs headroom, because it grows when it is superseded. Other rows need 0. Fails with XX001 for a
-/// malformed row.
+/// Returns how many bytes `row` must stay below the row size limit, so that it can grow later. The result is 0
+/// unless `row` is a current version in the history of a system-versioned table. Such a version grows when an
+/// update or a delete records its end. Fails with XX001 for a malformed row.
 pub fn room_to_end(of: &Collection, row: &[u8]) -> Result<usize> {
     let Some(first) = of.history_columns() else {
         return Ok(0);
@@ -153,10 +158,11 @@ pub fn room_to_end(of: &Collection, row: &[u8]) -> Result<usize> {
     Ok(if is_current { VERSION_END_BYTES } else { 0 })
 }
 
-/// Returns a copy of a system-versioned row in which the placeholders for its commit time and commit timestamp are filled
-/// in from `commit_ts`. `None` if the row has no placeholders.
+/// Fills in the commit time of a row version in the history of a system-versioned table. Returns a copy of `row` in
+/// which the placeholders in `row_start`, `row_end` and their commit columns are set from `commit_ts`. `first` is
+/// the position of `row_start`.
 ///
-/// `first` comes from [`Collection::history_columns`]. Fails with XX001 for a malformed row.
+/// Returns `None` if the row has no placeholders. Fails with XX001 for a malformed row.
 pub fn stamped(row: &[u8], first: usize, commit_ts: CommitTs) -> Result<Option<Vec<u8>>> {
     let (view, mut stamped) = (RowView::new(row)?, None);
     let (time, commit) = (

@@ -41,9 +41,11 @@ pub struct Partitioning {
 /// The parent table and the bound of a partition.
 #[derive(Clone, PartialEq, Debug)]
 pub struct Partition {
-    /// The original id ([`crate::Collection::first_id`]) of the partitioned table that this partition belongs to.
+    /// The id of the partitioned table that this partition belongs to. It is the id that the table was created with
+    /// ([`crate::Collection::first_id`]), so it stays valid after a table rewrite.
     pub parent: CollectionId,
-    /// The partition's bound, with its values encoded as keys.
+    /// The `FOR VALUES` or `DEFAULT` clause, which says which rows belong to this partition. Its values are encoded as
+    /// order-preserving key bytes.
     pub bound: Bound<Vec<u8>>,
 }
 
@@ -80,8 +82,9 @@ const MAX: u8 = 2;
 /// The whole key of a row that has a NULL in it. It is in no range.
 const NULL: u8 = 0xFF;
 
-/// Encodes the partition key of a row. For hash partitioning it is the row's hash modulo `modulus`. Pass a `modulus` of 0
-/// for range and list partitioning.
+/// Encodes the `values` of a row's partition key columns as the bytes that select its partition. For range and list
+/// partitioning, pass a `modulus` of 0. For hash partitioning, the result encodes the values' hash modulo
+/// `modulus`.
 pub fn key(modulus: u32, values: &[Value]) -> Result<Vec<u8>> {
     if modulus > 0 {
         return remainder(modulus, values).map(remainder_key);
@@ -102,7 +105,7 @@ pub fn remainder(modulus: u32, values: &[Value]) -> Result<u32> {
     Ok((hash::of_row(values)? % u64::from(modulus)) as u32)
 }
 
-/// Returns the encoded partition key of the rows whose hash has this remainder, for hash partitioning.
+/// Encodes a hash remainder as a partition key, for hash partitioning.
 pub fn remainder_key(remainder: u32) -> Vec<u8> {
     remainder.to_be_bytes().to_vec()
 }
@@ -112,8 +115,8 @@ pub fn all_values() -> KeyRange {
     (vec![VALUE], vec![MAX])
 }
 
-/// Returns the range of partition keys whose first column has the encoded value `key`. `is_whole` says that the partition
-/// key has only this column.
+/// Returns the range of all encoded partition keys whose first column has the encoded value `key`. Pass `is_whole`
+/// as true if the table is partitioned by this one column only.
 pub fn starting_with(key: Vec<u8>, is_whole: bool) -> KeyRange {
     let end = [&key[..], &[if is_whole { MIN } else { MAX + 1 }]].concat();
     (key, end)
@@ -129,8 +132,8 @@ fn limits_key(limits: &[Limit<Vec<u8>>]) -> Vec<u8> {
 }
 
 impl<T> Bound<T> {
-    /// Returns the bound with each value converted by `convert`, which also gets the position of the value's column in the
-    /// key.
+    /// Returns a copy of the partition bound with `convert` applied to each value. The first argument of `convert` says
+    /// which column of the partition key the value belongs to.
     pub fn try_map<U>(&self, mut convert: impl FnMut(usize, &T) -> Result<U>) -> Result<Bound<U>> {
         let mut limits = |all: &[Limit<T>]| -> Result<Vec<Limit<U>>> {
             let limit = |(at, limit): (usize, &Limit<T>)| {

@@ -10,7 +10,7 @@ pub type StorageParameters = Vec<(String, String)>;
 
 #[derive(Clone, PartialEq, Debug, Default)]
 pub struct TableProperties {
-    /// The table's original id, set once the table has been rewritten. See [`crate::Collection::first_id`].
+    /// The id that the table was created with, if a table rewrite has since given it a new id. `None` otherwise.
     pub first_id: Option<CollectionId>,
     /// Whether the table was declared `UNLOGGED`. It is still as durable as any other table.
     pub is_unlogged: bool,
@@ -42,11 +42,11 @@ pub struct Period {
 /// background consumer computes the missing vectors.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Embedding {
-    /// The id of the consumer that computes the vectors.
+    /// The id of the background consumer that computes this column's embedding vectors from the source text.
     pub id: CollectionId,
-    /// The position of the vector column.
+    /// The position in the table of the vector column that receives the embeddings.
     pub column: usize,
-    /// The position of the source text column.
+    /// The position in the table of the text column from which the embeddings are computed.
     pub source: usize,
     pub model: CollectionId,
 }
@@ -54,24 +54,28 @@ pub struct Embedding {
 /// The settings of a table that has `WITH (sync = true)`. Replicas can push changes to such a table and pull its rows.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Synced {
-    /// The table's sync epoch. Sync keys its per-row merge metadata (stamps) by the epoch, so changing the epoch
-    /// invalidates all of that metadata. The value 0 requests a new epoch.
+    /// The generation number of the per-row metadata that offline sync uses to merge changes. The number is part of the
+    /// metadata's keys, so a new number invalidates the metadata of all rows. A schema change can set it to 0 to have a
+    /// new number assigned.
     pub epoch: u64,
-    /// The positions of the counter columns, whose concurrent changes are added together.
+    /// The positions of the table's counter columns. If several replicas change a counter concurrently, offline sync
+    /// adds up their changes.
     pub counters: Vec<usize>,
-    /// How long tombstones and conflicts are kept.
+    /// How long offline sync keeps its records of the table's deleted rows (tombstones) and merge conflicts, in
+    /// seconds.
     pub retention_seconds: u64,
 }
 
-/// The subscription by which a table replicates a table on another server. All tables of one subscription have the same
-/// `id`, `name`, `connection` and `is_enabled`.
+/// Links a local table to the remote table that it replicates. All tables of one subscription have the same `id`,
+/// `name`, `connection` and `is_enabled`.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Subscribed {
     pub id: CollectionId,
     pub name: String,
     pub connection: Connection,
     pub is_enabled: bool,
-    /// The name of the replicated table on the remote server, as SQL.
+    /// The name of the table on the remote server that this table replicates, written as it would be in a SQL
+    /// statement.
     pub remote: String,
     /// The SQL condition that selects the rows to replicate from the server.
     pub condition: Option<String>,
@@ -88,14 +92,15 @@ impl std::fmt::Debug for Connection {
 }
 
 impl TableProperties {
-    /// Whether the table is synced to replicas or subscribes to another server. If so, sync needs the old and new values of
-    /// every write.
+    /// Whether the table takes part in offline sync: it has `sync = true`, or it subscribes to a table of another
+    /// server. Each write to such a table must give sync the row's old and new values.
     pub fn takes_part_in_sync(&self) -> bool {
         self.synced.is_some() || self.subscribed.is_some()
     }
 }
 
-/// `REPLICA IDENTITY`. It has no effect: change streams always have the whole old row.
+/// A table's `REPLICA IDENTITY` setting. In PostgreSQL, it selects the old column values that a change reports.
+/// Here it has no effect, because change streams always report the whole old row.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub enum ReplicaIdentity {
     #[default]
@@ -107,10 +112,11 @@ pub enum ReplicaIdentity {
 
 #[derive(Clone, PartialEq, Debug, Default)]
 pub struct IndexProperties {
-    /// The access method named in the index definition, if a different method implements the index.
+    /// The access method that `CREATE INDEX … USING` named, if the server builds an ordered index in its place, as it
+    /// does for `hash` and `brin`. `None` otherwise.
     pub method: Option<String>,
-    /// The operator class that the index definition names for each column. It is filled only if a substitute method
-    /// implements the index and does not support these classes.
+    /// The operator class that was declared for each column of an ordered index, such as `text_pattern_ops`. The
+    /// classes do not affect how the index sorts. Empty if no column declares one.
     pub classes: Vec<Option<String>>,
     pub storage: StorageParameters,
     pub exclusion: Option<Exclusion>,
@@ -118,14 +124,16 @@ pub struct IndexProperties {
     pub history: Option<IndexId>,
 }
 
-/// An exclusion constraint: no two rows may satisfy the given operators in all of the index's columns.
+/// An `EXCLUDE` constraint, which forbids conflicting rows. Each indexed column has an operator. Two rows conflict
+/// if all the operators return true for them.
 #[derive(Clone, PartialEq, Debug)]
 pub struct Exclusion {
     pub operators: Vec<String>,
     pub timing: ReferenceTiming,
-    /// Whether this implements a deferrable `UNIQUE` constraint. All its operators are then `=`.
+    /// Whether the user declared this as a deferrable `UNIQUE` constraint. The server implements that as an exclusion
+    /// constraint whose operators are all `=`.
     pub is_unique: bool,
-    /// For a partial exclusion constraint, the position of a hidden column that is true for the rows that satisfy its
-    /// condition, and NULL for all others.
+    /// For an `EXCLUDE` constraint with a `WHERE` clause, the position of a hidden table column that holds the clause's
+    /// result. That column is true for rows that satisfy the clause, and NULL for all others.
     pub guard: Option<usize>,
 }

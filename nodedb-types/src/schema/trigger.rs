@@ -53,8 +53,8 @@ impl Event {
 pub enum State {
     Enabled,
     Disabled,
-    /// The trigger is enabled only for sessions that apply replicated changes. There are no such sessions, so it never
-    /// fires.
+    /// `ENABLE REPLICA TRIGGER`. In PostgreSQL, such a trigger fires only in sessions that apply replicated changes.
+    /// NodeDB has no such sessions, so the trigger never fires.
     Replica,
     Always,
 }
@@ -89,12 +89,14 @@ pub struct Trigger {
     pub id: CollectionId,
     pub name: Arc<str>,
     pub timing: Timing,
-    /// The events that fire the trigger, in ascending order.
+    /// The kinds of statement that fire the trigger, such as `INSERT`. They are sorted in the order of `Event`'s
+    /// variants.
     pub events: Vec<Event>,
-    /// The positions of the columns in `UPDATE OF`. If it is empty, every update fires the trigger.
+    /// The table columns that the trigger's `UPDATE OF` clause lists, by position. Empty if the trigger is not limited
+    /// to updates of certain columns.
     pub columns: Vec<usize>,
     pub is_per_row: bool,
-    /// Whether the trigger is asynchronous: it is fired by the committed events of its table, and not by statements.
+    /// Whether the trigger runs in the background after the commit, instead of within the writing statement.
     pub is_async: bool,
     /// The trigger's `WHEN` condition, as SQL that can refer to `old` and `new`.
     pub condition: Option<String>,
@@ -110,11 +112,12 @@ pub struct Trigger {
     pub comment: Option<String>,
 }
 
-/// The triggers of one table or view, in the order of their names, which is the order in which they fire.
+/// The triggers of one table or view, sorted by name. They fire in this order.
 pub type Triggers = Vec<Arc<Trigger>>;
 
 impl Trigger {
-    /// Whether a statement that causes `event` fires this trigger. False for a disabled or async trigger.
+    /// Whether the trigger fires synchronously for a statement of the kind `event`, such as `INSERT`. It is false for a
+    /// disabled trigger, and for an async trigger, which runs after the commit.
     pub fn fires_on(&self, event: Event) -> bool {
         self.state.fires() && !self.is_async && self.events.contains(&event)
     }
@@ -125,7 +128,8 @@ impl Trigger {
 }
 
 impl View {
-    /// Returns a table definition with the view's columns, for use by its triggers. The table does not exist on any core.
+    /// Presents the view as a table with the same columns and triggers, for trigger code that expects a table. The
+    /// result is only a definition, and has no storage.
     pub fn as_table(&self) -> Collection {
         let column = |(name, data_type): &(String, DataType)| Column::new(name, *data_type);
         Collection {

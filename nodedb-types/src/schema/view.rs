@@ -13,9 +13,10 @@ const SECURITY_INVOKER: &str = "security_invoker";
 /// The `WITH CHECK OPTION` of a view: which conditions a row must satisfy when it is written through the view.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum CheckOption {
-    /// The row must satisfy the condition of this view.
+    /// `WITH LOCAL CHECK OPTION`: a row that is written through the view must satisfy the view's own `WHERE` condition.
     Local,
-    /// The row must satisfy the conditions of this view and of all underlying views.
+    /// `WITH CASCADED CHECK OPTION`: a row that is written through the view must satisfy the `WHERE` conditions of the
+    /// view and of all views below it.
     Cascaded,
 }
 
@@ -75,7 +76,7 @@ impl ViewOptions {
         Ok(())
     }
 
-    /// The options that are set, as names and values.
+    /// Lists the options that are set on the view as `(name, value)` pairs, such as `("security_barrier", "true")`.
     pub fn list(&self) -> Vec<(&'static str, &'static str)> {
         let word = |is_on: bool| if is_on { "true" } else { "false" };
         let all = [
@@ -92,9 +93,10 @@ impl ViewOptions {
 /// The query and the state of a materialized view, stored in the definition of its collection.
 #[derive(Clone, PartialEq, Debug)]
 pub struct Materialized {
-    /// The defining query as SQL, in the same form as [`View::query`].
+    /// The materialized view's query, as SQL text. Names without a schema refer to `public`.
     pub query: String,
-    /// The relations that the query names, with their column counts, as in [`View::reads`].
+    /// The tables and views that the materialized view's query reads. Each is paired with the number of columns that it
+    /// had when the query was defined. That keeps `*` from including columns that were added later.
     pub reads: Vec<(RelationName, usize)>,
     /// Whether the materialized view has been populated. It is false after `WITH NO DATA`, and reading the view then fails.
     pub is_populated: bool,
@@ -119,7 +121,8 @@ impl Collection {
         self.materialized.as_ref()?.consumer
     }
 
-    /// For a materialized view, a plain view with the same name, owner and query.
+    /// Returns this materialized view as a plain view with the same name, owner and query. `None` if the collection is
+    /// not a materialized view.
     pub fn defining_view(&self) -> Option<View> {
         let materialized = self.materialized.as_ref()?;
         let columns = self.shown().map(|(_, c)| (c.name.clone(), c.data_type));
@@ -136,7 +139,7 @@ impl Collection {
         })
     }
 
-    /// Fails with 42809 for a materialized view or a topic.
+    /// Checks that this collection is a table. Fails with 42809 if it is a materialized view or a topic.
     pub fn require_table(&self) -> Result<()> {
         if self.materialized.is_none() && !self.is_topic() {
             return Ok(());

@@ -11,25 +11,26 @@ pub const BANDS: usize = 64;
 /// The number of points in one batch of a SIMD point-in-circle test.
 pub const ROW: usize = 64;
 
-/// A batch of points, each as longitude and latitude in degrees.
+/// A batch of points for a SIMD point-in-circle test. Each point is `[longitude, latitude]` in degrees.
 pub type Points = [[f64; 2]; ROW];
 
-/// The lookup table for a circle that is divided into bands of latitude: its centre, and longitude bounds for each band.
+/// A lookup table for fast point-in-circle tests on the globe. It divides the circle into bands of latitude, and
+/// stores the circle's width in each band.
 #[derive(Clone, Debug)]
 pub struct Table {
-    /// The longitude of the circle's centre, in degrees.
+    /// The longitude in degrees of the centre of the circle that this lookup table tests points against.
     pub longitude: f64,
     pub latitude: f64,
     /// The circle's extent to the north and south of its centre, in degrees of latitude. A point beyond it is certainly
     /// outside the circle.
     pub reach: f64,
-    /// The latitude of the southern edge of the circle's first band. The bands continue northwards, with `per_degree` bands
-    /// in each degree.
+    /// The latitude in degrees at which the lookup table's southernmost band begins. The table divides a circle on the
+    /// globe into bands of latitude, each `1 / per_degree` degrees high.
     pub south: f64,
     pub per_degree: f64,
-    /// The circle's inner and outer half-width in each latitude band, in degrees of longitude. A point within the inner
-    /// half-width of the centre is certainly inside, and a point beyond the outer one is certainly outside. The inner
-    /// half-width is negative if no point of the band is certainly inside.
+    /// For each band of latitude, how far the circle extends east and west of its centre, as `[inner, outer]` in
+    /// degrees of longitude. A point closer than `inner` is certainly inside, and one farther than `outer` is certainly
+    /// outside. `inner` is negative if no point of the band is certainly inside.
     pub widths: [[f64; 2]; BANDS],
 }
 
@@ -41,8 +42,9 @@ impl Table {
         (((latitude - self.south) * self.per_degree) as usize).min(BANDS - 1)
     }
 
-    /// Returns whether a point is certainly inside the circle, and whether it is certainly outside. Its latitude must be
-    /// within `reach` of the centre. It does not branch on the point's position.
+    /// Tests a point against the circle on the globe that this table approximates. Returns
+    /// `(certainly inside, certainly outside)`. The point must be at most `reach` degrees north or south of the
+    /// circle's centre; `decide` accepts any point.
     #[inline]
     pub fn tell(&self, lon: f64, lat: f64) -> (bool, bool) {
         let [least, greatest] = self.widths[self.band(lat)];
@@ -51,7 +53,8 @@ impl Table {
         (apart <= least, apart > greatest)
     }
 
-    /// Returns whether a point at any latitude is certainly inside the circle, and whether it is certainly outside.
+    /// Tests a point against the circle on the globe that this table approximates. Returns
+    /// `(certainly inside, certainly outside)`. Both are false if the point is too near the edge to tell.
     #[inline]
     pub fn decide(&self, lon: f64, lat: f64) -> (bool, bool) {
         let beyond = (lat - self.latitude).abs() > self.reach;
@@ -59,8 +62,9 @@ impl Table {
         (inside & !beyond, outside | beyond)
     }
 
-    /// Runs [`Table::decide`] on a batch of points. Returns bit masks of the points that are certainly inside and certainly
-    /// outside, with the first point in the lowest bit.
+    /// Tests a batch of 64 points against the circle on the globe that this table approximates. Returns two bit masks,
+    /// `(certainly inside, certainly outside)`, in which bit `i` stands for point `i`. A point that is too near the
+    /// edge to tell is in neither mask.
     pub fn decide_row(&self, points: &Points) -> (u64, u64) {
         static DECIDE: OnceLock<BandKernel> = OnceLock::new();
         DECIDE.get_or_init(|| {

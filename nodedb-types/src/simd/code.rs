@@ -6,13 +6,14 @@
 
 use std::sync::OnceLock;
 
-/// A kernel that computes the dot product of a vector of unsigned 4-bit numbers with an 8-bit query vector.
+/// A function that computes the dot product of a quantised vector (4 bits per element) and a query vector (8 bits).
 ///
-/// The arguments are the vector (two numbers per byte), the query elements for the low nibbles, and the query elements for
-/// the high nibbles. All three slices have the same length.
+/// The first slice is the quantised vector, with two unsigned elements in each byte. The low half of each byte is
+/// multiplied by the second slice, and the high half by the third. All three slices have the same length.
 pub type Dot = fn(&[u8], &[i8], &[i8]) -> i32;
 
-/// Returns the fastest dot product kernel that this processor supports.
+/// Returns a function that computes the dot product of a quantised vector and a query vector. It picks the fastest
+/// implementation that this CPU supports: AVX-512, AVX2 or portable code.
 pub fn dot() -> Dot {
     static DOT: OnceLock<Dot> = OnceLock::new();
     *DOT.get_or_init(|| {

@@ -20,7 +20,7 @@ use crate::row::{self, ValueRef};
 use crate::sqlstate::SqlState;
 use crate::value::{DataType, Value};
 
-/// The element type of an array. A type can be an element only if it has a corresponding array type.
+/// The element type of an array. Not every SQL type can be an array element.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub enum Element {
     Bool,
@@ -88,7 +88,7 @@ const SHAPED: u32 = 1 << 31;
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Dimension {
     pub length: i32,
-    /// The first subscript.
+    /// The subscript of the first element in this array dimension. It is usually 1.
     pub lower: i32,
 }
 
@@ -110,7 +110,7 @@ impl Dimension {
         })
     }
 
-    /// The last subscript.
+    /// The subscript of the last element in this array dimension.
     pub fn upper(self) -> i32 {
         self.lower.saturating_add(self.length - 1)
     }
@@ -223,7 +223,8 @@ impl Array {
         Ok(array)
     }
 
-    /// Returns an array of the same shape, with `convert` applied to each element.
+    /// Applies `convert` to each element, and returns the results as an array with the same dimensions. `element` is
+    /// the element type of the new array.
     pub fn map(
         &self,
         element: Element,
@@ -247,8 +248,8 @@ impl Array {
         self.view().word(0) & SHAPED == 0
     }
 
-    /// Appends the array as nested lists, one level per dimension. Each list is delimited by `open`, `separator` and
-    /// `close`. `write` formats each element, which it receives in its [output form](Array::shown).
+    /// Appends the array to `out` as nested lists, such as `{{1,2},{3,4}}` for the delimiters `{`, `,` and `}`. `write`
+    /// formats each element. It receives `char(n)` elements padded with blanks.
     pub fn write_nested(
         &self,
         [open, separator, close]: [&str; 3],
@@ -286,12 +287,12 @@ impl Array {
         self.element
     }
 
-    /// The array's encoded bytes, in the layout that the module documentation describes.
+    /// The whole array in its encoded form, as it is stored in a row.
     pub fn bytes(&self) -> &[u8] {
         &self.bytes
     }
 
-    /// Number of elements.
+    /// The number of elements in the array, across all its dimensions.
     pub fn len(&self) -> usize {
         self.view().len()
     }
@@ -305,7 +306,7 @@ impl Array {
         self.view().items()
     }
 
-    /// The element at a position that counts from 0; NULL outside of the array.
+    /// Returns the element at the 0-based position `at`, or NULL if `at` is past the end of the array.
     pub fn get(&self, at: usize) -> Result<Value> {
         match at < self.len() {
             true => Ok(self.view().get(at)?.to_owned()),
@@ -313,8 +314,8 @@ impl Array {
         }
     }
 
-    /// Returns the element at a 0-based position for output, with `char(n)` padded. Malformed bytes give NULL, because
-    /// output cannot fail.
+    /// Returns the element at the 0-based position `at`, ready for printing: a `char(n)` value is padded with blanks. A
+    /// corrupt element is returned as NULL, because the printing functions cannot report errors.
     pub fn shown(&self, at: usize) -> Value {
         let value = self.get(at).unwrap_or(Value::Null);
         value.padded(&self.element.into())
@@ -368,7 +369,7 @@ impl<'a> ArrayView<'a> {
         self.bytes
     }
 
-    /// Number of elements.
+    /// The number of elements in the array, across all its dimensions.
     pub fn len(&self) -> usize {
         (self.word(0) & !SHAPED) as usize
     }

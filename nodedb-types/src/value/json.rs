@@ -24,13 +24,12 @@ use crate::failure::Result;
 use crate::text;
 use crate::value::{Record, Value};
 
-/// The maximum nesting depth of JSON arrays and objects. The parser recurses on the stack of the calling thread.
+/// The maximum nesting depth of JSON arrays and objects. It keeps the recursive parser from overflowing the stack.
 pub const DEPTH_MAX: usize = 512;
-/// The maximum number of bytes by which a JSON document may grow when the exponents of its numbers are written out as
-/// digits.
+/// The maximum bytes that a JSON document may gain from expanding exponents, as when `1e6` becomes `1000000`.
 pub const EXPANSION_MAX: usize = 64 << 10;
 
-/// A parsed JSON document. Numbers are kept as their canonical text.
+/// A parsed JSON document. Numbers are kept as decimal text, so that they lose no precision.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Json {
     Null,
@@ -50,7 +49,7 @@ impl Json {
         reader::read(text)
     }
 
-    /// The member of an object, if there is one.
+    /// Returns the value of `key` in a JSON object. `None` if the key is missing or this is not an object.
     pub fn get(&self, key: &str) -> Option<&Json> {
         let Json::Object(members) = self else {
             return None;
@@ -59,7 +58,7 @@ impl Json {
         Some(&members[at].1)
     }
 
-    /// Appends the canonical text.
+    /// Appends the document to `out` as text, in the form in which PostgreSQL prints `jsonb`.
     pub fn write(&self, out: &mut String) {
         budget::tick();
         match self {
@@ -99,7 +98,7 @@ pub fn key_order(a: &str, b: &str) -> std::cmp::Ordering {
     a.len().cmp(&b.len()).then_with(|| a.cmp(b))
 }
 
-/// Negates a number that is given as canonical text. Zero is returned unchanged.
+/// Flips the sign of a JSON number that is given as decimal text: `1.5` becomes `-1.5`. Zero is returned unchanged.
 pub fn negated(number: &str) -> String {
     match number.strip_prefix('-') {
         Some(positive) => positive.to_owned(),

@@ -56,8 +56,8 @@ pub fn is_key_type(data_type: &DataType) -> bool {
         )
 }
 
-/// Appends the key bytes of a value. Fails with 0A000, and appends nothing, if the type cannot be a key. The length is not
-/// checked here, see [`check_length`].
+/// Encodes a value as an order-preserving key, and appends the key to `out`. Fails with 0A000, and appends nothing,
+/// if the type cannot be a key. Call [`check_length`] to see whether the key is short enough for an index.
 pub fn encode(value: &Value, out: &mut Vec<u8>) -> Result<()> {
     if let Value::Vector(_) | Value::Geometry(_) | Value::Geography(_) = value {
         let name = value.type_name();
@@ -74,7 +74,8 @@ pub fn sortable(value: &Value) -> Result<Vec<u8>> {
     Ok(out)
 }
 
-/// Whether the stored keys of a type sort exactly as its values do.
+/// Whether the encoded index keys of this type, compared bytewise, sort exactly as SQL sorts the values. This is
+/// true for all types except arrays.
 pub fn is_in_order(data_type: &DataType) -> bool {
     !matches!(data_type, DataType::Array(_))
 }
@@ -156,7 +157,7 @@ fn encode_list(items: Vec<Value>, is_sortable: bool, out: &mut Vec<u8>) -> Resul
     Ok(())
 }
 
-/// Appends the key bytes of a `bytea`.
+/// Encodes a `bytea` value as an order-preserving key, and appends the key to `out`.
 pub fn encode_bytes(bytes: &[u8], out: &mut Vec<u8>) {
     out.push(TAG_VALUE);
     escape(bytes, out);

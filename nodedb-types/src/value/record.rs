@@ -16,7 +16,7 @@ use crate::row::{self, RowView, ValueRef};
 use crate::sqlstate::SqlState;
 use crate::value::{DataType, Value};
 
-/// A row value that owns its bytes.
+/// A SQL row value, such as `ROW(1, 'a')` or a value of a composite type. It owns its encoded bytes.
 #[derive(Clone, Debug)]
 pub struct Record {
     of: RowType,
@@ -25,7 +25,7 @@ pub struct Record {
     definition: Option<Pin>,
 }
 
-/// A row value that borrows its bytes.
+/// A SQL row value, such as `ROW(1, 'a')`, that is read from borrowed bytes. `Record` is the owned form.
 #[derive(Clone, Copy, PartialEq, Debug)]
 pub struct RecordView<'a> {
     of: RowType,
@@ -43,8 +43,10 @@ fn undefined() -> Failure {
 }
 
 impl Record {
-    /// Creates a row from one value per field, each NULL or already of the field's type. Fails with XX000 for other values,
-    /// 54001 if rows are nested too deeply, and 54000 if the row is too large for its depth.
+    /// Creates a row value of type `of` from one value per field. Each must be NULL or already have the field's type.
+    ///
+    /// Fails with XX000 for other values, with 54001 if rows are nested too deeply, and with 54000 if the row is too
+    /// large. The size limit shrinks with each level of nesting.
     pub fn new(of: RowType, values: &[Value]) -> Result<Record> {
         let definition = DataType::Record(of).pin();
         let fields = definition.as_ref().and_then(Pin::fields);
@@ -96,12 +98,13 @@ impl Record {
         Record::new(RowType::anonymous(fields)?, values)
     }
 
-    /// The concrete type of the row value. It is never [`RowType::ANY`].
+    /// The type of this row value. It is always a specific row type, never the pseudo-type `record` ([`RowType::ANY`]).
     pub fn row_type(&self) -> RowType {
         self.of
     }
 
-    /// The fields of the row's type. Panics if the value was decoded with a type that is not linked to the catalog.
+    /// Returns the names and types of the row value's fields. Panics if the row type is known only by its OID, without
+    /// its definition from the catalog.
     pub fn fields(&self) -> Arc<[Field]> {
         let fields = self.own_fields();
         fields.expect("the type of a row value is linked").clone()
@@ -133,8 +136,8 @@ impl Record {
         fields.iter().map(value).collect()
     }
 
-    /// Calls `show` with each field and its output value. `char(n)` values are padded. Malformed bytes give NULL, because
-    /// output cannot fail.
+    /// Calls `show` with the position, definition and value of each field, for printing the row. `char(n)` values are
+    /// padded with blanks. A corrupt value is passed as NULL, because the printing functions cannot report errors.
     pub fn shown(&self, mut show: impl FnMut(usize, &Field, Value)) {
         for (at, field) in self.fields().iter().enumerate() {
             let value = self.get(at).unwrap_or(Value::Null);
@@ -166,8 +169,8 @@ impl Record {
         Record::new(to, &values.collect::<Result<Vec<_>>>()?)
     }
 
-    /// Checks that a row of `given` fields can be cast to the row type `to`. Fails with 42846 if `to` has a different
-    /// number of fields.
+    /// Checks that a row value with `given` fields can be cast to the row type `to`. Fails with 42846 if `to` has a
+    /// different number of fields. The source type `from` is used only in the error message.
     pub fn check_width(from: RowType, given: usize, to: RowType) -> Result<()> {
         let detail = match to.fields().map(|fields| given.cmp(&fields.len())) {
             Some(std::cmp::Ordering::Less) => "Input has too few columns.",

@@ -137,8 +137,9 @@ pub fn project(row: &[u8], columns: &[usize]) -> Result<Box<[u8]>> {
     Ok(projected.into_boxed_slice())
 }
 
-/// Fills in the columns that were added after `row` was written, taking their values from `added`. Both arguments are
-/// encoded rows. A malformed row is returned unchanged, and fails later when its columns are read.
+/// Extends an encoded `row` with the columns that were added to its table after it was written. Their values are
+/// taken from the same positions in the encoded row `added`. A malformed row is returned unchanged, and fails later
+/// when its columns are read.
 pub fn extended<'a>(row: &'a [u8], added: &[u8]) -> Cow<'a, [u8]> {
     let (Ok(own), Ok(more)) = (RowView::new(row), RowView::new(added)) else {
         return Cow::Borrowed(row);
@@ -159,7 +160,8 @@ pub fn of_cells(cells: &[Option<&[u8]>]) -> Result<Vec<u8>> {
     assembled(cells.len(), |at| Ok(cells[at]))
 }
 
-/// Assembles a row for storage from the encoded bytes of its columns. Fails with 54000 above the limits of [`encode`].
+/// Assembles a row for storage from the encoded bytes of its columns. `None` stands for NULL. Fails with 54000 if
+/// the row is too large, with the same size limits as [`encode`].
 pub fn encode_cells(cells: &[Option<&[u8]>]) -> Result<Vec<u8>> {
     let mut row = Vec::new();
     encode_cells_into(cells, &mut row)?;
@@ -315,7 +317,7 @@ pub(crate) fn append(value: &Value, data_type: &DataType, row: &mut Vec<u8>) -> 
     Ok(())
 }
 
-/// An encoded row, read in place.
+/// A borrowed view of an encoded row. It reads single columns without decoding or copying the whole row.
 #[derive(Clone, Copy, Debug)]
 pub struct RowView<'a> {
     nulls: &'a [u8],
@@ -374,7 +376,7 @@ impl<'a> RowView<'a> {
         Ok(view)
     }
 
-    /// The number of stored columns. Columns beyond them read as NULL.
+    /// The number of columns in this encoded row. Reading a column at this position or a higher one gives NULL.
     #[inline]
     pub fn columns(&self) -> usize {
         self.columns

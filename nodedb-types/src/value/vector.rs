@@ -46,7 +46,7 @@ impl Metric {
         Metric::L1,
     ];
 
-    /// The SQL operator.
+    /// The SQL operator that computes this vector distance, such as `<->` for L2.
     pub fn operator(self) -> &'static str {
         match self {
             Metric::L2 => "<->",
@@ -134,12 +134,13 @@ pub fn check_dimensions(expected: usize, got: usize) -> Result<()> {
     Err(data(format!("expected {expected} dimensions, not {got}")))
 }
 
-/// Refuses operands of different dimensions.
+/// Fails with 22000 if two vectors have different numbers of dimensions.
 pub fn check_same_dimensions(a: &[f32], b: &[f32]) -> Result<()> {
     check_same_as(NAME, a.len(), b.len())
 }
 
-/// Fails with 22000 if the dimensions `a` and `b` of two operands differ. `name` is the type name for the error message.
+/// Checks that two vectors have the same number of dimensions, given as `a` and `b`. Fails with 22000 otherwise.
+/// `name` is the vector type's name for the error message.
 pub fn check_same_as(name: &str, a: usize, b: usize) -> Result<()> {
     match a == b {
         true => Ok(()),

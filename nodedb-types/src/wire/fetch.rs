@@ -17,29 +17,32 @@ pub struct Fetch {
 /// The size limits for the tree of related rows that a fetch returns.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Budget {
-    /// The maximum number of levels below the root.
+    /// The maximum length of a chain of foreign keys that a `Fetch` request may follow from its root table.
     pub depth: u32,
-    /// The maximum total number of rows that a fetch may request. The total is computed as if every level returned as many
-    /// rows as its limit allows.
+    /// The maximum number of rows that a `Fetch` request may ask for, across all its tables. The worst case counts:
+    /// limits of 10 customers and 5 orders for each add up to 60 rows.
     pub rows: u64,
 }
 
-/// One level of a fetch: a query on one table, and the relations to fetch for each of its rows.
+/// One node in the tree of a `Fetch` request: a query on one table, and the foreign keys to follow from each row
+/// that it finds.
 #[derive(Clone, PartialEq, Debug)]
 pub struct Level {
     pub query: SetQuery,
     pub relations: Vec<Relation>,
 }
 
-/// A foreign key that a fetch follows to get related rows.
+/// The part of a `Fetch` request that follows one foreign key to get related rows, such as the orders of each
+/// customer.
 #[derive(Clone, PartialEq, Debug)]
 pub struct Relation {
-    /// The name of the result column that holds the related rows.
+    /// The name of the result column that holds the rows found through this foreign key.
     pub name: String,
-    /// Whether to fetch the rows that reference this row (`true`), or the one row that this row references (`false`).
+    /// The direction in which the foreign key is followed. If true, it leads to the many referencing rows, such as a
+    /// customer's orders. If false, it leads to the one referenced row, such as an order's customer.
     pub is_many: bool,
-    /// The foreign key to follow if the two tables are linked by several. Give either the name of the foreign key or the
-    /// name of one of its referencing columns.
+    /// Selects the foreign key to follow when several link the two tables. It is the name of the foreign key, or of one
+    /// of its referencing columns.
     pub via: Option<String>,
     pub level: Level,
 }
@@ -98,7 +101,8 @@ impl Fetch {
         Ok(Fetch { root, budget })
     }
 
-    /// Fails with 54000 if the tree could exceed its budget or the server's limits.
+    /// Checks how deeply the request nests related tables, and how many rows it could return at most. Fails with 54000
+    /// if either exceeds the request's own `budget` or the server's limits.
     pub fn check_budget(&self) -> Result<()> {
         let depth_max = self.budget.depth.min(FETCH_DEPTH_MAX);
         let rows_max = self.budget.rows.min(FETCH_ROWS_MAX);
@@ -137,7 +141,8 @@ impl Fetch {
     }
 }
 
-/// Encodes a related row, as names and values, for the reply to a fetch.
+/// Encodes a row that a `Fetch` request has reached through a foreign key, for the reply to the client. `cells` has
+/// the name and the value of each column.
 pub fn encode_row<'a>(cells: impl ExactSizeIterator<Item = (&'a str, &'a Value)>) -> Vec<u8> {
     let mut w = Writer::new();
     w.u32(cells.len() as u32);
@@ -148,7 +153,8 @@ pub fn encode_row<'a>(cells: impl ExactSizeIterator<Item = (&'a str, &'a Value)>
     w.finish()
 }
 
-/// Decodes a related row in the reply to a fetch. Fails with 08P01 for bytes that [`encode_row`] did not write.
+/// Decodes a row that a `Fetch` request has reached through a foreign key, from the server's reply. Fails with
+/// 08P01 for bytes that [`encode_row`] did not write.
 pub fn decode_row(bytes: &[u8]) -> Result<Row> {
     let mut r = Reader::new(bytes);
     let row = r.list(|r| Ok((r.text()?, r.value()?)))?;

@@ -11,9 +11,9 @@ use crate::{Failure, Result, SqlState, Value};
 pub struct Hello {
     /// The sender's protocol version.
     pub version: u16,
-    /// Name and version of the program, for logs.
+    /// The name and version of the client or server program that sends this message, for logs.
     pub agent: String,
-    /// The database that the client asks for, unless that is the default.
+    /// The database that the client wants to connect to. `None` selects the default database.
     pub database: Option<String>,
 }
 
@@ -62,14 +62,15 @@ impl Hello {
 #[derive(Clone, PartialEq, Eq)]
 pub struct Login {
     pub user: String,
-    /// The credential for a login without a password. It is either an access token ([`crate::access_token`]) or the secret
-    /// that the node's own process uses to connect. Empty for a login by password.
+    /// An access token ([`crate::access_token`]), or the secret with which the server process connects to itself. Empty
+    /// for a login by password.
     pub pass: String,
     /// The client's SCRAM message, see [`crate::scram`].
     pub proof: String,
 }
 
-/// The server's reply to a [`Login`].
+/// The server's reply to a [`Login`] in the native protocol. It carries the next SCRAM message, and says whether
+/// the client is now authenticated.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Challenge {
     /// The server's SCRAM message, see [`crate::scram`]. Empty if no password is needed.
@@ -118,7 +119,7 @@ impl Challenge {
     }
 }
 
-/// A row as named cells; columns not named are NULL.
+/// A row in the native protocol, as `(column name, value)` pairs. Columns that are not listed are NULL.
 pub type Row = Vec<(String, Value)>;
 
 /// A client's request in the native protocol.
@@ -140,7 +141,7 @@ pub enum Request {
         collection: String,
         rows: Vec<Row>,
     },
-    /// Deletes rows by primary key, atomically. `Done` reports how many of them existed.
+    /// Deletes rows by primary key, atomically. The server's `Done` reply has the number of rows that were deleted.
     Delete {
         collection: String,
         keys: Vec<Value>,
@@ -152,18 +153,19 @@ pub enum Request {
     Copy {
         text: String,
     },
-    /// Like [`Request::Sql`], but the type of a numeric parameter is not inferred from the context. The parameter keeps its
-    /// own type, as a literal does.
+    /// Like [`Request::Sql`], but each numeric parameter keeps the type that it was sent with. The server does not infer
+    /// its type from the statement.
     TypedSql {
         text: String,
         params: Vec<Value>,
     },
-    /// Declares, as JSON, the table definitions that the client's code was generated for. Later requests fail with 55N02
-    /// while the actual tables do not match.
+    /// Tells the server which table definitions the client's generated code expects, as JSON. Later requests fail with
+    /// 55N02 as long as the actual tables differ.
     ExpectSchema {
         schema: String,
     },
-    /// Requests one row for each table and view, with its description in the format that [`Request::ExpectSchema`] accepts.
+    /// Requests the definitions of all tables and views. Each row of the reply has one definition, in the JSON format
+    /// that [`Request::ExpectSchema`] also uses.
     DescribeSchema,
     Ping,
     /// Begins a transaction: the requests that follow on the connection are part of it.
@@ -185,9 +187,10 @@ pub struct SetQuery {
     pub offset: u64,
     /// Columns to return; empty for all of them.
     pub columns: Vec<String>,
-    /// If set, the result gets a last column of this name, which holds each row's distance or score in the ranking.
+    /// The name of an extra result column for each row's distance or ranking score. The column comes last. `None` omits
+    /// it.
     pub score: Option<String>,
-    /// Return the number of rows only.
+    /// Whether the query returns only the number of matching rows, instead of the rows themselves.
     pub count: bool,
     pub options: SearchOptions,
 }
@@ -211,7 +214,8 @@ pub enum Term {
 pub enum Argument {
     Column(String),
     Value(Value),
-    /// The collection itself, as in `text_match(packages, '...')`.
+    /// The queried table as a whole, instead of one of its columns. An example is the table name `packages` in
+    /// `text_match(packages, '...')`.
     Collection,
 }
 
@@ -230,7 +234,8 @@ pub enum Order {
         name: String,
         arguments: Vec<Argument>,
     },
-    /// Orders by the fusion of several rankings, best first.
+    /// Combines several rankings, such as a vector distance and a text score, by reciprocal rank fusion. The best rows
+    /// come first.
     Fusion(Fusion),
 }
 
@@ -305,7 +310,8 @@ fn read_term(r: &mut Reader<'_>, depth: usize) -> Result<Term> {
 }
 
 impl SetQuery {
-    /// Whether the query uses rank fusion or search options.
+    /// Whether the query orders by rank fusion, or sets any of the `SearchOptions`: computed columns, a vector search
+    /// accuracy or `EXPLAIN WHY`.
     pub fn is_search(&self) -> bool {
         matches!(self.order, Order::Fusion(_)) || self.options != SearchOptions::default()
     }
@@ -448,7 +454,8 @@ impl Request {
         Request::decode_counting(payload).map(|(request, _)| request)
     }
 
-    /// Decodes a request, and counts its values, names, rows and terms. Fails like [`Request::decode`].
+    /// Like [`Request::decode`], but also returns the number of items in the request, such as values, names and rows.
+    /// The server uses that number to estimate the memory that the decoded request takes.
     pub fn decode_counting(payload: &[u8]) -> Result<(Request, usize)> {
         let mut r = Reader::new(payload);
         let request = match r.u8()? {
@@ -495,7 +502,7 @@ impl Request {
 pub struct Done {
     /// PostgreSQL's command tag, such as `SELECT 10`.
     pub command: String,
-    /// Rows returned or changed.
+    /// The number of rows that the request returned or changed.
     pub rows: u64,
 }
 

@@ -36,8 +36,8 @@ pub const MAGIC: u32 = u32::from_le_bytes(*b"NDB1");
 pub const ALPN: &[u8] = b"ndb";
 /// The protocol version of this build. A client and a server must have the same one.
 pub const VERSION: u16 = 8;
-/// The command tag with which the server answers a ping inside an open transaction. In a failed transaction it answers
-/// [`IN_FAILED_TRANSACTION`], and outside of a transaction it answers with an empty tag.
+/// The command tag in the reply to a ping while a transaction is open. The tag is [`IN_FAILED_TRANSACTION`] in a
+/// failed transaction, and empty outside a transaction.
 pub const IN_TRANSACTION: &str = "IN TRANSACTION";
 pub const IN_FAILED_TRANSACTION: &str = "IN FAILED TRANSACTION";
 /// Bytes of a frame's header.
@@ -53,18 +53,18 @@ pub enum Kind {
     Hello = 1,
     /// To the server: [`Request`].
     Request = 2,
-    /// Sent to the server, without a payload: cancels the request that has this frame's number.
+    /// Asks the server to cancel a request. The frame's header holds the request number, and there is no payload.
     Cancel = 3,
-    /// To the server: [`Login`]; to the client: [`Challenge`].
+    /// A step of the authentication. The payload is a [`Login`] from the client, or a [`Challenge`] from the server.
     Login = 4,
     /// A chunk of the data of a [`Request::Copy`], in either direction. Chunks may be split anywhere. An empty chunk ends
     /// the client's data.
     Data = 5,
-    /// To the client: a piece of an Arrow IPC stream.
+    /// Result rows from the server. The payload is a piece of an Arrow IPC stream.
     Rows = 16,
-    /// To the client: [`Done`].
+    /// The server's last frame in the reply to a successful request. Its payload is a [`Done`].
     Done = 17,
-    /// To the client: a [`Failure`].
+    /// The server's report of an error. Its payload is a [`Failure`].
     Failed = 18,
     /// A [`Notice`](crate::notice::Notice) from the server to the client. It is sent before the last frame of a reply.
     Notice = 19,
@@ -152,7 +152,8 @@ fn checksum(request: u32, kind: Kind, payload: &[u8]) -> u32 {
     crc32c::crc32c_append(crc32c::crc32c(&head), payload)
 }
 
-/// A whole frame, ready to be sent. Fails with 54000 when the payload is too long.
+/// Builds a frame of the native protocol: a header with the request number and `kind`, followed by `payload`. Fails
+/// with 54000 if the payload is too long.
 pub fn frame(request: u32, kind: Kind, payload: &[u8]) -> Result<Vec<u8>> {
     let mut out = Vec::with_capacity(HEADER_BYTES + payload.len());
     out.extend_from_slice(&[0; HEADER_BYTES]);
@@ -160,7 +161,8 @@ pub fn frame(request: u32, kind: Kind, payload: &[u8]) -> Result<Vec<u8>> {
     seal(request, kind, out)
 }
 
-/// Builds a complete frame. `write` encodes the payload directly into the frame's buffer.
+/// Builds a frame of the native protocol, including its header, for the request with the number `request`. `write`
+/// encodes the payload directly into the frame's buffer.
 pub fn frame_of(request: u32, kind: Kind, write: impl FnOnce(&mut Writer)) -> Result<Vec<u8>> {
     let mut writer = Writer(vec![0; HEADER_BYTES]);
     write(&mut writer);

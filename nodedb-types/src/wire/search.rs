@@ -5,13 +5,14 @@ use super::message::{Argument, read_arguments, write_arguments};
 use super::violation;
 use crate::{Result, Value};
 
-/// Reciprocal rank fusion, as SQL's `rrf`.
+/// The parameters of reciprocal rank fusion, like the SQL function `rrf`. It combines several rankings, such as a
+/// vector distance and a text score, into one order.
 #[derive(Clone, PartialEq, Debug, Default)]
 pub struct Fusion {
     pub rankings: Vec<Ranking>,
     /// The constant `k` of reciprocal rank fusion, which is added to each rank.
     pub k: Option<f64>,
-    /// The number of rows that are taken from each ranking.
+    /// How many of the best rows of each ranking take part in the rank fusion.
     pub depth: Option<u64>,
 }
 
@@ -26,23 +27,27 @@ pub struct Ranking {
 /// The optional extras of a set query: computed columns, the search accuracy and `EXPLAIN WHY`.
 #[derive(Clone, PartialEq, Debug, Default)]
 pub struct SearchOptions {
-    /// Additional computed columns with their names. They come before the score column.
+    /// Extra result columns that the server computes, as `(column name, computation)`. If the query also asks for a
+    /// score column, they come before it.
     pub computed: Vec<(String, Computed)>,
     /// The accuracy of a vector search. It overrides the session's settings for this request.
     pub accuracy: Option<Accuracy>,
-    /// The primary key values of a row. If set, the reply is the output of `EXPLAIN WHY` for that row.
+    /// The primary key of a row to explain. If set, the reply says why the query does or does not return that row
+    /// (`EXPLAIN WHY`).
     pub why: Option<Vec<Value>>,
 }
 
-/// A computed column in the result of a set query.
+/// An extra result column that a client asks the server to compute in a set query, such as highlighted text or the
+/// total number of matches.
 #[derive(Clone, PartialEq, Debug)]
 pub enum Computed {
-    /// A function of the row, such as `highlight`.
+    /// A call of the SQL function `name`, such as `highlight`, which is evaluated for each result row.
     Call {
         name: String,
         arguments: Vec<Argument>,
     },
-    /// The facet counts of a column, like `facet(column, limit) OVER ()` in SQL.
+    /// Counts how often each value of `column` occurs among all matching rows, like `facet(column, limit) OVER ()` in
+    /// SQL. With a `limit`, only that many of the most frequent values are returned.
     Facet { column: String, limit: Option<u64> },
     /// The total number of matching rows, like `count(*) OVER ()` in SQL.
     Total,
@@ -51,7 +56,7 @@ pub enum Computed {
 /// How exact a nearest-neighbour search is.
 #[derive(Clone, Copy, PartialEq, Debug)]
 pub enum Accuracy {
-    /// A target recall, like the setting `vector_recall`.
+    /// The fraction of the true nearest neighbours that a vector search should find, like the setting `vector_recall`.
     Recall(f64),
     /// The size of the HNSW candidate list, like the setting `hnsw.ef_search`.
     EfSearch(u32),

@@ -57,11 +57,12 @@ impl Maker {
     }
 }
 
-/// A condition on the index keys of a row. In an `Option<Keys>`, `None` means true for all rows.
+/// A condition on the keys that an inverted index has extracted from a row, such as its trigrams. Where an
+/// `Option<Keys>` is used, `None` matches every row.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Keys {
     One(Key),
-    /// The row has a key that starts with this prefix and continues with UTF-8 text.
+    /// The row has an index key that consists of this prefix followed by any UTF-8 text.
     Prefix(Key),
     /// At least this many of the subconditions hold. The number is at least 1.
     AtLeast(usize, Vec<Keys>),

@@ -74,7 +74,7 @@ enum Method {
     Snowball(Algorithm),
 }
 
-/// How the texts of one index are analyzed.
+/// The rules by which a full-text index turns text into tokens: word splitting, stemming, stop words and synonyms.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Analyzer {
     method: Method,
@@ -87,7 +87,8 @@ pub struct Analyzer {
     phrase_group_of: HashMap<Vec<String>, usize>,
     /// What an occurrence in each column adds to a frequency. Empty without boosts.
     boosts: Vec<u32>,
-    /// The amount that one occurrence adds to a token's frequency, in a column with a boost of 1.
+    /// The scale of BM25 term frequencies, which are integers. One occurrence of a token counts this much, multiplied by
+    /// the boost of its column.
     pub frequency_unit: u32,
     /// The number of columns in the index.
     pub columns: u32,
@@ -105,7 +106,7 @@ fn boolean(text: &str) -> Option<bool> {
 }
 
 impl Analyzer {
-    /// The analyzer that the index's options describe.
+    /// Creates the text analyzer of a full-text index, from the options in the index's definition.
     pub fn of(index: &Index) -> Result<Analyzer> {
         Analyzer::new(&index.options, index.columns.len() as u32)
     }
@@ -115,8 +116,8 @@ impl Analyzer {
         Analyzer::new(&[("analyzer".to_owned(), name.to_owned())], columns)
     }
 
-    /// Creates an analyzer from index options. Fails with 22023 for invalid options, and with 54000 for a list that is too
-    /// long.
+    /// Creates the analyzer for a full-text index with these options and this number of columns. Fails with 22023 for an
+    /// invalid option, and with 54000 if a value, such as the list of stop words, is too long.
     pub fn new(options: &[(String, String)], columns: u32) -> Result<Analyzer> {
         check_options(options)?;
         let option = |name: &str| {
@@ -291,8 +292,8 @@ impl Analyzer {
         !self.boosts.is_empty()
     }
 
-    /// Returns the weight of a token occurrence at `position` in a document. The weight is the amount that the occurrence
-    /// adds to the token's frequency.
+    /// Returns how much the token at `position` in a document adds to its BM25 term frequency. This depends on the boost of
+    /// the column that the position belongs to. It is 1 if the index has no column boosts.
     #[inline]
     pub fn weight(&self, position: u32) -> u32 {
         match self.has_boosts() {
@@ -374,7 +375,7 @@ impl Tokenizer {
         self.cursor.at()
     }
 
-    /// The next token, which may be a [stop word](Kind::Stop).
+    /// Returns the next token of `text`, or `None` at its end. [Stop words](Kind::Stop), such as "the", are returned too.
     #[inline]
     pub fn next(&mut self, text: &str, analyzer: &Analyzer) -> Option<Token<'_>> {
         let mut kind = Kind::Word;
@@ -450,12 +451,14 @@ pub struct Positions {
 }
 
 impl Positions {
-    /// Starts at the first column of a document with `columns` columns.
+    /// Starts numbering the tokens of a row, at its first indexed column. `columns` is the number of columns in the
+    /// full-text index.
     pub fn new(columns: u32) -> Positions {
         Positions { column: 0, columns }
     }
 
-    /// Converts a token's position within the current column to its position in the whole document.
+    /// Converts a token's position within the current column to a position that is unique across the row's indexed columns.
+    /// The columns are interleaved, so the result is `position * columns + column`.
     pub fn place(&self, position: u32) -> u32 {
         position * self.columns + self.column
     }

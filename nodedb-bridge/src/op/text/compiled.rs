@@ -35,18 +35,20 @@ pub enum Term {
     Fuzzy(Box<Fuzzy>),
 }
 
-/// A query term that contributes to the score.
+/// A term of a full-text query that contributes to a row's BM25 score.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct Scored {
     pub term: usize,
     /// The column to which the term is restricted, if any. Occurrences in other columns do not add to the score.
     pub column: Option<u32>,
-    /// The sum of the term's boosts. A boost is 1 unless the query sets it.
+    /// The factor by which this term's score is multiplied. Each mention of the term in the query adds its boost: 2 for
+    /// `word^2`, and 1 for a plain `word`.
     pub weight: f64,
 }
 
 impl Scored {
-    /// Returns the term's frequency in a document, given its positions there.
+    /// Returns the BM25 term frequency of this query term in one document. `positions` are the term's occurrences in the
+    /// document. Each is weighted by the boost of its column.
     pub fn frequency(&self, positions: &[u32], analyzer: &Analyzer) -> u32 {
         let counts = |at: &&u32| {
             self.column
@@ -64,14 +66,18 @@ pub enum Leaf {
     Phrase(usize),
 }
 
-/// A phrase in a compiled text query. It is a sequence of adjacent words, or words that are restricted to one column.
+/// A sequence of words to match in a compiled full-text query. A single word that is restricted to a column, as in
+/// `title:rust`, also becomes a phrase, because only phrases carry a column restriction.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Phrase {
-    /// The words of the phrase, each as (offset from the first word, number of its query term). There is at least one.
+    /// The words of the phrase, of which there is at least one. Each pair holds the word's offset from the first word in
+    /// token positions, and the word's index in `Compiled::terms`.
     pub words: Vec<(u32, usize)>,
-    /// The column in which the words must occur, and the number of columns in the index.
+    /// Restricts the phrase to one column of the full-text index. `None` allows any column. The pair is
+    /// `(column, column_count)`: a token is in that column if `position % column_count == column`.
     pub column: Option<(u32, u32)>,
-    /// How far the words may be out of place: see [`super::slop`].
+    /// The tolerance of a proximity search: the 2 in `"a b"~2`. An extra word inside the phrase needs a slop of 1, and two
+    /// swapped neighbours need 2. With 0, the phrase must match exactly.
     pub slop: u32,
 }
 
@@ -87,8 +93,8 @@ impl Phrase {
         starts
     }
 
-    /// Takes the positions of the phrase's first word, and removes those outside the column that the phrase is restricted
-    /// to. Does nothing if the phrase may occur in any column.
+    /// Filters the token positions at which the phrase might start. If the phrase is restricted to a column, as in
+    /// `title:"a b"`, only the positions in that column are kept. Otherwise all are kept.
     pub fn keep_starts(&self, positions: &mut Vec<u32>) {
         if let Some((column, columns)) = self.column {
             positions.retain(|position| position % columns == column);
@@ -108,18 +114,20 @@ pub enum Node {
 /// One instruction of the stack machine that combines the row sets of a text query.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Step {
-    /// Pushes the empty set.
+    /// Pushes an empty row set onto a full-text query's evaluation stack, for example as the starting value of an OR.
     Nothing,
-    /// Pushes the leaf's rows.
+    /// Pushes the set of rows that contain this term or phrase onto the full-text query's evaluation stack.
     Leaf(Leaf),
-    /// Intersects the set on top of the stack with the leaf's rows.
+    /// Narrows the row set on top of the full-text query's evaluation stack to the rows that contain this term or phrase.
     AndLeaf(Leaf),
-    /// Replaces the top two sets with their intersection.
+    /// Evaluates an AND in a full-text query: replaces the top two row sets on the evaluation stack with their
+    /// intersection.
     And,
     Or,
-    /// Replaces the set on top of the stack with its complement.
+    /// Evaluates a NOT in a full-text query: replaces the row set on top of the evaluation stack with its complement.
     Not,
-    /// Jumps to a later step if the set on top of the stack is empty.
+    /// Short-circuits an AND in a full-text query: jumps ahead to the given step if the row set on top of the evaluation
+    /// stack is empty.
     SkipIfEmpty(usize),
 }
 
@@ -129,7 +137,8 @@ pub struct Compiled {
     pub phrases: Vec<Phrase>,
     pub node: Node,
     pub steps: Vec<Step>,
-    /// The terms that contribute to the score, in ascending order. Their scores are added in this order.
+    /// The query terms that contribute to a row's BM25 score, sorted by their position in `terms`. Their scores are summed
+    /// in this order.
     pub scored: Vec<Scored>,
     /// The number of columns in the index.
     pub columns: u32,
@@ -138,9 +147,9 @@ pub struct Compiled {
     first: Vec<(Option<u8>, usize)>,
 }
 
-/// The positions of a query's terms in one document.
+/// The token positions at which the terms of a full-text query occur in one document.
 pub struct Occurrences {
-    /// The positions of each term, in ascending order.
+    /// For each term of the full-text query, the token positions at which it occurs in the document, in ascending order.
     pub positions: Vec<Vec<u32>>,
     pub length: u32,
 }
@@ -377,7 +386,8 @@ fn too_complex(message: impl Into<String>) -> Failure {
 }
 
 impl Compiled {
-    /// Compiles a text query. Fails with 54001 if it is too large, and with 0A000 if the analyzer cannot answer it.
+    /// Compiles a parsed full-text query for an index with this analyzer. Fails with 54001 if the query is too large. Fails
+    /// with 0A000 for an unsupported search, such as a fuzzy word with the `ngram` analyzer.
     pub fn new(query: &Query, analyzer: &Analyzer) -> Result<Compiled> {
         let mut compiler = Compiler {
             analyzer,
@@ -474,7 +484,7 @@ impl Compiled {
         }
     }
 
-    /// Whether the query matches a document with these occurrences.
+    /// Whether a document matches this full-text query. `found` tells where the query's terms occur in the document.
     pub fn holds(&self, found: &Occurrences) -> bool {
         self.node_holds(&self.node, found)
     }
@@ -516,8 +526,8 @@ impl Term {
     }
 }
 
-/// Keeps the start positions of a phrase at which a later word of the phrase also matches. A `start` is kept if `positions`
-/// contains `start + offset`. Both lists are in ascending order.
+/// Narrows down the possible `starts` of a phrase, using the `positions` of a later word. A start is kept if the word
+/// occurs at `start + offset`. Both lists are in ascending order.
 pub fn keep_followed(starts: &mut Vec<u32>, offset: u32, positions: &[u32]) {
     let mut at = 0;
     starts.retain(|start| {

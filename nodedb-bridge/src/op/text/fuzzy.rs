@@ -15,7 +15,8 @@ pub struct Fuzzy {
     /// At most [`TOKEN_BYTES_MAX`].
     word: Vec<char>,
     edits: u8,
-    /// The word's stem. Tokens with this stem also match, so a fuzzy word finds everything that the plain word finds.
+    /// The stem of the word in a fuzzy search such as `word~1`. Tokens with this stem match at any edit distance, so
+    /// `word~1` finds everything that `word` finds.
     pub stem: Box<str>,
 }
 
@@ -33,8 +34,8 @@ impl Fuzzy {
         self.compare(token) == Ok(true)
     }
 
-    /// Returns whether `token` is within the edit distance of the fuzzy word. Also sets `next` to a string that a scan of
-    /// sorted tokens can skip to, because no token between `token` and `next` matches.
+    /// Returns whether `token` is within the edit distance of the fuzzy word. Also sets `next` to a lower bound for the
+    /// next match, so that a scan of sorted tokens can skip ahead.
     pub fn step(&self, token: &str, next: &mut String) -> bool {
         let compared = self.compare(token);
         next.clear();

@@ -43,7 +43,9 @@ struct Word {
 }
 
 impl Highlighter {
-    /// Creates a highlighter for a query. Fails as [`Compiled::new`] does.
+    /// Creates a highlighter, which marks the words of a text that match a full-text query. `column` is the position of the
+    /// text's column in the index, or `None` if the text is not an indexed column. Fails if the query does not compile
+    /// ([`Compiled::new`]).
     pub fn new(
         query: &Query,
         analyzer: Rc<Analyzer>,
@@ -169,7 +171,8 @@ fn best_window(words: &[Word], count: usize) -> Range<usize> {
 }
 
 impl Fragment<'_> {
-    /// An upper bound for the length of [`Fragment::marked`], in bytes.
+    /// Returns an upper bound for the excerpt's length in bytes, after each highlighted word is wrapped in the markers
+    /// `start` and `stop` by [`Fragment::marked`].
     pub fn marked_bytes(&self, start: &str, stop: &str) -> usize {
         self.range.len() + self.marks.len() * (start.len() + stop.len()) + 2 * ELLIPSIS.len()
     }

@@ -41,7 +41,8 @@ impl SlopSearch {
         }
     }
 
-    /// Adds the phrase's next word, with the positions of its term in ascending order.
+    /// Adds the next word of `phrase` to this proximity search. Call it once per word, in phrase order. `positions` are the
+    /// word's occurrences in the document, in ascending order.
     pub fn push(&mut self, phrase: &Phrase, mut positions: Vec<u32>) {
         let (before, rest) = phrase.words.split_at(self.words.len());
         let ((offset, term), columns) = (rest[0], self.columns);
@@ -57,8 +58,8 @@ impl SlopSearch {
         });
     }
 
-    /// Runs one pass of the search for a phrase with slop. Returns whether the phrase matches, or `None` if another pass is
-    /// needed.
+    /// Runs one pass of a proximity search, such as `"a b"~2`. Returns whether the phrase matches, or `None` if another
+    /// pass is needed.
     pub fn step(&mut self) -> Option<bool> {
         for at in 0..self.words.len() {
             let repeated = self.words[at].repeats.map(|other| &self.words[other]);
@@ -78,7 +79,8 @@ impl SlopSearch {
         Some(true)
     }
 
-    /// Searches for the next match of the phrase, and returns whether there is one.
+    /// Advances to the next place in the document where a proximity phrase, such as `"a b"~2`, matches. Returns false if
+    /// there is none.
     pub fn find(&mut self) -> bool {
         loop {
             nodedb_types::budget::spend(self.words.len());
@@ -88,7 +90,8 @@ impl SlopSearch {
         }
     }
 
-    /// Calls `see` with each position of the match that was found, and advances past the match.
+    /// Consumes the phrase match that `find` has found. Calls `see` with the position of each matched word in the document,
+    /// and moves on so that the next search finds a later match.
     pub fn take_match(&mut self, mut see: impl FnMut(u32)) {
         let mut least = i64::MAX;
         for word in &self.words {

@@ -36,7 +36,7 @@ const _: () = assert!(TOKEN_BYTES_MAX + HASH_BYTES <= u8::MAX as usize);
 // Two characters of a script without spaces, of four bytes each as their marks, fit as well.
 const _: () = assert!(2 * 4 * (1 + MARKS_MAX) <= u8::MAX as usize);
 
-/// A token of a text.
+/// A unit of text for full-text search, such as a word or an n-gram, together with its position in the text.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Token<'a> {
     /// The token's position among the tokens of the text.
@@ -52,13 +52,14 @@ pub enum Kind {
     Word,
     /// A bigram: two adjacent characters of a script that is written without spaces.
     Pair,
-    /// The final character of a stretch of text in a script without spaces, such as Chinese. It is a token by itself.
+    /// The last character of a text run that is written without spaces, such as Chinese. Each other character forms a token
+    /// with its successor. This one has no successor, so it is a token by itself.
     Last,
     /// A stop word. It has a position, but is not indexed.
     Stop,
     /// An n-gram of a word.
     Gram,
-    /// The last characters of a word, when too few remain to form an n-gram.
+    /// The end of a word that is too short for a full n-gram. With 3-grams, `table` has the suffix tokens `le` and `e`.
     Suffix,
 }
 

@@ -21,7 +21,7 @@ pub(super) enum Token {
 }
 
 impl Token {
-    /// Whether it is this key word or operator.
+    /// Whether this token is the keyword or operator `text`.
     pub fn is(&self, text: &str) -> bool {
         matches!(self, Token::Word(own) | Token::Other(own) if own.eq_ignore_ascii_case(text))
     }

@@ -116,7 +116,8 @@ impl Kind {
         }
     }
 
-    /// Appends a value in the text format of `COPY`. This type must be able to hold the value.
+    /// Appends a SQLite value to `out` as this target type, in the text format of `COPY`. Requires that `holds` returns
+    /// true for the value.
     pub fn write(self, value: ValueRef<'_>, out: &mut Vec<u8>) -> std::io::Result<()> {
         let mut number = String::new();
         let bytes = match value {

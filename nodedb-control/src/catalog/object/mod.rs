@@ -48,13 +48,13 @@ pub use routine::KeyedRoutine;
 /// Defines [`Kind`] and [`Object`] from a list of kinds, with the methods that pass a call on to the kind's entry.
 macro_rules! kinds {
     ($($(#[$doc:meta])* $kind:ident($definition:ty) = $entry:expr,)*) => {
-        /// The kind of a catalog object.
+        /// The kind of a catalog object that is stored in `sys.objects`, such as a view, a type or an extension.
         #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
         pub enum Kind {
             $($(#[$doc])* $kind,)*
         }
 
-        /// The definition of a catalog object.
+        /// The definition of a catalog object that is stored in `sys.objects`, such as a view, a type or a function.
         #[derive(Clone, PartialEq, Debug)]
         pub enum Object {
             $($(#[$doc])* $kind(Arc<$definition>),)*
@@ -85,14 +85,15 @@ macro_rules! kinds {
                 }
             }
 
-            /// Returns the owner and the privileges, to change them. A definition that is shared is copied first.
+            /// Returns a mutable reference to the object's owner and privileges. If other references share the object's definition,
+            /// it is cloned first (copy on write).
             pub fn access_mut(&mut self) -> &mut Access {
                 match self {
                     $(Object::$kind(own) => ($entry.access_mut)(Arc::make_mut(own)),)*
                 }
             }
 
-            /// Whether its definition names this table or view.
+            /// Whether this catalog object depends on the table or view `relation`, because its definition refers to it.
             pub fn requires(&self, relation: &RelationName) -> bool {
                 match self {
                     $(Object::$kind(own) => ($entry.requires)(own, relation),)*
@@ -146,7 +147,7 @@ impl Kind {
         self.rules().name
     }
 
-    /// Looks up a kind by its [`Kind::name`].
+    /// Returns the kind of catalog object that is called `name`, if any. This is the inverse of [`Kind::name`].
     pub fn named(name: &str) -> Option<Kind> {
         Kind::all().find(|kind| kind.name() == name)
     }
@@ -166,7 +167,7 @@ impl Kind {
 }
 
 impl Snapshot {
-    /// Looks up the object with this name among the kinds in [`Namespace::Relations`], such as views.
+    /// Looks up a catalog object that counts as a relation, such as a view, by name. See [`Namespace::Relations`].
     pub fn relation_object(&self, name: &RelationName) -> Option<&Object> {
         Kind::all()
             .filter(|kind| kind.rules().namespace == Namespace::Relations)

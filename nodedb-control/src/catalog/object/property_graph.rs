@@ -106,12 +106,13 @@ impl Snapshot {
         self.objects_of(Kind::Graph).filter_map(Object::as_graph)
     }
 
-    /// Iterates over all views, and over the queries of property graphs in the form of views.
+    /// Iterates over the stored queries of all views and property graphs. Both store their query as a `View`.
     pub fn stored_queries(&self) -> impl Iterator<Item = &Arc<View>> {
         self.all_objects().filter_map(Object::stored_query)
     }
 
-    /// Returns the dependency graph's node for the view or property graph that `query` belongs to.
+    /// Returns the dependency graph's node for the object that `query` belongs to. The object is a view or a property
+    /// graph, since both store their query as a `View`.
     pub fn address_of_query(&self, query: &View) -> Address {
         let kind = self.graph(&query.name).map_or(Kind::View, |_| Kind::Graph);
         Address::Object(kind, query.name.clone())

@@ -16,7 +16,8 @@ use super::{Header, Kind, Object, Stored};
 use crate::catalog::dependency::Address;
 use crate::catalog::{Snapshot, comment, routines};
 
-/// A function or a procedure, with its [`Routine::key`].
+/// A function or procedure, together with its key in the catalog. The key is its name with its argument types, such as
+/// `f(integer,text)`.
 #[derive(Clone, PartialEq, Debug)]
 pub struct KeyedRoutine {
     key: RelationName,

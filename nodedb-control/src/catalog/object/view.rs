@@ -100,7 +100,8 @@ impl Snapshot {
         self.all_objects().filter_map(Object::as_view)
     }
 
-    /// Looks up a view by name. For a materialized view or a property graph, it returns the query in the form of a view.
+    /// Returns the definition of the view, materialized view or property graph called `name`. For all three, the query is
+    /// returned as a `View`.
     pub fn view_definition(&self, name: &RelationName) -> Option<Arc<View>> {
         let materialized = || self.collection(name)?.defining_view().map(Arc::new);
         let graph = self.graph(name).map(|graph| &graph.view);

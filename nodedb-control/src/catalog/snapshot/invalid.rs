@@ -22,12 +22,14 @@ impl Snapshot {
         self
     }
 
-    /// Whether an index is invalid. For a system-versioned table, the matching index on its history is checked too.
+    /// Whether an index is invalid, and so unusable until `REINDEX`. For a system-versioned table, it is also true if the
+    /// copy of the index on the table's old row versions is invalid.
     pub fn is_invalid(&self, index: &Index) -> bool {
         self.invalid_indexes.contains(&index.id) || self.is_invalid_on_history(index)
     }
 
-    /// Whether the counterpart of `index` on the history of a system-versioned table is invalid.
+    /// Whether the copy of `index` on the history table is invalid. A history table holds the old row versions of a
+    /// system-versioned table. Returns false if the index has no such copy.
     pub fn is_invalid_on_history(&self, index: &Index) -> bool {
         let history = index.properties.history;
         history.is_some_and(|id| self.invalid_indexes.contains(&id))

@@ -28,8 +28,8 @@ impl Trees {
         }
     }
 
-    /// Removes a table from the partition trees. If a table rewrite has already registered the table's replacement, the
-    /// replacement stays.
+    /// Removes a table from the map of partitioned tables and their partitions. A table rewrite puts a new collection into
+    /// the old one's entry. If that has already happened to `table`, the entry is kept.
     pub fn remove(&mut self, table: &Collection) {
         if self.partitioned.get(&table.first_id()) == Some(&table.id) {
             self.partitioned.remove(&table.first_id());

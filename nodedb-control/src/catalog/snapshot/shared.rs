@@ -39,7 +39,7 @@ impl Snapshot {
         }
     }
 
-    /// The superuser that always exists.
+    /// Returns the built-in superuser role. It exists even if the catalog has no row for it.
     pub fn owner(&self) -> Arc<Role> {
         let known = self.shared.roles.get(OWNER).cloned();
         known.unwrap_or_else(|| Arc::new(Role::owner()))
@@ -118,8 +118,8 @@ impl Snapshot {
         self.database
     }
 
-    /// Returns the definition of this catalog's database. A database that is being created, or was dropped, has no name and
-    /// accepts no connections.
+    /// Returns the definition of the database that this catalog describes. If that database was dropped or is still being
+    /// created, returns a placeholder that has an empty name and allows no connections.
     pub fn database(&self) -> Arc<Database> {
         self.database_by_id(self.database)
             .cloned()
@@ -173,7 +173,8 @@ impl Snapshot {
         }
     }
 
-    /// Returns this snapshot with the roles and the list of databases taken from `other`.
+    /// Returns this catalog snapshot with its roles and its list of databases replaced by those of `other`. Each database
+    /// has its own catalog, but these two parts are common to all databases.
     #[must_use]
     pub fn sharing_with(mut self, other: &Snapshot) -> Snapshot {
         self.shared = other.shared.clone();

@@ -36,7 +36,8 @@ impl Snapshot {
         objects.filter_map(Object::as_type)
     }
 
-    /// Resolves a type name to a type, table or view. The object need not exist.
+    /// Qualifies a type name with its schema, using the search path. Tables and views match too, because each has a row
+    /// type of the same name. It is not an error if no such type exists.
     pub fn type_name(&self, written: &ast::ObjectName) -> Result<RelationName> {
         let (schema, name) = name::relation(written)?;
         self.check_uses(schema.as_deref())?;
@@ -47,7 +48,7 @@ impl Snapshot {
         Ok(self.path.find(schema.as_deref(), &name, exists))
     }
 
-    /// Resolves a type as written in a declaration to its data type, and to its domain if it names one.
+    /// Resolves a type name in a declaration. Returns the data type, and also the domain if the name refers to one.
     pub fn declared(&self, written: &ast::DataType) -> Result<Declared> {
         declared(written, &mut |name| self.named_type(&self.type_name(name)?))
     }
@@ -74,8 +75,8 @@ impl Snapshot {
         }
     }
 
-    /// Updates a user-defined data type to the version that this snapshot has. Returns `None` if the type is up to date, or
-    /// if the snapshot does not have it.
+    /// Returns the user-defined type `of` with the definition that it has in this catalog snapshot, for example after an
+    /// `ALTER TYPE`. Returns `None` if `of` already has that definition, or if the catalog has no such type.
     pub fn linked(&self, of: DataType) -> Option<DataType> {
         of.linked(|oid| Some(self.type_by_id(oid::object_of(oid)?)?.declared().data_type))
     }

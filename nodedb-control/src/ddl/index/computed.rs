@@ -106,14 +106,16 @@ async fn build(
     }
 }
 
-/// Whether an index uses a hidden column of its table.
+/// Whether an index is built on a hidden column. An expression index is one example: the table stores the expression's
+/// values in a hidden generated column.
 pub fn uses(catalog: &Snapshot, index: &Index) -> bool {
     let collection = catalog.collection_by_id(index.collection);
     let is_hidden = |at: &usize| collection.is_some_and(|c| c.columns[*at].is_hidden);
     index.entry_columns().iter().any(is_hidden)
 }
 
-/// Frees the hidden columns of a dropped index that no other index uses. The caller must have locked the collection.
+/// Frees the hidden table columns that stored the computed values of a dropped expression index or partial unique
+/// index. Columns that another index or the partition key uses are kept. The caller must have locked the table.
 pub async fn forget(ddl: &DdlContext, index: &Index) -> Result<()> {
     let catalog = ddl.catalog();
     let Some(collection) = catalog.collection_by_id(index.collection) else {

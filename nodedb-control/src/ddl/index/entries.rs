@@ -103,7 +103,8 @@ pub fn not_unique(constraint: &str, failure: Failure) -> Failure {
     }
 }
 
-/// Writes rows to a collection that no other session can see yet, in as many separate commits as needed.
+/// Writes rows outside the caller's transaction, in several separate commits. This is not atomic, so `collection` must
+/// be a new one that no other session can see yet.
 pub async fn autocommit(
     context: &StatementContext,
     collection: CollectionId,

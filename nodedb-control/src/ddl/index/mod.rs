@@ -34,14 +34,17 @@ use crate::catalog::Snapshot;
 pub struct NewIndex {
     /// The definition of the index. Its id is not allocated yet.
     pub index: Index,
-    /// The changed definition of the table, if the index needs new hidden columns.
+    /// The table's new definition, if the index adds hidden columns to it, as an expression index does to store its values.
+    /// `None` if the table stays the same.
     pub collection: Option<Collection>,
 }
 
 /// A callback that infers the type of a SQL expression over a collection's columns.
 pub type Typed<'a> = &'a dyn Fn(&Collection, &str) -> Result<DataType>;
 
-/// Builds an index definition from a `CREATE INDEX` statement, and checks it against the contract of its index method.
+/// Builds an index definition from a `CREATE INDEX`, and checks that the index method (such as `btree`) supports its
+/// columns and options. `exclusion` is set if the index enforces an exclusion constraint. `typed` infers the types of
+/// indexed expressions.
 pub fn index(
     create: &CreateIndex,
     exclusion: Option<&Exclusion>,

@@ -223,11 +223,11 @@ pub async fn hold(ddl: &DdlContext, before: &Snapshot, stop: &mut Stop) -> Resul
     }
 }
 
-/// Fails with 0A000 if the statement has made a permanent definition depend on a temporary object. After a crash the
-/// definition would outlive the object, and `pg_temp` means a different schema in each session.
+/// Fails with 0A000 if the statement has made a permanent object depend on a temporary one. Such a dependency would
+/// break after a crash or in another session.
 ///
-/// A synchronous trigger may call a temporary function, and a column default may call a temporary sequence. Startup removes
-/// such triggers and defaults.
+/// There are two exceptions: a synchronous trigger may call a temporary function, and a column default may use a
+/// temporary sequence. Startup removes such triggers and defaults.
 pub fn refuse_temporary(ddl: &DdlContext) -> Result<()> {
     let catalog = ddl.catalog();
     let routines = catalog.all_routines().filter(|own| own.name.is_temporary());

@@ -56,7 +56,7 @@ fn schema_of(ddl: &DdlContext, new: &CreateExtension, package: &Package) -> Resu
     }
 }
 
-/// Runs `CREATE EXTENSION`. All extensions are trusted, so the privilege `CREATE` on the database is enough.
+/// Runs `CREATE EXTENSION`. It requires the `CREATE` privilege on the database. No extension requires a superuser.
 pub async fn create(ddl: &DdlContext, new: &CreateExtension, stop: &mut Stop) -> Result<Outcome> {
     let name = fold(&new.name)?;
     let taken = || {

@@ -155,7 +155,8 @@ pub(super) async fn give(
     super::replace(ddl, object).await
 }
 
-/// Returns the objects that a role owns and on which no privileges can be granted ([`Ownership::OwnerOnly`]).
+/// Lists the consumer groups, property graphs, schedules and webhooks that `role` owns. These are the kinds of object
+/// that have an owner but no grantable privileges ([`Ownership::OwnerOnly`]).
 pub fn of_role(catalog: &Snapshot, role: RoleId) -> impl Iterator<Item = (Kind, RelationName)> {
     let all = Kind::all()
         .filter(|kind| kind.rules().ownership == Ownership::OwnerOnly)

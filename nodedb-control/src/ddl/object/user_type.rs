@@ -69,8 +69,8 @@ fn wrong_kind(own: &RelationName, wanted: &str) -> Failure {
     Failure::new(SqlState::WrongObjectType, format!("{own} is not {wanted}"))
 }
 
-/// Finds and locks the type that a statement names. `may` checks the role's privileges, both before and after waiting for
-/// the lock.
+/// Finds and locks the user-defined type named `written`, or returns `None` if there is none. With `is_domain`, it is
+/// an error if the type is not a domain. The privilege check `may` is called both before and after taking the lock.
 pub async fn find_and_lock(
     ddl: &DdlContext,
     written: &ObjectName,
@@ -429,8 +429,8 @@ fn check_nesting(catalog: &Snapshot, own: &UserType, added: DataType) -> Result<
     }
 }
 
-/// Deletes an attribute of a composite type, or a constraint of a domain, because it depends on a type that is being
-/// dropped. The type `of` must be locked. Returns notices about the views that are dropped with the attribute.
+/// Deletes a composite type's attribute or a domain's constraint, as part of a cascading drop. `of` is the containing
+/// type, and must be locked. Returns notices about any views that are dropped too.
 pub async fn delete_part(
     ddl: &DdlContext,
     of: &RelationName,
@@ -461,9 +461,9 @@ fn dropped_fields(old: &Composite, kept: &[Field]) -> Vec<usize> {
     (0..before.len()).filter(is_dropped).collect()
 }
 
-/// Runs the checks of `DROP ATTRIBUTE` for the attributes of composite types that a cascade has dropped (C1). Call it at
-/// the end of the statement, because the statement may also drop the affected tables. `before` is the catalog at the start
-/// of the statement.
+/// Validates the composite types that have lost attributes through `DROP … CASCADE`, with the same checks as
+/// `ALTER TYPE … DROP ATTRIBUTE` (C1). `before` is the catalog at the start of the statement. Call it last, because the
+/// statement may also drop the tables that use these types.
 pub async fn check_cascaded(
     ddl: &DdlContext,
     before: &Arc<Snapshot>,

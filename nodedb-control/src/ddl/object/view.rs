@@ -264,8 +264,8 @@ pub async fn replace(ddl: &DdlContext, view: View) -> Result<()> {
     super::replace(ddl, object).await
 }
 
-/// Locks the views and materialized views that read a table, and returns their definitions with the table or column
-/// renamed.
+/// Returns new definitions for the views and materialized views that read a table, when that table or one of its
+/// columns is renamed. The definitions use the new name. It locks the views, but does not store the definitions.
 pub async fn renamed_readers(
     ddl: &DdlContext,
     rename: &Rename,
@@ -345,8 +345,9 @@ pub enum Altering {
     Other,
 }
 
-/// Checks that the views on a just-altered table keep their types and their meaning. A broken view fails the statement,
-/// unless a drop with `CASCADE` removes it. Returns notices about the dropped views.
+/// Checks whether an `ALTER TABLE` has broken a view of the table, by changing the view's column types or what its
+/// names refer to. `meanings` has the state from before the change. A broken view is an error, except that a drop with
+/// `CASCADE` drops the view too. Returns notices about the dropped views.
 pub async fn revalidate(
     ddl: &DdlContext,
     meanings: &Readers,

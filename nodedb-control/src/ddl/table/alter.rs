@@ -43,7 +43,8 @@ use crate::persist::cores::everywhere;
 use crate::persist::store;
 use crate::transaction::StatementContext;
 
-/// Carries out one operation on a table, and revalidates its views and policies.
+/// Runs one operation of an `ALTER TABLE`, and checks that the views and row policies that read the table are still
+/// valid. The current role must own the table.
 pub async fn alter(
     ddl: &DdlContext,
     table: &RelationName,
@@ -811,8 +812,8 @@ pub(super) async fn refers(ddl: &DdlContext, of: &Collection, reference: &Refere
     Err(crate::write::not_present(of, reference, to, &values))
 }
 
-/// Finds a row of `of` that violates the foreign key, and returns its values for the key's columns. `None` if there is no
-/// such row.
+/// Finds a row of the table `of` whose foreign key `reference` has no match in the referenced table `to`. Returns the
+/// row's foreign key columns, or `None` if no row violates the foreign key.
 pub async fn first_orphan(
     context: &StatementContext,
     of: &Collection,

@@ -114,8 +114,8 @@ pub(super) fn repeated_key<'a>(table: &Collection, operation: &'a Operation) -> 
         .filter(|_| is_array(table) && key.as_ref() == Some(&table.key))
 }
 
-/// Whether a `CREATE INDEX` duplicates the tile index that an array table already has. The output of `pg_dump` contains
-/// such a statement.
+/// Whether a `CREATE INDEX` asks for the tile index that an `array` table got automatically when it was created. This
+/// happens when the output of `pg_dump` is loaded, because it lists that index like any other.
 pub fn repeats_tile_index(table: &Collection, create: &CreateIndex, catalog: &Snapshot) -> bool {
     let ([element], Some(Ok(name))) = (&create.elements[..], create.name.as_ref().map(fold)) else {
         return false;
@@ -129,7 +129,8 @@ pub fn repeats_tile_index(table: &Collection, create: &CreateIndex, catalog: &Sn
     !create.is_unique && catalog.indexes_of(table.id).any(|index| is_it(index))
 }
 
-/// Returns the tile index that a new array table needs, or `None` for other tables. The index's ids are not allocated yet.
+/// Builds the index with which a new `array` table finds its tiles, the fixed-size blocks of its cells. Returns `None`
+/// for other tables. The index gets its id later, when it is created.
 pub fn tile_index(table: &mut Collection, catalog: &Snapshot) -> Option<Index> {
     if !is_array(table) {
         return None;
@@ -194,7 +195,8 @@ pub(super) fn check_operation(table: &Collection, operation: &Operation) -> Resu
     }
 }
 
-/// Fails with 2BP01 if the index is the only tile index of an array table, which must not be dropped.
+/// Fails with 2BP01 if dropping `index` would leave an `array` table without a tile index. The table needs one to find
+/// its tiles, the fixed-size blocks of cells into which the array is divided.
 pub fn check_droppable(catalog: &Snapshot, index: &Index) -> Result<()> {
     let array = catalog.collection_by_id(index.collection);
     let Some(array) = array.filter(|array| is_tile_index(array, index)) else {

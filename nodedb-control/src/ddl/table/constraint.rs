@@ -16,9 +16,8 @@ use sqlparser::ast::Ident;
 
 use crate::catalog::Snapshot;
 
-/// Builds the unique indexes and foreign keys that these constraints add to a collection. The ids of the indexes and their
-/// entries are not allocated yet. A self-referencing foreign key uses the collection's current id, which is only
-/// provisional for a new collection.
+/// Builds the unique indexes and foreign keys for these constraints. The indexes have no ids yet. A self-referencing
+/// foreign key uses `collection.id`, which is only a placeholder if the collection is new.
 pub fn constraints<'a>(
     constraints: impl Iterator<Item = &'a Constraint>,
     collection: &Collection,
@@ -106,7 +105,8 @@ pub fn constraints<'a>(
     Ok((indexes, references))
 }
 
-/// Builds the definition of a unique index. Its ids are not allocated yet.
+/// Builds the definition of a unique index on `columns`. `is_constraint` says whether it implements a `UNIQUE`
+/// constraint. The ids in the result are 0 until the index is created.
 pub fn unique_index(
     collection: &Collection,
     name: String,

@@ -376,8 +376,8 @@ pub(super) fn set_key(key: &mut Vec<usize>, columns: Vec<usize>, table: &str) ->
     }
 }
 
-/// Returns the stored text of a column's default, like [`default`]. If the column's type is a domain, an explicit NULL is
-/// kept, because it overrides the domain's default.
+/// Converts the `DEFAULT` expression of a column to the SQL text that the catalog stores. `DEFAULT NULL` normally gives
+/// `None`. If the column's type is a domain, it gives the text `NULL`, so that it overrides the domain's own default.
 pub fn default_of(column: &Column, value: &Expr, catalog: &Snapshot) -> Result<Option<String>> {
     // With its cast, a name is known to be one: dumps write its schema, and put its relation first.
     let value = &match (column.shown_as, value) {
@@ -433,7 +433,8 @@ pub(super) fn key_columns(names: &[Ident], columns: &[Column]) -> Result<Vec<usi
     Ok(positions)
 }
 
-/// Resolves the declared type of a column. Fails with 0A000 for a type that is allowed only in casts.
+/// Resolves the type that is written in a column definition. Fails with 0A000 for an interval with a field restriction,
+/// such as `INTERVAL YEAR`, which is supported only in casts.
 pub fn declared(written: &SqlType, catalog: &Snapshot) -> Result<Declared> {
     if matches!(
         written,

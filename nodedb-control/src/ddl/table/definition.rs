@@ -13,8 +13,8 @@ use super::create::{self, check_key_types, check_of, key_columns, set_key};
 use super::{constraint, options, serial, timeseries};
 use crate::catalog::{Snapshot, key_value};
 
-/// Adds a column to a copy of the collection's definition. The result also has the unique indexes and the sequence that the
-/// column needs, whose ids are not allocated yet. Returns `None` if a column with this name exists.
+/// Returns a copy of the collection's definition with a column added, or `None` if the name is taken. The result
+/// includes the column's unique indexes and sequence, which have no ids yet.
 pub fn with_column(
     collection: &Collection,
     definition: &ColumnDefinition,
@@ -68,8 +68,7 @@ pub struct Added {
     pub sequences: Vec<Sequence>,
 }
 
-/// Returns a free name for a table's primary key if the default name `<table>_pkey` cannot be used. Otherwise it returns
-/// `None`.
+/// Chooses an unused name for a table's primary key constraint. Returns `None` if the default `<table>_pkey` will do.
 pub fn free_key_name(table: &RelationName, catalog: &Snapshot) -> Option<String> {
     let name = constraint::free_name(table, "", "pkey", |name| {
         catalog.has_relation(&table.beside(name))

@@ -21,8 +21,8 @@ use crate::ddl::consumer::{self, Start};
 use crate::ddl::object::{self, model};
 use crate::ddl::stop::Stop;
 
-/// Adds the embedding that a new column's definition declares, if any. The transaction must have exclusive access to the
-/// table.
+/// Sets up the automatic computation of a new column's vectors, if its definition has an `EMBED … USING` clause. The
+/// transaction must have exclusive access to the table.
 pub async fn add_declared(
     ddl: &DdlContext,
     table: &RelationName,

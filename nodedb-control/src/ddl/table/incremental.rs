@@ -34,24 +34,27 @@ const OPTION: &str = "incremental";
 /// Buckets freeze this much before retention may delete from them. It covers the time until a refresh has its snapshot.
 const FREEZE_MARGIN_US: i64 = 1_000_000;
 
-/// The state of an incremental view's maintenance. The view's consumer stores it together with its read position.
+/// Records which query computed an incremental view's rows, and how retention in the source table has affected them.
+/// The consumer that updates the view stores this together with its position in the event stream.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct State {
-    /// The fingerprint ([`Analysis::meaning`]) of the query that computed the view's rows. It can also be
-    /// [`State::UNPOPULATED`] or [`State::OUTDATED`].
+    /// A fingerprint of the query that computed the incremental view's stored rows. Comparing it with [`Analysis::meaning`]
+    /// shows whether the query has changed since. The special values [`State::UNPOPULATED`] and [`State::OUTDATED`] mean
+    /// that the view has no data, or must be recomputed.
     pub meaning: i64,
-    /// The retention cutoff of the view's source table, in microseconds. Rows before this time may have been deleted.
-    /// Extending the retention does not move the cutoff back.
+    /// Retention may have deleted rows older than this time from the incremental view's source table. The time is in
+    /// microseconds. It does not decrease if the retention period is extended, because deleted rows do not come back.
     pub deleted_before_us: i64,
-    /// The number of source changes that the view ignored because their time bucket was frozen (older than the source's
-    /// retention).
+    /// The number of changes in the source table that the incremental view ignored because they came too late. The view
+    /// stops updating a time bucket once the bucket is older than the source table's retention period.
     pub dropped: i64,
 }
 
 impl State {
-    /// The value of `meaning` for a view that has no data and is not maintained.
+    /// A special value for the query fingerprint `State::meaning`: the incremental view has no data and is not being
+    /// updated.
     pub const UNPOPULATED: i64 = -1;
-    /// The value of `meaning` for a view whose rows must all be recomputed.
+    /// A special value for the query fingerprint `State::meaning`: all rows of the incremental view must be recomputed.
     pub const OUTDATED: i64 = -2;
     /// The place of `deleted_before_us` among the offsets of a position.
     const DELETED_BEFORE_OFFSET: usize = 1;
@@ -74,19 +77,21 @@ impl State {
     }
 }
 
-/// The bound query of an incremental view, with what its consumer needs to maintain the view.
+/// The analysed query of an incremental view. The consumer that updates the view uses it to turn changes in the source
+/// tables into changes of the view's rows.
 pub struct Analysis {
     pub query: Incremental,
-    /// A non-negative fingerprint of the query. It changes when the same source rows could give a different result.
+    /// A fingerprint of the incremental view's query. If it changes, the query may give a different result for the same
+    /// source rows, so the view's stored rows are out of date. It is never negative.
     pub meaning: i64,
-    /// The view column that holds the time or the time bucket of a time series that the view reads. `None` if there is no
-    /// such column.
+    /// The view's time column, which holds a timestamp or a time bucket from a source time series. `None` if the view has
+    /// no such column.
     pub bucket: Option<Bucket>,
 }
 
 impl Analysis {
-    /// Binds the query of an incremental view as the view's owner, in UTC. Fails with 0A000 if the query cannot be
-    /// maintained incrementally.
+    /// Binds and analyses the query of an incremental view, with the privileges of the view's owner. Fails with 0A000 if
+    /// the query cannot be maintained incrementally, for example because its result depends on the session's time zone.
     pub fn of(worker: &Worker, catalog: &Arc<Snapshot>, view: &Collection) -> Result<Analysis> {
         let query = bind(worker, catalog, view, 0)?;
         if bind(worker, catalog, view, 3600)?.digest != query.digest {
@@ -112,9 +117,9 @@ impl Analysis {
         })
     }
 
-    /// Returns the cutoff time in microseconds for the view's time buckets. A bucket that begins earlier is frozen, which
-    /// means that it is no longer updated. `None` if no bucket is frozen. Call it after taking the snapshot, or just
-    /// before.
+    /// Returns the time, in microseconds, before which retention may have deleted source rows of the incremental view. The
+    /// view's time buckets that begin earlier are frozen: they are no longer updated. `None` if no bucket is frozen. Call
+    /// it after, or just before, taking the MVCC snapshot at which the source is read.
     pub fn frozen_before_us(&self, worker: &Worker, state: State) -> Result<Option<i64>> {
         let Some(bucket) = &self.bucket else {
             return Ok(None);
@@ -124,8 +129,9 @@ impl Analysis {
         Ok(Some(before).filter(|before| *before > i64::MIN))
     }
 
-    /// Builds the SQL condition that selects the view's rows in frozen time buckets, which are no longer updated. The
-    /// condition is never NULL.
+    /// Builds a SQL condition that is true for the incremental view's rows whose time is before `before_us`. Such rows are
+    /// frozen: they are no longer updated. The condition is never NULL. It is `false` if `before_us` is `None` or the view
+    /// has no time column.
     pub fn frozen(&self, view: &Collection, before_us: Option<i64>) -> Sql {
         let (Some(bucket), Some(before_us)) = (&self.bucket, before_us) else {
             return sql!("false");

@@ -36,8 +36,8 @@ pub struct Expanded {
 }
 
 impl Expanded {
-    /// Sets the comments of the new table and of its constraints' indexes. The comments are those that `LIKE` has copied
-    /// from the source table.
+    /// Gives a table made by `CREATE TABLE … LIKE` the comments (`COMMENT ON`) that were copied from the source table.
+    /// `indexes` are the indexes of the new table's unique constraints, which get their comments too.
     pub fn describe(self, table: &mut Collection, indexes: &mut [Index]) {
         table.comments = self.parts;
         for (name, text) in self.columns {
@@ -111,7 +111,7 @@ pub fn expand(create: &CreateTable, ddl: &DdlContext) -> Result<Expanded> {
 /// Copies parts of a source table's definition to another table, as `LIKE` does.
 pub(super) struct Copied<'a> {
     pub source: &'a Arc<Collection>,
-    /// The name of the new table.
+    /// The name of the table that `CREATE TABLE … LIKE` is creating.
     pub name: &'a RelationName,
     pub options: &'a [&'a str],
     pub ddl: &'a DdlContext,
@@ -122,7 +122,8 @@ impl Copied<'_> {
         self.options.contains(&option)
     }
 
-    /// Parses a stored expression of the source table, and makes it refer to the new table.
+    /// Copies an expression, such as a check constraint, for `CREATE TABLE … LIKE`. It parses the stored SQL `text`, and
+    /// replaces references to the source table with references to the new table.
     pub fn expression(&self, text: &str) -> Result<Expr> {
         let rename = Rename {
             table: self.source.name.clone(),
@@ -191,7 +192,8 @@ impl Copied<'_> {
         Ok(constraints)
     }
 
-    /// Reconstructs a unique or exclusion constraint of the source table from the index that enforces it.
+    /// Rebuilds the definition of the unique or exclusion constraint that `index` enforces, so that `CREATE TABLE … LIKE`
+    /// can copy the constraint to the new table.
     pub fn constraint_of(&self, index: &Index) -> Result<Constraint> {
         let (create, exclusion) = (self.index(index)?, index.properties.exclusion.as_ref());
         let kind = match exclusion.filter(|exclusion| !exclusion.is_unique) {
@@ -251,7 +253,7 @@ impl Copied<'_> {
         }
     }
 
-    /// Builds the `CREATE INDEX` that repeats an index of the source table on the new table.
+    /// Builds the `CREATE INDEX` statement with which `CREATE TABLE … LIKE` copies `index` to the new table.
     pub fn index(&self, index: &Index) -> Result<CreateIndex> {
         let element = |(at, column): (usize, &usize)| {
             let (column, order) = (&self.source.columns[*column], index.declared_order(at));

@@ -33,8 +33,8 @@ use crate::write::staged;
 const QUERY: &str = "\0the query of the materialized view";
 const NEW_ROWS: &str = "\0the new rows of the materialized view";
 
-/// Runs `CREATE MATERIALIZED VIEW`. Returns the number of rows too, unless the view is created without data or skipped.
-/// `is_loading` is true while a superuser loads a dump.
+/// Runs `CREATE MATERIALIZED VIEW`. Also returns the view's row count, which is `None` for `WITH NO DATA` or if
+/// `IF NOT EXISTS` skipped the statement. `is_loading` is true while a superuser loads a dump.
 pub async fn create(
     ddl: &DdlContext,
     statement: &CreateMaterializedView,
@@ -111,8 +111,8 @@ fn collection_of(
     })
 }
 
-/// Makes a materialized view's query readable as a plain view. Returns a private copy of the catalog with that plain view
-/// added, and the name of the plain view.
+/// Wraps the query of the materialized view `of` in an ordinary view, so that a refresh can select from it. Returns a
+/// private copy of the catalog that contains this helper view, and the helper view's name.
 pub fn with_query(catalog: &Snapshot, of: &Collection) -> Result<(Snapshot, Sql)> {
     let query = View {
         name: of.name.beside(QUERY),

@@ -35,22 +35,24 @@ pub struct Given {
     /// Whether writes to the table's rows are recorded in the audit log.
     pub is_audited: Option<bool>,
     pub engine: Option<Engine>,
-    /// The option `history_retention`, if the list has it. It is `Some(None)` for `RESET`.
+    /// The table option `history_retention`: how long a system-versioned table keeps old row versions. `None` if the
+    /// statement does not mention it, and `Some(None)` if the statement resets it.
     pub history_retention: Option<Option<String>>,
     /// Whether the options select the `array` engine, whose tables are stored as columnar.
     pub is_array: bool,
     /// The engine-specific options with their values, sorted by name. Options that `RESET` names are not included.
     pub of_engine: Vec<(String, String)>,
-    /// The names of all engine-specific options in the list.
+    /// The names of the storage engine's options that the statement sets or resets.
     pub names_of_engine: Vec<String>,
     /// PostgreSQL's storage parameters, as names and values. The value is `None` for a parameter that is being reset.
     pub storage: Vec<(String, Option<String>)>,
-    /// The sync options, as names and values. The value is `None` for an option that is being reset.
+    /// The table options for offline sync, as (name, value) pairs. The value is `None` for an option listed in `RESET (…)`.
     pub sync: Vec<(String, Option<String>)>,
 }
 
 impl Given {
-    /// Applies the storage parameters and sync options of this list to a table.
+    /// Copies two groups of the parsed options into the definition of `table`: PostgreSQL's storage parameters, and the
+    /// options for offline sync.
     pub fn store(&self, table: &mut Collection) -> Result<()> {
         super::sync::configure(table, &self.sync)?;
         let mut given = self.storage.iter();
@@ -60,7 +62,8 @@ impl Given {
     }
 }
 
-/// Parses the options of `WITH` or `SET`. `engine` is the table's engine, which applies unless the options name one.
+/// Parses the table options of `CREATE TABLE … WITH (…)` or `ALTER TABLE … SET (…)`. They are checked against the
+/// storage engine `engine`, unless one of the options selects another engine.
 pub fn set(options: &[(String, String)], engine: Engine) -> Result<Given> {
     read(
         options.iter().map(|(name, value)| (name, Some(value))),
@@ -68,7 +71,7 @@ pub fn set(options: &[(String, String)], engine: Engine) -> Result<Given> {
     )
 }
 
-/// Parses the option names of `RESET` for a table with the given engine.
+/// Parses the option names in `ALTER TABLE … RESET (…)`. `engine` is the table's storage engine.
 pub fn reset(names: &[String], engine: Engine) -> Result<Given> {
     read(names.iter().map(|name| (name, None)), engine)
 }

@@ -53,7 +53,8 @@ fn resolve(table: &Collection, written: &table::Period) -> Result<Period> {
     Ok(period)
 }
 
-/// Runs `ADD PERIOD`. Fails with 23514 if a row has a NULL in a period column, or if a row's start is not before its end.
+/// Runs `ALTER TABLE … ADD PERIOD`, which declares two columns as the start and the end of each row's time range. Fails
+/// with 23514 if an existing row has a NULL in either column, or if its start is not before its end.
 pub async fn add(ddl: &DdlContext, table: &Collection, written: &table::Period) -> Result<()> {
     create::refuse(table.properties.period.is_some(), "a second period")?;
     let (catalog, period, mut changed) = (ddl.catalog(), resolve(table, written)?, table.clone());

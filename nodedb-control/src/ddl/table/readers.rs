@@ -23,10 +23,11 @@ pub enum NewName {
     Table(String),
 }
 
-/// A record of how names resolved in the views and row policies that read a table, taken before an `ALTER TABLE` operation.
+/// The views and row policies that read a table, recorded before an `ALTER TABLE`. Used afterwards to check that their
+/// names still refer to the same things.
 pub struct Readers {
     table: RelationName,
-    /// The table's name after the operation.
+    /// The name that the table has after the `ALTER TABLE`, which may rename it.
     pub table_after: RelationName,
     /// Set only for a document collection, where the name was a field until now.
     new_name: Option<NewName>,
@@ -87,7 +88,7 @@ impl Readers {
         }
     }
 
-    /// Whether a view no longer binds, or now has different column types.
+    /// Whether the `ALTER TABLE` has changed the column types of `view`, or has made its query invalid.
     pub fn is_view_retyped(&self, ddl: &DdlContext, view: &Arc<View>) -> bool {
         let before = self.view_types.iter().find(|(id, _)| *id == view.id);
         types_of(ddl, view).is_none_or(|types| match before {
@@ -96,8 +97,8 @@ impl Readers {
         })
     }
 
-    /// Whether the names in a view resolve differently after the table change, although the view still binds. Also true if
-    /// they would resolve differently once the view is recreated from a dump.
+    /// Whether the `ALTER TABLE` has changed what a name in `view` refers to. Also true if a name would refer to something
+    /// else after a dump and restore, which resolves the view's SQL text again. It assumes that the view is still valid.
     pub fn is_view_changed(&self, ddl: &DdlContext, view: &Arc<View>) -> bool {
         let before = self.views.iter().find(|(id, _)| *id == view.id);
         let both = before.zip(of_view(ddl, view));
@@ -105,7 +106,8 @@ impl Readers {
             || self.dumpable_views.contains(&view.id) && is_view_shadowed(ddl, view)
     }
 
-    /// Returns the row policies that still bind after the table change, but whose names now resolve differently.
+    /// Returns the row policies whose meaning the `ALTER TABLE` has changed. Such a policy is still valid SQL, but a name
+    /// in it now refers to something else.
     pub fn changed_policies(&self, ddl: &DdlContext) -> Vec<PolicyName> {
         let catalog = ddl.catalog();
         let changed = |(id @ (table, name), before): &(PolicyName, Vec<Resolution>)| {

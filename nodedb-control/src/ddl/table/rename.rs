@@ -255,7 +255,7 @@ pub async fn with_readers(
     Ok(())
 }
 
-/// Runs a form of `ALTER SEQUENCE` that `ALTER TABLE` also has, such as `RENAME TO` or `SET SCHEMA`.
+/// Runs `ALTER SEQUENCE … RENAME TO`, `SET SCHEMA`, or another operation shared with `ALTER TABLE`.
 pub async fn alter_sequence(
     ddl: &DdlContext,
     name: &RelationName,
@@ -336,7 +336,7 @@ async fn sequence(
     Ok(())
 }
 
-/// Moves a locked object to another schema.
+/// Moves a catalog object, such as a table, view or function, to `schema`. The caller must have locked the object.
 pub async fn move_object(
     ddl: &DdlContext,
     object: &Address,

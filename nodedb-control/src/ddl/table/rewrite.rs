@@ -48,7 +48,8 @@ const SOURCE: &str = "\0the table before the rewrite";
 /// value from the old row. Columns that are not listed get their defaults.
 pub type Values = Vec<(usize, Sql)>;
 
-/// Returns the [`Values`] that copy these columns unchanged. Generated columns are left out, so they are computed again.
+/// Builds the expressions with which a table rewrite copies `columns` unchanged from the old rows. Generated columns
+/// are left out, so that the rewrite computes them again.
 pub fn same(collection: &Collection, columns: impl Iterator<Item = usize>) -> Values {
     let value = |at: usize| (at, Sql::name(&collection.columns[at].name));
     let given = columns.filter(|at| !collection.columns[*at].is_generated);
@@ -69,8 +70,8 @@ pub async fn replace(
     rebuild(ddl, old, new, values.map_or(Rows::None, Rows::Copied), stop).await
 }
 
-/// Rewrites a table like [`replace`], for a statement that supplies no new values. The table's expressions run as its
-/// owner, as they do in PostgreSQL's `CREATE INDEX` (S3).
+/// Rewrites the table `old` with the definition `new`, copying the existing rows. Expressions such as generated columns
+/// run with the privileges of the table's owner, as they do in PostgreSQL's `CREATE INDEX` (S3). See [`replace`].
 pub async fn as_owner(
     ddl: &DdlContext,
     old: &Arc<Collection>,
@@ -450,7 +451,7 @@ pub fn nulls_in(collection: &Collection, failure: Failure) -> Failure {
     })
 }
 
-/// Runs `TRUNCATE`, which replaces each table with an empty one.
+/// Runs `TRUNCATE`, which replaces each table with an empty one. `restart` stands for `RESTART IDENTITY`.
 pub async fn truncate(
     ddl: &DdlContext,
     names: Vec<RelationName>,
@@ -472,7 +473,8 @@ pub async fn truncate(
     Ok(Outcome::noted(notices))
 }
 
-/// Resolves the table names of a `TRUNCATE`. Fails with 42809 if `ONLY` is used with a partitioned table.
+/// Resolves the table names of a `TRUNCATE`. The flag beside each name says whether it was written with `ONLY`. Fails
+/// with 42809 if `ONLY` is used with a partitioned table.
 pub fn truncated(
     catalog: &Snapshot,
     tables: &[(ast::ObjectName, bool)],

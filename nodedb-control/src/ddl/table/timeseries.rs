@@ -9,11 +9,12 @@ use super::columns::dropped;
 
 /// The name of the option that says which column holds a row's time.
 pub const TIME_COLUMN: &str = "time_column";
-/// The name of the time series option that sets the length of a period. The rows of one period expire together.
+/// The name of a time series option. Retention divides time into spans of the length that this option gives, and
+/// deletes the rows of a span together.
 pub const PERIOD: &str = "period";
 /// The name of the option that sets how long rows are kept.
 pub const RETENTION: &str = "retention";
-/// The name of the option that merges a line protocol point with an earlier point that has the same tags and the same time.
+/// The name of the option that merges duplicate line protocol points. Duplicates have the same tags and time.
 pub const MERGE_POINTS: &str = "merge_points";
 
 /// The column that a table gets whose rows have an age and no column for it.
@@ -36,7 +37,8 @@ pub fn retention(collection: &Collection) -> Result<Option<Interval>> {
     interval(collection, RETENTION)
 }
 
-/// Returns the option `period` of a time series, or `None` if it is not set. The rows of one period expire together.
+/// Returns the `period` option of a time series, or `None` if it is not set. Retention divides time into spans of this
+/// length, and deletes the rows of a span together.
 pub fn period(collection: &Collection) -> Result<Option<Interval>> {
     match interval(collection, PERIOD)? {
         Some(period) if period.months != 0 && (period.days != 0 || period.micros != 0) => {
@@ -69,7 +71,8 @@ fn interval(collection: &Collection, name: &str) -> Result<Option<Interval>> {
     }
 }
 
-/// Adds an insert-time column to a new time series that sets `retention` or `period` but names no time column.
+/// Completes and validates the definition of a new time series. The options `retention` and `period` need a time
+/// column. If one of them is set without `time_column`, this adds a timestamp column that defaults to `now()`.
 pub fn complete(collection: &mut Collection) -> Result<()> {
     let is_aged = option(collection, RETENTION)
         .or(option(collection, PERIOD))
@@ -97,8 +100,9 @@ pub fn complete(collection: &mut Collection) -> Result<()> {
     apply(collection)
 }
 
-/// Checks the options of a time series, and adds or removes the hidden key that `merge_points` needs. If the key has
-/// changed, the caller must rewrite the table.
+/// Validates the options of a time series, and updates its key to match the option `merge_points`. If that option is
+/// on, the table gets a hidden key that identifies rows with the same tags and time. If it is off, that key is removed.
+/// The caller must rewrite the table if the key has changed.
 pub fn apply(collection: &mut Collection) -> Result<()> {
     let mut options = collection.options.iter_mut();
     if let Some((_, value)) = options.find(|(name, _)| name == MERGE_POINTS) {
@@ -137,7 +141,8 @@ fn merges_points(collection: &Collection) -> bool {
     option(collection, MERGE_POINTS) == Some("true")
 }
 
-/// Returns the 0A000 error for declaring a primary key on a time series that has the option `merge_points`.
+/// Returns the 0A000 error for a time series that would have both a primary key and the option `merge_points`. That
+/// option merges rows that have the same tags and time.
 pub fn key_beside_points() -> Failure {
     Failure::unsupported("a primary key in a table that merges points").with_hint(format!(
         "Use a unique constraint, or set {MERGE_POINTS} to false."
@@ -157,7 +162,8 @@ fn check_merging(collection: &Collection) -> Result<()> {
     Ok(())
 }
 
-/// Fails when the options of a time series do not fit its definition.
+/// Validates the options of a time series against its columns. For example, `retention` requires a `time_column`, which
+/// must be a timestamp or a date. Other kinds of table always pass.
 pub fn check(collection: &Collection) -> Result<()> {
     if collection.engine != Engine::Timeseries {
         return Ok(());

@@ -70,16 +70,16 @@ impl Owner {
         self.txn.store(txn, Ordering::Relaxed);
     }
 
-    /// Records `txn` as the session's current transaction until the returned guard is dropped. It is meant for
-    /// single-statement transactions.
+    /// Tells the advisory lock manager that this session is running the transaction `txn`, until the returned guard is
+    /// dropped. Use it for a transaction that lasts for one statement.
     pub fn within(self: &Arc<Self>, txn: TxnId) -> WithinTxn {
         self.set_txn(Some(txn));
         WithinTxn(self.clone())
     }
 }
 
-/// A guard that marks a transaction as its session's current one, for the purposes of advisory locks. Dropping the guard
-/// clears the mark. See [`Owner::within`].
+/// A guard that tells the advisory lock manager which transaction a session is running. Dropping it records that the
+/// session has no transaction. [`Owner::within`] creates it.
 pub struct WithinTxn(Arc<Owner>);
 
 impl Drop for WithinTxn {
@@ -240,7 +240,8 @@ impl Advisory {
     }
 }
 
-/// One acquisition of an advisory lock by a session. Dropping it releases that acquisition.
+/// A guard for an advisory lock that a session holds. A session can take the same lock several times, and holds it
+/// until all of its guards are dropped.
 pub struct Held {
     node: Arc<Node>,
     owner: Arc<Owner>,

@@ -44,7 +44,7 @@ impl Counter {
     }
 }
 
-/// Counts of written rows, including those of transactions that did not commit.
+/// Statistics counters for inserted, updated and deleted rows. Writes count even if their transaction does not commit.
 #[derive(Default)]
 pub struct Written {
     pub inserted: Counter,
@@ -52,7 +52,7 @@ pub struct Written {
     pub deleted: Counter,
 }
 
-/// How often a command ran, and when it last did.
+/// Statistics for `VACUUM` or for `ANALYZE` on one table: the number of runs, and the time of the last run.
 #[derive(Default)]
 pub struct Runs {
     count: Counter,
@@ -92,7 +92,8 @@ pub struct TableCounters {
     pub key_lookups: Counter,
     index_scans: Mutex<BTreeMap<IndexId, u64>>,
     pub written: Written,
-    /// The table's row count. It is refreshed when a statement displays it.
+    /// The table's row count for the statistics views. Writes do not update it: the rows are counted again when a query
+    /// asks for this statistic.
     pub rows: Counter,
     pub vacuums: Runs,
     pub analyses: Runs,
@@ -178,7 +179,7 @@ impl TableCounters {
     }
 }
 
-/// The statistics of a node.
+/// The node's usage counters for databases, tables and statements, which the `pg_stat_*` views show.
 #[derive(Default)]
 pub struct Statistics {
     databases: Mutex<HashMap<DatabaseId, Arc<DatabaseCounters>>>,

@@ -47,8 +47,8 @@ pub struct Statements {
 }
 
 impl Statements {
-    /// Records one call of a statement that took `took_ns` nanoseconds. `text` supplies the statement's text if a new entry
-    /// is needed.
+    /// Adds one execution of a statement to its statistics: the duration `took_ns` and the row count `rows`. `text` is
+    /// called for the SQL text only if `key` has no statistics yet.
     pub fn record(&self, key: Key, took_ns: u64, rows: u64, text: impl FnOnce() -> String) {
         let ms = took_ns as f64 / 1e6;
         let mut part = lock(&self.parts[key.query_id as usize % PARTS]);
@@ -70,7 +70,9 @@ impl Statements {
         entry.squares += deviation * (ms - entry.mean);
     }
 
-    /// Discards the entries that match `only`: a role's OID, a database's OID and a query id. A 0 matches anything.
+    /// Discards the statistics of the statements that match the filter `only`, which is
+    /// `[role OID, database OID, query id]`. A 0 matches anything. If all three are 0, `now_us` is recorded as the time of
+    /// the last reset.
     pub fn reset(&self, only: [i64; 3], now_us: i64) {
         let differs = |key: &Key| {
             let own = [

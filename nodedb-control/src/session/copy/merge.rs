@@ -83,11 +83,9 @@ fn assigning(collection: &Collection, columns: &[usize]) -> Sql {
 }
 
 impl CopyIn {
-    /// Tells the `COPY` to expect duplicate keys. It then buffers more rows before sending them. Buffered rows with the
-    /// same key are merged, provided that the table has no values to compute or check.
-    ///
-    /// A duplicate that is not merged fails with 23505. That error is not logged, because the caller then writes all rows
-    /// again with a [`Merging`].
+    /// Tells the bulk write that its input may repeat a primary key. It then buffers more rows, and merges buffered rows
+    /// with equal keys, unless the table has values to compute or check. A duplicate that was not merged fails with 23505.
+    /// That error is kept out of the server log, because the caller then retries the write as an upsert ([`Merging`]).
     pub fn expect_duplicates(&mut self) {
         self.expects_duplicates = true;
     }
@@ -144,7 +142,8 @@ fn overlaid(earlier: &[u8], later: &[u8]) -> Result<Vec<u8>> {
 }
 
 impl Merging {
-    /// Creates the upsert state for the rows of `copy`, whose columns must include the whole key.
+    /// Creates the state that makes the bulk write `copy` an upsert: a row whose key already exists updates the existing
+    /// row. The columns of `copy` must include the whole primary key.
     pub fn new(session: &Session, copy: &CopyIn) -> Result<Merging> {
         let (table, positions) = (&copy.columns.collection, &copy.columns.positions);
         let place = |column: &usize| positions.iter().position(|at| at == column);
@@ -177,7 +176,8 @@ impl Merging {
         })
     }
 
-    /// Adds a row to the pending upserts. The arguments and the result are as for [`CopyIn::push`].
+    /// Buffers a row to be upserted. If a buffered row has the same key, the two are merged, and the new row's non-NULL
+    /// values win. `Ok(Err(_))` means that only this row was rejected, and more rows can be added.
     pub async fn push(
         &mut self,
         copy: &mut CopyIn,

@@ -34,7 +34,8 @@ impl Machine<'_> {
         }
     }
 
-    /// Assigns a value to a field or element of a variable, or to a variable whose type requires a cast.
+    /// Assigns `value` to the field or element of a PL/pgSQL variable that `path` selects, as in `r.a[1] := value`. With an
+    /// empty `path`, assigns the whole variable. That is used if converting the value needs a SQL `CAST`.
     pub async fn assign_part(&mut self, slot: Slot, path: &[Access], value: Value) -> Result<()> {
         let keys = self.keys(path).await?;
         let (code, style) = (self.code, self.session.style().clone());
@@ -108,7 +109,8 @@ impl Machine<'_> {
         Ok(row.and_then(|mut row| row.pop()).unwrap_or(Value::Null))
     }
 
-    /// Assigns a row either to a single row variable, or value by value to a list of scalar targets.
+    /// Stores a result row in PL/pgSQL variables, as `INTO` does. A single row or record variable receives the whole row.
+    /// Otherwise each target receives one column, in order, or NULL if the row has too few columns.
     pub async fn assign_row(&mut self, targets: &[Target], row: Row) -> Result<()> {
         let code = self.code;
         let is_row = |target: &Target| {

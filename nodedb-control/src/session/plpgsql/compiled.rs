@@ -73,7 +73,8 @@ pub(super) enum VariableType {
 pub(super) struct CastType {
     pub data_type: DataType,
     pub registry: Option<Registry>,
-    /// The statement that performs the cast: `SELECT CAST($1 AS type)`.
+    /// The statement `SELECT CAST($1 AS type)`. It converts a value before it is assigned to a PL/pgSQL variable of this
+    /// type.
     pub statement: Arc<Parsed>,
 }
 
@@ -101,14 +102,14 @@ pub(super) struct Plan {
     pub simple: Option<SimpleExpression>,
     /// The row type of the statement's result, if it returns rows.
     pub layout: Option<Rc<Layout>>,
-    /// The statement's variables whose type can change at run time, such as records. Each is listed with the type that it
-    /// had when the statement was planned.
+    /// For each PL/pgSQL variable whose type can change, such as a `record`: its slot, and its type when the statement was
+    /// planned. The plan is valid only for these types.
     pub shapes: Vec<(Slot, Shape)>,
-    /// The only session in which the plan is valid, or `None` if it is valid in all. It is set if the statement reads
-    /// catalog tables, because these show the session's settings.
+    /// If set, only this session may reuse the cached plan. That is the case if the statement reads catalog tables, whose
+    /// contents can depend on the session's settings.
     pub session: Option<SessionId>,
-    /// The epoch (see `Compiled::next_epoch`) in which the plan was last found valid. The plan is not checked again until a
-    /// new epoch begins.
+    /// The value of the routine's invalidation counter (`Compiled::next_epoch`) when this cached plan was last found valid.
+    /// As long as the counter has that value, the plan is used without another check.
     pub checked: Cell<u64>,
 }
 
@@ -126,8 +127,8 @@ pub(super) struct Compiled {
 }
 
 impl Compiled {
-    /// Compiles a parsed PL/pgSQL body by resolving the types of its variables. `given` has the types of the leading
-    /// variables, whose values the caller supplies.
+    /// Compiles a parsed PL/pgSQL body by resolving the declared types of its variables. `given` has the types of the
+    /// predefined variables, such as the parameters and a trigger's `NEW`. These come first in the body's variable list.
     pub fn new(
         session: &Session,
         body: Arc<Body>,
@@ -168,20 +169,22 @@ impl Compiled {
         plans.sum::<usize>() + (1 + self.plans.len() + self.types.len()) * ITEM_BYTES
     }
 
-    /// Returns the trigger's transition tables as variables, numbered from slot `first`.
+    /// Returns one variable for each transition table (`OLD TABLE`, `NEW TABLE`) of the trigger, so that the SQL in the
+    /// trigger function can refer to it. The variables get consecutive slot numbers, beginning with `first`.
     pub fn table_variables(&self, first: Slot) -> impl Iterator<Item = Variable> {
         let all = self.tables.iter().zip(first..);
         all.map(|((name, rows), slot)| Variable::transition_table(name, slot, *rows))
     }
 
-    /// Returns a new epoch number, which no call of this routine has used before. Cached plans are validated once per
-    /// epoch. A call starts a new epoch whenever its plans may have become invalid.
+    /// Advances and returns the counter that invalidates this routine's cached plans. A running call takes a new value
+    /// whenever its plans may have become outdated. Each plan is then validated again before its next use.
     pub fn next_epoch(&self) -> u64 {
         self.epochs.set(self.epochs.get() + 1);
         self.epochs.get()
     }
 
-    /// Returns the error context line that describes a step of the body.
+    /// Returns the `CONTEXT` line for an error in the body's step with index `step`, such as
+    /// "PL/pgSQL function f() line 3 at RETURN".
     pub fn context(&self, step: usize) -> String {
         let (name, step) = (&self.name, &self.body.steps[step]);
         match (step.line, step.what) {

@@ -95,7 +95,7 @@ impl RowReader {
         }
     }
 
-    /// Returns the next row, or a NULL row at the end.
+    /// Returns the next row of the result, together with its row type. After the last row, returns a NULL of that type.
     pub async fn next_row(&mut self) -> Result<Row> {
         Ok(Row {
             values: self.next().await?,
@@ -128,7 +128,7 @@ impl RowReader {
         Ok(false)
     }
 
-    /// The next row of one of the session's cursors.
+    /// Runs `FETCH NEXT` on the session's cursor `name`. After the last row, returns a row that is NULL.
     pub async fn fetch_next(session: &mut Session, name: &str, deadline: &Deadline) -> Result<Row> {
         let execution = session
             .fetch(name, Forward(Some(1)), false, deadline)
@@ -162,8 +162,8 @@ impl Machine<'_> {
         })
     }
 
-    /// Buffers the remaining rows of all running loops over queries and cursors, because the transaction may be about to
-    /// end.
+    /// Buffers the remaining rows of every running PL/pgSQL `FOR` loop over a query or cursor, so that the loop can
+    /// continue after a `COMMIT` or `ROLLBACK`. Call it before any statement that may end the transaction.
     pub async fn hold_loops(&mut self) -> Result<()> {
         for control in &mut self.stack {
             match control {
@@ -213,7 +213,8 @@ impl Machine<'_> {
         })
     }
 
-    /// Opens a cursor and returns its name. If the cursor variable is NULL, a new name is generated.
+    /// Runs PL/pgSQL's `OPEN` for the cursor variable in `slot`, and returns the cursor's name. The name is the value of
+    /// the variable, or is generated if that is NULL. `scrolls` is the `SCROLL` or `NO SCROLL` option, if one was given.
     pub async fn open(
         &mut self,
         slot: Slot,

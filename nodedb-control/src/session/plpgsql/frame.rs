@@ -110,15 +110,15 @@ pub(super) struct Frame<'a> {
     slots: Vec<Content>,
     /// The rows of the trigger's transition tables, in the order of [`Compiled::tables`].
     pub tables: Vec<Arc<Value>>,
-    /// A number that changes whenever cached plans may have become outdated. A plan that was validated under the current
-    /// number need not be checked again.
+    /// Lets this PL/pgSQL call skip revalidating the cached plans of its statements. A plan that was validated under the
+    /// current number is used as it is. The number changes whenever plans may have become outdated.
     pub epoch: u64,
     bytes: usize,
     memory: Charge,
 }
 
 impl<'a> Frame<'a> {
-    /// Creates the variables for one call. All are NULL except `FOUND`.
+    /// Creates the variables for one call of a PL/pgSQL routine. `FOUND` starts as false, and all others as NULL.
     pub fn new(code: &'a Compiled, memory: Charge) -> Frame<'a> {
         let null = |data_type: &VariableType| match data_type {
             VariableType::Scalar(_) | VariableType::Cast(_) | VariableType::TriggerArguments => {
@@ -220,8 +220,8 @@ impl<'a> Frame<'a> {
         Err(Failure::new(SqlState::NullValueNotAllowed, message))
     }
 
-    /// Assigns a value to a whole variable. For a variable of type [`VariableType::Cast`], the value must already have been
-    /// cast.
+    /// Assigns `value` to the PL/pgSQL variable in `slot`, converting it to the variable's type. The exception is a
+    /// variable of [`VariableType::Cast`]: its conversion needs a SQL `CAST`, which the caller must have run already.
     #[inline]
     pub fn set(&mut self, slot: Slot, value: Value, style: &Style) -> Result<()> {
         match (&mut self.slots[slot], &value) {
@@ -251,7 +251,8 @@ impl<'a> Frame<'a> {
         self.store(slot, Content::Scalar(value))
     }
 
-    /// Assigns the operand of a `CASE` statement.
+    /// Stores the value of `x` in a PL/pgSQL `CASE x WHEN …` statement in the hidden variable `slot`. The `WHEN` values are
+    /// then compared with that variable.
     pub fn set_operand(&mut self, slot: Slot, value: Value, data_type: DataType) -> Result<()> {
         if self.shape(slot) != Shape::Value(data_type) {
             self.invalidate();

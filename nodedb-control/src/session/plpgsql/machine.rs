@@ -35,7 +35,8 @@ pub(super) struct Machine<'a> {
     pub frame: Frame<'a>,
     pub deadline: Deadline,
     pub stack: Vec<Control<'a>>,
-    /// The index of the current step. Nested routines read it for their error contexts.
+    /// The program counter: the index of the PL/pgSQL step that is being executed. It is shared so that routines called
+    /// from here can show this position in the `CONTEXT` of their errors.
     pub at: Rc<Cell<usize>>,
     pub work: u32,
     /// The row count of the last statement, for `GET DIAGNOSTICS`.
@@ -131,7 +132,7 @@ impl<'a> Machine<'a> {
         })
     }
 
-    /// Runs the body until its `RETURN`, and returns the operand of that `RETURN`, if any.
+    /// Runs the PL/pgSQL body until it returns. The result is the value that was given to `RETURN`, if any.
     pub async fn run(&mut self) -> Result<Option<Content>> {
         let (code, mut at) = (self.code, 0);
         loop {

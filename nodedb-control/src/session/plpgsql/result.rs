@@ -130,7 +130,9 @@ impl<'a> Machine<'a> {
         }
     }
 
-    /// Builds the result of the call from the operand of its `RETURN`.
+    /// Builds the result of a finished PL/pgSQL call. `operand` is the value that was given to `RETURN`. Without one, the
+    /// result is void or consists of the output parameters. A set-returning function returns the rows that it has
+    /// collected.
     pub fn result(&mut self, operand: Option<Content>) -> Result<Returned> {
         let callee = self.output()?.callee;
         if callee.routine.returns_set {

@@ -162,7 +162,7 @@ impl Machine<'_> {
         Some(value.map(|value| (value, simple.data_type())))
     }
 
-    /// The value of an expression, and its type.
+    /// Evaluates the expression `id` of the PL/pgSQL body, and returns its value and its type.
     #[inline]
     pub async fn evaluate(&mut self, id: SqlId) -> Result<(Value, DataType)> {
         match self.evaluate_simple(id) {
@@ -175,7 +175,7 @@ impl Machine<'_> {
         Ok(self.evaluate(id).await?.0)
     }
 
-    /// Whether a condition is true.
+    /// Evaluates the PL/pgSQL expression `id` as a condition, as for `IF` or `WHILE`. NULL counts as false.
     #[inline]
     pub async fn holds(&mut self, id: SqlId) -> Result<bool> {
         match self.evaluate(id).await?.0 {
@@ -500,7 +500,8 @@ impl Machine<'_> {
         Some(text::parse(&value, &DataType::Bool).ok()? == Value::Bool(true))
     }
 
-    /// Runs a `CALL` or `DO` statement inside a routine.
+    /// Runs a `CALL` or `DO` statement inside a PL/pgSQL routine. `arguments` has, for each argument that is a variable,
+    /// that variable. The values of the procedure's output parameters are assigned to these variables.
     pub async fn call(&mut self, id: SqlId, arguments: &[Option<Target>]) -> Result<()> {
         let ready = self.ready(id).await?;
         let targets = output_targets(&ready.prepared, arguments)?;

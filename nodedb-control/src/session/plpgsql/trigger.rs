@@ -52,8 +52,8 @@ fn value_of(name: &str, data: &TriggerData) -> Result<Value> {
 }
 
 impl Machine<'_> {
-    /// Initializes the variables of a trigger function, such as `NEW` and `OLD`, from `data`. The values of non-hidden
-    /// columns are moved out of `data`, not copied.
+    /// Initializes the special variables of a trigger function, such as `NEW` and `OLD`, from `data`. To avoid copying, it
+    /// moves the user-visible columns out of the rows in `data`, and leaves NULLs there.
     pub fn set_trigger(&mut self, data: &mut TriggerData) -> Result<()> {
         let style = self.session.style();
         for (slot, row) in [(NEW, &mut data.new), (OLD, &mut data.old)] {
@@ -74,8 +74,9 @@ impl Machine<'_> {
         Ok(())
     }
 
-    /// Converts the return value of a trigger function to a row with a value for each column of the table. Returns `None`
-    /// if there is no row.
+    /// Converts `operand`, the value that a trigger function gave to `RETURN`, to a complete row of the table. Hidden
+    /// columns keep their values from `data`. Returns `None` if the function returned NULL, or for a statement-level
+    /// trigger.
     pub fn trigger_result(
         &self,
         operand: Option<Content>,

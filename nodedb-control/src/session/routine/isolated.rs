@@ -35,8 +35,9 @@ struct Around {
 }
 
 impl<'s> Isolated<'s> {
-    /// Switches the session to `role` and hides the session's search path and temporary objects. Names are looked up in the
-    /// schemas of `table` and `routine`, and then in `public`. Does nothing if `role` is `None` or the current role.
+    /// Switches the session to `role` in order to run a trigger, until the guard is dropped. The trigger sees neither the
+    /// session's search path nor its temporary objects. It finds names in the schemas of its `table` and its function
+    /// `routine`, and then in `public`. Does nothing if `role` is `None` or is already the current role.
     pub fn enter(
         session: &'s mut Session,
         role: Option<RoleId>,

@@ -40,8 +40,8 @@ const ARGUMENT_COPIES: usize = 2;
 pub(super) type Definer = Option<(RoleId, Arc<str>)>;
 
 impl Session {
-    /// Runs one call of a routine in the session's transaction. `calling_command` identifies the calling statement and its
-    /// snapshot.
+    /// Runs one call of a function or procedure in the session's transaction. `calling_command` identifies the calling
+    /// statement and its snapshot. `may_commit` says whether the routine may use `COMMIT` and `ROLLBACK`.
     pub async fn invoke(
         &mut self,
         call: Invocation,

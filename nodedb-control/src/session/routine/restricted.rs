@@ -44,7 +44,8 @@ impl Drop for Restricted<'_> {
 }
 
 impl Session {
-    /// Fails with 0A000 if the running routine is restricted to reading. `what` names the refused statement or function.
+    /// Fails with 0A000 inside a function that a schema change calls to fill a table, as in `REFRESH MATERIALIZED VIEW`.
+    /// Such a function may only read. `what` names the refused statement or function in the error message.
     pub fn check_unrestricted(&self, what: &str) -> Result<()> {
         if !self.inner.is_restricted.get() {
             return Ok(());

@@ -94,8 +94,8 @@ impl StatementLocks {
         self.done.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Prepares for a retry of the statement. The retry remembers which advisory locks the earlier attempts have taken or
-    /// released.
+    /// Call this before a statement is retried. It remembers the advisory locks that the failed attempt took or released,
+    /// so that the retry does not take or release them a second time.
     pub fn begin_again(&self) {
         let mut done = self.done();
         let done = &mut *done;
@@ -123,7 +123,8 @@ impl StatementLocks {
         Ok(true)
     }
 
-    /// Ends the statement. Hands its session-level locks to the session, and returns its transaction-level locks.
+    /// Hands over the advisory locks that a statement has taken, when it ends. Session-level locks go to the session.
+    /// Transaction-level locks are returned, for the caller to give to the transaction.
     pub fn finish(&self) -> Vec<Held> {
         let Done { taken, kept, .. } = std::mem::take(&mut *self.done());
         // The last run has not asked for these.

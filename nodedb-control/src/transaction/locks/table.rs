@@ -135,8 +135,8 @@ fn in_database(context: &StatementContext, id: CollectionId) -> CollectionId {
     }
 }
 
-/// Takes the shared lock of a table. In a transaction, the transaction keeps the lock and `None` is returned. Otherwise the
-/// caller gets the lock.
+/// Locks a table in shared mode, waiting if necessary. Inside a transaction, the transaction holds the lock and the
+/// result is `None`. Otherwise the result is a guard that holds the lock until it is dropped.
 pub async fn share(context: &StatementContext, collection: CollectionId) -> Result<Option<Held>> {
     let (command, collection) = (context.command.as_ref(), in_database(context, collection));
     if command.is_some_and(|command| command.transaction.has_table_lock(collection, false)) {

@@ -18,8 +18,8 @@ use super::mixes_nulls;
 pub(in crate::write) struct Keys(BTreeMap<Vec<u8>, Vec<Value>>);
 
 impl Keys {
-    /// Adds the key that a row references, given the row's values in the foreign key columns. A key with a NULL is skipped,
-    /// or fails with 23503 if `MATCH FULL` forbids it.
+    /// Adds one row's foreign key `values` to the set of keys to check. `reference` is the foreign key constraint of table
+    /// `of`. A key that contains a NULL is skipped, except that under `MATCH FULL` a partly NULL key fails with 23503.
     pub fn add<'v>(
         &mut self,
         of: &Collection,
@@ -45,7 +45,8 @@ impl Keys {
         self.0.is_empty()
     }
 
-    /// Returns the keys that are not in `known` yet, and marks them as known by adding their encoded bytes to that set.
+    /// Filters out the foreign key values that are in `known`, so that none is checked twice, and returns the rest. Those
+    /// are added to `known`, which stores only their key bytes and not the column values.
     pub fn unless_in(mut self, known: &mut Keys) -> Keys {
         self.0
             .retain(|key, _| known.0.insert(key.clone(), Vec::new()).is_none());

@@ -32,7 +32,8 @@ pub(in crate::write) struct Write<'a> {
     pub triggers: &'a Triggers,
     pub arbiters: Option<Arbiters>,
     pub checks: Option<&'a CheckQueries>,
-    /// The positions of the tracked columns. All columns are tracked if a trigger needs the rows.
+    /// The positions of the table columns whose old and new values the write records for its later stages, such as
+    /// constraint checks. If a trigger needs the `OLD` or `NEW` rows, these are all columns.
     pub watched: &'a [usize],
 }
 

@@ -15,8 +15,8 @@ use crate::large::LargeBytes;
 use crate::offload::Task;
 use crate::shard::table::Table;
 
-/// A row that was read for a key operation. If the row has values stored out of line, the complete row with those values is
-/// included too.
+/// A row that was read for a key operation, such as a Redis command. The first field is the row as stored. If some of
+/// its values are large and stored separately, the second field is the row with those values filled in.
 pub struct Loaded(KeyRow, Option<LargeBytes>);
 
 impl Loaded {
@@ -43,7 +43,8 @@ impl Loaded {
 /// A row that was found by a key prefix scan, with the bytes of its key.
 pub type LoadedItem = (Arc<[u8]>, Loaded);
 
-/// The rows that were read in advance for a key operation that runs on another thread.
+/// The rows that a key operation, such as a Redis command, needs in order to run on a helper thread. That thread cannot
+/// access the store, so the core reads them in advance.
 pub struct Inputs {
     pub now_us: i64,
     pub rows: Vec<(RowKey, Option<Loaded>)>,
@@ -66,7 +67,8 @@ struct Detached {
     outputs: Outputs,
 }
 
-/// Runs a key operation once on rows that were read in advance. Its writes count only if it succeeds.
+/// Runs a key operation, such as a Redis command, on the rows in `inputs`, without access to the store. Returns its
+/// answer or the reason why it stopped. The `Outputs` hold its writes if it succeeded, or else any rows that it lacked.
 pub fn run(operation: &dyn KeyOperation, inputs: Inputs) -> (Result<Box<[u8]>, Stop>, Outputs) {
     let listed = |items: Vec<LoadedItem>| {
         items

@@ -15,8 +15,8 @@ use crate::store::buffer_pool::PageMiss;
 /// A row that was written and is not committed yet: its key, and what is left of it.
 type OwnRow = (Arc<[u8]>, Option<Arc<[u8]>>);
 
-/// Lists the committed and applied rows whose keys begin with `prefix`. The caller's uncommitted writes in `own` add,
-/// replace or remove rows in the result.
+/// Returns the rows of `table` whose keys begin with `prefix`, in key order. These are the committed rows in the store,
+/// overlaid with the caller's uncommitted writes `own`. `now_us` is the time against which expiry is checked.
 pub async fn listed(
     table: &Table,
     prefix: &[u8],

@@ -25,15 +25,15 @@ const UNNOTED_MAX: usize = 1024;
 
 type Positions = HashMap<(*const Table, Arc<[u8]>), usize, KeyHasher>;
 
-/// Supplies rows to the key operations of an autocommit request. The operations' writes are collected in a write plan,
-/// which also holds the row locks.
+/// Reads and writes rows for key operations, such as Redis commands, that run outside of a transaction. Their writes
+/// and row locks are collected in `plan`, to be committed together.
 pub struct Planning<'a> {
     state: &'a State,
     run: &'a Run,
     pub plan: Plan<'a>,
     pub dependencies: Dependencies,
-    /// Whether the request may wait and retry after it has run into a locked row. True if the lock will be released soon,
-    /// because no open transaction holds it.
+    /// Set when a key operation finds its row locked, but not by an open transaction. Such a lock is released soon, so the
+    /// request waits on the core and then tries again.
     pub may_wait: bool,
     /// Of the plan's rows. Most requests read no row twice, so it is filled late.
     positions: Positions,
@@ -167,7 +167,8 @@ impl Source for Planning<'_> {
     }
 }
 
-/// Supplies rows to key operations that run in an open transaction. The transaction keeps the row locks and the writes.
+/// Reads and writes rows for key operations, such as Redis commands, that run inside an open transaction. The row locks
+/// and the pending writes belong to that transaction.
 pub struct InTransaction<'a> {
     pub state: &'a State,
     pub writer: Writer<'a>,

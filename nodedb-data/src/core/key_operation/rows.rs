@@ -37,25 +37,29 @@ pub const ROW_UNITS: u32 = 5;
 /// Rows that are read while the operation runs (P2). They are searched one by one.
 const FEW: usize = 8;
 
-/// Identifies a row in a request: the position of its table in the request, and its key.
+/// Identifies a row that a key operation, such as a Redis command, uses: the index of its table in the request's list
+/// of tables, and its encoded primary key.
 pub type RowKey = (usize, Arc<[u8]>);
 
-/// The interface through which key operations read and write rows.
+/// The interface through which key operations, such as Redis commands, read and write rows on a core. Autocommit
+/// requests and open transactions have different implementations.
 pub trait Source {
-    /// A handle that is returned when a row is read, and is needed to write that row.
+    /// Identifies a row that a key operation has read from this source. The operation passes it to `write` to change or
+    /// delete that row.
     type Handle;
 
-    /// Whether a key operation may be moved to another thread if it reads or writes a large value. The request waits
-    /// meanwhile.
+    /// Whether a key operation on a large value, such as a big Redis string, may run on a helper thread so that it does not
+    /// hold up the core. The request that contains the operation waits for that thread.
     fn may_detach(&self) -> bool;
 
-    /// Returns the transaction that owns any large values that the key operations store out of line, if there is such a
-    /// transaction.
+    /// Returns the open transaction in which the key operations run, if any. Large values that they write are stored
+    /// separately from their rows, and belong to that transaction.
     fn transaction(&self) -> Option<Rc<Transaction>> {
         None
     }
 
-    /// Tries to read a row without waiting. Returns `Pending` if that is not possible; no waker is registered.
+    /// Reads the row with this key, if that needs no waiting. Otherwise returns `Pending`. Unlike a future, it does not
+    /// wake the task later, so the caller must fall back on the async read.
     fn try_read(&mut self, table: &Rc<Table>, key: &Arc<[u8]>) -> Poll<Result<Read<Self>>>;
 
     async fn read(&mut self, table: &Rc<Table>, key: &Arc<[u8]>) -> Result<Read<Self>>;
@@ -402,7 +406,8 @@ impl<S: Source> KeyRows for RowCache<'_, S> {
     }
 }
 
-/// Wraps a row that the current request has written, so that its key operations can read it.
+/// Converts a row that the current request has just written into a `KeyRow`, so that later operations of that request
+/// can read it. The result has no commit timestamp yet, and does not count as expired.
 pub fn written_now(row: Arc<[u8]>) -> KeyRow {
     KeyRow {
         row,
@@ -419,7 +424,7 @@ pub fn committed(newest: &NewestVersion) -> KeyRow {
     }
 }
 
-/// Sets the row's `is_expired` flag according to the time `now_us`, and returns the row.
+/// Returns `row` with its `is_expired` flag set to whether its time to live has run out at the time `now_us`.
 pub fn judged(table: &Table, row: Option<KeyRow>, now_us: i64) -> Result<Option<KeyRow>> {
     let Some(mut row) = row else {
         return Ok(None);

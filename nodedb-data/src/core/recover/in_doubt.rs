@@ -16,7 +16,8 @@ const HELD_BYTES_MAX: usize = CORE_BUFFER_BYTES / 4;
 pub(super) struct Prepared {
     pub actor: ActorId,
     pub parts: Vec<(CollectionId, SchemaVersion, Vec<RowEffect>)>,
-    /// The location of the Prepare records in the WAL. The list has exactly one entry, for this shard.
+    /// Where the transaction's Prepare records for one shard are in the WAL. Although it is a list, it always has exactly
+    /// one entry.
     pub at: Vec<PreparedAt>,
     /// Bytes of the rows, as the log has them.
     bytes: usize,
@@ -28,8 +29,8 @@ pub(super) struct Prepared {
     decision_entry: u64,
 }
 
-/// The prepared transactions for which WAL replay has seen no outcome yet. It is empty after recovery, except on a
-/// follower.
+/// The prepared transactions for which WAL replay has found no commit or abort yet. Recovery resolves all of them,
+/// except on a cluster follower, which waits for the leader's records.
 #[derive(Default)]
 pub struct InDoubt {
     prepared: BTreeMap<(TxnId, ShardId), Prepared>,
@@ -96,21 +97,21 @@ impl InDoubt {
         }
     }
 
-    /// Returns the index of the earliest Raft log entry that holds the commit decision of an in-doubt transaction, or
-    /// `u64::MAX` if there is none.
+    /// Returns the index of the oldest Raft log entry that this core still needs because it holds the commit decision of an
+    /// in-doubt transaction. Returns `u64::MAX` if there is none.
     pub fn first_decision_entry(&self) -> u64 {
         let entries = self.prepared.values().map(|p| p.decision_entry);
         entries.min().unwrap_or(u64::MAX)
     }
 
-    /// Returns the WAL position of the first Prepare record of each in-doubt transaction, once for each shard that the
-    /// transaction has written.
+    /// Returns where each in-doubt transaction's Prepare records begin in the WAL. There is one position per transaction
+    /// and shard.
     pub fn first_frames(&self) -> impl Iterator<Item = (ChainId, Position)> {
         let all = self.prepared.values().flat_map(|prepared| &prepared.at);
         all.filter_map(|at| at.frames.first().copied())
     }
 
-    /// Whether a transaction in doubt has records in a WAL chain older than `chain`.
+    /// Whether any in-doubt transaction was prepared in an earlier server run than the one that writes the WAL `chain`.
     pub fn is_prepared_before(&self, chain: ChainId) -> bool {
         self.first_frames().any(|(of, _)| of != chain)
     }
@@ -121,8 +122,8 @@ impl InDoubt {
         places.map(|(txn, _)| *txn)
     }
 
-    /// Builds the payload of a transaction's outcome record for this node's WAL. `lsn` is the LSN of the transaction's last
-    /// Prepare record.
+    /// Builds the payload of the commit or abort record with the header `outcome`. The payload says where the transaction's
+    /// Prepare records are in this node's WAL. If none are known, it holds only `lsn`, the LSN of the last Prepare record.
     pub fn outcome_payload(&self, outcome: &RecordHeader, lsn: Lsn) -> Vec<u8> {
         // An abort may follow a Prepare that an earlier abort has ended.
         let none = PreparedAt {

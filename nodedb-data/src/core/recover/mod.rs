@@ -147,7 +147,8 @@ async fn complete_inventory(
     Ok(inventory::complete(&state.io, data_dir, &files).await?)
 }
 
-/// Resolves the in-doubt transactions and recovers the indexes. A cluster node does this only when it becomes the leader.
+/// Runs the last phase of recovery: commits or aborts the transactions that are still prepared after WAL replay, and
+/// recovers the indexes. A cluster node does this only when it becomes the leader.
 pub async fn resolve(state: &Rc<State>) -> Result<()> {
     resolve_in_doubt(state, state.take_in_doubt()?).await?;
     recover_indexes(state).await

@@ -47,7 +47,8 @@ impl<'a> Replay<'a> {
         }
     }
 
-    /// Applies one WAL record, if it concerns this core.
+    /// Replays one WAL record during recovery. Changes are skipped if they belong to another core's shard or are already in
+    /// a checkpoint. `chain` and `at` locate the record in the WAL.
     pub async fn record(
         &mut self,
         record: &Record<'_>,
@@ -80,8 +81,8 @@ impl<'a> Replay<'a> {
         state.replay(record, chain, at).await
     }
 
-    /// Ends the replay after all WAL chains have been read. Each in-doubt transaction gets its commit decision, if the
-    /// replay found one.
+    /// Ends WAL replay. For each transaction that is still prepared, it records the decision to commit if any core's WAL
+    /// had one.
     pub fn finish(self) {
         let mut in_doubt = self.state.in_doubt.borrow_mut();
         for (txn, commit_ts) in self.decisions {

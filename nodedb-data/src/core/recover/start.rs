@@ -17,29 +17,27 @@ use crate::wal::{Chain, Position};
 pub struct Start {
     /// By shard; `None` where there is no checkpoint.
     roots: Vec<Option<Root>>,
-    /// The transactions that were prepared but had no outcome yet when a shard of this core was checkpointed. Each is
-    /// paired with the id of that shard. Their Prepare records precede the checkpoint in the WAL.
+    /// The transactions that were prepared, but not yet committed or aborted, when a shard of this core was checkpointed.
+    /// Each is paired with that shard. The checkpoint lacks their rows, so recovery must replay their Prepare records.
     pub open: BTreeSet<(TxnId, ShardId)>,
 }
 
-/// The point from which recovery must replay a WAL chain.
+/// The point from which recovery must replay a WAL chain (one core's log between two restarts).
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum ReplayFrom {
-    /// The WAL chain need not be replayed, because every shard has a later checkpoint.
+    /// Recovery can skip this WAL chain (one core's log between two restarts), because every shard has a later checkpoint.
     Nowhere,
-    /// All existing segments of the WAL chain must be replayed. This is needed if some shard has not been checkpointed
-    /// since the server start that began the chain, or may have to look up a commit decision in the chain.
+    /// Replay all existing segments of the WAL chain (one core's log between two restarts). This applies if a shard has no
+    /// checkpoint since the chain began, or may need a two-phase commit decision from it.
     ///
-    /// Segments that were already removed are not needed. A core removes segments only after checkpointing all its own
-    /// shards. Shards of other cores need only the commit decisions in the chain, and those are kept as long as a shard may
-    /// look them up.
+    /// Deleted segments do not matter, because a core deletes a segment only when no shard needs it for recovery.
     Beginning,
     Position(Position),
 }
 
 impl Start {
-    /// Loads this core's shards from their checkpoints. Also reads the checkpoint roots of the other cores' shards, to
-    /// record which WAL those shards need.
+    /// Loads this core's shards from their checkpoints. For the shards of other cores it reads only the checkpoint's root
+    /// record, which tells where their WAL replay must begin.
     pub async fn load(state: &State, dir: &Path) -> Result<Start> {
         let mut start = Start::default();
         for shard in (0..state.config.shards).map(ShardId) {
@@ -101,7 +99,8 @@ impl Start {
         self.roots.iter().flatten()
     }
 
-    /// Returns the point from which recovery must replay a WAL chain, considering all shards.
+    /// Returns where recovery must begin to replay `chain` (one core's WAL between two restarts). This is the earliest
+    /// point that any shard needs.
     pub fn from(&self, chain: &Chain) -> ReplayFrom {
         let of_root = |root: &Option<Root>| match root {
             Some(root) if root.chain == chain.id => ReplayFrom::Position(root.from),

@@ -159,8 +159,8 @@ impl State {
         });
     }
 
-    /// Called after a follower has applied a commit to a table. Queues the table for maintenance, reports invalid indexes,
-    /// and records the change.
+    /// Does the bookkeeping after a follower has applied a commit to a table. It queues the table for background
+    /// maintenance, reports indexes that became invalid, and records that the collection changed at `commit_ts`.
     pub fn note_followed(&self, table: &Rc<crate::shard::table::Table>, commit_ts: CommitTs) {
         self.maintenance.changed(table);
         self.report_invalid(table);

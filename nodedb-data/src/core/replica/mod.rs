@@ -41,7 +41,8 @@ struct Unapplied {
     decisions: Vec<(TxnId, CommitTs)>,
 }
 
-/// The state of a core that belongs to a cluster node.
+/// One core's side of Raft replication: its rings to and from the Raft thread, and the WAL records that are proposed or
+/// committed but not yet applied.
 pub struct Replication {
     core: CoreId,
     shared: Arc<Replica>,
@@ -113,7 +114,7 @@ impl Replication {
         !self.is_closed.get() && (has_delivery || self.shared.is_over())
     }
 
-    /// Wakes the Raft thread if this turn has sent it something.
+    /// Wakes the Raft thread (rings its doorbell) if this core has sent it messages since the last call.
     pub fn ring(&self) {
         if self.has_sent.replace(false) {
             self.raft_wake.notify();
@@ -151,7 +152,8 @@ impl Replication {
         }
     }
 
-    /// Proposes the records of an append to the Raft log. Room for them must have been reserved in this turn.
+    /// Proposes WAL records to the Raft log. `work` says what to do once they are durable. The caller must have called
+    /// `reserve` for them in this turn.
     pub fn propose(&self, records: &[Record<'_>], mut work: Work) {
         work.records = encode_records(records.iter().copied()).into();
         let portable = match work.what {
@@ -320,7 +322,7 @@ impl State {
         }
     }
 
-    /// Updates the replication progress after the apply task has applied one append with `bytes` of records.
+    /// Updates the replication progress after one WAL append was applied. `bytes` is the size of its records.
     pub fn note_work_applied(&self, replication: &Replication, bytes: usize) {
         assert!(
             replication.works_applied.get() < replication.works_committed.get(),

@@ -32,7 +32,7 @@ use crate::io::sim::{Rng, SimDisk, TearVariant};
 use crate::pace::OVERDRAFT_MAX;
 use crate::store::ids::IdSpace;
 
-/// The columns n and t of a row.
+/// The values of the columns `n` and `t` in a row of the test collection.
 pub type Cells = (Option<i32>, String);
 
 pub const COLLECTION: CollectionId = CollectionId(1024);
@@ -50,7 +50,7 @@ impl TimeSource for Time {
     }
 }
 
-/// The machine's disk and what a start of the server needs to know.
+/// A simulated machine: a disk, and the settings for starting a server on it.
 pub struct Machine {
     pub disk: SimDisk,
     pub shards: u16,
@@ -59,15 +59,16 @@ pub struct Machine {
     pub page_faults: bool,
     pub depths: Depths,
     pub history_bytes_max: usize,
-    /// See `CoreConfig`.
+    /// The estimated CPU work that a core may spend on applying commits before it takes a checkpoint. It sets
+    /// `CoreConfig::checkpoint_units`.
     pub checkpoint_units: u64,
     pub buffer_pool_bytes_max: usize,
     pub space: IdSpace,
     pub fixed_bytes_max: usize,
     pub faults: Faults,
-    /// Of the collection of these tests.
+    /// The storage engine of the test collection.
     pub engine: Engine,
-    /// It declares no key: rows have hidden ones.
+    /// Whether the test collection has no declared primary key, so that each row gets a generated (hidden) key.
     pub has_hidden_keys: bool,
 }
 
@@ -116,7 +117,7 @@ impl Machine {
         Some(node)
     }
 
-    /// Starts the server; its recovery is still to come.
+    /// Starts the server without waiting for recovery.
     pub fn boot(&mut self, cores: u16) -> Node {
         self.epoch += 1;
         let (core_ends, workers, events) = wire(cores, 1, self.depths).unwrap();
@@ -158,19 +159,19 @@ impl Machine {
         }
     }
 
-    /// Number of the last start.
+    /// Returns how many times the server has been started.
     pub fn epoch(&self) -> u32 {
         self.epoch
     }
 
-    /// Power fails now, if it has not, and comes back.
+    /// Simulates a power failure and a reboot. `variant` decides which unsynced changes survive.
     pub fn restart(&self, variant: TearVariant) {
         self.disk.crash_now();
         self.disk.restart(variant);
     }
 }
 
-/// A running server without its control plane.
+/// A simulated server for tests. It has cores but no control plane, so the test sends requests to the cores directly.
 pub struct Node {
     pub cores: Vec<Core>,
     pub shared: Shared,
@@ -184,7 +185,7 @@ pub struct Node {
     rng: Rng,
 }
 
-/// How a request ended.
+/// A core's complete reply to a request: its data frames and its final result.
 #[derive(Debug)]
 pub struct Answer {
     pub frames: Vec<Frame>,
@@ -215,7 +216,7 @@ impl Answer {
 }
 
 impl Node {
-    /// One step of every core in a random order.
+    /// Runs one turn of every core, starting with a random core.
     pub fn step(&mut self) {
         self.time.0.fetch_add(50_000, Ordering::Relaxed);
         let now = self.time.monotonic_ns();
@@ -234,12 +235,12 @@ impl Node {
         self.worker.pump.run();
     }
 
-    /// A time after all before.
+    /// Returns the simulated time in nanoseconds. Each call advances the simulated clock by 50 microseconds.
     pub fn now_ns(&self) -> u64 {
         self.time.0.fetch_add(50_000, Ordering::Relaxed)
     }
 
-    /// Steps until `done`; `None` when the power fails first.
+    /// Runs the cores until `done` returns true. Returns `None` if the simulated power fails first.
     pub fn until(&mut self, mut done: impl FnMut(&mut Node) -> bool) -> Option<()> {
         for _ in 0..200_000 {
             if done(self) {
@@ -288,7 +289,8 @@ impl Node {
         reader
     }
 
-    /// Reads a reply to its end; `None` when the power fails first.
+    /// Runs the cores until the reply to a request is complete, and returns it. Returns `None` if a simulated power failure
+    /// comes first.
     pub fn finish(&mut self, mut reader: ReplyReader) -> Option<Answer> {
         let mut frames = Vec::new();
         let mut end = None;
@@ -317,7 +319,7 @@ impl Node {
         shard.core(self.cores.len() as u16)
     }
 
-    /// A schema step on every core.
+    /// Applies a schema step on every core, stopping at the first error.
     pub fn schema(&mut self, step: SchemaStep) -> Option<Result<()>> {
         for core in 0..self.cores.len() {
             let answer = self.call(CoreId(core as u16), Op::Schema(step.clone()))?;
@@ -356,7 +358,7 @@ impl Node {
         }
     }
 
-    /// Sends rows of one core as one write.
+    /// Sends `rows` as one write request, without waiting for the reply. All rows must belong to the same core.
     pub fn start_write(&mut self, rows: Vec<RowWrite>) -> ReplyReader {
         let core = self.core_of(rows[0].shard);
         let batch = WriteBatch {
@@ -372,7 +374,8 @@ impl Node {
         self.finish(reader)
     }
 
-    /// The row with this id as of a snapshot: `n` and the text. It is asked for in both ways.
+    /// Reads the test row with the primary key `id` at the snapshot `at`. It reads twice, as a batch (`Op::Get`) and as a
+    /// single row (`Op::GetRow`), and asserts that the results agree.
     pub fn get_at(&mut self, id: i64, at: CommitTs) -> Option<Result<Option<Cells>>> {
         let alone = self.get_row_at(id, at)?;
         let read = self.get_batch_at(id, at)?;
@@ -424,8 +427,8 @@ impl Node {
         Some(self.get_at(id, now)?.expect("a read by key succeeds"))
     }
 
-    /// A transaction that writes these rows, by core: `None` deletes. What is expected of each key
-    /// is read first.
+    /// Sends the row writes of a new transaction to their cores, without committing. A `None` row is a delete. Each write
+    /// expects the row's current version, which is read first.
     pub fn stage(&mut self, rows: &[(i64, Option<Vec<u8>>)]) -> Option<Staged> {
         let mut expecting = Vec::new();
         for (id, row) in rows {
@@ -438,7 +441,8 @@ impl Node {
         self.stage_expecting(&expecting)
     }
 
-    /// The same, with what is expected of each key.
+    /// Sends the row writes of a new transaction to their cores, without committing. Each write has a primary key, the
+    /// version that the row is expected to have, and the new row (`None` for a delete).
     pub fn stage_expecting(&mut self, rows: &[(i64, Expected, Option<Vec<u8>>)]) -> Option<Staged> {
         let txn = TxnId(self.shared.clock.next().0);
         let mut by_core: BTreeMap<CoreId, Vec<StagedRow>> = BTreeMap::new();
@@ -474,7 +478,7 @@ impl Node {
         })
     }
 
-    /// Prepares on every core; the first failure is the answer, and the transaction is aborted.
+    /// Prepares the transaction on each of its cores. On the first failure, aborts it and returns the error.
     pub fn prepare(&mut self, staged: &Staged) -> Option<Result<()>> {
         for &core in &staged.cores {
             let prepare = Prepare {
@@ -492,7 +496,7 @@ impl Node {
         Some(Ok(()))
     }
 
-    /// Makes the decision to commit durable.
+    /// Durably logs the transaction's commit decision, and returns the commit timestamp.
     pub fn decide(&mut self, staged: &Staged) -> Option<CommitTs> {
         let commit_ts = self.shared.clock.next();
         let core = self.core_of(staged.participants[0]);
@@ -540,7 +544,7 @@ impl Node {
         self.all_at(guard.snapshot())
     }
 
-    /// The same as of a snapshot that somebody holds.
+    /// Reads all rows of the test collection at the snapshot `at`, by id. The caller must keep the snapshot alive.
     pub fn all_at(&mut self, at: CommitTs) -> Option<BTreeMap<i64, Cells>> {
         let columns = (0..3).map(OutputColumn::Column).collect();
         let mut all = BTreeMap::new();
@@ -557,12 +561,12 @@ impl Node {
         Some(all)
     }
 
-    /// Whether a shard has set the collection aside.
+    /// Whether a shard has taken the test collection out of service after a failure.
     pub fn is_set_aside(&self) -> bool {
         self.cores[0].state.set_aside.collections().next().is_some()
     }
 
-    /// The set query's answers of all cores.
+    /// Runs a set query on every core at the snapshot `at`, and returns each core's reply.
     pub fn query(&mut self, query: SetQuery, at: CommitTs) -> Option<Vec<Answer>> {
         let query = Arc::new(query);
         (0..self.cores.len())
@@ -575,12 +579,12 @@ impl Node {
             .collect()
     }
 
-    /// How many rows an index finds with n in a range.
+    /// Uses `index` to count the rows of the test collection whose column `n` is between `low` and `high`, inclusive.
     pub fn count(&mut self, index: IndexId, low: i32, high: i32) -> Option<u64> {
         self.count_at(self.shared.clock.now(), index, low, high)
     }
 
-    /// The same as of a snapshot.
+    /// Uses `index` to count the test rows whose column `n` is between `low` and `high` (inclusive), at the snapshot `at`.
     pub fn count_at(&mut self, at: CommitTs, index: IndexId, low: i32, high: i32) -> Option<u64> {
         let op = IndexOp::Ordered(ordered::Op::Range {
             low: Bound::Included(Value::Int4(low)),
@@ -599,7 +603,7 @@ impl Node {
         )
     }
 
-    /// What `CHECK COLLECTION` finds.
+    /// Runs `CHECK COLLECTION` on every core, and returns one row for each problem found.
     pub fn check(&mut self) -> Option<Vec<Vec<Value>>> {
         let mut findings = Vec::new();
         for core in 0..self.cores.len() {
@@ -618,7 +622,7 @@ impl Node {
     }
 }
 
-/// A transaction whose rows are staged.
+/// A transaction whose row writes have been sent to the cores, ready for two-phase commit.
 pub struct Staged {
     pub txn: TxnId,
     pub cores: Vec<CoreId>,
@@ -639,7 +643,7 @@ pub fn query(set: SetExpr, sources: Vec<Source>, output: Output) -> SetQuery {
     }
 }
 
-/// A started server with the collection of these tests.
+/// Starts a server and creates the test collection.
 pub fn with_collection(machine: &mut Machine, cores: u16) -> Node {
     let mut node = machine.start(cores).unwrap();
     node.schema(SchemaStep::CreateCollection(machine.collection()))
@@ -648,7 +652,7 @@ pub fn with_collection(machine: &mut Machine, cores: u16) -> Node {
     node
 }
 
-/// An ordered index on n.
+/// Returns the definition of an ordered index on the test collection's column `n`.
 pub fn index_on_n(id: IndexId) -> Arc<Index> {
     Arc::new(Index {
         properties: Default::default(),
@@ -668,7 +672,7 @@ pub fn index_on_n(id: IndexId) -> Arc<Index> {
     })
 }
 
-/// A full-text index on t.
+/// Returns the definition of a full-text index on the test collection's column `t`.
 pub fn index_on_t(id: IndexId) -> Arc<Index> {
     Arc::new(Index {
         name: "things_t".into(),
@@ -696,7 +700,7 @@ pub fn encode(id: i64, n: Option<i32>, text: &str) -> Vec<u8> {
     row::encode(&[Value::Int8(id), n, Value::Text(text.to_owned())], &TYPES).unwrap()
 }
 
-/// id BIGINT PRIMARY KEY, n INT, t TEXT.
+/// Returns the definition of the test collection: `id BIGINT PRIMARY KEY, n INT, t TEXT`.
 pub fn collection() -> Arc<Collection> {
     let column = |name: &str, data_type| Column::new(name.to_owned(), data_type);
     Arc::new(Collection {
@@ -726,7 +730,8 @@ pub fn collection() -> Arc<Collection> {
     })
 }
 
-/// How many seeds a test of random histories runs: a few, or as many as `NODEDB_TEST_SEEDS` says.
+/// Returns the random seeds that a test should run with: `0..usual`, or a third of them at the quicker test level. The
+/// environment variable `NODEDB_TEST_SEEDS` overrides the count.
 pub fn seeds(usual: u64) -> std::ops::Range<u64> {
     let wanted = std::env::var("NODEDB_TEST_SEEDS").ok();
     0..wanted
@@ -741,7 +746,7 @@ fn usual_engine() -> Engine {
     engine.unwrap_or(Engine::DocumentStrict)
 }
 
-/// Asserts a failure's code.
+/// Asserts that a request failed with the SQLSTATE `code`, and returns the failure.
 pub fn fails(answer: &Answer, code: SqlState) -> &Failure {
     let failure = answer.result.as_ref().expect_err("it must fail");
     assert_eq!(failure.code(), code, "{failure:?}");

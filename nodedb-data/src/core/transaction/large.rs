@@ -35,13 +35,14 @@ pub(super) struct LargeRows<'a> {
     pub transaction: &'a Rc<Transaction>,
     pub dependencies: &'a Dependencies,
     pub participants: &'a [ShardId],
-    /// The total size of the large rows logged so far, in bytes.
+    /// The total size in bytes of the large rows (rows with out-of-line values) that this transaction has written to the
+    /// WAL so far.
     pub bytes: u64,
 }
 
 impl LargeRows<'_> {
-    /// Logs a row change together with the out-of-line values of its before or after image. Fails with 54000 if the
-    /// transaction's large rows exceed [`LARGE_COMMIT_BYTES_MAX`].
+    /// Writes a row change to the WAL, together with the out-of-line values of the old and the new row. Fails with 54000 if
+    /// the transaction's rows with such values exceed [`LARGE_COMMIT_BYTES_MAX`] in total.
     pub async fn log(&mut self, part: &Part, effect: EffectRef<'_>) -> Result<()> {
         let after = self.log_image(part, effect.after, false).await?;
         let before = match effect.before {
@@ -146,8 +147,9 @@ impl Incoming {
         Ok(())
     }
 
-    /// Transfers the out-of-line values that were read back from the WAL to `transaction`. Returns the row's stub, which is
-    /// the row with references in place of those values.
+    /// Finishes reading a large row back from the WAL. `incoming` holds its out-of-line values, and `stub` is the rest of
+    /// the row. Returns `stub`, updated to point to where the values are now stored. `transaction` keeps them from being
+    /// freed.
     pub fn finish(
         incoming: Option<Incoming>,
         transaction: &Transaction,

@@ -56,7 +56,8 @@ const DROP_UNITS: u32 = 100;
 /// Tables with loaded rows.
 type LoadedTables = BTreeMap<(ShardId, CollectionId), Rc<Table>>;
 
-/// The rows that a transaction has bulk-loaded on this core, and their chunks in the WAL.
+/// The state of a transaction's bulk load (such as `COPY`) on this core. A load may be larger than memory, so its rows
+/// are written to the WAL in chunks before the commit.
 #[derive(Default)]
 pub struct LoadState {
     /// Rows that no chunk has yet.
@@ -131,18 +132,16 @@ impl LoadState {
         self.tables.borrow().is_empty()
     }
 
-    /// Waits until no request is working on the transaction's bulk-loaded rows, either loading them or converting them to
-    /// ordinary rows.
-    ///
-    /// Such a request can still be running at commit time, because a statement that has received enough rows does not wait
-    /// for all cores.
+    /// Waits until no request is working on the transaction's bulk-loaded rows. A request can still be running at commit
+    /// time, because a query that has enough result rows ends without waiting for all cores.
     pub async fn until_idle(&self) {
         if !self.is_empty() {
             drop(self.queue.enter().await);
         }
     }
 
-    /// The transaction ids under which the chunks of the load are logged.
+    /// Returns the transaction id of each chunk of this bulk load. A load is written to the WAL in chunks of a few
+    /// megabytes, and each chunk is logged as a transaction of its own.
     pub fn chunks(&self) -> Box<[TxnId]> {
         let chunks = self.chunks.borrow();
         chunks.iter().map(|chunk| chunk.transaction.id).collect()
@@ -426,7 +425,8 @@ impl State {
         }
     }
 
-    /// Reads the rows of a committed transaction back from the WAL, if they were evicted from memory.
+    /// Reloads a committed transaction's rows from the WAL so that they can be applied. Does nothing if they are still in
+    /// memory. A failed read stops the core.
     pub async fn bring_back(&self, transaction: &Transaction) -> Result<()> {
         if transaction.is_out() {
             let read = self.read_back(transaction).await;
@@ -500,7 +500,8 @@ impl State {
         self.changed.notify();
     }
 
-    /// Rolls back the rows that statements numbered `from` and later have bulk-loaded.
+    /// Rolls back the transaction's bulk loads, starting with its statement number `from`. Rows that earlier statements
+    /// loaded are kept.
     pub async fn abort_loads(&self, transaction: &Transaction, from: CommandNumber) {
         let loaded = &transaction.loaded;
         if loaded.is_empty() {
@@ -537,8 +538,8 @@ impl State {
         let _ = self.end_chunk(rows, Outcome::Aborted).await;
     }
 
-    /// Whether the request `op` accesses a collection that holds bulk-loaded rows of the same transaction. Only rows that
-    /// are not yet visible to the transaction's statements count.
+    /// Whether `op` accesses a collection with bulk-loaded rows that the statement's own transaction cannot see yet. If so,
+    /// `materialize_loads` must make them visible before `op` runs.
     pub fn has_loaded_rows(&self, statement: &Statement, op: &Op) -> bool {
         let Some(transaction_ref) = &statement.transaction_ref else {
             return false;

@@ -123,8 +123,8 @@ impl State {
         Ok(())
     }
 
-    /// Reads the rows of a prepared transaction back from the WAL. Large values are stored out of line again, and the
-    /// transaction owns these new copies.
+    /// Reads the rows of a prepared transaction back from the WAL. Values that are too large for a row are copied to
+    /// out-of-line storage, where the transaction keeps them from being freed.
     pub async fn read_back(&self, transaction: &Transaction) -> Result<Vec<Part>> {
         let dir = self.config.data_dir.join("wal");
         let prepared = transaction.prepared_at.borrow().clone();

@@ -23,8 +23,8 @@ use crate::shard::table::Table;
 pub(super) struct IndexesSeen(RefCell<BTreeMap<(ShardId, CollectionId), u64>>);
 
 impl Transaction {
-    /// Fails if the table or one of its indexes cannot accept the row. Also records which indexes the transaction has
-    /// checked its rows against.
+    /// Fails if the row is too large or one of the table's indexes rejects it. Also remembers which indexes the table had,
+    /// so that the commit can check the rows again if an index is added meanwhile.
     pub fn check_row(&self, table: &Table, row: &[u8]) -> Result<()> {
         let mut seen = self.indexes_seen.0.borrow_mut();
         seen.entry((table.shard, table.id))

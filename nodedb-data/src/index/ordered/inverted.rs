@@ -31,7 +31,7 @@ pub struct Inverted {
     columns: Vec<(usize, DataType, Class)>,
 }
 
-/// A prepared predicate of an inverted index.
+/// The state for evaluating one predicate with an inverted index, such as `gin`.
 pub struct InvertedSource {
     keys: Keys,
     formula: Formula,

@@ -26,7 +26,7 @@ pub(super) const SAMPLE: usize = 32;
 
 type Bytes = Box<[u8]>;
 
-/// A prepared predicate of an ordered index.
+/// The state for evaluating one predicate, such as `x < 5`, with a single-column `btree` index.
 pub struct OrderedSource {
     predicate: Predicate,
     /// Rows for which it is true, as of when the estimate was made.

@@ -32,7 +32,7 @@ pub(super) const PIECE: usize = 256;
 /// decide them all.
 const SCATTERED_MAX: u32 = STEPS_PER_UNIT / SCATTERED / 2;
 
-/// A prepared predicate of a spatial index.
+/// The state for evaluating one predicate with a spatial (`rtree`) index.
 pub struct SpatialSource {
     pub(super) predicate: Predicate,
     /// Rows for which it is true, as far as can be told beforehand.

@@ -41,11 +41,11 @@ const LEVEL_RATIO_MIN: usize = 8;
 #[derive(Default)]
 pub(super) struct Sets {
     pub nodes: RowSet,
-    /// The rows that wait to be inserted into the HNSW graph. The set also includes nodes whose insertion is in progress,
-    /// and nodes that need better links.
+    /// The rows that still need to be linked to their neighbours in the HNSW graph. Such a row is not inserted yet, is
+    /// being inserted, or is in the graph but poorly linked.
     pub unlinked: RowSet,
-    /// The rows whose vector was deleted or replaced, but whose old node has not been removed from the HNSW graph yet. The
-    /// set is disjoint from `nodes`.
+    /// The rows whose vector was deleted or replaced, but whose old node has not been removed from the HNSW graph yet. No
+    /// row is both here and in the field `nodes`.
     pub stale: RowSet,
     /// The rows that have a new vector while their old, stale node is still in the HNSW graph.
     pub moved: RowSet,
@@ -77,7 +77,7 @@ pub(super) struct Graph {
     /// The node at which searches of the HNSW graph start. It is a node of the highest level, but it may have become stale
     /// (its vector deleted or replaced).
     pub entry: u32,
-    /// The number of nodes added or removed since startup.
+    /// The number of nodes that were added to or removed from this HNSW graph since the server started.
     pub changes: u64,
     levels: [Records<1>; LEVELS],
     sets: Sets,

@@ -27,7 +27,7 @@ pub(super) struct Goal<F> {
 
 pub(super) struct Walk {
     pub level: usize,
-    /// The number of nodes whose distance was measured.
+    /// The number of HNSW graph nodes whose distance this search has computed so far.
     pub visits: u64,
     /// Nodes to be expanded, the nearest on top.
     open: BinaryHeap<Reverse<Near>>,

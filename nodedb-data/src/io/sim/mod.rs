@@ -35,11 +35,12 @@ pub use rng::Rng;
 /// Selects which unsynced writes and directory changes survive a simulated crash.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum TearVariant {
-    /// No unsynced change survives.
+    /// The simulated crash loses every change that was not synced.
     LoseUnsynced,
-    /// A random subset of the unsynced sectors and directory changes survives, so writes are torn and reordered.
+    /// A random subset of the unsynced sectors and directory changes survives the simulated crash. This models torn and
+    /// reordered writes.
     Subset,
-    /// All unsynced changes survive, but the last write stops at a random sector.
+    /// All unsynced changes survive the simulated crash, except that the last write is cut off at a random sector.
     TearLast,
 }
 
@@ -58,7 +59,7 @@ pub enum Fault {
     Eio,
     /// The operation reports a full disk. A write fails after half of its bytes were written.
     NoSpace,
-    /// A sync reports success but does nothing. A test harness must be able to detect this.
+    /// A sync reports success but makes nothing durable. It is used to prove that the crash tests notice lost writes.
     LostSync,
 }
 
@@ -94,8 +95,8 @@ impl SimDisk {
         self.disk.borrow().operations
     }
 
-    /// Schedules a simulated power failure during the operation with this number. Operations are counted as in
-    /// [`SimDisk::operations`].
+    /// Schedules a simulated power failure during the `number`-th operation that changes the disk, counting from 1.
+    /// [`SimDisk::operations`] returns the count so far.
     pub fn crash_at(&self, number: u64) {
         self.disk.borrow_mut().crash_at = Some(number);
     }
@@ -105,7 +106,7 @@ impl SimDisk {
         self.disk.borrow_mut().halted = true;
     }
 
-    /// True after power was lost, until [`SimDisk::restart`].
+    /// Whether the simulated machine has lost power. It stays halted until [`SimDisk::restart`].
     pub fn halted(&self) -> bool {
         self.disk.borrow().halted
     }
@@ -122,7 +123,7 @@ impl SimDisk {
         self.disk.borrow_mut().new_run();
     }
 
-    /// Injects `fault` into the operation with this number.
+    /// Injects `fault` into the `number`-th operation that changes the simulated disk, counting from 1.
     pub fn fail_at(&self, number: u64, fault: Fault) {
         self.disk.borrow_mut().faults.insert(number, fault);
     }
@@ -138,7 +139,7 @@ impl SimDisk {
         self.disk.borrow_mut().capacity = bytes;
     }
 
-    /// Stalls the disk, so that no operation completes during the next `reaps` polls.
+    /// Stalls the simulated disk: the next `reaps` calls of `Io::reap` find no finished operation.
     pub fn stall(&self, reaps: u64) {
         self.disk.borrow_mut().stalled = reaps;
     }

@@ -17,8 +17,8 @@ const ROWS_MAX: usize = 1 << 16;
 const COLUMN_BYTES_MAX: usize = EXTENT_BYTES_MAX - (64 << 10);
 /// Bytes that are gathered for a row group.
 const GATHERED_BYTES_MAX: usize = 8 << 20;
-/// The maximum size of a row group in bytes, unless it has very few rows. Reading one row needs its whole row group in
-/// memory.
+/// The size limit of a columnar row group, in bytes. It exists because reading one row needs its whole row group in
+/// memory. Only a row group with very few rows may exceed it.
 pub const ROW_GROUP_BYTES_MAX: usize = 2 << 20;
 /// Columns up to this length are in the first page, as far as there is room.
 const SHORT_BYTES: usize = 6 << 10;
@@ -136,7 +136,8 @@ impl RowGroupBuilder {
         Ok(())
     }
 
-    /// Returns the encoder for the collected columns. The builder must have at least one row.
+    /// Ends the collecting of rows for a columnar row group, and returns the encoder that turns them into pages. At least
+    /// one row must have been added.
     pub fn finish(mut self) -> Encoder {
         // A column that no row was written with may belong to an `ALTER TABLE` that is rolled back later.
         self.columns.truncate(OWN + self.width);

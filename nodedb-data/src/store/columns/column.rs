@@ -93,7 +93,7 @@ fn number(bytes: &[u8]) -> Option<i64> {
     })
 }
 
-/// Gathers the values of a column.
+/// Collects the values of one column for a new columnar row group, and then encodes them.
 pub struct ColumnBuilder {
     kind: Kind,
     /// A bit for each value up to the last NULL.
@@ -331,7 +331,7 @@ impl Decimals {
     }
 }
 
-/// An encoded column.
+/// Reads the values of one column of a columnar row group directly from their encoded bytes.
 #[derive(Clone, Copy)]
 pub struct Column<'a> {
     form: Form,
@@ -427,18 +427,21 @@ impl<'a> Column<'a> {
         self.integers
     }
 
-    /// Returns the raw integer that a numeric column stores at position `at`. For a NULL value it returns the placeholder.
+    /// Returns the raw integer that this numeric column stores for row `at`. If the value is NULL, the integer is only a
+    /// filler and has no meaning.
     pub fn integer(&self, at: usize) -> i64 {
         self.integers.get(at)
     }
 
-    /// The scale of a decimal-encoded column. Dividing a stored integer by this power of ten gives the value.
+    /// The divisor of a floating-point column that is stored as scaled integers. It is a power of ten. For example, with
+    /// 100 the stored integer 1234 means 12.34.
     pub fn power(&self) -> f64 {
         POWERS[self.digits]
     }
 
-    /// Iterates over the exceptions of a decimal-encoded column, starting at position `at`. An exception is a value that
-    /// the decimal encoding cannot represent. Each item is the value's position and its raw floating-point bits.
+    /// Iterates over the *exceptions* of a floating-point column that is stored as scaled decimal integers. These are the
+    /// values that cannot be stored that way. Starts at row `at` of the column, and yields `(row, raw floating-point
+    /// bits)`.
     pub fn exceptions_from(&self, at: usize) -> impl Iterator<Item = (usize, i64)> + use<'a> {
         let exceptions = &self.rest[..self.count * EXCEPTION_BYTES];
         let (exceptions, _) = exceptions.as_chunks::<EXCEPTION_BYTES>();
@@ -470,7 +473,8 @@ impl<'a> Column<'a> {
         Dictionary::new(self.rest, self.count, self.width == 1)
     }
 
-    /// Calls `see` with each text in a range of positions, until it returns false. The column must store plain texts.
+    /// Calls `see` with the text in each row of `run`, until it returns false. `run` is a range of row numbers within this
+    /// column. The column must hold text that is not dictionary-encoded.
     pub fn each_text(&self, run: Range<usize>, mut see: impl FnMut(&'a [u8]) -> bool) {
         debug_assert!(self.form == Form::Texts, "only plain texts have lengths");
         let (starts, bytes) = self.rest.split_at(self.len.div_ceil(STRIDE) * 4);
@@ -487,8 +491,8 @@ impl<'a> Column<'a> {
         }
     }
 
-    /// Calls `see` with the text at each of the ascending positions `places`, until it returns false. The column must store
-    /// plain texts.
+    /// Calls `see` with the text in each of the rows `places`, until it returns false. `places` are ascending row numbers
+    /// within this column. The column must hold text that is not dictionary-encoded.
     pub fn texts_at(&self, places: &[u32], mut see: impl FnMut(&'a [u8]) -> bool) {
         debug_assert!(places.is_sorted(), "positions ascend");
         let (starts, bytes) = self.rest.split_at(self.len.div_ceil(STRIDE) * 4);

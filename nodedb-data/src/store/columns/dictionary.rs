@@ -69,8 +69,8 @@ impl DictionaryBuilder {
         }
     }
 
-    /// Estimates the maximum size of the encoded dictionary in bytes, for either of its encodings. The actual size can be a
-    /// few bytes larger.
+    /// Estimates the encoded size in bytes of this dictionary of a column's distinct texts, with 4 bytes of overhead per
+    /// text. It is not a strict upper bound: the actual size can be a few bytes larger.
     pub fn bytes_max(&self) -> usize {
         self.bytes.len() + self.count() * 4
     }
@@ -86,7 +86,7 @@ impl DictionaryBuilder {
         &self.bytes[self.span(word)]
     }
 
-    /// Begins to load the entry for a hash into the processor's cache.
+    /// Prefetches the hash table slot for `hash` into the CPU cache, to speed up a later lookup of the text with that hash.
     #[inline]
     pub fn prefetch(&self, hash: u32) {
         let place = hash as usize & self.table.len().wrapping_sub(1);
@@ -170,7 +170,8 @@ pub struct Dictionary<'a> {
 }
 
 impl<'a> Dictionary<'a> {
-    /// Wraps the encoded dictionary at the start of `bytes`, which has `count` texts.
+    /// Wraps the encoded dictionary of a text column, which starts at `bytes` and has `count` distinct texts. `are_short`
+    /// is true if it uses the compact encoding for texts shorter than 256 bytes.
     pub fn new(bytes: &'a [u8], count: usize, are_short: bool) -> Dictionary<'a> {
         let (offsets, lengths) = match are_short {
             true => (count.div_ceil(GROUP), count.next_multiple_of(GROUP)),

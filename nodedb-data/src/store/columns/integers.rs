@@ -28,7 +28,8 @@
 
 use std::ops::Range;
 
-/// The number of integers in a vector. A vector is a group of integers that are bit-packed together and share one zone map.
+/// The number of a column's integers that are bit-packed together and share one zone map (minimum and maximum). Such a
+/// group is called a *vector*. It has nothing to do with vector search.
 pub const VECTOR: usize = 1024;
 /// Numbers of a vector of differences from one that is there as it is to the next.
 const STRIDE: usize = 128;
@@ -142,7 +143,7 @@ fn pack(numbers: impl Iterator<Item = u64>, bits: usize, out: &mut Vec<u8>) {
     out.extend_from_slice(&word.to_le_bytes()[..used.div_ceil(8)]);
 }
 
-/// Encodes the numbers as bit-packed vectors and appends them to `out`.
+/// Encodes `numbers` for columnar storage, bit-packed in groups of up to 1,024, and appends the result to `out`.
 pub fn encode(numbers: &[i64], out: &mut Vec<u8>) {
     let headers_at = out.len();
     let headers = numbers.len().div_ceil(VECTOR) * HEADER_BYTES;
@@ -396,8 +397,8 @@ impl<'a> Integers<'a> {
         whole.wrapping_add(least).wrapping_add(above)
     }
 
-    /// Decodes one bit-packed vector (a group of up to [`VECTOR`] integers) and appends its integers to `out`. `number`
-    /// selects the vector.
+    /// Decodes one group of integers and appends them to `out`. The sequence is bit-packed in groups of up to [`VECTOR`]
+    /// integers, and `number` is the index of the group.
     pub fn read(&self, number: usize, out: &mut Vec<i64>) {
         let vector = self.vector(number);
         let (len, first) = (self.length(number), out.len());
@@ -469,7 +470,8 @@ impl<'a> Integers<'a> {
         }
     }
 
-    /// Returns the minimum and the maximum of the integers in the bit-packed vector with this number.
+    /// Returns the minimum and the maximum of one group of integers. The sequence is bit-packed in groups of up to 1,024
+    /// integers, and `number` is the index of the group.
     pub fn zone_map(&self, number: usize) -> (i64, i64) {
         let header = self.header(number);
         (u64_at(header, 0) as i64, u64_at(header, 8) as i64)

@@ -16,8 +16,8 @@ use super::integers::VECTOR;
 use super::{ColumnPage, Columns, Directory, KEY, RowGroup};
 use crate::store::buffer_pool::PageMiss;
 
-/// Decodes a hidden key (the generated key of a table without a primary key) into its number. Returns `None` for a key that
-/// cannot be stored in a row group.
+/// Decodes a hidden key (the generated key of a table without a primary key) into the number that columnar storage
+/// keeps for it. Returns `None` if `key` is not 8 bytes long, or if the number does not fit in an `i64`.
 pub fn number(key: &[u8]) -> Option<i64> {
     let number = u64::from_be_bytes(key.try_into().ok()?);
     i64::try_from(number).ok()
@@ -28,8 +28,9 @@ pub fn bytes(number: i64) -> [u8; 8] {
     (number as u64).to_be_bytes()
 }
 
-/// Converts the start and direction of a key scan into an inclusive range of numbers. The numbers are those of hidden keys
-/// (the generated keys of a table without a primary key).
+/// Returns the inclusive range of hidden keys that a scan starting at `from` covers.
+///
+/// A hidden key is a number generated for each row of a table without a primary key.
 pub fn bounds(from: Bound<&[u8]>, ascending: bool) -> (i64, i64) {
     let (from, is_excluded) = match from {
         Bound::Unbounded => return (0, i64::MAX),
@@ -111,8 +112,11 @@ impl Columns {
         Ok(())
     }
 
-    /// Searches the columnar row groups for a hidden key (the generated key of a table without a primary key), and returns
-    /// the matching rows. The caller must ignore a match if the row's newest version is not in a row group.
+    /// Finds the rows in columnar storage that have the hidden key `key` (the generated key of a table without a primary
+    /// key). Each result is the key as a number, and a row id.
+    ///
+    /// A match may be an outdated version. The caller must check that the row's newest version is still in columnar
+    /// storage.
     pub fn find_key(&self, key: &[u8]) -> Result<Vec<(i64, Surrogate)>, PageMiss> {
         let Some(key) = number(key) else {
             return Ok(Vec::new());
@@ -120,9 +124,10 @@ impl Columns {
         self.scan_keys((key, key), true, usize::MAX, &|_| true)
     }
 
-    /// Scans the columnar row groups for hidden (generated) keys between `low` and `high`. Returns up to `max` keys with
-    /// their row ids, in ascending or descending order. The callback `is_newest` tells whether a row's newest version is in
-    /// a row group.
+    /// Finds the rows in columnar storage whose hidden keys are between `low` and `high`. A hidden key is the generated key
+    /// of a table without a primary key. Returns up to `max` keys with their row ids, in ascending or descending order.
+    ///
+    /// `is_newest` must tell whether a row's columnar version is still its newest one.
     pub fn scan_keys(
         &self,
         (low, high): (i64, i64),

@@ -248,7 +248,7 @@ impl Pageable for RangeHead {
 pub struct ColumnsSnapshot {
     pub heads: PageTable<RangeHead>,
     pub parts: PageTable<ColumnPage>,
-    /// The number that the next new page gets.
+    /// The number to give to the next new page of column data in this table's columnar storage.
     pub next: u32,
 }
 
@@ -359,7 +359,7 @@ impl Columns {
         self.state.clone()
     }
 
-    /// The number of rows whose newest version is in a row group.
+    /// The number of the table's rows on this shard whose newest version is in columnar storage, not in the row store.
     pub fn newest(&self) -> u64 {
         self.newest
     }
@@ -383,18 +383,20 @@ impl Columns {
         self.touched.insert(id_range);
     }
 
-    /// The number of row changes that have been recorded so far.
+    /// A counter that grows with each change to a row of the table. If it stays the same between two calls, the table is
+    /// idle, which is a good time to convert rows to columnar storage.
     pub fn changes(&self) -> u64 {
         self.changes
     }
 
-    /// Returns the id ranges that must be checked for a conversion to or from columnar storage.
+    /// Returns the ranges of row ids that are marked as changed ("touched"). Their rows may now need to move to or from
+    /// columnar storage.
     pub fn touched(&self) -> Vec<u32> {
         self.touched.iter().copied().collect()
     }
 
-    /// Sets or clears the mark that an id range must be checked for a conversion to or from columnar storage. Any change to
-    /// a row in the range sets the mark again.
+    /// Marks or unmarks a range of row ids as changed ("touched"). Marked ranges are later checked to see whether their
+    /// rows should move to or from columnar storage. Any change to a row in the range marks it again.
     pub fn set_touched(&mut self, id_range: u32, is_touched: bool) {
         match is_touched {
             true => self.touched.insert(id_range),
@@ -411,8 +413,9 @@ impl Columns {
         head.is_some_and(|head| head.0.iter().any(|row_group| row_group.contains(ordinal)))
     }
 
-    /// Whether the row's key is stored in its row group instead of the key index. Call it only for a row whose newest
-    /// version is in a row group.
+    /// Whether a lookup by key must find this row in columnar storage, because it has no entry in the key index. This
+    /// applies only to the generated keys of a table without a primary key. The row's newest version must be in columnar
+    /// storage.
     pub fn has_key_of(&self, surrogate: Surrogate) -> bool {
         let (id_range, ordinal) = self.own_ordinal(surrogate);
         let head = self.state.heads.peek(id_range);
@@ -420,7 +423,7 @@ impl Columns {
         row_groups.any(|row_group| row_group.has_keys() && row_group.contains(ordinal))
     }
 
-    /// Whether columnar row groups cover higher row ids than this one within the same id range.
+    /// Whether the columnar row groups cover any row id that is higher than `surrogate` and lies in the same id range.
     pub fn reach_beyond(&self, surrogate: Surrogate) -> bool {
         let (id_range, ordinal) = self.own_ordinal(surrogate);
         self.fill(id_range).end > ordinal + 1
@@ -433,7 +436,8 @@ impl Columns {
         row_groups.any(|row_group| row_group.page == page)
     }
 
-    /// Returns the usage statistics of the row groups of an id range.
+    /// Returns how full the columnar row groups for a range of row ids are: how many rows they store, how many of those are
+    /// still needed, and where they end.
     pub fn fill(&self, id_range: u32) -> RangeUsage {
         let head = self.state.heads.peek(id_range);
         let row_groups = head.iter().flat_map(|head| &head.0);
@@ -444,8 +448,8 @@ impl Columns {
         })
     }
 
-    /// Returns the position at which the last row group ends, as an exclusive ordinal (the shard's own row number). Returns
-    /// 0 if there are no row groups.
+    /// Returns one past the highest row id that a columnar row group covers, or 0 if there are no row groups. The result is
+    /// an index into the ids that belong to this shard, not a row id itself.
     pub fn end(&self) -> u64 {
         let Some(id_range) = self.state.heads.numbers().last() else {
             return 0;
@@ -459,7 +463,8 @@ impl Columns {
         Some(id_range)
     }
 
-    /// Calls `visit` for each row of an id range that has a readable version in a row group.
+    /// Calls `visit` with the id of each row in the id range `id_range` that has a version in columnar storage. This
+    /// includes outdated versions that a snapshot may still read.
     pub fn walk(&self, id_range: u32, mut visit: impl FnMut(Surrogate)) {
         let head = self.state.heads.peek(id_range);
         let first = u64::from(id_range) * self.share.ids_per_range();
@@ -507,7 +512,8 @@ impl Columns {
         ))
     }
 
-    /// Records that one columnar row now has a newer version in the row log.
+    /// Decrements the count of rows whose newest version is in columnar storage. Call it when such a row gets a newer
+    /// version in the row log (the shard's row store).
     pub fn supersede(&mut self) {
         debug_assert!(self.newest > 0, "a row is superseded once");
         self.newest -= 1;
@@ -540,8 +546,8 @@ impl Columns {
         }
     }
 
-    /// Adds an encoded row group to an id range and returns its number. The caller must then switch each row over to the
-    /// row group with [`Columns::admit`].
+    /// Stores a new columnar row group for the range of row ids `id_range`. Returns the number of its first page, which
+    /// identifies the row group. The caller must then switch each row over to the row group with [`Columns::admit`].
     pub fn put(&mut self, id_range: u32, encoded: Encoder) -> u32 {
         let page = self.state.next;
         let (first, ordinals, row_count) = (encoded.first, encoded.ordinals, encoded.rows);
@@ -580,8 +586,8 @@ impl Columns {
         page
     }
 
-    /// Records that the row's newest version is now in the row group whose first page is `page`. It also removes the row
-    /// from any other row group.
+    /// Records that the newest version of the row `surrogate` is now stored in a columnar row group, and removes the row
+    /// from any other row group. `page` identifies the new row group by the number of its first page.
     pub fn admit(&mut self, surrogate: Surrogate, page: u32) {
         let (id_range, ordinal) = self.own_ordinal(surrogate);
         let mut head = self.state.heads.change(id_range);
@@ -606,8 +612,8 @@ impl Columns {
         }
     }
 
-    /// Records that the newest versions of these rows are now in the row group whose first page is `page`. The rows must
-    /// belong to `id_range` and be in no row group yet.
+    /// Records that the newest versions of `rows` are now stored in a columnar row group. `page` is the first page of that
+    /// row group. The rows must have ids in the range `id_range`, and must not be in any row group yet.
     pub fn admit_new(&mut self, id_range: u32, page: u32, rows: impl Iterator<Item = Surrogate>) {
         let mut head = self.state.heads.change(id_range);
         let row_group = head.0.iter_mut().find(|row_group| row_group.page == page);
@@ -643,7 +649,7 @@ impl Columns {
         }
     }
 
-    /// Drops the row groups of an id range that have no rows.
+    /// Drops the columnar row groups in which no row is in use any more. Looks only at the range of row ids `id_range`.
     pub fn drop_empty(&mut self, id_range: u32) {
         let head = self.state.heads.peek(id_range);
         let row_groups = head.iter().flat_map(|head| &head.0);
@@ -667,14 +673,17 @@ impl Columns {
     }
 }
 
-/// The usage statistics of the row groups of one id range.
+/// How full the columnar row groups for one range of row ids are. It is used to decide when to rewrite them, or to move
+/// their rows back to the row store.
 #[derive(Clone, Copy, Default, Debug, PartialEq, Eq)]
 pub struct RangeUsage {
-    /// The number of rows in the row groups that are still live or that a snapshot may still read.
+    /// The number of rows that are still needed in the columnar row groups of this range of row ids. These are the current
+    /// versions, and the old ones that a snapshot may still read.
     pub rows: u64,
-    /// The number of rows that the row groups were built with.
+    /// The number of rows originally written to the columnar row groups of this range of row ids. Unlike `rows`, it still
+    /// counts rows that have since become dead.
     pub row_count: u64,
-    /// The position within the id range at which the row groups end (exclusive).
+    /// One past the last row id that the columnar row groups of this id range cover, counted from the start of the range.
     pub end: u32,
 }
 

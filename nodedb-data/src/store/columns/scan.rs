@@ -64,12 +64,14 @@ impl RowSelection {
 /// The result of reading columns of several rows from one row group.
 #[derive(Debug)]
 pub struct ColumnBatch {
-    /// The number of rows that this batch covers. They are the first rows of the requested list.
+    /// How many of the requested rows this batch covers, counted from the first. This includes the rows in `others`, which
+    /// the caller must read separately.
     pub rows: usize,
-    /// The rows that this batch covers but could not read from the row group, so the caller must read them one by one. They
-    /// are missing from `arrays`. Each is given as its position in the list of requested rows, in ascending order.
+    /// The requested rows that this batch could not supply from columnar storage. They are missing from `arrays`, so the
+    /// caller must read them one by one. They are given as ascending indexes into the list of requested rows.
     pub others: Vec<usize>,
-    /// One array for each wanted column, with the values of the batch's rows. The rows in `others` are left out.
+    /// The values that the columnar scan has read, with one Arrow array per requested column. They omit the rows listed in
+    /// `others`, which the caller must read separately.
     pub arrays: Vec<ArrayRef>,
 }
 
@@ -124,7 +126,8 @@ pub struct ScanColumn {
     /// The position of the column in the table.
     pub column: usize,
     pub data_type: DataType,
-    /// Whether dictionary-encoded texts may be returned as a dictionary array.
+    /// Whether the scan may return this text column as an Arrow dictionary array, if it is stored dictionary-encoded.
+    /// Otherwise the scan expands it to one string per row.
     pub is_by_word: bool,
     /// The dictionary that was read last, with its shard, page and offset.
     words: Option<((ShardId, u32, usize), ArrayRef)>,
@@ -154,11 +157,13 @@ impl ScanColumn {
 }
 
 impl Columns {
-    /// Reads the `wanted` columns from one row group, for some leading rows of `ids`. Returns `None` if none of the rows is
-    /// in a row group. Fails with XX001 if the row group is invalid.
+    /// Reads the `wanted` columns of the rows `ids` from columnar storage. One call reads only one row group, so it may
+    /// cover only the first part of `ids`.
     ///
     /// The ids must ascend, and each row must be visible to the caller. `added` has the values for columns that were added
-    /// to the table after the row group was built.
+    /// to the table after the row group was written.
+    ///
+    /// Returns `None` if none of the rows is in a row group. Fails with XX001 if the row group is invalid.
     pub fn read_many(
         &self,
         ids: &[u32],
@@ -413,8 +418,10 @@ fn primitive<T: ArrowPrimitiveType>(
 }
 
 impl Column<'_> {
-    /// Decodes the values of the selected rows into an Arrow array. If the text values are too large to decode in one step,
-    /// only the first rows are decoded (at least one), and `rows` is shortened to those.
+    /// Decodes this column's values for the selected `rows` into an Arrow array.
+    ///
+    /// `bytes_max` limits the total size of variable-length values such as texts. If they exceed it, only the first rows
+    /// are decoded (at least one), and `rows` is shortened to those.
     pub fn array(
         &self,
         rows: &mut RowSelection,

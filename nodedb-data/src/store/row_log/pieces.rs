@@ -19,15 +19,16 @@ use crate::executor::Signal;
 use crate::store::buffer_pool::PageMiss;
 use crate::store::page_table::PageTable;
 
-/// The size of a piece of out-of-line values, in bytes. Only a row's last piece may be shorter.
+/// The size in bytes of one piece of a large row's data. Values that are stored outside their row are concatenated and
+/// cut into pieces of this size. The last piece may be shorter.
 pub const PIECE_BYTES: usize = SEGMENT_BYTES;
 /// The note of a segment that is a piece.
 const PIECE: u32 = u32::MAX;
 /// Pieces that are read ahead after a page miss.
 const READ_AHEAD: usize = 8;
 
-/// The list of large rows whose out-of-line values may be unused and are waiting to be freed. A row is identified by the
-/// number of the row log segment that was reserved for it.
+/// A cleanup queue for the values that large rows store outside the row. A background task frees these values if no row
+/// version uses them any more. Each row is identified by the number of its segment in the row store.
 #[derive(Default)]
 pub struct Unused {
     /// Each with the number of its pieces that are freed already.
@@ -80,7 +81,8 @@ pub(super) fn remove_orphans(segments: &mut PageTable<Segment>) {
 }
 
 impl RowLog {
-    /// Reserves segments for a row version and `bytes` bytes of its out-of-line values.
+    /// Reserves space in the row log for a large row, ahead of its commit: one segment for the row itself, and further
+    /// segments for the `bytes` bytes of values that are stored outside the row.
     pub fn reserve(&mut self, bytes: usize) -> Reservation {
         assert!(bytes > 0, "a stub has an out-of-line value");
         if let Some(last) = self.last() {
@@ -96,7 +98,8 @@ impl RowLog {
         Reservation { place, unused }
     }
 
-    /// Stores piece number `at` of a reservation's out-of-line values. Pieces must be stored in order.
+    /// Stores one 64 KiB piece of the values that a large row keeps outside the row, in the space of `reservation`. `at` is
+    /// the index of the piece. Pieces must be stored in order.
     pub fn put_piece(&mut self, reservation: &Reservation, at: usize, bytes: Vec<u8>) {
         let number = segment_of_piece(reservation.place, at);
         assert!(
@@ -127,8 +130,8 @@ impl RowLog {
         Location::new(place, 0, len, false)
     }
 
-    /// Reads piece number `at` of a large row's out-of-line values. `place` is the segment that holds the row version.
-    /// Returns `None` if the piece has been freed.
+    /// Reads one 64 KiB piece of the values that a large row stores outside the row. `at` is the index of the piece, and
+    /// `place` is the segment that holds the row itself. Returns `None` if the piece has been freed.
     pub fn piece(&self, place: u32, at: usize) -> Result<Option<Ref<'_, [u8]>>, PageMiss> {
         let number = segment_of_piece(place, at);
         if !is_piece(&self.segments, number) {
@@ -139,8 +142,9 @@ impl RowLog {
         })))
     }
 
-    /// Starts to prefetch a large row's out-of-line values from disk, beginning with piece number `from`. `place` is the
-    /// segment that holds the row version.
+    /// Starts to read a large row's values from disk before they are needed. Such values are stored outside the row, cut
+    /// into pieces of 64 KiB. `from` is the index of the first piece to read. `place` is the segment that holds the row
+    /// itself.
     pub fn read_ahead(&self, place: u32, from: usize) {
         for at in from..from + READ_AHEAD {
             match self.piece(place, at) {
@@ -163,7 +167,8 @@ impl RowLog {
         self.unused.clone()
     }
 
-    /// Frees at most one unused piece of out-of-line values. Returns false if no work is left.
+    /// Does one step of freeing the values that large rows have stored outside the row and no longer use. A step frees at
+    /// most one piece of 64 KiB. Returns false if no work is left.
     pub fn free_piece(&mut self) -> bool {
         let Some((place, at)) = self.unused.places.borrow_mut().pop() else {
             return false;

@@ -58,8 +58,8 @@ fn comparable(keys: &ArrayRef, key_type: DataType) -> Result<ArrayRef> {
 }
 
 impl Dictionary {
-    /// Numbers the distinct `keys` in key order, starting at `first`. `keys` may be in any order. The caller has checked
-    /// that the numbers do not overflow.
+    /// Builds the mapping from a vertex table's `keys` to the vertex numbers that graph algorithms use. It sorts the
+    /// distinct keys and numbers them from `first`. The caller must ensure that the numbers do not overflow.
     pub fn new(keys: &ArrayRef, key_type: DataType, first: Vertex) -> Result<Dictionary> {
         let form = comparable(keys, key_type)?;
         budget::reserve(2 * form.get_array_memory_size() + 48 * form.len());

@@ -10,12 +10,13 @@ use super::program::{Program, Side};
 
 pub(super) struct Block {
     pub rows: Rows,
-    /// The columns of the join keys. A key for which NULL matches NULL has two columns: a NULL flag and the value.
+    /// The join key values of this block's rows, normally one column per key. A key that is compared with
+    /// `IS NOT DISTINCT FROM` takes two columns: a NULL flag and the value.
     pub keys: Vec<Column>,
-    /// Marks the rows that can match, because no NULL key prevents it. `None` means that all rows can.
+    /// A mask of the rows that can match in the join. It excludes rows ruled out by a NULL key. `None` means all rows.
     pub joinable: Option<NullBuffer>,
-    /// The values that this block supplies to the comparisons of a mark join (`IN`, `ANY`), one column per comparison. The
-    /// field `nulls` marks the NULL values.
+    /// The values that the join compares for `IN` or `ANY`, for the rows of this block. There is one column per comparison,
+    /// and `nulls` has its NULL mask.
     pub operands: Vec<Column>,
     pub nulls: Vec<Option<NullBuffer>>,
 }

@@ -110,9 +110,9 @@ impl JoinMode {
 /// An equi-join key: a left and a right expression of the same type that must be equal.
 #[derive(Clone, Debug)]
 pub(crate) struct JoinKey {
-    /// The key's expression over the left input. It refers to columns by position.
+    /// The left side of the join equality `left = right`. Its column references are positions in the join's left input.
     pub left: Expr,
-    /// The key's expression over the right input. It refers to columns by position.
+    /// The right side of the join equality `left = right`. Its column references are positions in the join's right input.
     pub right: Expr,
     /// Whether NULL matches NULL, as in `IS NOT DISTINCT FROM`. Otherwise NULL matches nothing.
     pub nulls_match: bool,
@@ -125,11 +125,14 @@ pub(crate) struct JoinSpec {
     /// An additional join condition that must be true for a pair of rows to match. It refers to columns by position, with
     /// the left columns first.
     pub filter: Option<Expr>,
-    /// The comparisons of a [`JoinMode::Mark`] join, combined with `AND`. Each compares a left expression with a right
-    /// expression of the same type. An empty list counts as true, as for `EXISTS`.
+    /// The comparisons that a [`JoinMode::Mark`] join makes for `IN` or `ANY`, combined with `AND`. Each is an operator, an
+    /// expression on the left row, and an expression of the same type on the right row. For `EXISTS`, the list is empty and
+    /// counts as true.
     pub compare: Vec<(CompareOp, Expr, Expr)>,
-    /// The positions of the columns to output, or `None` for all. Positions count the left and then the right columns. A
-    /// semi or anti join has only the columns of its side, and a mark join has the left columns and the mark.
+    /// The positions of the columns to output, or `None` for all.
+    ///
+    /// The left columns are numbered first, then the right ones. A semi or anti join has the columns of one side only. A
+    /// mark join has the left columns, followed by its Boolean result.
     pub output: Option<Vec<usize>>,
     /// Whether all right rows must be read before the left input starts, because their keys are used to filter the left
     /// input ([`super::key_filter`]).

@@ -54,7 +54,8 @@ impl Pairs {
 /// Builds the columns of joined rows from pairs of a left and a right row.
 pub(super) struct Gather<'a> {
     pub program: &'a Program,
-    /// The block of the left rows, or `None` if the left side is all NULLs.
+    /// The batch of left input rows from which the joined rows take their left columns. `None` fills those columns with
+    /// NULL, as an outer join does for unmatched right rows.
     pub left: Option<&'a Block>,
     pub right: &'a Store,
 }

@@ -42,7 +42,7 @@ const STEPS_PER_BATCH: usize = 16;
 pub(super) struct Surroundings<'a> {
     pub program: &'a Program,
     pub emitter: &'a Emitter,
-    /// The memory reservation for temporary buffers.
+    /// The memory reservation for the short-lived buffers that the join uses while it matches rows.
     pub memory: &'a MemoryReservation,
 }
 

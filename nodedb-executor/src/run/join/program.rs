@@ -21,11 +21,11 @@ use super::{JoinKey, JoinMode, JoinSpec};
 /// The size limits of one step of a join.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Sizes {
-    /// The maximum row count of one join step. It applies to an input block, to the row pairs examined together, and to an
-    /// output batch.
+    /// The maximum number of rows that a join handles at a time. It limits each input block, each group of row pairs being
+    /// compared, and each output batch.
     pub rows: usize,
-    /// The maximum size in bytes of one join step. It applies to an input block, to the row pairs examined together, and to
-    /// an output batch. A single large row may exceed it.
+    /// The maximum number of bytes of rows that a join handles at a time. It limits each input block, each group of row
+    /// pairs being compared, and each output batch. A single large row may exceed it.
     pub bytes: usize,
     /// The number of hash bits used to partition a join input that does not fit into memory. There are `2^part_bits`
     /// partitions.
@@ -55,7 +55,7 @@ enum Kept {
 pub(super) struct Columns {
     kept: Vec<Kept>,
     pub schema: SchemaRef,
-    /// The estimated work for one row, in the units of [`super::emitter::Emitter::worked`].
+    /// The estimated CPU time to compute these columns for one row of the join input, in units of about 10 ns.
     pub cost: usize,
 }
 
@@ -110,10 +110,10 @@ pub(super) struct Comparison {
 }
 
 pub(super) struct Filter {
-    /// The filter condition. It refers to `columns` by position.
+    /// The condition that the join tests on a pair of rows. Its column references are positions in the field `columns`.
     pub expr: Expr,
     pub columns: Vec<Source>,
-    /// The estimated work of evaluating the filter for one pair of rows.
+    /// The estimated CPU time to evaluate the join filter for one pair of rows, in units of about 10 ns.
     pub cost: usize,
 }
 
@@ -130,7 +130,8 @@ pub(super) struct Program {
     pub output: Vec<Output>,
     pub schema: SchemaRef,
     pub sizes: Sizes,
-    /// The maximum number of row pairs that are examined in one step.
+    /// The maximum number of pairs of a left and a right row that the join tests at a time. It is lower for a costly join
+    /// condition, so that the join yields its thread often enough.
     pub pairs_max: usize,
 }
 

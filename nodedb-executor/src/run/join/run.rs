@@ -30,9 +30,9 @@ use crate::run::temporary::TemporaryFiles;
 
 /// The resources of a join: its memory reservations and its temporary files.
 pub(super) struct Means {
-    /// The memory reservation for the stored right rows.
+    /// The memory reservation for the rows of the join's right input and the hash tables built on them.
     pub store: MemoryReservation,
-    /// The memory reservation for temporary buffers.
+    /// The memory reservation for the short-lived buffers that the join uses while it processes a batch of rows.
     pub step: MemoryReservation,
     /// The temporary files to which rows are spilled if they do not fit into memory.
     pub files: Option<Arc<TemporaryFiles>>,
@@ -41,10 +41,12 @@ pub(super) struct Means {
 /// The two inputs of a join, or one pair of their spilled partitions.
 pub(super) struct Inputs<'a> {
     pub left: Input<'a>,
-    /// The left rows, if they are in a file.
+    /// The temporary file from which `left` is read, if the join has already spilled its left input. The join can then read
+    /// these rows again without first copying them.
     pub left_file: Option<Arc<RowFile>>,
     pub right: Input<'a>,
-    /// The number of times that the inputs have been partitioned.
+    /// How many times the join has split these rows into partitions on disk because they did not fit into memory. It is 0
+    /// for the join's original inputs.
     pub depth: u32,
 }
 

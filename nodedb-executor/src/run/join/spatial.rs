@@ -37,7 +37,8 @@ const COORDINATE_MAX: f64 = 1e150;
 /// A spatial predicate between the two sides of a join, with its arguments.
 pub(super) struct Term<'e> {
     pub predicate: Predicate,
-    /// The predicate's arguments: two shapes and an optional distance, each with the join side that computes it.
+    /// The arguments of the join's spatial predicate: two geometries and an optional distance. Each is paired with the join
+    /// input (left or right) on which it is evaluated.
     pub arguments: Vec<(Side, &'e Expr)>,
 }
 
@@ -100,8 +101,8 @@ pub(crate) fn uses_tree(on: &Expr, is_left: &dyn Fn(ColumnId) -> bool) -> bool {
 pub(super) struct Spatial {
     pub predicate: Predicate,
     pub arguments: Vec<Source>,
-    /// The terms of the join condition that precede the spatial predicate. The predicate is tested only on pairs that
-    /// satisfy them.
+    /// The `AND` terms that come before the spatial predicate in the join condition. The join tests the spatial predicate
+    /// only on row pairs that satisfy these terms.
     pub guard: Option<Filter>,
 }
 
@@ -159,7 +160,8 @@ pub(super) struct Shapes<'a> {
 /// The progress of the R-tree search for the rows of a left block.
 #[derive(Default)]
 pub(super) struct Search {
-    /// The current left row. All pairs of earlier rows have been returned.
+    /// The position, within the current block of left rows, of the row for which the spatial join is finding matches. The
+    /// rows before it are done.
     pub row: usize,
     /// Right rows that are still to be paired with it.
     pending: Vec<u32>,

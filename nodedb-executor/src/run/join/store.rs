@@ -34,17 +34,18 @@ pub(super) fn place(id: u32) -> (usize, usize) {
 }
 
 pub(super) struct Store {
-    /// The number of rows in each block.
+    /// The number of rows in each stored block (batch) of the join's right input.
     pub counts: Vec<usize>,
-    /// The arrays of the right rows, indexed by column and then by block. `keys`, `operands` and `nulls` are indexed in the
-    /// same way.
+    /// The rows of the join's right input, as Arrow arrays indexed as `columns[column][block]`. A block is one batch of
+    /// input rows.
     pub columns: Vec<Vec<ArrayRef>>,
     pub keys: Vec<Vec<Column>>,
     pub operands: Vec<Vec<Column>>,
-    /// The NULL masks of a mark join's comparison operands, indexed by operand and then by block.
+    /// The NULL masks of `operands`, which are the right-side values that the join compares for `IN` or `ANY`. They are
+    /// indexed as `nulls[operand][block]`.
     pub nulls: Vec<Vec<Option<NullBuffer>>>,
     pub joinable: Vec<Option<NullBuffer>>,
-    /// For each column, the size in bytes of its longest value.
+    /// For each stored column of the join's right input, the size in bytes of its longest value.
     pub widest: Vec<usize>,
     memory: MemoryReservation,
     /// For each row, beside its block.

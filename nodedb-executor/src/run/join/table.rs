@@ -24,7 +24,7 @@ struct Head {
 
 #[derive(Clone, Copy)]
 pub(super) struct Node {
-    /// The low half of the hash.
+    /// The low 32 bits of the hash of this row's join key.
     pub tag: u32,
     pub next: u32,
 }

@@ -21,13 +21,15 @@ const MEMORY_PER_CHUNK: usize = 32;
 
 pub(in crate::run) struct LookupJoin {
     pub paths: Input,
-    /// The operator that joins the table with `chunk`, the current chunk of the graph walk's rows.
+    /// The operator that joins one batch of a graph walk's paths with a table. It runs again for each batch, which it reads
+    /// from `chunk`.
     pub join: Input,
     pub chunk: Arc<Working>,
-    /// The runtime filters of the table's scan. Each comes with the position of the column in `paths` that supplies its
-    /// keys.
+    /// The runtime filters that make the scan of the joined table read only the rows that the current graph paths refer to.
+    /// Each is paired with the position of the column in `paths` that supplies its keys.
     pub filters: Vec<(KeyFilter, usize)>,
-    /// Whether the first chunks are kept small, because a `LIMIT` may stop the walk early.
+    /// Whether a `LIMIT` may stop the graph walk early. If so, the first batches of paths are kept small, to avoid finding
+    /// paths that are not needed.
     pub is_limited: bool,
     pub account: Arc<MemoryAccount>,
 }

@@ -54,9 +54,10 @@ const TWO_SIDED_TARGETS_MAX: usize = 4;
 /// A subplan that is run repeatedly to read the rows for a set of keys. It may also return rows with other keys.
 pub(super) struct KeyedRead {
     pub rows: Input,
-    /// The runtime filters that pass the keys to the subplan, one for each key column.
+    /// The runtime filters through which the graph walk tells the subplan `rows` which keys to read. There is one filter
+    /// for each key column.
     pub filters: Vec<KeyFilter>,
-    /// The positions of the key columns in the subplan's rows.
+    /// The positions of the lookup key's columns in the output of the subplan `rows`.
     pub key: Vec<usize>,
 }
 
@@ -66,14 +67,17 @@ pub(super) struct EdgeRead {
     pub read: KeyedRead,
     pub table: usize,
     pub is_from_destination: bool,
-    /// The vertex tables that the edges lead from and to.
+    /// The vertex table that the graph walk leaves and the one that it reaches when it follows these edges, as positions in
+    /// `WalkPlan::vertices`.
     pub tables: [usize; 2],
     pub to: Vec<usize>,
-    /// The positions of the edge's key columns. Empty unless the walk must tell edges apart.
+    /// The positions of the edge table's key columns in the rows that are read. Empty except for an undirected `TRAIL`
+    /// search, which reads each edge in both directions and recognizes it by its key.
     pub key: Vec<usize>,
     pub cost: Option<usize>,
-    /// For each output array of the graph walk, the positions of the two columns that can supply an edge's element, one for
-    /// each direction of travel. See [`nodedb_expr::rel::walk::EdgeTable::elements`].
+    /// For each array that the graph walk outputs, the position of the column that supplies an edge's element of that
+    /// array. Each entry has two positions, one for each direction in which a path can follow the edge. See
+    /// [`nodedb_expr::rel::walk::EdgeTable::elements`].
     pub elements: Vec<[usize; 2]>,
 }
 
@@ -85,19 +89,22 @@ pub(super) struct WalkPlan {
     pub min: u32,
     /// The maximum number of edges in a path, or `u32::MAX` if there is no bound.
     pub max: u32,
-    /// Whether the graph walk ignores the direction of edges. If so, the search from the right end of the pattern reuses
-    /// the edge reads of the left end (side 0).
+    /// Whether the graph walk may follow edges in either direction. If so, a search reads the same edges whichever end of
+    /// the pattern it starts from, and only `reads[0]` is used.
     pub is_undirected: bool,
     pub reads: [Vec<EdgeRead>; 2],
-    /// For each vertex table, the types of its key columns and an optional subplan that reads the keys of its visible rows.
-    /// The subplan is present if the walk must check the vertices.
+    /// The key types of each vertex table, with a subplan that reads the keys of its visible rows.
+    ///
+    /// The subplan is `None` if the walk need not check the visibility of these vertices.
     pub vertices: Vec<(Vec<DataType>, Option<KeyedRead>)>,
-    /// For each edge table, the types of its key. Empty unless edges must be told apart.
+    /// The types of each edge table's key columns. Empty except for an undirected `TRAIL` search, which reads each edge in
+    /// both directions and recognizes it by its key.
     pub edge_keys: Vec<Vec<DataType>>,
-    /// The vertex table at each end of the pattern.
+    /// The vertex tables of the graph pattern's left and right vertex, as positions in `vertices`.
     pub ends: [usize; 2],
-    /// The subplans that supply the keys of the vertices from which the walk starts. Each comes with the positions of its
-    /// key columns for the left and the right end of the pattern. A subplan may cover one end or both.
+    /// The subplans that return the keys of the vertices from which the graph walk starts. Each is paired with the
+    /// positions of those keys in its output: `[0]` for the pattern's left vertex, and `[1]` for its right vertex. A
+    /// subplan may supply keys for one of them or for both.
     pub seeds: Vec<(Input, [Vec<usize>; 2])>,
     pub shown: Vec<Shown>,
     pub schema: SchemaRef,

@@ -39,7 +39,8 @@ pub(super) struct Step {
 
 #[derive(Default)]
 pub(super) struct Paths {
-    /// Whether the edges of the paths are needed.
+    /// Whether to record the edges of each path that the graph walk finds. They are needed only if the walk outputs arrays
+    /// with one element per edge.
     pub has_steps: bool,
     ends: [Vec<u32>; 2],
     lengths: Vec<i32>,

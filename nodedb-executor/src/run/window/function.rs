@@ -34,9 +34,11 @@ impl Work {
 /// Describes how far ahead of a row a window function must read to compute that row's result.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Needs {
-    /// The number of following rows that the function needs, limited by the end of the partition.
+    /// The number of rows after the current row that the window function needs before it can compute a result. Rows beyond
+    /// the end of the partition are never needed.
     pub rows: usize,
-    /// Whether the function needs all peers of the current row.
+    /// Whether the window function needs all peers of the current row before it can compute a result. Peers are the rows of
+    /// the partition with the same `ORDER BY` values.
     pub peers: bool,
 }
 

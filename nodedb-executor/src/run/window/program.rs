@@ -54,7 +54,8 @@ pub(super) enum Bound {
 /// The ORDER BY column of a RANGE frame with offsets.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct RangeKey {
-    /// The position of the `ORDER BY` column in [`Program::keys`].
+    /// The column to which the offsets of a `RANGE` frame apply, as a position in [`Program::keys`]. It is the window's
+    /// `ORDER BY` column.
     pub key: usize,
     pub data_type: DataType,
     pub options: SortOptions,
@@ -75,7 +76,7 @@ pub(super) struct Call {
     /// The position of the Boolean input column that holds the `FILTER` condition, if there is one.
     pub filter: Option<usize>,
     pub frame: FrameSpec,
-    /// For `min` and `max`: the position of the argument in [`Program::keys`].
+    /// If the window function is `min` or `max`, the column whose values it compares, as a position in [`Program::keys`].
     pub compared: Option<usize>,
     pub returns: DataType,
     /// The aggregate call, if the window function is an aggregate.
@@ -83,9 +84,10 @@ pub(super) struct Call {
 }
 
 pub(super) struct Program {
-    /// The most rows that a block has.
+    /// The maximum number of rows in each block (batch) of input that the window operator holds.
     pub block_rows: usize,
-    /// The number of input columns that are passed on to the output.
+    /// The number of input columns that the window operator copies to its output, next to the results of the window
+    /// functions.
     pub width: usize,
     /// The schema of the output.
     pub schema: SchemaRef,

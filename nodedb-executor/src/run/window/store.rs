@@ -44,14 +44,14 @@ impl Keyed {
 
 /// A block of consecutive input rows of a window operator.
 pub(super) struct Block {
-    /// The number of the block, counted from the first block that the operator read.
+    /// The sequence number of this block among the blocks of input rows that the window operator has read.
     pub number: usize,
-    /// The number of the first row.
+    /// The number of this block's first row, counted from the first row that the window operator read.
     pub start: usize,
     pub count: usize,
     pub columns: Vec<ArrayRef>,
-    /// The values of the key columns that the window functions read. These are the first [`Program::kept`] keys of the
-    /// operator.
+    /// This block's values of the columns that window functions compare, such as the argument of `min` or the `ORDER BY`
+    /// column of a `RANGE` frame. There are [`Program::kept`] such columns.
     pub keys: Vec<Keyed>,
     /// The memory that the block uses, in bytes.
     pub bytes: usize,
@@ -74,7 +74,7 @@ fn bytes(columns: &[ArrayRef], keys: &[Keyed]) -> usize {
 /// The position of a row.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Location {
-    /// The number of the block that contains the row.
+    /// The number of the input block that contains the row, counted from the first block that the window operator read.
     pub block: usize,
     pub at: usize,
 }
@@ -225,8 +225,8 @@ pub(super) struct Partition<'a> {
     pub rows: &'a Store,
     pub groups: &'a Groups,
     pub start: usize,
-    /// The exclusive end of the partition, as a row number. While the partition is still being read, it is the end of the
-    /// rows read so far.
+    /// The number of the first row after this window partition, counted from the start of the window operator's input. If
+    /// the partition is not yet fully read, this is the first unread row.
     pub end: usize,
 }
 

@@ -30,8 +30,9 @@ impl fmt::Debug for SharedSets {
     }
 }
 
-/// Returns the row set that is shared by all copies of `scan` with the conditions `conjuncts`. `None` if the scan has no
-/// copies or there are no conditions.
+/// Returns the cache for the set of rows of `scan` that satisfy all `conjuncts`. Copies of the scan, made for `rrf` or
+/// facets, share it so that the conditions are evaluated only once. `None` if the scan has no copies or `conjuncts` is
+/// empty.
 pub fn shared_set(scan: &Scan, conjuncts: &[Expr]) -> Option<SharedSet> {
     let sets = scan.hints.sets.as_ref().filter(|_| !conjuncts.is_empty())?;
     let (shards, _) = scan.shards?;
@@ -49,14 +50,16 @@ pub fn shared_set(scan: &Scan, conjuncts: &[Expr]) -> Option<SharedSet> {
     Some(set)
 }
 
-/// The binder's hints about a scan that it copies for rank fusion (`rrf`) or facets.
+/// Planning hints for a duplicated scan. The binder duplicates scans to compute rank fusion (`rrf`) and facets.
 #[derive(Clone, Debug, Default)]
 pub struct ScanHints {
-    /// Whether the statement has other copies of the scan.
+    /// Whether the binder has duplicated this scan to compute rank fusion (`rrf`) or facets. The copies can then share the
+    /// set of rows that match their conditions.
     pub is_copied: bool,
-    /// Whether rows without a score are discarded; see [`nodedb_bridge::plan::Hints::is_scored_only`]. It applies only if
-    /// the scan ranks its rows and has a limit.
+    /// Whether the cores may omit rows that have no search score, because the query would discard them anyway. It applies
+    /// only to a ranked scan with a limit. See [`nodedb_bridge::plan::Hints::is_scored_only`].
     pub is_scored_only: bool,
-    /// The row sets that the copies of the scan share. For a copied scan, this field is filled in at each execution.
+    /// A cache of the rows that match the scan's conditions. The binder duplicates scans for `rrf` and facets, and the
+    /// copies share this cache. It is created for each execution, and is `None` for a scan without copies.
     pub sets: Option<SharedSets>,
 }

@@ -7,7 +7,7 @@ use crate::catalog::{ColumnSource, ResultColumn};
 use crate::expr::{ColumnId, Expr};
 use crate::oid::table_oid;
 
-/// A bound query with its result columns.
+/// A query after binding (name and type resolution): its tree of relational operators and its result columns.
 #[derive(Clone, Debug)]
 pub struct Query {
     pub rel: Rel,

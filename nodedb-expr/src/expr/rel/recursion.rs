@@ -3,8 +3,8 @@
 use super::Rel;
 use crate::expr::Expr;
 
-/// Whether `rel` reads the working table of an enclosing recursive query, and so can be evaluated only inside that query.
-/// Working tables whose names are in `own` are ignored.
+/// Whether `rel` reads the working table of an enclosing `WITH RECURSIVE` query, and so cannot be evaluated on its own.
+/// `own` names the recursive queries defined inside the tree being checked, whose working tables do not count.
 pub fn is_in_recursion(rel: &mut Rel, own: &mut Vec<String>) -> bool {
     match rel {
         Rel::Working { name, .. } => !own.contains(name),

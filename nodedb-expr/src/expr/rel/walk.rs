@@ -20,40 +20,43 @@ pub struct Walk {
     /// The minimum number of edges in a path, as a `bigint`. Like `max`, it is a constant when the plan runs.
     pub min: Expr,
     pub max: Option<Expr>,
-    /// The left and the right vertex of the pattern.
+    /// The two end vertices of the paths to find, left then right: `a` and `b` in `(a)-[e]->{1,3}(b)`.
     pub ends: [WalkEnd; 2],
     pub vertices: Vec<VertexTable>,
     pub edges: Vec<EdgeTable>,
-    /// The subplans that supply the keys to start from. The list is empty until the planner has chosen them.
+    /// The subplans that return the keys of the vertices from which the path search starts. The list is empty until the
+    /// planner has chosen them.
     pub seeds: Vec<Seed>,
     /// The `integer` output column that holds the number of edges in a path.
     pub length: ColumnId,
     /// The `double precision` output column that holds the total cost of a path's edges.
     pub cost: ColumnId,
-    /// The walk's output columns that are arrays. Each has one element for each edge of the path, from left to right.
+    /// The ids and types of the graph walk's array-valued output columns. Each output row is one path, and each array has
+    /// one element per edge of that path, from left to right.
     pub arrays: Vec<(ColumnId, DataType)>,
-    /// Whether duplicate rows make no difference to the operators above the walk.
+    /// Whether the rest of the query ignores duplicates among this graph walk's output rows. If so, finding one path for
+    /// each pair of end vertices may be enough.
     pub is_set: bool,
 }
 
 #[derive(Clone, Debug)]
 pub struct WalkEnd {
-    /// The pattern variable of this end, for `EXPLAIN`. It may be empty.
+    /// The variable that names this end vertex in the graph pattern, such as `a` in `(a)`, for `EXPLAIN`. It may be empty.
     pub name: String,
-    /// The position of this end's vertex table in [`Walk::vertices`].
+    /// The table of the vertex at this end of the graph pattern, as a position in [`Walk::vertices`].
     pub table: usize,
-    /// The output columns in which the walk returns the key of this end's vertex.
+    /// The graph walk's output columns that hold the key of the vertex at this end of each path.
     pub columns: Vec<(ColumnId, DataType)>,
-    /// The expressions that compute the key of this end's vertex from the rows that are joined with the graph walk. Their
-    /// results are cast to the types of `columns`.
+    /// The key of the vertex at this end of the graph pattern, as expressions over the vertex's own row. The query joins
+    /// that row to the paths by comparing them with `columns`, so they are cast to the same types.
     pub key: Vec<Expr>,
 }
 
 #[derive(Clone, Debug)]
 pub struct VertexTable {
     pub key_types: Vec<DataType>,
-    /// The subplan that returns the keys of the table's visible rows. The planner removes it if every edge is known to lead
-    /// to a visible row.
+    /// A subplan that returns the keys of the vertices that a path may pass through: the rows of this table that the query
+    /// can see. The planner sets it to `None` if every edge is known to lead to such a row.
     pub visible: Option<Rel>,
     /// Whether all edges that lead to this vertex table are guaranteed to reach a visible row. That requires a foreign key
     /// on those edges, and no row policy on this table.
@@ -65,13 +68,13 @@ pub struct VertexTable {
 #[derive(Clone, Debug)]
 pub struct EdgeTable {
     pub rel: Rel,
-    /// The source and the destination of the edges. Each has the position of its table in [`Walk::vertices`], and its key
-    /// columns.
+    /// How an edge refers to its source vertex (`[0]`) and its destination vertex (`[1]`). Each entry has the vertex
+    /// table's position in [`Walk::vertices`], and the edge columns that hold the vertex's key.
     pub ends: [(usize, Vec<ColumnId>); 2],
     pub key: Vec<ColumnId>,
     pub cost: Option<ColumnId>,
-    /// For each output array in [`Walk::arrays`], the two columns that can supply an edge's element. The first is used if
-    /// the path follows the edge forwards, and the second if it follows the edge backwards.
+    /// For each output array in [`Walk::arrays`], the column that supplies an edge's element of that array. Each entry has
+    /// two columns: the first is for a path that follows the edge forwards, and the second for backwards.
     pub elements: Vec<[ColumnId; 2]>,
 }
 
@@ -80,8 +83,8 @@ pub struct EdgeTable {
 #[derive(Clone, Debug)]
 pub struct Seed {
     pub rel: Rel,
-    /// For each end of the walk, the columns of `rel` that hold its key. The list is empty for an end that this seed does
-    /// not cover.
+    /// The columns of `rel` that hold the vertex keys to start from: one list for the graph pattern's left vertex, and one
+    /// for its right vertex. A list is empty if `rel` supplies no keys for that vertex.
     pub keys: [Vec<ColumnId>; 2],
 }
 
@@ -127,7 +130,8 @@ impl Walk {
             .collect()
     }
 
-    /// Returns the columns that each input must supply for the walk to produce the columns `wanted`.
+    /// Returns the columns that a graph walk (a path search) needs from each of its input subplans, given that the query
+    /// uses its output columns `wanted`.
     pub fn wanted_of_inputs(&self, wanted: &BTreeSet<ColumnId>) -> Vec<BTreeSet<ColumnId>> {
         let all = |rel: &Rel| rel.columns().into_iter().map(|(id, _)| id).collect();
         let seeds = self.seeds.iter().map(|seed| all(&seed.rel));
@@ -139,15 +143,17 @@ impl Walk {
         seeds.chain(edges).chain(vertices.map(all)).collect()
     }
 
-    /// Whether the walk must read edge keys to recognize repeated edges. Only an undirected `TRAIL` needs that, because it
-    /// reads each edge twice, once per direction.
+    /// Whether the graph walk must read each edge's key. Only an undirected `TRAIL` (a path that may not repeat an edge)
+    /// needs it. Such a walk reads each edge once per direction, and the key shows that both are the same edge.
     pub fn needs_edge_keys(&self) -> bool {
         self.mode == PathMode::Trail && self.direction == Direction::Any
     }
 
-    /// Returns the path selector for the walk, given which output columns are needed. If the query needs neither the paths
-    /// themselves nor their number, it returns `ANY SHORTEST`. A breadth-first search then finds one path for each pair of
-    /// end vertices.
+    /// Returns the path selector, such as `ALL SHORTEST`, with which to run this graph walk. `is_wanted` tells whether the
+    /// query uses an output column.
+    ///
+    /// This is the selector as written, unless the query needs only one path per pair of end vertices. Then it is
+    /// `ANY SHORTEST`, which needs only a breadth-first search.
     pub fn selector_for(&self, is_wanted: impl Fn(&ColumnId) -> bool) -> Option<Selector> {
         let is_one_enough = self.is_set && !self.arrays.iter().any(|(id, _)| is_wanted(id));
         match self.selector {
@@ -163,7 +169,8 @@ impl Rel {
         matches!(self, Rel::Walk(_)) || self.inputs().into_iter().any(Rel::has_walk)
     }
 
-    /// Returns the first walk that passes `test`. The search descends only through filters, projections and inner joins.
+    /// Finds the first graph walk operator in this plan for which `test` is true. It looks only below filters, projections
+    /// and inner joins.
     pub fn joined_walk(&self, test: &dyn Fn(&Walk) -> bool) -> Option<&Walk> {
         match self {
             Rel::Walk(walk) => test(walk).then_some(walk),

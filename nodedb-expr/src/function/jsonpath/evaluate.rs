@@ -84,14 +84,15 @@ pub(super) struct Scope<'a> {
 }
 
 pub(super) struct Evaluator<'a> {
-    /// The JSON document, and the object that holds the path's variables.
+    /// The two inputs of a JSON path: the document that `$` refers to, and the object with the values of `$name` variables.
     pub roots: [&'a Json; 2],
     pub is_strict: bool,
     /// The time zone used to compare a time that has a zone with one that has none. If it is `None`, such a comparison
     /// fails.
     pub zone: Option<TimeZone>,
     pub ids: OnceCell<Ids>,
-    /// The number of objects that `.keyvalue()` has created.
+    /// The number of objects that the JSON path method `.keyvalue()` has created so far. It is used to compute their `id`
+    /// fields.
     pub made: Cell<i64>,
 }
 

@@ -39,7 +39,8 @@ impl Options {
         }
     }
 
-    /// Applies one flag. Returns false for an unknown one.
+    /// Sets the option for one flag letter of a regular expression, such as `i` to ignore case. Returns false for an
+    /// unknown letter. Fails with 0A000 for the unsupported flags `b` and `e`.
     pub fn set(&mut self, flag: char) -> Result<bool> {
         match flag {
             'i' | 'c' => self.ignores_case = flag == 'i',

@@ -29,11 +29,12 @@ const TIME: &[&str] = &[
 /// The date and time that were parsed from a text with a template.
 #[derive(Clone, Copy)]
 pub(in crate::function) struct Reading {
-    /// Microseconds since 1970, in local time.
+    /// The date and time that `to_timestamp` or `to_date` has parsed, in microseconds since 1970. It is the wall-clock time
+    /// as written, with no UTC offset applied.
     pub local: i64,
-    /// The UTC offset in seconds east of UTC, if the text has one.
+    /// The UTC offset written in the input of `to_timestamp`, in seconds east of UTC. `None` if the input has no offset.
     pub offset: Option<i32>,
-    /// Whether the template has keywords for a date.
+    /// Whether the format string that was used for parsing has date fields, such as `YYYY` or `DD`.
     pub has_date: bool,
     pub has_time: bool,
 }

@@ -97,7 +97,7 @@ pub(super) enum Wanted {
 
 /// Maps a column of an uploaded file to the table column into which it is imported.
 pub(super) struct Target {
-    /// The position of the column in the file.
+    /// The position of the uploaded file's column from which this table column is filled.
     pub source: usize,
     pub data_type: DataType,
     pub shape: Shape,
@@ -109,8 +109,8 @@ pub(super) struct Target {
 pub(super) struct Piece {
     pub text: Vec<u8>,
     pub rows: u64,
-    /// The positions of the target columns that get their default in every row of this chunk. The `COPY` text has no cells
-    /// for these columns.
+    /// The positions of the columns for which this piece of the uploaded file has no values. They are left out of the
+    /// piece's `COPY` data, so every row gets their defaults.
     pub omitted: Vec<usize>,
 }
 

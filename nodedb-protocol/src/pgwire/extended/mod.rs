@@ -126,11 +126,11 @@ pub struct Portal {
     _listing: Option<Listing>,
 }
 
-/// The work that remains for a message after [`Extended::at_once`] has done the part that needs no waiting.
+/// What the caller of [`Extended::at_once`] must still do to finish handling a message.
 pub enum NextStep {
     Nothing,
-    /// The caller must [`execute`] this portal and then call [`Extended::ran`]. `ends` is true if the portal's execution
-    /// was deferred until the current Sync message. In that case the session is ready for the next query afterwards.
+    /// The caller must run the statement in `portal` with [`execute`], and pass the outcome to [`Extended::ran`]. `ends` is
+    /// true if the client's Sync message has already arrived, so that ReadyForQuery can follow the result.
     Run {
         portal: Rc<Portal>,
         rows_max: u32,
@@ -173,8 +173,8 @@ pub struct Extended {
 }
 
 impl Extended {
-    /// Resets the protocol state at a Sync, or at a simple query, which acts as one. Portals are dropped if their
-    /// transaction has ended.
+    /// Resets the extended query state on a Sync message or a simple query. Portals are dropped if their transaction
+    /// has ended.
     pub fn sync(&mut self, session: &Session) {
         self.failed.set(false);
         if session.status() == Status::Idle {
@@ -195,8 +195,8 @@ impl Extended {
         }
     }
 
-    /// Reports an error to the client, and skips all messages up to the next Sync. Deferred statements are discarded
-    /// without running.
+    /// Reports an error to the client. As the extended query protocol requires, the client's messages are then skipped up
+    /// to the next Sync. Statements that were received but have not run yet are discarded.
     pub fn fail(&mut self, out: &mut BytesMut, failure: &Failure, session: &mut Session) {
         if self.failed.replace(true) {
             return;
@@ -219,8 +219,8 @@ impl Extended {
         session.fail();
     }
 
-    /// Drops the connection's prepared statements for `DEALLOCATE` and `DISCARD ALL`. The session does the rest of these
-    /// commands. Fails with 26000 if there is no statement of the given name.
+    /// If `statement` is `DEALLOCATE` or `DISCARD ALL`, drops the affected statements that were prepared with pgwire Parse
+    /// messages. Statements from SQL's `PREPARE` are dropped by the session instead. Fails with 26000 for an unknown name.
     pub fn forget(&mut self, statement: &parse::Statement, session: &Session) -> Result<()> {
         match statement {
             parse::Statement::Prepared(statement) => match &**statement {
@@ -244,8 +244,8 @@ impl Extended {
         Ok(())
     }
 
-    /// Does the part of handling a message that needs no waiting, and returns the remaining work. The message must not be a
-    /// simple query.
+    /// Handles a message of the extended query protocol, such as Bind or Execute, as far as is possible without awaiting.
+    /// Returns what the caller must still do. Do not pass a simple Query message.
     pub fn at_once(
         &mut self,
         message: Message,
@@ -320,7 +320,8 @@ impl Extended {
         }
     }
 
-    /// Handles a message that [`Extended::at_once`] could not complete without waiting.
+    /// Handles one message of the extended query protocol, such as Execute or Sync. This is the slow path, for messages
+    /// that must wait and so cannot be finished by [`Extended::at_once`].
     pub async fn handle(
         &mut self,
         message: Message,

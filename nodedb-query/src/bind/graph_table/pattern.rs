@@ -26,8 +26,8 @@ pub(super) struct Variable {
     /// The variable's name, or `None` if the vertex or edge pattern has none.
     pub name: Option<String>,
     pub kind: Kind,
-    /// The vertex or edge tables that have one of the pattern variable's labels. The variable has the properties of these
-    /// tables.
+    /// The vertex or edge tables that match the labels of this graph pattern variable, such as `person` in `(a IS person)`.
+    /// They determine which properties the variable has.
     pub labelled: Vec<usize>,
     /// The element tables that satisfy the labels at every occurrence of the variable.
     tables: Vec<usize>,
@@ -43,7 +43,7 @@ pub(super) struct Hop<'t> {
 pub(super) struct Path<'t> {
     pub written: &'t PathPattern,
     pub first: usize,
-    /// The path's hops, as a range of positions in [`Pattern::hops`].
+    /// The positions of this path's hops in [`Pattern::hops`]. A hop is one edge of a graph pattern, as in `(a)-[e]->(b)`.
     pub hops: std::ops::Range<usize>,
 }
 
@@ -57,18 +57,19 @@ pub(super) struct Pattern<'t> {
 /// One assignment of element tables to the variables of a graph pattern. It becomes one branch of a `UNION ALL`.
 #[derive(Clone)]
 pub(super) struct Branch {
-    /// The vertex or edge table that is assigned to each pattern variable. `None` for the variable of a quantified edge
-    /// pattern.
+    /// The vertex or edge table chosen for each pattern variable. `None` for a repeated edge, as in `-[e]->{1,3}`.
     pub tables: Vec<Option<usize>>,
-    /// The edge tables of each hop.
+    /// For each hop of the graph pattern, such as `(a)-[e]->(b)`, the edge tables that this branch reads.
     pub hops: Vec<HopTables>,
 }
 
 #[derive(Clone)]
 pub(super) struct HopTables {
-    /// The hop's edge tables. There is exactly one unless the hop is quantified.
+    /// The edge tables that this hop of a graph pattern reads. Only a repeated hop, such as `-[e]->{1,3}`, can have more
+    /// than one.
     pub edges: Vec<usize>,
-    /// Whether the edge of an unquantified hop points from right to left, so that the left vertex is its destination.
+    /// Whether this hop of a graph pattern follows its edge backwards, as in `(a)<-[e]-(b)`. It applies only to a hop
+    /// without a quantifier such as `{1,3}`.
     pub is_reversed: bool,
 }
 

@@ -20,10 +20,11 @@ use crate::bind::{Binder, document};
 /// A graph walk under construction, to which more output arrays can be added.
 pub(super) struct OpenWalk {
     pub walk: Walk,
-    /// The walk's edge tables, each with its position in the graph and its bound expressions.
+    /// The edge tables that a repeated graph edge, such as `-[e]->{1,3}`, may follow. Each pair has the table's position in
+    /// the property graph's definition, and the bound query for its edges.
     pub edges: Vec<(usize, ElementRows)>,
-    /// Placeholder columns for the properties of the quantified edge pattern's variable (a group variable). No operator
-    /// produces these columns.
+    /// Placeholder columns for the properties of a repeated edge in a graph pattern, such as `e` in `-[e]->{1,3}`. They
+    /// exist only to bind aggregates over the edges of a path, such as `sum(e.weight)`.
     pub group: Vec<NamedColumn>,
 }
 

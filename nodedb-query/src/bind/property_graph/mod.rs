@@ -33,7 +33,8 @@ pub(super) struct NamedGraph {
 pub(super) struct ElementRows {
     /// The relation that produces the vertices or edges: a table filtered by its row policies, or the query of a view.
     pub rel: Rel,
-    /// The element's key. For an edge table without a key, it is the row's identity as `bytea`.
+    /// The expressions that compute the key of a graph vertex or edge. If an edge table declares no key, a `bytea` that
+    /// identifies the row is used instead.
     pub key: Vec<Expr>,
     /// An edge's source key and destination key, each in the column order of the referenced vertex key. Both are empty for
     /// a vertex table.

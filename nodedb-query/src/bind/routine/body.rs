@@ -19,8 +19,8 @@ use crate::bind::{Binder, Variables, bind_with, lock};
 use crate::context::BindContext;
 
 impl Variables {
-    /// Returns the variables through which the body of a SQL routine accesses its arguments. `is_result` is true for the
-    /// statement that produces the result.
+    /// Returns the arguments of the SQL routine `callee` as variables, for binding one statement of its body. Set
+    /// `is_result` for the statement that produces the return value: it is limited to one row unless a set is returned.
     pub fn of_callee(callee: &Callee, is_result: bool) -> Result<Arc<Variables>> {
         let make = |is_result| {
             Arc::new(Variables {
@@ -34,10 +34,8 @@ impl Variables {
     }
 }
 
-/// Builds the projection that turns a row of a SQL routine's last statement into a single result column. `columns` are that
-/// statement's columns.
-///
-/// Fails with 42P13 if they do not match the result type.
+/// Builds the projection that computes a SQL routine's return value from its last statement. `columns` are that
+/// statement's result columns. Fails with 42P13 if they do not match the return type.
 pub fn result_of(
     callee: &Callee,
     columns: Option<&[ResultColumn]>,

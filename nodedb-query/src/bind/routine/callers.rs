@@ -22,13 +22,13 @@ pub enum CallSite<'a> {
     View(&'a View),
     Policy(&'a Arc<Collection>, &'a Condition),
     Default(&'a str),
-    /// The condition of a trigger.
+    /// The `WHEN` condition of a trigger. Holds the trigger's table and the condition's SQL text.
     When(&'a Collection, &'a str),
     /// An expression over a table's row: a check constraint, a generated column or a part of an index definition.
     OfRow(&'a Arc<Collection>, &'a str),
-    /// A constraint of a domain, with the domain's base type.
+    /// A CHECK constraint of a domain. Holds the domain's base type and the constraint's SQL text.
     OfValue(DataType, &'a str),
-    /// The unquoted body of a routine.
+    /// The body of a SQL function or procedure that is written as SQL (`BEGIN ATOMIC` or `RETURN`), not as a string.
     Body(&'a Arc<Routine>),
 }
 
@@ -72,8 +72,8 @@ impl CallSite<'_> {
         }
     }
 
-    /// Returns the routines that this definition calls. For [`CallSite::OfRow`], indirect calls are included, because the
-    /// cores need those functions to evaluate the expression.
+    /// Returns the ids of the user-defined routines that this stored definition calls, or none if it does not bind.
+    /// Indirect calls are included only for `OfRow`, `OfValue` and `When`, the expressions that are evaluated for each row.
     pub fn routines(self, context: &BindContext<'_>) -> Vec<CollectionId> {
         let mut binder = self.binder(context);
         match (budget::scope(|| self.bind(&mut binder)), self) {
@@ -89,7 +89,7 @@ impl CallSite<'_> {
         }
     }
 
-    /// Whether this definition binds without an error.
+    /// Whether this stored definition, such as a view or a default, still binds against the catalog in `context`.
     pub fn is_valid(self, context: &BindContext<'_>) -> bool {
         budget::scope(|| self.bind(&mut self.binder(context))).is_ok()
     }

@@ -29,8 +29,8 @@ fn invalid<T>(message: impl Into<String>) -> Result<T> {
     ))
 }
 
-/// Builds a routine from `CREATE FUNCTION` or `CREATE PROCEDURE`. Its id and owner are not set yet, and a quoted body is
-/// not checked.
+/// Builds the catalog entry for `CREATE FUNCTION` or `CREATE PROCEDURE`. Its id and owner are not set yet. A body that
+/// is given as a string (`AS $$ … $$`) is not validated here.
 pub fn routine_of(
     name: RelationName,
     new: &CreateRoutine,
@@ -94,7 +94,7 @@ fn language_of(new: &CreateRoutine) -> Result<Language> {
     }
 }
 
-/// The type that a parameter or a result is declared with.
+/// Resolves the type name of a parameter or result in `CREATE FUNCTION` or `CREATE PROCEDURE`.
 pub fn declared_type(written: &TypeName, context: &BindContext<'_>) -> Result<Declared> {
     let mut binder = Binder::new(context, &[]);
     let data_type = match written {

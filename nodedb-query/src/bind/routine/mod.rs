@@ -654,8 +654,8 @@ pub fn is_built_in(name: &str) -> bool {
         || absent::is_absent(name)
 }
 
-/// Whether a built-in function or the binder itself handles calls of this name. Such calls stay valid regardless of which
-/// routines exist.
+/// Whether `name` is a built-in function, or function-like syntax that the binder handles itself, such as `rrf` or
+/// `time_bucket_gapfill`.
 pub fn has_built_in_meaning(name: &str) -> bool {
     const OF_BINDER: [&str; 10] = [
         "enum_first",

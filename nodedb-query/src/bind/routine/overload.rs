@@ -55,15 +55,16 @@ pub(super) struct Given {
 }
 
 pub(super) struct Candidate {
-    /// The candidate routine, or `None` if the candidate is the built-in function.
+    /// The user-defined function or procedure that the call may resolve to. `None` if this overload is a built-in function.
     pub routine: Option<Arc<Routine>>,
-    /// The position of the candidate's schema in the search path.
+    /// The position of this overload's schema in the search path. Of two overloads with the same argument types, the one
+    /// with the lower position wins.
     pub rank: usize,
-    /// The type that the candidate expects for each argument.
+    /// For each argument of the function call, the parameter type that this overload expects.
     pub wanted: Vec<Wanted>,
-    /// For each argument, the position of its parameter.
+    /// For each argument of the call, the position of the parameter that receives it in this overload's signature.
     pub positions: Vec<usize>,
-    /// Whether the trailing arguments are collected into a variadic parameter.
+    /// Whether the call's last arguments are packed into one array for this overload's `VARIADIC` parameter.
     pub is_list: bool,
 }
 

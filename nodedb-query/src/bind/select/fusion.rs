@@ -28,13 +28,15 @@ const OPTIONS: [(&str, DataType); 3] = [
 
 /// A bound call of `rrf` (reciprocal rank fusion), whose rankings have become subqueries.
 pub(super) struct Fusion {
-    /// The id of the column that holds the fused score.
+    /// The id of the query column that holds the result of `rrf(…)`: each row's score after reciprocal rank fusion.
     pub id: ColumnId,
-    /// An expression that encodes the row's key as bytes.
+    /// An expression that encodes a row's primary key as bytes. Reciprocal rank fusion (`rrf`) uses it to recognize the
+    /// same row in different rankings.
     pub key: Expr,
     /// `k` and the weights.
     options: Vec<Expr>,
-    /// The rankings to fuse. Each has a sort key, and an expression that yields the row keys of its top rows.
+    /// The rankings that `rrf(…)` combines into one score. Each pair has the ranking's sort order, and an expression that
+    /// returns the primary keys of its top rows.
     pub rankings: Vec<(SortKey, Expr)>,
 }
 

@@ -24,7 +24,8 @@ pub(super) type Windows = Vec<(ColumnId, WindowCall)>;
 /// The properties of the enclosing `SELECT` that rank fusion (`rrf`) depends on.
 pub(super) struct Shape<'a> {
     pub has_where: bool,
-    /// Whether the query has no grouping, `DISTINCT`, `QUALIFY` or set-returning function.
+    /// Whether the query has no grouping, `DISTINCT`, `QUALIFY` or set-returning function. Only such a query may use rank
+    /// fusion (`rrf`).
     pub is_plain: bool,
     pub limits: &'a Limits,
 }

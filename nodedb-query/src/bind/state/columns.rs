@@ -12,8 +12,8 @@ use nodedb_types::Value;
 pub(in crate::bind) struct ColumnFacts {
     /// The columns that are reported to clients with a PostgreSQL catalog type, such as `oid` or `regclass`.
     pub catalog_types: HashMap<ColumnId, CatalogType>,
-    /// The columns that are shorthand for an expression, with that expression. For example, a `JOIN … USING` column expands
-    /// to a cast, or to whichever side is not NULL.
+    /// Maps each column that only stands for an expression to that expression. For example, the column `id` of
+    /// `a FULL JOIN b USING (id)` stands for `coalesce(a.id, b.id)`.
     pub merged_values: HashMap<ColumnId, Expr>,
     /// The ids of the query columns whose values are document fields.
     pub fields: HashSet<ColumnId>,
@@ -42,8 +42,8 @@ impl ColumnFacts {
         }
     }
 
-    /// Returns the catalog type, such as `oid`, that is reported to clients for all of `values`, or `None` if they do not
-    /// share one. NULL constants are ignored.
+    /// Returns the type to report to clients for an expression that picks one of `values`, such as a `CASE`. The result is
+    /// `Some` only if all `values` have the same catalog type, such as `oid`. NULL constants are ignored.
     pub fn shown_in_common(&self, values: &mut dyn Iterator<Item = &Expr>) -> Option<CatalogType> {
         let values = values.filter(|value| value.constant() != Some(&Value::Null));
         let mut shown = values.map(|value| self.shown_as(value));

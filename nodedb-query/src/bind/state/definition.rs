@@ -8,15 +8,15 @@ use crate::bind::resolve::Resolver;
 /// The binder's state for a stored definition, such as a view: the kind of definition, and how its names resolve.
 #[derive(Default)]
 pub(in crate::bind) struct Definition {
-    /// Whether the expression is part of the definition of a new collection or domain. Such an expression is bound again by
-    /// each statement that writes rows.
+    /// Whether the binder is validating a new table's or domain's expression that later writes evaluate for each row.
+    /// Examples are a CHECK constraint and a default.
     pub is_row_expression: bool,
     /// Whether the query will be stored as the definition of a view.
     pub is_view: bool,
-    /// Whether the text is the condition of a new trigger.
+    /// Whether the SQL being bound is the `WHEN` condition of a `CREATE TRIGGER`.
     pub is_trigger_condition: bool,
-    /// Records what each name resolves to, so that the definition can be stored with resolved names. `None` unless such a
-    /// text is being prepared.
+    /// Collects the resolved names to write into the definition's stored SQL text. `None` if the binder is not
+    /// producing that text.
     pub resolver: Option<Box<Resolver>>,
     /// What each name in the definition has resolved to. `None` unless the caller has asked to record this.
     pub resolutions: Option<Vec<Resolution>>,
@@ -28,12 +28,14 @@ pub(in crate::bind) struct Definition {
 pub(in crate::bind) struct OptionalDefinition(Option<Definition>);
 
 impl OptionalDefinition {
-    /// Marks that a definition is being bound, and returns its state for the caller to fill in.
+    /// Marks the SQL being bound as a definition for the catalog, such as a view or a CHECK constraint. Returns the
+    /// binder's state for it, on which the caller sets flags such as `is_view`.
     pub fn begin(&mut self) -> &mut Definition {
         self.0.get_or_insert_default()
     }
 
-    /// Whether the binder is in an expression of a new collection or domain. See [`Definition::is_row_expression`].
+    /// Whether the binder is validating a per-row expression of a new table or domain, such as a CHECK constraint or a
+    /// default.
     pub fn is_row_expression(&self) -> bool {
         self.0.as_ref().is_some_and(|own| own.is_row_expression)
     }
@@ -43,7 +45,7 @@ impl OptionalDefinition {
         self.0.as_ref().is_some_and(|own| own.is_view)
     }
 
-    /// Whether the binder is in the condition of a new trigger. See [`Definition::is_trigger_condition`].
+    /// Whether the SQL being bound is the `WHEN` condition of a `CREATE TRIGGER`.
     pub fn is_trigger_condition(&self) -> bool {
         self.0.as_ref().is_some_and(|own| own.is_trigger_condition)
     }
@@ -61,17 +63,20 @@ impl OptionalDefinition {
         self.0.as_mut()?.resolver.as_deref_mut()
     }
 
-    /// Stops resolving names, and returns the resolver.
+    /// Removes and returns the resolver, which collects resolved names for the stored SQL text of a definition such as a
+    /// view. Names that are bound afterwards are not collected.
     pub fn take_resolver(&mut self) -> Option<Box<Resolver>> {
         self.0.as_mut()?.resolver.take()
     }
 
-    /// Stops resolving names, and returns the edits that put the resolved names into the definition's text.
+    /// Ends the collection of resolved names for a stored definition, such as a view. Returns the text edits that replace
+    /// the names in the user's SQL with the resolved ones.
     pub fn take_edits(&mut self) -> Edits {
         self.take_resolver().unwrap_or_default().edits
     }
 
-    /// Undoes [`Self::take_resolver`].
+    /// Puts back the resolver that [`Self::take_resolver`] removed. The binder then resumes collecting resolved names for
+    /// the stored SQL text of a definition, such as a view.
     pub fn restore_resolver(&mut self, resolver: Option<Box<Resolver>>) {
         if let Some(own) = &mut self.0 {
             own.resolver = resolver;
@@ -82,12 +87,14 @@ impl OptionalDefinition {
         self.0.as_mut()?.resolutions.as_mut()
     }
 
-    /// Stops recording what each name resolves to, and returns what was recorded so far.
+    /// Stops recording which column or field each name in a view or row policy resolves to. Returns the list so far, or
+    /// `None` if nothing was being recorded.
     pub fn take_resolutions(&mut self) -> Option<Vec<Resolution>> {
         self.0.as_mut()?.resolutions.take()
     }
 
-    /// Undoes [`Self::take_resolutions`].
+    /// Resumes recording what each name in a view or row policy resolves to. `resolutions` is the list recorded so far, as
+    /// [`Self::take_resolutions`] returned it.
     pub fn restore_resolutions(&mut self, resolutions: Option<Vec<Resolution>>) {
         if let Some(own) = &mut self.0 {
             own.resolutions = resolutions;

@@ -30,13 +30,16 @@ pub(in crate::bind) struct Level {
     /// The query's grouping and aggregate calls. It is set while the binder is in expressions that are evaluated after
     /// `GROUP BY`.
     pub grouping: Option<Grouping>,
-    /// The calls of window functions.
+    /// The window function calls found so far in this query, each with the id of its result column. `None` while binding a
+    /// clause that does not allow them, such as `HAVING`.
     pub windows: Option<Vec<(ColumnId, WindowCall)>>,
     /// The gap-filling state of a query that uses `time_bucket_gapfill` to return a row for every time bucket.
     pub gaps: Option<Gaps>,
-    /// The calls of set-returning functions. Set while a select list is bound.
+    /// The calls of set-returning functions, such as `unnest`, found so far in the select list. Each has the id of its
+    /// result column. `None` unless a select list is being bound.
     pub sets: Option<Vec<(ColumnId, SetCall)>>,
-    /// The types of the target columns that will receive the next select list. Literals in that list take these types.
+    /// The target column types for the next select list, as in `INSERT … SELECT`. Literals in that list take these
+    /// types.
     pub into: Option<Vec<DataType>>,
     /// The windows that the `WINDOW` clause defines, each with its name and its complete specification.
     pub named_windows: Vec<(String, ast::WindowSpec)>,
@@ -107,10 +110,11 @@ pub(in crate::bind) struct Levels {
     pub current: Level,
     /// The rest of the stack, outermost first.
     outer: Vec<Outer>,
-    /// The relations in scope, outermost first. A level may open several scopes, as a join does.
+    /// The stack of scopes in which column names are resolved, outermost first. Each scope holds `FROM` items. One query
+    /// can push several scopes, for example for a join.
     pub scopes: Vec<Scope>,
-    /// The index in `scopes` at which the current `FROM` clause begins. This scope and later ones are visible only to
-    /// `LATERAL` items.
+    /// The index in `scopes` of the first scope of the `FROM` clause being bound. A subquery in that clause sees only the
+    /// scopes before this index, unless it is `LATERAL`.
     pub from_start: usize,
     /// The common table expressions in scope, outermost first.
     pub ctes: Vec<Cte>,
@@ -142,8 +146,8 @@ impl Levels {
         }
     }
 
-    /// Hides the inner scopes, so that only the outermost `scopes` stay visible. The queries that own the hidden scopes are
-    /// hidden too, so no aggregate can be assigned to them.
+    /// Hides all but the outermost `scopes` scopes from name resolution. For example, the query of a CTE must not see the
+    /// tables of the query that uses it. Pass the result to `reveal` to undo this.
     pub fn hide(&mut self, scopes: usize) -> Hidden {
         let first = self
             .outer
@@ -155,21 +159,21 @@ impl Levels {
         }
     }
 
-    /// Undoes [`Levels::hide`].
+    /// Makes the scopes that [`Levels::hide`] removed visible to name resolution again.
     pub fn reveal(&mut self, hidden: Hidden) {
         self.outer.extend(hidden.outer);
         self.scopes.extend(hidden.scopes);
     }
 
-    /// Returns the grouping state of each enclosing query, outermost first. Each is paired with the number of scopes that
-    /// are open in that query.
+    /// Returns the `GROUP BY` and aggregate state of each query that encloses the current subquery, outermost first. The
+    /// number in each pair is the length that `scopes` had when the binder left that query for its subquery.
     pub fn outer_groupings(&self) -> impl DoubleEndedIterator<Item = (usize, &Grouping)> {
         let queries = self.outer.iter().filter(|outer| outer.takes_aggregates());
         queries.filter_map(|outer| Some((outer.scopes, outer.level.grouping.as_ref()?)))
     }
 
-    /// Returns the grouping state of the enclosing query that owns `scope`. Returns `None` if that query does not allow
-    /// aggregates at this point.
+    /// Returns the `GROUP BY` and aggregate state of the enclosing query whose tables are in `scopes[scope]`. An aggregate
+    /// in a subquery belongs to that query if it reads only its columns. `None` if aggregates are not allowed there.
     pub fn outer_grouping_mut(&mut self, scope: usize) -> Option<&mut Grouping> {
         let owner = self
             .outer

@@ -14,9 +14,11 @@ pub(in crate::bind) struct Parameters {
     /// For each parameter, the catalog type (such as `oid`) that is reported to clients, if any. This list may be shorter
     /// than `types`.
     pub shown: Vec<Option<CatalogType>>,
-    /// The parameters that defaulted to `text`, because so far they have been used only together with document fields.
+    /// The parameters whose type is provisionally `text`. So far they have been used only with document fields, which
+    /// imply no type.
     pub open: HashSet<usize>,
-    /// The parameters that were used where any type is accepted, before their own type was inferred.
+    /// The indexes of the statement parameters that were used without a type where any type is allowed, as in
+    /// `$1 IS NULL`. If a later use gives one of them a type, binding fails with 42P08.
     pub untyped: Vec<usize>,
 }
 
@@ -45,7 +47,8 @@ impl Parameters {
             .collect()
     }
 
-    /// If `e` is a parameter that has no type yet, records `shown` as the catalog type to report to clients for it.
+    /// Records that the statement parameter `e`, such as `$1`, is reported to clients with the type `shown`, such as `oid`.
+    /// Does nothing if `e` is not a parameter, if it already has a type, or if `shown` is `None`.
     pub fn show_as(&mut self, e: &Expr, shown: Option<CatalogType>) {
         let (Expr::Unknown(Unknown::Parameter(index)), Some(shown)) = (e, shown) else {
             return;

@@ -13,22 +13,28 @@ pub(in crate::bind) struct Source {
     pub path: Arc<SearchPath>,
     /// The view whose query is being bound.
     pub view: Option<Arc<View>>,
-    /// The relations that the text names in `FROM`, each with its number of columns.
+    /// The tables and views that the SQL being bound reads, each with its current number of columns. A new view or row
+    /// policy stores this list.
     pub reads: Vec<(RelationName, usize)>,
-    /// The relations that the current row policy read when it was created, each with its number of columns at that time.
+    /// While a stored view or row policy is being bound: the tables and views that it reads. Each is paired with the number
+    /// of columns that it had when the view or policy was created.
     pub policy_reads: Option<Vec<(RelationName, usize)>>,
-    /// The collections whose policies are being bound.
+    /// The stack of tables whose row policies are being bound. A policy can query a table that has policies itself, so this
+    /// is needed to detect infinite recursion.
     pub guarding: Vec<CollectionId>,
-    /// Whether the text is a stored definition. Its literals must then mean the same in every session.
+    /// Whether the SQL being bound is a definition that the catalog stores, such as a view. If so, its literals must not
+    /// depend on session settings such as the time zone.
     pub is_stored: bool,
-    /// Whether the text is that of an existing view or policy. Its literals were checked when it was created.
+    /// Whether the SQL being bound is a view or row policy that is already in the catalog. If so, its literals are not
+    /// checked again for dependence on session settings, because that was done at its creation.
     pub is_existing: bool,
-    /// Whether the expression must use the default formats instead of the session's, because its value is stored.
+    /// Whether the expression being bound ignores the session's `DateStyle`, `IntervalStyle`, `extra_float_digits` and
+    /// `bytea_output`, and uses their defaults. This is needed if its value is stored, so that all sessions agree on it.
     pub has_default_formats: bool,
 }
 
 impl Source {
-    /// Creates the state for binding a statement's own text. Unqualified names are looked up along `path`.
+    /// Creates the state for binding the statement itself, outside any view or policy. `path` is the search path.
     pub fn new(path: Arc<SearchPath>) -> Source {
         Source {
             path,

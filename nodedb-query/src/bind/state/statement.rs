@@ -24,7 +24,7 @@ pub(in crate::bind) struct Calls {
     pub sequences: bool,
     /// Whether the statement calls an advisory lock function.
     pub locks: bool,
-    /// Whether the statement calls a routine that the session must run.
+    /// Whether the statement calls a user-defined function that is not inlined, so that the session must run its body.
     pub routines: bool,
 }
 
@@ -39,37 +39,42 @@ pub(in crate::bind) struct Statement {
     pub effects: Effects,
     pub calls: Calls,
     pub routines: RoutineState,
-    /// The id of the newest column.
+    /// The last `ColumnId` that the binder has allocated in this statement. The next column gets this number plus one.
     pub last_column: u32,
     /// The id of the newest scan.
     last_scan: u32,
-    /// The number of expressions bound so far, including subexpressions.
+    /// The number of expression nodes bound so far in the statement. It is used to estimate the bound statement's memory.
     pub expressions: usize,
-    /// The number of `WITH` clauses that were bound.
+    /// The number of `WITH` clauses bound so far in the statement. The binder compares it before and after the recursive
+    /// term of a CTE, to learn whether that term has a `WITH` of its own.
     pub with_clauses: usize,
     /// Maps each scan id to the per-row values that an index must supply for that scan, such as `bm25_score`.
     pub extras: HashMap<u32, Vec<Extra>>,
-    /// The column defaults that were bound. All rows of an `INSERT` share them.
+    /// A cache of bound `DEFAULT` expressions, by table and column position. With it, a multi-row `INSERT` binds each
+    /// default only once.
     pub defaults: HashMap<(CollectionId, usize), Expr>,
     /// The `OVERRIDING` clause of the `INSERT` that is being bound.
     pub overriding: Option<Overriding>,
     /// The schema version of each collection that the statement uses.
     pub schema_versions: Vec<(CollectionId, SchemaVersion)>,
-    /// Whether the statement holds anything that was read from the catalog, such as the rows of a catalog table.
+    /// Whether binding has copied catalog data into the statement, such as the rows of a `pg_catalog` table or the
+    /// session's settings. Such a statement cannot be shared with other sessions.
     pub reads_catalog: bool,
-    /// Whether the binder has produced a constant that comes from the session or the catalog, such as a setting.
+    /// Whether the binder has replaced an expression such as `current_schema` with its present value. That value depends on
+    /// the session or the catalog, so a generated column must not use it.
     pub has_passing_constants: bool,
 }
 
 impl Statement {
-    /// Returns the id for a new column.
+    /// Allocates a new `ColumnId` that is unique within the statement.
     pub fn column_id(&mut self) -> ColumnId {
         budget::tick();
         self.last_column += 1;
         ColumnId(self.last_column)
     }
 
-    /// Returns the id for a new scan. Fails with 54001 if the statement names too many relations.
+    /// Allocates an id for a table scan, unique within the statement. Fails with 54001 if the statement names too many
+    /// relations.
     pub fn relation_id(&mut self) -> Result<u32> {
         budget::tick();
         self.last_scan += 1;

@@ -23,8 +23,11 @@ fn needs_query(condition: &Expr) -> bool {
 }
 
 impl Conditions {
-    /// Moves all the row policy checks into this list if any of them has a subquery or calls a routine. Returns the checks
-    /// that the caller must still run row by row.
+    /// Decides how to run the row policy checks `policies` on the written rows that `rows` selects. Returns the checks that
+    /// the caller must evaluate on each row.
+    ///
+    /// If any check has a subquery or calls a routine, all of them move into `self` to run as a query. The result is then
+    /// just the constant `true`.
     pub fn take_policies(&mut self, rows: Checked, policies: Vec<RowCheck>) -> Vec<RowCheck> {
         if !policies.iter().any(|(_, e)| needs_query(e)) {
             return policies;
@@ -35,8 +38,10 @@ impl Conditions {
         vec![(None, Expr::bool(true))]
     }
 
-    /// Adds `allowed` to this list if it has a subquery or calls a routine. Otherwise returns it for the caller to check
-    /// row by row. `allowed` is the row policy condition on the existing rows that an upsert may change.
+    /// Decides how to check `allowed`, the row policy condition for the existing rows that an upsert changes.
+    ///
+    /// If it has a subquery or calls a routine, it must run as a query: it is added to `self`, and `None` is returned.
+    /// Otherwise it is returned, and the caller must evaluate it on each row.
     pub fn take_allowed(&mut self, allowed: Expr) -> Option<Expr> {
         if !needs_query(&allowed) {
             return Some(allowed);
@@ -46,8 +51,8 @@ impl Conditions {
         None
     }
 
-    /// Copies the conditions, and marks each as applying to inserted rows. The copy checks the rows that an `UPDATE` moves
-    /// into another partition.
+    /// Returns a copy of an `UPDATE`'s row checks for the rows that it moves to another partition. A move is an insert
+    /// there, so each check in the copy applies to inserted rows.
     pub fn of_moved_rows(&self) -> Conditions {
         let all = self.0.iter().cloned();
         Conditions(

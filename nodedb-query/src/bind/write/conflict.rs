@@ -21,11 +21,12 @@ use crate::bind::{Binder, policy};
 
 #[derive(Clone)]
 pub(super) struct Conflict {
-    /// Whether the clause has a conflict target. Without one, it applies to all unique constraints.
+    /// Whether `ON CONFLICT` names columns or a constraint, as in `ON CONFLICT (id)`. If not, it applies to all unique
+    /// constraints.
     pub has_target: bool,
-    /// Whether the clause handles conflicts on the primary key.
+    /// Whether the `ON CONFLICT` clause applies to a duplicate primary key. If not, such a duplicate is an error.
     pub by_key: bool,
-    /// The unique indexes on which the clause handles conflicts.
+    /// The unique indexes that the `ON CONFLICT` clause applies to (its arbiter indexes).
     pub indexes: Arc<[Arc<Index>]>,
     pub action: Action,
 }
@@ -56,7 +57,7 @@ impl Conflict {
         }
     }
 
-    /// Whether the action is `DO UPDATE` with a `WHERE` condition.
+    /// Whether the clause is `ON CONFLICT … DO UPDATE … WHERE …`, so that it updates only some of the conflicting rows.
     pub fn is_conditional(&self) -> bool {
         matches!(&self.action, Action::Update { condition, .. } if condition.is_some())
     }

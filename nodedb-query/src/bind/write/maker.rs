@@ -44,7 +44,7 @@ pub struct RowMaker {
 #[derive(Debug, Clone, Copy)]
 pub struct NewRow<'a> {
     pub shard: ShardId,
-    /// The row's key, encoded as in [`RowWrite`].
+    /// The row's encoded primary key, or a generated hidden key if the table has no primary key.
     pub key: &'a [u8],
     pub row: &'a [u8],
     /// The values of all columns. `None` if the row was built from already encoded cells.
@@ -52,7 +52,8 @@ pub struct NewRow<'a> {
 }
 
 impl Bound {
-    /// Creates a `RowMaker` from this statement, which must be an `INSERT` of one row of values.
+    /// Creates the `RowMaker` with which a bulk load, such as `COPY`, turns input values into table rows. This statement
+    /// serves as the template, and must be an `INSERT` with one row of values.
     pub fn row_maker(&self, environment: Environment) -> Result<RowMaker> {
         let has_values = matches!(&self.template, Template::Write(write) if matches!(write.kind, WriteKind::Rows { .. }));
         if self.calls_routines() && !(self.holds_rows() && has_values) {
@@ -66,13 +67,15 @@ impl Bound {
         }
     }
 
-    /// Whether this write fires triggers, keeps a history or routes rows to partitions. If so, its [`RowMaker`] does not
-    /// compute defaults or run checks, and the caller must pass the rows to [`Bound::plan_rows`].
+    /// Whether a bulk load with this `INSERT` must pass its rows to [`Bound::plan_rows`] instead of storing them directly.
+    /// This is the case if the table has triggers, a row history or partitions. The [`RowMaker`] then skips defaults and
+    /// constraint checks.
     pub fn holds_rows(&self) -> bool {
         matches!(&self.template, Template::Write(write) if write.holds_rows())
     }
 
-    /// Plans this `INSERT` with encoded rows from its [`RowMaker`] as the input.
+    /// Plans the insertion of bulk-loaded `rows`, which replace the `VALUES` of this `INSERT`. The statement's [`RowMaker`]
+    /// must have encoded them. A load needs this if the table has triggers or partitions, for example.
     pub fn plan_rows<'a>(
         &self,
         rows: impl Iterator<Item = &'a [u8]>,
@@ -185,8 +188,7 @@ impl WriteTemplate {
 }
 
 impl RowMaker {
-    /// Builds a row from the parameter values. The values are moved out of `given`, leaving NULLs.
-    ///
+    /// Builds one encoded table row for a bulk load from the input values `given`. The values are moved out, leaving NULLs.
     /// Fails with 23502, 22001, 22003 or a similar SQLSTATE if the row does not fit the table.
     pub fn make(&mut self, given: &mut [Value]) -> Result<NewRow<'_>> {
         self.begin(given)?;
@@ -255,8 +257,8 @@ impl RowMaker {
         }
     }
 
-    /// Moves the maker out for use on another thread, and leaves a placeholder. The caller must put the maker back
-    /// afterwards.
+    /// Moves this `RowMaker` out, so that another thread can build rows with it. A blank one stays in `self`, and the
+    /// caller must put the original back afterwards.
     pub fn take(&mut self) -> RowMaker {
         let blank = RowMaker {
             collection: self.collection.clone(),
@@ -273,8 +275,8 @@ impl RowMaker {
         std::mem::replace(self, blank)
     }
 
-    /// Whether [`RowMaker::make_of_cells`] can be used. It can if nothing is computed, `NOT NULL` is the only check, and
-    /// omitted columns default to NULL.
+    /// Whether a bulk load may pass already encoded column values to [`RowMaker::make_of_cells`]. It may if no column has
+    /// to be computed, `NOT NULL` is the only check, and omitted columns default to NULL.
     pub fn takes_cells(&self) -> bool {
         let is_plain = |cell: &Cell| matches!(cell, Cell::Given(_) | Cell::Constant(Value::Null));
         self.checks.is_only_not_null() && self.cells.iter().all(is_plain)

@@ -33,9 +33,11 @@ const WINDOWS: &str = "that return window functions";
 
 pub(super) struct Target {
     pub scan: Scan,
-    /// The base table with its own column names. Constraints and generated columns are bound against it.
+    /// The table that the statement writes to. For a write through a view, this is the underlying table with its own column
+    /// names. Constraints and generated columns are bound against it.
     pub table: NamedRelation,
-    /// The table or view as the statement sees it.
+    /// The table or view that the write statement names, under its alias if it has one. The statement's column names
+    /// resolve against it. For a view it has the view's columns, while `table` has those of the base table.
     pub relation: NamedRelation,
     /// From the view that the statement names down to the one over the table.
     views: Vec<Level>,
@@ -91,8 +93,8 @@ impl Target {
         }
     }
 
-    /// Builds the relation of the target's rows that an `UPDATE` or `DELETE` can see. It includes the filters of views, but
-    /// not row policies.
+    /// Builds the relation from which an `UPDATE` or `DELETE` selects the rows to change. For a write through a view, it
+    /// includes the view's `WHERE` condition. Row policies are not applied here.
     pub fn rows(&self) -> Rel {
         let mut rel = self
             .instead
@@ -128,14 +130,15 @@ impl Target {
         checks
     }
 
-    /// Maps the columns of a view to their positions in the base table, for an `INSERT`. The list ends before the first
-    /// read-only column. Returns `None` if the target is a table.
+    /// Returns the base table positions of the columns that an `INSERT` into a view fills if it has no column list. These
+    /// are the view's columns before its first read-only one. Returns `None` if the target is not a view.
     pub fn leading_columns(&self) -> Option<Vec<usize>> {
         let positions = self.views.first()?.positions.iter();
         Some(positions.map_while(|position| *position).collect())
     }
 
-    /// Fails unless an `INSERT` without a column list can write the view's first `width` columns.
+    /// Checks an `INSERT` into a view that has no column list and `width` values per row. Fails unless the view's first
+    /// `width` columns can all be written. Always passes if the target is a table.
     pub fn check_leading(&self, width: usize) -> Result<()> {
         let Some(level) = self.views.first() else {
             return Ok(());
@@ -145,7 +148,7 @@ impl Target {
         self.check_once(&positions.collect::<Result<Vec<_>>>()?)
     }
 
-    /// Translates the column list of an `INSERT` into a view to the column names of the base table.
+    /// Maps view column names to base table column names, in the column list of an `INSERT`.
     pub fn inserted_names(&self, columns: &[ast::ObjectName]) -> Result<Vec<ast::ObjectName>> {
         let mut names = columns.to_vec();
         let mut positions = Vec::new();
@@ -159,7 +162,7 @@ impl Target {
         Ok(names)
     }
 
-    /// Translates the targets in the `SET` list of a write to a view to the column names of the base table.
+    /// Maps view column names to base table column names, in the targets of a `SET` list.
     pub fn assigned_names(&self, list: &[ast::Assignment]) -> Result<Vec<ast::Assignment>> {
         let mut list = list.to_vec();
         for assignment in &mut list {

@@ -29,8 +29,8 @@ pub(in crate::bind) struct Versions {
 }
 
 impl Versions {
-    /// Locates a column id in the `OLD` or `NEW` row. Returns `true` for `NEW` or `false` for `OLD`, and the column's
-    /// position.
+    /// Finds the column `id` in a trigger's `OLD` and `NEW` rows. Returns `(is_new, position in that row)`, or `None` if it
+    /// is in neither.
     pub fn find(&self, id: ColumnId) -> Option<(bool, usize)> {
         let position = |row: &[ColumnId]| row.iter().position(|known| *known == id);
         let new = position(&self.new).map(|at| (true, at));
@@ -100,7 +100,8 @@ pub fn truncate_triggers(
         .transpose()
 }
 
-/// Plans an asynchronous trigger. Returns one planned trigger for each event that it fires on.
+/// Plans an asynchronous trigger. Returns one `PlannedTrigger` for each kind of write that fires it, so a trigger on
+/// `INSERT OR UPDATE` gives two.
 pub fn async_trigger(
     table: &Collection,
     definition: &Arc<Trigger>,

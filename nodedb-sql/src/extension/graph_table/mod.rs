@@ -34,7 +34,7 @@ pub struct PathPattern {
 #[derive(Debug, Clone, Default)]
 pub struct ElementPattern {
     pub variable: Option<Ident>,
-    /// The labels to match. The element must have at least one of them. An empty list matches any label.
+    /// The labels in the graph pattern. A vertex or edge matches if it has at least one of them, or if the list is empty.
     pub labels: Vec<Ident>,
     pub condition: Option<Expr>,
 }
@@ -47,7 +47,7 @@ pub struct EdgePattern {
     pub quantifier: Option<Quantifier>,
 }
 
-/// How often an edge pattern repeats.
+/// The minimum and maximum number of hops that an edge in a graph pattern matches, as in `{1,3}`.
 #[derive(Debug, Clone)]
 pub struct Quantifier {
     pub min: Expr,
@@ -76,7 +76,7 @@ pub enum PathMode {
     Acyclic,
 }
 
-/// Which of the paths between two vertices are kept.
+/// The keywords, such as `ANY SHORTEST`, that limit a graph pattern to the best paths between each pair of vertices.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Selector {
     AnyShortest,

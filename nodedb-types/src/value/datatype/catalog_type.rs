@@ -10,16 +10,16 @@ pub enum CatalogType {
     /// `oid`, an unsigned four-byte integer.
     Oid,
     Oids,
-    /// `"char"`, one byte.
+    /// PostgreSQL's single-byte type `"char"`, which the system catalogs use. It is not the same as `char(1)`.
     Char,
     Chars,
-    /// An identifier, at most 63 bytes.
+    /// PostgreSQL's type `name`, which holds an identifier of at most 63 bytes.
     Name,
     Names,
     /// `varchar` without a length.
     Varchar,
     Varchars,
-    /// `int2vector` or `oidvector`. A value is stored as text: integers separated by spaces.
+    /// `int2vector` or `oidvector`, with the integer type of its elements. A value is stored as text, such as `1 2 3`.
     Numbers(DataType),
     /// An object identifier type such as `regclass`. A value is an OID, but its input and output are the object's name.
     Registered(Registry),

@@ -33,7 +33,7 @@ pub mod oid {
     pub const VECTOR: u32 = 16385;
     pub const GEOMETRY: u32 = 16386;
     pub const GEOGRAPHY: u32 = 16387;
-    /// The OID of `halfvec`. For both `halfvec` and `sparsevec`, the OID of the array type is one higher.
+    /// The OID of the type `halfvec`. The array type `halfvec[]` has the next OID.
     pub const HALFVEC: u32 = 16400;
     pub const SPARSEVEC: u32 = 16402;
     pub const CITEXT: u32 = 16410;
@@ -42,13 +42,14 @@ pub mod oid {
     /// The lowest OID for user-defined types and for the row types of relations.
     pub const FIRST_USER: u32 = 3 << 28;
 
-    /// Returns the OID of the type that the catalog object `id` defines. The OID of the matching array type is one higher.
+    /// Returns the OID of an enum or a row type, given the `id` of the catalog object that defines it. Arrays of that
+    /// type have the next OID.
     pub fn of_type(id: crate::CollectionId) -> u32 {
         FIRST_USER + 2 * id.0
     }
 
-    /// Returns the id of the catalog object that defines the type with this OID. For an array type, that is the object that
-    /// defines the element type. `None` for a built-in type.
+    /// Maps the OID of a user-defined type to the id of its catalog object. An array type maps to the same object as its
+    /// element type. `None` for a built-in type.
     pub fn object_of(oid: u32) -> Option<crate::CollectionId> {
         Some(crate::CollectionId(oid.checked_sub(FIRST_USER)? / 2))
     }
@@ -107,7 +108,7 @@ impl DataType {
         }
     }
 
-    /// OID of the type; see [`oid`].
+    /// Returns the OID that identifies this type in `pg_type` and to PostgreSQL clients.
     pub fn oid(&self) -> u32 {
         let array = self.array_definition();
         if let Some(oid) = self.user_oid() {
@@ -116,7 +117,8 @@ impl DataType {
         array.map_or(self.definition().oid, |array| array.oid)
     }
 
-    /// Looks up a type by its OID. The result has no modifiers, so `varchar` gives `text`, and `varchar[]` gives `text[]`.
+    /// Looks up a built-in type by its OID. An OID carries no modifiers such as a length. `varchar` is returned as
+    /// `text`, because the two are the same `DataType` without a length. This holds for their arrays too.
     pub fn from_oid(oid: u32) -> Option<DataType> {
         match oid {
             oid::VARCHAR => Some(DataType::Text(None)),
@@ -188,8 +190,8 @@ impl DataType {
         }
     }
 
-    /// Parses a type name that [`DataType::spelling`] wrote. `None` for any other text. An enum or a row type is returned
-    /// without its definition, see [`DataType::linked`].
+    /// Parses a type name that [`DataType::spelling`] wrote, such as `varchar(10)`. Returns `None` for any other text.
+    /// For an enum or a row type, the result has only the OID. [`DataType::linked`] adds its labels or fields.
     pub fn from_spelling(text: &str) -> Option<DataType> {
         if let Some(element) = text.strip_suffix("[]") {
             let element = Element::of(DataType::from_spelling(element)?)?;

@@ -20,8 +20,8 @@ const GAP: i64 = 1 << 48;
 /// leaves room for thousands of them.
 const INNER_GAP: i64 = 1 << 36;
 
-/// A handle to one version of an enum type's list of labels. Any two handles compare equal, so that changing the labels
-/// does not make the enum a different type.
+/// A handle to one version of an enum's labels. All handles compare equal, so an enum stays the same type when its
+/// labels change.
 #[derive(Clone, Copy, Eq, Debug)]
 pub struct Version(pub(super) Handle);
 
@@ -37,7 +37,7 @@ impl Hash for Version {
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Label {
-    /// The number that is stored in rows for this label.
+    /// The integer that represents this enum label in rows and indexes. The numbers ascend in the labels' sort order.
     pub number: i64,
     pub text: Arc<str>,
 }
@@ -59,12 +59,13 @@ impl Labels {
     }
 }
 
-/// One version of an enum type.
+/// The definition of a SQL enum type: its OID, name and labels. It is immutable, so `ALTER TYPE` creates a new one.
 #[derive(Clone, PartialEq, Debug)]
 pub struct Enum(Pin);
 
 impl Enum {
-    /// Registers a new enum type. `labels` must be sorted by their numbers.
+    /// Creates the definition of a new enum type, and adds it to the process-wide type registry. `labels` must be
+    /// sorted by `Label::number`.
     pub fn new(oid: u32, name: RelationName, labels: Vec<Label>) -> Enum {
         Enum::registered(oid, name, labels.into(), Arc::default())
     }
@@ -86,14 +87,15 @@ impl Enum {
         Enum(registry::register(oid, Some(name), Body::Enum(labels)))
     }
 
-    /// Registers the next version of the enum, with this name and these labels.
+    /// Creates and registers a new definition of this enum type, for `ALTER TYPE`. It keeps the OID, and has the given
+    /// `name` and `labels`.
     #[must_use]
     pub fn changed(&self, name: RelationName, labels: Vec<Label>) -> Enum {
         let newest = self.own().newest.clone();
         Enum::registered(self.0.0.oid, name, labels.into(), newest)
     }
 
-    /// Returns the enum definition of a type. `None` if the type is not an enum, or is not linked to its definition.
+    /// Returns the definition of an enum type. `None` for other types, and for an enum known only by its OID.
     pub fn of(data_type: DataType) -> Option<Enum> {
         match data_type {
             DataType::Logical(_) => data_type.pin().map(Enum),
@@ -157,7 +159,7 @@ impl Enum {
 }
 
 impl Label {
-    /// Fails with 42602 for a text that is too long for a label.
+    /// Checks that `text` is short enough to be an enum label. Fails with 42602 otherwise.
     pub fn check(text: &str) -> Result<()> {
         if text.len() <= NAME_BYTES_MAX {
             return Ok(());
@@ -194,7 +196,8 @@ impl Label {
 }
 
 impl LogicalType {
-    /// Creates an enum type that has only its OID and no labels. Cores and stored rows use this form.
+    /// Creates an enum type from its OID alone, without the labels from the catalog. This is enough for a core, which
+    /// stores and compares enum values as integers.
     pub fn unlinked_enum(oid: u32) -> LogicalType {
         LogicalType {
             oid,

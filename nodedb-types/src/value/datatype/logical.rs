@@ -13,26 +13,27 @@ use crate::limits::VECTOR_DIMENSIONS_MAX;
 use crate::row::ValueRef;
 use crate::value::Value;
 
-/// The physical type in which the values of a logical type are stored.
+/// The underlying type that stores a logical type's values. For example, `bit` is stored as `bytea`.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub enum Storage {
     Int8,
     Text,
-    /// Stored as `bytea`. The number is the length that the type declares, or 0 if it declares none.
+    /// The type's values are stored as `bytea`. The number is the declared length, such as the 8 in `bit(8)`, or 0 if
+    /// there is none.
     Bytes(u32),
     /// Stored as an `int8` that stands for an enum label.
     Enum(Version),
 }
 
-/// A type that has its own OID but reuses the encoding of a physical type, such as `int8`, `text` or `bytea`.
+/// A SQL type that has its own OID but is stored as `int8`, `text` or `bytea`. Examples are `bit` and enums.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub struct LogicalType {
     pub(super) oid: u32,
     pub(super) storage: Storage,
 }
 
-/// The stored form of a value of a logical type. The parameter `T` holds text and `B` holds bytes; each can be an owned or
-/// a borrowed type.
+/// The stored form of a value of a logical type such as `bit` or `citext`: an integer, text or bytes. `T` and `B`
+/// are the Rust types of the text and the bytes, which can be owned or borrowed.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Datum<T = String, B = Box<[u8]>> {
     Int8(i64),
@@ -50,40 +51,45 @@ impl<'a> Datum<&'a str, &'a [u8]> {
     }
 }
 
-/// A non-NULL value of a logical type. The type that it carries never has a length modifier.
+/// A non-NULL value of a logical type, such as `bit` or an enum. It holds the stored data and the type, without any
+/// length modifier.
 #[derive(Clone, Copy, PartialEq, Debug)]
 pub struct LogicalValue<T = String, B = Box<[u8]>> {
     of: LogicalType,
     datum: Datum<T, B>,
 }
 
-/// The input, output and cast functions of a logical type. Both `input` and `receive` validate the value.
+/// The functions that parse, format and cast the values of a logical type, such as `bit` or `citext`. Both parsers
+/// reject invalid values: `input` for text, and `receive` for PostgreSQL's binary format.
 pub struct Methods {
-    /// Reads the text form.
+    /// Parses text as a value of the type, and returns the value's stored form.
     pub input: fn(&str) -> Result<Datum>,
-    /// Appends the text form.
+    /// Formats a stored value of the type as text, and appends it to the string.
     pub output: fn(Datum<&str, &[u8]>, &mut String),
-    /// Reads PostgreSQL's binary form.
+    /// Decodes a value of the type from PostgreSQL's binary wire format.
     pub receive: fn(&[u8]) -> Result<Datum>,
-    /// Returns PostgreSQL's binary form.
+    /// Encodes a stored value of the type in PostgreSQL's binary wire format.
     pub send: fn(Datum<&str, &[u8]>) -> Vec<u8>,
-    /// The casts from and to the type. Casts from and to text are not listed, because every type has them.
+    /// The casts between this type and other types. Casts from and to `text` are not listed, because every type has
+    /// them.
     pub casts: &'static [Cast],
 }
 
-/// A cast from or to a logical type. It applies on assignment and in an explicit cast.
+/// A cast from or to a logical type, such as `bit` or `citext`. It can be written explicitly, and is applied
+/// automatically when a value is assigned to a column.
 pub struct Cast {
     pub from: DataType,
     pub to: DataType,
-    /// Whether the cast also applies implicitly, to the arguments of functions and operators.
+    /// Whether the cast is applied automatically to the arguments of functions and operators. If false, it is applied
+    /// only on assignment to a column, or when it is written explicitly.
     pub is_implicit: bool,
-    /// Converts a value that is not NULL.
+    /// The function that performs the cast from type `from` to type `to`. Its argument must not be NULL.
     pub convert: fn(&Value) -> Result<Value>,
 }
 
 impl Cast {
-    /// Looks up the cast between two types, at least one of which is a logical type. The cast does not enforce the target's
-    /// length modifier.
+    /// Looks up the cast between two types, at least one of which is a logical type such as `bit`. Declared lengths are
+    /// ignored: the cast to `bit(8)` does not check that its result has 8 bits.
     pub fn find(from: DataType, to: DataType) -> Option<&'static Cast> {
         let (from, to) = (from.without_length(), to.without_length());
         let mut casts = [from, to].into_iter().flat_map(|side| match side {
@@ -112,7 +118,8 @@ impl DataType {
         }
     }
 
-    /// Returns the type with the given [length](DataType::length). `None` if the type does not allow that length.
+    /// Returns this vector or bit string type with a declared length, such as `vector(3)` or `bit(8)`. `None` if the
+    /// type does not allow that length.
     pub fn with_length(self, length: u32) -> Option<DataType> {
         if !(1..=self.length_max()?).contains(&length) {
             return None;
@@ -126,7 +133,8 @@ impl DataType {
         })
     }
 
-    /// The maximum [length](DataType::length) that the type can declare. `None` if it cannot declare a length.
+    /// The largest `n` that this vector or bit string type accepts in `vector(n)`, `bit(n)` and so on. `None` for other
+    /// types.
     pub fn length_max(self) -> Option<u32> {
         match self {
             DataType::Vector(_) => Some(VECTOR_DIMENSIONS_MAX as u32),
@@ -187,7 +195,8 @@ impl LogicalType {
         found.ok_or_else(|| Failure::internal("an enum without its definition"))
     }
 
-    /// The logical type that has this OID.
+    /// Looks up a built-in logical type, such as `bit` or `citext`, by its OID. `None` for any other OID, including
+    /// that of an enum.
     pub fn from_oid(oid: u32) -> Option<LogicalType> {
         match DataType::from_oid(oid)? {
             DataType::Logical(logical) => Some(logical),
@@ -212,7 +221,7 @@ impl LogicalType {
         methods.expect("the definition of a logical type has methods")
     }
 
-    /// Reads the text form of a value.
+    /// Parses text as a value of this type, like a type's input function in PostgreSQL.
     pub fn input(self, text: &str) -> Result<Value> {
         if self.is_enum() {
             return self.as_enum()?.input(text);
@@ -220,7 +229,7 @@ impl LogicalType {
         self.check_length(self.value((self.methods().input)(text)?))
     }
 
-    /// Reads PostgreSQL's binary form of a value.
+    /// Decodes a value of this type from PostgreSQL's binary wire format.
     pub fn receive(self, bytes: &[u8]) -> Result<Value> {
         if self.is_enum() {
             return self.input(&String::from_utf8_lossy(bytes));
@@ -259,8 +268,8 @@ impl<T: AsRef<str>, B: AsRef<[u8]>> LogicalValue<T, B> {
         }
     }
 
-    /// Returns the canonical datum by which the value is compared. `None` if its type has no [normal
-    /// form](TypeDefinition::normal_form).
+    /// Returns the value in the canonical form that comparisons use, such as lower case for `citext`. `None` if its type
+    /// has no [normal form](TypeDefinition::normal_form).
     pub fn normal_form(&self) -> Option<Datum> {
         match self.datum() {
             Datum::Int8(_) => None,
@@ -268,7 +277,7 @@ impl<T: AsRef<str>, B: AsRef<[u8]>> LogicalValue<T, B> {
         }
     }
 
-    /// The length of the datum in bytes.
+    /// The size in bytes of the integer, text or byte string that stores this value.
     pub fn byte_length(&self) -> usize {
         match self.datum() {
             Datum::Int8(_) => size_of::<i64>(),
@@ -277,12 +286,12 @@ impl<T: AsRef<str>, B: AsRef<[u8]>> LogicalValue<T, B> {
         }
     }
 
-    /// The label of an enum value. `None` if the value's type is not linked to its definition in the catalog.
+    /// Returns the label of an enum value. `None` if the enum is known only by its OID, without its catalog definition.
     pub fn label(&self) -> Option<std::sync::Arc<str>> {
         Enum::of(self.data_type())?.text(self.number()?)
     }
 
-    /// Appends the text form.
+    /// Formats the value as the text that a SQL client sees, and appends it to `out`.
     pub fn output(&self, out: &mut String) {
         if self.of.is_enum() {
             return out.push_str(&self.label().expect("a stored enum value has a label"));

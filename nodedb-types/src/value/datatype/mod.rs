@@ -46,10 +46,9 @@ pub enum DataType {
     Float8,
     /// `NUMERIC`, or `NUMERIC(precision, scale)` with a precision of at most 38 digits.
     Numeric(Option<(u8, u8)>),
-    /// A `NUMERIC(precision, scale)` that has more than 38 digits, a negative scale, or a scale above its precision.
-    ///
-    /// Like [`DataType::Rounded`], this type appears only in declarations and casts. Values and expressions have the type
-    /// plain `NUMERIC`.
+    /// A `NUMERIC(precision, scale)` that the `Numeric` variant cannot represent: it has more than 38 digits, a
+    /// negative scale, or a scale above its precision. It appears only in declarations and as the target of a cast. The
+    /// values themselves have the type `NUMERIC` without modifiers.
     WideNumeric(u16, i16),
     /// `TEXT`, or `VARCHAR(n)` with its limit in characters.
     Text(Option<u32>),
@@ -62,25 +61,25 @@ pub enum DataType {
     Timestamp,
     TimestampTz,
     Interval,
-    /// A time type with a declared precision, such as `timestamp(3)`. The number is the count of fractional digits of a
-    /// second. Only declarations and casts have this type; values and expressions have the [unrounded](DataType::unrounded)
-    /// type.
+    /// A time type with a declared number of fractional digits of a second, such as `timestamp(3)`. It appears only in
+    /// declarations and as the target of a cast. Values and expressions have the plain type, such as `timestamp`.
     Rounded(Temporal, u8),
     Jsonb,
     /// `VECTOR(n)`; `None` for an expression whose dimension is not known.
     Vector(Option<u16>),
-    /// Planar geometry, with the subtype that the column requires.
+    /// `GEOMETRY`: a shape in a plane. It holds the required subtype if one is declared, as in `geometry(point)`.
     Geometry(Option<crate::geo::Subtype>),
-    /// Geometry on the WGS 84 ellipsoid.
+    /// `GEOGRAPHY`: a shape on the WGS 84 ellipsoid. It holds the required kind of shape if one is declared, as in
+    /// `geography(point)`.
     Geography(Option<crate::geo::Kind>),
     Array(Element),
-    /// An enum, or a built-in type that reuses the encoding of a physical type.
+    /// A type that has its own OID but is stored as `int8`, `text` or `bytea`. Examples are enums, `bit` and `citext`.
     Logical(LogicalType),
     Record(RowType),
 }
 
 impl DataType {
-    /// `bpchar` without a length.
+    /// PostgreSQL's `bpchar` (blank-padded character) type: like `char(n)`, but without a length limit.
     pub const BPCHAR: DataType = DataType::Char(0);
 
     /// `numeric(precision, scale)`. `None` if one of them is out of range.
@@ -94,8 +93,8 @@ impl DataType {
         is_valid.then_some(DataType::WideNumeric(precision as u16, scale as i16))
     }
 
-    /// Whether this is a logical type whose values are compared by a canonical [normal form](TypeDefinition::normal_form),
-    /// not by their stored form.
+    /// Whether values are converted to a [normal form](TypeDefinition::normal_form) before they are compared. For
+    /// example, `citext` is compared in lower case.
     pub fn has_normal_form(&self) -> bool {
         matches!(self, DataType::Logical(_)) && self.definition().normal_form.is_some()
     }

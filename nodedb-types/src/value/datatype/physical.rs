@@ -3,7 +3,8 @@
 use super::{DataType, RowType, Storage, Temporal};
 use crate::value::Element;
 
-/// How the values of a type are encoded. It keeps only the modifiers that change the encoding.
+/// The storage encoding of a SQL type. Several types can share one: `text` and `varchar(10)` are both `Text`. A
+/// modifier is included only if it affects the encoding, as the precision of a `numeric` does.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Physical {
     Bool,

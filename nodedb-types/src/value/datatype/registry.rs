@@ -30,8 +30,8 @@ const CACHED: usize = 16;
 pub struct Handle(pub(super) u32);
 
 impl Handle {
-    /// The handle that refers to no definition. Built-in types have it, and so do types that were read from disk and are
-    /// not linked to the catalog yet.
+    /// The handle of a type that has no enum or row definition attached. All built-in types have this handle. An enum
+    /// or a row type that is read from disk also has it, until its definition is looked up in the catalog.
     pub const NONE: Handle = Handle(0);
 }
 
@@ -53,7 +53,8 @@ pub(super) struct Definition {
     is_idle: AtomicBool,
 }
 
-/// A reference that keeps a type's definition alive in the registry.
+/// A counted reference to the definition of an enum or a row type. While it exists, the process-wide type registry
+/// does not discard that definition.
 #[derive(Clone, Debug)]
 pub struct Pin(pub(super) Arc<Definition>);
 

@@ -63,15 +63,17 @@ impl Temporal {
 }
 
 impl DataType {
-    /// Returns the type with `digits` fractional digits of a second. `None` if the type does not allow that precision.
+    /// Returns this time type with a precision of `digits` fractional digits of a second, such as `timestamp(3)`.
+    /// `None` if the type takes no such precision, or if `digits` is above 6.
     pub fn with_precision(self, digits: u8) -> Option<DataType> {
         let mut all = Temporal::ALL.into_iter();
         let of = all.find(|of| of.data_type() == self.unrounded())?;
         (digits <= PRECISION_MAX).then_some(DataType::Rounded(of, digits))
     }
 
-    /// Returns the type without its fractional-second precision. A [`DataType::WideNumeric`] becomes a plain `numeric`.
-    /// Other modifiers are kept.
+    /// Returns the type that values have when they are declared with this type. A time type loses its precision, so
+    /// `timestamp(3)` becomes `timestamp`. A [`DataType::WideNumeric`] becomes plain `numeric`. Other types are
+    /// unchanged.
     #[inline]
     pub const fn unrounded(self) -> DataType {
         match self {

@@ -10,10 +10,10 @@ use crate::limits::{ROW_DEPTH_MAX, SELECT_LIST_MAX};
 use crate::name::RelationName;
 use crate::sqlstate::SqlState;
 
-/// The type of a row value.
+/// The type of a SQL row value: a composite type from `CREATE TYPE`, the row type of a table, or an anonymous one.
 ///
-/// All versions of a composite type compare equal, because each can read values that the others wrote. Other row types are
-/// equal if they have the same name and fields.
+/// The versions of a composite type before and after `ALTER TYPE` compare equal, because its stored values stay
+/// readable. Other row types are equal if they have the same name and fields.
 #[derive(Clone, Copy, Debug)]
 pub struct RowType {
     oid: u32,
@@ -25,8 +25,8 @@ pub struct RowType {
 pub struct Field {
     pub name: String,
     pub data_type: DataType,
-    /// The position of the field in an encoded row value. The position of a dropped attribute stays unused, so there can be
-    /// gaps.
+    /// The position of the field in an encoded row value. The position of a dropped field is not reused, so there can
+    /// be gaps.
     pub slot: usize,
 }
 
@@ -148,7 +148,8 @@ impl RowType {
         RowType::registered(oid::RECORD, None, in_order(fields))
     }
 
-    /// Registers one version of a composite type. `fields` must be sorted by their slots.
+    /// Creates the definition of a composite type, as for `CREATE TYPE` or `ALTER TYPE`, and adds it to the
+    /// process-wide type registry. `fields` must be sorted by `Field::slot`.
     pub fn composite(oid: u32, name: &RelationName, fields: Vec<Field>) -> Result<RowType> {
         Ok(RowType {
             is_composite: true,
@@ -156,7 +157,8 @@ impl RowType {
         })
     }
 
-    /// Creates a composite type that has only its OID and no fields. Cores and stored rows use this form.
+    /// Creates a composite type from its OID alone, without the field definitions from the catalog. This is enough for
+    /// a core to store and compare its values.
     pub fn unlinked(oid: u32) -> RowType {
         RowType {
             oid,
@@ -169,7 +171,8 @@ impl RowType {
         self.oid
     }
 
-    /// Whether this is a composite type from `CREATE TYPE`. Values of other row types are never stored.
+    /// Whether this row type was defined with `CREATE TYPE … AS (…)`, as opposed to the row type of a table or an
+    /// anonymous one. Only values of these composite types are ever stored.
     pub fn is_composite(self) -> bool {
         self.is_composite
     }
@@ -179,7 +182,7 @@ impl RowType {
         self.oid == oid::RECORD
     }
 
-    /// The fields of the row type. `None` for [`RowType::ANY`].
+    /// Returns the fields of the row type. `None` if they are not known, as for the pseudo-type `record`.
     pub fn fields(self) -> Option<Arc<[Field]>> {
         self.read(|fields| fields.all.clone())
     }

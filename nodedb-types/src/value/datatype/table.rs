@@ -32,7 +32,8 @@ use crate::failure::{Failure, Result};
 use crate::limits::CHARACTERS_MAX;
 use crate::sqlstate::SqlState;
 
-/// Every type. Array types are part of the definition of their element type.
+/// The definitions of all built-in SQL types. An array type has no entry of its own: it is described in the entry
+/// of its element type.
 pub static TYPES: &[&TypeDefinition] = &[
     &BOOL,
     &BYTEA,
@@ -92,18 +93,19 @@ pub static TYPES: &[&TypeDefinition] = &[
     &refcursor::DEFINITION,
 ];
 
-/// The comparison operators of a type.
+/// Which comparison operators a SQL type supports: none, only equality, or also ordering.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Comparison {
     /// The type has no comparison operators. Its values cannot be compared, grouped, sorted or indexed.
     None,
-    /// `=` and `<>`.
+    /// The type's values can be compared with `=` and `<>`, but they have no order.
     Equality,
-    /// All six operators: `=`, `<>`, `<`, `<=`, `>` and `>=`.
+    /// The type's values can be ordered, so it supports `=`, `<>`, `<`, `<=`, `>` and `>=`.
     Order,
 }
 
-/// The array type of an element type.
+/// The OID and the names of a built-in array type, such as `integer[]`. It is part of its element type's
+/// definition.
 #[derive(Clone, Copy, Debug)]
 pub struct ArrayDefinition {
     pub oid: u32,
@@ -111,36 +113,39 @@ pub struct ArrayDefinition {
     pub catalog_name: &'static str,
 }
 
-/// Describes the length modifier of a logical type that is stored as `bytea`, such as the 8 in `bit(8)`.
+/// The rules for the length that a type can declare, such as the 8 in `bit(8)`. Only types that are stored as
+/// `bytea` have them.
 #[derive(Clone, Copy)]
 pub struct LengthModifier {
     pub max: u32,
-    /// Checks a stored value against the declared length, and fails if it does not fit.
+    /// Checks a value's stored bytes against the length that its type declares, such as the 8 in `bit(8)`. Fails if the
+    /// value does not fit.
     pub check: fn(&[u8], usize) -> Result<()>,
 }
 
-/// A function that maps equal values to one canonical datum. See [`TypeDefinition::normal_form`].
+/// A function that converts a value to the form in which it is compared, such as lower case for `citext`. Values
+/// that are equal in SQL give identical results. See [`TypeDefinition::normal_form`].
 pub type NormalForm = fn(Datum<&str, &[u8]>) -> Datum;
 
 /// The definition of a type, independent of modifiers such as a length.
 pub struct TypeDefinition {
-    /// The type that this definition describes, without modifiers. If the type requires a length, the maximum length is
-    /// used.
+    /// The type that this definition describes, without modifiers such as a precision. A type that cannot be
+    /// represented without a length is given with its maximum length.
     pub data_type: DataType,
     pub oid: u32,
     /// The name that PostgreSQL prints, such as `integer`.
     pub name: &'static str,
     /// The name in `pg_type`, such as `int4`.
     pub catalog_name: &'static str,
-    /// Other names, such as `int`.
+    /// Alternative SQL names of the type, such as `int` for `integer`.
     pub aliases: &'static [&'static str],
-    /// One line for the reference documentation.
+    /// A one-line description of the type, for the reference documentation.
     pub summary: &'static str,
     /// The type's array type. `None` if it has none.
     pub array: Option<ArrayDefinition>,
     /// `pg_type.typlen`: the size in PostgreSQL's memory, -1 if it varies.
     pub length: i16,
-    /// `pg_type.typcategory`.
+    /// The letter of the type's category, as in `pg_type.typcategory`: for example `N` for numbers and `S` for strings.
     pub category: &'static str,
     /// Whether this is a preferred type of its category. Overload resolution favours preferred types.
     pub is_preferred: bool,
@@ -150,12 +155,12 @@ pub struct TypeDefinition {
     /// Whether the type's text form is a JSON document. JSON output embeds such a value directly instead of quoting it as a
     /// string.
     pub is_json: bool,
-    /// The input, output and cast functions of a logical type. `None` for other types; their conversions are in the module
-    /// `text` and in the protocols.
+    /// The functions that parse, format and cast values, if this is a logical type such as `bit` or `citext`. `None`
+    /// for basic types such as `integer`, which the module `text` and the protocols convert directly.
     pub methods: Option<&'static Methods>,
     pub length_modifier: Option<LengthModifier>,
-    /// A function that maps equal values to one canonical stored form, which is used to compare, group and index them. It
-    /// is set only for a logical type in which equal values can be stored differently.
+    /// Converts a value to a canonical form for comparing, grouping and indexing. It is set only for logical types whose
+    /// equal values can be stored differently, such as `'A'` and `'a'` in `citext`.
     pub normal_form: Option<NormalForm>,
 }
 
@@ -182,7 +187,8 @@ impl TypeDefinition {
         }
     }
 
-    /// All names of the type, in lower case.
+    /// Iterates over the type's SQL name, its name in `pg_type` and its aliases, such as `integer`, `int4` and `int`.
+    /// All are in lower case.
     pub fn names(&self) -> impl Iterator<Item = &'static str> + use<> {
         let aliases = self.aliases.iter().copied();
         [self.name, self.catalog_name].into_iter().chain(aliases)

@@ -19,14 +19,15 @@ impl DataType {
         matches!(self, DataType::Logical(logical) if logical.is_enum())
     }
 
-    /// Whether the type is an enum, a row type or an array of either. Other processes lack its definition, so they cannot
-    /// read the Arrow form of its values.
+    /// Whether the type is an enum, a row type or an array of either. Such values can be interpreted only with the
+    /// labels or fields from the catalog. Clients do not have these, so the values must be converted before they are
+    /// sent.
     pub fn needs_definition(&self) -> bool {
         let own = self.element_or_self();
         own.is_enum() || matches!(own, DataType::Record(_))
     }
 
-    /// Whether it is `void`, `trigger`, `record` or an array of records. No column has such a type.
+    /// Whether this is a pseudo-type, which no table column can have: `void`, `trigger`, `record` or `record[]`.
     pub fn is_pseudo(&self) -> bool {
         match self.element_or_self() {
             DataType::Record(row) => row.is_anonymous(),
@@ -67,8 +68,8 @@ impl DataType {
         }
     }
 
-    /// Attaches the catalog's definition to this enum or row type, and returns the resulting type. `find` looks up the
-    /// definition by [`DataType::user_oid`]. `None` if no definition is found, or if the type already has that definition.
+    /// Returns this enum or row type with its current labels or fields from the catalog. `find` must look up a type in
+    /// the catalog by its OID. Returns `None` if no type is found, or if this one is already up to date.
     pub fn linked(&self, find: impl FnOnce(u32) -> Option<DataType>) -> Option<DataType> {
         let found = find(self.user_oid()?).filter(|found| found.handle() != self.handle())?;
         match self {

@@ -28,7 +28,8 @@ const NEGATIVE: u8 = 0x40;
 const ZERO: u8 = 0x80;
 const POSITIVE: u8 = 0xc0;
 
-/// A sentinel that is not valid JSON. Its sort key is above all JSON strings and below all JSON numbers.
+/// A sentinel that sorts after all strings and before all numbers in `jsonb` order. As the bound of a range
+/// condition, it separates the strings from the numbers. It is not valid JSON itself.
 pub const BELOW_NUMBERS: &str = "-";
 
 /// Compares two `jsonb` documents, given as canonical texts, in PostgreSQL's order.

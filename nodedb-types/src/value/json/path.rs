@@ -57,7 +57,8 @@ impl Path {
         }
     }
 
-    /// Prepares the path for evaluation on many documents, by building substring searchers for its keys.
+    /// Makes the path faster to look up in many JSON documents, by precomputing a substring searcher for its object
+    /// keys.
     pub fn for_many(mut self) -> Path {
         for step in &mut self.steps {
             // These characters can follow a closing quote, so a search for such a key could match there.
@@ -69,12 +70,14 @@ impl Path {
         self
     }
 
-    /// Returns the text of the value at this path in a canonical JSON text, if there is one.
+    /// Returns the part of the JSON document `text` that this path selects, or `None` if there is no such value. `text`
+    /// must be in the form in which `jsonb` is printed.
     pub fn find<'t>(&self, text: &'t str) -> Option<&'t str> {
         text.get(self.span(text.as_bytes())?)
     }
 
-    /// Returns the byte range of the value at this path in a canonical JSON text, if there is one.
+    /// Returns the byte range of the value that this path selects in a JSON document, or `None` if there is no such
+    /// value. `bytes` must be text in the form in which `jsonb` is printed.
     pub fn span(&self, bytes: &[u8]) -> Option<Range<usize>> {
         let mut at = 0;
         for step in &self.steps {
@@ -88,8 +91,11 @@ impl Path {
     }
 }
 
-/// Returns a JSON object with the member `key` set to `value`, or removed if `value` is `None`. All texts are canonical.
-/// Returns `None` if `object` is not an object. Other members are copied, not parsed.
+/// Returns the text of the JSON `object` with its member `key` set to `value`. A `value` of `None` removes the
+/// member. Returns `None` if `object` is not an object.
+///
+/// `object` and `value` must be in the form in which `jsonb` is printed, because the text is spliced, not
+/// reformatted.
 pub fn with_member(object: &str, key: &str, value: Option<&str>) -> Option<String> {
     let members = object.strip_prefix('{')?.strip_suffix('}')?;
     let bytes = members.as_bytes();

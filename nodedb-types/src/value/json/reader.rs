@@ -308,10 +308,11 @@ fn is_number(token: &[u8]) -> bool {
     rest.is_empty()
 }
 
-/// Converts a JSON number to plain decimal notation, as PostgreSQL prints a `numeric`. The decimal places are kept.
+/// Converts a JSON number to plain decimal notation, such as `1e3` to `1000`. Trailing zeros, as in `1.50`, are
+/// kept.
 ///
-/// `expansion` is the remaining budget of zeros for writing out exponents, and is reduced by the zeros added. Returns
-/// `None` if the budget is too small.
+/// `expansion` is the number of zeros that may still be added, so that a huge exponent cannot exhaust memory. The
+/// call subtracts the zeros that it adds, and returns `None` if it would need more.
 pub fn decimal(token: &str, expansion: &mut usize) -> Option<String> {
     let (mantissa, exponent) = match token.split_once(['e', 'E']) {
         Some((mantissa, exponent)) => (mantissa, exponent.parse::<i64>().ok()?),

@@ -23,23 +23,26 @@ pub(super) const VERSION: u8 = 2;
 const PLACE_BYTES: usize = 4;
 const ENTRY_BYTES: usize = 7;
 
-/// A value that is stored out of line.
+/// Describes a column value that is stored separately from its row, because the row would otherwise be too large.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct OutOfLine {
     pub column: usize,
-    /// The value's byte range within the row's concatenated out-of-line values. It is never empty.
+    /// All large values that were moved out of a row are stored as one byte string. This is the range of this value
+    /// within that string. It is never empty.
     pub bytes: Range<usize>,
     /// The first byte of the out-of-line value. It lets a reader tell whether a JSON document is an object without fetching
     /// the value.
     pub first_byte: u8,
 }
 
-/// The content of one column: NULL, inline bytes, or the location of an out-of-line value.
+/// The content of one column of an encoded row: NULL, the value's bytes, or the location of a large value that is
+/// stored outside the row.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Cell<'a> {
     Null,
     Inline(&'a [u8]),
-    /// The byte range of an out-of-line value, as in [`OutOfLine::bytes`].
+    /// A large value that is stored outside its row. All such values of a row form one byte string, and this is the
+    /// value's range within it.
     OutOfLine(Range<usize>),
 }
 
@@ -59,11 +62,11 @@ pub fn is_stub(row: &[u8]) -> bool {
     row.first() == Some(&VERSION)
 }
 
-/// Splits a row that exceeds [`ROW_BYTES_MAX`]. Returns a stub (the part of the row that stays inline) and the values to
-/// store out of line. The stub's pointer to those values is initially 0.
+/// Shrinks an oversized row by taking out values, which are to be stored separately. Returns the remaining row (the
+/// stub) and those values in column order. The stub's pointer to them is 0 until `with_place` sets it.
 ///
-/// The columns in `candidates` are moved out of line in order, until the stub fits with `room` bytes to spare. Fails with
-/// 54000 if the stub is still too large.
+/// The columns in `candidates` are taken out one by one, until the stub is at least `room` bytes below
+/// [`ROW_BYTES_MAX`]. Fails with 54000 if that cannot be reached.
 pub fn split<'a>(
     row: &'a [u8],
     candidates: &[usize],
@@ -103,8 +106,8 @@ pub fn split<'a>(
     Ok((stub, moved.into_iter().map(|(_, value)| value).collect()))
 }
 
-/// Returns a copy of a stub (a row whose long values are stored out of line) that points to `place` as the location of
-/// those values. Fails with XX001 if the row is not a stub.
+/// Returns a copy of `stub` that records `place` as the storage location of its large values. A stub is a row whose
+/// largest values have been moved out to separate storage. Fails with XX001 if the row is not a stub.
 pub fn with_place(stub: &[u8], place: u32) -> Result<Vec<u8>> {
     let view = RowView::new(stub)?;
     if !view.is_stub() {
@@ -115,8 +118,9 @@ pub fn with_place(stub: &[u8], place: u32) -> Result<Vec<u8>> {
     Ok(placed)
 }
 
-/// Builds the row header for reassembling `cells` into one row, with the out-of-line values brought back inline. Returns
-/// the header and the total length of the row. The caller must append the cells' bytes in order.
+/// Builds the header for reassembling a large row, some of whose values are stored out of line. The caller
+/// completes the row by appending the bytes of each of `cells` in order. Returns the header and the complete row's
+/// length.
 ///
 /// Fails with 54000 if the row would be 4 GiB or more.
 pub fn header_of(cells: &[Cell<'_>]) -> Result<(Vec<u8>, usize)> {
@@ -190,7 +194,8 @@ impl<'a> RowView<'a> {
         !self.trailer.is_empty()
     }
 
-    /// The location of the row's out-of-line values in this node's store. `None` if the row has no such values.
+    /// Returns where this node has stored the values that were too large to stay in the row. `None` if all values are
+    /// in the row itself.
     pub fn place(&self) -> Option<u32> {
         self.trailer.first_chunk().copied().map(u32::from_le_bytes)
     }
@@ -216,18 +221,19 @@ impl<'a> RowView<'a> {
         self.out_of_line().find(|value| value.column == column)
     }
 
-    /// The length of all out-of-line values together.
+    /// The total size in bytes of this row's large values that are stored outside the row.
     pub fn out_of_line_bytes(&self) -> usize {
         self.out_of_line().last().map_or(0, |value| value.bytes.end)
     }
 
-    /// Whether one of these columns is out of line.
+    /// Whether any of `columns` has a large value that is stored outside the row.
     #[inline(always)]
     pub fn has_out_of_line(&self, columns: impl IntoIterator<Item = usize>) -> bool {
         self.is_stub() && (columns.into_iter()).any(|at| self.out_of_line_at(at).is_some())
     }
 
-    /// Returns a view of the row in which out-of-line values read as NULL.
+    /// Returns a view of only the values that are stored in the row itself. A large value that is stored outside the
+    /// row reads as NULL in this view. In a normal view, reading it fails.
     pub fn inline(&self) -> RowView<'a> {
         RowView {
             trailer: &[],
@@ -235,7 +241,8 @@ impl<'a> RowView<'a> {
         }
     }
 
-    /// Returns a column as NULL, inline bytes or an out-of-line range. Fails with XX001 if its offsets are out of bounds.
+    /// Returns the content of one column: NULL, the value's bytes, or the location of a large value that is stored
+    /// outside the row. Fails with XX001 if the row's column offsets are corrupt.
     pub fn cell(&self, column: usize) -> Result<Cell<'a>> {
         Ok(match self.inline().column_bytes(column)? {
             Some(bytes) => Cell::Inline(bytes),

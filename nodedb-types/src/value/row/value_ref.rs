@@ -9,7 +9,7 @@ use crate::value::{ArrayView, DataType, RecordView, Value};
 
 use super::malformed;
 
-/// [`Value`] with borrowed text and bytes.
+/// A single SQL value that borrows its text or bytes, for example from an encoded row. [`Value`] is the owned form.
 #[derive(Clone, Copy, PartialEq, Debug)]
 pub enum ValueRef<'a> {
     Null,

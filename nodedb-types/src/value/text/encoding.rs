@@ -19,7 +19,7 @@ pub enum Encoding {
     Latin9,
     /// Windows code page 1252.
     Win1252,
-    /// No conversion is done. Input must still be valid UTF-8 to be accepted as text.
+    /// PostgreSQL's `SQL_ASCII`: bytes pass to and from the client without conversion. Input must still be valid UTF-8.
     SqlAscii,
 }
 
@@ -99,7 +99,8 @@ impl Encoding {
         matches!(self, Encoding::Utf8 | Encoding::SqlAscii)
     }
 
-    /// Reads bytes as text. Fails with 22021 for a NUL or invalid UTF-8, and with 22P05 for an unassigned byte.
+    /// Converts bytes in this encoding to UTF-8 text. Fails with 22021 for a NUL or invalid UTF-8, and with 22P05 for a
+    /// byte that stands for no character in this encoding.
     pub fn decode(self, bytes: &[u8]) -> Result<Cow<'_, str>> {
         budget::scan(bytes.len());
         if self.is_unconverted() || bytes.is_ascii() {
@@ -118,7 +119,7 @@ impl Encoding {
         decoded.collect::<Result<String>>().map(Cow::Owned)
     }
 
-    /// Writes text as bytes. Fails with 22P05 for a character that the encoding does not have.
+    /// Converts UTF-8 text to bytes in this encoding. Fails with 22P05 for a character that the encoding does not have.
     pub fn encode(self, text: &str) -> Result<Cow<'_, [u8]>> {
         budget::scan(text.len());
         if self.is_unconverted() || text.is_ascii() {

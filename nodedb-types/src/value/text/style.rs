@@ -6,14 +6,16 @@ use crate::datatype::table::timetz::TIMETZ;
 use crate::datetime::{DateFormat, DateOrder, DateStyle, IntervalStyle, TimeZone};
 use crate::value::DataType;
 
-/// The session settings that [`parse_in`](super::parse_in) and [`format_in`](super::format_in) depend on.
+/// The session settings that affect how values are parsed from text and printed: the time zone, `DateStyle` and
+/// others.
 #[derive(Clone, PartialEq, Eq, Hash, Default, Debug)]
 pub struct Style {
     pub zone: TimeZone,
     pub formats: Formats,
 }
 
-/// The settings in a [`Style`] that affect only the text form of values, and not computations.
+/// The session settings that only affect how values are parsed and printed, such as `DateStyle`. The time zone also
+/// affects computations, so it is a separate field of [`Style`].
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Default, Debug)]
 pub struct Formats {
     pub dates: DateStyle,
@@ -31,7 +33,8 @@ fn innermost(of: DataType) -> DataType {
 }
 
 impl Formats {
-    /// Whether these settings can make the text output of the type `of` differ from the default output.
+    /// Whether these session settings, such as `DateStyle`, may change how values of type `of` are printed, compared
+    /// with the default settings.
     pub fn change_output(self, of: DataType) -> bool {
         self != Formats::default()
             && match innermost(of) {
@@ -46,7 +49,8 @@ impl Formats {
             }
     }
 
-    /// Whether these settings can change how text is parsed as the type `of`, compared with the default settings.
+    /// Whether this `DateStyle` or `IntervalStyle` may change how text is parsed as type `of`, compared with the
+    /// default settings. For example, the date order decides whether `01/02/2020` is in January or in February.
     pub fn change_input(self, of: DataType) -> bool {
         let dates = self.dates.order != DateOrder::default();
         let intervals = self.intervals == IntervalStyle::SqlStandard;
@@ -63,7 +67,8 @@ impl Formats {
 }
 
 impl Style {
-    /// Creates a style with the given time zone and the default formats.
+    /// Creates settings for parsing and printing values in the time zone `zone`. All other settings, such as
+    /// `DateStyle`, have their default values.
     pub fn in_zone(zone: TimeZone) -> Style {
         Style {
             zone,
@@ -71,13 +76,14 @@ impl Style {
         }
     }
 
-    /// Whether this style can change the text output of the type `of`, compared with the default output of
-    /// [`format`](super::format).
+    /// Whether these session settings may change how values of type `of` are printed, compared with the default
+    /// settings and the time zone UTC.
     pub fn changes_output(&self, of: DataType) -> bool {
         self.formats.change_output(of) || !self.zone.is_utc() && of.has_time_zone()
     }
 
-    /// Serialises the style to a text that [`Style::named`] parses, so that a style can be passed as a function argument.
+    /// Serialises these session settings (time zone, `DateStyle` and so on) as one string, so that they can be passed
+    /// as an argument to a SQL function. [`Style::named`] parses the string.
     pub fn name(&self) -> String {
         let Formats {
             dates,
@@ -91,7 +97,8 @@ impl Style {
         format!("{dates};{intervals};{digits};{bytes};{}", self.zone.name())
     }
 
-    /// Parses a style from the text that [`Style::name`] returns.
+    /// Restores session settings (time zone, `DateStyle` and so on) from the string that [`Style::name`] made of them.
+    /// `None` if the string is malformed.
     pub fn named(name: &str) -> Option<Style> {
         let mut parts = name.splitn(5, ';');
         let formats = Formats {

@@ -90,7 +90,7 @@ pub struct Scale {
 }
 
 impl Scale {
-    /// The size of the stored form in bytes: four little-endian `f32` values.
+    /// The size of a serialised `Scale` in bytes: four little-endian `f32` values.
     pub const BYTES: usize = 16;
 
     pub fn to_bytes(self) -> [[u8; 4]; 4] {
@@ -103,7 +103,8 @@ impl Scale {
         .map(f32::to_le_bytes)
     }
 
-    /// Reads the first [`Scale::BYTES`] bytes; panics when there are fewer.
+    /// Decodes the metadata of a quantised vector from the start of `bytes`. Panics if `bytes` is shorter than
+    /// [`Scale::BYTES`].
     #[inline]
     pub fn from_bytes(bytes: &[u8]) -> Scale {
         let (numbers, _) = bytes[..Scale::BYTES].as_chunks();
@@ -126,8 +127,8 @@ fn is_plain(squared_norm: f32) -> bool {
     (SQUARED_MIN..=SQUARED_MAX).contains(&squared_norm)
 }
 
-/// Returns the size in bytes of each of the two halves of a quantised vector. The coarse half holds the high 4 bits of each
-/// element, and the fine half holds the low 4 bits.
+/// Returns the bytes needed to store 4 bits per dimension. A quantised vector has two parts of this size: the high 4
+/// bits of each element, and the low 4 bits.
 #[inline]
 pub fn half_bytes(dimensions: usize) -> usize {
     dimensions.div_ceil(2)
@@ -189,7 +190,8 @@ pub fn encode(stored: &[u8], squared_norm: f32, code: &mut Halves) -> Scale {
     }
 }
 
-/// Reconstructs an approximate vector from its quantised code. `vector` must have the dimensions of the original.
+/// Reconstructs an approximation of a quantised vector into `vector`, which must have the original's dimensions.
+/// `coarse` and `fine` hold the high and low 4 bits of each element, and `of` has the scale factor.
 pub fn decode(coarse: &[u8], fine: &[u8], of: &Scale, vector: &mut [f32]) {
     let scale = of.scale * of.squared_norm.sqrt();
     let element = |whole: u8| f32::from((whole ^ 128) as i8) * scale;
@@ -289,8 +291,10 @@ impl CodeProbe {
         (self.dot)(coarse, &self.a[0], &self.a[1])
     }
 
-    /// Appends a lower bound of the distance to each quantised vector. It uses only the high 4 bits of each element, so the
-    /// bounds are looser than those of [`CodeProbe::lower_bound`].
+    /// Computes a lower bound of the distance from the query vector to each of several quantised vectors, and appends
+    /// it to `bounds`. For each vector, `products` has the result of `coarse_product`, and `of` has the metadata.
+    ///
+    /// Only the high 4 bits of each element count, so the bounds are looser than those of [`CodeProbe::lower_bound`].
     pub fn coarse_bounds(&self, products: &[i32], of: &[Scale], bounds: &mut Vec<f64>) {
         debug_assert_eq!(products.len(), of.len());
         let middle = MIDDLE * self.sum_a as f64;
@@ -302,8 +306,10 @@ impl CodeProbe {
         }));
     }
 
-    /// Returns a lower bound of the distance to a quantised vector. The exact [`Probe::distance`] to the original vector is
-    /// either at least this bound, or NaN. The bound is never NaN.
+    /// Returns a lower bound of the distance from the query vector to a quantised vector. `coarse` and `fine` hold the
+    /// high and low 4 bits of each element, and `of` is the vector's metadata.
+    ///
+    /// The exact [`Probe::distance`] to the original vector is at least this bound, or NaN. The bound is never NaN.
     #[inline]
     pub fn lower_bound(&self, coarse: &[u8], fine: &[u8], of: &Scale) -> f64 {
         let dot =
@@ -314,11 +320,11 @@ impl CodeProbe {
         self.bound(product as f64, (self.residual, of.residual), of)
     }
 
-    /// Estimates the distance to a quantised vector. `coarse` holds the high 4 bits of each element, and the optional
-    /// `fine` holds the low 4 bits.
+    /// Estimates the distance from the query vector to a quantised vector, whose metadata is `of`. `coarse` holds the
+    /// high 4 bits of each element. Passing the low 4 bits in `fine` improves the estimate.
     ///
-    /// Returns `None` if the expected relative error exceeds `tolerance`. For the Euclidean metric, the error is relative
-    /// to the squared distance. For other metrics, it is relative to the cosine distance.
+    /// Returns `None` if the expected relative error exceeds `tolerance`. For the L2 metric, the error is relative to
+    /// the squared distance. For other metrics, it is relative to the cosine distance.
     #[inline]
     pub fn estimate(
         &self,

@@ -165,8 +165,8 @@ async fn lock_tree(
     Ok(names())
 }
 
-/// Locks the parent of a `CREATE TABLE … PARTITION OF`, and returns the definition of a plain table that copies the parent.
-/// The table is attached after it is created.
+/// Expands a `CREATE TABLE … PARTITION OF` into a plain table definition, copied from the parent. Also locks the
+/// parent. The caller creates the table and then attaches it.
 pub async fn definition(
     ddl: &DdlContext,
     create: &CreateTable,
@@ -354,8 +354,8 @@ async fn detach(
     Ok(())
 }
 
-/// Checks an `ALTER INDEX … ATTACH PARTITION`. Nothing is stored, because a partition's index is matched to its parent's by
-/// comparing their definitions.
+/// Runs `ALTER INDEX … ATTACH PARTITION`, which only checks that the partition's `index` matches the index `parent`. No
+/// link is stored, because two such indexes count as attached whenever their definitions match.
 pub fn check_attached_index(
     ddl: &DdlContext,
     parent: &RelationName,

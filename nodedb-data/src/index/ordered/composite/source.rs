@@ -21,7 +21,7 @@ use crate::row_set::{BlockSet, RowSet};
 
 type Bytes = Box<[u8]>;
 
-/// A prepared predicate of a composite index.
+/// The state for evaluating one predicate with an ordered index over several columns.
 pub struct CompositeSource {
     predicate: Predicate,
     /// Whether it is unknown for rows with NULL in the first column.

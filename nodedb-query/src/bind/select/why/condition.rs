@@ -11,7 +11,8 @@ use super::*;
 use crate::bind::state::Statement;
 
 pub(super) struct Condition {
-    /// The condition's number in the output, such as `2`, or `2.1` for the first operand of the second condition.
+    /// The label of this condition in the output of `EXPLAIN WHY`. For example, `2` is the query's second condition, and
+    /// `2.1` is the first operand of that condition.
     pub number: String,
     /// Whether the condition is a top-level conjunct of the `WHERE` clause, so that a row must pass it.
     pub is_required: bool,

@@ -140,8 +140,8 @@ impl<'a> Bits<'a> {
         (0..self.len()).map(move |at| self.get(at))
     }
 
-    /// Combines two bit strings of equal length with `combine`, and counts the ones in the result. `combine` must map two
-    /// zero bits to zero.
+    /// Applies the bitwise operation `combine` to two bit strings of equal length, and counts the ones in the result.
+    /// For example, XOR gives the Hamming distance. `combine(0, 0)` must be 0.
     #[inline]
     pub fn count_with(self, other: Bits<'_>, combine: impl Fn(u64, u64) -> u64) -> u64 {
         const BITS: u64 = u64::from_le_bytes([!MARK; 8]);
@@ -157,7 +157,7 @@ impl<'a> Bits<'a> {
     }
 }
 
-/// An owned bit string, as the result of a computation.
+/// A `bit` or `bit varying` value that owns its bytes. `Bits` is the borrowed form.
 pub struct BitString(Box<[u8]>);
 
 impl BitString {

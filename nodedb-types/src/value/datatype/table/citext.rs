@@ -62,7 +62,8 @@ pub(super) static DEFINITION: TypeDefinition = TypeDefinition {
     ..TypeDefinition::new(CITEXT, oid::CITEXT, "citext")
 };
 
-/// Converts text to lower case for comparison. Each character maps to exactly one character.
+/// Converts text to the lower-case form in which `citext` values are compared. The number of characters stays the
+/// same.
 pub fn folded(text: &str) -> String {
     match text.is_ascii() {
         true => text.to_ascii_lowercase(),

@@ -78,7 +78,8 @@ pub fn from_written(text: String) -> Result<Value> {
     Ok(LOGICAL.value(Datum::Text(text)))
 }
 
-/// Creates a `jsonb` value from canonical text that a function has generated. Fails with 54001 if it is nested too deeply.
+/// Wraps JSON text that the server has generated as a `jsonb` value. The text must already be in the form in which
+/// `jsonb` is printed. Only the nesting depth is checked: it fails with 54001 if that is too great.
 pub fn jsonb_from_written(text: String) -> Result<Value> {
     check_depth(&text)?;
     Ok(Value::Jsonb(text))
@@ -183,7 +184,7 @@ impl<'a> Fragment<'a> {
         found.map(|[_, value]| *value)
     }
 
-    /// The element of an array. A negative index counts from the end.
+    /// Returns the element at `index` of a JSON array, if there is one. A negative index counts from the end.
     pub fn element(self, index: i32) -> Option<Fragment<'a>> {
         let elements = self.children('[');
         let from_end = || elements.len().checked_sub(index.unsigned_abs() as usize);
@@ -199,7 +200,7 @@ impl<'a> Fragment<'a> {
         }
     }
 
-    /// The text of a string, without its quotes and escapes.
+    /// Returns the contents of a JSON string, without quotes and escapes. `None` for other JSON values.
     pub fn string(self) -> Option<String> {
         match self.0.starts_with('"').then(|| Json::parse(self.0))? {
             Ok(Json::String(string)) => Some(string),

@@ -60,11 +60,11 @@ pub fn text_of(value: &Value) -> Result<&str> {
     }
 }
 
-/// A parsed path.
+/// A parsed `jsonpath` value.
 #[derive(Debug)]
 pub struct Path {
-    /// Whether the path is in `strict` mode: a step that does not match the document is an error, and arrays are not
-    /// unwrapped.
+    /// Whether the `jsonpath` is in `strict` mode instead of `lax`. In strict mode, a missing key or element is an
+    /// error, and a step such as `.key` is not automatically applied to the elements of an array.
     pub is_strict: bool,
     pub root: Expression,
 }
@@ -72,7 +72,7 @@ pub struct Path {
 /// A `jsonpath` expression, which yields a sequence of JSON items.
 #[derive(Debug)]
 pub enum Expression {
-    /// A scalar.
+    /// A constant in a `jsonpath`: a string, a number, a boolean or `null`.
     Literal(Json),
     /// `$`: the root of the JSON document.
     Root,
@@ -81,14 +81,15 @@ pub enum Expression {
     /// `last`: the last index of the array that is being subscripted.
     Last,
     Variable(String),
-    /// A unary `+` or `-`.
+    /// A unary `+` or `-` in a `jsonpath`, with its operand.
     Sign(char, Box<Expression>),
-    /// One of `+ - * / %`.
+    /// A binary arithmetic operation in a `jsonpath`: the operator (`+`, `-`, `*`, `/` or `%`) and its two operands.
     Arithmetic(char, Box<[Expression; 2]>),
-    /// A predicate used as an expression. It yields `true`, `false` or `null`.
+    /// A `jsonpath` condition, such as `$.a > 1`, that is used as a value. It yields `true` or `false`, or JSON `null`
+    /// if the result is unknown.
     Predicate(Box<Predicate>),
-    /// An expression followed by path steps. The steps are applied in order to each item that the expression yields. The
-    /// inner expression is never a `Chain` itself.
+    /// A `jsonpath` expression followed by accessor steps. For example, `$.a[0]` is the expression `$` with the steps
+    /// `.a` and `[0]`. The inner expression is never a `Chain` itself.
     Chain(Box<Expression>, Vec<Step>),
 }
 
@@ -100,7 +101,7 @@ pub enum Predicate {
     Not(Box<Predicate>),
     IsUnknown(Box<Predicate>),
     Exists(Expression),
-    /// One of `== != < <= > >=`.
+    /// A comparison in a `jsonpath`: the operator (`==`, `!=`, `<`, `<=`, `>` or `>=`) and its two operands.
     Compare(&'static str, [Expression; 2]),
     StartsWith([Expression; 2]),
     LikeRegex {
@@ -118,14 +119,16 @@ pub enum Step {
     Members,
     /// `[*]`: selects all elements of an array.
     Elements,
-    /// An array accessor: a list of single positions and inclusive ranges.
+    /// The `jsonpath` step that selects array elements, as in `[0, 2 to 4]`. Each entry is `(index, None)` for one
+    /// element, or `(first, Some(last))` for an inclusive range.
     Subscripts(Vec<(Expression, Option<Expression>)>),
-    /// The recursive wildcard `.**`, with the minimum and maximum nesting level that it selects. [`LAST_LEVEL`] stands for
-    /// `last`.
+    /// The `jsonpath` step `.**{min to max}`, which selects all values from `min` to `max` nesting levels down. The
+    /// keyword `last` in place of a number is stored as [`LAST_LEVEL`].
     Descendants(u32, u32),
     Filter(Predicate),
     Method(Method),
-    /// `.datetime()`, perhaps with a template.
+    /// The `jsonpath` method `.datetime()`, which parses a string as a date or a time. It holds the format template,
+    /// such as `YYYY-MM-DD`, if one is given.
     Datetime(Option<String>),
 }
 

@@ -72,10 +72,10 @@ pub(super) static CIDR_DEFINITION: TypeDefinition = TypeDefinition {
     ..TypeDefinition::new(CIDR, NETWORK.oid, "cidr")
 };
 
-/// A value of `inet` or `cidr`.
+/// An IPv4 or IPv6 address with the length of its network prefix: a decoded `inet` or `cidr` value.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Address {
-    /// The address as a number below `2^width`.
+    /// The IP address as an integer. An IPv4 address uses only the low 32 bits.
     pub bits: u128,
     /// The number of bits in the address: 32 for IPv4, 128 for IPv6.
     pub width: u8,
@@ -168,7 +168,7 @@ impl Address {
         }
     }
 
-    /// Formats the address as `address/prefix`.
+    /// Formats the IP address with its prefix length, such as `192.168.0.1/32`.
     pub fn with_length(self) -> String {
         format!("{}/{}", self.host(), self.prefix)
     }

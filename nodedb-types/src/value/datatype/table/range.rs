@@ -27,7 +27,8 @@ use crate::{budget, key};
 
 pub(crate) use text::{format_in, parse_in};
 
-/// A family of range types: an element type (the subtype), its range type and its multirange type.
+/// A family of related SQL types: an element type, its range type and its multirange type. One example is `int4`,
+/// `int4range` and `int4multirange`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Kind {
     pub subtype: DataType,
@@ -133,7 +134,8 @@ impl Bound {
         }
     }
 
-    /// Creates an upper bound from a value of the range's subtype. NULL means unbounded.
+    /// Creates the upper bound of a SQL range. `value` has the range's element type, such as `int4` for `int4range`.
+    /// Pass NULL for a range without an upper limit.
     pub fn upper(value: Value, is_inclusive: bool) -> Result<Bound> {
         match (value.is_null(), is_inclusive) {
             (true, _) => Bound::new(value, ABOVE),
@@ -150,7 +152,8 @@ impl Bound {
         &self.position[..self.position.len() - 1]
     }
 
-    /// Whether this upper bound is adjacent to the bound `lower`, with neither a gap nor an overlap.
+    /// Whether a range that ends at this bound is adjacent to a range that starts at `lower`, with neither a gap nor an
+    /// overlap. An example is `[1,3)` and `[3,5)`.
     pub fn meets(&self, lower: &Bound) -> bool {
         !self.value.is_null()
             && self.key() == lower.key()
@@ -202,7 +205,7 @@ impl Ord for Bound {
     }
 }
 
-/// A range that is not empty.
+/// The two bounds of a SQL range value, such as the `int4range` `[1,5)`. It never represents the empty range.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct Range {
     pub lower: Bound,
@@ -232,7 +235,8 @@ impl Range {
     }
 }
 
-/// Returns the union of the ranges as a sorted list, in which overlapping and adjacent ranges are merged.
+/// Returns the union of SQL ranges as a sorted list. Overlapping and adjacent ranges are merged: `[1,3)` and
+/// `[3,5)` become `[1,5)`.
 pub fn merged(mut all: Vec<Range>) -> Vec<Range> {
     all.sort_by(|a, b| {
         budget::tick();
@@ -275,7 +279,8 @@ fn datum(all: &[Range], has_scales: bool) -> Datum {
 }
 
 impl Kind {
-    /// Returns the family that a range or multirange type belongs to. `None` for other types.
+    /// Given either a range type or a multirange type, returns its family of related types, such as `int4`, `int4range`
+    /// and `int4multirange`. `None` for other types.
     pub fn of_either(data_type: DataType) -> Option<Kind> {
         if !matches!(data_type, DataType::Logical(_)) {
             return None;
@@ -286,7 +291,7 @@ impl Kind {
             .copied()
     }
 
-    /// Converts a range to a value of this family's range type. `None` gives the empty range.
+    /// Converts `range` to a SQL value of this `Kind`'s range type, such as `int4range`. `None` gives the empty range.
     pub fn range_of(self, range: Option<Range>) -> Value {
         value(self.range, range.as_slice())
     }

@@ -8,8 +8,7 @@ use crate::failure::{Failure, Result};
 use crate::sqlstate::SqlState;
 use crate::value::Value;
 
-/// The text search languages. A language's position determines its OIDs, which are stored on disk, so new languages must be
-/// appended.
+/// The text search languages. Add new ones only at the end: stored OIDs are derived from the positions in this list.
 pub const LANGUAGES: [&str; 28] = [
     "arabic",
     "armenian",
@@ -198,18 +197,20 @@ fn oid_of(of: LogicalType, text: &str) -> Result<i64> {
     found.map(|(oid, _)| oid).ok_or_else(|| undefined(of, text))
 }
 
-/// A text search dictionary, which defines how a lower-case word is normalised. A text search configuration is also
-/// represented by this type, as its main dictionary.
+/// A text search dictionary, which turns lower-case words into lexemes, for example by stemming. This type also
+/// stands for a text search configuration: `english` is represented by the English stemming dictionary.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Dictionary {
     Simple,
     Unaccent,
-    /// Drops the stop words of one of the [`LANGUAGES`], and stems the other words.
+    /// The stemming dictionary for the named language, which is one of [`LANGUAGES`]. It drops stop words, and reduces
+    /// other words to their stems.
     Stem(&'static str),
 }
 
 impl Dictionary {
-    /// Returns the dictionary of a `regconfig` or `regdictionary` value. Fails with 42704 for an unknown OID.
+    /// Returns the text search dictionary that a `regdictionary` value names. For a `regconfig` value, returns the main
+    /// dictionary of that configuration. Fails with 42704 for an unknown OID.
     pub fn of(value: &Value) -> Result<Dictionary> {
         let Value::Logical(own) = value else {
             return Err(Cast::wrong_value(value));

@@ -15,7 +15,8 @@ const LOGICAL: LogicalType = LogicalType {
 
 pub const TID: DataType = DataType::Logical(LOGICAL);
 
-/// The number of row ids that map to one block number of a `tid`.
+/// The number of row ids per block in the system column `ctid`, which presents a row id as PostgreSQL's
+/// `(block, offset)` pair.
 pub const ROWS_PER_BLOCK: i64 = 128;
 
 pub(super) static DEFINITION: TypeDefinition = TypeDefinition {

@@ -69,7 +69,7 @@ pub fn micros(time: &Value) -> Result<i64> {
     }
 }
 
-/// The time since midnight as an interval.
+/// Converts a time of day, given in microseconds since midnight, to an `interval` of that length.
 pub fn interval(micros: i64) -> Interval {
     Interval {
         micros,

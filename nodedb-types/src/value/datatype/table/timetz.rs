@@ -91,13 +91,16 @@ pub fn of_moment(micros: i64, zone: &TimeZone) -> Result<Value> {
     Ok(from_parts(zone.local(micros)?.rem_euclid(DAY_US), offset))
 }
 
-/// Parses a `timetz`. `zone` applies if the text has no zone, and the date of `now_us` applies if it has no date. Fails
-/// with 0A000 if the offset depends on the date and no date is available.
+/// Parses a `timetz`. If the text names no time zone, `zone` is used.
+///
+/// A zone's UTC offset can depend on the date, as with daylight saving time. The date is taken from the text, or
+/// else from the current time `now_us`. Fails with 0A000 if a date is needed and neither gives one.
 pub fn parse_in(text: &str, zone: &TimeZone, now_us: Option<i64>) -> Result<Value> {
     parse_as(text, zone, DateOrder::default(), now_us)
 }
 
-/// Like [`parse_in`], but reads an ambiguous year, month and day in the given order.
+/// Parses a `timetz` like [`parse_in`]. If the text includes an ambiguous date such as `01/02/03`, `order` says
+/// which numbers are the year, the month and the day.
 pub fn parse_as(
     text: &str,
     zone: &TimeZone,

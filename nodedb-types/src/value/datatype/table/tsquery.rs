@@ -43,12 +43,12 @@ pub(super) static DEFINITION: TypeDefinition = TypeDefinition {
     ..TypeDefinition::new(TSQUERY, LOGICAL.oid, NAME)
 };
 
-/// A lexeme that is searched for.
+/// A search term of a `tsquery`: a lexeme with its optional prefix marker and weights, such as `cat:*A`.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Term {
     pub word: String,
-    /// The weights that a lexeme may have in order to match, as a bit mask: bit `w` stands for weight `w`. A mask of 0
-    /// matches all weights.
+    /// The weight labels that this search term is restricted to, as in `cat:AB`. It is a bit mask, from bit 0 for `D`
+    /// to bit 3 for `A`. A mask of 0 matches all weights.
     pub weights: u8,
     pub is_prefix: bool,
 }
@@ -62,7 +62,8 @@ impl Term {
         }
     }
 
-    /// Returns a sort key that orders the lexemes of a `tsquery` as PostgreSQL does: by descending signed checksum.
+    /// Returns a sort key for comparing `tsquery` terms in PostgreSQL's order. That order is not alphabetical: it
+    /// descends by the lexeme's CRC-32, read as a signed integer.
     pub fn rank(&self) -> u32 {
         !(legacy_crc32(self.word.as_bytes()) ^ 1 << 31)
     }
@@ -76,8 +77,8 @@ impl Term {
     }
 }
 
-/// Computes the legacy CRC-32 checksum that PostgreSQL's text search uses. This variant takes the lookup table of the
-/// standard (reflected) CRC-32, but indexes it with the high byte.
+/// Computes PostgreSQL's non-standard "legacy" CRC-32. It is needed to order `tsquery` lexemes and to hash trigrams
+/// exactly as PostgreSQL does.
 pub fn legacy_crc32(bytes: &[u8]) -> u32 {
     let entry = |index: u32| (0..8).fold(index, |c, _| (c >> 1) ^ ((c & 1) * 0xedb8_8320));
     let step = |crc: u32, byte: &u8| entry((crc >> 24) ^ u32::from(*byte)) ^ (crc << 8);
@@ -116,8 +117,8 @@ impl Operator {
 
 const NOT_PRECEDENCE: u8 = 4;
 
-/// The height of a node in a `tsquery` tree. Only the constructors of [`Node`] can create this value, so they can guarantee
-/// that no tree is deeper than [`TSQUERY_DEPTH_MAX`].
+/// The height of a node in a `tsquery` tree. Only the constructors of [`Node`] can create it. This ensures that no
+/// tree is deeper than [`TSQUERY_DEPTH_MAX`].
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Height(usize);
 
@@ -126,7 +127,7 @@ pub struct Height(usize);
 pub enum Node {
     Term(Term),
     Not(Box<Node>, Height),
-    /// A binary operator with its left and right operands.
+    /// A binary `tsquery` operator such as `&`, with its left and right operands and the height of this subtree.
     Binary(Operator, Box<[Node; 2]>, Height),
 }
 
@@ -162,7 +163,8 @@ impl Node {
         Ok(Node::Binary(operator, Box::new([left, right]), height))
     }
 
-    /// Combines two queries with a binary operator. If one is empty (`None`), returns the other.
+    /// Combines two `tsquery` trees with a binary operator such as `&`. If one query is empty (`None`), returns the
+    /// other.
     pub fn join(
         operator: Operator,
         left: Option<Node>,
@@ -197,7 +199,7 @@ impl Node {
         })
     }
 
-    /// All lexemes, from right to left.
+    /// Iterates over the query's search terms, from right to left.
     pub fn terms(&self) -> impl Iterator<Item = &Term> {
         self.nodes().filter_map(|node| match node {
             Node::Term(term) => Some(term),
@@ -205,7 +207,8 @@ impl Node {
         })
     }
 
-    /// Appends the query's text form, in parentheses if its operator's precedence is below `least`.
+    /// Appends the text of this `tsquery` subtree to `out`. It is put in parentheses if its top operator has a
+    /// precedence below `least`. Pass 0 to print a whole query.
     pub fn print(&self, least: u8, out: &mut String) {
         budget::tick();
         match self {
@@ -287,7 +290,8 @@ impl Node {
     }
 }
 
-/// Encodes a query tree as a `tsquery` value. Fails with 54000 if a lexeme or the value is too long.
+/// Encodes the tree of a text search query as a `tsquery` value. A `root` of `None` gives the empty query. Fails
+/// with 54000 if a lexeme or the whole value is too long.
 pub fn from_node(root: Option<&Node>) -> Result<Value> {
     encode(root).map(|datum| LOGICAL.value(datum))
 }

@@ -44,23 +44,25 @@ pub(super) static DEFINITION: TypeDefinition = TypeDefinition {
 /// The letters that label `tsvector` weights, indexed by the weight's number (0 to 3).
 pub const WEIGHTS: [char; 4] = ['D', 'C', 'B', 'A'];
 
-/// Converts a weight letter (`A` to `D`, ignoring case) to its number. `None` for other characters.
+/// Converts a `tsvector` weight letter to its number, from 0 for `D` to 3 for `A`. Case is ignored. `None` for
+/// other characters.
 pub fn weight_of(letter: char) -> Option<u8> {
     let letter = letter.to_ascii_uppercase();
     WEIGHTS.iter().position(|w| *w == letter).map(|at| at as u8)
 }
 
-/// One occurrence of a lexeme.
+/// One occurrence of a lexeme in a `tsvector`: its word position in the document, and its weight.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct Position {
     /// The word's position in the document, from 1 to [`LEXEME_POSITION_MAX`].
     pub at: u16,
-    /// The weight of this occurrence of the lexeme, as an index into [`WEIGHTS`].
+    /// The `tsvector` weight of this occurrence of a lexeme, from 0 for `D` (the lowest) to 3 for `A` (the highest).
     pub weight: u8,
 }
 
 impl Position {
-    /// Creates a position. `at` is clamped to [`LEXEME_POSITION_MAX`].
+    /// Describes an occurrence of a `tsvector` lexeme at word number `at` of a document. `at` is clamped to
+    /// [`LEXEME_POSITION_MAX`].
     pub fn new(at: usize, weight: u8) -> Position {
         let at = at.min(LEXEME_POSITION_MAX.into()) as u16;
         Position { at, weight }
@@ -75,7 +77,8 @@ pub struct Lexeme<'a> {
 }
 
 impl<'a> Lexeme<'a> {
-    /// The lexeme's positions in ascending order. A stripped lexeme has none.
+    /// Iterates over the lexeme's positions in the document, in ascending order. There may be none, for example after
+    /// the SQL function `strip`.
     pub fn positions(self) -> impl ExactSizeIterator<Item = Position> + use<'a> {
         self.positions.iter().map(|stored| {
             let packed = !u16::from_be_bytes(*stored);
@@ -130,8 +133,9 @@ pub(super) fn take_word<'a>(rest: &mut &'a [u8]) -> Option<&'a str> {
     str::from_utf8(&rest.split_off(..=length)?[..length]).ok()
 }
 
-/// Creates a `tsvector` value from lexemes in any order. Duplicate lexemes and positions are merged, keeping the greatest
-/// weight. Fails with 54000 if a lexeme or the value is too long.
+/// Creates a `tsvector` value from lexemes and their positions, in any order. Duplicate lexemes are merged. If a
+/// lexeme has the same position twice, the greater weight is kept. Fails with 54000 if a lexeme or the value is too
+/// long.
 pub fn from_lexemes<W: AsRef<str>>(lexemes: Vec<(W, Vec<Position>)>) -> Result<Value> {
     encode(lexemes).map(|datum| LOGICAL.value(datum))
 }
