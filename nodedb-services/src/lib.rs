@@ -16,12 +16,14 @@
 //! | [`schedule`] | the port through which the event plane runs schedules |
 //! | [`retention`] | deletes old rows, old versions and expired rows |
 //! | [`sync`] | offline sync |
+//! | [`json_value`] | values as JSON, for sync and the listeners |
 //! | `listing`, `functions`, `statements` | the views, functions and statements that control passes on |
 
 mod consumer;
 mod embedding;
 mod functions;
 pub mod group;
+pub mod json_value;
 mod listing;
 pub mod live;
 pub mod retention;

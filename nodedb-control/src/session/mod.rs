@@ -43,7 +43,6 @@ mod document;
 pub mod execution;
 pub mod explain;
 mod inner;
-pub mod json_value;
 pub mod kept;
 pub mod key_operation;
 pub mod maintenance;

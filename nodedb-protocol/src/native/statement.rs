@@ -81,7 +81,7 @@ pub(super) fn fit(values: Vec<Value>, types: &[DataType]) -> Result<Arc<[Value]>
 fn fit_one(value: Value, data_type: &DataType) -> Result<Value> {
     match value {
         Value::Text(ref text) if let Some(json) = as_json(text, data_type) => {
-            nodedb_control::session::json_value::parameter(json.get(), data_type)
+            nodedb_services::json_value::parameter(json.get(), data_type)
         }
         // Literals of SQL are read by the type they meet; so are texts here.
         Value::Text(text) if !matches!(data_type, DataType::Text(_) | DataType::Char(_)) => {

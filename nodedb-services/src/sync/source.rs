@@ -8,7 +8,7 @@ use nodedb_bridge::account::Charge;
 use nodedb_control::catalog::sync::stamps_key;
 use nodedb_control::execute::compute::offload;
 use nodedb_control::persist::sync::{self, Data, PAGE_ROWS};
-use nodedb_control::session::{Session, json_value};
+use nodedb_control::session::Session;
 use nodedb_planner::plan::Cost;
 use nodedb_query::plans::{Kind, Prepared};
 use nodedb_sql::build::Sql;
@@ -19,6 +19,7 @@ use nodedb_types::{Collection, Failure, Result, SqlState, Value, budget, key};
 
 use super::values::{Format, row_at};
 use super::{column, has_key, may_read, next_command, position_of, synced_table};
+use crate::json_value;
 
 /// A condition is parsed for each reply.
 const CONDITION_BYTES_MAX: usize = 64 << 10;

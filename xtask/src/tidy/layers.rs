@@ -76,7 +76,7 @@ const ORDERS: &[(&str, &str)] = &[
     (
         "nodedb-services",
         "stream topic group live consumer trigger webhook embedding view supervisor schedule \
-         retention listing sync functions statements",
+         retention listing json_value sync functions statements",
     ),
     (
         "nodedb-sql",

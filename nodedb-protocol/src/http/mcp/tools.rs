@@ -1,7 +1,7 @@
 //! The tools of the MCP endpoint. Each runs SQL with the client's rights, and its result is cut to fit a model's context.
 
 use nodedb_control::session::Session;
-use nodedb_control::session::json_value::check_exact;
+use nodedb_services::json_value::check_exact;
 use nodedb_sql::statement::Class;
 use nodedb_types::{Failure, Result, SqlState};
 use serde::Deserialize;

@@ -1,4 +1,4 @@
-//! Values as the JSON of requests and replies has them.
+//! Converts SQL values to and from the JSON of HTTP requests and sync messages.
 
 use std::collections::BTreeMap;
 
