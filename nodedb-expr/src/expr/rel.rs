@@ -12,24 +12,24 @@
 pub mod hints;
 mod query;
 pub mod recursion;
+mod scan;
 pub mod walk;
 
 use std::fmt;
 use std::sync::Arc;
 
-use nodedb_bridge::op::text::TextFunction;
-use nodedb_types::{Collection, DataType, Index, Result, Value, budget};
+use nodedb_types::{DataType, Result, Value, budget};
 
 use crate::catalog::VirtualTable;
 use crate::expr::Expr;
 use crate::function::compare::CompareOp;
 use crate::function::set::SetFunction;
 use crate::routine::Callee;
-use hints::ScanHints;
 
 pub use crate::aggregate::AggregateKind;
 pub use crate::expr::ColumnId;
 pub use query::{Query, row_count};
+pub use scan::{Extra, Scan};
 
 /// A node of a logical query plan, such as a scan, a filter or a join. It owns its inputs, so it also stands for the
 /// whole tree below it.
@@ -151,128 +151,6 @@ pub enum Rel {
         data_type: DataType,
         arguments: Vec<Expr>,
     },
-}
-
-/// A read of one collection.
-#[derive(Clone, Debug)]
-pub struct Scan {
-    /// The id of the scan, which is unique within the plan's tree.
-    pub id: u32,
-    /// The name or alias by which the statement refers to the collection.
-    pub name: String,
-    pub collection: Arc<Collection>,
-    /// The indexes of the scanned collection that are ready for queries to use.
-    pub indexes: Arc<[Arc<Index>]>,
-    /// The ids by which the plan's expressions refer to the scanned collection's columns, in the collection's column order.
-    pub columns: Vec<ColumnId>,
-    /// The ids of the four system columns that identify a row: its row id, version, shard and key.
-    pub identity: [ColumnId; 4],
-    /// The values that an index must supply for each row, such as full-text matches and scores.
-    pub extras: Vec<Extra>,
-    /// The hidden columns that back expression indexes, each with the expression that it stores.
-    pub computed: Vec<(ColumnId, Expr)>,
-    /// The number of shards and the seed of the key hash, which together tell the planner which shard holds a key. `None`
-    /// until the statement is planned for an execution.
-    pub shards: Option<(u16, u64)>,
-    /// The condition that the table's row policies put on each row. The plan also applies it as a filter above the scan.
-    /// Policies that depend on data outside the row are not included, and set `is_fenced` instead.
-    pub allowed: Option<Expr>,
-    /// Whether a row's visibility depends on data outside that row, as with a row policy that reads another table. If so,
-    /// the policy condition in `allowed` is not enough to decide which rows the user may see.
-    pub is_fenced: bool,
-    pub hints: ScanHints,
-    /// The tree of partitions, if the scan reads a partitioned table.
-    pub partitions: Option<Arc<super::partition::Partitions>>,
-}
-
-/// A per-row value that only an index can supply, such as the result of `text_match` or `bm25_score`.
-#[derive(Clone, Debug)]
-pub struct Extra {
-    pub column: ColumnId,
-    pub index: Arc<Index>,
-    pub function: &'static TextFunction,
-    /// What to search for: the query argument of a search function such as `text_match` or `bm25_score`.
-    pub query: Expr,
-    /// The position in the table of the column that a function such as `text_match` searches. `None` if the call names the
-    /// whole table instead of one column.
-    pub on_column: Option<usize>,
-}
-
-impl Extra {
-    pub fn is_score(&self) -> bool {
-        self.function.is_score
-    }
-
-    pub fn is_equivalent(&self, other: &Extra) -> bool {
-        self.function == other.function
-            && self.index.id == other.index.id
-            && self.query.is_equivalent(&other.query)
-    }
-}
-
-impl Scan {
-    /// Returns the position of the column `id` in the scanned collection's definition, or `None` if it is not one of that
-    /// collection's columns.
-    pub fn position(&self, id: ColumnId) -> Option<usize> {
-        self.columns.iter().position(|c| *c == id)
-    }
-
-    /// Returns the ids and types of the system columns that identify a scanned row: its row id, version, shard and key. For
-    /// a partitioned table, the OID of the row's partition follows.
-    pub fn row_identity(&self) -> impl Iterator<Item = (ColumnId, DataType)> + use<> {
-        let types = [
-            DataType::Int8,
-            DataType::Int8,
-            DataType::Int4,
-            DataType::Bytea,
-        ];
-        let partition = self
-            .partitions
-            .as_ref()
-            .map(|tree| (tree.oid, DataType::Int8));
-        self.identity.into_iter().zip(types).chain(partition)
-    }
-
-    /// Returns all columns that the scan can output: the collection's own columns, the system columns that identify a row,
-    /// and search results from indexes, such as `bm25_score`.
-    pub fn visible(&self) -> Vec<(ColumnId, DataType)> {
-        let own = self.columns.iter().zip(&self.collection.columns);
-        let own = own.map(|(id, c)| (*id, c.data_type.unrounded()));
-        let identity = self.row_identity();
-        let extras = self.extras.iter().map(|extra| {
-            let data_type = match extra.is_score() {
-                true => DataType::Float8,
-                false => DataType::Bool,
-            };
-            (extra.column, data_type)
-        });
-        own.chain(identity).chain(extras).collect()
-    }
-
-    /// If `condition` has the form `key IN (constants)`, returns the constants. Here `key` is the scan's system column that
-    /// holds each row's encoded key.
-    pub fn key_set<'e>(&self, condition: &'e Expr) -> Option<&'e [Value]> {
-        match condition {
-            Expr::InSet(key, set) if key.as_column() == Some(self.identity[3]) => {
-                Some(set.values())
-            }
-            _ => None,
-        }
-    }
-
-    /// Whether the scan itself can handle all search functions in `condition`.
-    ///
-    /// A scan can handle matches such as `text_match(…)` under `AND`, `OR`, `NOT` or `IS NULL`. Scores, and matches inside
-    /// other expressions, must be tested by the executor.
-    pub fn is_plain(&self, condition: &Expr) -> bool {
-        let extra = |id: ColumnId| self.extras.iter().find(|extra| extra.column == id);
-        match condition {
-            Expr::Column { id, .. } => extra(*id).is_none_or(|extra| !extra.is_score()),
-            Expr::And(terms) | Expr::Or(terms) => terms.iter().all(|term| self.is_plain(term)),
-            Expr::Not(inner) | Expr::IsNull(inner) => self.is_plain(inner),
-            other => other.columns().iter().all(|(id, _)| extra(*id).is_none()),
-        }
-    }
 }
 
 #[derive(Clone)]
