@@ -299,13 +299,15 @@ pub fn transfer(data_dir: &Path, to: Option<NodeId>) -> Result<NodeId> {
             _ => std::thread::sleep(PAUSE),
         }
     }
+    if let Some(refusal) = refusal {
+        return Err(refusal);
+    }
     let message = "leadership was not transferred";
     let detail = match leader()? {
         Some(node) => format!("Node {node} is the leader."),
         None => "The cluster has no leader.".to_owned(),
     };
-    let timed_out = Failure::new(SqlState::CannotConnectNow, message)
+    Err(Failure::new(SqlState::CannotConnectNow, message)
         .with_detail(detail)
-        .with_hint("Run ndb cluster status to see the problems of each node.");
-    Err(refusal.unwrap_or(timed_out))
+        .with_hint("Run ndb cluster status to see the problems of each node."))
 }

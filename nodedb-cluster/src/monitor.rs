@@ -9,12 +9,12 @@ use std::time::{Duration, Instant};
 use nodedb_types::{Failure, SqlState};
 use openraft::async_runtime::WatchReceiver;
 use openraft::{BasicNode, ChangeMembers};
-use tokio::task::AbortHandle;
+use tokio::task::{AbortHandle, JoinHandle};
 
 use crate::driver::LEASE;
 use crate::shared::{Event, Shared};
 use crate::snapshot;
-use crate::transport::Client;
+use crate::transport::{Client, open_spare};
 use crate::types::{NodeId, lock};
 use crate::wire::{Member, Request, Response};
 
@@ -103,6 +103,7 @@ fn poll_members(
 async fn poll(shared: Arc<Shared>, node: NodeId) {
     let client = Client::new(&shared, node);
     let mut failure = None;
+    let mut opening: Option<JoinHandle<()>> = None;
     loop {
         let mut pause = STATUS_SOON;
         match client.ask(Request::Status).await {
@@ -114,6 +115,10 @@ async fn poll(shared: Arc<Shared>, node: NodeId) {
                 lock(&shared.peers).entry(node).or_default().status =
                     Some((status, Instant::now()));
                 shared.refresh_view();
+                // A slow handshake must not delay the next status request.
+                if opening.as_ref().is_none_or(JoinHandle::is_finished) {
+                    opening = Some(tokio::spawn(open_spare(shared.clone(), node)));
+                }
                 if failure.take().is_some() {
                     tracing::info!(node, "a node is reachable again");
                 }
@@ -137,11 +142,7 @@ async fn poll(shared: Arc<Shared>, node: NodeId) {
             }
         }
         // reason: it is periodic work.
-        let next_round = tokio::time::sleep(pause);
-        if failure.is_none() {
-            client.open_spare().await;
-        }
-        next_round.await;
+        tokio::time::sleep(pause).await;
     }
 }
 

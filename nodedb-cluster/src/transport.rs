@@ -61,15 +61,6 @@ impl Client {
         answered.await.map_err(io::Error::other)?
     }
 
-    /// Opens one more connection to the node if its pool has too few.
-    pub async fn open_spare(&self) {
-        if with_pool(&self.shared, self.target, |pool| pool.needs_spare())
-            && let Ok(stream) = self.shared.connect(self.target, Purpose::Requests).await
-        {
-            with_pool(&self.shared, self.target, |pool| pool.put(stream));
-        }
-    }
-
     async fn ask_vote(&self, request: Request) -> Result<VoteResponse<Types>, RPCError<Types>> {
         match self.ask(request).await.map_err(unreachable)? {
             Response::Vote(response) => Ok(response),
@@ -83,6 +74,15 @@ fn with_pool<T>(shared: &Shared, node: NodeId, work: impl FnOnce(&mut Pool) -> T
         Some(peer) => work(&mut peer.pool),
         // The node has never answered, or was removed. No connection to it is kept.
         None => work(&mut Pool::default()),
+    }
+}
+
+/// Opens one more connection to a node if its pool has too few.
+pub async fn open_spare(shared: Arc<Shared>, node: NodeId) {
+    if with_pool(&shared, node, |pool| pool.needs_spare())
+        && let Ok(stream) = shared.connect(node, Purpose::Requests).await
+    {
+        with_pool(&shared, node, |pool| pool.put(stream));
     }
 }
 
