@@ -285,9 +285,9 @@ impl Replica {
         }
     }
 
-    /// Lists every row of the copy in the next [`Effects::changed`], for a host that must write its rows again.
-    pub fn mark_all_changed(&mut self) {
-        for (name, table) in &self.tables {
+    /// Lists every row of these tables in the next [`Effects::changed`], for a host that must write its rows again.
+    pub fn mark_all_changed(&mut self, tables: &[String]) {
+        for (name, table) in self.tables.iter().filter(|(name, _)| tables.contains(name)) {
             for (key, row) in &table.rows {
                 self.changed
                     .insert((name.clone(), key.clone()), row.key.clone());

@@ -57,6 +57,7 @@ use crate::transaction::{StatementContext, two_phase};
 
 pub(crate) use foreign_key::{compared, mixes_nulls, not_present};
 pub use staged::write_system;
+pub use tracked::is_identical;
 pub(crate) use unique::{Entries, put as put_hidden};
 
 /// Rows of one turn's write: they fit one frame of the log, with their before images beside them.

@@ -102,7 +102,7 @@ pub(super) struct Pipeline {
     in_use: BTreeMap<CollectionId, Rc<[CollectionId]>>,
     /// A referential action or a remainder has joined the queue.
     has_nested: bool,
-    /// The command of the first write to a subscribed table. It identifies the statement in the outbox.
+    /// The command of the first write. It identifies the statement in the outbox.
     outbox_statement: Option<CommandNumber>,
 }
 
@@ -132,6 +132,8 @@ impl Pipeline {
         if plan.arbiters.is_some() && !self.queue.is_empty() {
             Box::pin(self.index_earlier(context, command, &collection)).await?;
         }
+        let number = command.transaction_ref.command;
+        let statement = *self.outbox_statement.get_or_insert(number);
         let mut is_indexed = matches!(plan.source, WriteSource::RowByRow(_));
         let form = if is_indexed { Form::Tracked } else { form };
         let (mut done, changes) = match (plan, form) {
@@ -149,15 +151,13 @@ impl Pipeline {
                 staged::write_in_place(context, command, plan).await?,
                 Vec::new(),
             ),
-            (plan, Form::Tracked) => tracked::write(context, command, plan).await?,
+            (plan, Form::Tracked) => tracked::write(context, command, plan, statement).await?,
         };
         context.count_write(counted, done.affected);
         if !is_indexed && collection.properties.versioning.is_some() {
             Box::pin(history::record(context, command, &collection, &changes)).await?;
         }
         if !is_indexed && collection.properties.subscribed.is_some() {
-            let number = command.transaction_ref.command;
-            let statement = *self.outbox_statement.get_or_insert(number);
             let added = sync::add_to_outbox(context, command, statement, &collection, &changes);
             Box::pin(added).await?;
         }

@@ -7,8 +7,8 @@ use std::sync::Arc;
 
 use arrow::array::{AsArray, RecordBatch};
 use nodedb_bridge::plan::{
-    Get, Lock, LockRow, LockRows, LockWaiting, Locked, OnConflict, OutputColumn, RowAction,
-    RowWrite,
+    CommandNumber, Get, Lock, LockRow, LockRows, LockWaiting, Locked, OnConflict, OutputColumn,
+    RowAction, RowWrite,
 };
 use nodedb_planner::plan::trigger::Triggers;
 use nodedb_planner::plan::{
@@ -62,7 +62,7 @@ impl Written {
 }
 
 /// Whether two values are identical, not only equal. For example, 1.00 differs from 1.0, and 30 days differ from a month.
-pub(super) fn is_identical(old: &Value, new: &Value) -> bool {
+pub fn is_identical(old: &Value, new: &Value) -> bool {
     match old {
         Value::Null
         | Value::Int4(_)
@@ -86,10 +86,12 @@ pub(super) fn formatted(value: &Value) -> String {
 }
 
 /// Writes the rows of a plan. Returns the result, and the old and new values of the columns that the plan tracks.
+/// `statement` identifies the statement in the sync outbox.
 pub(super) async fn write(
     context: &StatementContext,
     command: &Command,
     plan: WritePlan,
+    statement: CommandNumber,
 ) -> Result<(Done, Vec<Change>)> {
     let target = Target {
         collection: plan.collection,
@@ -109,6 +111,7 @@ pub(super) async fn write(
                 arbiters: plan.arbiters,
                 checks,
                 watched: &watched,
+                statement,
             };
             return Box::pin(write.run(context, command, *rows)).await;
         }

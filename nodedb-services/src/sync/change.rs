@@ -187,7 +187,7 @@ impl Typed {
             }
             Action::Update(outcomes) => {
                 for ((at, value), outcome) in self.set.iter_mut().zip(outcomes) {
-                    let differs = *value != stored[*at];
+                    let differs = !write::is_identical(&stored[*at], value);
                     let loser = match outcome {
                         Outcome::Replaces => continue,
                         Outcome::Wins(stamp) => (*at, stored[*at].clone(), stamp, OVERWRITTEN),
@@ -291,7 +291,10 @@ pub(super) async fn merge_change(
     let may_be_skipped = op == Some(Op::Update)
         && !is_guarded
         && typed.add.is_empty()
-        && typed.set.iter().all(|(at, value)| *value == stored[*at]);
+        && typed
+            .set
+            .iter()
+            .all(|(at, value)| write::is_identical(&stored[*at], value));
     let mut rows = lost
         .into_iter()
         .map(|lost| conflict(session, &typed, lost))

@@ -35,7 +35,7 @@ use super::{change, column, failure_of, has_key, next_command};
 const VALUES_AT_A_TIME: usize = 256;
 /// The name of the record of [`Local::blocked`], which is not one of the replica's.
 const BLOCKED: &str = "!";
-/// The name of the record of [`layout_of`] the tables when their rows were last complete.
+/// The name of the record that stores [`Local::filled`].
 const LAYOUT: &str = "#";
 /// With more blocked rows the subscription fails.
 const BLOCKED_MAX: usize = 1024;
@@ -53,15 +53,27 @@ fn subscribed(table: &Collection) -> impl Iterator<Item = &Subscribed> {
     table.properties.subscribed.iter()
 }
 
-/// Describes which local columns hold the server's columns. A column that is dropped and added again has a new position.
-fn layout_of(tables: &[Arc<Collection>]) -> String {
-    let mut columns = BTreeSet::new();
+/// The local columns that hold the server's columns: the table's first id, the position and the name. A column that is
+/// dropped and added again has a new position.
+type Layout = BTreeSet<(u32, usize, String)>;
+
+fn layout_of(tables: &[Arc<Collection>]) -> Layout {
+    let mut columns = Layout::new();
     for table in tables {
         for at in shared_columns(table) {
-            columns.insert((table.first_id().0, at, &table.columns[at].name));
+            let name = table.columns[at].name.clone();
+            columns.insert((table.first_id().0, at, name));
         }
     }
-    to_json(&columns)
+    columns
+}
+
+/// Returns the values of a refused write as `ndb_sync_conflicts` shows them. An addition to a counter has a sign.
+fn refused_values(mut set: Object, add: BTreeMap<String, i64>) -> Object {
+    for (name, amount) in add {
+        set.insert(name, format!("{amount:+}").into());
+    }
+    set
 }
 
 /// Returns a write of the outbox with its counters as additions. The replica cannot compute these from its copy,
@@ -100,8 +112,8 @@ pub(super) struct Local {
     blocked: Vec<(String, Object)>,
     /// The most recent error from storing a row pulled from the sync server that violates a local constraint.
     pub problem: Option<Failure>,
-    /// Whether local columns were added, dropped or renamed since all rows were last written.
-    has_new_layout: bool,
+    /// The local columns that are known to have the server's values in all rows.
+    filled: Layout,
 }
 
 impl Local {
@@ -138,9 +150,12 @@ impl Local {
             .map_err(|_| system::corrupt("sys.sync"))?
             .unwrap_or_default();
         let layout = records.extract_if(.., |(name, _)| name == LAYOUT).last();
-        let has_new_layout = layout
-            .as_ref()
-            .is_some_and(|(_, stored)| *stored != layout_of(&tables));
+        let filled = match &layout {
+            Some((_, stored)) => {
+                serde_json::from_str(stored).map_err(|_| system::corrupt("sys.sync"))?
+            }
+            None => layout_of(&tables),
+        };
         let replica = match records.is_empty() {
             true => Replica::new(&format!(
                 "{:032x}",
@@ -155,7 +170,7 @@ impl Local {
             replica: replica.map_err(failure_of)?,
             blocked,
             problem: None,
-            has_new_layout,
+            filled,
         };
         for name in Vec::from_iter(local.replica.subscriptions().map(|own| own.table.clone())) {
             if local.table(&name).is_none() {
@@ -190,19 +205,28 @@ impl Local {
 
     async fn store_layout(&mut self) -> Result<()> {
         self.begin()?;
-        let record = (LAYOUT.to_owned(), Some(layout_of(&self.tables)));
+        let record = (LAYOUT.to_owned(), Some(to_json(&self.filled)));
         self.store(vec![record]).await?;
         self.session.commit_block().await
     }
 
-    /// Writes all rows again if the local columns have changed. A pull does not notice that if their names are the same.
-    /// Call it after a pull, so that the replica has the values of all columns.
+    /// Rewrites the rows of each table that has a new local column. A pull misses such a column if it reuses an old name.
+    /// Call this after a pull, so that the replica has the values of all columns.
     pub async fn fill_new_columns(&mut self) -> Result<()> {
-        if std::mem::take(&mut self.has_new_layout) {
-            self.change_rows(Replica::mark_all_changed).await?;
-            self.store_layout().await?;
+        let layout = layout_of(&self.tables);
+        if layout == self.filled {
+            return Ok(());
         }
-        Ok(())
+        let mut unfilled = Vec::new();
+        for table in &self.tables {
+            if !layout_of(std::slice::from_ref(table)).is_subset(&self.filled) {
+                unfilled.extend(subscribed(table).map(|own| own.remote.clone()));
+            }
+        }
+        self.change_rows(|replica| replica.mark_all_changed(&unfilled))
+            .await?;
+        self.filled = layout;
+        self.store_layout().await
     }
 
     fn table(&self, remote: &str) -> Option<Arc<Collection>> {
@@ -336,13 +360,7 @@ impl Local {
             let why = [format!("{} ({})", refusal.message, refusal.code)]
                 .into_iter()
                 .chain(refusal.detail);
-            let mut values = change.set;
-            values.extend(
-                change
-                    .add
-                    .into_iter()
-                    .map(|(name, amount)| (name, format!("{amount:+}").into())),
-            );
+            let values = refused_values(change.set, change.add);
             refusals.extend(self.refusal(
                 &change.table,
                 [&change.key, &values],
@@ -401,7 +419,7 @@ impl Local {
                 let why = format!("{error} ({})", error.code);
                 rows.extend(self.refusal(
                     &write.table,
-                    [&write.key, &write.edit.set],
+                    [&write.key, &refused_values(write.edit.set, write.edit.add)],
                     time_us,
                     why,
                 )?);
@@ -522,7 +540,7 @@ impl Local {
     async fn try_upsert(&mut self, table: &Collection, rows: &[Object]) -> Result<Option<Failure>> {
         self.session.savepoint(SAVEPOINT)?;
         let violation = match self.upsert(table, rows).await {
-            Err(failure) if !matches!(failure.sqlstate().get(..2), Some("22" | "23")) => {
+            Err(failure) if !matches!(failure.sqlstate().get(..2), Some("22" | "23" | "54")) => {
                 return Err(failure);
             }
             written => written.err(),

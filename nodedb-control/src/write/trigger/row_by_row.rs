@@ -9,7 +9,7 @@ use std::collections::HashSet;
 use arrow::array::RecordBatch;
 use futures::StreamExt;
 use nodedb_bridge::account::Charge;
-use nodedb_bridge::plan::{Lock, RowWrite};
+use nodedb_bridge::plan::{CommandNumber, Lock, RowWrite};
 use nodedb_planner::plan::trigger::{
     Candidate, Input, RowByRow, RowSink, Triggers, version_of, without_generated,
 };
@@ -35,6 +35,8 @@ pub(in crate::write) struct Write<'a> {
     /// The positions of the table columns whose old and new values the write records for its later stages, such as
     /// constraint checks. If a trigger needs the `OLD` or `NEW` rows, these are all columns.
     pub watched: &'a [usize],
+    /// The number that identifies the statement in the sync outbox. Referential actions share it with their statement.
+    pub statement: CommandNumber,
 }
 
 /// A write in progress.
@@ -348,7 +350,7 @@ impl Writer<'_> {
         Box::pin(sync::add_to_outbox(
             context,
             command,
-            self.command.transaction_ref.command,
+            self.plan.statement,
             &self.plan.target.collection,
             &staged.changes,
         ))
