@@ -310,3 +310,17 @@ async fn a_null_does_not_become_the_default_of_its_domain() {
     exchange(&replica).await;
     assert_eq!(value(&server, "SELECT grade FROM boxes").await, "");
 }
+
+#[tokio::test]
+async fn a_refusal_does_not_show_the_servers_row_to_a_user_of_the_replica() {
+    let folder = Folder::new("sync-refusal");
+    let [(_home, server), (_away, replica)] = pair(&folder).await;
+    run(&server, "ALTER TABLE items ADD code text DEFAULT 'secret'").await;
+    run(&replica, "CREATE ROLE eve; GRANT SELECT ON items TO eve").await;
+    run(&replica, "INSERT INTO items VALUES (666)").await;
+    exchange(&replica).await;
+    let refusal = "SELECT concat(reason, detail) FROM ndb_sync_conflicts";
+    assert!(value(&replica, refusal).await.contains("secret"));
+    run(&replica, "SET ROLE eve").await;
+    assert_eq!(value(&replica, refusal).await, "refused");
+}

@@ -105,7 +105,8 @@ pub(crate) async fn conflicts(listing: &Listing<'_>) -> Result<Rows> {
                     ),
                     Value::TimestampTz(conflict.written_us as i64),
                     Value::TimestampTz(entry.time_us as i64),
-                    optional(conflict.detail),
+                    // The server's error may quote rows and columns that only the subscription's login can read.
+                    optional(conflict.detail.filter(|_| listing.who.is_superuser)),
                 ]);
             }
             Ok(())
