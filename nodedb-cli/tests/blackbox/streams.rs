@@ -124,10 +124,14 @@ struct Pushed(BufReader<TcpStream>);
 
 impl Pushed {
     async fn open(server: &Server, last: Option<u64>) -> Pushed {
-        let mut socket = TcpStream::connect(server.http).await.expect("connects");
         let last = last.map_or(String::new(), |id| format!("Last-Event-ID: {id}\r\n"));
+        Pushed::with_headers(server, &last).await
+    }
+
+    async fn with_headers(server: &Server, headers: &str) -> Pushed {
+        let mut socket = TcpStream::connect(server.http).await.expect("connects");
         let head = format!(
-            "GET /v1/streams/changes/events HTTP/1.1\r\nHost: {}\r\n{last}\r\n",
+            "GET /v1/streams/changes/events HTTP/1.1\r\nHost: {}\r\n{headers}\r\n",
             server.http
         );
         socket.write_all(head.as_bytes()).await.expect("is sent");
@@ -425,4 +429,45 @@ async fn a_reader_that_stalls_or_goes_costs_no_memory_and_misses_nothing() {
 fn is_known(counted: &Counted, event: &Event) -> bool {
     let id = event.key["id"].as_i64().expect("an id");
     counted.last.get(&id).copied() >= event.after["n"].as_i64()
+}
+
+/// Opens a stream under a row policy and runs `change`. After that, the policy must hide a new row.
+async fn check_policy_hides(name: &str, policy: &str, change: &str) {
+    let folder = Folder::new(name);
+    let start = Start {
+        cores: 1,
+        io: "auto",
+    };
+    let server = Server::start(&folder.path().join("data"), start);
+    let client = server.connect().await;
+    let policy = format!("CREATE POLICY p ON t USING (id > 0 OR {policy})");
+    for sql in [
+        "CREATE USER eve PASSWORD 'pw'",
+        "CREATE FUNCTION is_open() RETURNS bool LANGUAGE sql STABLE AS 'SELECT true'",
+        "CREATE TABLE t (id int PRIMARY KEY, written timestamptz DEFAULT now())",
+        "ALTER TABLE t ENABLE ROW LEVEL SECURITY; GRANT SELECT ON t TO eve",
+        policy.as_str(),
+        "CREATE CHANGE STREAM changes ON t",
+        "INSERT INTO t VALUES (1)",
+    ] {
+        texts(&client, sql).await;
+    }
+    // This is eve:pw.
+    let mut pushed = Pushed::with_headers(&server, "Authorization: Basic ZXZlOnB3\r\n").await;
+    assert_eq!(pushed.next().await.key["id"], 1);
+    for sql in [
+        change,
+        "INSERT INTO t VALUES (0)",
+        "INSERT INTO t VALUES (2)",
+    ] {
+        texts(&client, sql).await;
+    }
+    assert_eq!(pushed.next().await.key["id"], 2);
+}
+
+#[tokio::test]
+async fn a_pushed_stream_follows_a_replaced_function_of_its_policy() {
+    let change =
+        "CREATE OR REPLACE FUNCTION is_open() RETURNS bool LANGUAGE sql STABLE AS 'SELECT false'";
+    check_policy_hides("stream-policy-function", "is_open()", change).await;
 }

@@ -3,6 +3,9 @@
 //! A read of the event plane knows the versions of the table that existed when it was opened. When
 //! the table changes, a [`Follower`] ends that read before the change and opens the next one there,
 //! so privileges are checked and policies are bound for the new definition.
+//!
+//! A bound policy also depends on the functions that it calls and the privileges that it asks about.
+//! So a read under row policies is opened again after every change of the catalog (S1).
 
 use std::rc::Rc;
 use std::sync::Arc;
@@ -10,7 +13,7 @@ use std::sync::Arc;
 use nodedb_bridge::port::{StreamRequest, StreamRows, TableVersion};
 use nodedb_control::catalog::Snapshot;
 use nodedb_control::catalog::stream::{Captured, readable};
-use nodedb_control::catalog::stream_history::{FIRST_NUMBER, History, next_number};
+use nodedb_control::catalog::stream_history::{ANY_STREAM, FIRST_NUMBER, History, next_number};
 use nodedb_control::session::{Session, authority};
 use nodedb_control::shutdown;
 use nodedb_types::access::{Authority, Policy};
@@ -169,12 +172,15 @@ pub(super) struct Follower {
     rows: StreamRows,
     /// The version of the catalog that was checked last.
     checked: u64,
-    /// The commit before which `rows` ends, once the table has changed.
+    /// The last commit for which the row policies of `rows` are known to be current.
+    current_until: CommitTs,
+    /// The commit before which `rows` ends, once it is outdated.
     end: Option<CommitTs>,
 }
 
 impl Follower {
     pub fn open(session: Rc<Session>, name: &str, since: Option<CommitTs>) -> Result<Follower> {
+        let current_until = session.worker().node.clock.now();
         let catalog = session.worker().catalog.load();
         let opened = Found::all(&session, &catalog, name)?.remove(0);
         Ok(Follower {
@@ -183,6 +189,7 @@ impl Follower {
             opened,
             since,
             checked: catalog.version(),
+            current_until,
             end: None,
         })
     }
@@ -203,18 +210,22 @@ impl Follower {
                 () = timeout => {}
             }
         }
-        let id = self.opened.stream.id;
-        node.stream_commits.published(id, node.clock.now()).await;
+        // Any schema change may restrict the reader, and its rows arrive before its catalog does.
+        let newest = node.clock.now();
+        node.stream_commits.published(ANY_STREAM, newest).await;
         let catalog = worker.catalog.load();
         let Some(events) = piece else {
             self.opened = self.check(&catalog)?;
             self.since = self.since.max(self.end.take());
             self.rows = self.opened.open(&self.session, self.since, true)?;
+            self.current_until = newest;
             return Ok(Vec::new());
         };
         if catalog.version() != self.checked {
             let now = self.check(&catalog)?;
             self.end_at_change(&now)?;
+        } else if self.end.is_none() {
+            self.current_until = newest;
         }
         let mut events = events?;
         events.retain(|event| self.end.is_none_or(|end| event.commit_ts < end));
@@ -228,16 +239,21 @@ impl Follower {
         Ok(now)
     }
 
-    /// Ends the open read before the first change of the table that it does not know.
+    /// Ends the open read before the first commit for which its table definition or its row policies may be outdated.
     fn end_at_change(&mut self, now: &Found) -> Result<()> {
+        if self.end.is_some() {
+            return Ok(());
+        }
         let unknown = next_number(&self.opened.history);
         let change = now.history.iter().find(|entry| entry.number >= unknown);
-        if let Some(change) = change.filter(|_| self.end.is_none()) {
-            if change.number > unknown {
-                now.check_kept(CommitTs(0))?;
-            }
-            self.end = Some(change.commit_ts);
-            self.rows.end_before(change.commit_ts);
+        if change.is_some_and(|change| change.number > unknown) {
+            now.check_kept(CommitTs(0))?;
+        }
+        let of_table = change.map(|change| change.commit_ts);
+        let of_policies = now.policies().map(|_| CommitTs(self.current_until.0 + 1));
+        self.end = of_table.into_iter().chain(of_policies).min();
+        if let Some(end) = self.end {
+            self.rows.end_before(end);
         }
         Ok(())
     }
