@@ -471,3 +471,9 @@ async fn a_pushed_stream_follows_a_replaced_function_of_its_policy() {
         "CREATE OR REPLACE FUNCTION is_open() RETURNS bool LANGUAGE sql STABLE AS 'SELECT false'";
     check_policy_hides("stream-policy-function", "is_open()", change).await;
 }
+
+#[tokio::test]
+async fn the_statement_time_advances_in_the_policy_of_a_pushed_stream() {
+    let policy = "statement_timestamp() < written";
+    check_policy_hides("stream-policy-clock", policy, "SELECT 1").await;
+}

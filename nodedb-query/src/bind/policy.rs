@@ -424,6 +424,7 @@ impl RowTest for PolicyTest {
         let now_us = self.time.as_ref().map(|time| time.unix_us());
         if let Some(now_us) = now_us.filter(|now_us| *now_us != environment.now_us) {
             environment.now_us = now_us;
+            environment.statement_us = now_us;
             *test = folded(&self.scan, &self.allowed, environment)?;
         }
         test.holds(row)
