@@ -324,3 +324,30 @@ async fn a_refusal_does_not_show_the_servers_row_to_a_user_of_the_replica() {
     run(&replica, "SET ROLE eve").await;
     assert_eq!(value(&replica, refusal).await, "refused");
 }
+
+#[tokio::test]
+async fn a_change_that_writes_nothing_keeps_no_row_lock() {
+    let folder = Folder::new("sync-locks");
+    let home = start(&folder, "home");
+    let server = home.connect().await;
+    run(
+        &server,
+        "CREATE TABLE t (id int PRIMARY KEY) WITH (sync = true)",
+    )
+    .await;
+    run(&server, "INSERT INTO t VALUES (1), (2)").await;
+    run(&server, "BEGIN; SELECT id FROM t WHERE id = 2 FOR UPDATE").await;
+    let body = r#"{"replica": "r", "changes": [
+        {"number": 1, "table": "t", "key": {"id": 1}, "op": "insert", "time_us": 1},
+        {"number": 2, "table": "t", "key": {"id": 2}, "op": "delete", "time_us": 1}]}"#;
+    let kind = "Content-Type: application/json\r\n";
+    let push = request(&home, "POST /v1/sync/push", kind, body.as_bytes());
+    let check = async {
+        let other = home.connect().await;
+        while value(&other, "SELECT count(*) FROM pg_locks WHERE NOT granted").await == "0" {}
+        run(&other, "SELECT id FROM t WHERE id = 1 FOR UPDATE NOWAIT").await;
+        run(&server, "ROLLBACK").await;
+    };
+    let (reply, ()) = tokio::join!(push, check);
+    assert_eq!(reply.json()["applied"], 2);
+}

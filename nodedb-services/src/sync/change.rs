@@ -27,6 +27,8 @@ use super::{column, failure_of, has_key, may_write, next_command, position_of, s
 
 const OVERWRITTEN: &str = "overwritten";
 const DELETED: &str = "deleted";
+/// The savepoint from before a change has locked its row.
+const BEFORE_LOCK: &str = "\0sync row";
 
 /// A change with the positions and the types of its table.
 struct Typed {
@@ -255,6 +257,7 @@ pub(super) async fn merge_change(
     let (table, row_key) = (typed.table.clone(), key::of_all(&typed.key)?);
     key::check_length(&row_key)?;
     let stamps_key = stamps_key(session.worker().database(), &table, &row_key);
+    session.savepoint(BEFORE_LOCK)?;
     let (mut stored, before) = locked_row(session, &typed, &row_key, &stamps_key).await?;
     // A push must reveal no more about a row hidden by row-level security than SQL does.
     let is_guarded = table.policies.hold_for(&table.access, &session.who());
@@ -295,6 +298,11 @@ pub(super) async fn merge_change(
             .set
             .iter()
             .all(|(at, value)| write::is_identical(&stored[*at], value));
+    if op.is_none() {
+        // No statement will check that the role may change this row, so it must not keep the lock (S1).
+        session.roll_back_to(BEFORE_LOCK).await?;
+    }
+    session.release_savepoint(BEFORE_LOCK)?;
     let mut rows = lost
         .into_iter()
         .map(|lost| conflict(session, &typed, lost))
