@@ -458,6 +458,15 @@ class Run:
         if copy.events > versions / 2:
             raise Difference(f"a stalled reader got {copy.events} of {versions} versions")
 
+    def effects(self):
+        """A function that claims to be stable has no effects."""
+        body = "BEGIN PERFORM pg_advisory_lock(1); RETURN 1; END"
+        self.must(f"CREATE FUNCTION locking() RETURNS int STABLE LANGUAGE plpgsql AS '{body}'")
+        copy = self.sockets["ann"].subscribe("SELECT locking()")
+        wait_until(lambda: copy.error or copy.rows)
+        if (copy.error or {}).get("code") != "25006":
+            raise Difference(f"an advisory lock in a live query gives {copy.error}, not 25006")
+
     def revoke(self):
         """Nothing that is committed with or after the end of a right is sent."""
         ann, bob = self.sockets["ann"], self.sockets["bob"]
@@ -508,6 +517,7 @@ def main():
         metrics = [line for line in run.request("GET", "/metrics").decode().splitlines() if line.startswith("ndb_live")]
         print(f"seed {options.seed}: {run.writes} writes;", ", ".join(metrics))
         run.stall()
+        run.effects()
         run.revoke()
     except Difference as difference:
         print(f"seed {options.seed}: {difference}\n{server.tail()}")

@@ -94,6 +94,8 @@ pub(super) async fn upgrade(server: &Server, login: Admitted, mut request: Reque
 }
 
 async fn serve(mut session: Session, login: &Admitted, upgraded: Upgraded) {
+    // A function that claims to be stable could have effects.
+    session.confine();
     let config = WebSocketConfig::default()
         .read_buffer_size(BUFFER_BYTES)
         .write_buffer_size(BUFFER_BYTES)
