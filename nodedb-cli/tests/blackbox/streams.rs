@@ -477,3 +477,32 @@ async fn the_statement_time_advances_in_the_policy_of_a_pushed_stream() {
     let policy = "statement_timestamp() < written";
     check_policy_hides("stream-policy-clock", policy, "SELECT 1").await;
 }
+
+#[tokio::test]
+async fn the_retention_of_a_topic_deletes_an_infinitely_old_message() {
+    let folder = Folder::new("topic-infinity");
+    let start = Start {
+        cores: 1,
+        io: "auto",
+    };
+    let server = Server::start(&folder.path().join("data"), start);
+    let client = server.connect().await;
+    let table = r#"CREATE TABLE t (partition int, "offset" bigint, key text, value jsonb,
+        published_at timestamptz NOT NULL, PRIMARY KEY (partition, "offset"))"#;
+    texts(&client, table).await;
+    texts(
+        &client,
+        "INSERT INTO t VALUES (0, 0, 'a', '1', '-infinity')",
+    )
+    .await;
+    texts(
+        &client,
+        "CREATE TOPIC t FROM TABLE WITH (retention = '1 s')",
+    )
+    .await;
+    let started = Instant::now();
+    while !texts(&client, "TABLE t").await.is_empty() {
+        assert!(started.elapsed().as_secs() < 300, "the message stays");
+        texts(&client, "SELECT pg_sleep(0.05)").await;
+    }
+}

@@ -92,7 +92,7 @@ async fn trim_all(
     let is_old = |message: &Message| {
         topic
             .retention
-            .is_some_and(|time| i128::from(now_us - message.published_us) > time.span())
+            .is_some_and(|time| i128::from(now_us) - i128::from(message.published_us) > time.span())
     };
     for (
         partition,
