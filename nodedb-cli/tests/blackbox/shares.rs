@@ -582,3 +582,20 @@ async fn what_a_transaction_defers_is_counted() {
     };
     assert_eq!(refusal, "53200");
 }
+
+#[tokio::test]
+async fn expected_schemas_share_a_limit() {
+    let folder = Folder::new("shares-schemas");
+    let options = ["--shards", "4", "--cores", "1", "--memory", "128MB"];
+    let server = Server::launch(&mut serving(folder.path(), &options)).expect("starts");
+    let url = format!("ndb://{}", server.native);
+    let schema = r#"{"tables": []}"#.to_owned() + &" ".repeat(1 << 20);
+    let mut held = Vec::new();
+    while let Ok(client) = nodedb_client::Client::connect(&url).await
+        && client.expect_schema(&schema).await.is_ok()
+    {
+        held.push(client);
+        assert!(held.len() < 64, "the schemas are not counted");
+    }
+    assert!(!held.is_empty());
+}

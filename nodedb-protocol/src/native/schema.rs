@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use nodedb_bridge::account::Charge;
 use nodedb_control::session::Session;
 use nodedb_control::session::execution::{Execution, Tag};
 use nodedb_expr::catalog::ResultColumn;
@@ -10,9 +11,13 @@ use nodedb_types::{DataType, Failure, Result, Value};
 
 use crate::client_schema::ClientSchema;
 
-/// The schema that a generated client expects, and the last catalog version that was found to match it.
+/// A parsed schema takes about this many times the bytes of its JSON.
+const PARSED_FACTOR: usize = 2;
+
+/// The schema that a generated client expects, and the last catalog version that was found to match it. Its memory counts
+/// as kept by the session (B2).
 #[derive(Default)]
-pub(super) struct Expected(Option<(ClientSchema, u64)>);
+pub(super) struct Expected(Option<(ClientSchema, u64, Charge)>);
 
 impl Expected {
     /// Parses the schema that the client expects, and stores it if it matches the catalog. Otherwise it fails and keeps the
@@ -20,13 +25,14 @@ impl Expected {
     pub(super) fn set(&mut self, text: &str, session: &Session) -> Result<()> {
         let (schema, version) = (ClientSchema::parse(text)?, session.catalog_version());
         schema.check(session)?;
-        self.0 = Some((schema, version));
+        let memory = session.keep(PARSED_FACTOR * text.len())?;
+        self.0 = Some((schema, version, memory));
         Ok(())
     }
 
     /// Checks the client's expected schema against the catalog, if the catalog has changed since the last check.
     pub(super) fn check(&mut self, session: &Session) -> Result<()> {
-        let Some((schema, fitted)) = &mut self.0 else {
+        let Some((schema, fitted, _)) = &mut self.0 else {
             return Ok(());
         };
         let version = session.catalog_version();
