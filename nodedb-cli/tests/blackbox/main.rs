@@ -43,6 +43,7 @@ mod memory;
 mod replies;
 mod resp;
 mod restored;
+mod retention;
 mod sdk;
 mod sequences;
 mod server;

@@ -4,6 +4,9 @@
 //! covers a time span with a bounded number of rows, so none holds locks or memory for long. Zone maps skip the columnar
 //! rows outside of the span. With a `period`, rows stay until their whole period is too old.
 //!
+//! A referential action evaluates checks that a user wrote, so a deletion can take any time. Each owner therefore has a
+//! separate task, and delays only her own tables (B2).
+//!
 //! A row that cannot be deleted is logged, and does not delay other rows:
 //!
 //! 1. Rows that a foreign key protects are excluded from the statement.
@@ -15,10 +18,12 @@ pub mod expiry;
 pub mod history;
 mod span;
 
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
 use futures::future::LocalBoxFuture;
+use futures::lock::{Mutex, OwnedMutexGuard};
+use nodedb_bridge::runtime::until;
 use nodedb_control::background::{BackgroundJob, JobContext};
 use nodedb_control::ddl::table::timeseries;
 use nodedb_control::node::activity::Origin;
@@ -31,7 +36,7 @@ use nodedb_types::arrow_map::value_at;
 use nodedb_types::datetime::Interval;
 use nodedb_types::limits::RETENTION_FAILURES_MAX;
 use nodedb_types::schema::ReferenceAction;
-use nodedb_types::{Collection, CollectionId, Engine, Failure, Result, SqlState, Value};
+use nodedb_types::{Collection, CollectionId, Engine, Failure, Result, RoleId, SqlState, Value};
 
 use span::Span;
 
@@ -41,6 +46,8 @@ const LEAST_US: i64 = 1_000_000;
 const MOST_US: i64 = 60_000_000;
 /// Rows that one statement deletes, if their times differ.
 const ROWS_AT_A_TIME: i64 = 20_000;
+/// The job waits this long for an owner's task before it starts the next owner's.
+const OWNER_WAIT_NS: u64 = 1_000_000_000;
 
 /// The deletion of a table's old rows.
 struct Pass {
@@ -59,29 +66,55 @@ struct Pass {
 /// The background job that deletes the rows of time series after their retention time.
 #[derive(Default)]
 pub struct Retention {
-    passes: HashMap<CollectionId, Pass>,
+    /// The passes over each owner's tables. A task holds the lock while it works on them.
+    owners: BTreeMap<RoleId, Arc<Mutex<Passes>>>,
 }
+
+type Passes = HashMap<CollectionId, Pass>;
 
 impl BackgroundJob for Retention {
     fn run<'a>(&'a mut self, context: &'a JobContext) -> LocalBoxFuture<'a, Result<()>> {
         Box::pin(async move {
             let catalog = context.worker.catalog.load();
             let tables = catalog.all_collections();
-            let tables = tables.filter(|table| table.engine == Engine::Timeseries);
-            // With another definition the rows of a span may not be too old.
-            self.passes
-                .retain(|id, pass| catalog.collection_by_id(*id) == Some(&pass.table));
-            for table in tables.take_while(|_| !context.must_stop()) {
-                let pass = self.passes.entry(table.id);
-                let pass = pass.or_insert_with(|| Pass::new(table.clone()));
-                if let Err(failure) = pass.advance(context).await {
-                    // For example, the disk is full or the table has changed. The next pass tries again.
-                    tracing::warn!(table = %table.name, "could not delete old rows: {failure}");
-                    pass.spans.clear();
-                }
+            let mut owned: BTreeMap<RoleId, Vec<_>> = BTreeMap::new();
+            for table in tables.filter(|table| table.engine == Engine::Timeseries) {
+                owned
+                    .entry(table.access.owner)
+                    .or_default()
+                    .push(table.clone());
+            }
+            self.owners.retain(|owner, _| owned.contains_key(owner));
+            for (owner, tables) in owned {
+                let lock = self.owners.entry(owner).or_default();
+                let Some(mut passes) = lock.try_lock_owned() else {
+                    continue;
+                };
+                // With another definition the rows of a span may not be too old.
+                passes.retain(|id, pass| catalog.collection_by_id(*id) == Some(&pass.table));
+                context.spawn(move |context| advance_all(context, passes, tables))?;
+                let runtime = &*context.worker.runtime;
+                until(runtime, Some(runtime.now_ns() + OWNER_WAIT_NS), lock.lock()).await;
             }
             Ok(())
         })
+    }
+}
+
+/// Deletes old rows from the tables of one owner, one table after the other.
+async fn advance_all(
+    context: JobContext,
+    mut passes: OwnedMutexGuard<Passes>,
+    tables: Vec<Arc<Collection>>,
+) {
+    for table in tables.iter().take_while(|_| !context.must_stop()) {
+        let pass = passes.entry(table.id);
+        let pass = pass.or_insert_with(|| Pass::new(table.clone()));
+        if let Err(failure) = pass.advance(&context).await {
+            // For example, the disk is full or the table has changed. The next pass tries again.
+            tracing::warn!(table = %table.name, "could not delete old rows: {failure}");
+            pass.spans.clear();
+        }
     }
 }
 
