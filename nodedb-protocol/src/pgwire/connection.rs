@@ -424,7 +424,11 @@ impl Connection<'_> {
             }
             self.socket.encoding = self.session.settings.encoding();
             match frame.decode(self.socket.encoding) {
-                Ok(Message::Terminate) => return Ok(()),
+                Ok(Message::Terminate) => {
+                    // Answers to earlier messages may still be buffered. The client need not wait for them.
+                    let _ = Box::pin(self.socket.flush()).await;
+                    return Ok(());
+                }
                 Ok(Message::Query(text)) => {
                     self.extended.sync(&self.session);
                     // On the heap, as all that is long: the future of the read of a row, which is

@@ -437,8 +437,7 @@ fn settings_in_a_pipeline_belong_to_its_transaction() {
         .pipeline(&["SET ROLE guest", "SELECT 1 / 0"])
         .query(&is_guest("failed"))
         .pipeline(&["SET TRANSACTION READ ONLY", "INSERT INTO t VALUES (1)"])
-        // An invalid message ends the connection.
-        .push(b"?", b"")
+        .push(b"X", b"")
         .send(node.addresses().pg);
     for expected in ["inside true", "after false", "failed false", "25006"] {
         assert!(answer.contains(expected), "no {expected} in {answer}");
