@@ -29,7 +29,8 @@ pub struct WriteEvent {
     pub op: EventOp,
     /// The encoded primary key of the changed row.
     pub key: Arc<[u8]>,
-    /// The row before the change, in its storage encoding. `None` for an insert.
+    /// The row before the change, in its storage encoding. `None` for an insert. It may also be `None` for a write that
+    /// was already running when a live query began to watch the collection.
     pub before: Option<Arc<[u8]>>,
     /// The stored row after the change.
     pub after: Option<Arc<[u8]>>,

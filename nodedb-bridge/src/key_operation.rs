@@ -106,8 +106,8 @@ pub trait KeyRows {
     fn put(&mut self, table: usize, key: &[u8], row: Option<Vec<u8>>) -> Result<(), Stop>;
 }
 
-/// A request to run several commands on one core, each of which reads or writes a few rows by key. Redis commands are
-/// an example. The commands of one request take effect together or not at all.
+/// A request to run a sequence of key operations, such as Redis commands, on one core. An operation that ends with
+/// `Stop::Refused` loses only its own writes. `Stop::Failed` fails the whole request.
 #[derive(Debug, Clone)]
 pub struct Run {
     pub collections: Arc<[CollectionId]>,

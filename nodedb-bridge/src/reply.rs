@@ -95,8 +95,8 @@ impl Header {
     }
 }
 
-/// Groups the reply streams of a request that went to several cores. The task that reads them needs all replies, so it
-/// is woken when they are complete, instead of for every frame.
+/// Groups the reply streams of a request that went to several cores. One task reads them and needs all replies. It is
+/// woken when all are complete, or when a stream fails or is half full, instead of for every frame.
 pub struct Gathering {
     /// Streams that have not ended.
     left: Countdown,
@@ -178,8 +178,8 @@ pub enum Sent {
 impl ReplyWriter {
     /// Counts the memory of a new reply stream and its unread batches in `meter`, until both ends are dropped.
     ///
-    /// Panics if the stream is part of a [`Gathering`]. The writer could then deadlock: it would wait for the reader to
-    /// free memory, while the reader waits for the complete reply.
+    /// Panics if the stream is part of a [`Gathering`]. Such a stream's reader is not woken for each batch, so a writer
+    /// that waits for memory could wait forever.
     pub fn meter(&mut self, reader: &mut ReplyReader, meter: Meter) {
         assert!(self.header.gathering.is_none(), "it could wait for ever");
         self.meter = Some(Arc::new(meter));

@@ -73,7 +73,7 @@ pub enum Op {
         index: nodedb_types::IndexId,
         rank: IndexRank,
     },
-    /// Buffers a transaction's new rows on this core until it commits. Replies only with `End`.
+    /// Buffers a transaction's inserts, updates and deletes on this core until the transaction ends. Replies only with `End`.
     Stage(StageRows),
     /// Adds rows of a bulk load to a transaction. Replies only with `End`.
     Load(LoadRows),

@@ -23,7 +23,7 @@ use nodedb_types::role::{Right, Role};
 /// A party that has a fair share of the node's resources: a role, the superusers, or a client address.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub enum Claimant {
-    /// One share of resources that all superusers and the node's internal work use together.
+    /// All superusers and the node's internal work. Together they have one share.
     Superuser,
     /// A role's fair share of resources. A session uses the share of its login role, even after `SET ROLE`. A background
     /// job uses the share of its owner.

@@ -217,7 +217,7 @@ impl Tracer {
         Some(Parent { tracer, context })
     }
 
-    /// Returns how many tracing spans were lost instead of exported since the last call, and resets the count.
+    /// Returns how many spans could not be queued for export since the last call, and resets the count.
     pub fn take_dropped(&self) -> u64 {
         self.dropped.swap(0, Ordering::Relaxed)
     }

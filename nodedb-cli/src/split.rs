@@ -6,7 +6,7 @@ pub enum Kind {
     /// A keyword, or a name without quotes.
     Word,
     QuotedName,
-    /// A string literal, in single quotes or dollar quotes.
+    /// A string literal, in single quotes or dollar quotes. Inside braces, double quotes also form a string.
     Text,
     Number,
     Comment,

@@ -42,7 +42,7 @@ pub enum Command {
         /// The upper bound on this leader's commit clock. The next leader starts above it, so that commit timestamps keep
         /// increasing after a failover. See [`Clock::set_ceiling`].
         ceiling: u64,
-        /// The closed timestamp. Every commit up to this timestamp is fully recorded in earlier Raft entries.
+        /// The closed timestamp. Earlier Raft entries contain every commit up to this timestamp, including its outcome.
         closed: u64,
         body: Body,
     },
@@ -78,8 +78,8 @@ pub struct Sequence {
 pub struct Faults {
     /// A fault for tests: tells the cores that a Raft entry is committed as soon as it is proposed, before a quorum has it.
     pub answer_before_quorum: bool,
-    /// A fault for tests: skips the check that each Raft entry has the expected leader and sequence number. With this
-    /// fault, a leader also steps down only when a new Raft term begins.
+    /// A fault for tests: skips the check that each Raft entry has the expected leader tenure and sequence number. Only a
+    /// new Raft term then ends a tenure.
     pub ignore_numbers: bool,
     /// A fault for tests: the leader answers requests without checking its lease, even though it may have been replaced.
     pub no_lease_check: bool,

@@ -6,8 +6,7 @@
 
 use nodedb_types::{Failure, Result, SqlState, Surrogate};
 
-/// A reader for the little-endian fields in the payload of a WAL record. It holds the bytes that have not been read
-/// yet.
+/// A reader for the little-endian fields of a WAL record or of checkpoint metadata. It holds the unread bytes.
 #[derive(Clone, Copy)]
 pub struct Fields<'a>(&'a [u8]);
 
@@ -65,7 +64,7 @@ impl<'a> Fields<'a> {
         Ok(text.to_owned())
     }
 
-    /// Checks that the WAL record's payload has been read to its end. Fails with XX001 if bytes remain.
+    /// Checks that the payload has been read to its end. Fails with XX001 if bytes remain.
     pub fn end(&self) -> Result<()> {
         match self.0 {
             [] => Ok(()),

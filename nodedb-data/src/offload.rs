@@ -28,8 +28,8 @@ pub trait Requester {
     /// Whether the requester has reply frames that it has not read yet.
     fn has_backlog(&self) -> bool;
 
-    /// Whether the requester is idle: it has waited for a reply frame since the last call. A task that is short of memory
-    /// uses this to decide how long to keep waiting for it.
+    /// Whether the requester is idle: it has waited for a reply frame since the last call. A task uses this to decide how
+    /// long to keep waiting for free memory.
     fn probe(&self) -> bool;
 }
 

@@ -34,8 +34,8 @@ pub const BLOCK_OPERATION: u32 = 4;
 pub const INDEX_STEP: u32 = 1;
 /// The fixed cost of evaluating an expression over a batch, in work units. Each row adds [`EXPRESSION_ROW`].
 pub const EXPRESSION_CALL: u32 = 20;
-/// The cost per row of evaluating a SQL expression, in work units (about 100 ns of CPU time each). It includes copying
-/// the row into the expression's input batch.
+/// The cost per row of evaluating a SQL expression, in work units (about 100 ns of CPU time each). For a row that is
+/// read on its own, it includes copying the row into the input batch.
 pub const EXPRESSION_ROW: u32 = 6;
 /// The number of rows in a batch that can be grouped, or run through a typical expression, in one work unit (about 100
 /// ns of CPU time).

@@ -177,7 +177,7 @@ pub trait Rows {
     }
 
     /// Returns how many rows at the start of `ids` a scan can skip, because zone maps show that their values are outside
-    /// `bounds`. As for [`Rows::poll_columns`], the ids must ascend and each row must be visible at `snapshot`.
+    /// `bounds`. The ids must ascend, and each row must be visible at `snapshot`. This method charges the work budget.
     fn poll_pruned(
         &self,
         ids: &[u32],

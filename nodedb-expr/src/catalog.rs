@@ -150,7 +150,7 @@ pub trait Catalog: Send + Sync {
         Vec::new()
     }
 
-    /// Looks up a user-defined function or procedure by its id.
+    /// Looks up a function or procedure by its id, among the user-defined routines and those of the built-in library.
     fn routine(&self, id: CollectionId) -> Option<Arc<Routine>> {
         let built_in = crate::routine::library().cloned();
         self.routines()

@@ -11,9 +11,9 @@ use serde_json::value::RawValue;
 /// Converts a JSON parameter to a value of `data_type`. `json` must be valid JSON without surrounding whitespace. It
 /// is passed as text so that long numbers are not rounded.
 ///
-/// A string or a number is parsed as a literal of the type. For example, `"[1]"` as `jsonb` gives the array `[1]`. An
-/// array converts to a vector, an array or a document. An object converts to a row or a document. Other combinations
-/// fail with 42804.
+/// A string or a number is parsed as a literal of the type. For example, `"[1]"` as `jsonb` gives the array `[1]`.
+/// An array converts to a vector, an array or a document. An object converts to a row or a document. An array or
+/// object for any other type fails with 42804.
 pub fn parameter(json: &str, data_type: &DataType) -> Result<Value> {
     match data_type {
         DataType::Array(element) if json.starts_with('[') => array(json, *element, parameter),

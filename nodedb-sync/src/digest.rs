@@ -28,8 +28,8 @@ pub fn bucket(key: &str, buckets: usize) -> usize {
     (hash(0, key) % buckets.max(1) as u64) as usize
 }
 
-/// Returns into how many buckets a sync replica groups a table of `rows` rows, to compare it with the server's bucket
-/// by bucket. It aims at 4 rows per bucket, up to `BUCKETS_MAX` buckets.
+/// Returns the number of hash buckets for a table of `rows` rows: one per 4 rows, up to `BUCKETS_MAX`. Sync compares
+/// tables bucket by bucket.
 pub fn buckets_for(rows: usize) -> usize {
     rows.div_ceil(BUCKET_ROWS).min(BUCKETS_MAX)
 }
@@ -95,8 +95,10 @@ impl Sent {
     }
 
     /// Compares the server's current `rows` with those already sent to the sync replica. Returns the difference, and
-    /// records it as sent. `keys` limits the comparison to these primary keys, and `None` compares all. A compared row that
-    /// was sent but is missing from `rows` is reported as removed.
+    /// records it as sent.
+    ///
+    /// A sent row counts as removed if its primary key is in `keys` but not in `rows`. If `keys` is `None`, all sent rows
+    /// are checked for removal.
     pub fn update(&mut self, keys: Option<&[Object]>, rows: Vec<Row>) -> Difference {
         let mut present =
             BTreeMap::from_iter(rows.into_iter().map(|row| (key_text(&row.key), row)));

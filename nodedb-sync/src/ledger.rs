@@ -54,8 +54,8 @@ impl Ledger {
         Vec::from_iter(new.chunk_by(|a, b| a.transaction() == b.transaction()))
     }
 
-    /// Returns how many parts have arrived of a transaction that the replica is sending in several pushes. Returns 0 if no
-    /// such transaction is in progress.
+    /// A replica can send a transaction in several pushes. Returns how many parts have arrived, or 0 if no such transaction
+    /// is in progress.
     pub fn parts(&self) -> u32 {
         self.held.map_or(0, |held| held.parts)
     }

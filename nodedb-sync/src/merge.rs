@@ -30,8 +30,8 @@ pub struct Stamp {
     pub replica: String,
     #[serde(rename = "u")]
     pub role: u32,
-    /// For each column in this write, a hash of the value that the replica pushed. It lets the server tell whether the
-    /// stored value is still that one, since a trigger or a schema change may have altered it.
+    /// A hash of the value that the replica pushed for each column in this write. It shows whether a trigger or a schema
+    /// change has altered the stored value.
     #[serde(rename = "h", default, skip_serializing_if = "Vec::is_empty")]
     pub pushed: Vec<(Field, u64)>,
 }
@@ -159,10 +159,8 @@ impl Stamps {
         (self.is_deleted, self.writes) = (true, Vec::new());
     }
 
-    /// Records who wrote the columns `fields` of a synced row and when, so that later conflicts can be detected.
-    ///
-    /// If a replica made the write, `pushed` holds its id and the time of its change. Pass `None` for a write made directly
-    /// on the server.
+    /// Records who wrote the columns `fields` of a synced row, and when. If a replica made the write, `pushed` holds its id
+    /// and the time of its change. Pass `None` for the server's own write, which never conflicts with earlier writes.
     pub fn write(&mut self, fields: &[Field], pushed: Option<(&str, u64)>, role: u32, now_us: u64) {
         let (replica, time_us) = pushed.unwrap_or_default();
         self.advance(now_us.max(time_us));

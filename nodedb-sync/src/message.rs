@@ -326,7 +326,7 @@ pub struct PullReply {
     /// the reply is empty and the replica must pull again, for example because its previous token was unknown.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub position: Option<String>,
-    /// The sequence number of the replica's last pushed change that the rows in this reply reflect.
+    /// The sequence number of the replica's last change that the rows in this reply include. They include no later change.
     pub applied: u64,
     pub refused: Vec<Refusal>,
     pub time_us: u64,

@@ -584,11 +584,11 @@ impl Replica {
         }
     }
 
-    /// Rolls back the local changes that another copy of this replica has overtaken, and reports them as refused (W4).
+    /// Rolls back the local changes that the server would silently skip, and reports them as refused (W4).
     ///
-    /// The server skips changes with sequence numbers up to `applied`, the last that it has processed for this replica id.
-    /// If `applied` is new and not among the pending changes, another copy with the same id has pushed it. Unacknowledged
-    /// changes with lower numbers would then be lost silently.
+    /// `applied` is the last sequence number that the server has processed for this replica id. If that number is neither
+    /// acknowledged nor pending here, another copy of this replica has pushed it. The unacknowledged changes with lower
+    /// numbers are then rolled back.
     pub fn refuse_overtaken(&mut self, applied: u64) {
         if applied <= self.head.acknowledged || self.pending.contains_key(&applied) {
             return;

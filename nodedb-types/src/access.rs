@@ -506,7 +506,7 @@ pub struct Condition {
 }
 
 impl Condition {
-    /// Creates a row policy condition from SQL text that has no subqueries on other tables.
+    /// Creates a row policy condition from SQL text that reads only the row being checked.
     pub fn of(text: &str) -> Condition {
         Condition {
             text: text.to_owned(),

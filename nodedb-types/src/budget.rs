@@ -241,9 +241,8 @@ pub fn fail(failure: Failure) {
     }
 }
 
-/// Call this before a side effect that must not run twice. Inside an [`attempt`] (a trial run that may be restarted on
-/// another thread), it abandons the trial run at once, so the effect happens only in the rerun. Elsewhere it does
-/// nothing.
+/// Call this before a side effect that can be neither repeated nor undone. Inside an [`attempt`] (a trial run) or
+/// `optional` work, it abandons that work before the effect happens. Elsewhere it does nothing.
 pub fn before_effect() {
     if STATE.with(|state| state.mode.get()) == Mode::Attempt {
         interrupt(None);

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use crate::access::Access;
 use crate::id::DatabaseId;
 
-/// The name of the database that a client connects to unless it names another. Its id is [`DatabaseId::DEFAULT`].
+/// The name of the default database, whose id is [`DatabaseId::DEFAULT`].
 pub const DEFAULT_DATABASE: &str = "nodedb";
 
 /// The `(name, value)` pairs from `ALTER DATABASE … SET` or `ALTER ROLE … SET`. New sessions start with these settings.

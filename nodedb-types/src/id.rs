@@ -114,8 +114,8 @@ impl ActorId {
         crate::RoleId(self.0 & ((1 << Self::ROLE_BITS) - 1))
     }
 
-    /// Returns how many async triggers in a row led to the write that carries this id. It is 0 for a client's write, 1 for
-    /// a write by a trigger that the client's write fired, and so on.
+    /// Returns the length of the chain of async triggers that led to this write. It is 0 for a client's write, and each
+    /// trigger adds 1.
     pub fn depth(self) -> u8 {
         (self.0 >> Self::ROLE_BITS) as u8
     }

@@ -47,7 +47,7 @@ pub const REPLICA_UNAPPLIED_BYTES_MAX: usize = 8 << 20;
 pub const WAL_SEGMENT_BYTES_MAX: u32 = 4 << 20;
 /// The maximum bytes of rows in one request that sends a transaction's uncommitted (staged) writes to a core.
 pub const STAGE_CHUNK_BYTES_MAX: usize = 1 << 20;
-/// The input size in bytes above which a `COPY` becomes a bulk load. A bulk load writes rows while it still reads
+/// The bytes of buffered rows above which a `COPY` becomes a bulk load. A bulk load writes rows while it still reads
 /// input. A smaller `COPY` buffers all its rows and writes them at once.
 pub const LOAD_BYTES_MIN: usize = 512 << 10;
 /// The bytes of bulk-loaded rows that a core collects before it writes them to the WAL as one chunk. Chunks are kept
@@ -370,8 +370,8 @@ pub const SCHEMA_CHANGE_ATTEMPTS_MAX: u32 = 1000;
 /// The maximum bytes of old row versions that a core keeps for MVCC snapshots. Beyond this limit, the statement with
 /// the oldest snapshot fails.
 pub const HISTORY_BYTES_MAX: usize = 256 << 20;
-/// The capacity of the node's list of tables that failed to load or recover, with one entry per table and failed shard.
-/// All cores refuse access to a listed table. If the list is full, only the failed shards refuse access.
+/// The capacity of the node's list of unusable (set-aside) tables, with one entry per table and failed shard. All
+/// cores refuse access to a listed table. A table that does not fit in the list is refused only by its failed shards.
 pub const SET_ASIDE_LISTED_MAX: usize = 4096;
 /// The minimum size of a core's buffer pool for rows and key pages, in bytes. The pool must hold several times as many
 /// pages as the running statements need at one moment.
@@ -393,8 +393,8 @@ pub const TOPIC_PARTITIONS_MAX: u16 = 256;
 pub const TOPIC_MESSAGE_BYTES_MAX: usize = ROW_BYTES_MAX - 1024;
 /// The number of messages or events that a consumer group reads at a time if there is no `LIMIT`.
 pub const GROUP_BATCH_ROWS: u64 = 100;
-/// The maximum bytes of messages or events that a consumer group gets in one read. The read stops once it reaches this
-/// size, even if it has fewer rows than its `LIMIT`.
+/// The size in bytes at which a consumer group's read of messages or events stops, even if it has fewer rows than its
+/// `LIMIT`.
 pub const GROUP_BATCH_BYTES: usize = 8 << 20;
 /// The maximum number of schedules that one role may own. The same limit applies separately to its consumer groups.
 /// Both keep state in memory. Creating more fails with 54000.
@@ -416,11 +416,12 @@ pub const SCHEDULE_GRACE_SECONDS: i64 = 60;
 pub const STREAM_TABLES_MAX: usize = 32;
 /// The default amount of WAL that is retained for a change stream, in bytes. Only a superuser may choose more.
 pub const STREAM_RETENTION_BYTES: u64 = 1 << 30;
-/// The maximum number of whole-table events that a change stream keeps: `truncate`, and `reset` after a schema change.
-/// Each keeps the table's previous definition in memory. At the limit, the stream drops its oldest events.
+/// The maximum number of whole-table events that a change stream keeps: `truncate`, and `reset` after a table rewrite
+/// or a change of columns. Each keeps the table's previous definition in memory. At the limit, the stream discards all
+/// history before the oldest whole-table event that it still keeps.
 pub const STREAM_TABLE_EVENTS_MAX: usize = 1024;
-/// The maximum total number of columns in the old table definitions that one change stream keeps. A stream keeps the
-/// previous definition whenever its table is altered or truncated. The limit bounds their memory at a few megabytes.
+/// The maximum total number of columns in the old table definitions that one change stream keeps. A stream keeps one
+/// definition per `truncate` or `reset` event. The limit bounds their memory at a few megabytes.
 pub const STREAM_HISTORY_COLUMNS_MAX: usize = 32 * STREAM_TABLE_EVENTS_MAX;
 /// The maximum number of open change stream readers. An idle reader holds almost no memory. A reader whose client has
 /// stopped reading holds three batches of events, each of about [`STREAM_PAGE_BYTES`].
@@ -482,9 +483,9 @@ pub const ASYNC_TRIGGER_DEPTH_MAX: u8 = 16;
 /// consumer keeps retrying a failing event instead of setting it aside.
 pub const DEAD_LETTERS_MAX: u32 = 10_000;
 /// The maximum number of dead letters that one statement lists. A dead letter is an event that a consumer, such as an
-/// async trigger, has set aside after repeated failures.
+/// async trigger, failed to process and has set aside.
 pub const DEAD_LETTERS_SHOWN_MAX: u64 = 1_000;
-/// The maximum size in bytes of the JSON that is shown for a dead letter (an event set aside after repeated failures).
+/// The maximum size in bytes of the JSON that is shown for a dead letter (an event that a consumer has given up on).
 /// A larger event is listed without its JSON, but can still be retried.
 pub const DEAD_LETTER_SHOWN_BYTES_MAX: usize = 16 << 10;
 /// The maximum number of webhooks in a database. Each webhook holds one HTTP connection and one batch of events.
@@ -519,9 +520,8 @@ pub const LIVE_INBOX_BYTES_MAX: usize = 4 << 20;
 /// Limits the memory for row changes that are queued for live queries. All sessions together may use
 /// `1 / LIVE_INBOX_SHARE_OF_NODE` of the node's memory budget for statements.
 pub const LIVE_INBOX_SHARE_OF_NODE: usize = 8;
-/// The maximum number of alternatives, such as `IN` list values, in a condition that is used to match writes to live
-/// queries. The server indexes the conditions of live queries to find the queries that a write affects. A condition
-/// with more alternatives is left out of that index.
+/// The maximum number of alternatives, such as `IN` list values, in an indexed condition of a live query. The server
+/// indexes conditions to find the live queries that a write affects. A longer condition is not indexed.
 pub const LIVE_TERMS_MAX: usize = 1024;
 /// The default limit on the WAL that is retained for the next backup, in bytes. Beyond it, the next backup is a full
 /// backup.

@@ -314,8 +314,8 @@ impl Collection {
         last.filter(|at| self.engine == Engine::Timeseries && self.columns[*at].is_hidden)
     }
 
-    /// Looks up a target column of an `INSERT` or `UPDATE` by name, and returns its position. Besides visible columns, it
-    /// finds the two hidden columns that a statement may write: [`DOCUMENT`] and [`POINT_ID`].
+    /// Returns the position of a column that a statement names, such as a target of `INSERT` or `COPY`. Besides visible
+    /// columns, it finds the hidden [`DOCUMENT`] and [`POINT_ID`] columns.
     pub fn target_column(&self, name: &str) -> Option<usize> {
         self.column(name).or_else(|| match name {
             DOCUMENT => self.document(),
@@ -472,7 +472,8 @@ impl Collection {
     }
 
     /// Returns the position of the `expires_at TIMESTAMPTZ` column, which holds each row's expiry time in a key-value
-    /// table. `None` if there is no such column, or the table has another engine.
+    /// table. `None` if there is no such column, or the table has another engine. It also works on the reduced definition
+    /// that cores receive.
     pub fn expiry(&self) -> Option<usize> {
         if self.engine != Engine::Kv {
             return None;
@@ -804,9 +805,8 @@ pub struct Stream {
 /// The options of a change stream for one of its tables, such as which rows and columns its events include.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct StreamOptions {
-    /// The id of the first catalog entry of the change stream that this entry is part of. A stream over several tables has
-    /// one entry per table. `None` in the first entry itself. In the later entries, [`Stream::name`] ends with an internal
-    /// suffix that begins with a NUL character.
+    /// Links the catalog entries of a multi-table change stream, which has one entry per table. `None` in the first entry.
+    /// Later entries hold the id of the first, and their [`Stream::name`] has an internal suffix that begins with NUL.
     pub part_of: Option<StreamId>,
     pub other_tables: usize,
     /// The positions of the columns that events include. `None` means all columns.

@@ -141,10 +141,10 @@ impl Class {
         }
     }
 
-    /// Indexes a large value without reading it, by returning the placeholder key "too large". Searches treat a row with
-    /// that key as a candidate. Returns `None` if this operator class needs the whole value.
+    /// Returns the placeholder key "too large", so that a value stored out of line need not be read. Searches treat a row
+    /// with that key as a candidate. Returns `None` if this operator class needs the whole value.
     ///
-    /// `at` is the column's position in the index. `first_byte` starts the value, and tells whether JSON is an object.
+    /// `at` is the column's position in the index. The value's `first_byte` tells whether JSON is an object.
     pub fn key_of_unread(self, at: usize, first_byte: u8) -> Option<Key> {
         let is_enough = match self {
             Class::Json => first_byte == b'{',

@@ -20,8 +20,7 @@ use crate::op::{IndexOp, IndexRank, ordered};
 #[derive(Debug, Clone)]
 pub struct SetQuery {
     pub collection: CollectionId,
-    /// Restricts the query to one shard, when the filter fixes the primary key and thus the shard. `None` reads all shards
-    /// of the core.
+    /// The only shard to read, such as the catalog's shard. `None` reads all shards of the core.
     pub shard: Option<ShardId>,
     pub sources: Vec<Source>,
     /// The Boolean expression that selects the rows. It refers to the predicates in `sources` by position.
@@ -129,7 +128,7 @@ pub enum Source {
     Keys(ordered::Op),
     /// The row's primary key is in the given list.
     KeyList(Arc<KeyList>),
-    /// A Boolean expression that is evaluated row by row. It skips rows that other predicates have already ruled out.
+    /// A Boolean expression that is evaluated on batches of rows. It skips rows that other predicates have ruled out.
     Expression(Arc<dyn BatchExpression>),
 }
 

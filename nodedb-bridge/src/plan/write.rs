@@ -51,8 +51,8 @@ pub struct RowWrite {
 }
 
 impl RowWrite {
-    /// Whether this write also counts as a read of the existing row, for the conflict check of a serializable transaction.
-    /// It is true for updates, deletes and `ON CONFLICT`. It is false for a plain insert and for `Put`.
+    /// Whether the outcome of this write depends on the existing row. It is true for updates, deletes and `ON CONFLICT`.
+    /// It is false for `Put`, and for a plain insert despite its check for a duplicate key.
     pub fn reads(&self) -> bool {
         match &self.action {
             RowAction::Insert { on_conflict, .. } => !matches!(on_conflict, OnConflict::Fail),
@@ -188,9 +188,10 @@ pub struct LockWait {
     pub holder: TxnId,
 }
 
-/// A request to buffer (stage) some of a statement's new rows on one core until the commit. Staged rows are invisible
-/// and have no commit timestamp. Inside an open transaction, staging locks the rows at once. Otherwise it blocks no
-/// other writer.
+/// A request to buffer (stage) some of a statement's inserts, updates and deletes on one core until the commit.
+/// Staged rows are invisible and have no commit timestamp.
+///
+/// Inside an open transaction, staging locks the rows at once. Otherwise it blocks no other writer.
 #[derive(Debug, Clone)]
 pub struct StageRows {
     pub txn: TxnId,

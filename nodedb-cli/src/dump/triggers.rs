@@ -13,8 +13,8 @@ const TRIGGERS: &str = "SELECT quote_ident(n.nspname) || '.' || quote_ident(c.re
      FROM pg_trigger t JOIN pg_class c ON c.oid = t.tgrelid JOIN pg_namespace n ON n.oid = c.relnamespace \
      ORDER BY 7, cardinality(partition_ancestors(c.oid)), 1, 2";
 
-/// A query for all `INSTEAD OF` triggers, each with its view's OID. These triggers are dumped right after their views.
-/// A routine with a `BEGIN ATOMIC` body may need them to write to a view.
+/// A query for the definitions of all `INSTEAD OF` triggers, each with its view's OID. They are dumped right after
+/// their views, because a routine with a `BEGIN ATOMIC` body may write to such a view.
 pub const INSTEAD: &str = "SELECT tgrelid, pg_get_triggerdef(oid) FROM pg_trigger WHERE (tgtype & 64) <> 0 ORDER BY tgname";
 
 /// Writes ordinary triggers to `early`, and returns a separate script for async triggers. `is_dumped` tells whether

@@ -100,7 +100,8 @@ pub fn change(collection: &mut Collection, old: &Collection) -> Result<()> {
 }
 
 /// Removes the table option `ttl` if it no longer matches the default of `expires_at`. This happens when that column
-/// is dropped, renamed or altered. A stale option would bring back the old default when the table is recreated.
+/// is dropped or renamed, or gets another type or default. A stale option would bring back the old default when the
+/// table is recreated.
 pub fn drop_void_ttl(collection: &mut Collection) {
     let default = collection.expiry();
     let default = default.and_then(|at| collection.columns[at].default.clone());

@@ -35,8 +35,8 @@ struct Changes {
     finished: VecDeque<Tables>,
 }
 
-/// Tracks the commits that change policies, privileges or views. Statements check it so that they never read new rows
-/// under outdated access rules.
+/// Tracks the commits that change policies, privileges or views. Statements check it so that they never read later
+/// writes under outdated access rules.
 #[derive(Default)]
 pub struct PolicyChanges {
     changes: watch::Sender<Changes>,
@@ -61,8 +61,8 @@ impl PolicyChanges {
         Epoch(self.epoch.load(Ordering::SeqCst))
     }
 
-    /// Records that a commit is about to change the access rules of `tables`, so that concurrent statements do not read new
-    /// rows under the old rules. Call it before any MVCC snapshot can see the commit.
+    /// Records that a commit is about to change the access rules of `tables`, so that concurrent statements do not read
+    /// later writes under the old rules. Call it before any MVCC snapshot can see the commit.
     pub fn announce(&self, tables: Tables) -> Announced<'_> {
         self.changes.send_modify(|changes| {
             changes.running.push(tables.clone());

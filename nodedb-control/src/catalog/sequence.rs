@@ -67,8 +67,8 @@ impl State {
 /// The result of one call of `nextval`.
 pub struct Taken {
     pub value: i64,
-    /// The value of the sequence's call counter after this `nextval`. A gap between two such numbers shows a statement that
-    /// someone else has used the sequence in between.
+    /// The sequence's call count after this `nextval`. If a statement sees a gap between two counts, someone else has used
+    /// the sequence in between.
     pub call: u64,
     /// The sequence's position before this `nextval` call. It is kept so that the call can be undone.
     pub before: Position,

@@ -40,8 +40,8 @@ pub(crate) fn literal(name: &RelationName) -> Sql {
     sql!("{}::regclass", Sql::string(&shown))
 }
 
-/// Builds the qualified name of a sequence that a stored column default refers to, as in `nextval('s')`. A missing
-/// schema means `public`. The search path is not used.
+/// Qualifies a relation name from a stored expression, such as the `s` in `nextval('s')`. A missing schema means
+/// `public`. The search path is not used.
 pub fn kept(schema: Option<&str>, name: &str) -> RelationName {
     RelationName::new(schema.unwrap_or(PUBLIC), name)
 }

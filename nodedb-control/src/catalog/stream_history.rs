@@ -179,8 +179,8 @@ pub const ANY_STREAM: StreamId = StreamId(u32::MAX);
 pub struct Commits(watch::Sender<BTreeSet<(StreamId, CommitTs)>>);
 
 impl Commits {
-    /// Waits until the catalog shows every schema change of the change stream's table that committed up to `until`. The
-    /// wait is needed because a schema change reaches the catalog only after its commit.
+    /// Waits until the catalog has the stream's history entries (`truncate` and `reset`) that committed up to `until`. They
+    /// reach the catalog only after their commit. With [`ANY_STREAM`], waits for all schema changes.
     pub async fn published(&self, stream: StreamId, until: CommitTs) {
         let earlier = (stream, CommitTs(0))..(stream, until);
         let mut commits = self.0.subscribe();

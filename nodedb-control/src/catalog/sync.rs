@@ -126,7 +126,7 @@ pub fn shard_of(key: &[u8], seed: u64, shards: u16) -> ShardId {
 /// that a replica had made.
 #[derive(Serialize, Deserialize)]
 pub struct Conflict {
-    /// The primary key of the row that had the sync conflict, as JSON text.
+    /// The primary key of the row that had the sync conflict, as JSON text. The field `value` is JSON text too.
     pub key: String,
     /// The position in the table of the column whose value lost in the sync conflict. `None` if the conflict is about a
     /// change to the row as a whole.

@@ -74,9 +74,9 @@ impl Computer {
         Computer { worker, deadline }
     }
 
-    /// Tries to run the computation `work` on this worker thread. Returns `None` if it took too long and was abandoned, or
-    /// if `cost` says that it might be slow and has side effects. The caller must then [`offload`] it to another thread.
-    /// May yield to the worker's other tasks, so that a series of calls does not starve them.
+    /// Tries to run `work` on this worker thread. Returns `None` if the work took too long, or if `cost` marks it as
+    /// possibly slow with side effects. The caller must then [`offload`] the work. May yield, so that a series of calls
+    /// does not starve the worker's other tasks.
     pub async fn attempt<T>(
         &self,
         cost: Cost,
@@ -99,8 +99,7 @@ impl Computer {
     }
 
     /// Like [`Computer::run`], but avoids copying the input of a short computation. `work` may borrow its input, and is
-    /// tried on this worker thread. Only if the computation must move to another thread is `owned` called, to build an
-    /// equivalent closure that owns its input.
+    /// tried on this worker thread. If another thread is needed, `owned` builds an equivalent closure that owns its input.
     pub async fn run_or<T: Send + 'static, W: FnOnce() -> Result<T> + Send + 'static>(
         &self,
         cost: Cost,

@@ -29,8 +29,9 @@ use crate::transaction::StatementContext;
 /// A batch, and a row in it.
 type Position = (usize, usize);
 
-/// Starts the query of a `COPY … TO`, whose result has these `columns`. An export of one table is sorted by primary
-/// key, so that the same data gives the same dump. If the sort does not fit in memory, the rows are sent unsorted.
+/// Starts the query of a `COPY … TO`, whose result has these `columns`. A plain export of one table is sorted by key,
+/// so that the same data gives the same dump. The sort is skipped if it does not fit in memory, or if the export omits
+/// a primary key column.
 pub async fn start(
     context: StatementContext,
     plan: Plan,

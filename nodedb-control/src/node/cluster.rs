@@ -62,8 +62,8 @@ pub struct Cluster {
     pub raft: Box<dyn Raft>,
     pub replica: Arc<Replica>,
     role: watch::Sender<Role>,
-    /// The timestamp at which this follower last loaded the catalog from the system tables, or `None` before the first
-    /// load. The mutex must also be held to advance the follower's commit clock.
+    /// The timestamp at which this follower last loaded the catalog. `None` before the first load, and after a failed or
+    /// cancelled one. The mutex must also be held to advance the follower's commit clock.
     pub catalog_read_at: futures::lock::Mutex<Option<CommitTs>>,
     /// The keys and commit timestamps of the system table rows, from when this follower last loaded the catalog. They are
     /// used to detect what has changed since. Lock `catalog_read_at` before this mutex.

@@ -46,8 +46,8 @@ pub struct Progress {
     /// order, so a read with an older timestamp is ignored.
     pub read_at: CommitTs,
     pub position: Position,
-    /// The consumer was using this version of the catalog, or a newer one, when it had processed the events up to
-    /// `position`. It tells whether the consumer has picked up a schema change.
+    /// The consumer reached `position` using this catalog version or a newer one. The version shows whether the consumer
+    /// has picked up a schema change.
     pub catalog_version: u64,
     /// The consumer's read position as last saved in `sys.consumers`, as a commit timestamp. While there are no events to
     /// process, the in-memory `position` advances without always being saved, so this can be older.

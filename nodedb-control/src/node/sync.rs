@@ -169,8 +169,8 @@ pub struct Copied {
     /// Whether the sync server must re-read the subscribed rows regularly instead of waiting for writes. This is needed if
     /// the rows that the replica should get can change without a write to the table.
     pub is_polled: bool,
-    /// When the sync server last read all rows that the replica subscribes to, in nanoseconds of the monotonic clock. The
-    /// next full read is scheduled from this time.
+    /// When the sync server last read all rows of this subscription, in nanoseconds of the monotonic clock. `cost_ns` is
+    /// the duration of that read.
     pub read_ns: u64,
     pub cost_ns: u64,
 }

@@ -66,8 +66,8 @@ pub(super) struct Login {
     /// For the session of a background job: the only tables that its statements may name. The first is the table that the
     /// job works on (see [`Session::of_owner`]).
     pub tables: Vec<Arc<Collection>>,
-    /// Whether the client has turned on `follower_reads`, which lets a follower in a cluster answer its queries. The
-    /// session is then read-only, even if it is connected to the leader.
+    /// Whether the session is read-only, even on the leader of a cluster. Set if the client has turned on
+    /// `follower_reads`, and by `Session::confine`.
     pub is_read_only: bool,
     /// Whether the session is permanently restricted to reads. See [`Session::confine`].
     pub is_confined: bool,

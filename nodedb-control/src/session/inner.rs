@@ -39,7 +39,7 @@ pub(super) struct Inner {
     statement_us: Cell<i64>,
     /// Whether the functions and procedures that the session is now running are forbidden to write.
     pub is_restricted: Cell<bool>,
-    /// Whether the session is running a trigger as another role, for example in a foreign key cascade. Such a trigger
+    /// Whether the session is running a routine as another role, such as a trigger in a foreign key cascade. The routine
     /// cannot see or leave behind temporary objects, prepared statements or cursors. See `routine::isolated`.
     pub is_isolated: Cell<bool>,
     pub notices: Rc<Notices>,
@@ -128,7 +128,7 @@ impl Inner {
         }
     }
 
-    /// Returns the call stack of the running PL/pgSQL routine, for the `CONTEXT` of an error. There is one line per calling
+    /// Returns the call stack of the running PL/pgSQL routine, for `GET DIAGNOSTICS`. There is one line per calling
     /// routine, beginning with the direct caller. The running routine itself is left out.
     pub fn outer_positions(&self) -> Vec<String> {
         let levels = self.levels.borrow();

@@ -134,8 +134,8 @@ impl Session {
         }
     }
 
-    /// Counts one more open cursor or portal against the session's limits, until the returned guard is dropped. Fails with
-    /// 54000 if the session has too many of them, and with 53200 if there is no memory for another.
+    /// Counts one more paused query, such as a suspended portal, against the session's limits until the returned guard is
+    /// dropped. Fails with 54000 if the session has too many paused queries, and with 53200 if memory is short.
     pub fn pause(&self) -> Result<Paused> {
         if self.kept.paused.used() >= CURSORS_PER_SESSION_MAX * PAUSED_QUERY_BYTES {
             let message =

@@ -195,8 +195,8 @@ impl Deferred {
             .retain(|(_, id)| *id != table);
     }
 
-    /// Fails with 55006 if the transaction has a deferred constraint check on this table that has not run yet. The table
-    /// must not be altered until it has.
+    /// Fails with 55006 if the transaction has a pending deferred check on this table. The table must not be altered
+    /// before that check has run.
     pub fn check_settled(&self, table: &Collection) -> Result<()> {
         let is_pending =
             |entry: &Entry| entry.passed_in.is_none() && entry.check.concerns(table.id);

@@ -787,7 +787,7 @@ impl Command {
         }
     }
 
-    /// Returns a command with a new number in the same transaction. Used to retry this statement at a new snapshot.
+    /// Returns a command with a new number in the same transaction, for example to retry this statement.
     pub fn again(&self) -> Command {
         self.transaction.command(self.lock_timeouts)
     }

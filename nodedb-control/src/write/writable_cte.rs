@@ -22,31 +22,31 @@ use crate::transaction::{Command, StatementContext};
 /// A statement that is planned and run as a sequence of parts. Used for data-modifying `WITH` clauses and for
 /// row-locking subqueries.
 pub trait Parts {
-    /// Returns how many sub-statements of the data-modifying `WITH` query run before its main statement.
+    /// Returns how many sub-statements run before the main statement.
     fn before(&self) -> usize;
 
     /// Returns the tables that a data-modifying `WITH` query writes, over all of its sub-statements.
     fn collections(&self) -> Vec<CollectionId>;
 
-    /// Plans one sub-statement of a data-modifying `WITH` query. `at` is its position among the sub-statements. `written`
-    /// holds the rows that the earlier ones have returned.
+    /// Plans the sub-statement at position `at`, such as a write in a `WITH` clause. `written` holds the rows that the
+    /// earlier sub-statements have returned.
     fn plan(
         &self,
         at: usize,
         written: &[Arc<dyn VirtualTable>],
     ) -> impl Future<Output = Result<Plan>>;
 
-    /// Turns the `RETURNING` rows of sub-statement number `at` of a `WITH` query into a virtual table. Pass that table to
+    /// Turns the rows that sub-statement number `at` has returned into a virtual table. Pass that table to
     /// [`Parts::plan`], so that later sub-statements can read it.
     fn written(&self, at: usize, rows: Vec<RecordBatch>) -> Result<Arc<dyn VirtualTable>>;
 
-    /// Prepares for a retry of the data-modifying `WITH` query, before its sub-statements are planned again. Where that is
-    /// safe, it makes the `nextval` values of the failed attempt available again.
+    /// Prepares for a retry of the statement, before its sub-statements are planned again. If safe, it makes the
+    /// `nextval` values of the failed attempt available again.
     fn again(&self);
 }
 
-/// Runs a data-modifying `WITH` query, whose sub-statements are `parts`, and returns the result of the last one. They
-/// run in the caller's transaction, or together in a new one if there is none.
+/// Runs a statement with a data-modifying `WITH` clause or row-locking subqueries, and returns the result of its last
+/// part. All parts run in the caller's transaction, or in one new transaction if there is none.
 pub async fn run(context: &StatementContext, parts: &impl Parts) -> Result<Done> {
     if let Some(command) = &context.command {
         return within(context, command, parts).await;

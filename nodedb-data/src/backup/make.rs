@@ -43,8 +43,8 @@ pub struct Source {
     /// For each core, the position up to which its WAL is durable.
     pub log_ends: Vec<Arc<AtomicU64>>,
     pub watermarks: LogWatermarks,
-    /// Whether the node is part of a cluster. If so, another node may have written the existing backup. So this node must
-    /// check that the backup's WAL is its own before it appends to it.
+    /// Whether the node is part of a cluster. If so, the backup may hold another node's WAL. This node then continues
+    /// the backup's WAL only after checking that the WAL is its own.
     pub is_replica: bool,
 }
 
@@ -158,8 +158,8 @@ impl BackupWriter {
         self.has_base
     }
 
-    /// Returns the start and end of the period before this backup to which point-in-time recovery is impossible, if any.
-    /// There is such a gap when WAL is missing between the previous backup and this one. Call after [`BackupWriter::copy`].
+    /// Returns the start and end of the period that cannot be restored because WAL is missing between the previous backup
+    /// and this one. Returns `None` if there is no gap. Call after [`BackupWriter::copy`].
     pub fn gap(&self) -> Option<(CommitTs, CommitTs)> {
         let [.., before, base] = &self.contents.bases[..] else {
             return None;

@@ -139,8 +139,8 @@ impl State {
         }
     }
 
-    /// Saves the WAL records that were skipped because their table is out of service after a failure. A checkpoint calls
-    /// this to copy them to separate files, since they would be lost when the old WAL is deleted.
+    /// Copies the skipped WAL records of out-of-service tables to separate files, so that they are not lost when the old
+    /// WAL is deleted. A checkpoint calls this after it has taken its snapshot.
     pub async fn copy_out_skipped(&self, shard: &Shard) -> Result<()> {
         for table in shard.tables().iter().filter(|table| table.take_copy_due()) {
             if let Err(failure) = self.copy_out(shard, table.id).await {

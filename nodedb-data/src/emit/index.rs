@@ -183,7 +183,7 @@ impl LogIndex {
         ChainReader::new(io, &self.dir, self.database, chain, Some(from))
     }
 
-    /// Whether position `at` of the WAL chain `id` can still be read, because its segment file has not been deleted.
+    /// Whether the segment file that holds position `at` of the WAL chain `id` still exists.
     pub fn holds(&self, id: ChainId, at: Position) -> bool {
         let chain = self.chains.get(&id);
         chain.is_some_and(|c| c.chain.segments.contains(&at.segment()))

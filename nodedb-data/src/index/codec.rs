@@ -153,8 +153,8 @@ pub fn read_block_head(reader: &mut Reader<'_>) -> Result<(u16, usize)> {
     Ok((reader.u16()?, usize::from(reader.u16()?) + 1))
 }
 
-/// Decodes one block of a set of row ids from an index snapshot. Call it after `read_block_head`, which returns the
-/// number of ids, `len`.
+/// Decodes one block of a set of row ids. `len` is the number of ids, from the block's header. The caller must have
+/// read that header already.
 pub fn read_ids(reader: &mut Reader<'_>, len: usize) -> Result<BlockSet> {
     let bytes = reader.take(ids_bytes(len))?;
     if len <= LIST_MAX {

@@ -105,7 +105,7 @@ pub struct Estimate {
     /// CPU time each). It is 0 once that preparation is done.
     pub setup: u64,
     /// The cost of evaluating the predicate for all rows through the index, in work units (about 100 ns of CPU time each).
-    /// The one-time cost in `setup` is not included.
+    /// It excludes `setup`. Fewer rows cost less.
     pub whole: u64,
     /// The cost of testing the predicate on one row that has already been read, in work units (about 100 ns of CPU time
     /// each).

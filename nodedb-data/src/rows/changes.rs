@@ -104,7 +104,7 @@ impl Changes {
     }
 
     /// Returns the rows whose changes were recorded since `mark` was taken, whatever their commit timestamps. Changes that
-    /// [`Changes::trim`] has already discarded are left out.
+    /// [`Changes::trim`] has discarded are left out. A reader whose snapshot is still valid does not need them.
     pub fn after(&self, mark: Mark) -> RowSet {
         let skip = (mark.0.saturating_sub(self.first) as usize).min(self.log.len());
         let rows = self.log.iter_from(skip);

@@ -314,8 +314,8 @@ impl Table {
 
     /// Frees up to `max` old row versions that no snapshot needs any more. `oldest` is the oldest snapshot in use.
     ///
-    /// If `forced` is a later timestamp, it takes the place of `oldest`. Reads with snapshots before it may then fail with
-    /// 72000 (snapshot too old).
+    /// If `forced` is later, it replaces `oldest`. Reads with snapshots before `forced` may then fail with 72000 (snapshot
+    /// too old).
     pub fn trim(&self, oldest: CommitTs, forced: Option<CommitTs>, max: usize) -> Released {
         let bound = forced.map_or(oldest, |f| f.max(oldest));
         let mut changes = self.changes.borrow_mut();

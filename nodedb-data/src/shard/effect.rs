@@ -88,7 +88,7 @@ impl RowEffect {
 /// `is_before` says whether this piece belongs to the row as it was before the change, or to the new row.
 pub struct Piece<'a> {
     pub is_before: bool,
-    /// The combined size of all pieces of this large row, in bytes.
+    /// The combined size in bytes of all pieces of this version of the large row. The old and the new row count separately.
     pub total: usize,
     pub offset: usize,
     pub bytes: &'a [u8],

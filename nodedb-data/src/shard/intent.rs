@@ -89,8 +89,8 @@ impl IntentOwner {
         self.txn
     }
 
-    /// Whether a read at `snapshot` must wait for this statement or transaction. That is so if it is in the middle of a
-    /// commit whose timestamp may be at or before `snapshot`.
+    /// Whether a read at `snapshot` must wait for this statement or transaction. The read waits for a running commit whose
+    /// timestamp may be at or before `snapshot`.
     pub fn delays(&self, snapshot: CommitTs) -> bool {
         match self.phase() {
             Phase::Planning | Phase::Prepared(None) | Phase::Applied | Phase::Aborted => false,
@@ -137,8 +137,8 @@ pub struct Dependencies(Vec<Rc<IntentOwner>>);
 pub enum DependencyState {
     /// All pending writes that this statement has built on have since been committed and applied to their tables.
     Applied,
-    /// This statement has built on pending writes of other statements, and all of those are already in the WAL. So it may
-    /// append its own records now, and they will be replayed after those writes.
+    /// All pending writes that this statement has built on are already in the WAL. Any record that the statement appends
+    /// now is replayed after them.
     Logged,
     /// The statement has built on another statement's pending write, which was then aborted or must be written to the WAL
     /// again. Results that were computed from that write are no longer valid.

@@ -130,8 +130,8 @@ impl History {
         self.bytes + self.entries.len() * size_of::<Entry>()
     }
 
-    /// Returns the timestamp of the oldest row change that is still remembered for MVCC, or `None` if there is none. That
-    /// change can be forgotten once no snapshot is older than this timestamp.
+    /// Returns the `running_max` timestamp of the oldest entry in the MVCC history, or `None` if the history is empty.
+    /// That entry can be freed once no snapshot is older than this timestamp.
     pub fn oldest(&self) -> Option<CommitTs> {
         self.entries.front().map(|e| e.running_max)
     }

@@ -224,8 +224,8 @@ impl LocationTable {
         }
     }
 
-    /// Counts the consecutive free row ids at the start of `ordinals`, a range of indexes into the ids that belong to this
-    /// shard. The range must lie within one chunk (page) of this location table.
+    /// Counts the consecutive ids without a location at the start of `ordinals`, a range of indexes into the shard's row
+    /// ids. The range must lie within one chunk (page) of this location table.
     pub fn free_from(&self, ordinals: Range<u64>) -> u64 {
         debug_assert!(are_in_one_chunk(&ordinals), "only one chunk is searched");
         let Some(chunk) = self.chunks.peek(split(ordinals.start).0) else {
@@ -235,8 +235,10 @@ impl LocationTable {
         free.count() as u64
     }
 
-    /// Finds the first free row id in `ordinals`. The argument and the result are indexes into the ids that belong to this
-    /// shard. The range must lie within one chunk (page) of this location table.
+    /// Finds the first id in `ordinals` that has no location. That id may still be reserved, or belong to a columnar row.
+    ///
+    /// The argument and the result are indexes into the shard's row ids. The range must lie within one chunk (page) of
+    /// this location table.
     pub fn first_free(&self, ordinals: Range<u64>) -> Option<u64> {
         debug_assert!(are_in_one_chunk(&ordinals), "only one chunk is searched");
         let mut ordinals = ordinals;
@@ -269,8 +271,8 @@ impl LocationTable {
         used
     }
 
-    /// Returns one past the highest row id in use, or 0 if none is in use. The result is an index into the ids that belong
-    /// to this shard, not a row id itself.
+    /// Returns one past the highest row id that has a location here, or 0 if there is none. The result is an index into
+    /// the ids that belong to this shard, not a row id itself.
     pub fn end(&self) -> u64 {
         let Some(number) = self.chunks.numbers().last() else {
             return 0;

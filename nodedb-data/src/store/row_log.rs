@@ -466,7 +466,8 @@ impl RowLog {
         self.segments.set_note(number, note);
     }
 
-    /// Records that an update or delete has replaced the row version at `location`. It stays readable for older snapshots.
+    /// Records that the row version at `location` is no longer current, for example after an update or delete. It stays
+    /// readable for older snapshots.
     pub fn supersede(&mut self, location: Location) {
         debug_assert!(!location.is_deletion(), "a tombstone is never current");
         self.add_current(segment_of(location), -(location.bytes() as i64));

@@ -19,8 +19,7 @@ pub struct Chain {
     pub id: ChainId,
     /// The numbers of this WAL chain's segment files that exist on disk, in ascending order.
     pub segments: Vec<u32>,
-    /// The position at which this log ends, if a later run of the server has recorded it. If it is `None`, the end must be
-    /// found by reading the log.
+    /// The position at which this log ends, if it is known. If it is `None`, the end must be found by reading the log.
     pub end: Option<Position>,
 }
 

@@ -125,10 +125,9 @@ pub struct FlushFailed<T> {
 }
 
 impl<T> Wal<T> {
-    /// Creates a core's WAL for this run of the server. It creates the first segment file and durably stores `ends` in it,
-    /// which says where the WAL of earlier runs ends.
-    ///
-    /// If the disk is full, the file is created by the first flush that finds space; see [`Wal::begun`].
+    /// Creates a core's WAL for this run of the server. `ends` says where the WAL of earlier runs ends, and is stored
+    /// durably in the new first segment file. If the disk is full, the first flush that finds space creates that file;
+    /// see [`Wal::begun`].
     pub async fn create(
         io: Rc<IoHandle>,
         config: WalConfig,

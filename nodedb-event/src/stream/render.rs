@@ -25,7 +25,7 @@ pub fn table_event(version: &TableVersion) -> Option<StreamEvent> {
     })
 }
 
-/// A group of row changes that are converted into change stream events together.
+/// A group of row changes, about one page in size, that are converted into change stream events together.
 pub struct Piece {
     render: Arc<Render>,
     table_event: Option<StreamEvent>,

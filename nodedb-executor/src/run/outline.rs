@@ -29,7 +29,7 @@ pub struct Outline {
 
 pub(crate) struct Planned {
     pub graph: Graph,
-    /// The columns that the root of the plan must produce.
+    /// The columns that the root of the plan must produce. The field `parts` lists them for each shared subplan.
     pub wanted: Wanted,
     pub parts: Vec<Wanted>,
 }

@@ -98,8 +98,8 @@ pub enum Expr {
         returns: DataType,
         lookup: SharedLookup,
     },
-    /// A call of a user-defined function. The session must run the function, so only the evaluator in [`call`] can handle
-    /// this node.
+    /// A call of a routine: a user-defined function, or a built-in one that needs the session, such as `pg_sleep`.
+    /// The session runs it, so only the evaluator in [`call`] can handle this node.
     Routine {
         callee: Arc<Callee>,
         arguments: Vec<Expr>,

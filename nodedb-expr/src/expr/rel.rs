@@ -348,8 +348,8 @@ pub enum SetCallKind {
     /// A call of `generate_series(start, stop, step)`, which returns one row for each value from `start` to `stop`.
     Series,
     Function(&'static SetFunction),
-    /// A call of a user-defined function, which the session runs. If the function does not return a set, the call produces
-    /// one row.
+    /// A call of a routine, which the session runs: a user-defined function, or a built-in one such as `ndb_stream`.
+    /// If the routine does not return a set, the call produces one row.
     Routine(Arc<Callee>),
     /// The column of `WITH ORDINALITY`. It numbers the rows that the set-returning functions produce, and starts again for
     /// each input row.

@@ -40,7 +40,8 @@ impl Expr {
         self.calls(Sought::Effects)
     }
 
-    /// Whether the expression or one of its subqueries calls a user-defined function. Inlined functions do not count.
+    /// Whether the expression or one of its subqueries calls a routine: a user-defined function, or a built-in one that
+    /// needs the session, such as `pg_sleep`. Inlined functions do not count.
     pub fn calls_routine(&self) -> bool {
         self.calls(Sought::Routines)
     }

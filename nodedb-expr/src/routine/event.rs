@@ -109,8 +109,8 @@ pub(super) fn routines() -> impl Iterator<Item = &'static Arc<Routine>> {
     ROUTINES.iter()
 }
 
-/// Whether `name` is a built-in function that lists event plane objects, such as streams or schedules. These
-/// functions take no arguments, and can be queried like `pg_catalog` views.
+/// Whether `name` is a built-in function that lists event plane objects, such as topics or schedules. These functions
+/// take no arguments, and can be queried like `pg_catalog` views.
 pub fn is_listing(name: &str) -> bool {
     FUNCTIONS
         .iter()

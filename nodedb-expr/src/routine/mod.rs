@@ -102,8 +102,8 @@ pub struct Parameter {
 pub enum Declared {
     /// A built-in type, such as `integer` or `text`.
     Is(DataType),
-    /// A user-defined type or a table's row type. Only its name is stored, because its definition can be altered. The name
-    /// is looked up for each call of the function that declares it.
+    /// A user-defined type or a table's row type. Only its name is stored, because its definition can be altered.
+    /// The name is looked up for each call site of the routine.
     Named {
         name: RelationName,
         is_array: bool,
@@ -334,7 +334,7 @@ impl Routine {
     }
 }
 
-/// A user-defined function or procedure, with the concrete parameter and return types that it has in one call.
+/// A routine (function or procedure), with the concrete parameter and return types that it has at one call site.
 pub struct Callee {
     pub routine: Arc<Routine>,
     /// The type of each parameter of the routine, in declared order, as resolved for this call.
@@ -412,8 +412,8 @@ pub trait Routines: Send + Sync {
     }
 }
 
-/// Creates the 0A000 error for calling a user-defined function where that is not supported. `place` ends the message,
-/// as in "calling function f(integer) in a policy".
+/// Creates the 0A000 error for calling a routine in a place that cannot wait for the session to run it, such as a
+/// check constraint. The message contains "calling function", the routine's signature, and then `place`.
 pub fn not_callable(callee: &Callee, place: &str) -> Failure {
     let signature = callee.routine.signature();
     Failure::unsupported(format!("calling function {signature} {place}")).with_hint(

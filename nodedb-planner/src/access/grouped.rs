@@ -34,8 +34,8 @@ pub struct Grouped {
 /// after the grouping keys.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct States {
-    /// The position of an aggregate's partial count in the rows that the cores return. Position 0 is the first column after
-    /// the grouping keys. `None` if the aggregate needs no count.
+    /// The position of an aggregate's partial count (of rows or of non-NULL values) in the rows that the cores return.
+    /// Position 0 is the first column after the grouping keys. `None` if the aggregate needs no count.
     pub count: Option<usize>,
     /// The position of an aggregate's partial sum, minimum or maximum in the rows that the cores return. Position 0 is the
     /// first column after the grouping keys.

@@ -142,8 +142,9 @@ impl KeyRead {
         }))
     }
 
-    /// Fills in the parameter values of this read by primary key, and returns the plan for one execution. Returns `None` if
-    /// the values cannot be converted to a key. The caller then plans the query in the ordinary way.
+    /// Fills in the parameter values of this read by primary key, and returns the plan for one execution. A NULL or an
+    /// out-of-range integer gives a plan that reads no rows. Returns `None` if a value cannot be compared using its key
+    /// column's type. The caller then plans the query in the ordinary way.
     pub fn instantiate(&self, given: &Given<'_>) -> Result<Option<GetPlan>> {
         let mut key = Some(Vec::new());
         for (e, column_type) in &self.key.0 {

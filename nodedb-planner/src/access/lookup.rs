@@ -89,8 +89,8 @@ impl Lookup {
             .or_else(|| Lookup::of(scan, column))
     }
 
-    /// Returns up to how many keys it is cheaper to look each one up than to scan the whole table. `rows` is the table's
-    /// row count, if known. `is_selective` says that the keys probably match only part of the table.
+    /// Returns the largest number of keys for which lookups are cheaper than a full scan. `rows` is the table's row
+    /// count, if known. `is_selective` says that the keys probably match only part of the table.
     pub fn keys_max(self, scan: &Scan, rows: Option<u64>, is_selective: bool) -> usize {
         let shards = u64::from(scan.shards.map_or(1, |(shards, _)| shards));
         let speed = match scan.collection.engine.has_columns() {

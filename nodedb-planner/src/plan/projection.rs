@@ -113,7 +113,7 @@ impl Projection {
         self.cost
     }
 
-    /// Whether evaluating the projection has side effects, such as calling `nextval` or taking an advisory lock.
+    /// Whether the projection calls a sequence function such as `nextval`, takes an advisory lock or sends a notification.
     pub fn has_effects(&self) -> bool {
         self.expressions.iter().any(|e| e.sequence_calls() > 0)
     }

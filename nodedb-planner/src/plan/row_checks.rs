@@ -53,9 +53,9 @@ pub struct Checks {
 }
 
 impl Checks {
-    /// Creates the checks for a table's new rows. `generated` has the position and expression of each generated column, and
-    /// `conditions` the name and expression of each CHECK constraint. `position` maps the column ids in the expressions to
-    /// positions in the row.
+    /// Creates the checks for the rows that are inserted or updated in a table. `generated` has the position and
+    /// expression of each generated column. `conditions` has the name and expression of each CHECK constraint. `position`
+    /// maps a column id to its position in the row.
     pub fn new(
         collection: Arc<Collection>,
         generated: Vec<(usize, Expr)>,

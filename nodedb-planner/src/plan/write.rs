@@ -144,8 +144,8 @@ pub struct Staged {
     pub returning: Option<RecordBatch>,
     /// The old and new values of each changed row, in the columns that unique or foreign keys depend on.
     pub changes: Vec<Change>,
-    /// The existing rows that `INSERT … ON CONFLICT` conflicted with but left unchanged. The caller must still lock each of
-    /// them, in the version that was read.
+    /// The existing rows that `INSERT … ON CONFLICT DO UPDATE` conflicted with but left unchanged. The caller must still
+    /// lock each of them, in the version that was read.
     pub unchanged: Vec<LockRow>,
 }
 

@@ -26,8 +26,8 @@ pub fn with_effects<'w>(rel: &Rel, wanted: &'w Wanted) -> Cow<'w, Wanted> {
     all
 }
 
-/// Returns, for each input of the relational operator `rel`, the columns that it must provide. `wanted` is the set of
-/// columns that `rel` itself must produce.
+/// Returns the columns that each input of the operator `rel` must provide, so that `rel` can produce the columns
+/// `wanted`.
 pub fn of_inputs(rel: &Rel, wanted: &Wanted) -> Vec<Wanted> {
     let wanted = &*with_effects(rel, wanted);
     match rel {

@@ -30,7 +30,7 @@ use ring::digest::{SHA256, digest};
 use super::items::Item;
 use super::reply::Reply;
 
-/// The position of the keys table in the list of tables that store a Redis database. It has one row per Redis key.
+/// The position of the keys table (one row per Redis key) among the tables that store a Redis database.
 pub const KEYS: usize = 0;
 pub const ITEMS: usize = 1;
 pub const SCORES: usize = 2;

@@ -18,7 +18,7 @@ pub enum Held {
     Requests,
     /// Memory for a Redis transaction: the keys named in `WATCH`, and the commands queued since `MULTI`.
     Transaction,
-    /// Memory for the partial replies of a long Redis command that is split into parts. They are held until it finishes.
+    /// Memory for the pieces of a Redis reply that is not complete yet, such as the replies that `EXEC` has collected.
     Parts,
     /// Memory for encoded Redis replies that are not sent yet, because the rest of the client's pipeline is still running.
     Replies,

@@ -51,7 +51,7 @@ fn combine<'a>(client: &'a mut Client, words: &'a [Bytes]) -> LocalBoxFuture<'a,
     combined(client, words).boxed_local()
 }
 
-/// The decoded reply of a single-key Redis command that ran as one step of a multi-key command, such as `LMOVE`.
+/// The decoded reply of a single-key Redis command that ran as one step of another command, such as `LMOVE`.
 pub enum Answer {
     Error(Reply),
     Number(i64),
@@ -180,7 +180,7 @@ async fn move_member(client: &mut Client, words: &[Bytes]) -> Result<Reply> {
     }
 }
 
-/// Moves one element between two Redis lists. Implements `LMOVE` and `RPOPLPUSH`.
+/// Moves one element between two Redis lists. Implements `LMOVE from to LEFT|RIGHT LEFT|RIGHT` and `RPOPLPUSH from to`.
 pub async fn move_element(client: &mut Client, words: &[Bytes]) -> Result<Reply> {
     let side = |at: usize| match words.get(at) {
         None => Some(at == 4),

@@ -19,8 +19,8 @@ pub fn is_in_the_way(failure: &Failure) -> bool {
     [SqlState::SerializationFailure, SqlState::DeadlockDetected].contains(&failure.code())
 }
 
-/// Runs a multi-step Redis command as a transaction. An error reply rolls back its writes. After a conflict the
-/// command is retried, unless the client was already in a transaction.
+/// Runs a multi-step Redis command as a transaction. An error reply rolls back its writes, and a conflict causes a
+/// retry. If the client is already in a transaction, the steps run once in it, and this function rolls nothing back.
 pub async fn run(
     client: &mut Client,
     words: &[Bytes],

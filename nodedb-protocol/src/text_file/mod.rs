@@ -50,7 +50,7 @@ pub struct Lines<R> {
     /// The number of the line that was read last, starting at 1.
     pub number: u64,
     /// The size limit in bytes for one record of the file: a line, or a CSV row that spans lines. A longer record is an
-    /// error.
+    /// error. The default is the maximum size of a message.
     pub record_bytes_max: usize,
 }
 

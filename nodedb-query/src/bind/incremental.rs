@@ -145,10 +145,9 @@ impl Incremental {
         self.scans.iter().filter(is_it).count()
     }
 
-    /// Returns the columns of a batch that passes changes of the table `source` to an incremental view. Each row of the
-    /// batch is an image: the old or the new version of a changed row.
-    ///
-    /// They are the columns of `source` plus a boolean. It is true for one image per change, so that an update counts once.
+    /// Returns the columns of a batch that passes changes of the table `source` to an incremental view: the table's columns
+    /// plus a boolean. Each row is an image: the old or the new version of a changed row. The boolean is true for exactly
+    /// one image per change, so that an update counts once.
     pub fn image_columns(source: &Collection) -> Vec<(String, DataType)> {
         let own = source.columns.iter();
         let own = own.map(|column| (column.name.clone(), column.data_type.unrounded()));

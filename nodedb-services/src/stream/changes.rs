@@ -166,9 +166,9 @@ pub struct Changes {
 }
 
 impl Changes {
-    /// Starts reading the change stream `name`, from the commit timestamp `since` up to `until` (by default, now). If
-    /// `since` is `None` and the stream was created with the `snapshot` option, reads the rows of its tables instead of
-    /// changes.
+    /// Starts reading the change stream `name`, from the commit timestamp `since` up to `until` (by default, now).
+    ///
+    /// If `since` is `None` and the stream has the `snapshot` option, reads the tables' rows as of `until` instead.
     pub async fn open(
         session: &Session,
         name: &str,

@@ -110,7 +110,7 @@ pub(super) struct Local {
     pub replica: Replica,
     /// The rows that a local constraint refuses, by table and key. They are absent here, and are tried again with each change.
     blocked: Vec<(String, Object)>,
-    /// The most recent error from storing a row pulled from the sync server that violates a local constraint.
+    /// The most recent error from a local constraint that refused a row pulled from the sync server.
     pub problem: Option<Failure>,
     /// The local columns that are known to have the server's values in all rows.
     filled: Layout,

@@ -18,8 +18,8 @@ pub enum ConsumerStatement {
         with_secrets: bool,
     },
     ShowDeadLetters(Target),
-    /// `WAIT FOR CONSUMER name`: waits until the consumer has processed all committed events. `None` stands for
-    /// `WAIT FOR CONSUMERS`, which waits for all consumers.
+    /// `WAIT FOR CONSUMER name`: waits until the consumer has processed all events committed so far. `None` stands for
+    /// `WAIT FOR CONSUMERS`, which waits for all of the role's consumers that are not paused.
     Wait(Option<Target>),
     Alter {
         target: Target,

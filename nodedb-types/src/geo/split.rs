@@ -119,15 +119,14 @@ struct Overlap {
     segment: usize,
 }
 
-/// Cuts a line segment into pieces wherever it meets one of `N` shapes, and finds whether each piece lies inside,
-/// outside or on the boundary of each shape. Spatial predicates and the validity test are built on this.
+/// Cuts a line segment into pieces wherever it meets one of `N` shapes. Also finds whether each piece lies inside,
+/// outside or on the boundary of each shape. Spatial predicates and overlays, such as intersections, use this.
 pub struct Splitter<'a, const N: usize> {
     shapes: [&'a Prepared; N],
     /// The output of the last call of `split`: the pieces into which it cut the segment, from the segment's start to its
     /// end.
     pub pieces: Vec<Piece<N>>,
-    /// The points that the last call of `split` found where its segment touches or crosses one of the splitter's `N`
-    /// shapes.
+    /// The points where the segment from the last `split` call touches or crosses one of the `N` shapes.
     pub contacts: Vec<Contact>,
     overlaps: Vec<Overlap>,
     cuts: Vec<Coord>,

@@ -30,7 +30,8 @@ pub const COLUMNS: [(&str, DataType); 7] = [
     ("", DataType::Int8),
 ];
 
-/// The position of `row_start` among the columns that system versioning adds to a table ([`COLUMNS`]).
+/// The position of `row_start` among the columns that system versioning adds to a table ([`COLUMNS`]). In that list,
+/// each start column is directly followed by its end column.
 pub const START: usize = 0;
 pub const END: usize = 1;
 pub const START_COMMIT: usize = 2;
@@ -114,8 +115,9 @@ impl Collection {
         Some(history)
     }
 
-    /// If this collection stores the history of a system-versioned table, returns the position of its `row_start`
-    /// column. The other versioning columns ([`COLUMNS`]) follow that one. Returns `None` for any other collection.
+    /// If this collection stores the history of a system-versioned table, returns the position of `row_start`, the first
+    /// of the versioning columns ([`COLUMNS`]). `None` for any other collection. It also works on the reduced definition
+    /// that cores receive.
     #[inline]
     pub fn history_columns(&self) -> Option<usize> {
         let last = *self.key.last()?;

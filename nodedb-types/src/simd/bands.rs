@@ -18,7 +18,7 @@ pub type Points = [[f64; 2]; ROW];
 /// stores the circle's width in each band.
 #[derive(Clone, Debug)]
 pub struct Table {
-    /// The longitude in degrees of the centre of the circle that this lookup table tests points against.
+    /// The longitude of the circle's centre, in degrees.
     pub longitude: f64,
     pub latitude: f64,
     /// The circle's extent to the north and south of its centre, in degrees of latitude. A point beyond it is certainly

@@ -29,7 +29,7 @@ pub const DEPTH_MAX: usize = 512;
 /// The maximum bytes that a JSON document may gain from expanding exponents, as when `1e6` becomes `1000000`.
 pub const EXPANSION_MAX: usize = 64 << 10;
 
-/// A parsed JSON document. Numbers are kept as decimal text, so that they lose no precision.
+/// A parsed JSON document. Numbers are kept as canonical decimal text, in the form in which `jsonb` prints them.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Json {
     Null,
@@ -98,7 +98,8 @@ pub fn key_order(a: &str, b: &str) -> std::cmp::Ordering {
     a.len().cmp(&b.len()).then_with(|| a.cmp(b))
 }
 
-/// Flips the sign of a JSON number that is given as decimal text: `1.5` becomes `-1.5`. Zero is returned unchanged.
+/// Flips the sign of a JSON number: `1.5` becomes `-1.5`. `number` must be in the form in which `jsonb` prints it.
+/// Zero is returned unchanged.
 pub fn negated(number: &str) -> String {
     match number.strip_prefix('-') {
         Some(positive) => positive.to_owned(),

@@ -47,8 +47,8 @@ pub struct Scored {
 }
 
 impl Scored {
-    /// Returns the BM25 term frequency of this query term in one document. `positions` are the term's occurrences in the
-    /// document. Each is weighted by the boost of its column.
+    /// Returns the BM25 term frequency of this query term, given its `positions` in one document. Each occurrence is
+    /// weighted by the boost of its column. If the term is restricted to one column, only that column counts.
     pub fn frequency(&self, positions: &[u32], analyzer: &Analyzer) -> u32 {
         let counts = |at: &&u32| {
             self.column

@@ -59,7 +59,7 @@ pub enum Kind {
     Stop,
     /// An n-gram of a word.
     Gram,
-    /// The end of a word that is too short for a full n-gram. With 3-grams, `table` has the suffix tokens `le` and `e`.
+    /// A word's last characters, when too few remain for an n-gram. With 3-grams, `table` yields `le` and `e`.
     Suffix,
 }
 

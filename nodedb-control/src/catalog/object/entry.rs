@@ -66,8 +66,8 @@ pub enum Ownership {
     Privileges(ObjectKind),
     /// The object has an owner, but no privileges can be granted on it.
     OwnerOnly,
-    /// The object has an owner, but code specific to its kind in `ddl::object` finds and reassigns what a role owns.
-    /// Extensions need this, for example, because they do not have exactly one catalog row each.
+    /// The object has an owner, but its kind's module in `ddl::object` must list and reassign the owned objects.
+    /// Extensions need this, because they do not have exactly one catalog row each.
     Custom,
 }
 

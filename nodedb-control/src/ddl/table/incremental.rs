@@ -90,8 +90,8 @@ pub struct Analysis {
 }
 
 impl Analysis {
-    /// Binds and analyses the query of an incremental view, with the privileges of the view's owner. Fails with 0A000 if
-    /// the query cannot be maintained incrementally, for example because its result depends on the session's time zone.
+    /// Binds and analyses the query of an incremental view, as the view's owner and in UTC. Fails with 0A000 if the query
+    /// cannot be maintained incrementally, for example because its result depends on the time zone.
     pub fn of(worker: &Worker, catalog: &Arc<Snapshot>, view: &Collection) -> Result<Analysis> {
         let query = bind(worker, catalog, view, 0)?;
         if bind(worker, catalog, view, 3600)?.digest != query.digest {

@@ -111,7 +111,7 @@ pub fn expand(create: &CreateTable, ddl: &DdlContext) -> Result<Expanded> {
 /// Copies parts of a source table's definition to another table, as `LIKE` does.
 pub(super) struct Copied<'a> {
     pub source: &'a Arc<Collection>,
-    /// The name of the table that `CREATE TABLE … LIKE` is creating.
+    /// The name of the table that receives the copied definitions: a new table made with `LIKE`, or a partition.
     pub name: &'a RelationName,
     pub options: &'a [&'a str],
     pub ddl: &'a DdlContext,
@@ -122,8 +122,8 @@ impl Copied<'_> {
         self.options.contains(&option)
     }
 
-    /// Copies an expression, such as a check constraint, for `CREATE TABLE … LIKE`. It parses the stored SQL `text`, and
-    /// replaces references to the source table with references to the new table.
+    /// Parses `text`, a stored expression of the source table, such as a check constraint. References to the source table
+    /// are changed to the target table.
     pub fn expression(&self, text: &str) -> Result<Expr> {
         let rename = Rename {
             table: self.source.name.clone(),
@@ -192,8 +192,8 @@ impl Copied<'_> {
         Ok(constraints)
     }
 
-    /// Rebuilds the definition of the unique or exclusion constraint that `index` enforces, so that `CREATE TABLE … LIKE`
-    /// can copy the constraint to the new table.
+    /// Rebuilds the definition of the unique or exclusion constraint that `index` enforces, so that the constraint can be
+    /// copied to another table.
     pub fn constraint_of(&self, index: &Index) -> Result<Constraint> {
         let (create, exclusion) = (self.index(index)?, index.properties.exclusion.as_ref());
         let kind = match exclusion.filter(|exclusion| !exclusion.is_unique) {
@@ -253,7 +253,7 @@ impl Copied<'_> {
         }
     }
 
-    /// Builds the `CREATE INDEX` statement with which `CREATE TABLE … LIKE` copies `index` to the new table.
+    /// Builds the `CREATE INDEX` statement that copies `index` from the source table to the target table.
     pub fn index(&self, index: &Index) -> Result<CreateIndex> {
         let element = |(at, column): (usize, &usize)| {
             let (column, order) = (&self.source.columns[*column], index.declared_order(at));

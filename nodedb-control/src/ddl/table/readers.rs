@@ -23,8 +23,8 @@ pub enum NewName {
     Table(String),
 }
 
-/// The views and row policies that read a table, recorded before an `ALTER TABLE`. Used afterwards to check that their
-/// names still refer to the same things.
+/// The views and row policies that read a table, recorded before an `ALTER TABLE`. Used afterwards to check that the
+/// names in their SQL have kept their meaning.
 pub struct Readers {
     table: RelationName,
     /// The name that the table has after the `ALTER TABLE`, which may rename it.

@@ -100,9 +100,9 @@ pub fn complete(collection: &mut Collection) -> Result<()> {
     apply(collection)
 }
 
-/// Validates the options of a time series, and updates its key to match the option `merge_points`. If that option is
-/// on, the table gets a hidden key that identifies rows with the same tags and time. If it is off, that key is removed.
-/// The caller must rewrite the table if the key has changed.
+/// Validates the options of a time series, and adds or removes the hidden key that the option `merge_points` needs.
+/// Line protocol points with the same tags and time get the same key. The caller must rewrite the table if the key has
+/// changed.
 pub fn apply(collection: &mut Collection) -> Result<()> {
     let mut options = collection.options.iter_mut();
     if let Some((_, value)) = options.find(|(name, _)| name == MERGE_POINTS) {
@@ -142,7 +142,7 @@ fn merges_points(collection: &Collection) -> bool {
 }
 
 /// Returns the 0A000 error for a time series that would have both a primary key and the option `merge_points`. That
-/// option merges rows that have the same tags and time.
+/// option merges line protocol points that have the same tags and time.
 pub fn key_beside_points() -> Failure {
     Failure::unsupported("a primary key in a table that merges points").with_hint(format!(
         "Use a unique constraint, or set {MERGE_POINTS} to false."

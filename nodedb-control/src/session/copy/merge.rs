@@ -177,7 +177,7 @@ impl Merging {
     }
 
     /// Buffers a row to be upserted. If a buffered row has the same key, the two are merged, and the new row's non-NULL
-    /// values win. `Ok(Err(_))` means that only this row was rejected, and more rows can be added.
+    /// values win. `values` and the result are as for `CopyIn::push`.
     pub async fn push(
         &mut self,
         copy: &mut CopyIn,

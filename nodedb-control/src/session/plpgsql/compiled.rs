@@ -73,8 +73,7 @@ pub(super) enum VariableType {
 pub(super) struct CastType {
     pub data_type: DataType,
     pub registry: Option<Registry>,
-    /// The statement `SELECT CAST($1 AS type)`. It converts a value before it is assigned to a PL/pgSQL variable of this
-    /// type.
+    /// The statement `SELECT CAST($1 AS type)`, which converts values for assignment to a PL/pgSQL variable of this type.
     pub statement: Arc<Parsed>,
 }
 

@@ -45,8 +45,8 @@ impl Keys {
         self.0.is_empty()
     }
 
-    /// Filters out the foreign key values that are in `known`, so that none is checked twice, and returns the rest. Those
-    /// are added to `known`, which stores only their key bytes and not the column values.
+    /// Returns the foreign key values that are not in `known`, so that none is checked twice. Also adds their encoded
+    /// keys to `known`, without the column values.
     pub fn unless_in(mut self, known: &mut Keys) -> Keys {
         self.0
             .retain(|key, _| known.0.insert(key.clone(), Vec::new()).is_none());

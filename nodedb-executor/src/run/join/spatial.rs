@@ -160,8 +160,7 @@ pub(super) struct Shapes<'a> {
 /// The progress of the R-tree search for the rows of a left block.
 #[derive(Default)]
 pub(super) struct Search {
-    /// The position, within the current block of left rows, of the row for which the spatial join is finding matches. The
-    /// rows before it are done.
+    /// The left row that the spatial join is matching, as a position in the current block. Earlier rows are done.
     pub row: usize,
     /// Right rows that are still to be paired with it.
     pending: Vec<u32>,

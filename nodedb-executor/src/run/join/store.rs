@@ -37,7 +37,7 @@ pub(super) struct Store {
     /// The number of rows in each stored block (batch) of the join's right input.
     pub counts: Vec<usize>,
     /// The rows of the join's right input, as Arrow arrays indexed as `columns[column][block]`. A block is one batch of
-    /// input rows.
+    /// input rows. `keys` and `operands` are indexed in the same way.
     pub columns: Vec<Vec<ArrayRef>>,
     pub keys: Vec<Vec<Column>>,
     pub operands: Vec<Vec<Column>>,

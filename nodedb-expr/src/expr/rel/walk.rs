@@ -47,8 +47,8 @@ pub struct WalkEnd {
     pub table: usize,
     /// The graph walk's output columns that hold the key of the vertex at this end of each path.
     pub columns: Vec<(ColumnId, DataType)>,
-    /// The key of the vertex at this end of the graph pattern, as expressions over the vertex's own row. The query joins
-    /// that row to the paths by comparing them with `columns`, so they are cast to the same types.
+    /// The expressions that compute this end vertex's key from the vertex's own row. They are cast to the types of
+    /// `columns`, because the query joins that row to the paths on `key = columns`.
     pub key: Vec<Expr>,
 }
 

@@ -29,10 +29,10 @@ const TIME: &[&str] = &[
 /// The date and time that were parsed from a text with a template.
 #[derive(Clone, Copy)]
 pub(in crate::function) struct Reading {
-    /// The date and time that `to_timestamp` or `to_date` has parsed, in microseconds since 1970. It is the wall-clock time
-    /// as written, with no UTC offset applied.
+    /// The date and time parsed with a format string, as in `to_timestamp`, in microseconds since 1970. It is the
+    /// wall-clock time as written, with no UTC offset applied.
     pub local: i64,
-    /// The UTC offset written in the input of `to_timestamp`, in seconds east of UTC. `None` if the input has no offset.
+    /// The UTC offset written in the parsed text, in seconds east of UTC. `None` if the text has no offset.
     pub offset: Option<i32>,
     /// Whether the format string that was used for parsing has date fields, such as `YYYY` or `DD`.
     pub has_date: bool,

@@ -34,8 +34,8 @@ impl Variables {
     }
 }
 
-/// Builds the projection that computes a SQL routine's return value from its last statement. `columns` are that
-/// statement's result columns. Fails with 42P13 if they do not match the return type.
+/// Builds the projection that turns a row of a SQL routine's last statement into a single column, the return value.
+/// `columns` are that statement's result columns. Fails with 42P13 if they do not match the return type.
 pub fn result_of(
     callee: &Callee,
     columns: Option<&[ResultColumn]>,

@@ -8,8 +8,8 @@ use crate::bind::resolve::Resolver;
 /// The binder's state for a stored definition, such as a view: the kind of definition, and how its names resolve.
 #[derive(Default)]
 pub(in crate::bind) struct Definition {
-    /// Whether the binder is validating a new table's or domain's expression that later writes evaluate for each row.
-    /// Examples are a CHECK constraint and a default.
+    /// Whether the binder is validating a per-row expression of a new or altered table or domain, such as a CHECK
+    /// constraint or a default. Each statement that writes rows binds the expression again.
     pub is_row_expression: bool,
     /// Whether the query will be stored as the definition of a view.
     pub is_view: bool,

@@ -147,7 +147,8 @@ impl Levels {
     }
 
     /// Hides all but the outermost `scopes` scopes from name resolution. For example, the query of a CTE must not see the
-    /// tables of the query that uses it. Pass the result to `reveal` to undo this.
+    /// tables of the query that uses it. No aggregate can be assigned to a query whose scopes are hidden. Pass the result
+    /// to `reveal` to undo this.
     pub fn hide(&mut self, scopes: usize) -> Hidden {
         let first = self
             .outer
@@ -172,8 +173,8 @@ impl Levels {
         queries.filter_map(|outer| Some((outer.scopes, outer.level.grouping.as_ref()?)))
     }
 
-    /// Returns the `GROUP BY` and aggregate state of the enclosing query whose tables are in `scopes[scope]`. An aggregate
-    /// in a subquery belongs to that query if it reads only its columns. `None` if aggregates are not allowed there.
+    /// Returns the `GROUP BY` and aggregate state of the enclosing query whose tables are in `scopes[scope]`. Returns
+    /// `None` if that query does not allow aggregates at this point.
     pub fn outer_grouping_mut(&mut self, scope: usize) -> Option<&mut Grouping> {
         let owner = self
             .outer

@@ -16,8 +16,8 @@ pub(in crate::bind) struct Source {
     /// The tables and views that the SQL being bound reads, each with its current number of columns. A new view or row
     /// policy stores this list.
     pub reads: Vec<(RelationName, usize)>,
-    /// While a stored view or row policy is being bound: the tables and views that it reads. Each is paired with the number
-    /// of columns that it had when the view or policy was created.
+    /// The relations that the stored definition being bound, such as a row policy, read when it was created. Each is paired
+    /// with its number of columns at that time. If this is `None`, the list in `view` applies, if any.
     pub policy_reads: Option<Vec<(RelationName, usize)>>,
     /// The stack of tables whose row policies are being bound. A policy can query a table that has policies itself, so this
     /// is needed to detect infinite recursion.

@@ -43,7 +43,7 @@ pub(in crate::bind) struct Statement {
     pub last_column: u32,
     /// The id of the newest scan.
     last_scan: u32,
-    /// The number of expression nodes bound so far in the statement. It is used to estimate the bound statement's memory.
+    /// The number of expression nodes bound so far. It is used to limit the statement's size and to estimate its memory.
     pub expressions: usize,
     /// The number of `WITH` clauses bound so far in the statement. The binder compares it before and after the recursive
     /// term of a CTE, to learn whether that term has a `WITH` of its own.

@@ -137,8 +137,8 @@ impl Target {
         Some(positions.map_while(|position| *position).collect())
     }
 
-    /// Checks an `INSERT` into a view that has no column list and `width` values per row. Fails unless the view's first
-    /// `width` columns can all be written. Always passes if the target is a table.
+    /// Checks an `INSERT` that has no column list and `width` values per row. If the target is a view, its first `width`
+    /// columns must be writable. Always passes for a table.
     pub fn check_leading(&self, width: usize) -> Result<()> {
         let Some(level) = self.views.first() else {
             return Ok(());

@@ -33,7 +33,7 @@ pub mod oid {
     pub const VECTOR: u32 = 16385;
     pub const GEOMETRY: u32 = 16386;
     pub const GEOGRAPHY: u32 = 16387;
-    /// The OID of the type `halfvec`. The array type `halfvec[]` has the next OID.
+    /// The OID of the type `halfvec`. For both `halfvec` and `sparsevec`, the array type has the next OID.
     pub const HALFVEC: u32 = 16400;
     pub const SPARSEVEC: u32 = 16402;
     pub const CITEXT: u32 = 16410;

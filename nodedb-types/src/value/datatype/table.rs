@@ -113,8 +113,7 @@ pub struct ArrayDefinition {
     pub catalog_name: &'static str,
 }
 
-/// The rules for the length that a type can declare, such as the 8 in `bit(8)`. Only types that are stored as
-/// `bytea` have them.
+/// The rules for the declared length of a logical type that is stored as `bytea`, such as the 8 in `bit(8)`.
 #[derive(Clone, Copy)]
 pub struct LengthModifier {
     pub max: u32,

@@ -27,8 +27,7 @@ const ENTRY_BYTES: usize = 7;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct OutOfLine {
     pub column: usize,
-    /// All large values that were moved out of a row are stored as one byte string. This is the range of this value
-    /// within that string. It is never empty.
+    /// The value's range in the byte string that holds all large values moved out of its row. The range is never empty.
     pub bytes: Range<usize>,
     /// The first byte of the out-of-line value. It lets a reader tell whether a JSON document is an object without fetching
     /// the value.

@@ -62,8 +62,8 @@ impl Term {
         }
     }
 
-    /// Returns a sort key for comparing `tsquery` terms in PostgreSQL's order. That order is not alphabetical: it
-    /// descends by the lexeme's CRC-32, read as a signed integer.
+    /// Returns a sort key for `tsquery` terms in PostgreSQL's order: descending by the lexeme's `legacy_crc32`, read as a
+    /// signed integer.
     pub fn rank(&self) -> u32 {
         !(legacy_crc32(self.word.as_bytes()) ^ 1 << 31)
     }
