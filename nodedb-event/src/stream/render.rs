@@ -142,7 +142,7 @@ impl Render {
         match self.seen.as_ref().map_or(Ok(true), |seen| seen.holds(row)) {
             Ok(true) => self.row(row).map(Some),
             // A policy that fails for a row does not allow it, and its message could quote the row's values.
-            Err(failure) if !failure.is_of_tested_row() => Err(failure),
+            Err(failure) if !failure.is_of_values() => Err(failure),
             Ok(false) | Err(_) => Ok(None),
         }
     }

@@ -11,6 +11,7 @@ use futures::FutureExt;
 use futures::future::{LocalBoxFuture, select, select_all};
 use nodedb_bridge::clock::SnapshotGuard;
 use nodedb_bridge::port::{STREAM_COLUMNS, StreamEvent, StreamRows};
+use nodedb_control::catalog::stream_history::ANY_STREAM;
 use nodedb_control::catalog::{Published, Snapshot};
 use nodedb_control::session::Session;
 use nodedb_types::{ActorId, CommitTs, Failure, RelationName, Result, SqlState, Value, json};
@@ -178,9 +179,8 @@ impl Changes {
         let node = &session.worker().node;
         let guard = until.unwrap_or_else(|| session.worker().slot.acquire());
         let until = guard.snapshot();
-        for one in session.worker().catalog.load().captured(name) {
-            node.stream_commits.published(one.stream.id, until).await;
-        }
+        // Any schema change may restrict the reader, such as a new body for the function of a policy.
+        node.stream_commits.published(ANY_STREAM, until).await;
         let tables = Found::all(session, &session.worker().catalog.load(), name)?;
         let (mut scans, mut inputs) = (Vec::new(), Vec::new());
         for found in &tables {

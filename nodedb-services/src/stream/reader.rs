@@ -179,8 +179,16 @@ pub(super) struct Follower {
 }
 
 impl Follower {
-    pub fn open(session: Rc<Session>, name: &str, since: Option<CommitTs>) -> Result<Follower> {
-        let current_until = session.worker().node.clock.now();
+    pub async fn open(
+        session: Rc<Session>,
+        name: &str,
+        since: Option<CommitTs>,
+    ) -> Result<Follower> {
+        let node = &session.worker().node;
+        let current_until = node.clock.now();
+        node.stream_commits
+            .published(ANY_STREAM, current_until)
+            .await;
         let catalog = session.worker().catalog.load();
         let opened = Found::all(&session, &catalog, name)?.remove(0);
         Ok(Follower {

@@ -154,7 +154,7 @@ impl Renderer {
             match seen.holds(&row::encode(&values, types)?) {
                 Ok(true) => {}
                 // As for other events, a condition that fails for a row's values does not hold.
-                Err(failure) if !failure.is_of_tested_row() => return Err(failure),
+                Err(failure) if !failure.is_of_values() => return Err(failure),
                 Ok(false) | Err(_) => return Ok(None),
             }
         }

@@ -37,9 +37,9 @@ impl Subscription {
         let session = Rc::new(session);
         let opened = Found::all(&session, &session.worker().catalog.load(), name)?;
         let state = match &opened[..] {
-            [only] if since.is_some() || !only.stream.options.has_snapshot => {
-                State::Following(Box::new(Follower::open(session.clone(), name, since)?))
-            }
+            [only] if since.is_some() || !only.stream.options.has_snapshot => State::Following(
+                Box::new(Follower::open(session.clone(), name, since).await?),
+            ),
             _ => State::Reading(Changes::open(&session, name, since, None).await?),
         };
         Ok(Subscription {
@@ -62,11 +62,9 @@ impl Subscription {
                 None => {
                     let since = CommitTs(changes.until.0 + 1);
                     self.state = match changes.tables.len() {
-                        1 => State::Following(Box::new(Follower::open(
-                            session.clone(),
-                            name,
-                            Some(since),
-                        )?)),
+                        1 => State::Following(Box::new(
+                            Follower::open(session.clone(), name, Some(since)).await?,
+                        )),
                         _ => State::Waiting(since),
                     };
                 }
