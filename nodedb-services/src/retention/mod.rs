@@ -85,7 +85,7 @@ impl BackgroundJob for Retention {
                     .push(table.clone());
             }
             self.owners.retain(|owner, _| owned.contains_key(owner));
-            for (owner, tables) in owned {
+            for (owner, tables) in owned.into_iter().take_while(|_| !context.must_stop()) {
                 let lock = self.owners.entry(owner).or_default();
                 let Some(mut passes) = lock.try_lock_owned() else {
                     continue;

@@ -259,6 +259,7 @@ pub(super) async fn merge_change(
     let stamps_key = stamps_key(session.worker().database(), &table, &row_key);
     session.savepoint(BEFORE_LOCK)?;
     let (mut stored, before) = locked_row(session, &typed, &row_key, &stamps_key).await?;
+    let has_row = stored.is_some();
     // A push must reveal no more about a row hidden by row-level security than SQL does.
     let is_guarded = table.policies.hold_for(&table.access, &session.who());
     if is_guarded
@@ -298,7 +299,7 @@ pub(super) async fn merge_change(
             .set
             .iter()
             .all(|(at, value)| write::is_identical(&stored[*at], value));
-    if op.is_none() {
+    if op.is_none() && has_row {
         // No statement will check that the role may change this row, so it must not keep the lock (S1).
         session.roll_back_to(BEFORE_LOCK).await?;
     }
