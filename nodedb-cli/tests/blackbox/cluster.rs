@@ -33,7 +33,7 @@ fn printed(output: &Output) -> String {
 
 /// Waits until the test may start a cluster. At most one runs for each processor, whatever the number of test threads.
 /// Nodes that get too little CPU time miss their heartbeats and lose the lead.
-async fn reserve_processor() -> SemaphorePermit<'static> {
+pub async fn reserve_processor() -> SemaphorePermit<'static> {
     static PROCESSORS: LazyLock<Semaphore> = LazyLock::new(|| {
         Semaphore::new(std::thread::available_parallelism().map_or(1, usize::from))
     });

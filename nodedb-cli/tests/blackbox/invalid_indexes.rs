@@ -6,16 +6,14 @@
 
 use std::path::Path;
 use std::process::Command;
-use std::time::{Duration, Instant};
 
 use tokio_postgres::Client;
 use tokio_postgres::error::SqlState;
 
+use crate::cluster::{reserve_processor, until};
 use crate::http::{JSON, request};
 use crate::load::rows;
 use crate::server::{Folder, Server, address, serving};
-
-const PATIENCE: Duration = Duration::from_secs(120);
 
 const TABLE: &str = "CREATE TABLE t (id int PRIMARY KEY, b int, c int, d int, j jsonb, l tsvector, body text, \
      e vector(2), at geometry, u int); \
@@ -68,16 +66,6 @@ const CASES: [Case; 7] = [
 async fn column(client: &Client, sql: &str) -> Vec<String> {
     let rows = rows(client, sql).await.into_iter();
     rows.filter_map(|row| row.into_iter().next()?).collect()
-}
-
-/// Repeats a query until it has this one value.
-async fn until(server: &Server, sql: &str, expected: &str) {
-    let began = Instant::now();
-    while column(&server.connect().await, sql).await != [expected] {
-        assert!(began.elapsed() < PATIENCE, "{sql} does not give {expected}");
-        // reason: nothing tells a client of these changes.
-        tokio::time::sleep(Duration::from_millis(50)).await;
-    }
 }
 
 async fn is_refused(client: &Client, sql: &str, index: &str) {
@@ -277,6 +265,7 @@ async fn pushes_triggers_and_pg_dump_lose_nothing_to_an_invalid_index() {
 
 #[tokio::test]
 async fn a_cluster_outlives_a_failure_of_each_index_method() {
+    let _processor = reserve_processor().await;
     let folder = Folder::new("invalid-cluster");
     let data = |node: usize| folder.path().join(format!("node{node}"));
     let member = |node: usize, more: &[&str]| {
@@ -321,6 +310,7 @@ async fn a_cluster_outlives_a_failure_of_each_index_method() {
     nodes
         .remove(leader[0].parse::<usize>().expect("a number") - 1)
         .kill();
+    until(&nodes[0], "SELECT 1", "1").await;
     let client = nodes[0].connect().await;
     for case in &CASES {
         case.check(&client, true).await;
