@@ -18,7 +18,7 @@ thread_local! {
     static SINCE: Cell<Option<Instant>> = const { Cell::new(None) };
 }
 
-/// Makes the calling thread give way to other threads during long computations. From now on, its calls of
+/// Makes the calling thread yield to other threads during long computations. From now on, its calls of
 /// [`yield_point`] yield the CPU once per time slice. Without `begin`, those calls do nothing.
 pub fn begin() {
     SINCE.set(Some(Instant::now()));
