@@ -248,16 +248,6 @@ impl Failure {
             .any(|class| code.starts_with(class))
     }
 
-    /// Whether a condition that is already bound has failed because of the row that it was given. Beside the errors of
-    /// [`Failure::is_of_values`], casts raise 42601 for a malformed `tsquery`, and 0A000 for NaN as an integer.
-    pub fn is_of_tested_row(&self) -> bool {
-        self.is_of_values()
-            || matches!(
-                self.code(),
-                SqlState::SyntaxError | SqlState::FeatureNotSupported
-            )
-    }
-
     pub fn object(&self) -> &Object {
         &self.0.object
     }
