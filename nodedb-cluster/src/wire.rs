@@ -185,7 +185,7 @@ pub async fn within<T>(most: Duration, work: impl Future<Output = io::Result<T>>
     tokio::time::timeout(most, work).await?
 }
 
-/// Opens a TCP connection to the cluster node at `address`, and sends `purpose` to tell it what the connection is for.
+/// Opens a TCP connection to the cluster node at `address`, and sends the connection's `purpose`.
 pub async fn dial(address: &str, purpose: Purpose) -> io::Result<TcpStream> {
     let mut socket = TcpStream::connect(address).await?;
     socket.set_nodelay(true)?;

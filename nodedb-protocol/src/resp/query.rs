@@ -70,7 +70,7 @@ pub enum Query {
     /// A key is listed only one minute after its deletion, because running commands may still be reading its items.
     DroppedKeys,
     /// Removes the rows that a deleted Redis key has left in the given table. `$1` is the key's name, and `$2` is its
-    /// internal id, which tells it apart from a newer key of the same name.
+    /// internal id, which distinguishes it from a newer key of the same name.
     DeleteKey(Table),
     DeleteAll(Table),
 }
