@@ -20,7 +20,7 @@ use crate::identity::{ADDRESS_FILE, Identity, write_file};
 use crate::link::{Faults, Link};
 use crate::log::RaftLog;
 use crate::machine::Machine;
-use crate::shared::{Cores, Event, Host, Raft, Shared};
+use crate::shared::{Cores, Event, Host, Raft, STATUS_AGE_MAX, Shared};
 use crate::transport::{Client, Network};
 use crate::types::{NodeId, lock};
 use crate::wire::{self, ClientAddresses, Hello, Member, Purpose, Request, Response, Stream};
@@ -321,8 +321,13 @@ impl Handle {
         let _ = view.wait_for(|view| view.leader != Some(leader)).await;
     }
 
-    /// Waits until a node stops answering or is removed.
+    /// Waits until a node that has just connected stops answering or is removed.
+    ///
+    /// The connection counts as an answer, so the wait lasts at least three seconds. If the node has restarted, the last
+    /// answer of its old process may expire before the new process gives its first one.
     pub async fn node_lost(&self, node: NodeId) {
+        // reason: an answer is valid for this long.
+        tokio::time::sleep(STATUS_AGE_MAX).await;
         let mut view = self.shared.view.subscribe();
         // As above.
         let _ = view.wait_for(|view| !view.reachable.contains(&node)).await;

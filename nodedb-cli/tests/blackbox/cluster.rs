@@ -315,10 +315,11 @@ async fn a_node_that_stops_finishes_commits_and_ends_transactions_with_57p01() {
         let endless =
             tokio::spawn(async move { client.batch_execute("SELECT pg_sleep(1000)").await });
         let all = format!(
-            "SELECT count(*) FROM pg_stat_activity \
+            "SELECT string_agg(left(query, 6), ' ' ORDER BY pid) FILTER (WHERE state = 'active') || ' of ' || count(*) \
+             FROM pg_stat_activity \
              WHERE application_name = 'left open' OR application_name = 'busy{turn}' AND state = 'active'"
         );
-        until(&nodes[leader], &all, "3").await;
+        until(&nodes[leader], &all, "UPDATE SELECT of 3").await;
 
         let at = if stops_leader { leader } else { follower };
         let node = nodes.remove(at);

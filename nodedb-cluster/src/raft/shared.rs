@@ -29,7 +29,7 @@ use crate::types::{NodeId, Position, Types, lock};
 use crate::wire::{self, ClientAddresses, Hello, Member, Purpose, Status, Stream};
 
 /// A node that has not answered for so long counts as unreachable.
-const STATUS_AGE_MAX: Duration = Duration::from_secs(3);
+pub const STATUS_AGE_MAX: Duration = Duration::from_secs(3);
 /// A node whose wall clock differs more from the others' does not lead.
 const CLOCK_OFFSET_MS_MAX: u64 = 2_000;
 /// A node whose disk takes longer for one write does not lead.

@@ -351,3 +351,18 @@ async fn a_follower_reads_only_the_catalogs_that_have_changed() {
         "{reads:?}"
     );
 }
+
+#[tokio::test]
+async fn a_follower_keeps_its_first_clients_after_a_quick_restart() {
+    let (cluster, mut nodes) = grow().await;
+    let node = leader_of(&nodes).await % 3 + 1;
+    for downtime_ms in [900, 1500, 2100] {
+        nodes.remove(node - 1).kill();
+        // reason: the old process's last status is to expire before the leader has reached the new process.
+        tokio::time::sleep(Duration::from_millis(downtime_ms)).await;
+        let mut command = behind_proxy(&cluster.data(node), Duration::from_millis(800), None);
+        nodes.insert(node - 1, Server::launch(&mut command).expect("it starts"));
+        until(&nodes[node - 1], "SELECT 1", "1").await;
+        rows(&nodes[node - 1].connect().await, "SELECT pg_sleep(1.5)").await;
+    }
+}
