@@ -5,7 +5,7 @@
 //! pool. Accounts are charged on any thread and take no lock.
 //!
 //! The statements of a role borrow through its share of the pool ([`MemoryPool::share_of`], B2). So an account also
-//! says on whose behalf its work is done.
+//! says on whose behalf its work is done, and where the rows that this work examines are counted.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
@@ -14,6 +14,7 @@ use std::thread::Thread;
 
 use nodedb_types::{Failure, Result, SqlState};
 
+use crate::examined::Examined;
 use crate::share::{Claimant, allowance, lock};
 
 /// Bytes that every statement may hold without asking the pool.
@@ -174,6 +175,8 @@ pub struct MemoryAccount {
     limit: usize,
     pool: Option<Arc<MemoryPool>>,
     borrowed: AtomicUsize,
+    /// `None` unless the statement is measured.
+    examined: Option<Arc<Examined>>,
 }
 
 const POOL_IS_FULL: &str = "The running statements together have reached their memory limit.";
@@ -205,6 +208,22 @@ impl MemoryAccount {
             limit,
             pool,
             borrowed: AtomicUsize::new(0),
+            examined: None,
+        }
+    }
+
+    /// Sets the counter to which [`MemoryAccount::examine`] adds.
+    #[must_use]
+    pub fn counting(mut self, examined: Option<Arc<Examined>>) -> MemoryAccount {
+        self.examined = examined;
+        self
+    }
+
+    /// Records that the account's statement has examined `rows` more rows or index entries. Does nothing unless the
+    /// statement is measured.
+    pub fn examine(&self, rows: u64) {
+        if let Some(examined) = self.examined.as_ref().filter(|_| rows > 0) {
+            examined.add(rows);
         }
     }
 

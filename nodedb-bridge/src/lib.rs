@@ -14,6 +14,7 @@
 //! * [`cron`], [`outbound`], [`runtime`]: schedules as data, HTTP requests to other servers, and tasks and timers.
 //! * [`plan`], [`key_operation`], [`op`]: plans, commands by key, and the contracts of index
 //!   methods.
+//! * [`account`], [`examined`]: the memory that a statement holds, and the rows that it examines.
 //! * [`trace`]: the spans that follow a statement across the planes.
 //! * [`schedule`], [`offload`]: thread priorities, and threads for long computations.
 //! * [`share`], [`threads`], [`descriptors`]: fair shares of what all clients use.
@@ -23,6 +24,7 @@ pub mod clock;
 pub mod cron;
 pub mod descriptors;
 pub mod event;
+pub mod examined;
 pub mod expression;
 mod ffi;
 mod flag;

@@ -134,6 +134,16 @@ impl Op {
         }
     }
 
+    /// The number of rows that the operation writes or locks by key.
+    pub fn rows_written_or_locked(&self) -> usize {
+        match self {
+            Op::Write(batch) => batch.rows.len(),
+            Op::Stage(staged) => staged.rows.len(),
+            Op::Lock(lock) => lock.rows.len(),
+            _ => 0,
+        }
+    }
+
     /// The collection whose rows the operation reads or writes for a transaction, if there is exactly one.
     pub fn collection(&self) -> Option<CollectionId> {
         match self {

@@ -54,6 +54,7 @@ pub struct Budget {
     /// With no more than so many units left it is time to look for arrivals again.
     look_at: Cell<u32>,
     arrivals: Option<Arrivals>,
+    examined: Cell<u64>,
 }
 
 impl fmt::Debug for Budget {
@@ -73,6 +74,7 @@ impl Budget {
             given_up: Cell::new(0),
             look_at: Cell::new(0),
             arrivals: None,
+            examined: Cell::new(0),
         }
     }
 
@@ -139,6 +141,18 @@ impl Budget {
             self.left.set(0);
         }
         cut
+    }
+
+    /// Records that the running step has examined `entries` more index entries. This spends no units.
+    #[inline]
+    pub fn examine(&self, entries: u64) {
+        self.examined.set(self.examined.get() + entries);
+    }
+
+    /// The number of index entries that all tasks of the core have examined. A query reads it before and after each of its
+    /// steps to find its own share.
+    pub fn examined(&self) -> u64 {
+        self.examined.get()
     }
 
     pub fn left(&self) -> u32 {

@@ -26,6 +26,8 @@ use crate::{Outline, ScanRun};
 pub struct Analyzed {
     /// The number of rows that the statement returned or changed.
     pub rows: u64,
+    /// The number of rows and index entries that the statement examined. `None` if the role must not see it.
+    pub examined: Option<u64>,
     pub elapsed_ns: u64,
     /// The statistics of the plan's table scans, with one entry for each scan on each core.
     pub runs: Vec<ScanRun>,
@@ -97,6 +99,8 @@ pub fn explain(
     lines.plan(plan, 0)?;
     if let Some(run) = analyzed {
         lines.shown.lines.push(format!("Rows: {}", run.rows));
+        let examined = run.examined.map(|rows| format!("Rows Examined: {rows}"));
+        lines.shown.lines.extend(examined);
         lines.shown.lines.push(format!(
             "Execution Time: {:.3} ms",
             run.elapsed_ns as f64 / 1e6

@@ -132,7 +132,7 @@ impl SessionTables for Registry {
                 activity.map_or_else(Vec::new, |own| own.listed.rows(view))
             }
             StateView::Locks => super::locks::view::rows(&node, &reader.who, &reader.snapshot),
-            StateView::Statements => statements.rows(&reader.who, reader.snapshot.database_id()),
+            StateView::Statements => statements.rows(&reader.who, &reader.snapshot),
             StateView::StatementsInfo => vec![statements.info()],
         }
     }

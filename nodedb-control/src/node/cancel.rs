@@ -14,6 +14,7 @@ use std::task::Poll;
 
 use futures::task::AtomicWaker;
 use nodedb_bridge::account::{MemoryAccount, MemoryPool};
+use nodedb_bridge::examined::Examined;
 use nodedb_bridge::runtime::Runtime;
 use nodedb_bridge::share::Claimant;
 use nodedb_bridge::trace::Parent;
@@ -148,12 +149,15 @@ pub struct Deadline {
     pub pool: Option<Arc<MemoryPool>>,
     /// The tracing span of the statement, which is the parent of the spans of its steps. `None` if it is not traced.
     pub trace: Option<Arc<Parent>>,
+    /// The counter of the rows that the statement examines. `None` if it is not measured.
+    pub examined: Option<Arc<Examined>>,
 }
 
 impl Deadline {
     /// Creates a memory account for the statement.
     pub fn account(&self, node: &Node) -> Arc<MemoryAccount> {
-        node.account_in(self.pool.as_ref().unwrap_or(&node.memory))
+        let account = node.account_in(self.pool.as_ref().unwrap_or(&node.memory));
+        Arc::new(account.counting(self.examined.clone()))
     }
 
     /// Returns whose fair share of memory and threads the statement uses. Normally that is the role that logged in.

@@ -267,13 +267,13 @@ impl Node {
     /// Creates an account that tracks memory use and charges it to `claimant`, such as a role. The memory counts against
     /// that claimant's share of the node's memory. For a running statement, use [`Deadline::account`] instead.
     pub fn account(&self, claimant: Claimant) -> Arc<MemoryAccount> {
-        self.account_in(&self.memory.share_of(claimant))
+        Arc::new(self.account_in(&self.memory.share_of(claimant)))
     }
 
     /// Creates a memory account that draws on `pool`, which is a part of the memory pool of all statements.
-    pub fn account_in(&self, pool: &Arc<MemoryPool>) -> Arc<MemoryAccount> {
+    pub fn account_in(&self, pool: &Arc<MemoryPool>) -> MemoryAccount {
         let most = pool.limit().min(self.config.statement_memory_max);
-        Arc::new(MemoryAccount::of(pool.clone(), most))
+        MemoryAccount::of(pool.clone(), most)
     }
 }
 

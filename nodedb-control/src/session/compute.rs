@@ -80,6 +80,7 @@ impl Session {
                 false => self.kept.statements.clone(),
             }),
             trace: self.inner.tracing.current(),
+            examined: None,
         }
     }
 

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use arrow::array::RecordBatch;
 use futures::StreamExt;
+use nodedb_bridge::examined::Examined;
 use nodedb_bridge::plan::{Output, ScanReport};
 use nodedb_bridge::reply::Frame;
 use nodedb_executor::{Analyzed, Explained, Reports, ScanRun};
@@ -28,6 +29,7 @@ use crate::ddl::table::preview;
 use crate::dispatch::collect::unexpected;
 use crate::execute::{read, scan};
 use crate::node::cancel::Deadline;
+use crate::node::statistics::is_restricted;
 use crate::transaction::{StatementContext, Transaction};
 use crate::write::{self, word};
 
@@ -72,8 +74,16 @@ async fn analyze(
     session: &mut Session,
     bound: &Arc<Bound>,
     parameters: &Arc<[Value]>,
-    deadline: &Deadline,
+    outer: &Deadline,
 ) -> Result<Analyzed> {
+    let who = session.who();
+    let examined = Arc::new(Examined::new(who.role));
+    let hides_rows = bound.hides_rows() || is_restricted(&who, &session.catalog());
+    examined.note_reader(who.role, hides_rows);
+    let deadline = &Deadline {
+        examined: Some(examined.clone()),
+        ..outer.clone()
+    };
     let (worker, mut environment) = (session.worker.clone(), session.environment());
     let sequences = session.sequence_calls(bound, false);
     let mut context =
@@ -98,6 +108,11 @@ async fn analyze(
     if bound.hides_rows() {
         // Which scans have run, and what they have looked at, depends on the hidden rows.
         analyzed.runs.clear();
+    }
+    analyzed.examined = (who.is_superuser || !examined.is_secret()).then(|| examined.rows());
+    if let Some(outer) = &outer.examined {
+        outer.add(examined.rows());
+        outer.note_reader(who.role, examined.is_secret());
     }
     analyzed.elapsed_ns = worker.runtime.now_ns() - from;
     Ok(analyzed)
@@ -269,8 +284,8 @@ async fn run(
             }
             Ok(Analyzed {
                 rows,
-                elapsed_ns: 0,
                 runs: reports.take(),
+                ..Analyzed::default()
             })
         }
         Plan::Get(_) => {
@@ -344,7 +359,7 @@ async fn run_set(context: &StatementContext, plan: SetPlan) -> Result<Analyzed> 
         .min(plan.limit.unwrap_or(u64::MAX));
     Ok(Analyzed {
         rows,
-        elapsed_ns: 0,
         runs,
+        ..Analyzed::default()
     })
 }

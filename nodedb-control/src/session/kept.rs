@@ -117,7 +117,7 @@ impl Kept {
 impl Session {
     /// Creates a memory account that draws from the memory share of the session's role.
     pub fn account(&self) -> Arc<MemoryAccount> {
-        self.worker.node.account_in(&self.kept.statements)
+        Arc::new(self.worker.node.account_in(&self.kept.statements))
     }
 
     /// Returns who is charged for the session's use of shared resources, such as connections and memory.

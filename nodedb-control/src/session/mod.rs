@@ -490,7 +490,8 @@ impl Session {
         Counters::add(&counters.statements, 1);
         self.kept.counted.begin_statement();
         let mut span = self.trace_statement(&prepared.parsed);
-        let (deadline, measurement) = (self.deadline(), self.measure(prepared));
+        let mut deadline = self.deadline();
+        let measurement = self.measure(prepared, &mut deadline);
         let running = self.activity().run(&prepared.parsed.text, parameters);
         let read = self
             .admit(&prepared.parsed.statement)
@@ -565,6 +566,9 @@ impl Session {
             prepared = self.current(prepared).await?;
             if let Kind::Bound(bound) | Kind::Explain { bound, .. } = &prepared.kind {
                 self.check_objects(bound)?;
+                if let Some(examined) = &deadline.examined {
+                    examined.note_reader(self.info.role, bound.hides_rows());
+                }
             }
             let policies = self.preparing.policies.get();
             let sequences = match &prepared.kind {

@@ -4,6 +4,7 @@ use std::cell::Cell;
 use std::sync::Arc;
 
 use futures::{StreamExt, stream};
+use nodedb_bridge::examined::Examined;
 use nodedb_bridge::plan::{SetExpr, SetQuery};
 use nodedb_bridge::request::Op;
 use nodedb_expr::extension::STAT_STATEMENTS;
@@ -17,6 +18,7 @@ use nodedb_types::limits::STATEMENT_STATISTICS_TEXT_BYTES_MAX;
 use super::Session;
 use super::kept::KeptStatement;
 use crate::node::activity::{Origin, now_us};
+use crate::node::cancel::Deadline;
 use crate::node::listed::{Details, Listing};
 use crate::node::statistics::DatabaseCounters;
 use crate::node::statistics::statements::Key;
@@ -82,6 +84,7 @@ pub(super) struct Measurement {
     key: Key,
     parsed: Arc<Parsed>,
     begun_ns: u64,
+    examined: Arc<Examined>,
 }
 
 impl Measurement {
@@ -104,7 +107,7 @@ impl Measurement {
         self.node
             .statistics
             .statements
-            .record(self.key, took_ns, rows, text);
+            .record(self.key, took_ns, rows, &self.examined, text);
     }
 }
 
@@ -138,8 +141,12 @@ impl Session {
     }
 
     /// Starts measuring a client's statement, if the database has the extension `pg_stat_statements`. An `EXECUTE` counts
-    /// as the statement that it runs.
-    pub(super) fn measure(&self, prepared: &Prepared) -> Option<Box<Measurement>> {
+    /// as the statement that it runs. The counter of examined rows is put into `deadline`.
+    pub(super) fn measure(
+        &self,
+        prepared: &Prepared,
+        deadline: &mut Deadline,
+    ) -> Option<Box<Measurement>> {
         if self.kept.counted.database.is_none() || !self.measures_statements() {
             return None;
         }
@@ -167,7 +174,10 @@ impl Session {
             }
         });
         let node = self.worker.node.clone();
+        let examined = Arc::new(Examined::new(self.info.role));
+        deadline.examined = Some(examined.clone());
         Some(Box::new(Measurement {
+            examined,
             key: Key {
                 role: self.info.role,
                 database: self.worker.database(),

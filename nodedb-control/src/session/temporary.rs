@@ -150,6 +150,7 @@ pub(super) fn clear_temporary(session: &mut Session) -> Option<impl Future<Outpu
         runtime: session.worker.runtime.clone(),
         pool: None,
         trace: None,
+        examined: None,
     };
     let mut context = session.statement_context([].into(), &deadline);
     (context.command, context.lock_timeouts) = (None, LockTimeouts::default());

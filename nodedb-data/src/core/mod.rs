@@ -439,6 +439,8 @@ impl Core {
             state.waiters.clone(),
         );
         let statement = request.statement;
+        let rows = request.op.rows_written_or_locked();
+        statement.account.examine(rows as u64);
         let span = (statement.trace.as_ref()).map(|parent| state.span_of(&request.op, parent));
         // What was decided must happen, whatever becomes of the request.
         let kind = match request.op {

@@ -157,6 +157,7 @@ impl State {
         statement: &Statement,
         mut see: impl FnMut(&OutputRow<'_>) -> Result<()>,
     ) -> Result<()> {
+        statement.account.examine(1);
         if self.find_own(table, key, statement, &mut see)?.is_some() {
             self.spend(KEY_UNITS + ROW_READ).await;
             return Ok(());

@@ -148,6 +148,7 @@ impl Part {
         let Some(stretch) = stretch.await? else {
             return self.columns_of_log(cx, ids, columns).await;
         };
+        cx.examine(stretch.rows.saturating_sub(stretch.others.len()) as u64);
         if stretch.others.is_empty() {
             return columns.batch_of(stretch.arrays, stretch.rows);
         }
@@ -238,6 +239,7 @@ impl Part {
                 .poll_each(rows, &mut done, snapshot, &mut reading, turn, &mut see)
         })
         .await?;
+        cx.examine(done as u64);
         Ok((batch.finish()?, stub))
     }
 }

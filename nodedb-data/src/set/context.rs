@@ -44,6 +44,14 @@ pub struct Context {
     cpu_ns: Cell<u64>,
     /// The thread's CPU time when the present piece of metered work began.
     piece_began_ns: Cell<Option<u64>>,
+    /// Examined rows that the statement's counter does not have yet. All cores share that counter, so it is updated rarely.
+    examined: Cell<u64>,
+}
+
+impl Drop for Context {
+    fn drop(&mut self) {
+        self.publish_examined();
+    }
 }
 
 impl Requester for Context {
@@ -68,6 +76,7 @@ impl Context {
             sink: RefCell::new(sink),
             cpu_ns: Cell::new(0),
             piece_began_ns: Cell::new(None),
+            examined: Cell::new(0),
         }
     }
 
@@ -99,6 +108,15 @@ impl Context {
         Some(self.cpu_ns.get() + self.host.cpu_ns().saturating_sub(began))
     }
 
+    /// Records that the query has examined `rows` more rows or index entries.
+    pub fn examine(&self, rows: u64) {
+        self.examined.set(self.examined.get() + rows);
+    }
+
+    fn publish_examined(&self) {
+        self.statement.account.examine(self.examined.take());
+    }
+
     /// Fails with 57014 if nobody reads the reply any more, or if the statement has timed out.
     pub fn check(&self) -> Result<()> {
         if self.sink.borrow().is_cancelled() {
@@ -122,6 +140,7 @@ impl Context {
         if self.budget().spend(units) {
             return Ok(());
         }
+        self.publish_examined();
         self.budget().turn().await;
         self.check()
     }
@@ -153,13 +172,20 @@ impl Context {
                 if !std::mem::take(&mut first) {
                     self.check()?;
                 }
-                step(turn)
+                let before = turn.budget.examined();
+                let polled = step(turn);
+                self.examine(turn.budget.examined() - before);
+                if turn.budget.is_spent() {
+                    self.publish_examined();
+                }
+                polled
             })
             .await
     }
 
     /// Sends a reply frame. It first waits until the reader has granted flow-control credit.
     pub async fn send(&self, frame: Frame) -> Result<()> {
+        self.publish_examined();
         let mut frame = Some(frame);
         poll_fn(|cx| {
             self.check()?;

@@ -57,6 +57,7 @@ pub(super) async fn by_index(part: &Part, cx: &Context) -> Result<Option<u64>> {
                     Poll::Ready(ready!(seen).map(drop))
                 })
                 .await?;
+                cx.examine(1);
                 cx.spend(ROW_READ).await?;
                 Ok::<_, Failure>(u64::from(holds))
             };

@@ -236,6 +236,9 @@ impl Part {
             }
         };
         leaf.count(&truth);
+        if leaf.counts_matches {
+            cx.examine(truth.yes.len() as u64);
+        }
         leaf.add_time(cx, from_ns);
         if let Some(wanted) = wanted.filter(|_| from_ns.is_some()) {
             leaf.count_unwanted(&truth, wanted);

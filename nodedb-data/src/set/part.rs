@@ -10,6 +10,7 @@ use std::task::{Poll, ready};
 
 use arrow::array::{Array, ArrayRef, AsArray, BooleanArray, RecordBatch};
 use nodedb_bridge::expression::{BatchExpression, Input};
+use nodedb_bridge::op::IndexOp;
 use nodedb_bridge::plan::{Hints, SetExpr, SetQuery, Source as SourcePlan, SourceReport};
 use nodedb_types::arrow_map::BatchBuilder;
 use nodedb_types::limits::{EXPRESSION_ROWS_MAX, STATEMENT_DEPTH_MAX};
@@ -50,6 +51,8 @@ pub(super) struct Part {
 /// One predicate (source) of a set query, prepared for one shard.
 pub(super) struct Leaf {
     form: Form,
+    /// Whether it is answered by an index that does not count the entries that it examines. Its matches count instead.
+    pub(super) counts_matches: bool,
     /// Rows found true, and blocks answered.
     tally: Cell<(u64, u64)>,
     /// In a metered query: rows found true that were out of question already, and CPU time in nanoseconds.
@@ -173,6 +176,7 @@ impl Part {
             };
             Ok(Leaf {
                 form,
+                counts_matches: matches!(source, SourcePlan::Index { op, .. } if !matches!(op, IndexOp::Ordered(_))),
                 tally: Cell::default(),
                 unwanted: Cell::default(),
                 cpu_ns: Cell::default(),
@@ -321,6 +325,7 @@ impl Part {
                 let (snapshot, rows) = (cx.snapshot(), &self.rows);
                 let read = rows.poll_read(surrogate, snapshot, &mut reading, turn, &mut show);
                 ready!(read)?;
+                cx.examine(1);
                 next = ids.next();
                 if !turn.spend(ROW_READ + units) {
                     return Poll::Pending;

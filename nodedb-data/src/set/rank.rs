@@ -342,6 +342,7 @@ async fn rank_part(
                 cx.spend(1).await?;
             }
             found.count(ranked.how, ranked.seen, ranked.scored);
+            cx.examine(ranked.scored + ranked.walked.as_ref().map_or(0, |walked| walked.visits));
             found.count_walk(ranked.walked);
             Scorer::Index { method, ranking }
         }

@@ -151,6 +151,7 @@ impl<'a> Sender<'a> {
         }
         self.left -= 1;
         self.fetched += 1;
+        self.cx.examine(1);
         Ok(())
     }
 

@@ -199,7 +199,10 @@ impl Rows for Table {
         ready!(reading.poll(turn.waker))?;
         loop {
             match self.surrogate_of(key) {
-                Ok(found) => return Poll::Ready(Ok(found)),
+                Ok(found) => {
+                    turn.budget.examine(1);
+                    return Poll::Ready(Ok(found));
+                }
                 Err(miss) => ready!(reading.poll_fetch(miss, turn.waker))?,
             }
         }
@@ -229,6 +232,7 @@ impl Rows for Table {
         if let Some((last, _)) = found.last() {
             cursor.after = Some(last.clone());
         }
+        turn.budget.examine(found.len() as u64);
         turn.budget.spend(INDEX_STEP * found.len() as u32);
         entries.extend(
             found

@@ -32,6 +32,9 @@ pub(super) fn document(nodes: Vec<(usize, Members)>, analyzed: Option<&Analyzed>
     let mut top = json!({ "Plan": root });
     if let Some(run) = analyzed {
         top["Rows"] = run.rows.into();
+        if let Some(rows) = run.examined {
+            top["Rows Examined"] = rows.into();
+        }
         top["Execution Time"] = milliseconds(run.elapsed_ns);
     }
     json!([top])

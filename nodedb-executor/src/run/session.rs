@@ -38,6 +38,7 @@ pub(super) fn task(
     files: Option<&TemporaryFiles>,
 ) -> datafusion_common::Result<Arc<TaskContext>> {
     let mut config = SessionConfig::new()
+        .with_extension(account.clone())
         .with_sort_spill_reservation_bytes((account.limit() / 8).min(SORT_RESERVATION_BYTES_MAX));
     let mode = match files {
         Some(files) => {

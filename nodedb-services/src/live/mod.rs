@@ -154,6 +154,7 @@ impl<'a> LiveQueries<'a> {
             runtime: runtime.clone(),
             pool: None,
             trace: None,
+            examined: None,
         };
         let changed = worker.catalog.changed();
         if self.round.is_empty() && worker.catalog.version() == self.catalog_version {

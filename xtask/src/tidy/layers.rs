@@ -15,7 +15,7 @@ use super::tree::{File, Tree, is_test_file};
 const ORDERS: &[(&str, &str)] = &[
     (
         "nodedb-bridge",
-        "clock cron expression ffi flag key_operation outbound report schedule set_aside share \
+        "clock cron examined expression ffi flag key_operation outbound report schedule set_aside share \
          runtime upcall account descriptors op threads trace wake event live offload plan port reply request wiring",
     ),
     (

@@ -11,6 +11,7 @@ use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use nodedb_expr::catalog::Fields;
+use nodedb_types::access::Authority;
 use nodedb_types::{Collection, CollectionId, DatabaseId, IndexId, Value};
 
 use crate::catalog::{Catalogs, Snapshot};
@@ -20,6 +21,13 @@ const CACHED_MAX: usize = 4096;
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+/// Whether the row policies of any table in a database restrict a role. Such a role sees no counts of examined rows,
+/// because its statements can reach hidden rows without naming their table, as through a foreign key.
+pub(crate) fn is_restricted(who: &Authority, catalog: &Snapshot) -> bool {
+    let mut tables = catalog.all_collections();
+    tables.any(|table| table.policies.hold_for(&table.access, who))
 }
 
 /// An atomic counter for the statistics views.

@@ -6,12 +6,14 @@ use std::collections::HashMap;
 use std::sync::atomic::{AtomicI64, Ordering};
 use std::sync::{Arc, Mutex};
 
+use nodedb_bridge::examined::Examined;
 use nodedb_expr::catalog::Fields;
 use nodedb_types::access::Authority;
 use nodedb_types::limits::STATEMENT_STATISTICS_MAX;
 use nodedb_types::{DatabaseId, RoleId, Value};
 
-use super::{Counter, lock};
+use super::{Counter, is_restricted, lock};
+use crate::catalog::Snapshot;
 
 const PARTS: usize = 8;
 const PART_ENTRIES_MAX: usize = STATEMENT_STATISTICS_MAX / PARTS;
@@ -29,6 +31,9 @@ struct Entry {
     text: Arc<str>,
     calls: u64,
     rows: u64,
+    examined: u64,
+    /// Only a superuser may see `examined`.
+    is_secret: bool,
     least: f64,
     most: f64,
     mean: f64,
@@ -49,7 +54,14 @@ pub struct Statements {
 impl Statements {
     /// Adds one execution of a statement to its statistics: the duration `took_ns` and the row count `rows`. `text` is
     /// called for the SQL text only if `key` has no statistics yet.
-    pub fn record(&self, key: Key, took_ns: u64, rows: u64, text: impl FnOnce() -> String) {
+    pub fn record(
+        &self,
+        key: Key,
+        took_ns: u64,
+        rows: u64,
+        examined: &Examined,
+        text: impl FnOnce() -> String,
+    ) {
         let ms = took_ns as f64 / 1e6;
         let mut part = lock(&self.parts[key.query_id as usize % PARTS]);
         if part.len() >= PART_ENTRIES_MAX && !part.contains_key(&key) {
@@ -64,6 +76,8 @@ impl Statements {
         entry.calls += 1;
         entry.weight += 1;
         entry.rows += rows;
+        entry.examined += examined.rows();
+        entry.is_secret |= examined.is_secret();
         (entry.least, entry.most) = (entry.least.min(ms), entry.most.max(ms));
         let deviation = ms - entry.mean;
         entry.mean += deviation / entry.calls as f64;
@@ -94,8 +108,10 @@ impl Statements {
     }
 
     /// Returns the rows of `pg_stat_statements` that a role sees in a database. A superuser sees all. Other roles see no
-    /// rows of other databases, and no query text of other roles.
-    pub(in crate::node) fn rows(&self, reader: &Authority, database: DatabaseId) -> Vec<Fields> {
+    /// rows of other databases, and no query text or examined rows of other roles. A role that a row policy restricts sees
+    /// no examined rows at all.
+    pub(in crate::node) fn rows(&self, reader: &Authority, catalog: &Snapshot) -> Vec<Fields> {
+        let (database, is_restricted) = (catalog.database_id(), is_restricted(reader, catalog));
         let mut all = Vec::new();
         for part in &self.parts {
             let part = lock(part);
@@ -112,6 +128,7 @@ impl Statements {
                 "<insufficient privilege>"
             };
             let calls = entry.calls as f64;
+            let is_counted = reader.is_superuser || is_shown && !is_restricted && !entry.is_secret;
             vec![
                 ("userid", i64::from(key.role.0).into()),
                 ("dbid", i64::from(key.database.oid()).into()),
@@ -125,6 +142,10 @@ impl Statements {
                 ("mean_exec_time", entry.mean.into()),
                 ("stddev_exec_time", (entry.squares / calls).sqrt().into()),
                 ("rows", (entry.rows as i64).into()),
+                (
+                    "rows_examined",
+                    is_counted.then_some(entry.examined as i64).into(),
+                ),
             ]
         };
         all.into_iter().map(row).collect()
@@ -163,9 +184,10 @@ mod tests {
             database: DatabaseId::DEFAULT,
             query_id,
         };
+        let examined = Examined::new(RoleId::OWNER);
         for query_id in 1..3 * STATEMENT_STATISTICS_MAX as u64 {
-            statements.record(key(0), 1, 1, || "frequent".into());
-            statements.record(key(query_id), 1, 1, String::new);
+            statements.record(key(0), 1, 1, &examined, || "frequent".into());
+            statements.record(key(query_id), 1, 1, &examined, String::new);
         }
         let kept: usize = statements.parts.iter().map(|part| lock(part).len()).sum();
         assert!(kept <= STATEMENT_STATISTICS_MAX && statements.evictions.get() > 0);

@@ -34,7 +34,10 @@ impl SessionLocks {
     ) -> Arc<SessionLocks> {
         Arc::new(SessionLocks {
             database,
-            owner: Owner::new(session, node.account_in(&node.kept.share_of(claimant))),
+            owner: Owner::new(
+                session,
+                node.account_in(&node.kept.share_of(claimant)).into(),
+            ),
             node,
             held: Mutex::default(),
         })

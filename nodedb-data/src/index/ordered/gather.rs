@@ -42,6 +42,7 @@ impl Gathered {
         let from = self.from.clone();
         let low = from.as_ref().map_or(low, |(value, block)| (value, *block));
         values.scan(low, high, |(value, block), rows| {
+            budget.examine(1);
             let mut units = INDEX_STEP;
             if is_wanted(value) {
                 self.met += rows.len() as u64;
@@ -70,6 +71,7 @@ impl Gathered {
         let walk = self.listed.get_or_insert_with(|| ListWalk::new(keys));
         let scanned = values.scan_listed(walk, budget, |(_, block), rows, _| {
             self.met += rows.len() as u64;
+            budget.examine(1);
             let units = INDEX_STEP + add(&mut self.builder, block, rows);
             Ok(match budget.spend(units) {
                 true => Visit::Next,

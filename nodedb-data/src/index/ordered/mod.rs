@@ -221,6 +221,7 @@ fn next_entries(
         after.map(|(value, row)| (&**value, *row)),
         &mut |value, row| {
             entries.extend((max > 0).then(|| (value.into(), row)));
+            budget.examine(1);
             budget.spend(INDEX_STEP) && entries.len() < max
         },
     );

@@ -200,7 +200,11 @@ impl OrderedSource {
         let of_block = |rows: &RowSet| rows.block(block).cloned().unwrap_or_default();
         let mut yes = BlockSet::new();
         let blocks = (u32::from(block), u32::from(block) + 1);
-        if !self.look_up(index, blocks, |_, rows| rows.add_to(&mut yes)) {
+        let add = |_, rows: &Postings| {
+            budget.examine(1);
+            rows.add_to(&mut yes);
+        };
+        if !self.look_up(index, blocks, add) {
             yes = of_block(self.gather(index, budget)?);
         }
         // The block is answered; a spent budget stops the next call.

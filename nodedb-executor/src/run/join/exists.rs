@@ -80,6 +80,7 @@ impl Probe<'_> {
                     .search(block, &mut search, is_open, program.pairs_max, &mut pairs)
                     .map_err(wrap)?;
                 self.around.emitter.worked(program.pairs_max).await;
+                self.around.examine(&pairs);
                 self.keep_filtered(block, &mut pairs).await?;
                 for (row, _) in pairs.iter() {
                     found[row as usize] = Found::Match;
@@ -158,6 +159,7 @@ impl Probe<'_> {
                 .emitter
                 .worked(2 * open.len() + 5 * pairs.len())
                 .await;
+            self.around.examine(&pairs);
             self.keep_equal_keys(block, &mut pairs);
             self.keep_compared(block, wanted, &mut pairs)
                 .map_err(wrap)?;

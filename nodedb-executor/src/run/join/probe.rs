@@ -10,6 +10,7 @@ use arrow::array::{Array, ArrayRef, BooleanArray, RecordBatch, RecordBatchOption
 use arrow::datatypes::{Field, Schema};
 use datafusion_common::Result;
 use datafusion_execution::memory_pool::MemoryReservation;
+use nodedb_bridge::account::MemoryAccount;
 use nodedb_expr::expr::eval;
 use nodedb_types::{Failure, SqlState};
 
@@ -44,9 +45,18 @@ pub(super) struct Surroundings<'a> {
     pub emitter: &'a Emitter,
     /// The memory reservation for the short-lived buffers that the join uses while it matches rows.
     pub memory: &'a MemoryReservation,
+    /// The statement's account, which counts the pairs of rows that the join examines.
+    pub account: Option<&'a MemoryAccount>,
 }
 
 impl Surroundings<'_> {
+    /// Adds candidate pairs to the number of rows that the statement has examined.
+    pub(super) fn examine(&self, pairs: &Pairs) {
+        if let Some(account) = self.account {
+            account.examine(pairs.len() as u64);
+        }
+    }
+
     /// Returns the memory in bytes needed to probe the hash table with a block of left rows. This covers the block, a hash
     /// and a hash chain position for each row, and the lists of row pairs.
     pub(super) fn block_bytes(&self, block: &Block) -> usize {
@@ -140,6 +150,7 @@ impl<'a> Probe<'a> {
                 .emitter
                 .worked(program.pairs_max + 5 * pairs.len())
                 .await;
+            self.around.examine(&pairs);
             self.keep_equal_keys(block, &mut pairs);
             self.keep_filtered(block, &mut pairs).await?;
             for (left, right) in pairs.iter() {

@@ -15,6 +15,7 @@ use std::sync::Arc;
 use datafusion_common::{DataFusionError, Result};
 use datafusion_execution::memory_pool::{MemoryConsumer, MemoryReservation};
 use datafusion_execution::{SendableRecordBatchStream, TaskContext};
+use nodedb_bridge::account::MemoryAccount;
 
 use super::block::Block;
 use super::emitter::Emitter;
@@ -36,6 +37,8 @@ pub(super) struct Means {
     pub step: MemoryReservation,
     /// The temporary files to which rows are spilled if they do not fit into memory.
     pub files: Option<Arc<TemporaryFiles>>,
+    /// The statement's account, which counts the pairs of rows that the join examines.
+    pub account: Option<Arc<MemoryAccount>>,
 }
 
 /// The two inputs of a join, or one pair of their spilled partitions.
@@ -75,6 +78,7 @@ pub(super) async fn run(
             program,
             emitter,
             memory: &means.step,
+            account: means.account.as_deref(),
         },
         means: &means,
     };
@@ -104,6 +108,7 @@ impl Means {
             store: consumer(files.is_some()),
             step: consumer(false),
             files,
+            account: context.session_config().get_extension(),
         }
     }
 }

@@ -105,6 +105,7 @@ impl Composite {
                     sink.batch.end_row();
                     sink.taken.insert(row);
                 }
+                budget.examine(1);
                 let units = INDEX_STEP + (entry.len() / BYTES_PER_UNIT) as u32;
                 if !budget.spend(units) || sink.is_full() {
                     return Ok(Visit::StopAt(u32::from(low) + 1));

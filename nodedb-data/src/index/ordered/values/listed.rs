@@ -90,6 +90,7 @@ impl ListWalk {
                 continue;
             }
             self.next_key();
+            budget.examine(1);
             pay(budget, INDEX_STEP)?;
             match self.keys.key() {
                 Some(key) if key <= value => {}
