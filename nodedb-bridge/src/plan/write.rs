@@ -100,6 +100,9 @@ pub struct TransactionRef {
     /// The statement numbers at which the transaction's savepoints and cursors were created, in ascending order. The core
     /// keeps the row versions that were visible at these points, because a rollback or a fetch may need them.
     pub points: Arc<[CommandNumber]>,
+    /// The core also keeps all row versions that statements below this number have written. It is 0 unless the transaction
+    /// has so many savepoints and cursors that `points` lists only the newest.
+    pub keeps_below: CommandNumber,
     /// Whether the whole transaction reads at one snapshot. If so, writing a row that has changed since that snapshot fails
     /// with 40001.
     pub keeps_snapshot: bool,

@@ -54,6 +54,9 @@ pub use context::{SchemaVersions, ShownSettings, StatementContext};
 /// Larger transactions are logged by all cores in parallel.
 const SMALL_ROWS_MAX: u64 = 256;
 
+/// The most savepoints and cursors that a statement names to the cores, so that its cost does not grow with their number.
+const POINTS_MAX: usize = 16;
+
 struct Savepoint {
     name: String,
     /// The statement that followed it.
@@ -312,13 +315,17 @@ impl Transaction {
         self.last.set(command);
         let savepoints = self.savepoints.borrow();
         let reading = self.reading.borrow();
-        let points = savepoints.iter().map(|s| s.command);
-        let points: BTreeSet<_> = points.chain(reading.keys().copied()).collect();
+        let most = threshold(POINTS_MAX, 2);
+        let saved = savepoints.iter().rev().take(most + 1).map(|s| s.command);
+        let mut points = Vec::from_iter(saved.chain(reading.keys().rev().take(most + 1).copied()));
+        points.sort_unstable();
+        let (older, newest) = points.split_at(points.len().saturating_sub(most));
         let transaction_ref = TransactionRef {
             txn: self.id,
             command,
             first: command,
-            points: points.into_iter().collect(),
+            points: newest.into(),
+            keeps_below: older.last().copied().unwrap_or(0),
             keeps_snapshot: self.isolation() != Isolation::ReadCommitted,
             lock_timeout_ns: lock_timeouts.lock_timeout_ns,
         };
@@ -467,9 +474,8 @@ impl Transaction {
         dispatcher.all_done(readers).await?;
         self.deferred.undo(from);
         self.outbox.undo(from);
-        self.advisory
-            .borrow_mut()
-            .retain(|(taken, _)| *taken < from);
+        let kept = self.advisory.borrow().partition_point(|(at, _)| *at < from);
+        self.advisory.borrow_mut().truncate(kept);
         let leftovers = self.schema.undo(from);
         for leftover in &leftovers {
             match leftover {

@@ -649,8 +649,13 @@ impl Writer<'_> {
             None => self.take_id(table).await?,
         };
         let mut rows = rows.borrow_mut();
-        let (command, points) = (self.transaction_ref.command, &self.transaction_ref.points);
-        transaction.release(rows.write(key, surrogate, after, command, points));
+        transaction.release(rows.write(
+            key,
+            surrogate,
+            after,
+            self.command(),
+            self.transaction_ref,
+        ));
         if let Some(row) = rows.get(key) {
             let mut intents = table.intents.borrow_mut();
             intents.put(key, &transaction.owner, row.intent_row());

@@ -13,7 +13,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::task::{Poll, ready};
 
-use nodedb_bridge::plan::CommandNumber;
+use nodedb_bridge::plan::{CommandNumber, TransactionRef};
 use nodedb_types::{Collection, CommitTs, IndexId, Result, ShardId, Surrogate};
 
 use super::intent::{IntentRow, NewestVersion};
@@ -39,8 +39,13 @@ pub struct OwnRow {
     locked_at: CommandNumber,
     /// Nobody else may lock it in any way.
     is_whole: bool,
-    /// With the statement that wrote each, ascending.
+    /// The oldest first, each with the statement that wrote it. Nested savepoints make the list long, so a write or an undo
+    /// looks only at its end.
     versions: Vec<(CommandNumber, Content)>,
+    /// The number of deletions in `versions`.
+    deletions: u32,
+    /// False if a statement has written the row after one of its nested statements, which have higher numbers.
+    is_ascending: bool,
 }
 
 impl OwnRow {
@@ -83,40 +88,53 @@ impl OwnRow {
             birth: self.base.as_ref().map(|base| base.birth),
             row: self.content(),
             // An undo can bring back a deletion, so nobody may come to refer to the key meanwhile.
-            is_whole: self.is_whole || self.versions.iter().any(|(_, row)| row.is_none()),
+            is_whole: self.is_whole || self.deletions > 0,
         }
     }
 
-    /// Drops the versions that no statement can see any more. `points`: numbers that others than the
-    /// last statement refer to.
-    /// Gives their bytes.
-    fn forget(&mut self, points: &[CommandNumber]) -> usize {
-        let [_, .., (last, _)] = &self.versions[..] else {
-            return 0;
-        };
-        let last = *last;
-        let numbers: Vec<CommandNumber> = self.versions.iter().map(|(at, _)| *at).collect();
-        let mut at = 0;
-        let before = self.bytes();
-        self.versions.retain(|(number, _)| {
-            at += 1;
-            let Some(next) = numbers.get(at) else {
-                return true;
-            };
-            // Seen by numbers above its own, up to that of the next version.
-            let sees = |point: &CommandNumber| *number < *point && *point <= *next;
-            sees(&last) || points.iter().any(sees)
+    /// Adds the version that the statement `command` has written, and discards the versions that no statement can see any
+    /// more. Returns their size in bytes.
+    fn push(&mut self, command: CommandNumber, content: Content, by: &TransactionRef) -> usize {
+        self.is_ascending &= self.versions.last().is_none_or(|(at, _)| *at <= command);
+        self.deletions += u32::from(content.is_none());
+        self.versions.push((command, content));
+        let dropped = self.discard(by.keeps_below.min(command), |number, next| {
+            // A version is seen by the numbers above its own, up to that of the next version.
+            next.is_none_or(|next| {
+                let sees = |point: &CommandNumber| number < *point && *point <= next;
+                sees(&command) || by.points.iter().any(sees)
+            })
         });
-        debug_assert!(self.is_written_by(last), "the newest version is kept");
-        before - self.bytes()
+        debug_assert!(self.is_written_by(command), "the newest version is kept");
+        dropped
     }
 
-    /// Of its versions.
-    fn bytes(&self) -> usize {
-        let versions = self.versions.iter();
-        versions
-            .map(|(_, row)| row.as_ref().map_or(0, |r| r.len()))
-            .sum()
+    /// Discards the versions of the statement `from` and later statements, unless `is_needed` is true for the numbers of
+    /// the version and its successor. Returns their size in bytes.
+    fn discard(
+        &mut self,
+        from: CommandNumber,
+        is_needed: impl Fn(CommandNumber, Option<CommandNumber>) -> bool,
+    ) -> usize {
+        let first = match self.is_ascending {
+            true => self.versions.partition_point(|(at, _)| *at < from),
+            false => 0,
+        };
+        let (mut kept, mut bytes) = (first, 0);
+        for at in first..self.versions.len() {
+            let number = self.versions[at].0;
+            if number < from || is_needed(number, self.versions.get(at + 1).map(|next| next.0)) {
+                self.versions.swap(kept, at);
+                kept += 1;
+            }
+        }
+        for (_, content) in self.versions.drain(kept..) {
+            match content {
+                Some(row) => bytes += row.len(),
+                None => self.deletions -= 1,
+            }
+        }
+        bytes
     }
 }
 
@@ -184,6 +202,8 @@ impl OwnRows {
             locked_at: command,
             is_whole: false,
             versions: Vec::new(),
+            deletions: 0,
+            is_ascending: true,
         };
         self.by_key.insert(key.clone(), row);
     }
@@ -198,14 +218,14 @@ impl OwnRows {
     /// Records that the transaction's statement `command` has written a row. The row must be locked and have a row id.
     ///
     /// It discards the transaction's earlier versions of the row that no statement can see any more, and returns their size
-    /// in bytes. `points` lists the earlier statements whose view of the row must be preserved.
+    /// in bytes. `by` names the earlier statements whose view of the row must be preserved.
     pub fn write(
         &mut self,
         key: &Arc<[u8]>,
         surrogate: Surrogate,
         content: Content,
         command: CommandNumber,
-        points: &[CommandNumber],
+        by: &TransactionRef,
     ) -> usize {
         let Some(row) = self.by_key.get_mut(&**key) else {
             return 0;
@@ -215,19 +235,10 @@ impl OwnRows {
             "a row keeps its id"
         );
         row.surrogate = Some(surrogate);
-        let dropped = match row.versions.last_mut() {
-            Some((at, last)) if *at == command => {
-                let before = std::mem::replace(last, content);
-                before.map_or(0, |row| row.len())
-            }
-            _ => {
-                if row.locked_at != command {
-                    push_step(&mut self.steps, command, key.clone());
-                }
-                row.versions.push((command, content));
-                row.forget(points)
-            }
-        };
+        if row.locked_at != command && !row.is_written_by(command) {
+            push_step(&mut self.steps, command, key.clone());
+        }
+        let dropped = row.push(command, content, by);
         if !self.changed.contains(surrogate.get()) {
             Rc::make_mut(&mut self.changed).insert(surrogate.get());
             debug_assert!(
@@ -298,9 +309,7 @@ impl OwnRows {
         let Some(row) = self.by_key.get_mut(&*key) else {
             return (Undone::Released(key), 0);
         };
-        let before = row.bytes();
-        row.versions.retain(|(at, _)| *at < from);
-        let dropped = before - row.bytes();
+        let dropped = row.discard(from, |_, _| false);
         if !row.is_changed() {
             if let Some(id) = row.surrogate
                 && self.changed.contains(id.get())

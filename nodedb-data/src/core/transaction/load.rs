@@ -633,7 +633,7 @@ impl State {
                         id,
                         Some(effect.after.clone()),
                         command,
-                        &transaction_ref.points,
+                        transaction_ref,
                     );
                     if let Some(row) = rows.get(key) {
                         let mut intents = part.table.intents.borrow_mut();
