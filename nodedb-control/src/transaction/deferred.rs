@@ -2,8 +2,11 @@
 //!
 //! This module keeps the queue and decides when a check is due. The write pipeline supplies the checks
 //! ([`DeferredCheck`]). A check that has passed stays in the queue while `ROLLBACK TO` can undo the reason why it passed.
+//!
+//! Checks between two triggers see the same writes of the transaction, so those of one constraint run as one batch.
 
-use std::cell::{OnceCell, RefCell};
+use std::cell::{Cell, OnceCell, RefCell};
+use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::sync::Arc;
 
@@ -11,9 +14,23 @@ use futures::future::LocalBoxFuture;
 use nodedb_bridge::account::{Charge, MemoryAccount};
 use nodedb_bridge::plan::CommandNumber;
 use nodedb_types::schema::ReferenceTiming;
-use nodedb_types::{Collection, CollectionId, Failure, Result, SqlState};
+use nodedb_types::{
+    Collection, CollectionId, Failure, IndexId, Result, SqlState, Value, threshold,
+};
 
 use super::{Command, StatementContext, Transaction};
+
+/// The most keys that are gathered from several checks into batches at a time.
+const BATCH_KEYS_MAX: usize = 1024;
+
+/// What a deferred check verifies about its keys. The keys of checks with an equal rule can be verified together.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+pub enum Rule<'a> {
+    /// The referencing table, the name of its foreign key, and the referenced table if the keys were removed from it.
+    ForeignKey(CollectionId, &'a str, Option<CollectionId>),
+    /// The index of an exclusion constraint or a deferrable unique constraint.
+    Exclusion(IndexId),
+}
 
 /// A constraint check that a transaction has postponed, such as that of a deferred foreign key.
 pub trait DeferredCheck {
@@ -23,17 +40,18 @@ pub trait DeferredCheck {
     /// The approximate memory of the queued check, in bytes.
     fn bytes(&self) -> usize;
 
-    /// Whether this check calls a trigger function. If so, it needs the session to run that function.
-    fn calls_routine(&self) -> bool {
-        false
+    /// Returns the check's rule and its keys. Returns `None` for the call of a trigger, which the session must run.
+    fn keys(&self) -> Option<(Rule<'_>, &[Vec<Value>])> {
+        None
     }
 
-    /// Runs the constraint check if it is due, and returns whether it ran. It is due at the commit (`is_commit`), or when
+    /// Runs the check for `keys` if it is due, and returns whether it ran. It is due at the commit (`is_commit`), or when
     /// the constraint is no longer deferred. A violation is returned as an error.
     fn run<'a>(
         &'a self,
         context: &'a StatementContext,
         command: &'a Command,
+        keys: &'a [Vec<Value>],
         is_commit: bool,
     ) -> LocalBoxFuture<'a, Result<bool>>;
 }
@@ -53,6 +71,8 @@ struct Entry {
     command: CommandNumber,
     /// The `SET CONSTRAINTS` in which it passed.
     passed_in: Option<CommandNumber>,
+    /// No statement above this number has queued or run this entry or an earlier one. An undo starts its search here.
+    command_max: CommandNumber,
     _memory: Charge,
 }
 
@@ -67,6 +87,8 @@ pub struct Deferred {
     pub(crate) firing: RefCell<Option<nodedb_sync::Trigger>>,
     pub replay: super::replay::Replay,
     entries: RefCell<Vec<Entry>>,
+    /// At least so many entries at the start of the queue have passed.
+    passed: Cell<usize>,
     modes: RefCell<Vec<Mode>>,
     /// All entries and modes are charged here: the account of the first statement that has added one.
     account: OnceCell<Arc<MemoryAccount>>,
@@ -101,10 +123,13 @@ impl Deferred {
         check: Rc<dyn DeferredCheck>,
     ) -> Result<()> {
         let _memory = self.charge(context, size_of::<Entry>() + check.bytes())?;
-        self.entries.borrow_mut().push(Entry {
+        let mut entries = self.entries.borrow_mut();
+        let command_max = command.max(entries.last().map_or(0, |last| last.command_max));
+        entries.push(Entry {
             check,
             command,
             passed_in: None,
+            command_max,
             _memory,
         });
         Ok(())
@@ -115,7 +140,7 @@ impl Deferred {
         self.entries
             .borrow()
             .iter()
-            .any(|entry| entry.passed_in.is_none() && entry.check.calls_routine())
+            .any(|entry| entry.passed_in.is_none() && entry.check.keys().is_none())
     }
 
     /// Records a `SET CONSTRAINTS` by the statement with the number `command`. An empty `names` means all constraints.
@@ -159,16 +184,41 @@ impl Deferred {
     /// removed. Checks that passed during those statements become pending again.
     pub(super) fn undo(&self, from: CommandNumber) {
         let mut entries = self.entries.borrow_mut();
-        entries.retain(|entry| entry.command < from);
-        for entry in entries.iter_mut() {
+        let first = entries.partition_point(|entry| entry.command_max < from);
+        entries
+            .extract_if(first.., |entry| entry.command >= from)
+            .for_each(drop);
+        for entry in &mut entries[first..] {
             entry.passed_in.take_if(|passed| *passed >= from);
+            entry.command_max = from - 1;
         }
-        self.modes.borrow_mut().retain(|mode| mode.command < from);
+        self.passed.set(self.passed.get().min(first));
+        let mut modes = self.modes.borrow_mut();
+        while modes.pop_if(|mode| mode.command >= from).is_some() {}
         self.async_writes
             .borrow_mut()
             .retain(|(command, _)| *command < from);
         self.messages.undo(from);
         self.replay.undo(from);
+    }
+
+    /// Returns the pending checks from position `from` on that can run together, each with its position: one trigger, or
+    /// checks of keys.
+    fn next_checks(&self, from: usize) -> Vec<(usize, Rc<dyn DeferredCheck>)> {
+        let entries = self.entries.borrow();
+        let later = entries.iter().enumerate().skip(from);
+        let (mut checks, mut keys) = (Vec::new(), 0);
+        for (at, entry) in later.filter(|(_, entry)| entry.passed_in.is_none()) {
+            keys += entry
+                .check
+                .keys()
+                .map_or(BATCH_KEYS_MAX + 1, |(_, own)| own.len());
+            if keys > threshold(BATCH_KEYS_MAX, 3) && !checks.is_empty() {
+                break;
+            }
+            checks.push((at, entry.check.clone()));
+        }
+        checks
     }
 
     /// Records that the statement numbered `command` writes to `table`, if that table has an async trigger.
@@ -239,37 +289,63 @@ pub(crate) async fn run_due(
     command: &Command,
     is_commit: bool,
 ) -> Result<()> {
-    let Deferred {
-        entries, running, ..
-    } = &command.transaction.deferred;
-    let running = running.clone();
-    for at in 0.. {
-        let check = match entries.borrow_mut().get_mut(at) {
-            None => break,
-            Some(entry) if entry.passed_in.is_some() => continue,
-            Some(entry) => {
-                entry.passed_in = Some(command.transaction_ref.command);
-                entry.check.clone()
-            }
-        };
+    let deferred = &command.transaction.deferred;
+    let (running, number) = (deferred.running.clone(), command.transaction_ref.command);
+    let mut from = deferred.passed.get();
+    for entry in &mut deferred.entries.borrow_mut()[from..] {
+        entry.command_max = entry.command_max.max(number);
+    }
+    let mark = |at: usize, has_passed: bool| {
+        if let Some(entry) = deferred.entries.borrow_mut().get_mut(at) {
+            entry.passed_in = has_passed.then_some(number);
+        }
+    };
+    while let checks @ [.., (last, _)] = &deferred.next_checks(from)[..] {
+        from = last + 1;
         // A check sees what the triggers before it have written.
         let context = context.after_routines();
-        let has_run = check
-            .run(&context, context.require_command()?, is_commit)
-            .await;
-        if has_run != Ok(true)
-            && let Some(entry) = entries.borrow_mut().get_mut(at)
-        {
-            entry.passed_in = None;
+        let command = context.require_command()?;
+        let mut batches = BTreeMap::new();
+        for (_, check) in checks.iter().filter(|_| checks.len() > 1) {
+            if let Some((rule, keys)) = check.keys() {
+                let (_, all) = batches.entry(rule).or_insert((check, Vec::new()));
+                all.extend_from_slice(keys);
+            }
         }
-        has_run?;
+        let mut outcomes = BTreeMap::new();
+        for (rule, (check, keys)) in batches {
+            match check.run(&context, command, &keys, is_commit).await {
+                // Its checks run one by one, so that the error is that of the first statement with a violation.
+                Err(failure) if failure.object().constraint.is_some() => None,
+                has_run => outcomes.insert(rule, has_run?),
+            };
+        }
+        for (at, check) in checks {
+            // A trigger that runs `SET CONSTRAINTS` must not fire itself again.
+            mark(*at, true);
+            let (rule, keys) = check.keys().unzip();
+            let has_run = match rule.and_then(|rule| outcomes.get(&rule)) {
+                Some(has_run) => Ok(*has_run),
+                None => {
+                    check
+                        .run(&context, command, keys.unwrap_or_default(), is_commit)
+                        .await
+                }
+            };
+            mark(*at, has_run == Ok(true));
+            has_run?;
+        }
     }
     // Each running call holds one reference, and the transaction another.
-    let is_outermost = Rc::strong_count(&running) == 2;
-    if is_outermost && !command.transaction.has_savepoints() {
-        entries
-            .borrow_mut()
-            .retain(|entry| entry.passed_in.is_none());
+    if Rc::strong_count(&running) == 2 {
+        let mut entries = deferred.entries.borrow_mut();
+        if !command.transaction.has_savepoints() {
+            entries.retain(|entry| entry.passed_in.is_none());
+            deferred.passed.set(0);
+        }
+        let later = entries[deferred.passed.get()..].iter();
+        let more = later.take_while(|entry| entry.passed_in.is_some()).count();
+        deferred.passed.set(deferred.passed.get() + more);
     }
     Ok(())
 }

@@ -27,7 +27,7 @@ use super::trigger::row_bytes;
 use crate::catalog::system;
 use crate::execute::nested::{RunAs, as_stored};
 use crate::persist::{parts, store};
-use crate::transaction::deferred::DeferredCheck;
+use crate::transaction::deferred::{DeferredCheck, Rule};
 use crate::transaction::{Command, StatementContext};
 
 /// New rows that one query checks.
@@ -85,7 +85,10 @@ pub(super) async fn check_or_defer(
     command: &Command,
     check: Check,
 ) -> Result<()> {
-    if !check.run(context, command, check.is_immediate).await? {
+    if !check
+        .run(context, command, &check.rows, check.is_immediate)
+        .await?
+    {
         (command.transaction.deferred).push(
             context,
             command.transaction_ref.command,
@@ -104,10 +107,15 @@ impl DeferredCheck for Check {
         size_of::<Check>() + self.rows.iter().map(|row| row_bytes(row)).sum::<usize>()
     }
 
+    fn keys(&self) -> Option<(Rule<'_>, &[Vec<Value>])> {
+        Some((Rule::Exclusion(self.index), &self.rows))
+    }
+
     fn run<'a>(
         &'a self,
         context: &'a StatementContext,
         command: &'a Command,
+        rows: &'a [Vec<Value>],
         is_commit: bool,
     ) -> LocalBoxFuture<'a, Result<bool>> {
         Box::pin(async move {
@@ -127,10 +135,10 @@ impl DeferredCheck for Check {
                 {
                     return Ok(false);
                 }
-                lock(context, command, (index, exclusion), &self.rows).await?;
+                lock(context, command, (index, exclusion), rows).await?;
                 let mut context = context.clone();
                 context.command = Some(command.again().at_newest());
-                for rows in self.rows.chunks(threshold(ROWS_AT_A_TIME, 2)) {
+                for rows in rows.chunks(threshold(ROWS_AT_A_TIME, 2)) {
                     if let Some(keys) =
                         conflict(&context, table, (index, exclusion), Some(rows)).await?
                     {

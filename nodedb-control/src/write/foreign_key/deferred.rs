@@ -14,7 +14,7 @@ use nodedb_types::{Collection, CollectionId, Result, SqlState, Value, threshold}
 
 use super::{Check, KEYS_AT_A_TIME, Referring, RemovedKey, newest, present, target, unused};
 use crate::execute::nested::RunAs;
-use crate::transaction::deferred::DeferredCheck;
+use crate::transaction::deferred::{DeferredCheck, Rule};
 use crate::transaction::{Command, StatementContext};
 use crate::write::trigger::row_bytes;
 
@@ -64,10 +64,16 @@ impl DeferredCheck for Queued {
         size_of::<Queued>() + self.keys.iter().map(|key| row_bytes(key)).sum::<usize>()
     }
 
+    fn keys(&self) -> Option<(Rule<'_>, &[Vec<Value>])> {
+        let rule = Rule::ForeignKey(self.table, &self.constraint, self.removed_from);
+        Some((rule, &self.keys))
+    }
+
     fn run<'a>(
         &'a self,
         context: &'a StatementContext,
         command: &'a Command,
+        keys: &'a [Vec<Value>],
         is_commit: bool,
     ) -> LocalBoxFuture<'a, Result<bool>> {
         Box::pin(async move {
@@ -84,7 +90,11 @@ impl DeferredCheck for Queued {
                 {
                     return Ok(false);
                 }
-                run(context, command, of, reference, self).await?;
+                match self.removed_from {
+                    // Most new references hold, and the search for their rows may have to read the whole table.
+                    None => present_if_used(context, command, of, reference, keys).await?,
+                    Some(_) => check_removed(context, command, of, reference, keys).await?,
+                }
             }
             Ok(true)
         })
@@ -92,23 +102,19 @@ impl DeferredCheck for Queued {
 }
 
 /// Fails with 23503 if a row refers to one of the keys and no row has it.
-async fn run(
+async fn check_removed(
     context: &StatementContext,
     command: &Command,
     of: &Arc<Collection>,
     reference: &Reference,
-    queued: &Queued,
+    removed: &[Vec<Value>],
 ) -> Result<()> {
-    // Most new references hold, and the search for their rows may have to read the whole table.
-    if queued.removed_from.is_none() {
-        return present_if_used(context, command, of, reference, &queued.keys).await;
-    }
-    let keys = still(context, command, of, reference, &queued.keys).await?;
+    let keys = still(context, command, of, reference, removed).await?;
     match present(context, command, of, reference, &keys).await {
         // The message names the statement's own side of the foreign key.
         Err(failure) if failure.code() == SqlState::ForeignKeyViolation => {
             let to = target(&command.transaction.catalog(), reference)?;
-            unused(context, command, &to, of, reference, queued.keys.clone()).await?;
+            unused(context, command, &to, of, reference, removed.to_vec()).await?;
             Err(failure)
         }
         present => present,

@@ -5,7 +5,7 @@ use std::rc::Rc;
 use futures::future::LocalBoxFuture;
 use nodedb_expr::routine::Callee;
 use nodedb_types::trigger::Trigger;
-use nodedb_types::{CollectionId, Result, RoleId};
+use nodedb_types::{CollectionId, Result, RoleId, Value};
 
 use super::{call, row_bytes};
 use crate::transaction::deferred::DeferredCheck;
@@ -54,14 +54,11 @@ impl DeferredCheck for Queued {
         size_of::<Queued>() + rows.map(|row| row_bytes(row)).sum::<usize>()
     }
 
-    fn calls_routine(&self) -> bool {
-        true
-    }
-
     fn run<'a>(
         &'a self,
         context: &'a StatementContext,
         command: &'a Command,
+        _: &'a [Vec<Value>],
         is_commit: bool,
     ) -> LocalBoxFuture<'a, Result<bool>> {
         Box::pin(async move {
