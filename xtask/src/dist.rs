@@ -1,7 +1,9 @@
 //! `cargo xtask dist [--binary FILE] [--out DIR]`: makes a tarball and a Debian package.
 //!
-//! Without `--binary` it makes a release build first. The binary writes its own manual pages and completions, so it must
-//! run on this machine. The other files are in `packaging/`. It needs binutils, tar, gzip and dpkg-dev. All files get the
+//! Without `--binary` it first builds with the profile `distribution`. The binary writes its own manual pages and
+//! completions, so it must run on this machine.
+//!
+//! The other files are in `packaging/`. It needs binutils, tar, gzip and dpkg-dev. All files get the
 //! time `SOURCE_DATE_EPOCH`, or that of the last commit, so the same binary gives the same archives.
 
 use std::collections::BTreeMap;
@@ -60,9 +62,10 @@ pub fn run(workspace: &Path) -> Result<bool> {
     let binary = match binary {
         Some(binary) => std::path::absolute(binary)?,
         None => {
-            let build = "build --release --locked --package nodedb-cli --features jemalloc";
+            let build =
+                "build --profile distribution --locked --package nodedb-cli --features jemalloc";
             output(cargo(workspace).args(build.split(' ')))?;
-            target.join("release/ndb")
+            target.join("distribution/ndb")
         }
     };
     let version = output(Command::new(&binary).arg("--version"))?;
