@@ -11,6 +11,9 @@
 //! The right side of such a join may refer to the left one: [`super::unnest`] takes that away. The
 //! columns that a condition of an outer join compares stay in the condition; a subquery there that
 //! refers to both sides is computed for the pairs of an inner join first.
+//!
+//! A row may not reach a subquery in `CASE`, `COALESCE`, `AND` or `OR`, or under an aggregate's `FILTER`. If the subquery
+//! is correlated and can raise a data error, its join has the condition that the row reaches it.
 
 use nodedb_expr::expr::{ColumnId, Expr};
 use nodedb_expr::function::compare::CompareOp;
@@ -19,7 +22,10 @@ use nodedb_expr::rel::{
 };
 use nodedb_types::{DataType, Failure, Result};
 
-use super::graph::{Columns, Graph, Named, column, extend, filter, join, kept, one_row, visible};
+use super::graph::{
+    Columns, Graph, Named, column, extend, filter, join, kept, one_row, only_if, visible,
+};
+use super::raising::{node_raises, raises};
 
 /// Replaces every subquery inside the plan's expressions with a join.
 pub(super) fn flatten(graph: &mut Graph) -> Result<()> {
@@ -31,6 +37,66 @@ pub(super) fn flatten(graph: &mut Graph) -> Result<()> {
 
 struct Flattener<'g> {
     graph: &'g mut Graph,
+}
+
+/// What decides whether the evaluation of an expression reaches one of its parts.
+#[derive(Default)]
+struct Path {
+    /// Conditions in the order of evaluation. The part is not reached if one of them is true.
+    exits: Vec<Expr>,
+    /// The value of the innermost [`Expr::With`] around the part.
+    shared: Option<Expr>,
+}
+
+impl Path {
+    /// Makes a part of the expression evaluable by itself.
+    fn closed(&self, e: Expr) -> Expr {
+        match &self.shared {
+            Some(value) if e.any(|part| matches!(part, Expr::Shared(_))) => {
+                Expr::With(Box::new(value.clone()), Box::new(e))
+            }
+            _ => e,
+        }
+    }
+
+    /// A condition that is true for all rows that reach the part. It repeats no volatile call.
+    fn condition(&self) -> Option<Expr> {
+        let exits = self.exits.iter().take_while(|e| !e.is_volatile());
+        let branches: Vec<_> = exits.map(|e| (e.clone(), Expr::bool(false))).collect();
+        (!branches.is_empty()).then(|| Expr::Case {
+            branches,
+            otherwise: Box::new(Expr::bool(true)),
+            data_type: DataType::Bool,
+        })
+    }
+}
+
+fn is_not_true(e: Expr) -> Expr {
+    Expr::Same(Box::new(e), Box::new(Expr::bool(true))).negate()
+}
+
+/// Puts the `FILTER` of each aggregate around those of its arguments that have a subquery.
+fn filter_arguments(rel: &mut Rel) {
+    let apply = |filter: &Option<Expr>, arguments: &mut [Expr]| {
+        if let Some(filter) = filter.as_ref().filter(|e| !e.is_volatile()) {
+            for e in arguments.iter_mut().filter(|e| e.has_subquery()) {
+                only_if(filter.clone(), e);
+            }
+        }
+    };
+    match rel {
+        Rel::Aggregate { aggregates, .. } => {
+            for (_, call) in aggregates {
+                apply(&call.filter, &mut call.arguments);
+            }
+        }
+        Rel::Window { calls, .. } => {
+            for (_, call) in calls {
+                apply(&call.filter, &mut call.arguments);
+            }
+        }
+        _ => {}
+    }
 }
 
 fn opposite(op: CompareOp) -> CompareOp {
@@ -104,6 +170,7 @@ impl Flattener<'_> {
             )),
             other => {
                 let mut rel = self.inputs(other)?;
+                filter_arguments(&mut rel);
                 let mut input = take_input(&mut rel)?;
                 for slot in rel.expressions_mut() {
                     if slot.has_subquery() {
@@ -135,6 +202,9 @@ impl Flattener<'_> {
         let mut rel = filter(input, plain);
         let mut rest = Vec::new();
         for term in with {
+            if raises(&term) {
+                rel = filter(rel, std::mem::take(&mut rest));
+            }
             match term {
                 Expr::Subquery(s)
                     if !matches!(s.kind, SubqueryKind::Scalar | SubqueryKind::All(_)) =>
@@ -165,13 +235,106 @@ impl Flattener<'_> {
     /// Joins the subqueries of an expression to its input; gives the expression over the columns that
     /// hold their values.
     fn attach(&mut self, input: &mut Rel, e: Expr) -> Result<Expr> {
-        e.transform(&mut |part| match part {
-            Expr::Subquery(subquery) => self.value(input, *subquery),
-            other => Ok(other),
-        })
+        self.attach_at(input, e, &mut Path::default())
     }
 
-    fn value(&mut self, input: &mut Rel, subquery: Subquery) -> Result<Expr> {
+    fn attach_at(&mut self, input: &mut Rel, e: Expr, path: &mut Path) -> Result<Expr> {
+        if !e.has_subquery() {
+            return Ok(e);
+        }
+        let depth = path.exits.len();
+        let exit: Option<fn(Expr) -> Expr> = match e {
+            Expr::And(_) => Some(Expr::negate),
+            Expr::Or(_) => Some(|term| term),
+            Expr::Coalesce(..) => Some(|item| Expr::IsNull(Box::new(item)).negate()),
+            _ => None,
+        };
+        let attached = match e {
+            Expr::Case {
+                branches,
+                otherwise,
+                data_type,
+            } => {
+                let mut done = Vec::with_capacity(branches.len());
+                for (condition, result) in branches {
+                    let condition = self.attach_at(input, condition, path)?;
+                    let is_taken = path.closed(condition.clone());
+                    path.exits.push(is_not_true(is_taken.clone()));
+                    done.push((condition, self.attach_at(input, result, path)?));
+                    path.exits.pop();
+                    path.exits.push(is_taken);
+                }
+                Expr::Case {
+                    branches: done,
+                    otherwise: Box::new(self.attach_at(input, *otherwise, path)?),
+                    data_type,
+                }
+            }
+            Expr::With(value, body) => {
+                let value = self.attach_at(input, *value, path)?;
+                let shared = path.closed(value.clone());
+                let around = path.shared.replace(shared);
+                let body = self.attach_at(input, *body, path)?;
+                path.shared = around;
+                Expr::With(Box::new(value), Box::new(body))
+            }
+            other => other.map_children::<Failure>(&mut |child| {
+                let child = self.attach_at(input, child, path)?;
+                let exit = exit.map(|exit| exit(path.closed(child.clone())));
+                path.exits.extend(exit);
+                Ok(child)
+            })?,
+        };
+        path.exits.truncate(depth);
+        let can_raise = node_raises(&attached);
+        let Expr::Subquery(mut subquery) = attached else {
+            return Ok(attached);
+        };
+        if let Some(operand) = subquery.operand.as_mut().filter(|e| raises(e))
+            && let Some(is_reached) = path.condition()
+        {
+            only_if(is_reached, operand);
+        }
+        // Copies of a volatile subquery must have one value, whichever rows reach each of them.
+        let is_guarded = can_raise
+            && depth > 0
+            && !subquery.rel.is_volatile()
+            && !self.graph.free(&subquery.rel).is_empty();
+        match is_guarded.then(|| path.condition()).flatten() {
+            Some(is_reached) => self.value_where(input, *subquery, is_reached),
+            None => self.value(input, *subquery, Vec::new()),
+        }
+    }
+
+    /// Joins a subquery for the rows that satisfy `is_reached`. Its own columns are hidden afterwards, because a copy of
+    /// the subquery may be reached by other rows.
+    fn value_where(
+        &mut self,
+        input: &mut Rel,
+        subquery: Subquery,
+        is_reached: Expr,
+    ) -> Result<Expr> {
+        let mut expressions = kept(&visible(input));
+        let (flag, id) = (self.graph.fresh(), self.graph.fresh());
+        let mut rows = extend(
+            std::mem::replace(input, one_row()),
+            vec![(flag, is_reached)],
+        );
+        let value = self.value(
+            &mut rows,
+            subquery,
+            vec![Expr::column(flag, DataType::Bool)],
+        )?;
+        let result = Expr::column(id, value.data_type());
+        expressions.push((id, value));
+        *input = Rel::Project {
+            input: Box::new(rows),
+            expressions,
+        };
+        Ok(result)
+    }
+
+    fn value(&mut self, input: &mut Rel, subquery: Subquery, on: Vec<Expr>) -> Result<Expr> {
         if subquery.kind == SubqueryKind::Scalar {
             let [(id, data_type)] = subquery.columns[..] else {
                 return Err(Failure::internal("a scalar subquery of several columns"));
@@ -186,7 +349,7 @@ impl Flattener<'_> {
                 expressions: vec![(id, value.clone())],
             };
             let left = std::mem::replace(input, one_row());
-            *input = join(JoinKind::Single, left, right, Vec::new());
+            *input = join(JoinKind::Single, left, right, on);
             return Ok(value);
         }
         let compare = comparison(&subquery)?.into_iter().collect();
@@ -198,7 +361,7 @@ impl Flattener<'_> {
             left: Box::new(left),
             right: Box::new(right),
             column: mark,
-            on: Expr::bool(true),
+            on: Expr::all(on),
             compare,
         };
         let value = Expr::column(mark, DataType::Bool);

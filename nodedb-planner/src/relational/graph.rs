@@ -3,11 +3,12 @@
 //! [`Rel::Shared`] reads a part under column ids of its own. A part is computed once and may read
 //! other parts; there are no cycles.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::convert::Infallible;
 
 use nodedb_expr::expr::{ColumnId, Expr};
-use nodedb_expr::rel::{JoinKind, Rel};
-use nodedb_types::{DataType, budget};
+use nodedb_expr::rel::{JoinKind, Rel, Subquery};
+use nodedb_types::{DataType, Value, budget};
 
 use super::domain::Domains;
 use super::size::Sizes;
@@ -26,6 +27,8 @@ pub struct Graph {
     pub parts: Vec<Part>,
     pub(super) sizes: Sizes,
     pub(super) domains: Domains,
+    /// The shared subplans that hold the outer values for [`super::guards`].
+    pub(super) guard_domains: BTreeSet<usize>,
     next: u32,
 }
 
@@ -47,6 +50,7 @@ impl Graph {
             parts: Vec::new(),
             sizes,
             domains: Domains::default(),
+            guard_domains: BTreeSet::new(),
             next: FIRST_ID,
         }
     }
@@ -104,15 +108,42 @@ impl Graph {
         false
     }
 
+    /// Whether a join of this kind and with this right side is one of the semi joins that [`super::guards`] adds.
+    pub(super) fn is_guard(&self, kind: JoinKind, right: &Rel) -> bool {
+        kind == JoinKind::Semi
+            && matches!(right, Rel::Shared { part, .. } if self.guard_domains.contains(part))
+    }
+
+    /// Returns the inputs that the result of an operator depends on. The right side of a guard ([`super::guards`]) is not
+    /// one of them: it may as well have the values for all rows of an enclosing query.
+    pub(super) fn deciding_inputs<'r>(&self, rel: &'r Rel) -> Vec<&'r Rel> {
+        match rel {
+            Rel::Join {
+                kind, left, right, ..
+            } if self.is_guard(*kind, right) => vec![left],
+            other => other.inputs(),
+        }
+    }
+
     /// Returns the outer references of a relation: the columns that it uses but does not produce.
     pub(super) fn free(&self, rel: &Rel) -> Named {
+        self.free_with(rel, &mut BTreeMap::new())
+    }
+
+    /// `of_parts` has the outer references of the shared subplans that were visited, so that each is visited once.
+    fn free_with(&self, rel: &Rel, of_parts: &mut BTreeMap<usize, Named>) -> Named {
         budget::tick();
-        let mut all = Named::new();
-        for input in rel.inputs() {
-            all.extend(self.free(input));
-        }
         if let Rel::Shared { part, .. } = rel {
-            all.extend(self.free(&self.parts[*part].rel));
+            if let Some(known) = of_parts.get(part) {
+                return known.clone();
+            }
+            let all = self.free_with(&self.parts[*part].rel, of_parts);
+            of_parts.insert(*part, all.clone());
+            return all;
+        }
+        let mut all = Named::new();
+        for input in self.deciding_inputs(rel) {
+            all.extend(self.free_with(input, of_parts));
         }
         for e in rel.expressions() {
             self.used(e, &mut all);
@@ -219,6 +250,45 @@ pub(super) fn extend(input: Rel, more: Vec<(ColumnId, Expr)>) -> Rel {
     Rel::Project {
         input: Box::new(input),
         expressions,
+    }
+}
+
+/// Replaces each column that `meanings` lists with its expression there. Subqueries are not entered.
+pub(super) fn substituted(e: Expr, meanings: &[(ColumnId, Expr)]) -> Expr {
+    e.replace(&|part| match part {
+        Expr::Column { id, .. } => {
+            let found = meanings.iter().find(|(known, _)| known == id);
+            found.map(|(_, e)| e.clone())
+        }
+        _ => None,
+    })
+}
+
+/// Turns `e` into `CASE WHEN condition THEN e END`.
+pub(super) fn only_if(condition: Expr, e: &mut Expr) {
+    let data_type = e.data_type();
+    let null = Expr::Constant(Value::Null, data_type);
+    let value = std::mem::replace(e, null.clone());
+    *e = Expr::Case {
+        branches: vec![(condition, value)],
+        otherwise: Box::new(null),
+        data_type,
+    };
+}
+
+/// Calls `f` for each subquery in the expressions of one operator.
+pub(super) fn for_subqueries(rel: &mut Rel, f: &mut dyn FnMut(&mut Subquery)) {
+    for slot in rel.expressions_mut() {
+        if slot.has_subquery() {
+            let taken = std::mem::replace(slot, Expr::bool(true));
+            let Ok(done) = taken.transform::<Infallible>(&mut |mut e| {
+                if let Expr::Subquery(subquery) = &mut e {
+                    f(subquery);
+                }
+                Ok(e)
+            });
+            *slot = done;
+        }
     }
 }
 

@@ -2,19 +2,18 @@
 //! that are returned.
 //!
 //! * Subqueries in the select list are computed above the limit, and the rows are sorted once more, since the joins
-//!   that the subqueries become do not keep an order.
+//!   that the subqueries become do not keep an order. In a correlated subquery, so are expressions that can fail.
 //! * A lateral join that gives at least one row for each left row gets a copy of the limit on its left side, if the
 //!   order and the conditions refer only to that side.
 //!
 //! The keys of the remaining rows then reach the subqueries' scans as runtime filters.
 
-use std::convert::Infallible;
-
 use nodedb_expr::expr::{ColumnId, Expr};
 use nodedb_expr::rel::{JoinKind, Rel, SortKey, row_count};
 use nodedb_types::{DataType, Value};
 
-use super::graph::{Graph, Named, filter, kept, one_row, visible};
+use super::graph::{Graph, Named, filter, for_subqueries, kept, one_row, visible};
+use super::raising::raises;
 
 type Expressions = Vec<(ColumnId, Expr)>;
 
@@ -28,18 +27,7 @@ fn visit(graph: &Graph, rel: &mut Rel) {
     for input in rel.inputs_mut() {
         visit(graph, input);
     }
-    for slot in rel.expressions_mut() {
-        if slot.has_subquery() {
-            let taken = std::mem::replace(slot, Expr::bool(true));
-            let Ok(done) = taken.transform::<Infallible>(&mut |mut e| {
-                if let Expr::Subquery(subquery) = &mut e {
-                    visit(graph, &mut subquery.rel);
-                }
-                Ok(e)
-            });
-            *slot = done;
-        }
-    }
+    for_subqueries(rel, &mut |subquery| visit(graph, &mut subquery.rel));
     let Rel::Limit {
         input,
         limit: Some(limit),
@@ -99,8 +87,10 @@ fn split(
     expressions: &mut Expressions,
     keys: &[SortKey],
 ) -> Option<Expressions> {
+    let is_correlated = !graph.free(input).is_empty();
     let is_late = |(id, e): &(ColumnId, Expr)| {
-        e.has_subquery() && !keys.iter().any(|key| key.expr.as_column() == Some(*id))
+        (e.has_subquery() || is_correlated && raises(e))
+            && !keys.iter().any(|key| key.expr.as_column() == Some(*id))
     };
     if !expressions.iter().any(is_late) {
         return None;

@@ -1,10 +1,10 @@
 //! The relational planner: passes over the bound tree ([`nodedb_expr::rel::Rel`]) up to what the executor
 //! makes physical operators of.
 //!
-//! 1. [`limits`]: a limit moves below the subqueries of its select list; [`flatten`]: subqueries inside
-//!    expressions become joins.
+//! 1. [`limits`]: a limit moves below the subqueries of its select list; [`late`]: what can fail in a select list
+//!    moves above joins; [`flatten`]: subqueries inside expressions become joins.
 //! 2. [`unnest`]: joins whose right side refers to their left become ordinary ones, so that no query
-//!    is refused for its shape.
+//!    is refused for its shape. [`guards`] keep excluded rows from expressions that can fail.
 //! 3. [`set_operations`]: set operations and `DISTINCT ON` in terms of other operators; [`operands`]: what
 //!    groupings and windows evaluate for which rows.
 //! 4. [`pushdown`]: conditions move down, inner joins get their [`order`] by [`size`]. A graph pattern's
@@ -22,11 +22,14 @@ mod demand;
 mod domain;
 mod flatten;
 mod graph;
+mod guards;
+mod late;
 mod limits;
 mod operands;
 mod order;
 mod pull;
 pub mod pushdown;
+mod raising;
 pub mod set_operations;
 pub mod sides;
 mod size;
@@ -61,6 +64,7 @@ pub fn plan(mut rel: Rel, sizes: Sizes, foreign_keys_hold: bool) -> Result<Graph
     rel.mark_walks(false);
     let mut graph = Graph::new(rel, sizes);
     limits::lower(&mut graph);
+    late::postpone(&mut graph);
     flatten::flatten(&mut graph)?;
     unnest::unnest(&mut graph)?;
     check_size(&graph)?;

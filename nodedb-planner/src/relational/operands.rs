@@ -6,9 +6,8 @@
 
 use nodedb_expr::expr::{ColumnId, Expr};
 use nodedb_expr::rel::Rel;
-use nodedb_types::Value;
 
-use super::graph::{Graph, extend, one_row};
+use super::graph::{Graph, extend, one_row, only_if};
 
 /// Rewrites a grouping or window operator so that its operands are evaluated once per row, and only for rows that pass
 /// `FILTER`. Other operators are left unchanged.
@@ -43,17 +42,9 @@ pub(super) fn prepare(graph: &mut Graph, rel: &mut Rel) {
 }
 
 fn guard(filter: &Expr, operand: &mut Expr) {
-    if !operand.without_widening().may_fail() {
-        return;
+    if operand.without_widening().may_fail() {
+        only_if(filter.clone(), operand);
     }
-    let data_type = operand.data_type();
-    let null = Expr::Constant(Value::Null, data_type);
-    let value = std::mem::replace(operand, null.clone());
-    *operand = Expr::Case {
-        branches: vec![(filter.clone(), value)],
-        otherwise: Box::new(null),
-        data_type,
-    };
 }
 
 /// Replaces a volatile expression by a new column, and returns that column's definition.

@@ -5,6 +5,8 @@
 //! the left side of other joins, and groupings and windows where it is an equality: these then have
 //! the inner value as a further key. An aggregate without keys becomes one row per value of the
 //! equalities, and its value for no rows (0 for a count, else NULL) comes from the outer join.
+//!
+//! A condition passes nothing that can raise a data error, which would then see the rows that the condition excludes.
 
 use nodedb_expr::expr::{ColumnId, Expr};
 use nodedb_expr::function::compare::CompareOp;
@@ -12,6 +14,7 @@ use nodedb_expr::rel::{JoinKind, Rel};
 use nodedb_types::DataType;
 
 use super::graph::{Columns, Graph, Named, column, filter, join, kept, one_row, visible};
+use super::raising::{operator_raises, plan_raises, raises};
 use super::unnest::{count_or_zero, is_count};
 
 /// The outcome of trying to decorrelate a dependent join by pulling up its conditions.
@@ -44,7 +47,9 @@ pub(super) fn simple(graph: &mut Graph, rel: Rel, outer: &Columns) -> Pulled {
                 graph,
                 outer: &ids,
                 loose: true,
-                any_row: compare.is_empty() && on.constant().is_some(),
+                any_row: compare.is_empty(),
+                holds_conditions: true,
+                is_conditional: on.constant().is_none(),
             };
             pull.all(right).map(|(right, conditions)| {
                 let mut on = on.clone().conjuncts();
@@ -80,6 +85,8 @@ fn of_join(
         outer,
         loose,
         any_row: loose && on.constant().is_some(),
+        holds_conditions: loose || kind == JoinKind::Single,
+        is_conditional: kind == JoinKind::Single && on.constant().is_none(),
     };
     if let Some((right, conditions)) = pull.all(right) {
         let mut on = on.clone().conjuncts();
@@ -101,6 +108,10 @@ struct Pull<'g> {
     /// Whether any row will do as well, so that a limit changes nothing. Not so for `IN` and `ANY`, nor
     /// below an operator that chooses among rows.
     any_row: bool,
+    /// Whether predicate pushdown leaves a condition that can raise in this kind of join.
+    holds_conditions: bool,
+    /// Whether only some left rows reach the subquery, as in a branch of `CASE`.
+    is_conditional: bool,
 }
 
 /// A relation, and the conditions that were in it.
@@ -133,7 +144,10 @@ impl Pull<'_> {
 
     fn rel(&mut self, rel: Rel) -> Option<Without> {
         if self.is_free(&rel) {
-            return Some((rel, Vec::new()));
+            return (!plan_raises(self.graph, &rel)).then_some((rel, Vec::new()));
+        }
+        if !matches!(rel, Rel::Filter { .. }) && operator_raises(&rel) {
+            return None;
         }
         let above = (self.loose, self.any_row);
         match rel {
@@ -146,14 +160,33 @@ impl Pull<'_> {
         pulled
     }
 
+    /// Pulls the correlated terms out of a filter. Terms that can raise go with them, and are tested after them.
+    fn filter(&mut self, input: Rel, predicate: Expr) -> Option<Without> {
+        let (input, mut conditions) = self.rel(input)?;
+        let (raising, safe): (Vec<_>, _) = predicate.conjuncts().into_iter().partition(raises);
+        // Above a join, the term might be its key.
+        let must_stay = !self.holds_conditions || has_inner_join(&input);
+        if must_stay && !raising.iter().all(|e| self.refers(e)) {
+            return None;
+        }
+        let (outside, own) = self.split(safe);
+        conditions.extend(outside);
+        conditions.extend(raising);
+        // A join computes its keys for all rows, before it tests anything.
+        let is_raising_key = |e: &Expr| {
+            matches!(e, Expr::Compare(CompareOp::Eq, ..) | Expr::Same(..))
+                && raises(e)
+                && self.refers(e)
+        };
+        if (self.is_conditional || conditions.len() > 1) && conditions.iter().any(is_raising_key) {
+            return None;
+        }
+        Some((filter(input, own), conditions))
+    }
+
     fn operator(&mut self, rel: Rel) -> Option<Without> {
         match rel {
-            Rel::Filter { input, predicate } => {
-                let (input, mut conditions) = self.rel(*input)?;
-                let (outside, own) = self.split(predicate.conjuncts());
-                conditions.extend(outside);
-                Some((filter(input, own), conditions))
-            }
+            Rel::Filter { input, predicate } => self.filter(*input, predicate),
             Rel::Project {
                 input,
                 mut expressions,
@@ -306,6 +339,9 @@ impl Pull<'_> {
             projections.push(expressions);
             below = *input;
         }
+        if operator_raises(&below) {
+            return None;
+        }
         let Rel::Aggregate {
             input,
             keys,
@@ -361,6 +397,11 @@ impl Pull<'_> {
         }
         Some(rel)
     }
+}
+
+fn has_inner_join(rel: &Rel) -> bool {
+    matches!(rel, Rel::Join { kind, .. } if *kind == JoinKind::Inner)
+        || rel.inputs().first().copied().is_some_and(has_inner_join)
 }
 
 /// A limit that leaves a row where there is one.

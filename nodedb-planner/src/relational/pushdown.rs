@@ -4,62 +4,26 @@
 //! same: not into the side of an outer join that may be missing, not below a limit, below a grouping
 //! or window only when it is about their keys. An outer join whose missing rows a condition drops
 //! anyway becomes an inner one. Volatile conditions stay where they are, and only leakproof ones pass a
-//! security barrier.
+//! security barrier. A condition that can raise a data error stays in the join of its subquery, or above a guard
+//! ([`super::guards`]).
 //!
 //! Neighbouring inner joins are taken apart and put together by [`super::order`].
 
 use nodedb_expr::expr::Expr;
 use nodedb_expr::rel::{JoinKind, Rel};
 
-use super::graph::{Columns, Graph, Named, column, filter, join, one_row, visible};
+use super::graph::{Columns, Graph, Named, column, filter, join, one_row, substituted, visible};
+use super::raising::raises;
 use super::{buckets, order, walk};
 
 pub(super) fn conditions(graph: &mut Graph) {
     for part in 0..graph.parts.len() {
         let rel = std::mem::replace(&mut graph.parts[part].rel, one_row());
         graph.parts[part].rel = push_down(graph, rel, Vec::new());
+        graph.parts[part].rows = Some(graph.size(&graph.parts[part].rel));
     }
     let root = std::mem::replace(&mut graph.root, one_row());
     graph.root = push_down(graph, root, Vec::new());
-}
-
-/// Pushes conditions into the left side of a join that contains set-returning functions. For example, `jsonb_typeof(d) =
-/// 'array'` must filter rows before they reach `jsonb_array_elements(d)`. Call this before decorrelation; afterwards such a
-/// function would read all rows of the left side.
-pub(super) fn guard_set_functions(graph: &Graph, rel: &mut Rel) {
-    fn expands(rel: &Rel) -> bool {
-        matches!(rel, Rel::Expand { .. }) || rel.inputs().into_iter().any(expands)
-    }
-    let lower = |condition: &mut Expr, left: &mut Rel| {
-        if condition.is_volatile() {
-            return;
-        }
-        let terms = std::mem::replace(condition, Expr::bool(true)).conjuncts();
-        let (own, others) = sided(graph, terms, &visible(left));
-        *left = filter(std::mem::replace(left, one_row()), own);
-        *condition = Expr::all(others);
-    };
-    match rel {
-        Rel::Filter { input, predicate } => {
-            if let Rel::Join {
-                kind: JoinKind::Inner | JoinKind::Left,
-                left,
-                right,
-                ..
-            } = &mut **input
-                && (expands(right) || expands(left))
-            {
-                lower(predicate, left);
-            }
-        }
-        Rel::Join {
-            kind: JoinKind::Inner,
-            left,
-            right,
-            on,
-        } if expands(right) => lower(on, left),
-        _ => {}
-    }
 }
 
 /// What an expression refers to.
@@ -80,6 +44,16 @@ fn sided(graph: &Graph, terms: Vec<Expr>, side: &Columns) -> (Vec<Expr>, Vec<Exp
     terms
         .into_iter()
         .partition(|e| !e.is_volatile() && is_within(graph, e, side))
+}
+
+/// Like [`sided`], but conditions that can raise are among the rest. Only leakproof conditions overtake those, since one of
+/// them may be a row policy.
+fn safely_sided(graph: &Graph, terms: Vec<Expr>, side: &Columns) -> (Vec<Expr>, Vec<Expr>) {
+    let mut is_held = false;
+    terms.into_iter().partition(|e| {
+        is_held |= raises(e);
+        (!is_held || e.is_leakproof()) && is_within(graph, e, side)
+    })
 }
 
 /// `(a AND b) OR (a AND c)` as `a`, `b OR c`.
@@ -131,14 +105,10 @@ fn push_down(graph: &mut Graph, rel: Rel, conditions: Vec<Expr>) -> Rel {
                     found.is_some_and(|(_, e)| !e.is_volatile())
                 })
             });
-            let meaning = |part: &Expr| match part {
-                Expr::Column { id, .. } => {
-                    let found = expressions.iter().find(|(known, _)| known == id);
-                    found.map(|(_, e)| e.clone())
-                }
-                _ => None,
-            };
-            let down = down.into_iter().map(|e| e.replace(&meaning)).collect();
+            let down = down
+                .into_iter()
+                .map(|e| substituted(e, &expressions))
+                .collect();
             let rel = Rel::Project {
                 input: Box::new(push_down(graph, *input, down)),
                 expressions,
@@ -177,14 +147,7 @@ fn push_down(graph: &mut Graph, rel: Rel, conditions: Vec<Expr>) -> Rel {
             let (down, here): (Vec<Expr>, Vec<Expr>) = conditions
                 .into_iter()
                 .partition(|e| used(graph, e).into_keys().all(of_keys));
-            let meaning = |part: &Expr| match part {
-                Expr::Column { id, .. } => {
-                    let found = keys.iter().find(|(known, _)| known == id);
-                    found.map(|(_, e)| e.clone())
-                }
-                _ => None,
-            };
-            let down = down.into_iter().map(|e| e.replace(&meaning)).collect();
+            let down = down.into_iter().map(|e| substituted(e, &keys)).collect();
             let rel = Rel::Aggregate {
                 input: Box::new(push_down(graph, *input, down)),
                 keys,
@@ -258,7 +221,7 @@ fn push_down(graph: &mut Graph, rel: Rel, conditions: Vec<Expr>) -> Rel {
             compare,
         } => {
             let (to_left, here) = sided(graph, conditions, &visible(&left));
-            let (to_right, on) = sided(graph, on.conjuncts(), &visible(&right));
+            let (to_right, on) = safely_sided(graph, on.conjuncts(), &visible(&right));
             let rel = Rel::Mark {
                 left: Box::new(push_down(graph, *left, to_left)),
                 right: Box::new(push_down(graph, *right, to_right)),
@@ -320,9 +283,17 @@ fn outer(
             let (to_left, on) = sided(graph, terms, &of_left);
             (to_left, to_right, on, here)
         }
+        JoinKind::Semi if graph.is_guard(kind, &right) => {
+            let (to_left, here) = safely_sided(graph, conditions, &of_left);
+            let (to_right, on) = sided(graph, terms, &of_right);
+            (to_left, to_right, on, here)
+        }
         JoinKind::Left | JoinKind::Single | JoinKind::Anti | JoinKind::Semi => {
             let (mut to_left, here) = sided(graph, conditions, &of_left);
-            let (to_right, mut on) = sided(graph, terms, &of_right);
+            let (to_right, mut on) = match kind {
+                JoinKind::Left => sided(graph, terms, &of_right),
+                _ => safely_sided(graph, terms, &of_right),
+            };
             if kind == JoinKind::Semi {
                 let (more, rest) = sided(graph, on, &of_left);
                 to_left.extend(more);

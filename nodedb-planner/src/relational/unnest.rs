@@ -15,6 +15,8 @@
 //! domain is a part of the graph ([`Rel::Shared`]), and so is the left side that it is made of. NULL
 //! counts as a value of the domain.
 
+use std::collections::BTreeSet;
+
 use nodedb_expr::expr::{ColumnId, Expr};
 use nodedb_expr::function::compare::CompareOp;
 use nodedb_expr::function::resolve::resolve;
@@ -25,9 +27,11 @@ use nodedb_expr::rel::{
 use nodedb_types::{DataType, Failure, Result, Value};
 
 use super::graph::{
-    Columns, Graph, Named, Part, column, filter, join, kept, one_row, same, visible,
+    Columns, Graph, Named, Part, column, filter, join, kept, one_row, same, substituted, visible,
 };
+use super::guards;
 use super::pull::{self, Pulled};
+use super::raising::{plan_raises, raises};
 
 /// Decorrelates the plan: turns every dependent join into an ordinary join.
 pub(super) fn unnest(graph: &mut Graph) -> Result<()> {
@@ -42,7 +46,7 @@ pub(super) fn unnest(graph: &mut Graph) -> Result<()> {
 }
 
 fn rewrite(graph: &mut Graph, mut rel: Rel) -> Result<Rel> {
-    super::pushdown::guard_set_functions(graph, &mut rel);
+    guards::lower_conditions(graph, &mut rel);
     for slot in rel.inputs_mut() {
         let input = std::mem::replace(slot, one_row());
         *slot = rewrite(graph, input)?;
@@ -117,7 +121,7 @@ fn by_domain(graph: &mut Graph, rel: Rel, outer: &Columns) -> Result<Rel> {
             right,
             on,
         } => {
-            let (left, right, pairs) = domain_sides(graph, *left, *right, outer)?;
+            let (left, right, pairs) = domain_sides(graph, *left, *right, &on, outer)?;
             let mut on = on.conjuncts();
             on.extend(pairs);
             Ok(join(kind, left, right, on))
@@ -129,14 +133,13 @@ fn by_domain(graph: &mut Graph, rel: Rel, outer: &Columns) -> Result<Rel> {
             on,
             compare,
         } => {
-            let (left, right, pairs) = domain_sides(graph, *left, *right, outer)?;
-            let mut on = on.conjuncts();
-            on.extend(pairs);
+            let (left, right, pairs) = domain_sides(graph, *left, *right, &on, outer)?;
+            // So far `on` only says which rows reach the subquery. Nothing reads the mark of the others.
             Ok(Rel::Mark {
                 left: Box::new(left),
                 right: Box::new(right),
                 column,
-                on: Expr::all(on),
+                on: Expr::all(pairs),
                 compare,
             })
         }
@@ -144,11 +147,13 @@ fn by_domain(graph: &mut Graph, rel: Rel, outer: &Columns) -> Result<Rel> {
     }
 }
 
-/// The sides of a join without the dependence, and the conditions that join them.
+/// The sides of a join without the dependence, and the conditions that join them. Left rows that the join's condition
+/// `on` excludes by themselves add no values to the domain.
 fn domain_sides(
     graph: &mut Graph,
     left: Rel,
     right: Rel,
+    on: &Expr,
     outer: &Columns,
 ) -> Result<(Rel, Rel, Vec<Expr>)> {
     let part = graph.share(left);
@@ -160,12 +165,19 @@ fn domain_sides(
     });
     let wanted: Columns = wanted.collect();
     let columns = graph.fresh_for(&wanted);
+    let pairs = all.iter().zip(&read);
+    let names: Vec<_> = pairs.map(|((id, _), own)| (*id, column(own))).collect();
+    let is_left = |id| all.iter().any(|(known, _)| *known == id);
+    let mut reached = on.clone().conjuncts();
+    reached.retain(|e| !raises(e) && e.columns().into_iter().all(|(id, _)| is_left(id)));
+    let reached = reached.into_iter().map(|e| substituted(e, &names));
+    let rows = Rel::Shared {
+        part,
+        columns: read,
+    };
     let distinct = Rel::Distinct {
         input: Box::new(Rel::Project {
-            input: Box::new(Rel::Shared {
-                part,
-                columns: read,
-            }),
+            input: Box::new(filter(rows, reached.collect())),
             expressions: columns
                 .iter()
                 .zip(&wanted)
@@ -182,6 +194,7 @@ fn domain_sides(
     });
     let mut push = Push {
         domain: graph.parts.len() - 1,
+        needs_guards: plan_raises(graph, &right) && !right.has_walk(),
         graph,
         outer: outer.clone(),
         parts: Vec::new(),
@@ -197,6 +210,8 @@ struct Push<'g> {
     graph: &'g mut Graph,
     /// The part that holds the domain.
     domain: usize,
+    /// Whether the subquery can raise a data error.
+    needs_guards: bool,
     /// The columns that its columns stand for.
     outer: Columns,
     /// Shared parts that have the domain's columns by now.
@@ -217,13 +232,33 @@ impl Push<'_> {
 
     /// Whether a relation reads something that has the domain's columns already.
     fn reads_domain(&self, rel: &Rel) -> bool {
-        match rel {
-            Rel::Working { name, .. } => self.working.contains(name),
-            Rel::Shared { part, .. } => {
-                self.parts.contains(part) || self.reads_domain(&self.graph.parts[*part].rel)
+        let (mut seen, mut pending) = (BTreeSet::new(), vec![rel]);
+        while let Some(rel) = pending.pop() {
+            match rel {
+                Rel::Working { name, .. } if self.working.contains(name) => return true,
+                Rel::Shared { part, .. } if self.parts.contains(part) => return true,
+                Rel::Shared { part, .. } if seen.insert(*part) => {
+                    pending.push(&self.graph.parts[*part].rel)
+                }
+                other => pending.extend(self.graph.deciding_inputs(other)),
             }
-            other => other.inputs().into_iter().any(|r| self.reads_domain(r)),
         }
+        false
+    }
+
+    /// Adds guards below a filter or an inner join, for its correlated conditions.
+    fn guard(&mut self, rel: &mut Rel) {
+        let (mut terms, rows) = match rel {
+            Rel::Filter { input, predicate } => (predicate.clone().conjuncts(), &mut **input),
+            Rel::Join {
+                kind: JoinKind::Inner,
+                on,
+                ..
+            } => (on.clone().conjuncts(), rel),
+            _ => return,
+        };
+        terms.retain(|e| self.is_met_by(e) && !e.is_volatile() && !e.calls_routine());
+        guards::restrict(self.graph, rows, terms, self.domain, &self.outer);
     }
 
     fn is_met_by(&self, e: &Expr) -> bool {
@@ -261,10 +296,13 @@ impl Push<'_> {
         }
     }
 
-    fn rel(&mut self, rel: Rel) -> Result<WithDomain> {
+    fn rel(&mut self, mut rel: Rel) -> Result<WithDomain> {
         if !self.is_met(&rel) {
             let (domain, columns) = self.read();
             return Ok((join(JoinKind::Inner, domain, rel, Vec::new()), columns));
+        }
+        if self.needs_guards {
+            self.guard(&mut rel);
         }
         match rel {
             Rel::Filter { input, predicate } => {
