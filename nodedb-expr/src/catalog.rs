@@ -398,6 +398,17 @@ pub trait VirtualTable: Send + Sync {
     /// [`VirtualTable::columns`].
     fn rows(&self) -> Result<RecordBatch>;
 
+    /// Whether [`VirtualTable::rows_where`] can save work for the column at this position.
+    fn has_lookup(&self, _column: usize) -> bool {
+        false
+    }
+
+    /// Returns at least the rows in which the column at this position equals one of `keys`. The batch may have other rows
+    /// too, so the caller must still test its condition.
+    fn rows_where(&self, _column: usize, _keys: &[nodedb_types::Value]) -> Result<RecordBatch> {
+        self.rows()
+    }
+
     /// The table's OID in `pg_class`, if it has one.
     fn oid(&self) -> Option<i64> {
         None

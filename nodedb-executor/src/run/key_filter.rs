@@ -35,7 +35,7 @@ const FILTERS_MAX: usize = 8;
 /// A runtime join filter: only rows whose value in a column is among the join's keys are needed.
 #[derive(Clone)]
 pub(super) struct KeyFilter {
-    column: ColumnId,
+    pub column: ColumnId,
     /// Of the keys. The column may have a narrower or a wider type.
     data_type: DataType,
     /// Whether the join keys come from a filtered input. If they come from a whole table, the runtime filter is seldom
@@ -107,6 +107,11 @@ impl KeyFilter {
 
     fn keys(&self) -> MutexGuard<'_, Option<Arc<JoinKeys>>> {
         self.keys.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Returns the keys of this runtime filter, or `None` if they are not known yet.
+    pub(super) fn known_keys(&self) -> Option<Arc<JoinKeys>> {
+        self.keys().clone()
     }
 
     fn on(&self, column: ColumnId) -> KeyFilter {
@@ -279,7 +284,7 @@ impl ScanFilters {
         };
         let scan = &reached.scan;
         let known = reached.filters.iter();
-        let known = known.filter_map(|f| Some((f, scan.position(f.column)?, f.keys().clone()?)));
+        let known = known.filter_map(|f| Some((f, scan.position(f.column)?, f.known_keys()?)));
         let mut known: Vec<_> = known.collect();
         known.sort_by_key(|(_, _, keys)| keys.len());
         // In an array, the tiles replace a lookup by the first dimension.

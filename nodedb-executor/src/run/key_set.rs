@@ -17,7 +17,7 @@ use nodedb_bridge::plan::SortedKeys;
 use nodedb_expr::coercion::is_integer;
 use nodedb_planner::access::lookup::keys_of_values;
 use nodedb_types::arrow_map::value_at;
-use nodedb_types::{DataType, Result, threshold};
+use nodedb_types::{DataType, Result, Value, threshold};
 
 const BITS_PER_KEY: usize = 128;
 /// Up to this size even a few keys get a bit for each number between them.
@@ -111,13 +111,18 @@ impl JoinKeys {
         {
             return Ok(Some(SortedKeys::of_integers(integers, of)));
         }
+        keys_of_values(&self.values()?, &of)
+    }
+
+    /// Returns the join keys as values.
+    pub(super) fn values(&self) -> Result<Vec<Value>> {
         let mut values = Vec::with_capacity(self.len);
         for array in &self.arrays {
             for row in 0..array.len() {
                 values.push(value_at(array, row, &self.data_type)?);
             }
         }
-        keys_of_values(&values, &of)
+        Ok(values)
     }
 }
 

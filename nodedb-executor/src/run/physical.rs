@@ -5,6 +5,7 @@
 //! count, is sent to the cores as a whole. Other scans take the conditions that the cores can test.
 
 mod sides;
+mod virtual_table;
 mod walk;
 
 use std::sync::Arc;
@@ -13,7 +14,6 @@ use datafusion_common::Result;
 use datafusion_physical_plan::limit::GlobalLimitExec;
 use futures::{StreamExt, stream};
 use nodedb_expr::batch::{array_of, batch_of, result_schema, rows_only};
-use nodedb_expr::catalog::VirtualTable;
 use nodedb_expr::catalog::environment::Environment;
 use nodedb_expr::expr::compiled::positioned;
 use nodedb_expr::expr::{ColumnId, Expr};
@@ -204,7 +204,14 @@ impl Physical {
                     );
                 }
                 let [first, second] = filter_steps(input, predicate);
-                let input = self.narrowed(input, inner, &below(rel, input, filters))?;
+                let filters = &below(rel, input, filters);
+                let input = match &**input {
+                    Rel::Virtual { table, .. } => {
+                        let terms = predicate.clone().conjuncts();
+                        virtual_table::read(table, input.columns(), inner, &terms, filters)
+                    }
+                    _ => self.narrowed(input, inner, filters)?,
+                };
                 self.input_of(input, [predicate])
                     .filtered(first)?
                     .filtered(second)
@@ -360,12 +367,13 @@ impl Physical {
             }
             Rel::Walk(walk) => self.walk(walk, wanted),
             Rel::Shared { part, columns } => self.shared(*part, columns),
-            Rel::Virtual { table, columns } => {
-                let types = table.table.columns();
-                let all = columns.iter().zip(&types);
-                let columns: Columns = all.map(|(id, c)| (*id, c.data_type)).collect();
-                Ok(virtual_table(table.table.clone(), columns, wanted))
-            }
+            Rel::Virtual { table, .. } => Ok(virtual_table::read(
+                table,
+                rel.columns(),
+                wanted,
+                &[],
+                filters,
+            )),
             Rel::Values { columns, rows } => values(columns, rows),
             Rel::Algorithm { .. } => self.algorithm(rel),
             Rel::Series {
@@ -561,7 +569,7 @@ fn one_row() -> Result<Built> {
     })
 }
 
-/// A condition as one or two filters. Catalog tables have no indexes, and functions such as `pg_table_is_visible` are slow.
+/// A condition as one or two filters. A catalog table may return all its rows, and functions such as `pg_table_is_visible` are slow.
 /// So these get only the rows that plain comparisons have left.
 fn filter_steps(input: &Rel, predicate: &Expr) -> [Option<Expr>; 2] {
     if !matches!(input, Rel::Virtual { .. }) || predicate.has_effects() {
@@ -570,27 +578,6 @@ fn filter_steps(input: &Rel, predicate: &Expr) -> [Option<Expr>; 2] {
     let terms = predicate.clone().conjuncts().into_iter();
     let (plain, others): (Vec<_>, _) = terms.partition(Expr::is_leakproof);
     [plain, others].map(|terms| (!terms.is_empty()).then(|| Expr::all(terms)))
-}
-
-/// The wanted columns of a file or of a catalog table.
-fn virtual_table(table: Arc<dyn VirtualTable>, columns: Columns, wanted: &Wanted) -> Built {
-    let wanted = |(_, (id, _)): &(usize, (ColumnId, DataType))| wanted.contains(id);
-    let chosen = columns.into_iter().enumerate().filter(wanted);
-    let (positions, columns): (Vec<usize>, Columns) = chosen.unzip();
-    let rows = match table.pieces(&[]).is_some() {
-        true => source("File", schema_of(&columns), move || {
-            let pieces = table.pieces(&positions);
-            stream::iter(pieces.into_iter().flatten()).boxed()
-        }),
-        false => source("Catalog Table", schema_of(&columns), move || {
-            let project = |all: arrow::array::RecordBatch| {
-                all.project(&positions)
-                    .map_err(nodedb_expr::batch::arrow_failure)
-            };
-            stream::iter([table.rows().and_then(project)]).boxed()
-        }),
-    };
-    Built { rows, columns }
 }
 
 fn values(columns: &Columns, rows: &[Vec<Expr>]) -> Result<Built> {

@@ -19,6 +19,10 @@ use super::privilege::Relations;
 /// The oldest entry makes room for a new one.
 const READERS_MAX: usize = 8;
 
+/// After this many lookups in one table, all its rows are computed and kept. A lookup still walks the list of objects, so
+/// filtering kept rows is cheaper while the schema does not change.
+const LOOKUPS_MAX: usize = 32;
+
 /// Tables that depend on nothing but the snapshot and the reader, and grow with the number of objects.
 const KEPT: &str = "columns key_column_usage pg_attrdef pg_attribute pg_class pg_constraint pg_depend pg_description \
     pg_index pg_indexes pg_inherits pg_opclass pg_operator pg_proc pg_sequence pg_type table_constraints tables";
@@ -38,6 +42,8 @@ struct Reader {
 #[derive(Default)]
 pub(super) struct Computed {
     tables: Mutex<HashMap<&'static str, RecordBatch>>,
+    /// The number of lookups in each table whose rows are not kept yet.
+    lookups: Mutex<HashMap<&'static str, usize>>,
     pub relations: OnceLock<Relations>,
     pub maps: Maps,
 }
@@ -67,6 +73,25 @@ impl Computed {
         all.push_front((reader, new.clone()));
         new
     }
+}
+
+/// Counts a lookup by key in a catalog table. Returns false if the reader should take all rows from the cache instead.
+pub(super) fn admit_lookup(snapshot: &Snapshot, name: &'static str) -> bool {
+    let computed = Computed::of(snapshot);
+    let tables = computed
+        .tables
+        .lock()
+        .unwrap_or_else(PoisonError::into_inner);
+    if tables.contains_key(name) {
+        return false;
+    }
+    let mut lookups = computed
+        .lookups
+        .lock()
+        .unwrap_or_else(PoisonError::into_inner);
+    let count = lookups.entry(name).or_default();
+    *count += 1;
+    *count <= LOOKUPS_MAX
 }
 
 /// Returns the rows of a catalog table from the cache, or calls `compute` if they are not cached.

@@ -16,10 +16,10 @@ use nodedb_types::{Collection, RelationName, Value};
 use super::index::{self, Listed};
 use super::lookup::{namespace_of, quoted_columns};
 use super::stored::{bare, columns_in, parenthesized};
-use super::{Row, Snapshot, Table, built_in, list_or_null, named, yes_or_no};
+use super::{Keys, Row, Snapshot, Table, built_in, keyed, list_or_null, named, yes_or_no};
 
 pub(super) static TABLES: &[Table] = &[
-    named("pg_constraint", constraints),
+    keyed("pg_constraint", &["conrelid"], constraints),
     named("table_constraints", table_constraints),
     named("check_constraints", check_constraints),
     named("domain_constraints", domain_constraints),
@@ -54,9 +54,14 @@ pub(super) fn oid_of_index(listed: &Listed) -> i64 {
 }
 
 pub(super) fn all(catalog: &Arc<dyn Catalog>) -> Vec<Constraint> {
+    of_tables(catalog, &Keys::All)
+}
+
+/// The constraints of the tables that `keys` names. Those of domains have the table OID 0.
+fn of_tables(catalog: &Arc<dyn Catalog>, keys: &Keys<'_>) -> Vec<Constraint> {
     let (mut all, tables) = (Vec::new(), catalog.collections());
     let by_id: HashMap<_, _> = tables.iter().map(|table| (table.id, table)).collect();
-    for table in &tables {
+    for table in tables.iter().filter(|own| keys.has_oid(table_oid(own))) {
         let mut add = |oid, name: &str, kind| {
             all.push(Constraint {
                 oid,
@@ -96,6 +101,9 @@ pub(super) fn all(catalog: &Arc<dyn Catalog>) -> Vec<Constraint> {
                 );
             }
         }
+    }
+    if !keys.has_oid(0) {
+        return all;
     }
     for domain in catalog.user_types() {
         for (at, check) in domain
@@ -305,7 +313,7 @@ fn letter(action: ReferenceAction) -> &'static str {
     }
 }
 
-fn constraints(snapshot: &Snapshot) -> Vec<Row> {
+fn constraints(snapshot: &Snapshot, keys: &Keys<'_>) -> Vec<Row> {
     let row = |own: &Constraint| {
         let (letter_of_kind, parent) = (own.kind_names().0, own.parent(&snapshot.catalog));
         let mut row = row! {
@@ -352,7 +360,7 @@ fn constraints(snapshot: &Snapshot) -> Vec<Row> {
         });
         row
     };
-    all(&snapshot.catalog).iter().map(row).collect()
+    of_tables(&snapshot.catalog, keys).iter().map(row).collect()
 }
 
 /// Whether a table's constraints are shown: to roles that may do more than read it.

@@ -14,9 +14,12 @@ use sqlparser::ast;
 use super::lookup::quoted_columns;
 use super::pg_class::collation_of;
 use super::stored::{bare, parenthesized};
-use super::{Row, Snapshot, Table, built_in, named, numbers};
+use super::{Keys, Row, Snapshot, Table, built_in, keyed, named, numbers};
 
-pub(super) static TABLES: &[Table] = &[named("pg_index", indexes), named("pg_indexes", index_view)];
+pub(super) static TABLES: &[Table] = &[
+    keyed("pg_index", &["indrelid", "indexrelid"], indexes),
+    named("pg_indexes", index_view),
+];
 
 /// An index as the catalog tables list it. It may be the implicit index that PostgreSQL would have for a primary key.
 #[derive(Clone)]
@@ -49,6 +52,14 @@ pub(super) fn of_table(catalog: &Arc<dyn Catalog>, table: &Arc<Collection>) -> V
     key.into_iter()
         .chain(others.map(|index| listed(index_oid(&index), index, false)))
         .collect()
+}
+
+/// Whether `keys` has the OID or the name of a table or of one of its indexes.
+pub(super) fn is_asked(catalog: &Arc<dyn Catalog>, table: &Collection, keys: &Keys<'_>) -> bool {
+    let is_named = |index: &Arc<Index>| keys.has(index_oid(index), &index.name);
+    keys.has(table_oid(table), &table.name)
+        || keys.has_oid(key_index_oid(table)) && keys.has(key_index_oid(table), &table.key_name())
+        || catalog.indexes(table.id).iter().any(is_named)
 }
 
 fn key_index(table: &Collection) -> Index {
@@ -236,7 +247,7 @@ pub(super) fn value(table: &Collection, column: usize, show: Show<'_>) -> String
     }
 }
 
-fn indexes(snapshot: &Snapshot) -> Vec<Row> {
+fn indexes(snapshot: &Snapshot, asked: &Keys<'_>) -> Vec<Row> {
     let row = |listed: &Listed| {
         let (table, index) = (&listed.table, &listed.index);
         let keys = || index.columns.iter().map(|at| &table.columns[*at]);
@@ -278,7 +289,10 @@ fn indexes(snapshot: &Snapshot) -> Vec<Row> {
             indpred: index.condition.as_ref().map(|text| parenthesized(&snapshot.expression(text))),
         }
     };
-    all(&snapshot.catalog).iter().map(row).collect()
+    let (catalog, mut tables) = (&snapshot.catalog, snapshot.catalog.collections());
+    tables.retain(|table| is_asked(catalog, table, asked));
+    let listed = tables.iter().flat_map(|table| of_table(catalog, table));
+    listed.map(|own| row(&own)).collect()
 }
 
 fn index_view(snapshot: &Snapshot) -> Vec<Row> {

@@ -20,6 +20,7 @@ mod description;
 mod extension;
 mod granted;
 mod index;
+mod keys;
 mod layout;
 mod literal;
 mod lookup;
@@ -50,6 +51,7 @@ use nodedb_types::arrow_map::BatchBuilder;
 use nodedb_types::name::SearchPath;
 use nodedb_types::{DataType, Failure, Result, Value};
 
+use keys::Keys;
 use layout::Layout;
 
 pub use index::index_definition;
@@ -103,8 +105,12 @@ struct Table {
     rows: Rows,
 }
 
+type KeyedRows = fn(&Snapshot, &Keys<'_>) -> Vec<Row>;
+
 enum Rows {
     Named(fn(&Snapshot) -> Vec<Row>),
+    /// With the columns by which rows can be looked up. The function may leave out the rows that have none of the keys.
+    Keyed(&'static [&'static str], KeyedRows),
     /// With the names of the columns, separated by commas.
     Listed(&'static str, fn(&Snapshot) -> Vec<Values>),
 }
@@ -113,6 +119,13 @@ const fn named(name: &'static str, rows: fn(&Snapshot) -> Vec<Row>) -> Table {
     Table {
         name,
         rows: Rows::Named(rows),
+    }
+}
+
+const fn keyed(name: &'static str, columns: &'static [&'static str], rows: KeyedRows) -> Table {
+    Table {
+        name,
+        rows: Rows::Keyed(columns, rows),
     }
 }
 
@@ -152,9 +165,10 @@ static TABLES: &[&[Table]] = &[
 ];
 
 impl Rows {
-    fn of(&self, snapshot: &Snapshot) -> Vec<Row> {
+    fn of(&self, snapshot: &Snapshot, keys: &Keys<'_>) -> Vec<Row> {
         match self {
             Rows::Named(rows) => rows(snapshot),
+            Rows::Keyed(_, rows) => rows(snapshot, keys),
             Rows::Listed(columns, rows) => rows(snapshot)
                 .into_iter()
                 .map(|values| listed(columns, values))
@@ -181,7 +195,23 @@ impl VirtualTable for Bound {
     }
 
     fn rows(&self) -> Result<RecordBatch> {
-        cache::rows(&self.snapshot, &self.layout.name, || self.compute())
+        cache::rows(&self.snapshot, &self.layout.name, || {
+            self.compute(&Keys::All)
+        })
+    }
+
+    fn has_lookup(&self, column: usize) -> bool {
+        let name = self.layout.columns[column].name.as_str();
+        matches!(self.rows, Some(Rows::Keyed(columns, _)) if columns.contains(&name))
+    }
+
+    fn rows_where(&self, column: usize, keys: &[Value]) -> Result<RecordBatch> {
+        match Keys::of(keys).filter(|_| self.has_lookup(column)) {
+            Some(keys) if cache::admit_lookup(&self.snapshot, &self.layout.name) => {
+                self.compute(&keys)
+            }
+            _ => self.rows(),
+        }
     }
 
     fn is_always_empty(&self) -> bool {
@@ -194,7 +224,7 @@ impl VirtualTable for Bound {
 }
 
 impl Bound {
-    fn compute(&self) -> Result<RecordBatch> {
+    fn compute(&self, keys: &Keys<'_>) -> Result<RecordBatch> {
         let columns = &self.layout.columns;
         let fields: Vec<(String, DataType)> = columns
             .iter()
@@ -204,7 +234,7 @@ impl Bound {
         let mut given: Vec<Option<Value>> = vec![None; columns.len()];
         for row in self
             .rows
-            .map_or_else(Vec::new, |rows| rows.of(&self.snapshot))
+            .map_or_else(Vec::new, |rows| rows.of(&self.snapshot, keys))
         {
             let mut next = 0;
             for (name, value) in row {

@@ -18,12 +18,12 @@ use super::layout::LAYOUTS;
 use super::lookup::namespace_of;
 use super::pg_type::{alignment, storage, type_of_column};
 use super::stored::parenthesized;
-use super::{Row, Snapshot, Table, built_in, index, list_or_null, named, sequence};
+use super::{Keys, Row, Snapshot, Table, built_in, index, keyed, list_or_null, named, sequence};
 
 pub(super) static TABLES: &[Table] = &[
-    named("pg_class", classes),
-    named("pg_attribute", attributes),
-    named("pg_attrdef", defaults),
+    keyed("pg_class", &["oid", "relname"], classes),
+    keyed("pg_attribute", &["attrelid"], attributes),
+    keyed("pg_attrdef", &["adrelid"], defaults),
     named("pg_rewrite", rules),
     named("pg_tables", tables),
     named("pg_views", views),
@@ -147,10 +147,10 @@ fn table_class(
     row
 }
 
-fn classes(snapshot: &Snapshot) -> Vec<Row> {
+fn classes(snapshot: &Snapshot, keys: &Keys<'_>) -> Vec<Row> {
     let (catalog, roles, mut rows) = (&snapshot.catalog, Roles::of(snapshot), Vec::new());
     let of_system = Access::open(ObjectKind::Table, Privilege::Select);
-    for layout in &*LAYOUTS {
+    for layout in LAYOUTS.iter().filter(|own| keys.has(own.oid, &own.name)) {
         let common = relation(
             snapshot,
             layout.oid,
@@ -172,7 +172,10 @@ fn classes(snapshot: &Snapshot) -> Vec<Row> {
         .map(|key| key.to)
         .collect();
     let read_histories = super::depend::read_histories(snapshot, &tables);
-    for table in &tables {
+    for table in tables
+        .iter()
+        .filter(|own| index::is_asked(catalog, own, keys))
+    {
         let (indexes, first) = (index::of_table(catalog, table), rows.len());
         rows.push(table_class(
             snapshot,
@@ -206,14 +209,17 @@ fn classes(snapshot: &Snapshot) -> Vec<Row> {
                 .for_each(|row| row.extend(row! { relpersistence: "u" }));
         }
     }
-    rows.extend(other_classes(snapshot, &roles));
+    rows.extend(other_classes(snapshot, keys, &roles));
     rows
 }
 
 /// The rows of views, composite types and sequences.
-fn other_classes(snapshot: &Snapshot, roles: &Roles) -> Vec<Row> {
+fn other_classes(snapshot: &Snapshot, keys: &Keys<'_>, roles: &Roles) -> Vec<Row> {
     let (catalog, mut rows) = (&snapshot.catalog, Vec::new());
     for view in catalog.views() {
+        if !keys.has(collection_oid(view.id), &view.name) {
+            continue;
+        }
         let own = row! {
             reltype: i64::from(of_type(view.id)),
             relnatts: view.columns.len() as i16,
@@ -237,7 +243,9 @@ fn other_classes(snapshot: &Snapshot, roles: &Roles) -> Vec<Row> {
         );
     }
     for composite in catalog.user_types() {
-        if let Body::Composite(own) = &composite.body {
+        if let Body::Composite(own) = &composite.body
+            && keys.has(collection_oid(composite.id), &composite.name)
+        {
             let common = relation(
                 snapshot,
                 collection_oid(composite.id),
@@ -258,6 +266,7 @@ fn other_classes(snapshot: &Snapshot, roles: &Roles) -> Vec<Row> {
         .sequences()
         .into_iter()
         .map(|state| state.definition)
+        .filter(|own| keys.has(sequence_oid(own), &own.name))
     {
         let common = relation(
             snapshot,
@@ -323,9 +332,9 @@ pub(super) fn has_default(column: &Column) -> bool {
     column.default.is_some() && column.identity.is_none()
 }
 
-fn attributes(snapshot: &Snapshot) -> Vec<Row> {
+fn attributes(snapshot: &Snapshot, keys: &Keys<'_>) -> Vec<Row> {
     let (catalog, roles, mut rows) = (&snapshot.catalog, Roles::of(snapshot), Vec::new());
-    for layout in &*LAYOUTS {
+    for layout in LAYOUTS.iter().filter(|own| keys.has_oid(own.oid)) {
         for (at, (own, default)) in layout.columns.iter().zip(&layout.defaults).enumerate() {
             let column = Column {
                 shown_as: own.shown_as,
@@ -336,6 +345,9 @@ fn attributes(snapshot: &Snapshot) -> Vec<Row> {
         }
     }
     for table in catalog.collections() {
+        if !index::is_asked(catalog, &table, keys) {
+            continue;
+        }
         let oid = table_oid(&table);
         for (at, column) in table.columns[..width(&table)].iter().enumerate() {
             let mut row = if column.is_hidden {
@@ -371,6 +383,9 @@ fn attributes(snapshot: &Snapshot) -> Vec<Row> {
         }
     }
     for view in catalog.views() {
+        if !keys.has_oid(collection_oid(view.id)) {
+            continue;
+        }
         for (at, (name, of)) in view.columns.iter().enumerate() {
             let own = row! { attacl: roles.part_acl(&view.access, Part::Column(at)) };
             rows.push(
@@ -383,7 +398,9 @@ fn attributes(snapshot: &Snapshot) -> Vec<Row> {
         }
     }
     for composite in catalog.user_types() {
-        if let Body::Composite(own) = &composite.body {
+        if let Body::Composite(own) = &composite.body
+            && keys.has_oid(collection_oid(composite.id))
+        {
             let (oid, fields) = (collection_oid(composite.id), own.fields());
             rows.extend((0..own.slots).map(
                 |at| match fields.iter().find(|field| field.slot == at) {
@@ -394,6 +411,9 @@ fn attributes(snapshot: &Snapshot) -> Vec<Row> {
         }
     }
     for state in catalog.sequences() {
+        if !keys.has_oid(sequence_oid(&state.definition)) {
+            continue;
+        }
         let columns = sequence::COLUMNS.map(|(name, of)| Column {
             not_null: true,
             ..Column::new(name, of)
@@ -420,9 +440,12 @@ impl Snapshot {
     }
 }
 
-fn defaults(snapshot: &Snapshot) -> Vec<Row> {
+fn defaults(snapshot: &Snapshot, keys: &Keys<'_>) -> Vec<Row> {
     let mut rows = Vec::new();
     for table in snapshot.catalog.collections() {
+        if !keys.has_oid(table_oid(&table)) {
+            continue;
+        }
         for (at, column) in table.shown() {
             let row = |text| row! { oid: default_oid(&table, at), adrelid: table_oid(&table), adnum: at as i16 + 1, adbin: text };
             rows.extend(snapshot.default_of(column).map(row));

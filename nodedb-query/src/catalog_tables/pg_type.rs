@@ -9,9 +9,12 @@ use nodedb_types::{CollectionId, Column, DataType, RelationName};
 
 use super::access::owner_oid;
 use super::lookup::namespace_of;
-use super::{Row, Snapshot, Table, built_in, named};
+use super::{Keys, Row, Snapshot, Table, built_in, keyed, named};
 
-pub(super) static TABLES: &[Table] = &[named("pg_type", types), named("pg_range", ranges)];
+pub(super) static TABLES: &[Table] = &[
+    keyed("pg_type", &["oid", "typname"], types),
+    named("pg_range", ranges),
+];
 
 /// The lowest OID for types that are extension types in PostgreSQL. Such types are listed in the schema `public`.
 pub(super) const EXTENSION_TYPES: i64 = 16_384;
@@ -210,14 +213,15 @@ pub(super) fn built_in_types() -> Vec<Type> {
         .collect()
 }
 
-fn types(snapshot: &Snapshot) -> Vec<Row> {
+fn types(snapshot: &Snapshot, keys: &Keys<'_>) -> Vec<Row> {
     let is_preferred = |own: &Type| {
         TYPES.iter().any(|known| {
             i64::from(known.oid) == own.oid && known.is_preferred && own.name != "varchar"
         })
     };
     let row = |own: &Type| [own.row(), row! { typispreferred: is_preferred(own) }].concat();
-    let mut rows: Vec<Row> = built_in_types().iter().map(row).collect();
+    let is_asked = |own: &&Type| keys.has(own.oid, &own.name);
+    let mut rows: Vec<Row> = built_in_types().iter().filter(is_asked).map(row).collect();
     let catalog = &snapshot.catalog;
     let mut add = |id: CollectionId,
                    name: &RelationName,
@@ -225,6 +229,10 @@ fn types(snapshot: &Snapshot) -> Vec<Row> {
                    relation: i64,
                    body: Option<&Body>| {
         let (oid, stored_as) = (i64::from(of_type(id)), DataType::Bytea);
+        let is_array_asked = keys.has_oid(oid + 1) && keys.has(oid + 1, &format!("_{name}"));
+        if !keys.has(oid, name) && !is_array_asked {
+            return;
+        }
         let composite = Type {
             oid,
             name: name.to_string(),
