@@ -287,8 +287,12 @@ impl Lines<'_> {
         }
         self.detail(depth, format!("Set: {}", set_of(&query.set)));
         self.member("Set", json::set(&query.set));
-        let key = collection.key.first();
-        let key = key.map(|key| &*collection.columns[*key].name);
+        let key = Vec::from_iter(
+            collection
+                .key
+                .iter()
+                .map(|at| &*collection.columns[*at].name),
+        );
         let of_keys =
             |op: &nodedb_bridge::op::ordered::Op| IndexOp::Ordered(op.clone()).show(key.as_slice());
         let mut sources = Vec::new();
@@ -438,13 +442,18 @@ fn order_of(
             index,
             direction,
             within,
+            ties,
             ..
         } => {
-            let within = within
-                .as_ref()
-                .map(|op| format!(" within {}", shown(*index, op)));
-            let within = within.unwrap_or_default();
-            format!("{}, {}{within}", name_of(*index), word(direction))
+            let name = index.map_or_else(|| "key prefix".to_owned(), name_of);
+            let mut text = format!("{name}, {}", word(direction));
+            if let (Some(index), Some(op)) = (index, within) {
+                text += &format!(" within {}", shown(*index, &IndexOp::Ordered(op.clone())));
+            }
+            if matches!(ties, nodedb_bridge::plan::Ties::By(columns) if !columns.is_empty()) {
+                text += ", then an incremental sort";
+            }
+            text
         }
         Order::Rank(spec) => {
             let by = match spec.index {

@@ -1,14 +1,14 @@
 //! Rules that turn a bound query into a get, a set query or a count, and that plan the scans of a
 //! relational plan.
 //!
-//! The rules match a chain of operators over one collection. Each condition is offered to the
+//! The rules match a chain of operators over one collection. The conditions give ranges of the primary
+//! key and of ordered indexes (`path`). Each other condition is offered to the
 //! collection's indexes through their contracts. A condition that an index accepts becomes an index
 //! source, any other an expression source. An ORDER BY becomes a ranking, or the order of the key or of
 //! an ordered index. Other queries go to the relational executor, whose scans are planned here too
 //! ([`scan`]).
 
 mod calls;
-pub mod composite;
 pub(crate) mod deferred;
 mod earlier_rows;
 pub mod expression_index;
@@ -17,29 +17,35 @@ pub mod grouped;
 mod joined_query;
 mod key_read;
 pub mod lookup;
+mod order;
 pub mod partitions;
+mod path;
+mod restriction;
 pub mod scan;
 pub mod slice;
 mod source;
+mod text_prefix;
 
 use std::collections::HashSet;
 use std::sync::Arc;
 
 use nodedb_bridge::op::text::Counted;
 use nodedb_bridge::op::{Argument, CONTRACTS, Call, IndexRank, contract};
-use nodedb_bridge::plan::{Direction, Get, Order, OutputColumn, RankSpec, SetQuery};
+use nodedb_bridge::plan::{Direction, Get, Order, OutputColumn, RankSpec, SetQuery, Ties};
 use nodedb_expr::catalog::environment::Environment;
 use nodedb_expr::expr::Expr;
 use nodedb_expr::expr::compiled::{Compiled, positioned};
 use nodedb_expr::expr::fold::Given;
-use nodedb_expr::function::compare::CompareOp;
 use nodedb_expr::rel::{
     AggregateKind, ColumnId, Extra, Query, Rel, Scan, SortKey, hints, row_count,
 };
-use nodedb_types::{DataType, Failure, Result, Value, key, threshold, vector};
+use nodedb_types::{DataType, Failure, Result, Value, key, vector};
 
 use crate::plan::relational::RelationalPlan;
 use crate::plan::{GetPlan, Merge, MergeKey, Plan, Projection, SetPlan, shard_of};
+
+use path::{Conditions, Tree};
+use restriction::within;
 
 pub use key_read::{FixedKey, KeyRead};
 pub(crate) use scan::ScanPlan;
@@ -417,8 +423,8 @@ fn get_plan(
     let Some((get, expressions)) = found else {
         return Ok(None);
     };
-    let several = get.keys.len() > 1;
-    if several && (!chain.order.is_empty() || chain.limit.is_some()) {
+    let keys = get.keys.len() as u64;
+    if keys > 1 && !chain.order.is_empty() || chain.limit.is_some_and(|limit| limit < keys) {
         return Ok(None);
     }
     Ok(Some(Plan::Get(GetPlan {
@@ -497,9 +503,6 @@ fn output_positions(e: Expr, scan: &Scan, output: &mut Vec<OutputColumn>) -> Opt
     .ok()
 }
 
-/// Keys of several columns that conditions are multiplied out to, at the most.
-const KEYS_MAX: usize = 4096;
-
 /// Finds the primary keys that a scan's conditions select, such as 1 and 2 for `id IN (1, 2)`. Returns the encoded keys
 /// and the conditions that must still be checked. Returns `None` if `conjuncts` gives no values for some key column, or
 /// if the values combine into too many keys.
@@ -508,49 +511,25 @@ pub fn keys_of(
     scan: &Scan,
     mut conjuncts: Vec<Expr>,
 ) -> Result<Option<(Vec<Box<[u8]>>, Vec<Expr>)>> {
-    let collection = &scan.collection;
-    if !collection.has_key() {
+    if !scan.collection.has_key() {
         return Ok(None);
     }
-    let mut keys: Vec<Vec<u8>> = Vec::new();
-    for (at, column) in collection.key.iter().enumerate() {
-        let (id, data_type) = (scan.columns[*column], collection.columns[*column].data_type);
-        let found = conjuncts
-            .iter()
-            .enumerate()
-            .find_map(|(i, e)| key_values(e, id, &data_type).map(|values| (i, values)));
-        let Some((i, values)) = found else {
-            return Ok(None);
-        };
-        conjuncts.remove(i);
-        if at == 0 {
-            keys = values.iter().map(key::of).collect::<Result<_>>()?;
-            continue;
-        }
-        if keys.len() * values.len() > threshold(KEYS_MAX, 2) {
-            return Ok(None);
-        }
-        let mut longer = Vec::with_capacity(keys.len() * values.len());
-        for key in &keys {
-            for value in &values {
-                let mut bytes = key.clone();
-                key::encode(value, &mut bytes)?;
-                longer.push(bytes);
-            }
-        }
-        keys = longer;
-    }
-    let checked = keys.into_iter().map(|key| {
-        key::check_length(&key)?;
-        Ok(key.into_boxed_slice())
-    });
-    let keys = checked.collect::<Result<_>>()?;
+    let path = Conditions::on_key(scan, &conjuncts).path(scan, Tree::key(scan))?;
+    let Some(path) =
+        path.filter(|path| path.is_key_list() && !path.is_computed && !path.used.is_empty())
+    else {
+        return Ok(None);
+    };
+    let keys = path.keys()?;
+    keys.iter().try_for_each(|key| key::check_length(key))?;
+    let mut answered = path.answered.iter();
+    conjuncts.retain(|_| answered.next() != Some(&true));
     Ok(Some((keys, conjuncts)))
 }
 
 /// Returns the column that an expression refers to, looking through casts that keep distinct values distinct.
 pub(crate) fn bare_column(e: &Expr) -> Option<ColumnId> {
-    match e {
+    match e.without_widening() {
         Expr::Column {
             id, outer: false, ..
         } => Some(*id),
@@ -577,62 +556,6 @@ pub(crate) fn bare_column(e: &Expr) -> Option<ColumnId> {
             widening.then(|| bare_column(operand)).flatten()
         }
         _ => None,
-    }
-}
-
-fn key_values(e: &Expr, key: ColumnId, data_type: &DataType) -> Option<Vec<Value>> {
-    let list: Vec<&Value> = match e {
-        Expr::Compare(CompareOp::Eq, l, r) => {
-            let (column, other) = if bare_column(l) == Some(key) {
-                (l, r)
-            } else {
-                (r, l)
-            };
-            if bare_column(column) != Some(key) {
-                return None;
-            }
-            vec![other.constant()?]
-        }
-        Expr::InList(column, list) if bare_column(column) == Some(key) => {
-            list.iter().map(Expr::constant).collect::<Option<_>>()?
-        }
-        Expr::InSet(column, set) if bare_column(column) == Some(key) && !set.is_computed() => {
-            set.values().iter().collect()
-        }
-        _ => return None,
-    };
-    let mut values = Vec::with_capacity(list.len());
-    for value in list {
-        match within(value, data_type)? {
-            Some(value) => values.push(value),
-            // NULL, or a value outside of the column's type: equals no key.
-            None => continue,
-        }
-    }
-    Some(values)
-}
-
-/// A constant as a value of the key's type; `Some(None)` when no key can equal it, `None` when the
-/// comparison is not one within that type.
-fn within(value: &Value, data_type: &DataType) -> Option<Option<Value>> {
-    if value.is_null() {
-        return Some(None);
-    }
-    if let Value::Numeric(n) = value
-        && nodedb_expr::coercion::is_integer(*data_type)
-    {
-        if n.round(0).ok()? != *n {
-            return Some(None);
-        }
-        return Some(value.clone().coerce(data_type).ok());
-    }
-    let given = value.data_type_hint()?;
-    let integers =
-        nodedb_expr::coercion::is_integer(given) && nodedb_expr::coercion::is_integer(*data_type);
-    match nodedb_bridge::op::ordered::exact(value, data_type) {
-        Some(value) => Some(Some(value)),
-        None if integers => Some(None),
-        None => None,
     }
 }
 
@@ -811,24 +734,28 @@ pub(crate) fn merge_keys(
             index,
             columns,
             direction,
+            ties,
             ..
         } => {
-            let index = scan.indexes.iter().find(|i| i.id == *index)?;
-            let column = |(at, column): (usize, &usize)| {
-                let order = match direction {
-                    Direction::Ascending => index.walk_order(at),
-                    Direction::Descending => index.walk_order(at).reversed(),
-                };
-                MergeKey {
-                    column: place(OutputColumn::Column(*column)),
-                    data_type: scan.collection.columns[*column].data_type.unrounded(),
+            let tree = Tree::all(scan).find(|tree| tree.id() == *index)?;
+            let sorted = (0..*columns).map(|at| match direction {
+                Direction::Ascending => (tree.columns[at], tree.order(at)),
+                Direction::Descending => (tree.columns[at], tree.order(at).reversed()),
+            });
+            let further = match ties {
+                Ties::Any => &[][..],
+                Ties::By(columns) => columns,
+            };
+            let keys = sorted
+                .chain(further.iter().copied())
+                .map(|(column, order)| MergeKey {
+                    column: place(OutputColumn::Column(column)),
+                    data_type: scan.collection.columns[column].data_type.unrounded(),
                     descending: order.descending,
                     nulls_first: order.nulls_first,
-                }
-            };
-            let columns = index.columns.iter().take(*columns);
-            let mut keys: Vec<_> = columns.enumerate().map(column).collect();
-            keys.push(key(&mut place, false));
+                });
+            let mut keys = Vec::from_iter(keys);
+            keys.extend((*ties != Ties::Any).then(|| key(&mut place, false)));
             keys
         }
         Order::Rank(spec) => {

@@ -6,6 +6,7 @@
 
 pub(crate) mod hints;
 pub mod inverted;
+pub mod key_ranges;
 pub mod ordered;
 pub(crate) mod set_query;
 pub(crate) mod sorted_keys;

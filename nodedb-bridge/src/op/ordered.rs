@@ -1,13 +1,15 @@
 //! Ordered indexes (`btree`, the plain `CREATE INDEX`): equality, ranges, sets of values, NULLs.
 
 use std::ops::Bound;
+use std::sync::Arc;
 
 use nodedb_types::datatype::Physical;
 use nodedb_types::datatype::table::{citext, network, range};
 use nodedb_types::numeric::Numeric;
-use nodedb_types::schema::{Collection, Index};
-use nodedb_types::{DataType, Failure, Result, SqlState, Value, key, threshold};
+use nodedb_types::schema::{Collection, ColumnOrder, Index};
+use nodedb_types::{DataType, Failure, Result, SqlState, Value, budget, key, threshold};
 
+use super::key_ranges::{self, KeyRanges};
 use super::sorted_keys::SortedKeys;
 use super::{Argument, Call, Contract, IndexOp, IndexOptions, IndexRank, shown};
 
@@ -24,17 +26,13 @@ pub enum Op {
         high: Bound<Value>,
     },
     IsNull,
-    /// One condition for each leading index column, in column order, such as `a = 1 AND b > 5`. All conditions except the
-    /// last must be an equality or `IS NULL`. The result is never unknown.
-    Leading(Vec<Op>),
+    /// Conditions on the leading columns of the index, such as `a = 1 AND b > 5 OR a > 1`. The result is never unknown.
+    Leading(Arc<Leading>),
 }
 
 /// From so many values on a list is made ready where the query is planned, once for all shards: for
 /// five hundred that takes 0.2 ms.
 const LISTED_MIN: usize = 64;
-/// Values of a list on a column behind the first: each shard puts them behind those of the columns
-/// before, which for so many takes 0.1 ms.
-const LISTED_BEHIND_MAX: usize = 1000;
 /// Columns of an index, as in PostgreSQL.
 const INDEX_COLUMNS_MAX: usize = 32;
 /// Values of a list that are shown.
@@ -121,6 +119,21 @@ pub static CONTRACT: Contract = Contract {
 };
 
 impl Op {
+    /// The predicate `col IS NOT NULL`.
+    pub const NOT_NULL: Op = Op::Range {
+        low: Bound::Unbounded,
+        high: Bound::Unbounded,
+    };
+
+    /// Returns the index entries for which the predicate is true. For [`Op::IsNull`], NULLs are taken to sort last.
+    pub fn ranges(&self) -> Result<KeyRanges> {
+        match self {
+            Op::Listed(list) => Ok(KeyRanges::Prefixes(list.bytes.clone())),
+            Op::Leading(leading) => Ok(leading.ranges.clone()),
+            op => ranges_of(&[], [std::slice::from_ref(op)]),
+        }
+    }
+
     /// Formats the predicate as SQL.
     pub(super) fn show(&self, columns: &[&str]) -> String {
         let column = columns.first().copied().unwrap_or_default();
@@ -149,13 +162,7 @@ impl Op {
                 }
             }
             Op::IsNull => format!("{column} IS NULL"),
-            Op::Leading(ops) => {
-                let shown = ops
-                    .iter()
-                    .zip(columns)
-                    .map(|(op, column)| op.show(&[column]));
-                shown.collect::<Vec<_>>().join(" AND ")
-            }
+            Op::Leading(leading) => leading.show(columns),
         }
     }
 }
@@ -292,7 +299,7 @@ fn predicate(collection: &Collection, index: &Index, call: &Call) -> Result<Opti
 }
 
 /// Converts a long `IN` list to [`Op::Listed`]. Returns any other condition unchanged.
-fn listed(op: Op) -> Result<Op> {
+pub fn listed(op: Op) -> Result<Op> {
     Ok(match op {
         Op::In(values) if values.len() >= threshold(LISTED_MIN, 2) => {
             Op::Listed(List::new(values)?)
@@ -301,136 +308,97 @@ fn listed(op: Op) -> Result<Op> {
     })
 }
 
-/// The conditions that an ordered index answers with its leading columns. For example, an index on `(a, b)` answers
-/// the first two conditions of `a = 1 AND b > 5 AND c = 2`.
-#[derive(Debug)]
+/// One condition for each of the first columns of an index, such as `a IN (1, 2) AND b > 5`. Only the last may be a range.
+pub type Span = Vec<Op>;
+
+/// A condition on the leading columns of the primary key or an ordered index: an `OR` of spans. It is encoded once for
+/// all shards.
+#[derive(Debug, PartialEq)]
 pub struct Leading {
-    /// One predicate for each leading column of the index.
-    pub ops: Vec<Op>,
-    /// The number of leading index columns that the conditions fix to a single value. It is 1 for `a = 1 AND b > 5` with an
-    /// index on `(a, b)`.
-    pub fixed: usize,
-    /// The conditions that the index answers, as positions in the `calls` that were passed to `Leading::of`.
-    pub answered: Vec<usize>,
+    /// The first few spans, which `EXPLAIN` shows.
+    first: Vec<Span>,
+    pub ranges: KeyRanges,
 }
 
 impl Leading {
-    /// Finds the conditions that an ordered index can answer with its leading columns. Returns `None` if there are none.
-    /// `calls` has one entry for each ANDed condition of the query. An entry is `None` unless the condition is a function
-    /// call, a comparison or `IS NOT NULL`.
-    pub fn of(
-        collection: &Collection,
-        index: &Index,
-        calls: &[Option<Call>],
-    ) -> Result<Option<Leading>> {
-        let mut leading = Leading {
-            ops: Vec::new(),
-            fixed: 0,
-            answered: Vec::new(),
+    /// Builds the predicate that selects the rows of all `spans`. `orders` has the sort order of each index column.
+    /// Columns without one ascend, with NULLs last.
+    pub fn op(orders: &[ColumnOrder], mut spans: Vec<Span>) -> Result<Op> {
+        let ranges = ranges_of(orders, spans.iter().map(Vec::as_slice))?;
+        spans.dedup();
+        spans.truncate(SHOWN_MAX + 1);
+        Ok(Op::Leading(Arc::new(Leading {
+            first: spans,
+            ranges,
+        })))
+    }
+
+    fn show(&self, columns: &[&str]) -> String {
+        let show = |span: &Span| {
+            let ops = span.iter().zip(columns);
+            Vec::from_iter(ops.map(|(op, column)| op.show(&[column]))).join(" AND ")
         };
-        for column in &index.columns {
-            let Some((op, answered)) = narrowest(collection, *column, calls) else {
-                break;
-            };
-            let is_long =
-                matches!(&op, Op::In(values) if values.len() > threshold(LISTED_BEHIND_MAX, 2));
-            if is_long && !leading.ops.is_empty() {
-                break;
-            }
-            leading.answered.extend(answered);
-            let strength = Strength::of(&op);
-            leading.ops.push(listed(op)?);
-            if strength != Strength::One {
-                break;
-            }
-            leading.fixed += 1;
-        }
-        Ok((!leading.ops.is_empty()).then_some(leading))
-    }
-
-    /// Combines the predicates on the leading columns into one index predicate.
-    pub fn into_op(self) -> IndexOp {
-        IndexOp::Ordered(Op::Leading(self.ops))
-    }
-}
-
-/// How much a condition leaves of a column.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-enum Strength {
-    NotNull,
-    Range,
-    Some,
-    One,
-}
-
-impl Strength {
-    fn of(op: &Op) -> Strength {
-        match op {
-            Op::Range {
-                low: Bound::Unbounded,
-                high: Bound::Unbounded,
-            } => Strength::NotNull,
-            Op::Range { .. } => Strength::Range,
-            Op::In(values) if values.len() == 1 => Strength::One,
-            Op::IsNull => Strength::One,
-            Op::In(_) | Op::Listed(_) | Op::Leading(_) => Strength::Some,
+        let mut spans = Vec::from_iter(self.first.iter().take(SHOWN_MAX).map(show));
+        spans.extend((self.first.len() > SHOWN_MAX).then(|| "…".to_owned()));
+        match spans.is_empty() {
+            true => "false".to_owned(),
+            false => spans.join(" OR "),
         }
     }
 }
 
-/// The narrowest condition on a column that one of the calls is, or the two bounds of a range are
-/// together, and which calls these are.
-fn narrowest(
-    collection: &Collection,
-    column: usize,
-    calls: &[Option<Call>],
-) -> Option<(Op, Vec<usize>)> {
-    let mut found: Option<(Op, Vec<usize>)> = None;
-    for (at, call) in calls.iter().enumerate() {
-        let Some(call) = call else {
+fn ranges_of<'a>(
+    orders: &[ColumnOrder],
+    spans: impl IntoIterator<Item = &'a [Op]>,
+) -> Result<KeyRanges> {
+    let (mut ranges, mut points) = (Vec::new(), Vec::new());
+    let (mut width, mut is_list) = (None, true);
+    for span in spans {
+        is_list &= *width.get_or_insert(span.len()) == span.len();
+        let Some((Op::Range { low, high }, fixed)) = span.split_last() else {
+            points.extend(prefixes(orders, span)?);
             continue;
         };
-        let is_not_null =
-            call.name == "is not null" && call.arguments == [Argument::Column(column)];
-        let op = match is_not_null {
-            true => Some(Op::Range {
-                low: Bound::Unbounded,
-                high: Bound::Unbounded,
-            }),
-            false => of_column(collection, column, call),
-        };
-        let Some(op) = op else {
-            continue;
-        };
-        found = Some(match found {
-            None => (op, vec![at]),
-            Some(known) => narrower(known, (op, at)),
-        });
+        let order = orders.get(fixed.len()).copied().unwrap_or_default();
+        for prefix in prefixes(orders, fixed)? {
+            budget::reserve(prefix.len());
+            ranges.push(key_ranges::between(&prefix, order, low, high)?);
+        }
     }
-    found
+    if is_list && ranges.is_empty() {
+        return Ok(KeyRanges::Prefixes(SortedKeys::of_bytes(points)));
+    }
+    ranges.extend(points.into_iter().map(key_ranges::with_prefix));
+    Ok(KeyRanges::union(ranges))
 }
 
-/// The narrower of two conditions on a column, or both together, with the calls that it answers.
-fn narrower((known, mut answered): (Op, Vec<usize>), (op, at): (Op, usize)) -> (Op, Vec<usize>) {
-    if let Some(both) = both_of(&known, &op) {
-        answered.push(at);
-        return (both, answered);
-    }
-    let (new, old) = (Strength::of(&op), Strength::of(&known));
-    // Whatever has a value is not NULL.
-    let implies =
-        |narrow: &Op, other: Strength| other == Strength::NotNull && !matches!(narrow, Op::IsNull);
-    if new > old {
-        let others = match implies(&op, old) {
-            true => answered,
-            false => Vec::new(),
+/// Encodes every combination of the values that `span` allows for the first columns of an index. `orders` is as for
+/// [`Leading::op`]. Fails if the span has a range.
+pub fn prefixes(orders: &[ColumnOrder], span: &[Op]) -> Result<Vec<Box<[u8]>>> {
+    let mut prefixes = vec![Box::<[u8]>::default()];
+    for (at, op) in span.iter().enumerate() {
+        let mut keys: Vec<Vec<u8>> = match op {
+            Op::IsNull => vec![key::of(&Value::Null)?],
+            Op::In(values) => {
+                let known = values.iter().filter(|value| !value.is_null());
+                known.map(key::of).collect::<Result<_>>()?
+            }
+            Op::Listed(list) => list.bytes.iter().map(|key| key.into_owned()).collect(),
+            Op::Range { .. } | Op::Leading(_) => {
+                return Err(Failure::internal("a range in the prefix of a key"));
+            }
         };
-        return (op, others.into_iter().chain([at]).collect());
+        for key in &mut keys {
+            key_ranges::arrange(key, orders.get(at).copied().unwrap_or_default());
+        }
+        let mut longer = Vec::with_capacity(prefixes.len() * keys.len());
+        for prefix in &prefixes {
+            budget::reserve(prefix.len() * keys.len());
+            longer.extend(keys.iter().map(|key| [&prefix[..], key].concat().into()));
+        }
+        prefixes = longer;
     }
-    if implies(&known, new) {
-        answered.push(at);
-    }
-    (known, answered)
+    Ok(prefixes)
 }
 
 /// Converts a comparison with constants, such as `a > 5`, into a predicate for an ordered index. `of` is the position

@@ -7,6 +7,7 @@
 
 use std::sync::Arc;
 
+use nodedb_types::schema::ColumnOrder;
 use nodedb_types::{CollectionId, IndexId, Result, ShardId, Value};
 
 use super::hints::Hints;
@@ -54,17 +55,36 @@ impl SetQuery {
     /// If the query's filter is a plain `a AND b AND …`, returns the positions of those predicates in `sources`. Returns
     /// `None` for any other filter, such as one with OR or NOT.
     pub fn conjuncts(&self) -> Option<impl Iterator<Item = usize> + Clone> {
-        let terms = match &self.set {
-            SetExpr::All => &[],
-            SetExpr::And(terms) => &terms[..],
-            one => std::slice::from_ref(one),
-        };
+        let terms = self.set.terms();
         let source = |term: &SetExpr| match term {
             SetExpr::Source(at) if *at < self.sources.len() => Some(*at),
             _ => None,
         };
         let is_plain = terms.iter().all(|term| source(term).is_some());
         is_plain.then(|| terms.iter().filter_map(source))
+    }
+
+    /// Returns the shards that can have matching rows, or `None` if all can. The list is never empty, so that some core
+    /// replies.
+    pub fn shards(&self) -> Option<Vec<ShardId>> {
+        // A report has the number of rows in the whole table.
+        if self.shard.is_some() || self.explain {
+            return self.shard.map(|shard| vec![shard]);
+        }
+        let list = self.set.terms().iter().find_map(|term| match term {
+            SetExpr::Source(at) if let Some(Source::KeyList(list)) = self.sources.get(*at) => {
+                Some(list)
+            }
+            _ => None,
+        })?;
+        let owners = list
+            .by_shard
+            .iter()
+            .zip(0..)
+            .filter(|(keys, _)| !keys.is_empty());
+        let mut shards = Vec::from_iter(owners.map(|(_, shard)| ShardId(shard)));
+        shards.extend(shards.is_empty().then_some(ShardId(0)));
+        Some(shards)
     }
 
     /// Finds the only predicate that uses an index or the primary key, and returns its position in `sources`. It is the
@@ -231,6 +251,17 @@ pub enum SetExpr {
     IsUnknown(Box<SetExpr>),
 }
 
+impl SetExpr {
+    /// Returns the operands of the outermost AND. Every selected row satisfies each of them.
+    pub fn terms(&self) -> &[SetExpr] {
+        match self {
+            SetExpr::All => &[],
+            SetExpr::And(terms) => terms,
+            one => std::slice::from_ref(one),
+        }
+    }
+}
+
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Direction {
     Ascending,
@@ -244,18 +275,29 @@ pub enum Order {
     Any,
     /// Ordered by the bytes of the encoded primary key, in the given direction.
     Key(Direction),
-    /// Ordered by the columns of an ordered index, as `Index::walk_order` defines it, and then by ascending key.
+    /// Ordered by the leading columns of an ordered index, as `Index::walk_order` defines it, and then by `ties`.
     Index {
-        index: IndexId,
+        /// The ordered index, or `None` for the primary key.
+        index: Option<IndexId>,
         /// The number of leading index columns to order by.
         columns: usize,
         direction: Direction,
         /// An index predicate that all selected rows satisfy. The scan can skip the index entries that do not match it.
-        within: Option<IndexOp>,
+        within: Option<ordered::Op>,
+        ties: Ties,
     },
     /// Ordered by a ranking, with the smallest distance or the largest score first. Ties are broken by ascending key. Rows
     /// without a score come last.
     Rank(RankSpec),
+}
+
+/// How a set query orders rows that are equal in the index columns by which it sorts.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Ties {
+    /// In any order, so a scan with a limit need not read all equal rows.
+    Any,
+    /// By the table columns at these positions, and then by ascending key. The columns must have no out-of-line values.
+    By(Vec<(usize, ColumnOrder)>),
 }
 
 #[derive(Debug, Clone)]

@@ -140,6 +140,17 @@ impl SortedKeys {
         }
     }
 
+    /// Returns the key at a position, counted in ascending order.
+    pub(super) fn get(&self, at: usize) -> Option<Box<[u8]>> {
+        match &self.0 {
+            Form::Bytes(keys) => keys.get(at).cloned(),
+            Form::Integers(set) => {
+                let distance = set.distances.select(u32::try_from(at).ok()?)?;
+                Some(encoded(set.least + u64::from(distance), set.width)[..=set.width].into())
+            }
+        }
+    }
+
     /// Whether some key in this set equals `bytes` or is a prefix of `bytes`.
     pub fn begins(&self, bytes: &[u8]) -> bool {
         match &self.0 {

@@ -7,7 +7,7 @@ mod write;
 pub use crate::op::hints::{Hints, SharedSet};
 pub use crate::op::set_query::{
     Direction, Grouping, KeyList, Measure, Operand, Order, Output, OutputColumn, PartialAggregate,
-    RankSpec, ScanReport, SetExpr, SetQuery, Source, SourceReport, TextStatistics,
+    RankSpec, ScanReport, SetExpr, SetQuery, Source, SourceReport, TextStatistics, Ties,
 };
 pub use crate::op::sorted_keys::{SortedCursor, SortedKeys};
 pub use row_list::{LoadRow, RowList};

@@ -183,10 +183,14 @@ pub async fn ask(
         reads.note_set(query);
     }
     let dispatcher = &context.worker.dispatcher;
-    match query.shard {
-        Some(shard) => {
-            let op = Op::Query(query.clone());
-            vec![dispatcher.send_to(shard, statement, op).await]
+    match query.shards() {
+        Some(shards) => {
+            let mut readers = Vec::new();
+            for core in dispatcher.owners(shards) {
+                let op = Op::Query(query.clone());
+                readers.push(dispatcher.send(core, statement, op).await);
+            }
+            readers
         }
         None => {
             dispatcher
@@ -202,7 +206,7 @@ async fn ask_together(
     statement: &Arc<Statement>,
     query: &Arc<SetQuery>,
 ) -> Gathered {
-    match query.shard {
+    match query.shards() {
         Some(_) => Gathered::new(ask(context, statement, query).await),
         None => {
             if let Some(reads) = context.reads() {

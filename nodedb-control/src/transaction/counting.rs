@@ -76,7 +76,7 @@ impl StatementContext {
         };
         let (mut uses_key, ordering) = match query.order {
             Order::Key(_) => (true, None),
-            Order::Index { index, .. } => (false, Some(index)),
+            Order::Index { index, .. } => (index.is_none(), index),
             Order::Rank(RankSpec { index, .. }) => (false, index),
             Order::Any => (false, None),
         };

@@ -222,8 +222,6 @@ pub trait DynIndexMethod {
         max: usize,
         turn: &Turn<'_>,
     ) -> Poll<Result<Vec<OrderPosition>>>;
-    fn walk_from(&self, source: &Source, direction: Direction) -> Option<OrderPosition>;
-    fn is_over(&self, source: &Source, order: &[u8], direction: Direction) -> bool;
     fn holds(&self, source: &Source, order: &[u8]) -> Option<bool>;
     fn order_bytes(&self, row: &RowView<'_>, columns: usize) -> Result<Box<[u8]>>;
     fn row_hash(&self, surrogate: Surrogate, row: &RowView<'_>) -> Result<u64>;
@@ -437,18 +435,6 @@ impl<E: IndexMethod> DynIndexMethod for Erased<E> {
         turn: &Turn<'_>,
     ) -> Poll<Result<Vec<OrderPosition>>> {
         self.valid()?.poll_walk(direction, after, max, turn)
-    }
-
-    fn walk_from(&self, source: &Source, direction: Direction) -> Option<OrderPosition> {
-        self.method
-            .as_ref()
-            .ok()?
-            .walk_from(own(&*source.0), direction)
-    }
-
-    fn is_over(&self, source: &Source, order: &[u8], direction: Direction) -> bool {
-        let is_over = |method: &E| method.is_over(own(&*source.0), order, direction);
-        self.method.as_ref().is_ok_and(is_over)
     }
 
     fn holds(&self, source: &Source, order: &[u8]) -> Option<bool> {

@@ -354,20 +354,6 @@ pub trait IndexMethod: 'static {
         Poll::Ready(Err(Failure::internal("the index does not order")))
     }
 
-    /// Returns the position at which an ordered scan can start without missing an entry that matches the predicate. `None`
-    /// means the start of the index.
-    fn walk_from(&self, source: &Self::Source, direction: Direction) -> Option<OrderPosition> {
-        let _ = (source, direction);
-        None
-    }
-
-    /// Whether an ordered scan can stop at the key `order`, because neither that key nor any later one matches the
-    /// predicate.
-    fn is_over(&self, source: &Self::Source, order: &[u8], direction: Direction) -> bool {
-        let _ = (source, order, direction);
-        false
-    }
-
     /// Whether an index entry with the key `order` matches the predicate. Returns `None` if the row must be read to decide
     /// that.
     fn holds(&self, source: &Self::Source, order: &[u8]) -> Option<bool> {

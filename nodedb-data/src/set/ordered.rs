@@ -6,8 +6,11 @@
 //! Order bytes are complemented for a descending order. No key is a prefix of another, so this
 //! reverses the order, and one comparison serves both directions.
 
-use nodedb_bridge::op::IndexOp;
-use nodedb_bridge::plan::Direction;
+use nodedb_bridge::op::key_ranges;
+use nodedb_bridge::op::ordered::Op;
+use nodedb_bridge::plan::{Direction, Ties};
+use nodedb_types::row::RowView;
+use nodedb_types::schema::ColumnOrder;
 use nodedb_types::{IndexId, Result};
 
 use super::context::Context;
@@ -22,16 +25,31 @@ use crate::row_set::BlockSet;
 #[derive(Clone, Copy)]
 pub(super) enum OrderSource<'q> {
     Key,
-    /// Orders by the first `columns` columns of an index.
+    /// Orders by the first `columns` columns of an index, or of the primary key if `index` is `None`.
     Index {
-        index: IndexId,
+        index: Option<IndexId>,
         columns: usize,
         /// A predicate on this index that all of the query's result rows satisfy, if the query has one.
-        within: Option<&'q IndexOp>,
+        within: Option<&'q Op>,
+        ties: &'q Ties,
     },
 }
 
-/// A row in its place: order bytes, key, position of its part, surrogate.
+/// Encodes some columns of a row, so that the bytes sort as the columns do.
+fn sort_key(
+    part: &Part,
+    row: &RowView<'_>,
+    columns: impl Iterator<Item = (usize, ColumnOrder)>,
+) -> Result<Vec<u8>> {
+    let mut bytes = Vec::new();
+    for (at, order) in columns {
+        let value = row.column(at, &part.collection.columns[at].data_type)?;
+        key_ranges::encode(&value.to_owned(), order, &mut bytes)?;
+    }
+    Ok(bytes)
+}
+
+/// A row in its place: order bytes, bytes that break ties, position of its part, surrogate.
 type Entry = (Box<[u8]>, Box<[u8]>, usize, u32);
 
 const ENTRY_BYTES: usize = size_of::<Entry>() + 32;
@@ -134,26 +152,46 @@ impl<'a> Gather<'a> {
         rows: &BlockSet,
     ) -> Result<()> {
         let method = match self.by {
-            OrderSource::Key => None,
-            OrderSource::Index { index, columns, .. } => {
-                Some((index_of(&*part.rows, index)?, columns))
-            }
+            OrderSource::Index {
+                index: Some(index), ..
+            } => Some(index_of(&*part.rows, index)?),
+            OrderSource::Key | OrderSource::Index { .. } => None,
         };
         part.examined.set(part.examined.get() + rows.len() as u64);
-        let (cx, direction) = (self.cx, self.direction);
+        let (cx, by, direction) = (self.cx, self.by, self.direction);
         let (sorter, held) = (&mut self.sorter, &mut self.held);
-        part.read_each(cx, rows.surrogates(block), 2, |version, row| {
-            let (order, key): (Box<[u8]>, &[u8]) = match &method {
-                None => (version.key.into(), &[]),
-                Some((method, columns)) => {
-                    (method.borrow().order_bytes(row, *columns)?, version.key)
+        let units = match by {
+            OrderSource::Index {
+                ties: Ties::By(columns),
+                ..
+            } => 2 + columns.len() as u32,
+            OrderSource::Key | OrderSource::Index { .. } => 2,
+        };
+        part.read_each(cx, rows.surrogates(block), units, |version, row| {
+            let order: Box<[u8]> = match (by, &method) {
+                (OrderSource::Key, _) => version.key.into(),
+                (OrderSource::Index { columns, .. }, Some(method)) => {
+                    method.borrow().order_bytes(row, columns)?
+                }
+                (OrderSource::Index { columns, .. }, None) => {
+                    let leading = part.collection.key.iter().take(columns);
+                    sort_key(part, row, leading.map(|at| (*at, ColumnOrder::default())))?.into()
                 }
             };
+            let mut tie = Vec::new();
+            if let OrderSource::Index {
+                ties: Ties::By(columns),
+                ..
+            } = by
+            {
+                tie = sort_key(part, row, columns.iter().copied())?;
+                tie.extend_from_slice(version.key);
+            }
             let order = turn(order, direction);
-            if !sorter.wants(|worst| (&*order, key).cmp(&(&*worst.0, &*worst.1))) {
+            if !sorter.wants(|worst| (&*order, &*tie).cmp(&(&*worst.0, &*worst.1))) {
                 return Ok(());
             }
-            let entry = (order, key.into(), at, version.surrogate.get());
+            let entry = (order, tie.into(), at, version.surrogate.get());
             held.add(size(&entry))?;
             let (units, dropped) = sorter.push(entry);
             cx.budget().spend(units);

@@ -29,6 +29,8 @@ use crate::store::buffer_pool::PendingRead;
 
 /// Rows of a set that a source after it goes on with for a unit.
 const SET_ROWS_PER_UNIT: u64 = 16;
+/// Testing so many rows is cheaper than measuring a range of the primary key.
+const ROWS_UNMEASURED_MAX: u64 = 4;
 /// Cells of an expression's batch, bytes: what one call may work on.
 const EXPRESSION_BYTES_MAX: usize = 64 << 10;
 
@@ -207,6 +209,27 @@ impl Part {
         Ok(part)
     }
 
+    /// Improves the order of evaluation where a range of the primary key competes with an index.
+    ///
+    /// The key index cannot count a range. So the range is collected until it has more rows than the best index
+    /// predicate, or more than `rows_max`.
+    pub(super) async fn measure_keys(&mut self, cx: &Context, rows_max: u64) -> Result<()> {
+        let Some(keys) = self.keys().filter(|keys| keys.borrow().is_size_unknown()) else {
+            return Ok(());
+        };
+        let is_index = |leaf: &Leaf| matches!(leaf.form, Form::Index { .. });
+        if !self.leaves.iter().any(is_index) || self.stored_set(cx).is_some() {
+            return Ok(());
+        }
+        let enough = self.likely_rows(&self.set).min(rows_max);
+        if enough > ROWS_UNMEASURED_MAX {
+            cx.drive(|turn| keys.borrow_mut().poll_gather(&*self.rows, enough, turn))
+                .await?;
+            self.set = self.arrange(&self.set)?.0;
+        }
+        Ok(())
+    }
+
     /// The approximate cost of preparing the query's predicates, in work units. It is high if the predicates look up many
     /// values.
     pub(super) fn setup_units(&self) -> u32 {
@@ -286,11 +309,7 @@ impl Part {
 
     /// Returns the condition on the primary key that every matching row must meet, if the query has one.
     pub(super) fn keys(&self) -> Option<&RefCell<Keys>> {
-        let terms = match &self.set {
-            SetExpr::And(terms) => &terms[..],
-            one => std::slice::from_ref(one),
-        };
-        terms.iter().find_map(|term| match term {
+        self.set.terms().iter().find_map(|term| match term {
             SetExpr::Source(at) => match self.leaf(*at).ok()?.form() {
                 Form::Keys(keys) => Some(keys),
                 Form::Index { .. } | Form::Expression(_) => None,
@@ -506,7 +525,7 @@ impl Leaf {
                 } = self.estimate(all);
                 (rows / SET_ROWS_PER_UNIT).saturating_add(setup + whole)
             }
-            Form::Expression(_) => all.saturating_mul(u64::from(EXPRESSION_ROW)),
+            Form::Expression(_) => u64::from(UNITS_PER_TURN) + all * u64::from(EXPRESSION_ROW),
         }
     }
 

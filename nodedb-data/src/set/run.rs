@@ -19,9 +19,12 @@ use super::group::{Conditions, GroupInputs, Groups};
 use super::part::Part;
 use super::scan::Scan;
 use super::send::Sender;
-use super::{index_only, ordered, rank, recall};
+use super::{index_only, ordered, rank, recall, walk};
 use crate::pace::{EXPRESSION_CALL, ROWS_PER_UNIT};
 use crate::rows::Rows;
+
+/// Entries of the primary key that a query with a limit reads in order to learn the size of a range.
+const MEASURED_UNDER_LIMIT_MAX: u64 = 100;
 
 /// What is known at the end beside the rows.
 #[derive(Default)]
@@ -110,9 +113,12 @@ async fn parts_of(query: &SetQuery, shards: Vec<Rc<dyn Rows>>, cx: &Context) -> 
     let wanted = wanted.filter(|rows| query.shard.is_none_or(|shard| rows.shard() == shard));
     let mut parts = Vec::new();
     for rows in wanted {
-        let part = Part::new(query, rows)?;
+        let mut part = Part::new(query, rows)?;
         // Making a long text query ready takes most of a turn.
         cx.spend(part.setup_units()).await?;
+        // A scan that stops at a limit may read far fewer rows than any of its predicates has.
+        let rows_max = query.limit.map_or(u64::MAX, |_| MEASURED_UNDER_LIMIT_MAX);
+        part.measure_keys(cx, rows_max).await?;
         parts.push(part);
     }
     Ok(parts)
@@ -291,11 +297,13 @@ async fn rows(
             columns,
             direction,
             within,
+            ties,
         } => {
             let by = ordered::OrderSource::Index {
                 index: *index,
                 columns: *columns,
                 within: within.as_ref(),
+                ties,
             };
             let set_rows = ordered::send(cx, parts, by, *direction, sender).await?;
             Ok(Totals {
@@ -330,6 +338,10 @@ async fn any(
     cx: &Context,
     sender: &mut Sender<'_>,
 ) -> Result<Totals> {
+    if let Some(found) = walk::any(cx, query, parts).await? {
+        found.send(parts, sender).await?;
+        return Ok(Totals::default());
+    }
     let mut set_rows = 0;
     for part in parts {
         let mut scan = Scan::new(part, cx, query.limit.is_some());

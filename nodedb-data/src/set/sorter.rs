@@ -8,7 +8,7 @@ use std::cmp::Reverse;
 use std::collections::BinaryHeap;
 
 /// Items sorted in one go: some 0.3 ms.
-const RUN: usize = 4096;
+pub(super) const RUN: usize = 4096;
 /// Units of sorting a run.
 const RUN_UNITS: u32 = 3_000;
 

@@ -1,29 +1,33 @@
 //! An ordered index scan with a limit: walks the key index or an ordered index and tests each row,
-//! until no later row can be among the first.
+//! until no later row can be among the first. It skips the entries between the ranges of its conditions.
 //!
 //! Each shard is walked separately, and the best rows of all are kept. The index shows the applied
 //! state, so the walk skips rows that are in U. These are placed by their visible versions: at the
 //! start, and after each batch of entries for the rows that changed during it. A row is taken once:
 //! either the walk met it before it changed, or it is taken from U.
 
-use std::cell::RefCell;
+use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
-use nodedb_bridge::plan::{Direction, SetExpr};
+use nodedb_bridge::op::IndexOp;
+use nodedb_bridge::op::key_ranges::KeyRanges;
+use nodedb_bridge::op::ordered::Op;
+use nodedb_bridge::plan::{Direction, SetExpr, SetQuery, Source as SourcePlan, Ties};
 use nodedb_types::{Result, threshold};
 
 use super::context::Context;
 use super::evaluate::{EvaluatedState, Scope};
-use super::keys::Keys;
+use super::keys::{DESCENT, before};
 use super::ordered::{Gather, OrderSource};
 use super::part::{Form, Part, index_of};
-use crate::index::{OrderPosition, SharedIndex, Source};
+use crate::index::{OrderPosition, SharedIndex};
+use crate::pace::ROW_READ;
 use crate::row_set::{BlockSet, RowSet};
 use crate::rows::{KeyCursor, Mark};
 
 /// Largest limit for which a walk is thought of.
-const LIMIT_MAX: u64 = 1024;
+const LIMIT_MAX: u64 = super::sorter::RUN as u64;
 /// Entries of the first stretch, and of the longest.
 const STRETCH_MIN: usize = 32;
 const STRETCH_MAX: usize = 1024;
@@ -46,97 +50,174 @@ pub(super) async fn best<'a>(
     let mut gather = Gather::new(cx, by, direction, Some(limit));
     for (at, part) in parts.iter().enumerate() {
         let way = WalkPlan::new(part, by, direction)?;
-        if !way.is_worth_it(part, limit) {
+        let likely = part.likely_rows(&part.set).max(1);
+        if !way.is_worth_it(likely, limit) {
             return Ok(None);
         }
         let mut walk = Walk {
             cx,
             at,
             part,
-            terms: Terms::new(part, &way.along)?,
+            terms: Terms::new(part, &way)?,
             taken: RowSet::new(),
             mark: part.rows.mark(),
         };
         walk.take_changed(&mut gather).await?;
-        if !walk.go(&mut gather, way).await? {
+        if !walk.go(&mut gather, &way, limit, likely).await? {
             return Ok(None);
         }
     }
     Ok(Some(gather))
 }
 
-/// What a walk goes along, and where it may begin and end.
-struct WalkPlan<'a> {
+/// Finds any `limit` rows of a query without an order by scanning its most selective range. Returns `None` if it is
+/// better to collect the range.
+pub(super) async fn any<'a>(
+    cx: &'a Context,
+    query: &'a SetQuery,
+    parts: &[Part],
+) -> Result<Option<Gather<'a>>> {
+    let (Some(part), Some(limit)) = (parts.first(), query.limit) else {
+        return Ok(None);
+    };
+    let Some(SetExpr::Source(at)) = part.set.terms().first() else {
+        return Ok(None);
+    };
+    let (index, within) = match &query.sources[*at] {
+        SourcePlan::Keys(op) => (None, op),
+        SourcePlan::Index {
+            index,
+            op: IndexOp::Ordered(op),
+        } if *op != Op::IsNull => (Some(*index), op),
+        _ => return Ok(None),
+    };
+    let setup = part.leaf(*at)?.estimate(part.rows.rows_alive()).setup;
+    if setup / u64::from(ROW_READ) < threshold(limit.max(STRETCH_MIN as u64), 0) {
+        return Ok(None);
+    }
+    let by = OrderSource::Index {
+        index,
+        columns: 0,
+        within: Some(within),
+        ties: &Ties::Any,
+    };
+    best(cx, parts, by, Direction::Ascending, query.limit).await
+}
+
+/// What a walk goes along.
+struct WalkPlan {
     direction: Direction,
-    along: WalkIndex<'a>,
+    /// `None` is the primary key.
+    index: Option<SharedIndex>,
+    /// The entries that can be in the set. `None` is all.
+    ranges: Option<KeyRanges>,
+    /// An estimate of the number of these entries.
+    entries: u64,
 }
 
-enum WalkIndex<'a> {
-    /// With the condition on it that all rows meet.
-    Key(Option<&'a RefCell<Keys>>),
-    Index(SharedIndex, Option<Source>),
-}
-
-impl<'a> WalkPlan<'a> {
-    fn new(part: &'a Part, by: OrderSource<'_>, direction: Direction) -> Result<WalkPlan<'a>> {
-        let along = match by {
-            OrderSource::Key => WalkIndex::Key(part.keys()),
-            OrderSource::Index { index, within, .. } => {
-                let method = index_of(&*part.rows, index)?;
-                let source = within.map(|op| method.borrow().source(op)).transpose()?;
-                WalkIndex::Index(method, source)
+impl WalkPlan {
+    fn new(part: &Part, by: OrderSource<'_>, direction: Direction) -> Result<WalkPlan> {
+        let mut plan = WalkPlan {
+            direction,
+            index: None,
+            ranges: None,
+            entries: part.rows.rows_alive(),
+        };
+        if let OrderSource::Index {
+            index: Some(index),
+            within,
+            ..
+        } = by
+        {
+            let method = plan.index.insert(index_of(&*part.rows, index)?).borrow();
+            if let Some(op) = within {
+                let source = method.source(&IndexOp::Ordered(op.clone()))?;
+                plan.entries = method.estimate(&source).rows;
+                plan.ranges = Some(op.ranges()?);
             }
-        };
-        Ok(WalkPlan { direction, along })
-    }
-
-    /// Weighs the entries that the walk will meet against the rows that a sort has to read.
-    fn is_worth_it(&self, part: &Part, limit: u64) -> bool {
-        let alive = part.rows.rows_alive();
-        let all = match &self.along {
-            WalkIndex::Key(Some(keys)) => keys.borrow().estimate(alive).rows.max(1),
-            WalkIndex::Index(method, Some(source)) => method.borrow().estimate(source).rows.max(1),
-            WalkIndex::Key(None) | WalkIndex::Index(_, None) => alive,
-        };
-        let likely = part.likely_rows(&part.set).max(1);
-        limit.saturating_mul(all) / likely < likely.saturating_mul(2)
-    }
-
-    /// Whether no row from the last one met on can be in the set.
-    fn is_over(&self, last: &[u8]) -> bool {
-        match &self.along {
-            WalkIndex::Key(keys) => keys.is_some_and(|k| k.borrow().is_over(last, self.direction)),
-            WalkIndex::Index(method, source) => source
-                .as_ref()
-                .is_some_and(|source| method.borrow().is_over(source, last, self.direction)),
+        } else if let Some(keys) = part.keys() {
+            plan.entries = keys.borrow().estimate(plan.entries).rows;
+            plan.ranges = Some(keys.borrow().ranges.clone());
         }
+        Ok(plan)
+    }
+
+    /// Weighs the entries that the walk will meet against the `likely` rows that a sort has to read.
+    fn is_worth_it(&self, likely: u64, limit: u64) -> bool {
+        limit.saturating_mul(self.entries.max(1)) / likely < likely.saturating_mul(2)
+    }
+
+    /// Moves a position that lies outside the ranges to the start of the next one. Returns false if none is left.
+    fn seek(&self, after: &mut Option<OrderPosition>) -> bool {
+        let last = after.as_ref().map(|(entry, _)| &**entry);
+        let is_outside = |ranges: &&KeyRanges| last.is_none_or(|last| !ranges.contains(last));
+        let Some(ranges) = self.ranges.as_ref().filter(is_outside) else {
+            return true;
+        };
+        let below = last.map(|last| ranges.count_below(last));
+        let next = match self.direction {
+            Direction::Ascending => Some(below.unwrap_or(0)),
+            Direction::Descending => below.unwrap_or(ranges.len()).checked_sub(1),
+        };
+        let Some((low, high)) = next.and_then(|at| ranges.get(at)).map(Cow::into_owned) else {
+            return false;
+        };
+        *after = match (self.direction, &self.index) {
+            (Direction::Descending, _) => Some((high, u32::MAX)),
+            (Direction::Ascending, Some(_)) => Some((low, 0)),
+            (Direction::Ascending, None) => after.take().max(Some((before(&low), 0))),
+        };
+        true
+    }
+
+    /// At most `max` entries that follow a position; none at the end of the index.
+    async fn read(
+        &self,
+        cx: &Context,
+        part: &Part,
+        after: Option<OrderPosition>,
+        max: usize,
+    ) -> Result<Vec<OrderPosition>> {
+        if let Some(method) = &self.index {
+            let (direction, after) = (self.direction, after.as_ref());
+            return cx
+                .drive(|turn| method.borrow().poll_walk(direction, after, max, turn))
+                .await;
+        }
+        let (mut cursor, mut keys) = (KeyCursor::new(self.direction), Vec::new());
+        cursor.after = after.map(|(key, _)| key);
+        cx.drive(|turn| part.rows.poll_keys(&mut cursor, max, &mut keys, turn))
+            .await?;
+        Ok(Vec::from_iter(
+            keys.into_iter().map(|(key, row)| (key, row.get())),
+        ))
     }
 }
 
 /// The set that a walk is about, divided: the entries of its index tell which conditions on that index are true, so
 /// the rows of these need not be gathered.
 struct Terms<'a> {
-    by_entry: Vec<(SharedIndex, &'a RefCell<Source>)>,
+    by_entry: Vec<&'a Form>,
     rest: SetExpr,
 }
 
 impl<'a> Terms<'a> {
-    fn new(part: &'a Part, along: &WalkIndex<'_>) -> Result<Terms<'a>> {
-        let mut terms = match &part.set {
-            SetExpr::And(terms) => terms.clone(),
-            one => vec![one.clone()],
-        };
-        let mut by_entry = Vec::new();
-        if let WalkIndex::Index(walked, _) = along {
-            for at in (0..terms.len()).rev() {
-                if let SetExpr::Source(leaf) = &terms[at]
-                    && let Form::Index { method, source } = part.leaf(*leaf)?.form()
-                    && std::ptr::addr_eq(Rc::as_ptr(method), Rc::as_ptr(walked))
+    fn new(part: &'a Part, way: &WalkPlan) -> Result<Terms<'a>> {
+        let is_walked = |form: &Form| match (form, &way.index) {
+            (Form::Keys(_), None) => true,
+            (Form::Index { method, source }, Some(walked)) => {
+                std::ptr::addr_eq(Rc::as_ptr(method), Rc::as_ptr(walked))
                     && method.borrow().holds(&source.borrow(), &[]).is_some()
-                {
-                    by_entry.push((method.clone(), source));
-                    terms.remove(at);
+            }
+            _ => false,
+        };
+        let (mut by_entry, mut terms) = (Vec::new(), Vec::new());
+        for term in part.set.terms() {
+            match term {
+                SetExpr::Source(at) if is_walked(part.leaf(*at)?.form()) => {
+                    by_entry.push(part.leaf(*at)?.form())
                 }
+                term => terms.push(term.clone()),
             }
         }
         let rest = match terms.len() {
@@ -148,8 +229,13 @@ impl<'a> Terms<'a> {
     }
 
     fn hold(&self, order: &[u8]) -> bool {
-        let mut each = self.by_entry.iter();
-        each.all(|(method, source)| method.borrow().holds(&source.borrow(), order) == Some(true))
+        self.by_entry.iter().all(|form| match form {
+            Form::Index { method, source } => {
+                method.borrow().holds(&source.borrow(), order) == Some(true)
+            }
+            Form::Keys(keys) => keys.borrow().holds(order),
+            Form::Expression(_) => false,
+        })
     }
 }
 
@@ -192,27 +278,40 @@ impl Walk<'_> {
     }
 
     /// Walks until no later row can be among the first; false when it gave up.
-    async fn go(&mut self, gather: &mut Gather<'_>, way: WalkPlan<'_>) -> Result<bool> {
-        let mut stretches = EntryBatches::new(self.part, &way);
-        let give_up = GIVE_UP_MIN.max(self.part.rows.rows_alive() / GIVE_UP_PART);
-        let (mut walked, mut length) = (0, STRETCH_MIN);
-        loop {
+    async fn go(
+        &mut self,
+        gather: &mut Gather<'_>,
+        way: &WalkPlan,
+        limit: u64,
+        likely: u64,
+    ) -> Result<bool> {
+        let sort_units = likely.saturating_mul(u64::from(ROW_READ));
+        let give_up = sort_units.min(self.part.rows.rows_alive() / GIVE_UP_PART);
+        let give_up = give_up.max(GIVE_UP_MIN) + limit;
+        // One entry more than the limit shows whether the last row has ties.
+        let first = STRETCH_MIN.min(limit as usize + 1);
+        let (mut walked, mut length, mut after) = (0, first, None);
+        while way.seek(&mut after) {
             if walked > give_up {
                 return Ok(false);
             }
-            let entries = stretches.next(self.cx, length).await?;
-            let Some((last, _)) = entries.last() else {
-                // Rows that were not met have left the index, or moved behind the walk, meanwhile.
-                self.take(gather, &[]).await?;
-                return Ok(true);
-            };
-            self.take(gather, &entries).await?;
-            if way.is_over(last) || !gather.wants_from(last) {
-                return Ok(true);
-            }
+            let mut entries = way.read(self.cx, self.part, after, length).await?;
             walked += entries.len() as u64;
-            length = (length * 2).min(STRETCH_MAX);
+            after = entries.last().cloned();
+            let is_inside =
+                |entry: &[u8]| way.ranges.as_ref().is_none_or(|all| all.contains(entry));
+            entries.truncate(entries.partition_point(|(entry, _)| gather.wants_from(entry)));
+            entries.retain(|(entry, _)| is_inside(entry));
+            self.cx.spend(DESCENT).await?;
+            // Also without entries: rows that were not met may have left the index, or moved behind the walk.
+            self.take(gather, &entries).await?;
+            length = match after.as_ref().filter(|(last, _)| gather.wants_from(last)) {
+                Some((last, _)) if is_inside(last) => STRETCH_MAX.min(2 * length),
+                Some(_) => first,
+                None => break,
+            };
         }
+        Ok(true)
     }
 
     /// Decides about the rows of a stretch, and then about those that changed since the last.
@@ -246,54 +345,5 @@ impl Walk<'_> {
             self.take_visible(gather, block, changed).await?;
         }
         Ok(())
-    }
-}
-
-/// The entries of an order, a stretch at a time.
-enum EntryBatches<'a> {
-    Key(&'a Part, KeyCursor),
-    Index(crate::index::SharedIndex, Direction, Option<OrderPosition>),
-}
-
-impl<'a> EntryBatches<'a> {
-    fn new(part: &'a Part, way: &WalkPlan<'_>) -> EntryBatches<'a> {
-        let direction = way.direction;
-        match &way.along {
-            WalkIndex::Key(keys) => {
-                let mut cursor = KeyCursor::new(direction);
-                cursor.after = keys.and_then(|k| k.borrow().walk_from(direction));
-                EntryBatches::Key(part, cursor)
-            }
-            WalkIndex::Index(method, source) => {
-                let source = source.as_ref();
-                let from = source.and_then(|s| method.borrow().walk_from(s, direction));
-                EntryBatches::Index(method.clone(), direction, from)
-            }
-        }
-    }
-
-    /// At most `max` entries; none at the end.
-    async fn next(&mut self, cx: &Context, max: usize) -> Result<Vec<OrderPosition>> {
-        match self {
-            EntryBatches::Key(part, cursor) => {
-                let mut keys = Vec::new();
-                cx.drive(|turn| part.rows.poll_keys(cursor, max, &mut keys, turn))
-                    .await?;
-                Ok(keys
-                    .into_iter()
-                    .map(|(key, row)| (key, row.get()))
-                    .collect())
-            }
-            EntryBatches::Index(method, direction, after) => {
-                let walk = cx.drive(|turn| {
-                    method
-                        .borrow()
-                        .poll_walk(*direction, after.as_ref(), max, turn)
-                });
-                let entries = walk.await?;
-                *after = entries.last().cloned();
-                Ok(entries)
-            }
-        }
     }
 }

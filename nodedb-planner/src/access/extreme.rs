@@ -1,8 +1,7 @@
 //! `max(c)` and `min(c)` over one collection, read from the first row of the primary key or of an ordered
 //! index.
 //!
-//! The aggregate stays, so of no rows the answer is NULL as ever. NULLs sort as the largest value:
-//! they come last for `min`, and are left out for `max`, where they would come first.
+//! The aggregate stays, so of no rows the answer is NULL as ever. Rows with NULL are left out.
 //!
 //! Several such in one query (`min(id), max(id), count(*)`) are one row each, put side by side, where
 //! no condition can make each of the walks long.
@@ -10,11 +9,12 @@
 use std::convert::Infallible;
 
 use nodedb_expr::expr::Expr;
-use nodedb_expr::function::compare::CompareOp;
 use nodedb_expr::rel::{AggregateCall, AggregateKind, ColumnId, JoinKind, Rel, SortKey};
 use nodedb_types::{DataType, Value};
 
-use super::{Chain, bare_column, chain_of, composite};
+use super::expression_index::IndexedExpressions;
+use super::order::Wanted;
+use super::{Chain, chain_of, is_outside};
 
 /// Rewrites `min` and `max` aggregates to read only the first row of the primary key or of an ordered index, where
 /// possible. Subqueries are included.
@@ -63,9 +63,7 @@ fn answered(input: &Rel, calls: &Calls) -> Option<Rel> {
         }
     }
     let several = groups.len() > 1;
-    if several && !is_short(&chain_of(input)?, calls) {
-        return None;
-    }
+    groups.iter().find_map(|group| extreme_of(group))?;
     let one = |group| one_of(input, group, several);
     let mut answers = groups.into_iter().map(one).collect::<Option<Vec<_>>>()?;
     let mut beside = answers.pop()?;
@@ -89,10 +87,7 @@ fn one_of(input: &Rel, calls: Calls, several: bool) -> Option<Rel> {
         aggregates: calls.clone(),
     };
     match extreme_of(&calls) {
-        Some((of, descending)) => {
-            let order = order_by(input, &of, descending)?;
-            Some(over(first_of(input.clone(), of, descending, order)))
-        }
+        Some((of, descending)) => first_of(input, of, descending, several).map(over),
         None if several => {
             let counted = over(input.clone());
             chain_of(&counted)?.count.is_some().then_some(counted)
@@ -108,42 +103,15 @@ fn is_same(a: &AggregateCall, b: &AggregateCall) -> bool {
         && a.arguments.iter().zip(&b.arguments).all(same)
 }
 
-/// Whether walks along several orders are short: every condition is a range of the one column that
-/// all the extremes are of, so that each walk begins where a row meets it. Any other condition may be
-/// met by few rows or none, and each of the walks would look for them in vain.
-fn is_short(chain: &Chain, calls: &Calls) -> bool {
-    let of = |(_, call): &(ColumnId, AggregateCall)| match (call.kind, &call.arguments[..]) {
-        (AggregateKind::Min | AggregateKind::Max, [Expr::Column { id, data_type, .. }]) => {
-            bare_column(&chain.column(*id, *data_type))
-        }
-        _ => None,
-    };
-    let extremes: Vec<ColumnId> = calls.iter().filter_map(of).collect();
-    let is_range = |e: &Expr| extremes.iter().all(|of| is_range_of(e, *of));
-    chain.conjuncts.iter().all(is_range)
-}
-
-/// Whether a condition compares the column with something fixed, and so holds for a range of it.
-fn is_range_of(e: &Expr, of: ColumnId) -> bool {
-    let is_column = |e: &Expr| matches!(e, Expr::Column { id, .. } if *id == of);
-    let is_fixed = |e: &Expr| matches!(e, Expr::Constant(..) | Expr::Parameter(..));
-    match e {
-        Expr::Compare(op, a, b) if *op != CompareOp::NotEq => {
-            (is_column(a) && is_fixed(b)) || (is_fixed(a) && is_column(b))
-        }
-        _ => false,
-    }
-}
-
 /// What all of the calls are the greatest or the least value of, and which.
 fn extreme_of(calls: &[(ColumnId, AggregateCall)]) -> Option<(Expr, bool)> {
     let (_, first) = calls.first()?;
-    let [of @ Expr::Column { outer: false, .. }] = &first.arguments[..] else {
+    let [of] = &first.arguments[..] else {
         return None;
     };
     let alike = |call: &AggregateCall| {
         let same = matches!(&call.arguments[..], [other] if other.is_equivalent(of));
-        call.kind == first.kind && same && call.filter.is_none()
+        call.kind == first.kind && same && call.filter.is_none() && !is_outside(of)
     };
     let descending = match first.kind {
         AggregateKind::Max => true,
@@ -156,68 +124,51 @@ fn extreme_of(calls: &[(ColumnId, AggregateCall)]) -> Option<(Expr, bool)> {
         .then(|| (of.clone(), descending))
 }
 
-/// By what the cores know an order.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Known {
-    /// Never NULL.
-    Key,
-    Index,
-}
-
-/// The order that the cores know by the column, so that its first row is found without the rest.
-fn order_by(input: &Rel, of: &Expr, descending: bool) -> Option<Known> {
-    let chain = chain_of(input)?;
-    if chain.count.is_some() || chain.limit.is_some() || chain.offset > 0 {
-        return None;
+/// The row of `all` with the least or greatest value of `of`, if the cores can find it without reading the others.
+///
+/// With `is_one_of_several`, the index must also answer all conditions. Few rows or none may meet another condition, and
+/// each of the scans would then be long.
+fn first_of(all: &Rel, of: Expr, descending: bool, is_one_of_several: bool) -> Option<Rel> {
+    let chain = chain_of(all).filter(Chain::is_open)?;
+    let mut rows = all.clone();
+    if !chain.is_never_null(&chain.resolve(of.without_widening().clone())) {
+        rows = Rel::Filter {
+            input: Box::new(rows),
+            predicate: Expr::IsNull(Box::new(of.clone())).negate(),
+        };
     }
-    let scan = &chain.scan;
-    let Expr::Column { id, data_type, .. } = of else {
-        return None;
-    };
-    let meant = chain.column(*id, *data_type);
-    let position = bare_column(&meant).and_then(|id| scan.position(id))?;
-    let mut indexes = scan.indexes.iter();
-    if scan.collection.has_primary_key() && scan.collection.key.first() == Some(&position) {
-        return Some(Known::Key);
-    }
-    if indexes.any(|i| i.method == "btree" && i.is_natural() && i.columns == [position]) {
-        return Some(Known::Index);
-    }
-    let key = sort_key(meant, descending);
-    let along = composite::order(scan, &chain.conjuncts, &[key]).ok()?;
-    along.map(|_| Known::Index)
-}
-
-fn sort_key(expr: Expr, descending: bool) -> SortKey {
-    SortKey {
+    let key = |expr| SortKey {
         expr,
         descending,
         nulls_first: descending,
+    };
+    let chain = chain_of(&rows)?;
+    let indexed = IndexedExpressions::of(&chain.scan, &chain.conjuncts);
+    let conjuncts = Vec::from_iter(chain.conjuncts.iter().map(|e| indexed.term(e.clone())));
+    let wanted = Wanted::new(
+        &chain.scan,
+        &conjuncts,
+        &[key(indexed.value(chain.resolve(of.clone())))],
+    )?;
+    if !wanted.is_any() {
+        let path = wanted.best(true).ok()??.path;
+        let is_answered = path.map_or(conjuncts.is_empty(), |path| !path.answered.contains(&false));
+        if is_one_of_several && !is_answered {
+            return None;
+        }
     }
-}
-
-/// The first row of `all` in the order of a column, the column alone.
-fn first_of(all: Rel, of: Expr, descending: bool, order: Known) -> Rel {
-    let all = match (descending, order) {
-        (true, Known::Index) => Rel::Filter {
-            input: Box::new(all),
-            predicate: Expr::IsNull(Box::new(of.clone())).negate(),
-        },
-        _ => all,
-    };
-    let shown = match &of {
-        Expr::Column { id, .. } => vec![(*id, of.clone())],
-        _ => Vec::new(),
-    };
-    Rel::Limit {
+    let columns = of.columns().into_iter();
+    Some(Rel::Limit {
         input: Box::new(Rel::Sort {
             input: Box::new(Rel::Project {
-                input: Box::new(all),
-                expressions: shown,
+                input: Box::new(rows),
+                expressions: columns
+                    .map(|(id, data_type)| (id, Expr::column(id, data_type)))
+                    .collect(),
             }),
-            keys: vec![sort_key(of, descending)],
+            keys: vec![key(of)],
         }),
         limit: Some(Expr::Constant(Value::Int8(1), DataType::Int8)),
         offset: None,
-    }
+    })
 }

@@ -46,6 +46,7 @@ impl FixedKey {
                 Expr::Compare(CompareOp::Eq, l, r) if bare_column(r) == column => Some(&**l),
                 _ => None,
             })?;
+            let value = value.without_widening();
             let is_fixed = matches!(value, Expr::Parameter(..) | Expr::Constant(..));
             is_fixed.then(|| (value.clone(), collection.columns[*position].data_type))
         };
@@ -86,8 +87,7 @@ impl KeyRead {
         let chain = chain_of(&query.rel)?;
         let scan = &chain.scan;
         let plain = chain.count.is_none()
-            && chain.order.is_empty()
-            && chain.limit.is_none()
+            && chain.limit != Some(0)
             && chain.offset == 0
             && scan.extras.is_empty();
         let key = FixedKey::of(scan, &chain.conjuncts).filter(|_| plain)?;

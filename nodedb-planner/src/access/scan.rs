@@ -1,7 +1,7 @@
 //! Plans a chain of operators as one set query, for the short path or for a scan of the relational
 //! executor.
 
-use nodedb_bridge::plan::{Direction, Hints, Order, Output, OutputColumn, SetExpr, SetQuery};
+use nodedb_bridge::plan::{Hints, Order, Output, OutputColumn, SetExpr, SetQuery};
 use nodedb_expr::expr::compiled::positioned;
 use nodedb_expr::expr::{ColumnId, Expr};
 use nodedb_expr::rel::hints::shared_set;
@@ -10,7 +10,8 @@ use nodedb_types::{DataType, Failure, Result, Value};
 
 use super::expression_index::IndexedExpressions;
 use super::lookup::prefer_covering;
-use super::{Chain, Sources, bare_column, composite, extra_rank, merge_keys, rank_of};
+use super::order::Wanted;
+use super::{Chain, Sources, bare_column, extra_rank, merge_keys, rank_of};
 use crate::plan::Merge;
 
 /// The plan of a table scan: what the cores read, how their replies are merged, and what is computed afterwards.
@@ -41,13 +42,7 @@ pub fn plan_scan(chain: &Chain, shown: &[Expr]) -> Result<Option<ScanPlan>> {
         ..key.clone()
     });
     let keys: Vec<SortKey> = keys.collect();
-    if !keys
-        .iter()
-        .all(|key| nodedb_types::key::is_in_order(&key.expr.data_type()))
-    {
-        return Ok(None);
-    }
-    let Some((order, ranked)) = order_of(&chain.scan, &chain.conjuncts, &keys, limited)? else {
+    let Some((order, ranked)) = order_of(chain, &indexed, &keys, shown)? else {
         return Ok(None);
     };
     // A score needs a ranking by it. Another order, or a limit, is left to the executor.
@@ -73,74 +68,52 @@ pub fn plan_scan(chain: &Chain, shown: &[Expr]) -> Result<Option<ScanPlan>> {
 
 /// Whether the ORDER BY `terms` sort rows in primary key order. Terms after the whole key are ignored, because they cannot
 /// affect the order.
-pub(super) fn is_by_key(scan: &Scan, terms: &[SortKey], descending: bool) -> bool {
+fn is_by_key(scan: &Scan, terms: &[SortKey]) -> bool {
     let columns = scan.collection.key.iter().map(|k| scan.columns[*k]);
     let hidden = (!scan.collection.has_key()).then(|| scan.identity[3]);
     let mut terms = terms.iter().zip(columns.chain(hidden));
-    terms.all(|(term, id)| bare_column(&term.expr) == Some(id) && term.descending == descending)
+    terms.all(|(term, id)| bare_column(&term.expr) == Some(id) && !term.descending)
 }
 
 /// The order of a set query for ORDER BY terms, and the expression that is its score.
 fn order_of(
-    scan: &Scan,
-    conjuncts: &[Expr],
+    chain: &Chain,
+    indexed: &IndexedExpressions<'_>,
     keys: &[SortKey],
-    limited: bool,
+    shown: &[Expr],
 ) -> Result<Option<(Order, Option<Expr>)>> {
-    let Some(first) = keys.first() else {
+    let (scan, limited) = (&chain.scan, chain.limit.is_some());
+    let Some((first, rest)) = keys.split_first() else {
         return Ok(Some((Order::Any, None)));
     };
-    // That of an index over several columns is the first choice where a walk along it sees only the
-    // rows with some values, and else the last.
-    let along = match limited {
-        true => composite::order(scan, conjuncts, keys)?,
-        false => None,
-    };
-    let is_narrow = along.as_ref().is_some_and(|along| along.fixed > 0);
-    let along = along.map(|along| (along.order, None));
-    if is_narrow {
-        return Ok(along);
-    }
-    let direction = if first.descending {
-        Direction::Descending
-    } else {
-        Direction::Ascending
-    };
-    if scan.collection.has_primary_key() && is_by_key(scan, keys, first.descending) {
-        return Ok(Some((Order::Key(direction), None)));
-    }
-    let first_column = bare_column(&first.expr);
-    // Everything but the key in its natural order would need a sort of all rows.
-    if !is_by_key(scan, &keys[1..], false) || !limited {
-        return Ok(along);
-    }
-    if let Some(spec) = rank_of(scan, first)? {
+    if limited
+        && is_by_key(scan, rest)
+        && let Some(spec) = rank_of(scan, first)?
+    {
         return Ok(Some((Order::Rank(spec), Some(first.expr.clone()))));
     }
-    let position = first_column.and_then(|id| scan.position(id));
-    let index = scan
-        .indexes
-        .iter()
-        .find(|i| i.method == "btree" && i.is_natural() && position == Some(i.columns[0]));
-    match index {
-        Some(index) if first.nulls_first == first.descending => Ok(Some((
-            Order::Index {
-                index: index.id,
-                columns: 1,
-                direction,
-                within: None,
-            },
-            None,
-        ))),
-        _ => Ok(along),
+    let conjuncts = Vec::from_iter(chain.conjuncts.iter().map(|e| indexed.term(e.clone())));
+    let Some(wanted) = Wanted::new(scan, &conjuncts, keys) else {
+        return Ok(None);
+    };
+    if wanted.is_any() {
+        return Ok(Some((Order::Any, None)));
     }
+    let order = |walk| Ok((wanted.order(walk, shown)?, None));
+    wanted.best(limited)?.map(order).transpose()
 }
 
 impl ScanRequest<'_> {
     /// Plans this scan as a set query. `shown` is the select list, which determines the columns that the cores must return.
     pub fn plan(mut self, shown: Vec<Expr>) -> Result<ScanPlan> {
         let mut sources = Sources::new(self.scan);
-        sources.walks_keys = matches!(self.order, Order::Key(_)) && self.limit.is_some();
+        match self.order {
+            Order::Index {
+                index: Some(index), ..
+            } => sources.walks_index = Some(index),
+            Order::Key(_) | Order::Index { .. } => sources.walks_keys = self.limit.is_some(),
+            Order::Any | Order::Rank(_) => {}
+        }
         let hints = hints_of(self.scan, &self.conjuncts);
         let indexed = IndexedExpressions::of(self.scan, &self.conjuncts);
         let shown: Vec<Expr> = shown.into_iter().map(|e| indexed.value(e)).collect();

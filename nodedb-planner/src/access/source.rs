@@ -1,5 +1,7 @@
 //! Conditions as sources of a set query.
 
+use std::cmp::Reverse;
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use nodedb_bridge::op::{contract, inverted, ordered, spatial};
@@ -8,11 +10,16 @@ use nodedb_expr::array::is_array;
 use nodedb_expr::expr::Expr;
 use nodedb_expr::expr::compiled::Compiled;
 use nodedb_expr::expr::list::ConstantSet;
+use nodedb_expr::function::compare::CompareOp;
 use nodedb_expr::rel::{ColumnId, Extra, Scan};
-use nodedb_types::{DataType, Failure, Index, Result, Value};
+use nodedb_types::{DataType, Failure, Index, IndexId, Result, Value};
 
 use super::lookup::{Lookup, keys_of_values};
-use super::{bare_column, call_of, composite, extra_call, keys_of, slice};
+use super::path::{Conditions, Path, Tree};
+use super::{bare_column, call_of, extra_call, keys_of, slice};
+
+/// The most column references of an `OR` whose branches get sources of their own although a path has narrowed it.
+const OR_OPERANDS_MAX: usize = 32;
 
 /// A builder that turns a scan's conditions into the sources (predicates) of a set query.
 pub(crate) struct Sources<'a> {
@@ -23,6 +30,12 @@ pub(crate) struct Sources<'a> {
     /// Whether the query reads rows in primary key order and has a limit. If so, a condition on the key determines where
     /// the read starts.
     pub walks_keys: bool,
+    /// The ordered index in whose order the query reads rows, if any.
+    pub walks_index: Option<IndexId>,
+    /// The conjunction around the terms that are being converted.
+    outer: Option<Conditions>,
+    /// Its terms that a path has narrowed, and that are only tested on the rows.
+    narrowed: Vec<Expr>,
 }
 
 /// Whether it matters that a condition is unknown, or unknown is as good as false.
@@ -52,6 +65,9 @@ impl<'a> Sources<'a> {
             list: Vec::new(),
             asked: Vec::new(),
             walks_keys: false,
+            walks_index: None,
+            outer: None,
+            narrowed: Vec::new(),
         }
     }
 
@@ -60,26 +76,9 @@ impl<'a> Sources<'a> {
         let known = conjuncts.into_iter().map(|e| self.without_null_queries(e));
         let known: Vec<Expr> = known.map(without_null_keys).collect::<Result<_>>()?;
         let scan = self.scan;
-        // Conditions on all columns of a key are one on the key. That on a single one is found below.
-        if scan.collection.key.len() > 1
-            && let Some((shards, seed)) = scan.shards
-            && let Some((keys, rest)) = keys_of(scan, Vec::clone(&known))?
-        {
-            let placed = keys
-                .into_iter()
-                .map(|key| (scan.collection.shard_of(&key, seed, shards), key));
-            self.list
-                .push(Source::KeyList(Arc::new(KeyList::of_bytes(placed, shards))));
-            self.asked.push(Asked(known));
-            let by_key = SetExpr::Source(self.list.len() - 1);
-            return Ok(match rest.is_empty() {
-                true => by_key,
-                false => SetExpr::And(vec![by_key, self.junction(rest, true, Unknown::IsFalse)?]),
-            });
-        }
         match is_array(&scan.collection) && keys_of(scan, known.clone())?.is_none() {
             true => self.slice(known),
-            false => self.junction(known, true, Unknown::IsFalse),
+            false => self.conjunction(known),
         }
     }
 
@@ -89,10 +88,10 @@ impl<'a> Sources<'a> {
         let tiles = slice::tiles(self.scan, &mut conjuncts)?;
         let conjuncts = all.unwrap_or(conjuncts);
         let Some(tiles) = tiles else {
-            return self.junction(conjuncts, true, Unknown::IsFalse);
+            return self.conjunction(conjuncts);
         };
         let tiles = SetExpr::Source(self.add(tiles, Vec::new()));
-        Ok(match self.junction(conjuncts, true, Unknown::IsFalse)? {
+        Ok(match self.conjunction(conjuncts)? {
             SetExpr::All => tiles,
             SetExpr::And(rest) => SetExpr::And([vec![tiles], rest].concat()),
             rest => SetExpr::And(vec![tiles, rest]),
@@ -126,8 +125,10 @@ impl<'a> Sources<'a> {
         match e {
             Expr::Constant(Value::Bool(true), _) => Ok(SetExpr::All),
             Expr::Constant(Value::Bool(false), _) => Ok(SetExpr::Nothing),
-            Expr::And(terms) => self.junction(terms, true, unknown),
-            Expr::Or(terms) => self.junction(terms, false, unknown),
+            Expr::Constant(Value::Null, _) if unknown == Unknown::IsFalse => Ok(SetExpr::Nothing),
+            Expr::And(terms) if unknown == Unknown::IsFalse => self.conjunction(terms),
+            Expr::And(terms) => self.junction(Vec::new(), terms, true, unknown),
+            Expr::Or(terms) => self.junction(Vec::new(), terms, false, unknown),
             Expr::Not(inner) if self.asks_index(&inner, Unknown::Matters)? => {
                 let inner = self.set_of(*inner, Unknown::Matters)?;
                 Ok(SetExpr::Not(Box::new(inner)))
@@ -200,18 +201,126 @@ impl<'a> Sources<'a> {
         })
     }
 
-    /// Terms that no index answers become one expression.
-    fn junction(&mut self, mut terms: Vec<Expr>, and: bool, unknown: Unknown) -> Result<SetExpr> {
-        let mut sets = Vec::new();
+    /// Chooses the access paths for some conditions. A path is chosen if it uses a condition that no better path uses.
+    /// Only the first `own` conditions count, because the others have paths of their own.
+    fn paths(&self, conditions: &Conditions, own: usize) -> Result<Vec<Path<'a>>> {
+        let mut paths = Vec::new();
+        for tree in Tree::all(self.scan) {
+            paths.extend(conditions.path(self.scan, tree)?);
+        }
+        paths.retain(|path| {
+            let is_sliced = is_array(&self.scan.collection) && path.tree.index.is_none();
+            let is_sliced = is_sliced && !path.is_key_list() && !self.walks_keys;
+            // The complement of the rows with NULL needs no scan of the index.
+            let is_not_null =
+                path.spans == [[ordered::Op::NOT_NULL]] && !conditions.is_partial(path.tree);
+            let is_lookup = path.is_computed && path.depth() <= 1;
+            !(is_sliced || is_lookup || is_not_null && !self.is_walked(path))
+        });
+        paths.sort_by_key(|path| {
+            let width = path.tree.columns.len();
+            let uses = (path.spans.is_empty(), path.is_key_list(), path.used.len());
+            let is_narrow = (
+                conditions.is_partial(path.tree),
+                width == 1,
+                path.tree.index.is_none(),
+            );
+            (Reverse((uses, self.is_walked(path), is_narrow)), width)
+        });
+        let (mut used, mut lacks_partial) = (BTreeSet::new(), self.outer.is_none());
+        paths.retain(|path| {
+            let before = used.len();
+            used.extend(path.used.range(..(own, 0)).copied());
+            let is_first_partial =
+                conditions.is_partial(path.tree) && std::mem::take(&mut lacks_partial);
+            // The cores take the range of a scan in key order from its source.
+            let is_needed = self.outer.is_none() && self.walks_keys && path.tree.index.is_none();
+            used.len() > before || is_first_partial || is_needed || path.spans.is_empty()
+        });
+        Ok(paths)
+    }
+
+    fn is_walked(&self, path: &Path<'_>) -> bool {
+        path.tree
+            .id()
+            .map_or(self.walks_keys, |index| self.walks_index == Some(index))
+    }
+
+    /// The rows for which all terms are true. Access paths come first, and the terms that they do not answer follow.
+    fn conjunction(&mut self, terms: Vec<Expr>) -> Result<SetExpr> {
+        let terms = Expr::And(terms).conjuncts();
+        let conditions = Conditions::new(self.scan, &terms, self.outer.as_ref());
+        let paths = self.paths(&conditions, terms.len())?;
+        let (mut sets, mut rest) = (Vec::new(), Vec::new());
+        let narrowed_before = self.narrowed.len();
+        for (at, term) in terms.into_iter().enumerate() {
+            if paths.iter().any(|path| path.answered[at]) {
+                continue;
+            }
+            let uses = |path: &Path<'_>| path.used.range((at, 0)..(at + 1, 0)).next().is_some();
+            if paths.iter().any(uses) && self.needs_only_test(&term) {
+                self.narrowed.push(term.clone());
+            }
+            rest.push(term);
+        }
+        for path in paths {
+            if path.spans.is_empty() {
+                sets = vec![SetExpr::Nothing];
+                break;
+            }
+            sets.push(SetExpr::Source(self.list.len()));
+            self.list.push(path.into_source(self.scan)?);
+            self.asked.push(Asked(Vec::new()));
+        }
+        let outer = self.outer.replace(conditions);
+        let set = self.junction(sets, rest, true, Unknown::IsFalse);
+        self.outer = outer;
+        self.narrowed.truncate(narrowed_before);
+        set
+    }
+
+    /// Whether a condition that has narrowed a path gains nothing from more indexes: a row comparison, or a long `OR`.
+    fn needs_only_test(&self, e: &Expr) -> bool {
+        let Expr::Or(terms) = e else {
+            return false;
+        };
+        let mut operands = 0;
+        e.visit(&mut |part| operands += usize::from(matches!(part, Expr::Column { .. })));
+        let is_row = matches!(
+            terms[..],
+            [
+                Expr::Compare(CompareOp::Lt | CompareOp::Gt, ..),
+                Expr::And(_)
+            ]
+        );
+        (is_row || operands > OR_OPERANDS_MAX)
+            && e.columns()
+                .iter()
+                .all(|(id, _)| self.scan.position(*id).is_some())
+    }
+
+    /// Whether an access path narrows a condition inside an `OR`.
+    fn has_path(&self, e: &Expr) -> Result<bool> {
+        let conditions = Conditions::new(self.scan, std::slice::from_ref(e), self.outer.as_ref());
+        Ok(!self.paths(&conditions, 1)?.is_empty())
+    }
+
+    /// Joins `sets` with the sets of `terms`. Terms that no index answers become one expression.
+    fn junction(
+        &mut self,
+        mut sets: Vec<SetExpr>,
+        mut terms: Vec<Expr>,
+        and: bool,
+        unknown: Unknown,
+    ) -> Result<SetExpr> {
         let mut plain = Vec::new();
-        while and
-            && unknown == Unknown::IsFalse
-            && let Some((source, answered)) = composite::together(self.scan, &terms)?
-        {
-            let mut at = 0..;
-            let is_answered = |_: &mut Expr| at.next().is_some_and(|at| answered.contains(&at));
-            let conditions = terms.extract_if(.., is_answered).collect();
-            sets.push(SetExpr::Source(self.add(source, conditions)));
+        if !and && unknown == Unknown::IsFalse {
+            for term in std::mem::take(&mut terms) {
+                match !matches!(term, Expr::Or(_)) && self.has_path(&term)? {
+                    true => sets.push(self.conjunction(vec![term])?),
+                    false => terms.push(term),
+                }
+            }
         }
         let (met, terms) = match and {
             true => self.met(terms)?,
@@ -226,6 +335,8 @@ impl<'a> Sources<'a> {
                 plain.push(term);
             } else if let Some(source) = source {
                 sets.push(SetExpr::Source(self.add(source, vec![term])));
+            } else if self.narrowed.iter().any(|known| known.is_equivalent(&term)) {
+                plain.push(term);
             } else if term.constant().is_some() || self.asks_index(&term, unknown)? {
                 sets.push(self.set_of(term, unknown)?);
             } else {
@@ -316,7 +427,9 @@ impl<'a> Sources<'a> {
         match e {
             Expr::And(terms) | Expr::Or(terms) => {
                 for term in terms {
-                    if self.asks_index(term, unknown)? {
+                    if self.asks_index(term, unknown)?
+                        || unknown == Unknown::IsFalse && self.has_path(term)?
+                    {
                         return Ok(true);
                     }
                 }

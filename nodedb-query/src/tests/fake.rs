@@ -609,7 +609,23 @@ impl Db {
             Order::Any => {}
             Order::Key(Direction::Ascending) => order.sort_by(|a, b| own[*a].0.cmp(&own[*b].0)),
             Order::Key(Direction::Descending) => order.sort_by(|a, b| own[*b].0.cmp(&own[*a].0)),
-            Order::Index { direction, .. } => {
+            Order::Index {
+                direction, ties, ..
+            } => {
+                let tie = |i: usize| {
+                    let mut bytes = Vec::new();
+                    if let nodedb_bridge::plan::Ties::By(columns) = ties {
+                        for (at, order) in columns {
+                            nodedb_bridge::op::key_ranges::encode(
+                                &own[i].1[*at],
+                                *order,
+                                &mut bytes,
+                            )
+                            .unwrap();
+                        }
+                    }
+                    (bytes, own[i].0.clone())
+                };
                 let key = |i: usize| nodedb_types::key::of(&own[i].1[2]).unwrap();
                 order.sort_by(|a, b| {
                     let by = key(*a).cmp(&key(*b));
@@ -618,7 +634,7 @@ impl Db {
                     } else {
                         by
                     };
-                    by.then(own[*a].0.cmp(&own[*b].0))
+                    by.then(tie(*a).cmp(&tie(*b)))
                 });
             }
             Order::Rank(_) => order.sort_by(|a, b| {
@@ -783,6 +799,11 @@ fn test(op: &IndexOp, value: &Value) -> Option<bool> {
     let order = |other: &Value| nodedb_expr::function::compare::order(value, other).unwrap();
     match op {
         IndexOp::Ordered(ordered::Op::IsNull) => Some(value.is_null()),
+        IndexOp::Ordered(ordered::Op::Leading(leading)) => Some(
+            leading
+                .ranges
+                .contains(&nodedb_types::key::of(value).unwrap()),
+        ),
         _ if value.is_null() => None,
         IndexOp::Ordered(ordered::Op::In(values)) => Some(values.iter().any(|v| order(v).is_eq())),
         IndexOp::Ordered(ordered::Op::Listed(list)) => {

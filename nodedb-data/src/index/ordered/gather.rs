@@ -1,5 +1,6 @@
-//! Collects the rows of key ranges into one set, in steps.
+//! Counts the rows of key ranges, or collects them into one set in steps.
 
+use nodedb_bridge::op::key_ranges::KeyRanges;
 use nodedb_bridge::plan::SortedKeys;
 
 use super::node::Key;
@@ -11,6 +12,31 @@ use crate::row_set::{RowSet, RowSetBuilder};
 
 /// The cost of looking up one value in the index, in work units.
 pub(super) const LOOKUP: u32 = 3 * INDEX_STEP;
+
+/// The number of ranges that are sampled for an estimate.
+const SAMPLE: usize = 32;
+
+/// Estimates the number of rows in some ranges of an index, without reading from disk.
+pub(super) fn estimate(values: &Values, ranges: &KeyRanges) -> u64 {
+    let sample = ranges.iter().take(SAMPLE);
+    let found = sample.map(|range| values.estimate((&range.0, 0), (&range.1, 0)));
+    found.sum::<u64>() * ranges.len() as u64 / ranges.len().clamp(1, SAMPLE) as u64
+}
+
+/// Counts the rows in some ranges of an index. Returns `None` if the ranges are many, or if there are several and a
+/// leaf page would have to be read from disk.
+pub(super) fn count(values: &Values, ranges: &KeyRanges) -> Step<Option<u64>> {
+    if ranges.len() > SAMPLE {
+        return Ok(None);
+    }
+    let counts = ranges
+        .iter()
+        .map(|range| values.count((&range.0, 0), (&range.1, 0)));
+    match counts.sum::<Step<u64>>() {
+        Err(_) if ranges.len() > 1 => Ok(None),
+        count => count.map(Some),
+    }
+}
 
 #[derive(Default)]
 pub(super) struct Gathered {
@@ -58,13 +84,24 @@ impl Gathered {
         pay(budget, LOOKUP)
     }
 
-    /// Collects the rows of all index entries that begin with one of `keys`. Each key counts as one collected range.
-    pub(super) fn add_listed(
+    /// Collects the rows of all `ranges`. A call that was interrupted continues where it stopped.
+    pub(super) fn add_ranges(
         &mut self,
         values: &Values,
-        keys: &SortedKeys,
+        ranges: &KeyRanges,
         budget: &Budget,
     ) -> Step<()> {
+        if let KeyRanges::Prefixes(keys) = ranges {
+            return self.add_listed(values, keys, budget);
+        }
+        while let Some(range) = ranges.get(self.ranges) {
+            self.add(values, ((&range.0, 0), (&range.1, 0)), |_| true, budget)?;
+        }
+        Ok(())
+    }
+
+    /// Collects the rows of all index entries that begin with one of `keys`. Each key counts as one collected range.
+    fn add_listed(&mut self, values: &Values, keys: &SortedKeys, budget: &Budget) -> Step<()> {
         if self.is_done() {
             return Ok(());
         }

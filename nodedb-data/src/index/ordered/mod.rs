@@ -191,6 +191,8 @@ impl Ordered {
                 .all(|row| see(&self.null, row))
         };
         let values = |after, see: Visitor<'_>| self.content.values.walk(direction, after, see);
+        // A position above the NULLs is the start of a descending walk.
+        let after = after.filter(|(value, _)| **value <= *self.null);
         let in_nulls = after
             .filter(|(value, _)| **value == *self.null)
             .map(|(_, row)| row);

@@ -218,10 +218,11 @@ fn shard_of(rows: u32) -> Rc<Shard> {
 
 fn by_n(direction: Direction) -> Order {
     Order::Index {
-        index: shard::BY_N,
+        index: Some(shard::BY_N),
         columns: 1,
         direction,
         within: None,
+        ties: nodedb_bridge::plan::Ties::By(Vec::new()),
     }
 }
 

@@ -245,7 +245,7 @@ impl Predicate {
             Predicate::N(op) => index(BY_N, op),
             Predicate::T(op) => index(BY_T, op),
             Predicate::Key(op) => Source::Keys(op.clone()),
-            Predicate::Leading(op) => index(BY_BOTH, &ordered::Op::Leading(vec![op.clone()])),
+            Predicate::Leading(op) => index(BY_BOTH, &leading(op)),
             Predicate::Words(query) => Source::Index {
                 index: WORDS,
                 op: IndexOp::Text(text::Op {
@@ -327,6 +327,10 @@ fn compare(a: &Value, b: &Value) -> Ordering {
     }
 }
 
+fn leading(op: &ordered::Op) -> ordered::Op {
+    ordered::Leading::op(&[], vec![vec![op.clone()]]).unwrap()
+}
+
 fn holds(op: &ordered::Op, value: Value) -> Option<bool> {
     if let ordered::Op::IsNull = op {
         return Some(value.is_null());
@@ -394,28 +398,30 @@ struct Wanted {
 
 impl By {
     fn order(&self) -> Order {
+        let ties = nodedb_bridge::plan::Ties::By(Vec::new());
         match self {
             By::Any => Order::Any,
             By::Key(direction) => Order::Key(*direction),
             By::N(direction) => Order::Index {
-                index: BY_N,
+                index: Some(BY_N),
                 columns: 1,
                 direction: *direction,
                 within: None,
+                ties,
             },
             By::T(direction) => Order::Index {
-                index: BY_T,
+                index: Some(BY_T),
                 columns: 1,
                 direction: *direction,
                 within: None,
+                ties,
             },
             By::Both(direction, both, within) => Order::Index {
-                index: BY_BOTH,
+                index: Some(BY_BOTH),
                 columns: 1 + usize::from(*both),
                 direction: *direction,
-                within: within
-                    .clone()
-                    .map(|op| IndexOp::Ordered(ordered::Op::Leading(vec![op]))),
+                within: within.as_ref().map(leading),
+                ties,
             },
             By::Nearest { indexed, .. } => Order::Rank(RankSpec {
                 index: indexed.then_some(NEAREST),

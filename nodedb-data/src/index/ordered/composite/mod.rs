@@ -1,14 +1,6 @@
 //! The composite ordered index: one entry for each row, made of the order bytes of its columns.
 //!
-//! Each column adds its key bytes (`nodedb_types::key`) to the entry. They are complemented if the
-//! column descends. NULL is one byte that sorts before or after all values. So entries sort in
-//! index order, no entry is a prefix of another, and rows with equal leading columns are adjacent.
-//!
-//! | column bytes | meaning |
-//! |---|---|
-//! | `00` | NULL, before the values |
-//! | `01` … | a value; all but this byte complemented if the column descends |
-//! | `02` | NULL, after the values |
+//! [`key_ranges`] defines the bytes of an entry.
 //!
 //! Rows with NULL in the first column are kept as a set, too: conditions on that column are unknown
 //! for them.
@@ -21,11 +13,12 @@ mod tests;
 use std::task::{Poll, ready};
 
 use nodedb_bridge::op::IndexOp;
+use nodedb_bridge::op::key_ranges::{self, KeyRanges, VALUE};
 use nodedb_bridge::op::ordered::{Op, readable_columns};
 use nodedb_bridge::plan::Direction;
 use nodedb_types::row::RowView;
 use nodedb_types::schema::ColumnOrder;
-use nodedb_types::{Collection, DataType, Index, Result, Surrogate, Value, key};
+use nodedb_types::{Collection, DataType, Index, Result, Surrogate, key};
 
 use super::values::LEAF_BYTES;
 use super::{Content, VERSION, Visitor, WalkStart, add_hashes, entry_hash, next_entries};
@@ -40,13 +33,6 @@ use crate::row_set::BlockSet;
 
 pub use self::source::CompositeSource;
 
-/// First bytes of a piece.
-const NULL_BEFORE: u8 = 0;
-const VALUE: u8 = 1;
-const NULL_BEHIND: u8 = 2;
-/// Behind the pieces of some columns: above whatever the other columns add to them.
-const ABOVE: u8 = u8::MAX;
-
 /// An ordered index over several columns of one table on one shard.
 pub struct Composite {
     columns: Vec<Column>,
@@ -59,32 +45,6 @@ struct Column {
     position: usize,
     data_type: DataType,
     order: ColumnOrder,
-}
-
-impl Column {
-    /// Appends the piece of a value.
-    fn encode(&self, value: &Value, to: &mut Vec<u8>) -> Result<()> {
-        let start = to.len();
-        key::encode(value, to)?;
-        self.arrange(&mut to[start..]);
-        Ok(())
-    }
-
-    /// Makes the key bytes of a value its piece.
-    fn arrange(&self, key: &mut [u8]) {
-        match key {
-            [tag] => {
-                *tag = match self.order.nulls_first {
-                    true => NULL_BEFORE,
-                    false => NULL_BEHIND,
-                }
-            }
-            [_, value @ ..] if self.order.descending => {
-                value.iter_mut().for_each(|byte| *byte = !*byte);
-            }
-            _ => {}
-        }
-    }
 }
 
 /// Whether an entry has NULL in the first column.
@@ -131,7 +91,7 @@ impl Composite {
         let mut entry = Vec::new();
         for column in self.columns.iter().take(columns) {
             let value = row.column(column.position, &column.data_type)?.to_owned();
-            column.encode(&value, &mut entry)?;
+            key_ranges::encode(&value, column.order, &mut entry)?;
         }
         Ok(entry.into_boxed_slice())
     }
@@ -196,7 +156,7 @@ impl IndexMethod for Composite {
     }
 
     fn source(&self, op: &IndexOp) -> Result<CompositeSource> {
-        CompositeSource::new(self, op)
+        CompositeSource::new(op)
     }
 
     fn estimate(&self, source: &CompositeSource) -> Estimate {
@@ -233,10 +193,11 @@ impl IndexMethod for Composite {
     }
 
     fn covers(&self, op: &IndexOp, columns: &[usize]) -> bool {
-        let is_list = |op: &Op| matches!(op, Op::In(_) | Op::Listed(_));
         let is_list = match op {
-            IndexOp::Ordered(Op::Leading(ops)) => ops.last().is_some_and(is_list),
-            IndexOp::Ordered(op) => is_list(op),
+            IndexOp::Ordered(Op::Leading(leading)) => {
+                matches!(leading.ranges, KeyRanges::Prefixes(_))
+            }
+            IndexOp::Ordered(Op::In(_) | Op::Listed(_)) => true,
             _ => false,
         };
         is_list && self.has_values_of(columns)
@@ -262,14 +223,6 @@ impl IndexMethod for Composite {
             self.content.values.walk(direction, after, see)
         };
         step::poll(turn, || next_entries(after, max, turn.budget, walk))
-    }
-
-    fn walk_from(&self, source: &CompositeSource, direction: Direction) -> Option<OrderPosition> {
-        source.walk_from(direction)
-    }
-
-    fn is_over(&self, source: &CompositeSource, order: &[u8], direction: Direction) -> bool {
-        source.is_over(order, direction)
     }
 
     fn holds(&self, source: &CompositeSource, order: &[u8]) -> Option<bool> {

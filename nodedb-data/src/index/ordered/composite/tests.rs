@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 use std::ops::Bound;
 
-use nodedb_bridge::op::ordered::{List, Op};
+use nodedb_bridge::op::ordered::{Leading, List, Op};
 use nodedb_types::Value;
 use proptest::prelude::*;
 
@@ -146,16 +146,23 @@ enum Asked {
 }
 
 impl Asked {
-    fn op(&self, columns: &[usize]) -> Op {
+    fn op(&self, index: &Composite, columns: &[usize]) -> Op {
+        let orders = Vec::from_iter(index.columns.iter().map(|column| column.order));
         match self {
             Asked::First(condition) => condition.op(columns[0]),
-            Asked::Leading(condition) => Op::Leading(vec![condition.op(columns[0])]),
+            _ => Leading::op(&orders, vec![self.span(columns)]).unwrap(),
+        }
+    }
+
+    fn span(&self, columns: &[usize]) -> Vec<Op> {
+        match self {
+            Asked::First(condition) | Asked::Leading(condition) => vec![condition.op(columns[0])],
             Asked::Both(first, second) => {
                 let first = match first {
                     Some(pick) => Op::In(vec![value_of(columns[0], *pick)]),
                     None => Op::IsNull,
                 };
-                Op::Leading(vec![first, second.op(columns[1])])
+                vec![first, second.op(columns[1])]
             }
         }
     }
@@ -192,14 +199,15 @@ fn holds(op: &Op, value: &Value) -> Option<bool> {
     })
 }
 
-fn expected(op: &Op, columns: &[usize], fields: Fields) -> Option<bool> {
+fn expected(asked: &Asked, columns: &[usize], fields: Fields) -> Option<bool> {
     let values = values(fields);
-    match op {
-        Op::Leading(ops) => {
+    let ops = asked.span(columns);
+    match asked {
+        Asked::Leading(_) | Asked::Both(..) => {
             let mut each = ops.iter().zip(columns);
             Some(each.all(|(op, column)| holds(op, &values[*column]) == Some(true)))
         }
-        op => holds(op, &values[columns[0]]),
+        Asked::First(_) => holds(&ops[0], &values[columns[0]]),
     }
 }
 
@@ -241,9 +249,9 @@ proptest! {
         let mut index = open(&columns, &orders);
         let model = filled(&mut index, &writes);
         for asked in &asked {
-            let op = asked.op(&columns);
+            let op = asked.op(&index, &columns);
             let mut source = index.source(&IndexOp::Ordered(op.clone())).unwrap();
-            let truth = |id: &u32| expected(&op, &columns, model[id]);
+            let truth = |id: &u32| expected(asked, &columns, model[id]);
             for block in 0..3u16 {
                 let next = finish(units, |turn| index.poll_next_block(&mut source, block, turn));
                 let first = model.keys().find(|id| (**id >> 16) as u16 >= block && truth(id) == Some(true));
@@ -265,13 +273,12 @@ proptest! {
         }
     }
 
-    /// A walk between the bounds of a condition meets all of its rows, in order.
+    /// A walk meets all rows, in order.
     #[test]
     fn walks_go_in_order_while_rows_change(
         (columns, orders) in (columns(), orders()),
         writes in writes(80),
         churn in prop::collection::vec((ids(), prop::option::weighted(0.5, fields())), 0..40),
-        within in prop::option::of(asked()),
         descending in any::<bool>(),
         units in 1u32..40,
         max in 1usize..7,
@@ -279,10 +286,8 @@ proptest! {
         let mut index = open(&columns, &orders);
         let mut model = filled(&mut index, &writes);
         let direction = if descending { Direction::Descending } else { Direction::Ascending };
-        let within = within.map(|asked| asked.op(&columns));
-        let source = within.clone().map(|op| index.source(&IndexOp::Ordered(op)).unwrap());
         let mut steady = model.clone();
-        let mut after = source.as_ref().and_then(|source| index.walk_from(source, direction));
+        let mut after = None;
         let (mut walked, mut churn) = (Vec::new(), churn.into_iter());
         loop {
             let entries = finish(units, |turn| index.poll_walk(direction, after.as_ref(), max, turn));
@@ -291,9 +296,6 @@ proptest! {
             };
             prop_assert!(entries.len() <= max);
             walked.extend(entries);
-            if source.as_ref().is_some_and(|source| index.is_over(source, &last.0, direction)) {
-                break;
-            }
             after = Some(last);
             if let Some((id, new)) = churn.next() {
                 steady.remove(&id);
@@ -301,12 +303,9 @@ proptest! {
             }
         }
         // Rows that did not change come each once and in order.
-        let is_inside = |fields: Fields| {
-            within.as_ref().is_none_or(|op| expected(op, &columns, fields) == Some(true))
-        };
         let kept = walked.iter().map(|(_, id)| *id);
-        let kept: Vec<_> = kept.filter(|id| steady.get(id).is_some_and(|f| is_inside(*f))).collect();
-        let mut wanted: Vec<_> = steady.iter().filter(|(_, fields)| is_inside(**fields)).collect();
+        let kept: Vec<_> = kept.filter(|id| steady.contains_key(id)).collect();
+        let mut wanted: Vec<_> = steady.iter().collect();
         // An index whose first column descends is the same one, walked the other way.
         let is_mirrored = orders.first().is_some_and(|order| order.descending);
         wanted.sort_by(|(a, x), (b, y)| {

@@ -1,0 +1,200 @@
+//! The order of an access path: which `ORDER BY` the primary key or an ordered index can give.
+//!
+//! Columns that the conditions fix to one value are skipped, in the index and in the `ORDER BY`. If the index gives only
+//! the first terms, the cores sort its ties by the others (an incremental sort).
+
+use std::cmp::Reverse;
+
+use nodedb_bridge::plan::{Direction, Order, Ties};
+use nodedb_expr::expr::Expr;
+use nodedb_expr::function::compare::is_its_key;
+use nodedb_expr::rel::{Scan, SortKey};
+use nodedb_types::datatype::Physical;
+use nodedb_types::schema::ColumnOrder;
+use nodedb_types::{Result, key};
+
+use super::bare_column;
+use super::path::{Conditions, Path, Tree};
+
+/// A term of an `ORDER BY`: a column's position in the table, and its order.
+type Term = (usize, ColumnOrder);
+
+/// An `ORDER BY` over plain columns, for the rows of some conditions.
+pub(super) struct Wanted<'a> {
+    scan: &'a Scan,
+    conditions: Conditions,
+    /// Without the terms that cannot change the order.
+    terms: Vec<Term>,
+    /// Whether the hidden key of a table without a primary key follows the terms.
+    ends_with_row_key: bool,
+}
+
+/// A scan of the primary key or an ordered index that gives the first terms of an `ORDER BY`.
+pub(super) struct Walk<'a> {
+    tree: Tree<'a>,
+    pub path: Option<Path<'a>>,
+    /// The number of leading index columns that the rows are sorted by.
+    columns: usize,
+    direction: Direction,
+    /// The number of terms that these columns give.
+    terms: usize,
+}
+
+impl<'a> Wanted<'a> {
+    /// Returns `None` if one of `keys` is not a column of the scanned table, or has a type that indexes cannot sort.
+    pub(super) fn new(scan: &'a Scan, conjuncts: &[Expr], keys: &[SortKey]) -> Option<Wanted<'a>> {
+        let conditions = Conditions::new(scan, conjuncts, None);
+        let (mut terms, mut ends_with_row_key) = (Vec::<Term>::new(), false);
+        for key in keys {
+            let is_known = |column: &usize| {
+                conditions.is_fixed(*column) || terms.iter().any(|term| term.0 == *column)
+            };
+            if scan.collection.has_key() && scan.collection.key.iter().all(is_known) {
+                break;
+            }
+            let id = bare_column(&key.expr).filter(|_| key::is_in_order(&key.expr.data_type()))?;
+            if id == scan.identity[3] && !key.descending {
+                ends_with_row_key = true;
+                break;
+            }
+            let column = conditions.original(scan.position(id)?);
+            if !is_known(&column) {
+                let (descending, nulls_first) = (key.descending, key.nulls_first);
+                terms.push((
+                    column,
+                    ColumnOrder {
+                        descending,
+                        nulls_first,
+                    },
+                ));
+            }
+        }
+        Some(Wanted {
+            scan,
+            conditions,
+            terms,
+            ends_with_row_key,
+        })
+    }
+
+    /// Whether the rows are in the wanted order however they come.
+    pub(super) fn is_any(&self) -> bool {
+        self.terms.is_empty() && !self.ends_with_row_key
+    }
+
+    /// Chooses the scan that is likely to meet the fewest unwanted rows. Without a limit only the primary key is used.
+    pub(super) fn best(&self, is_limited: bool) -> Result<Option<Walk<'a>>> {
+        let mut best = None;
+        for mut walk in Tree::all(self.scan).filter_map(|tree| self.walk(tree)) {
+            let ties = self.ties(&walk);
+            let is_by_key = self.is_by_key(&walk);
+            if !is_limited && !is_by_key || !ties.iter().all(|term| self.is_short(term.0)) {
+                continue;
+            }
+            walk.path = self.conditions.path(self.scan, walk.tree)?;
+            let narrowed = walk.path.as_ref().map(|path| path.used.len());
+            let worth = (
+                walk.columns - walk.terms,
+                self.conditions.is_partial(walk.tree),
+                (walk.terms, narrowed, is_by_key),
+                Reverse(walk.tree.columns.len()),
+            );
+            if best.as_ref().is_none_or(|(known, _)| worth > *known) {
+                best = Some((worth, walk));
+            }
+        }
+        Ok(best.map(|(_, walk)| walk))
+    }
+
+    fn walk(&self, tree: Tree<'a>) -> Option<Walk<'a>> {
+        let (mut columns, mut terms, mut is_reversed) = (0, 0, None);
+        for (at, stored) in tree.columns.iter().enumerate() {
+            if self.conditions.is_fixed(*stored) {
+                continue;
+            }
+            let column = self.conditions.original(*stored);
+            let Some((_, wanted)) = self.terms.get(terms).filter(|term| term.0 == column) else {
+                break;
+            };
+            let mut own = tree.order(at);
+            if *is_reversed.get_or_insert(own.descending != wanted.descending) {
+                own = own.reversed();
+            }
+            let nulls_fit = own.nulls_first == wanted.nulls_first
+                || self.conditions.is_not_null(self.scan, column);
+            if own.descending != wanted.descending || !nulls_fit {
+                break;
+            }
+            (columns, terms) = (at + 1, terms + 1);
+        }
+        (terms > 0).then_some(Walk {
+            tree,
+            path: None,
+            columns,
+            direction: match is_reversed {
+                Some(true) => Direction::Descending,
+                _ => Direction::Ascending,
+            },
+            terms,
+        })
+    }
+
+    fn is_by_key(&self, walk: &Walk<'_>) -> bool {
+        walk.tree.index.is_none() && walk.terms == self.terms.len() && !self.ends_with_row_key
+    }
+
+    /// The terms that the cores must sort the ties of a walk by. They sort by the ascending key in the end anyway.
+    fn ties(&self, walk: &Walk<'_>) -> &[Term] {
+        let is_by_key = |from: &usize| {
+            let (before, rest) = self.terms.split_at(*from);
+            let is_open = |column: &&usize| {
+                !self.conditions.is_fixed(**column) && before.iter().all(|term| term.0 != **column)
+            };
+            let mut key = self.scan.collection.key.iter().filter(is_open);
+            rest.iter()
+                .all(|(column, order)| key.next() == Some(column) && !order.descending)
+        };
+        let end = (walk.terms..self.terms.len()).find(is_by_key);
+        &self.terms[walk.terms..end.unwrap_or(self.terms.len())]
+    }
+
+    /// Whether the values of a column are never stored out of line, so that a core can sort them within a turn.
+    fn is_short(&self, column: usize) -> bool {
+        let data_type = self.scan.collection.columns[column].data_type;
+        let may_be_long = matches!(
+            data_type.physical(),
+            Physical::Text | Physical::Bytea | Physical::Jsonb | Physical::Numeric(None)
+        );
+        key::is_key_type(&data_type)
+            && (!may_be_long || Tree::all(self.scan).any(|tree| tree.columns.contains(&column)))
+    }
+
+    /// Converts a walk to the order of a set query. `shown` is the query's select list.
+    pub(super) fn order(&self, walk: Walk<'_>, shown: &[Expr]) -> Result<Order> {
+        if self.is_by_key(&walk) {
+            return Ok(Order::Key(walk.direction));
+        }
+        // Ties need no order if the result cannot tell them apart. Equal values such as 1.0 and 1.00 can differ.
+        let is_same_in_ties = |(id, data_type)| {
+            let column = self
+                .scan
+                .position(id)
+                .map(|at| self.conditions.original(at));
+            let is_sorted = self.terms[..walk.terms]
+                .iter()
+                .any(|term| Some(term.0) == column);
+            is_sorted && is_its_key(data_type)
+        };
+        let ties = match shown.iter().flat_map(Expr::columns).all(is_same_in_ties) {
+            true => Ties::Any,
+            false => Ties::By(self.ties(&walk).to_vec()),
+        };
+        Ok(Order::Index {
+            index: walk.tree.id(),
+            columns: walk.columns,
+            direction: walk.direction,
+            within: walk.path.map(Path::into_op).transpose()?,
+            ties,
+        })
+    }
+}

@@ -1,0 +1,482 @@
+//! Access paths: the ranges of the primary key or of an ordered index that hold the rows of some conditions.
+//!
+//! 1. Each condition becomes a tree of `AND` and `OR` over [`Restriction`]s. A row comparison and a list of rows are
+//!    such trees already.
+//! 2. For one index, the trees are multiplied out to alternatives. Conditions on other columns count as true.
+//! 3. Each alternative becomes a span: values for the first columns, and then at most one range.
+//!
+//! A path has every row for which all conditions are true. It *answers* a condition if that is true for all its rows.
+//! Paths may be used only where an unknown (NULL) condition counts as false.
+
+use std::cmp::Ordering;
+use std::collections::{BTreeSet, HashSet};
+use std::ops::{Bound, RangeBounds};
+use std::sync::Arc;
+
+use nodedb_bridge::op::IndexOp;
+use nodedb_bridge::op::ordered::{self, Leading, List, Op, Span};
+use nodedb_bridge::plan::{KeyList, SortedKeys, Source};
+use nodedb_expr::expr::Expr;
+use nodedb_expr::rel::Scan;
+use nodedb_types::schema::ColumnOrder;
+use nodedb_types::{Index, IndexId, Result, Value, budget, key, threshold};
+
+use super::expression_index::IndexedExpressions;
+use super::restriction::Restriction;
+
+/// The most ranges that several lists or `OR`s are multiplied out to. Beyond it, the later ones are tested on the rows.
+/// One list may have any length.
+const RANGES_MAX: usize = 4096;
+/// The most restrictions of one alternative. Further conditions are tested on the rows.
+const RESTRICTIONS_MAX: usize = 64;
+
+/// The primary key or an ordered index of a table.
+#[derive(Clone, Copy)]
+pub(super) struct Tree<'a> {
+    /// `None` is the primary key.
+    pub index: Option<&'a Index>,
+    /// The positions of its columns in the table.
+    pub columns: &'a [usize],
+}
+
+impl<'a> Tree<'a> {
+    pub(super) fn key(scan: &'a Scan) -> Tree<'a> {
+        Tree {
+            index: None,
+            columns: &scan.collection.key,
+        }
+    }
+
+    /// Returns the declared primary key of the scanned table, and then its ordered indexes.
+    pub(super) fn all(scan: &'a Scan) -> impl Iterator<Item = Tree<'a>> {
+        let ordered = scan
+            .indexes
+            .iter()
+            .filter(|index| index.method == ordered::CONTRACT.method);
+        let key = scan.collection.has_primary_key().then(|| Tree::key(scan));
+        key.into_iter().chain(ordered.map(|index| Tree {
+            index: Some(index),
+            columns: &index.columns,
+        }))
+    }
+
+    pub(super) fn id(self) -> Option<IndexId> {
+        self.index.map(|index| index.id)
+    }
+
+    /// Returns the order of the index column `at` in an ascending scan.
+    pub(super) fn order(self, at: usize) -> ColumnOrder {
+        self.index
+            .map(|index| index.walk_order(at))
+            .unwrap_or_default()
+    }
+}
+
+enum Condition {
+    One(Restriction),
+    And(Vec<Condition>),
+    Or(Vec<Condition>),
+    Other,
+}
+
+/// Restrictions that hold together, each with the position of its condition.
+type Alternative<'c> = Vec<(usize, &'c Restriction)>;
+
+/// The conditions that all rows of a scan satisfy, prepared for the choice of access paths.
+#[derive(Default)]
+pub(super) struct Conditions {
+    terms: Vec<Condition>,
+    /// The hidden columns of the usable partial indexes, each with the table column whose value it has.
+    copies: Vec<(usize, usize)>,
+}
+
+/// The part of the primary key or of an ordered index that holds the rows of some conditions.
+pub(super) struct Path<'a> {
+    pub tree: Tree<'a>,
+    /// Empty if the conditions contradict each other.
+    pub spans: Vec<Span>,
+    /// What narrows the path, as pairs of a condition's position and a table column.
+    pub used: BTreeSet<(usize, usize)>,
+    /// For each condition, whether it is true for all rows of the path.
+    pub answered: Vec<bool>,
+    /// Whether the path has values that a subquery returned.
+    pub is_computed: bool,
+}
+
+impl Conditions {
+    /// Prepares `terms` for the paths of the primary key and all ordered indexes. `outer` has further conditions that the
+    /// rows satisfy, if `terms` is a branch of an `OR`. Its single restrictions follow `terms`.
+    pub(super) fn new(scan: &Scan, terms: &[Expr], outer: Option<&Conditions>) -> Conditions {
+        let mut all = Conditions {
+            terms: Vec::new(),
+            copies: outer.map_or_else(
+                || IndexedExpressions::of(scan, terms).copies(),
+                |outer| outer.copies.clone(),
+            ),
+        };
+        let is_indexed = |column| Tree::all(scan).any(|tree| all.has(tree, all.original(column)));
+        all.terms = terms
+            .iter()
+            .map(|e| all.parse(scan, e, &is_indexed))
+            .collect();
+        let outer = outer.into_iter().flat_map(Conditions::restrictions);
+        let fixed = outer.filter(|one| one.is_fixed()).take(RESTRICTIONS_MAX);
+        all.terms.extend(fixed.cloned().map(Condition::One));
+        all
+    }
+
+    /// Prepares `terms` for the path of the primary key only.
+    pub(super) fn on_key(scan: &Scan, terms: &[Expr]) -> Conditions {
+        let mut all = Conditions::default();
+        let is_key = |column| scan.collection.is_key(column);
+        all.terms = terms.iter().map(|e| all.parse(scan, e, &is_key)).collect();
+        all
+    }
+
+    fn parse(&self, scan: &Scan, e: &Expr, is_wanted: &dyn Fn(usize) -> bool) -> Condition {
+        budget::tick();
+        let each = |terms: &[Expr]| {
+            terms
+                .iter()
+                .map(|e| self.parse(scan, e, is_wanted))
+                .collect()
+        };
+        match e {
+            Expr::And(terms) => Condition::And(each(terms)),
+            Expr::Or(terms) => Condition::Or(each(terms)),
+            Expr::Constant(Value::Null | Value::Bool(false), _) => Condition::Or(Vec::new()),
+            _ => Restriction::of(scan, e, is_wanted).map_or(Condition::Other, |one| {
+                let column = self.original(one.column);
+                Condition::One(Restriction { column, ..one })
+            }),
+        }
+    }
+
+    /// Returns the table column that a hidden column of a usable partial index copies. Returns any other column itself.
+    pub(super) fn original(&self, column: usize) -> usize {
+        let copy = self.copies.iter().find(|(hidden, _)| *hidden == column);
+        copy.map_or(column, |(_, original)| *original)
+    }
+
+    /// Whether `tree` is a partial index that has all rows of the conditions.
+    pub(super) fn is_partial(&self, tree: Tree<'_>) -> bool {
+        self.original(tree.columns[0]) != tree.columns[0]
+    }
+
+    fn has(&self, tree: Tree<'_>, column: usize) -> bool {
+        tree.columns.iter().any(|own| self.original(*own) == column)
+    }
+
+    /// Returns the conditions that are a single restriction.
+    pub(super) fn restrictions(&self) -> impl Iterator<Item = &Restriction> {
+        self.terms.iter().filter_map(|term| match term {
+            Condition::One(one) => Some(one),
+            _ => None,
+        })
+    }
+
+    /// Whether a column has the same value in all rows of the conditions.
+    pub(super) fn is_fixed(&self, column: usize) -> bool {
+        let column = self.original(column);
+        self.restrictions()
+            .any(|one| one.column == column && one.is_fixed())
+    }
+
+    /// Whether a column is NULL in no row of the conditions.
+    pub(super) fn is_not_null(&self, scan: &Scan, column: usize) -> bool {
+        let (table, column) = (&scan.collection, self.original(column));
+        let excludes_null = |one: &Restriction| one.column == column && one.op != Op::IsNull;
+        table.columns[column].not_null
+            || table.is_key(column)
+            || self.restrictions().any(excludes_null)
+    }
+
+    /// Derives the path through `tree`. Returns `None` if the conditions do not restrict its first column.
+    pub(super) fn path<'a>(&self, scan: &Scan, tree: Tree<'a>) -> Result<Option<Path<'a>>> {
+        let first = self.original(tree.columns[0]);
+        let is_restricted = self.terms.iter().any(|term| term.restricts(first));
+        // The rows outside a partial index have NULL in its columns.
+        let is_partial = self.is_partial(tree) && self.is_not_null(scan, first);
+        if !is_restricted && !is_partial {
+            return Ok(None);
+        }
+        let mut path = Path {
+            tree,
+            spans: Vec::new(),
+            used: BTreeSet::new(),
+            answered: vec![is_restricted; self.terms.len()],
+            is_computed: false,
+        };
+        if !is_restricted {
+            path.spans.push(vec![Op::NOT_NULL]);
+            return Ok(Some(path));
+        }
+        let mut alternatives = vec![Vec::new()];
+        for (at, term) in self.terms.iter().enumerate() {
+            let own =
+                term.alternatives(at, &|column| self.has(tree, column), &mut path.answered[at]);
+            path.answered[at] &= multiply(&mut alternatives, &own);
+        }
+        let room = threshold(RANGES_MAX, 4) / alternatives.len().max(1);
+        let is_alone = alternatives.len() == 1;
+        for alternative in &alternatives {
+            match self.span(alternative, room, is_alone, &mut path)? {
+                Some(span) if span.is_empty() => return Ok(None),
+                span => path.spans.extend(span),
+            }
+        }
+        Ok(Some(path))
+    }
+
+    /// The span of one alternative, or `None` if it has no rows. `room` is the number of ranges that it may have.
+    fn span(
+        &self,
+        alternative: &Alternative<'_>,
+        room: usize,
+        is_alone: bool,
+        path: &mut Path<'_>,
+    ) -> Result<Option<Span>> {
+        let (mut span, mut ranges, mut unused) = (Vec::new(), 1, alternative.clone());
+        for stored in path.tree.columns {
+            budget::reserve(size_of::<Op>());
+            let column = self.original(*stored);
+            let fits = |(_, one): &mut (usize, &Restriction)| {
+                let count = count_of(&one.op);
+                one.column == column
+                    && (count <= 1 || ranges * count <= room || is_alone && ranges == 1)
+            };
+            let mut narrowest = None;
+            for (term, one) in unused.extract_if(.., fits) {
+                path.used.insert((term, column));
+                path.is_computed |= one.is_computed;
+                // NULL in a partial index may also mean that the row is outside of it.
+                path.answered[term] &= one.is_exact && (*stored == column || one.op != Op::IsNull);
+                narrowest = Some(match narrowest {
+                    Some(known) => intersection(known, one.op.clone())?,
+                    None => one.op.clone(),
+                });
+            }
+            let Some(op) = narrowest else {
+                break;
+            };
+            ranges *= count_of(&op);
+            if ranges == 0 || op == Op::IsNull && path.tree.index.is_none() {
+                return Ok(None);
+            }
+            span.push(op);
+            if let Some(Op::Range { .. }) = span.last() {
+                break;
+            }
+        }
+        for (term, _) in unused {
+            path.answered[term] = false;
+        }
+        Ok(Some(span))
+    }
+}
+
+impl Condition {
+    /// Whether every alternative has a restriction of the column.
+    fn restricts(&self, column: usize) -> bool {
+        match self {
+            Condition::One(one) => one.column == column,
+            Condition::And(terms) => terms.iter().any(|term| term.restricts(column)),
+            Condition::Or(terms) => terms.iter().all(|term| term.restricts(column)),
+            Condition::Other => false,
+        }
+    }
+
+    /// The disjunctive normal form over the wanted columns. Clears `is_whole` if a part is left out.
+    fn alternatives(
+        &self,
+        at: usize,
+        is_wanted: &dyn Fn(usize) -> bool,
+        is_whole: &mut bool,
+    ) -> Vec<Alternative<'_>> {
+        let mut all = vec![Vec::new()];
+        match self {
+            Condition::One(one) if is_wanted(one.column) => all[0].push((at, one)),
+            Condition::One(_) | Condition::Other => *is_whole = false,
+            Condition::And(terms) => {
+                for term in terms {
+                    let own = term.alternatives(at, is_wanted, is_whole);
+                    *is_whole &= multiply(&mut all, &own);
+                }
+            }
+            Condition::Or(terms) => {
+                let mut any = Vec::new();
+                for term in terms {
+                    let own = term.alternatives(at, is_wanted, is_whole);
+                    let is_multiplied = matches!(term, Condition::And(_)) && own.len() > 1;
+                    if own.iter().any(Vec::is_empty) || is_multiplied && any.len() > RANGES_MAX {
+                        *is_whole = false;
+                        return all;
+                    }
+                    any.extend(own);
+                }
+                return any;
+            }
+        }
+        all
+    }
+}
+
+/// Replaces `all` by its conjunction with `other`. Returns false, and changes nothing, if the result would be too large.
+fn multiply<'c>(all: &mut Vec<Alternative<'c>>, other: &[Alternative<'c>]) -> bool {
+    budget::tick();
+    let longest = |of: &[Alternative<'c>]| of.iter().map(Vec::len).max().unwrap_or(0);
+    match other {
+        [only] if only.is_empty() => {}
+        _ if longest(all) + longest(other) > RESTRICTIONS_MAX => return false,
+        [only] => all.iter_mut().for_each(|own| own.extend(only)),
+        _ if all.len() > 1 && all.len() * other.len() > threshold(RANGES_MAX, 4) => return false,
+        _ => {
+            let pairs = all
+                .iter()
+                .flat_map(|own| other.iter().map(|more| [&own[..], more].concat()));
+            *all = pairs.collect();
+        }
+    }
+    true
+}
+
+/// The number of ranges that a restriction has.
+fn count_of(op: &Op) -> usize {
+    match op {
+        Op::In(values) => values.len(),
+        _ => 1,
+    }
+}
+
+fn encoded(bound: &Bound<Value>) -> Result<Bound<Vec<u8>>> {
+    Ok(match bound {
+        Bound::Included(value) => Bound::Included(key::of(value)?),
+        Bound::Excluded(value) => Bound::Excluded(key::of(value)?),
+        Bound::Unbounded => Bound::Unbounded,
+    })
+}
+
+/// The values of a column that two restrictions both allow.
+fn intersection(a: Op, b: Op) -> Result<Op> {
+    let filtered = |values: Vec<Value>, is_kept: &dyn Fn(&Vec<u8>) -> bool| {
+        let mut kept = Vec::new();
+        for value in values {
+            kept.extend(is_kept(&key::of(&value)?).then_some(value));
+        }
+        Ok(Op::In(kept))
+    };
+    match (a, b) {
+        (Op::IsNull, Op::IsNull) => Ok(Op::IsNull),
+        (Op::In(values), Op::In(others)) => {
+            let others = others.iter().map(key::of).collect::<Result<HashSet<_>>>()?;
+            filtered(values, &|key| others.contains(key))
+        }
+        (Op::In(values), Op::Range { low, high }) | (Op::Range { low, high }, Op::In(values)) => {
+            let range = (encoded(&low)?, encoded(&high)?);
+            filtered(values, &|key| range.contains(key))
+        }
+        (
+            Op::Range { low, high },
+            Op::Range {
+                low: from,
+                high: to,
+            },
+        ) => Ok(Op::Range {
+            low: tighter(low, from, Ordering::Greater)?,
+            high: tighter(high, to, Ordering::Less)?,
+        }),
+        _ => Ok(Op::In(Vec::new())),
+    }
+}
+
+/// The bound that allows fewer values. `inward` is how its value compares with that of the other.
+fn tighter(a: Bound<Value>, b: Bound<Value>, inward: Ordering) -> Result<Bound<Value>> {
+    use Bound::{Excluded, Included, Unbounded};
+    let is_first = match (&a, &b) {
+        (_, Unbounded) => true,
+        (Unbounded, _) => false,
+        (Included(x) | Excluded(x), Included(y) | Excluded(y)) => {
+            match key::of(x)?.cmp(&key::of(y)?) {
+                Ordering::Equal => matches!(a, Excluded(_)),
+                order => order == inward,
+            }
+        }
+    };
+    Ok(if is_first { a } else { b })
+}
+
+impl Path<'_> {
+    /// The largest number of index columns that one span restricts.
+    pub(super) fn depth(&self) -> usize {
+        self.spans.iter().map(Vec::len).max().unwrap_or(0)
+    }
+
+    /// Whether the path is a list of whole primary keys.
+    pub(super) fn is_key_list(&self) -> bool {
+        let is_whole =
+            |span: &Span| matches!(span.get(self.tree.columns.len() - 1), Some(Op::In(_)));
+        self.tree.index.is_none() && self.spans.iter().all(is_whole)
+    }
+
+    /// Encodes the keys of a list of whole primary keys, in the order in which they were written.
+    pub(super) fn keys(&self) -> Result<Vec<Box<[u8]>>> {
+        let mut keys = Vec::new();
+        for span in &self.spans {
+            keys.extend(ordered::prefixes(&[], span)?);
+        }
+        Ok(keys)
+    }
+
+    /// Removes and returns the values of a path that is one list for the first column.
+    fn take_list(&mut self) -> Option<Vec<Value>> {
+        let is_list = !self.is_computed
+            && self
+                .spans
+                .iter()
+                .all(|span| matches!(span[..], [Op::In(_)]));
+        let values = |op| match op {
+            Op::In(values) => values,
+            _ => Vec::new(),
+        };
+        is_list.then(|| self.spans.drain(..).flatten().flat_map(values).collect())
+    }
+
+    /// Converts the path to a predicate of its index.
+    pub(super) fn into_op(mut self) -> Result<Op> {
+        if let Some(values) = self.take_list() {
+            return ordered::listed(Op::In(values));
+        }
+        if let [span] = &mut self.spans[..]
+            && let [Op::Range { .. }] = span[..]
+        {
+            return Ok(span.remove(0));
+        }
+        for op in self.spans.iter_mut().flatten().filter(|_| self.is_computed) {
+            if let Op::In(values) = op {
+                *op = Op::Listed(List::of_sorted(SortedKeys::of_values(values)?));
+            }
+        }
+        let orders = Vec::from_iter((0..self.depth()).map(|at| self.tree.order(at)));
+        Leading::op(&orders, self.spans)
+    }
+
+    /// Converts the path to a predicate of a set query.
+    pub(super) fn into_source(mut self, scan: &Scan) -> Result<Source> {
+        if let Some(index) = self.tree.id() {
+            let op = match self.spans == [[Op::IsNull]] {
+                true => Op::IsNull,
+                false => self.into_op()?,
+            };
+            let op = IndexOp::Ordered(op);
+            return Ok(Source::Index { index, op });
+        }
+        let Some((shards, seed)) = scan.shards.filter(|_| self.is_key_list()) else {
+            return self.into_op().map(Source::Keys);
+        };
+        let placed = |key: Box<[u8]>| (scan.collection.shard_of(&key, seed, shards), key);
+        Ok(Source::KeyList(Arc::new(match self.take_list() {
+            Some(values) => KeyList::new(values, shards, seed)?,
+            None => KeyList::of_bytes(self.keys()?.into_iter().map(placed), shards),
+        })))
+    }
+}
