@@ -101,7 +101,7 @@ pub struct Deferred {
 }
 
 impl Deferred {
-    pub(super) fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.entries.borrow().is_empty()
     }
 

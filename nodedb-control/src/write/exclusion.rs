@@ -2,7 +2,8 @@
 //!
 //! 1. The transaction locks the values that its new rows have in the columns with the operator `=`. Rows that differ there
 //!    cannot conflict. The lock is a row of `sys.names` that it inserts and deletes.
-//! 2. A query joins the new rows with the table, at the newest snapshot.
+//! 2. A query joins the new rows with the table, at the newest snapshot. Often a look at their neighbours in the index
+//!    is enough ([`neighbours_are_clear`]).
 //!
 //! So of two transactions with conflicting rows, the second waits for the first and then sees its row.
 
@@ -10,10 +11,12 @@ use std::collections::BTreeSet;
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::rc::Rc;
 
+use arrow::array::AsArray;
 use futures::future::LocalBoxFuture;
 use nodedb_sql::build::Sql;
 use nodedb_sql::sql;
 use nodedb_types::arrow_map::value_at;
+use nodedb_types::datatype::table::range::KINDS;
 use nodedb_types::failure::Object;
 use nodedb_types::properties::Exclusion;
 use nodedb_types::{
@@ -138,6 +141,9 @@ impl DeferredCheck for Check {
                 lock(context, command, (index, exclusion), rows).await?;
                 let mut context = context.clone();
                 context.command = Some(command.again().at_newest());
+                if neighbours_are_clear(&context, table, (index, exclusion), rows).await? {
+                    return Ok(true);
+                }
                 for rows in rows.chunks(threshold(ROWS_AT_A_TIME, 2)) {
                     if let Some(keys) =
                         conflict(&context, table, (index, exclusion), Some(rows)).await?
@@ -219,6 +225,86 @@ async fn lock(
     Ok(())
 }
 
+fn elements_and_condition(table: &Collection, index: &Index) -> Result<(Vec<Sql>, Sql)> {
+    let elements = index.columns.iter().map(|at| match &table.columns[*at] {
+        column if column.is_hidden => Sql::stored(&column.name),
+        column => Ok(Sql::name(&column.name)),
+    });
+    let condition = index
+        .condition
+        .as_deref()
+        .map_or(Ok(sql!("true")), Sql::stored)?;
+    Ok((elements.collect::<Result<_>>()?, condition))
+}
+
+/// Tries to prove from a few index entries that new rows have no conflict. Returns false if the join must decide.
+///
+/// If any ranges of a sorted list overlap, then two adjacent ones do, and one of these is unchecked. But an unchecked row
+/// can hide a conflict of its neighbour, so no routine may be able to remove that row before its own check.
+async fn neighbours_are_clear(
+    context: &StatementContext,
+    table: &Collection,
+    (index, exclusion): (&Index, &Exclusion),
+    rows: &[Vec<Value>],
+) -> Result<bool> {
+    let transaction = &context.require_command()?.transaction;
+    let equal = exclusion
+        .operators
+        .iter()
+        .take_while(|own| *own == "=")
+        .count();
+    let is_sorted = exclusion.operators[equal..] == ["&&"]
+        && KINDS
+            .iter()
+            .any(|kind| kind.range == table.columns[index.columns[equal]].data_type);
+    let is_alone = context.routines.is_none()
+        && !transaction.has_tables_in_use()
+        && transaction.deferred.is_empty();
+    // For rows of many groups, one join is cheaper than two queries for each row.
+    if !is_sorted || !is_alone || rows.iter().any(|row| row[..equal] != rows[0][..equal]) {
+        return Ok(false);
+    }
+    let (elements, condition) = elements_and_condition(table, index)?;
+    let same = (0..equal).map(|at| sql!("{} = {}", elements[at], Sql::parameter(at + 1)));
+    let group = Sql::join(" AND ", same.chain([condition]));
+    let (range, new, name) = (
+        &elements[equal],
+        Sql::parameter(equal + 1),
+        Sql::relation(&table.name),
+    );
+    let select = sql!("SELECT {} && {} FROM {} WHERE {}", range, new, name, group);
+    let before = sql!(
+        "{} AND {} < {} ORDER BY {} DESC LIMIT 1",
+        select,
+        range,
+        new,
+        range
+    );
+    let from = sql!(
+        "{} AND {} >= {} ORDER BY {} LIMIT 2",
+        select,
+        range,
+        new,
+        range
+    );
+    for row in rows {
+        let mut overlaps = 0;
+        for query in [&before, &from] {
+            for batch in RunAs::owner_of(table)
+                .query(context, query, row.clone())
+                .await?
+            {
+                overlaps += batch.column(0).as_boolean().true_count();
+            }
+        }
+        // The row overlaps itself.
+        if overlaps > 1 {
+            return Ok(false);
+        }
+    }
+    Ok(true)
+}
+
 /// The keys of two rows that conflict, as text. The first is one of `among`, if that is given.
 async fn conflict(
     context: &StatementContext,
@@ -227,19 +313,8 @@ async fn conflict(
     among: Option<&[Vec<Value>]>,
 ) -> Result<Option<[String; 2]>> {
     let columns = || index.columns.iter().map(|at| &table.columns[*at]);
-    let elements = columns().map(|column| {
-        if column.is_hidden {
-            Sql::stored(&column.name)
-        } else {
-            Ok(Sql::name(&column.name))
-        }
-    });
-    let elements = elements.collect::<Result<Vec<_>>>()?;
+    let (elements, condition) = elements_and_condition(table, index)?;
     let (width, label) = (elements.len(), |at: usize| Sql::name(&format!("e{at}")));
-    let condition = index
-        .condition
-        .as_deref()
-        .map_or(Ok(sql!("true")), Sql::stored)?;
     let (mut new, mut others) = (vec![condition.clone()], vec![condition]);
     for (at, element) in elements.iter().enumerate().filter(|_| among.is_some()) {
         let rows = 0..among.map_or(0, <[_]>::len);
