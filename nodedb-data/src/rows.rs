@@ -6,13 +6,17 @@
 //! may differ.
 
 mod changes;
+mod own_index;
 
 pub use changes::{Changes, Mark};
+pub use own_index::OwnIndex;
 
 use std::cell::RefCell;
+use std::rc::Rc;
 use std::sync::Arc;
 use std::task::{Poll, ready};
 
+use nodedb_bridge::account::MemoryAccount;
 use nodedb_bridge::expression::Bounds;
 use nodedb_bridge::plan::Direction;
 use nodedb_types::{Collection, CommitTs, Failure, IndexId, Result, ShardId, Surrogate};
@@ -96,6 +100,24 @@ pub trait Rows {
     /// Returns the number of the first block of 65,536 row ids that has a row written or deleted after `snapshot`. The
     /// search starts at block `from`. [`Rows::changed_since`] returns the rows themselves.
     fn next_changed_block(&self, snapshot: CommitTs, from: u16) -> Result<Option<u16>>;
+
+    /// The number of rows that the reader's own transaction has written here. They are among [`Rows::changed_since`].
+    fn own_rows(&self) -> u64 {
+        0
+    }
+
+    /// Returns an index over the rows that the reader's own transaction has written, after bringing it up to date. It has
+    /// the order of the ordered index `method`, or else of the primary key. A new index is charged to `account`.
+    /// Returns `None` if there are no such rows, or if their set has changed since the read began.
+    fn poll_own_index(
+        &self,
+        method: Option<&SharedIndex>,
+        account: &Arc<MemoryAccount>,
+        turn: &Turn<'_>,
+    ) -> Poll<Option<Rc<RefCell<OwnIndex>>>> {
+        let _ = (method, account, turn);
+        Poll::Ready(None)
+    }
 
     /// Returns the current position in the table's sequence of changes. [`Rows::changed_after`] with this mark returns the
     /// rows that change from now on.

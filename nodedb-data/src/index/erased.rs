@@ -12,6 +12,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::rc::Rc;
 use std::task::Poll;
 
+use nodedb_bridge::op::key_ranges::KeyRanges;
 use nodedb_bridge::op::{IndexOp, IndexRank};
 use nodedb_bridge::plan::{Direction, TextStatistics};
 use nodedb_types::row::RowView;
@@ -223,6 +224,7 @@ pub trait DynIndexMethod {
         turn: &Turn<'_>,
     ) -> Poll<Result<Vec<OrderPosition>>>;
     fn holds(&self, source: &Source, order: &[u8]) -> Option<bool>;
+    fn ranges(&self, source: &Source) -> Option<KeyRanges>;
     fn order_bytes(&self, row: &RowView<'_>, columns: usize) -> Result<Box<[u8]>>;
     fn row_hash(&self, surrogate: Surrogate, row: &RowView<'_>) -> Result<u64>;
     fn hash_scan(&self) -> HashScan;
@@ -439,6 +441,10 @@ impl<E: IndexMethod> DynIndexMethod for Erased<E> {
 
     fn holds(&self, source: &Source, order: &[u8]) -> Option<bool> {
         self.method.as_ref().ok()?.holds(own(&*source.0), order)
+    }
+
+    fn ranges(&self, source: &Source) -> Option<KeyRanges> {
+        self.method.as_ref().ok()?.ranges(own(&*source.0))
     }
 
     fn order_bytes(&self, row: &RowView<'_>, columns: usize) -> Result<Box<[u8]>> {

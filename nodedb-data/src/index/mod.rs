@@ -41,6 +41,7 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::task::Poll;
 
+use nodedb_bridge::op::key_ranges::KeyRanges;
 use nodedb_bridge::op::vector::Effort;
 use nodedb_bridge::op::{IndexOp, IndexRank};
 use nodedb_bridge::plan::{Direction, TextStatistics};
@@ -358,6 +359,13 @@ pub trait IndexMethod: 'static {
     /// that.
     fn holds(&self, source: &Self::Source, order: &[u8]) -> Option<bool> {
         let _ = (source, order);
+        None
+    }
+
+    /// Returns ranges that contain the [key](IndexMethod::order_bytes) of every row for which the predicate is true.
+    /// Returns `None` if there are no such ranges, as in an index without an order.
+    fn ranges(&self, source: &Self::Source) -> Option<KeyRanges> {
+        let _ = source;
         None
     }
 

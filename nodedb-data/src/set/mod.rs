@@ -15,6 +15,7 @@ mod index_only;
 mod keys;
 mod ordered;
 mod output;
+mod own;
 mod part;
 mod rank;
 mod recall;

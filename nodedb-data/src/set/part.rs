@@ -3,7 +3,7 @@
 //! Rows are read at the statement's snapshot. The sets of indexes reflect the applied state. Where
 //! the two may differ, the row is in U and is tested row by row.
 
-use std::cell::{Cell, RefCell};
+use std::cell::{Cell, OnceCell, RefCell};
 use std::rc::Rc;
 use std::sync::Arc;
 use std::task::{Poll, ready};
@@ -23,7 +23,7 @@ use super::keys::Keys;
 use crate::index::{Estimate, SharedIndex, Source, Truth};
 use crate::large::Purpose;
 use crate::pace::{EXPRESSION_CALL, EXPRESSION_ROW, ROW_READ, ROWS_PER_UNIT, UNITS_PER_TURN};
-use crate::row_set::BlockSet;
+use crate::row_set::{BlockSet, RowSet};
 use crate::rows::{Rows, Version};
 use crate::store::buffer_pool::PendingRead;
 
@@ -48,6 +48,8 @@ pub(super) struct Part {
     /// Whether the query must compute the complete set of matching rows, because the set is reported or is shared with
     /// other queries.
     pub(super) needs_whole_set: bool,
+    /// The result of [`Part::own_mismatches`], once it is known.
+    pub(super) mismatches: OnceCell<RowSet>,
 }
 
 /// One predicate (source) of a set query, prepared for one shard.
@@ -193,6 +195,7 @@ impl Part {
             examined: Cell::new(0),
             hints: query.hints.clone(),
             is_set_reused: Cell::new(false),
+            mismatches: OnceCell::new(),
             needs_whole_set: query.explain || query.hints.shared.is_some(),
         };
         if is_deeper(&query.set, STATEMENT_DEPTH_MAX) {

@@ -189,6 +189,24 @@ impl Part {
         block: u16,
         changed: &BlockSet,
     ) -> Result<BlockSet> {
+        if !changed.is_empty()
+            && self.has_many_own_rows()
+            && let Some(mismatches) = Box::pin(self.own_mismatches(cx)).await?.block(block)
+        {
+            let mut rest = changed.clone();
+            rest.subtract(mismatches);
+            return self.test_visible(cx, block, &rest).await;
+        }
+        self.test_visible(cx, block, changed).await
+    }
+
+    /// Returns the result of [`Part::visible`] by reading every row of `changed`.
+    pub(super) async fn test_visible(
+        &self,
+        cx: &Context,
+        block: u16,
+        changed: &BlockSet,
+    ) -> Result<BlockSet> {
         let mut there = Vec::new();
         self.read_each(cx, changed.surrogates(block), 0, |version, _| {
             there.push(version.surrogate.get() as u16);

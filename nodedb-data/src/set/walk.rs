@@ -8,6 +8,7 @@
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
+use std::ops::Bound;
 use std::rc::Rc;
 
 use nodedb_bridge::op::IndexOp;
@@ -51,7 +52,9 @@ pub(super) async fn best<'a>(
     for (at, part) in parts.iter().enumerate() {
         let way = WalkPlan::new(part, by, direction)?;
         let likely = part.likely_rows(&part.set).max(1);
-        if !way.is_worth_it(likely, limit) {
+        // The estimates know only committed rows.
+        let is_mostly_own = part.has_many_own_rows() && way.entries <= STRETCH_MIN as u64;
+        if !is_mostly_own && !way.is_worth_it(likely, limit) {
             return Ok(None);
         }
         let mut walk = Walk {
@@ -62,6 +65,9 @@ pub(super) async fn best<'a>(
             taken: RowSet::new(),
             mark: part.rows.mark(),
         };
+        if part.has_many_own_rows() {
+            Box::pin(walk.take_own(&mut gather, &way, limit)).await?;
+        }
         walk.take_changed(&mut gather).await?;
         if !walk.go(&mut gather, &way, limit, likely).await? {
             return Ok(None);
@@ -251,7 +257,51 @@ struct Walk<'a> {
 }
 
 impl Walk<'_> {
-    /// Looks at the rows of U as they are now.
+    /// Looks at the first rows that the query's own transaction has written, in the order of the walk. If these show that
+    /// no later one is wanted, the later ones are decided too.
+    async fn take_own(
+        &mut self,
+        gather: &mut Gather<'_>,
+        way: &WalkPlan,
+        limit: u64,
+    ) -> Result<()> {
+        let (part, cx, mut start) = (self.part, self.cx, None);
+        if !way.seek(&mut start) {
+            return Ok(());
+        }
+        let Some(index) = part.own_index(cx, way.index.as_ref()).await? else {
+            return Ok(());
+        };
+        let Some(covered) = index.borrow().covered(cx.snapshot()).cloned() else {
+            return Ok(());
+        };
+        // An updated row also has entries of its older versions.
+        let length = STRETCH_MAX.min(2 * limit as usize + 2);
+        let start = start.map_or(Bound::Unbounded, |(key, row)| {
+            Bound::Included((key.into(), row))
+        });
+        let entries = Vec::from_iter(
+            index
+                .borrow()
+                .walk(start, way.direction)
+                .take(length)
+                .cloned(),
+        );
+        cx.examine(entries.len() as u64);
+        cx.spend(DESCENT + entries.len() as u32).await?;
+        let first = RowSet::from_iter(entries.iter().map(|(_, row)| *row));
+        for (block, rows) in first.blocks() {
+            let visible = part.test_visible(cx, block, rows).await?;
+            gather.add(self.at, part, block, &visible).await?;
+        }
+        let wants_more = entries.get(length - 1).is_some_and(|(last, row)| {
+            gather.wants_from(last) && way.seek(&mut Some((Box::from(&**last), *row)))
+        });
+        self.taken = if wants_more { first } else { covered };
+        Ok(())
+    }
+
+    /// Looks at the undecided rows of U as they are now.
     async fn take_changed(&mut self, gather: &mut Gather<'_>) -> Result<()> {
         let (part, snapshot) = (self.part, self.cx.snapshot());
         let mut from = Some(0);
@@ -259,7 +309,10 @@ impl Walk<'_> {
             let Some(block) = part.rows.next_changed_block(snapshot, first)? else {
                 break;
             };
-            let changed = part.rows.changed_since(snapshot, block)?;
+            let mut changed = part.rows.changed_since(snapshot, block)?;
+            if let Some(taken) = self.taken.block(block) {
+                changed.subtract(taken);
+            }
             self.take_visible(gather, block, &changed).await?;
             from = block.checked_add(1);
         }

@@ -1,30 +1,41 @@
 //! The uncommitted rows of one table that an open transaction has locked or changed.
 //!
 //! They are kept outside of the table until the transaction ends, so no other transaction sees them
-//! and no index has them. A statement sees the writes of earlier statements through a [`View`]. It
-//! treats them as rows that changed since its snapshot (`crate::set`) and tests them one by one.
+//! and the table's indexes do not have them. A statement sees the writes of earlier statements through a
+//! [`View`]. It treats them as rows that changed since its snapshot (`crate::set`), and tests those that no
+//! [`OwnIndex`] rules out.
 //!
 //! A row can have several versions, because a savepoint or a cursor may refer to an older one, and
 //! because a statement may be run again.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
-use std::rc::Rc;
+use std::rc::{Rc, Weak};
 use std::sync::Arc;
 use std::task::{Poll, ready};
 
+use nodedb_bridge::account::MemoryAccount;
 use nodedb_bridge::plan::{CommandNumber, TransactionRef};
+use nodedb_types::row::RowView;
 use nodedb_types::{Collection, CommitTs, IndexId, Result, ShardId, Surrogate};
 
 use super::intent::{IntentRow, NewestVersion};
 use super::table::Table;
 use crate::chunks::{Chunks, SplitMap};
-use crate::index::SharedIndex;
+use crate::index::{DynIndexMethod, SharedIndex};
 use crate::pace::{ROW_SCANNED, Turn};
 use crate::row_set::{BlockSet, RowSet};
-use crate::rows::{KeyCursor, Mark, Rows, Version, poll_next};
+use crate::rows::{KeyCursor, Mark, OwnIndex, Rows, Version, poll_next};
 use crate::store::buffer_pool::PendingRead;
 use crate::store::row_log::RowLog;
+
+/// A row with more versions is left out of an [`OwnIndex`], because each write would index all of them again.
+const INDEXED_VERSIONS_MAX: usize = 4;
+/// Units for indexing one row.
+const INDEX_UNITS: u32 = 16;
+
+/// The ordered index that an [`OwnIndex`] mirrors, or `None` for the primary key.
+type Mirrored = Option<Weak<RefCell<dyn DynIndexMethod>>>;
 
 /// A row as a statement has left it: `None` when it was deleted.
 type Content = Option<Arc<[u8]>>;
@@ -92,6 +103,18 @@ impl OwnRow {
         }
     }
 
+    /// The keys of all its versions in an ordered index. `None` if they are too many, or if one cannot be computed. A query
+    /// that sees such a version reports the error when it tests the row.
+    fn index_keys(&self, method: &dyn DynIndexMethod) -> Option<Vec<Rc<[u8]>>> {
+        if self.versions.len() > INDEXED_VERSIONS_MAX {
+            return None;
+        }
+        let written = self.versions.iter().filter_map(|(_, row)| row.as_ref());
+        let rows = self.base.iter().map(|base| &base.row).chain(written);
+        let key = |row: &Arc<[u8]>| method.order_bytes(&RowView::new(row)?, usize::MAX);
+        rows.map(|row| key(row).ok().map(Rc::from)).collect()
+    }
+
     /// Adds the version that the statement `command` has written, and discards the versions that no statement can see any
     /// more. Returns their size in bytes.
     fn push(&mut self, command: CommandNumber, content: Content, by: &TransactionRef) -> usize {
@@ -150,6 +173,8 @@ pub struct OwnRows {
     steps: Chunks<Step>,
     /// During an undo: the steps of earlier statements that it has passed and must put back, the newest first.
     passed: Chunks<Step>,
+    /// The indexes over the changed rows that queries have asked for.
+    indexes: Vec<(Mirrored, Rc<RefCell<OwnIndex>>)>,
 }
 
 /// The lock or the write of one row. Steps are not in the order of their statements: loaded rows get theirs only when they
@@ -239,6 +264,9 @@ impl OwnRows {
             push_step(&mut self.steps, command, key.clone());
         }
         let dropped = row.push(command, content, by);
+        for (_, index) in &self.indexes {
+            index.borrow_mut().mark_stale(surrogate.get());
+        }
         if !self.changed.contains(surrogate.get()) {
             Rc::make_mut(&mut self.changed).insert(surrogate.get());
             debug_assert!(
@@ -310,6 +338,11 @@ impl OwnRows {
             return (Undone::Released(key), 0);
         };
         let dropped = row.discard(from, |_, _| false);
+        if let Some(id) = row.surrogate {
+            for (_, index) in &self.indexes {
+                index.borrow_mut().mark_stale(id.get());
+            }
+        }
         if !row.is_changed() {
             if let Some(id) = row.surrogate
                 && self.changed.contains(id.get())
@@ -331,9 +364,14 @@ impl OwnRows {
     /// call it until it returns `None`.
     ///
     /// A row that several statements wrote comes up several times. Each repeat returns `Some(None)`, which the caller
-    /// skips.
+    /// skips. So does each step of freeing the indexes over the rows.
     #[allow(clippy::option_option)]
     pub fn take_next(&mut self) -> Option<Option<(Arc<[u8]>, OwnRow)>> {
+        if !self.indexes.is_empty() {
+            self.indexes
+                .pop_if(|(_, index)| !index.borrow_mut().drop_some());
+            return Some(None);
+        }
         let Step { key, .. } = self.steps.pop_front().or_else(|| self.passed.pop())?;
         let row = self.by_key.remove(&*key);
         if let Some(id) = row.as_ref().and_then(|row| row.surrogate) {
@@ -429,6 +467,53 @@ impl Rows for View {
         let changed = self.table.next_changed_block(snapshot, from)?;
         let own = self.changed.next_block(from);
         Ok(changed.into_iter().chain(own).min())
+    }
+
+    fn own_rows(&self) -> u64 {
+        self.changed.len()
+    }
+
+    fn poll_own_index(
+        &self,
+        method: Option<&SharedIndex>,
+        account: &Arc<MemoryAccount>,
+        turn: &Turn<'_>,
+    ) -> Poll<Option<Rc<RefCell<OwnIndex>>>> {
+        let own = &mut *self.own.borrow_mut();
+        if !Rc::ptr_eq(&own.changed, &self.changed) {
+            return Poll::Ready(None);
+        }
+        let mirrored = method.map(Rc::downgrade);
+        let address = |of: &Mirrored| of.as_ref().map(|method| method.as_ptr().addr());
+        let known = own
+            .indexes
+            .iter()
+            .position(|(of, _)| address(of) == address(&mirrored));
+        let at = known.unwrap_or_else(|| {
+            let index = OwnIndex::new(RowSet::clone(&own.changed), account);
+            own.indexes.push((mirrored, Rc::new(RefCell::new(index))));
+            own.indexes.len() - 1
+        });
+        let shared = &own.indexes[at].1;
+        let mut index = shared.borrow_mut();
+        while let Some(id) = index.take_stale() {
+            if let Some(key) = own.by_id.get(&id)
+                && let Some(row) = own.by_key.get(&**key)
+            {
+                let keys = match method {
+                    Some(method) => row.index_keys(&*method.borrow()),
+                    None => Some(vec![Rc::from(&**key)]),
+                };
+                if let Some(keys) = keys {
+                    let committed = row.base.as_ref().map(|base| base.version);
+                    index.insert(id, keys, committed.unwrap_or_default());
+                }
+            }
+            if !turn.spend(INDEX_UNITS) {
+                return Poll::Pending;
+            }
+        }
+        Poll::Ready(Some(shared.clone()))
     }
 
     fn mark(&self) -> Mark {

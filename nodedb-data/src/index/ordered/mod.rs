@@ -18,6 +18,7 @@ mod values;
 use std::task::Poll;
 
 use nodedb_bridge::op::IndexOp;
+use nodedb_bridge::op::key_ranges::KeyRanges;
 use nodedb_bridge::plan::Direction;
 use nodedb_types::row::RowView;
 use nodedb_types::{Collection, DataType, Failure, Index, Result, Surrogate, Value, key};
@@ -351,6 +352,10 @@ impl IndexMethod for Ordered {
             false => Order::Value(order.into()),
         };
         Some(source.matches(&order) == Some(true))
+    }
+
+    fn ranges(&self, source: &OrderedSource) -> Option<KeyRanges> {
+        Some(source.ranges.clone())
     }
 
     fn order_bytes(&self, row: &RowView<'_>, _: usize) -> Result<Box<[u8]>> {

@@ -22,7 +22,7 @@ const LOOKUPS_MAX: usize = 16;
 
 /// The state for evaluating one predicate, such as `x < 5`, with a single-column `btree` index.
 pub struct OrderedSource {
-    ranges: KeyRanges,
+    pub(super) ranges: KeyRanges,
     /// The value of the predicate for a row with NULL.
     for_null: Option<bool>,
     /// Rows for which it is true, as of when the estimate was made.

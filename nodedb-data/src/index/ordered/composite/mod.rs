@@ -229,6 +229,10 @@ impl IndexMethod for Composite {
         Some(source.matches(order) == Some(true))
     }
 
+    fn ranges(&self, source: &CompositeSource) -> Option<KeyRanges> {
+        source.ranges().cloned()
+    }
+
     fn order_bytes(&self, row: &RowView<'_>, columns: usize) -> Result<Box<[u8]>> {
         self.beginning(row, columns)
     }

@@ -124,6 +124,14 @@ impl CompositeSource {
         Ok(gathered.finish())
     }
 
+    /// Returns the ranges of the matching entries, unless the predicate is `IS NULL` on the first column.
+    pub(super) fn ranges(&self) -> Option<&KeyRanges> {
+        match &self.predicate {
+            Predicate::IsNull => None,
+            Predicate::InRanges(ranges) => Some(ranges),
+        }
+    }
+
     /// Evaluates the predicate for the index entry of a row. `None` means unknown.
     pub(super) fn matches(&self, entry: &[u8]) -> Option<bool> {
         let is_null = begins_with_null(entry);
