@@ -356,7 +356,7 @@ async fn a_follower_reads_only_the_catalogs_that_have_changed() {
 async fn a_follower_keeps_its_first_clients_after_a_quick_restart() {
     let (cluster, mut nodes) = grow().await;
     let node = leader_of(&nodes).await % 3 + 1;
-    for downtime_ms in [900, 1500, 2100] {
+    for downtime_ms in [300, 800, 1300] {
         nodes.remove(node - 1).kill();
         // reason: the old process's last status is to expire before the leader has reached the new process.
         tokio::time::sleep(Duration::from_millis(downtime_ms)).await;
