@@ -2,6 +2,7 @@
 
 mod json;
 mod names;
+mod small;
 mod tree;
 mod walk;
 

@@ -10,6 +10,7 @@ mod run;
 pub use explain::{Analyzed, Explained, explain};
 pub use ledger::ByteLedger;
 pub use run::{
-    Executor, ExecutorConfig, Outline, Reports, RowStream, RunContext, ScanItem, ScanRun,
-    ScanStream, Scans, TemporaryFile, TemporaryFiles, TemporaryFilesConfig, run_inline,
+    Executor, ExecutorConfig, Host, Outline, Reports, RowStream, RunContext, ScanItem, ScanRun,
+    ScanStream, Scans, SmallContext, SmallResult, TemporaryFile, TemporaryFiles,
+    TemporaryFilesConfig, run_inline, run_small,
 };

@@ -3,15 +3,21 @@
 //! Each relational statement has a task on its worker that opens its scans and holds its snapshot. The executor reaches
 //! the task over a bounded channel and reads the reply streams itself. The task ends when the query ends or is dropped.
 
+use std::sync::Arc;
+
 use arrow::array::RecordBatch;
 use futures::channel::{mpsc, oneshot};
-use futures::future::BoxFuture;
+use futures::future::{BoxFuture, LocalBoxFuture};
 use futures::stream::BoxStream;
 use futures::{FutureExt, SinkExt, StreamExt};
 use nodedb_bridge::plan::{Get, SetQuery};
 use nodedb_bridge::reply::{Frame, ReplyReader};
-use nodedb_executor::{Reports, RunContext, ScanItem, ScanStream, Scans};
+use nodedb_bridge::request::Statement;
+use nodedb_executor::{
+    Host, Reports, RunContext, ScanItem, ScanStream, Scans, SmallContext, run_small,
+};
 use nodedb_planner::plan::relational::RelationalPlan;
+use nodedb_planner::small::Request;
 use nodedb_types::{Failure, Result};
 
 use super::read::{self, Rows};
@@ -78,7 +84,25 @@ fn scan_stream(reader: ReplyReader, asks: mpsc::Sender<(Ask, Answer)>) -> ScanSt
     items.boxed()
 }
 
-/// Starts executing a relational plan, and returns once its first rows are ready.
+/// The small executor runs on the worker, so it sends its requests directly.
+struct Direct<'a>(&'a StatementContext, &'a Arc<Statement>);
+
+impl Host for Direct<'_> {
+    fn send(&self, request: Request) -> LocalBoxFuture<'_, Vec<ReplyReader>> {
+        Box::pin(async move {
+            match request {
+                Request::Get(get) => read::ask_keys(self.0, self.1, get).await,
+                Request::Query(query) => read::ask(self.0, self.1, &query).await,
+            }
+        })
+    }
+
+    fn yield_now(&self) -> LocalBoxFuture<'_, ()> {
+        Box::pin(self.0.worker.runtime.yield_now())
+    }
+}
+
+/// Starts executing a relational plan, and returns once its first rows are ready. The small executor is tried first.
 pub async fn relational(
     statement_context: StatementContext,
     plan: RelationalPlan,
@@ -87,6 +111,25 @@ pub async fn relational(
     let (statement, guard) = statement_context.snapshot();
     // After the first row the statement could not run again.
     statement_context.check_policies()?;
+    if !explain.as_ref().is_some_and(Reports::is_of_plan) {
+        let context = SmallContext {
+            host: &Direct(&statement_context, &statement),
+            account: &statement.account,
+            mode: statement_context.small_executor,
+            reports: explain.as_ref(),
+        };
+        let result = Box::pin(run_small(&plan, &context)).await?;
+        let outline = statement_context
+            .explained
+            .as_ref()
+            .and_then(Reports::outline);
+        if let Some(outline) = outline.filter(|_| statement_context.depth == 0) {
+            outline.note_run(result.as_ref().map(|result| result.plan.clone()));
+        }
+        if let Some(result) = result {
+            return Ok(result.into_stream());
+        }
+    }
     let (asks, mut waiting) = mpsc::channel(ASKS);
     let routines = statement_context
         .routines
@@ -99,7 +142,7 @@ pub async fn relational(
     let role = statement_context.nested_role();
     let context = RunContext {
         routines: routines.map(|routines| routines.port(role)),
-        scans: std::sync::Arc::new(Port { asks }),
+        scans: Arc::new(Port { asks }),
         account: statement.account.clone(),
         explain,
         foreign_keys_hold: (statement_context.command.as_ref())

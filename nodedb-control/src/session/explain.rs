@@ -62,7 +62,7 @@ pub(super) async fn explain(
     };
     let analyzed = match options.analyze {
         false => None,
-        true => Some(analyze(session, bound, parameters, deadline).await?),
+        true => Some(analyze(session, bound, parameters, planned.clone(), deadline).await?),
     };
     let outline = planned.as_ref().and_then(Reports::outline);
     let explained = || nodedb_executor::explain(&shown, outline, &catalog, analyzed.as_ref());
@@ -74,6 +74,7 @@ async fn analyze(
     session: &mut Session,
     bound: &Arc<Bound>,
     parameters: &Arc<[Value]>,
+    planned: Option<Reports>,
     outer: &Deadline,
 ) -> Result<Analyzed> {
     let who = session.who();
@@ -89,6 +90,8 @@ async fn analyze(
     let mut context =
         policy_changes::planned_context(session, bound.schema_versions().clone(), deadline);
     context.sequences.clone_from(&sequences);
+    // Whether the small executor gives up can depend on hidden rows.
+    context.explained = planned.filter(|_| !bound.hides_rows());
     environment.sequences = sequences.clone().map(|calls| calls as _);
     let requests = bound.calls_routines().then(|| context.open_channel());
     let planner = Planner::new(&worker, bound, parameters, deadline, sequences.as_ref());
@@ -241,7 +244,7 @@ fn answer(lines: Vec<String>) -> Result<Execution> {
 
 /// How a relational plan will run.
 async fn outline(context: &StatementContext, plan: RelationalPlan) -> Result<Reports> {
-    let reports = Reports::of_plan();
+    let reports = Reports::of_plan(context.small_executor);
     let planned = scan::relational(context.clone(), plan, Some(reports.clone()));
     let mut rows = context.deadline.guard(planned).await??;
     // A query that needs no plan gives its rows.

@@ -862,6 +862,8 @@ impl Session {
             command: self.inner.reads_as().or_else(next),
             lock_timeouts,
             accuracy: self.settings.accuracy(),
+            small_executor: self.settings.small_executor(),
+            explained: None,
             isolation: self.settings.isolation(),
             shared: None,
             sequences: None,

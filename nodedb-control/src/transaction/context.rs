@@ -7,7 +7,9 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use nodedb_bridge::request::Statement;
+use nodedb_executor::Reports;
 use nodedb_expr::catalog::{SessionInfo, Setting};
+use nodedb_planner::plan::small::Mode;
 use nodedb_query::settings::accuracy::Accuracy;
 use nodedb_query::settings::lock_timeouts::LockTimeouts;
 use nodedb_sql::statement::transaction::Isolation;
@@ -55,6 +57,10 @@ pub struct StatementContext {
     pub lock_timeouts: LockTimeouts,
     /// The accuracy that the statement's nearest-neighbour searches must have.
     pub accuracy: Accuracy,
+    /// When the small executor is tried.
+    pub small_executor: Mode,
+    /// The plan that `EXPLAIN ANALYZE` shows, which records the executor that has run the statement.
+    pub explained: Option<Reports>,
     /// The isolation level to use if the statement runs in autocommit mode.
     pub isolation: Isolation,
     /// A guard for the table locks that an autocommit write holds in shared mode. The locks are released when the last

@@ -3,7 +3,10 @@
 use std::collections::BTreeMap;
 
 use nodedb_expr::expr::{ColumnId, Expr};
-use nodedb_expr::rel::{AggregateCall, AggregateKind, Rel, SetCallKind, WindowCall, WindowKind};
+use nodedb_expr::rel::{
+    AggregateCall, AggregateKind, Rel, Scan, SetCall, SetCallKind, SortKey, WindowCall, WindowKind,
+};
+use nodedb_planner::plan::small::{Node, Step};
 use nodedb_planner::relational::Graph;
 
 /// Longest name in characters; the rest of a computed column's expression is left out.
@@ -26,6 +29,20 @@ impl Names {
         };
         names.add(graph, &graph.root);
         names
+    }
+
+    pub(super) fn of_small(plan: &Node) -> Names {
+        let mut names = Names::default();
+        names.add_small(plan);
+        names
+    }
+
+    pub(super) fn keys(&self, keys: &[SortKey]) -> String {
+        let shown = keys.iter().map(|key| {
+            let direction = if key.descending { " DESC" } else { "" };
+            format!("{}{direction}", self.show(&key.expr))
+        });
+        shown.collect::<Vec<_>>().join(", ")
     }
 
     pub(super) fn show(&self, e: &Expr) -> String {
@@ -61,18 +78,7 @@ impl Names {
             self.add(graph, input);
         }
         match rel {
-            Rel::Scan(scan) => {
-                for (id, column) in scan.columns.iter().zip(&scan.collection.columns) {
-                    self.set(*id, format!("{}.{}", scan.name, column.name));
-                }
-                for (id, what) in scan.identity.iter().zip(["row", "version", "shard", "key"]) {
-                    self.set(*id, format!("{}'s {what}", scan.name));
-                }
-                for extra in &scan.extras {
-                    let (function, query) = (extra.function.name, self.show(&extra.query));
-                    self.set(extra.column, format!("{function}({}, {query})", scan.name));
-                }
-            }
+            Rel::Scan(scan) => self.scan(scan),
             Rel::Virtual { table, columns } => {
                 for (id, column) in columns.iter().zip(table.table.columns()) {
                     self.set(*id, column.name);
@@ -92,17 +98,7 @@ impl Names {
                     self.set(*id, self.window(call));
                 }
             }
-            Rel::Expand { calls, .. } => {
-                for (id, call) in calls {
-                    let name = match &call.kind {
-                        SetCallKind::Routine(callee) => &*callee.routine.name,
-                        SetCallKind::Ordinality => "ordinality",
-                        SetCallKind::Series => "generate_series",
-                        SetCallKind::Function(function) => function.name,
-                    };
-                    self.set(*id, format!("{name}({})", self.show_all(&call.arguments)));
-                }
-            }
+            Rel::Expand { calls, .. } => self.set_calls(calls),
             Rel::Algorithm { call, columns, .. } => {
                 for ((id, _), (name, _)) in columns.iter().zip(call.columns()) {
                     self.set(*id, name);
@@ -145,6 +141,72 @@ impl Names {
             | Rel::Sort { .. }
             | Rel::Limit { .. }
             | Rel::Distinct { .. } => {}
+        }
+    }
+
+    fn add_small(&mut self, node: &Node) {
+        node.inputs()
+            .into_iter()
+            .for_each(|input| self.add_small(input));
+        match node {
+            Node::Read(read) => self.scan(&read.scan),
+            Node::Values { columns, .. } => self.number("", columns),
+            Node::Recursive { name, columns, .. } => self.number(&format!("{name}."), columns),
+            Node::Table(_, ids) | Node::Working(ids) => {
+                for (number, id) in (1..).zip(ids) {
+                    self.set(*id, format!("column{number}"));
+                }
+            }
+            Node::Stage { step, .. } => self.add_step(step),
+            Node::Append { .. } | Node::Limit { .. } | Node::Match(..) => {}
+        }
+    }
+
+    fn add_step(&mut self, step: &Step) {
+        match step {
+            Step::Project(list) => self.set_all(list),
+            Step::Subquery { column, .. } => {
+                self.marks += 1;
+                self.set(*column, format!("subquery {}", self.marks));
+            }
+            Step::Aggregate { keys, calls } => {
+                self.set_all(keys);
+                for (id, call) in calls {
+                    self.set(*id, self.aggregate(call));
+                }
+            }
+            Step::Window(calls) => {
+                for (id, call) in calls {
+                    self.set(*id, self.window(call));
+                }
+            }
+            Step::Expand(calls) => self.set_calls(calls),
+            Step::Filter(_) | Step::Join { .. } | Step::Sort(_) | Step::Distinct(_) => {}
+        }
+    }
+
+    fn scan(&mut self, scan: &Scan) {
+        for (id, column) in scan.columns.iter().zip(&scan.collection.columns) {
+            self.set(*id, format!("{}.{}", scan.name, column.name));
+        }
+        for (id, what) in scan.identity.iter().zip(["row", "version", "shard", "key"]) {
+            self.set(*id, format!("{}'s {what}", scan.name));
+        }
+        for extra in &scan.extras {
+            let (function, query) = (extra.function.name, self.show(&extra.query));
+            self.set(extra.column, format!("{function}({}, {query})", scan.name));
+        }
+    }
+
+    fn set_calls(&mut self, calls: &[(ColumnId, SetCall)]) {
+        for (id, call) in calls {
+            let name = match &call.kind {
+                SetCallKind::Routine(callee) => &*callee.routine.name,
+                SetCallKind::Ordinality => "ordinality",
+                SetCallKind::Series => "generate_series",
+                SetCallKind::Function(function) => function.name,
+            };
+            self.set(*id, format!("{name}({})", self.show_all(&call.arguments)));
         }
     }
 

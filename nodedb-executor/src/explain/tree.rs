@@ -2,7 +2,7 @@
 
 use nodedb_bridge::plan::{Order, Output};
 use nodedb_expr::expr::Expr;
-use nodedb_expr::rel::{JoinKind, Rel, Scan, SetKind, SortKey};
+use nodedb_expr::rel::{JoinKind, Rel, Scan, SetKind};
 use nodedb_planner::relational::{Wanted, of_inputs};
 use nodedb_types::Result;
 
@@ -21,18 +21,19 @@ struct Tree<'a> {
     parts: Vec<bool>,
 }
 
-impl Tree<'_> {
-    fn keys(&self, keys: &[SortKey]) -> String {
-        let shown = keys.iter().map(|key| {
-            let direction = if key.descending { " DESC" } else { "" };
-            format!("{}{direction}", self.names.show(&key.expr))
-        });
-        shown.collect::<Vec<_>>().join(", ")
-    }
-}
-
 impl Lines<'_> {
-    pub(super) fn relational(&mut self, outline: &Outline, depth: usize) -> Result<()> {
+    pub(super) fn relational(&mut self, outline: &Outline, mut depth: usize) -> Result<()> {
+        if let Some(plan) = outline.ran.get().unwrap_or(&outline.small) {
+            return super::small::explain(self, outline, plan, depth);
+        }
+        if outline.small.is_some() {
+            self.named(
+                depth,
+                "General Executor",
+                "after the small executor gave up",
+            );
+            depth += 1;
+        }
         for (number, plan) in (1..).zip(&outline.ahead) {
             self.named(depth, "InitPlan", number);
             self.planned(outline, plan, depth + 1)?;
@@ -145,7 +146,7 @@ impl Lines<'_> {
             }
             Rel::Sort { keys, .. } => {
                 self.node(depth, "Sort".to_owned());
-                self.detail(depth, format!("Sort Key: {}", tree.keys(keys)));
+                self.detail(depth, format!("Sort Key: {}", tree.names.keys(keys)));
             }
             Rel::Limit { limit, offset, .. } => {
                 self.node(depth, "Limit".to_owned());

@@ -59,7 +59,7 @@ impl Cell {
         }
     }
 
-    fn evaluate(&self, batch: &RecordBatch) -> Result<ArrayRef> {
+    pub(super) fn evaluate(&self, batch: &RecordBatch) -> Result<ArrayRef> {
         let array = eval::evaluate(&self.expr, batch).map_err(wrap)?;
         let own = self.expr.data_type();
         Ok(match self.form {

@@ -34,18 +34,20 @@ pub(super) struct Call {
     pub returns: DataType,
 }
 
-impl Call {
-    fn values(&self, row: &[Value]) -> nodedb_types::Result<Vec<Value>> {
-        match self.kind {
-            SetCallKind::Routine(_) | SetCallKind::Ordinality => Ok(Vec::new()),
-            SetCallKind::Series => Series::new(self.returns, row)?.values(VALUES_MAX),
-            SetCallKind::Function(function)
-                if function.is_strict && row.iter().any(Value::is_null) =>
-            {
-                Ok(Vec::new())
-            }
-            SetCallKind::Function(function) => (function.kernel)(row),
+/// Returns the values of a built-in set-returning call for one row. A series fails beyond `values_max` values.
+pub(super) fn values_of(
+    kind: &SetCallKind,
+    returns: DataType,
+    row: &[Value],
+    values_max: usize,
+) -> nodedb_types::Result<Vec<Value>> {
+    match kind {
+        SetCallKind::Routine(_) | SetCallKind::Ordinality => Ok(Vec::new()),
+        SetCallKind::Series => Series::new(returns, row)?.values(values_max),
+        SetCallKind::Function(function) if function.is_strict && row.iter().any(Value::is_null) => {
+            Ok(Vec::new())
         }
+        SetCallKind::Function(function) => (function.kernel)(row),
     }
 }
 
@@ -189,7 +191,8 @@ impl Expansion {
                 let row = self.arguments_of(number, at)?;
                 eval::pay_for_call(&row);
                 let returned = self.returned[number].take();
-                lists.push(returned.map_or_else(|| call.values(&row), Ok)?);
+                let computed = || values_of(&call.kind, call.returns, &row, VALUES_MAX);
+                lists.push(returned.map_or_else(computed, Ok)?);
             }
             let longest = lists.iter().map(Vec::len).max().unwrap_or(0);
             for (call, list) in self.calls.iter().zip(&mut lists) {

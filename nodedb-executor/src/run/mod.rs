@@ -43,6 +43,7 @@ mod session;
 mod shared;
 mod size;
 mod sketch;
+mod small;
 mod sort;
 mod stop;
 mod stream;
@@ -61,10 +62,12 @@ use nodedb_bridge::account::MemoryAccount;
 use nodedb_bridge::plan::{Get, ScanReport, SetQuery};
 use nodedb_expr::routine::Routines;
 use nodedb_planner::plan::relational::RelationalPlan;
+use nodedb_planner::plan::small::Mode;
 use nodedb_types::Result;
 
 pub(crate) use join::uses_tree;
 pub use outline::Outline;
+pub use small::{Host, SmallContext, SmallResult, run_small};
 pub use temporary::{TemporaryFile, TemporaryFiles, TemporaryFilesConfig};
 pub use threads::{Executor, ExecutorConfig, RowStream};
 
@@ -128,14 +131,15 @@ impl ScanRun {
 #[derive(Clone, Default)]
 pub struct Reports {
     runs: Arc<Mutex<Vec<ScanRun>>>,
-    outline: Option<Arc<OnceLock<Outline>>>,
+    outline: Option<(Arc<OnceLock<Outline>>, Mode)>,
 }
 
 impl Reports {
     /// Creates a collector for `EXPLAIN` without `ANALYZE`. The query is planned but not run, and returns no rows.
-    pub fn of_plan() -> Reports {
+    /// `mode` is the setting `small_executor`.
+    pub fn of_plan(mode: Mode) -> Reports {
         Reports {
-            outline: Some(Arc::default()),
+            outline: Some((Arc::default(), mode)),
             ..Reports::default()
         }
     }
@@ -143,11 +147,16 @@ impl Reports {
     /// Returns the description of the plan for `EXPLAIN`. It is available once the query's result stream has ended. `None`
     /// before that, or if the query needs no relational plan.
     pub fn outline(&self) -> Option<&Outline> {
-        self.outline.as_ref()?.get()
+        self.outline.as_ref()?.0.get()
     }
 
-    fn wanted_outline(&self) -> Option<&OnceLock<Outline>> {
-        self.outline.as_deref()
+    /// Whether the query is only planned and not run.
+    pub fn is_of_plan(&self) -> bool {
+        self.outline.is_some()
+    }
+
+    fn wanted_outline(&self) -> Option<&(Arc<OnceLock<Outline>>, Mode)> {
+        self.outline.as_ref()
     }
 
     fn push(&self, run: ScanRun) {

@@ -2,6 +2,7 @@
 //! collections are read for it.
 
 use std::convert::Infallible;
+use std::sync::{Arc, OnceLock};
 
 use nodedb_bridge::plan::{Get, SetQuery};
 use nodedb_expr::catalog::environment::Environment;
@@ -9,6 +10,7 @@ use nodedb_expr::expr::Expr;
 use nodedb_expr::rel::{Rel, Scan};
 use nodedb_planner::access::grouped::grouped;
 use nodedb_planner::plan::relational::RelationalPlan;
+use nodedb_planner::plan::small::{Mode, Node};
 use nodedb_planner::relational::{self, Columns, Graph, Wanted, of_parts};
 use nodedb_types::{DataType, Result, Value};
 
@@ -24,7 +26,12 @@ pub struct Outline {
     pub(crate) ahead: Vec<Planned>,
     /// See [`probe::Apart`], one per subquery.
     likes: Vec<Option<(Value, DataType)>>,
-    environment: Environment,
+    pub(crate) environment: Environment,
+    pub(crate) parameters: Vec<Value>,
+    /// The plan with which the small executor tries the query first.
+    pub(crate) small: Option<Arc<Node>>,
+    /// Set once the query has run: the plan of the small executor that has produced the rows, if any.
+    pub(crate) ran: OnceLock<Option<Arc<Node>>>,
 }
 
 pub(crate) struct Planned {
@@ -66,7 +73,18 @@ impl Planned {
 }
 
 impl Outline {
-    pub(super) async fn new(plan: RelationalPlan, context: &RunContext) -> Result<Outline> {
+    /// Records for `EXPLAIN ANALYZE` which plan of the small executor has produced the rows, or `None` for the general
+    /// executor.
+    pub fn note_run(&self, plan: Option<Arc<Node>>) {
+        self.ran.get_or_init(|| plan);
+    }
+
+    pub(super) async fn new(
+        plan: RelationalPlan,
+        mode: Mode,
+        context: &RunContext,
+    ) -> Result<Outline> {
+        let small = super::small::plan(&plan, mode, &[]);
         let mut rel = plan.query.rel;
         let (mut ahead, mut likes) = (Vec::new(), Vec::new());
         for apart in probe::set_apart(&mut rel)? {
@@ -82,6 +100,9 @@ impl Outline {
             ahead,
             likes,
             environment: plan.environment,
+            parameters: plan.parameters,
+            small,
+            ran: OnceLock::new(),
         })
     }
 

@@ -60,9 +60,9 @@ async fn start(
     context: RunContext,
     files: Option<TemporaryFiles>,
 ) -> Result<BoxStream<'static, Result<RecordBatch>>> {
-    if let Some(outline) = context.explain.as_ref().and_then(Reports::wanted_outline) {
+    if let Some((outline, mode)) = context.explain.as_ref().and_then(Reports::wanted_outline) {
         // It can be set only once, and only this code sets it.
-        let _ = outline.set(Outline::new(plan, &context).await?);
+        let _ = outline.set(Outline::new(plan, *mode, &context).await?);
         return Ok(stream::empty().boxed());
     }
     let columns = plan.columns();
@@ -148,7 +148,7 @@ pub(super) fn short_constant(
 /// plan is all that is wanted: its functions may do something.
 fn constant<'p>(plan: &'p RelationalPlan, context: &RunContext) -> Option<&'p [(ColumnId, Expr)]> {
     let reports = context.explain.as_ref();
-    if reports.is_some_and(|reports| reports.wanted_outline().is_some()) {
+    if reports.is_some_and(Reports::is_of_plan) {
         return None;
     }
     one_row(plan)

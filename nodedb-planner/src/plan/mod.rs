@@ -13,6 +13,7 @@ mod projection;
 pub mod relational;
 pub mod rewrite;
 pub mod row_checks;
+pub mod small;
 mod stage;
 pub mod trigger;
 mod write;

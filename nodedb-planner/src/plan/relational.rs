@@ -1,19 +1,45 @@
 //! A query that the relational executor runs.
 
+use std::sync::Arc;
+
 use nodedb_expr::catalog::ResultColumn;
 use nodedb_expr::catalog::environment::Environment;
 use nodedb_expr::expr::{ColumnId, Expr};
 use nodedb_expr::rel::{Query, Rel};
+use nodedb_expr::size::heap_bytes;
+use nodedb_types::Value;
+
+use super::small::CachedQuery;
+
+/// Most bytes of parameters with which a cached plan is used. Larger values, such as long lists, may need another plan.
+const PARAMETER_BYTES_MAX: usize = 4 << 10;
 
 /// The plan of a query that the relational executor runs. Parameters such as `$1` are already replaced by their values.
 pub struct RelationalPlan {
     pub query: Query,
     pub environment: Environment,
+    /// The prepared statement's query, if its cached plan for the small executor may be used.
+    pub(crate) cached: Option<Arc<CachedQuery>>,
+    /// The values of the parameters in a cached plan for the small executor.
+    pub parameters: Vec<Value>,
 }
 
 impl RelationalPlan {
     pub fn new(query: Query, environment: Environment) -> RelationalPlan {
-        RelationalPlan { query, environment }
+        RelationalPlan {
+            query,
+            environment,
+            cached: None,
+            parameters: Vec::new(),
+        }
+    }
+
+    /// Lets the small executor use the plan that is cached with `query`, from which this plan was made.
+    pub fn use_cache(&mut self, query: &Arc<CachedQuery>, parameters: &[Value]) {
+        if parameters.iter().map(heap_bytes).sum::<usize>() <= PARAMETER_BYTES_MAX {
+            self.cached = Some(query.clone());
+            self.parameters = parameters.to_vec();
+        }
     }
 
     pub fn calls_routines(&self) -> bool {

@@ -308,7 +308,7 @@ fn outer(
 }
 
 /// Whether a condition is false or unknown for every row in which these columns are NULL.
-fn is_never_true_of_nulls(e: &Expr, columns: &Columns) -> bool {
+pub(crate) fn is_never_true_of_nulls(e: &Expr, columns: &Columns) -> bool {
     match e {
         Expr::Compare(_, l, r) => is_null_of_nulls(l, columns) || is_null_of_nulls(r, columns),
         Expr::And(terms) => terms.iter().any(|e| is_never_true_of_nulls(e, columns)),

@@ -32,9 +32,10 @@ impl Bound {
     /// Returns the expression of a statement of the form `SELECT expression`, or `None` if the statement does anything
     /// more.
     pub fn simple_expression(&self) -> Option<SimpleExpression> {
-        let Template::Query(query, _) = &self.template else {
+        let Template::Query(cached, _) = &self.template else {
             return None;
         };
+        let query = &cached.query;
         let Rel::Project { input, expressions } = &query.rel else {
             return None;
         };
@@ -148,13 +149,13 @@ impl Bound {
         is_ordered: bool,
     ) -> Result<nodedb_planner::live::LivePlan> {
         self.check_count(parameters)?;
-        let (Template::Query(query, _), None) = (&self.template, &self.procedure) else {
+        let (Template::Query(cached, _), None) = (&self.template, &self.procedure) else {
             return Err(Failure::unsupported(
                 "a live query that writes or locks rows",
             ));
         };
         let given = Given::new(parameters, environment);
-        budget::scope(|| nodedb_planner::live::plan((**query).clone(), &given, is_ordered))
+        budget::scope(|| nodedb_planner::live::plan(cached.query.clone(), &given, is_ordered))
     }
 
     /// Returns the kind of each substatement that must run before the main statement, in execution order. A substatement is
@@ -223,13 +224,17 @@ impl Template {
 
     fn plan(&self, given: &Given<'_>) -> Result<Plan> {
         match self {
-            Template::Query(query, key_read) => {
+            Template::Query(cached, key_read) => {
                 if let Some(read) = key_read
                     && let Some(plan) = read.instantiate(given)?
                 {
                     return Ok(Plan::Get(plan));
                 }
-                access::plan_query((**query).clone(), given)
+                let mut plan = access::plan_query(cached.query.clone(), given)?;
+                if let Plan::Relational(plan) = &mut plan {
+                    plan.use_cache(cached, given.parameters);
+                }
+                Ok(plan)
             }
             Template::Write(write) => write.instantiate(given),
             Template::Lock(lock) => lock.instantiate(given),

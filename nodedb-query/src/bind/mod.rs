@@ -103,6 +103,7 @@ use nodedb_expr::expr::{Expr, Unknown};
 use nodedb_expr::rel::{ColumnId, Query, Rel};
 use nodedb_expr::routine::ProcedureCall;
 use nodedb_planner::access;
+use nodedb_planner::plan::small::CachedQuery;
 use nodedb_planner::plan::{Command, Plan};
 use nodedb_types::datatype::table::bit::is_bit_string;
 use nodedb_types::{
@@ -177,7 +178,7 @@ pub struct Bound {
 
 enum Template {
     /// With what is known of its plan beforehand, if it is a read by key.
-    Query(Box<Query>, Option<access::KeyRead>),
+    Query(Arc<CachedQuery>, Option<access::KeyRead>),
     Write(Box<write::WriteTemplate>),
     Lock(Box<lock::LockTemplate>),
     /// The writes of the WITH clause and the subqueries that lock rows, then the rest of the statement.
@@ -340,7 +341,7 @@ impl<'a> Binder<'a> {
         let mut preparation = Preparation::default();
         let fold = &mut |e| Ok::<_, Infallible>(preparation.fold_node(e));
         let Ok(()) = query.rel.map_expressions(fold);
-        Ok((Template::Query(Box::new(query), key_read), columns))
+        Ok((Template::Query(CachedQuery::new(query), key_read), columns))
     }
 
     fn pin(&mut self, collection: &Collection) {

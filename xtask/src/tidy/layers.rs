@@ -58,7 +58,7 @@ const ORDERS: &[(&str, &str)] = &[
         "nodedb-ffi",
         "answer process search connection reader handles ffi",
     ),
-    ("nodedb-planner", "plan access relational live"),
+    ("nodedb-planner", "plan access relational small live"),
     (
         "nodedb-protocol",
         "buffers client_certificate client_schema text_file tls listener outbound line otlp \

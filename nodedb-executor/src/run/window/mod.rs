@@ -31,6 +31,7 @@ use std::sync::Arc;
 
 use arrow::datatypes::{Field, Schema};
 use datafusion_common::Result;
+use datafusion_execution::memory_pool::MemoryPool;
 use datafusion_physical_expr::PhysicalSortExpr;
 use datafusion_physical_expr::expressions::Column;
 use futures::StreamExt;
@@ -41,7 +42,7 @@ use nodedb_types::arrow_map::arrow_type;
 use super::cell::{Cell, Computed, Form, compute};
 use super::emitter::stream_of;
 use super::grouping::{Cells, output as column};
-use super::operator::{Input, operator};
+use super::operator::{Input, Rows, operator};
 use super::sort::{direction, sorted};
 use program::{Collector, Program};
 
@@ -95,13 +96,13 @@ fn has_same_window(a: &WindowCall, b: &WindowCall) -> bool {
         && a.order.iter().zip(&b.order).all(same)
 }
 
-/// Appends the columns of calls that have the same PARTITION BY and ORDER BY.
-fn compute_together(
-    input: Input,
+/// Returns the columns to compute from the input, and the program for calls with the same PARTITION BY and ORDER BY.
+/// The program outputs the first input columns, which have the given `types`, and then one column for each call.
+pub(super) fn program_of(
     types: &[DataType],
     calls: &[&WindowCall],
     block_rows: usize,
-) -> Input {
+) -> (Vec<Cell>, Arc<Program>) {
     let mut collector = Collector {
         cells: Cells::default(),
         keys: Vec::new(),
@@ -120,17 +121,6 @@ fn compute_together(
         .collect();
     let order = calls[0].order.iter();
     let order: Vec<usize> = order.map(|key| collector.key(&key.expr)).collect();
-    let sort_column = |key: &usize| {
-        let at = collector.keys[*key].at;
-        Arc::new(Column::new(&at.to_string(), at))
-    };
-    let by_partition = partition
-        .iter()
-        .map(|key| PhysicalSortExpr::new_default(sort_column(key)));
-    let by_order = order.iter().zip(&calls[0].order);
-    let by_order = by_order.map(|(key, how)| direction(sort_column(key), how));
-    let sort = by_partition.chain(by_order).collect();
-
     let results = calls.iter().map(|call| call.returns);
     let fields = types.iter().copied().chain(results).enumerate();
     let fields = fields.map(|(at, t)| Field::new(at.to_string(), arrow_type(&t), true));
@@ -138,20 +128,46 @@ fn compute_together(
     let program = Arc::new(Program {
         block_rows,
         width: types.len(),
-        schema: schema.clone(),
+        schema,
         keys: collector.keys,
         kept,
         partition,
         order,
         calls: functions,
     });
-    let cells = Some(collector.cells.into_list());
+    (collector.cells.into_list(), program)
+}
+
+/// Runs a program over the computed columns of rows that are sorted by its partition and order.
+pub(super) fn over_sorted(program: Arc<Program>, rows: Rows, pool: Arc<dyn MemoryPool>) -> Rows {
+    stream_of(|emitter| run::run(program, rows, pool, emitter)).boxed()
+}
+
+/// Appends the columns of calls that have the same PARTITION BY and ORDER BY.
+fn compute_together(
+    input: Input,
+    types: &[DataType],
+    calls: &[&WindowCall],
+    block_rows: usize,
+) -> Input {
+    let (cells, program) = program_of(types, calls, block_rows);
+    let sort_column = |key: &usize| {
+        let at = program.keys[*key].at;
+        Arc::new(Column::new(&at.to_string(), at))
+    };
+    let by_partition = program
+        .partition
+        .iter()
+        .map(|key| PhysicalSortExpr::new_default(sort_column(key)));
+    let by_order = program.order.iter().zip(&calls[0].order);
+    let by_order = by_order.map(|(key, how)| direction(sort_column(key), how));
+    let sort = by_partition.chain(by_order).collect();
+    let (cells, schema) = (Some(cells), program.schema.clone());
     let condition = None;
     let rows = sorted(compute(input, Computed { condition, cells }), sort, None);
     operator("Window", vec![rows], schema, move |inputs, context| {
         let rows = inputs[0].execute(0, context.clone())?;
-        let program = program.clone();
-        let rows = stream_of(|emitter| run::run(program, rows, context, emitter));
-        Ok(rows.boxed())
+        let pool = context.memory_pool().clone();
+        Ok(over_sorted(program.clone(), rows.boxed(), pool))
     })
 }

@@ -83,22 +83,22 @@ pub(super) struct Call {
     pub aggregate: Option<AggregateCall>,
 }
 
-pub(super) struct Program {
+pub(in crate::run) struct Program {
     /// The maximum number of rows in each block (batch) of input that the window operator holds.
-    pub block_rows: usize,
+    pub(super) block_rows: usize,
     /// The number of input columns that the window operator copies to its output, next to the results of the window
     /// functions.
-    pub width: usize,
+    pub(super) width: usize,
     /// The schema of the output.
-    pub schema: SchemaRef,
-    pub keys: Vec<Key>,
+    pub(super) schema: SchemaRef,
+    pub(super) keys: Vec<Key>,
     /// The number of leading entries of `keys` that the window functions read. The other keys are used only to find the
     /// boundaries of partitions and peer groups.
-    pub kept: usize,
+    pub(super) kept: usize,
     /// The positions of the `PARTITION BY` columns in `keys`.
-    pub partition: Vec<usize>,
-    pub order: Vec<usize>,
-    pub calls: Vec<Call>,
+    pub(super) partition: Vec<usize>,
+    pub(super) order: Vec<usize>,
+    pub(super) calls: Vec<Call>,
 }
 
 /// Collects the input columns and comparison keys that the window function calls need.

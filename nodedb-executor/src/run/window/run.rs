@@ -12,8 +12,7 @@ use std::sync::Arc;
 
 use arrow::array::{ArrayRef, RecordBatch, RecordBatchOptions};
 use datafusion_common::{DataFusionError, Result};
-use datafusion_execution::memory_pool::{MemoryConsumer, MemoryReservation};
-use datafusion_execution::{SendableRecordBatchStream, TaskContext};
+use datafusion_execution::memory_pool::{MemoryConsumer, MemoryPool, MemoryReservation};
 use futures::StreamExt;
 
 use super::function::{self, Function, Needs, Work};
@@ -22,6 +21,7 @@ use super::program::Program;
 use super::store::{Groups, Keyed, Partition, Store};
 use crate::run::emitter::Emitter;
 use crate::run::error::wrap;
+use crate::run::operator::Rows;
 use crate::run::size;
 
 /// About the most bytes that a block has, unless a single row is larger.
@@ -70,11 +70,11 @@ struct Run<'a> {
 
 pub(super) async fn run(
     program: Arc<Program>,
-    mut input: SendableRecordBatchStream,
-    context: Arc<TaskContext>,
+    mut input: Rows,
+    pool: Arc<dyn MemoryPool>,
     emitter: Arc<Emitter>,
 ) -> Result<()> {
-    let memory = || MemoryConsumer::new("window").register(context.memory_pool());
+    let memory = || MemoryConsumer::new("window").register(&pool);
     let mut calls = Vec::with_capacity(program.calls.len());
     for call in &program.calls {
         let function = function::of(call)?;

@@ -1,0 +1,180 @@
+//! Aggregates and windows over rows in memory, with the accumulators and window functions of the general executor.
+
+use std::sync::Arc;
+
+use arrow::array::{ArrayRef, AsArray, Int64Array, RecordBatch};
+use arrow::compute::filter;
+use datafusion_common::ScalarValue;
+use futures::{StreamExt, TryStreamExt, stream};
+use nodedb_expr::expr::{ColumnId, Expr};
+use nodedb_expr::rel::{AggregateCall, WindowCall};
+use nodedb_types::DataType;
+
+use super::rows::{Inputs, Rows, Scope, batch};
+use super::{BYTES_MAX, Outcome, Run, attempt, within};
+use crate::run::grouping::{Prepared, output, result};
+use crate::run::memory::AccountPool;
+use crate::run::{size, window};
+
+/// What one aggregate of one group counts for.
+const WORK_PER_GROUP: usize = 8;
+
+/// An aggregate call with its operands for all rows.
+struct Operands {
+    prepared: Prepared,
+    arguments: Vec<ArrayRef>,
+    mask: Option<ArrayRef>,
+}
+
+impl Operands {
+    fn new(call: &AggregateCall, rows: &Rows, scope: Scope<'_>) -> Outcome<Operands> {
+        let (mut call, mut inputs) = (call.clone(), Inputs::default());
+        let order = call.order.iter_mut().map(|key| &mut key.expr);
+        for e in call
+            .arguments
+            .iter_mut()
+            .chain(&mut call.filter)
+            .chain(order)
+        {
+            *e = inputs.position(e, scope.given)?;
+        }
+        let (prepared, input) = (Prepared::new(&[], &[call])?, inputs.batch(scope, rows)?);
+        let cells = prepared
+            .cells
+            .list()
+            .iter()
+            .map(|cell| cell.evaluate(&input));
+        let cells = batch(cells.collect::<Result<_, _>>()?, rows.len())?;
+        let mut arguments = Vec::new();
+        for e in prepared.functions[0]
+            .expressions()
+            .iter()
+            .chain(&prepared.filters[0])
+        {
+            arguments.push(e.evaluate(&cells)?.into_array(rows.len())?);
+        }
+        let mask = arguments.pop_if(|_| prepared.filters[0].is_some());
+        Ok(Operands {
+            prepared,
+            arguments,
+            mask,
+        })
+    }
+
+    /// The aggregate of `count` rows from the position `first` on.
+    fn aggregate(&self, first: usize, count: usize) -> Outcome<ScalarValue> {
+        let mut own: Vec<ArrayRef> = self
+            .arguments
+            .iter()
+            .map(|all| all.slice(first, count))
+            .collect();
+        if let Some(mask) = &self.mask {
+            for array in &mut own {
+                *array = filter(array, &mask.as_boolean().slice(first, count))?;
+            }
+        }
+        let mut accumulator = self.prepared.functions[0].create_accumulator()?;
+        if own.iter().any(|array| !array.is_empty()) {
+            accumulator.update_batch(&own)?;
+        }
+        Ok(accumulator.evaluate()?)
+    }
+}
+
+impl Run<'_> {
+    pub(super) async fn aggregate(
+        &self,
+        keys: &[(ColumnId, Expr)],
+        calls: &[(ColumnId, AggregateCall)],
+        mut rows: Rows,
+        scope: Scope<'_>,
+    ) -> Outcome<Rows> {
+        let (mut groups, mut of_row) = (scope.each(), rows.origins.clone());
+        if !keys.is_empty() {
+            let found = scope.groups(keys.iter().map(|(_, e)| e), &rows)?;
+            let list = keys.iter().map(|(id, e)| (*id, e));
+            groups = self.project(list, &rows.take(found.firsts)?, scope).await?;
+            of_row = found.of_row;
+            let mut positions: Vec<u32> = (0..rows.len() as u32).collect();
+            positions.sort_by_key(|at| of_row[*at as usize]);
+            rows = rows.take(positions)?;
+        }
+        let mut counts = vec![0; groups.len()];
+        of_row.iter().for_each(|group| counts[*group as usize] += 1);
+        for (id, call) in calls {
+            if counts.is_empty() {
+                groups
+                    .columns
+                    .extend(Rows::empty(&[(*id, call.returns)]).columns);
+                continue;
+            }
+            let operands = attempt(|| Operands::new(call, &rows, scope))?;
+            let (mut values, mut first, mut bytes) =
+                (Vec::with_capacity(counts.len()), 0, groups.bytes());
+            for count in &counts {
+                let value = attempt(|| operands.aggregate(first, *count))?;
+                (first, bytes) = (first + count, bytes + value.size());
+                within(bytes, BYTES_MAX)?;
+                values.push(value);
+                self.worked(WORK_PER_GROUP + count).await?;
+            }
+            let raw = batch(vec![ScalarValue::iter_to_array(values)?], counts.len())?;
+            groups.columns.push((*id, result(call, 0).evaluate(&raw)?));
+        }
+        self.hold(groups).await
+    }
+
+    pub(super) async fn window(
+        &self,
+        calls: &[(ColumnId, WindowCall)],
+        mut rows: Rows,
+        scope: Scope<'_>,
+    ) -> Outcome<Rows> {
+        if rows.origins.is_empty() {
+            let columns: Vec<_> = calls.iter().map(|(id, call)| (*id, call.returns)).collect();
+            rows.columns.extend(Rows::empty(&columns).columns);
+            return Ok(rows);
+        }
+        let results = attempt(|| {
+            let mut inputs = Inputs::default();
+            let mut own: Vec<WindowCall> = calls.iter().map(|(_, call)| call.clone()).collect();
+            for e in own.iter_mut().flat_map(WindowCall::expressions_mut) {
+                *e = inputs.position(e, scope.given)?;
+            }
+            // The rows of each outer row have partitions of their own.
+            let mut arrays = inputs.batch(scope, &rows)?.columns().to_vec();
+            for call in &mut own {
+                call.partition
+                    .insert(0, output(arrays.len(), DataType::Int8));
+            }
+            arrays.push(Arc::new(Int64Array::from_iter_values(
+                rows.origins.iter().map(|at| i64::from(*at)),
+            )));
+            let input = batch(arrays, rows.len())?;
+            let (cells, program) =
+                window::program_of(&[], &own.iter().collect::<Vec<_>>(), rows.len());
+            let cells = cells
+                .iter()
+                .map(|cell| cell.evaluate(&input))
+                .collect::<Result<Vec<_>, _>>()?;
+            // A call can repeat the largest value in every row.
+            let sizes = cells.iter().map(|array| size::of_widest(array));
+            within(
+                sizes.max().unwrap_or(0) * rows.len() * calls.len(),
+                BYTES_MAX,
+            )?;
+            let sorted = stream::iter([Ok(batch(cells, rows.len())?)]).boxed();
+            let pool = Arc::new(AccountPool::new(self.context.account.clone()));
+            Ok(window::over_sorted(program, sorted, pool))
+        })?;
+        let batches: Vec<RecordBatch> = results.try_collect().await?;
+        for (at, (id, _)) in calls.iter().enumerate() {
+            let parts: Vec<ArrayRef> = batches
+                .iter()
+                .map(|batch| batch.column(at).clone())
+                .collect();
+            rows.columns.push((*id, size::concat(&parts)?));
+        }
+        self.hold(rows).await
+    }
+}

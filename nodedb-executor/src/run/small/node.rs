@@ -1,0 +1,289 @@
+//! Evaluates the nodes of a plan for a batch of outer rows.
+//!
+//! With a row goal, a node returns exactly the first `goal` rows of each outer row, or all if there are fewer. A step
+//! that drops rows may fall short. Its input is then evaluated again with a larger goal, for those outer rows only. So
+//! no scan stays open, and the repeated work is a fraction of the last round.
+
+use std::collections::HashSet;
+
+use arrow::array::ArrayRef;
+use futures::FutureExt;
+use futures::future::{LocalBoxFuture, try_join_all};
+use nodedb_expr::batch::array_of;
+use nodedb_expr::expr::{ColumnId, Expr};
+use nodedb_expr::rel::row_count;
+use nodedb_planner::plan::small::{Equality, Needs, Node, Step, Subplan};
+use nodedb_types::{DataType, Failure, Value};
+
+use super::rows::{Groups, Rows, Scope, hashable};
+use super::{BYTES_MAX, Outcome, ROWS_MAX, Run, attempt, within};
+
+/// What evaluating one node counts for besides its rows.
+const WORK_PER_NODE: usize = 32;
+/// The factor by which the row goal of an input grows.
+const GROWTH: usize = 4;
+/// Most rows of a working table. The general executor is faster on wide recursions.
+const WORKING_ROWS_MAX: usize = 1000;
+
+impl Run<'_> {
+    pub(super) fn node<'a>(
+        &'a self,
+        node: &'a Node,
+        scope: Scope<'a>,
+        goal: Option<usize>,
+    ) -> LocalBoxFuture<'a, Outcome<Rows>> {
+        async move {
+            let rows = match node {
+                Node::Read(read) => Box::pin(self.read(read, scope, goal)).await?,
+                Node::Values { columns, rows } => self.values(columns, rows, scope).await?,
+                Node::Table(table, columns) => {
+                    let batch = attempt(|| Ok(table.table.rows()?))?;
+                    for_each_outer(scope, columns, batch.columns().to_vec(), batch.num_rows())?
+                }
+                Node::Working(columns) => {
+                    let rows = scope
+                        .working
+                        .ok_or_else(|| Failure::internal("no working table"))?;
+                    for_each_outer(scope, columns, rows.arrays(), rows.len())?
+                }
+                Node::Append { branches, order } => {
+                    let parts = branches.iter().map(|branch| self.node(branch, scope, goal));
+                    scope.sort(Rows::concat(try_join_all(parts).await?)?, order)?
+                }
+                Node::Recursive {
+                    columns,
+                    start,
+                    step,
+                    all,
+                    ..
+                } => Box::pin(self.recursive(columns, [start, step], *all, scope, goal)).await?,
+                Node::Limit {
+                    input,
+                    limit,
+                    offset,
+                } => {
+                    let limit = count(limit.as_deref(), "LIMIT", scope)?;
+                    let offset = count(offset.as_deref(), "OFFSET", scope)?.unwrap_or(0);
+                    let outer = &scope.outer.retain(|_| limit != Some(0))?;
+                    let scope = Scope { outer, ..scope };
+                    // The goal does not pass, so that every evaluation chooses the same rows.
+                    let end = limit
+                        .map(|limit| limit.saturating_add(offset))
+                        .filter(|end| *end <= ROWS_MAX);
+                    self.node(input, scope, end).await?.cut(offset, limit)?
+                }
+                Node::Match(input, keys) => self.matched(input, keys, scope, goal).await?,
+                Node::Stage { input, needs, step } => match (goal, needs) {
+                    (Some(goal), Needs::Rows | Needs::Runs(_)) => {
+                        Box::pin(self.deepen(input, needs, step, scope, goal)).await?
+                    }
+                    _ => {
+                        let rows = self.node(input, scope, None).await?;
+                        self.step(step, rows, scope, goal).await?
+                    }
+                },
+            };
+            self.worked(WORK_PER_NODE + rows.len()).await?;
+            rows.cut(0, goal)
+        }
+        .boxed_local()
+    }
+
+    /// Evaluates a subplan once for each distinct value that it uses of `rows`. Returns the results, and for each of
+    /// `rows` the origin of its results.
+    pub(super) async fn apply(
+        &self,
+        plan: &Subplan,
+        rows: &Rows,
+        scope: Scope<'_>,
+        goal: Option<usize>,
+    ) -> Outcome<(Rows, Vec<u32>)> {
+        let mut used = Rows::new(vec![0; rows.len()]);
+        for id in &plan.uses {
+            // A column that only an unused expression refers to is not computed.
+            if rows.get(*id).or(scope.outer.get(*id)).is_some() {
+                used.columns.push((*id, scope.column(rows, *id)?));
+            }
+        }
+        let groups = Groups::of(&used.arrays(), rows.len())?;
+        let outer = &used.take(groups.firsts)?;
+        let found = self
+            .node(&plan.node, Scope { outer, ..scope }, goal)
+            .await?;
+        Ok((found, groups.of_row))
+    }
+
+    async fn matched(
+        &self,
+        input: &Subplan,
+        keys: &[Equality],
+        scope: Scope<'_>,
+        goal: Option<usize>,
+    ) -> Outcome<Rows> {
+        let (rows, groups) = self.apply(input, scope.outer, scope, None).await?;
+        let own = scope.keys(&rows.origins, keys.iter().map(|key| &key.inner), &rows)?;
+        let outer = scope.keys(&groups, keys.iter().map(|key| &key.outer), scope.outer)?;
+        rows.matched(&own, &outer, goal)
+    }
+
+    /// Applies a step to ever longer prefixes of its input, until each outer row has `goal` rows or no more input.
+    async fn deepen(
+        &self,
+        input: &Node,
+        needs: &Needs,
+        step: &Step,
+        scope: Scope<'_>,
+        goal: usize,
+    ) -> Outcome<Rows> {
+        let mut asked = match (needs, step) {
+            (
+                Needs::Rows,
+                Step::Project(_)
+                | Step::Subquery { .. }
+                | Step::Window(_)
+                | Step::Join { is_left: true, .. },
+            ) => {
+                let rows = self.node(input, scope, Some(goal)).await?;
+                return self.step(step, rows, scope, Some(goal)).await;
+            }
+            (_, Step::Aggregate { .. }) => GROWTH * goal + 1,
+            _ => goal + goal / 4 + 1,
+        };
+        let (mut pending, mut parts) = (scope.each().origins, Vec::new());
+        loop {
+            let outer = &scope.outer.take(pending.clone())?;
+            let inner = Scope { outer, ..scope };
+            // No node returns more than `ROWS_MAX` rows, so the loop ends.
+            asked = asked.min(ROWS_MAX + 1);
+            let mut rows = self.node(input, inner, Some(asked)).await?;
+            let ranges: Vec<_> = (0..outer.len() as u32)
+                .map(|origin| rows.range(origin))
+                .collect();
+            if let Needs::Runs(keys) = needs
+                && rows.len() >= asked
+            {
+                // The last run of a prefix may be incomplete.
+                let runs = inner.groups(keys, &rows)?.of_row;
+                rows = rows.retain(|at| {
+                    let range = &ranges[rows.origins[at] as usize];
+                    range.len() < asked || runs[at] != runs[range.end as usize - 1]
+                })?;
+            }
+            let rows = self.step(step, rows, inner, Some(goal)).await?;
+            let is_done = |origin: u32| {
+                ranges[origin as usize].len() < asked || rows.range(origin).len() >= goal
+            };
+            let done: Vec<bool> = (0..outer.len() as u32).map(is_done).collect();
+            let mut part = rows.retain(|at| done[rows.origins[at] as usize])?;
+            part.origins
+                .iter_mut()
+                .for_each(|origin| *origin = pending[*origin as usize]);
+            parts.push(part);
+            let open = pending
+                .into_iter()
+                .zip(done)
+                .filter(|(_, is_done)| !is_done);
+            pending = open.map(|(origin, _)| origin).collect();
+            if pending.is_empty() {
+                return scope.sort(Rows::concat(parts)?, &[]);
+            }
+            asked *= GROWTH;
+        }
+    }
+
+    async fn values(
+        &self,
+        columns: &[(ColumnId, DataType)],
+        rows: &[Vec<Expr>],
+        scope: Scope<'_>,
+    ) -> Outcome<Rows> {
+        let is_plain = |e: &Expr| matches!(e, Expr::Constant(..) | Expr::Parameter(..));
+        let ids: Vec<ColumnId> = columns.iter().map(|(id, _)| *id).collect();
+        if rows.iter().flatten().all(is_plain) {
+            let mut arrays = Vec::new();
+            for (at, (_, data_type)) in columns.iter().enumerate() {
+                arrays.push(attempt(|| {
+                    let values = rows.iter().map(|row| scope.given.value(&row[at]));
+                    Ok(array_of(
+                        data_type,
+                        &values.collect::<Result<Vec<Value>, _>>()?,
+                    )?)
+                })?);
+            }
+            return self
+                .hold(for_each_outer(scope, &ids, arrays, rows.len())?)
+                .await;
+        }
+        let mut parts = Vec::new();
+        for row in rows {
+            parts.push(
+                self.project(ids.iter().copied().zip(row), &scope.each(), scope)
+                    .await?,
+            );
+        }
+        scope.sort(Rows::concat(parts)?, &[])
+    }
+
+    async fn recursive(
+        &self,
+        columns: &[(ColumnId, DataType)],
+        [start, step]: [&Node; 2],
+        all: bool,
+        scope: Scope<'_>,
+        goal: Option<usize>,
+    ) -> Outcome<Rows> {
+        let own: Vec<Expr> = columns
+            .iter()
+            .map(|(id, of)| Expr::column(*id, *of))
+            .collect();
+        let mut parts = vec![Rows::empty(columns)];
+        for origin in scope.each().origins {
+            let outer = &scope.outer.take(vec![origin])?;
+            let scope = Scope { outer, ..scope };
+            let (mut seen, mut count) = (HashSet::new(), 0);
+            let mut rows = self.node(start, scope, None).await?;
+            loop {
+                if !all {
+                    let keys = hashable(&scope.keys(&rows.origins, &own, &rows)?)?;
+                    rows = rows.retain(|at| seen.insert(keys.row(at).data().to_vec()))?;
+                }
+                count += rows.len();
+                within(rows.len(), WORKING_ROWS_MAX)?;
+                let part = Rows {
+                    columns: rows.columns.clone(),
+                    origins: vec![origin; rows.len()],
+                };
+                parts.push(self.hold(part).await?);
+                if rows.origins.is_empty() || goal.is_some_and(|goal| count >= goal) {
+                    break;
+                }
+                let working = Some(&rows);
+                rows = self.node(step, Scope { working, ..scope }, None).await?;
+            }
+        }
+        Rows::concat(parts)
+    }
+}
+
+/// Gives every outer row a copy of the same `rows` rows.
+fn for_each_outer(
+    scope: Scope<'_>,
+    ids: &[ColumnId],
+    arrays: Vec<ArrayRef>,
+    rows: usize,
+) -> Outcome<Rows> {
+    let once = Rows {
+        columns: ids.iter().copied().zip(arrays).collect(),
+        origins: vec![0; rows],
+    };
+    within(once.bytes(), BYTES_MAX)?;
+    once.spread(&vec![0; scope.outer.len()])
+}
+
+fn count(e: Option<&Expr>, what: &str, scope: Scope<'_>) -> Outcome<Option<usize>> {
+    let Some(e) = e else {
+        return Ok(None);
+    };
+    let rows = attempt(|| Ok(row_count(&scope.given.fold(e.clone())?, what)?))?;
+    Ok(rows.map(|rows| usize::try_from(rows).unwrap_or(usize::MAX)))
+}

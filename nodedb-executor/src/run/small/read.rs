@@ -1,0 +1,289 @@
+//! Reads a table for a batch of outer rows.
+//!
+//! Outer rows that differ only in the value of one equality share a request with the list of these values, and the
+//! replies are matched by hashing. Other outer rows get a request each, with its own order and limit. Requests are in
+//! flight together, in rounds that double.
+
+use std::sync::Arc;
+
+use nodedb_bridge::plan::SetQuery;
+use nodedb_bridge::reply::{Frame, ReplyReader};
+use nodedb_expr::expr::{Expr, eval};
+use nodedb_planner::plan::small::{Equality, Mode, Overflow, Read};
+use nodedb_planner::small::{Request, Requests};
+use nodedb_types::arrow_map::value_at;
+use nodedb_types::{Failure, budget, threshold};
+
+use super::rows::{Groups, Rows, Scope};
+use super::{Abort, BYTES_MAX, Outcome, ROWS_MAX, Run, attempt, within};
+use crate::run::ScanRun;
+
+/// Most rows of a read that has no row goal and no lookups. A large query wastes this read, so the limit is low.
+const LEADING_ROWS_MAX: usize = 1000;
+/// The number of rows that cost as much as one more request.
+const ROWS_PER_REQUEST: usize = 32;
+const WORK_PER_REQUEST: usize = 128;
+const FIRST_ROUND: usize = 8;
+const ROUND_MAX: usize = 32;
+
+/// A request that is in flight.
+struct Sent {
+    origin: u32,
+    replies: Vec<ReplyReader>,
+    expressions: Vec<Expr>,
+    /// The query, if `EXPLAIN ANALYZE` shows it.
+    shown: Option<Arc<SetQuery>>,
+    has_goal: bool,
+}
+
+impl Run<'_> {
+    pub(super) async fn read(
+        &self,
+        read: &Read,
+        scope: Scope<'_>,
+        goal: Option<usize>,
+    ) -> Outcome<Rows> {
+        let count = scope.outer.len();
+        if count == 0 {
+            return Ok(Rows::empty(&read.columns));
+        }
+        let pushed = goal.filter(|_| count == 1 || read.is_seek || read.lookups.is_empty());
+        let overflow = Abort::Overflow(Overflow {
+            scan: read.scan.id,
+            is_seek: read.is_seek,
+            had_goal: pushed.is_some(),
+        });
+        if count > 1
+            && (pushed.is_none() || read.order.is_empty())
+            && let Some(key) = most_varied(read, scope)?
+        {
+            let rows_max = pushed.map_or(ROWS_MAX, |goal| {
+                ROWS_MAX.min(count * (goal + ROWS_PER_REQUEST))
+            });
+            match self.together(read, key, scope, goal, rows_max).await? {
+                Some(rows) => return Ok(rows),
+                None if pushed.is_none() => return Err(overflow),
+                None => {}
+            }
+        }
+        let optional = read.optional.iter().filter(|_| count == 1);
+        let lookups: Vec<&Expr> = read
+            .lookups
+            .iter()
+            .map(|(e, _)| e)
+            .chain(optional)
+            .collect();
+        let groups = groups_by(&lookups, scope)?;
+        let rows_max = match pushed.is_none() && read.lookups.is_empty() {
+            true => threshold(LEADING_ROWS_MAX, 4),
+            false => ROWS_MAX,
+        };
+        let conditions = |group: usize| filled(read, &lookups, scope, groups.firsts[group]);
+        let all = (0..groups.firsts.len()).map(conditions);
+        let rows = self
+            .fetch(read, all, scope, pushed, rows_max)
+            .await?
+            .ok_or(overflow)?;
+        rows.cut(0, goal)?.spread(&groups.of_row)
+    }
+
+    /// Looks up all values of one equality together. Returns `None` if there are more than `rows_max` rows.
+    async fn together(
+        &self,
+        read: &Read,
+        key: &Equality,
+        scope: Scope<'_>,
+        goal: Option<usize>,
+        rows_max: usize,
+    ) -> Outcome<Option<Rows>> {
+        let others = read
+            .lookups
+            .iter()
+            .filter(|(_, own)| !own.as_ref().is_some_and(|own| std::ptr::eq(own, key)));
+        let others: Vec<&Expr> = others.map(|(e, _)| e).collect();
+        let groups = groups_by(&others, scope)?;
+        let (values, data_type) = (
+            scope.evaluate(&key.outer, scope.outer)?,
+            key.outer.data_type(),
+        );
+        let outer = scope.keys(&groups.of_row, [&key.outer], scope.outer)?;
+        let mut lists = vec![Vec::new(); groups.firsts.len()];
+        for at in Groups::of(&outer, scope.outer.len())?.firsts {
+            let value = value_at(&values, at as usize, &data_type)?;
+            if !value.is_null() {
+                lists[groups.of_row[at as usize] as usize].push(Expr::Constant(value, data_type));
+            }
+        }
+        let all = lists.into_iter().zip(&groups.firsts).map(|(list, first)| {
+            let mut conditions = filled(read, &others, scope, *first)?;
+            conditions.push(match list.is_empty() {
+                true => Expr::bool(false),
+                false => Expr::InList(Box::new(key.inner.clone()), list),
+            });
+            Ok(conditions)
+        });
+        let Some(rows) = self.fetch(read, all, scope, None, rows_max).await? else {
+            return Ok(None);
+        };
+        let own = scope.keys(&rows.origins, [&key.inner], &rows)?;
+        rows.matched(&own, &outer, goal).map(Some)
+    }
+
+    /// Sends a request for each list of conditions. The origin of a row is the position of its list. Returns `None` if
+    /// there are more than `rows_max` rows.
+    async fn fetch(
+        &self,
+        read: &Read,
+        lists: impl ExactSizeIterator<Item = Outcome<Vec<Expr>>>,
+        scope: Scope<'_>,
+        goal: Option<usize>,
+        rows_max: usize,
+    ) -> Outcome<Option<Rows>> {
+        let mut requests = budget::scope(|| Requests::new(read, scope.given))?;
+        let count = lists.len();
+        within(count * WORK_PER_REQUEST, super::WORK_MAX)?;
+        let (mut sent, mut round) = (Vec::new(), FIRST_ROUND);
+        let (mut parts, mut rows, mut bytes) = (Vec::new(), 0, 0);
+        for (at, list) in lists.enumerate() {
+            let list = list?;
+            if let Some(mut fetch) = budget::scope(|| requests.fetch(list, goal, rows_max))? {
+                // The plan has expected an index. A scan for each outer row would be slower than a hash join.
+                if count > 1 && self.context.mode == Mode::Auto && !fetch.request.is_indexed() {
+                    return Err(Abort::TooLarge);
+                }
+                let mut shown = None;
+                if let (Request::Query(query), Some(_)) = (&mut fetch.request, self.context.reports)
+                {
+                    Arc::make_mut(query).explain = true;
+                    shown = Some(query.clone());
+                }
+                sent.push(Sent {
+                    origin: at as u32,
+                    replies: self.context.host.send(fetch.request).await,
+                    expressions: fetch.expressions,
+                    shown,
+                    has_goal: fetch.has_goal,
+                });
+            }
+            self.worked(WORK_PER_REQUEST).await?;
+            if sent.len() < round && at + 1 < count {
+                continue;
+            }
+            round = ROUND_MAX.min(2 * round);
+            for own in sent.drain(..) {
+                let Some(own) = self
+                    .receive(read, own, scope, goal, rows_max - rows)
+                    .await?
+                else {
+                    return Ok(None);
+                };
+                rows += own.iter().map(Rows::len).sum::<usize>();
+                bytes += own.iter().map(Rows::bytes).sum::<usize>();
+                within(bytes, BYTES_MAX)?;
+                parts.extend(own);
+            }
+        }
+        if parts.is_empty() {
+            return Ok(Some(Rows::empty(&read.columns)));
+        }
+        scope.sort(Rows::concat(parts)?, &read.order).map(Some)
+    }
+
+    /// Reads the replies to one request, core by core. Returns `None` if there are more than `rows_max` rows.
+    async fn receive(
+        &self,
+        read: &Read,
+        sent: Sent,
+        scope: Scope<'_>,
+        goal: Option<usize>,
+        rows_max: usize,
+    ) -> Outcome<Option<Vec<Rows>>> {
+        let (mut parts, mut count) = (Vec::new(), 0);
+        for mut reply in sent.replies {
+            let report = loop {
+                let batch = match reply.next().await {
+                    Some(Frame::Batch(batch)) => batch,
+                    Some(Frame::End(report)) => break report,
+                    Some(Frame::Failed(failure)) => return Err(failure.into()),
+                    _ => {
+                        return Err(
+                            Failure::internal("a core has not answered a read with rows").into(),
+                        );
+                    }
+                };
+                count += batch.num_rows();
+                if count > rows_max {
+                    return Ok(None);
+                }
+                let mut rows = Rows::new(vec![sent.origin; batch.num_rows()]);
+                for ((id, _), e) in read.columns.iter().zip(&sent.expressions) {
+                    rows.columns.push((*id, eval::evaluate(e, &batch)?));
+                }
+                within(rows.bytes(), BYTES_MAX)?;
+                self.worked(rows.len()).await?;
+                parts.push(self.hold(rows).await?);
+            };
+            self.scans.borrow_mut().extend(report.map(|report| ScanRun {
+                scan_id: Some(read.scan.id),
+                query: sent.shown.clone(),
+                report: *report,
+            }));
+            // Every core sends its own first rows. Merging them early keeps the limit independent of the number of cores.
+            if let Some(goal) = goal.filter(|goal| sent.has_goal && count > 2 * goal) {
+                parts = vec![
+                    scope
+                        .sort(Rows::concat(parts)?, &read.order)?
+                        .cut(0, Some(goal))?,
+                ];
+                count = goal;
+            }
+        }
+        Ok(Some(parts))
+    }
+}
+
+/// Returns the equality of a read that has the most distinct values in the outer rows.
+fn most_varied<'r>(read: &'r Read, scope: Scope<'_>) -> Outcome<Option<&'r Equality>> {
+    let (mut best, mut most) = (None, 0);
+    for key in read.lookups.iter().filter_map(|(_, key)| key.as_ref()) {
+        let values = match read.lookups.len() {
+            1 => 1,
+            _ => groups_by(&[&key.outer], scope)?.firsts.len(),
+        };
+        if values >= most {
+            (best, most) = (Some(key), values);
+        }
+    }
+    Ok(best)
+}
+
+/// Groups the outer rows by the columns that conditions refer to.
+fn groups_by(conditions: &[&Expr], scope: Scope<'_>) -> Outcome<Groups> {
+    let used = conditions.iter().flat_map(|e| e.columns());
+    let arrays: Vec<_> = used
+        .filter_map(|(id, _)| scope.outer.get(id).cloned())
+        .collect();
+    Groups::of(&arrays, scope.outer.len())
+}
+
+/// Replaces the references to the outer row in conditions by the values of the outer row at position `at`.
+fn filled(read: &Read, conditions: &[&Expr], scope: Scope<'_>, at: u32) -> Outcome<Vec<Expr>> {
+    let fill = &mut |e: Expr| match e {
+        Expr::Column { id, data_type, .. }
+            if let Some(array) = scope.outer.get(id)
+                && read.scan.position(id).is_none() =>
+        {
+            Outcome::Ok(Expr::Constant(
+                value_at(array, at as usize, &data_type)?,
+                data_type,
+            ))
+        }
+        other => Ok(other),
+    };
+    attempt(|| {
+        conditions
+            .iter()
+            .map(|e| (*e).clone().transform(fill))
+            .collect()
+    })
+}

@@ -1,0 +1,371 @@
+//! Rows of the small executor, and how expressions are evaluated, compared and matched over them.
+
+use std::collections::HashMap;
+use std::ops::Range;
+use std::sync::Arc;
+
+use arrow::array::{Array, ArrayRef, RecordBatch, UInt32Array, new_empty_array, new_null_array};
+use arrow::compute::{SortOptions, take};
+use arrow::datatypes::{Field, Fields, Schema};
+use arrow::row::{self, RowConverter, SortField};
+use nodedb_expr::batch::batch_of;
+use nodedb_expr::expr::fold::Given;
+use nodedb_expr::expr::{ColumnId, Expr, eval};
+use nodedb_expr::function::compare::{is_its_key, key_form};
+use nodedb_expr::rel::SortKey;
+use nodedb_types::arrow_map::arrow_type;
+use nodedb_types::{DataType, Failure};
+
+use super::{BYTES_MAX, Outcome, ROWS_MAX, attempt, within};
+use crate::run::size;
+
+/// The rows that an operator returns for a batch of outer rows.
+#[derive(Clone)]
+pub(super) struct Rows {
+    pub columns: Vec<(ColumnId, ArrayRef)>,
+    /// For each row, the position of its outer row. The positions ascend.
+    pub origins: Vec<u32>,
+}
+
+/// What an operator may refer to besides its input.
+#[derive(Clone, Copy)]
+pub(super) struct Scope<'a> {
+    pub given: &'a Given<'a>,
+    pub outer: &'a Rows,
+    /// The working table of the innermost recursion.
+    pub working: Option<&'a Rows>,
+}
+
+/// Rows divided into groups of equal values, which are numbered in the order of their first rows.
+pub(super) struct Groups {
+    pub of_row: Vec<u32>,
+    pub firsts: Vec<u32>,
+}
+
+/// The columns that some expressions read, in the order of the batch over which they are evaluated.
+#[derive(Default)]
+pub(super) struct Inputs(pub Vec<(ColumnId, DataType)>);
+
+pub(super) fn numbers(values: &[u32]) -> ArrayRef {
+    Arc::new(UInt32Array::from(values.to_vec()))
+}
+
+pub(super) fn batch(arrays: Vec<ArrayRef>, rows: usize) -> Outcome<RecordBatch> {
+    let fields = arrays
+        .iter()
+        .map(|array| Field::new("", array.data_type().clone(), true));
+    let schema = Arc::new(Schema::new(fields.collect::<Fields>()));
+    Ok(batch_of(schema, arrays, rows)?)
+}
+
+/// Copies values by position, and adds their size to `bytes`. A NULL position gives NULL.
+fn taken(array: &ArrayRef, positions: &UInt32Array, bytes: &mut usize) -> Outcome<ArrayRef> {
+    let size = |at: Option<u32>| size::of_value(array, at.unwrap_or(0) as usize);
+    *bytes += match array.data_type().primitive_width() {
+        Some(width) => width * positions.len(),
+        None if array.is_empty() => {
+            new_null_array(array.data_type(), 1).get_buffer_memory_size() * positions.len()
+        }
+        None => positions.iter().map(size).sum(),
+    };
+    within(*bytes, BYTES_MAX)?;
+    Ok(match array.is_empty() {
+        true => new_null_array(array.data_type(), positions.len()),
+        false => take(array, positions, None)?,
+    })
+}
+
+/// Encodes rows as bytes that sort by `options`, and are equal if the rows have equal bits.
+fn encoded(arrays: &[ArrayRef], options: impl Fn(usize) -> SortOptions) -> Outcome<row::Rows> {
+    let field = |(at, array): (usize, &ArrayRef)| {
+        SortField::new_with_options(array.data_type().clone(), options(at))
+    };
+    let converter = RowConverter::new(arrays.iter().enumerate().map(field).collect())?;
+    Ok(converter.convert_columns(arrays)?)
+}
+
+pub(super) fn hashable(arrays: &[ArrayRef]) -> Outcome<row::Rows> {
+    encoded(arrays, |_| SortOptions::default())
+}
+
+impl Groups {
+    /// Groups `rows` rows by the bits of `arrays`.
+    pub(super) fn of(arrays: &[ArrayRef], rows: usize) -> Outcome<Groups> {
+        if arrays.is_empty() || rows <= 1 {
+            return Ok(Groups {
+                of_row: vec![0; rows],
+                firsts: vec![0; rows.min(1)],
+            });
+        }
+        let keys = hashable(arrays)?;
+        let (mut known, mut firsts) = (HashMap::with_capacity(rows), Vec::new());
+        let group = |(key, at)| {
+            *known.entry(key).or_insert_with(|| {
+                firsts.push(at);
+                firsts.len() as u32 - 1
+            })
+        };
+        let of_row = keys.iter().zip(0u32..).map(group).collect();
+        Ok(Groups { of_row, firsts })
+    }
+}
+
+impl Rows {
+    pub(super) fn new(origins: Vec<u32>) -> Rows {
+        Rows {
+            columns: Vec::new(),
+            origins,
+        }
+    }
+
+    pub(super) fn empty(columns: &[(ColumnId, DataType)]) -> Rows {
+        let columns = columns
+            .iter()
+            .map(|(id, of)| (*id, new_empty_array(&arrow_type(of))));
+        Rows {
+            columns: columns.collect(),
+            origins: Vec::new(),
+        }
+    }
+
+    pub(super) fn len(&self) -> usize {
+        self.origins.len()
+    }
+
+    pub(super) fn arrays(&self) -> Vec<ArrayRef> {
+        self.columns
+            .iter()
+            .map(|(_, array)| array.clone())
+            .collect()
+    }
+
+    pub(super) fn bytes(&self) -> usize {
+        let bytes = |(_, array): &(ColumnId, ArrayRef)| match array.data_type().primitive_width() {
+            Some(width) => width * array.len(),
+            None => (0..array.len()).map(|at| size::of_value(array, at)).sum(),
+        };
+        self.columns.iter().map(bytes).sum()
+    }
+
+    pub(super) fn get(&self, id: ColumnId) -> Option<&ArrayRef> {
+        self.columns
+            .iter()
+            .rfind(|(own, _)| *own == id)
+            .map(|(_, array)| array)
+    }
+
+    /// The positions of the rows of one outer row.
+    pub(super) fn range(&self, origin: u32) -> Range<u32> {
+        let from = |origin| self.origins.partition_point(|own| *own < origin) as u32;
+        from(origin)..from(origin + 1)
+    }
+
+    /// The rows at `positions`, with new origins.
+    pub(super) fn gather(&self, positions: UInt32Array, origins: Vec<u32>) -> Outcome<Rows> {
+        within(origins.len(), ROWS_MAX)?;
+        let is_all = positions.iter().eq((0..self.len() as u32).map(Some));
+        let (mut columns, mut bytes) = (self.columns.clone(), 0);
+        for (_, array) in columns.iter_mut().filter(|_| !is_all) {
+            *array = taken(array, &positions, &mut bytes)?;
+        }
+        Ok(Rows { columns, origins })
+    }
+
+    pub(super) fn take(&self, positions: Vec<u32>) -> Outcome<Rows> {
+        let origins = positions
+            .iter()
+            .map(|at| self.origins[*at as usize])
+            .collect();
+        self.gather(positions.into(), origins)
+    }
+
+    /// Keeps the rows whose positions pass a test.
+    pub(super) fn retain(&self, mut test: impl FnMut(usize) -> bool) -> Outcome<Rows> {
+        self.take(
+            (0..self.len() as u32)
+                .filter(|at| test(*at as usize))
+                .collect(),
+        )
+    }
+
+    /// Skips `offset` rows of each outer row, and keeps at most `limit` of the others.
+    pub(super) fn cut(self, offset: usize, limit: Option<usize>) -> Outcome<Rows> {
+        let limit = limit.unwrap_or(usize::MAX);
+        if offset == 0 && self.len() <= limit {
+            return Ok(self);
+        }
+        let mut first = 0;
+        self.retain(|at| {
+            if self.origins[at] != self.origins[first] {
+                first = at;
+            }
+            (offset..offset.saturating_add(limit)).contains(&(at - first))
+        })
+    }
+
+    /// Concatenates at least one part. All parts have the same columns. The origins of the result may not ascend.
+    pub(super) fn concat(mut parts: Vec<Rows>) -> Outcome<Rows> {
+        if parts.len() == 1 {
+            return Ok(parts.remove(0));
+        }
+        within(parts.iter().map(Rows::len).sum(), ROWS_MAX)?;
+        within(parts.iter().map(Rows::bytes).sum(), BYTES_MAX)?;
+        let mut all = Rows::new(
+            parts
+                .iter()
+                .flat_map(|part| &part.origins)
+                .copied()
+                .collect(),
+        );
+        for (id, _) in &parts[0].columns {
+            // A branch of a union may have more columns than its parent needs.
+            let arrays = parts.iter().map(|part| part.get(*id).map(|array| &**array));
+            if let Some(arrays) = arrays.collect::<Option<Vec<&dyn Array>>>() {
+                all.columns.push((*id, arrow::compute::concat(&arrays)?));
+            }
+        }
+        Ok(all)
+    }
+
+    /// Gives outer row `i` a copy of the rows whose origin is `groups[i]`.
+    pub(super) fn spread(&self, groups: &[u32]) -> Outcome<Rows> {
+        self.pairs(groups.iter().map(|group| self.range(*group)))
+    }
+
+    /// Gives each outer row a copy of the rows at its positions.
+    fn pairs(&self, matches: impl Iterator<Item = impl Iterator<Item = u32>>) -> Outcome<Rows> {
+        let (mut positions, mut origins) = (Vec::new(), Vec::new());
+        for (own, origin) in matches.zip(0..) {
+            positions.extend(own);
+            within(positions.len(), ROWS_MAX)?;
+            origins.resize(positions.len(), origin);
+        }
+        self.gather(positions.into(), origins)
+    }
+
+    /// A hash join: gives each outer row up to `goal` rows whose keys `own` equal its keys `outer`. NULL equals nothing.
+    pub(super) fn matched(
+        &self,
+        own: &[ArrayRef],
+        outer: &[ArrayRef],
+        goal: Option<usize>,
+    ) -> Outcome<Rows> {
+        let (keys, wanted) = (hashable(own)?, hashable(outer)?);
+        let mut table: HashMap<_, Vec<u32>> = HashMap::with_capacity(wanted.num_rows());
+        for (at, key) in keys.iter().enumerate() {
+            if own.iter().all(|array| array.is_valid(at)) {
+                table.entry(key).or_default().push(at as u32);
+            }
+        }
+        let found = wanted
+            .iter()
+            .map(|key| table.get(&key).into_iter().flatten());
+        self.pairs(found.map(|all| all.copied().take(goal.unwrap_or(usize::MAX))))
+    }
+}
+
+impl Inputs {
+    /// Fills in the parameters of an expression, and makes it refer to its columns by their positions in this list.
+    pub(super) fn position(&mut self, e: &Expr, given: &Given<'_>) -> Outcome<Expr> {
+        Ok(e.clone().transform(&mut |part| {
+            let Expr::Column { id, data_type, .. } = part else {
+                return given.fold_node(part);
+            };
+            let known = self.0.iter().position(|(own, _)| *own == id);
+            let at = known.unwrap_or_else(|| {
+                self.0.push((id, data_type));
+                self.0.len() - 1
+            });
+            Ok(Expr::column(ColumnId(at as u32), data_type))
+        })?)
+    }
+
+    pub(super) fn batch(&self, scope: Scope<'_>, rows: &Rows) -> Outcome<RecordBatch> {
+        let arrays = self.0.iter().map(|(id, _)| scope.column(rows, *id));
+        batch(arrays.collect::<Outcome<_>>()?, rows.len())
+    }
+}
+
+impl Scope<'_> {
+    /// One row without columns for each outer row.
+    pub(super) fn each(self) -> Rows {
+        Rows::new((0..self.outer.len() as u32).collect())
+    }
+
+    /// Returns a column of `rows` or of their outer rows.
+    pub(super) fn column(self, rows: &Rows, id: ColumnId) -> Outcome<ArrayRef> {
+        match (rows.get(id), self.outer.get(id)) {
+            (Some(own), _) => Ok(own.clone()),
+            (None, Some(outer)) => taken(outer, &rows.origins.clone().into(), &mut 0),
+            (None, None) => Err(Failure::internal(format!("{id:?} is not computed")).into()),
+        }
+    }
+
+    pub(super) fn evaluate(self, e: &Expr, rows: &Rows) -> Outcome<ArrayRef> {
+        if let Expr::Column { id, .. } = e {
+            return self.column(rows, *id);
+        }
+        attempt(|| {
+            let mut inputs = Inputs::default();
+            let e = inputs.position(e, self.given)?;
+            Ok(eval::evaluate(&e, &inputs.batch(self, rows)?)?)
+        })
+    }
+
+    /// Returns the positions of the rows for which a condition is true.
+    pub(super) fn select(self, condition: &Expr, rows: &Rows) -> Outcome<Vec<u32>> {
+        let mask = attempt(|| {
+            let mut inputs = Inputs::default();
+            let e = inputs.position(condition, self.given)?;
+            Ok(eval::holds(&e, &inputs.batch(self, rows)?)?)
+        })?;
+        Ok(mask.values().set_indices().map(|at| at as u32).collect())
+    }
+
+    /// Returns `first`, followed by the values of expressions in the form in which equal values have equal bits.
+    pub(super) fn keys<'e>(
+        self,
+        first: &[u32],
+        list: impl IntoIterator<Item = &'e Expr>,
+        rows: &Rows,
+    ) -> Outcome<Vec<ArrayRef>> {
+        let mut keys = Rows::new(Vec::new());
+        keys.columns.push((ColumnId(0), numbers(first)));
+        for e in list {
+            let (mut array, data_type) = (self.evaluate(e, rows)?, e.data_type());
+            if !is_its_key(data_type) {
+                array = attempt(|| Ok(key_form(&array, &data_type)))?;
+            }
+            keys.columns.push((ColumnId(0), array));
+            within(keys.bytes(), BYTES_MAX)?;
+        }
+        Ok(keys.arrays())
+    }
+
+    /// Groups the rows of each outer row by the values of expressions.
+    pub(super) fn groups<'e>(
+        self,
+        list: impl IntoIterator<Item = &'e Expr>,
+        rows: &Rows,
+    ) -> Outcome<Groups> {
+        Groups::of(&self.keys(&rows.origins, list, rows)?, rows.len())
+    }
+
+    /// Sorts rows by their origin and then by `order`. The sort is stable.
+    pub(super) fn sort(self, rows: Rows, order: &[SortKey]) -> Outcome<Rows> {
+        if rows
+            .origins
+            .is_sorted_by(|a, b| a < b || a == b && order.is_empty())
+        {
+            return Ok(rows);
+        }
+        let arrays = self.keys(&rows.origins, order.iter().map(|key| &key.expr), &rows)?;
+        let keys = encoded(&arrays, |at| match at.checked_sub(1) {
+            Some(at) => SortOptions::new(order[at].descending, order[at].nulls_first),
+            None => SortOptions::default(),
+        })?;
+        let mut positions: Vec<u32> = (0..rows.len() as u32).collect();
+        positions.sort_by_key(|at| keys.row(*at as usize));
+        rows.take(positions)
+    }
+}

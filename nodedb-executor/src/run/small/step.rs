@@ -1,0 +1,188 @@
+//! The steps that compute rows from the rows of one input.
+
+use std::sync::Arc;
+
+use arrow::array::{ArrayRef, BooleanArray};
+use nodedb_expr::batch::array_of;
+use nodedb_expr::expr::{ColumnId, Expr, eval};
+use nodedb_expr::rel::{SetCall, SetCallKind};
+use nodedb_planner::plan::small::{Step, Subplan};
+use nodedb_types::Value;
+use nodedb_types::arrow_map::value_at;
+
+use super::rows::{Rows, Scope};
+use super::{BYTES_MAX, Outcome, ROWS_MAX, Run, attempt, within};
+use crate::run::expand::values_of;
+
+/// Most values that a series gives for one row.
+const SERIES_VALUES_MAX: usize = 1000;
+/// What evaluating one expression counts for besides its rows.
+const WORK_PER_EXPRESSION: usize = 16;
+
+impl Run<'_> {
+    /// Applies a step. It may leave out rows beyond the first `goal` of an outer row.
+    pub(super) async fn step(
+        &self,
+        step: &Step,
+        mut rows: Rows,
+        scope: Scope<'_>,
+        goal: Option<usize>,
+    ) -> Outcome<Rows> {
+        match step {
+            Step::Filter(condition) => rows.take(scope.select(condition, &rows)?),
+            Step::Project(list) => {
+                self.project(list.iter().map(|(id, e)| (*id, e)), &rows, scope)
+                    .await
+            }
+            Step::Subquery {
+                column,
+                plan,
+                value,
+                guard,
+            } => {
+                let result = self
+                    .subquery(plan, *value, guard.as_ref(), &rows, scope)
+                    .await?;
+                rows.columns.push((*column, result));
+                Ok(rows)
+            }
+            Step::Join { right, is_left } => {
+                let (found, groups) = self.apply(right, &rows, scope, goal).await?;
+                let joined = join(&rows, &found, &groups, *is_left, goal)?;
+                self.context.account.examine(joined.len() as u64);
+                self.hold(joined).await
+            }
+            Step::Sort(order) => scope.sort(rows, order),
+            Step::Distinct(keys) => rows.take(scope.groups(keys, &rows)?.firsts),
+            Step::Aggregate { keys, calls } => {
+                Box::pin(self.aggregate(keys, calls, rows, scope)).await
+            }
+            Step::Window(calls) => Box::pin(self.window(calls, rows, scope)).await,
+            Step::Expand(calls) => self.hold(attempt(|| expand(calls, &rows, scope))?).await,
+        }
+    }
+
+    pub(super) async fn project(
+        &self,
+        list: impl Iterator<Item = (ColumnId, &Expr)>,
+        rows: &Rows,
+        scope: Scope<'_>,
+    ) -> Outcome<Rows> {
+        let mut shown = Rows::new(rows.origins.clone());
+        for (id, e) in list {
+            if let Expr::Column { id: own, .. } = e
+                && let Some(array) = rows.get(*own)
+            {
+                shown.columns.push((id, array.clone()));
+                continue;
+            }
+            let mut computed = Rows::new(Vec::new());
+            computed.columns.push((id, scope.evaluate(e, rows)?));
+            self.worked(WORK_PER_EXPRESSION + rows.len()).await?;
+            shown.columns.extend(self.hold(computed).await?.columns);
+        }
+        within(shown.bytes(), BYTES_MAX).map(|()| shown)
+    }
+
+    async fn subquery(
+        &self,
+        plan: &Subplan,
+        value: Option<ColumnId>,
+        guard: Option<&Expr>,
+        rows: &Rows,
+        scope: Scope<'_>,
+    ) -> Outcome<ArrayRef> {
+        let asking = match guard {
+            Some(guard) => scope.select(guard, rows)?,
+            None => (0..rows.len() as u32).collect(),
+        };
+        let goal = Some(1 + usize::from(value.is_some()));
+        let (mut found, groups) = self
+            .apply(plan, &rows.take(asking.clone())?, scope, goal)
+            .await?;
+        let mut positions = vec![None; rows.len()];
+        for (at, group) in asking.into_iter().zip(groups) {
+            let mut own = found.range(group);
+            // The general executor reports the error of a scalar subquery with several rows.
+            within(own.len(), 1)?;
+            positions[at as usize] = own.next();
+        }
+        let Some(value) = value else {
+            let exists: Vec<bool> = positions.iter().map(Option::is_some).collect();
+            return Ok(Arc::new(BooleanArray::from(exists)));
+        };
+        found.columns.retain(|(id, _)| *id == value);
+        let values = found.gather(positions.into(), rows.origins.clone())?;
+        scope.column(&self.hold(values).await?, value)
+    }
+}
+
+/// Pairs row `i` of `left` with the rows of `right` whose origin is `groups[i]`.
+fn join(
+    left: &Rows,
+    right: &Rows,
+    groups: &[u32],
+    is_left: bool,
+    goal: Option<usize>,
+) -> Outcome<Rows> {
+    let (mut lefts, mut rights, mut first) = (Vec::new(), Vec::new(), 0);
+    for (at, group) in groups.iter().enumerate() {
+        if at > 0 && left.origins[at] != left.origins[at - 1] {
+            first = rights.len();
+        }
+        if goal.is_some_and(|goal| rights.len() - first >= goal) {
+            continue;
+        }
+        match right.range(*group) {
+            none if none.is_empty() && is_left => rights.push(None),
+            matches => rights.extend(matches.map(Some)),
+        }
+        within(rights.len(), ROWS_MAX)?;
+        lefts.resize(rights.len(), at as u32);
+    }
+    let mut rows = left.take(lefts)?;
+    let right = right.gather(rights.into(), rows.origins.clone())?;
+    rows.columns.extend(right.columns);
+    Ok(rows)
+}
+
+fn expand(calls: &[(ColumnId, SetCall)], rows: &Rows, scope: Scope<'_>) -> Outcome<Rows> {
+    let mut arguments = Vec::new();
+    for (_, call) in calls {
+        let own = call
+            .arguments
+            .iter()
+            .map(|e| Ok((scope.evaluate(e, rows)?, e.data_type())));
+        arguments.push(own.collect::<Outcome<Vec<_>>>()?);
+    }
+    let (mut positions, mut columns) = (Vec::new(), vec![Vec::new(); calls.len()]);
+    for at in 0..rows.len() {
+        for (((_, call), own), column) in calls.iter().zip(&arguments).zip(&mut columns) {
+            let row = own.iter().map(|(array, of)| value_at(array, at, of));
+            let row = row.collect::<Result<Vec<_>, _>>()?;
+            eval::pay_for_call(&row);
+            column.extend(values_of(
+                &call.kind,
+                call.returns,
+                &row,
+                SERIES_VALUES_MAX,
+            )?);
+        }
+        let end = columns.iter().map(Vec::len).max().unwrap_or(0);
+        within(end, ROWS_MAX)?;
+        for ((_, call), column) in calls.iter().zip(&mut columns) {
+            match call.kind {
+                SetCallKind::Ordinality => {
+                    column.extend((1..).take(end - positions.len()).map(Value::Int8))
+                }
+                _ => column.resize(end, Value::Null),
+            }
+        }
+        positions.resize(end, at as u32);
+    }
+    let mut rows = rows.take(positions)?;
+    for ((id, call), values) in calls.iter().zip(&columns) {
+        rows.columns.push((*id, array_of(&call.returns, values)?));
+    }
+    Ok(rows)
+}

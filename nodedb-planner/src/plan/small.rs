@@ -1,0 +1,169 @@
+//! Plans of the small executor, which runs queries that need few rows on the worker.
+//!
+//! A node is evaluated for a batch of *outer rows*, and returns rows for each of them. Its expressions may refer to the
+//! columns of the outer row. The root has one outer row without columns. A node may be given a *row goal*, and then
+//! returns only that many rows for each outer row. Plans may contain parameters.
+
+use std::sync::{Arc, OnceLock};
+
+use nodedb_expr::expr::{ColumnId, Expr};
+use nodedb_expr::rel::{AggregateCall, Query, Scan, SetCall, SortKey, VirtualRef, WindowCall};
+use nodedb_types::DataType;
+
+/// The value of the setting `small_executor`, which says when the small executor is tried.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Mode {
+    Off,
+    /// The small executor is tried if indexes or limits restrict every read of the query.
+    Auto,
+    /// The small executor is tried for every query that it supports.
+    On,
+}
+
+/// A bound query with its cached plan for the small executor. All executions of a prepared statement share it.
+pub struct CachedQuery {
+    pub query: Query,
+    /// Set by the first execution. `None` if the query cannot be planned without the values of its parameters.
+    pub(crate) plan: OnceLock<Option<Arc<Node>>>,
+}
+
+impl CachedQuery {
+    pub fn new(query: Query) -> Arc<CachedQuery> {
+        let plan = OnceLock::new();
+        Arc::new(CachedQuery { query, plan })
+    }
+}
+
+/// An operator of the small executor, with its inputs.
+pub enum Node {
+    Read(Box<Read>),
+    Values {
+        columns: Vec<(ColumnId, DataType)>,
+        rows: Vec<Vec<Expr>>,
+    },
+    /// Rows that are in memory already, such as the result of a write in `WITH`.
+    Table(VirtualRef, Vec<ColumnId>),
+    /// The working table of the innermost recursion, under these column ids.
+    Working(Vec<ColumnId>),
+    /// The rows of all branches, merged by `order`. Each branch is sorted by `order`, and all have the same columns.
+    Append {
+        branches: Vec<Node>,
+        order: Vec<SortKey>,
+    },
+    /// `WITH RECURSIVE`. Both `start` and `step` return exactly `columns`.
+    Recursive {
+        name: String,
+        columns: Vec<(ColumnId, DataType)>,
+        start: Box<Node>,
+        step: Box<Node>,
+        all: bool,
+    },
+    Limit {
+        input: Box<Node>,
+        limit: Option<Box<Expr>>,
+        offset: Option<Box<Expr>>,
+    },
+    /// A hash join with the outer rows: returns the rows of the subplan that satisfy all equalities.
+    Match(Subplan, Vec<Equality>),
+    /// Applies `step` to the rows of `input`.
+    Stage {
+        input: Box<Node>,
+        needs: Needs,
+        step: Box<Step>,
+    },
+}
+
+impl Node {
+    /// Returns the operator's inputs and subplans.
+    pub fn inputs(&self) -> Vec<&Node> {
+        match self {
+            Node::Read(_) | Node::Values { .. } | Node::Table(..) | Node::Working(_) => Vec::new(),
+            Node::Append { branches, .. } => branches.iter().collect(),
+            Node::Recursive { start, step, .. } => vec![start, step],
+            Node::Limit { input, .. } => vec![input],
+            Node::Match(plan, _) => vec![&plan.node],
+            Node::Stage { input, step, .. } => match &**step {
+                Step::Subquery { plan, .. } | Step::Join { right: plan, .. } => {
+                    vec![input, &plan.node]
+                }
+                _ => vec![input],
+            },
+        }
+    }
+}
+
+/// A plan whose outer rows are the rows of another operator. It is evaluated once for each distinct value of `uses`.
+pub struct Subplan {
+    pub node: Box<Node>,
+    /// The columns of the outer rows that the plan refers to.
+    pub uses: Vec<ColumnId>,
+}
+
+/// An equality between an expression over an operator's own columns and one over its outer row.
+pub struct Equality {
+    pub inner: Expr,
+    pub outer: Expr,
+}
+
+/// How much of its input a step must see before a prefix of its output is final.
+pub enum Needs {
+    /// Any prefix of the input gives a prefix of the output.
+    Rows,
+    /// The input is sorted by these expressions. The step needs all rows that have equal values of them.
+    Runs(Vec<Expr>),
+    All,
+}
+
+/// A computation on the rows of one input. Every step except `Sort` keeps the order of the rows.
+pub enum Step {
+    Filter(Expr),
+    Project(Vec<(ColumnId, Expr)>),
+    /// Adds `column` with the result of a subquery. The subquery runs only for rows that satisfy `guard`.
+    Subquery {
+        column: ColumnId,
+        plan: Subplan,
+        /// The result column of a scalar subquery. `None` for `EXISTS`.
+        value: Option<ColumnId>,
+        guard: Option<Expr>,
+    },
+    /// A nested loop. The join conditions are part of `right`.
+    Join {
+        right: Subplan,
+        is_left: bool,
+    },
+    Sort(Vec<SortKey>),
+    /// Keeps the first row for each value of the expressions.
+    Distinct(Vec<Expr>),
+    Aggregate {
+        keys: Vec<(ColumnId, Expr)>,
+        calls: Vec<(ColumnId, AggregateCall)>,
+    },
+    /// Window calls with the same partition and order, by which the input is sorted.
+    Window(Vec<(ColumnId, WindowCall)>),
+    Expand(Vec<(ColumnId, SetCall)>),
+}
+
+/// A read of one table. Its access path is chosen when the values of the outer rows are known.
+pub struct Read {
+    pub scan: Scan,
+    pub columns: Vec<(ColumnId, DataType)>,
+    /// The conditions that do not depend on the outer row.
+    pub conditions: Vec<Expr>,
+    /// The conditions that depend on the outer row. An equality can be looked up for many outer rows in one request.
+    pub lookups: Vec<(Expr, Option<Equality>)>,
+    /// Conditions that a filter above the read tests. The cores test them too if there is only one outer row.
+    pub optional: Vec<Expr>,
+    /// Whether an index serves `lookups`, so that one request for each outer row is affordable.
+    pub is_seek: bool,
+    pub order: Vec<SortKey>,
+}
+
+/// Identifies a read that has returned too many rows, so that the next plan can avoid it.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub struct Overflow {
+    pub scan: u32,
+    /// The value of [`Read::is_seek`].
+    pub is_seek: bool,
+    /// Whether the read had a row goal.
+    pub had_goal: bool,
+}

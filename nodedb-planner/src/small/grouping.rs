@@ -1,0 +1,258 @@
+//! Aggregates, `DISTINCT` and windows. Conditions on their keys pass them, and over sorted input they stop early.
+
+use nodedb_expr::expr::{ColumnId, Expr};
+use nodedb_expr::function::compare::{CompareOp, is_ordered};
+use nodedb_expr::rel::{AggregateCall, AggregateKind, Rel, SortKey, WindowCall, WindowKind};
+use nodedb_types::{DataType, Value};
+
+use super::operators::references;
+use super::term::{Ids, Term, add_uses, common_prefix, ids, sort_key, term};
+use super::{Demand, Planned, Planner, runs};
+use crate::plan::small::{Needs, Step};
+use crate::relational::visible;
+
+/// The estimated rows of one group.
+const GROUP_ROWS: f64 = 4.0;
+
+fn count(rows: i64) -> Option<Expr> {
+    Some(Expr::Constant(Value::Int8(rows), DataType::Int8))
+}
+
+fn has_column(keys: &[Expr], id: ColumnId) -> bool {
+    keys.iter()
+        .any(|e| matches!(e, Expr::Column { id: own, .. } if *own == id))
+}
+
+impl Planner<'_> {
+    pub(super) fn aggregate(
+        &mut self,
+        input: &Rel,
+        keys: &[(ColumnId, Expr)],
+        calls: &[(ColumnId, AggregateCall)],
+        demand: &Demand,
+    ) -> Option<Planned> {
+        let (wanted, results) = (demand.all_columns(), calls.iter().map(|(id, _)| *id));
+        let (mut below, above) = match keys {
+            [] => (Demand::default(), demand.terms.clone()),
+            _ => self.translate(demand, keys, results.collect(), input)?,
+        };
+        // Another expression could tell the equal keys of one group apart, such as 1.0 and 1.00.
+        let is_key = |key: &&SortKey| keys.iter().any(|(_, e)| *e == key.expr);
+        let demanded = below.order.iter().take_while(is_key).count();
+        below.order.truncate(demanded);
+        if demand.order.is_empty() && demand.goal.is_some() {
+            let all = keys.iter().map(|(_, e)| e);
+            let sortable = all.filter(|e| !e.has_subquery() && is_ordered(e.data_type()));
+            below.order = sortable.map(|e| sort_key(e.clone(), false)).collect();
+        }
+        let order = below.order.clone();
+        below.goal = below
+            .goal
+            .filter(|_| !order.is_empty())
+            .map(|goal| goal * GROUP_ROWS);
+        let calls = calls.iter().filter(|(id, _)| wanted.contains(id));
+        let (mut keys, mut calls) = (keys.to_vec(), calls.cloned().collect::<Vec<_>>());
+        let operands = calls.iter().flat_map(|(_, call)| call.expressions());
+        for e in keys.iter().map(|(_, e)| e).chain(operands) {
+            add_uses(e, &mut below.columns);
+        }
+        let columns = below.columns.clone();
+        let mut planned = self.rel(input, below)?;
+        if keys.is_empty()
+            && planned.rows > 1.0
+            && let Some(ends) = self.extremes(input, &calls, &columns)
+            && ends.total < planned.total
+        {
+            planned = ends;
+        }
+        let operands = calls.iter_mut().flat_map(|(_, call)| {
+            let order = call.order.iter_mut().map(|key| &mut key.expr);
+            call.arguments
+                .iter_mut()
+                .chain(&mut call.filter)
+                .chain(order)
+        });
+        for e in keys.iter_mut().map(|(_, e)| e).chain(operands) {
+            planned = self.lift(planned, e)?;
+        }
+        let needs = runs(&order[..planned.sorted]);
+        planned.sorted = planned.sorted.min(demanded);
+        planned.rows = match keys.is_empty() {
+            true => 1.0,
+            false => (planned.rows / GROUP_ROWS).max(1.0),
+        };
+        self.filter(planned.then(needs, Step::Aggregate { keys, calls }), &above)
+    }
+
+    /// If all calls are `min` or `max`, plans for each of them one row of the input that has the extreme value.
+    fn extremes(
+        &mut self,
+        input: &Rel,
+        calls: &[(ColumnId, AggregateCall)],
+        columns: &Ids,
+    ) -> Option<Planned> {
+        let key = |(_, call): &(ColumnId, AggregateCall)| match (call.kind, &call.arguments[..]) {
+            (AggregateKind::Min | AggregateKind::Max, [e])
+                if call.filter.is_none() && !e.has_subquery() =>
+            {
+                Some(sort_key(e.clone(), call.kind == AggregateKind::Max))
+            }
+            _ => None,
+        };
+        let keys = calls.iter().map(key).collect::<Option<Vec<_>>>()?;
+        let shown = visible(input)
+            .into_iter()
+            .filter(|(id, _)| columns.contains(id));
+        let shown: Vec<_> = shown.map(|(id, of)| (id, Expr::column(id, of))).collect();
+        let mut branches = Vec::new();
+        for key in keys {
+            // In ascending order NULLs come last anyway.
+            let known = || term(Expr::IsNull(Box::new(key.expr.clone())).negate());
+            let demand = Demand {
+                terms: Vec::from_iter(key.descending.then(known)),
+                columns: columns.clone(),
+                order: vec![key],
+                goal: Some(1.0),
+            };
+            let first = self.ordered(input, demand)?.limit(count(1), None);
+            branches.push(first.then(Needs::Rows, Step::Project(shown.clone())));
+        }
+        match branches.len() {
+            0 | 1 => branches.pop().map(|only| Planned { sorted: 0, ..only }),
+            _ => Some(Planned::append(branches, Vec::new())),
+        }
+    }
+
+    pub(super) fn distinct(
+        &mut self,
+        input: &Rel,
+        on: Option<&[Expr]>,
+        order: &[SortKey],
+        mut demand: Demand,
+    ) -> Option<Planned> {
+        let keys = on.map_or_else(|| references(&input.columns()), <[_]>::to_vec);
+        if keys.iter().any(Expr::has_subquery) {
+            return None;
+        }
+        let own = ids(input);
+        let above = demand.retain(|term| {
+            term.uses
+                .intersection(&own)
+                .all(|id| has_column(&keys, *id))
+        });
+        keys.iter().for_each(|e| add_uses(e, &mut demand.columns));
+        let planned = match on {
+            Some(_) => self.sort(input, order, demand)?,
+            None => self.rel(input, demand)?,
+        };
+        self.filter(planned.then(Needs::Rows, Step::Distinct(keys)), &above)
+    }
+
+    pub(super) fn window(
+        &mut self,
+        input: &Rel,
+        calls: &[(ColumnId, WindowCall)],
+        mut demand: Demand,
+    ) -> Option<Planned> {
+        let wanted = demand.all_columns();
+        let mut calls = calls.to_vec();
+        calls.retain(|(id, _)| wanted.contains(id));
+        let Some((_, first)) = calls.first() else {
+            return self.rel(input, demand);
+        };
+        if !calls.iter().all(|(_, call)| is_supported(call)) {
+            return None;
+        }
+        let mut own = ids(input);
+        own.extend(calls.iter().map(|(id, _)| *id));
+        let is_key = |id: &ColumnId| {
+            calls
+                .iter()
+                .all(|(_, call)| has_column(&call.partition, *id))
+        };
+        let above = demand.retain(|term| term.uses.intersection(&own).all(is_key));
+        for e in calls.iter().flat_map(|(_, call)| call.expressions()) {
+            add_uses(e, &mut demand.columns);
+        }
+        let mut order = order_of(first);
+        let demanded = std::mem::replace(&mut demand.order, order.clone());
+        let bound = |(id, call): &(ColumnId, WindowCall)| last_number(*id, call, &above);
+        demand.goal = calls
+            .iter()
+            .find_map(bound)
+            .map(|rows| rows as f64)
+            .or(demand.goal);
+        let mut planned = self.ordered(input, demand)?;
+        while let Some((_, first)) = calls.first() {
+            let (next, width) = (order_of(first), first.partition.len());
+            planned.sorted = common_prefix(&order, &next);
+            order = next;
+            let is_same = |(_, call): &mut (ColumnId, WindowCall)| {
+                let own = order_of(call);
+                (call.partition.len(), own.len()) == (width, order.len())
+                    && common_prefix(&own, &order) == own.len()
+            };
+            let mut together = vec![calls.remove(0)];
+            together.extend(calls.extract_if(.., is_same));
+            let all = |test: fn(&WindowCall) -> bool| together.iter().all(|(_, call)| test(call));
+            let needs = if all(|call| call.kind == WindowKind::RowNumber) {
+                Needs::Rows
+            } else if all(ends_at_peers) {
+                runs(&order)
+            } else {
+                runs(&order[..width])
+            };
+            let last = together.iter().find_map(bound).filter(|_| calls.is_empty());
+            planned = planned.sort(&order).then(needs, Step::Window(together));
+            if let Some(rows) = last {
+                planned = planned.limit(count(rows), None);
+            }
+        }
+        planned.sorted = common_prefix(&order, &demanded);
+        self.filter(planned, &above)
+    }
+}
+
+fn order_of(call: &WindowCall) -> Vec<SortKey> {
+    let partition = call.partition.iter().map(|e| sort_key(e.clone(), false));
+    partition.chain(call.order.iter().cloned()).collect()
+}
+
+/// Results that grow with their frame, as those of `string_agg` do, are left to the general executor.
+fn is_supported(call: &WindowCall) -> bool {
+    use AggregateKind::{Avg, Count, CountStar, Max, Min, Sum};
+    let is_small = match call.kind {
+        WindowKind::Aggregate(kind) => matches!(kind, Avg | Count | CountStar | Max | Min | Sum),
+        _ => true,
+    };
+    is_small && !call.expressions().any(Expr::has_subquery)
+}
+
+/// Whether a call reads no row after the peers of the current row.
+fn ends_at_peers(call: &WindowCall) -> bool {
+    match call.kind {
+        WindowKind::RowNumber | WindowKind::Rank | WindowKind::DenseRank => true,
+        WindowKind::Lag => call.arguments.len() == 1,
+        WindowKind::Aggregate(_) | WindowKind::FirstValue => call.frame.is_none(),
+        _ => false,
+    }
+}
+
+/// If the call numbers all rows, returns an upper bound that the terms put on its result `id`.
+fn last_number(id: ColumnId, call: &WindowCall, terms: &[Term]) -> Option<i64> {
+    if call.kind != WindowKind::RowNumber || !call.partition.is_empty() {
+        return None;
+    }
+    terms.iter().find_map(|term| match &term.expr {
+        Expr::Compare(CompareOp::Lt | CompareOp::LtEq | CompareOp::Eq, number, last)
+        | Expr::Compare(CompareOp::Gt | CompareOp::GtEq, last, number)
+            if number.as_column() == Some(id) =>
+        {
+            match last.constant()? {
+                Value::Int8(last) => Some((*last).max(1)),
+                _ => None,
+            }
+        }
+        _ => None,
+    })
+}

@@ -1,0 +1,266 @@
+//! Joins as nested loops whose inner side is looked up, and the order of inner joins.
+//!
+//! An order starts with the cheapest relation, or with one that can stop at the row goal. It continues greedily with the
+//! relation whose lookup is cheapest.
+
+use nodedb_expr::expr::Expr;
+use nodedb_expr::function::compare::CompareOp;
+use nodedb_expr::rel::{JoinKind, Rel};
+
+use super::estimate::WEAK_ROWS;
+use super::term::{self, Ids, Term, free, ids, keys_without, terms};
+use super::{COST_MAX, Demand, Planned, Planner};
+use crate::plan::small::{Mode, Needs, Node, Step, Subplan};
+use crate::relational::pushdown::is_never_true_of_nulls;
+use crate::relational::visible;
+
+/// An input of neighbouring inner joins.
+struct Member<'r> {
+    rel: &'r Rel,
+    own: Ids,
+    free: Ids,
+}
+
+impl Planned {
+    /// Joins each row with the rows that `right` returns for it. `right` refers to the columns `uses`.
+    pub(super) fn join(mut self, right: Planned, uses: Ids, is_left: bool) -> Planned {
+        self.startup += right.startup;
+        self.total += self.rows * right.total;
+        self.rows *= right.rows;
+        self.depth = self.depth.max(right.depth);
+        let right = Subplan {
+            node: Box::new(right.node),
+            uses: uses.into_iter().collect(),
+        };
+        self.then(Needs::Rows, Step::Join { right, is_left })
+    }
+
+    /// Runs this plan after `first`, which is one row with the results of any subqueries.
+    pub(super) fn after(self, mut first: Planned, uses: Ids) -> Planned {
+        if matches!(first.node, Node::Values { .. }) {
+            return self;
+        }
+        (first.sorted, first.startup) = (self.sorted, first.total);
+        first.join(self, uses, false)
+    }
+}
+
+impl<'r> Member<'r> {
+    fn new(rel: &'r Rel) -> Member<'r> {
+        let (own, free) = (ids(rel), free(rel));
+        Member { rel, own, free }
+    }
+
+    /// The outer columns that the member's plan under `terms` refers to.
+    fn uses(&self, terms: &[Term]) -> Ids {
+        let of_terms = terms
+            .iter()
+            .flat_map(|term| term.uses.difference(&self.own));
+        of_terms.chain(&self.free).copied().collect()
+    }
+}
+
+/// Collects the inputs and conditions of neighbouring inner joins. An outer join counts if `all` rejects its NULL rows.
+fn gather<'r>(rel: &'r Rel, members: &mut Vec<Member<'r>>, all: &mut Vec<Term>) {
+    if let Rel::Join {
+        kind,
+        left,
+        right,
+        on,
+    } = rel
+    {
+        let rejects = |side: &Rel| {
+            let columns = visible(side);
+            all.iter()
+                .any(|term| is_never_true_of_nulls(&term.expr, &columns))
+        };
+        let is_inner = match kind {
+            JoinKind::Left => rejects(right),
+            JoinKind::Right => rejects(left),
+            other => *other == JoinKind::Inner,
+        };
+        if is_inner {
+            all.splice(0..0, terms(on));
+            gather(left, members, all);
+            return gather(right, members, all);
+        }
+    }
+    members.push(Member::new(rel));
+}
+
+/// Adds `b = value` for `a = b AND a = value`, where `a` and `b` are among the columns `own`.
+fn propagate(all: &mut Vec<Term>, own: &Ids) {
+    let given = all.len();
+    for at in 0..2 * given {
+        let Some(fixing) = all.get(at).cloned() else {
+            return;
+        };
+        let Some((fixed, value)) = term::sides(&fixing.expr, own) else {
+            continue;
+        };
+        for link in 0..given {
+            let other = match &all[link].expr {
+                Expr::Compare(CompareOp::Eq, one, other)
+                | Expr::Compare(CompareOp::Eq, other, one)
+                    if **one == *fixed =>
+                {
+                    other
+                }
+                _ => continue,
+            };
+            if other.as_column().is_some_and(|id| own.contains(&id)) {
+                let implied = term::equal((**other).clone(), value.clone());
+                if all.iter().all(|term| term.expr != implied) {
+                    all.push(term::term(implied));
+                }
+            }
+        }
+    }
+}
+
+impl Planner<'_> {
+    pub(super) fn join(&mut self, rel: &Rel, mut demand: Demand) -> Option<Planned> {
+        let mut members = Vec::new();
+        gather(rel, &mut members, &mut demand.terms);
+        if members.len() > 1 {
+            return self.inner(&members, demand);
+        }
+        let (Rel::Join {
+            kind: JoinKind::Left,
+            left,
+            right,
+            on,
+        }
+        | Rel::Join {
+            kind: JoinKind::Right,
+            left: right,
+            right: left,
+            on,
+        }) = rel
+        else {
+            return None;
+        };
+        let right = Member::new(right);
+        if !right.own.is_disjoint(&ids(left)) {
+            return None;
+        }
+        let above = demand.retain(|term| term.uses.is_disjoint(&right.own));
+        let mut inner = Demand::of(demand.columns.clone());
+        inner.terms = terms(on);
+        let uses = right.uses(&inner.terms);
+        demand.columns.extend(&uses);
+        demand.order = keys_without(&demand.order, &right.own);
+        let (left, right) = (self.ordered(left, demand)?, self.rel(right.rel, inner)?);
+        self.filter(left.join(right, uses, true), &above)
+    }
+
+    fn inner(&mut self, members: &[Member<'_>], mut demand: Demand) -> Option<Planned> {
+        let all: Ids = members
+            .iter()
+            .flat_map(|member| &member.own)
+            .copied()
+            .collect();
+        if all.len() != members.iter().map(|member| member.own.len()).sum::<usize>() {
+            return None;
+        }
+        self.spend(demand.terms.len().pow(2))?;
+        propagate(&mut demand.terms, &all);
+        for term in &demand.terms {
+            let touched = members
+                .iter()
+                .filter(|member| !term.uses.is_disjoint(&member.own));
+            if touched.count() > 1 {
+                demand.columns.extend(&term.uses);
+            }
+        }
+        demand
+            .columns
+            .extend(members.iter().flat_map(|member| &member.free));
+        let mut starts = Vec::new();
+        for (at, member) in members.iter().enumerate() {
+            if member.free.is_disjoint(&all) {
+                let others = &all - &member.own;
+                let mut own = demand.clone();
+                own.terms.retain(|term| term.uses.is_disjoint(&others));
+                own.order = keys_without(&demand.order, &others);
+                starts.push((at, self.ordered(member.rel, own)?));
+            }
+        }
+        starts.sort_by(|(_, a), (_, b)| a.total.total_cmp(&b.total));
+        let (mut best, mut rows_max): (Option<Planned>, f64) = (None, f64::INFINITY);
+        for (at, start) in starts {
+            let least = best.as_ref().map(|best| best.cost_for(&demand));
+            let cost = start.cost_for(&demand);
+            let is_hopeless = self.mode == Mode::Auto && cost >= COST_MAX;
+            if least.is_some_and(|least| is_hopeless || cost >= least) {
+                continue;
+            }
+            let is_selective = start.rows < WEAK_ROWS;
+            let mut planned = self.extend(start, at, members, &all, &demand)?;
+            // Every order returns the same rows. If they are few, a large start reads long before it has enough.
+            planned.rows = planned.rows.min(rows_max);
+            if is_selective && planned.total < COST_MAX {
+                rows_max = planned.rows;
+            }
+            if least.is_none_or(|least| planned.cost_for(&demand) < least) {
+                best = Some(planned);
+            }
+        }
+        best
+    }
+
+    /// Joins the other members to `planned`, which is the plan of the member `first`.
+    fn extend(
+        &mut self,
+        mut planned: Planned,
+        first: usize,
+        members: &[Member<'_>],
+        all: &Ids,
+        demand: &Demand,
+    ) -> Option<Planned> {
+        let mut missing = all - &members[first].own;
+        let mut rest: Vec<&Member<'_>> = members.iter().collect();
+        rest.remove(first);
+        while !rest.is_empty() {
+            let mut candidates = Vec::new();
+            for (at, member) in rest.iter().enumerate() {
+                let is_ready = |term: &&Term| {
+                    !term.uses.is_disjoint(&member.own)
+                        && term
+                            .uses
+                            .intersection(&missing)
+                            .all(|id| member.own.contains(id))
+                };
+                if member.free.is_disjoint(&missing) {
+                    let terms: Vec<Term> = demand.terms.iter().filter(is_ready).cloned().collect();
+                    candidates.push((at, member.uses(&terms), terms));
+                }
+            }
+            if candidates.iter().any(|(_, uses, _)| !uses.is_disjoint(all)) {
+                candidates.retain(|(_, uses, _)| !uses.is_disjoint(all));
+            }
+            let mut best: Option<(usize, Ids, Planned)> = None;
+            for (at, uses, terms) in candidates {
+                let own = Demand {
+                    terms,
+                    ..Demand::of(demand.columns.clone())
+                };
+                let right = self.rel(rest[at].rel, own)?;
+                let is_unique = right.total <= 1.0;
+                if best
+                    .as_ref()
+                    .is_none_or(|(.., best)| right.total < best.total)
+                {
+                    best = Some((at, uses, right));
+                }
+                if is_unique {
+                    break;
+                }
+            }
+            let (at, uses, right) = best?;
+            missing = &missing - &rest.remove(at).own;
+            planned = planned.join(right, uses, false);
+        }
+        Some(planned)
+    }
+}

@@ -1,0 +1,254 @@
+//! Plans queries for the small executor ([`crate::plan::small`]), from the bound tree before decorrelation.
+//!
+//! Planning is one descent. Each operator gets a [`Demand`]: the conditions that it must apply, the columns that it must
+//! return, and an order and a row goal that it may use. A join condition is a condition on the inner side that refers to
+//! the outer row, so it reaches a table through views, groups and unions like any other.
+//!
+//! Estimates come from the schema alone, so a plan never depends on rows that a policy hides. They are optimistic: the
+//! executor gives up if a read returns too many rows. Functions return `None` for a query that is not supported.
+
+mod estimate;
+mod grouping;
+mod join;
+mod operators;
+mod read;
+mod request;
+mod subquery;
+mod term;
+
+use std::sync::Arc;
+
+use nodedb_expr::expr::{ColumnId, Expr};
+use nodedb_expr::rel::{Query, Rel, SetCallKind, SortKey};
+use nodedb_expr::size::heap_bytes;
+use nodedb_types::vector::Metric;
+
+use crate::plan::relational::RelationalPlan;
+use crate::plan::small::{Mode, Needs, Node, Overflow, Step};
+pub use request::{Fetch, Request, Requests};
+use term::{Ids, Term};
+
+/// The estimated rows of a read that nothing restricts.
+const UNBOUNDED: f64 = 1e15;
+/// A plan above this cost has a read that nothing restricts.
+const COST_MAX: f64 = 1e12;
+/// The work of planning one query, counted in nodes of expressions.
+const FUEL: usize = 40_000;
+/// What planning one operator counts for.
+const FUEL_PER_OPERATOR: usize = 32;
+/// The deepest nesting of operators, which bounds the stack of the planner and of the executor.
+const DEPTH_MAX: usize = 48;
+/// The ids that are given here lie above those of the binder and of partitions.
+const FIRST_ID: u32 = 1 << 30;
+
+/// Returns the plan with which the small executor should try a query, or `None` if it should not. `overflows` are the
+/// reads at which earlier plans of this execution gave up.
+pub fn plan(of: &RelationalPlan, mode: Mode, overflows: &[Overflow]) -> Option<Arc<Node>> {
+    if mode == Mode::Off {
+        return None;
+    }
+    if let (Some(cached), []) = (&of.cached, overflows) {
+        if cached.plan.get().is_none() {
+            // Planning may be interrupted, so it runs outside of the cell. Any thread's result is as good.
+            let _ = cached.plan.set(plan_query(&cached.query, Mode::Auto, &[]));
+        }
+        if let Some(Some(plan)) = cached.plan.get() {
+            return Some(plan.clone());
+        }
+    }
+    plan_query(&of.query, mode, overflows)
+}
+
+fn plan_query(query: &Query, mode: Mode, overflows: &[Overflow]) -> Option<Arc<Node>> {
+    let mut planner = Planner {
+        mode,
+        overflows,
+        fuel: FUEL,
+        last_id: FIRST_ID,
+        recursion: None,
+        has_table: false,
+    };
+    planner.check(&query.rel, 0)?;
+    if mode == Mode::Auto && !planner.has_table {
+        return None;
+    }
+    let demand = Demand::of(query.columns.iter().map(|(id, _)| *id).collect());
+    let planned = planner.rel(&query.rel, demand)?;
+    let is_wanted = mode == Mode::On || planned.total < COST_MAX;
+    (is_wanted && planned.depth <= DEPTH_MAX).then(|| Arc::new(planned.node))
+}
+
+struct Planner<'a> {
+    mode: Mode,
+    overflows: &'a [Overflow],
+    fuel: usize,
+    last_id: u32,
+    /// The name of the innermost recursion around the current operator.
+    recursion: Option<String>,
+    has_table: bool,
+}
+
+/// What an operator's parent asks of it.
+#[derive(Clone, Default)]
+struct Demand {
+    terms: Vec<Term>,
+    /// May include columns of other operators.
+    columns: Ids,
+    /// An order that would let the parent stop early. Its keys have no subqueries.
+    order: Vec<SortKey>,
+    /// The estimated number of rows that the parent reads.
+    goal: Option<f64>,
+}
+
+impl Demand {
+    fn of(columns: Ids) -> Demand {
+        Demand {
+            columns,
+            ..Demand::default()
+        }
+    }
+
+    /// The columns for the parent, the conditions and the order.
+    fn all_columns(&self) -> Ids {
+        let mut all = self.columns.clone();
+        all.extend(self.terms.iter().flat_map(|term| &term.uses));
+        for key in &self.order {
+            term::add_uses(&key.expr, &mut all);
+        }
+        all
+    }
+}
+
+/// A node with its estimates for one outer row. Costs are counted in rows that are read.
+struct Planned {
+    node: Node,
+    rows: f64,
+    /// The cost before the first row.
+    startup: f64,
+    total: f64,
+    /// By how many leading keys of the demanded order the rows are sorted. This is a guarantee.
+    sorted: usize,
+    depth: usize,
+}
+
+impl Planned {
+    fn leaf(node: Node, rows: f64) -> Planned {
+        Planned {
+            node,
+            rows,
+            startup: 0.0,
+            total: rows,
+            sorted: 0,
+            depth: 1,
+        }
+    }
+
+    fn one_row() -> Planned {
+        let (columns, rows) = (Vec::new(), vec![Vec::new()]);
+        Planned::leaf(Node::Values { columns, rows }, 1.0)
+    }
+
+    fn cost(&self, goal: Option<f64>) -> f64 {
+        let share = goal.map_or(1.0, |goal| (goal / self.rows).min(1.0));
+        self.startup + (self.total - self.startup) * share
+    }
+
+    /// The cost of meeting a demand, which may need a sort of all rows.
+    fn cost_for(&self, demand: &Demand) -> f64 {
+        let stops = demand.order.is_empty() || self.sorted > 0;
+        self.cost(demand.goal.filter(|_| stops))
+    }
+
+    fn then(mut self, needs: Needs, step: Step) -> Planned {
+        if matches!(needs, Needs::All) {
+            self.startup = self.total;
+        }
+        let (input, step) = (Box::new(self.node), Box::new(step));
+        Planned {
+            node: Node::Stage { input, needs, step },
+            depth: self.depth + 1,
+            ..self
+        }
+    }
+
+    /// Completes the order that was demanded, with an incremental sort if a prefix of it holds.
+    fn sort(mut self, order: &[SortKey]) -> Planned {
+        match std::mem::replace(&mut self.sorted, order.len()) {
+            sorted if sorted >= order.len() => self,
+            sorted => self.then(runs(&order[..sorted]), Step::Sort(order.to_vec())),
+        }
+    }
+}
+
+fn runs(sorted_by: &[SortKey]) -> Needs {
+    match sorted_by {
+        [] => Needs::All,
+        keys => Needs::Runs(keys.iter().map(|key| key.expr.clone()).collect()),
+    }
+}
+
+impl Planner<'_> {
+    fn fresh(&mut self) -> ColumnId {
+        self.last_id += 1;
+        ColumnId(self.last_id)
+    }
+
+    fn spend(&mut self, fuel: usize) -> Option<()> {
+        self.fuel = self.fuel.saturating_sub(fuel);
+        (self.fuel > 0).then_some(())
+    }
+
+    /// Refuses large trees, searches, and calls that must not be repeated.
+    fn check(&mut self, rel: &Rel, depth: usize) -> Option<()> {
+        self.spend(FUEL_PER_OPERATOR)?;
+        let is_supported = match rel {
+            Rel::Scan(scan) => {
+                self.has_table = true;
+                scan.extras.is_empty() && !scan.hints.is_copied && !scan.collection.is_partitioned()
+            }
+            Rel::Values { rows, .. } => self.spend(4 * rows.len()).is_some(),
+            Rel::Expand { calls, .. } => calls
+                .iter()
+                .all(|(_, call)| !matches!(call.kind, SetCallKind::Routine(_))),
+            _ => true,
+        };
+        if !is_supported || depth > DEPTH_MAX {
+            return None;
+        }
+        for input in rel.inputs() {
+            self.check(input, depth + 1)?;
+        }
+        let mut expressions = rel.expressions().into_iter();
+        expressions.try_for_each(|e| self.check_expression(e, depth))
+    }
+
+    fn check_expression(&mut self, e: &Expr, depth: usize) -> Option<()> {
+        self.spend(1)?;
+        match e {
+            _ if depth > 2 * DEPTH_MAX => return None,
+            Expr::Volatile { .. } | Expr::Routine { .. } => return None,
+            // The general executor ranks by distance through an index.
+            Expr::Call { function, .. } if Metric::from_operator(function.name).is_some() => {
+                return None;
+            }
+            Expr::Constant(value, _) => self.spend(heap_bytes(value) / 16)?,
+            Expr::InSet(_, set) => self.spend(4 * set.values().len())?,
+            Expr::Subquery(subquery) => self.check(&subquery.rel, depth + 1)?,
+            _ => {}
+        }
+        e.children()
+            .try_for_each(|child| self.check_expression(child, depth + 1))
+    }
+
+    /// Plans a relation whose rows must be in the demanded order.
+    fn ordered(&mut self, rel: &Rel, mut demand: Demand) -> Option<Planned> {
+        let order = demand.order.clone();
+        for key in &order {
+            term::add_uses(&key.expr, &mut demand.columns);
+        }
+        if demand.goal.is_none() {
+            demand.order.clear();
+        }
+        Some(self.rel(rel, demand)?.sort(&order))
+    }
+}

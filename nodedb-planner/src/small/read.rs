@@ -1,0 +1,153 @@
+//! The read of one table: which conditions go to the cores, and whether a subquery supplies its keys.
+
+use nodedb_expr::expr::Expr;
+use nodedb_expr::rel::{Scan, SortKey};
+
+use super::estimate::{Paths, WEAK_ROWS, is_never_null};
+use super::term::{self, Ids, Term, add_uses};
+use super::{COST_MAX, Demand, Planned, Planner, UNBOUNDED};
+use crate::plan::small::{Node, Read};
+
+fn outer_columns(demand: &Demand, own: &Ids) -> Ids {
+    let mut all: Ids = demand
+        .terms
+        .iter()
+        .flat_map(|term| &term.uses)
+        .copied()
+        .collect();
+    demand
+        .order
+        .iter()
+        .for_each(|key| add_uses(&key.expr, &mut all));
+    &all - own
+}
+
+/// Clears the marks of outer references, which mean nothing once a condition has moved, and decides `IS NULL`.
+fn normalized(e: &Expr, scan: &Scan) -> Expr {
+    e.clone().replace(&|part| match part {
+        Expr::Column { id, data_type, .. } => Some(Expr::column(*id, *data_type)),
+        Expr::IsNull(operand) if is_never_null(scan, operand) => Some(Expr::bool(false)),
+        _ => None,
+    })
+}
+
+impl Planner<'_> {
+    pub(super) fn table(&mut self, scan: &Scan, mut demand: Demand) -> Option<Planned> {
+        let own: Ids = scan.columns.iter().chain(&scan.identity).copied().collect();
+        if !demand.terms.iter().any(|term| term.has_subquery) {
+            return self.read(scan, &own, &demand);
+        }
+        let first = self.lift_known(&mut demand.terms, &own)?;
+        let mut best = self.read(scan, &own, &demand)?;
+        for (at, term) in demand.terms.iter().enumerate() {
+            if term.has_subquery
+                && best.rows > 1.0
+                && let Some((keys, links)) = self.driver(&term.expr, &own)
+            {
+                let mut inner = Demand::of(demand.columns.clone());
+                inner.terms.clone_from(&demand.terms);
+                inner.terms.splice(at..=at, links);
+                let is_selective = keys.rows < WEAK_ROWS;
+                let lookup = self.read(scan, &own, &inner)?;
+                let driven = keys.join(lookup, outer_columns(&inner, &own), false);
+                if is_selective && driven.total < COST_MAX {
+                    best.rows = best.rows.min(driven.rows);
+                }
+                if driven.cost_for(&demand) < best.cost_for(&demand) {
+                    best = driven;
+                }
+            }
+        }
+        Some(best.after(first, outer_columns(&demand, &own)))
+    }
+
+    fn read(&mut self, scan: &Scan, own: &Ids, demand: &Demand) -> Option<Planned> {
+        let is_for_cores = |term: &Term| {
+            !term.has_subquery
+                && !scan.identity.iter().any(|id| term.uses.contains(id))
+                && !term.expr.any(|e| matches!(e, Expr::Access { .. }))
+        };
+        let (inside, mut above): (Vec<Term>, Vec<Term>) =
+            demand.terms.iter().cloned().partition(is_for_cores);
+        let conditions: Vec<Expr> = inside
+            .iter()
+            .map(|term| normalized(&term.expr, scan))
+            .collect();
+        self.spend((1 + conditions.len()) * scan.indexes.len() + scan.columns.len() / 4)?;
+        let paths = Paths::new(scan, own, &conditions);
+        let (mut rows, served) = paths.estimate(&conditions);
+        let is_correlated = |term: &Term| !term.uses.is_subset(own);
+        let is_seek = served.iter().any(|at| is_correlated(&inside[*at]));
+        let (sorted, order) = match rows > 1.0 {
+            true => ordering(&paths, &conditions, &demand.order, own),
+            false => (0, Vec::new()),
+        };
+        let mut wanted = demand.columns.clone();
+        order
+            .iter()
+            .for_each(|key| add_uses(&key.expr, &mut wanted));
+        let mut read = Read {
+            scan: scan.clone(),
+            columns: scan.visible(),
+            conditions: Vec::new(),
+            lookups: Vec::new(),
+            optional: Vec::new(),
+            is_seek,
+            order,
+        };
+        for (at, (term, e)) in inside.into_iter().zip(conditions).enumerate() {
+            if !is_correlated(&term) {
+                read.conditions.push(e);
+                continue;
+            }
+            let key = term::equality(&e, own);
+            // Without an index, one equality still makes the read a hash join.
+            if served.contains(&at) || !is_seek && read.lookups.is_empty() && key.is_some() {
+                key.iter().for_each(|key| add_uses(&key.inner, &mut wanted));
+                read.lookups.push((e, key));
+            } else {
+                read.optional.push(e);
+                above.push(term);
+            }
+        }
+        wanted.extend(above.iter().flat_map(|term| &term.uses));
+        read.columns.retain(|(id, _)| wanted.contains(id));
+        let mut can_stop = is_seek || read.lookups.is_empty() && read.optional.is_empty();
+        for overflow in self.overflows {
+            if (overflow.scan, overflow.is_seek) == (scan.id, is_seek) {
+                rows = UNBOUNDED;
+                can_stop &= !overflow.had_goal;
+            }
+        }
+        // The general executor is faster on columnar storage, except for single rows.
+        if scan.collection.engine.has_columns() && rows > 1.0 {
+            (rows, can_stop) = (UNBOUNDED, false);
+        }
+        let mut planned = Planned::leaf(Node::Read(Box::new(read)), rows);
+        planned.sorted = sorted;
+        planned.startup = if can_stop { 0.0 } else { rows };
+        self.filter(planned, &above)
+    }
+}
+
+/// Returns how many leading keys of `order` an index provides, and those among them that the conditions do not fix.
+fn ordering(
+    paths: &Paths<'_>,
+    conditions: &[Expr],
+    order: &[SortKey],
+    own: &Ids,
+) -> (usize, Vec<SortKey>) {
+    let varies = |(_, key): &(usize, &SortKey)| {
+        let mut fixed = conditions.iter().filter_map(|e| term::sides(e, own));
+        !term::is_known(&key.expr, own) && !fixed.any(|(e, _)| *e.without_widening() == key.expr)
+    };
+    let (places, keys): (Vec<usize>, Vec<&SortKey>) =
+        order.iter().enumerate().filter(varies).unzip();
+    match paths.sorted(conditions, &keys) {
+        0 if !keys.is_empty() => (0, Vec::new()),
+        count => {
+            let sorted = places.get(count).copied().unwrap_or(order.len());
+            (sorted, keys.into_iter().take(count).cloned().collect())
+        }
+    }
+}
