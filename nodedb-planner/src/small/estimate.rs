@@ -75,6 +75,14 @@ impl<'a> Paths<'a> {
         }
     }
 
+    /// Whether these are the columns of a partial index whose condition the query has.
+    fn is_partial(&self, columns: &[usize]) -> bool {
+        let is_whole = |e: &Expr| self.scan.computed.iter().any(|(_, whole)| whole == e);
+        self.computed
+            .iter()
+            .any(|(at, e)| columns.first() == Some(at) && !is_whole(e))
+    }
+
     /// The columns of the primary key and of each ordered index.
     fn ordered(&self) -> impl Iterator<Item = (&'a [usize], Option<&'a Index>)> {
         let table = &self.scan.collection;
@@ -121,6 +129,7 @@ impl<'a> Paths<'a> {
             }
             Expr::InSet(a, set) if reads(a) => Restriction::Values(set.values().len()),
             Expr::InArray(a, b) if reads(a) && known(b) => Restriction::Values(EQUAL_ROWS as usize),
+            Expr::Same(a, b) | Expr::Same(b, a) if reads(a) && known(b) => Restriction::Common,
             Expr::IsNull(a) if reads(a) => Restriction::Common,
             Expr::Not(a) if reads(a) => Restriction::Common,
             Expr::Not(a) if matches!(&**a, Expr::IsNull(a) if reads(a)) => Restriction::Bounds(0),
@@ -233,7 +242,7 @@ impl<'a> Paths<'a> {
         }
         match (selective, bounds) {
             (0, Some(2..)) => RANGE_ROWS,
-            (0, None) if fixed == 0 => UNBOUNDED,
+            (0, None) if fixed == 0 && !self.is_partial(columns) => UNBOUNDED,
             (0, _) => WEAK_ROWS,
             _ if is_unique && selective == columns.len() => lookups,
             _ => {
@@ -254,7 +263,7 @@ impl<'a> Paths<'a> {
         };
         let count = |(columns, index): (&[usize], Option<&Index>)| {
             let (mut count, mut reversed) = (0, None);
-            for (at, column) in columns.iter().enumerate().skip_while(is_fixed) {
+            for (at, column) in columns.iter().enumerate().filter(|own| !is_fixed(own)) {
                 let Some(key) = keys.get(count).filter(|key| self.reads(&key.expr, *column)) else {
                     return count;
                 };

@@ -5,10 +5,11 @@ use nodedb_expr::function::compare::{CompareOp, is_ordered};
 use nodedb_expr::rel::{AggregateCall, AggregateKind, Rel, SortKey, WindowCall, WindowKind};
 use nodedb_types::{DataType, Value};
 
+use super::estimate::WEAK_ROWS;
 use super::operators::references;
 use super::term::{Ids, Term, add_uses, common_prefix, ids, sort_key, term};
-use super::{Demand, Planned, Planner, runs};
-use crate::plan::small::{Needs, Step};
+use super::{Demand, Planned, Planner, UNBOUNDED, runs};
+use crate::plan::small::{Needs, Node, Step};
 use crate::relational::visible;
 
 /// The estimated rows of one group.
@@ -76,6 +77,11 @@ impl Planner<'_> {
             planned = self.lift(planned, e)?;
         }
         let needs = runs(&order[..planned.sorted]);
+        // The general executor lets the cores aggregate a large part of one table.
+        let is_scan = matches!(&planned.node, Node::Read(read) if read.lookups.is_empty());
+        if self.tables == 1 && is_scan && planned.sorted == 0 && planned.rows >= WEAK_ROWS {
+            planned.total = UNBOUNDED;
+        }
         planned.sorted = planned.sorted.min(demanded);
         planned.rows = match keys.is_empty() {
             true => 1.0,

@@ -66,10 +66,10 @@ fn plan_query(query: &Query, mode: Mode, overflows: &[Overflow]) -> Option<Arc<N
         fuel: FUEL,
         last_id: FIRST_ID,
         recursion: None,
-        has_table: false,
+        tables: 0,
     };
     planner.check(&query.rel, 0)?;
-    if mode == Mode::Auto && !planner.has_table {
+    if mode == Mode::Auto && planner.tables == 0 {
         return None;
     }
     let demand = Demand::of(query.columns.iter().map(|(id, _)| *id).collect());
@@ -85,7 +85,8 @@ struct Planner<'a> {
     last_id: u32,
     /// The name of the innermost recursion around the current operator.
     recursion: Option<String>,
-    has_table: bool,
+    /// The number of scans in the query.
+    tables: usize,
 }
 
 /// What an operator's parent asks of it.
@@ -203,7 +204,7 @@ impl Planner<'_> {
         self.spend(FUEL_PER_OPERATOR)?;
         let is_supported = match rel {
             Rel::Scan(scan) => {
-                self.has_table = true;
+                self.tables += 1;
                 scan.extras.is_empty() && !scan.hints.is_copied && !scan.collection.is_partitioned()
             }
             Rel::Values { rows, .. } => self.spend(4 * rows.len()).is_some(),

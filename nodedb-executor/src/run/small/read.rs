@@ -23,6 +23,8 @@ const LEADING_ROWS_MAX: usize = 1000;
 /// The number of rows that cost as much as one more request.
 const ROWS_PER_REQUEST: usize = 32;
 const WORK_PER_REQUEST: usize = 128;
+/// What a request counts for that has tested all rows of its table. A plan must not repeat such a scan often.
+const WORK_PER_SCAN: usize = super::WORK_MAX / 12;
 const FIRST_ROUND: usize = 8;
 const ROUND_MAX: usize = 32;
 
@@ -34,6 +36,8 @@ struct Sent {
     /// The query, if `EXPLAIN ANALYZE` shows it.
     shown: Option<Arc<SetQuery>>,
     has_goal: bool,
+    /// Whether the cores test rows without an index.
+    is_scan: bool,
 }
 
 impl Run<'_> {
@@ -151,6 +155,9 @@ impl Run<'_> {
                 if count > 1 && self.context.mode == Mode::Auto && !fetch.request.is_indexed() {
                     return Err(Abort::TooLarge);
                 }
+                let is_scan = self.context.mode == Mode::Auto
+                    && matches!(&fetch.request, Request::Query(query) if !query.sources.is_empty())
+                    && !fetch.request.is_indexed();
                 let mut shown = None;
                 if let (Request::Query(query), Some(_)) = (&mut fetch.request, self.context.reports)
                 {
@@ -163,6 +170,7 @@ impl Run<'_> {
                     expressions: fetch.expressions,
                     shown,
                     has_goal: fetch.has_goal,
+                    is_scan,
                 });
             }
             self.worked(WORK_PER_REQUEST).await?;
@@ -237,6 +245,9 @@ impl Run<'_> {
                 ];
                 count = goal;
             }
+        }
+        if sent.is_scan && goal.is_none_or(|goal| count < goal) {
+            self.worked(WORK_PER_SCAN).await?;
         }
         Ok(Some(parts))
     }
