@@ -3,9 +3,8 @@
 //! As a join, such a subquery could not give an index its argument, as in `ORDER BY v <=> (SELECT …)
 //! LIMIT 5` or `WHERE id = (SELECT max(id) …)`. So it is evaluated once at the statement's snapshot and
 //! replaced by its value. If it fails because of its data, it is replaced by an expression that raises
-//! the same error for the first row that needs it, as in PostgreSQL. Correlated subqueries and `IN
-//! (SELECT …)` are joined, and fail the statement whether or not a row needs them. The exception is `IN` below a
-//! ranking ([`super::key_subquery`]).
+//! the same error for the first row that needs it, as in PostgreSQL. Other subqueries are joined. The exception
+//! is `IN` below a ranking ([`super::key_subquery`]).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
