@@ -48,6 +48,7 @@ FORMS = [
     "(SELECT {e} FROM u WHERE {c})",
     "(SELECT {e} + length(t.j::text) + t.f::int FROM u WHERE {c})",
     "(SELECT u.id FROM u WHERE {c} AND {e} > 1)",
+    "(SELECT u.id FROM u WHERE u.id = t.k AND {e} > 1)",
     "(SELECT u.id FROM u WHERE {c} AND {e} = t.id)",
     "(SELECT sum({e})::int FROM u WHERE {c})",
     "(SELECT count(*)::int FROM u WHERE {c} AND {e} > 1)",
@@ -111,7 +112,8 @@ PLACES = [
 ]
 
 STATEMENTS = [
-    "SELECT id FROM t WHERE {ok} AND EXISTS (SELECT FROM u WHERE {c} AND {e} > 1)",
+    "SELECT id FROM t WHERE {ok} AND EXISTS (SELECT FROM u WHERE u.k = t.k AND {e} > 1)",
+    "SELECT id FROM t WHERE {ok} AND EXISTS (SELECT FROM u WHERE u.id = t.k AND {e} > 1)",
     "SELECT id FROM t WHERE {ok} AND NOT EXISTS (SELECT FROM u WHERE {c} AND {e} > t.id)",
     "SELECT id FROM t WHERE {ok} AND 2 IN (SELECT {e} FROM u WHERE {c})",
     "SELECT id FROM t WHERE {ok} AND id NOT IN (SELECT {e} FROM u WHERE {c})",
@@ -157,9 +159,11 @@ def main():
     parser.add_argument("--seed", type=int, default=1)
     parser.add_argument("--share", type=float, default=1, help="the part of all statements that is run")
     parser.add_argument("--index", action="store_true", help="index the correlated columns")
+    parser.add_argument("--small-executor", choices=["auto", "on", "off"], default="off")
     args = parser.parse_args()
     harmless, poisoned = connect(args.ref, HARMLESS), connect(args.ref, POISONED)
     own = connect(args.dut, POISONED, args.index)
+    own.execute(f"SET small_executor = {args.small_executor}")
     rng, count = random.Random(args.seed), collections.Counter()
     templates = [place.replace("{v}", form) for place, form in itertools.product(PLACES, FORMS)] + STATEMENTS * 8
 

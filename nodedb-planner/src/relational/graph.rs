@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
 
 use nodedb_expr::expr::{ColumnId, Expr};
-use nodedb_expr::rel::{JoinKind, Rel, Subquery};
+use nodedb_expr::rel::{JoinKind, Rel, Scan, Subquery};
 use nodedb_types::{DataType, Value, budget};
 
 use super::domain::Domains;
@@ -274,6 +274,17 @@ pub(super) fn only_if(condition: Expr, e: &mut Expr) {
         otherwise: Box::new(null),
         data_type,
     };
+}
+
+/// Whether `test` is true for one of the scans of a query tree. Subqueries and shared subplans are not entered.
+pub(super) fn any_scan(rel: &Rel, test: &dyn Fn(&Scan) -> bool) -> bool {
+    match rel {
+        Rel::Scan(scan) => test(scan),
+        other => other
+            .inputs()
+            .into_iter()
+            .any(|input| any_scan(input, test)),
+    }
 }
 
 /// Calls `f` for each subquery in the expressions of one operator.

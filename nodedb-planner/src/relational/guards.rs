@@ -1,11 +1,11 @@
 //! Keeps a correlated subquery from failing on rows that the query excludes.
 //!
-//! A subquery that can raise a data error ([`super::raising`]) is computed for the domain of its outer values
-//! ([`super::unnest`]), and not for all rows of its tables. This module narrows both sides first:
+//! A subquery that can raise a data error ([`super::raising`]) is computed only for its *domain*, the outer
+//! values that it refers to, and not for all rows of its tables. This module narrows both sides:
 //!
 //! * **Outer rows.** Conditions move below dependent joins before the domain is taken ([`lower_conditions`]).
 //! * **Inner rows.** A *guard* is a semi join of one of the subquery's tables with the domain, on the correlated
-//!   conditions ([`restrict`]). It never changes a result, because those conditions also stay in their place. Predicate
+//!   conditions ([`add`]). It never changes a result, because those conditions also stay in their place. Predicate
 //!   pushdown moves nothing that can raise below a guard.
 
 use nodedb_expr::expr::{ColumnId, Expr};
@@ -166,22 +166,61 @@ fn lower(graph: &Graph, rel: &mut Rel, terms: Vec<Expr>) -> Vec<Expr> {
     rest
 }
 
-/// Adds guards to `rel`, as far down as the correlated conditions `terms` can go. The shared subplan `domain` has the
-/// values of the columns `outer`, to which the conditions refer.
-pub(super) fn restrict(
+/// Adds guards below one filter or inner join, for its conditions that refer to the columns `outer`. The shared subplan
+/// `domain` has the values of these columns.
+///
+/// Returns `None` if there are no such conditions. Otherwise says whether the guards are exact: each row that passes them
+/// satisfies all those conditions for some outer row.
+pub(super) fn add(
+    graph: &mut Graph,
+    rel: &mut Rel,
+    domain: usize,
+    outer: &Columns,
+) -> Option<bool> {
+    let (mut terms, rows) = match rel {
+        Rel::Filter { input, predicate } => (predicate.clone().conjuncts(), &mut **input),
+        Rel::Join {
+            kind: JoinKind::Inner,
+            on,
+            ..
+        } => (on.clone().conjuncts(), rel),
+        _ => return None,
+    };
+    terms.retain(|e| reads(e, outer));
+    (!terms.is_empty()).then(|| restrict(graph, rows, terms, domain, outer))
+}
+
+/// Adds guards to a whole query tree, and returns the results of [`add`].
+pub(super) fn add_all(
+    graph: &mut Graph,
+    rel: &mut Rel,
+    domain: usize,
+    outer: &Columns,
+) -> Vec<bool> {
+    let mut are_exact = Vec::new();
+    for input in rel.inputs_mut() {
+        are_exact.extend(add_all(graph, input, domain, outer));
+    }
+    are_exact.extend(add(graph, rel, domain, outer));
+    are_exact
+}
+
+/// Adds guards to `rel`, as far down as the conditions `terms` can go. Returns whether they are exact.
+fn restrict(
     graph: &mut Graph,
     rel: &mut Rel,
     terms: Vec<Expr>,
     domain: usize,
     outer: &Columns,
-) {
-    if terms.is_empty() {
-        return;
-    }
+) -> bool {
+    let count = terms.len();
     let (mut moved, mut here) = (vec![Vec::new(); rel.inputs().len()], Vec::new());
     let own = visible(rel);
     for term in terms {
-        if term.any(|part| node_raises(part) && reads(part, &own)) {
+        if term.is_volatile()
+            || term.calls_routine()
+            || term.any(|part| node_raises(part) && reads(part, &own))
+        {
             continue;
         }
         let mut is_moved = false;
@@ -195,15 +234,22 @@ pub(super) fn restrict(
             here.push((term, is_moved));
         }
     }
+    let mut are_exact = Vec::new();
     for (input, terms) in rel.inputs_mut().into_iter().zip(moved) {
-        restrict(graph, input, terms, domain, outer);
+        let has_all = terms.len() == count;
+        are_exact
+            .push(!terms.is_empty() && restrict(graph, input, terms, domain, outer) && has_all);
     }
     let is_known = |id| has(&own, id) || has(outer, id);
     here.retain(|(term, _)| term.columns().into_iter().all(|(id, _)| is_known(id)));
     // A guard above a join would keep computed join keys from reaching it.
-    if here.iter().all(|(_, is_moved)| *is_moved) || matches!(rel, Rel::Join { .. }) {
-        return;
+    if matches!(rel, Rel::Join { .. }) {
+        return are_exact.contains(&true);
     }
+    if here.iter().all(|(_, is_moved)| *is_moved) {
+        return !are_exact.is_empty() && !are_exact.contains(&false);
+    }
+    let is_exact = here.len() == count;
     let columns = graph.fresh_for(outer);
     let pairs = outer.iter().zip(&columns);
     let meanings: Vec<_> = pairs.map(|((id, _), own)| (*id, column(own))).collect();
@@ -215,4 +261,5 @@ pub(super) fn restrict(
     graph.guard_domains.insert(domain);
     let rows = std::mem::replace(rel, one_row());
     *rel = join(JoinKind::Semi, rows, values, on.collect());
+    is_exact
 }

@@ -7,14 +7,15 @@
 //! equalities, and its value for no rows (0 for a count, else NULL) comes from the outer join.
 //!
 //! A condition passes nothing that can raise a data error, which would then see the rows that the condition excludes.
+//! The exception is a right side whose [`super::guards`] remove those rows.
 
 use nodedb_expr::expr::{ColumnId, Expr};
 use nodedb_expr::function::compare::CompareOp;
-use nodedb_expr::rel::{JoinKind, Rel};
+use nodedb_expr::rel::{JoinKind, Rel, Scan};
 use nodedb_types::DataType;
 
-use super::graph::{Columns, Graph, Named, column, filter, join, kept, one_row, visible};
-use super::raising::{operator_raises, plan_raises, raises};
+use super::graph::{Columns, Graph, Named, any_scan, column, filter, join, kept, one_row, visible};
+use super::raising::{operator_raises, plan_raises, raises, raises_on};
 use super::unnest::{count_or_zero, is_count};
 
 /// The outcome of trying to decorrelate a dependent join by pulling up its conditions.
@@ -26,8 +27,8 @@ pub(super) enum Pulled {
 }
 
 /// Tries to decorrelate a join by moving the correlated conditions of its right side into the join condition. A condition
-/// is correlated if it refers to the `outer` columns.
-pub(super) fn simple(graph: &mut Graph, rel: Rel, outer: &Columns) -> Pulled {
+/// is correlated if it refers to the `outer` columns. `is_guarded` says that the right side has exact guards.
+pub(super) fn simple(graph: &mut Graph, rel: Rel, outer: &Columns, is_guarded: bool) -> Pulled {
     let ids: Named = outer.iter().copied().collect();
     let attempt = match &rel {
         Rel::Join {
@@ -35,7 +36,7 @@ pub(super) fn simple(graph: &mut Graph, rel: Rel, outer: &Columns) -> Pulled {
             left,
             right,
             on,
-        } => of_join(graph, *kind, left, right, on, &ids),
+        } => of_join(graph, *kind, left, right, on, &ids, is_guarded),
         Rel::Mark {
             left,
             right,
@@ -48,7 +49,9 @@ pub(super) fn simple(graph: &mut Graph, rel: Rel, outer: &Columns) -> Pulled {
                 outer: &ids,
                 loose: true,
                 any_row: compare.is_empty(),
-                holds_conditions: true,
+                left,
+                kind: JoinKind::Single,
+                is_guarded,
                 is_conditional: on.constant().is_none(),
             };
             pull.all(right).map(|(right, conditions)| {
@@ -78,6 +81,7 @@ fn of_join(
     right: &Rel,
     on: &Expr,
     outer: &Named,
+    is_guarded: bool,
 ) -> Option<Rel> {
     let loose = matches!(kind, JoinKind::Semi | JoinKind::Anti);
     let mut pull = Pull {
@@ -85,8 +89,10 @@ fn of_join(
         outer,
         loose,
         any_row: loose && on.constant().is_some(),
-        holds_conditions: loose || kind == JoinKind::Single,
-        is_conditional: kind == JoinKind::Single && on.constant().is_none(),
+        left,
+        kind,
+        is_guarded,
+        is_conditional: !loose && on.constant().is_none(),
     };
     if let Some((right, conditions)) = pull.all(right) {
         let mut on = on.clone().conjuncts();
@@ -108,8 +114,10 @@ struct Pull<'g> {
     /// Whether any row will do as well, so that a limit changes nothing. Not so for `IN` and `ANY`, nor
     /// below an operator that chooses among rows.
     any_row: bool,
-    /// Whether predicate pushdown leaves a condition that can raise in this kind of join.
-    holds_conditions: bool,
+    left: &'g Rel,
+    /// The kind of the join. A mark join counts as a single join.
+    kind: JoinKind,
+    is_guarded: bool,
     /// Whether only some left rows reach the subquery, as in a branch of `CASE`.
     is_conditional: bool,
 }
@@ -144,9 +152,10 @@ impl Pull<'_> {
 
     fn rel(&mut self, rel: Rel) -> Option<Without> {
         if self.is_free(&rel) {
-            return (!plan_raises(self.graph, &rel)).then_some((rel, Vec::new()));
+            return (self.is_guarded || !plan_raises(self.graph, &rel))
+                .then_some((rel, Vec::new()));
         }
-        if !matches!(rel, Rel::Filter { .. }) && operator_raises(&rel) {
+        if !self.is_guarded && !matches!(rel, Rel::Filter { .. }) && operator_raises(&rel) {
             return None;
         }
         let above = (self.loose, self.any_row);
@@ -160,28 +169,63 @@ impl Pull<'_> {
         pulled
     }
 
-    /// Pulls the correlated terms out of a filter. Terms that can raise go with them, and are tested after them.
+    /// Pulls the correlated terms out of a filter. Terms that can raise are tested after the others.
     fn filter(&mut self, input: Rel, predicate: Expr) -> Option<Without> {
         let (input, mut conditions) = self.rel(input)?;
-        let (raising, safe): (Vec<_>, _) = predicate.conjuncts().into_iter().partition(raises);
-        // Above a join, the term might be its key.
-        let must_stay = !self.holds_conditions || has_inner_join(&input);
-        if must_stay && !raising.iter().all(|e| self.refers(e)) {
-            return None;
-        }
-        let (outside, own) = self.split(safe);
+        let terms = predicate.conjuncts().into_iter();
+        let (raising, safe): (Vec<_>, _) = terms.partition(|e| raises_on(&input, e));
+        let (outside, mut own) = self.split(safe);
         conditions.extend(outside);
-        conditions.extend(raising);
-        // A join computes its keys for all rows, before it tests anything.
-        let is_raising_key = |e: &Expr| {
-            matches!(e, Expr::Compare(CompareOp::Eq, ..) | Expr::Same(..))
-                && raises(e)
-                && self.refers(e)
-        };
-        if (self.is_conditional || conditions.len() > 1) && conditions.iter().any(is_raising_key) {
+        // Without a key, a guard would compare all pairs of rows. PostgreSQL also tests such terms first.
+        let is_keyless = matches!(self.kind, JoinKind::Semi | JoinKind::Anti)
+            && !conditions
+                .iter()
+                .chain(&raising)
+                .any(|e| is_equality(e) && self.refers(e));
+        if self.is_guarded || is_keyless || raising.iter().all(|e| self.refers(e)) {
+            let (outside, inside) = self.split(raising);
+            conditions.extend(outside);
+            own.extend(inside);
+        } else if self.can_test_pairs(&input, &conditions) {
+            conditions.extend(raising);
+        } else {
             return None;
         }
-        Some((filter(input, own), conditions))
+        self.are_keys_safe(&input, &conditions)
+            .then(|| (filter(input, own), conditions))
+    }
+
+    /// Whether terms on the rows of `input` can be tested in the join instead, at about the same cost. That needs a join by
+    /// a primary key, whose condition predicate pushdown leaves alone.
+    fn can_test_pairs(&self, input: &Rel, conditions: &[Expr]) -> bool {
+        let pairs = conditions.iter().filter_map(Expr::equated);
+        let keys: Vec<ColumnId> = pairs.flat_map(|(a, b)| [a, b]).collect();
+        let is_unique = |scan: &Scan| {
+            let key = &scan.collection.key;
+            !key.is_empty() && key.iter().all(|at| keys.contains(&scan.columns[*at]))
+        };
+        matches!(
+            self.kind,
+            JoinKind::Semi | JoinKind::Anti | JoinKind::Single
+        ) && !has_inner_join(input)
+            && (any_scan(input, &is_unique) || any_scan(self.left, &is_unique))
+    }
+
+    /// A join computes its keys for all rows before it tests anything. So a key that can raise must not depend on another
+    /// condition to exclude rows of its side.
+    fn are_keys_safe(&self, input: &Rel, conditions: &[Expr]) -> bool {
+        let is_outer = |e: &Expr| {
+            self.inner_columns(std::slice::from_ref(e), input)
+                .is_empty()
+        };
+        let keys = conditions
+            .iter()
+            .filter(|e| is_equality(e) && self.refers(e));
+        let mut operands = keys.flat_map(Expr::children).filter(|e| raises(e));
+        operands.all(|e| match is_outer(e) {
+            true => !self.is_conditional && !conditions.iter().any(is_outer),
+            false => conditions.len() == 1 || self.refers(e),
+        })
     }
 
     fn operator(&mut self, rel: Rel) -> Option<Without> {
@@ -339,7 +383,7 @@ impl Pull<'_> {
             projections.push(expressions);
             below = *input;
         }
-        if operator_raises(&below) {
+        if !self.is_guarded && operator_raises(&below) {
             return None;
         }
         let Rel::Aggregate {
@@ -397,6 +441,10 @@ impl Pull<'_> {
         }
         Some(rel)
     }
+}
+
+fn is_equality(e: &Expr) -> bool {
+    matches!(e, Expr::Compare(CompareOp::Eq, ..) | Expr::Same(..))
 }
 
 fn has_inner_join(rel: &Rel) -> bool {

@@ -13,7 +13,7 @@ use nodedb_expr::expr::Expr;
 use nodedb_expr::rel::{JoinKind, Rel};
 
 use super::graph::{Columns, Graph, Named, column, filter, join, one_row, substituted, visible};
-use super::raising::raises;
+use super::raising::raises_on;
 use super::{buckets, order, walk};
 
 pub(super) fn conditions(graph: &mut Graph) {
@@ -48,11 +48,11 @@ fn sided(graph: &Graph, terms: Vec<Expr>, side: &Columns) -> (Vec<Expr>, Vec<Exp
 
 /// Like [`sided`], but conditions that can raise are among the rest. Only leakproof conditions overtake those, since one of
 /// them may be a row policy.
-fn safely_sided(graph: &Graph, terms: Vec<Expr>, side: &Columns) -> (Vec<Expr>, Vec<Expr>) {
-    let mut is_held = false;
+fn safely_sided(graph: &Graph, terms: Vec<Expr>, side: &Rel) -> (Vec<Expr>, Vec<Expr>) {
+    let (columns, mut is_held) = (visible(side), false);
     terms.into_iter().partition(|e| {
-        is_held |= raises(e);
-        (!is_held || e.is_leakproof()) && is_within(graph, e, side)
+        is_held |= raises_on(side, e);
+        (!is_held || e.is_leakproof()) && is_within(graph, e, &columns)
     })
 }
 
@@ -221,7 +221,7 @@ fn push_down(graph: &mut Graph, rel: Rel, conditions: Vec<Expr>) -> Rel {
             compare,
         } => {
             let (to_left, here) = sided(graph, conditions, &visible(&left));
-            let (to_right, on) = safely_sided(graph, on.conjuncts(), &visible(&right));
+            let (to_right, on) = safely_sided(graph, on.conjuncts(), &right);
             let rel = Rel::Mark {
                 left: Box::new(push_down(graph, *left, to_left)),
                 right: Box::new(push_down(graph, *right, to_right)),
@@ -284,7 +284,7 @@ fn outer(
             (to_left, to_right, on, here)
         }
         JoinKind::Semi if graph.is_guard(kind, &right) => {
-            let (to_left, here) = safely_sided(graph, conditions, &of_left);
+            let (to_left, here) = safely_sided(graph, conditions, &left);
             let (to_right, on) = sided(graph, terms, &of_right);
             (to_left, to_right, on, here)
         }
@@ -292,7 +292,7 @@ fn outer(
             let (mut to_left, here) = sided(graph, conditions, &of_left);
             let (to_right, mut on) = match kind {
                 JoinKind::Left => sided(graph, terms, &of_right),
-                _ => safely_sided(graph, terms, &of_right),
+                _ => safely_sided(graph, terms, &right),
             };
             if kind == JoinKind::Semi {
                 let (more, rest) = sided(graph, on, &of_left);

@@ -37,9 +37,11 @@ impl Graph {
         if kind == JoinKind::Semi && is_found_by_index(sides[1]) {
             right = right.sqrt();
         }
+        // Swapped, a guard would visit all pairs of rows with equal keys.
+        let can_swap = kind != JoinKind::Single && !self.is_guard(kind, sides[1]);
         Sides {
             rows: [left, right],
-            swapped: kind != JoinKind::Single && left * 2.0 < right,
+            swapped: can_swap && left * 2.0 < right,
         }
     }
 

@@ -27,7 +27,7 @@ use nodedb_expr::rel::{
 use nodedb_types::{DataType, Failure, Result, Value};
 
 use super::graph::{
-    Columns, Graph, Named, Part, column, filter, join, kept, one_row, same, substituted, visible,
+    Columns, Graph, Named, column, filter, join, kept, one_row, same, substituted, visible,
 };
 use super::guards;
 use super::pull::{self, Pulled};
@@ -73,7 +73,12 @@ fn rewrite(graph: &mut Graph, mut rel: Rel) -> Result<Rel> {
     // A condition that is pulled up could no longer choose the start of a walk.
     let pulled = match rel.inputs().last().is_some_and(|right| right.has_walk()) {
         true => Pulled::Not(rel),
-        false => pull::simple(graph, rel, &outer),
+        false => match pull::simple(graph, rel, &outer, false) {
+            Pulled::Not(rel) => {
+                pull_guarded(graph, &rel, &outer).map_or(Pulled::Not(rel), Pulled::Done)
+            }
+            done => done,
+        },
     };
     match pulled {
         Pulled::Done(rel) => Ok(rel),
@@ -82,6 +87,32 @@ fn rewrite(graph: &mut Graph, mut rel: Rel) -> Result<Rel> {
         }
         Pulled::Not(rel) => by_domain(graph, rel, &outer),
     }
+}
+
+/// Pulls up the conditions of a right side that can raise a data error, after guards have taken their place.
+fn pull_guarded(graph: &mut Graph, rel: &Rel, outer: &Columns) -> Option<Rel> {
+    let mut rel = plan_raises(graph, rel.inputs().last()?).then(|| rel.clone())?;
+    let (Rel::Join {
+        left, right, on, ..
+    }
+    | Rel::Mark {
+        left, right, on, ..
+    }) = &mut rel
+    else {
+        return None;
+    };
+    let part = graph.share(std::mem::replace(&mut **left, one_row()));
+    **left = graph.read(part);
+    let values = outer_values(graph, part, on, outer);
+    let domain = graph.share(values);
+    if guards::add_all(graph, right, domain, outer) == [true]
+        && let Pulled::Done(rel) = pull::simple(graph, rel, outer, true)
+    {
+        return Some(rel);
+    }
+    graph.parts.truncate(part);
+    graph.guard_domains.remove(&domain);
+    None
 }
 
 /// Whether equal values of a type can be told apart, as 1.0 and 1.00 can.
@@ -147,16 +178,9 @@ fn by_domain(graph: &mut Graph, rel: Rel, outer: &Columns) -> Result<Rel> {
     }
 }
 
-/// The sides of a join without the dependence, and the conditions that join them. Left rows that the join's condition
-/// `on` excludes by themselves add no values to the domain.
-fn domain_sides(
-    graph: &mut Graph,
-    left: Rel,
-    right: Rel,
-    on: &Expr,
-    outer: &Columns,
-) -> Result<(Rel, Rel, Vec<Expr>)> {
-    let part = graph.share(left);
+/// Reads the columns `outer` of a join's left side, which is the shared subplan `part`. It leaves out the rows that the
+/// join's condition `on` excludes by themselves.
+fn outer_values(graph: &mut Graph, part: usize, on: &Expr, outer: &Columns) -> Rel {
     let all = graph.parts[part].columns.clone();
     let read = graph.fresh_for(&all);
     let wanted = outer.iter().filter_map(|(id, _)| {
@@ -164,7 +188,6 @@ fn domain_sides(
         Some(read[at])
     });
     let wanted: Columns = wanted.collect();
-    let columns = graph.fresh_for(&wanted);
     let pairs = all.iter().zip(&read);
     let names: Vec<_> = pairs.map(|((id, _), own)| (*id, column(own))).collect();
     let is_left = |id| all.iter().any(|(known, _)| *known == id);
@@ -175,25 +198,31 @@ fn domain_sides(
         part,
         columns: read,
     };
+    Rel::Project {
+        input: Box::new(filter(rows, reached.collect())),
+        expressions: wanted
+            .iter()
+            .map(|own| (graph.fresh(), column(own)))
+            .collect(),
+    }
+}
+
+/// The sides of a join without the dependence, and the conditions that join them.
+fn domain_sides(
+    graph: &mut Graph,
+    left: Rel,
+    right: Rel,
+    on: &Expr,
+    outer: &Columns,
+) -> Result<(Rel, Rel, Vec<Expr>)> {
+    let part = graph.share(left);
     let distinct = Rel::Distinct {
-        input: Box::new(Rel::Project {
-            input: Box::new(filter(rows, reached.collect())),
-            expressions: columns
-                .iter()
-                .zip(&wanted)
-                .map(|((id, _), from)| (*id, column(from)))
-                .collect(),
-        }),
+        input: Box::new(outer_values(graph, part, on, outer)),
         on: None,
         order: Vec::new(),
     };
-    graph.parts.push(Part {
-        rel: distinct,
-        columns,
-        rows: None,
-    });
     let mut push = Push {
-        domain: graph.parts.len() - 1,
+        domain: graph.share(distinct),
         needs_guards: plan_raises(graph, &right) && !right.has_walk(),
         graph,
         outer: outer.clone(),
@@ -246,21 +275,6 @@ impl Push<'_> {
         false
     }
 
-    /// Adds guards below a filter or an inner join, for its correlated conditions.
-    fn guard(&mut self, rel: &mut Rel) {
-        let (mut terms, rows) = match rel {
-            Rel::Filter { input, predicate } => (predicate.clone().conjuncts(), &mut **input),
-            Rel::Join {
-                kind: JoinKind::Inner,
-                on,
-                ..
-            } => (on.clone().conjuncts(), rel),
-            _ => return,
-        };
-        terms.retain(|e| self.is_met_by(e) && !e.is_volatile() && !e.calls_routine());
-        guards::restrict(self.graph, rows, terms, self.domain, &self.outer);
-    }
-
     fn is_met_by(&self, e: &Expr) -> bool {
         let mut used = Named::new();
         self.graph.used(e, &mut used);
@@ -302,7 +316,7 @@ impl Push<'_> {
             return Ok((join(JoinKind::Inner, domain, rel, Vec::new()), columns));
         }
         if self.needs_guards {
-            self.guard(&mut rel);
+            guards::add(self.graph, &mut rel, self.domain, &self.outer);
         }
         match rel {
             Rel::Filter { input, predicate } => {
