@@ -97,6 +97,13 @@ pub(super) async fn any<'a>(
         } if *op != Op::IsNull => (Some(*index), op),
         _ => return Ok(None),
     };
+    if let Form::Keys(keys) = part.leaf(*at)?.form()
+        && keys.borrow().is_size_unknown()
+    {
+        // A short range is complete after this, so its set costs nothing more.
+        cx.drive(|turn| keys.borrow_mut().poll_gather(&*part.rows, limit, turn))
+            .await?;
+    }
     let setup = part.leaf(*at)?.estimate(part.rows.rows_alive()).setup;
     if setup / u64::from(ROW_READ) < threshold(limit.max(STRETCH_MIN as u64), 0) {
         return Ok(None);
