@@ -95,12 +95,12 @@ SHAPES = [
     ("id", ["(v)", "(g)"]),
     ("id", ["(g, v DESC, id DESC)"]),
     ("id", ["(v NULLS FIRST, g DESC NULLS LAST)", "(g DESC, w, v)"]),
-    ("id", ["(g, v) WHERE w > 0", "(id DESC) WHERE v IS NULL", "(v) WHERE w > 0"]),
+    ("id", ["(g, v) WHERE w > 0", "(g, (id % 5) DESC) WHERE w > 0"]),
     (None, ["(v DESC)", "(g, v)", "((id % 5))"]),
 ]
-# Each {…} is drawn anew: c is a constant, o an operator, g and i are values of g and id, and t is a test.
+# Each {…} is drawn anew: c and l are constants, o an operator, g and i are values of g and id, and t is a test.
 TESTS = [
-    *["v {o} {c}", "v = {c}", "{c} {o} v", "v BETWEEN {c} AND {c}", "v IN ({c}, {c}, {c})"] * 2,
+    *["v {o} {c}", "v = {c}", "{c} {o} v", "v BETWEEN {c} AND {c}", "v IN ({l}, {l}, {l})"] * 2,
     "v = ANY (ARRAY[{c}, {c}, {c}, {c}, {c}, {c}, {c}, {c}, {c}, {c}])",
     "v IS NULL",
     "v IS NOT NULL",
@@ -168,6 +168,8 @@ class Family:
     def __getitem__(self, name):
         choices = {
             "c": self.rng.choice(self.constants),
+            # PostgreSQL chooses another common type for a list that mixes `real` with other numbers.
+            "l": [c for c in self.rng.choice(self.constants) if not c.endswith("::real")] or ["0.1", "2"],
             "o": ["<", "<=", ">", ">=", "<", "<=", ">", ">=", "=", "<>"],
             "g": [0, 1, 1, 1, 2, 2, "1.0", "0.5", 70000],
             "i": range(len(self.rows)),

@@ -4,7 +4,6 @@
 //! holds `CASE WHEN condition THEN expression END`. It stands for the expression only in queries that have
 //! the condition among their own.
 
-use nodedb_expr::coercion::plain;
 use nodedb_expr::expr::{ColumnId, Expr};
 use nodedb_expr::rel::Scan;
 use nodedb_types::Value;
@@ -60,18 +59,6 @@ impl<'a> IndexedExpressions<'a> {
             scan,
             partial: scan.computed.iter().filter_map(known).collect(),
         }
-    }
-
-    /// Returns the hidden columns of the usable partial indexes that copy a plain column. Each pair has the positions of
-    /// the hidden column and of the copied one.
-    pub(super) fn copies(&self) -> Vec<(usize, usize)> {
-        let pair = |partial: &Partial<'_>| {
-            let original = self.scan.position(partial.expression.as_column()?)?;
-            let hidden = self.scan.position(partial.column)?;
-            let type_of = |at: usize| plain(self.scan.collection.columns[at].data_type);
-            (type_of(hidden) == type_of(original)).then_some((hidden, original))
-        };
-        self.partial.iter().filter_map(pair).collect()
     }
 
     /// Rewrites a query condition so that it reads indexed expressions from the hidden columns that store them. If `e`

@@ -14,7 +14,7 @@ use nodedb_types::{DataType, Value};
 
 use super::expression_index::IndexedExpressions;
 use super::order::Wanted;
-use super::{Chain, chain_of, is_outside};
+use super::{Chain, chain_of, is_outside, keys_of};
 
 /// Rewrites `min` and `max` aggregates to read only the first row of the primary key or of an ordered index, where
 /// possible. Subqueries are included.
@@ -111,7 +111,11 @@ fn extreme_of(calls: &[(ColumnId, AggregateCall)]) -> Option<(Expr, bool)> {
     };
     let alike = |call: &AggregateCall| {
         let same = matches!(&call.arguments[..], [other] if other.is_equivalent(of));
-        call.kind == first.kind && same && call.filter.is_none() && !is_outside(of)
+        call.kind == first.kind
+            && same
+            && call.filter.is_none()
+            && call.order.is_empty()
+            && !is_outside(of)
     };
     let descending = match first.kind {
         AggregateKind::Max => true,
@@ -130,6 +134,12 @@ fn extreme_of(calls: &[(ColumnId, AggregateCall)]) -> Option<(Expr, bool)> {
 /// each of the scans would then be long.
 fn first_of(all: &Rel, of: Expr, descending: bool, is_one_of_several: bool) -> Option<Rel> {
     let chain = chain_of(all).filter(Chain::is_open)?;
+    if keys_of(&chain.scan, chain.conjuncts.clone())
+        .ok()?
+        .is_some()
+    {
+        return None;
+    }
     let mut rows = all.clone();
     if !chain.is_never_null(&chain.resolve(of.without_widening().clone())) {
         rows = Rel::Filter {
@@ -151,7 +161,7 @@ fn first_of(all: &Rel, of: Expr, descending: bool, is_one_of_several: bool) -> O
         &[key(indexed.value(chain.resolve(of.clone())))],
     )?;
     if !wanted.is_any() {
-        let path = wanted.best(true).ok()??.path;
+        let path = wanted.best(Some(1)).ok()??.path;
         let is_answered = path.map_or(conjuncts.is_empty(), |path| !path.answered.contains(&false));
         if is_one_of_several && !is_answered {
             return None;

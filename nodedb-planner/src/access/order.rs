@@ -16,6 +16,10 @@ use nodedb_types::{Result, key};
 use super::bare_column;
 use super::path::{Conditions, Path, Tree};
 
+/// Up to this limit a core keeps only the first rows. Above it the core sorts all rows in memory, so orders that need
+/// more than a plain index are left to the executor, which can spill.
+const TOP_ROWS_MAX: u64 = 4096;
+
 /// A term of an `ORDER BY`: a column's position in the table, and its order.
 type Term = (usize, ColumnOrder);
 
@@ -23,6 +27,8 @@ type Term = (usize, ColumnOrder);
 pub(super) struct Wanted<'a> {
     scan: &'a Scan,
     conditions: Conditions,
+    /// The column of the first term as it was written.
+    first: Option<usize>,
     /// Without the terms that cannot change the order.
     terms: Vec<Term>,
     /// Whether the hidden key of a table without a primary key follows the terms.
@@ -57,7 +63,7 @@ impl<'a> Wanted<'a> {
                 ends_with_row_key = true;
                 break;
             }
-            let column = conditions.original(scan.position(id)?);
+            let column = scan.position(id)?;
             if !is_known(&column) {
                 let (descending, nulls_first) = (key.descending, key.nulls_first);
                 terms.push((
@@ -71,6 +77,7 @@ impl<'a> Wanted<'a> {
         }
         Some(Wanted {
             scan,
+            first: scan.position(bare_column(&keys.first()?.expr)?),
             conditions,
             terms,
             ends_with_row_key,
@@ -83,19 +90,23 @@ impl<'a> Wanted<'a> {
     }
 
     /// Chooses the scan that is likely to meet the fewest unwanted rows. Without a limit only the primary key is used.
-    pub(super) fn best(&self, is_limited: bool) -> Result<Option<Walk<'a>>> {
+    pub(super) fn best(&self, limit: Option<u64>) -> Result<Option<Walk<'a>>> {
         let mut best = None;
         for mut walk in Tree::all(self.scan).filter_map(|tree| self.walk(tree)) {
             let ties = self.ties(&walk);
             let is_by_key = self.is_by_key(&walk);
-            if !is_limited && !is_by_key || !ties.iter().all(|term| self.is_short(term.0)) {
+            let is_allowed = match limit {
+                Some(..=TOP_ROWS_MAX) => true,
+                Some(_) if walk.tree.index.is_some() => ties.is_empty(),
+                _ => is_by_key && self.first == walk.tree.columns.first().copied(),
+            };
+            if !is_allowed || !ties.iter().all(|term| self.is_short(term.0)) {
                 continue;
             }
             walk.path = self.conditions.path(self.scan, walk.tree)?;
             let narrowed = walk.path.as_ref().map(|path| path.used.len());
             let worth = (
                 walk.columns - walk.terms,
-                self.conditions.is_partial(walk.tree),
                 (walk.terms, narrowed, is_by_key),
                 Reverse(walk.tree.columns.len()),
             );
@@ -108,11 +119,10 @@ impl<'a> Wanted<'a> {
 
     fn walk(&self, tree: Tree<'a>) -> Option<Walk<'a>> {
         let (mut columns, mut terms, mut is_reversed) = (0, 0, None);
-        for (at, stored) in tree.columns.iter().enumerate() {
-            if self.conditions.is_fixed(*stored) {
+        for (at, &column) in tree.columns.iter().enumerate() {
+            if self.conditions.is_fixed(column) {
                 continue;
             }
-            let column = self.conditions.original(*stored);
             let Some((_, wanted)) = self.terms.get(terms).filter(|term| term.0 == column) else {
                 break;
             };
@@ -176,10 +186,7 @@ impl<'a> Wanted<'a> {
         }
         // Ties need no order if the result cannot tell them apart. Equal values such as 1.0 and 1.00 can differ.
         let is_same_in_ties = |(id, data_type)| {
-            let column = self
-                .scan
-                .position(id)
-                .map(|at| self.conditions.original(at));
+            let column = self.scan.position(id);
             let is_sorted = self.terms[..walk.terms]
                 .iter()
                 .any(|term| Some(term.0) == column);

@@ -21,7 +21,6 @@ use nodedb_expr::rel::Scan;
 use nodedb_types::schema::ColumnOrder;
 use nodedb_types::{Index, IndexId, Result, Value, budget, key, threshold};
 
-use super::expression_index::IndexedExpressions;
 use super::restriction::Restriction;
 
 /// The most ranges that several lists or `OR`s are multiplied out to. Beyond it, the later ones are tested on the rows.
@@ -83,11 +82,8 @@ enum Condition {
 type Alternative<'c> = Vec<(usize, &'c Restriction)>;
 
 /// The conditions that all rows of a scan satisfy, prepared for the choice of access paths.
-#[derive(Default)]
 pub(super) struct Conditions {
     terms: Vec<Condition>,
-    /// The hidden columns of the usable partial indexes, each with the table column whose value it has.
-    copies: Vec<(usize, usize)>,
 }
 
 /// The part of the primary key or of an ordered index that holds the rows of some conditions.
@@ -107,64 +103,18 @@ impl Conditions {
     /// Prepares `terms` for the paths of the primary key and all ordered indexes. `outer` has further conditions that the
     /// rows satisfy, if `terms` is a branch of an `OR`. Its single restrictions follow `terms`.
     pub(super) fn new(scan: &Scan, terms: &[Expr], outer: Option<&Conditions>) -> Conditions {
-        let mut all = Conditions {
-            terms: Vec::new(),
-            copies: outer.map_or_else(
-                || IndexedExpressions::of(scan, terms).copies(),
-                |outer| outer.copies.clone(),
-            ),
-        };
-        let is_indexed = |column| Tree::all(scan).any(|tree| all.has(tree, all.original(column)));
-        all.terms = terms
-            .iter()
-            .map(|e| all.parse(scan, e, &is_indexed))
-            .collect();
+        let is_indexed = |column| Tree::all(scan).any(|tree| tree.columns.contains(&column));
+        let mut terms = Condition::each(scan, terms, &is_indexed);
         let outer = outer.into_iter().flat_map(Conditions::restrictions);
         let fixed = outer.filter(|one| one.is_fixed()).take(RESTRICTIONS_MAX);
-        all.terms.extend(fixed.cloned().map(Condition::One));
-        all
+        terms.extend(fixed.cloned().map(Condition::One));
+        Conditions { terms }
     }
 
     /// Prepares `terms` for the path of the primary key only.
     pub(super) fn on_key(scan: &Scan, terms: &[Expr]) -> Conditions {
-        let mut all = Conditions::default();
-        let is_key = |column| scan.collection.is_key(column);
-        all.terms = terms.iter().map(|e| all.parse(scan, e, &is_key)).collect();
-        all
-    }
-
-    fn parse(&self, scan: &Scan, e: &Expr, is_wanted: &dyn Fn(usize) -> bool) -> Condition {
-        budget::tick();
-        let each = |terms: &[Expr]| {
-            terms
-                .iter()
-                .map(|e| self.parse(scan, e, is_wanted))
-                .collect()
-        };
-        match e {
-            Expr::And(terms) => Condition::And(each(terms)),
-            Expr::Or(terms) => Condition::Or(each(terms)),
-            Expr::Constant(Value::Null | Value::Bool(false), _) => Condition::Or(Vec::new()),
-            _ => Restriction::of(scan, e, is_wanted).map_or(Condition::Other, |one| {
-                let column = self.original(one.column);
-                Condition::One(Restriction { column, ..one })
-            }),
-        }
-    }
-
-    /// Returns the table column that a hidden column of a usable partial index copies. Returns any other column itself.
-    pub(super) fn original(&self, column: usize) -> usize {
-        let copy = self.copies.iter().find(|(hidden, _)| *hidden == column);
-        copy.map_or(column, |(_, original)| *original)
-    }
-
-    /// Whether `tree` is a partial index that has all rows of the conditions.
-    pub(super) fn is_partial(&self, tree: Tree<'_>) -> bool {
-        self.original(tree.columns[0]) != tree.columns[0]
-    }
-
-    fn has(&self, tree: Tree<'_>, column: usize) -> bool {
-        tree.columns.iter().any(|own| self.original(*own) == column)
+        let terms = Condition::each(scan, terms, &|column| scan.collection.is_key(column));
+        Conditions { terms }
     }
 
     /// Returns the conditions that are a single restriction.
@@ -177,14 +127,13 @@ impl Conditions {
 
     /// Whether a column has the same value in all rows of the conditions.
     pub(super) fn is_fixed(&self, column: usize) -> bool {
-        let column = self.original(column);
         self.restrictions()
             .any(|one| one.column == column && one.is_fixed())
     }
 
     /// Whether a column is NULL in no row of the conditions.
     pub(super) fn is_not_null(&self, scan: &Scan, column: usize) -> bool {
-        let (table, column) = (&scan.collection, self.original(column));
+        let table = &scan.collection;
         let excludes_null = |one: &Restriction| one.column == column && one.op != Op::IsNull;
         table.columns[column].not_null
             || table.is_key(column)
@@ -193,34 +142,33 @@ impl Conditions {
 
     /// Derives the path through `tree`. Returns `None` if the conditions do not restrict its first column.
     pub(super) fn path<'a>(&self, scan: &Scan, tree: Tree<'a>) -> Result<Option<Path<'a>>> {
-        let first = self.original(tree.columns[0]);
-        let is_restricted = self.terms.iter().any(|term| term.restricts(first));
-        // The rows outside a partial index have NULL in its columns.
-        let is_partial = self.is_partial(tree) && self.is_not_null(scan, first);
-        if !is_restricted && !is_partial {
+        if !self
+            .terms
+            .iter()
+            .any(|term| term.restricts(tree.columns[0]))
+        {
             return Ok(None);
         }
         let mut path = Path {
             tree,
             spans: Vec::new(),
             used: BTreeSet::new(),
-            answered: vec![is_restricted; self.terms.len()],
+            answered: vec![true; self.terms.len()],
             is_computed: false,
         };
-        if !is_restricted {
-            path.spans.push(vec![Op::NOT_NULL]);
-            return Ok(Some(path));
-        }
         let mut alternatives = vec![Vec::new()];
         for (at, term) in self.terms.iter().enumerate() {
-            let own =
-                term.alternatives(at, &|column| self.has(tree, column), &mut path.answered[at]);
+            let own = term.alternatives(
+                at,
+                &|column| tree.columns.contains(&column),
+                &mut path.answered[at],
+            );
             path.answered[at] &= multiply(&mut alternatives, &own);
         }
         let room = threshold(RANGES_MAX, 4) / alternatives.len().max(1);
         let is_alone = alternatives.len() == 1;
         for alternative in &alternatives {
-            match self.span(alternative, room, is_alone, &mut path)? {
+            match Self::span(alternative, room, is_alone, &mut path)? {
                 Some(span) if span.is_empty() => return Ok(None),
                 span => path.spans.extend(span),
             }
@@ -230,16 +178,14 @@ impl Conditions {
 
     /// The span of one alternative, or `None` if it has no rows. `room` is the number of ranges that it may have.
     fn span(
-        &self,
         alternative: &Alternative<'_>,
         room: usize,
         is_alone: bool,
         path: &mut Path<'_>,
     ) -> Result<Option<Span>> {
         let (mut span, mut ranges, mut unused) = (Vec::new(), 1, alternative.clone());
-        for stored in path.tree.columns {
+        for &column in path.tree.columns {
             budget::reserve(size_of::<Op>());
-            let column = self.original(*stored);
             let fits = |(_, one): &mut (usize, &Restriction)| {
                 let count = count_of(&one.op);
                 one.column == column
@@ -249,8 +195,7 @@ impl Conditions {
             for (term, one) in unused.extract_if(.., fits) {
                 path.used.insert((term, column));
                 path.is_computed |= one.is_computed;
-                // NULL in a partial index may also mean that the row is outside of it.
-                path.answered[term] &= one.is_exact && (*stored == column || one.op != Op::IsNull);
+                path.answered[term] &= one.is_exact;
                 narrowest = Some(match narrowest {
                     Some(known) => intersection(known, one.op.clone())?,
                     None => one.op.clone(),
@@ -276,6 +221,18 @@ impl Conditions {
 }
 
 impl Condition {
+    /// Converts each term. Only the wanted columns get restrictions.
+    fn each(scan: &Scan, terms: &[Expr], is_wanted: &dyn Fn(usize) -> bool) -> Vec<Condition> {
+        budget::spend(terms.len());
+        let convert = |e: &Expr| match e {
+            Expr::And(terms) => Condition::And(Condition::each(scan, terms, is_wanted)),
+            Expr::Or(terms) => Condition::Or(Condition::each(scan, terms, is_wanted)),
+            Expr::Constant(Value::Null | Value::Bool(false), _) => Condition::Or(Vec::new()),
+            _ => Restriction::of(scan, e, is_wanted).map_or(Condition::Other, Condition::One),
+        };
+        terms.iter().map(convert).collect()
+    }
+
     /// Whether every alternative has a restriction of the column.
     fn restricts(&self, column: usize) -> bool {
         match self {

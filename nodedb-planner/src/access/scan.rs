@@ -100,7 +100,10 @@ fn order_of(
         return Ok(Some((Order::Any, None)));
     }
     let order = |walk| Ok((wanted.order(walk, shown)?, None));
-    wanted.best(limited)?.map(order).transpose()
+    wanted
+        .best(chain.limit.map(|limit| limit.saturating_add(chain.offset)))?
+        .map(order)
+        .transpose()
 }
 
 impl ScanRequest<'_> {

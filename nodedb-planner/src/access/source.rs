@@ -212,30 +212,23 @@ impl<'a> Sources<'a> {
             let is_sliced = is_array(&self.scan.collection) && path.tree.index.is_none();
             let is_sliced = is_sliced && !path.is_key_list() && !self.walks_keys;
             // The complement of the rows with NULL needs no scan of the index.
-            let is_not_null =
-                path.spans == [[ordered::Op::NOT_NULL]] && !conditions.is_partial(path.tree);
+            let is_not_null = path.spans == [[ordered::Op::NOT_NULL]];
             let is_lookup = path.is_computed && path.depth() <= 1;
             !(is_sliced || is_lookup || is_not_null && !self.is_walked(path))
         });
         paths.sort_by_key(|path| {
             let width = path.tree.columns.len();
             let uses = (path.spans.is_empty(), path.is_key_list(), path.used.len());
-            let is_narrow = (
-                conditions.is_partial(path.tree),
-                width == 1,
-                path.tree.index.is_none(),
-            );
+            let is_narrow = (width == 1, path.tree.index.is_none());
             (Reverse((uses, self.is_walked(path), is_narrow)), width)
         });
-        let (mut used, mut lacks_partial) = (BTreeSet::new(), self.outer.is_none());
+        let mut used = BTreeSet::new();
         paths.retain(|path| {
             let before = used.len();
             used.extend(path.used.range(..(own, 0)).copied());
-            let is_first_partial =
-                conditions.is_partial(path.tree) && std::mem::take(&mut lacks_partial);
             // The cores take the range of a scan in key order from its source.
             let is_needed = self.outer.is_none() && self.walks_keys && path.tree.index.is_none();
-            used.len() > before || is_first_partial || is_needed || path.spans.is_empty()
+            used.len() > before || is_needed || path.spans.is_empty()
         });
         Ok(paths)
     }

@@ -495,13 +495,8 @@ fn explain_names_sets_and_order() {
         .unwrap()
         .lines
         .join("\n");
-    for one in [
-        "Set: (1 OR 2)",
-        "Source 1: tenant_id >= 1 AND tenant_id <= 3 by",
-        "Source 2: tenant_id > 7 AND tenant_id <= 9 by",
-    ] {
-        assert!(text.contains(one), "{text}");
-    }
+    let ranges = "tenant_id >= 1 AND tenant_id <= 3 OR tenant_id > 7 AND tenant_id <= 9 by";
+    assert!(text.contains(ranges), "{text}");
 }
 
 #[test]
