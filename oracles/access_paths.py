@@ -124,6 +124,8 @@ CONDITIONS = [
     "g = {g} AND {t} AND id {o} {i}",
     "{t} AND {t}",
     "{t} OR {t}",
+    "w + 0 <> 0 AND ({t} OR id % 3 = 0)",
+    "w + 0 = 0 OR {t} AND id % 3 = 0",
     "g = {g} AND ({t} OR {t} OR w = 1)",
     "g = {g} AND {t} OR g = {g} AND {t} AND id % 2 = 0",
     "({t} OR g = {g}) AND ({t} OR id {o} {i})",

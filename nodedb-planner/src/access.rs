@@ -514,14 +514,15 @@ pub fn keys_of(
     if !scan.collection.has_key() {
         return Ok(None);
     }
-    let path = Conditions::on_key(scan, &conjuncts).path(scan, Tree::key(scan))?;
+    let path = Conditions::on_key(scan, &conjuncts).path(Tree::key(scan))?;
     let Some(path) =
         path.filter(|path| path.is_key_list() && !path.is_computed && !path.used.is_empty())
     else {
         return Ok(None);
     };
-    let keys = path.keys()?;
-    keys.iter().try_for_each(|key| key::check_length(key))?;
+    let mut keys = path.keys()?;
+    // No row has a longer key.
+    keys.retain(|key| key::check_length(key).is_ok());
     let mut answered = path.answered.iter();
     conjuncts.retain(|_| answered.next() != Some(&true));
     Ok(Some((keys, conjuncts)))

@@ -103,7 +103,7 @@ impl<'a> Wanted<'a> {
             if !is_allowed || !ties.iter().all(|term| self.is_short(term.0)) {
                 continue;
             }
-            walk.path = self.conditions.path(self.scan, walk.tree)?;
+            walk.path = self.conditions.path(walk.tree)?;
             let narrowed = walk.path.as_ref().map(|path| path.used.len());
             let worth = (
                 walk.columns - walk.terms,

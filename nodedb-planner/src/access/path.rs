@@ -141,7 +141,7 @@ impl Conditions {
     }
 
     /// Derives the path through `tree`. Returns `None` if the conditions do not restrict its first column.
-    pub(super) fn path<'a>(&self, scan: &Scan, tree: Tree<'a>) -> Result<Option<Path<'a>>> {
+    pub(super) fn path<'a>(&self, tree: Tree<'a>) -> Result<Option<Path<'a>>> {
         if !self
             .terms
             .iter()

@@ -20,6 +20,8 @@ use super::{bare_column, call_of, extra_call, keys_of, slice};
 
 /// The most column references of an `OR` whose branches get sources of their own although a path has narrowed it.
 const OR_OPERANDS_MAX: usize = 32;
+/// The most earlier terms that an expression inside an AND or OR repeats.
+const GUARDS_MAX: usize = 8;
 
 /// A builder that turns a scan's conditions into the sources (predicates) of a set query.
 pub(crate) struct Sources<'a> {
@@ -36,6 +38,8 @@ pub(crate) struct Sources<'a> {
     outer: Option<Conditions>,
     /// Its terms that a path has narrowed, and that are only tested on the rows.
     narrowed: Vec<Expr>,
+    /// The conditions that a row must pass before an expression that can fail.
+    guards: Vec<Expr>,
 }
 
 /// Whether it matters that a condition is unknown, or unknown is as good as false.
@@ -68,6 +72,7 @@ impl<'a> Sources<'a> {
             walks_index: None,
             outer: None,
             narrowed: Vec::new(),
+            guards: Vec::new(),
         }
     }
 
@@ -206,7 +211,7 @@ impl<'a> Sources<'a> {
     fn paths(&self, conditions: &Conditions, own: usize) -> Result<Vec<Path<'a>>> {
         let mut paths = Vec::new();
         for tree in Tree::all(self.scan) {
-            paths.extend(conditions.path(self.scan, tree)?);
+            paths.extend(conditions.path(tree)?);
         }
         paths.retain(|path| {
             let is_sliced = is_array(&self.scan.collection) && path.tree.index.is_none();
@@ -302,19 +307,11 @@ impl<'a> Sources<'a> {
     fn junction(
         &mut self,
         mut sets: Vec<SetExpr>,
-        mut terms: Vec<Expr>,
+        terms: Vec<Expr>,
         and: bool,
         unknown: Unknown,
     ) -> Result<SetExpr> {
         let mut plain = Vec::new();
-        if !and && unknown == Unknown::IsFalse {
-            for term in std::mem::take(&mut terms) {
-                match !matches!(term, Expr::Or(_)) && self.has_path(&term)? {
-                    true => sets.push(self.conjunction(vec![term])?),
-                    false => terms.push(term),
-                }
-            }
-        }
         let (met, terms) = match and {
             true => self.met(terms)?,
             false => (Vec::new(), self.with_sources(terms)?),
@@ -323,7 +320,10 @@ impl<'a> Sources<'a> {
         for (term, source) in terms {
             // A spatial test stays behind the expressions that are written before it.
             let is_guarded = !plain.is_empty() && source.as_ref().is_none_or(|s| self.may_fail(s));
-            if is_guarded && let Some(near) = self.candidates(&term, unknown) {
+            let is_branch = !and && unknown == Unknown::IsFalse && !matches!(term, Expr::Or(_));
+            if is_branch && self.has_path(&term)? {
+                sets.push(self.set_after(&plain, and, Expr::And(vec![term]), unknown)?);
+            } else if is_guarded && let Some(near) = self.candidates(&term, unknown) {
                 sets.extend(and.then(|| self.add_candidates(near, &term)));
                 plain.push(term);
             } else if let Some(source) = source {
@@ -331,7 +331,7 @@ impl<'a> Sources<'a> {
             } else if self.narrowed.iter().any(|known| known.is_equivalent(&term)) {
                 plain.push(term);
             } else if term.constant().is_some() || self.asks_index(&term, unknown)? {
-                sets.push(self.set_of(term, unknown)?);
+                sets.push(self.set_after(&plain, and, term, unknown)?);
             } else {
                 plain.push(term);
             }
@@ -358,6 +358,29 @@ impl<'a> Sources<'a> {
             _ if and => SetExpr::And(sets),
             _ => SetExpr::Or(sets),
         })
+    }
+
+    /// The set of a term that is written after the row-wise terms `earlier` of an AND or OR. A core may evaluate it
+    /// first, so its expressions repeat these terms: `z <> 0` still guards `a = 1 OR 9 / z > 1`.
+    fn set_after(
+        &mut self,
+        earlier: &[Expr],
+        and: bool,
+        term: Expr,
+        unknown: Unknown,
+    ) -> Result<SetExpr> {
+        let before = self.guards.len();
+        if unknown == Unknown::IsFalse && term.may_fail() {
+            let guard = |e: &Expr| match and {
+                true => e.clone(),
+                false => Expr::Same(Box::new(e.clone()), Box::new(Expr::bool(true))).negate(),
+            };
+            self.guards
+                .extend(earlier.iter().take(GUARDS_MAX - before).map(guard));
+        }
+        let set = self.set_of(term, unknown);
+        self.guards.truncate(before);
+        set
     }
 
     /// Of conditions that must all be met, those that one op of an index answers together, such as
@@ -392,7 +415,10 @@ impl<'a> Sources<'a> {
         terms.into_iter().map(answered).collect()
     }
 
-    fn expression(&mut self, e: Expr, unknown: Unknown) -> Result<SetExpr> {
+    fn expression(&mut self, mut e: Expr, unknown: Unknown) -> Result<SetExpr> {
+        if unknown == Unknown::IsFalse && !self.guards.is_empty() && !e.is_leakproof() {
+            e = Expr::And([self.guards.clone(), e.conjuncts()].concat());
+        }
         let is_condition = matches!(
             (&e, unknown),
             (Expr::And(_) | Expr::Compare(..), Unknown::IsFalse)

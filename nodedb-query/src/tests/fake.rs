@@ -1,5 +1,7 @@
 //! A catalog with three collections, and cores that answer set queries by brute force.
 
+mod predicate;
+
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 
@@ -13,7 +15,7 @@ use futures::future::BoxFuture;
 use futures::{FutureExt, StreamExt, stream};
 use nodedb_bridge::account::MemoryAccount;
 use nodedb_bridge::expression::Input;
-use nodedb_bridge::op::{IndexOp, ordered};
+use nodedb_bridge::op::IndexOp;
 use nodedb_bridge::plan::{
     Direction, Get, Grouping, Measure, OnConflict, Operand, Order, Output, OutputColumn, RowAction,
     RowWrite, SetExpr, SetQuery, Source,
@@ -565,19 +567,23 @@ impl Db {
                         collection.key_column().unwrap(),
                         IndexOp::Ordered(op.clone()),
                     );
-                    own.iter().map(|(_, row)| test(&op, &row[key])).collect()
+                    own.iter()
+                        .map(|(_, row)| predicate::test(&op, &row[key]))
+                        .collect()
                 }
                 Source::KeyList(list) => {
                     let key = collection.key_column().unwrap();
                     let op = IndexOp::Ordered(list.op().unwrap().clone());
-                    own.iter().map(|(_, row)| test(&op, &row[key])).collect()
+                    own.iter()
+                        .map(|(_, row)| predicate::test(&op, &row[key]))
+                        .collect()
                 }
                 Source::Index { index, op } => {
                     let all = self.catalog.indexes(collection.id);
                     let index = all.iter().find(|i| i.id == *index).unwrap();
                     let column = index.columns[0];
                     own.iter()
-                        .map(|(_, row)| test(op, &row[column]))
+                        .map(|(_, row)| predicate::test(op, &row[column]))
                         .collect::<Vec<_>>()
                 }
             });
@@ -792,49 +798,6 @@ fn surrogate(key: &[u8]) -> i64 {
         .iter()
         .fold(7u32, |h, b| h.wrapping_mul(31).wrapping_add(u32::from(*b)));
     i64::from(hash | 1)
-}
-
-fn test(op: &IndexOp, value: &Value) -> Option<bool> {
-    use std::ops::Bound;
-    let order = |other: &Value| nodedb_expr::function::compare::order(value, other).unwrap();
-    match op {
-        IndexOp::Ordered(ordered::Op::IsNull) => Some(value.is_null()),
-        IndexOp::Ordered(ordered::Op::Leading(leading)) => Some(
-            leading
-                .ranges
-                .contains(&nodedb_types::key::of(value).unwrap()),
-        ),
-        _ if value.is_null() => None,
-        IndexOp::Ordered(ordered::Op::In(values)) => Some(values.iter().any(|v| order(v).is_eq())),
-        IndexOp::Ordered(ordered::Op::Listed(list)) => {
-            let bytes = nodedb_types::key::of(value).unwrap();
-            Some(list.bytes().iter().any(|listed| *listed == *bytes))
-        }
-        IndexOp::Ordered(ordered::Op::Range { low, high }) => {
-            let above = match low {
-                Bound::Included(v) => order(v).is_ge(),
-                Bound::Excluded(v) => order(v).is_gt(),
-                Bound::Unbounded => true,
-            };
-            let below = match high {
-                Bound::Included(v) => order(v).is_le(),
-                Bound::Excluded(v) => order(v).is_lt(),
-                Bound::Unbounded => true,
-            };
-            Some(above && below)
-        }
-        IndexOp::Text(op) => {
-            let Value::Text(text) = value else {
-                return None;
-            };
-            let nodedb_bridge::op::text::Query::Word(word) = &*op.query else {
-                panic!("the fake knows single words only");
-            };
-            Some(text.to_lowercase() == *word)
-        }
-        // The engines that these tests do not ask.
-        other => panic!("the fake does not know {other:?}"),
-    }
 }
 
 fn holds(set: &SetExpr, truths: &[Vec<Option<bool>>], row: usize) -> Option<bool> {
