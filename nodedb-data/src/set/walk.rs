@@ -284,8 +284,9 @@ impl Walk<'_> {
         };
         // An updated row also has entries of its older versions.
         let length = STRETCH_MAX.min(2 * limit as usize + 2);
-        let start = start.map_or(Bound::Unbounded, |(key, row)| {
-            Bound::Included((key.into(), row))
+        // No row has the id 0, so this includes a range's lower end and excludes its upper end.
+        let start = start.map_or(Bound::Unbounded, |(key, _)| {
+            Bound::Excluded((key.into(), 0))
         });
         let entries = Vec::from_iter(
             index
