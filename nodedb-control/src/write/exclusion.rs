@@ -11,12 +11,11 @@ use std::collections::BTreeSet;
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::rc::Rc;
 
-use arrow::array::AsArray;
 use futures::future::LocalBoxFuture;
 use nodedb_sql::build::Sql;
 use nodedb_sql::sql;
 use nodedb_types::arrow_map::value_at;
-use nodedb_types::datatype::table::range::KINDS;
+use nodedb_types::datatype::table::range::{KINDS, ranges};
 use nodedb_types::failure::Object;
 use nodedb_types::properties::Exclusion;
 use nodedb_types::{
@@ -260,7 +259,7 @@ async fn neighbours_are_clear(
     let is_alone = context.routines.is_none()
         && !transaction.has_tables_in_use()
         && transaction.deferred.is_empty();
-    // For rows of many groups, one join is cheaper than two queries for each row.
+    // For rows of many groups, one join is cheaper than two queries for each group.
     if !is_sorted || !is_alone || rows.iter().any(|row| row[..equal] != rows[0][..equal]) {
         return Ok(false);
     }
@@ -272,7 +271,7 @@ async fn neighbours_are_clear(
         Sql::parameter(equal + 1),
         Sql::relation(&table.name),
     );
-    let select = sql!("SELECT {} && {} FROM {} WHERE {}", range, new, name, group);
+    let select = sql!("SELECT {} FROM {} WHERE {}", range, name, group);
     let before = sql!(
         "{} AND {} < {} ORDER BY {} DESC LIMIT 1",
         select,
@@ -280,26 +279,36 @@ async fn neighbours_are_clear(
         new,
         range
     );
-    let from = sql!(
-        "{} AND {} >= {} ORDER BY {} LIMIT 2",
-        select,
-        range,
-        new,
-        range
-    );
+    let from = sql!("{} AND {} >= {} ORDER BY {}", select, range, new, range);
+    let data_type = &table.columns[index.columns[equal]].data_type;
+    let mut unchecked = Vec::new();
     for row in rows {
-        let mut overlaps = 0;
+        // An empty range overlaps nothing.
+        unchecked.extend(ranges(&row[equal])?.pop().map(|own| (own.lower, row)));
+    }
+    unchecked.sort_by(|a, b| b.0.cmp(&a.0));
+    while let Some((_, least)) = unchecked.pop() {
+        let from = match unchecked.len() < threshold(8, 1) {
+            true => sql!("{} LIMIT 2", from),
+            false => sql!("{} LIMIT 64", from),
+        };
+        let mut sorted = Vec::new();
         for query in [&before, &from] {
             for batch in RunAs::owner_of(table)
-                .query(context, query, row.clone())
+                .query(context, query, least.clone())
                 .await?
             {
-                overlaps += batch.column(0).as_boolean().true_count();
+                for at in 0..batch.num_rows() {
+                    sorted.extend(ranges(&value_at(batch.column(0), at, data_type)?)?);
+                }
             }
         }
-        // The row overlaps itself.
-        if overlaps > 1 {
+        if !sorted.is_sorted_by(|a, b| a.upper < b.lower) {
             return Ok(false);
+        }
+        // The rows before the last one have been compared with both of their neighbours.
+        if let Some(last) = sorted.last() {
+            unchecked.truncate(unchecked.partition_point(|(lower, _)| *lower >= last.lower));
         }
     }
     Ok(true)
