@@ -279,6 +279,9 @@ impl RunAs {
         bound: &Bound,
         parameters: &[Value],
     ) -> Result<Plan> {
+        if let Some(examined) = &context.deadline.examined {
+            examined.note_reader(self.role, bound.hides_rows());
+        }
         context.depth = deeper(context.depth)?;
         context.trigger_depth += 1;
         context.schema_versions = bound.schema_versions().clone();
