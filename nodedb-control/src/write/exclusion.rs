@@ -284,7 +284,7 @@ async fn neighbours_are_clear(
     let mut unchecked = Vec::new();
     for row in rows {
         // An empty range overlaps nothing.
-        unchecked.extend(ranges(&row[equal])?.pop().map(|own| (own.lower, row)));
+        unchecked.extend(ranges(&row[equal])?.pop().map(|own| (own, row)));
     }
     unchecked.sort_by(|a, b| b.0.cmp(&a.0));
     while let Some((_, least)) = unchecked.pop() {
@@ -308,7 +308,7 @@ async fn neighbours_are_clear(
         }
         // The rows before the last one have been compared with both of their neighbours.
         if let Some(last) = sorted.last() {
-            unchecked.truncate(unchecked.partition_point(|(lower, _)| *lower >= last.lower));
+            unchecked.truncate(unchecked.partition_point(|(own, _)| own >= last));
         }
     }
     Ok(true)
