@@ -1,13 +1,14 @@
 //! The `EXPLAIN` lines of a plan of the small executor.
 
+use nodedb_bridge::plan::Source;
 use nodedb_expr::expr::Expr;
 use nodedb_expr::expr::fold::Given;
 use nodedb_planner::plan::small::{Needs, Node, Read, Step};
 use nodedb_planner::small::{Request, Requests};
 use nodedb_types::Result;
 
-use super::Lines;
 use super::names::Names;
+use super::{Lines, index_name};
 use crate::{Outline, ScanRun};
 
 /// Writes the lines of one plan.
@@ -126,14 +127,15 @@ impl Writer<'_, '_> {
         }
     }
 
-    /// The access path of a lookup depends on the outer rows, so only `EXPLAIN ANALYZE` can show it.
+    /// The requests that were sent hold values of the outer rows, which the role may not be allowed to read. So only the
+    /// names of their indexes are shown.
     fn read(&mut self, read: &Read, has_goal: bool, depth: usize) -> Result<()> {
         let (table, alias) = (&read.scan.collection, Some(&*read.scan.name));
         let runs = self.lines.analyzed.into_iter().flat_map(|run| &run.runs);
         let runs: Vec<&ScanRun> = runs
             .filter(|run| run.scan_id == Some(read.scan.id))
             .collect();
-        let mut query = runs.first().and_then(|run| run.query.clone());
+        let mut query = None;
         if read.lookups.is_empty() {
             let fetch =
                 Requests::new(read, self.given)?.fetch(Vec::new(), has_goal.then_some(1), 1)?;
@@ -148,7 +150,7 @@ impl Writer<'_, '_> {
                 }
                 Some(Request::Query(planned)) => {
                     self.lines.on_table(depth, "Set Query", table, alias);
-                    query.get_or_insert(planned);
+                    query = Some(planned);
                 }
                 None => {
                     self.lines.on_table(depth, "Set Query", table, alias);
@@ -164,13 +166,21 @@ impl Writer<'_, '_> {
                     .detail(depth, format!("Sort Key: {}", self.names.keys(&read.order)));
             }
         }
-        if let Some(query) = query {
-            self.lines.query(
-                table,
-                &query,
-                (!runs.is_empty()).then_some(&runs[..]),
-                depth,
-            );
+        let is_as_sent = read.optional.is_empty() && !runs.is_empty();
+        if let Some(query) = &query {
+            self.lines
+                .query(table, query, is_as_sent.then_some(&runs[..]), depth);
+        }
+        if query.is_none() || !is_as_sent {
+            let indexes = self.lines.catalog.indexes_of(table);
+            let sent = runs.first().and_then(|run| run.query.as_ref());
+            for source in sent.into_iter().flat_map(|query| &query.sources) {
+                if let Source::Index { index, .. } = source {
+                    self.lines
+                        .detail(depth, format!("Index: {}", index_name(&indexes, *index)));
+                }
+            }
+            self.lines.cores(&runs, depth);
         }
         Ok(())
     }

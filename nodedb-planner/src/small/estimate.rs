@@ -39,7 +39,7 @@ enum Restriction {
     Bounds(usize),
 }
 
-pub(super) fn is_never_null(scan: &Scan, e: &Expr) -> bool {
+fn is_never_null(scan: &Scan, e: &Expr) -> bool {
     let position = e.as_column().and_then(|id| scan.position(id));
     position.is_some_and(|at| scan.collection.columns[at].not_null || scan.collection.is_key(at))
 }

@@ -205,7 +205,12 @@ impl Planner<'_> {
         let is_supported = match rel {
             Rel::Scan(scan) => {
                 self.tables += 1;
-                scan.extras.is_empty() && !scan.hints.is_copied && !scan.collection.is_partitioned()
+                // The cores cannot test such a policy, so it would not guard the other conditions.
+                let reads_catalog = |e: &Expr| e.any(|part| matches!(part, Expr::Access { .. }));
+                !scan.allowed.as_ref().is_some_and(reads_catalog)
+                    && scan.extras.is_empty()
+                    && !scan.hints.is_copied
+                    && !scan.collection.is_partitioned()
             }
             Rel::Values { rows, .. } => self.spend(4 * rows.len()).is_some(),
             Rel::Expand { calls, .. } => calls

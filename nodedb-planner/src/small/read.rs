@@ -3,7 +3,7 @@
 use nodedb_expr::expr::Expr;
 use nodedb_expr::rel::{Scan, SortKey};
 
-use super::estimate::{Paths, WEAK_ROWS, is_never_null};
+use super::estimate::{Paths, WEAK_ROWS};
 use super::term::{self, Ids, Term, add_uses};
 use super::{COST_MAX, Demand, Planned, Planner, UNBOUNDED};
 use crate::plan::small::{Node, Read};
@@ -22,11 +22,16 @@ fn outer_columns(demand: &Demand, own: &Ids) -> Ids {
     &all - own
 }
 
-/// Clears the marks of outer references, which mean nothing once a condition has moved, and decides `IS NULL`.
+/// Clears the marks of outer references, which mean nothing once a condition has moved, and decides `IS NULL` for
+/// key columns. An old snapshot may have NULLs in other `NOT NULL` columns.
 fn normalized(e: &Expr, scan: &Scan) -> Expr {
+    let is_key = |e: &Expr| {
+        let position = e.as_column().and_then(|id| scan.position(id));
+        position.is_some_and(|at| scan.collection.is_key(at))
+    };
     e.clone().replace(&|part| match part {
         Expr::Column { id, data_type, .. } => Some(Expr::column(*id, *data_type)),
-        Expr::IsNull(operand) if is_never_null(scan, operand) => Some(Expr::bool(false)),
+        Expr::IsNull(operand) if is_key(operand) => Some(Expr::bool(false)),
         _ => None,
     })
 }
@@ -73,7 +78,12 @@ impl Planner<'_> {
             .iter()
             .map(|term| normalized(&term.expr, scan))
             .collect();
-        self.spend((1 + conditions.len()) * scan.indexes.len() + scan.columns.len() / 4)?;
+        let mut nodes = 1;
+        conditions.iter().for_each(|e| e.visit(&mut |_| nodes += 1));
+        // Each branch of an OR is estimated together with all other conditions.
+        let ors = conditions.iter().filter(|e| matches!(e, Expr::Or(_)));
+        let tests: usize = nodes + ors.flat_map(|e| e.children()).count() * conditions.len();
+        self.spend((tests * (1 + scan.indexes.len()) + scan.columns.len()) / 4)?;
         let paths = Paths::new(scan, own, &conditions);
         let (mut rows, served) = paths.estimate(&conditions);
         let is_correlated = |term: &Term| !term.uses.is_subset(own);

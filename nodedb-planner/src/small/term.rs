@@ -1,7 +1,6 @@
 //! Conditions and sort keys, the columns that they use, and how they pass through a projection.
 
 use std::collections::BTreeSet;
-use std::convert::Infallible;
 use std::rc::Rc;
 
 use nodedb_expr::expr::{ColumnId, Expr};
@@ -108,10 +107,13 @@ pub(super) fn is_known(e: &Expr, own: &Ids) -> bool {
     })
 }
 
-/// Whether evaluating an expression reveals nothing about the values of the columns `own`.
-pub(super) fn is_leakproof(e: &Expr, own: &Ids) -> bool {
-    let known = |part: &Expr| is_known(part, own).then(|| Expr::bool(true));
-    e.clone().replace(&known).is_leakproof()
+/// Whether an expression is leakproof for all values of its parameters.
+pub(super) fn is_leakproof(e: &Expr) -> bool {
+    let filled = |part: &Expr| match part {
+        Expr::Parameter(_, data_type) => Some(Expr::column(ColumnId(0), *data_type)),
+        _ => None,
+    };
+    e.clone().replace(&filled).is_leakproof()
 }
 
 pub(super) fn equal(left: Expr, right: Expr) -> Expr {
@@ -208,26 +210,28 @@ impl Planner<'_> {
 
     /// Replaces columns by their definitions, also inside subqueries.
     fn inlined(&mut self, e: &Expr, definitions: &[(ColumnId, Expr)]) -> Option<Expr> {
-        let defined = |e: Expr| match e {
-            Expr::Column { id, .. } => {
-                let found = definitions.iter().find(|(own, _)| *own == id);
-                found.map_or(e, |(_, definition)| definition.clone())
-            }
-            other => other,
+        self.check_expression(e, 0)?;
+        let mut defined = |e: Expr| -> Result<Expr, ()> {
+            let Expr::Column { id, .. } = e else {
+                return Ok(e);
+            };
+            let Some((_, definition)) = definitions.iter().find(|(own, _)| *own == id) else {
+                return Ok(e);
+            };
+            self.check_expression(definition, 0).ok_or(())?;
+            Ok(definition.clone())
         };
-        let Ok(done) = e.clone().transform::<Infallible>(&mut |part| {
+        let done = e.clone().transform::<()>(&mut |part| {
             let Expr::Subquery(mut subquery) = part else {
-                return Ok(defined(part));
+                return defined(part);
             };
             let outer = free(&subquery.rel);
-            subquery
-                .rel
-                .map_expressions::<Infallible>(&mut |e| match e {
-                    Expr::Column { id, .. } if outer.contains(&id) => Ok(defined(e)),
-                    other => Ok(other),
-                })?;
+            subquery.rel.map_expressions::<()>(&mut |e| match e {
+                Expr::Column { id, .. } if outer.contains(&id) => defined(e),
+                other => Ok(other),
+            })?;
             Ok(Expr::Subquery(subquery))
         });
-        self.check_expression(&done, 0).map(|()| done)
+        done.ok()
     }
 }

@@ -123,8 +123,12 @@ fn attempt<T>(work: impl FnOnce() -> Outcome<T>) -> Outcome<T> {
 }
 
 /// Whether a failure does not depend on the plan: a conflict, a cancellation, or a fault of the system.
-fn is_final(failure: &Failure) -> bool {
-    matches!(&failure.code().code()[..2], "40" | "57" | "58" | "XX")
+/// An internal error may be one of this executor, so it is reported only if the executor is forced.
+fn is_final(failure: &Failure, mode: Mode) -> bool {
+    match failure.code().code() {
+        "XX000" => mode == Mode::On,
+        code => matches!(&code[..2], "40" | "57" | "58" | "XX"),
+    }
 }
 
 /// The state of one execution.
@@ -207,7 +211,7 @@ pub async fn run_small(
                 overflows.push(overflow);
                 mode = Mode::Auto;
             }
-            Err(Abort::Failed(failure)) if is_final(&failure) => return Err(failure),
+            Err(Abort::Failed(failure)) if is_final(&failure, context.mode) => return Err(failure),
             Err(_) => break,
         }
     }

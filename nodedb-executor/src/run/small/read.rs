@@ -118,11 +118,12 @@ impl Run<'_> {
                 lists[groups.of_row[at as usize] as usize].push(Expr::Constant(value, data_type));
             }
         }
+        let inner = attempt(|| Ok(scope.given.fold(key.inner.clone())?))?;
         let all = lists.into_iter().zip(&groups.firsts).map(|(list, first)| {
             let mut conditions = filled(read, &others, scope, *first)?;
             conditions.push(match list.is_empty() {
                 true => Expr::bool(false),
-                false => Expr::InList(Box::new(key.inner.clone()), list),
+                false => Expr::InList(Box::new(inner.clone()), list),
             });
             Ok(conditions)
         });
@@ -143,7 +144,7 @@ impl Run<'_> {
         goal: Option<usize>,
         rows_max: usize,
     ) -> Outcome<Option<Rows>> {
-        let mut requests = budget::scope(|| Requests::new(read, scope.given))?;
+        let mut requests = attempt(|| Ok(Requests::new(read, scope.given)?))?;
         let count = lists.len();
         within(count * WORK_PER_REQUEST, super::WORK_MAX)?;
         let (mut sent, mut round) = (Vec::new(), FIRST_ROUND);
@@ -289,7 +290,7 @@ fn filled(read: &Read, conditions: &[&Expr], scope: Scope<'_>, at: u32) -> Outco
                 data_type,
             ))
         }
-        other => Ok(other),
+        other => Ok(scope.given.fold_node(other)?),
     };
     attempt(|| {
         conditions
