@@ -102,7 +102,11 @@ class Pair:
             rows = [[result.get_value(r, c) or b"" for c in range(result.nfields)] for r in range(result.ntuples)]
             return rows if " OFFSET " in query else sorted(rows)
 
-        wanted, got = map(rows, self.sessions)
+        wanted = rows(self.sessions[0])
+        for mode in "off", "on":
+            self.sessions[1].execute(f"SET small_executor = {mode}")
+            if (got := rows(self.sessions[1])) != wanted:
+                break
         return (
             wanted != got
             and f"{len(wanted)} rows, got {len(got)}: {next((p for p in zip(wanted, got) if p[0] != p[1]), '')}"

@@ -475,6 +475,10 @@ def run_case(proof, case, numbers):
     Statements = statements(gen)
     for n in numbers:
         made = Statements(options.seed * 1_000_003 + n)
+        for site in sites.values():
+            mode = options.small_executor or ("on", "off", "auto")[n // len(CASES) % 3]
+            for connection in site.user, site.admin:
+                connection.execute(f"SET small_executor = {mode}")
         kind = made.r.random()
         if kind < 0.25:
             proof.write(n, case, made.write(), hidden)
@@ -504,6 +508,7 @@ def main():
     parser.add_argument(
         "--native", type=int, default=25, help="every how many queries of a case the native protocol is asked, too"
     )
+    parser.add_argument("--small-executor", choices=["auto", "on", "off"], help="by default the queries take turns")
     parser.add_argument("--cores", type=int, default=1)
     parser.add_argument("--show", type=int, default=20, help="differences that are printed")
     options = parser.parse_args()
