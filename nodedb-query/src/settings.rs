@@ -126,7 +126,7 @@ const TABLE: &[Definition] = &[
     setting("server_version", SERVER_VERSION, true, None, "PostgreSQL version that the server is compatible with."),
     setting("server_version_num", "150000", false, None, "Compatible PostgreSQL version, as a number."),
     setting(SESSION_USER, "", true, Some(any), "The session's user."),
-    setting(executor::SMALL, "off", false, Some(|v| only(v, &["auto", "on", "off"], &[])), "When the executor for queries that need few rows is tried: auto, on (whenever it can run the query) or off."),
+    setting(executor::SMALL, "auto", false, Some(|v| only(v, &["auto", "on", "off"], &[])), "When the executor for queries that need few rows is tried: auto, on (whenever it can run the query) or off."),
     setting("standard_conforming_strings", "on", true, Some(on), "Backslashes in ordinary strings are not escape characters."),
     setting("statement_timeout", "0", false, Some(duration), "Maximum duration of a statement; 0 is no limit."),
     setting("synchronize_seqscans", "off", false, Some(on_or_off), "Scans do not depend on one another."),

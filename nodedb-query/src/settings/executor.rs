@@ -11,8 +11,8 @@ impl Settings {
     pub fn small_executor(&self) -> Mode {
         match self.values.get(SMALL).map(String::as_str) {
             Some("on") => Mode::On,
-            Some("auto") => Mode::Auto,
-            _ => Mode::Off,
+            Some("off") => Mode::Off,
+            _ => Mode::Auto,
         }
     }
 }
