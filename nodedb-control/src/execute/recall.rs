@@ -29,7 +29,7 @@ pub(super) async fn with_effort(
     let Some(k @ 1..=VECTOR_WALK_ROWS_MAX) = query.limit else {
         return query;
     };
-    let target = match context.accuracy {
+    let target = match context.reading.accuracy {
         Accuracy::Ef(ef) => return with_search(query, Search::with_ef(ef)),
         Accuracy::Recall(target) if target >= 1.0 => return query,
         Accuracy::Recall(target) => target,

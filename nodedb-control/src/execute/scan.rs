@@ -115,11 +115,12 @@ pub async fn relational(
         let context = SmallContext {
             host: &Direct(&statement_context, &statement),
             account: &statement.account,
-            mode: statement_context.small_executor,
+            mode: statement_context.reading.small_executor,
             reports: explain.as_ref(),
         };
         let result = Box::pin(run_small(&plan, &context)).await?;
         let outline = statement_context
+            .reading
             .explained
             .as_ref()
             .and_then(Reports::outline);

@@ -91,7 +91,7 @@ async fn analyze(
         policy_changes::planned_context(session, bound.schema_versions().clone(), deadline);
     context.sequences.clone_from(&sequences);
     // Whether the small executor gives up can depend on hidden rows.
-    context.explained = planned.filter(|_| !bound.hides_rows());
+    context.reading.explained = planned.filter(|_| !bound.hides_rows());
     environment.sequences = sequences.clone().map(|calls| calls as _);
     let requests = bound.calls_routines().then(|| context.open_channel());
     let planner = Planner::new(&worker, bound, parameters, deadline, sequences.as_ref());
@@ -244,7 +244,7 @@ fn answer(lines: Vec<String>) -> Result<Execution> {
 
 /// How a relational plan will run.
 async fn outline(context: &StatementContext, plan: RelationalPlan) -> Result<Reports> {
-    let reports = Reports::of_plan(context.small_executor);
+    let reports = Reports::of_plan(context.reading.small_executor);
     let planned = scan::relational(context.clone(), plan, Some(reports.clone()));
     let mut rows = context.deadline.guard(planned).await??;
     // A query that needs no plan gives its rows.

@@ -10,6 +10,7 @@ use nodedb_bridge::request::Statement;
 use nodedb_executor::Reports;
 use nodedb_expr::catalog::{SessionInfo, Setting};
 use nodedb_planner::plan::small::Mode;
+use nodedb_query::settings::Settings;
 use nodedb_query::settings::accuracy::Accuracy;
 use nodedb_query::settings::lock_timeouts::LockTimeouts;
 use nodedb_sql::statement::transaction::Isolation;
@@ -33,6 +34,27 @@ const NO_VERSION: SchemaVersion = SchemaVersion(u32::MAX);
 /// A callback that lists the session's settings. Nested statements need the settings for binding.
 pub type ShownSettings = Rc<dyn Fn() -> Vec<Setting>>;
 
+/// How the queries of a statement are executed.
+#[derive(Clone)]
+pub struct ReadOptions {
+    /// The accuracy that the statement's nearest-neighbour searches must have.
+    pub accuracy: Accuracy,
+    /// When the small executor is tried.
+    pub small_executor: Mode,
+    /// The plan that `EXPLAIN ANALYZE` shows, which records the executor that has run the statement.
+    pub explained: Option<Reports>,
+}
+
+impl ReadOptions {
+    pub fn of(settings: &Settings) -> ReadOptions {
+        ReadOptions {
+            accuracy: settings.accuracy(),
+            small_executor: settings.small_executor(),
+            explained: None,
+        }
+    }
+}
+
 /// The session, the transaction and the limits of a running statement.
 #[derive(Clone)]
 pub struct StatementContext {
@@ -55,12 +77,7 @@ pub struct StatementContext {
     /// The statement's transaction and its command number in that transaction. `None` outside of a transaction.
     pub command: Option<Command>,
     pub lock_timeouts: LockTimeouts,
-    /// The accuracy that the statement's nearest-neighbour searches must have.
-    pub accuracy: Accuracy,
-    /// When the small executor is tried.
-    pub small_executor: Mode,
-    /// The plan that `EXPLAIN ANALYZE` shows, which records the executor that has run the statement.
-    pub explained: Option<Reports>,
+    pub reading: ReadOptions,
     /// The isolation level to use if the statement runs in autocommit mode.
     pub isolation: Isolation,
     /// A guard for the table locks that an autocommit write holds in shared mode. The locks are released when the last

@@ -48,7 +48,7 @@ use deferred::Deferred;
 use notifications::Outbox;
 use read_set::Reads;
 
-pub use context::{SchemaVersions, ShownSettings, StatementContext};
+pub use context::{ReadOptions, SchemaVersions, ShownSettings, StatementContext};
 
 /// Up to this many rows, the last core logs its rows together with the decision, which saves a flush and two messages.
 /// Larger transactions are logged by all cores in parallel.
