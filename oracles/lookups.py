@@ -98,6 +98,7 @@ class Generator:
             f"SELECT k, a, (SELECT min(k) + max(b) FROM {other} WHERE {link}) b FROM {one}",
             f"SELECT * FROM {one} WHERE {self.condition(x, depth)}",
             f"SELECT * FROM {one} {self.limit()}",
+            f"SELECT * FROM {one} ORDER BY {order[0]} FETCH FIRST 4 ROWS WITH TIES",
             f"SELECT count(*)::int k, a, max(b) FILTER (WHERE k > 3) b FROM {one} GROUP BY a",
             f"SELECT sum(k)::int k, a, b FROM {one} GROUP BY a, b",
             f"SELECT DISTINCT k % 2 k, a, b FROM {one}",

@@ -84,6 +84,7 @@ impl Writer<'_, '_> {
             }
             Node::Stage { input, needs, step } => {
                 has_goal &= !matches!(needs, Needs::All);
+                has_goal |= matches!(needs, Needs::Prefix(_));
                 let Some(title) = title(step, needs) else {
                     return self.node(input, has_goal, depth);
                 };

@@ -111,6 +111,8 @@ pub enum Needs {
     Rows,
     /// The input is sorted by these expressions. The step needs all rows that have equal values of them.
     Runs(Vec<Expr>),
+    /// The step is a filter that keeps only a prefix of its input, of about this many rows.
+    Prefix(usize),
     All,
 }
 

@@ -208,10 +208,17 @@ impl Planner<'_> {
             } else {
                 runs(&order[..width])
             };
-            let last = together.iter().find_map(bound).filter(|_| calls.is_empty());
+            let last = together
+                .iter()
+                .find_map(|own| Some((own.0, bound(own)?)))
+                .filter(|_| calls.is_empty());
             planned = planned.sort(&order).then(needs, Step::Window(together));
-            if let Some(rows) = last {
-                planned = planned.limit(count(rows), None);
+            if let Some((id, rows)) = last {
+                let number = Box::new(Expr::column(id, DataType::Int8));
+                let within = Expr::Compare(CompareOp::LtEq, number, Box::new(count(rows)?));
+                planned.total = planned.cost(Some(rows as f64));
+                planned.rows = planned.rows.min(rows as f64);
+                planned = planned.then(Needs::Prefix(rows as usize), Step::Filter(within));
             }
         }
         planned.sorted = common_prefix(&order, &demanded);
@@ -244,20 +251,32 @@ fn ends_at_peers(call: &WindowCall) -> bool {
     }
 }
 
-/// If the call numbers all rows, returns an upper bound that the terms put on its result `id`.
+/// If the call numbers or ranks all rows, returns an upper bound that the terms put on its result `id`.
 fn last_number(id: ColumnId, call: &WindowCall, terms: &[Term]) -> Option<i64> {
-    if call.kind != WindowKind::RowNumber || !call.partition.is_empty() {
+    use WindowKind::{DenseRank, Rank, RowNumber};
+    if !matches!(call.kind, RowNumber | Rank | DenseRank) || !call.partition.is_empty() {
         return None;
     }
     terms.iter().find_map(|term| match &term.expr {
         Expr::Compare(CompareOp::Lt | CompareOp::LtEq | CompareOp::Eq, number, last)
-        | Expr::Compare(CompareOp::Gt | CompareOp::GtEq, last, number)
-            if number.as_column() == Some(id) =>
-        {
-            match last.constant()? {
-                Value::Int8(last) => Some((*last).max(1)),
+        | Expr::Compare(CompareOp::Gt | CompareOp::GtEq, last, number) => {
+            let integer = |e: &Expr| match e.constant() {
+                Some(Value::Int8(value)) => Some(*value),
                 _ => None,
-            }
+            };
+            // `WITH TIES` is bound as `rank - offset <= limit`.
+            let (number, offset) = match &**number {
+                Expr::Call {
+                    function,
+                    arguments,
+                    ..
+                } if function.name == "-" && arguments.len() == 2 => {
+                    (&arguments[0], integer(&arguments[1])?)
+                }
+                other => (other, 0),
+            };
+            let last = integer(last)?.checked_add(offset)?;
+            (number.as_column() == Some(id)).then_some(last.max(1))
         }
         _ => None,
     })

@@ -74,7 +74,8 @@ impl Run<'_> {
                 }
                 Node::Match(input, keys) => self.matched(input, keys, scope, goal).await?,
                 Node::Stage { input, needs, step } => match (goal, needs) {
-                    (Some(goal), Needs::Rows | Needs::Runs(_)) => {
+                    (Some(_), Needs::Rows | Needs::Runs(_)) | (_, Needs::Prefix(_)) => {
+                        let goal = goal.unwrap_or(ROWS_MAX + 1);
                         Box::pin(self.deepen(input, needs, step, scope, goal)).await?
                     }
                     _ => {
@@ -146,6 +147,7 @@ impl Run<'_> {
                 let rows = self.node(input, scope, Some(goal)).await?;
                 return self.step(step, rows, scope, Some(goal)).await;
             }
+            (Needs::Prefix(rows), _) => rows.saturating_add(1),
             (_, Step::Aggregate { .. }) => GROWTH * goal + 1,
             _ => goal + goal / 4 + 1,
         };
@@ -171,7 +173,8 @@ impl Run<'_> {
             }
             let rows = self.step(step, rows, inner, Some(goal)).await?;
             let is_done = |origin: u32| {
-                ranges[origin as usize].len() < asked || rows.range(origin).len() >= goal
+                let (read, kept) = (ranges[origin as usize].len(), rows.range(origin).len());
+                read < asked || kept >= goal || matches!(needs, Needs::Prefix(_)) && kept < read
             };
             let done: Vec<bool> = (0..outer.len() as u32).map(is_done).collect();
             let mut part = rows.retain(|at| done[rows.origins[at] as usize])?;
