@@ -135,7 +135,8 @@ pub(super) fn equality(e: &Expr, own: &Ids) -> Option<Equality> {
     let (inner, outer) = sides(e, own)?;
     let is_one_type = match (inner.data_type(), outer.data_type()) {
         (DataType::Text(_), DataType::Text(_)) => true,
-        (one, other) => one == other,
+        // Equal vectors can differ in the sign of a zero.
+        (one, other) => one == other && !one.is_dense_vector(),
     };
     (is_one_type && !uses(outer).is_empty()).then(|| Equality {
         inner: inner.clone(),
