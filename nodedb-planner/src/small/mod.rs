@@ -209,12 +209,7 @@ impl Planner<'_> {
         let is_supported = match rel {
             Rel::Scan(scan) => {
                 self.tables += 1;
-                // The cores cannot test such a policy, so it would not guard the other conditions.
-                let reads_catalog = |e: &Expr| e.any(|part| matches!(part, Expr::Access { .. }));
-                !scan.allowed.as_ref().is_some_and(reads_catalog)
-                    && scan.extras.is_empty()
-                    && !scan.hints.is_copied
-                    && !scan.collection.is_partitioned()
+                scan.extras.is_empty() && !scan.hints.is_copied && !scan.collection.is_partitioned()
             }
             Rel::Window { .. } | Rel::Distinct { on: Some(_), .. } => self.is_sole_reader(rel),
             Rel::Values { rows, .. } => self.spend(4 * rows.len()).is_some(),
