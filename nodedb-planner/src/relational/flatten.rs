@@ -416,12 +416,29 @@ impl Flattener<'_> {
         }
         let of = |rel: &Rel| -> Named { visible(rel).into_iter().collect() };
         let (of_left, of_right) = (of(&left), of(&right));
+        let sides = |graph: &Graph, e: &Expr| {
+            let mut used = Named::new();
+            graph.used(e, &mut used);
+            let is_met = |side: &Named| used.keys().any(|id| side.contains_key(id));
+            (is_met(&of_left), is_met(&of_right))
+        };
+        // A single equality is the join's key, so each side computes its own operand.
+        if let ([key @ Expr::Compare(CompareOp::Eq, ..)], []) = (&with[..], &plain[..])
+            && !key.is_volatile()
+            && sides(self.graph, key) == (true, true)
+            && key.children().all(|e| sides(self.graph, e) != (true, true))
+        {
+            let key = key
+                .clone()
+                .map_children(&mut |e| match sides(self.graph, &e) {
+                    (true, _) => self.attach(&mut left, e),
+                    (false, _) => self.attach(&mut right, e),
+                })?;
+            return Ok(join(kind, left, right, vec![key]));
+        }
         let mut pairs = Vec::new();
         for term in with {
-            let mut used = Named::new();
-            self.graph.used(&term, &mut used);
-            let is_met = |side: &Named| used.keys().any(|id| side.contains_key(id));
-            match (is_met(&of_left), is_met(&of_right)) {
+            match sides(self.graph, &term) {
                 (true, true) => pairs.push(term),
                 (false, true) => plain.push(self.attach(&mut right, term)?),
                 (_, false) => plain.push(self.attach(&mut left, term)?),
