@@ -31,6 +31,8 @@ use crate::store::buffer_pool::PendingRead;
 const SET_ROWS_PER_UNIT: u64 = 16;
 /// Testing so many rows is cheaper than measuring a range of the primary key.
 const ROWS_UNMEASURED_MAX: u64 = 4;
+/// The most predicates on the primary key that a query measures.
+const RANGES_MEASURED_MAX: usize = 16;
 /// Cells of an expression's batch, bytes: what one call may work on.
 const EXPRESSION_BYTES_MAX: usize = 64 << 10;
 
@@ -217,17 +219,28 @@ impl Part {
     /// The key index cannot count a range. So the range is collected until it has more rows than the best index
     /// predicate, or more than `rows_max`.
     pub(super) async fn measure_keys(&mut self, cx: &Context, rows_max: u64) -> Result<()> {
-        let Some(keys) = self.keys().filter(|keys| keys.borrow().is_size_unknown()) else {
-            return Ok(());
-        };
-        let is_index = |leaf: &Leaf| matches!(leaf.form, Form::Index { .. });
-        if !self.leaves.iter().any(is_index) || self.stored_set(cx).is_some() {
+        let mut lookups = self.leaves.iter().filter(|leaf| !leaf.is_expression());
+        if lookups.nth(1).is_none() || self.stored_set(cx).is_some() {
             return Ok(());
         }
-        let enough = self.likely_rows(&self.set).min(rows_max);
+        let unknown = self.leaves.iter().filter_map(|leaf| match &leaf.form {
+            Form::Keys(keys) if keys.borrow().is_size_unknown() => Some(keys),
+            _ => None,
+        });
+        let unknown = Vec::from_iter(unknown.take(RANGES_MEASURED_MAX));
+        // The ranges advance together, so that a short one ends the work on a long one.
+        let mut enough = ROWS_UNMEASURED_MAX;
+        while unknown.iter().any(|keys| keys.borrow().is_size_unknown())
+            && enough < self.likely_rows(&self.set).min(rows_max)
+        {
+            enough *= 2;
+            for keys in &unknown {
+                cx.drive(|turn| keys.borrow_mut().poll_gather(&*self.rows, enough, turn))
+                    .await?;
+            }
+            cx.spend(self.leaves.len() as u32).await?;
+        }
         if enough > ROWS_UNMEASURED_MAX {
-            cx.drive(|turn| keys.borrow_mut().poll_gather(&*self.rows, enough, turn))
-                .await?;
             self.set = self.arrange(&self.set)?.0;
         }
         Ok(())

@@ -24,7 +24,7 @@ use crate::pace::{EXPRESSION_CALL, ROWS_PER_UNIT};
 use crate::rows::Rows;
 
 /// Entries of the primary key that a query with a limit reads in order to learn the size of a range.
-const MEASURED_UNDER_LIMIT_MAX: u64 = 100;
+const MEASURED_UNDER_LIMIT_MAX: u64 = 128;
 
 /// What is known at the end beside the rows.
 #[derive(Default)]

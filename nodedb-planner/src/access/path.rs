@@ -167,11 +167,26 @@ impl Conditions {
         }
         let room = threshold(RANGES_MAX, 4) / alternatives.len().max(1);
         let is_alone = alternatives.len() == 1;
+        let (mut used, mut narrowing) = (BTreeSet::new(), None::<Vec<usize>>);
         for alternative in &alternatives {
             match Self::span(alternative, room, is_alone, &mut path)? {
                 Some(span) if span.is_empty() => return Ok(None),
-                span => path.spans.extend(span),
+                Some(span) => {
+                    let terms = Vec::from_iter(path.used.iter().map(|(term, _)| *term));
+                    narrowing
+                        .get_or_insert_with(|| terms.clone())
+                        .retain(|term| terms.contains(term));
+                    path.spans.push(span);
+                }
+                None => {}
             }
+            used.extend(std::mem::take(&mut path.used));
+        }
+        // An `OR` narrows the path only if all its branches do.
+        used.retain(|(term, _)| narrowing.as_ref().is_none_or(|terms| terms.contains(term)));
+        path.used = used;
+        if path.used.is_empty() && !path.spans.is_empty() {
+            return Ok(None);
         }
         Ok(Some(path))
     }
