@@ -130,6 +130,10 @@ CONDITIONS = [
     "g = {g} AND {t} OR g = {g} AND {t} AND id % 2 = 0",
     "({t} OR g = {g}) AND ({t} OR id {o} {i})",
     "NOT (g = {g} AND {t})",
+    "NOT ({t})",
+    "NOT (g <> {g} OR {t} OR {t})",
+    "({t}) = true AND ({t}) IS FALSE",
+    "NOT (({t}) = false OR ({t}) IS TRUE)",
     "({t} OR g = {g}) IS NULL",
 ]
 ORDERS = ["v{d}, id{d}", "g{d}, v{d}, id{d}", "v{d}, g{d}, id", "g{d}, w{d}, v{d}, id", "id{d}", "id % 5{d}, id{d}"]

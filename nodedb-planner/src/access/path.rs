@@ -17,6 +17,7 @@ use nodedb_bridge::op::IndexOp;
 use nodedb_bridge::op::ordered::{self, Leading, List, Op, Span};
 use nodedb_bridge::plan::{KeyList, SortedKeys, Source};
 use nodedb_expr::expr::Expr;
+use nodedb_expr::function::compare::CompareOp;
 use nodedb_expr::rel::Scan;
 use nodedb_types::schema::ColumnOrder;
 use nodedb_types::{Index, IndexId, Result, Value, budget, key, threshold};
@@ -238,14 +239,49 @@ impl Conditions {
 impl Condition {
     /// Converts each term. Only the wanted columns get restrictions.
     fn each(scan: &Scan, terms: &[Expr], is_wanted: &dyn Fn(usize) -> bool) -> Vec<Condition> {
-        budget::spend(terms.len());
-        let convert = |e: &Expr| match e {
-            Expr::And(terms) => Condition::And(Condition::each(scan, terms, is_wanted)),
-            Expr::Or(terms) => Condition::Or(Condition::each(scan, terms, is_wanted)),
-            Expr::Constant(Value::Null | Value::Bool(false), _) => Condition::Or(Vec::new()),
-            _ => Restriction::of(scan, e, is_wanted).map_or(Condition::Other, Condition::One),
-        };
+        let convert = |e: &Expr| Condition::of(scan, e, true, is_wanted);
         terms.iter().map(convert).collect()
+    }
+
+    /// The condition that `e` has the value `truth`. De Morgan's laws also hold with unknown values.
+    fn of(scan: &Scan, e: &Expr, truth: bool, is_wanted: &dyn Fn(usize) -> bool) -> Condition {
+        budget::tick();
+        let of = |e: &Expr, truth: bool| Condition::of(scan, e, truth, is_wanted);
+        let one =
+            |e: &Expr| Restriction::of(scan, e, is_wanted).map_or(Condition::Other, Condition::One);
+        match e {
+            Expr::And(terms) | Expr::Or(terms) => {
+                let terms: Vec<Condition> = terms.iter().map(|term| of(term, truth)).collect();
+                match matches!(e, Expr::And(_)) == truth {
+                    true => Condition::And(terms),
+                    false => Condition::Or(terms),
+                }
+            }
+            Expr::Not(inner) => of(inner, !truth),
+            Expr::Constant(value, _) if *value != Value::Bool(truth) => Condition::Or(Vec::new()),
+            Expr::Compare(CompareOp::Eq, inner, other)
+                if let Some(Value::Bool(is)) = other.constant() =>
+            {
+                of(inner, *is == truth)
+            }
+            Expr::Same(inner, other) if truth && let Some(Value::Bool(is)) = other.constant() => {
+                of(inner, *is)
+            }
+            _ if truth => one(e),
+            Expr::Compare(op, left, right) => {
+                let opposite = match op {
+                    CompareOp::Eq => CompareOp::NotEq,
+                    CompareOp::NotEq => CompareOp::Eq,
+                    CompareOp::Lt => CompareOp::GtEq,
+                    CompareOp::LtEq => CompareOp::Gt,
+                    CompareOp::Gt => CompareOp::LtEq,
+                    CompareOp::GtEq => CompareOp::Lt,
+                };
+                one(&Expr::Compare(opposite, left.clone(), right.clone()))
+            }
+            Expr::Column { .. } | Expr::IsNull(_) => one(&e.clone().negate()),
+            _ => Condition::Other,
+        }
     }
 
     /// Whether every alternative has a restriction of the column.

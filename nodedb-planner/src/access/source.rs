@@ -231,8 +231,8 @@ impl<'a> Sources<'a> {
         paths.retain(|path| {
             let before = used.len();
             used.extend(path.used.range(..(own, 0)).copied());
-            // The cores take the range of a scan in key order from its source.
-            let is_needed = self.outer.is_none() && self.walks_keys && path.tree.index.is_none();
+            // The cores weigh the range of an ordered scan against the other sources.
+            let is_needed = self.outer.is_none() && self.is_walked(path);
             used.len() > before || is_needed || path.spans.is_empty()
         });
         Ok(paths)
