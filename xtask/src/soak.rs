@@ -28,6 +28,7 @@ const STEPS: &[(&str, &str, &str)] = &[
     ("edges", "NODEDB_TEST_ALL_CASES", "1"),
     ("traps", "NODEDB_TEST_ALL_CASES", "1"),
     ("literals", "NODEDB_TEST_ALL_CASES", "1"),
+    ("cost", "NODEDB_TEST_ALL_CASES", "1"),
 ];
 
 /// Runs every loop in its long form; false when one of them fails.
