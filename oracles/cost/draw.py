@@ -145,7 +145,9 @@ def draw(rng, schema, kind):
     numbers = iter(range(1, len(parameters) + 1))
     sql = VALUE.sub(lambda found: f"${next(numbers)}" if parameters else f"'{found[1]}'", sql)
     sql = re.sub(r"(LIMIT|OFFSET) '(\d+)'", r"\1 \2", sql)
-    return Statement(kind, sql, parameters, subject["tenant bare"] if rng.random() < 0.1 else None)
+    # NodeDB refuses MERGE under a row policy.
+    is_member = rng.random() < 0.1 and kind != "MERGE"
+    return Statement(kind, sql, parameters, subject["tenant bare"] if is_member else None)
 
 
 def statements(rng, schema, kinds):
