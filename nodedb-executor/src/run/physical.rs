@@ -204,14 +204,7 @@ impl Physical {
                     );
                 }
                 let [first, second] = filter_steps(input, predicate);
-                let filters = &below(rel, input, filters);
-                let input = match &**input {
-                    Rel::Virtual { table, .. } => {
-                        let terms = predicate.clone().conjuncts();
-                        virtual_table::read(table, input.columns(), inner, &terms, filters)
-                    }
-                    _ => self.narrowed(input, inner, filters)?,
-                };
+                let input = self.tested(input, predicate, inner, &below(rel, input, filters))?;
                 self.input_of(input, [predicate])
                     .filtered(first)?
                     .filtered(second)
@@ -367,13 +360,7 @@ impl Physical {
             }
             Rel::Walk(walk) => self.walk(walk, wanted),
             Rel::Shared { part, columns } => self.shared(*part, columns),
-            Rel::Virtual { table, .. } => Ok(virtual_table::read(
-                table,
-                rel.columns(),
-                wanted,
-                &[],
-                filters,
-            )),
+            Rel::Virtual { .. } => self.tested(rel, &Expr::bool(true), wanted, filters),
             Rel::Values { columns, rows } => values(columns, rows),
             Rel::Algorithm { .. } => self.algorithm(rel),
             Rel::Series {
@@ -397,6 +384,21 @@ impl Physical {
                 Ok(Built { rows, columns })
             }
         }
+    }
+
+    /// The operator of a relation on whose rows the caller tests `condition`. A catalog table takes its keys from it.
+    fn tested(
+        &mut self,
+        rel: &Rel,
+        condition: &Expr,
+        wanted: &Wanted,
+        filters: &[KeyFilter],
+    ) -> Result<Built> {
+        let Rel::Virtual { table, .. } = rel else {
+            return self.narrowed(rel, wanted, filters);
+        };
+        let (columns, terms) = (rel.columns(), condition.clone().conjuncts());
+        Ok(virtual_table::read(table, columns, wanted, &terms, filters))
     }
 
     /// The first input of a relation, under the filters that hold for it.
