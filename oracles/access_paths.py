@@ -100,8 +100,8 @@ SHAPES = [
 ]
 # Each {…} is drawn anew: c and l are constants, o an operator, g and i are values of g and id, and t is a test.
 TESTS = [
-    *["v {o} {c}", "v = {c}", "{c} {o} v", "v BETWEEN {c} AND {c}", "v IN ({l}, {l}, {l})"] * 2,
-    "v = ANY (ARRAY[{l}, {l}, {l}, {l}, {l}, {l}, {l}, {l}, {l}, {l}])",
+    *["v {o} {c}", "v = {c}", "{c} {o} v", "v BETWEEN {c} AND {c}", "v IN ({c}, {c}, {c})"] * 2,
+    "v = ANY (ARRAY[{c}, {c}, {c}, {c}, {c}, {c}, {c}, {c}, {c}, {c}])",
     "v IS NULL",
     "v IS NOT NULL",
     "v IS NOT DISTINCT FROM {c}",
@@ -174,8 +174,6 @@ class Family:
     def __getitem__(self, name):
         choices = {
             "c": self.rng.choice(self.constants),
-            # PostgreSQL chooses another common type for a list that mixes `real` or `char` with other types.
-            "l": [c for c in self.rng.choice(self.constants) if "::real" not in c and "::char" not in c] or ["'2'"],
             "o": ["<", "<=", ">", ">=", "<", "<=", ">", ">=", "=", "<>"],
             "g": [0, 1, 1, 1, 2, 2, "1.0", "0.5", 70000],
             "i": range(len(self.rows)),

@@ -140,6 +140,7 @@ impl Names {
             | Rel::Join { .. }
             | Rel::Sort { .. }
             | Rel::Limit { .. }
+            | Rel::Materialized { .. }
             | Rel::Distinct { .. } => {}
         }
     }

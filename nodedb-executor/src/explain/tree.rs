@@ -173,6 +173,7 @@ impl Lines<'_> {
                 let (name, graph) = (call.algorithm.name, &call.graph);
                 self.named(depth, "Graph Algorithm", format!("{name} on {graph}"));
             }
+            Rel::Materialized { .. } => self.node(depth, "Materialize".to_owned()),
             Rel::Series { .. } => self.node(depth, "Function generate_series".to_owned()),
             Rel::Shared { part, .. } => {
                 if std::mem::replace(&mut tree.parts[*part], true) {

@@ -29,6 +29,7 @@ mod key;
 mod key_filter;
 mod key_set;
 mod key_subquery;
+mod materialized;
 mod memory;
 mod operator;
 pub(crate) mod outline;

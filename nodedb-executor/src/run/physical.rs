@@ -362,6 +362,7 @@ impl Physical {
             Rel::Shared { part, columns } => self.shared(*part, columns),
             Rel::Virtual { .. } => self.tested(rel, &Expr::bool(true), wanted, filters),
             Rel::Values { columns, rows } => values(columns, rows),
+            Rel::Materialized { .. } => Err(wrap(Failure::internal("a CTE was not shared"))),
             Rel::Algorithm { .. } => self.algorithm(rel),
             Rel::Series {
                 column,

@@ -38,14 +38,8 @@ fn is_for_cores(scan: &Scan, e: &Expr) -> bool {
     let known = |id: &ColumnId| {
         scan.position(*id).is_some() || scan.extras.iter().any(|extra| extra.column == *id)
     };
-    let is_outside = |e: &Expr| {
-        matches!(
-            e,
-            Expr::Volatile { .. } | Expr::Access { .. } | Expr::Routine { .. } | Expr::Subquery(_)
-        )
-    };
     scan.key_set(e).is_some()
-        || !e.any(is_outside) && e.columns().iter().all(|(id, _)| known(id)) && scan.is_plain(e)
+        || e.runs_on_cores() && e.columns().iter().all(|(id, _)| known(id)) && scan.is_plain(e)
 }
 
 /// Splits the conditions on a scan. Returns the conditions that the cores can test, the remaining conditions, and the

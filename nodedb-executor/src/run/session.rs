@@ -67,6 +67,8 @@ async fn start(
     }
     let columns = plan.columns();
     let (query, environment) = (&mut plan.query, &plan.environment);
+    super::materialized::evaluate_all(&mut query.rel, environment, &context, files.as_ref())
+        .await?;
     probe::evaluate_subqueries(query, environment, &context, files.as_ref()).await?;
     let keys = key_subquery::evaluate_all(&mut query.rel, environment, &context, files.as_ref());
     let held = keys.await?;

@@ -38,26 +38,26 @@ struct State {
 }
 
 /// The batches so far.
-enum Kept {
+pub(super) enum Kept {
     Memory(Vec<RecordBatch>, MemoryReservation),
     File(RowFile),
 }
 
 impl Kept {
-    fn new(context: &TaskContext) -> Kept {
+    pub(super) fn new(context: &TaskContext) -> Kept {
         let can_spill = TemporaryFiles::of(context).is_some();
         let consumer = MemoryConsumer::new("Shared").with_can_spill(can_spill);
         Kept::Memory(Vec::new(), consumer.register(context.memory_pool()))
     }
 
-    fn get(&self, at: usize) -> Result<Option<RecordBatch>> {
+    pub(super) fn get(&self, at: usize) -> Result<Option<RecordBatch>> {
         match self {
             Kept::Memory(batches, _) => Ok(batches.get(at).cloned()),
             Kept::File(file) => file.read(at),
         }
     }
 
-    fn push(&mut self, batch: &RecordBatch, context: &TaskContext) -> Result<()> {
+    pub(super) fn push(&mut self, batch: &RecordBatch, context: &TaskContext) -> Result<()> {
         let (batches, held) = match self {
             Kept::Memory(batches, held) => (batches, held),
             Kept::File(file) => return file.push(batch),

@@ -97,7 +97,8 @@ pub trait NameLookup {
     /// `None` otherwise.
     fn oid_of(&self, registry: Registry, text: &str, must_exist: bool) -> Result<Option<i64>>;
 
-    fn is_visible(&self, registry: Registry, oid: i64) -> bool;
+    /// Whether an object's name finds it without a schema. `None` if there is no such object.
+    fn is_visible(&self, registry: Registry, oid: i64) -> Option<bool>;
 
     fn format_type(&self, oid: i64, modifier: i32) -> String;
 

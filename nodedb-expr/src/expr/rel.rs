@@ -12,6 +12,7 @@
 pub mod hints;
 mod query;
 pub mod recursion;
+mod repeatable;
 mod scan;
 pub mod walk;
 
@@ -71,6 +72,12 @@ pub enum Rel {
         /// The comparisons that a mark join makes for `IN` or `ANY`, combined with `AND`. Each is an operator, an expression on
         /// the left row, and an expression on the right row. The list is empty for `EXISTS`.
         compare: Vec<(CompareOp, Expr, Expr)>,
+    },
+    /// A reference to a CTE that must be computed only once. All references with the same `cte` return the same rows.
+    /// Each has a copy of the CTE's query as its `input`, with its own column ids.
+    Materialized {
+        cte: u32,
+        input: Box<Rel>,
     },
     /// Reads the rows of a subplan that is shared by several operators.
     Shared {
@@ -415,6 +422,7 @@ impl Rel {
             | Rel::Expand { input, .. }
             | Rel::Sort { input, .. }
             | Rel::Limit { input, .. }
+            | Rel::Materialized { input, .. }
             | Rel::Distinct { input, .. } => vec![input],
             Rel::Join { left, right, .. }
             | Rel::Mark { left, right, .. }
@@ -443,6 +451,7 @@ impl Rel {
             | Rel::Expand { input, .. }
             | Rel::Sort { input, .. }
             | Rel::Limit { input, .. }
+            | Rel::Materialized { input, .. }
             | Rel::Distinct { input, .. } => vec![input],
             Rel::Join { left, right, .. }
             | Rel::Mark { left, right, .. }
@@ -465,6 +474,7 @@ impl Rel {
             Rel::Scan(scan) => scan.extras.iter().map(|e| &e.query).collect(),
             Rel::Virtual { .. }
             | Rel::Algorithm { .. }
+            | Rel::Materialized { .. }
             | Rel::Working { .. }
             | Rel::Shared { .. }
             | Rel::SetOperation { .. }
@@ -500,7 +510,7 @@ impl Rel {
             order.iter_mut().map(|k| &mut k.expr)
         }
         match self {
-            Rel::Algorithm { .. } => Vec::new(),
+            Rel::Algorithm { .. } | Rel::Materialized { .. } => Vec::new(),
             Rel::Scan(scan) => scan.extras.iter_mut().map(|e| &mut e.query).collect(),
             Rel::Virtual { .. } | Rel::Working { .. } | Rel::Shared { .. } => Vec::new(),
             Rel::SetOperation { .. } | Rel::Recursive { .. } => Vec::new(),
@@ -585,6 +595,7 @@ impl Rel {
             Rel::Filter { input, .. }
             | Rel::Sort { input, .. }
             | Rel::Limit { input, .. }
+            | Rel::Materialized { input, .. }
             | Rel::Distinct { input, .. } => input.columns(),
             Rel::Project { expressions, .. } => expressions
                 .iter()

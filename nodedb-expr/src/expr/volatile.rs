@@ -46,6 +46,20 @@ impl Expr {
         self.calls(Sought::Routines)
     }
 
+    /// Whether a core can evaluate the expression. Subqueries, routines, volatile functions and privilege checks need the
+    /// control plane.
+    pub fn runs_on_cores(&self) -> bool {
+        !self.any(|e| {
+            matches!(
+                e,
+                Expr::Volatile { .. }
+                    | Expr::Access { .. }
+                    | Expr::Routine { .. }
+                    | Expr::Subquery(_)
+            )
+        })
+    }
+
     /// Fails with 0A000 if the expression calls a routine. `place` describes the context for the error message, such as "in
     /// a policy".
     pub fn refuse_calls(&self, place: &str) -> Result<()> {

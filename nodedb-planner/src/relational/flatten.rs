@@ -30,13 +30,19 @@ use super::raising::{node_raises, raises};
 /// Replaces every subquery inside the plan's expressions with a join.
 pub(super) fn flatten(graph: &mut Graph) -> Result<()> {
     let root = std::mem::replace(&mut graph.root, one_row());
-    let root = Flattener { graph }.rel(root)?;
+    let root = Flattener {
+        graph,
+        ctes: Vec::new(),
+    }
+    .rel(root)?;
     graph.root = root;
     Ok(())
 }
 
 struct Flattener<'g> {
     graph: &'g mut Graph,
+    /// The materialized CTEs that were met so far, each with the number of its shared subplan.
+    ctes: Vec<(u32, usize)>,
 }
 
 /// What decides whether the evaluation of an expression reaches one of its parts.
@@ -128,6 +134,9 @@ fn comparison(subquery: &Subquery) -> Result<Option<(CompareOp, Expr, Expr)>> {
 
 impl Flattener<'_> {
     fn rel(&mut self, rel: Rel) -> Result<Rel> {
+        if let Rel::Materialized { cte, input } = rel {
+            return self.materialized(cte, *input);
+        }
         if !rel.expressions().iter().any(|e| e.has_subquery()) {
             return self.inputs(rel);
         }
@@ -142,7 +151,8 @@ impl Flattener<'_> {
                 right,
                 on,
             } => {
-                let (left, right) = (self.rel(*left)?, self.rel(*right)?);
+                let left = self.rel(*left)?;
+                let right = self.right_side(&left, *right)?;
                 self.join(kind, left, right, on)
             }
             Rel::Values { columns, rows } => self.values(columns, rows),
@@ -186,7 +196,38 @@ impl Flattener<'_> {
         }
     }
 
+    /// Turns the first reference to a CTE into a shared subplan, which all references read.
+    fn materialized(&mut self, cte: u32, body: Rel) -> Result<Rel> {
+        let columns = body.columns();
+        let part = match self.ctes.iter().find(|(known, _)| *known == cte) {
+            Some((_, part)) => *part,
+            None => {
+                let (input, expressions) = (Box::new(self.rel(body)?), kept(&columns));
+                let part = self.graph.share(Rel::Project { input, expressions });
+                self.ctes.push((cte, part));
+                part
+            }
+        };
+        Ok(Rel::Shared { part, columns })
+    }
+
+    /// Flattens the right side of a join.
+    fn right_side(&mut self, left: &Rel, right: Rel) -> Result<Rel> {
+        let right = self.rel(right)?;
+        // A CTE that refers to `left` is decorrelated for this join, so a copy of the subquery needs its own subplan.
+        self.ctes.retain(|(_, part)| {
+            let free = self.graph.free(&self.graph.read(*part));
+            !visible(left).iter().any(|(id, _)| free.contains_key(id))
+        });
+        Ok(right)
+    }
+
     fn inputs(&mut self, mut rel: Rel) -> Result<Rel> {
+        if let Rel::Join { left, right, .. } = &mut rel {
+            **left = self.rel(std::mem::replace(&mut **left, one_row()))?;
+            **right = self.right_side(left, std::mem::replace(&mut **right, one_row()))?;
+            return Ok(rel);
+        }
         for slot in rel.inputs_mut() {
             let input = std::mem::replace(slot, one_row());
             *slot = self.rel(input)?;
@@ -228,7 +269,7 @@ impl Flattener<'_> {
         }
         let on =
             comparison(&subquery)?.map(|(op, l, r)| Expr::Compare(op, Box::new(l), Box::new(r)));
-        let right = self.rel(subquery.rel)?;
+        let right = self.right_side(&left, subquery.rel)?;
         Ok(join(kind, left, right, on.into_iter().collect()))
     }
 
@@ -345,7 +386,7 @@ impl Flattener<'_> {
                 return Ok(value);
             }
             let right = Rel::Project {
-                input: Box::new(self.rel(subquery.rel)?),
+                input: Box::new(self.right_side(input, subquery.rel)?),
                 expressions: vec![(id, value.clone())],
             };
             let left = std::mem::replace(input, one_row());
@@ -355,7 +396,7 @@ impl Flattener<'_> {
         let compare = comparison(&subquery)?.into_iter().collect();
         let negated = matches!(subquery.kind, SubqueryKind::All(_));
         let mark = self.graph.fresh();
-        let right = self.rel(subquery.rel)?;
+        let right = self.right_side(input, subquery.rel)?;
         let left = std::mem::replace(input, one_row());
         *input = Rel::Mark {
             left: Box::new(left),

@@ -288,7 +288,7 @@ pub(super) fn any_scan(rel: &Rel, test: &dyn Fn(&Scan) -> bool) -> bool {
 }
 
 /// Calls `f` for each subquery in the expressions of one operator.
-pub(super) fn for_subqueries(rel: &mut Rel, f: &mut dyn FnMut(&mut Subquery)) {
+pub fn for_subqueries(rel: &mut Rel, f: &mut dyn FnMut(&mut Subquery)) {
     for slot in rel.expressions_mut() {
         if slot.has_subquery() {
             let taken = std::mem::replace(slot, Expr::bool(true));

@@ -43,7 +43,7 @@ use nodedb_expr::rel::Rel;
 use nodedb_types::{Failure, Result, SqlState};
 
 pub use demand::{Wanted, of_inputs, of_parts, with_effects};
-pub use graph::{Columns, Graph, visible};
+pub use graph::{Columns, Graph, for_subqueries, visible};
 pub use size::Sizes;
 pub use unnest::row_number;
 

@@ -116,6 +116,7 @@ impl Graph {
             Rel::Values { rows, .. } => rows.len() as f64,
             Rel::Virtual { table, .. } => table.table.count().map_or(100.0, |rows| rows as f64),
             Rel::Working { .. } | Rel::Series { .. } => 100.0,
+            Rel::Materialized { input, .. } => self.size(input),
         };
         rows.max(1.0)
     }

@@ -500,6 +500,7 @@ impl Push<'_> {
             Rel::Scan(_) | Rel::Virtual { .. } => Err(Failure::unsupported(
                 "a text search for a column of an outer query",
             )),
+            Rel::Materialized { .. } => Err(Failure::internal("a CTE was not shared")),
         }
     }
 

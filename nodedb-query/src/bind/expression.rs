@@ -134,7 +134,7 @@ impl Binder<'_> {
                 list,
                 negated,
             } => {
-                let e = self.in_list(expr, &list.iter().collect::<Vec<_>>())?;
+                let e = self.in_list(expr, &list.iter().collect::<Vec<_>>(), false)?;
                 Ok(if *negated { e.negate() } else { e })
             }
             E::InSubquery {
@@ -381,7 +381,49 @@ impl Binder<'_> {
         Ok(Expr::Same(Box::new(l), Box::new(r)))
     }
 
-    pub(super) fn in_list(&mut self, e: &ast::Expr, list: &[&ast::Expr]) -> Result<Expr> {
+    /// Converts the items of a list to the type that PostgreSQL gives them before it compares them with `operand`. This
+    /// changes values only for `real`, which rounds, and `char`, which ignores trailing blanks.
+    ///
+    /// The elements of an array get their own common type. In `IN`, two or more items without columns get the common type
+    /// of themselves and the operand.
+    fn list_items(
+        &mut self,
+        operand: &Expr,
+        items: Vec<Expr>,
+        is_array: bool,
+    ) -> Result<Vec<Expr>> {
+        let is_element = |e: &&Expr| is_array || e.columns().is_empty();
+        let elements = items.iter().filter(is_element);
+        let deciding = (!is_array)
+            .then_some(operand)
+            .into_iter()
+            .chain(elements.clone());
+        let common = match (
+            deciding.clone().find_map(type_of),
+            common_type_of("IN", deciding),
+        ) {
+            _ if !is_array && elements.count() < 2 => None,
+            (Some(DataType::Char(_)), Ok(_)) => Some(DataType::BPCHAR),
+            (Some(_), Ok(common)) => Some(plain(common)),
+            (None, _) => {
+                matches!(type_of(operand), Some(DataType::Char(_))).then_some(DataType::Text(None))
+            }
+            (_, Err(_)) => None,
+        };
+        let convert = |item: Expr| match common.filter(|_| is_element(&&item)) {
+            Some(common) => self.coerce(item, common),
+            None => Ok(item),
+        };
+        items.into_iter().map(convert).collect()
+    }
+
+    /// Binds `e IN (list)`, or with `is_array`, `e = ANY (ARRAY[list])`.
+    pub(super) fn in_list(
+        &mut self,
+        e: &ast::Expr,
+        list: &[&ast::Expr],
+        is_array: bool,
+    ) -> Result<Expr> {
         if super::row::is_constructor(e) {
             let terms = list
                 .iter()
@@ -403,13 +445,19 @@ impl Binder<'_> {
         {
             return Ok(list);
         }
+        let is_lossy = |e: &Expr| matches!(type_of(e), Some(DataType::Float4 | DataType::Char(_)));
+        if is_lossy(&operand) || items.iter().any(is_lossy) {
+            let items = self.list_items(&operand, items, is_array)?;
+            return self
+                .equals_any(&operand, items)
+                .map_err(|f| self.at(f, span));
+        }
         // One common type makes one list; else each item is compared by itself.
         match common_type_of("IN", std::iter::once(&operand).chain(&items)) {
             Ok(data_type)
                 if has_equality(data_type) && !matches!(data_type, DataType::Record(_)) =>
             {
                 let data_type = match data_type {
-                    DataType::Char(_) if operand.is_unknown() => DataType::BPCHAR,
                     number if is_number(number) => number,
                     other => plain(other),
                 };
@@ -420,18 +468,31 @@ impl Binder<'_> {
                     .collect::<Result<Vec<_>>>()?;
                 Ok(Expr::InList(Box::new(operand), items))
             }
-            _ => {
-                let mut terms = Vec::new();
-                for item in items {
-                    let operand = self.copy(&operand)?;
-                    let (l, r) = self
-                        .unify_operands(CompareOp::Eq, operand, item)
-                        .map_err(|f| self.at(f, span))?;
-                    terms.push(Expr::Compare(CompareOp::Eq, Box::new(l), Box::new(r)));
-                }
-                Ok(Expr::Or(terms))
-            }
+            _ => self
+                .equals_any(&operand, items)
+                .map_err(|f| self.at(f, span)),
         }
+    }
+
+    /// Compares `operand` with each item as `=` does.
+    fn equals_any(&mut self, operand: &Expr, items: Vec<Expr>) -> Result<Expr> {
+        let mut pairs = Vec::with_capacity(items.len());
+        for item in items {
+            let operand = self.copy(operand)?;
+            pairs.push(self.unify_operands(CompareOp::Eq, operand, item)?);
+        }
+        if let Some((first, _)) = pairs.first()
+            && !matches!(first.data_type(), DataType::Record(_))
+            && pairs.iter().all(|(operand, _)| operand == first)
+        {
+            let operand = Box::new(first.clone());
+            return Ok(Expr::InList(
+                operand,
+                pairs.into_iter().map(|(_, item)| item).collect(),
+            ));
+        }
+        let equals = |(l, r)| Expr::Compare(CompareOp::Eq, Box::new(l), Box::new(r));
+        Ok(Expr::Or(pairs.into_iter().map(equals).collect()))
     }
 
     fn binary(&mut self, left: &ast::Expr, op: &BinaryOperator, right: &ast::Expr) -> Result<Expr> {

@@ -30,6 +30,20 @@ pub(super) struct Cte {
     pub scopes: usize,
     /// Whether the statement has referred to this CTE yet. A CTE that is never used is still bound once, to report errors.
     pub named: bool,
+    pub evaluation: Evaluation,
+}
+
+/// How the references to a CTE get their rows.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Evaluation {
+    /// Each reference is planned by itself, so conditions and join keys reach its tables.
+    Inlined,
+    /// It was inlined, but its references could return different rows. The `WITH` clause must be bound again.
+    Ambiguous,
+    /// The references share one evaluation: a [`Rel::Materialized`] with this id.
+    Materialized(u32),
+    /// It runs before the statement's writes and locking queries, which are separate plans.
+    BeforeStatement,
 }
 
 #[derive(Clone)]
@@ -449,17 +463,10 @@ impl Binder<'_> {
         };
         if self.statement.effects.parts.len() > parts {
             query = self.computed_once(at, query)?;
+        } else {
+            query = self.reference(at, query, was_named)?;
         }
         lock::note_name(&mut self.statement, &mut query.rel, None);
-        if was_named && query.rel.is_volatile() {
-            return Err(Failure::unsupported(format!(
-                "more than one reference to the volatile WITH query \"{}\"",
-                cte.name
-            ))
-            .with_hint(
-                "It would be computed again for each reference. Store its rows in a table first.",
-            ));
-        }
         let columns = query
             .columns
             .iter()
@@ -524,6 +531,7 @@ impl Binder<'_> {
             visible: self.levels.ctes.len(),
             scopes: self.levels.scopes.len(),
             named: false,
+            evaluation: Evaluation::Inlined,
         });
         let with_clauses = self.statement.with_clauses;
         let step = self.set_expr(right, &[]);

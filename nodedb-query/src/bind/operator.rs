@@ -124,12 +124,13 @@ impl Binder<'_> {
         self.statement
             .parameters
             .show_as(&r, self.statement.columns.shown_as(&l));
-        // A literal beside a `CHAR` has no blanks at its end either.
+        // Beside a `char(n)`, the trailing blanks of a literal or a `varchar(n)` do not count either.
         let blank_padded = DataType::BPCHAR;
         let is_char = |e: &Expr| matches!(type_of(e), Some(DataType::Char(_)));
+        let adapts = |e: &Expr| matches!(type_of(e), None | Some(DataType::Text(Some(_))));
         let (l, r) = match (is_char(&l), is_char(&r)) {
-            (true, false) if r.is_unknown() => (l, self.coerce(r, blank_padded)?),
-            (false, true) if l.is_unknown() => (self.coerce(l, blank_padded)?, r),
+            (true, false) if adapts(&r) => (l, self.coerce(r, blank_padded)?),
+            (false, true) if adapts(&l) => (self.coerce(l, blank_padded)?, r),
             _ => (l, r),
         };
         let data_type = match (type_of(&l), type_of(&r)) {
@@ -387,9 +388,9 @@ impl Binder<'_> {
         let elements: Vec<&ast::Expr> = elements.iter().collect();
         let compare = comparison(op);
         match (compare, any, elements.len()) {
-            (Some(CompareOp::Eq), true, 1..) => return self.in_list(left, &elements),
+            (Some(CompareOp::Eq), true, 1..) => return self.in_list(left, &elements, true),
             (Some(CompareOp::NotEq), false, 1..) => {
-                return Ok(self.in_list(left, &elements)?.negate());
+                return Ok(self.in_list(left, &elements, true)?.negate());
             }
             _ => {}
         }

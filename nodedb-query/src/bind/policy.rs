@@ -444,9 +444,8 @@ impl fmt::Debug for PolicyTest {
 /// Filters a scan by the row policy condition `allowed`. The statement's own expressions are never evaluated on rejected
 /// rows, even if the condition has a subquery or calls a routine.
 pub(super) fn under(mut scan: Rel, allowed: Expr) -> Rel {
-    let mut is_plain = !allowed.has_subquery() && !allowed.calls_routine();
-    // The cores do not evaluate these calls, so they would test the statement's conditions first.
-    is_plain &= !allowed.any(|e| matches!(e, Expr::Access { .. } | Expr::Volatile { .. }));
+    // Without a barrier, the cores would test the statement's conditions before a policy that they cannot evaluate.
+    let mut is_plain = allowed.runs_on_cores();
     if let Rel::Scan(scan) = &mut scan {
         // What an index says of a row is not in the row.
         is_plain &= allowed

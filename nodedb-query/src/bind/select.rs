@@ -50,19 +50,11 @@ impl Binder<'_> {
             return lock::locking_subquery(self, query);
         }
         refuse_clauses(query)?;
-        let before = self.levels.ctes.len();
         let into = self.levels.current.into.take();
-        if let Some(with) = &query.with {
-            self.with(with)?;
-        }
-        self.levels.current.into = into;
-        let bound = self.without_sets(|binder| binder.query_body(query));
-        let bound = bound.and_then(|bound| {
-            self.check_unnamed(before)?;
-            Ok(bound)
-        });
-        self.levels.ctes.truncate(before);
-        bound
+        self.under_with(query.with.as_ref(), false, |binder| {
+            binder.levels.current.into = into.clone();
+            binder.without_sets(|binder| binder.query_body(query))
+        })
     }
 
     fn query_body(&mut self, query: &ast::Query) -> Result<Query> {

@@ -12,6 +12,7 @@ use arrow::compute::concat_batches;
 use nodedb_expr::batch::arrow_failure;
 use nodedb_expr::catalog::{ResultColumn, VirtualTable};
 use nodedb_expr::expr::Expr;
+use nodedb_expr::rel::recursion::is_in_recursion;
 use nodedb_expr::rel::{Query, Rel, VirtualRef};
 use nodedb_planner::plan::Command;
 use nodedb_planner::plan::small::CachedQuery;
@@ -20,7 +21,7 @@ use nodedb_types::arrow_map::BatchBuilder;
 use nodedb_types::{DataType, Failure, Result, SqlState, budget};
 use sqlparser::ast;
 
-use super::from::{Cte, CteBody};
+use super::from::{Cte, CteBody, Evaluation};
 use super::name::fold_case;
 use super::{Binder, Template, document, lock};
 
@@ -121,26 +122,98 @@ impl VirtualTable for PartRows {
 
 type BoundStatement = (Command, Template, Vec<ResultColumn>);
 
+/// Whether a query reads neither columns of an outer query nor the working table of an enclosing recursion.
+fn stands_alone(rel: &mut Rel) -> bool {
+    rel.outer_columns().is_empty() && !is_in_recursion(rel, &mut Vec::new())
+}
+
 impl Binder<'_> {
     /// Binds a query that contains an `INSERT`, `UPDATE` or `DELETE`, either as its body or in its `WITH` clause.
     pub(super) fn behind_with(&mut self, query: &ast::Query) -> Result<BoundStatement> {
-        if let Some(with) = &query.with {
-            self.with_parts(with, true)?;
-        }
-        let (command, main, columns) = match written_in(query) {
-            Some(statement) => self.write(statement)?,
-            None => {
-                let mut plain = query.clone();
-                plain.with = None;
-                let (template, columns) = match plain.locks.is_empty() {
-                    true => self.query(&plain).and_then(|q| self.read_template(q))?,
-                    false => lock::locking(self, &plain)?,
-                };
-                (Command::Select, template, columns)
+        self.under_with(query.with.as_ref(), true, |binder| {
+            if let Some(statement) = written_in(query) {
+                return binder.write(statement);
             }
+            let mut plain = query.clone();
+            plain.with = None;
+            let (template, columns) = match plain.locks.is_empty() {
+                true => binder.query(&plain).and_then(|q| binder.read_template(q))?,
+                false => lock::locking(binder, &plain)?,
+            };
+            Ok((Command::Select, template, columns))
+        })
+    }
+
+    /// Binds `body` with the CTEs of `with` in scope. Only a second reference shows that a CTE must be materialized, so
+    /// everything is then bound again.
+    pub(super) fn under_with<T>(
+        &mut self,
+        with: Option<&ast::With>,
+        may_write: bool,
+        body: impl Fn(&mut Self) -> Result<T>,
+    ) -> Result<T> {
+        let Some(with) = with else {
+            return body(self);
         };
-        self.check_unnamed(0)?;
-        Ok((command, main, columns))
+        let (first, parts) = (self.levels.ctes.len(), self.statement.effects.parts.len());
+        loop {
+            let has_parts = may_write || self.statement.effects.parts.len() > parts;
+            self.with_parts(with, may_write, has_parts)?;
+            let bound = body(self).and_then(|bound| self.check_unnamed(first).map(|()| bound));
+            let mut is_final = true;
+            for (cte, table) in self.levels.ctes.drain(first..).zip(&with.cte_tables) {
+                if cte.evaluation == Evaluation::Ambiguous {
+                    self.statement.materialized.insert(table.alias.name.span);
+                    is_final = false;
+                }
+            }
+            if is_final || bound.is_err() {
+                return bound;
+            }
+            // Unlike locking queries, writes would run although nothing reads them.
+            if may_write {
+                self.statement.effects.parts.truncate(parts);
+            }
+        }
+    }
+
+    /// Returns what a reference to the CTE at position `at` reads. `query` is the CTE's query, bound for this reference.
+    pub(super) fn reference(
+        &mut self,
+        at: usize,
+        mut query: Query,
+        was_named: bool,
+    ) -> Result<Query> {
+        let is_in_step = |cte: &Cte| matches!(cte.body, CteBody::Working(..));
+        let is_read_again = was_named || self.levels.ctes[at..].iter().any(is_in_step);
+        let cte = &mut self.levels.ctes[at];
+        if cte.evaluation == Evaluation::Inlined && !is_read_again || query.rel.is_repeatable() {
+            return Ok(query);
+        }
+        let id = match cte.evaluation {
+            Evaluation::Inlined | Evaluation::Ambiguous => {
+                cte.evaluation = Evaluation::Ambiguous;
+                return Ok(query);
+            }
+            Evaluation::BeforeStatement if stands_alone(&mut query.rel) => {
+                return self.computed_once(at, query);
+            }
+            Evaluation::BeforeStatement => self.statement.relation_id()?,
+            Evaluation::Materialized(id) => id,
+        };
+        cte.evaluation = Evaluation::Materialized(id);
+        // Outer rows with equal values would share one evaluation.
+        if query.rel.is_volatile() && !query.rel.outer_columns().is_empty() {
+            return Err(Failure::unsupported(format!(
+                "reading the volatile, correlated WITH query \"{}\" more than once",
+                cte.name
+            )));
+        }
+        query.rel = Rel::Materialized {
+            cte: id,
+            input: Box::new(query.rel),
+        };
+        Ok(query)
     }
 
     /// Adds a part that runs before the main statement, and returns its index.
@@ -190,10 +263,10 @@ impl Binder<'_> {
 
     /// Brings the CTEs of a `WITH` clause into scope, and returns how many there are.
     pub(super) fn with(&mut self, with: &ast::With) -> Result<usize> {
-        self.with_parts(with, false)
+        self.with_parts(with, false, false)
     }
 
-    fn with_parts(&mut self, with: &ast::With, may_write: bool) -> Result<usize> {
+    fn with_parts(&mut self, with: &ast::With, may_write: bool, has_parts: bool) -> Result<usize> {
         self.statement.with_clauses += 1;
         let first = self.levels.ctes.len();
         for table in &with.cte_tables {
@@ -222,6 +295,11 @@ impl Binder<'_> {
                 None if with.recursive => CteBody::Recursive(Arc::new((*table.query).clone())),
                 None => CteBody::Query(Arc::new((*table.query).clone())),
             };
+            let evaluation = match self.statement.materialized.contains(&table.alias.name.span) {
+                true if has_parts => Evaluation::BeforeStatement,
+                true => Evaluation::Materialized(self.statement.relation_id()?),
+                false => Evaluation::Inlined,
+            };
             budget::spend(self.levels.ctes.len());
             self.levels.ctes.push(Cte {
                 // What writes is bound already.
@@ -229,6 +307,7 @@ impl Binder<'_> {
                 name,
                 columns,
                 body,
+                evaluation,
                 // Under RECURSIVE a query sees the whole list, itself included.
                 visible: match with.recursive {
                     true => first + with.cte_tables.len(),
@@ -245,15 +324,8 @@ impl Binder<'_> {
             let what = "MERGE not supported in WITH query";
             return Err(Failure::new(SqlState::FeatureNotSupported, what));
         }
-        let before = self.levels.ctes.len();
-        if let Some(with) = &query.with {
-            self.with(with)?;
-        }
-        let bound = self.write(statement);
-        let checked = self.check_unnamed(before);
-        self.levels.ctes.truncate(before);
-        let bound = bound?;
-        checked?;
+        let bound =
+            self.under_with(query.with.as_ref(), false, |binder| binder.write(statement))?;
         Ok(self.add_part(bound))
     }
 
@@ -290,12 +362,10 @@ impl Binder<'_> {
     pub(super) fn computed_first(
         &mut self,
         name: &str,
-        query: Query,
+        mut query: Query,
         template: impl FnOnce(&mut Self, Query) -> Result<Template>,
     ) -> Result<Query> {
-        let mut ctes = self.levels.ctes.iter();
-        let is_in_step = ctes.any(|cte| matches!(cte.body, CteBody::Working(..)));
-        if is_in_step || !query.rel.outer_columns().is_empty() {
+        if !stands_alone(&mut query.rel) {
             let what = "locking rows in a subquery that refers to an outer query";
             return Err(Failure::unsupported(what));
         }
@@ -310,7 +380,7 @@ impl Binder<'_> {
         Ok(rows)
     }
 
-    /// Ensures that a `WITH` query that locks rows runs only once, however often it is referenced. `query` is the result of
+    /// Makes a `WITH` query run once before the main statement, however often it is referenced. `query` is the result of
     /// binding its first reference.
     pub(super) fn computed_once(&mut self, at: usize, query: Query) -> Result<Query> {
         let last = self

@@ -245,8 +245,13 @@ impl NameLookup for Lookup {
         }
     }
 
-    fn is_visible(&self, registry: Registry, oid: i64) -> bool {
-        !self.names(registry).hidden.contains(&oid)
+    fn is_visible(&self, registry: Registry, oid: i64) -> Option<bool> {
+        let names = self.names(registry);
+        let exists = names.shown.contains_key(&oid)
+            || registry == Registry::Type
+                && oid != 0
+                && format_type(oid, -1) != super::lookup::UNKNOWN_TYPE;
+        exists.then(|| !names.hidden.contains(&oid))
     }
 
     fn format_type(&self, oid: i64, modifier: i32) -> String {

@@ -48,6 +48,8 @@ pub(in crate::bind) struct Statement {
     /// The number of `WITH` clauses bound so far in the statement. The binder compares it before and after the recursive
     /// term of a CTE, to learn whether that term has a `WITH` of its own.
     pub with_clauses: usize,
+    /// The CTEs that were found to need a single evaluation, by the position of their names.
+    pub materialized: std::collections::HashSet<sqlparser::tokenizer::Span>,
     /// Maps each scan id to the per-row values that an index must supply for that scan, such as `bm25_score`.
     pub extras: HashMap<u32, Vec<Extra>>,
     /// A cache of bound `DEFAULT` expressions, by table and column position. With it, a multi-row `INSERT` binds each
