@@ -17,10 +17,11 @@ pub mod read_set;
 mod replay;
 pub mod routine_calls;
 pub mod sequence_calls;
+mod shards;
 pub mod two_phase;
 
 use std::cell::{Cell, RefCell};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::rc::{Rc, Weak};
 use std::sync::Arc;
 
@@ -29,6 +30,7 @@ use nodedb_bridge::clock::SnapshotGuard;
 use nodedb_bridge::plan::{
     CommandNumber, Expected, Finish, Outcome, SchemaStep, StagedRow, TransactionRef, Undo, Validate,
 };
+use nodedb_bridge::reply::ReplyReader;
 use nodedb_bridge::request::Op;
 use nodedb_query::settings::lock_timeouts::LockTimeouts;
 use nodedb_sql::statement::transaction::Isolation;
@@ -47,6 +49,7 @@ use crate::transaction::locks::table::Held;
 use deferred::Deferred;
 use notifications::Outbox;
 use read_set::Reads;
+use shards::Shards;
 
 pub use context::{ReadOptions, SchemaVersions, ShownSettings, StatementContext};
 
@@ -79,10 +82,7 @@ pub struct Transaction {
     savepoints: RefCell<Vec<Savepoint>>,
     /// Statements that were taken back, from one number to another.
     lost: Rc<RefCell<Vec<(CommandNumber, CommandNumber)>>>,
-    /// The shards with rows that it has locked.
-    shards: RefCell<BTreeSet<ShardId>>,
-    /// Rows that were written, some more than once.
-    written: Cell<u64>,
+    shards: RefCell<Shards>,
     /// The value of `now()` in all statements of the transaction, in microseconds since 1970.
     pub now_us: i64,
     pub schema: Pending,
@@ -161,7 +161,6 @@ impl Transaction {
             savepoints: RefCell::default(),
             lost: Rc::default(),
             shards: RefCell::default(),
-            written: Cell::new(0),
             now_us: clock.time().unix_us(),
             schema: Pending::default(),
             deferred: Deferred::default(),
@@ -276,7 +275,7 @@ impl Transaction {
     }
 
     pub fn has_row_locks(&self) -> bool {
-        !self.shards.borrow().is_empty()
+        !self.shards.borrow().locked.is_empty()
     }
 
     pub fn isolation(&self) -> Isolation {
@@ -385,13 +384,17 @@ impl Transaction {
 
     /// Records that the transaction is about to lock rows of this shard.
     pub(super) fn enter(&self, shard: ShardId) {
-        self.shards.borrow_mut().insert(shard);
+        let mut shards = self.shards.borrow_mut();
+        shards.locked.insert(shard);
+        shards.command_max = self.last.get();
     }
 
     /// Records that the transaction is about to write rows of this shard.
     pub(super) fn write(&self, shard: ShardId) {
         self.enter(shard);
-        self.written.set(self.written.get() + 1);
+        let mut shards = self.shards.borrow_mut();
+        shards.written.insert(shard);
+        shards.writes += 1;
     }
 
     pub fn savepoint(&self, name: String) {
@@ -449,7 +452,7 @@ impl Transaction {
 
     fn cores(&self) -> Vec<CoreId> {
         let shards = self.shards.borrow();
-        self.worker.dispatcher.owners(shards.iter().copied())
+        self.worker.dispatcher.owners(shards.locked.iter().copied())
     }
 
     /// Rolls back the statement that `point` belongs to, and all later statements. Create `point` before the statement
@@ -510,7 +513,7 @@ impl Transaction {
             self.outbox
                 .notify(self.last.get(), notifications, || context.account())?;
         }
-        if self.written.get() == 0 {
+        if self.shards.borrow().writes == 0 {
             // Before its locks are released, so that the next holder's notifications come later.
             let (ticket, now) = (self.ticket(), self.worker.node.clock.now());
             Box::pin(self.roll_back()).await;
@@ -530,7 +533,13 @@ impl Transaction {
             Box::pin(self.roll_back()).await;
             return Err(failure);
         }
-        let shards: Vec<ShardId> = self.shards.take().into_iter().collect();
+        let mut only_locking = self.cores();
+        let Shards {
+            written, writes, ..
+        } = self.shards.take();
+        let shards = Vec::from_iter(written);
+        let writing = self.worker.dispatcher.owners(shards.iter().copied());
+        only_locking.retain(|core| !writing.contains(core));
         if shards.is_empty() {
             self.relations.take();
             return Ok(());
@@ -538,7 +547,7 @@ impl Transaction {
         let (transaction, by) = (self.clone(), context.clone());
         let check = self.validate();
         let task = async move {
-            let is_small = transaction.written.get() <= threshold(SMALL_ROWS_MAX, 1);
+            let is_small = writes <= threshold(SMALL_ROWS_MAX, 1);
             let node = &transaction.worker.node;
             let announced =
                 stream_history::announce(&node.stream_commits, &node.clock, &transaction.schema);
@@ -554,6 +563,8 @@ impl Transaction {
                 Err(_) => transaction.schema.undo(0),
             };
             drop((announced, policies));
+            // After the decision, so that the next holder of these locks sees the transaction's rows.
+            release_locks(&transaction.worker, transaction.id, only_locking).await;
             transaction.deferred.synced.take();
             transaction.deferred.messages.announce(&node.topics);
             if let (Some(ticket), Ok(commit_ts)) = (ticket, &committed) {
@@ -670,7 +681,8 @@ async fn sweep(worker: &Rc<Worker>, leftovers: Vec<Leftover>) {
     }
 }
 
-async fn abort(worker: Rc<Worker>, txn: TxnId, cores: Vec<CoreId>, steps: Vec<Leftover>) {
+/// Tells cores to discard what they hold of a transaction that they have not prepared.
+async fn discard(worker: &Worker, txn: TxnId, cores: Vec<CoreId>) -> Vec<ReplyReader> {
     let statement = worker.system_statement(worker.node.clock.now());
     let mut readers = Vec::new();
     for core in cores {
@@ -678,6 +690,21 @@ async fn abort(worker: Rc<Worker>, txn: TxnId, cores: Vec<CoreId>, steps: Vec<Le
         let op = Op::Finish(Finish { txn, outcome });
         readers.push(worker.dispatcher.send(core, &statement, op).await);
     }
+    readers
+}
+
+/// Releases the row locks of a transaction on cores where it has written nothing. Does not wait for the replies.
+async fn release_locks(worker: &Worker, txn: TxnId, cores: Vec<CoreId>) {
+    if !cores.is_empty() {
+        let (dispatcher, readers) = (worker.dispatcher.clone(), discard(worker, txn, cores).await);
+        worker.runtime.spawn(Box::pin(async move {
+            let _ = dispatcher.all_done(readers).await;
+        }));
+    }
+}
+
+async fn abort(worker: Rc<Worker>, txn: TxnId, cores: Vec<CoreId>, steps: Vec<Leftover>) {
+    let readers = discard(&worker, txn, cores).await;
     // Nothing was logged, so nothing can be left of it.
     let _ = worker.dispatcher.all_done(readers).await;
     worker.node.victims.remove(txn);
