@@ -107,6 +107,8 @@ pub struct TransactionRef {
     /// with 40001.
     pub keeps_snapshot: bool,
     /// The setting `lock_timeout`: how long the statement may wait for one row lock, in nanoseconds. `None` means no limit.
+    ///
+    /// With zero, the statement waits only for transactions that are committing, so it cannot be part of a deadlock.
     pub lock_timeout_ns: Option<u64>,
 }
 

@@ -6,6 +6,7 @@ use std::cell::Cell;
 use std::rc::Rc;
 use std::sync::Arc;
 
+use nodedb_bridge::plan::TransactionRef;
 use nodedb_bridge::request::Statement;
 use nodedb_executor::Reports;
 use nodedb_expr::catalog::{SessionInfo, Setting};
@@ -179,10 +180,22 @@ impl StatementContext {
     /// Builds the statement description to send to the cores with a write inside a transaction. Its snapshot is the
     /// transaction's, if the transaction keeps a single one. Otherwise it is the current time of the commit clock.
     pub(crate) fn within_statement(&self) -> Arc<Statement> {
-        let transaction_ref = self.command.as_ref().map(|command| match &self.routines {
+        self.statement_of(self.command.as_ref().map(|own| self.writes_as(own)))
+    }
+
+    /// Returns the numbers under which `command` writes now. They change when a routine has run statements.
+    pub(crate) fn writes_as(&self, command: &Command) -> Arc<TransactionRef> {
+        match &self.routines {
             Some(routines) if routines.have_passed(command) => command.renumbered(),
             _ => command.transaction_ref.clone(),
-        });
+        }
+    }
+
+    /// Builds the statement description to send to the cores with a write that belongs to `transaction_ref`.
+    pub(crate) fn statement_of(
+        &self,
+        transaction_ref: Option<Arc<TransactionRef>>,
+    ) -> Arc<Statement> {
         let snapshot = match &self.command {
             Some(command) if command.transaction_ref.keeps_snapshot => {
                 command.transaction.snapshot().snapshot()

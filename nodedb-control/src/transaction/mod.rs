@@ -461,8 +461,14 @@ impl Transaction {
         self.undo_from(point.command, keeps_locks).await
     }
 
-    /// Undoes the statements from this number on. With `keeps_locks`, their rows stay locked.
-    async fn undo_from(&self, from: CommandNumber, keeps_locks: bool) -> Result<()> {
+    /// Whether the statement numbered `from`, or a later one, may have locked or written rows.
+    pub(crate) fn has_rows_from(&self, from: CommandNumber) -> bool {
+        self.shards.borrow().command_max >= from
+    }
+
+    /// Undoes the row writes of the statements numbered `from` and later, and releases their row locks unless
+    /// `keeps_locks` is set. Their table locks, deferred checks and schema changes stay.
+    pub(crate) async fn undo_rows(&self, from: CommandNumber, keeps_locks: bool) -> Result<()> {
         let dispatcher = &self.worker.dispatcher;
         let statement = self.worker.system_statement(self.worker.node.clock.now());
         let mut readers = Vec::new();
@@ -474,7 +480,12 @@ impl Transaction {
             });
             readers.push(dispatcher.send(core, &statement, op).await);
         }
-        dispatcher.all_done(readers).await?;
+        dispatcher.all_done(readers).await
+    }
+
+    /// Undoes the statements from this number on. With `keeps_locks`, their rows stay locked.
+    async fn undo_from(&self, from: CommandNumber, keeps_locks: bool) -> Result<()> {
+        self.undo_rows(from, keeps_locks).await?;
         self.deferred.undo(from);
         self.outbox.undo(from);
         let kept = self.advisory.borrow().partition_point(|(at, _)| *at < from);

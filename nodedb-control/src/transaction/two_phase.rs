@@ -17,7 +17,9 @@ use nodedb_bridge::plan::{
 };
 use nodedb_bridge::request::{Op, Statement};
 use nodedb_types::limits::LOAD_CHUNKS_MAX;
-use nodedb_types::{CollectionId, CommitTs, CoreId, Failure, Result, ShardId, SqlState, TxnId};
+use nodedb_types::{
+    CollectionId, CommitTs, CoreId, Failure, Result, ShardId, SqlState, TxnId, threshold,
+};
 
 use super::StatementContext;
 use crate::dispatch::Dispatcher;
@@ -31,6 +33,16 @@ pub(crate) fn staged_bytes(row: &StagedRow) -> usize {
         Expected::Version { .. } => 16,
     };
     row.key.len() + row.row.as_ref().map_or(0, |r| r.len()) + expected + 64
+}
+
+/// The most rows, and the most bytes, of a write that counts as small.
+const FEW_ROWS_MAX: usize = 64;
+const FEW_ROWS_BYTES_MAX: usize = 64 << 10;
+
+/// Whether a write is so small that its round trips to the cores and its flushes cost more than its rows.
+pub(crate) fn are_few(rows: &[StagedRow]) -> bool {
+    rows.len() <= threshold(FEW_ROWS_MAX, 2)
+        && rows.iter().map(staged_bytes).sum::<usize>() <= FEW_ROWS_BYTES_MAX
 }
 
 /// How far a two-phase commit has come.

@@ -18,6 +18,7 @@ mod history;
 pub mod key_operation;
 pub mod load;
 mod new_rows;
+mod optimistic;
 mod partitions;
 mod pipeline;
 mod portion;

@@ -27,6 +27,7 @@ use nodedb_planner::plan::{self, Returning, WritePlan, WriteSource};
 use nodedb_types::trigger::{Event, Timing};
 use nodedb_types::{Collection, CollectionId, Result};
 
+use super::optimistic::Completed;
 use super::tracked::{self, Written};
 use super::{Done, audit, exclusion, foreign_key, history, portion, staged, sync, trigger, unique};
 use crate::execute::nested::Writer;
@@ -69,7 +70,7 @@ pub(super) async fn run(
     Box::pin(async move {
         let mut pipeline = Pipeline::default();
         let form = match plan.is_tracked() {
-            true => Form::Tracked,
+            true => Form::Optimistic,
             false => Form::InPlace,
         };
         let done = pipeline.write(context, command, plan, form).await?;
@@ -80,13 +81,15 @@ pub(super) async fn run(
 }
 
 /// Selects where a write computes new rows from existing ones: on the core, or in the control plane.
-#[derive(Clone, Copy)]
+#[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Form {
     /// The core that owns the row computes the new row from the newest version. Applies to writes by key. The control plane
     /// never sees the values.
     InPlace,
     /// The control plane computes the new rows, from the versions that the statement's snapshot shows.
     Tracked,
+    /// Like `Tracked`, for the only write of a statement. Its unique and foreign keys may be enforced with its rows.
+    Optimistic,
 }
 
 /// The queue of a statement's writes that still need their constraint checks, sync and audit records, and `AFTER` triggers
@@ -136,22 +139,19 @@ impl Pipeline {
         let statement = *self.outbox_statement.get_or_insert(number);
         let mut is_indexed = matches!(plan.source, WriteSource::RowByRow(_));
         let form = if is_indexed { Form::Tracked } else { form };
-        let (mut done, changes) = match (plan, form) {
-            (
-                WritePlan {
-                    source: WriteSource::Partitions(write),
-                    ..
-                },
-                _,
-            ) => (
-                Box::pin(super::partitions::write(self, context, command, *write)).await?,
-                Vec::new(),
-            ),
-            (plan, Form::InPlace) => (
-                staged::write_in_place(context, command, plan).await?,
-                Vec::new(),
-            ),
-            (plan, Form::Tracked) => tracked::write(context, command, plan, statement).await?,
+        let (mut done, changes, completed) = match (&plan.source, form) {
+            (WriteSource::Partitions(_), _) | (_, Form::InPlace) => {
+                let done = match plan.source {
+                    WriteSource::Partitions(write) => {
+                        Box::pin(super::partitions::write(self, context, command, *write)).await?
+                    }
+                    _ => staged::write_in_place(context, command, plan).await?,
+                };
+                (done, Vec::new(), Completed::Nothing)
+            }
+            _ => {
+                tracked::write(context, command, plan, statement, form == Form::Optimistic).await?
+            }
         };
         context.count_write(counted, done.affected);
         if !is_indexed && collection.properties.versioning.is_some() {
@@ -161,6 +161,7 @@ impl Pipeline {
             let added = sync::add_to_outbox(context, command, statement, &collection, &changes);
             Box::pin(added).await?;
         }
+        is_indexed |= completed != Completed::Nothing;
         if !is_indexed && context.routines.is_some() {
             unique::update_all(context, command, (&collection, &watched), &changes).await?;
             is_indexed = true;
@@ -192,6 +193,7 @@ impl Pipeline {
             changes,
             merged_at: Vec::new(),
             is_indexed,
+            has_locked_referenced: completed == Completed::References,
             triggers,
             role: context.nested_role(),
             portion,
@@ -255,6 +257,7 @@ impl Pipeline {
         }) {
             Some(waiting) => {
                 waiting.affected += written.affected;
+                waiting.has_locked_referenced &= written.has_locked_referenced;
                 waiting.merged_at.push(waiting.changes.len());
                 waiting.changes.extend(written.changes);
             }
@@ -273,6 +276,7 @@ impl Pipeline {
             changes: Vec::new(),
             merged_at: Vec::new(),
             is_indexed: true,
+            has_locked_referenced: true,
             triggers: None,
             role: None,
             portion: None,

@@ -16,6 +16,7 @@ use nodedb_planner::plan::{
 };
 use nodedb_types::{Collection, Failure, Index, Result, Value};
 
+use super::optimistic::{self, Completed};
 use super::row_locks::lock_rows;
 use super::trigger::row_by_row;
 use super::unique::shard_of;
@@ -40,6 +41,8 @@ pub(super) struct Written {
     pub merged_at: Vec<usize>,
     /// Whether the table's unique indexes have already been updated for this write, so the pipeline can skip that stage.
     pub is_indexed: bool,
+    /// Whether the rows that this write refers to by foreign keys are already locked, so the pipeline can skip that check.
+    pub has_locked_referenced: bool,
     /// The triggers to fire for this write, if any.
     pub triggers: Option<Arc<Triggers>>,
     /// The role as which this write's triggers run. It is set if the write comes from a nested statement, such as the
@@ -86,13 +89,14 @@ pub(super) fn formatted(value: &Value) -> String {
 }
 
 /// Writes the rows of a plan. Returns the result, and the old and new values of the columns that the plan tracks.
-/// `statement` identifies the statement in the sync outbox.
+/// `statement` identifies the statement in the sync outbox. With `is_optimistic`, later stages may be completed too.
 pub(super) async fn write(
     context: &StatementContext,
     command: &Command,
     plan: WritePlan,
     statement: CommandNumber,
-) -> Result<(Done, Vec<Change>)> {
+    is_optimistic: bool,
+) -> Result<(Done, Vec<Change>, Completed)> {
     let target = Target {
         collection: plan.collection,
         returning: plan.returning,
@@ -113,7 +117,8 @@ pub(super) async fn write(
                 watched: &watched,
                 statement,
             };
-            return Box::pin(write.run(context, command, *rows)).await;
+            let (done, changes) = Box::pin(write.run(context, command, *rows)).await?;
+            return Ok((done, changes, Completed::Nothing));
         }
         WriteSource::Read { read, sink } => Box::pin(drain(context, *read, &sink)).await?,
         WriteSource::Ready { batches, sink } => {
@@ -159,8 +164,15 @@ pub(super) async fn write(
         .await?;
     }
     command.check_seen(&staged)?;
-    super::staged::stage(context, command, &target, staged).await?;
-    Ok((done, changes))
+    let mut completed = Completed::Nothing;
+    if is_optimistic && !changes.is_empty() {
+        let table = (&*target.collection, &*watched);
+        completed = optimistic::attempt(context, command, table, &staged, &changes).await?;
+    }
+    if completed == Completed::Nothing {
+        super::staged::stage(context, command, &target, staged).await?;
+    }
+    Ok((done, changes, completed))
 }
 
 /// Locks rows that the statement has read, such as those that an upsert has left unchanged. If a row has changed since it

@@ -141,23 +141,24 @@ pub(super) async fn update_all(
         catalog.check_enforcing_indexes(table.id)?;
     }
     for index in catalog.indexes_of(table.id).filter(|_| !changes.is_empty()) {
-        Box::pin(update(context, command, (table, watched), changes, index)).await?;
+        if let Some(entries) = Entries::of(table, index) {
+            let writes = entry_writes(context, command, (table, watched), changes, &entries)?;
+            Box::pin(write_entries(context, command, (table, &entries), writes)).await?;
+        }
     }
     Ok(())
 }
 
-/// Writes the entries of a unique index: those that go before those that come, so that rows can
-/// exchange their values.
-async fn update(
+/// Returns the deletions and the insertions that `changes` cause in one unique index. The deletions must be written first,
+/// so that rows can exchange their values. A relaxed replay of a sync replica postpones the insertions instead.
+pub(super) fn entry_writes(
     context: &StatementContext,
     command: &Command,
     (table, watched): (&Collection, &[usize]),
     changes: &[Change],
-    index: &Index,
-) -> Result<()> {
-    let Some(entries) = Entries::of(table, index) else {
-        return Ok(());
-    };
+    entries: &Entries,
+) -> Result<[Vec<RowWrite>; 2]> {
+    let index = &entries.index;
     let (mut old, mut new) = (Vec::new(), Vec::new());
     let entry = |row: &Option<Watched>| match row {
         Some(row) => entries.entry(row.of(watched, &entries.columns), &row.key),
@@ -192,7 +193,7 @@ async fn update(
             }
         }
     }
-    write_entries(context, command, (table, &entries), [old, new]).await
+    Ok([old, new])
 }
 
 /// Inserts the unique index entries that were postponed while the changes from a sync replica were applied. After this

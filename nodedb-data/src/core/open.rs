@@ -142,6 +142,12 @@ impl State {
         Ok(Some(true))
     }
 
+    /// Whether a client's transaction has begun its commit on this core. It takes no more locks then.
+    fn is_committing(&self, txn: TxnId) -> bool {
+        let all = self.transactions.borrow();
+        all.get(&txn).is_some_and(|found| found.has_client())
+    }
+
     /// The open transaction of this name, which begins here when it is new.
     fn know(&self, txn: TxnId, statement: &Statement) -> Rc<Transaction> {
         let mut open = self.open.borrow_mut();
@@ -421,11 +427,12 @@ impl Writer<'_> {
                 ticket.get_or_insert_with(|| state.lock_waits.join(table.collection().id, key));
             }
             let now = state.timers.now_ns();
-            if late_at.is_none() {
-                let timeout = self.transaction_ref.lock_timeout_ns;
-                late_at = timeout.map(|timeout| now.saturating_add(timeout));
-            }
-            if late_at.is_some_and(|at| at <= now) {
+            let is_late = match self.transaction_ref.lock_timeout_ns {
+                None => false,
+                Some(0) => !held_by().iter().all(|txn| state.is_committing(*txn)),
+                Some(timeout) => *late_at.get_or_insert(now.saturating_add(timeout)) <= now,
+            };
+            if is_late {
                 let message = "canceling statement due to lock timeout";
                 return Err(Failure::new(SqlState::LockNotAvailable, message));
             }

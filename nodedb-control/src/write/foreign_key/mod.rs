@@ -71,8 +71,13 @@ pub(super) async fn enforce(
     actions: &mut Actions,
     writer: &mut impl Writer,
 ) -> Result<()> {
-    for reference in &written.collection.references {
-        let keys = new_references(written, changes, reference)?;
+    let table = &written.collection;
+    for reference in table
+        .references
+        .iter()
+        .filter(|_| !written.has_locked_referenced)
+    {
+        let keys = new_references((table, &written.watched), changes, reference)?;
         if !keys.is_empty() {
             checks.push(Check::Present {
                 of: written.collection.clone(),
@@ -236,14 +241,18 @@ fn referred(
 }
 
 /// The keys that the rows of a write refer to, and did not before.
-fn new_references(written: &Written, changes: &[Change], reference: &Reference) -> Result<Keys> {
-    let values = |row: &Watched| row.of(&written.watched, &reference.columns);
+fn new_references(
+    (table, watched): (&Collection, &[usize]),
+    changes: &[Change],
+    reference: &Reference,
+) -> Result<Keys> {
+    let values = |row: &Watched| row.of(watched, &reference.columns);
     let mut keys = Keys::default();
     for change in changes {
         if let Some(after) = change.after.as_ref().map(values)
             && change.before.as_ref().map(values).as_ref() != Some(&after)
         {
-            keys.add(&written.collection, reference, after.iter())?;
+            keys.add(table, reference, after.iter())?;
         }
     }
     Ok(keys)
@@ -564,6 +573,64 @@ async fn check(context: &StatementContext, command: &Command, check: Check) -> R
     }
 }
 
+/// The rows or unique entries that a foreign key check locks.
+pub(super) struct Referenced {
+    pub collection: CollectionId,
+    pub rows: Vec<LockRow>,
+}
+
+/// Returns what the new references in `changes` must lock, for each foreign key of `table`. Returns `None` if a check has
+/// to wait until the rows are written: it is deferred, or the write may remove a key that it refers to.
+pub(super) fn newly_referenced(
+    context: &StatementContext,
+    command: &Command,
+    (table, watched): (&Collection, &[usize]),
+    changes: &[Change],
+) -> Result<Option<Vec<Referenced>>> {
+    let (catalog, deferred) = (command.transaction.catalog(), &command.transaction.deferred);
+    let mut all = Vec::new();
+    for reference in &table.references {
+        if deferred.is_deferred(&reference.name, reference.timing)
+            || reference.to == table.id && changes.iter().any(|change| change.before.is_some())
+        {
+            return Ok(None);
+        }
+        let keys = new_references((table, watched), changes, reference)?.into_values();
+        if !keys.is_empty() {
+            all.push(referenced(context, &catalog, table, reference, &keys)?);
+        }
+    }
+    Ok(Some(all))
+}
+
+/// Locates the row or unique entry for each of `keys`. Fails with 23503 for a key that no row can have.
+fn referenced(
+    context: &StatementContext,
+    catalog: &Snapshot,
+    of: &Collection,
+    reference: &Reference,
+    keys: &[Vec<Value>],
+) -> Result<Referenced> {
+    let to = target(catalog, reference)?;
+    let (collection, order) = referred(catalog, &to, reference)?;
+    let config = &context.worker.node.config;
+    let index = catalog
+        .indexes_of(to.id)
+        .find(|index| index.unique.is_some_and(|own| own.entries == collection));
+    let mut rows = Vec::with_capacity(keys.len());
+    for values in keys {
+        let key = keys::referenced_key(&to, index.map(Arc::as_ref), reference, &order, values)?;
+        let key = key.ok_or_else(|| not_present(of, reference, &to, values))?;
+        let shard = match collection == to.id {
+            true => to.shard_of(&key, config.key_seed, config.shards),
+            false => shard_of(context, &key),
+        };
+        let read = None;
+        rows.push(LockRow { shard, key, read });
+    }
+    Ok(Referenced { collection, rows })
+}
+
 /// Locks the rows that a foreign key refers to; 23503 when one of them is not there.
 async fn present(
     context: &StatementContext,
@@ -574,28 +641,17 @@ async fn present(
 ) -> Result<()> {
     let catalog = command.transaction.catalog();
     let to = target(&catalog, reference)?;
-    let (collection, order) = referred(&catalog, &to, reference)?;
+    let Referenced {
+        collection,
+        mut rows,
+    } = referenced(context, &catalog, of, reference, keys)?;
     let dispatcher = &context.worker.dispatcher;
     let statement = &context.within_statement();
-    let config = &context.worker.node.config;
-    let index = catalog
-        .indexes_of(to.id)
-        .find(|index| index.unique.is_some_and(|own| own.entries == collection));
-    let mut wanted = BTreeMap::new();
-    for values in keys {
-        let key = keys::referenced_key(&to, index.map(Arc::as_ref), reference, &order, values)?;
-        let key = key.ok_or_else(|| not_present(of, reference, &to, values))?;
-        wanted.insert(key, values);
-    }
-    let rows = wanted.keys().cloned().map(|key| {
-        let shard = match collection == to.id {
-            true => to.shard_of(&key, config.key_seed, config.shards),
-            false => shard_of(context, &key),
-        };
-        command.transaction.enter(shard);
-        let read = None;
-        LockRow { shard, key, read }
-    });
+    let wanted = BTreeMap::from_iter(rows.iter().map(|row| row.key.clone()).zip(keys));
+    rows.sort_unstable_by(|a, b| a.key.cmp(&b.key));
+    rows.dedup_by(|a, b| a.key == b.key);
+    rows.iter()
+        .for_each(|row| command.transaction.enter(row.shard));
     let all = dispatcher
         .scatter(rows)
         .run(Pace::Parallel, async |core, rows| {

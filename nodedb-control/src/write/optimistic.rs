@@ -1,0 +1,169 @@
+//! Writes a few rows, their unique entries and their foreign key locks in one round trip.
+//!
+//! The write pipeline sends these one after another, which fixes the order of its errors and of its lock waits. Most writes
+//! meet neither. So all requests are first sent at once, and none of them waits for an open transaction. If any fails, all
+//! are undone and the stages run in order. The attempt therefore reports no violation and causes no deadlock.
+
+use std::sync::Arc;
+
+use nodedb_bridge::plan::{
+    Lock, LockRows, LockWaiting, Locked, RowWrite, StageRows, StagedRow, WriteBatch,
+};
+use nodedb_bridge::reply::Frame;
+use nodedb_bridge::request::Op;
+use nodedb_planner::plan::Change;
+use nodedb_types::{Collection, CollectionId, CoreId, Result};
+
+use super::foreign_key::{self, Referenced};
+use super::unique::{self, Entries};
+use crate::transaction::{Command, StatementContext, two_phase};
+
+/// The stages of the write pipeline that an optimistic attempt has completed. Each variant includes those before it.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Completed {
+    Nothing,
+    /// The rows and their unique entries are written.
+    Entries,
+    /// The rows that the written rows refer to are locked.
+    References,
+}
+
+/// What the constraints of a table need for one write.
+struct Constraints {
+    entries: Vec<(CollectionId, Vec<RowWrite>)>,
+    /// `None` if the foreign keys are checked later.
+    referenced: Option<Vec<Referenced>>,
+}
+
+/// Tries to write `rows` and to enforce their unique and foreign keys in one round trip to the cores. `changes` has the
+/// values of the rows in the `watched` columns. The write must be the only one of its statement so far.
+pub(super) async fn attempt(
+    context: &StatementContext,
+    command: &Command,
+    (table, watched): (&Collection, &[usize]),
+    rows: &[StagedRow],
+    changes: &[Change],
+) -> Result<Completed> {
+    let (transaction, dispatcher) = (&command.transaction, &context.worker.dispatcher);
+    let mut by = Arc::unwrap_or_clone(context.writes_as(command));
+    let number = by.command;
+    if !two_phase::are_few(rows)
+        || by.lock_timeout_ns.is_some()
+        // The undo would take these rows too.
+        || transaction.has_rows_from(number)
+        || transaction.deferred.replay.is_relaxed.get()
+        || table.properties.takes_part_in_sync()
+    {
+        return Ok(Completed::Nothing);
+    }
+    let constraints = Constraints::of(context, command, (table, watched), changes);
+    let Some(constraints) = constraints.ok().filter(|all| !all.is_empty()) else {
+        return Ok(Completed::Nothing);
+    };
+    let mut completed = match constraints.referenced {
+        Some(_) => Completed::References,
+        None => Completed::Entries,
+    };
+    by.lock_timeout_ns = Some(0);
+    let statement = context.statement_of(Some(Arc::new(by)));
+    let mut readers = Vec::new();
+    for (core, op) in requests(context, command, table, rows.to_vec(), constraints) {
+        readers.push(dispatcher.send(core, &statement, op).await);
+    }
+    // Every reply is read, so that no request is running when the undo is sent.
+    for reader in readers {
+        let mut is_missing = false;
+        let reply = dispatcher.drain(reader, |frame| {
+            is_missing |=
+                matches!(frame, Frame::Locked(all) if all.iter().any(|one| *one != Locked::Held));
+            Ok(())
+        });
+        let has_failed = context.deadline.guard(reply).await?.is_err();
+        if has_failed || is_missing {
+            completed = Completed::Nothing;
+        }
+    }
+    if completed == Completed::Nothing {
+        Box::pin(transaction.undo_rows(number, false)).await?;
+    }
+    Ok(completed)
+}
+
+impl Constraints {
+    fn of(
+        context: &StatementContext,
+        command: &Command,
+        (table, watched): (&Collection, &[usize]),
+        changes: &[Change],
+    ) -> Result<Constraints> {
+        let catalog = command.transaction.catalog();
+        catalog.check_enforcing_indexes(table.id)?;
+        let mut entries = Vec::new();
+        let indexes = catalog.indexes_of(table.id);
+        for index in indexes.filter_map(|index| Entries::of(table, index)) {
+            let [mut writes, new] =
+                unique::entry_writes(context, command, (table, watched), changes, &index)?;
+            writes.extend(new);
+            if !writes.is_empty() {
+                entries.push((index.collection.id, writes));
+            }
+        }
+        let referenced =
+            foreign_key::newly_referenced(context, command, (table, watched), changes)?;
+        Ok(Constraints {
+            entries,
+            referenced,
+        })
+    }
+
+    fn is_empty(&self) -> bool {
+        self.entries.is_empty() && self.referenced.as_ref().is_none_or(Vec::is_empty)
+    }
+}
+
+/// Builds the requests of an attempt, and records their shards in the transaction.
+fn requests(
+    context: &StatementContext,
+    command: &Command,
+    table: &Collection,
+    mut rows: Vec<StagedRow>,
+    constraints: Constraints,
+) -> Vec<(CoreId, Op)> {
+    let (transaction, dispatcher) = (&command.transaction, &context.worker.dispatcher);
+    let mut all = Vec::new();
+    // Deletions go first, because a statement may move a key to another row.
+    rows.sort_by_key(|row| row.row.is_some());
+    rows.iter().for_each(|row| transaction.write(row.shard));
+    for (core, rows) in dispatcher.scatter(rows) {
+        let op = Op::Stage(StageRows {
+            txn: transaction.id,
+            collection: table.id,
+            rows,
+        });
+        all.push((core, op));
+    }
+    for (collection, rows) in constraints.entries {
+        rows.iter().for_each(|row| transaction.write(row.shard));
+        for (core, rows) in dispatcher.scatter(rows) {
+            let op = Op::Write(WriteBatch {
+                collection,
+                rows,
+                returning: None,
+            });
+            all.push((core, op));
+        }
+    }
+    for Referenced { collection, rows } in constraints.referenced.unwrap_or_default() {
+        rows.iter().for_each(|row| transaction.enter(row.shard));
+        for (core, rows) in dispatcher.scatter(rows) {
+            let op = Op::Lock(LockRows {
+                collection,
+                rows,
+                lock: Lock::KeyShare,
+                waiting: LockWaiting::Wait,
+            });
+            all.push((core, op));
+        }
+    }
+    all
+}
