@@ -13,7 +13,8 @@
 use std::sync::Arc;
 
 use nodedb_bridge::plan::{
-    CommitDecision, Expected, Finish, Outcome, Prepare, StageRows, StagedRow, Validate,
+    CommitDecision, Expected, Finish, Outcome, Prepare, StageRows, StagedRow, TransactionRef,
+    Validate,
 };
 use nodedb_bridge::request::{Op, Statement};
 use nodedb_types::limits::LOAD_CHUNKS_MAX;
@@ -21,7 +22,7 @@ use nodedb_types::{
     CollectionId, CommitTs, CoreId, Failure, Result, ShardId, SqlState, TxnId, threshold,
 };
 
-use super::StatementContext;
+use super::{StatementContext, changed_meanwhile};
 use crate::dispatch::Dispatcher;
 use crate::dispatch::collect::Vote;
 use crate::dispatch::route::into_requests;
@@ -74,17 +75,36 @@ struct TwoPhaseCommit {
 pub(crate) async fn commit(
     context: StatementContext,
     collection: CollectionId,
-    rows: Vec<StagedRow>,
+    mut rows: Vec<StagedRow>,
 ) -> Result<()> {
     let mut shards: Vec<ShardId> = rows.iter().map(|row| row.shard).collect();
     shards.sort_unstable();
     shards.dedup();
     let txn = TxnId(context.worker.node.clock.next().0);
-    let transaction = TwoPhaseCommit::new(&context, txn, shards);
-    match transaction.stage(collection, rows).await {
-        Ok(()) => transaction.finish(&context, None).await.map(drop),
-        Err(failure) => transaction.abort(&context, failure).await,
+    let mut transaction = TwoPhaseCommit::new(&context, txn, shards);
+    let mut statement = transaction.statement.clone();
+    if are_few(&rows) {
+        // Only an open transaction can log its rows with the decision. It takes its rows in order, so deletions go first.
+        rows.sort_by_key(|row| row.row.is_some());
+        transaction.last_decides = true;
+        statement = context.statement_of(Some(Arc::new(TransactionRef {
+            txn,
+            command: 1,
+            first: 1,
+            points: [].into(),
+            keeps_below: 0,
+            keeps_snapshot: false,
+            lock_timeout_ns: Some(0),
+        })));
     }
+    let failure = match transaction.stage(&statement, collection, rows).await {
+        Ok(()) => return transaction.finish(&context, None).await.map(drop),
+        Err(failure) if failure.code() == SqlState::LockNotAvailable => {
+            changed_meanwhile().retryable()
+        }
+        Err(failure) => failure,
+    };
+    transaction.abort(&context, failure).await
 }
 
 /// Commits an open transaction whose rows are already on the cores, and returns the commit timestamp. `shards` must be
@@ -193,7 +213,12 @@ impl TwoPhaseCommit {
     }
 
     /// Brings every row to its core; one chunk a core is under way at a time.
-    async fn stage(&self, collection: CollectionId, rows: Vec<StagedRow>) -> Result<()> {
+    async fn stage(
+        &self,
+        statement: &Arc<Statement>,
+        collection: CollectionId,
+        rows: Vec<StagedRow>,
+    ) -> Result<()> {
         // Not `Scattered::run`: after a failure, the other requests must end before the abort is sent.
         let parts = self.dispatcher.scatter(rows).into_iter();
         let parts = parts.map(|(core, rows)| async move {
@@ -207,12 +232,14 @@ impl TwoPhaseCommit {
                     collection,
                     rows,
                 });
-                let reader = self.dispatcher.send(core, &self.statement, op).await;
+                let reader = self.dispatcher.send(core, statement, op).await;
                 self.dispatcher.done(reader).await?;
             }
             Ok(())
         });
-        futures::future::join_all(parts).await.into_iter().collect()
+        let results: Vec<Result<()>> = futures::future::join_all(parts).await;
+        let failures = results.into_iter().filter_map(Result::err);
+        failures.min_by_key(Failure::retry).map_or(Ok(()), Err)
     }
 
     /// Asks for every vote. `may_commit`: what was read need not be looked at again.

@@ -673,7 +673,7 @@ fn survives_without_outcome(seed: u64, planted: Planted) -> bool {
     on(&world, leader, |server| {
         let setup = "CREATE TABLE spread (id INT PRIMARY KEY, n INT);
                      CREATE SEQUENCE turns;
-                     INSERT INTO spread SELECT generate_series(1, 16), 0";
+                     INSERT INTO spread SELECT generate_series(1, 65), 0";
         server.rows(setup).expect("power");
         let replica = server
             .worker
