@@ -8,7 +8,7 @@ use crate::account::MemoryAccount;
 use crate::key_operation::Run;
 use crate::op::IndexRank;
 use crate::plan::{
-    CommitDecision, Finish, Get, GetRow, LoadRows, LockRows, Prepare, SchemaStep, SetQuery,
+    CommitDecision, Finish, Get, GetRow, LoadRows, Lock, LockRows, Prepare, SchemaStep, SetQuery,
     StageRows, TransactionRef, Undo, Validate, WriteBatch,
 };
 use crate::reply::ReplyWriter;
@@ -79,6 +79,9 @@ pub enum Op {
     Load(LoadRows),
     /// Locks rows. Replies with `Locked`.
     Lock(LockRows),
+    /// Locks rows by key, and replies with `Batch` frames of their newest versions. A row that another transaction holds
+    /// is left out, like one that does not exist. The read must have no filter.
+    GetLocked(Get, Lock),
     /// Rolls back statements of an open transaction. Replies only with `End`.
     Undo(Undo),
     /// Lists the transactions that wait for locks. Replies with `Waits`.
@@ -119,7 +122,7 @@ impl Op {
             Op::RankStatistics { .. } => "rank statistics",
             Op::Stage(_) => "stage",
             Op::Load(_) => "load",
-            Op::Lock(_) => "lock",
+            Op::Lock(_) | Op::GetLocked(..) => "lock",
             Op::Undo(_) => "undo",
             Op::Waits => "waits",
             Op::Prepare(_) => "prepare",
@@ -140,6 +143,7 @@ impl Op {
             Op::Write(batch) => batch.rows.len(),
             Op::Stage(staged) => staged.rows.len(),
             Op::Lock(lock) => lock.rows.len(),
+            Op::GetLocked(get, _) => get.keys.len(),
             _ => 0,
         }
     }
@@ -147,7 +151,7 @@ impl Op {
     /// The collection whose rows the operation reads or writes for a transaction, if there is exactly one.
     pub fn collection(&self) -> Option<CollectionId> {
         match self {
-            Op::Get(get) => Some(get.collection),
+            Op::Get(get) | Op::GetLocked(get, _) => Some(get.collection),
             Op::GetRow(get) => Some(get.collection),
             Op::Write(batch) => Some(batch.collection),
             Op::Query(query) => Some(query.collection),

@@ -7,9 +7,9 @@ use arrow::array::{BooleanArray, RecordBatch};
 use arrow::compute::filter_record_batch;
 use futures::StreamExt;
 use nodedb_bridge::account::Charge;
-use nodedb_bridge::plan::{LockRows, LockWaiting, Locked};
+use nodedb_bridge::plan::{Lock, LockRows, LockWaiting, Locked};
 use nodedb_bridge::request::Op;
-use nodedb_planner::plan::LockPlan;
+use nodedb_planner::plan::{GetPlan, LockPlan};
 use nodedb_sql::statement::transaction::Isolation;
 use nodedb_types::{Failure, Result};
 
@@ -40,8 +40,11 @@ pub async fn select(context: &StatementContext, plan: &LockPlan) -> Result<Done>
 }
 
 async fn rows(context: &StatementContext, command: Command, plan: &LockPlan) -> Result<Done> {
+    let mut most = begin(context, plan).await?;
+    if let Some(done) = by_key(context, &command, plan).await? {
+        return Ok(done);
+    }
     let (mut context, mut command) = (context.clone(), command);
-    let mut most = begin(&context, plan).await?;
     loop {
         match attempt(&context, &command, plan, most).await? {
             Attempt::Done(done) => return Ok(done),
@@ -52,6 +55,48 @@ async fn rows(context: &StatementContext, command: Command, plan: &LockPlan) -> 
         command = command.again();
         context.command = Some(command.clone());
     }
+}
+
+/// Locks and reads one row in one request. At READ COMMITTED the answer is the newest version, so it needs no snapshot.
+/// Returns `None` if that does not apply, if the row does not exist, or if another transaction holds it.
+async fn by_key(
+    context: &StatementContext,
+    command: &Command,
+    plan: &LockPlan,
+) -> Result<Option<Done>> {
+    let by = &command.transaction_ref;
+    // `FOR KEY SHARE` would not notice an update that is committed and not applied yet.
+    let applies = plan.lock >= Lock::Share
+        && !by.keeps_snapshot
+        && by.command == command.transaction.last_command()
+        && plan.offset == 0
+        && plan.limit != Some(0);
+    let Some(GetPlan {
+        get, projection, ..
+    }) = plan.by_key.as_ref().filter(|_| applies)
+    else {
+        return Ok(None);
+    };
+    let (&[(shard, _)], None) = (&get.keys[..], &get.filter) else {
+        return Ok(None);
+    };
+    let (dispatcher, statement) = (&context.worker.dispatcher, context.within_statement());
+    command.transaction.enter(shard);
+    let op = Op::GetLocked(get.clone(), plan.lock);
+    let reader = dispatcher.send_to(shard, &statement, op).await;
+    let Some(row) = context
+        .deadline
+        .guard(dispatcher.batches(reader))
+        .await??
+        .pop()
+    else {
+        return Ok(None);
+    };
+    // The row may be newer than the statement, and so may a policy that hides it.
+    context.check_policies()?;
+    context.count_key_lookup(get.collection);
+    let row = context.computer().project(projection, row).await?;
+    super::done_of(context, 0, Some(row)).map(Some)
 }
 
 /// Runs a row-locking query as part of a larger statement, at that statement's snapshot. If a row has changed since the

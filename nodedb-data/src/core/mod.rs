@@ -540,6 +540,7 @@ async fn answer(
         Op::Stage(rows) => state.stage(statement, rows, reply).await,
         Op::Load(rows) => state.load(statement, rows, reply).await,
         Op::Lock(lock) => state.lock_rows(statement, lock, reply).await,
+        Op::GetLocked(get, lock) => state.get_locked(statement, &get, lock, reply).await,
         Op::Undo(undo) => {
             state.undo(statement, undo).await;
             Ok(())

@@ -8,13 +8,15 @@
 //! A write to a row is decided in the turn in which the row is found unlocked, and only when its
 //! newest version is applied. So a transaction depends on nothing that the log could still lose.
 
+mod lock;
+
 use std::cell::RefCell;
 use std::rc::Rc;
 use std::sync::Arc;
 
 use nodedb_bridge::plan::{
-    CommandNumber, Expected, Lock, LockRow, LockRows, LockWaiting, Locked, OnConflict, RowAction,
-    RowWrite, StageRows, StagedRow, TransactionRef, Undo, WriteBatch,
+    CommandNumber, Expected, Lock, LockWaiting, OnConflict, RowAction, RowWrite, StageRows,
+    StagedRow, TransactionRef, Undo, WriteBatch,
 };
 use nodedb_bridge::reply::Frame;
 use nodedb_bridge::request::Statement;
@@ -239,30 +241,6 @@ impl State {
             self.spend(ROW_UNITS).await;
         }
         Ok(())
-    }
-
-    /// Handles `Op::Lock`: locks rows for an open transaction.
-    pub async fn lock_rows(
-        &self,
-        statement: &Statement,
-        lock: LockRows,
-        reply: &Reply,
-    ) -> Result<()> {
-        let Some(transaction_ref) = &statement.transaction_ref else {
-            return Err(Failure::internal(
-                "rows are locked outside of a transaction",
-            ));
-        };
-        let writer = self.writer(statement, transaction_ref, reply);
-        self.read_only.check()?;
-        self.check_schema_versions(statement)?;
-        let mut outcomes = Vec::with_capacity(lock.rows.len());
-        for row in &lock.rows {
-            let table = self.table(row.shard, lock.collection)?;
-            outcomes.push(writer.hold(&table, row, lock.lock, lock.waiting).await?);
-            self.spend(ROW_UNITS).await;
-        }
-        reply.send(Frame::Locked(outcomes)).await
     }
 
     /// Handles `Op::Undo`: rolls back what an open transaction has written on this core from statement `undo.from` on.
@@ -512,53 +490,6 @@ impl Writer<'_> {
     fn is_shared_against(&self, table: &Table, key: &[u8], lock: Lock) -> bool {
         let intents = table.intents.borrow();
         intents.is_shared_with(key, &self.transaction().owner, lock)
-    }
-
-    /// Locks a row as it was read.
-    async fn hold(
-        &self,
-        table: &Rc<Table>,
-        row: &LockRow,
-        lock: Lock,
-        waiting: LockWaiting,
-    ) -> Result<Locked> {
-        let key: Arc<[u8]> = row.key.as_ref().into();
-        let Some(free) = self.free(table, &key, lock, waiting).await? else {
-            return Ok(Locked::Skipped);
-        };
-        let newest = free.newest.as_ref();
-        let is_same = newest.is_some_and(|newest| {
-            row.read.is_none_or(|(surrogate, version)| {
-                newest.surrogate == surrogate && (free.is_own || newest.version == version)
-            })
-        });
-        // A routine of the statement has deleted it. Running the statement again would only repeat that.
-        let is_same =
-            is_same || free.is_again && self.transaction_ref.first < self.transaction_ref.command;
-        if !is_same && self.transaction_ref.keeps_snapshot {
-            // A row that is gone by now, and not by this transaction.
-            let is_gone = !free.is_own && self.is_visible(table, &row.key).await?;
-            if row.read.is_some() || is_gone {
-                return Err(changed(false));
-            }
-        }
-        if newest.is_some() {
-            match lock {
-                Lock::KeyShare | Lock::Share => {
-                    let transaction = self.transaction();
-                    transaction.charge(key.len() + ROW_BYTES)?;
-                    transaction.share(table, &key, lock, self.transaction_ref.command);
-                }
-                Lock::NoKeyUpdate | Lock::Update => {
-                    self.lock(table, &key, free.newest, lock == Lock::Update)?;
-                }
-            }
-        }
-        Ok(if is_same {
-            Locked::Held
-        } else {
-            Locked::Changed
-        })
     }
 
     /// A row that the transaction holds, as it has left it.

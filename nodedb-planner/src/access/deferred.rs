@@ -16,7 +16,7 @@ use crate::plan::{
 impl LockPlan {
     /// Plans the query that reads the rows to lock: the first `most` rows, or all rows for `None`.
     pub fn read(&self, most: Option<u64>) -> Result<Plan> {
-        let mut query = self.query.clone();
+        let mut query = (*self.query).clone();
         if let Some(most) = most {
             let most = i64::try_from(most).unwrap_or(i64::MAX);
             query.rel = Rel::Limit {

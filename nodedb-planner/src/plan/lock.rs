@@ -11,6 +11,7 @@ use nodedb_expr::catalog::environment::Environment;
 use nodedb_expr::rel::Query;
 use nodedb_types::{Collection, CollectionId, Failure, Result, Value};
 
+use super::GetPlan;
 use super::write::Identity;
 
 /// A table whose rows are locked by `SELECT … FOR UPDATE` or a similar query.
@@ -27,7 +28,9 @@ pub struct LockTarget {
 /// The plan of a locking query such as `SELECT … FOR UPDATE`. It reads rows, locks them in order, and returns the locked
 /// rows after applying `offset` and `limit`.
 pub struct LockPlan {
-    pub query: Query,
+    pub query: Arc<Query>,
+    /// Set if the query only reads one row by its primary key. This plan returns just the columns that the client selected.
+    pub by_key: Option<GetPlan>,
     pub parameters: Vec<Value>,
     pub environment: Environment,
     pub limit: Option<u64>,

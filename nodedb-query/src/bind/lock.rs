@@ -5,6 +5,7 @@
 //! ([`LockPlan`]). A subquery with the clause is a part of its statement that runs first ([`super::with`]).
 
 use std::collections::HashMap;
+use std::sync::Arc;
 
 use nodedb_bridge::plan::{Lock, LockWaiting};
 use nodedb_expr::catalog::ResultColumn;
@@ -12,6 +13,7 @@ use nodedb_expr::expr::Expr;
 use nodedb_expr::expr::fold::Given;
 use nodedb_expr::name::denied;
 use nodedb_expr::rel::{JoinKind, Query, Rel, Scan, row_count};
+use nodedb_planner::access::KeyRead;
 use nodedb_planner::plan::{LockPlan, LockTarget, Plan};
 use nodedb_sql::extension::{self, LockStrength};
 use nodedb_types::access::{ObjectKind, Part, PolicyCommand, Privilege};
@@ -25,7 +27,8 @@ use super::{Binder, Template, policy, registry};
 
 /// A bound query with a locking clause.
 pub(super) struct LockTemplate {
-    query: Query,
+    query: Arc<Query>,
+    by_key: Option<KeyRead>,
     limit: Option<Expr>,
     offset: Option<Expr>,
     shown: usize,
@@ -202,8 +205,12 @@ fn lock_template(
         Some(ast::NonBlock::Nowait) => LockWaiting::Fail,
         Some(ast::NonBlock::SkipLocked) => LockWaiting::Skip,
     };
+    let identities = query.columns.split_off(shown);
+    let by_key = KeyRead::of(&query).filter(|_| is_result && shown > 0 && targets.len() == 1);
+    query.columns.extend(identities);
     let template = LockTemplate {
-        query,
+        query: Arc::new(query),
+        by_key,
         limit,
         offset,
         shown,
@@ -220,7 +227,9 @@ impl LockTemplate {
             None => Ok(None),
             Some(e) => row_count(&given.fold(e.clone())?, what),
         };
+        let by_key = self.by_key.as_ref().map(|read| read.instantiate(given));
         Ok(Plan::Lock(Box::new(LockPlan {
+            by_key: by_key.transpose()?.flatten(),
             query: self.query.clone(),
             parameters: given.parameters.into(),
             environment: given.environment.clone(),

@@ -1,0 +1,149 @@
+//! Row locks without a write: `SELECT … FOR UPDATE`, its variants, and foreign key checks.
+
+use std::rc::Rc;
+use std::sync::Arc;
+
+use nodedb_bridge::plan::{Get, Lock, LockRow, LockRows, LockWaiting, Locked};
+use nodedb_bridge::reply::Frame;
+use nodedb_bridge::request::Statement;
+use nodedb_types::{Failure, Result};
+
+use super::{ROW_BYTES, ROW_UNITS, Writer, changed};
+use crate::core::output::{Output, OutputRow};
+use crate::core::reply::Reply;
+use crate::core::state::State;
+use crate::pace::ROW_READ;
+use crate::shard::intent::NewestVersion;
+use crate::shard::table::Table;
+
+impl State {
+    fn begin_locking<'a>(
+        &'a self,
+        statement: &'a Statement,
+        reply: &'a Reply,
+    ) -> Result<Writer<'a>> {
+        let Some(transaction_ref) = &statement.transaction_ref else {
+            return Err(Failure::internal(
+                "rows are locked outside of a transaction",
+            ));
+        };
+        let writer = self.writer(statement, transaction_ref, reply);
+        self.read_only.check()?;
+        self.check_schema_versions(statement)?;
+        Ok(writer)
+    }
+
+    /// Handles `Op::Lock`: locks rows for an open transaction.
+    pub async fn lock_rows(
+        &self,
+        statement: &Statement,
+        lock: LockRows,
+        reply: &Reply,
+    ) -> Result<()> {
+        let writer = self.begin_locking(statement, reply)?;
+        let mut outcomes = Vec::with_capacity(lock.rows.len());
+        for row in &lock.rows {
+            let table = self.table(row.shard, lock.collection)?;
+            outcomes.push(writer.hold(&table, row, lock.lock, lock.waiting).await?);
+            self.spend(ROW_UNITS).await;
+        }
+        reply.send(Frame::Locked(outcomes)).await
+    }
+
+    /// Handles `Op::GetLocked`: locks the rows that no other transaction holds, and sends their newest versions.
+    pub async fn get_locked(
+        &self,
+        statement: &Statement,
+        get: &Get,
+        lock: Lock,
+        reply: &Reply,
+    ) -> Result<()> {
+        assert!(get.filter.is_none(), "a locking read has no filter");
+        let writer = self.begin_locking(statement, reply)?;
+        for (shard, key) in &get.keys {
+            let (table, key) = (
+                self.table(*shard, get.collection)?,
+                Arc::<[u8]>::from(&**key),
+            );
+            // Those that wait for the row get it first.
+            writer.let_earlier_go(&table, &key, lock, None).await;
+            let free = writer.free(&table, &key, lock, LockWaiting::Skip).await?;
+            let Some(newest) = free.and_then(|free| free.newest) else {
+                continue;
+            };
+            writer.take(&table, &key, newest.clone(), lock)?;
+            let mut output = Output::new(table.collection(), get.output.clone())?;
+            output.push(&OutputRow {
+                shard: *shard,
+                surrogate: newest.surrogate,
+                version: newest.version,
+                key: &key,
+                row: &newest.row,
+            })?;
+            output.send(self, statement, reply).await?;
+            self.spend(ROW_UNITS + ROW_READ).await;
+        }
+        Ok(())
+    }
+}
+
+impl Writer<'_> {
+    /// Locks a row as it was read.
+    async fn hold(
+        &self,
+        table: &Rc<Table>,
+        row: &LockRow,
+        lock: Lock,
+        waiting: LockWaiting,
+    ) -> Result<Locked> {
+        let key: Arc<[u8]> = row.key.as_ref().into();
+        let Some(free) = self.free(table, &key, lock, waiting).await? else {
+            return Ok(Locked::Skipped);
+        };
+        let newest = free.newest.as_ref();
+        let is_same = newest.is_some_and(|newest| {
+            row.read.is_none_or(|(surrogate, version)| {
+                newest.surrogate == surrogate && (free.is_own || newest.version == version)
+            })
+        });
+        // A routine of the statement has deleted it. Running the statement again would only repeat that.
+        let is_same =
+            is_same || free.is_again && self.transaction_ref.first < self.transaction_ref.command;
+        if !is_same && self.transaction_ref.keeps_snapshot {
+            // A row that is gone by now, and not by this transaction.
+            let is_gone = !free.is_own && self.is_visible(table, &row.key).await?;
+            if row.read.is_some() || is_gone {
+                return Err(changed(false));
+            }
+        }
+        // Another transaction has held the row during this statement, so `SKIP LOCKED` may pass it.
+        if !is_same && !free.is_own && waiting == LockWaiting::Skip && lock >= Lock::Share {
+            return Ok(Locked::Skipped);
+        }
+        if let Some(newest) = free.newest {
+            self.take(table, &key, newest, lock)?;
+        }
+        Ok(if is_same {
+            Locked::Held
+        } else {
+            Locked::Changed
+        })
+    }
+
+    /// Locks a row that was found free in this turn.
+    fn take(
+        &self,
+        table: &Rc<Table>,
+        key: &Arc<[u8]>,
+        newest: NewestVersion,
+        lock: Lock,
+    ) -> Result<()> {
+        if lock >= Lock::NoKeyUpdate {
+            return self.lock(table, key, Some(newest), lock == Lock::Update);
+        }
+        let transaction = self.transaction();
+        transaction.charge(key.len() + ROW_BYTES)?;
+        transaction.share(table, key, lock, self.transaction_ref.command);
+        Ok(())
+    }
+}
