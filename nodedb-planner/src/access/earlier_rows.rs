@@ -66,8 +66,11 @@ impl Known {
         };
         let mut terms = std::mem::replace(condition, Expr::bool(true)).conjuncts();
         let mut lists = Vec::new();
-        for term in &terms {
-            lists.extend(self.implied_by(term)?);
+        for term in &mut terms {
+            match self.implied_by(term)? {
+                Some(list) if is_equivalent(term, &list) => *term = list,
+                list => lists.extend(list),
+            }
         }
         terms.extend(lists);
         *condition = Expr::all(terms);
@@ -109,5 +112,16 @@ impl Known {
             }));
         }
         Ok(None)
+    }
+}
+
+/// Whether `list` can replace the condition that implies it: its subquery returns all rows of a part, and cannot fail.
+fn is_equivalent(term: &Expr, list: &Expr) -> bool {
+    let is_part =
+        |e: &Expr| matches!(e, Expr::Subquery(query) if matches!(query.rel, Rel::Virtual { .. }));
+    let has_several = matches!(list, Expr::InList(_, values) if values.len() > 1);
+    match term {
+        Expr::Compare(_, left, right) => !has_several && (is_part(left) || is_part(right)),
+        term => is_part(term),
     }
 }
