@@ -2,12 +2,13 @@
 //!
 //! 1. The transaction locks the values that its new rows have in the columns with the operator `=`. Rows that differ there
 //!    cannot conflict. The lock is a row of `sys.names` that it inserts and deletes.
-//! 2. A query joins the new rows with the table, at the newest snapshot. Often a look at their neighbours in the index
-//!    is enough ([`neighbours_are_clear`]).
+//! 2. A query joins the new rows with the table, at the newest snapshot. For ranges, it gets only rows that overlap a
+//!    neighbour in the index ([`suspects`]).
 //!
 //! So of two transactions with conflicting rows, the second waits for the first and then sees its row.
 
-use std::collections::BTreeSet;
+use std::borrow::Cow;
+use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::rc::Rc;
 
@@ -140,9 +141,7 @@ impl DeferredCheck for Check {
                 lock(context, command, (index, exclusion), rows).await?;
                 let mut context = context.clone();
                 context.command = Some(command.again().at_newest());
-                if neighbours_are_clear(&context, table, (index, exclusion), rows).await? {
-                    return Ok(true);
-                }
+                let rows = suspects(&context, table, (index, exclusion), rows).await?;
                 for rows in rows.chunks(threshold(ROWS_AT_A_TIME, 2)) {
                     if let Some(keys) =
                         conflict(&context, table, (index, exclusion), Some(rows)).await?
@@ -236,33 +235,48 @@ fn elements_and_condition(table: &Collection, index: &Index) -> Result<(Vec<Sql>
     Ok((elements.collect::<Result<_>>()?, condition))
 }
 
-/// Tries to prove from a few index entries that new rows have no conflict. Returns false if the join must decide.
-///
-/// If any ranges of a sorted list overlap, then two adjacent ones do, and one of these is unchecked. But an unchecked row
-/// can hide a conflict of its neighbour, so no routine may be able to remove that row before its own check.
-async fn neighbours_are_clear(
+/// Returns the rows that the join must check. These are all of `rows`, unless the index sorts the ranges of each group.
+async fn suspects<'r>(
     context: &StatementContext,
     table: &Collection,
     (index, exclusion): (&Index, &Exclusion),
-    rows: &[Vec<Value>],
-) -> Result<bool> {
-    let transaction = &context.require_command()?.transaction;
-    let equal = exclusion
-        .operators
-        .iter()
-        .take_while(|own| *own == "=")
-        .count();
-    let is_sorted = exclusion.operators[equal..] == ["&&"]
+    rows: &'r [Vec<Value>],
+) -> Result<Cow<'r, [Vec<Value>]>> {
+    let operators = &exclusion.operators;
+    let equal = operators.iter().take_while(|own| *own == "=").count();
+    let is_sorted = operators[equal..] == ["&&"]
         && KINDS
             .iter()
             .any(|kind| kind.range == table.columns[index.columns[equal]].data_type);
-    let is_alone = context.routines.is_none()
-        && !transaction.has_tables_in_use()
-        && transaction.deferred.is_empty();
-    // For rows of many groups, one join is cheaper than two queries for each group.
-    if !is_sorted || !is_alone || rows.iter().any(|row| row[..equal] != rows[0][..equal]) {
-        return Ok(false);
+    if !is_sorted {
+        return Ok(rows.into());
     }
+    let mut groups = BTreeMap::<_, Vec<_>>::new();
+    for row in rows {
+        groups
+            .entry(key::of_all(&row[..equal])?)
+            .or_default()
+            .push(&row[..]);
+    }
+    let mut all = Vec::new();
+    for group in groups.values() {
+        all.extend(overlapping(context, table, index, group).await?);
+    }
+    Ok(all.into())
+}
+
+/// Compares new rows with their neighbours in the index, and returns those that overlap one. The rows differ only in their
+/// last value, which is a range.
+///
+/// If any ranges of a sorted list overlap, then two adjacent ones do. An unchecked row can stand between two that overlap,
+/// and be deleted before its own check. That check then finds these two around its place, and returns one of them.
+async fn overlapping(
+    context: &StatementContext,
+    table: &Collection,
+    index: &Index,
+    rows: &[&[Value]],
+) -> Result<Vec<Vec<Value>>> {
+    let equal = index.columns.len() - 1;
     let (elements, condition) = elements_and_condition(table, index)?;
     let same = (0..equal).map(|at| sql!("{} = {}", elements[at], Sql::parameter(at + 1)));
     let group = Sql::join(" AND ", same.chain([condition]));
@@ -287,31 +301,40 @@ async fn neighbours_are_clear(
         unchecked.extend(ranges(&row[equal])?.pop().map(|own| (own, row)));
     }
     unchecked.sort_by(|a, b| b.0.cmp(&a.0));
-    while let Some((_, least)) = unchecked.pop() {
-        let from = match unchecked.len() < threshold(8, 1) {
+    let mut found = Vec::new();
+    while let Some((_, least)) = unchecked.last() {
+        let from = match unchecked.len() <= threshold(8, 1) {
             true => sql!("{} LIMIT 2", from),
             false => sql!("{} LIMIT 64", from),
         };
         let mut sorted = Vec::new();
         for query in [&before, &from] {
             for batch in RunAs::owner_of(table)
-                .query(context, query, least.clone())
+                .query(context, query, least.to_vec())
                 .await?
             {
                 for at in 0..batch.num_rows() {
-                    sorted.extend(ranges(&value_at(batch.column(0), at, data_type)?)?);
+                    let value = value_at(batch.column(0), at, data_type)?;
+                    sorted.extend(ranges(&value)?.pop().map(|range| (range, value)));
                 }
             }
         }
-        if !sorted.is_sorted_by(|a, b| a.upper < b.lower) {
-            return Ok(false);
-        }
-        // The rows before the last one have been compared with both of their neighbours.
-        if let Some(last) = sorted.last() {
-            unchecked.truncate(unchecked.partition_point(|(own, _)| own >= last));
+        // The neighbours are known for the least row, and for all rows before the last one that was read.
+        let last = sorted.last().map(|(range, _)| range);
+        let later = unchecked[..unchecked.len() - 1].partition_point(|(own, _)| Some(own) >= last);
+        for (own, row) in unchecked.drain(later..).rev() {
+            let mut pairs = sorted.iter().zip(sorted.iter().skip(1));
+            let pair = pairs.find(|((a, _), (b, _))| a.upper >= b.lower && *a <= own && own <= *b);
+            if let Some(((first, _), (_, second))) = pair {
+                let mut row = row.to_vec();
+                if *first != own {
+                    row[equal] = second.clone();
+                }
+                found.push(row);
+            }
         }
     }
-    Ok(true)
+    Ok(found)
 }
 
 /// The keys of two rows that conflict, as text. The first is one of `among`, if that is given.
