@@ -167,12 +167,12 @@ impl RunAs {
         let transaction = &context.require_command()?.transaction;
         let (catalog, is_published) = (transaction.catalog(), transaction.schema.is_empty());
         self.check_owned(&catalog)?;
-        let parsed = statement.statement()?;
+        let key: Arc<str> = statement.cache_key().into();
         let info = self.session_info(&catalog, context);
         let (cache, rights) = (&context.worker.nested_plans, self.cache_key());
         let hints = hints(&parameters);
         let cached = cache.get(
-            &parsed.text,
+            &key,
             Declared::types(&hints),
             &rights,
             &info,
@@ -181,6 +181,7 @@ impl RunAs {
         if let Some(Kind::Bound(bound)) = cached.as_ref().map(|prepared| &prepared.kind) {
             return self.instantiate(catalog, context, bound, &parameters);
         }
+        let parsed = statement.statement()?;
         let Statement::Sql(tree) = &parsed.statement else {
             return Err(Failure::unsupported("a nested utility statement"));
         };
@@ -207,12 +208,7 @@ impl RunAs {
                 memory: None,
                 query_id: Default::default(),
             };
-            cache.put(
-                catalog.database_id(),
-                prepared.parsed.text.clone(),
-                rights,
-                &Rc::new(prepared),
-            );
+            cache.put(catalog.database_id(), key, rights, &Rc::new(prepared));
         }
         self.instantiate(catalog, context, &bound, &parameters)
     }

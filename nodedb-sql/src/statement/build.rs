@@ -12,6 +12,7 @@
 //! assert!(query.statement().is_ok());
 //! ```
 
+use std::fmt::Write;
 use std::hash::{DefaultHasher, Hash, Hasher};
 
 use nodedb_types::{Failure, RelationName, Result, SqlState, budget};
@@ -200,6 +201,24 @@ impl Sql {
             tables: tables.collect(),
             ..Parsed::new(&text, statement)
         })
+    }
+
+    /// Returns a text that identifies this SQL in a plan cache. Unlike [`Sql::statement`], it does not parse the SQL.
+    pub fn cache_key(&self) -> String {
+        let mut key = String::new();
+        for item in &self.0 {
+            let start = key.len();
+            let _ = match item {
+                Item::Token(Token::Whitespace(_)) | Item::Relation(_) => continue,
+                Item::Token(token) => write!(key, " {token}"),
+                Item::Tree(tree) => write!(key, "({})", cache_key(&**tree)),
+                Item::Stored => write!(key, "stored"),
+            };
+            // The length keeps a name that contains quotes from reading as several tokens.
+            let length = key.len() - start;
+            let _ = write!(key, ":{length}");
+        }
+        key
     }
 
     /// Parses this SQL as a query or a write, and returns its syntax tree.
