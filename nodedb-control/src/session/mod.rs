@@ -832,6 +832,9 @@ impl Session {
             environment.now_us = transaction.now_us;
             environment.trigger_depth = self.inner.trigger_depth();
             environment.statement_us = self.inner.statement_us(environment.statement_us);
+            if environment.trigger_depth > 0 {
+                transaction.colocate_hidden_key(&mut environment);
+            }
         }
         environment
     }
