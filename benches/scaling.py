@@ -73,6 +73,17 @@ CASES = {
     "unique, upsert": Case(table("UNIQUE"), INSERT + " ON CONFLICT (v) DO UPDATE SET v = excluded.v"),
     "exclusion with an equality": Case(BOOKINGS % "v WITH =, r WITH &&", BOOK),
     "exclusion of ranges alone": Case(BOOKINGS % "r WITH &&", BOOK),
+    "exclusion, deferred": Case((BOOKINGS % "r WITH &&")[:-1] + f" {DEFERRED})", BOOK),
+    "exclusion in two groups": Case(
+        BOOKINGS % "v WITH =, r WITH &&",
+        "INSERT INTO t VALUES (1, int4range({i}, {i} + 1)), (2, int4range({i}, {i} + 1))",
+    ),
+    "exclusion with a trigger": Case(
+        BOOKINGS % "r WITH &&"
+        + f"""; CREATE FUNCTION f() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN RETURN NEW; END';
+        CREATE {AFTER_ROW} EXECUTE FUNCTION f()""",
+        BOOK,
+    ),
     "foreign key": Case(child(), INSERT),
     "foreign key, deferred": Case(child(DEFERRED), INSERT),
     "foreign key, set constraints": Case(
