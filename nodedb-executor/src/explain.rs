@@ -34,6 +34,13 @@ pub struct Analyzed {
     pub runs: Vec<ScanRun>,
 }
 
+/// Asks `EXPLAIN` to show the estimated rows of operators whose tables have samples.
+#[derive(Clone, Copy)]
+pub struct Estimates {
+    /// The estimate for a plan that is a single set query.
+    pub of_set_query: Option<f64>,
+}
+
 /// The output of `EXPLAIN` for a plan, both as text lines and as JSON nodes.
 #[derive(Default)]
 pub struct Explained {
@@ -90,11 +97,13 @@ pub fn explain(
     outline: Option<&Outline>,
     catalog: &dyn Catalog,
     analyzed: Option<&Analyzed>,
+    estimates: Option<Estimates>,
 ) -> Result<Explained> {
     let mut lines = Lines {
         shown: Explained::default(),
         outline,
         analyzed,
+        estimates,
         catalog,
     };
     lines.plan(plan, 0)?;
@@ -114,6 +123,7 @@ struct Lines<'a> {
     shown: Explained,
     outline: Option<&'a Outline>,
     analyzed: Option<&'a Analyzed>,
+    estimates: Option<Estimates>,
     catalog: &'a dyn Catalog,
 }
 
@@ -169,6 +179,34 @@ impl Lines<'_> {
     fn line(&mut self, depth: usize, text: &str) {
         let indent = " ".repeat(depth * 6 + 2);
         self.shown.lines.push(format!("{indent}{text}"));
+    }
+
+    /// Shows the estimate of the last node, beside the rows that the cores have found in `runs` if they looked for all.
+    fn estimate(&mut self, rows: Option<f64>, runs: &[&ScanRun], depth: usize) {
+        let Some(rows) = self.estimates.and(rows).map(|rows| rows.round() as u64) else {
+            return;
+        };
+        self.member("Plan Rows", rows);
+        let found = |run: &&ScanRun| {
+            let (limit, fetched) = (
+                run.query.as_ref().and_then(|query| query.limit),
+                run.report.rows_fetched,
+            );
+            let is_complete =
+                run.report.rows_from_index == 0 && limit.is_some_and(|limit| fetched < limit);
+            run.report.set_rows.or(is_complete.then_some(fetched))
+        };
+        let mut line = format!("Estimated Rows: {rows}");
+        if let Some(actual) = runs
+            .iter()
+            .map(found)
+            .sum::<Option<u64>>()
+            .filter(|_| !runs.is_empty())
+        {
+            self.member("Actual Rows", actual);
+            line += &format!(" (actual {actual})");
+        }
+        self.line(depth, &line);
     }
 
     fn plan(&mut self, plan: &Plan, depth: usize) -> Result<()> {
@@ -244,6 +282,8 @@ impl Lines<'_> {
         // What a write read was read by its own rules, and was not watched.
         let watched = self.analyzed.filter(|run| !run.runs.is_empty());
         let runs: Option<Vec<&ScanRun>> = watched.map(|run| run.runs.iter().collect());
+        let rows = self.estimates.and_then(|own| own.of_set_query);
+        self.estimate(rows, runs.as_deref().unwrap_or_default(), depth);
         self.query(&plan.collection, &plan.query, runs.as_deref(), depth);
     }
 

@@ -7,7 +7,7 @@ mod explain;
 mod ledger;
 mod run;
 
-pub use explain::{Analyzed, Explained, explain};
+pub use explain::{Analyzed, Estimates, Explained, explain};
 pub use ledger::ByteLedger;
 pub use run::{
     Executor, ExecutorConfig, Host, Outline, Reports, RowStream, RunContext, ScanItem, ScanRun,

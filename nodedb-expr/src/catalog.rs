@@ -27,6 +27,7 @@ use nodedb_types::{Collection, CollectionId, DataType, Index, RelationName, Resu
 use crate::extension::Extension;
 use crate::property_graph::PropertyGraph;
 use crate::routine::Routine;
+use crate::statistics::ScanStatistics;
 use crate::user_type::UserType;
 
 pub use cache::CatalogCache;
@@ -192,6 +193,11 @@ pub trait Catalog: Send + Sync {
     /// is a pair of a column name and a value.
     fn counters(&self, _of: Counted<'_>) -> Fields {
         Fields::new()
+    }
+
+    /// Returns the planner's statistics of a table. The caller must check that the role may see them.
+    fn statistics(&self, _table: &Collection) -> Option<ScanStatistics> {
+        None
     }
 
     /// The node's clock, in microseconds since 1970.

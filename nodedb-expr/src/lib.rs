@@ -9,6 +9,7 @@
 //! | [`size`], [`volatility`], [`name`], [`oid`], [`coercion`], [`type_name`] | rules about values, names and types |
 //! | [`sketch`], [`collation`], [`spatial`], [`text_search`], [`algorithm`] | the algorithms behind functions |
 //! | [`array`], [`routine`], [`property_graph`], [`extension`], [`user_type`] | definitions of catalog objects |
+//! | [`statistics`] | row counts and samples of tables, for the planner |
 //! | [`catalog`] | the traits through which SQL sees the catalog and the session |
 //! | [`batch`], [`function`], [`aggregate`] | the tables of functions and aggregates, with their kernels |
 //! | [`expr`], [`rel`] | the bound trees. They contain each other, because a subquery is an expression. |
@@ -32,6 +33,7 @@ pub mod routine;
 pub mod size;
 pub mod sketch;
 pub mod spatial;
+pub mod statistics;
 pub mod text_search;
 pub mod type_name;
 pub mod user_type;

@@ -22,6 +22,7 @@ pub mod partitions;
 mod path;
 mod restriction;
 pub mod scan;
+pub mod selectivity;
 pub mod slice;
 mod source;
 mod text_prefix;

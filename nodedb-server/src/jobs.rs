@@ -13,6 +13,7 @@ use nodedb_control::background::{
 use nodedb_event::scheduler::{Cadence, Scheduler};
 use nodedb_protocol::http::ReplyCleanup;
 use nodedb_protocol::resp::collect::RespTables;
+use nodedb_services::analyze::AutoAnalyze;
 use nodedb_services::group::progress::GroupProgress;
 use nodedb_services::retention::Retention;
 use nodedb_services::retention::expiry::Expiry;
@@ -73,6 +74,11 @@ fn list(config: &Config) -> Vec<(&'static str, Cadence, Box<dyn BackgroundJob>)>
             "subscriptions",
             Cadence::pausing(SECOND),
             HeldAfterRestore::new(Box::new(Subscriptions)),
+        ),
+        (
+            "analyze",
+            Cadence::pausing(SECOND).throttled(5),
+            Box::new(AutoAnalyze::default()),
         ),
         (
             "sync_cleanup",

@@ -8,6 +8,7 @@
 //!
 //! | module | holds |
 //! |---|---|
+//! | [`analyze`] | keeps the planner's statistics up to date |
 //! | [`stream`], [`topic`], [`group`] | reading change streams; publishing to topics; consumer groups |
 //! | [`live`] | `LIVE SELECT` |
 //! | `consumer` | the task that applies committed events exactly once, for the next four modules |
@@ -19,6 +20,7 @@
 //! | [`json_value`] | values as JSON, for sync and the listeners |
 //! | `listing`, `functions`, `statements` | the views, functions and statements that control passes on |
 
+pub mod analyze;
 mod consumer;
 mod embedding;
 mod functions;

@@ -16,6 +16,7 @@ use nodedb_expr::extension::Extension;
 use nodedb_expr::name::denied;
 use nodedb_expr::property_graph::PropertyGraph;
 use nodedb_expr::routine::Routine;
+use nodedb_expr::statistics::ScanStatistics;
 use nodedb_expr::user_type::UserType;
 use nodedb_sql::name;
 use nodedb_types::access::{Access, Authority, ObjectKind, Privilege};
@@ -699,6 +700,11 @@ pub trait SessionTables: Send + Sync {
         Vec::new()
     }
 
+    /// Returns the planner's statistics of a table. See [`Catalog::statistics`].
+    fn statistics(&self, _table: &Collection) -> Option<ScanStatistics> {
+        None
+    }
+
     /// Returns the node's current time in microseconds since 1970. See [`Catalog::now_us`].
     fn now_us(&self) -> i64 {
         0
@@ -875,6 +881,10 @@ impl Catalog for SessionCatalog {
 
     fn counters(&self, of: Counted<'_>) -> Fields {
         self.sessions.counters(of, self)
+    }
+
+    fn statistics(&self, table: &Collection) -> Option<ScanStatistics> {
+        self.sessions.statistics(table)
     }
 
     fn state(&self, view: StateView, process_id: i32) -> Vec<Fields> {

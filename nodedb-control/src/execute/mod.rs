@@ -1,5 +1,6 @@
 //! Reads: requests to the cores, the relational executor, and statements that are nested in others.
 
+pub mod analyze;
 pub mod bulk;
 pub mod compute;
 pub mod export;

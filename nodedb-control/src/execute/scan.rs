@@ -16,10 +16,12 @@ use nodedb_bridge::request::Statement;
 use nodedb_executor::{
     Host, Reports, RunContext, ScanItem, ScanStream, Scans, SmallContext, run_small,
 };
+use nodedb_expr::statistics::ScanStatistics;
 use nodedb_planner::plan::relational::RelationalPlan;
 use nodedb_planner::small::Request;
 use nodedb_types::{Failure, Result};
 
+use super::analyze;
 use super::read::{self, Rows};
 use crate::dispatch::collect::{broken_off, unexpected};
 use crate::transaction::{Command, StatementContext};
@@ -30,6 +32,7 @@ const ASKS: usize = 8;
 enum Ask {
     Query(Box<SetQuery>),
     Get(Get),
+    Count(Vec<ScanStatistics>),
 }
 
 type Answer = oneshot::Sender<Result<Vec<ReplyReader>>>;
@@ -61,6 +64,12 @@ impl Scans for Port {
 
     fn get(&self, get: Get) -> BoxFuture<'static, Result<Vec<ScanStream>>> {
         self.open(Ask::Get(get))
+    }
+
+    fn count(&self, tables: Vec<ScanStatistics>) -> BoxFuture<'static, Result<()>> {
+        self.open(Ask::Count(tables))
+            .map(|done| done.map(drop))
+            .boxed()
     }
 }
 
@@ -163,6 +172,12 @@ pub async fn relational(
                         Ok(query) => Ok(read::ask(&statement_context, &statement, &query).await),
                         Err(failure) => Err(failure),
                     }
+                }
+                Ask::Count(tables) => {
+                    // If a table cannot be read, its scan reports that.
+                    let count = async |id| analyze::count(&statement_context.worker, id).await.ok();
+                    futures::future::join_all(tables.iter().map(|own| own.recount(&count))).await;
+                    Ok(Vec::new())
                 }
                 Ask::Get(get) => Ok(read::ask_keys(&statement_context, &statement, get).await),
             };

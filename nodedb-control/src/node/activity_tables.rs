@@ -7,11 +7,13 @@ use std::sync::Arc;
 
 use arrow::array::RecordBatch;
 use nodedb_expr::catalog::{CatalogType, Counted, Fields, ResultColumn, StateView, VirtualTable};
+use nodedb_expr::statistics::{ScanStatistics, TableStatistics};
 use nodedb_types::access::Authority;
 use nodedb_types::arrow_map::BatchBuilder;
-use nodedb_types::{DataType, Result, SessionId, Value};
+use nodedb_types::{Collection, DataType, Engine, Result, SessionId, Value};
 
 use super::activity::{Activity, Encryption, cut, now_us};
+use super::cluster::Role;
 use super::consumers::ConsumerTable;
 use super::recall_table::RecallTable;
 use super::registry::Registry;
@@ -112,13 +114,29 @@ impl SessionTables for Registry {
                 let mut tables =
                     std::iter::successors(Some(own), |of| Some(&**catalog.parent(of)?));
                 if tables.any(|of| of.policies.hold_for(&of.access, &reader.who)) {
-                    let counts = fields.iter_mut().filter(|(name, _)| name.starts_with("n_"));
+                    let counts = fields
+                        .iter_mut()
+                        .filter(|(name, _)| name.starts_with("n_") || name.contains("autoanalyze"));
                     counts.for_each(|(_, value)| *value = Value::Null);
                 }
                 fields
             }
             Counted::Index(own, index) => table(own).index_fields(index),
         }
+    }
+
+    fn statistics(&self, table: &Collection) -> Option<ScanStatistics> {
+        // Only the writes of this node's SQL statements are recorded.
+        let is_following = self
+            .cluster
+            .get()
+            .is_some_and(|own| own.role() == Role::Following);
+        Some(
+            match is_following || table.id.is_system() || table.id != table.table_id() {
+                true => ScanStatistics::new(TableStatistics::new(table.id), false),
+                false => ScanStatistics::new(self.tables.of(table.id), table.engine != Engine::Kv),
+            },
+        )
     }
 
     fn state(&self, view: StateView, process_id: i32, reader: &SessionCatalog) -> Vec<Fields> {

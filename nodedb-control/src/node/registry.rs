@@ -6,6 +6,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use nodedb_bridge::share::{self, Claimant, Permit, Shares};
 use nodedb_expr::catalog::Signal;
+use nodedb_expr::statistics::NodeStatistics;
 use nodedb_types::limits::CONNECTIONS_MAX;
 use nodedb_types::role::Right;
 use nodedb_types::scram::is_same;
@@ -29,6 +30,8 @@ pub struct Registry {
     /// Measurements of how many of the true nearest rows vector searches have found (their recall). Later searches use them
     /// to decide how much of an index to search.
     pub recalls: Recalls,
+    /// The planner's row counts and samples of tables.
+    pub tables: NodeStatistics,
     pub(super) node: std::sync::OnceLock<std::sync::Weak<super::Node>>,
     /// The cluster state. The server sets it at startup if the node belongs to a cluster.
     pub cluster: std::sync::OnceLock<Arc<super::cluster::Cluster>>,

@@ -7,7 +7,7 @@ use futures::StreamExt;
 use nodedb_bridge::examined::Examined;
 use nodedb_bridge::plan::{Output, ScanReport};
 use nodedb_bridge::reply::Frame;
-use nodedb_executor::{Analyzed, Explained, Reports, ScanRun};
+use nodedb_executor::{Analyzed, Estimates, Explained, Reports, ScanRun};
 use nodedb_expr::catalog::environment::Environment;
 use nodedb_planner::plan::relational::RelationalPlan;
 use nodedb_planner::plan::{Plan, SetPlan};
@@ -65,8 +65,20 @@ pub(super) async fn explain(
         true => Some(analyze(session, bound, parameters, planned.clone(), deadline).await?),
     };
     let outline = planned.as_ref().and_then(Reports::outline);
-    let explained = || nodedb_executor::explain(&shown, outline, &catalog, analyzed.as_ref());
+    let explained = || {
+        let is_set_query = matches!(shown, Plan::Set(_));
+        let estimates = shows_estimates(bound, options).then(|| Estimates {
+            of_set_query: is_set_query
+                .then(|| bound.estimated_rows(parameters, &environment))
+                .flatten(),
+        });
+        nodedb_executor::explain(&shown, outline, &catalog, analyzed.as_ref(), estimates)
+    };
     formatted(budget::scope(explained)?, options, analyzed.as_ref())
+}
+
+fn shows_estimates(bound: &Bound, options: ExplainOptions) -> bool {
+    !options.hides_estimates && !bound.hides_rows()
 }
 
 /// Runs a statement to measure it.
@@ -184,7 +196,9 @@ async fn explain_parts(
         };
         let outline = planned.as_ref().and_then(Reports::outline);
         let plan = planner.plan_part(at, &environment).await?;
-        let part = budget::scope(|| nodedb_executor::explain(&plan, outline, &catalog, None))?;
+        let estimates = shows_estimates(bound, options).then_some(Estimates { of_set_query: None });
+        let part =
+            budget::scope(|| nodedb_executor::explain(&plan, outline, &catalog, None, estimates))?;
         if at == writes {
             all.add(part);
             break;

@@ -5,18 +5,17 @@ use std::sync::Arc;
 
 use futures::{StreamExt, stream};
 use nodedb_bridge::examined::Examined;
-use nodedb_bridge::plan::{SetExpr, SetQuery};
-use nodedb_bridge::request::Op;
 use nodedb_expr::extension::STAT_STATEMENTS;
 use nodedb_query::plans::Prepared;
 use nodedb_sql::normalize::{fingerprint, without_constants};
 use nodedb_sql::parse::{Parsed, Statement, without_secrets};
 use nodedb_sql::statement::cursor::PreparedStatement;
-use nodedb_types::Collection;
 use nodedb_types::limits::STATEMENT_STATISTICS_TEXT_BYTES_MAX;
+use nodedb_types::{Collection, Result};
 
 use super::Session;
 use super::kept::KeptStatement;
+use crate::execute::analyze;
 use crate::node::activity::{Origin, now_us};
 use crate::node::cancel::Deadline;
 use crate::node::listed::{Details, Listing};
@@ -204,19 +203,40 @@ impl Session {
         }
     }
 
+    /// Samples `tables` and their partitions, or all tables if the list is empty. As in PostgreSQL, a table is skipped unless
+    /// the role owns it or the database.
+    pub(super) async fn analyze(
+        &self,
+        mut tables: Vec<Arc<Collection>>,
+        deadline: &Deadline,
+    ) -> Result<()> {
+        let (catalog, who) = (self.worker.catalog.load(), self.who());
+        if tables.is_empty() {
+            tables.extend(
+                catalog
+                    .all_collections()
+                    .filter(|own| !own.is_partitioned())
+                    .cloned(),
+            );
+        }
+        let owns_all = catalog.database().access.is_owned_by(&who);
+        while let Some(table) = tables.pop() {
+            tables.extend(catalog.partitions(&table).cloned());
+            let committed = catalog.collection_by_id(table.id);
+            if let Some(table) = committed.filter(|own| owns_all || own.access.is_owned_by(&who)) {
+                analyze::analyze(&self.worker, table, deadline).await?;
+            }
+        }
+        Ok(())
+    }
+
     /// Counts the committed rows of every table, for `n_live_tup`.
     pub(super) async fn count_rows(&self) {
         let (worker, catalog) = (&self.worker, self.worker.catalog.load());
-        let (database, snapshot) = (worker.database_counters(), worker.slot.acquire());
-        let statement = worker.system_statement(snapshot.snapshot());
+        let database = worker.database_counters();
         let count = async |table: &Arc<Collection>| {
-            let query = Arc::new(SetQuery::count(table.id, Vec::new(), SetExpr::All));
-            let gathered = worker
-                .dispatcher
-                .gather(&statement, |_| Op::Query(query.clone()))
-                .await;
             // A table that was dropped meanwhile keeps its last count.
-            if let Ok(rows) = gathered.count().await {
+            if let Ok(rows) = analyze::count(worker, table.id).await {
                 database.table(table, &catalog).rows.set(rows);
             }
         };

@@ -263,21 +263,29 @@ impl Session {
         deadline: &Deadline,
     ) -> Result<Execution> {
         match statement {
-            // Compaction is automatic, and the planner asks for row counts itself, so only the names are checked.
-            Maintenance::Vacuum { is_analyze, tables } => {
-                if !is_analyze {
+            // Compaction is automatic, so `VACUUM` only checks the names.
+            Maintenance::Vacuum {
+                is_vacuum,
+                is_analyze,
+                tables,
+            } => {
+                if *is_vacuum {
                     self.check_alone("VACUUM")?;
                 }
                 let catalog = self.catalog();
                 let found = tables
                     .iter()
                     .map(|name| catalog.require(&catalog.relation(name)?).cloned());
-                self.count_maintenance(&found.collect::<Result<Vec<_>>>()?, *is_analyze);
-                Ok(Execution::done(Tag::Plain(if *is_analyze {
-                    "ANALYZE"
-                } else {
-                    "VACUUM"
-                })))
+                let tables = found.collect::<Result<Vec<_>>>()?;
+                if *is_vacuum {
+                    self.count_maintenance(&tables, false);
+                }
+                if *is_analyze {
+                    self.count_maintenance(&tables, true);
+                    Box::pin(self.analyze(tables, deadline)).await?;
+                }
+                let tag = if *is_vacuum { "VACUUM" } else { "ANALYZE" };
+                Ok(Execution::done(Tag::Plain(tag)))
             }
             Maintenance::Backup(directory) => {
                 self.check_alone("BACKUP")?;

@@ -1,8 +1,9 @@
-//! Counts the reads and writes of statements for `pg_stat_user_tables` and `pg_stat_user_indexes`.
+//! Counts the reads and writes of statements for `pg_stat_user_tables` and `pg_stat_user_indexes`, and for the planner.
 
 use std::sync::Arc;
 
 use nodedb_bridge::plan::{Order, RankSpec, RowAction, SetQuery, Source};
+use nodedb_expr::statistics::Changes;
 use nodedb_planner::plan::{self, WritePlan, WriteSource};
 use nodedb_types::{CollectionId, IndexId};
 
@@ -99,9 +100,33 @@ impl StatementContext {
         });
     }
 
+    /// Updates the planner's row count. Any row of a `MERGE` may be new; the next count corrects that.
+    fn record_changes(&self, write: CountedWrite, written: u64) {
+        let added = match write.command {
+            plan::Command::Insert | plan::Command::Copy | plan::Command::Merge => written as i64,
+            plan::Command::Delete => -(written as i64),
+            plan::Command::Update => 0,
+            plan::Command::Select => return,
+        };
+        let (table, changes) = (
+            self.worker.node.sessions.tables.of(write.table),
+            Changes { added, written },
+        );
+        match &self.command {
+            Some(command) => command
+                .transaction
+                .deferred
+                .changes
+                .borrow_mut()
+                .add(table, changes),
+            None => table.add(changes),
+        }
+    }
+
     /// Counts the changed rows of a write in the statistics. Cores report only their total, so the rows of an upsert count
     /// as inserted, and those of a `MERGE` as updated.
     pub(crate) fn count_write(&self, write: CountedWrite, rows: u64) {
+        self.record_changes(write, rows);
         self.count(write.table, |table, database| {
             table.key_lookups.add(write.is_by_key.into());
             for written in [&table.written, &database.written] {

@@ -85,6 +85,8 @@ pub struct Deferred {
     /// The innermost trigger that is running. `None` if there is none, or if its table does not belong to a sync
     /// subscription.
     pub(crate) firing: RefCell<Option<nodedb_sync::Trigger>>,
+    /// The numbers of written rows, which the commit adds to the planner's statistics.
+    pub(super) changes: RefCell<nodedb_expr::statistics::UncommittedChanges>,
     pub replay: super::replay::Replay,
     entries: RefCell<Vec<Entry>>,
     /// At least so many entries at the start of the queue have passed.

@@ -612,6 +612,7 @@ impl Transaction {
     /// Publishes its schema changes, and ends the sessions of roles that may no longer log in.
     fn publish(&self, commit_ts: CommitTs) -> Vec<Leftover> {
         let node = &self.worker.node;
+        self.deferred.changes.take().commit();
         let changes_roles = self.schema.changes_roles();
         let leftovers = self.schema.commit(
             (&node.catalogs, &self.worker.catalog),
@@ -655,6 +656,7 @@ impl Transaction {
         self.end_cursors();
         let cores = self.cores();
         self.shards.take();
+        self.deferred.changes.take();
         let steps = self.schema.undo(0);
         let relations = self.relations.take();
         if cores.is_empty() && steps.is_empty() {

@@ -3,6 +3,7 @@
 use nodedb_bridge::plan::Source;
 use nodedb_expr::expr::Expr;
 use nodedb_expr::expr::fold::Given;
+use nodedb_planner::access::selectivity::sampled_rows;
 use nodedb_planner::plan::small::{Needs, Node, Read, Step};
 use nodedb_planner::small::{Request, Requests};
 use nodedb_types::Result;
@@ -167,6 +168,16 @@ impl Writer<'_, '_> {
                     .detail(depth, format!("Sort Key: {}", self.names.keys(&read.order)));
             }
         }
+        let all = read.lookups.iter().map(|(e, _)| e).chain(&read.conditions);
+        let all = Vec::from_iter(all.filter_map(|e| self.given.fold(e.clone()).ok()));
+        // The estimate of a lookup is for one outer row, and its requests are for many.
+        let comparable = if read.lookups.is_empty() {
+            &runs[..]
+        } else {
+            &[]
+        };
+        self.lines
+            .estimate(sampled_rows(&read.scan, &all), comparable, depth);
         let is_as_sent = read.optional.is_empty() && !runs.is_empty();
         if let Some(query) = &query {
             self.lines

@@ -3,6 +3,7 @@
 use nodedb_bridge::plan::{Order, Output};
 use nodedb_expr::expr::Expr;
 use nodedb_expr::rel::{JoinKind, Rel, Scan, SetKind};
+use nodedb_planner::access::selectivity::sampled_rows;
 use nodedb_planner::relational::{Wanted, of_inputs};
 use nodedb_types::Result;
 
@@ -112,6 +113,11 @@ impl Lines<'_> {
                     self.detail(depth, format!("Condition: {}", show(on)));
                 }
                 self.join_method(depth, left, on);
+                self.estimate(
+                    has_sample(rel).then(|| tree.plan.graph.size(rel)),
+                    &[],
+                    depth,
+                );
             }
             Rel::Mark {
                 column,
@@ -233,6 +239,7 @@ impl Lines<'_> {
         };
         self.on_table(depth, what, table, Some(&scan.name));
         self.limits(scan_outline.limit, scan_outline.offset, depth);
+        self.estimate(sampled_rows(scan, conditions), &runs, depth);
         if !scan_outline.rest.is_empty() {
             let rest = Expr::all(scan_outline.rest.clone());
             self.detail(depth, format!("Condition: {}", tree.names.show(&rest)));
@@ -269,6 +276,14 @@ impl Lines<'_> {
                 self.cores(&runs, depth);
             }
         }
+    }
+}
+
+/// Whether any table below an operator has a sample.
+fn has_sample(rel: &Rel) -> bool {
+    match rel {
+        Rel::Scan(scan) => sampled_rows(scan, &[]).is_some(),
+        other => other.inputs().into_iter().any(has_sample),
     }
 }
 

@@ -23,7 +23,7 @@ use nodedb_expr::expr::{ColumnId, Expr};
 use nodedb_expr::rel::{JoinKind, Rel, Scan, SetKind};
 use nodedb_planner::access::lookup::{FEW_KEYS, Lookup, covers};
 use nodedb_planner::access::slice::tiles_of_keys;
-use nodedb_planner::relational::{Graph, visible};
+use nodedb_planner::relational::{counted_rows, visible};
 use nodedb_types::{DataType, Result, key};
 
 use super::key_set::{JoinKeys, KeyTest};
@@ -261,18 +261,18 @@ struct Reached {
 impl ScanFilters {
     /// Pushes `filters` down through the filter and projection operators of `rel` to its scan. Keeps the runtime filters
     /// that the scan can use.
-    pub(super) fn new(graph: &Graph, rel: &Rel, filters: &[KeyFilter]) -> ScanFilters {
+    pub(super) fn new(rel: &Rel, filters: &[KeyFilter]) -> ScanFilters {
         match (rel, &rel.inputs()[..]) {
             _ if filters.is_empty() => ScanFilters::default(),
             (Rel::Scan(scan), _) => {
                 let is_usable = |f: &&KeyFilter| f.is_testable(scan) || f.lookup(scan).is_some();
                 ScanFilters(Some(Arc::new(Reached {
                     scan: Scan::clone(scan),
-                    rows: graph.counted_rows(scan),
+                    rows: counted_rows(scan),
                     filters: filters.iter().filter(is_usable).cloned().collect(),
                 })))
             }
-            (_, [input]) => ScanFilters::new(graph, input, &below(rel, input, filters)),
+            (_, [input]) => ScanFilters::new(input, &below(rel, input, filters)),
             _ => ScanFilters::default(),
         }
     }

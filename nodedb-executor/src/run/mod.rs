@@ -62,6 +62,7 @@ use futures::stream::BoxStream;
 use nodedb_bridge::account::MemoryAccount;
 use nodedb_bridge::plan::{Get, ScanReport, SetQuery};
 use nodedb_expr::routine::Routines;
+use nodedb_expr::statistics::ScanStatistics;
 use nodedb_planner::plan::relational::RelationalPlan;
 use nodedb_planner::plan::small::Mode;
 use nodedb_types::Result;
@@ -80,6 +81,11 @@ pub trait Scans: Send + Sync {
 
     /// Reads rows by key; missing keys give no row.
     fn get(&self, get: Get) -> BoxFuture<'static, Result<Vec<ScanStream>>>;
+
+    /// Counts the committed rows of some tables, and stores the counts in their statistics.
+    fn count(&self, _tables: Vec<ScanStatistics>) -> BoxFuture<'static, Result<()>> {
+        Box::pin(std::future::ready(Ok(())))
+    }
 }
 
 /// The stream of one core's replies to a scan. It ends after the last item or with a failure.

@@ -17,7 +17,7 @@ use nodedb_types::{DataType, Result, Value};
 use super::RunContext;
 use super::probe::{self, ahead, folded};
 use super::scan::{self, Read, ReadSource, Ready};
-use super::session::sizes;
+use super::session::count_new_tables;
 
 /// The description of a relational plan that `EXPLAIN` shows.
 pub struct Outline {
@@ -61,8 +61,8 @@ pub(crate) enum Asked {
 
 impl Planned {
     async fn new(mut rel: Rel, shown: &Columns, context: &RunContext) -> Result<Planned> {
-        let sizes = sizes(&mut rel, context).await?;
-        let graph = relational::plan(rel, sizes, context.foreign_keys_hold)?;
+        count_new_tables(&mut rel, context).await?;
+        let graph = relational::plan(rel, context.foreign_keys_hold)?;
         let wanted: Wanted = shown.iter().map(|(id, _)| *id).collect();
         Ok(Planned {
             parts: of_parts(&graph, &wanted),

@@ -411,7 +411,7 @@ impl Physical {
 
     /// The filters that come to the scan below a chain of operators.
     fn reached(&self, rel: &Rel, filters: &[KeyFilter]) -> ScanFilters {
-        ScanFilters::new(&self.graph, rel, filters)
+        ScanFilters::new(rel, filters)
     }
 
     fn algorithm(&mut self, rel: &Rel) -> Result<Built> {

@@ -76,18 +76,6 @@ pub(super) fn scan(
     }))
 }
 
-/// Runs a counting set query and returns the sum of the counts of all cores.
-pub(super) async fn count(query: SetQuery, context: &RunContext) -> nodedb_types::Result<u64> {
-    let mut items = Cores::new(context.scans.query(query).await?);
-    let mut total = 0;
-    while let Some(item) = items.next().await {
-        if let (_, ScanItem::Count(count)) = item? {
-            total += count;
-        }
-    }
-    Ok(total)
-}
-
 /// Creates the operator for a relation that runs entirely as one set query, such as a count or ordered rows with a limit.
 /// Returns the operator and its output columns, or `None` for any other relation.
 pub(super) fn whole(

@@ -1,6 +1,6 @@
 //! Runs one query: plans it, makes its operators, and reads their rows.
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use arrow::array::RecordBatch;
@@ -8,17 +8,15 @@ use datafusion_execution::TaskContext;
 use datafusion_execution::config::SessionConfig;
 use datafusion_execution::disk_manager::{DiskManagerBuilder, DiskManagerMode};
 use datafusion_execution::runtime_env::RuntimeEnvBuilder;
-use futures::future::try_join_all;
 use futures::stream::{self, BoxStream};
 use futures::{FutureExt, StreamExt};
 use nodedb_bridge::account::MemoryAccount;
-use nodedb_bridge::plan::{SetExpr, SetQuery};
 use nodedb_expr::batch::{batch_of, result_schema, rows_only};
 use nodedb_expr::expr::{ColumnId, Expr, call, eval};
 use nodedb_expr::rel::Rel;
 use nodedb_planner::plan::Cost;
 use nodedb_planner::plan::relational::{RelationalPlan, one_row};
-use nodedb_planner::relational::{self, Sizes};
+use nodedb_planner::relational;
 use nodedb_types::{Failure, Result, budget};
 
 use super::call::Port;
@@ -26,7 +24,7 @@ use super::error::unwrap;
 use super::memory::AccountPool;
 use super::physical::Physical;
 use super::temporary::TemporaryFiles;
-use super::{Outline, Reports, RunContext, key_subquery, probe, scan};
+use super::{Outline, Reports, RunContext, key_subquery, probe};
 
 /// Most memory that a sort keeps for merging what it has put aside: DataFusion's default.
 const SORT_RESERVATION_BYTES_MAX: usize = 10 << 20;
@@ -83,9 +81,9 @@ async fn start(
     }
     let shown = plan.query.columns.iter();
     let shown = shown.map(|(id, column)| (*id, column.data_type)).collect();
-    let sizes = sizes(&mut plan.query.rel, &context).await?;
+    count_new_tables(&mut plan.query.rel, &context).await?;
     let rows = budget::scope(|| {
-        let graph = relational::plan(plan.query.rel, sizes, context.foreign_keys_hold)?;
+        let graph = relational::plan(plan.query.rel, context.foreign_keys_hold)?;
         let physical = Physical::query(graph, &shown, context, plan.environment).map_err(unwrap)?;
         physical.execute(0, task).map_err(unwrap)
     })?;
@@ -106,29 +104,21 @@ async fn start(
     Ok(rows.boxed())
 }
 
-/// Counts the rows of each collection that a query reads. Nothing is counted for a query with fewer than two scans. The
-/// working table of a recursive query counts as a scan.
-pub(super) async fn sizes(rel: &mut Rel, context: &RunContext) -> Result<Sizes> {
-    let mut collections = BTreeSet::new();
-    let mut scans = 0;
+/// Counts the tables of a query whose statistics have no row count yet. Nothing is counted for a query with fewer than two
+/// scans. The working table of a recursive query counts as a scan.
+pub(super) async fn count_new_tables(rel: &mut Rel, context: &RunContext) -> Result<()> {
+    let (mut tables, mut scans) = (BTreeMap::new(), 0);
     rel.leaves_mut(&mut |leaf| {
         if let Rel::Scan(scan) = leaf {
-            collections.insert(scan.collection.id);
+            let new = scan.hints.statistics.iter().filter(|own| own.needs_count());
+            tables.extend(new.map(|own| (scan.collection.id, own.clone())));
         }
         scans += usize::from(matches!(leaf, Rel::Scan(_) | Rel::Working { .. }));
     });
-    let mut sizes = Sizes::default();
-    if scans < 2 {
-        return Ok(sizes);
+    if scans < 2 || tables.is_empty() {
+        return Ok(());
     }
-    let counts = collections.into_iter().map(|collection| {
-        let query = SetQuery::count(collection, Vec::new(), SetExpr::All);
-        async move { Ok::<_, Failure>((collection, scan::count(query, context).await?)) }
-    });
-    for (collection, rows) in try_join_all(counts).await? {
-        sizes.set(collection, rows);
-    }
-    Ok(sizes)
+    context.scans.count(tables.into_values().collect()).await
 }
 
 /// Computes the single result row of a query that reads no table, directly on the worker thread. Returns `None` if the

@@ -15,6 +15,7 @@ use nodedb_types::{Result, key};
 
 use super::bare_column;
 use super::path::{Conditions, Path, Tree};
+use super::selectivity::Estimator;
 
 /// Up to this limit a core keeps only the first rows. Above it the core sorts all rows in memory, so orders that need
 /// more than a plain index are left to the executor, which can spill.
@@ -91,7 +92,7 @@ impl<'a> Wanted<'a> {
 
     /// Chooses the scan that is likely to meet the fewest unwanted rows. Without a limit only the primary key is used.
     pub(super) fn best(&self, limit: Option<u64>) -> Result<Option<Walk<'a>>> {
-        let mut best = None;
+        let mut best: Option<(_, Walk<'a>)> = None;
         for mut walk in Tree::all(self.scan).filter_map(|tree| self.walk(tree)) {
             let ties = self.ties(&walk);
             let is_by_key = self.is_by_key(&walk);
@@ -110,11 +111,23 @@ impl<'a> Wanted<'a> {
                 (walk.terms, narrowed, is_by_key),
                 Reverse(walk.tree.columns.len()),
             );
-            if best.as_ref().is_none_or(|(known, _)| worth > *known) {
+            let is_better = best.as_ref().is_none_or(|(known, other)| {
+                self.is_narrower(&walk, other).unwrap_or(worth > *known)
+            });
+            if is_better {
                 best = Some((worth, walk));
             }
         }
         Ok(best.map(|(_, walk)| walk))
+    }
+
+    /// Compares two walks that give the same terms by the sampled sizes of their ranges. `None` if neither is clearly smaller.
+    fn is_narrower(&self, walk: &Walk<'_>, other: &Walk<'_>) -> Option<bool> {
+        let paths = walk.path.as_ref().zip(other.path.as_ref());
+        let (own, other) = paths.filter(|_| walk.terms == other.terms)?;
+        let estimator = Estimator::of(self.scan)?;
+        let (own, other) = (estimator.path_share(own)?, estimator.path_share(other)?);
+        (own.max(other) > 2.0 * own.min(other)).then_some(own < other)
     }
 
     fn walk(&self, tree: Tree<'a>) -> Option<Walk<'a>> {

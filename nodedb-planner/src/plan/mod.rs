@@ -15,6 +15,7 @@ pub mod rewrite;
 pub mod row_checks;
 pub mod small;
 mod stage;
+pub(crate) mod stamp;
 pub mod trigger;
 mod write;
 

@@ -4,11 +4,13 @@
 //! columns of the outer row. The root has one outer row without columns. A node may be given a *row goal*, and then
 //! returns only that many rows for each outer row. Plans may contain parameters.
 
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, RwLock};
 
 use nodedb_expr::expr::{ColumnId, Expr};
 use nodedb_expr::rel::{AggregateCall, Query, Scan, SetCall, SortKey, VirtualRef, WindowCall};
 use nodedb_types::DataType;
+
+use super::stamp::Stamp;
 
 /// The value of the setting `small_executor`, which says when the small executor is tried.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -23,13 +25,14 @@ pub enum Mode {
 /// A bound query with its cached plan for the small executor. All executions of a prepared statement share it.
 pub struct CachedQuery {
     pub query: Query,
-    /// Set by the first execution. `None` if the query cannot be planned without the values of its parameters.
-    pub(crate) plan: OnceLock<Option<Arc<Node>>>,
+    /// Set by the first execution, and again when statistics change much. The plan is `None` if
+    /// the query cannot be planned without the values of its parameters.
+    pub(crate) plan: RwLock<Option<(Stamp, Option<Arc<Node>>)>>,
 }
 
 impl CachedQuery {
     pub fn new(query: Query) -> Arc<CachedQuery> {
-        let plan = OnceLock::new();
+        let plan = RwLock::new(None);
         Arc::new(CachedQuery { query, plan })
     }
 }

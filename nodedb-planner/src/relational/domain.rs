@@ -1,8 +1,8 @@
-//! Estimates the number of distinct values of columns without statistics.
+//! Estimates the number of distinct values of columns.
 //!
 //! Columns that a query equates draw their values from one domain. If one of them is a primary key, the
-//! domain has as many values as that collection has rows. Otherwise the smallest collection counts. The idea
-//! is from T. Ebergen: Join Order Optimization with (Almost) No Statistics, 2022.
+//! domain has as many values as that collection has rows. Otherwise the smallest collection counts, unless samples show fewer
+//! values. The idea is from T. Ebergen: Join Order Optimization with (Almost) No Statistics, 2022.
 
 use std::collections::BTreeMap;
 
@@ -10,7 +10,8 @@ use nodedb_expr::expr::ColumnId;
 use nodedb_expr::rel::Rel;
 
 use super::graph::Graph;
-use super::size::Sizes;
+use super::size::table_rows;
+use crate::access::selectivity::Estimator;
 
 /// The size estimates for a column of a collection: its number of rows and of distinct values.
 #[derive(Clone, Copy, Debug)]
@@ -38,7 +39,7 @@ impl Domains {
             .map(|part| &part.rel)
             .chain([&graph.root])
         {
-            domains.gather(rel, &graph.sizes);
+            domains.gather(rel);
         }
         while let Some(first) = domains.equal.keys().next().copied() {
             domains.unite(first);
@@ -50,21 +51,22 @@ impl Domains {
         self.columns.get(&column).copied()
     }
 
-    fn gather(&mut self, rel: &Rel, sizes: &Sizes) {
+    fn gather(&mut self, rel: &Rel) {
         for input in rel.inputs() {
-            self.gather(input, sizes);
+            self.gather(input);
         }
         match rel {
             Rel::Scan(scan) => {
-                let rows = sizes.of(scan);
+                let (rows, sample) = (table_rows(scan), Estimator::of(scan));
                 for (at, id) in scan.columns.iter().enumerate() {
                     let is_key = scan.collection.key_column() == Some(at);
+                    let sampled = sample.as_ref().and_then(|sample| sample.distinct(at));
                     self.columns.insert(
                         *id,
                         Domain {
                             scan: scan.id,
                             rows,
-                            values: rows,
+                            values: sampled.unwrap_or(rows),
                             is_key,
                         },
                     );
@@ -126,7 +128,8 @@ impl Domains {
             .filter(|d| d.is_key)
             .map(|d| d.rows)
             .reduce(f64::max);
-        let values = of_key.unwrap_or(domains().map(|d| d.rows).fold(f64::MAX, f64::min));
+        let sampled = domains().map(|d| d.values).fold(1.0, f64::max);
+        let values = of_key.unwrap_or(domains().map(|d| d.rows).fold(sampled, f64::min));
         for (id, domain) in members {
             self.columns.insert(id, Domain { values, ..domain });
         }

@@ -11,7 +11,6 @@ use nodedb_expr::rel::{JoinKind, Rel, Scan, Subquery};
 use nodedb_types::{DataType, Value, budget};
 
 use super::domain::Domains;
-use super::size::Sizes;
 
 pub type Columns = Vec<(ColumnId, DataType)>;
 
@@ -25,7 +24,6 @@ const FIRST_ID: u32 = 1 << 30;
 pub struct Graph {
     pub root: Rel,
     pub parts: Vec<Part>,
-    pub(super) sizes: Sizes,
     pub(super) domains: Domains,
     /// The shared subplans that hold the outer values for [`super::guards`].
     pub(super) guard_domains: BTreeSet<usize>,
@@ -44,11 +42,10 @@ pub struct Part {
 }
 
 impl Graph {
-    pub fn new(root: Rel, sizes: Sizes) -> Graph {
+    pub fn new(root: Rel) -> Graph {
         Graph {
             root,
             parts: Vec::new(),
-            sizes,
             domains: Domains::default(),
             guard_domains: BTreeSet::new(),
             next: FIRST_ID,

@@ -44,16 +44,16 @@ use nodedb_types::{Failure, Result, SqlState};
 
 pub use demand::{Wanted, of_inputs, of_parts, with_effects};
 pub use graph::{Columns, Graph, for_subqueries, visible};
-pub use size::Sizes;
+pub use size::counted_rows;
 pub use unnest::row_number;
 
 /// Most operators of one plan.
 const OPERATORS_MAX: usize = 50_000;
 
-/// Builds the relational plan of the query `rel`, whose parameters must be filled in. `sizes` has the tables' row
-/// counts. `foreign_keys_hold` says that the visible rows satisfy all non-deferrable foreign keys, so the plan may skip
+/// Builds the relational plan of the query `rel`, whose parameters must be filled in.
+/// `foreign_keys_hold` says that the visible rows satisfy all non-deferrable foreign keys, so the plan may skip
 /// checks that those make redundant.
-pub fn plan(mut rel: Rel, sizes: Sizes, foreign_keys_hold: bool) -> Result<Graph> {
+pub fn plan(mut rel: Rel, foreign_keys_hold: bool) -> Result<Graph> {
     // Whose column it is follows from its id from here on.
     let Ok(()) = rel.map_expressions::<Infallible>(&mut |e| {
         Ok(match e {
@@ -62,7 +62,7 @@ pub fn plan(mut rel: Rel, sizes: Sizes, foreign_keys_hold: bool) -> Result<Graph
         })
     });
     rel.mark_walks(false);
-    let mut graph = Graph::new(rel, sizes);
+    let mut graph = Graph::new(rel);
     limits::lower(&mut graph);
     late::postpone(&mut graph);
     flatten::flatten(&mut graph)?;

@@ -7,6 +7,7 @@ use nodedb_expr::rel::{JoinKind, Rel};
 
 use super::Graph;
 use crate::access::lookup::{FEW_KEYS, Lookup};
+use crate::access::selectivity::Estimator;
 
 /// A guess at the rows that a key of a filter matches.
 const ROWS_PER_KEY: f64 = 10.0;
@@ -94,13 +95,14 @@ pub fn is_small_beside(rows: f64, other_rows: f64) -> bool {
     rows <= FEW_KEYS as f64 || rows * 2.0 < other_rows
 }
 
-/// Whether a chain over one table has a text search, or compares an indexed column with given values.
+/// Whether a chain over one table has a text search, or compares an indexed column without a sample with given values.
 fn is_found_by_index(rel: &Rel) -> bool {
     match rel {
         Rel::Filter { input, predicate } if let Rel::Scan(scan) = &**input => {
             let is_indexed = |e: &Expr| {
                 let column = e.as_column().and_then(|id| scan.position(id));
                 column.is_some_and(|column| Lookup::of(scan, column).is_some())
+                    && Estimator::of(scan).is_none()
             };
             predicate.clone().conjuncts().iter().any(|term| match term {
                 Expr::Compare(CompareOp::Eq, a, b) => {

@@ -1,7 +1,7 @@
 //! Cardinality estimates.
 //!
-//! The cores report the number of rows of each collection, which is cheap. The selectivity of a condition
-//! is estimated from its form. Estimates decide the order of joins and their build sides, never a result.
+//! They begin with the statistics of the scans ([`crate::access::selectivity`]). Estimates decide the order of joins and
+//! their build sides, never a result.
 
 use std::collections::BTreeMap;
 
@@ -9,53 +9,37 @@ use nodedb_expr::algorithm::Call;
 use nodedb_expr::expr::Expr;
 use nodedb_expr::function::compare::CompareOp;
 use nodedb_expr::rel::{JoinKind, Rel, Scan};
-use nodedb_types::{CollectionId, Value, budget};
+use nodedb_types::{Value, budget};
 
 use super::graph::Graph;
+use crate::access::selectivity::{guess, is_one_row, sampled_rows};
 
-/// Rows of a collection whose number was not asked for.
-const UNKNOWN: f64 = 1000.0;
+/// The assumed rows of a table without statistics. It is large, so that joins rather keep a known table in memory.
+const UNKNOWN_ROWS: f64 = 100_000.0;
 
-/// The row count of each collection, for the planner's estimates.
-#[derive(Clone, Debug, Default)]
-pub struct Sizes(BTreeMap<CollectionId, u64>);
+/// Returns the row count of the scanned table, or `None` if it is unknown or the scan may not use it.
+pub fn counted_rows(scan: &Scan) -> Option<u64> {
+    scan.hints.statistics.as_ref()?.rows()
+}
 
-impl Sizes {
-    pub fn set(&mut self, collection: CollectionId, rows: u64) {
-        self.0.insert(collection, rows);
-    }
-
-    pub(super) fn of(&self, scan: &Scan) -> f64 {
-        let known = self.0.get(&scan.collection.id);
-        known.map_or(UNKNOWN, |rows| (*rows as f64).max(1.0))
-    }
+/// Estimates the rows of a table. Without a count, each foreign key suggests that the table is larger.
+pub(super) fn table_rows(scan: &Scan) -> f64 {
+    let assumed = UNKNOWN_ROWS * (1 + 3 * scan.collection.references.len()) as f64;
+    counted_rows(scan).map_or(assumed, |rows| (rows as f64).max(1.0))
 }
 
 impl Graph {
-    /// Returns the row count of the scanned table, or `None` if the planner was given no count for it.
-    pub fn counted_rows(&self, scan: &Scan) -> Option<u64> {
-        self.sizes.0.get(&scan.collection.id).copied()
-    }
-
     /// Estimates the number of rows of a relation. The result is at least 1.
     pub fn size(&self, rel: &Rel) -> f64 {
         budget::tick();
         let rows = match rel {
-            Rel::Scan(scan) => self.sizes.of(scan),
+            Rel::Scan(scan) => table_rows(scan),
             Rel::Filter { input, predicate } => {
-                let key = match &**input {
-                    Rel::Scan(scan) => scan.collection.key_column().map(|key| scan.columns[key]),
-                    _ => None,
-                };
                 let terms = predicate.clone().conjuncts();
-                let is_key = |e: &Expr| matches!(e, Expr::Column { id, .. } if Some(*id) == key);
-                let by_key = terms.iter().any(|term| match term {
-                    Expr::Compare(CompareOp::Eq, l, r) => is_key(l) || is_key(r),
-                    _ => false,
-                });
-                match by_key {
-                    true => 1.0,
-                    false => terms.iter().map(share).product::<f64>() * self.size(input),
+                match &**input {
+                    Rel::Scan(scan) if is_one_row(scan, &terms) => 1.0,
+                    Rel::Scan(scan) if let Some(rows) = sampled_rows(scan, &terms) => rows,
+                    _ => terms.iter().map(guess).product::<f64>() * self.size(input),
                 }
             }
             Rel::Project { input, .. }
@@ -147,23 +131,11 @@ impl Graph {
                         .max(*values);
                 }
                 (Expr::Compare(CompareOp::Eq, ..) | Expr::Same(..), _) => is_keyed = true,
-                _ => rows *= share(term),
+                _ => rows *= guess(term),
             }
         }
         // Without more knowledge, the values of the smaller side count as a key.
         let least = if is_keyed { left.min(right) } else { 1.0 };
         (rows / keys.values().product::<f64>().max(least)).max(1.0)
-    }
-}
-
-/// The share of rows for which a condition is true.
-fn share(e: &Expr) -> f64 {
-    match e {
-        Expr::Compare(CompareOp::Eq, ..) | Expr::Same(..) => 0.05,
-        Expr::Compare(CompareOp::NotEq, ..) | Expr::Not(_) => 0.9,
-        Expr::InList(..) | Expr::InSet(..) | Expr::Call { .. } => 0.1,
-        Expr::And(terms) => terms.iter().map(share).product(),
-        Expr::Or(terms) => terms.iter().map(share).sum::<f64>().min(1.0),
-        _ => 0.3,
     }
 }

@@ -4,7 +4,7 @@
 //! return, and an order and a row goal that it may use. A join condition is a condition on the inner side that refers to
 //! the outer row, so it reaches a table through views, groups and unions like any other.
 //!
-//! Estimates come from the schema alone, so a plan never depends on rows that a policy hides. They are optimistic: the
+//! Estimates come from the schema, and from a table's sample if the scan may use one. They are optimistic: the
 //! executor gives up if a read returns too many rows. Functions return `None` for a query that is not supported.
 
 mod estimate;
@@ -13,10 +13,11 @@ mod join;
 mod operators;
 mod read;
 mod request;
+mod sampled;
 mod subquery;
 mod term;
 
-use std::sync::Arc;
+use std::sync::{Arc, PoisonError};
 
 use nodedb_expr::expr::{ColumnId, Expr};
 use nodedb_expr::rel::{Query, Rel, SetCallKind, SortKey};
@@ -25,7 +26,8 @@ use nodedb_types::CollectionId;
 use nodedb_types::vector::Metric;
 
 use crate::plan::relational::RelationalPlan;
-use crate::plan::small::{Mode, Needs, Node, Overflow, Step};
+use crate::plan::small::{CachedQuery, Mode, Needs, Node, Overflow, Step};
+use crate::plan::stamp::Stamp;
 pub use request::{Fetch, Request, Requests};
 use term::{Ids, Term};
 
@@ -48,16 +50,23 @@ pub fn plan(of: &RelationalPlan, mode: Mode, overflows: &[Overflow]) -> Option<A
     if mode == Mode::Off {
         return None;
     }
-    if let (Some(cached), []) = (&of.cached, overflows) {
-        if cached.plan.get().is_none() {
-            // Planning may be interrupted, so it runs outside of the cell. Any thread's result is as good.
-            let _ = cached.plan.set(plan_query(&cached.query, Mode::Auto, &[]));
-        }
-        if let Some(Some(plan)) = cached.plan.get() {
-            return Some(plan.clone());
-        }
+    let cached = of.cached.as_deref().filter(|_| overflows.is_empty());
+    cached
+        .and_then(cached_plan)
+        .or_else(|| plan_query(&of.query, mode, overflows))
+}
+
+fn cached_plan(cached: &CachedQuery) -> Option<Arc<Node>> {
+    if let Some((stamp, plan)) = &*cached.plan.read().unwrap_or_else(PoisonError::into_inner)
+        && stamp.is_current()
+    {
+        return plan.clone();
     }
-    plan_query(&of.query, mode, overflows)
+    // Planning may be interrupted, so it runs outside of the lock. Any thread's result is as good.
+    let stamp = Stamp::of(&cached.query.rel);
+    let plan = plan_query(&cached.query, Mode::Auto, &[]);
+    *cached.plan.write().unwrap_or_else(PoisonError::into_inner) = Some((stamp, plan.clone()));
+    plan
 }
 
 fn plan_query(query: &Query, mode: Mode, overflows: &[Overflow]) -> Option<Arc<Node>> {

@@ -86,6 +86,7 @@ impl Planner<'_> {
         self.spend((tests * (1 + scan.indexes.len()) + scan.columns.len()) / 4)?;
         let paths = Paths::new(scan, own, &conditions);
         let (mut rows, served) = paths.estimate(&conditions);
+        rows = super::sampled::rows(scan, &conditions, &served, rows);
         let is_correlated = |term: &Term| !term.uses.is_subset(own);
         let is_seek = served.iter().any(|at| is_correlated(&inside[*at]));
         let (sorted, order) = match rows > 1.0 {

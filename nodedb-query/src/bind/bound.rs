@@ -140,6 +140,16 @@ impl Bound {
             .instantiate(&Given::new(parameters, environment))
     }
 
+    /// Estimates for `EXPLAIN` how many rows satisfy the conditions of a query on one table. Returns `None` for other
+    /// statements, and if the table has no sample that the statement may use.
+    pub fn estimated_rows(&self, parameters: &[Value], environment: &Environment) -> Option<f64> {
+        let Template::Query(cached, ..) = &self.template else {
+            return None;
+        };
+        let given = Given::new(parameters, environment);
+        budget::optional(|| access::selectivity::sampled_rows_of(cached.query.clone(), &given))?
+    }
+
     /// Plans the statement as a live query. `is_ordered` means that the row order matters to the client. Fails with 0A000
     /// unless the statement is a query without side effects.
     pub fn live(

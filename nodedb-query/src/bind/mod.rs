@@ -74,6 +74,7 @@ mod shared;
 mod special;
 mod start;
 mod state;
+mod statistics;
 mod stored;
 mod style;
 mod system_column;

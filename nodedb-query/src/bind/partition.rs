@@ -216,7 +216,7 @@ pub(super) fn leaf_scan(
         shards: None,
         allowed: None,
         is_fenced: false,
-        hints: Default::default(),
+        hints: super::statistics::hints(binder, table),
         partitions: None,
     })
 }

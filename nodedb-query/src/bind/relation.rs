@@ -389,7 +389,7 @@ impl Binder<'_> {
             shards: None,
             allowed: None,
             is_fenced: false,
-            hints: Default::default(),
+            hints: super::statistics::hints(self, &collection),
             partitions: None,
             collection: collection.clone(),
         };

@@ -106,7 +106,10 @@ pub(super) fn in_view<'a, T>(
     let policy_reads = binder.source.policy_reads.take();
     let lends = usize::from(!view.options.is_invoker() && !view.access.is_owned_by(&binder.who()));
     binder.statement.effects.lending_views += lends;
-    binder.statement.effects.hides_rows |= lends > 0 && view.options.is_barrier();
+    // The privileges may also be lent by a view around the barrier.
+    let hides = binder.statement.effects.lending_views > 0 && view.options.is_barrier();
+    binder.statement.effects.hides_rows |= hides;
+    binder.statement.effects.hiding_views += usize::from(hides);
     binder.note_owner(&view.access, &view.name);
     binder
         .statement
@@ -118,6 +121,7 @@ pub(super) fn in_view<'a, T>(
     let bound = style::existing(binder, |binder| binder.nested(bind));
     binder.source.view = around;
     binder.statement.effects.lending_views -= lends;
+    binder.statement.effects.hiding_views -= usize::from(hides);
     binder.source.policy_reads = policy_reads;
     binder.source.path = path;
     binder.source.reads = reads;

@@ -59,6 +59,8 @@ pub(super) struct Effects {
     /// Counts the views that the binder is currently expanding and that lend their owner's privileges to the querying role.
     /// A view does so if another role owns it and it is not `security_invoker`.
     pub lending_views: usize,
+    /// Counts the barrier views that the binder is currently expanding with another role's privileges.
+    pub hiding_views: usize,
     /// The `FOR SYSTEM_TIME` clause of the graph query being bound. The graph's vertex and edge tables inherit it.
     pub system_time: Option<super::history::Inherited>,
 }

@@ -29,6 +29,7 @@ mod names;
 mod partition;
 mod pg_class;
 mod pg_other;
+mod pg_stats;
 mod pg_type;
 mod privilege;
 mod routine;
@@ -59,6 +60,7 @@ pub use literal::ObjectLiteral;
 pub use lookup::sized;
 pub(crate) use lookup::{namespace_names, relation_oid};
 pub(crate) use monitoring::is_secret;
+pub(crate) use pg_stats::{ancestors, visible_statistics};
 pub(crate) use privilege::Lookup;
 pub(crate) use routine::{RoutineName, routine_oid};
 pub use search::{find_relation, is_system_relation};
@@ -154,6 +156,7 @@ static TABLES: &[&[Table]] = &[
     partition::TABLES,
     pg_class::TABLES,
     pg_other::TABLES,
+    pg_stats::TABLES,
     pg_type::TABLES,
     routine::TABLES,
     schema::TABLES,

@@ -478,7 +478,7 @@ fn explain_names_sets_and_order() {
             &[],
         )
         .unwrap();
-    let lines = nodedb_executor::explain(&plan, None, db.catalog.as_ref(), None)
+    let lines = nodedb_executor::explain(&plan, None, db.catalog.as_ref(), None, None)
         .unwrap()
         .lines;
     assert_eq!(lines[0], "Set Query on packages");
@@ -491,7 +491,7 @@ fn explain_names_sets_and_order() {
     assert!(text.contains("(size > 3) by rows"), "{text}");
     let range = "SELECT id FROM packages WHERE tenant_id BETWEEN 1 AND 3 OR tenant_id > 7 AND 9 >= tenant_id";
     let plan = db.plan(range, &[]).unwrap();
-    let text = nodedb_executor::explain(&plan, None, db.catalog.as_ref(), None)
+    let text = nodedb_executor::explain(&plan, None, db.catalog.as_ref(), None, None)
         .unwrap()
         .lines
         .join("\n");

@@ -609,8 +609,9 @@ fn explain_options(parser: &mut Parser) -> ParseResult<super::ExplainOptions> {
         match name.as_str() {
             "analyze" | "analyse" => chosen.analyze = is_on,
             "format" => chosen.is_json = is_on,
-            // The plan is always shown whole, with the costs and times that there are.
-            "verbose" | "costs" | "timing" | "summary" => {}
+            "costs" => chosen.hides_estimates = !is_on,
+            // The plan is always shown whole, with the times that there are.
+            "verbose" | "timing" | "summary" => {}
             "buffers" | "wal" | "settings" => {
                 return unsupported(format!("the EXPLAIN option {name}"));
             }

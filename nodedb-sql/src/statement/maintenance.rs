@@ -12,6 +12,9 @@ use crate::print::{Literal, Print, Printer, items};
 pub enum Maintenance {
     /// `VACUUM` or `ANALYZE` of the listed tables. An empty list means all tables.
     Vacuum {
+        /// Whether the statement is `VACUUM`.
+        is_vacuum: bool,
+        /// Whether the statement is `ANALYZE` or `VACUUM ANALYZE`.
         is_analyze: bool,
         tables: Vec<ObjectName>,
     },
@@ -36,17 +39,21 @@ impl From<Maintenance> for Statement {
     }
 }
 
-/// Parses `VACUUM` or `ANALYZE`. Options and column lists are accepted and ignored.
+/// Parses `VACUUM` or `ANALYZE`. Other options and column lists are accepted and ignored.
 pub(super) fn vacuum(parser: &mut Parser) -> ParseResult<Statement> {
-    let is_analyze = !parser.sees("vacuum");
+    let is_vacuum = parser.sees("vacuum");
+    let mut is_analyze = !is_vacuum;
     parser.skip();
     if parser.sees("(") {
-        options(parser)?;
+        for (name, value) in options(parser)? {
+            is_analyze |= matches!(&*name, "analyze" | "analyse")
+                && !matches!(&*value.to_lowercase(), "false" | "off" | "0");
+        }
     }
-    while ["full", "freeze", "verbose", "analyze", "analyse"]
-        .iter()
-        .any(|word| parser.eat(word))
-    {}
+    let words = ["full", "freeze", "verbose", "analyze", "analyse"];
+    while let Some(word) = words.iter().find(|word| parser.eat(word)) {
+        is_analyze |= word.starts_with("analy");
+    }
     let mut tables = Vec::new();
     if !parser.is_at_end() {
         tables = parser.list(|parser| {
@@ -54,7 +61,12 @@ pub(super) fn vacuum(parser: &mut Parser) -> ParseResult<Statement> {
             parser.optional_names().map(|_| table)
         })?;
     }
-    Ok(Maintenance::Vacuum { is_analyze, tables }.into())
+    Ok(Maintenance::Vacuum {
+        is_vacuum,
+        is_analyze,
+        tables,
+    }
+    .into())
 }
 
 pub(super) fn backup(parser: &mut Parser) -> ParseResult<Statement> {
@@ -107,9 +119,17 @@ pub(super) fn show(parser: &mut Parser) -> ParseResult<Statement> {
 impl Print for Maintenance {
     fn print(&self, out: &mut Printer<'_>) {
         match self {
-            Maintenance::Vacuum { is_analyze, tables } => {
+            Maintenance::Vacuum {
+                is_vacuum,
+                is_analyze,
+                tables,
+            } => {
                 out.put((
-                    if *is_analyze { "ANALYZE" } else { "VACUUM" },
+                    match (is_vacuum, is_analyze) {
+                        (true, true) => "VACUUM ANALYZE",
+                        (true, false) => "VACUUM",
+                        (false, _) => "ANALYZE",
+                    },
                     items(" ", tables, ""),
                 ));
             }

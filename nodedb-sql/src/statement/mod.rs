@@ -56,6 +56,8 @@ pub struct ExplainOptions {
     /// `ANALYZE`: the statement is executed, not only planned.
     pub analyze: bool,
     pub is_json: bool,
+    /// `COSTS OFF`: the plan is shown without estimates.
+    pub hides_estimates: bool,
 }
 
 /// The syntax tree of one SQL statement.
@@ -99,6 +101,11 @@ impl Print for Statement {
     fn print(&self, out: &mut Printer<'_>) {
         match self {
             Statement::Sql(statement) => out.put(statement),
+            Statement::Explain { options, statement } if options.hides_estimates => {
+                let analyze = when(options.analyze, "ANALYZE, ");
+                let format = when(options.is_json, "FORMAT JSON, ");
+                out.put(("EXPLAIN (", analyze, format, "COSTS OFF) ", statement));
+            }
             Statement::Explain { options, statement } if options.is_json => {
                 let analyze = when(options.analyze, "ANALYZE, ");
                 out.put(("EXPLAIN (", analyze, "FORMAT JSON) ", statement));

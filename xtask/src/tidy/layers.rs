@@ -51,7 +51,7 @@ const ORDERS: &[(&str, &str)] = &[
     (
         "nodedb-expr",
         "size volatility name oid coercion type_name sketch collation spatial text_search \
-         algorithm array routine property_graph extension user_type catalog batch function \
+         algorithm array routine property_graph extension user_type statistics catalog batch function \
          aggregate expr",
     ),
     (
@@ -75,7 +75,7 @@ const ORDERS: &[(&str, &str)] = &[
     ),
     (
         "nodedb-services",
-        "stream topic group live consumer trigger webhook embedding view supervisor schedule \
+        "analyze stream topic group live consumer trigger webhook embedding view supervisor schedule \
          retention listing json_value sync functions statements",
     ),
     (

@@ -110,6 +110,9 @@ pub async fn autocommit(
     collection: CollectionId,
     mut writes: Vec<RowWrite>,
 ) -> Result<()> {
+    let (added, written) = (writes.len() as i64, writes.len() as u64);
+    let statistics = context.worker.node.sessions.tables.of(collection);
+    statistics.add(nodedb_expr::statistics::Changes { added, written });
     // Only two-phase commit stores values out of line.
     let inline_max = ROW_BYTES_MAX - VERSION_END_BYTES;
     let is_large = |write: &mut RowWrite| matches!(&write.action, RowAction::Insert { row, .. } if row.len() > inline_max);

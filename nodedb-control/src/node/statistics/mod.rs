@@ -105,6 +105,7 @@ pub struct TableCounters {
     pub rows: Counter,
     pub vacuums: Runs,
     pub analyses: Runs,
+    pub automatic_analyses: Runs,
 }
 
 impl DatabaseCounters {
@@ -179,10 +180,11 @@ impl TableCounters {
             ("n_live_tup", self.rows.value()),
             ("last_vacuum", self.vacuums.last()),
             ("last_analyze", self.analyses.last()),
+            ("last_autoanalyze", self.automatic_analyses.last()),
             ("vacuum_count", self.vacuums.count.value()),
             ("autovacuum_count", Value::Int8(0)),
             ("analyze_count", self.analyses.count.value()),
-            ("autoanalyze_count", Value::Int8(0)),
+            ("autoanalyze_count", self.automatic_analyses.count.value()),
         ]
     }
 }

@@ -1,4 +1,4 @@
-//! Hints for the scans that the binder copies for fusion and facets.
+//! Planning hints of a scan: its table's statistics, and what the copies for fusion and facets share.
 //!
 //! Copies of a scan have the same column ids. Those that also end up with the same conditions have the same rows, so
 //! their set queries get one [`SharedSet`], and the cores evaluate the conditions once.
@@ -10,6 +10,7 @@ use nodedb_bridge::plan::SharedSet;
 
 use crate::expr::rel::Scan;
 use crate::expr::{ColumnId, Expr};
+use crate::statistics::ScanStatistics;
 
 /// A per-execution cache of row sets. Copies of a scan that have the same conditions share one set, so that the cores
 /// evaluate the conditions only once.
@@ -50,7 +51,7 @@ pub fn shared_set(scan: &Scan, conjuncts: &[Expr]) -> Option<SharedSet> {
     Some(set)
 }
 
-/// Planning hints for a duplicated scan. The binder duplicates scans to compute rank fusion (`rrf`) and facets.
+/// Planning hints for a scan. They never affect its rows.
 #[derive(Clone, Debug, Default)]
 pub struct ScanHints {
     /// Whether the binder has duplicated this scan to compute rank fusion (`rrf`) or facets. The copies can then share the
@@ -62,4 +63,6 @@ pub struct ScanHints {
     /// A cache of the rows that match the scan's conditions. The binder duplicates scans for `rrf` and facets, and the
     /// copies share this cache. It is created for each execution, and is `None` for a scan without copies.
     pub sets: Option<SharedSets>,
+    /// The table's statistics. `None` if a row policy or a barrier view can hide rows from the statement's role.
+    pub statistics: Option<ScanStatistics>,
 }

@@ -1,0 +1,31 @@
+//! Corrects the schema's estimate of a read with the table's sample.
+
+use nodedb_expr::expr::Expr;
+use nodedb_expr::rel::Scan;
+
+use super::UNBOUNDED;
+use super::estimate::WEAK_ROWS;
+use crate::access::selectivity::{Basis, Estimator};
+
+/// Estimates the rows that indexes return for the conditions at the positions `served`. `guessed` is the estimate from the
+/// schema. The sample does not change whether a read counts as unique or as unrestricted.
+pub(super) fn rows(scan: &Scan, conditions: &[Expr], served: &[usize], guessed: f64) -> f64 {
+    if guessed <= 1.0 || guessed >= UNBOUNDED || served.is_empty() {
+        return guessed;
+    }
+    let Some(mut estimator) = Estimator::of(scan) else {
+        return guessed;
+    };
+    let used = conditions
+        .iter()
+        .enumerate()
+        .filter(|(at, _)| served.contains(at));
+    let rows = estimator.rows(used.map(|(_, e)| e));
+    let rows = match estimator.basis {
+        Basis::Sample => rows,
+        // A parameter may be a rare value. The read stays worth a try, because the executor gives up after few rows.
+        Basis::Average if guessed < WEAK_ROWS => rows / (1.0 + rows / WEAK_ROWS),
+        Basis::Average | Basis::Guess => rows.min(guessed),
+    };
+    rows.max(2.0)
+}

@@ -1,0 +1,29 @@
+//! Decides which statistics the planner may use for a scan. It has no other way to them (S1).
+
+use nodedb_expr::rel::hints::ScanHints;
+use nodedb_types::Collection;
+use nodedb_types::access::{ObjectKind, Privilege};
+
+use super::Binder;
+use crate::catalog_tables::{ancestors, visible_statistics};
+
+/// Returns the hints for a new scan of `table`. They have no statistics if a policy or a barrier view can hide rows from
+/// the statement's role, and only the row count unless that role itself may read the whole table.
+pub(super) fn hints(binder: &Binder<'_>, table: &Collection) -> ScanHints {
+    let catalog = &*binder.context.catalog;
+    let who = catalog.who();
+    let may_read = |own: &Collection| {
+        own.access
+            .allows(ObjectKind::Table, &who)
+            .has(Privilege::Select)
+    };
+    let statistics = match visible_statistics(catalog, table) {
+        _ if binder.statement.effects.hiding_views > 0 => None,
+        all if may_read(table) || ancestors(catalog, table).any(|own| may_read(&own)) => all,
+        all => all.map(|all| all.without_values()),
+    };
+    ScanHints {
+        statistics,
+        ..ScanHints::default()
+    }
+}
