@@ -10,6 +10,7 @@ SQLSTATE must be the same; after a write the tables, too, and what a change stre
 Hidden rows hold zeros, text that is no number and the largest integers, so that an expression fails when it is
 computed for them. When the answers differ, `bare` is asked: it differs from `guarded` only in the hidden rows, so
 another answer of it is a leak. The same answer means that an error came earlier or later, which is allowed.
+All tables are analyzed, and EXPLAIN must show the same plans on `guarded` and `bare`.
 
 Each difference is made smaller and printed once. Exit status 1 when there was one. The last line says
 "policies: N passed N failed". Needs psycopg, and pgdiff.py for tables and queries.
@@ -81,6 +82,8 @@ CASES = [
          [(1, "x"), (4, "x")], [(2, "x"), (None, "x")]),
     Case("nested", ["ON {t} USING (o IN (SELECT o FROM members))"], [(1, "x"), (4, "x")], [(2, "x"), (None, "x")],
          ["ALTER TABLE members ENABLE ROW LEVEL SECURITY", "CREATE POLICY own ON members USING (who = current_user)"]),
+    Case("role", ["ON {t} USING (pg_has_role(w, 'member'))"], [(1, "ada"), (2, "ada")], [(1, "bob"), (2, None)]),
+    Case("volatile", ["ON {t} USING (o + floor(random()) = 1)"], ONE, OTHERS, ["CREATE INDEX ON {t} (o)"]),
     Case("key", ["ON {t} USING (id % 2 = 1)"], ONE, ONE),
 ]  # fmt: skip
 
@@ -194,7 +197,7 @@ def setup(case, seed, gen):
         for site in "guarded", "bare":
             sites[site].append(f"ALTER TABLE {table} ENABLE ROW LEVEL SECURITY")
             sites[site] += [f"CREATE POLICY p{n} {p.format(t=table)}" for n, p in enumerate(case.policies)]
-    return {site: start + rest for site, rest in sites.items()}
+    return {site: [*start, *rest, "ANALYZE"] for site, rest in sites.items()}
 
 
 def statements(gen):
@@ -408,6 +411,12 @@ class Proof:
                 self.report(f"#{number} {case.name} {channel} {found}", text, x, y)
                 break
 
+    def plan(self, number, case, text):
+        x, y = (self.sites[s].ask(f"EXPLAIN {text}") for s in ("guarded", "bare"))
+        self.count["plan"] += 1
+        if not self.same(x, y, True):
+            self.report(f"#{number} {case.name} plan", f"EXPLAIN {text}", x, y)
+
     def smaller(self, text, in_order, found, x, y):
         """Cuts the statement while it shows the same kind of difference."""
         kind = (x.code, y.code)
@@ -481,10 +490,13 @@ def run_case(proof, case, numbers):
                 connection.execute(f"SET small_executor = {mode}")
         kind = made.r.random()
         if kind < 0.25:
-            proof.write(n, case, made.write(), hidden)
+            text = made.write()
+            proof.plan(n, case, text)
+            proof.write(n, case, text, hidden)
             continue
         text, in_order = made.search() if kind < 0.6 else made.ordered()
         channels = ["pg", made.pick("http", "prepared")] + ["native"] * (n // len(CASES) % options.native == 0)
+        proof.plan(n, case, text)
         proof.query(n, case, text, in_order, channels)
 
     stream(proof, case, hidden["r"])
