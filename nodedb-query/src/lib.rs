@@ -20,6 +20,7 @@ pub mod settings;
 #[cfg(test)]
 mod tests;
 
+pub use bind::partial_index::add_condition_columns;
 pub use bind::plpgsql;
 pub use bind::{
     Bound, NewRow, Reads, RowMaker, Trial, bind, check_definitions, check_policy, check_transform,

@@ -716,6 +716,18 @@ impl Index {
 }
 
 impl Index {
+    /// Returns the index as `CREATE INDEX` declared it, without the columns that a partial index takes from its condition.
+    pub fn declared(&self) -> std::borrow::Cow<'_, Index> {
+        let mut index = std::borrow::Cow::Borrowed(self);
+        if let added @ 1.. = self.properties.condition_columns {
+            let own = index.to_mut();
+            own.properties.condition_columns = 0;
+            own.columns.drain(..added);
+            own.orders.drain(..added.min(self.orders.len()));
+        }
+        index
+    }
+
     /// Returns the declared sort order of the `at`-th indexed column.
     pub fn declared_order(&self, at: usize) -> ColumnOrder {
         self.orders.get(at).copied().unwrap_or_default()

@@ -167,6 +167,7 @@ pub(super) fn put_of_index(definition: &mut Map<String, Json>, own: &IndexProper
     let json = json!({
         "method": own.method,
         "classes": own.classes,
+        "condition_columns": own.condition_columns,
         "storage": own.storage,
         "exclusion": exclusion,
         "history": own.history.map(|id| id.0),
@@ -194,6 +195,7 @@ pub(super) fn of_index(definition: &Json) -> Option<IndexProperties> {
     Some(IndexProperties {
         method: own["method"].as_str().map(str::to_owned),
         classes: classes.unwrap_or_default(),
+        condition_columns: own["condition_columns"].as_u64().unwrap_or(0) as usize,
         history: own["history"].as_u64().map(|id| IndexId(id as u32)),
         storage: pairs(&own["storage"])?,
         exclusion,

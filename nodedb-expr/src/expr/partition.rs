@@ -326,6 +326,7 @@ pub fn same_indexes(
     (partition, mut own): (&Collection, Vec<Arc<Index>>),
 ) -> Vec<Option<Arc<Index>>> {
     let is_same = |wanted: &Index, index: &Index| {
+        let (wanted, index) = (&*wanted.declared(), &*index.declared());
         let exclusion = |of: &Index| {
             of.properties
                 .exclusion

@@ -53,6 +53,7 @@ mod lock;
 mod name;
 mod named;
 mod operator;
+pub(crate) mod partial_index;
 mod partition;
 mod permit;
 mod policy;

@@ -48,7 +48,11 @@ pub(super) fn of_table(catalog: &Arc<dyn Catalog>, table: &Arc<Collection>) -> V
     let key = table
         .has_primary_key()
         .then(|| listed(key_index_oid(table), Arc::new(key_index(table)), true));
-    let others = catalog.indexes(table.id).into_iter();
+    let declared = |index: Arc<Index>| match index.properties.condition_columns {
+        0 => index,
+        _ => Arc::new(index.declared().into_owned()),
+    };
+    let others = catalog.indexes(table.id).into_iter().map(declared);
     key.into_iter()
         .chain(others.map(|index| listed(index_oid(&index), index, false)))
         .collect()
@@ -138,7 +142,13 @@ pub(super) type Show<'a> = &'a dyn Fn(&str) -> String;
 
 /// Returns the `CREATE INDEX` statement of an index.
 pub fn index_definition(table: &Collection, index: &Index) -> String {
-    definition(table, &qualified(&table.name), index, &str::to_owned, None)
+    definition(
+        table,
+        &qualified(&table.name),
+        &index.declared(),
+        &str::to_owned,
+        None,
+    )
 }
 
 /// Returns the `CREATE INDEX` statement of an index. `trigram_schema` is the schema with which to qualify the operator

@@ -122,6 +122,9 @@ pub struct IndexProperties {
     pub exclusion: Option<Exclusion>,
     /// For an index of a system-versioned table, the id of the matching index on the table's history.
     pub history: Option<IndexId>,
+    /// The number of leading index columns that come from the `WHERE` condition of a partial index. For example, an index
+    /// on `(priority) WHERE state = 'new'` is stored as one on `(state, priority)`, and has 1 here.
+    pub condition_columns: usize,
 }
 
 /// An `EXCLUDE` constraint, which forbids conflicting rows. Each indexed column has an operator. Two rows conflict

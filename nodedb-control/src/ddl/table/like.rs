@@ -255,6 +255,7 @@ impl Copied<'_> {
 
     /// Builds the `CREATE INDEX` statement that copies `index` from the source table to the target table.
     pub fn index(&self, index: &Index) -> Result<CreateIndex> {
+        let index = index.declared();
         let element = |(at, column): (usize, &usize)| {
             let (column, order) = (&self.source.columns[*column], index.declared_order(at));
             Ok(Element {
