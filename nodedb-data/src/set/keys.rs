@@ -23,7 +23,7 @@ use crate::rows::{KeyCursor, Rows};
 /// Entries asked for at a time, at the most.
 const PIECE: usize = 64;
 /// Entries asked for first where a prefix may have few.
-const PREFIX_PIECE: usize = 8;
+const PREFIX_PIECE: usize = 4;
 /// Finding one whole key.
 const LOOKUP: u32 = 3 * INDEX_STEP;
 /// Finding where a walk goes on: from the root down to a leaf.
@@ -230,10 +230,11 @@ impl Keys {
                     self.met += 1;
                 }
             }
-            self.piece = PIECE.min(2 * self.piece);
+            self.piece = PIECE.min(3 * self.piece);
             if over {
                 self.passed += 1;
-                self.piece = PREFIX_PIECE;
+                // The next range is likely to be as long as the earlier ones.
+                self.piece = PIECE.min(self.met as usize / self.passed + 2);
                 self.enter();
             }
             if !turn.spend(DESCENT) && !self.done {

@@ -136,6 +136,11 @@ impl<'a> Gather<'a> {
         })
     }
 
+    /// Whether the sort has as many rows as the limit allows.
+    pub(super) fn is_full(&self) -> bool {
+        !self.sorter.wants(|_| std::cmp::Ordering::Greater)
+    }
+
     pub(super) async fn send(self, parts: &[Part], sender: &mut Sender<'_>) -> Result<()> {
         for (_, _, at, id) in finish(self.cx, self.sorter).await? {
             sender.row(&parts[at], id, None).await?;

@@ -11,7 +11,7 @@ use std::task::{Poll, ready};
 use arrow::array::{Array, ArrayRef, AsArray, BooleanArray, RecordBatch};
 use nodedb_bridge::expression::{BatchExpression, Input};
 use nodedb_bridge::op::IndexOp;
-use nodedb_bridge::plan::{Hints, SetExpr, SetQuery, Source as SourcePlan, SourceReport};
+use nodedb_bridge::plan::{Hints, Order, SetExpr, SetQuery, Source as SourcePlan, SourceReport};
 use nodedb_types::arrow_map::BatchBuilder;
 use nodedb_types::limits::{EXPRESSION_ROWS_MAX, STATEMENT_DEPTH_MAX};
 use nodedb_types::row::RowView;
@@ -217,10 +217,16 @@ impl Part {
     /// Improves the order of evaluation where a range of the primary key competes with an index.
     ///
     /// The key index cannot count a range. So the range is collected until it has more rows than the best index
-    /// predicate, or more than `rows_max`.
-    pub(super) async fn measure_keys(&mut self, cx: &Context, rows_max: u64) -> Result<()> {
+    /// predicate, or more than `rows_max`. An index that gives the `order` competes too.
+    pub(super) async fn measure_keys(
+        &mut self,
+        cx: &Context,
+        order: &Order,
+        rows_max: u64,
+    ) -> Result<()> {
         let mut lookups = self.leaves.iter().filter(|leaf| !leaf.is_expression());
-        if lookups.nth(1).is_none() || self.stored_set(cx).is_some() {
+        let is_by_index = matches!(order, Order::Index { index: Some(_), .. });
+        if !is_by_index && lookups.nth(1).is_none() || self.stored_set(cx).is_some() {
             return Ok(());
         }
         let unknown = self.leaves.iter().filter_map(|leaf| match &leaf.form {

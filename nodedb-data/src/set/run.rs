@@ -118,7 +118,7 @@ async fn parts_of(query: &SetQuery, shards: Vec<Rc<dyn Rows>>, cx: &Context) -> 
         cx.spend(part.setup_units()).await?;
         // A scan that stops at a limit may read far fewer rows than any of its predicates has.
         let rows_max = query.limit.map_or(u64::MAX, |_| MEASURED_UNDER_LIMIT_MAX);
-        part.measure_keys(cx, rows_max).await?;
+        part.measure_keys(cx, &query.order, rows_max).await?;
         parts.push(part);
     }
     Ok(parts)

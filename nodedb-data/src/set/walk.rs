@@ -1,13 +1,13 @@
 //! An ordered index scan with a limit: walks the key index or an ordered index and tests each row,
 //! until no later row can be among the first. It skips the entries between the ranges of its conditions.
 //!
-//! Each shard is walked separately, and the best rows of all are kept. The index shows the applied
+//! The shards are walked in turns, and the best rows of all are kept. The index shows the applied
 //! state, so the walk skips rows that are in U. These are placed by their visible versions: at the
 //! start, and after each batch of entries for the rows that changed during it. A row is taken once:
 //! either the walk met it before it changed, or it is taken from U.
 
 use std::borrow::Cow;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::ops::Bound;
 use std::rc::Rc;
 
@@ -29,8 +29,9 @@ use crate::rows::{KeyCursor, Mark};
 
 /// Largest limit for which a walk is thought of.
 const LIMIT_MAX: u64 = super::sorter::RUN as u64;
-/// Entries of the first stretch, and of the longest.
+/// A range of so many entries is short.
 const STRETCH_MIN: usize = 32;
+/// Entries of the longest stretch.
 const STRETCH_MAX: usize = 1024;
 /// A walk gives up beyond this many entries or this part of the rows: the guess was wrong.
 const GIVE_UP_MIN: u64 = 256;
@@ -49,6 +50,9 @@ pub(super) async fn best<'a>(
         return Ok(None);
     };
     let mut gather = Gather::new(cx, by, direction, Some(limit));
+    // One entry more than a shard's share shows whether the last row has ties.
+    let first = STRETCH_MAX.min((limit as usize).div_ceil(parts.len().max(1)) + 1);
+    let mut walks = VecDeque::with_capacity(parts.len());
     for (at, part) in parts.iter().enumerate() {
         let way = WalkPlan::new(part, by, direction)?;
         let likely = part.likely_rows(&part.set).max(1);
@@ -57,7 +61,12 @@ pub(super) async fn best<'a>(
         if !is_mostly_own && !way.is_worth_it(likely, limit) {
             return Ok(None);
         }
+        let sort_units = likely.saturating_mul(u64::from(ROW_READ));
+        let give_up = sort_units.min(part.rows.rows_alive() / GIVE_UP_PART);
         let mut walk = Walk {
+            after: None,
+            in_range: 0,
+            entries_left: give_up.max(GIVE_UP_MIN) + limit,
             cx,
             at,
             part,
@@ -69,8 +78,17 @@ pub(super) async fn best<'a>(
             Box::pin(walk.take_own(&mut gather, &way, limit)).await?;
         }
         walk.take_changed(&mut gather).await?;
-        if !walk.go(&mut gather, &way, limit, likely).await? {
+        walks.push_back((walk, way));
+    }
+    while let Some((mut walk, way)) = walks.pop_front() {
+        if !way.seek(&mut walk.after) {
+            continue;
+        }
+        if walk.entries_left == 0 {
             return Ok(None);
+        }
+        if walk.advance(&mut gather, &way, first).await? {
+            walks.push_back((walk, way));
         }
     }
     Ok(Some(gather))
@@ -261,6 +279,12 @@ struct Walk<'a> {
     taken: RowSet,
     /// Changes before this have been looked at.
     mark: Mark,
+    /// The position behind which the next stretch begins.
+    after: Option<OrderPosition>,
+    /// The number of entries that were read in the current range.
+    in_range: usize,
+    /// The walk gives up after so many more entries.
+    entries_left: u64,
 }
 
 impl Walk<'_> {
@@ -338,41 +362,39 @@ impl Walk<'_> {
         gather.add(self.at, self.part, block, &visible).await
     }
 
-    /// Walks until no later row can be among the first; false when it gave up.
-    async fn go(
+    /// Reads one stretch of entries. Returns whether a later row can be among the first. `share` is the number of rows
+    /// that this shard is expected to give.
+    async fn advance(
         &mut self,
         gather: &mut Gather<'_>,
         way: &WalkPlan,
-        limit: u64,
-        likely: u64,
+        share: usize,
     ) -> Result<bool> {
-        let sort_units = likely.saturating_mul(u64::from(ROW_READ));
-        let give_up = sort_units.min(self.part.rows.rows_alive() / GIVE_UP_PART);
-        let give_up = give_up.max(GIVE_UP_MIN) + limit;
-        // One entry more than the limit shows whether the last row has ties.
-        let first = STRETCH_MIN.min(limit as usize + 1);
-        let (mut walked, mut length, mut after) = (0, first, None);
-        while way.seek(&mut after) {
-            if walked > give_up {
-                return Ok(false);
-            }
-            let mut entries = way.read(self.cx, self.part, after, length).await?;
-            walked += entries.len() as u64;
-            after = entries.last().cloned();
-            let is_inside =
-                |entry: &[u8]| way.ranges.as_ref().is_none_or(|all| all.contains(entry));
-            entries.truncate(entries.partition_point(|(entry, _)| gather.wants_from(entry)));
-            entries.retain(|(entry, _)| is_inside(entry));
-            self.cx.spend(DESCENT).await?;
-            // Also without entries: rows that were not met may have left the index, or moved behind the walk.
-            self.take(gather, &entries).await?;
-            length = match after.as_ref().filter(|(last, _)| gather.wants_from(last)) {
-                Some((last, _)) if is_inside(last) => STRETCH_MAX.min(2 * length),
-                Some(_) => first,
-                None => break,
-            };
+        let length = match (self.in_range, gather.is_full()) {
+            (0, _) => share.min(STRETCH_MIN),
+            (read, false) if read < share => share - read,
+            (read, false) => read,
+            // Only better rows and ties are missing.
+            (read, true) => read / 4 + 2,
+        };
+        let (after, length) = (self.after.take(), length.min(STRETCH_MAX));
+        let mut entries = way.read(self.cx, self.part, after, length).await?;
+        self.entries_left = self.entries_left.saturating_sub(entries.len() as u64);
+        self.in_range += entries.len();
+        self.after = entries.last().cloned();
+        let is_inside = |entry: &[u8]| way.ranges.as_ref().is_none_or(|all| all.contains(entry));
+        entries.truncate(entries.partition_point(|(entry, _)| gather.wants_from(entry)));
+        entries.retain(|(entry, _)| is_inside(entry));
+        self.cx.spend(DESCENT).await?;
+        // Also without entries: rows that were not met may have left the index, or moved behind the walk.
+        self.take(gather, &entries).await?;
+        let Some((last, _)) = &self.after else {
+            return Ok(false);
+        };
+        if !is_inside(last) {
+            self.in_range = 0;
         }
-        Ok(true)
+        Ok(gather.wants_from(last))
     }
 
     /// Decides about the rows of a stretch, and then about those that changed since the last.
