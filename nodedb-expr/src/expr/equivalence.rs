@@ -5,7 +5,7 @@
 //! as when the same text is bound twice. During a comparison, `Pairs` maps the columns of the first
 //! relation to those of the second.
 
-use nodedb_types::{Value, budget};
+use nodedb_types::{DataType, Value, budget};
 
 use super::rel::{
     AggregateCall, Extra, Frame, FrameBound, Rel, SetCall, SetCallKind, SortKey, Subquery,
@@ -48,6 +48,18 @@ fn is_same_value(a: &Value, b: &Value) -> bool {
         }
         (Value::Vector(a), Value::Vector(b)) => all(a, b, |a, b| a.to_bits() == b.to_bits()),
         (a, b) => a == b,
+    }
+}
+
+/// Removes casts from `varchar` to `text`, which do not change the argument of a function.
+fn as_text(e: &Expr) -> &Expr {
+    match e {
+        Expr::Cast {
+            operand,
+            to: DataType::Text(None),
+            ..
+        } if matches!(operand.data_type(), DataType::Text(_)) => as_text(operand),
+        other => other,
     }
 }
 
@@ -111,7 +123,11 @@ impl Pairs {
                     arguments: b,
                     returns: t,
                 },
-            ) => std::ptr::eq(*f, *g) && s == t && self.exprs(a, b),
+            ) => {
+                std::ptr::eq(*f, *g)
+                    && s == t
+                    && all(a, b, |a, b| self.expr(as_text(a), as_text(b)))
+            }
             (
                 Expr::Volatile {
                     function: f,
@@ -258,7 +274,7 @@ impl Pairs {
                 return false;
             }
         }
-        let ids = |columns: &[(ColumnId, nodedb_types::DataType)]| -> Vec<ColumnId> {
+        let ids = |columns: &[(ColumnId, DataType)]| -> Vec<ColumnId> {
             columns.iter().map(|(id, _)| *id).collect()
         };
         let same = match (a, b) {

@@ -149,7 +149,7 @@ impl<'a> Given<'a> {
                 Some(set) => Expr::InSet(operand, Arc::new(set)),
                 None => Expr::InList(operand, list),
             }),
-            other => Ok(other),
+            other => Ok(chosen_branch(&other).cloned().unwrap_or(other)),
         }
     }
 }
@@ -286,6 +286,31 @@ fn constant(e: Expr) -> Expr {
         Some(value) => Expr::Constant(value, data_type),
         None => e,
     }
+}
+
+/// Returns the branch of a `CASE` or `COALESCE` that constants select, as in the optional filter `a = coalesce($1, a)`.
+fn chosen_branch(e: &Expr) -> Option<&Expr> {
+    let chosen = match e {
+        Expr::Coalesce(all, _) => all
+            .first()
+            .filter(|first| first.constant().is_some_and(|value| !value.is_null()))?,
+        Expr::Case {
+            branches,
+            otherwise,
+            ..
+        } => {
+            let may_hold =
+                |test: &Expr| !matches!(test.constant(), Some(Value::Null | Value::Bool(false)));
+            match branches.iter().find(|(test, _)| may_hold(test)) {
+                Some((test, result)) => test.constant().map(|_| result)?,
+                None => otherwise,
+            }
+        }
+        _ => return None,
+    };
+    // Subqueries and calls of routines stay below their guards, where they are not evaluated ahead.
+    (chosen.data_type() == e.data_type() && !chosen.has_subquery() && !chosen.calls_routine())
+        .then_some(chosen)
 }
 
 /// Drops what decides nothing and stops at what decides all.

@@ -10,8 +10,10 @@ use nodedb_bridge::op::ordered::{Op, exact};
 use nodedb_expr::coercion::is_integer;
 use nodedb_expr::expr::Expr;
 use nodedb_expr::function::Kernel;
+use nodedb_expr::function::cast::cast;
 use nodedb_expr::function::compare::CompareOp;
 use nodedb_expr::rel::Scan;
+use nodedb_types::datatype::table::network::{CIDR, INET};
 use nodedb_types::datetime::{date_of_timestamp, timestamp_of_date};
 use nodedb_types::numeric::Numeric;
 use nodedb_types::{DataType, Value, key};
@@ -138,6 +140,7 @@ fn without_monotonic_cast(e: &Expr) -> &Expr {
         Expr::Cast { operand, to, .. } => match (operand.data_type(), to) {
             (Int2 | Int4 | Int8 | Float4, Float8)
             | (Date, Timestamp)
+            | (CIDR, &INET)
             | (Date | Timestamp, TimestampTz) => operand,
             _ => e,
         },
@@ -183,6 +186,11 @@ fn floor(value: &Value, data_type: DataType) -> Option<Floor> {
             (Value::Date(day), timestamp_of_date(day).ok()? == *us)
         }
         (Value::TimestampTz(us), DataType::Timestamp) => (Value::Timestamp(*us), true),
+        (Value::Logical(address), CIDR) if address.data_type() == INET => {
+            let network = cast(value.clone(), &CIDR, true).ok()?;
+            let is_equal = cast(network.clone(), &INET, true).ok()? == *value;
+            (network, is_equal)
+        }
         (Value::Array(array), DataType::Array(element)) if array.element() == element => {
             (value.clone(), true)
         }
