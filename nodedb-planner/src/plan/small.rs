@@ -112,6 +112,8 @@ pub struct Equality {
 pub enum Needs {
     /// Any prefix of the input gives a prefix of the output.
     Rows,
+    /// The step returns one row for each input row, and needs so many rows after it.
+    Ahead(usize),
     /// The input is sorted by these expressions. The step needs all rows that have equal values of them.
     Runs(Vec<Expr>),
     /// The step is a filter that keeps only a prefix of its input, of about this many rows.

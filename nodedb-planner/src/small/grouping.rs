@@ -2,12 +2,14 @@
 
 use nodedb_expr::expr::{ColumnId, Expr};
 use nodedb_expr::function::compare::{CompareOp, is_ordered};
-use nodedb_expr::rel::{AggregateCall, AggregateKind, Rel, SortKey, WindowCall, WindowKind};
+use nodedb_expr::rel::{
+    AggregateCall, AggregateKind, FrameBound, FrameUnits, Rel, SortKey, WindowCall, WindowKind,
+};
 use nodedb_types::{DataType, Value};
 
 use super::estimate::WEAK_ROWS;
 use super::operators::references;
-use super::term::{Ids, Term, add_uses, common_prefix, ids, sort_key, term};
+use super::term::{Ids, Term, add_uses, common_prefix, ids, sort_key, term, uses};
 use super::{Demand, Planned, Planner, UNBOUNDED, runs};
 use crate::plan::small::{Needs, Node, Step};
 use crate::relational::visible;
@@ -106,22 +108,31 @@ impl Planner<'_> {
             _ => None,
         };
         let keys = calls.iter().map(key).collect::<Option<Vec<_>>>()?;
-        let shown = visible(input)
-            .into_iter()
-            .filter(|(id, _)| columns.contains(id));
-        let shown: Vec<_> = shown.map(|(id, of)| (id, Expr::column(id, of))).collect();
+        let mut all = visible(input);
+        all.retain(|(id, _)| columns.contains(id));
+        let are_columns = keys.iter().all(|key| key.expr.as_column().is_some());
         let mut branches = Vec::new();
         for key in keys {
+            // The other calls ignore NULL. Their columns would make the read sort the ties of its key.
+            let columns = if are_columns {
+                uses(&key.expr)
+            } else {
+                columns.clone()
+            };
+            let shown = Vec::from_iter(all.iter().map(|(id, of)| match columns.contains(id) {
+                true => (*id, Expr::column(*id, *of)),
+                false => (*id, Expr::Constant(Value::Null, *of)),
+            }));
             // In ascending order NULLs come last anyway.
             let known = || term(Expr::IsNull(Box::new(key.expr.clone())).negate());
             let demand = Demand {
                 terms: Vec::from_iter(key.descending.then(known)),
-                columns: columns.clone(),
+                columns,
                 order: vec![key],
                 goal: Some(1.0),
             };
             let first = self.ordered(input, demand)?.limit(count(1), None);
-            branches.push(first.then(Needs::Rows, Step::Project(shown.clone())));
+            branches.push(first.then(Needs::Rows, Step::Project(shown)));
         }
         match branches.len() {
             0 | 1 => branches.pop().map(|only| Planned { sorted: 0, ..only }),
@@ -201,8 +212,11 @@ impl Planner<'_> {
             let mut together = vec![calls.remove(0)];
             together.extend(calls.extract_if(.., is_same));
             let all = |test: fn(&WindowCall) -> bool| together.iter().all(|(_, call)| test(call));
-            let needs = if all(|call| call.kind == WindowKind::RowNumber) {
-                Needs::Rows
+            let ahead = together
+                .iter()
+                .try_fold(0, |most, (_, call)| Some(rows_ahead(call)?.max(most)));
+            let needs = if let Some(rows) = ahead {
+                Needs::Ahead(rows)
             } else if all(ends_at_peers) {
                 runs(&order)
             } else {
@@ -241,11 +255,37 @@ fn is_supported(call: &WindowCall) -> bool {
     is_small && !call.expressions().any(Expr::has_subquery)
 }
 
+/// Returns how many rows after the current row a call reads at most, if that is a constant.
+fn rows_ahead(call: &WindowCall) -> Option<usize> {
+    let rows = |e: &Expr| match e.without_widening().constant()? {
+        Value::Int4(rows) => usize::try_from(*rows).ok(),
+        Value::Int8(rows) => usize::try_from(*rows).ok(),
+        _ => None,
+    };
+    let offset = || call.arguments.get(1).map_or(Some(1), rows);
+    match call.kind {
+        WindowKind::RowNumber => Some(0),
+        WindowKind::Lag => offset().map(|_| 0),
+        WindowKind::Lead => offset(),
+        WindowKind::Aggregate(_) | WindowKind::FirstValue | WindowKind::LastValue => {
+            let frame = call
+                .frame
+                .as_ref()
+                .filter(|own| own.units == FrameUnits::Rows)?;
+            match &frame.end {
+                FrameBound::Following(offset) => rows(offset.as_ref()?),
+                FrameBound::Preceding(_) | FrameBound::CurrentRow => Some(0),
+            }
+        }
+        _ => None,
+    }
+}
+
 /// Whether a call reads no row after the peers of the current row.
 fn ends_at_peers(call: &WindowCall) -> bool {
     match call.kind {
-        WindowKind::RowNumber | WindowKind::Rank | WindowKind::DenseRank => true,
-        WindowKind::Lag => call.arguments.len() == 1,
+        _ if rows_ahead(call) == Some(0) => true,
+        WindowKind::Rank | WindowKind::DenseRank => true,
         WindowKind::Aggregate(_) | WindowKind::FirstValue => call.frame.is_none(),
         _ => false,
     }

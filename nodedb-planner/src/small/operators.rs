@@ -1,6 +1,7 @@
 //! The descent through a relational tree, and the operators that have no module of their own.
 
 use nodedb_expr::expr::{ColumnId, Expr};
+use nodedb_expr::function::compare::is_its_key;
 use nodedb_expr::rel::{Rel, SetCall, SetCallKind, SetKind, SortKey};
 use nodedb_types::{DataType, Value};
 
@@ -37,6 +38,15 @@ fn rows_read(limit: Option<&Expr>, offset: Option<&Expr>) -> Option<f64> {
         None => Some(SOME),
     };
     Some((count(limit?)? + offset.and_then(count).unwrap_or(0.0)).max(1.0))
+}
+
+/// Drops the last sort keys if they only order rows that are equal in all `shown` columns.
+fn visible_keys<'k>(keys: &'k [SortKey], shown: &Ids) -> &'k [SortKey] {
+    let end = |wanted: &ColumnId| {
+        let is_it = |key: &SortKey| matches!(key.expr, Expr::Column { id, data_type, .. } if id == *wanted && is_its_key(data_type));
+        keys.iter().position(is_it).map_or(keys.len(), |at| at + 1)
+    };
+    &keys[..shown.iter().map(end).max().unwrap_or(keys.len())]
 }
 
 impl Planned {
@@ -91,7 +101,11 @@ impl Planner<'_> {
             Rel::Project { input, expressions } => self.project(input, expressions, &demand),
             Rel::Join { .. } => self.join(rel, demand),
             Rel::Sort { input, keys } => self.sort(input, keys, demand),
-            Rel::Limit { input, .. } if rel.is_barrier() => self.barrier(input, demand),
+            Rel::Limit { input, .. } if rel.is_barrier() => {
+                let plan =
+                    |planner: &mut Self, demand: &Demand| planner.barrier(input, demand.clone());
+                self.with_subqueries(&ids(input), &free(input), demand, &plan)
+            }
             Rel::Aggregate {
                 input,
                 keys,
@@ -270,6 +284,7 @@ impl Planner<'_> {
         if keys.iter().any(|key| key.expr.has_subquery()) {
             return None;
         }
+        let keys = visible_keys(keys, &(&demand.all_columns() & &ids(input)));
         let sorted = common_prefix(keys, &demand.order);
         demand.order = keys.to_vec();
         let planned = self.ordered(input, demand)?;
@@ -278,9 +293,12 @@ impl Planner<'_> {
 
     /// Only leakproof conditions and sort keys pass a security barrier.
     fn barrier(&mut self, input: &Rel, mut demand: Demand) -> Option<Planned> {
-        let above = demand.retain(|term| term::is_leakproof(&term.expr));
+        let own = ids(input);
+        let above = demand.retain(|term| term::is_leakproof(&term.expr, &own));
         let keys = demand.order.iter();
-        let safe = keys.take_while(|key| term::is_leakproof(&key.expr)).count();
+        let safe = keys
+            .take_while(|key| term::is_leakproof(&key.expr, &own))
+            .count();
         demand.order.truncate(safe);
         let planned = self.rel(input, demand)?;
         self.filter(planned, &above)

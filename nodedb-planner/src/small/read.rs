@@ -37,24 +37,38 @@ fn normalized(e: &Expr, scan: &Scan) -> Expr {
 }
 
 impl Planner<'_> {
-    pub(super) fn table(&mut self, scan: &Scan, mut demand: Demand) -> Option<Planned> {
+    pub(super) fn table(&mut self, scan: &Scan, demand: Demand) -> Option<Planned> {
         let own: Ids = scan.columns.iter().chain(&scan.identity).copied().collect();
+        self.with_subqueries(&own, &Ids::new(), demand, &|planner, demand| {
+            planner.read(scan, &own, demand)
+        })
+    }
+
+    /// Plans a relation with the columns `own` by calling `plan`. Subqueries of the conditions run first if they give
+    /// values to look up. `free` has the outer columns that the relation refers to.
+    pub(super) fn with_subqueries(
+        &mut self,
+        own: &Ids,
+        free: &Ids,
+        mut demand: Demand,
+        plan: &dyn Fn(&mut Self, &Demand) -> Option<Planned>,
+    ) -> Option<Planned> {
         if !demand.terms.iter().any(|term| term.has_subquery) {
-            return self.read(scan, &own, &demand);
+            return plan(self, &demand);
         }
-        let first = self.lift_known(&mut demand.terms, &own)?;
-        let mut best = self.read(scan, &own, &demand)?;
+        let first = self.lift_known(&mut demand.terms, own)?;
+        let mut best = plan(self, &demand)?;
         for (at, term) in demand.terms.iter().enumerate() {
             if term.has_subquery
                 && best.rows > 1.0
-                && let Some((keys, links)) = self.driver(&term.expr, &own)
+                && let Some((keys, links)) = self.driver(&term.expr, own)
             {
                 let mut inner = Demand::of(demand.columns.clone());
                 inner.terms.clone_from(&demand.terms);
                 inner.terms.splice(at..=at, links);
                 let is_selective = keys.rows < WEAK_ROWS;
-                let lookup = self.read(scan, &own, &inner)?;
-                let driven = keys.join(lookup, outer_columns(&inner, &own), false);
+                let lookup = plan(self, &inner)?;
+                let driven = keys.join(lookup, &outer_columns(&inner, own) | free, false);
                 if is_selective && driven.total < COST_MAX {
                     best.rows = best.rows.min(driven.rows);
                 }
@@ -63,7 +77,7 @@ impl Planner<'_> {
                 }
             }
         }
-        Some(best.after(first, outer_columns(&demand, &own)))
+        Some(best.after(first, &outer_columns(&demand, own) | free))
     }
 
     fn read(&mut self, scan: &Scan, own: &Ids, demand: &Demand) -> Option<Planned> {

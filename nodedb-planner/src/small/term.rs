@@ -107,10 +107,11 @@ pub(super) fn is_known(e: &Expr, own: &Ids) -> bool {
     })
 }
 
-/// Whether an expression is leakproof for all values of its parameters.
-pub(super) fn is_leakproof(e: &Expr) -> bool {
+/// Whether an expression reveals nothing about the columns `own`. As in PostgreSQL, parts without these columns may fail.
+pub(super) fn is_leakproof(e: &Expr, own: &Ids) -> bool {
     let filled = |part: &Expr| match part {
-        Expr::Parameter(_, data_type) => Some(Expr::column(ColumnId(0), *data_type)),
+        _ if is_known(part, own) => Some(Expr::column(ColumnId(0), part.data_type())),
+        Expr::InArray(operand, array) if is_known(array, own) => Some((**operand).clone()),
         _ => None,
     };
     e.clone().replace(&filled).is_leakproof()

@@ -15,7 +15,7 @@ use nodedb_expr::catalog::environment::Environment;
 use nodedb_expr::expr::Expr;
 use nodedb_expr::expr::fold::Given;
 use nodedb_expr::name::denied;
-use nodedb_expr::rel::{ColumnId, Rel, Scan};
+use nodedb_expr::rel::{ColumnId, Rel, Scan, SubqueryKind};
 use nodedb_planner::plan::rewrite::Change;
 use nodedb_planner::plan::row_checks::{Checks, RowCheck};
 use nodedb_types::access::{Condition, Policy, PolicyCommand};
@@ -441,9 +441,28 @@ impl fmt::Debug for PolicyTest {
     }
 }
 
+/// Returns `value` for `(SELECT value)`, if it is the same for a whole statement. Policies for PostgreSQL are often
+/// written so, because it then computes the value only once.
+fn selected_value(e: &Expr) -> Option<Expr> {
+    let Expr::Subquery(subquery) = e else {
+        return None;
+    };
+    let (SubqueryKind::Scalar, Rel::Project { input, expressions }) =
+        (subquery.kind, &subquery.rel)
+    else {
+        return None;
+    };
+    let (Rel::Values { columns, rows }, [(_, value)]) = (&**input, &expressions[..]) else {
+        return None;
+    };
+    let is_fixed = value.is_constant() && !value.any(|part| matches!(part, Expr::Access { .. }));
+    (columns.is_empty() && rows.len() == 1 && is_fixed).then(|| value.clone())
+}
+
 /// Filters a scan by the row policy condition `allowed`. The statement's own expressions are never evaluated on rejected
 /// rows, even if the condition has a subquery or calls a routine.
 pub(super) fn under(mut scan: Rel, allowed: Expr) -> Rel {
+    let allowed = allowed.replace(&selected_value);
     // Without a barrier, the cores would test the statement's conditions before a policy that they cannot evaluate.
     let mut is_plain = allowed.runs_on_cores();
     if let Rel::Scan(scan) = &mut scan {

@@ -20,7 +20,7 @@ use super::{BYTES_MAX, Outcome, ROWS_MAX, Run, attempt, within};
 
 /// What evaluating one node counts for besides its rows.
 const WORK_PER_NODE: usize = 32;
-/// The factor by which the row goal of an input grows.
+/// The factor by which the row goal of an input grows if it has given no result yet.
 const GROWTH: usize = 4;
 /// Most rows of a working table. The general executor is faster on wide recursions.
 const WORKING_ROWS_MAX: usize = 1000;
@@ -77,6 +77,10 @@ impl Run<'_> {
                     (Some(_), Needs::Rows | Needs::Runs(_)) | (_, Needs::Prefix(_)) => {
                         let goal = goal.unwrap_or(ROWS_MAX + 1);
                         Box::pin(self.deepen(input, needs, step, scope, goal)).await?
+                    }
+                    (Some(wanted), Needs::Ahead(more)) if *more < ROWS_MAX => {
+                        let rows = self.node(input, scope, Some(wanted + more)).await?;
+                        self.step(step, rows, scope, goal).await?
                     }
                     _ => {
                         let rows = self.node(input, scope, None).await?;
@@ -139,10 +143,7 @@ impl Run<'_> {
         let mut asked = match (needs, step) {
             (
                 Needs::Rows,
-                Step::Project(_)
-                | Step::Subquery { .. }
-                | Step::Window(_)
-                | Step::Join { is_left: true, .. },
+                Step::Project(_) | Step::Subquery { .. } | Step::Join { is_left: true, .. },
             ) => {
                 let rows = self.node(input, scope, Some(goal)).await?;
                 return self.step(step, rows, scope, Some(goal)).await;
@@ -177,6 +178,8 @@ impl Run<'_> {
                 read < asked || kept >= goal || matches!(needs, Needs::Prefix(_)) && kept < read
             };
             let done: Vec<bool> = (0..outer.len() as u32).map(is_done).collect();
+            let open = (0..outer.len() as u32).filter(|origin| !done[*origin as usize]);
+            let fewest = open.map(|origin| rows.range(origin).len()).min();
             let mut part = rows.retain(|at| done[rows.origins[at] as usize])?;
             part.origins
                 .iter_mut()
@@ -190,7 +193,13 @@ impl Run<'_> {
             if pending.is_empty() {
                 return scope.sort(Rows::concat(parts)?, &[]);
             }
-            asked *= GROWTH;
+            // The rows so far predict how many are needed. A third more makes another round unlikely.
+            asked = match (fewest, needs) {
+                (Some(kept @ 1..), Needs::Rows | Needs::Runs(_)) => (asked * (goal + goal / 3 + 1)
+                    / kept)
+                    .clamp(asked + asked / 2 + 1, 2 * GROWTH * asked),
+                _ => GROWTH * asked,
+            };
         }
     }
 
