@@ -159,7 +159,10 @@ impl Names {
                 }
             }
             Node::Stage { step, .. } => self.add_step(step),
-            Node::Append { .. } | Node::Limit { .. } | Node::Match(..) => {}
+            Node::Append { .. }
+            | Node::Limit { .. }
+            | Node::Match(..)
+            | Node::Materialized { .. } => {}
         }
     }
 

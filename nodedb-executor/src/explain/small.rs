@@ -58,6 +58,10 @@ impl Writer<'_, '_> {
                     .named(depth, "Values", format!("({} rows)", rows.len()))
             }
             Node::Table(table, _) => self.lines.named(depth, "Rows", format!("of {table:?}")),
+            Node::Materialized { .. } => {
+                self.lines.node(depth, "Materialize".to_owned());
+                has_goal = false;
+            }
             Node::Working(_) => self.lines.node(depth, "Working Table".to_owned()),
             Node::Append { order, .. } if order.is_empty() => {
                 self.lines.node(depth, "Append".to_owned())

@@ -46,6 +46,12 @@ pub enum Node {
     },
     /// Rows that are in memory already, such as the result of a write in `WITH`.
     Table(VirtualRef, Vec<ColumnId>),
+    /// A reference to a CTE that is computed once. All nodes with the same `cte` return the same rows.
+    Materialized {
+        cte: u32,
+        input: Box<Node>,
+        columns: Vec<(ColumnId, DataType)>,
+    },
     /// The working table of the innermost recursion, under these column ids.
     Working(Vec<ColumnId>),
     /// The rows of all branches, merged by `order`. Each branch is sorted by `order`, and all have the same columns.
@@ -83,7 +89,7 @@ impl Node {
             Node::Read(_) | Node::Values { .. } | Node::Table(..) | Node::Working(_) => Vec::new(),
             Node::Append { branches, .. } => branches.iter().collect(),
             Node::Recursive { start, step, .. } => vec![start, step],
-            Node::Limit { input, .. } => vec![input],
+            Node::Limit { input, .. } | Node::Materialized { input, .. } => vec![input],
             Node::Match(plan, _) => vec![&plan.node],
             Node::Stage { input, step, .. } => match &**step {
                 Step::Subquery { plan, .. } | Step::Join { right: plan, .. } => {

@@ -22,7 +22,6 @@ use std::sync::{Arc, PoisonError};
 use nodedb_expr::expr::{ColumnId, Expr};
 use nodedb_expr::rel::{Query, Rel, SetCallKind, SortKey};
 use nodedb_expr::size::heap_bytes;
-use nodedb_types::CollectionId;
 use nodedb_types::vector::Metric;
 
 use crate::plan::relational::RelationalPlan;
@@ -77,7 +76,6 @@ fn plan_query(query: &Query, mode: Mode, overflows: &[Overflow]) -> Option<Arc<N
         last_id: FIRST_ID,
         recursion: None,
         tables: 0,
-        tied: Vec::new(),
     };
     planner.check(&query.rel, 0)?;
     if mode == Mode::Auto && planner.tables == 0 {
@@ -98,8 +96,6 @@ struct Planner<'a> {
     recursion: Option<String>,
     /// The number of scans in the query.
     tables: usize,
-    /// The first table and scan below each operator whose result depends on the order of tied rows.
-    tied: Vec<(CollectionId, u32)>,
 }
 
 /// What an operator's parent asks of it.
@@ -220,7 +216,6 @@ impl Planner<'_> {
                 self.tables += 1;
                 scan.extras.is_empty() && !scan.hints.is_copied && !scan.collection.is_partitioned()
             }
-            Rel::Window { .. } | Rel::Distinct { on: Some(_), .. } => self.is_sole_reader(rel),
             Rel::Values { rows, .. } => self.spend(4 * rows.len()).is_some(),
             Rel::Expand { calls, .. } => calls
                 .iter()
@@ -235,24 +230,6 @@ impl Planner<'_> {
         }
         let mut expressions = rel.expressions().into_iter();
         expressions.try_for_each(|e| self.check_expression(e, depth))
-    }
-
-    /// Whether no other window or `DISTINCT ON` reads the table below `rel`. Two of them may be references to one CTE.
-    /// These must break ties alike, but would get different plans.
-    fn is_sole_reader(&mut self, rel: &Rel) -> bool {
-        fn first_scan(rel: &Rel) -> Option<(CollectionId, u32)> {
-            match rel {
-                Rel::Scan(scan) => Some((scan.collection.id, scan.id)),
-                other => other.inputs().into_iter().find_map(first_scan),
-            }
-        }
-        let Some((table, scan)) = first_scan(rel) else {
-            return true;
-        };
-        self.tied.push((table, scan));
-        self.tied
-            .iter()
-            .all(|other| other.0 != table || other.1 == scan)
     }
 
     fn check_expression(&mut self, e: &Expr, depth: usize) -> Option<()> {

@@ -194,6 +194,7 @@ impl Planner<'_> {
                 let node = Node::Table(table.clone(), columns.clone());
                 Some(Planned::leaf(node, rows.max(1) as f64))
             }
+            Rel::Materialized { cte, input } => self.materialized(*cte, input),
             Rel::Working { name, columns } if self.recursion.as_ref() == Some(name) => {
                 let columns = columns.iter().map(|(id, _)| *id).collect();
                 Some(Planned::leaf(Node::Working(columns), 1.0))
@@ -229,6 +230,31 @@ impl Planner<'_> {
             }
             _ => None,
         }
+    }
+
+    /// Plans a reference to a CTE that is computed once. It must not depend on an outer row or a working table.
+    fn materialized(&mut self, cte: u32, input: &Rel) -> Option<Planned> {
+        if !free(input).is_empty() {
+            return None;
+        }
+        let (columns, around) = (input.columns(), self.recursion.take());
+        let planned = self.rel(
+            input,
+            Demand::of(columns.iter().map(|(id, _)| *id).collect()),
+        );
+        self.recursion = around;
+        let planned = planned?;
+        let input = Box::new(planned.node);
+        Some(Planned {
+            node: Node::Materialized {
+                cte,
+                input,
+                columns,
+            },
+            startup: planned.total,
+            depth: planned.depth + 1,
+            ..planned
+        })
     }
 
     /// Applies conditions above the plan of `rel`. Equalities with the outer row become a hash join.

@@ -13,9 +13,10 @@ mod rows;
 mod step;
 
 use std::cell::{Cell, RefCell};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use arrow::array::RecordBatch;
+use arrow::array::{ArrayRef, RecordBatch};
 use arrow::error::ArrowError;
 use datafusion_common::DataFusionError;
 use futures::future::LocalBoxFuture;
@@ -137,6 +138,8 @@ struct Run<'a> {
     work: Cell<usize>,
     memory: RefCell<Charge>,
     scans: RefCell<Vec<ScanRun>>,
+    /// The columns and the number of rows of each materialized CTE.
+    ctes: RefCell<BTreeMap<u32, (Vec<ArrayRef>, usize)>>,
 }
 
 impl Run<'_> {
@@ -193,6 +196,7 @@ pub async fn run_small(
         work: Cell::new(0),
         memory: RefCell::new(Charge::new(context.account.clone())),
         scans: RefCell::default(),
+        ctes: RefCell::default(),
     };
     let (mut overflows, mut mode) = (Vec::new(), context.mode);
     while overflows.len() < PLANS_MAX

@@ -40,6 +40,11 @@ impl Run<'_> {
                     let batch = attempt(|| Ok(table.table.rows()?))?;
                     for_each_outer(scope, columns, batch.columns().to_vec(), batch.num_rows())?
                 }
+                Node::Materialized {
+                    cte,
+                    input,
+                    columns,
+                } => Box::pin(self.materialized(*cte, input, columns, scope)).await?,
                 Node::Working(columns) => {
                     let rows = scope
                         .working
@@ -116,6 +121,30 @@ impl Run<'_> {
             .node(&plan.node, Scope { outer, ..scope }, goal)
             .await?;
         Ok((found, groups.of_row))
+    }
+
+    async fn materialized(
+        &self,
+        cte: u32,
+        input: &Node,
+        columns: &[(ColumnId, DataType)],
+        scope: Scope<'_>,
+    ) -> Outcome<Rows> {
+        let ids = Vec::from_iter(columns.iter().map(|(id, _)| *id));
+        if scope.outer.origins.is_empty() {
+            return Ok(Rows::empty(columns));
+        }
+        if !self.ctes.borrow().contains_key(&cte) {
+            let outer = &Rows::new(vec![0]);
+            let alone = Scope { outer, ..scope };
+            let rows = self.node(input, alone, None).await?;
+            let arrays = ids.iter().map(|id| alone.column(&rows, *id));
+            let result = (arrays.collect::<Outcome<_>>()?, rows.len());
+            // The branches of a union run together, so another reference may have finished meanwhile.
+            self.ctes.borrow_mut().entry(cte).or_insert(result);
+        }
+        let (arrays, rows) = self.ctes.borrow()[&cte].clone();
+        for_each_outer(scope, &ids, arrays, rows)
     }
 
     async fn matched(
