@@ -15,6 +15,7 @@ use nodedb_bridge::reply::{Frame, ReplyReader};
 use nodedb_bridge::request::Statement;
 use nodedb_executor::{
     Host, Reports, RunContext, ScanItem, ScanStream, Scans, SmallContext, run_small,
+    run_small_parts,
 };
 use nodedb_expr::statistics::ScanStatistics;
 use nodedb_planner::plan::relational::RelationalPlan;
@@ -114,20 +115,20 @@ impl Host for Direct<'_> {
 /// Starts executing a relational plan, and returns once its first rows are ready. The small executor is tried first.
 pub async fn relational(
     statement_context: StatementContext,
-    plan: RelationalPlan,
+    mut plan: RelationalPlan,
     explain: Option<Reports>,
 ) -> Result<Rows> {
     let (statement, guard) = statement_context.snapshot();
     // After the first row the statement could not run again.
     statement_context.check_policies()?;
+    let small = SmallContext {
+        host: &Direct(&statement_context, &statement),
+        account: &statement.account,
+        mode: statement_context.reading.small_executor,
+        reports: explain.as_ref(),
+    };
     if !explain.as_ref().is_some_and(Reports::is_of_plan) {
-        let context = SmallContext {
-            host: &Direct(&statement_context, &statement),
-            account: &statement.account,
-            mode: statement_context.reading.small_executor,
-            reports: explain.as_ref(),
-        };
-        let result = Box::pin(run_small(&plan, &context)).await?;
+        let result = Box::pin(run_small(&plan, &small)).await?;
         let outline = statement_context
             .reading
             .explained
@@ -154,10 +155,13 @@ pub async fn relational(
         routines: routines.map(|routines| routines.port(role)),
         scans: Arc::new(Port { asks }),
         account: statement.account.clone(),
-        explain,
+        explain: explain.clone(),
         foreign_keys_hold: (statement_context.command.as_ref())
             .is_none_or(Command::sees_foreign_keys_hold),
     };
+    if !is_inline && let Some(result) = run_small_parts(&mut plan, &small, &context).await? {
+        return Ok(result.into_stream());
+    }
     let worker = statement_context.worker.clone();
     let runtime = worker.runtime.clone();
     runtime.spawn(Box::pin(async move {

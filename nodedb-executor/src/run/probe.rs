@@ -13,6 +13,7 @@ use futures::StreamExt;
 use nodedb_expr::batch::{rows_only, single};
 use nodedb_expr::catalog::ResultColumn;
 use nodedb_expr::catalog::environment::Environment;
+use nodedb_expr::expr::call::is_light;
 use nodedb_expr::expr::fold::cast_constant;
 use nodedb_expr::expr::list::ConstantSet;
 use nodedb_expr::expr::{Expr, eval};
@@ -24,10 +25,13 @@ use nodedb_planner::plan::relational::RelationalPlan;
 use nodedb_types::arrow_map::value_at;
 use nodedb_types::geo::{Geometry, SRID_WGS84};
 use nodedb_types::vector::Metric;
-use nodedb_types::{DataType, Failure, Result, SqlState, Value, key};
+use nodedb_types::{DataType, Failure, Result, SqlState, Value, budget, key};
 
 use super::temporary::TemporaryFiles;
 use super::{RunContext, constants, key_subquery, session};
+
+/// Most calls of routines that are evaluated ahead on a worker.
+const CALLS_MAX: usize = 16;
 
 /// What the evaluation of a subquery gave.
 type Outcome = std::result::Result<Value, Failure>;
@@ -281,6 +285,56 @@ pub(super) async fn evaluate_subqueries(
             outcome.map(|outcome| known(outcome, subquery.data_type()))
         })?;
     }
+}
+
+/// Evaluates the subqueries that only call stable routines, such as `(SELECT current_tenant())`, and replaces them with
+/// their values. This is cheap enough for a worker. Returns whether there were any.
+pub(super) async fn evaluate_calls(
+    plan: &mut RelationalPlan,
+    context: &RunContext,
+) -> Result<bool> {
+    let mut calls: Vec<(Expr, Subquery)> = Vec::new();
+    // A volatile call may have to run first.
+    if plan.query.rel.is_volatile() {
+        return Ok(false);
+    }
+    budget::scope(|| {
+        replace(&mut plan.query.rel, &mut |subquery, _| {
+            let is_new =
+                |e: &&Expr| calls.len() < CALLS_MAX && calls.iter().all(|(known, _)| known != *e);
+            let call = only_call(subquery).filter(is_new)?;
+            calls.push((call.clone(), subquery.clone()));
+            None
+        })
+    })?;
+    let mut values = Vec::new();
+    for (call, subquery) in calls {
+        let data_type = subquery.data_type();
+        match evaluate(subquery, &plan.environment, context, None).await {
+            Err(failure) if !failure.is_of_values() => return Err(failure),
+            outcome => values.push((call, known(outcome, data_type))),
+        }
+    }
+    budget::scope(|| {
+        replace(&mut plan.query.rel, &mut |subquery, _| {
+            let call = only_call(subquery)?;
+            Some(values.iter().find(|(known, _)| known == call)?.1.clone())
+        })
+    })?;
+    Ok(!values.is_empty())
+}
+
+/// Returns the value of a subquery without `FROM`, if it is a call of a routine whose result an index can look up.
+fn only_call(subquery: &Subquery) -> Option<&Expr> {
+    let Rel::Project { input, expressions } = &subquery.rel else {
+        return None;
+    };
+    let (Rel::Values { columns, rows }, [(_, e)]) = (&**input, &expressions[..]) else {
+        return None;
+    };
+    let is_key = key::is_key_type(&e.data_type()) && e.data_type() != DataType::Jsonb;
+    let is_call = e.calls_routine() && !e.has_subquery() && is_light(e);
+    (columns.is_empty() && rows.len() == 1 && is_key && is_call).then_some(e)
 }
 
 /// Whether a subquery has another inside whose value is to be had before.

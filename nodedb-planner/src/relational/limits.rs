@@ -73,7 +73,7 @@ fn sorted(input: Rel, keys: Vec<SortKey>) -> Rel {
 }
 
 /// The limit plus the offset, if both are known.
-fn rows_read(limit: &Expr, offset: Option<&Expr>) -> Option<i64> {
+pub(crate) fn rows_read(limit: &Expr, offset: Option<&Expr>) -> Option<i64> {
     let count = |e: &Expr| e.constant().and_then(|_| row_count(e, "LIMIT").ok());
     let skipped = offset.map_or(Some(None), count)?.unwrap_or(0);
     i64::try_from(count(limit)??.checked_add(skipped)?).ok()

@@ -11,6 +11,7 @@ mod estimate;
 mod grouping;
 mod join;
 mod operators;
+mod parts;
 mod read;
 mod request;
 mod sampled;
@@ -27,6 +28,7 @@ use nodedb_types::vector::Metric;
 use crate::plan::relational::RelationalPlan;
 use crate::plan::small::{CachedQuery, Mode, Needs, Node, Overflow, Step};
 use crate::plan::stamp::Stamp;
+pub use parts::{Part, parts};
 pub use request::{Fetch, Request, Requests};
 use term::{Ids, Term};
 

@@ -8,6 +8,7 @@
 
 mod grouping;
 mod node;
+mod parts;
 mod read;
 mod rows;
 mod step;
@@ -31,6 +32,7 @@ use nodedb_planner::small::{self, Request};
 use nodedb_types::{Failure, Result, budget};
 
 use super::{Reports, ScanRun, error};
+pub use parts::run_small_parts;
 use rows::{Rows, Scope};
 
 /// Most rows that one operator returns.
