@@ -15,7 +15,7 @@ use crate::pace::BLOCK_OPERATION;
 use crate::row_set::{BlockSet, RowSet};
 
 /// Ids of a first piece where rows are evaluated one by one and few may be enough.
-const PIECE_MIN: u32 = 1024;
+const PIECE_MIN: u32 = 32;
 
 pub(super) struct Scan<'a> {
     part: &'a Part,
@@ -174,7 +174,7 @@ impl<'a> Scan<'a> {
         let first = self.from.max(u64::from(block) << 16);
         let end = (u64::from(block) + 1) << 16;
         self.from = end.min(first + u64::from(self.piece));
-        self.piece = (self.piece * 2).min(1 << 16);
+        self.piece = (self.piece * 4).min(1 << 16);
         let whole = self.from - first == 1 << 16;
         (!whole).then_some((first as u16, (self.from - 1) as u16))
     }
