@@ -19,6 +19,8 @@ pub struct CoreReport {
     pub set_aside: Vec<CollectionId>,
     /// The number of rows in user collections on this core, not counting deleted rows.
     pub rows: u64,
+    /// The number of requests that the core has received, except those for a report.
+    pub requests: u64,
     /// A histogram of turns by CPU time. The buckets are up to 100, 250, 500, 1000 and 2000 microseconds, and longer.
     pub turns_cpu: [u64; 6],
     /// A histogram of turns by wall time, with the same buckets as `turns_cpu`.

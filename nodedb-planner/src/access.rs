@@ -21,6 +21,7 @@ mod order;
 pub mod partitions;
 mod path;
 mod restriction;
+pub mod routing;
 pub mod scan;
 pub mod selectivity;
 pub mod slice;
@@ -190,7 +191,10 @@ impl Chain {
         let terms = self.conjuncts.iter().map(|e| indexed.term(e.clone()));
         let mut sources = Sources::new(&self.scan);
         let set = sources.set_of_all(terms.collect())?;
-        Ok(SetQuery::count(self.scan.collection.id, sources.list, set))
+        Ok(SetQuery {
+            hints: routing::hints(&self.scan, &self.conjuncts),
+            ..SetQuery::count(self.scan.collection.id, sources.list, set)
+        })
     }
 
     fn resolve(&self, e: Expr) -> Expr {

@@ -3,6 +3,7 @@
 pub mod history;
 pub mod partition;
 pub mod properties;
+pub mod sharding;
 pub mod trigger;
 pub mod view;
 
@@ -13,7 +14,7 @@ use crate::comment::Comments;
 use crate::datatype::row_type::{RowType, in_order};
 use crate::datatype::{CatalogType, oid};
 use crate::failure::{Failure, Object, Result};
-use crate::id::{CollectionId, IndexId, NamespaceId, SchemaVersion, ShardId, StreamId};
+use crate::id::{CollectionId, IndexId, NamespaceId, SchemaVersion, StreamId};
 use crate::limits::COLUMNS_MAX;
 use crate::name::{PUBLIC, RelationName};
 use crate::properties::{IndexProperties, TableProperties};
@@ -440,25 +441,6 @@ impl Collection {
         })
     }
 
-    /// Returns the shard that stores the row with the encoded primary key `key`. `seed` seeds the hash of the key, and
-    /// `shards` is the number of shards.
-    ///
-    /// In a key-value table, only the first key column is hashed. In a system-versioned table, all versions of a row get
-    /// the same shard.
-    pub fn shard_of(&self, key: &[u8], seed: u64, shards: u16) -> ShardId {
-        let placing = match (self.engine, &self.key[..]) {
-            (Engine::Kv, [first, _, ..]) => {
-                let first = key::decode(key, &self.columns[*first].data_type);
-                first.map_or(key, |(_, used)| &key[..used])
-            }
-            _ if self.history_columns().is_some() => {
-                &key[..key.len().saturating_sub(crate::history::VERSION_KEY_BYTES)]
-            }
-            _ => key,
-        };
-        key::shard_of(placing, seed, shards)
-    }
-
     /// Whether any visible column has an OID alias type such as `regclass`. Values of these types are stored as OIDs, but
     /// are written and read as object names.
     pub fn has_object_names(&self) -> bool {
@@ -698,7 +680,7 @@ impl Index {
             version: SchemaVersion(1),
             columns,
             key,
-            properties: TableProperties::default(),
+            properties: self.placement_of_entries(of),
             key_name: None,
             added: None,
             at_commit: Default::default(),

@@ -4,7 +4,7 @@ use std::any::Any;
 use std::fmt;
 use std::sync::{Arc, OnceLock};
 
-use nodedb_types::ShardId;
+use nodedb_types::{IndexId, ShardId};
 
 #[derive(Debug, Clone, Default)]
 pub struct Hints {
@@ -13,6 +13,10 @@ pub struct Hints {
     pub shared: Option<SharedSet>,
     /// Whether the core may omit rows that have no score or a text score of 0. The receiver would discard them.
     pub is_scored_only: bool,
+    /// The only shards that can have matching rows, if the table's option `shard_by` or `shards` tells them.
+    pub shards: Option<Vec<ShardId>>,
+    /// The partial unique indexes whose `WHERE` conditions all matching rows satisfy.
+    pub partial_indexes: Vec<IndexId>,
 }
 
 /// The set of rows that passed a query's filter on one shard. It is `dyn Any` because only the data plane knows the

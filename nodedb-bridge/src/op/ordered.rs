@@ -333,6 +333,11 @@ impl Leading {
         })))
     }
 
+    /// Returns the conditions that the predicate was built from, or `None` if they were too many to keep.
+    pub fn spans(&self) -> Option<&[Span]> {
+        (self.first.len() <= SHOWN_MAX).then_some(&self.first)
+    }
+
     fn show(&self, columns: &[&str]) -> String {
         let show = |span: &Span| {
             let ops = span.iter().zip(columns);

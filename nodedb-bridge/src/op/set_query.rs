@@ -8,7 +8,7 @@
 use std::sync::Arc;
 
 use nodedb_types::schema::ColumnOrder;
-use nodedb_types::{CollectionId, IndexId, Result, ShardId, Value};
+use nodedb_types::{Collection, CollectionId, IndexId, Result, ShardId, Value};
 
 use super::hints::Hints;
 use super::sorted_keys::SortedKeys;
@@ -67,23 +67,23 @@ impl SetQuery {
     /// Returns the shards that can have matching rows, or `None` if all can. The list is never empty, so that some core
     /// replies.
     pub fn shards(&self) -> Option<Vec<ShardId>> {
-        // A report has the number of rows in the whole table.
-        if self.shard.is_some() || self.explain {
-            return self.shard.map(|shard| vec![shard]);
+        if let Some(shard) = self.shard {
+            return Some(vec![shard]);
         }
-        let list = self.set.terms().iter().find_map(|term| match term {
-            SetExpr::Source(at) if let Some(Source::KeyList(list)) = self.sources.get(*at) => {
-                Some(list)
+        let mut shards = self.hints.shards.clone();
+        // A report has the number of rows in the whole table.
+        for term in self.set.terms().iter().filter(|_| !self.explain) {
+            if let SetExpr::Source(at) = term
+                && let Some(Source::KeyList(list)) = self.sources.get(*at)
+            {
+                let all = || (0..list.by_shard.len() as u16).map(ShardId).collect();
+                let has_keys = |shard: &ShardId| !list.by_shard[usize::from(shard.0)].is_empty();
+                shards.get_or_insert_with(all).retain(has_keys);
             }
-            _ => None,
-        })?;
-        let owners = list
-            .by_shard
-            .iter()
-            .zip(0..)
-            .filter(|(keys, _)| !keys.is_empty());
-        let mut shards = Vec::from_iter(owners.map(|(_, shard)| ShardId(shard)));
-        shards.extend(shards.is_empty().then_some(ShardId(0)));
+        }
+        let mut shards = shards?;
+        let any = self.hints.shards.iter().flatten().next().copied();
+        shards.extend(shards.is_empty().then_some(any.unwrap_or(ShardId(0))));
         Some(shards)
     }
 
@@ -184,18 +184,19 @@ pub struct KeyList {
 impl KeyList {
     /// Encodes primary key values and groups them by shard. The values must have the key column's type, and NULLs are left
     /// out. `shards` and `seed` are the data directory's shard count and the seed of its key hash.
-    pub fn new(values: Vec<Value>, shards: u16, seed: u64) -> Result<KeyList> {
+    pub fn new(table: &Collection, values: Vec<Value>, shards: u16, seed: u64) -> Result<KeyList> {
         Ok(KeyList {
-            by_shard: SortedKeys::of_values(&values)?.by_shard(shards, seed),
+            by_shard: SortedKeys::of_values(&values)?
+                .by_shard(shards, &|key| table.shard_of(key, seed, shards)),
             op: Some(ordered::Op::In(values)),
         })
     }
 
     /// Creates a list from primary keys that were computed at run time and are already sorted. `shards` is the number of
     /// shards, and `seed` is the seed of the hash that assigns keys to them.
-    pub fn of_sorted(keys: SortedKeys, shards: u16, seed: u64) -> KeyList {
+    pub fn of_sorted(table: &Collection, keys: SortedKeys, shards: u16, seed: u64) -> KeyList {
         KeyList {
-            by_shard: keys.by_shard(shards, seed),
+            by_shard: keys.by_shard(shards, &|key| table.shard_of(key, seed, shards)),
             op: Some(ordered::Op::Listed(ordered::List::of_sorted(keys))),
         }
     }

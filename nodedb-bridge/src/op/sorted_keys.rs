@@ -6,7 +6,7 @@
 use std::borrow::Cow;
 use std::sync::Arc;
 
-use nodedb_types::{DataType, Result, Value, key};
+use nodedb_types::{DataType, Result, ShardId, Value, key};
 use roaring::RoaringBitmap;
 
 /// The tag and the eight bytes of the widest integer.
@@ -195,9 +195,13 @@ impl SortedKeys {
         cursor
     }
 
-    /// Splits the set by shard. The keys must be complete primary keys.
-    pub(super) fn by_shard(&self, shards: u16, seed: u64) -> Vec<SortedKeys> {
-        let place = |key: &[u8]| usize::from(key::shard_of(key, seed, shards).0);
+    /// Splits the set by shard. `shard_of` returns the shard of a key.
+    pub(super) fn by_shard(
+        &self,
+        shards: u16,
+        shard_of: &dyn Fn(&[u8]) -> ShardId,
+    ) -> Vec<SortedKeys> {
+        let place = |key: &[u8]| usize::from(shard_of(key).0);
         match &self.0 {
             Form::Bytes(keys) => {
                 let mut lists = vec![Vec::new(); usize::from(shards)];
@@ -296,7 +300,7 @@ mod tests {
                 let longer = [&key[..], &[1, 2]].concat();
                 prop_assert_eq!(keys.begins(&longer), wanted.binary_search(&key).is_ok());
             }
-            let shards = keys.by_shard(4, 7);
+            let shards = keys.by_shard(4, &|key| key::shard_of(key, 7, 4));
             for key in &wanted {
                 prop_assert!(shards[usize::from(key::shard_of(key, 7, 4).0)].begins(key));
             }

@@ -90,9 +90,9 @@ impl Change {
             }
             Change::Redefine(_)
             | Change::MakeHidden(_)
-            | Change::DropHidden(_)
             | Change::MakeHiddenIndex(_)
             | Change::FillCollection(_) => to,
+            Change::DropHidden(id) => to.without_filled(*id),
             Change::Stream(event) => to.with_stream(event.stream.clone()),
             Change::PutFeed { feed, .. } => to.with_stream(feed.clone()),
             Change::DropFeed(feed) => to.without_stream(&feed.name),
@@ -219,9 +219,15 @@ impl Pending {
         let changes = self.changes.borrow();
         let filled = changes.iter().filter_map(|(_, change)| match change {
             Change::FillCollection(id) => Some(*id),
+            Change::MakeIndex(index) => index.unique.map(|unique| unique.entries),
             _ => None,
         });
-        filled.collect()
+        let dropped = changes.iter().filter_map(|(_, change)| match change {
+            Change::DropHidden(id) => Some(*id),
+            _ => None,
+        });
+        let dropped = std::collections::BTreeSet::from_iter(dropped);
+        filled.filter(|id| !dropped.contains(id)).collect()
     }
 
     /// Returns this transaction's schema changes, such as a `TRUNCATE`, that change streams must report once it commits. If

@@ -6,6 +6,7 @@ use nodedb_types::properties::{
     Embedding, Exclusion, IndexProperties, Period, ReplicaIdentity, TableProperties,
 };
 use nodedb_types::schema::ReferenceTiming;
+use nodedb_types::sharding::Sharding;
 use nodedb_types::{CollectionId, IndexId};
 use serde_json::{Map, Value as Json, json};
 
@@ -17,7 +18,7 @@ pub(super) fn put_of_table(definition: &mut Map<String, Json>, own: &TableProper
     if *own == TableProperties::default() {
         return;
     }
-    let json = json!({
+    let mut json = json!({
         "first_id": own.first_id.map(|id| id.0),
         "unlogged": own.is_unlogged,
         "replica_identity": match &own.replica_identity {
@@ -36,6 +37,11 @@ pub(super) fn put_of_table(definition: &mut Map<String, Json>, own: &TableProper
         "period": own.period.as_ref().map(|own| json!([own.name, own.columns])),
         "embeddings": Vec::from_iter(own.embeddings.iter().map(|own| json!([own.id.0, own.column, own.source, own.model.0]))),
     });
+    match &own.sharding {
+        Sharding::Key => {}
+        Sharding::Columns(columns) => json["sharding"] = json!(columns),
+        Sharding::Single => json["sharding"] = json!(1),
+    }
     definition.insert(MEMBER.to_owned(), json);
 }
 
@@ -80,6 +86,11 @@ pub(super) fn of_table(definition: &Json) -> Option<TableProperties> {
             })
         })?,
         history_of: None,
+        sharding: match &own["sharding"] {
+            Json::Null => Sharding::Key,
+            count if *count == 1 => Sharding::Single,
+            columns => Sharding::Columns(serde_json::from_value(columns.clone()).ok()?),
+        },
         period: optional(&own["period"], |own| {
             let (name, columns) = serde_json::from_value(own.clone()).ok()?;
             Some(Period { name, columns })

@@ -382,6 +382,13 @@ impl Snapshot {
         self
     }
 
+    /// Forgets when a hidden collection, which is now dropped, got its rows.
+    #[must_use]
+    pub(super) fn without_filled(mut self, id: CollectionId) -> Snapshot {
+        self.filled.remove(&id);
+        self
+    }
+
     /// Whether `snapshot` is too old to see all rows of the collection. This happens if the rows were copied into it
     /// later, as in a table rewrite.
     pub fn is_filled_after(&self, id: CollectionId, snapshot: CommitTs) -> bool {

@@ -304,6 +304,7 @@ pub async fn create_collection(
 ) -> Result<Outcome> {
     super::table::sync::fit(&mut collection, || ddl.worker().node.clock.next().0)?;
     key_value::check_constraints(&collection, indexes.iter())?;
+    collection.check_sharding()?;
     type_use::qualify_table(&ddl.catalog(), &mut collection);
     let name = &collection.name;
     if ddl.catalog().has_relation(name) {

@@ -121,6 +121,23 @@ impl Dispatcher {
         cores
     }
 
+    /// Sends a request to each core that owns one of `shards`, or to all cores for `None`. Returns the replies in core order.
+    pub async fn send_to_owners(
+        &self,
+        shards: Option<Vec<ShardId>>,
+        statement: &Arc<Statement>,
+        op: impl Fn() -> Op,
+    ) -> Vec<ReplyReader> {
+        let Some(shards) = shards else {
+            return self.broadcast(statement, |_| op()).await;
+        };
+        let mut readers = Vec::new();
+        for core in self.owners(shards) {
+            readers.push(self.send(core, statement, op()).await);
+        }
+        readers
+    }
+
     /// Groups items by the cores that own them.
     pub fn scatter<T: Routed>(&self, items: impl IntoIterator<Item = T>) -> Scattered<T> {
         Scattered::new(self.cores(), items, |item| self.core_of(item.shard()))

@@ -4,6 +4,7 @@ pub mod analyze;
 pub mod bulk;
 pub mod compute;
 pub mod export;
+mod locate;
 pub mod nested;
 pub mod ordered;
 pub mod read;

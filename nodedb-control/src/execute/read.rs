@@ -11,10 +11,10 @@ use nodedb_bridge::plan::{Get, GetRow, Order, Output, RankSpec, SetExpr, SetQuer
 use nodedb_bridge::reply::{Frame, ReplyReader};
 use nodedb_bridge::request::{Op, Statement};
 use nodedb_planner::plan::{GetPlan, Plan, Projection, SetPlan};
-use nodedb_types::{Failure, Result, threshold};
+use nodedb_types::{Failure, Result, ShardId, threshold};
 
 use super::ordered::Ordered;
-use super::{recall, scan};
+use super::{locate, recall, scan};
 use crate::dispatch::collect::{Gathered, broken_off, unexpected};
 use crate::transaction::StatementContext;
 
@@ -151,13 +151,17 @@ pub async fn with_statistics(
         return Ok(query);
     }
     let dispatcher = &context.worker.dispatcher;
-    let gathered = dispatcher
-        .gather(statement, |_| Op::RankStatistics {
-            collection: query.collection,
-            index: *index,
-            rank: IndexRank::Text(rank.clone()),
-        })
-        .await;
+    let op = || Op::RankStatistics {
+        collection: query.collection,
+        index: *index,
+        rank: IndexRank::Text(rank.clone()),
+    };
+    let (catalog, config) = (context.worker.catalog.load(), &context.worker.node.config);
+    let table = catalog.collection_by_id(query.collection);
+    let gathered = match table.and_then(|own| own.only_shard(config.key_seed, config.shards)) {
+        Some(shard) => Gathered::new(vec![dispatcher.send_to(shard, statement, op()).await]),
+        None => dispatcher.gather(statement, |_| op()).await,
+    };
     let statistics = gathered.statistics().await?;
     let mut query = (*query).clone();
     if let Order::Rank(RankSpec {
@@ -178,26 +182,26 @@ pub async fn ask(
     statement: &Arc<Statement>,
     query: &Arc<SetQuery>,
 ) -> Vec<ReplyReader> {
+    let op = || Op::Query(query.clone());
+    let shards = begin_query(context, statement, query).await;
+    context
+        .worker
+        .dispatcher
+        .send_to_owners(shards, statement, op)
+        .await
+}
+
+/// Records a set query in the statistics and the read set, and returns the shards to ask. `None` stands for all.
+async fn begin_query(
+    context: &StatementContext,
+    statement: &Arc<Statement>,
+    query: &Arc<SetQuery>,
+) -> Option<Vec<ShardId>> {
     context.count_scan(query);
     if let Some(reads) = context.reads() {
         reads.note_set(query);
     }
-    let dispatcher = &context.worker.dispatcher;
-    match query.shards() {
-        Some(shards) => {
-            let mut readers = Vec::new();
-            for core in dispatcher.owners(shards) {
-                let op = Op::Query(query.clone());
-                readers.push(dispatcher.send(core, statement, op).await);
-            }
-            readers
-        }
-        None => {
-            dispatcher
-                .broadcast(statement, |_| Op::Query(query.clone()))
-                .await
-        }
-    }
+    locate::shards(context, statement, query).await
 }
 
 /// Sends a set query to every core that can hold matching rows, for a caller that needs all replies before it can use any.
@@ -206,19 +210,13 @@ async fn ask_together(
     statement: &Arc<Statement>,
     query: &Arc<SetQuery>,
 ) -> Gathered {
-    match query.shards() {
-        Some(_) => Gathered::new(ask(context, statement, query).await),
+    let (dispatcher, op) = (&context.worker.dispatcher, || Op::Query(query.clone()));
+    match begin_query(context, statement, query).await {
         None => {
-            if let Some(reads) = context.reads() {
-                reads.note_set(query);
-            }
-            context.count_scan(query);
             context.asked_all.set(true);
-            let dispatcher = &context.worker.dispatcher;
-            dispatcher
-                .gather(statement, |_| Op::Query(query.clone()))
-                .await
+            dispatcher.gather(statement, |_| op()).await
         }
+        shards => Gathered::new(dispatcher.send_to_owners(shards, statement, op).await),
     }
 }
 

@@ -81,7 +81,7 @@ async fn sample(
     let mut query = with_search(query.clone(), Search::Sample);
     Arc::make_mut(&mut query).explain = true;
     let dispatcher = &context.worker.dispatcher;
-    let readers = dispatcher.broadcast(statement, |_| Op::Query(query.clone()));
+    let readers = dispatcher.send_to_owners(query.shards(), statement, || Op::Query(query.clone()));
     let mut all = RecallSample::default();
     // The replies have no rows, so reading them in order blocks no core.
     for reader in readers.await {

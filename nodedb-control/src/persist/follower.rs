@@ -98,18 +98,23 @@ async fn read_catalogs(
     outdated.0 = None;
     node.catalogs.replace(catalogs, |catalog, before| {
         // A rewritten table has its rows from before its commit, and an older snapshot must not read it.
-        // So has a new history.
+        // So have a new history and the entries of a new unique index.
         let history =
             |table: &Collection| table.properties.versioning.as_ref().map(|own| own.history);
         let is_new = |table: &&Arc<Collection>| {
             let old = before.collection_by_id(table.id);
             old.is_none_or(|old| history(table).is_some() && history(table) != history(old))
         };
-        let new: Vec<_> = catalog
+        let mut new: Vec<_> = catalog
             .all_collections()
             .filter(is_new)
             .map(|table| table.id)
             .collect();
+        for table in catalog.all_collections() {
+            let added = (catalog.indexes_of(table.id))
+                .filter(|index| before.indexes_of(table.id).all(|old| old.id != index.id));
+            new.extend(added.filter_map(|index| Some(index.unique?.entries)));
+        }
         catalog.succeeding(before).with_filled(&new, closed)
     });
     node.sessions.end_revoked(&node.catalogs.shared());

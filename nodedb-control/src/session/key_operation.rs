@@ -279,6 +279,7 @@ fn check(table: &Collection, shape: &Shape) -> Result<()> {
             .iter()
             .skip(shape.key_columns)
             .all(|c| !c.not_null)
+        && table.sharding_option().is_none()
         && table.checks.is_empty()
         && !table.is_partitioned()
         && table.bound().is_none()

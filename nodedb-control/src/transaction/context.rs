@@ -15,7 +15,7 @@ use nodedb_query::settings::Settings;
 use nodedb_query::settings::accuracy::Accuracy;
 use nodedb_query::settings::lock_timeouts::LockTimeouts;
 use nodedb_sql::statement::transaction::Isolation;
-use nodedb_types::{CollectionId, Failure, Result, SchemaVersion, SqlState};
+use nodedb_types::{Collection, CollectionId, Failure, Result, SchemaVersion, ShardId, SqlState};
 
 use super::Command;
 use super::locks::advisory::SessionLocks;
@@ -128,6 +128,12 @@ impl StatementContext {
             }
             _ => Cow::Borrowed(self),
         }
+    }
+
+    /// Returns the shard that stores the row of `collection` with the encoded key `key`.
+    pub(crate) fn shard_of(&self, collection: &Collection, key: &[u8]) -> ShardId {
+        let config = &self.worker.node.config;
+        collection.shard_of(key, config.key_seed, config.shards)
     }
 
     /// The read set of the statement's transaction. `None` unless the transaction is serializable.

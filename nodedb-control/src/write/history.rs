@@ -17,7 +17,7 @@ use nodedb_types::history::{
 };
 use nodedb_types::{Collection, Failure, Result, SqlState, Value, key, row, threshold};
 
-use super::unique::{put, put_returning, shard_of};
+use super::unique::{put, put_returning};
 use crate::persist::store;
 use crate::transaction::{Command, StatementContext};
 
@@ -59,7 +59,7 @@ pub(super) async fn record(
             on_conflict: OnConflict::Fail,
         };
         Ok::<_, Failure>(RowWrite {
-            shard: shard_of(context, &row.key),
+            shard: context.shard_of(table, &row.key),
             key: version_key(&row.key, version)?,
             action,
         })
@@ -72,7 +72,7 @@ pub(super) async fn record(
     for rows in old.collect::<Vec<_>>().chunks(at_a_time) {
         let current = rows.iter().map(|row| {
             Ok(store::deletion(
-                shard_of(context, &row.key),
+                context.shard_of(table, &row.key),
                 version_key(&row.key, 0)?,
             ))
         });

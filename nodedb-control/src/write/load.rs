@@ -16,7 +16,6 @@ use nodedb_types::{Collection, CollectionId, CoreId, DataType, Failure, Result, 
 
 use super::new_rows::NewRows;
 use super::pipeline::Pipeline;
-use super::unique::shard_of;
 use crate::node::locks::advisory::WithinTxn;
 use crate::transaction::counting::CountedWrite;
 use crate::transaction::deadlock::unless_deadlocked;
@@ -161,7 +160,7 @@ impl Load {
             let Some(entry) = entries.entry(own.collect(), row.key)? else {
                 continue;
             };
-            let shard = shard_of(&self.context, &entry.key);
+            let shard = self.context.shard_of(&entries.collection, &entry.key);
             let (key, row) = (&entry.key[..], &entry.row[..]);
             self.put(at + 1, shard, LoadRow { key, row, line });
         }

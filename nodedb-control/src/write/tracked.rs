@@ -19,7 +19,6 @@ use nodedb_types::{Collection, Failure, Index, Result, Value};
 use super::optimistic::{self, Completed};
 use super::row_locks::lock_rows;
 use super::trigger::row_by_row;
-use super::unique::shard_of;
 use super::{
     Done, Drained, Target, check_queries, check_size, done_of, drain, existing, write_bytes,
 };
@@ -238,11 +237,7 @@ pub(super) async fn decided(
             Some((arbiters, all))
         }
     };
-    let config = &context.worker.node.config;
-    let place = |key: &[u8]| {
-        let collection = &target.collection;
-        collection.shard_of(key, config.key_seed, config.shards)
-    };
+    let place = |key: &[u8]| context.shard_of(&target.collection, key);
     let others = others.into_iter().map(|key| (place(&key), key));
     let existing = existing(context, &statement, target, &writes, others.collect()).await?;
     if let Some(checks) = checks {
@@ -265,7 +260,7 @@ async fn taken(
     };
     let keys = entries
         .into_iter()
-        .map(|key| (shard_of(context, &key), key));
+        .map(|key| (context.shard_of(&unique, &key), key));
     let get = Get {
         collection: unique.id,
         keys: keys.collect(),

@@ -13,7 +13,7 @@ use nodedb_bridge::request::Op;
 use nodedb_planner::plan::{Change, Watched};
 use nodedb_types::arrow_map::value_at;
 use nodedb_types::{
-    Collection, CollectionId, DataType, Failure, Index, Result, ShardId, SqlState, Value, key, row,
+    Collection, CollectionId, DataType, Failure, Index, Result, SqlState, Value, key, row,
 };
 
 use super::write_bytes;
@@ -21,11 +21,6 @@ use crate::dispatch::route::{Pace, into_requests};
 use crate::persist::store;
 use crate::transaction::deadlock::unless_deadlocked;
 use crate::transaction::{Command, StatementContext};
-
-pub(super) fn shard_of(context: &StatementContext, key: &[u8]) -> ShardId {
-    let config = &context.worker.node.config;
-    key::shard_of(key, config.key_seed, config.shards)
-}
 
 /// Computes the entries of one unique index from the rows of its table.
 pub(crate) struct Entries {
@@ -115,9 +110,9 @@ impl Entries {
 }
 
 impl Entry {
-    pub fn insertion(self, context: &StatementContext) -> RowWrite {
+    pub fn insertion(self, context: &StatementContext, entries: &Entries) -> RowWrite {
         RowWrite {
-            shard: shard_of(context, &self.key),
+            shard: context.shard_of(&entries.collection, &self.key),
             key: self.key.into(),
             action: RowAction::Insert {
                 row: self.row.into(),
@@ -183,10 +178,13 @@ pub(super) fn entry_writes(
         if let (Some(Entry { key, .. }), Some(row)) = (before, &change.before)
             && !replay.withdraw(number, || named(&key, row))
         {
-            old.push(store::deletion(shard_of(context, &key), key.into()));
+            old.push(store::deletion(
+                context.shard_of(&entries.collection, &key),
+                key.into(),
+            ));
         }
         if let (Some(entry), Some(row)) = (after, &change.after) {
-            let insert = entry.insertion(context);
+            let insert = entry.insertion(context, entries);
             match postpones {
                 true => replay.postpone(number, named(&insert.key, row), insert),
                 false => new.push(insert),

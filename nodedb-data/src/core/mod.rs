@@ -433,6 +433,10 @@ impl Core {
         let state = self.state.clone();
         state.budget.spend(REQUEST_UNITS);
         let turns = self.turns.clone();
+        turns.update(|own| Turns {
+            requests: own.requests + u64::from(!matches!(request.op, Op::Report)),
+            ..own
+        });
         let reply = Reply::new(
             request.reply,
             state.doorbells.clone(),
@@ -570,6 +574,7 @@ fn report(state: &State, turns: Turns) -> CoreReport {
         emitting: emitting(state),
         set_aside: state.set_aside.collections().collect(),
         rows: tables.filter(|t| !t.id.is_system()).map(|t| t.rows()).sum(),
+        requests: turns.requests,
         turns_cpu: turns.cpu,
         turns_wall: turns.wall,
         turns_cpu_ns: turns.cpu_ns,

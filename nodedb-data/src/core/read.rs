@@ -191,9 +191,14 @@ impl State {
         query: &SetQuery,
         reply: &Reply,
     ) -> Result<Option<Box<ScanReport>>> {
-        let tables = self
+        let mut tables = self
             .readable(statement, query.collection, query.shard, reply)
             .await?;
+        if let Some(shards) = &query.hints.shards
+            && tables.iter().any(|rows| shards.contains(&rows.shard()))
+        {
+            tables.retain(|rows| shards.contains(&rows.shard()));
+        }
         let context = Context::new(statement.clone(), self.clone(), reply.sink());
         set::run(query, tables, &context).await
     }

@@ -16,6 +16,8 @@ pub struct Turns {
     pub wall: [u64; 6],
     pub cpu_ns: u64,
     pub wall_ns: u64,
+    /// The requests that the turns have started, except those for a report.
+    pub requests: u64,
 }
 
 impl Turns {

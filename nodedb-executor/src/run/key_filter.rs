@@ -16,15 +16,17 @@ use std::task::{Poll, ready};
 use arrow::array::ArrayRef;
 use futures::{StreamExt, stream};
 use nodedb_bridge::account::MemoryAccount;
+use nodedb_bridge::op::ordered::{List, Op};
 use nodedb_bridge::plan::{SetExpr, SetQuery, Source};
 use nodedb_expr::array::is_array;
 use nodedb_expr::coercion::is_integer;
 use nodedb_expr::expr::{ColumnId, Expr};
 use nodedb_expr::rel::{JoinKind, Rel, Scan, SetKind};
 use nodedb_planner::access::lookup::{FEW_KEYS, Lookup, covers};
+use nodedb_planner::access::routing::{ROUTED_VALUES_MAX, shards_of_values};
 use nodedb_planner::access::slice::tiles_of_keys;
 use nodedb_planner::relational::{counted_rows, visible};
-use nodedb_types::{DataType, Result, key};
+use nodedb_types::{DataType, Result, ShardId, key};
 
 use super::key_set::{JoinKeys, KeyTest};
 use super::operator::{Input, operator};
@@ -96,6 +98,12 @@ impl KeyFilter {
 
     fn lookup(&self, scan: &Scan) -> Option<Lookup> {
         Lookup::of(scan, scan.position(self.column)?)
+    }
+
+    /// Whether the keys are values of a `shard_by` column of the scanned table.
+    fn selects_shards(&self, scan: &Scan) -> bool {
+        let column = scan.position(self.column);
+        column.is_some_and(|at| scan.collection.shard_columns().contains(&at))
     }
 
     /// Whether the cores can test the rows of a scan against a bitmap of the keys.
@@ -265,7 +273,9 @@ impl ScanFilters {
         match (rel, &rel.inputs()[..]) {
             _ if filters.is_empty() => ScanFilters::default(),
             (Rel::Scan(scan), _) => {
-                let is_usable = |f: &&KeyFilter| f.is_testable(scan) || f.lookup(scan).is_some();
+                let is_usable = |f: &&KeyFilter| {
+                    f.is_testable(scan) || f.lookup(scan).is_some() || f.selects_shards(scan)
+                };
                 ScanFilters(Some(Arc::new(Reached {
                     scan: Scan::clone(scan),
                     rows: counted_rows(scan),
@@ -287,6 +297,11 @@ impl ScanFilters {
         let known = known.filter_map(|f| Some((f, scan.position(f.column)?, f.known_keys()?)));
         let mut known: Vec<_> = known.collect();
         known.sort_by_key(|(_, _, keys)| keys.len());
+        if let Some(mut shards) = shards_of(scan, &known) {
+            let planned = query.hints.shards.take();
+            shards.retain(|shard| planned.as_ref().is_none_or(|all| all.contains(shard)));
+            query.hints.shards = Some(shards);
+        }
         // In an array, the tiles replace a lookup by the first dimension.
         let tiles = tiles_of(scan, &known)?;
         let sliced = tiles.as_ref().and(scan.collection.key.first());
@@ -319,6 +334,24 @@ impl ScanFilters {
         }
         Ok(())
     }
+}
+
+/// The shards that have the rows with these keys, if there are keys for all `shard_by` columns of the scanned table.
+fn shards_of(scan: &Scan, known: &[(&KeyFilter, usize, Arc<JoinKeys>)]) -> Option<Vec<ShardId>> {
+    let list = |column: &usize| {
+        // Many of the keys may be equal.
+        let mut short = known
+            .iter()
+            .filter(|own| own.2.len() <= 8 * ROUTED_VALUES_MAX);
+        let (_, _, keys) = short.find(|(_, at, _)| at == column)?;
+        let sorted = keys
+            .sorted(scan.collection.columns[*column].data_type)
+            .ok()??;
+        Some(Op::Listed(List::of_sorted(sorted)))
+    };
+    let lists: Option<Vec<Op>> = scan.collection.shard_columns().iter().map(list).collect();
+    let lists = lists.filter(|lists| !lists.is_empty())?;
+    shards_of_values(scan, &[lists.iter().collect()])
 }
 
 /// The tiles that have the cells with these keys, if the scan is of an array and some keys are of a later dimension than

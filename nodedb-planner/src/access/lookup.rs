@@ -114,9 +114,12 @@ impl Lookup {
     pub fn source(self, scan: &Scan, keys: SortedKeys) -> Source {
         let listed = |keys| Op::Listed(List::of_sorted(keys));
         match (self, scan.shards) {
-            (Lookup::Key, Some((shards, seed))) => {
-                Source::KeyList(Arc::new(KeyList::of_sorted(keys, shards, seed)))
-            }
+            (Lookup::Key, Some((shards, seed))) => Source::KeyList(Arc::new(KeyList::of_sorted(
+                &scan.collection,
+                keys,
+                shards,
+                seed,
+            ))),
             (Lookup::Key | Lookup::KeyPrefix, _) => Source::Keys(listed(keys)),
             (Lookup::Index(index) | Lookup::Covering(index), _) => Source::Index {
                 index,

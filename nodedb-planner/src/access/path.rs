@@ -114,8 +114,35 @@ impl Conditions {
 
     /// Prepares `terms` for the path of the primary key only.
     pub(super) fn on_key(scan: &Scan, terms: &[Expr]) -> Conditions {
-        let terms = Condition::each(scan, terms, &|column| scan.collection.is_key(column));
+        Conditions::on_columns(scan, terms, &scan.collection.key)
+    }
+
+    /// Prepares what `terms` say about the table columns at the positions `columns`.
+    pub(super) fn on_columns(scan: &Scan, terms: &[Expr], columns: &[usize]) -> Conditions {
+        let terms = Condition::each(scan, terms, &|column| columns.contains(&column));
         Conditions { terms }
+    }
+
+    /// Returns alternatives that together have all rows of the conditions. Each has a list of values, or `IS NULL`, for each
+    /// of `columns`. Returns `None` if the conditions do not list the values of some column.
+    pub(super) fn values(&self, columns: &[usize]) -> Option<Vec<Vec<&Op>>> {
+        let mut alternatives = vec![Vec::new()];
+        for (at, term) in self.terms.iter().enumerate() {
+            multiply(
+                &mut alternatives,
+                &term.alternatives(at, &|_| true, &mut true),
+            );
+        }
+        let lists = alternatives.iter().map(|alternative| {
+            let shortest = |column: &usize| {
+                let own = alternative.iter().filter(|(_, one)| one.column == *column);
+                own.map(|&(_, one)| &one.op)
+                    .filter(|op| matches!(op, Op::In(_) | Op::IsNull))
+                    .min_by_key(|op| count_of(op))
+            };
+            columns.iter().map(shortest).collect()
+        });
+        lists.collect()
     }
 
     /// Returns the conditions that are a single restriction.
@@ -483,7 +510,7 @@ impl Path<'_> {
         };
         let placed = |key: Box<[u8]>| (scan.collection.shard_of(&key, seed, shards), key);
         Ok(Source::KeyList(Arc::new(match self.take_list() {
-            Some(values) => KeyList::new(values, shards, seed)?,
+            Some(values) => KeyList::new(&scan.collection, values, shards, seed)?,
             None => KeyList::of_bytes(self.keys()?.into_iter().map(placed), shards),
         })))
     }

@@ -273,10 +273,10 @@ impl ScanRequest<'_> {
 }
 
 /// Builds the execution hints for a set query on `scan` with the conditions `conjuncts`. The hints let several queries with
-/// the same conditions share one evaluated row set.
+/// the same conditions share one evaluated row set, and tell which shards have the rows.
 pub(super) fn hints_of(scan: &Scan, conjuncts: &[Expr]) -> Hints {
     Hints {
         shared: shared_set(scan, conjuncts),
-        is_scored_only: false,
+        ..super::routing::hints(scan, conjuncts)
     }
 }

@@ -511,7 +511,7 @@ impl<'a> Sources<'a> {
             let placed = self.scan.shards.filter(|_| collection.key.len() == 1);
             return Ok(Some(match (op, placed) {
                 (ordered::Op::In(values), Some((shards, seed))) => {
-                    Source::KeyList(Arc::new(KeyList::new(values, shards, seed)?))
+                    Source::KeyList(Arc::new(KeyList::new(collection, values, shards, seed)?))
                 }
                 (op, _) => Source::Keys(op),
             }));

@@ -15,7 +15,7 @@ use nodedb_types::row::{self, RowView};
 use nodedb_types::{Collection, DataType, Index, Result, ShardId, Value, key};
 
 use super::Returning;
-use super::write::{Staged, affected_twice, expected, types};
+use super::write::{Staged, affected_twice, check_stays, expected, types};
 
 /// The old and new values of one changed row, for checking unique and foreign keys. It holds only the columns that
 /// these keys need.
@@ -339,7 +339,15 @@ fn decide(
             OnConflict::Nothing => None,
             OnConflict::Rewrite(rewrite) => {
                 let current = row::encode(&old.values, types)?;
-                replaced(rewrite.rewrite(&current, Some(&row))?, old.expected)
+                let new = rewrite.rewrite(&current, Some(&row))?;
+                if let (Rewrite::Replace(new), [_, ..]) = (&new, collection.shard_columns()) {
+                    check_stays(
+                        collection,
+                        &old.values,
+                        &RowView::new(new)?.to_values(types)?,
+                    )?;
+                }
+                replaced(new, old.expected)
             }
         },
         (RowAction::Rewrite(_), None) => None,

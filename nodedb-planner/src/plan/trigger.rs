@@ -277,6 +277,7 @@ impl RowSink {
                 "changing the primary key in ON CONFLICT DO UPDATE",
             ));
         }
+        super::write::check_stays(table, old, &new)?;
         Ok(RowWrite {
             shard: shard_of(table, key, &self.sink.environment),
             key: key.into(),

@@ -321,7 +321,13 @@ impl Sink {
         self.checks.check(&values)?;
         let encoded = encode(&self.collection, &values)?;
         let old_key = identity.key(i);
-        let new_key = key_of(&self.collection, &values)?.unwrap_or_else(|| old_key.into());
+        let new_key = match key_of(&self.collection, &values)? {
+            Some(key) => key,
+            None if self.moves(batch, i, &values)? => {
+                hidden_key(&self.collection, &values, &self.environment)?
+            }
+            None => old_key.into(),
+        };
         if !self.watched.is_empty() {
             changes.push(Change {
                 before: Some(self.before(batch, i, old_key)?),
@@ -340,6 +346,20 @@ impl Sink {
             });
         }
         Ok(())
+    }
+
+    /// Whether an update changes a `shard_by` column of a table without a primary key. An assigned one is watched.
+    fn moves(&self, batch: &RecordBatch, row: usize, new: &[Value]) -> Result<bool> {
+        for column in self.collection.shard_columns() {
+            if let Some(at) = self.watched.iter().position(|own| own == column) {
+                let old = batch.column(batch.num_columns() - self.watched.len() + at);
+                let old = value_at(old, row, &self.collection.columns[*column].data_type)?;
+                if key::of(&old)? != key::of(&new[*column])? {
+                    return Ok(true);
+                }
+            }
+        }
+        Ok(false)
     }
 
     /// A row as it will be.
@@ -541,6 +561,25 @@ pub(super) fn key_of(collection: &Collection, values: &[Value]) -> Result<Option
     Ok(Some(key.into()))
 }
 
+/// Generates the key of a new row in a table without a primary key.
+fn hidden_key(table: &Collection, row: &[Value], environment: &Environment) -> Result<Box<[u8]>> {
+    let timestamp = (environment.row_ids)(table.timestamps_per_hidden_key());
+    let prefix = table.shard_prefix(row)?;
+    Ok(table
+        .hidden_key(timestamp, &prefix, environment.key_seed)
+        .into())
+}
+
+/// Fails with 0A000 if `ON CONFLICT DO UPDATE` changes a `shard_by` column, so that the row would have to move.
+pub(super) fn check_stays(table: &Collection, old: &[Value], new: &[Value]) -> Result<()> {
+    match table.shard_prefix(old)? == table.shard_prefix(new)? {
+        true => Ok(()),
+        false => Err(Failure::unsupported(
+            "changing a shard_by column in ON CONFLICT DO UPDATE",
+        )),
+    }
+}
+
 pub(crate) fn encode(collection: &Collection, values: &[Value]) -> Result<Vec<u8>> {
     row::encode(values, &types(collection))
 }
@@ -602,8 +641,10 @@ pub fn insert_row(
     on_conflict: OnConflict,
     environment: &Environment,
 ) -> Result<RowWrite> {
-    let hidden = || (environment.row_ids)(1).to_be_bytes().into();
-    let key = key_of(collection, &values)?.unwrap_or_else(hidden);
+    let key = match key_of(collection, &values)? {
+        Some(key) => key,
+        None => hidden_key(collection, &values, environment)?,
+    };
     Ok(RowWrite {
         shard: shard_of(collection, &key, environment),
         action: RowAction::Insert {

@@ -245,12 +245,18 @@ type PerCore = (
 );
 
 fn cores(out: &mut String, reports: &[CoreReport]) {
-    let plain: [PerCore; 14] = [
+    let plain: [PerCore; 15] = [
         (
             "ndb_rows",
             "gauge",
             "Live rows of user collections by core.",
             |r| r.rows,
+        ),
+        (
+            "ndb_core_requests_total",
+            "counter",
+            "Requests for reads, writes and other work that a core has received.",
+            |r| r.requests,
         ),
         (
             "ndb_wal_bytes",

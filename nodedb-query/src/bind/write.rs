@@ -285,6 +285,9 @@ impl Binder<'_> {
             .iter()
             .map(|own| own.source)
             .collect();
+        // A row without a primary key gets a new hidden key when one of these changes.
+        let placing = collection.shard_columns().iter().copied();
+        let placing: BTreeSet<usize> = placing.filter(|_| !collection.has_key()).collect();
         let changes = |columns: &BTreeSet<usize>| assigned.iter().any(|c| columns.contains(c));
         let is_key = |column: &usize| collection.is_key(*column);
         let always = match command {
@@ -296,7 +299,7 @@ impl Binder<'_> {
             || changes(&unique)
             || changes(&referring)
             || changes(&referred)
-            || changes(&embedded)
+            || changes(&embedded) || changes(&placing)
             // Entries of unique indexes name the key.
             || !unique.is_empty() && assigned.iter().any(is_key);
         if !is_watched {
@@ -306,7 +309,8 @@ impl Binder<'_> {
             .into_iter()
             .chain(referring)
             .chain(referred)
-            .chain(embedded);
+            .chain(embedded)
+            .chain(placing);
         all.collect::<BTreeSet<_>>().into_iter().collect()
     }
 

@@ -98,7 +98,9 @@ fn reloptions(snapshot: &Snapshot, table: &Collection) -> Value {
         .then(|| format!("engine={}", nodedb_expr::array::engine_name(table)));
     let audit = table.is_audited.then(|| "audit=true".to_owned());
     let incremental = table.consumer().map(|_| "incremental=true".to_owned());
-    let own = pairs(table.options.iter().chain(&table.properties.storage));
+    let sharding = table.sharding_option();
+    let own = table.options.iter().chain(&sharding);
+    let own = pairs(own.chain(&table.properties.storage));
     list_or_null(
         engine
             .into_iter()

@@ -95,7 +95,7 @@ impl Collection {
             properties: TableProperties {
                 first_id: Some(self.first_id()),
                 history_of: Some(self.id),
-                ..TableProperties::default()
+                ..self.placement()
             },
             ..self.clone()
         };

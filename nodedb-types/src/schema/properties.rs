@@ -4,6 +4,7 @@ use crate::history::Versioning;
 use crate::id::{CollectionId, IndexId};
 use crate::partition::{Partition, Partitioning};
 use crate::schema::ReferenceTiming;
+use crate::sharding::Sharding;
 
 /// PostgreSQL's storage parameters, as names and values. They are kept for the catalog and for dumps, and have no effect.
 pub type StorageParameters = Vec<(String, String)>;
@@ -27,6 +28,7 @@ pub struct TableProperties {
     /// If this collection is the history of a system-versioned table, the id of that table.
     pub history_of: Option<CollectionId>,
     pub period: Option<Period>,
+    pub sharding: Sharding,
 }
 
 /// An application-time period, declared as `PERIOD FOR name (start, end)`. It is the time during which a row is valid,

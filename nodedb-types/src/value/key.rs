@@ -163,6 +163,12 @@ pub fn encode_bytes(bytes: &[u8], out: &mut Vec<u8>) {
     escape(bytes, out);
 }
 
+/// Encodes a `bigint` value as an order-preserving key, and appends the key to `out`.
+pub(crate) fn encode_int8(number: i64, out: &mut Vec<u8>) {
+    out.push(TAG_VALUE);
+    out.extend((number ^ i64::MIN).to_be_bytes());
+}
+
 /// Encodes one value as an order-preserving key.
 pub fn of(value: &Value) -> Result<Vec<u8>> {
     // Exact for the commonest keys, which then need no second allocation to lose their slack.
@@ -351,8 +357,8 @@ fn escape(bytes: &[u8], out: &mut Vec<u8>) {
     out.extend([0x00, 0x01]);
 }
 
-/// Returns the shard that owns a key, chosen by the top bits of the key's hash. `seed` is the data directory's hash seed.
-/// `shards` must be a power of two.
+/// Returns the shard that the top bits of the hash of `key` select. `seed` is the data directory's hash seed.
+/// `shards` must be a power of two. For the shard of a row, call [`crate::Collection::shard_of`].
 pub fn shard_of(key: &[u8], seed: u64, shards: u16) -> ShardId {
     debug_assert!(shards.is_power_of_two());
     let hash = xxh3_64_with_seed(key, seed);

@@ -30,7 +30,9 @@ pub async fn fill(ddl: &DdlContext, collection: &Collection, index: &Index) -> R
     own.command = Some(command.clone());
     for_each_batch(ddl, collection.id, entries.output(), async |batch| {
         let rows = entries.of_batch(&batch)?.into_iter();
-        let writes: Vec<_> = rows.map(|(entry, _)| entry.insertion(&own)).collect();
+        let writes: Vec<_> = rows
+            .map(|(entry, _)| entry.insertion(&own, &entries))
+            .collect();
         // A transaction with one snapshot would not see entries that are committed beside it.
         let written = match command.transaction_ref.keeps_snapshot {
             true => put_hidden(&own, command, hidden, writes).await,

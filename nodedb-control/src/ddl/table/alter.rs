@@ -305,7 +305,7 @@ async fn carry_out(
         Operation::Triggers(switch) => crate::ddl::trigger::switch(ddl, collection, &switch).await,
         Operation::RowSecurity(change) => policy::switch(ddl, &collection, change).await,
         Operation::SetOptions(given) => {
-            set_options(
+            options::alter(
                 ddl,
                 &collection,
                 options::set(&given, collection.engine)?,
@@ -314,7 +314,7 @@ async fn carry_out(
             .await
         }
         Operation::ResetOptions(names) => {
-            set_options(
+            options::alter(
                 ddl,
                 &collection,
                 options::reset(&names, collection.engine)?,
@@ -337,29 +337,6 @@ async fn change_temporal(
         TemporalChange::AddPeriod(new) => period::add(ddl, table, &new).await,
         TemporalChange::DropPeriod(name) => period::remove(ddl, table, &name::fold(&name)?).await,
     }
-}
-
-async fn set_options(
-    ddl: &DdlContext,
-    collection: &Arc<Collection>,
-    given: options::Given,
-    stop: &mut Stop,
-) -> Result<Outcome> {
-    let retention = given.history_retention.clone();
-    let mut changed = definition::with_options(collection, given)?;
-    if let Some(retention) = retention {
-        history::set_retention(ddl, &mut changed, retention)?;
-    }
-    Box::pin(super::incremental::keep_frozen(ddl, collection, &changed)).await?;
-    if changed.key != collection.key || changed.columns != collection.columns {
-        ddl.check_definitions(&changed)?;
-    }
-    if changed.key != collection.key {
-        change_key(ddl, collection, changed, stop).await?;
-    } else if changed != **collection {
-        ddl.replace(changed).await?;
-    }
-    Ok(Outcome::Done)
 }
 
 impl DdlContext {
@@ -461,6 +438,7 @@ impl DdlContext {
     /// `changed`: it removes options that no longer apply, and qualifies type names in new expressions with their schemas.
     pub(super) fn fit_to_engine(&self, changed: &mut Collection) -> Result<()> {
         timeseries::check(changed)?;
+        changed.check_sharding()?;
         super::sync::fit(changed, || self.worker().node.clock.next().0)?;
         super::embedding::fit(changed)?;
         history::check(changed)?;

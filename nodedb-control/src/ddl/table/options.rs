@@ -1,12 +1,16 @@
 //! Options of a table: `CREATE TABLE … WITH (…)`, `ALTER TABLE … SET (…)` and `… RESET (…)`.
 
+use std::sync::Arc;
+
 use nodedb_sql::statement::array::ENGINE as ARRAY;
 use nodedb_types::Collection;
 use nodedb_types::{Engine, Failure, Result, SqlState};
 
-use super::property;
-use super::{array, timeseries};
+use super::alter::change_key;
+use super::{array, definition, history, property, rewrite, sharding, timeseries};
 use crate::catalog::key_value::{DURABILITY, TTL};
+use crate::ddl::change::{DdlContext, Outcome};
+use crate::ddl::stop::Stop;
 
 fn invalid(message: String) -> Failure {
     Failure::new(SqlState::InvalidParameterValue, message)
@@ -48,13 +52,16 @@ pub struct Given {
     pub storage: Vec<(String, Option<String>)>,
     /// The table options for offline sync, as (name, value) pairs. The value is `None` for an option listed in `RESET (…)`.
     pub sync: Vec<(String, Option<String>)>,
+    /// The options `shard_by` and `shards`, as (name, value) pairs. The value is `None` for an option listed in `RESET (…)`.
+    pub sharding: Vec<(String, Option<String>)>,
 }
 
 impl Given {
-    /// Copies two groups of the parsed options into the definition of `table`: PostgreSQL's storage parameters, and the
-    /// options for offline sync.
+    /// Copies three groups of the parsed options into the definition of `table`: PostgreSQL's storage parameters, the
+    /// options for offline sync, and those for sharding.
     pub fn store(&self, table: &mut Collection) -> Result<()> {
         super::sync::configure(table, &self.sync)?;
+        sharding::configure(table, &self.sharding)?;
         let mut given = self.storage.iter();
         given.try_for_each(|(name, value)| {
             property::set(&mut table.properties.storage, name, value.as_deref())
@@ -94,7 +101,7 @@ fn read<'a>(
                 return Err(invalid(message));
             }
             ("engine", None) => {}
-            (super::history::RETENTION, _) => given.history_retention = Some(value.cloned()),
+            (history::RETENTION, _) => given.history_retention = Some(value.cloned()),
             ("engine", Some(name)) => {
                 given.engine = Some(engine_of(name)?);
                 given.is_array = name == ARRAY;
@@ -103,6 +110,9 @@ fn read<'a>(
             ("oids", Some("false" | "off" | "0") | None) => {}
             (name, _) if super::sync::OPTIONS.contains(&name) => {
                 given.sync.push((name.to_owned(), value.cloned()))
+            }
+            (name, _) if sharding::OPTIONS.contains(&name) => {
+                given.sharding.push((name.to_owned(), value.cloned()))
             }
             (name, _) if property::is_of_tables(name) => {
                 given.storage.push((name.to_owned(), value.cloned()))
@@ -121,6 +131,7 @@ fn read<'a>(
             let message = format!("unrecognized parameter \"{name}\"");
             let mut known = own.to_vec();
             known.extend(["audit", "engine", "fillfactor"]);
+            known.extend(sharding::OPTIONS);
             known.sort_unstable();
             let hint = format!(
                 "The parameters of a table with the engine {engine} are {}.",
@@ -135,6 +146,32 @@ fn read<'a>(
     }
     given.of_engine.sort();
     Ok(given)
+}
+
+/// Runs `ALTER TABLE … SET (…)` or `RESET (…)`. A new key or a new placement of the rows rewrites the table.
+pub(super) async fn alter(
+    ddl: &DdlContext,
+    collection: &Arc<Collection>,
+    given: Given,
+    stop: &mut Stop,
+) -> Result<Outcome> {
+    let retention = given.history_retention.clone();
+    let mut changed = definition::with_options(collection, given)?;
+    if let Some(retention) = retention {
+        history::set_retention(ddl, &mut changed, retention)?;
+    }
+    Box::pin(super::incremental::keep_frozen(ddl, collection, &changed)).await?;
+    if changed.key != collection.key || changed.columns != collection.columns {
+        ddl.check_definitions(&changed)?;
+    }
+    if changed.key != collection.key {
+        change_key(ddl, collection, changed, stop).await?;
+    } else if changed.properties.sharding != collection.properties.sharding {
+        rewrite::as_owner(ddl, collection, changed, stop).await?;
+    } else if changed != **collection {
+        ddl.replace(changed).await?;
+    }
+    Ok(Outcome::Done)
 }
 
 fn engine_of(name: &str) -> Result<Engine> {

@@ -119,8 +119,11 @@ impl Subject<'_> {
                 Effect::Untouched
             }))
         };
-        let by_options =
-            |given| by_key(definition::with_options(collection, given)?.key != collection.key);
+        let by_options = |given| {
+            let new = definition::with_options(collection, given)?;
+            new.check_sharding()?;
+            by_key(new.key != collection.key || new.placement() != collection.placement())
+        };
         match operation {
             Operation::AddColumn { column, .. } => self.added(column).await,
             Operation::AddConstraint(constraint) => self.constraint(constraint).await,

@@ -214,7 +214,7 @@ pub(super) async fn fill(
         policies: Default::default(),
         materialized: None,
         triggers: Vec::new(),
-        properties: Default::default(),
+        properties: old.placement(),
         ..old.clone()
     };
     // The expressions of its indexes may be qualified with the table's real name. The copy does not need them.
@@ -237,7 +237,7 @@ pub(super) async fn fill(
         access: own,
         policies: Default::default(),
         materialized: None,
-        properties: Default::default(),
+        properties: new.placement(),
         ..new.clone()
     };
     let catalog = ddl.catalog();

@@ -24,7 +24,6 @@ use nodedb_types::schema::{Reference, ReferenceAction};
 use nodedb_types::{Collection, CollectionId, Failure, Result, SqlState, Value, key, threshold};
 
 use super::tracked::{Written, formatted, is_identical};
-use super::unique::shard_of;
 use crate::catalog::Snapshot;
 use crate::dispatch::route::{Pace, into_requests};
 use crate::execute::nested::{RunAs, Writer, as_stored};
@@ -613,18 +612,15 @@ fn referenced(
 ) -> Result<Referenced> {
     let to = target(catalog, reference)?;
     let (collection, order) = referred(catalog, &to, reference)?;
-    let config = &context.worker.node.config;
     let index = catalog
         .indexes_of(to.id)
         .find(|index| index.unique.is_some_and(|own| own.entries == collection));
+    let entries = index.and_then(|index| index.entries(&to));
     let mut rows = Vec::with_capacity(keys.len());
     for values in keys {
         let key = keys::referenced_key(&to, index.map(Arc::as_ref), reference, &order, values)?;
         let key = key.ok_or_else(|| not_present(of, reference, &to, values))?;
-        let shard = match collection == to.id {
-            true => to.shard_of(&key, config.key_seed, config.shards),
-            false => shard_of(context, &key),
-        };
+        let shard = context.shard_of(entries.as_ref().unwrap_or(&to), &key);
         let read = None;
         rows.push(LockRow { shard, key, read });
     }

@@ -121,6 +121,14 @@ impl Bound {
     }
 }
 
+/// The columns that a row's key depends on.
+fn key_sources(table: &Collection) -> &[usize] {
+    match table.has_key() {
+        true => &table.key,
+        false => table.shard_columns(),
+    }
+}
+
 fn no_insert() -> Failure {
     Failure::internal("rows are made for an INSERT of values")
 }
@@ -236,15 +244,11 @@ impl RowMaker {
             given.fill(Value::Null);
         }
         self.checks.complete(&mut self.values)?;
-        if self.collection.has_key() {
-            self.key.clear();
-            for column in &self.collection.key {
-                key::encode(&self.values[*column], &mut self.key)?;
-            }
-            key::check_length(&self.key)?;
-        } else {
-            self.take_hidden_key();
+        self.key.clear();
+        for column in key_sources(&self.collection) {
+            key::encode(&self.values[*column], &mut self.key)?;
         }
+        self.finish_key()?;
         row::encode_into(&self.values, &self.types, &mut self.row)?;
         Ok(self.last())
     }
@@ -292,32 +296,39 @@ impl RowMaker {
             return None;
         }
         row::encode_cells_into(cells, &mut self.row).ok()?;
-        match self.collection.has_key() {
-            true => self.encode_key_of_row().ok()?,
-            false => self.take_hidden_key(),
-        }
+        self.encode_key_of_row().ok()?;
         Some(self.made())
     }
 
     fn encode_key_of_row(&mut self) -> Result<()> {
-        let row = row::RowView::new(&self.row)?;
         self.key.clear();
-        for column in &self.collection.key {
-            let value = row.column(*column, &self.types[*column])?;
-            key::encode(&value.to_owned(), &mut self.key)?;
+        if let columns @ [_, ..] = key_sources(&self.collection) {
+            let row = row::RowView::new(&self.row)?;
+            for column in columns {
+                let value = row.column(*column, &self.types[*column])?;
+                key::encode(&value.to_owned(), &mut self.key)?;
+            }
         }
-        key::check_length(&self.key)
+        self.finish_key()
     }
 
-    fn take_hidden_key(&mut self) {
+    /// Turns the encoded [`key_sources`] in `self.key` into the row's key.
+    fn finish_key(&mut self) -> Result<()> {
+        let table = &self.collection;
+        if table.has_key() {
+            return key::check_length(&self.key);
+        }
+        let step = table.timestamps_per_hidden_key();
         if self.ids.is_empty() {
             self.ids_taken = (self.ids_taken * 4).clamp(1, IDS_AT_ONCE_MAX);
-            let first = (self.environment.row_ids)(self.ids_taken);
-            self.ids = first..first + self.ids_taken;
+            let first = (self.environment.row_ids)(self.ids_taken * step);
+            self.ids = first..first + self.ids_taken * step;
         }
+        let key = table.hidden_key(self.ids.start, &self.key, self.environment.key_seed);
         self.key.clear();
-        self.key.extend_from_slice(&self.ids.start.to_be_bytes());
-        self.ids.start += 1;
+        self.key.extend_from_slice(&key);
+        self.ids.start += step;
+        Ok(())
     }
 
     fn made(&self) -> NewRow<'_> {

@@ -184,6 +184,12 @@ pub async fn definition(
     table
         .options
         .insert(0, ("engine".to_owned(), parent.engine.name().to_owned()));
+    if super::options::set(&table.options, parent.engine)?
+        .sharding
+        .is_empty()
+    {
+        table.options.extend(parent.sharding_option());
+    }
     let mut expanded = like::expand(&table, ddl)?;
     for (name, clauses) in &of.columns {
         let name = fold(name)?;
