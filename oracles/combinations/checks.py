@@ -9,7 +9,7 @@ from collections.abc import Callable
 from dataclasses import dataclass
 
 from . import attacks, consumers, embeddings, escalations, firings, graphs, queries, replicas, topics, versions, writes
-from .connection import GUEST, OWNER, SUPERUSER, Difference
+from .connection import GUEST, OWNER, SUPERUSER, Difference, literal
 from .draw import Statement
 from .live import Subscriber
 from .node import ROLES, ConnectedServer
@@ -72,8 +72,20 @@ def same_as_postgres(round_):
         round_.compare(Statement(sql), role)
 
 
+def same_by_shard_columns(node):
+    """A lookup of each value in the `shard_by` columns misses a row that is on the wrong shard."""
+    tables = "SELECT oid::regclass::text, substr(o, 10) FROM pg_class, unnest(reloptions) o WHERE o LIKE 'shard_by=%'"
+    for table, columns in node.must(tables):
+        known = f"FROM {table} WHERE num_nulls({columns}) = 0"
+        for count, *values in node.must(f"SELECT count(*), {columns} {known} GROUP BY {columns} LIMIT 8"):
+            sql = f"SELECT count(*) FROM {table} WHERE ({columns}) = ({', '.join(map(literal, values))})"
+            if node.must(sql)[0][0] != count:
+                raise Difference(f"{sql}\n  does not find {count} rows")
+
+
 def same_without_indexes(round_):
     node = round_.node.connection
+    same_by_shard_columns(node)
     for table in round_.schema.tables:
         if problems := node.must(f"CHECK COLLECTION {table.sql}"):
             raise Difference(f"CHECK COLLECTION {table.sql} finds {problems}")

@@ -34,6 +34,23 @@ def create_array(draw, table, columns):
     )
 
 
+def sharding(draw, columns, probability=0.4):
+    """A list of at most one option, which shards by the first of these columns or not at all."""
+    if not draw.chance(probability):
+        return []
+    columns = [column for column in columns if TYPES[column.type].is_ordered][: draw.choice([1, 1, 2])]
+    return [f"shard_by = {literal(listed(columns))}" if columns and draw.chance(0.7) else "shards = 1"]
+
+
+def change_sharding(draw):
+    table = draw.table()
+    columns = draw.columns(table, fields=False)
+    keys = [key for key in table.keys() if all(column in columns for column in key)]
+    options = sharding(draw, draw.pick(keys) if keys else draw.some(columns, 2), 0.8)
+    change = f"SET ({options[0]})" if options else "RESET (shard_by, shards)"
+    return Statement(f"ALTER TABLE {table.sql} {change}", "")
+
+
 def create_table(draw):
     table = draw.new_relation(draw.choice(ENGINES))
     columns = [Column(name, draw.type()) for name in draw.names(draw.randint(2, 5))]
@@ -48,6 +65,9 @@ def create_table(draw):
     if draw.chance(0.7):
         key = [c for c in columns[: draw.choice([1, 1, 2])] if TYPES[c.type].is_ordered]
         items.append(f"PRIMARY KEY ({listed(key)})")
+        options += sharding(draw, key)
+    else:
+        options += sharding(draw, draw.some(columns, 2), 0.6)
     if table.kind == "document":
         modelled = [f"{quote(name)} {type_}" for name, type_ in FIELDS.items()]
         model += "".join(mark(table, name, "field") for name in FIELDS)
@@ -100,7 +120,8 @@ def create_partitioned_table(draw):
     model = f"COMMENT ON TABLE {table.sql} IS '{table.kind}';"
     for bound in partition_bounds(draw, strategy, key):
         name, engine = table.beside(draw.numbered("partition")), draw.choice(["document_strict", "columnar"])
-        sql += f" CREATE TABLE {name} PARTITION OF {table.sql} {bound} WITH (engine = '{engine}');"
+        options = ", ".join([f"engine = '{engine}'", *sharding(draw, [key])])
+        sql += f" CREATE TABLE {name} PARTITION OF {table.sql} {bound} WITH ({options});"
         reference += f" CREATE TABLE {name} PARTITION OF {table.sql} {bound};"
         model += f"COMMENT ON TABLE {name} IS '{engine}';"
     return Statement(sql, reference, model)
@@ -114,8 +135,9 @@ def create_table_as(draw):
     # CREATE TABLE AS does not keep the precision or the domain of a column.
     columns = draw.some([c for c in draw.columns(source, fields=False) if is_kept(c.type)], 3)
     query = f"AS SELECT {listed(columns)} FROM {source.sql} WHERE {draw.condition(source)}"
+    options = ", ".join([f"engine = '{table.kind}'", *sharding(draw, columns)])
     return Statement(
-        f"CREATE TABLE {table.sql} WITH (engine = '{table.kind}') {query}",
+        f"CREATE TABLE {table.sql} WITH ({options}) {query}",
         f"CREATE TABLE {table.sql} {query}",
         f"COMMENT ON TABLE {table.sql} IS '{table.kind}'",
     )

@@ -37,6 +37,7 @@ STATEMENTS = [
     Kind(definitions.drop_expression, 1),
     Kind(definitions.add_expiry, 0.7, may_reset=True),
     Kind(definitions.change_ttl, 1),
+    Kind(definitions.change_sharding, 1.5, may_reset=True),
     Kind(definitions.require_field, 2, may_reset=True),
     Kind(definitions.drop_column, 2, may_reset=True),
     Kind(definitions.rename_column, 2, may_reset=True),
