@@ -69,10 +69,10 @@ impl BlockSet {
             return BlockSet(Form::Sparse((low..=high).collect()));
         }
         let mut words = zeroed();
-        for low in low..=high {
-            let (word, mask) = bit(low);
-            words[word] |= mask;
-        }
+        let ((first, lowest), (last, highest)) = (bit(low), bit(high));
+        words[first..=last].fill(u64::MAX);
+        words[first] &= !(lowest - 1);
+        words[last] &= highest | (highest - 1);
         BlockSet::from_words(words)
     }
 

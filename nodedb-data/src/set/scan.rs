@@ -16,6 +16,8 @@ use crate::row_set::{BlockSet, RowSet};
 
 /// Ids of a first piece where rows are evaluated one by one and few may be enough.
 const PIECE_MIN: u32 = 32;
+/// If an index leaves at most this many rows, testing them all is cheaper than dividing blocks into pieces.
+const UNDIVIDED_ROWS_MAX: u64 = 32;
 
 pub(super) struct Scan<'a> {
     part: &'a Part,
@@ -57,7 +59,16 @@ impl ScanChunk {
 impl<'a> Scan<'a> {
     /// Starts a scan for the query's matching rows on one shard. `limited` is true if the caller may stop before the end.
     pub(super) fn new(part: &'a Part, cx: &'a Context, limited: bool) -> Scan<'a> {
-        let small = limited && part.is_row_wise(&part.set);
+        let is_selective = |term: &SetExpr| match term {
+            SetExpr::Source(at) => part.leaf(*at).is_ok_and(|leaf| {
+                !leaf.is_expression()
+                    && leaf.estimate(part.rows.rows_alive()).rows <= UNDIVIDED_ROWS_MAX
+            }),
+            _ => false,
+        };
+        let small = limited
+            && part.is_row_wise(&part.set)
+            && !part.set.terms().first().is_some_and(is_selective);
         let stored = part.stored_set(cx);
         part.is_set_reused.set(stored.is_some());
         let is_first = part.hints.shared.is_some() && stored.is_none() && !limited;
@@ -155,7 +166,7 @@ impl<'a> Scan<'a> {
             steady = truth.yes;
         }
         let mut changed = part.rows.changed_since(cx.snapshot(), block)?;
-        if let Some((low, high)) = range {
+        if let Some((low, high)) = range.filter(|_| !changed.is_empty()) {
             changed.intersect(&BlockSet::range(low, high));
         }
         steady.subtract(&changed);
