@@ -213,6 +213,7 @@ impl Lines<'_> {
         match plan {
             Plan::Get(get) => self.get(get, depth),
             Plan::Set(set) => self.set(set, depth),
+            Plan::Cached(plan) => return self.plan(&plan.plan_again()?, depth),
             Plan::Relational(_) => match self.outline {
                 Some(outline) => return self.relational(outline, depth),
                 None => self.node(depth, "Result".to_owned()),

@@ -15,11 +15,13 @@ pub mod expression_index;
 mod extreme;
 pub mod grouped;
 mod joined_query;
+mod kept;
 mod key_read;
 pub mod lookup;
 mod order;
 pub mod partitions;
 mod path;
+mod planned;
 mod restriction;
 pub mod routing;
 pub mod scan;
@@ -50,6 +52,7 @@ use path::{Conditions, Tree};
 use restriction::within;
 
 pub use key_read::{FixedKey, KeyRead};
+pub use planned::PlannedQuery;
 pub(crate) use scan::ScanPlan;
 pub use scan::{ScanRequest, plan_scan};
 pub(crate) use source::Sources;
@@ -59,7 +62,7 @@ pub fn plan_query(mut query: Query, given: &Given<'_>) -> Result<Plan> {
     fill_in(&mut query, given)?;
     joined_query::inline(&mut query.rel);
     if let Some(chain) = chain_of(&query.rel)
-        && let Some(plan) = short_path(&query, chain, given)?
+        && let Some(plan) = short_path(&query, &chain, given)?
     {
         return Ok(plan);
     }
@@ -364,7 +367,7 @@ fn is_outside(e: &Expr) -> bool {
     })
 }
 
-fn short_path(query: &Query, chain: Chain, given: &Given<'_>) -> Result<Option<Plan>> {
+fn short_path(query: &Query, chain: &Chain, given: &Given<'_>) -> Result<Option<Plan>> {
     let shown: Vec<Expr> = query
         .columns
         .iter()
@@ -393,10 +396,10 @@ fn short_path(query: &Query, chain: Chain, given: &Given<'_>) -> Result<Option<P
             projection: Arc::new(Projection::new(columns, expressions)),
         })));
     }
-    if let Some(plan) = get_plan(&chain, &shown, &columns, given)? {
+    if let Some(plan) = get_plan(chain, &shown, &columns, given)? {
         return Ok(Some(plan));
     }
-    let Some(planned) = plan_scan(&chain, &shown)? else {
+    let Some(planned) = plan_scan(chain, &shown)? else {
         return Ok(None);
     };
     let ScanPlan {

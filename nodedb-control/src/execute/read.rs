@@ -10,7 +10,7 @@ use nodedb_bridge::op::{IndexRank, text};
 use nodedb_bridge::plan::{Get, GetRow, Order, Output, RankSpec, SetExpr, SetQuery};
 use nodedb_bridge::reply::{Frame, ReplyReader};
 use nodedb_bridge::request::{Op, Statement};
-use nodedb_planner::plan::{GetPlan, Plan, Projection, SetPlan};
+use nodedb_planner::plan::{Cost, GetPlan, Plan, Projection, SetPlan};
 use nodedb_types::{Failure, Result, ShardId, threshold};
 
 use super::ordered::Ordered;
@@ -35,6 +35,16 @@ async fn begin(context: StatementContext, plan: Plan) -> Result<Rows> {
         }
         Plan::Set(set) => set_rows(context, set).await,
         Plan::Relational(plan) => scan::relational(context, *plan, None).await,
+        Plan::Cached(plan) => {
+            if let Some(rows) = scan::cached(&context, &plan).await? {
+                return Ok(rows);
+            }
+            let plan = context
+                .computer()
+                .run(Cost::Unknown, move || plan.plan_again())
+                .await?;
+            Box::pin(begin(context, plan)).await
+        }
         Plan::Write(_) | Plan::Lock(_) => Err(Failure::internal(
             "a statement that locks was run as a query",
         )),

@@ -14,11 +14,12 @@ use nodedb_bridge::plan::{Get, SetQuery};
 use nodedb_bridge::reply::{Frame, ReplyReader};
 use nodedb_bridge::request::Statement;
 use nodedb_executor::{
-    Host, Reports, RunContext, ScanItem, ScanStream, Scans, SmallContext, run_small,
-    run_small_parts,
+    Host, Reports, RunContext, ScanItem, ScanStream, Scans, SmallContext, SmallResult, run_cached,
+    run_small, run_small_parts,
 };
 use nodedb_expr::statistics::ScanStatistics;
-use nodedb_planner::plan::relational::RelationalPlan;
+use nodedb_planner::plan::relational::{CachedPlan, RelationalPlan, one_row};
+use nodedb_planner::plan::small::Mode;
 use nodedb_planner::small::Request;
 use nodedb_types::{Failure, Result};
 
@@ -112,6 +113,25 @@ impl Host for Direct<'_> {
     }
 }
 
+/// Runs a query with its cached plan for the small executor. Returns `None` if the query must be planned again.
+pub async fn cached(context: &StatementContext, plan: &CachedPlan) -> Result<Option<Rows>> {
+    let mode = context.reading.small_executor;
+    if mode == Mode::Off || context.reading.explained.is_some() {
+        return Ok(None);
+    }
+    let (statement, _guard) = context.snapshot();
+    context.check_policies()?;
+    let small = SmallContext {
+        host: &Direct(context, &statement),
+        account: &statement.account,
+        mode,
+        reports: None,
+    };
+    Ok(Box::pin(run_cached(plan, &small))
+        .await?
+        .map(SmallResult::into_stream))
+}
+
 /// Starts executing a relational plan, and returns once its first rows are ready. The small executor is tried first.
 pub async fn relational(
     statement_context: StatementContext,
@@ -164,7 +184,7 @@ pub async fn relational(
     }
     let worker = statement_context.worker.clone();
     let runtime = worker.runtime.clone();
-    runtime.spawn(Box::pin(async move {
+    let open_scans = async move {
         // The snapshot stays readable while scans can be opened or read.
         let _guard = guard;
         while let Some((ask, answer)) = waiting.next().await {
@@ -188,7 +208,10 @@ pub async fn relational(
             // A query that ended meanwhile does not want it any more.
             let _ = answer.send(opened);
         }
-    }));
+    };
+    if one_row(&plan).is_none() {
+        runtime.spawn(Box::pin(open_scans));
+    }
     let mut rows: BoxStream<'static, Result<RecordBatch>> = match &worker.node.executor {
         Some(executor) if !is_inline => executor.run(plan, context)?.boxed(),
         _ => nodedb_executor::run_inline(plan, context),

@@ -305,6 +305,7 @@ async fn run(
                 ..Analyzed::default()
             })
         }
+        Plan::Cached(plan) => Box::pin(run(context, plan.plan_again()?, again)).await,
         Plan::Get(_) => {
             let batches = read::collect(context.clone(), plan).await?;
             Ok(Analyzed {

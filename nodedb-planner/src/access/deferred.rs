@@ -55,6 +55,7 @@ impl Plan {
         match self {
             Plan::Get(_) | Plan::Set(_) => None,
             Plan::Relational(plan) => Some(*plan),
+            Plan::Cached(plan) => plan.plan_again().ok()?.into_relational(),
             Plan::Lock(lock) => lock.read(lock.limit).ok()?.into_relational(),
             Plan::Write(write) => match write.source {
                 WriteSource::Keyed(_) | WriteSource::Ready { .. } | WriteSource::Partitions(_) => {

@@ -266,15 +266,24 @@ impl<'a> Sources<'a> {
                 sets = vec![SetExpr::Nothing];
                 break;
             }
-            sets.push(SetExpr::Source(self.list.len()));
-            self.list.push(path.into_source(self.scan)?);
-            self.asked.push(Asked(Vec::new()));
+            sets.push(self.add_path(path)?);
         }
         let outer = self.outer.replace(conditions);
         let set = self.junction(sets, rest, true, Unknown::IsFalse);
         self.outer = outer;
         self.narrowed.truncate(narrowed_before);
         set
+    }
+
+    pub(super) fn add_path(&mut self, path: Path<'_>) -> Result<SetExpr> {
+        self.list.push(path.into_source(self.scan)?);
+        self.asked.push(Asked(Vec::new()));
+        Ok(SetExpr::Source(self.list.len() - 1))
+    }
+
+    /// Adds a source that tests `terms` on the rows, without any index.
+    pub(super) fn add_filter(&mut self, terms: Vec<Expr>) -> Result<SetExpr> {
+        self.expression(Expr::all(terms), Unknown::IsFalse)
     }
 
     /// Whether a condition that has narrowed a path gains nothing from more indexes: a row comparison, or a long `OR`.

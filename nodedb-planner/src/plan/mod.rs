@@ -6,6 +6,7 @@
 //! `nodedb_executor::Scans`.
 
 mod check;
+pub(crate) mod kept;
 mod lock;
 mod merge;
 pub mod partition;
@@ -24,7 +25,7 @@ use std::sync::Arc;
 use nodedb_bridge::plan::{Get, SetQuery};
 use nodedb_types::Collection;
 
-use relational::RelationalPlan;
+use relational::{CachedPlan, RelationalPlan};
 
 pub use check::{CheckQueries, Checked, CheckedRows};
 pub use check::{CheckQuery, Violation};
@@ -44,6 +45,7 @@ pub enum Plan {
     Get(GetPlan),
     Set(SetPlan),
     Relational(Box<RelationalPlan>),
+    Cached(Box<CachedPlan>),
     Write(Box<WritePlan>),
     Lock(Box<LockPlan>),
 }

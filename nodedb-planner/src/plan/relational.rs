@@ -14,12 +14,24 @@ use super::small::CachedQuery;
 /// Most bytes of parameters with which a cached plan is used. Larger values, such as long lists, may need another plan.
 const PARAMETER_BYTES_MAX: usize = 4 << 10;
 
+pub(crate) fn are_small(parameters: &[Value]) -> bool {
+    parameters.iter().map(heap_bytes).sum::<usize>() <= PARAMETER_BYTES_MAX
+}
+
+/// One execution of a query with its cached plan for the small executor. The query is planned again only if the small
+/// executor gives up.
+pub struct CachedPlan {
+    pub query: Arc<CachedQuery>,
+    pub parameters: Vec<Value>,
+    pub environment: Environment,
+}
+
 /// The plan of a query that the relational executor runs. Parameters such as `$1` are already replaced by their values.
 pub struct RelationalPlan {
     pub query: Query,
     pub environment: Environment,
     /// The prepared statement's query, if its cached plan for the small executor may be used.
-    pub(crate) cached: Option<Arc<CachedQuery>>,
+    pub cached: Option<Arc<CachedQuery>>,
     /// The values of the parameters in a cached plan for the small executor.
     pub parameters: Vec<Value>,
 }
@@ -36,7 +48,7 @@ impl RelationalPlan {
 
     /// Lets the small executor use the plan that is cached with `query`, from which this plan was made.
     pub fn use_cache(&mut self, query: &Arc<CachedQuery>, parameters: &[Value]) {
-        if parameters.iter().map(heap_bytes).sum::<usize>() <= PARAMETER_BYTES_MAX {
+        if are_small(parameters) {
             self.cached = Some(query.clone());
             self.parameters = parameters.to_vec();
         }

@@ -4,12 +4,16 @@
 //! columns of the outer row. The root has one outer row without columns. A node may be given a *row goal*, and then
 //! returns only that many rows for each outer row. Plans may contain parameters.
 
-use std::sync::{Arc, RwLock};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock, RwLock};
 
+use arrow::datatypes::SchemaRef;
+use nodedb_expr::batch::result_schema;
 use nodedb_expr::expr::{ColumnId, Expr};
 use nodedb_expr::rel::{AggregateCall, Query, Scan, SetCall, SortKey, VirtualRef, WindowCall};
 use nodedb_types::DataType;
 
+use super::kept::KeptQuery;
 use super::stamp::Stamp;
 
 /// The value of the setting `small_executor`, which says when the small executor is tried.
@@ -28,12 +32,42 @@ pub struct CachedQuery {
     /// Set by the first execution, and again when statistics change much. The plan is `None` if
     /// the query cannot be planned without the values of its parameters.
     pub(crate) plan: RwLock<Option<(Stamp, Option<Arc<Node>>)>>,
+    has_succeeded: AtomicBool,
+    schema: OnceLock<SchemaRef>,
 }
 
 impl CachedQuery {
     pub fn new(query: Query) -> Arc<CachedQuery> {
         let plan = RwLock::new(None);
-        Arc::new(CachedQuery { query, plan })
+        Arc::new(CachedQuery {
+            query,
+            plan,
+            has_succeeded: AtomicBool::new(false),
+            schema: OnceLock::new(),
+        })
+    }
+
+    /// Whether `plan` is the plan that is cached for this query.
+    pub fn has_plan(&self, plan: &Arc<Node>) -> bool {
+        matches!(self.plan.read().as_deref(), Ok(Some((_, Some(own)))) if Arc::ptr_eq(own, plan))
+    }
+
+    /// Whether the last execution that tried the cached plan got its result from that plan.
+    pub fn has_succeeded(&self) -> bool {
+        self.has_succeeded.load(Ordering::Relaxed)
+    }
+
+    /// Records whether an execution got its result from the cached plan.
+    pub fn set_succeeded(&self, has_succeeded: bool) {
+        self.has_succeeded.store(has_succeeded, Ordering::Relaxed);
+    }
+
+    /// Returns the Arrow schema of the query's result.
+    pub fn schema(&self) -> SchemaRef {
+        let columns = self.query.columns.iter().map(|(_, column)| column.clone());
+        self.schema
+            .get_or_init(|| result_schema(&Vec::from_iter(columns)))
+            .clone()
     }
 }
 
@@ -169,6 +203,15 @@ pub struct Read {
     /// Whether an index serves `lookups`, so that one request for each outer row is affordable.
     pub is_seek: bool,
     pub order: Vec<SortKey>,
+    /// The first set query without a row goal and the first with one, if later requests can reuse them.
+    pub(crate) kept: [OnceLock<Option<Box<KeptFetch>>>; 2],
+}
+
+/// A request of a [`Read`] without its values.
+pub(crate) struct KeptFetch {
+    pub query: KeptQuery,
+    /// Computes the read's columns from a batch of a reply.
+    pub expressions: Arc<[Expr]>,
 }
 
 /// Identifies a read that has returned too many rows, so that the next plan can avoid it.

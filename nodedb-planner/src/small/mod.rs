@@ -57,7 +57,9 @@ pub fn plan(of: &RelationalPlan, mode: Mode, overflows: &[Overflow]) -> Option<A
         .or_else(|| plan_query(&of.query, mode, overflows))
 }
 
-fn cached_plan(cached: &CachedQuery) -> Option<Arc<Node>> {
+/// Returns the small executor's plan for all values of a query's parameters, or `None` if there is no such plan. The first
+/// call makes the plan.
+pub fn cached_plan(cached: &CachedQuery) -> Option<Arc<Node>> {
     if let Some((stamp, plan)) = &*cached.plan.read().unwrap_or_else(PoisonError::into_inner)
         && stamp.is_current()
     {

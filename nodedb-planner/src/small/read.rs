@@ -119,6 +119,7 @@ impl Planner<'_> {
             optional: Vec::new(),
             is_seek,
             order,
+            kept: Default::default(),
         };
         for (at, (term, e)) in inside.into_iter().zip(conditions).enumerate() {
             if !is_correlated(&term) {

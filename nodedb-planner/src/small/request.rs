@@ -5,13 +5,14 @@ use std::sync::Arc;
 use nodedb_bridge::plan::{Get, Order, SetExpr, SetQuery, Source};
 use nodedb_expr::expr::Expr;
 use nodedb_expr::expr::fold::Given;
-use nodedb_expr::rel::{Rel, SortKey};
+use nodedb_expr::rel::Rel;
 use nodedb_types::{Failure, Result};
 
 use super::operators::references;
 use super::term::{is_false, simplified};
 use crate::access::{Chain, chain_of, get_of, plan_scan};
-use crate::plan::small::Read;
+use crate::plan::kept::KeptQuery;
+use crate::plan::small::{KeptFetch, Read};
 
 /// A request of the small executor to the cores.
 pub enum Request {
@@ -23,7 +24,7 @@ pub enum Request {
 pub struct Fetch {
     pub request: Request,
     /// Computes the read's columns from a batch of a reply.
-    pub expressions: Vec<Expr>,
+    pub expressions: Arc<[Expr]>,
     /// Whether each core stops at the row goal. Otherwise the result is valid only if it is within the limit of rows.
     pub has_goal: bool,
 }
@@ -31,16 +32,29 @@ pub struct Fetch {
 /// Builds the requests of one read.
 pub struct Requests<'a> {
     given: &'a Given<'a>,
-    chain: Chain,
-    /// How many conditions of the chain are the same in all requests.
+    read: &'a Read,
+    conjuncts: Vec<Expr>,
+    /// How many of the conditions are the same in all requests.
     shared: usize,
-    order: Vec<SortKey>,
-    shown: Vec<Expr>,
 }
 
 impl<'a> Requests<'a> {
-    pub fn new(read: &Read, given: &'a Given<'a>) -> Result<Requests<'a>> {
-        let mut scan = read.scan.clone();
+    pub fn new(read: &'a Read, given: &'a Given<'a>) -> Result<Requests<'a>> {
+        let mut conjuncts = Vec::new();
+        for e in &read.conditions {
+            conjuncts.extend(simplified(given.fold(e.clone())?).conjuncts());
+        }
+        Ok(Requests {
+            given,
+            read,
+            shared: conjuncts.len(),
+            conjuncts,
+        })
+    }
+
+    /// The read with the current conditions, and with the values of this execution in its scan and its order.
+    fn chain(&self) -> Result<Chain> {
+        let (mut scan, given) = (self.read.scan.clone(), self.given);
         if scan.shards.is_none() {
             scan.shards = Some((given.environment.shards, given.environment.key_seed));
             for e in scan
@@ -54,22 +68,12 @@ impl<'a> Requests<'a> {
         }
         let chain = chain_of(&Rel::Scan(scan));
         let mut chain = chain.ok_or_else(|| Failure::internal("a read of no plain table"))?;
-        for e in &read.conditions {
-            chain
-                .conjuncts
-                .extend(simplified(given.fold(e.clone())?).conjuncts());
-        }
-        let mut order = read.order.clone();
-        for key in &mut order {
+        chain.conjuncts.clone_from(&self.conjuncts);
+        chain.order.clone_from(&self.read.order);
+        for key in &mut chain.order {
             key.expr = given.fold(key.expr.clone())?;
         }
-        Ok(Requests {
-            given,
-            shared: chain.conjuncts.len(),
-            chain,
-            order,
-            shown: references(&read.columns),
-        })
+        Ok(chain)
     }
 
     /// Plans the request for the rows that also satisfy `lookups`, or returns `None` if no row can. Each core returns
@@ -80,39 +84,57 @@ impl<'a> Requests<'a> {
         goal: Option<usize>,
         rows_max: usize,
     ) -> Result<Option<Fetch>> {
-        let chain = &mut self.chain;
-        chain.conjuncts.truncate(self.shared);
+        self.conjuncts.truncate(self.shared);
         for e in lookups {
-            chain
-                .conjuncts
+            self.conjuncts
                 .extend(simplified(self.given.fold(e)?).conjuncts());
         }
-        if chain.conjuncts.iter().any(is_false) {
+        if self.conjuncts.iter().any(is_false) {
             return Ok(None);
         }
-        let by_key = get_of(
-            &chain.scan,
-            &chain.conjuncts,
-            &self.shown,
-            self.given.environment,
-        )?;
-        if let Some((get, expressions)) = by_key {
+        let read = self.read;
+        let limit = |goal: Option<usize>| Some(goal.unwrap_or(rows_max + 1) as u64);
+        let kept = |goal: Option<usize>| &read.kept[usize::from(goal.is_some())];
+        if let Some(Some(kept)) = kept(goal).get()
+            && let Some(query) = kept.query.query(&self.conjuncts, limit(goal))?
+        {
+            return Ok(Some(Fetch {
+                request: Request::Query(Arc::new(query)),
+                expressions: kept.expressions.clone(),
+                has_goal: goal.is_some(),
+            }));
+        }
+        let shown = references(&read.columns);
+        if let Some((get, expressions)) =
+            get_of(&read.scan, &self.conjuncts, &shown, self.given.environment)?
+        {
             return Ok(Some(Fetch {
                 request: Request::Get(get),
-                expressions,
+                expressions: expressions.into(),
                 has_goal: false,
             }));
         }
+        let mut chain = self.chain()?;
         for goal in [goal, None] {
-            chain.order = goal.map_or_else(Vec::new, |_| self.order.clone());
-            chain.limit = Some(goal.unwrap_or(rows_max + 1) as u64);
-            if let Some(planned) = plan_scan(chain, &self.shown)? {
-                return Ok(Some(Fetch {
-                    request: Request::Query(Arc::new(planned.query)),
-                    expressions: planned.expressions,
-                    has_goal: goal.is_some(),
-                }));
+            chain.order.retain(|_| goal.is_some());
+            chain.limit = limit(goal);
+            let Some(planned) = plan_scan(&chain, &shown)? else {
+                continue;
+            };
+            let expressions: Arc<[Expr]> = planned.expressions.into();
+            if kept(goal).get().is_none() {
+                let is_fixed = read.order.iter().all(|key| key.expr.as_column().is_some());
+                let query = KeptQuery::of(&chain, &planned.query).filter(|_| is_fixed);
+                let expressions = expressions.clone();
+                // Any thread's result is as good.
+                let _ =
+                    kept(goal).set(query.map(|query| Box::new(KeptFetch { query, expressions })));
             }
+            return Ok(Some(Fetch {
+                request: Request::Query(Arc::new(planned.query)),
+                expressions,
+                has_goal: goal.is_some(),
+            }));
         }
         Err(Failure::internal("a read without an order has no plan"))
     }

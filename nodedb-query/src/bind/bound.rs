@@ -32,10 +32,10 @@ impl Bound {
     /// Returns the expression of a statement of the form `SELECT expression`, or `None` if the statement does anything
     /// more.
     pub fn simple_expression(&self) -> Option<SimpleExpression> {
-        let Template::Query(cached, _) = &self.template else {
+        let Template::Query(planned) = &self.template else {
             return None;
         };
-        let query = &cached.query;
+        let query = planned.query();
         let Rel::Project { input, expressions } = &query.rel else {
             return None;
         };
@@ -143,11 +143,11 @@ impl Bound {
     /// Estimates for `EXPLAIN` how many rows satisfy the conditions of a query on one table. Returns `None` for other
     /// statements, and if the table has no sample that the statement may use.
     pub fn estimated_rows(&self, parameters: &[Value], environment: &Environment) -> Option<f64> {
-        let Template::Query(cached, ..) = &self.template else {
+        let Template::Query(planned) = &self.template else {
             return None;
         };
         let given = Given::new(parameters, environment);
-        budget::optional(|| access::selectivity::sampled_rows_of(cached.query.clone(), &given))?
+        budget::optional(|| access::selectivity::sampled_rows_of(planned.query().clone(), &given))?
     }
 
     /// Plans the statement as a live query. `is_ordered` means that the row order matters to the client. Fails with 0A000
@@ -159,13 +159,13 @@ impl Bound {
         is_ordered: bool,
     ) -> Result<nodedb_planner::live::LivePlan> {
         self.check_count(parameters)?;
-        let (Template::Query(cached, _), None) = (&self.template, &self.procedure) else {
+        let (Template::Query(planned), None) = (&self.template, &self.procedure) else {
             return Err(Failure::unsupported(
                 "a live query that writes or locks rows",
             ));
         };
         let given = Given::new(parameters, environment);
-        budget::scope(|| nodedb_planner::live::plan(cached.query.clone(), &given, is_ordered))
+        budget::scope(|| nodedb_planner::live::plan(planned.query().clone(), &given, is_ordered))
     }
 
     /// Returns the kind of each substatement that must run before the main statement, in execution order. A substatement is
@@ -234,18 +234,7 @@ impl Template {
 
     fn plan(&self, given: &Given<'_>) -> Result<Plan> {
         match self {
-            Template::Query(cached, key_read) => {
-                if let Some(read) = key_read
-                    && let Some(plan) = read.instantiate(given)?
-                {
-                    return Ok(Plan::Get(plan));
-                }
-                let mut plan = access::plan_query(cached.query.clone(), given)?;
-                if let Plan::Relational(plan) = &mut plan {
-                    plan.use_cache(cached, given.parameters);
-                }
-                Ok(plan)
-            }
+            Template::Query(planned) => planned.instantiate(given),
             Template::Write(write) => write.instantiate(given),
             Template::Lock(lock) => lock.instantiate(given),
             Template::Parts(..) => Err(Failure::unsupported(
@@ -267,11 +256,13 @@ impl Bound {
         key_seed: u64,
         shards: u16,
     ) -> Result<Option<GetRow>> {
-        let Template::Query(_, Some(read)) = &self.template else {
+        let Template::Query(planned) = &self.template else {
             return Ok(None);
         };
         self.check_count(parameters)?;
-        read.row(parameters, key_seed, shards)
+        planned
+            .key_read()
+            .map_or(Ok(None), |read| read.row(parameters, key_seed, shards))
     }
 
     fn check_count(&self, parameters: &[Value]) -> Result<()> {

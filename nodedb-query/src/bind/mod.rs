@@ -104,8 +104,7 @@ use nodedb_expr::expr::simple::SimpleExpression;
 use nodedb_expr::expr::{Expr, Unknown};
 use nodedb_expr::rel::{ColumnId, Query, Rel};
 use nodedb_expr::routine::ProcedureCall;
-use nodedb_planner::access;
-use nodedb_planner::plan::small::CachedQuery;
+use nodedb_planner::access::PlannedQuery;
 use nodedb_planner::plan::{Command, Plan};
 use nodedb_types::datatype::table::bit::is_bit_string;
 use nodedb_types::{
@@ -179,8 +178,7 @@ pub struct Bound {
 }
 
 enum Template {
-    /// With what is known of its plan beforehand, if it is a read by key.
-    Query(Arc<CachedQuery>, Option<access::KeyRead>),
+    Query(PlannedQuery),
     Write(Box<write::WriteTemplate>),
     Lock(Box<lock::LockTemplate>),
     /// The writes of the WITH clause and the subqueries that lock rows, then the rest of the statement.
@@ -339,11 +337,10 @@ impl<'a> Binder<'a> {
             ..c.clone()
         };
         let columns = query.columns.iter().map(traced).collect();
-        let key_read = access::KeyRead::of(&query);
         let mut preparation = Preparation::default();
         let fold = &mut |e| Ok::<_, Infallible>(preparation.fold_node(e));
         let Ok(()) = query.rel.map_expressions(fold);
-        Ok((Template::Query(CachedQuery::new(query), key_read), columns))
+        Ok((Template::Query(PlannedQuery::new(query)), columns))
     }
 
     fn pin(&mut self, collection: &Collection) {

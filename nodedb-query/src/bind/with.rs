@@ -14,8 +14,8 @@ use nodedb_expr::catalog::{ResultColumn, VirtualTable};
 use nodedb_expr::expr::Expr;
 use nodedb_expr::rel::recursion::is_in_recursion;
 use nodedb_expr::rel::{Query, Rel, VirtualRef};
+use nodedb_planner::access::PlannedQuery;
 use nodedb_planner::plan::Command;
-use nodedb_planner::plan::small::CachedQuery;
 use nodedb_sql::query::written_in;
 use nodedb_types::arrow_map::BatchBuilder;
 use nodedb_types::{DataType, Failure, Result, SqlState, budget};
@@ -400,7 +400,7 @@ impl Binder<'_> {
                 query,
                 |binder, mut query| {
                     binder.statement.attach_extras(&mut query.rel);
-                    Ok(Template::Query(CachedQuery::new(query), None))
+                    Ok(Template::Query(PlannedQuery::new(query)))
                 },
             )?,
         };

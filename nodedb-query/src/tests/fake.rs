@@ -411,6 +411,7 @@ impl Db {
                     futures::executor::block_on(rows.collect::<Vec<_>>());
                 rows.into_iter().collect()
             }
+            Plan::Cached(plan) => self.run(plan.plan_again()?),
             Plan::Write(plan) => self.write(*plan),
             Plan::Lock(plan) => self.run(plan.read(plan.limit)?),
         }

@@ -7,7 +7,7 @@ use arrow::compute::filter;
 use datafusion_common::ScalarValue;
 use futures::{StreamExt, TryStreamExt, stream};
 use nodedb_expr::expr::{ColumnId, Expr};
-use nodedb_expr::rel::{AggregateCall, WindowCall};
+use nodedb_expr::rel::{AggregateCall, AggregateKind, WindowCall};
 use nodedb_types::DataType;
 
 use super::rows::{Inputs, Rows, Scope, batch};
@@ -81,6 +81,23 @@ impl Operands {
     }
 }
 
+/// Computes `count(*)` or the count of a column without an accumulator. `counts` has the number of rows of each group.
+fn counted(call: &AggregateCall, rows: &Rows, counts: &[usize]) -> Option<ArrayRef> {
+    let nulls = match (call.kind, &call.arguments[..]) {
+        _ if call.distinct || call.filter.is_some() || !call.order.is_empty() => return None,
+        (AggregateKind::CountStar, []) => None,
+        (AggregateKind::Count, [Expr::Column { id, .. }]) => rows.get(*id)?.logical_nulls(),
+        _ => return None,
+    };
+    let mut end = 0;
+    let values = counts.iter().map(|count| {
+        end += count;
+        let own = nulls.as_ref().map(|all| all.slice(end - count, *count));
+        (count - own.map_or(0, |own| own.null_count())) as i64
+    });
+    Some(Arc::new(Int64Array::from_iter_values(values)))
+}
+
 impl Run<'_> {
     pub(super) async fn aggregate(
         &self,
@@ -106,6 +123,10 @@ impl Run<'_> {
                 groups
                     .columns
                     .extend(Rows::empty(&[(*id, call.returns)]).columns);
+                continue;
+            }
+            if let Some(counted) = counted(call, &rows, &counts) {
+                groups.columns.push((*id, counted));
                 continue;
             }
             let operands = attempt(|| Operands::new(call, &rows, scope))?;

@@ -18,6 +18,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use arrow::array::{ArrayRef, RecordBatch};
+use arrow::datatypes::SchemaRef;
 use arrow::error::ArrowError;
 use datafusion_common::DataFusionError;
 use futures::future::LocalBoxFuture;
@@ -26,7 +27,8 @@ use nodedb_bridge::account::{Charge, MemoryAccount};
 use nodedb_bridge::reply::ReplyReader;
 use nodedb_expr::batch::{arrow_failure, batch_of, result_schema};
 use nodedb_expr::expr::fold::Given;
-use nodedb_planner::plan::relational::RelationalPlan;
+use nodedb_expr::rel::Query;
+use nodedb_planner::plan::relational::{CachedPlan, RelationalPlan};
 use nodedb_planner::plan::small::{Mode, Node, Overflow};
 use nodedb_planner::small::{self, Request};
 use nodedb_types::{Failure, Result, budget};
@@ -144,7 +146,17 @@ struct Run<'a> {
     ctes: RefCell<BTreeMap<u32, (Vec<ArrayRef>, usize)>>,
 }
 
-impl Run<'_> {
+impl<'a> Run<'a> {
+    fn new(context: &'a SmallContext<'a>) -> Run<'a> {
+        Run {
+            context,
+            work: Cell::new(0),
+            memory: RefCell::new(Charge::new(context.account.clone())),
+            scans: RefCell::default(),
+            ctes: RefCell::default(),
+        }
+    }
+
     async fn worked(&self, units: usize) -> Outcome<()> {
         let before = self.work.replace(self.work.get() + units);
         within(before + units, WORK_MAX)?;
@@ -162,22 +174,24 @@ impl Run<'_> {
         self.worked(bytes / 1024).await.map(|()| rows)
     }
 
-    async fn query(&self, of: &RelationalPlan, plan: Arc<Node>) -> Outcome<SmallResult> {
+    async fn query(
+        &self,
+        of: &Query,
+        schema: SchemaRef,
+        given: &Given<'_>,
+        plan: Arc<Node>,
+    ) -> Outcome<SmallResult> {
         let scope = Scope {
-            given: &Given::new(&of.parameters, &of.environment),
+            given,
             outer: &Rows::new(vec![0]),
             working: None,
         };
         let rows = self.node(&plan, scope, None).await?;
-        let arrays = of
-            .query
-            .columns
-            .iter()
-            .map(|(id, _)| scope.column(&rows, *id));
+        let arrays = of.columns.iter().map(|(id, _)| scope.column(&rows, *id));
         let arrays: Vec<_> = arrays.collect::<Outcome<_>>()?;
         let mut charge = Charge::new(self.context.account.clone());
         charge.add(rows.bytes())?;
-        let rows = batch_of(result_schema(&of.columns()), arrays, rows.len())?;
+        let rows = batch_of(schema, arrays, rows.len())?;
         Ok(SmallResult { rows, charge, plan })
     }
 }
@@ -193,18 +207,19 @@ pub async fn run_small(
     of: &RelationalPlan,
     context: &SmallContext<'_>,
 ) -> Result<Option<SmallResult>> {
-    let run = Run {
-        context,
-        work: Cell::new(0),
-        memory: RefCell::new(Charge::new(context.account.clone())),
-        scans: RefCell::default(),
-        ctes: RefCell::default(),
-    };
+    let run = Run::new(context);
     let (mut overflows, mut mode) = (Vec::new(), context.mode);
     while overflows.len() < PLANS_MAX
         && let Some(plan) = plan(of, mode, &overflows)
     {
-        let outcome = run.query(of, plan).await;
+        let cached = of.cached.as_ref().filter(|cached| cached.has_plan(&plan));
+        let given = Given::new(&of.parameters, &of.environment);
+        let outcome = run
+            .query(&of.query, result_schema(&of.columns()), &given, plan)
+            .await;
+        if let Some(cached) = cached.filter(|_| context.reports.is_none()) {
+            cached.set_succeeded(outcome.is_ok());
+        }
         let scans = run.scans.take();
         match outcome {
             Ok(result) => {
@@ -221,5 +236,30 @@ pub async fn run_small(
             Err(_) => break,
         }
     }
+    Ok(None)
+}
+
+/// Tries to run a query with its cached plan for the small executor. Returns `None` if the query must be planned again;
+/// nothing but reads has happened then. The caller must drop the future when the statement is cancelled.
+pub async fn run_cached(
+    of: &CachedPlan,
+    context: &SmallContext<'_>,
+) -> Result<Option<SmallResult>> {
+    let cached = &of.query;
+    if let Ok(Some(plan)) = budget::scope(|| Ok(small::cached_plan(cached))) {
+        let (run, given) = (
+            Run::new(context),
+            Given::new(&of.parameters, &of.environment),
+        );
+        match run
+            .query(&cached.query, cached.schema(), &given, plan)
+            .await
+        {
+            Ok(result) => return Ok(Some(result)),
+            Err(Abort::Failed(failure)) if is_final(&failure, context.mode) => return Err(failure),
+            Err(_) => {}
+        }
+    }
+    cached.set_succeeded(false);
     Ok(None)
 }

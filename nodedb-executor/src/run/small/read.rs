@@ -32,7 +32,7 @@ const ROUND_MAX: usize = 32;
 struct Sent {
     origin: u32,
     replies: Vec<ReplyReader>,
-    expressions: Vec<Expr>,
+    expressions: Arc<[Expr]>,
     /// The query, if `EXPLAIN ANALYZE` shows it.
     shown: Option<Arc<SetQuery>>,
     has_goal: bool,
@@ -225,7 +225,7 @@ impl Run<'_> {
                     return Ok(None);
                 }
                 let mut rows = Rows::new(vec![sent.origin; batch.num_rows()]);
-                for ((id, _), e) in read.columns.iter().zip(&sent.expressions) {
+                for ((id, _), e) in read.columns.iter().zip(&*sent.expressions) {
                     rows.columns.push((*id, eval::evaluate(e, &batch)?));
                 }
                 within(rows.bytes(), BYTES_MAX)?;

@@ -1,0 +1,164 @@
+//! Queries that are planned once and executed many times.
+//!
+//! An execution takes the first of these that fits its values:
+//!
+//! 1. A read of one row by its key ([`KeyRead`]).
+//! 2. The kept set query of a read of one table ([`super::kept`]).
+//! 3. The cached plan of the small executor, if the last execution succeeded with it.
+//! 4. A new plan ([`plan_query`]).
+
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
+
+use nodedb_expr::expr::Expr;
+use nodedb_expr::expr::fold::Given;
+use nodedb_expr::rel::{Query, Rel};
+use nodedb_types::{Result, budget};
+
+use super::{KeyRead, chain_of, plan_query, prepare_scans, short_path};
+use crate::plan::kept::KeptQuery;
+use crate::plan::relational::{CachedPlan, are_small};
+use crate::plan::small::CachedQuery;
+use crate::plan::{Merge, Plan, Projection, SetPlan};
+
+/// A bound query with the parts of its plan that do not depend on the values of its parameters.
+pub struct PlannedQuery {
+    cached: Arc<CachedQuery>,
+    key_read: Option<KeyRead>,
+    /// Whether an execution has been a set query. Only the next one keeps its plan, because many queries run once.
+    was_set: AtomicBool,
+    set_read: OnceLock<Option<Box<SetRead>>>,
+}
+
+/// A [`SetPlan`] without values.
+struct SetRead {
+    /// The conditions as they were bound.
+    conjuncts: Vec<Expr>,
+    kept: KeptQuery,
+    merge: Option<Merge>,
+    offset: u64,
+    limit: Option<u64>,
+    projection: Arc<Projection>,
+}
+
+impl PlannedQuery {
+    pub fn new(query: Query) -> PlannedQuery {
+        PlannedQuery {
+            key_read: KeyRead::of(&query),
+            cached: CachedQuery::new(query),
+            was_set: AtomicBool::new(false),
+            set_read: OnceLock::new(),
+        }
+    }
+
+    /// Returns the query as it was bound, with its parameters.
+    pub fn query(&self) -> &Query {
+        &self.cached.query
+    }
+
+    /// Returns the plan of a query that reads one row by its primary key, or `None` for other queries.
+    pub fn key_read(&self) -> Option<&KeyRead> {
+        self.key_read.as_ref()
+    }
+
+    /// Builds the plan for one execution, with the parameter values of `given`.
+    pub fn instantiate(&self, given: &Given<'_>) -> Result<Plan> {
+        if let Some(read) = &self.key_read
+            && let Some(plan) = read.instantiate(given)?
+        {
+            return Ok(Plan::Get(plan));
+        }
+        if let Some(Some(read)) = self.set_read.get()
+            && let Some(plan) = read.instantiate(given)?
+        {
+            return Ok(Plan::Set(plan));
+        }
+        if self.cached.has_succeeded() && are_small(given.parameters) {
+            return Ok(Plan::Cached(Box::new(CachedPlan {
+                query: self.cached.clone(),
+                parameters: given.parameters.to_vec(),
+                environment: given.environment.clone(),
+            })));
+        }
+        let mut plan = plan_query(self.query().clone(), given)?;
+        match &mut plan {
+            Plan::Relational(plan) => plan.use_cache(&self.cached, given.parameters),
+            Plan::Set(_)
+                if self.set_read.get().is_none() && self.was_set.swap(true, Ordering::Relaxed) =>
+            {
+                // Planning may be interrupted, so it runs outside of the cell.
+                let _ = self
+                    .set_read
+                    .set(SetRead::of(self.query(), given).map(Box::new));
+            }
+            _ => {}
+        }
+        Ok(plan)
+    }
+}
+
+impl CachedPlan {
+    /// Plans the query again for the values of this execution, without the cached plan of the small executor.
+    pub fn plan_again(&self) -> Result<Plan> {
+        let given = Given::new(&self.parameters, &self.environment);
+        budget::scope(|| plan_query(self.query.query.clone(), &given))
+    }
+}
+
+impl SetRead {
+    /// Returns `None` unless only the query's conditions can differ between executions.
+    fn of(query: &Query, given: &Given<'_>) -> Option<SetRead> {
+        let mut rel = query.rel.clone();
+        prepare_scans(&mut rel, given).ok()?;
+        let mut chain = has_fixed_limits(&rel).then(|| chain_of(&rel))??;
+        let shown = query
+            .columns
+            .iter()
+            .map(|(id, column)| chain.column(*id, column.data_type));
+        let mut computed = shown.chain(chain.order.iter().map(|key| key.expr.clone()));
+        if !computed.all(|e| matches!(e, Expr::Column { .. } | Expr::Constant(..))) {
+            return None;
+        }
+        let filled = folded(&chain.conjuncts, given).ok()?;
+        let conjuncts = std::mem::replace(&mut chain.conjuncts, filled);
+        let Plan::Set(plan) = short_path(query, &chain, given).ok()?? else {
+            return None;
+        };
+        Some(SetRead {
+            conjuncts,
+            kept: KeptQuery::of(&chain, &plan.query)?,
+            merge: plan.merge,
+            offset: plan.offset,
+            limit: plan.limit,
+            projection: plan.projection,
+        })
+    }
+
+    fn instantiate(&self, given: &Given<'_>) -> Result<Option<SetPlan>> {
+        let query = self
+            .kept
+            .query(&folded(&self.conjuncts, given)?, self.kept.query.limit)?;
+        Ok(query.map(|query| SetPlan {
+            collection: self.kept.scan.collection.clone(),
+            query: Arc::new(query),
+            merge: self.merge.clone(),
+            offset: self.offset,
+            limit: self.limit,
+            projection: self.projection.clone(),
+        }))
+    }
+}
+
+fn has_fixed_limits(rel: &Rel) -> bool {
+    let is_fixed = match rel {
+        Rel::Limit { limit, offset, .. } => {
+            limit.iter().chain(offset).all(|e| e.constant().is_some())
+        }
+        _ => true,
+    };
+    is_fixed && rel.inputs().into_iter().all(has_fixed_limits)
+}
+
+fn folded(conjuncts: &[Expr], given: &Given<'_>) -> Result<Vec<Expr>> {
+    Ok(given.fold(Expr::And(conjuncts.to_vec()))?.conjuncts())
+}

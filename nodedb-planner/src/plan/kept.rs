@@ -1,0 +1,30 @@
+//! The parts of a set query that are kept between executions. `access/kept.rs` makes and uses them.
+
+use nodedb_bridge::plan::SetQuery;
+use nodedb_expr::rel::Scan;
+
+/// A planned set query without the values of its conditions.
+pub(crate) struct KeptQuery {
+    pub scan: Scan,
+    /// The order and the output. It has no sources.
+    pub query: SetQuery,
+    /// The position of the access path's index among the primary key and the ordered indexes.
+    pub tree: Option<usize>,
+    /// The indexed columns that the conditions restrict, by their positions in the table.
+    pub restrictions: Vec<(usize, Allowed)>,
+    /// The number of conditions.
+    pub terms: usize,
+    /// Whether an order was asked for. The query has none if the conditions fix all sort keys.
+    pub is_ordered: bool,
+    /// Whether the ordered scan covers only the ranges of the access path.
+    pub is_order_within: bool,
+}
+
+/// The kind of values that a condition allows for a column.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Allowed {
+    Null,
+    One,
+    List,
+    Range,
+}
