@@ -5,6 +5,8 @@
 //! evicts the least recently used entry. A statement is cached from its second use on, so statements that run once
 //! evict nothing (the doorkeeper of TinyLFU: Einziger, Friedman and Manes, 2017).
 
+mod shared;
+
 use std::cell::{Cell, RefCell};
 use std::collections::{HashMap, HashSet};
 use std::hash::BuildHasher;
@@ -23,6 +25,7 @@ use nodedb_types::text::Style;
 use nodedb_types::{DataType, DatabaseId, Failure, Result, RoleId, SqlState, Value};
 
 use crate::{Bound, VariableUse, Variables};
+pub use shared::{Client, Instance};
 
 /// The declared parameter types or routine variables with which a statement is bound.
 #[derive(Clone, Copy)]
@@ -62,6 +65,8 @@ pub struct Prepared {
     pub variables: Option<Box<BoundVariables>>,
     pub kind: Kind,
     pub parameters: Vec<DataType>,
+    /// Set if `parsed` and `kind` are shared with statements that have other literals.
+    pub instance: Option<Instance>,
     /// The result columns. `None` if the statement returns no rows.
     pub columns: Option<Arc<[ResultColumn]>>,
     /// The version of the catalog that the statement was bound against.
@@ -112,6 +117,29 @@ const STATEMENT_BYTES: usize = 4 << 10;
 const COPIES_OF_LITERALS: usize = 3;
 
 impl Prepared {
+    /// Returns the statement as the client wrote it.
+    pub fn text(&self) -> &Arc<str> {
+        self.instance
+            .as_ref()
+            .map_or(&self.parsed.text, |own| &own.text)
+    }
+
+    /// Returns the parameter values for the bound statement: its literals if it shares its plan, and otherwise `given`.
+    pub fn values<'a>(&'a self, given: &'a Arc<[Value]>) -> &'a Arc<[Value]> {
+        self.instance.as_ref().map_or(given, |own| &own.values)
+    }
+
+    /// Whether the statement belongs in the plan cache: it uses tables or routines, and does not read the catalog.
+    pub fn is_cacheable(&self) -> bool {
+        let Kind::Bound(bound) = &self.kind else {
+            return false;
+        };
+        let is_worth = !bound.schema_versions().is_empty()
+            || self.variables.is_some()
+            || bound.calls_routines();
+        is_worth && !bound.is_of_session()
+    }
+
     pub fn declared(&self) -> Declared<'_> {
         Declared {
             hints: &self.hints,
@@ -213,6 +241,31 @@ struct Key {
     path: Arc<SearchPath>,
     row_security: bool,
     system_time: Option<Arc<str>>,
+    /// Whether `text` is the key of a [`shared`] statement.
+    is_shared: bool,
+}
+
+impl Key {
+    fn new(
+        database: DatabaseId,
+        text: Arc<str>,
+        declared: Declared<'_>,
+        user: &Arc<str>,
+        session: &SessionInfo,
+    ) -> Key {
+        Key {
+            database,
+            text,
+            hints: declared.hints.to_vec(),
+            variables: declared.variables.cloned(),
+            user: user.clone(),
+            style: session.style.clone(),
+            path: session.path.clone(),
+            row_security: session.row_security,
+            system_time: session.system_time.clone(),
+            is_shared: false,
+        }
+    }
 }
 
 struct Entry {
@@ -266,6 +319,7 @@ impl Entries {
 #[derive(Default)]
 pub struct PlanCache {
     entries: RefCell<Entries>,
+    shapes: RefCell<HashMap<u64, shared::Shape>>,
     uses: Cell<u64>,
 }
 
@@ -279,19 +333,15 @@ impl PlanCache {
         session: &SessionInfo,
         (database, catalog_version): (DatabaseId, u64),
     ) -> Option<Rc<Prepared>> {
-        let key = Key {
-            database,
-            text: text.clone(),
-            hints: declared.hints.to_vec(),
-            variables: declared.variables.cloned(),
-            user: user.clone(),
-            style: session.style.clone(),
-            path: session.path.clone(),
-            row_security: session.row_security,
-            system_time: session.system_time.clone(),
-        };
+        self.find(
+            &Key::new(database, text.clone(), declared, user, session),
+            catalog_version,
+        )
+    }
+
+    fn find(&self, key: &Key, catalog_version: u64) -> Option<Rc<Prepared>> {
         let entries = self.entries.borrow();
-        let entry = entries.by_key.get(&key)?;
+        let entry = entries.by_key.get(key)?;
         if entry.prepared.catalog_version != catalog_version {
             return None;
         }
@@ -308,7 +358,6 @@ impl PlanCache {
         user: Arc<str>,
         prepared: &Rc<Prepared>,
     ) {
-        let mut entries = self.entries.borrow_mut();
         let key = Key {
             database,
             text,
@@ -319,10 +368,15 @@ impl PlanCache {
             path: prepared.path.clone(),
             row_security: prepared.row_security,
             system_time: prepared.system_time.clone(),
+            is_shared: false,
         };
-        if !entries.admit(&key) {
-            return;
+        if self.entries.borrow_mut().admit(&key) {
+            self.insert(key, prepared);
         }
+    }
+
+    fn insert(&self, key: Key, prepared: &Rc<Prepared>) {
+        let mut entries = self.entries.borrow_mut();
         let weight = key.text.len() + prepared.weight();
         if weight > PLAN_CACHE_ENTRY_BYTES_MAX {
             return;
@@ -376,6 +430,7 @@ mod tests {
             variables: None,
             kind: Kind::Utility,
             parameters: Vec::new(),
+            instance: None,
             columns: None,
             catalog_version: 1,
             settings_version: 0,

@@ -15,6 +15,7 @@ mod dialect;
 pub mod extension;
 mod grammar;
 pub mod limits;
+pub mod literals;
 pub mod name;
 pub mod normalize;
 mod object;

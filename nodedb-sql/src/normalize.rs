@@ -24,7 +24,7 @@ const AFTER_BY: [&str; 7] = [
 ];
 
 #[derive(Clone, Copy, PartialEq)]
-enum Kind {
+pub(crate) enum Kind {
     /// White space or a comment.
     Blank,
     Word,
@@ -124,7 +124,7 @@ fn scan(mut text: &str, mut visit: impl FnMut(&str, Kind, bool)) {
 }
 
 /// The kind and the length of the piece that the text begins with.
-fn next(text: &[u8], may_be_signed: bool) -> (Kind, usize) {
+pub(crate) fn next(text: &[u8], may_be_signed: bool) -> (Kind, usize) {
     let run = |from: usize, wanted: fn(&u8) -> bool| {
         from + text[from..].iter().take_while(|b| wanted(b)).count()
     };

@@ -196,6 +196,7 @@ impl RunAs {
                 hints,
                 variables: None,
                 kind: Kind::Bound(bound.clone()),
+                instance: None,
                 parameters: bound.parameters().to_vec(),
                 columns: None,
                 catalog_version: catalog.version(),

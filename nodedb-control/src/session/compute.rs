@@ -10,7 +10,7 @@ use std::sync::Arc;
 use nodedb_bridge::account::Charge;
 use nodedb_expr::catalog::environment::Environment;
 use nodedb_planner::plan::Plan;
-use nodedb_query::plans::{Declared, Prepared};
+use nodedb_query::plans::{Client, Declared, Prepared};
 use nodedb_query::{BindContext, Bound};
 use nodedb_sql::build::Sql;
 use nodedb_sql::parse::{self, Parsed, Statement};
@@ -156,6 +156,47 @@ impl Session {
             None => Box::pin(aside()).await,
         };
         prepared.inspect_err(|f| self.activity().failed(text, f))
+    }
+
+    fn client(&self) -> Client<'_> {
+        Client {
+            database: self.worker.database(),
+            catalog_version: self.catalog_version(),
+            user: &self.role,
+            session: &self.info,
+        }
+    }
+
+    /// Prepares a client's SQL text without parsing it, if the plan cache has a statement that differs only in literals.
+    /// The result must be run with [`Session::run`].
+    pub fn shared_statement(&self, text: &str) -> Option<Rc<Prepared>> {
+        self.forget_preparing();
+        let find = || Ok(self.worker.plans.get_shared(text, self.client()));
+        self.shares_plans().then(|| budget::attempt(find))??.ok()?
+    }
+
+    /// Offers a statement that was just prepared from a client's text to later calls of [`Session::shared_statement`].
+    pub fn share_statement(&self, prepared: &Rc<Prepared>) {
+        if !self.shares_plans() || !self.is_current(prepared) {
+            return;
+        }
+        let context = || BindContext {
+            catalog: self.session_catalog(self.catalog()),
+            session: &self.info,
+            text: prepared.text(),
+        };
+        // The statement is short and was bound before. If binding exceeds a limit this time, it is only not shared.
+        let _ = budget::scope(|| Ok(self.worker.plans.share(prepared, self.client(), &context)));
+    }
+
+    /// Prepares an outdated statement for the current catalog and settings.
+    pub(super) async fn prepare_again(&self, old: &Prepared) -> Result<Rc<Prepared>> {
+        let own = match &old.instance {
+            Some(instance) => only_one(self.parse_inner(&instance.text).await?)?,
+            None => None,
+        };
+        self.prepare_part(own.as_ref().unwrap_or(&old.parsed), old)
+            .await
     }
 
     /// Prepares a statement that was built as a syntax tree instead of being parsed. The plan cache is keyed by SQL text,

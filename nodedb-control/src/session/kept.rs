@@ -83,7 +83,7 @@ impl Evicted {
 impl KeptStatement {
     pub fn text(&self) -> Arc<str> {
         match self {
-            KeptStatement::Whole(prepared) => prepared.parsed.text.clone(),
+            KeptStatement::Whole(prepared) => prepared.text().clone(),
             KeptStatement::Evicted(evicted) => evicted.text.clone(),
         }
     }

@@ -360,17 +360,13 @@ impl Session {
         Ok(prepared)
     }
 
-    /// Only what reads collections or belongs to a routine is worth keeping, and not what reads the catalog beside them.
+    /// Whether other sessions may use the statements that this one binds.
+    fn shares_plans(&self) -> bool {
+        !self.login.is_of_node && self.transaction().is_none_or(|open| open.schema.is_empty())
+    }
+
     fn remember(&self, text: Arc<str>, prepared: &Rc<Prepared>) {
-        let has_own_schema = self.transaction().is_some_and(|o| !o.schema.is_empty());
-        if let Kind::Bound(bound) = &prepared.kind
-            && !has_own_schema
-            && !self.login.is_of_node
-            && (!bound.schema_versions().is_empty()
-                || prepared.variables.is_some()
-                || bound.calls_routines())
-            && !bound.is_of_session()
-        {
+        if self.shares_plans() && prepared.is_cacheable() {
             self.worker
                 .plans
                 .put(self.worker.database(), text, self.role.clone(), prepared);
@@ -399,6 +395,7 @@ impl Session {
             hints: hints.to_vec(),
             variables: declared.variables.map(variables),
             kind,
+            instance: None,
             parameters,
             columns,
             catalog_version,
@@ -411,13 +408,13 @@ impl Session {
             memory,
             query_id: Default::default(),
         };
-        let context = BindContext {
-            catalog: self.session_catalog(snapshot),
+        let context = || BindContext {
+            catalog: self.session_catalog(snapshot.clone()),
             session: &self.info,
             text: &parsed.text,
         };
         let bound = |statement: &ast::Statement| -> Result<Arc<Bound>> {
-            let bind = || declared.bind(statement, &context).map(Arc::new);
+            let bind = || declared.bind(statement, &context()).map(Arc::new);
             let bound = known.clone().map_or_else(bind, Ok)?;
             uses.set(bound.variable_uses().to_vec());
             Ok(bound)
@@ -492,10 +489,10 @@ impl Session {
         let mut span = self.trace_statement(&prepared.parsed);
         let mut deadline = self.deadline();
         let measurement = self.measure(prepared, &mut deadline);
-        let running = self.activity().run(&prepared.parsed.text, parameters);
+        let running = self.activity().run(prepared.text(), parameters);
         let read = self
             .admit(&prepared.parsed.statement)
-            .and_then(|()| self.row_read(prepared, parameters));
+            .and_then(|()| self.row_read(prepared, prepared.values(parameters)));
         let run = match read {
             Ok(Some(RowRead {
                 schema_versions,
@@ -564,6 +561,7 @@ impl Session {
         let mut prepared = prepared.clone();
         for attempt in 0.. {
             prepared = self.current(prepared).await?;
+            let parameters = prepared.values(parameters);
             if let Kind::Bound(bound) | Kind::Explain { bound, .. } = &prepared.kind {
                 self.check_objects(bound)?;
                 if let Some(examined) = &deadline.examined {
@@ -685,7 +683,7 @@ impl Session {
         if self.is_current(&prepared) || matches!(prepared.kind, Kind::Utility) {
             return Ok(prepared);
         }
-        let again = Box::pin(self.prepare_part(&prepared.parsed, &prepared)).await?;
+        let again = Box::pin(self.prepare_again(&prepared)).await?;
         again.check_shape(&prepared.parameters, prepared.columns.as_deref())?;
         Ok(again)
     }

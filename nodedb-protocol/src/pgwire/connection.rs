@@ -512,7 +512,11 @@ impl Connection<'_> {
 
     /// `at`: characters in front of the statement that runs, for positions.
     async fn statements(&mut self, text: &str, at: &mut u32) -> Result<(), Stop> {
-        let all = watched(&mut self.socket, pin!(self.session.parse(text))).await??;
+        let mut shared = self.session.shared_statement(text);
+        let all = match &shared {
+            Some(prepared) => vec![prepared.parsed.clone()],
+            None => watched(&mut self.socket, pin!(self.session.parse(text))).await??,
+        };
         if all.is_empty() {
             reply::empty(&mut self.socket.out, reply::EMPTY_QUERY);
             return Ok(());
@@ -537,9 +541,17 @@ impl Connection<'_> {
                 continue;
             }
             self.extended.forget(&parsed.statement, &self.session)?;
-            let prepared = {
-                let prepare = pin!(self.session.prepare(&parsed, &[]));
-                watched(&mut self.socket, prepare).await??
+            if are_several {
+                shared = self.session.shared_statement(&parsed.text);
+            }
+            let prepared = match shared.take() {
+                Some(prepared) => prepared,
+                None => {
+                    let prepare = pin!(self.session.prepare(&parsed, &[]));
+                    let prepared = watched(&mut self.socket, prepare).await??;
+                    self.session.share_statement(&prepared);
+                    prepared
+                }
             };
             if !prepared.parameters.is_empty() {
                 return Err(Stop::Failed(Failure::new(

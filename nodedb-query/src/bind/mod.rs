@@ -49,6 +49,7 @@ mod graph_table;
 mod highlight;
 mod history;
 mod incremental;
+pub(crate) mod literals;
 mod lock;
 mod name;
 mod named;
@@ -155,6 +156,8 @@ pub use write::{
 pub struct Bound {
     parameters: Vec<DataType>,
     parameters_shown: Vec<Option<CatalogType>>,
+    /// How the last parameters are computed, if the first ones stand for literals.
+    conversions: Vec<literals::Conversion>,
     variable_uses: Vec<VariableUse>,
     columns: Vec<ResultColumn>,
     command: Command,
@@ -263,12 +266,14 @@ fn bind_statement(statement: &ast::Statement, mut binder: Binder<'_>) -> Result<
     let template = binder.with_earlier_parts(template);
     binder.check_markers()?;
     let mut state = binder.statement;
+    let conversions = literals::finish(&mut state)?;
     let parameters = state.parameters.final_types()?;
     state.parameters.shown.resize(parameters.len(), None);
     let permitted = state.permissions.check()?;
     Ok(Bound {
         parameters,
         parameters_shown: state.parameters.shown,
+        conversions,
         variable_uses: state.variables.uses,
         columns,
         command,
@@ -347,6 +352,9 @@ impl<'a> Binder<'a> {
         let pin = (collection.table_id(), collection.version);
         if !self.statement.schema_versions.contains(&pin) {
             self.statement.schema_versions.push(pin);
+            if let Some(literals) = &mut self.statement.parameters.literals {
+                literals.note_table(collection);
+            }
             for column in &collection.columns {
                 self.pin_type(column.data_type);
             }
@@ -410,6 +418,9 @@ impl<'a> Binder<'a> {
     }
 
     fn convert(&mut self, e: Expr, to: DataType, explicit: bool) -> Result<Expr> {
+        if let Some(parameter) = literals::converted(&mut self.statement, &e, to, explicit) {
+            return Ok(parameter);
+        }
         match e {
             e if matches!(to, DataType::Rounded(..) | DataType::WideNumeric(..)) => {
                 time::round_seconds(self, e, to, explicit)

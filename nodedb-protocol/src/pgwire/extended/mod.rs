@@ -600,7 +600,14 @@ impl Extended {
         // As PostgreSQL does, a failed Parse leaves no unnamed statement.
         self.statements.remove(&name);
         let more = name.len() + size_of_val(&types[..]);
-        let prepared = session.prepare_client_text(text, &hints).await?;
+        let is_shared = name.is_empty() && hints.is_empty();
+        let mut prepared = is_shared.then(|| session.shared_statement(text)).flatten();
+        if prepared.is_none() {
+            prepared = session.prepare_client_text(text, &hints).await?;
+            if let Some(prepared) = prepared.as_ref().filter(|_| is_shared) {
+                session.share_statement(prepared);
+            }
+        }
         let details = (!name.is_empty()).then(|| Details::Statement {
             parameters: parameter_oids(&prepared, &types),
             head: None,
@@ -836,7 +843,7 @@ fn list_portal(bind: &Bind, statement: &Statement, session: &Session) -> Option<
         is_binary: false,
         scrolls: false,
     };
-    Some(session.list_object(&bind.portal, prepared.parsed.text.clone(), details))
+    Some(session.list_object(&bind.portal, prepared.text().clone(), details))
 }
 
 fn check_formats(formats: &[Format], wanted: usize, what: &str) -> Result<()> {

@@ -6,6 +6,8 @@ use nodedb_expr::catalog::CatalogType;
 use nodedb_expr::expr::{Expr, Unknown};
 use nodedb_types::{DataType, Failure, Result, SqlState};
 
+use crate::bind::literals::Literals;
+
 /// What is known about each parameter so far. Parameters are counted from 0.
 #[derive(Default)]
 pub(in crate::bind) struct Parameters {
@@ -20,6 +22,8 @@ pub(in crate::bind) struct Parameters {
     /// The indexes of the statement parameters that were used without a type where any type is allowed, as in
     /// `$1 IS NULL`. If a later use gives one of them a type, binding fails with 42P08.
     pub untyped: Vec<usize>,
+    /// Set if the parameters stand for literals.
+    pub literals: Option<Literals>,
 }
 
 impl Parameters {
