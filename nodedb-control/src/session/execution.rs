@@ -223,6 +223,7 @@ impl Execution {
 
     /// If the result is a single encoded row, as for a point select, removes and returns it. This lets the caller decode it
     /// without an Arrow batch. Returns `None` if the result is empty, comes in batches, or was already taken.
+    /// The caller must pad values of type `char(n)`.
     pub fn take_row(&mut self) -> Option<Box<[u8]>> {
         match std::mem::replace(&mut self.rows, Rows::None) {
             Rows::Row(row) => {
@@ -246,7 +247,8 @@ impl Execution {
     pub async fn next(&mut self) -> Result<Option<RecordBatch>> {
         if let Some(row) = self.take_row() {
             let columns = self.columns.as_deref().unwrap_or_default();
-            return batch_of(columns, &row).map(Some);
+            let batch = batch_of(columns, &row)?;
+            return self.pad_first(batch).map(Some);
         }
         let Rows::Stream(rows) = &mut self.rows else {
             return Ok(None);

@@ -18,6 +18,9 @@ use nodedb_types::{Collection, DataType, Result, Value, key};
 use super::{bare_column, chain_of, output_positions, within};
 use crate::plan::{GetPlan, Projection, shard_of};
 
+/// The longest `char(n)` of a point select. Its padding is not charged to the statement's memory.
+const PADDED_LENGTH_MAX: u32 = 512;
+
 /// A reusable plan for reading one row by primary key. Only the key's value is supplied at execution.
 pub struct KeyRead {
     collection: Arc<Collection>,
@@ -106,7 +109,8 @@ impl KeyRead {
                 let data_type = &scan.collection.columns[*position].data_type.unrounded();
                 *data_type == shown.data_type
                     && shown.shown_as.is_none()
-                    && is_same_in_arrow(data_type)
+                    && (is_same_in_arrow(data_type)
+                        || matches!(data_type, DataType::Char(..=PADDED_LENGTH_MAX)))
             }));
             expressions.push(output_positions(e, scan, &mut output)?);
         }

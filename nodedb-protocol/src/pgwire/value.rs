@@ -454,9 +454,19 @@ pub fn data_row(
         let fields = out.len();
         out.put_u16(columns.len() as u16);
         for (i, column) in columns.iter().enumerate() {
-            written = view
-                .column(i, &column.data_type)
-                .map(|value| row_cell(out, value, format_of(form.formats, i), form, scratch));
+            written =
+                view.column(i, &column.data_type)
+                    .map(|value| match (value, column.data_type) {
+                        (ValueRef::Text(text), DataType::Char(length)) => {
+                            let blanks = (length as usize).saturating_sub(text.chars().count());
+                            out.put_u32((text.len() + blanks) as u32);
+                            out.put_slice(text.as_bytes());
+                            out.put_bytes(b' ', blanks);
+                        }
+                        (value, _) => {
+                            row_cell(out, value, format_of(form.formats, i), form, scratch)
+                        }
+                    });
             if written.is_err() {
                 return;
             }
