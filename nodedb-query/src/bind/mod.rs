@@ -105,7 +105,7 @@ use nodedb_expr::expr::simple::SimpleExpression;
 use nodedb_expr::expr::{Expr, Unknown};
 use nodedb_expr::rel::{ColumnId, Query, Rel};
 use nodedb_expr::routine::ProcedureCall;
-use nodedb_planner::access::PlannedQuery;
+use nodedb_planner::access::{self, PlannedQuery};
 use nodedb_planner::plan::{Command, Plan};
 use nodedb_types::datatype::table::bit::is_bit_string;
 use nodedb_types::{
