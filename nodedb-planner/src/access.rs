@@ -52,7 +52,7 @@ use path::{Conditions, Tree};
 use restriction::within;
 
 pub use key_read::{FixedKey, KeyRead};
-pub use planned::PlannedQuery;
+pub use planned::{PlannedQuery, SourceQuery};
 pub(crate) use scan::ScanPlan;
 pub use scan::{ScanRequest, plan_scan};
 pub(crate) use source::Sources;

@@ -121,11 +121,7 @@ async fn begin(context: &StatementContext, plan: &LockPlan) -> Result<Option<u64
     for collection in plan.targets.iter().flat_map(|target| target.collections()) {
         table::enter_planned(context, collection).await?;
     }
-    Ok(wanted(plan).map(|wanted| plan.first_read(wanted)))
-}
-
-fn wanted(plan: &LockPlan) -> Option<u64> {
-    plan.limit.map(|limit| limit.saturating_add(plan.offset))
+    Ok(plan.first_read())
 }
 
 fn more_than(most: Option<u64>) -> Option<u64> {
@@ -159,7 +155,7 @@ async fn attempt(
         batches.push(batch);
     }
     drop(stream);
-    let mut left = wanted(plan).unwrap_or(u64::MAX);
+    let mut left = plan.wanted().unwrap_or(u64::MAX);
     let mut shown = Vec::new();
     for batch in &batches {
         let Some(held) = hold(context, command, plan, batch, &mut left).await? else {

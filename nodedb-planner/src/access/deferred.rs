@@ -4,10 +4,10 @@ use std::sync::Arc;
 
 use nodedb_expr::expr::Expr;
 use nodedb_expr::expr::fold::Given;
-use nodedb_expr::rel::{Rel, VirtualRef};
+use nodedb_expr::rel::{Query, Rel, VirtualRef};
 use nodedb_types::{DataType, Result, Value, budget};
 
-use crate::access;
+use crate::access::{self, SourceQuery};
 use crate::plan::relational::RelationalPlan;
 use crate::plan::{
     CheckQueries, Checked, CheckedRows, LockPlan, Plan, RowsTable, WriteSource, put_rows, trigger,
@@ -16,6 +16,22 @@ use crate::plan::{
 impl LockPlan {
     /// Plans the query that reads the rows to lock: the first `most` rows, or all rows for `None`.
     pub fn read(&self, most: Option<u64>) -> Result<Plan> {
+        if let Some(plan) = self.first.take().filter(|_| most == self.first_read()) {
+            return Ok(plan);
+        }
+        let given = Given::new(&self.parameters, &self.environment);
+        access::plan_query(self.limited(most), &given)
+    }
+
+    /// Plans the first read of the rows to lock, with the plan that `source` has kept from earlier executions.
+    pub fn plan_first(&self, source: &SourceQuery, given: &Given<'_>) -> Result<()> {
+        let most = self.first_read();
+        let plan = source.instantiate(given, most, || self.limited(most))?;
+        self.first.set(Some(plan));
+        Ok(())
+    }
+
+    fn limited(&self, most: Option<u64>) -> Query {
         let mut query = (*self.query).clone();
         if let Some(most) = most {
             let most = i64::try_from(most).unwrap_or(i64::MAX);
@@ -25,8 +41,7 @@ impl LockPlan {
                 offset: None,
             };
         }
-        let given = Given::new(&self.parameters, &self.environment);
-        access::plan_query(query, &given)
+        query
     }
 }
 

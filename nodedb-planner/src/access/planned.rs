@@ -15,7 +15,7 @@ use nodedb_expr::expr::fold::Given;
 use nodedb_expr::rel::{Query, Rel};
 use nodedb_types::{Result, budget};
 
-use super::{KeyRead, chain_of, plan_query, prepare_scans, short_path};
+use super::{KeyRead, chain_of, is_outside, plan_query, prepare_scans, short_path};
 use crate::plan::kept::KeptQuery;
 use crate::plan::relational::{CachedPlan, are_small};
 use crate::plan::small::CachedQuery;
@@ -97,6 +97,40 @@ impl PlannedQuery {
     }
 }
 
+/// Keeps the plan of the query that finds the rows of a write or of `SELECT … FOR UPDATE`, from its second execution on.
+#[derive(Default)]
+pub struct SourceQuery {
+    has_run: AtomicBool,
+    /// The limit that the query was planned with, and its plan.
+    planned: OnceLock<(Option<u64>, Box<PlannedQuery>)>,
+}
+
+impl SourceQuery {
+    /// Builds the plan for one execution. `build` must always return the same query for the same `limit`.
+    pub fn instantiate(
+        &self,
+        given: &Given<'_>,
+        limit: Option<u64>,
+        build: impl Fn() -> Query,
+    ) -> Result<Plan> {
+        // The rows of the statement's earlier parts become constants of the plan.
+        if given.environment.written.is_empty()
+            && self.planned.get().is_none()
+            && self.has_run.swap(true, Ordering::Relaxed)
+        {
+            let _ = self
+                .planned
+                .set((limit, Box::new(PlannedQuery::new(build()))));
+        }
+        match self.planned.get() {
+            Some((known, planned)) if *known == limit && given.environment.written.is_empty() => {
+                planned.instantiate(given)
+            }
+            _ => plan_query(build(), given),
+        }
+    }
+}
+
 impl CachedPlan {
     /// Plans the query again for the values of this execution, without the cached plan of the small executor.
     pub fn plan_again(&self) -> Result<Plan> {
@@ -106,17 +140,18 @@ impl CachedPlan {
 }
 
 impl SetRead {
-    /// Returns `None` unless only the query's conditions can differ between executions.
+    /// Returns `None` unless only the query's conditions and its select list can differ between executions.
     fn of(query: &Query, given: &Given<'_>) -> Option<SetRead> {
         let mut rel = query.rel.clone();
         prepare_scans(&mut rel, given).ok()?;
         let mut chain = has_fixed_limits(&rel).then(|| chain_of(&rel))??;
-        let shown = query
+        let mut keys = chain.order.iter().map(|key| &key.expr);
+        let is_fixed = keys.all(|e| matches!(e, Expr::Column { .. } | Expr::Constant(..)));
+        let mut shown = query
             .columns
             .iter()
             .map(|(id, column)| chain.column(*id, column.data_type));
-        let mut computed = shown.chain(chain.order.iter().map(|key| key.expr.clone()));
-        if !computed.all(|e| matches!(e, Expr::Column { .. } | Expr::Constant(..))) {
+        if !is_fixed || shown.any(|e| is_outside(&e)) {
             return None;
         }
         let filled = folded(&chain.conjuncts, given).ok()?;
@@ -138,13 +173,17 @@ impl SetRead {
         let query = self
             .kept
             .query(&folded(&self.conjuncts, given)?, self.kept.query.limit)?;
+        let projection = match self.projection.is_plain() {
+            true => self.projection.clone(),
+            false => Arc::new(self.projection.folded(given)?),
+        };
         Ok(query.map(|query| SetPlan {
             collection: self.kept.scan.collection.clone(),
             query: Arc::new(query),
             merge: self.merge.clone(),
             offset: self.offset,
             limit: self.limit,
-            projection: self.projection.clone(),
+            projection,
         }))
     }
 }

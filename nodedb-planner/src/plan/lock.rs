@@ -1,5 +1,6 @@
 //! A query whose rows are locked.
 
+use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::Arc;
@@ -11,8 +12,8 @@ use nodedb_expr::catalog::environment::Environment;
 use nodedb_expr::rel::Query;
 use nodedb_types::{Collection, CollectionId, Failure, Result, Value};
 
-use super::GetPlan;
 use super::write::Identity;
+use super::{GetPlan, Plan};
 
 /// A table whose rows are locked by `SELECT … FOR UPDATE` or a similar query.
 #[derive(Clone)]
@@ -31,6 +32,8 @@ pub struct LockPlan {
     pub query: Arc<Query>,
     /// Set if the query only reads one row by its primary key. This plan returns just the columns that the client selected.
     pub by_key: Option<GetPlan>,
+    /// The plan that reads the first [`LockPlan::first_read`] rows, if it was made ahead.
+    pub first: Cell<Option<Plan>>,
     pub parameters: Vec<Value>,
     pub environment: Environment,
     pub limit: Option<u64>,
@@ -45,12 +48,17 @@ pub struct LockPlan {
 const READ_AHEAD: u64 = 32;
 
 impl LockPlan {
-    /// Returns how many rows a locking query such as `SELECT … FOR UPDATE` should read at first, in order to lock `wanted`
-    /// rows. With `SKIP LOCKED` this can be more than `wanted`, because other transactions may have locked some rows.
-    pub fn first_read(&self, wanted: u64) -> u64 {
+    /// Returns how many rows the query has to lock, or `None` for all of its rows.
+    pub fn wanted(&self) -> Option<u64> {
+        self.limit.map(|limit| limit.saturating_add(self.offset))
+    }
+
+    /// Returns how many rows a locking query should read at first, or `None` for all. With `SKIP LOCKED` these are more
+    /// than it has to lock, because other transactions may have locked some rows.
+    pub fn first_read(&self) -> Option<u64> {
         match self.waiting == LockWaiting::Skip && !self.query.rel.is_volatile() {
-            true => wanted.saturating_add(READ_AHEAD),
-            false => wanted,
+            true => Some(self.wanted()?.saturating_add(READ_AHEAD)),
+            false => self.wanted(),
         }
     }
 

@@ -13,7 +13,7 @@ use nodedb_expr::expr::Expr;
 use nodedb_expr::expr::fold::Given;
 use nodedb_expr::name::denied;
 use nodedb_expr::rel::{JoinKind, Query, Rel, Scan, row_count};
-use nodedb_planner::access::KeyRead;
+use nodedb_planner::access::{KeyRead, SourceQuery};
 use nodedb_planner::plan::{LockPlan, LockTarget, Plan};
 use nodedb_sql::extension::{self, LockStrength};
 use nodedb_types::access::{ObjectKind, Part, PolicyCommand, Privilege};
@@ -29,6 +29,7 @@ use super::{Binder, Template, policy, registry};
 pub(super) struct LockTemplate {
     query: Arc<Query>,
     by_key: Option<KeyRead>,
+    source: SourceQuery,
     limit: Option<Expr>,
     offset: Option<Expr>,
     shown: usize,
@@ -211,6 +212,7 @@ fn lock_template(
     let template = LockTemplate {
         query: Arc::new(query),
         by_key,
+        source: SourceQuery::default(),
         limit,
         offset,
         shown,
@@ -228,7 +230,8 @@ impl LockTemplate {
             Some(e) => row_count(&given.fold(e.clone())?, what),
         };
         let by_key = self.by_key.as_ref().map(|read| read.instantiate(given));
-        Ok(Plan::Lock(Box::new(LockPlan {
+        let plan = Box::new(LockPlan {
+            first: None.into(),
             by_key: by_key.transpose()?.flatten(),
             query: self.query.clone(),
             parameters: given.parameters.into(),
@@ -239,7 +242,11 @@ impl LockTemplate {
             targets: self.targets.clone(),
             lock: self.lock,
             waiting: self.waiting,
-        })))
+        });
+        if plan.by_key.is_none() {
+            plan.plan_first(&self.source, given)?;
+        }
+        Ok(Plan::Lock(plan))
     }
 }
 

@@ -86,6 +86,7 @@ pub(super) struct WriteTemplate {
     watched: Arc<[usize]>,
     triggers: Option<Arc<Triggers>>,
     kind: WriteKind,
+    source: access::SourceQuery,
     /// The ends of `FOR PORTION OF`.
     portion: Option<[Expr; 2]>,
     /// Set for a partitioned table: the writes that carry this one out.
@@ -205,6 +206,7 @@ impl Binder<'_> {
         })?;
         queried.add_check_options(Checked::Inserted, &target);
         let template = WriteTemplate {
+            source: access::SourceQuery::default(),
             portion: None,
             partitions: None,
             policies: queried.take_policies(Checked::Proposed, policies),

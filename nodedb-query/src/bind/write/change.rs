@@ -89,6 +89,7 @@ impl Binder<'_> {
             key: None,
         };
         let template = WriteTemplate {
+            source: access::SourceQuery::default(),
             portion,
             partitions: None,
             policies,
@@ -170,6 +171,7 @@ impl Binder<'_> {
             key: None,
         };
         let template = WriteTemplate {
+            source: access::SourceQuery::default(),
             portion,
             partitions: None,
             policies: Vec::new(),

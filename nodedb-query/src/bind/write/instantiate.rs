@@ -84,14 +84,14 @@ impl WriteTemplate {
                     has_arbiters: arbiters.is_some(),
                 };
                 WriteSource::Read {
-                    read: Box::new(access::plan_query(query.clone(), given)?),
+                    read: self.plan_source(given, || query.clone())?,
                     sink: self.sink(kind, checks, given)?,
                 }
             }
             WriteKind::Merge { query, commands } => {
                 let commands = commands.clone();
                 WriteSource::Read {
-                    read: Box::new(access::plan_query(query.clone(), given)?),
+                    read: self.plan_source(given, || query.clone())?,
                     sink: self.sink(SinkKind::Merge { commands }, checks, given)?,
                 }
             }
@@ -103,12 +103,11 @@ impl WriteTemplate {
                 alone,
                 key,
             } => {
-                let assignments = assignments.as_ref().map(|list| fold_all(list, given));
-                let assignments = assignments.transpose()?;
                 let key = key.as_ref().map(|key| key.bytes(given.parameters));
                 match key.transpose()?.flatten() {
                     Some(key) => {
-                        let change = self.rewrite(scan, None, assignments, checks)?;
+                        let change =
+                            self.rewrite(scan, None, assignments.as_deref(), checks, given)?;
                         WriteSource::Keyed(vec![self.write_at(key, change, given)])
                     }
                     None => {
@@ -158,15 +157,15 @@ impl WriteTemplate {
     /// Returns the input of the write: either precomputed rows or a planned read. Both have the column layout that the
     /// write expects.
     pub(super) fn input(&self, given: &Given<'_>) -> Result<Input> {
-        let read =
-            |query| Ok::<_, Failure>(Input::Read(Box::new(access::plan_query(query, given)?)));
         Ok(match &self.kind {
             WriteKind::Rows { rows, .. } => {
                 let values = |row: &Vec<Expr>| row.iter().map(|e| given.value(e)).collect();
                 let rows: Vec<Vec<_>> = rows.iter().map(values).collect::<Result<_>>()?;
                 Input::Ready(vec![batch_of(self.collection.types(), &rows)?])
             }
-            WriteKind::Query { query, .. } | WriteKind::Merge { query, .. } => read(query.clone())?,
+            WriteKind::Query { query, .. } | WriteKind::Merge { query, .. } => {
+                Input::Read(self.plan_source(given, || query.clone())?)
+            }
             WriteKind::Change {
                 rel,
                 scan,
@@ -174,13 +173,17 @@ impl WriteTemplate {
                 others,
                 alone,
                 ..
-            } => read(self.read(
-                rel.clone(),
-                scan,
-                assignments.as_deref(),
-                (!alone).then_some(&others[..]),
-            ))?,
+            } => {
+                let others = (!alone).then_some(&others[..]);
+                let query = || self.read(rel.clone(), scan, assignments.as_deref(), others);
+                Input::Read(self.plan_source(given, query)?)
+            }
         })
+    }
+
+    /// Plans the query that finds the write's rows. `query` must not depend on the execution.
+    fn plan_source(&self, given: &Given<'_>, query: impl Fn() -> Query) -> Result<Box<Plan>> {
+        self.source.instantiate(given, None, query).map(Box::new)
     }
 
     fn row_sink(
@@ -375,13 +378,13 @@ impl WriteTemplate {
         {
             return Ok(WriteSource::Keyed(writes));
         }
-        let read = self.read(rel.clone(), scan, assignments, others);
+        let read = || self.read(rel.clone(), scan, assignments, others);
         let kind = match assignments {
             Some(_) => SinkKind::Update,
             None => SinkKind::Delete,
         };
         Ok(WriteSource::Read {
-            read: Box::new(access::plan_query(read, given)?),
+            read: self.plan_source(given, read)?,
             sink: self.sink(kind, checks, given)?,
         })
     }
@@ -403,7 +406,7 @@ impl WriteTemplate {
             return Ok(None);
         };
         let condition = (!rest.is_empty()).then(|| Expr::all(rest));
-        let change = self.rewrite(scan, condition, assignments.map(<[_]>::to_vec), checks)?;
+        let change = self.rewrite(scan, condition, assignments, checks, given)?;
         let writes = keys
             .into_iter()
             .map(|key| self.write_at(key, change.clone(), given));
@@ -414,9 +417,11 @@ impl WriteTemplate {
         &self,
         scan: &Scan,
         condition: Option<Expr>,
-        assignments: Option<Vec<(usize, Expr)>>,
+        assignments: Option<&[(usize, Expr)]>,
         checks: &Arc<Checks>,
+        given: &Given<'_>,
     ) -> Result<Arc<dyn RowRewrite>> {
+        let assignments = assignments.map(|list| fold_all(list, given)).transpose()?;
         let position = |id: ColumnId| scan.position(id);
         let change = Change::new(
             &self.collection,

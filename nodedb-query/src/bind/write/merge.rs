@@ -365,6 +365,7 @@ impl Binder<'_> {
         };
         let checks = define::checks_of(self, &collection, &relation)?;
         let template = WriteTemplate {
+            source: Default::default(),
             portion: None,
             partitions: None,
             policies: Vec::new(),

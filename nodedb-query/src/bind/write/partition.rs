@@ -308,6 +308,7 @@ fn leaf_write(
         (!own.all.is_empty()).then(|| Arc::new(own))
     });
     let mut write = WriteTemplate {
+        source: access::SourceQuery::default(),
         portion: None,
         command,
         collection: table.clone(),
