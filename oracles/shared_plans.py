@@ -37,6 +37,7 @@ CREATE FUNCTION kind(int) RETURNS text LANGUAGE plpgsql AS $$BEGIN RETURN 'int '
 CREATE FUNCTION kind(numeric) RETURNS text LANGUAGE plpgsql AS $$BEGIN RETURN 'numeric ' || $1; END$$;
 CREATE FUNCTION kind(text) RETURNS text LANGUAGE sql AS $$SELECT 'text ' || $1$$;
 ALTER TABLE u ENABLE ROW LEVEL SECURITY; CREATE POLICY own ON u USING (b <> current_setting('app.b')::int); SET app.b = 1;
+ANALYZE t, u;
 GRANT USAGE ON SCHEMA shared_a, shared_b TO shared_reader; GRANT ALL ON t, u, joined, parts TO shared_reader
 """
 FIRST_USER_OID = 16384
@@ -104,6 +105,7 @@ SELECT * FROM joined WHERE id = #i
 SELECT * FROM parts WHERE id = #i
 SELECT t.id, count(u.k) FROM t LEFT JOIN u ON u.a = t.id AND u.s = #s WHERE t.id < #i GROUP BY t.id
 SELECT id, x.* FROM t, LATERAL (SELECT a, b FROM u WHERE u.k = t.k AND b > #p ORDER BY s, b, a LIMIT 2) x WHERE id < #i
+SELECT id, (SELECT b FROM u WHERE a = t.id ORDER BY b DESC LIMIT 1 OFFSET 1) FROM t WHERE id BETWEEN #p AND #i + 5
 WITH w AS (SELECT id FROM t WHERE k = #i) SELECT id FROM w UNION ALL SELECT id FROM w WHERE id > #i
 SELECT s FROM t WHERE id = #i FOR UPDATE
 INSERT INTO t (id, k, n, v, c) VALUES (100, #i, #n, #s, #s) RETURNING *

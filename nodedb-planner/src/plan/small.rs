@@ -202,6 +202,8 @@ pub struct Read {
     pub optional: Vec<Expr>,
     /// Whether an index serves `lookups`, so that one request for each outer row is affordable.
     pub is_seek: bool,
+    /// Whether each outer row is expected to have so few rows that reading them all is cheaper than a request with a limit.
+    pub has_few_rows: bool,
     pub order: Vec<SortKey>,
     /// The first set query without a row goal and the first with one, if later requests can reuse them.
     pub(crate) kept: [OnceLock<Option<Box<KeptFetch>>>; 2],

@@ -8,6 +8,9 @@ use super::term::{self, Ids, Term, add_uses};
 use super::{COST_MAX, Demand, Planned, Planner, UNBOUNDED};
 use crate::plan::small::{Node, Read};
 
+/// Reading this many rows costs less than one more request.
+const FEW_ROWS_MAX: f64 = 8.0;
+
 fn outer_columns(demand: &Demand, own: &Ids) -> Ids {
     let mut all: Ids = demand
         .terms
@@ -118,6 +121,7 @@ impl Planner<'_> {
             lookups: Vec::new(),
             optional: Vec::new(),
             is_seek,
+            has_few_rows: rows <= FEW_ROWS_MAX,
             order,
             kept: Default::default(),
         };

@@ -57,8 +57,9 @@ impl Run<'_> {
             is_seek: read.is_seek,
             had_goal: pushed.is_some(),
         });
+        let is_short = read.has_few_rows && read.lookups.iter().all(|(_, key)| key.is_some());
         if count > 1
-            && (pushed.is_none() || read.order.is_empty())
+            && (pushed.is_none() || read.order.is_empty() || is_short)
             && let Some(key) = most_varied(read, scope)?
         {
             let rows_max = pushed.map_or(ROWS_MAX, |goal| {
