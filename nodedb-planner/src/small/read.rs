@@ -6,6 +6,7 @@ use nodedb_expr::rel::{Scan, SortKey};
 use super::estimate::{Paths, WEAK_ROWS};
 use super::term::{self, Ids, Term, add_uses};
 use super::{COST_MAX, Demand, Planned, Planner, UNBOUNDED};
+use crate::access::expression_index::partial;
 use crate::plan::small::{Node, Read};
 
 /// Reading this many rows costs less than one more request.
@@ -37,6 +38,21 @@ fn normalized(e: &Expr, scan: &Scan) -> Expr {
         Expr::IsNull(operand) if is_key(operand) => Some(Expr::bool(false)),
         _ => None,
     })
+}
+
+/// Whether the value of a parameter decides if a partial index applies, as in `state = $1` for an index `WHERE state = 'new'`.
+fn depends_on_values(scan: &Scan, conditions: &[Expr]) -> bool {
+    let open = conditions
+        .iter()
+        .filter(|e| e.any(|part| matches!(part, Expr::Parameter(..))));
+    let columns: Vec<_> = open.flat_map(Expr::columns).collect();
+    let predicates = scan.computed.iter().filter_map(|(_, e)| partial(e));
+    predicates
+        .flat_map(|(predicate, _)| predicate.clone().conjuncts())
+        .any(|term| {
+            term.any(|part| part.constant().is_some())
+                && term.columns().iter().any(|own| columns.contains(own))
+        })
 }
 
 impl Planner<'_> {
@@ -95,6 +111,10 @@ impl Planner<'_> {
             .iter()
             .map(|term| normalized(&term.expr, scan))
             .collect();
+        if depends_on_values(scan, &conditions) {
+            // No other plan is tried either. Each execution plans the query with its values.
+            self.fuel = 0;
+        }
         let mut nodes = 1;
         conditions.iter().for_each(|e| e.visit(&mut |_| nodes += 1));
         // Each branch of an OR is estimated together with all other conditions.
