@@ -18,6 +18,7 @@
 
 mod buckets;
 mod calls;
+mod constants;
 mod demand;
 mod domain;
 mod flatten;

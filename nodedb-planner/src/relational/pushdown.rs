@@ -9,12 +9,14 @@
 //!
 //! Neighbouring inner joins are taken apart and put together by [`super::order`].
 
+use std::slice::from_ref;
+
 use nodedb_expr::expr::Expr;
 use nodedb_expr::rel::{JoinKind, Rel};
 
 use super::graph::{Columns, Graph, Named, column, filter, join, one_row, substituted, visible};
 use super::raising::raises_on;
-use super::{buckets, order, walk};
+use super::{buckets, constants, order, walk};
 
 pub(super) fn conditions(graph: &mut Graph) {
     for part in 0..graph.parts.len() {
@@ -221,7 +223,8 @@ fn push_down(graph: &mut Graph, rel: Rel, conditions: Vec<Expr>) -> Rel {
             compare,
         } => {
             let (to_left, here) = sided(graph, conditions, &visible(&left));
-            let (to_right, on) = safely_sided(graph, on.conjuncts(), &right);
+            let (mut to_right, on) = safely_sided(graph, on.conjuncts(), &right);
+            to_right.extend(of_matches(graph, &left, &to_left, &on, &right));
             let rel = Rel::Mark {
                 left: Box::new(push_down(graph, *left, to_left)),
                 right: Box::new(push_down(graph, *right, to_right)),
@@ -280,7 +283,8 @@ fn outer(
         JoinKind::Full | JoinKind::Inner => (Vec::new(), Vec::new(), terms, conditions),
         JoinKind::Right => {
             let (to_right, here) = sided(graph, conditions, &of_right);
-            let (to_left, on) = sided(graph, terms, &of_left);
+            let (mut to_left, on) = sided(graph, terms, &of_left);
+            to_left.extend(of_matches(graph, &right, &to_right, &on, &left));
             (to_left, to_right, on, here)
         }
         JoinKind::Semi if graph.is_guard(kind, &right) => {
@@ -290,7 +294,7 @@ fn outer(
         }
         JoinKind::Left | JoinKind::Single | JoinKind::Anti | JoinKind::Semi => {
             let (mut to_left, here) = sided(graph, conditions, &of_left);
-            let (to_right, mut on) = match kind {
+            let (mut to_right, mut on) = match kind {
                 JoinKind::Left => sided(graph, terms, &of_right),
                 _ => safely_sided(graph, terms, &right),
             };
@@ -299,12 +303,28 @@ fn outer(
                 to_left.extend(more);
                 on = rest;
             }
+            to_right.extend(of_matches(graph, &left, &to_left, &on, &right));
             (to_left, to_right, on, here)
         }
     };
     let left = push_down(graph, left, to_left);
     let right = push_down(graph, right, to_right);
     filter(join(kind, left, right, on), here)
+}
+
+/// The constants that the rows of `other` have if they match, by `on`, a row of `kept` that satisfies `conditions`.
+fn of_matches(
+    graph: &Graph,
+    kept: &Rel,
+    conditions: &[Expr],
+    on: &[Expr],
+    other: &Rel,
+) -> Vec<Expr> {
+    if !constants::are_wanted(from_ref(other)) {
+        return Vec::new();
+    }
+    let implied = constants::implied(from_ref(kept), &[conditions, on].concat());
+    sided(graph, implied, &visible(other)).0
 }
 
 /// Whether a condition is false or unknown for every row in which these columns are NULL.
@@ -350,6 +370,9 @@ fn inner(graph: &mut Graph, rel: Rel, conditions: Vec<Expr>) -> Rel {
     let terms: Vec<Expr> = terms.into_iter().flat_map(factored).collect();
     let (volatile, mut terms): (Vec<Expr>, Vec<Expr>) =
         terms.into_iter().partition(Expr::is_volatile);
+    if constants::are_wanted(&relations) {
+        terms.extend(constants::implied(&relations, &terms));
+    }
     let mut placed = Vec::with_capacity(relations.len());
     for relation in relations {
         let columns = visible(&relation);
