@@ -83,7 +83,8 @@ async fn start(
     let shown = shown.map(|(id, column)| (*id, column.data_type)).collect();
     count_new_tables(&mut plan.query.rel, &context).await?;
     let rows = budget::scope(|| {
-        let graph = relational::plan(plan.query.rel, context.foreign_keys_hold)?;
+        let mut graph = relational::plan(plan.query.rel, context.foreign_keys_hold)?;
+        graph.prepare_execution();
         let physical = Physical::query(graph, &shown, context, plan.environment).map_err(unwrap)?;
         physical.execute(0, task).map_err(unwrap)
     })?;

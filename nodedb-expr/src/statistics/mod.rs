@@ -1,7 +1,7 @@
 //! The planner's statistics of tables: a row count that writes keep up to date, and the summary of a random sample.
 //!
 //! Statistics are shared by all threads, are kept only in memory, and never affect a result. A planner reaches them only
-//! through the [`ScanStatistics`] of a scan, which the binder omits if rows are hidden from the statement's role (S1).
+//! through the [`ScanStatistics`] of a scan, which the binder restricts if rows are hidden from the statement's role (S1).
 
 mod column;
 mod sample;
@@ -138,12 +138,19 @@ impl TableStatistics {
     }
 }
 
+/// What the statement's role may learn about a table.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Visible {
+    Nothing,
+    RowCount,
+    Values,
+}
+
 /// The statistics that the planner may use for one scan.
 #[derive(Clone)]
 pub struct ScanStatistics {
     table: Arc<TableStatistics>,
-    /// Whether the statement's role may read all columns. Otherwise only the row count may be used.
-    has_values: bool,
+    visible: Visible,
     /// Whether every write of the table is recorded.
     is_tracked: bool,
 }
@@ -160,21 +167,39 @@ impl ScanStatistics {
     pub fn new(table: Arc<TableStatistics>, is_tracked: bool) -> ScanStatistics {
         ScanStatistics {
             table,
-            has_values: true,
+            visible: Visible::Values,
             is_tracked,
         }
     }
 
     /// Removes the access to the sample, which leaves the row count.
     pub fn without_values(mut self) -> ScanStatistics {
-        self.has_values = false;
+        self.visible = self.visible.min(Visible::RowCount);
         self
     }
 
-    /// Estimates the table's number of rows. Returns `None` if the table has not been counted yet.
+    /// Removes the access to the sample and the row count, for a table that has hidden rows.
+    pub fn hidden(mut self) -> ScanStatistics {
+        self.visible = Visible::Nothing;
+        self
+    }
+
+    /// For a table that has hidden rows, returns its row count rounded up to a power of 4, and at least 64. The result must
+    /// not affect anything that `EXPLAIN` shows.
+    pub fn hidden_magnitude(&self) -> Option<u64> {
+        let rows = self
+            .table
+            .rows()
+            .filter(|_| self.visible == Visible::Nothing)?;
+        Some(4u64.pow(rows.max(16).ilog(4) + 1))
+    }
+
+    /// Estimates the table's number of rows. Returns `None` if the table has hidden rows or has not been counted yet.
     pub fn rows(&self) -> Option<u64> {
         self.table.note_use();
-        self.table.rows()
+        self.table
+            .rows()
+            .filter(|_| self.visible > Visible::Nothing)
     }
 
     /// Whether the table must be counted before [`ScanStatistics::rows`] is useful.
@@ -193,7 +218,7 @@ impl ScanStatistics {
 
     /// Returns the table's sample, unless the role may not read it or the table has outgrown it.
     pub fn sample(&self) -> Option<Arc<Sample>> {
-        let rows = self.rows().filter(|_| self.has_values)?;
+        let rows = self.rows().filter(|_| self.visible == Visible::Values)?;
         let is_useful = |own: &Arc<Sample>| rows <= own.table_rows * GROWTH_MAX + SAMPLED_ROWS_MIN;
         self.table.sample().filter(is_useful)
     }

@@ -1,8 +1,8 @@
 //! Estimates the number of distinct values of columns.
 //!
 //! Columns that a query equates draw their values from one domain. If one of them is a primary key, the
-//! domain has as many values as that collection has rows. Otherwise the smallest collection counts, unless samples show fewer
-//! values. The idea is from T. Ebergen: Join Order Optimization with (Almost) No Statistics, 2022.
+//! domain has as many values as that collection has rows. Otherwise the smallest collection counts, unless samples show
+//! otherwise. The idea is from T. Ebergen: Join Order Optimization with (Almost) No Statistics, 2022.
 
 use std::collections::BTreeMap;
 
@@ -10,7 +10,6 @@ use nodedb_expr::expr::ColumnId;
 use nodedb_expr::rel::Rel;
 
 use super::graph::Graph;
-use super::size::table_rows;
 use crate::access::selectivity::Estimator;
 
 /// The size estimates for a column of a collection: its number of rows and of distinct values.
@@ -21,6 +20,7 @@ pub(super) struct Domain {
     pub rows: f64,
     pub values: f64,
     is_key: bool,
+    is_sampled: bool,
 }
 
 #[derive(Debug, Default)]
@@ -28,6 +28,8 @@ pub(super) struct Domains {
     columns: BTreeMap<ColumnId, Domain>,
     /// For each column, those that are equated with it or are copies of it.
     equal: BTreeMap<ColumnId, Vec<ColumnId>>,
+    /// Whether any table has rows that are hidden from the statement's role.
+    pub has_hidden_rows: bool,
 }
 
 impl Domains {
@@ -39,7 +41,7 @@ impl Domains {
             .map(|part| &part.rel)
             .chain([&graph.root])
         {
-            domains.gather(rel);
+            domains.gather(rel, graph);
         }
         while let Some(first) = domains.equal.keys().next().copied() {
             domains.unite(first);
@@ -51,13 +53,16 @@ impl Domains {
         self.columns.get(&column).copied()
     }
 
-    fn gather(&mut self, rel: &Rel) {
+    fn gather(&mut self, rel: &Rel, graph: &Graph) {
         for input in rel.inputs() {
-            self.gather(input);
+            self.gather(input, graph);
         }
         match rel {
             Rel::Scan(scan) => {
-                let (rows, sample) = (table_rows(scan), Estimator::of(scan));
+                let (rows, sample) = (graph.table_rows(scan), Estimator::of(scan));
+                let statistics = scan.hints.statistics.as_ref();
+                self.has_hidden_rows |=
+                    statistics.is_some_and(|own| own.hidden_magnitude().is_some());
                 for (at, id) in scan.columns.iter().enumerate() {
                     let is_key = scan.collection.key_column() == Some(at);
                     let sampled = sample.as_ref().and_then(|sample| sample.distinct(at));
@@ -68,6 +73,7 @@ impl Domains {
                             rows,
                             values: sampled.unwrap_or(rows),
                             is_key,
+                            is_sampled: sampled.is_some(),
                         },
                     );
                 }
@@ -96,6 +102,7 @@ impl Domains {
                             rows,
                             values: rows,
                             is_key: false,
+                            is_sampled: false,
                         },
                     );
                 }
@@ -128,8 +135,11 @@ impl Domains {
             .filter(|d| d.is_key)
             .map(|d| d.rows)
             .reduce(f64::max);
-        let sampled = domains().map(|d| d.values).fold(1.0, f64::max);
-        let values = of_key.unwrap_or(domains().map(|d| d.rows).fold(sampled, f64::min));
+        let most = domains().map(|d| d.values).fold(1.0, f64::max);
+        let values = of_key.unwrap_or(domains().map(|d| d.rows).fold(most, f64::min));
+        // A small table may hold only some of the values. Samples are imprecise, so only a clear excess counts.
+        let larger = domains().filter(|d| d.is_sampled && d.values > 4.0 * values);
+        let values = larger.map(|d| d.values).fold(values, f64::max);
         for (id, domain) in members {
             self.columns.insert(id, Domain { values, ..domain });
         }

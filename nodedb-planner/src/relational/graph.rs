@@ -25,6 +25,8 @@ pub struct Graph {
     pub root: Rel,
     pub parts: Vec<Part>,
     pub(super) domains: Domains,
+    /// Whether [`Graph::prepare_execution`] was called.
+    pub(super) is_executing: bool,
     /// The shared subplans that hold the outer values for [`super::guards`].
     pub(super) guard_domains: BTreeSet<usize>,
     next: u32,
@@ -47,6 +49,7 @@ impl Graph {
             root,
             parts: Vec::new(),
             domains: Domains::default(),
+            is_executing: false,
             guard_domains: BTreeSet::new(),
             next: FIRST_ID,
         }

@@ -11,29 +11,45 @@ use nodedb_expr::function::compare::CompareOp;
 use nodedb_expr::rel::{JoinKind, Rel, Scan};
 use nodedb_types::{Value, budget};
 
+use super::domain::Domains;
 use super::graph::Graph;
 use crate::access::selectivity::{guess, is_one_row, sampled_rows};
 
 /// The assumed rows of a table without statistics. It is large, so that joins rather keep a known table in memory.
 const UNKNOWN_ROWS: f64 = 100_000.0;
 
-/// Returns the row count of the scanned table, or `None` if it is unknown or the scan may not use it.
+/// Returns the row count of the scanned table for choices of the executor, or `None` if it is unknown. It may include
+/// hidden rows, so it must not affect anything that `EXPLAIN` shows.
 pub fn counted_rows(scan: &Scan) -> Option<u64> {
-    scan.hints.statistics.as_ref()?.rows()
-}
-
-/// Estimates the rows of a table. Without a count, each foreign key suggests that the table is larger.
-pub(super) fn table_rows(scan: &Scan) -> f64 {
-    let assumed = UNKNOWN_ROWS * (1 + 3 * scan.collection.references.len()) as f64;
-    counted_rows(scan).map_or(assumed, |rows| (rows as f64).max(1.0))
+    let statistics = scan.hints.statistics.as_ref()?;
+    statistics.rows().or_else(|| statistics.hidden_magnitude())
 }
 
 impl Graph {
+    /// Lets later estimates use the rough sizes of tables that have hidden rows. The plan is final by now, so these sizes
+    /// only decide which side of a join is read first.
+    pub fn prepare_execution(&mut self) {
+        self.is_executing = true;
+        if self.domains.has_hidden_rows {
+            self.domains = Domains::new(self);
+        }
+    }
+
+    /// Estimates the rows of a table. Without a count, each foreign key suggests that the table is larger.
+    pub(super) fn table_rows(&self, scan: &Scan) -> f64 {
+        let known = match self.is_executing {
+            true => counted_rows(scan),
+            false => scan.hints.statistics.as_ref().and_then(|own| own.rows()),
+        };
+        let assumed = UNKNOWN_ROWS * (1 + 3 * scan.collection.references.len()) as f64;
+        known.map_or(assumed, |rows| (rows as f64).max(1.0))
+    }
+
     /// Estimates the number of rows of a relation. The result is at least 1.
     pub fn size(&self, rel: &Rel) -> f64 {
         budget::tick();
         let rows = match rel {
-            Rel::Scan(scan) => table_rows(scan),
+            Rel::Scan(scan) => self.table_rows(scan),
             Rel::Filter { input, predicate } => {
                 let terms = predicate.clone().conjuncts();
                 match &**input {

@@ -19,7 +19,7 @@ pub(crate) fn ancestors(
     std::iter::successors(catalog.parent(table), |own| catalog.parent(own))
 }
 
-/// Returns a table's statistics, unless its row policies or those of a table above it restrict the catalog's role.
+/// Returns a table's statistics. They are hidden if its row policies, or those of a table above it, restrict the role.
 pub(crate) fn visible_statistics(
     catalog: &dyn Catalog,
     table: &Collection,
@@ -27,7 +27,7 @@ pub(crate) fn visible_statistics(
     let who = catalog.who();
     let hides_rows = |own: &Collection| own.policies.hold_for(&own.access, &who);
     match hides_rows(table) || ancestors(catalog, table).any(|own| hides_rows(&own)) {
-        true => None,
+        true => catalog.statistics(table).map(ScanStatistics::hidden),
         false => catalog.statistics(table),
     }
 }

@@ -63,6 +63,6 @@ pub struct ScanHints {
     /// A cache of the rows that match the scan's conditions. The binder duplicates scans for `rrf` and facets, and the
     /// copies share this cache. It is created for each execution, and is `None` for a scan without copies.
     pub sets: Option<SharedSets>,
-    /// The table's statistics. `None` if a row policy or a barrier view can hide rows from the statement's role.
+    /// The table's statistics, as far as the statement's role may know them.
     pub statistics: Option<ScanStatistics>,
 }
