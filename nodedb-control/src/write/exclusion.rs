@@ -35,6 +35,9 @@ use crate::transaction::{Command, StatementContext};
 
 /// New rows that one query checks.
 const ROWS_AT_A_TIME: usize = 128;
+/// With more groups in one check, those with at most [`JOINED_GROUP_ROWS_MAX`] new rows go to the join without a search.
+const SEARCHED_GROUPS_MAX: usize = 16;
+const JOINED_GROUP_ROWS_MAX: usize = 8;
 
 /// New rows that must be checked against one exclusion constraint or deferrable unique constraint.
 pub(super) struct Check {
@@ -45,6 +48,8 @@ pub(super) struct Check {
     rows: Vec<Vec<Value>>,
     /// It runs at the end of the statement even if the constraint is deferred.
     is_immediate: bool,
+    /// It has waited in the queue of deferred checks.
+    is_queued: bool,
 }
 
 /// Returns the checks of exclusion constraints and deferrable unique constraints that a write needs.
@@ -74,6 +79,7 @@ pub(super) fn checks(command: &Command, written: &Written, is_immediate: bool) -
             index: index.id,
             rows: new.collect(),
             is_immediate,
+            is_queued: false,
         }
     };
     indexes
@@ -86,12 +92,13 @@ pub(super) fn checks(command: &Command, written: &Written, is_immediate: bool) -
 pub(super) async fn check_or_defer(
     context: &StatementContext,
     command: &Command,
-    check: Check,
+    mut check: Check,
 ) -> Result<()> {
     if !check
         .run(context, command, &check.rows, check.is_immediate)
         .await?
     {
+        check.is_queued = true;
         (command.transaction.deferred).push(
             context,
             command.transaction_ref.command,
@@ -141,7 +148,8 @@ impl DeferredCheck for Check {
                 lock(context, command, (index, exclusion), rows).await?;
                 let mut context = context.clone();
                 context.command = Some(command.again().at_newest());
-                let rows = suspects(&context, table, (index, exclusion), rows).await?;
+                let are_intact = !self.is_queued && context.routines.is_none();
+                let rows = suspects(&context, table, (index, exclusion), rows, are_intact).await?;
                 for rows in rows.chunks(threshold(ROWS_AT_A_TIME, 2)) {
                     if let Some(keys) =
                         conflict(&context, table, (index, exclusion), Some(rows)).await?
@@ -236,11 +244,13 @@ fn elements_and_condition(table: &Collection, index: &Index) -> Result<(Vec<Sql>
 }
 
 /// Returns the rows that the join must check. These are all of `rows`, unless the index sorts the ranges of each group.
+/// `are_intact` says that no other statement has run since the rows were written.
 async fn suspects<'r>(
     context: &StatementContext,
     table: &Collection,
     (index, exclusion): (&Index, &Exclusion),
     rows: &'r [Vec<Value>],
+    are_intact: bool,
 ) -> Result<Cow<'r, [Vec<Value>]>> {
     let operators = &exclusion.operators;
     let equal = operators.iter().take_while(|own| *own == "=").count();
@@ -260,7 +270,15 @@ async fn suspects<'r>(
     }
     let mut all = Vec::new();
     for group in groups.values() {
-        all.extend(overlapping(context, table, index, group).await?);
+        // The join is cheaper for many small groups, but it does not look around the place of a deleted row.
+        if are_intact
+            && groups.len() > threshold(SEARCHED_GROUPS_MAX, 1)
+            && group.len() <= JOINED_GROUP_ROWS_MAX
+        {
+            all.extend(group.iter().map(|row| row.to_vec()));
+        } else {
+            all.extend(overlapping(context, table, index, group).await?);
+        }
     }
     Ok(all.into())
 }
