@@ -48,7 +48,7 @@ impl RelationalPlan {
 
     /// Lets the small executor use the plan that is cached with `query`, from which this plan was made.
     pub fn use_cache(&mut self, query: &Arc<CachedQuery>, parameters: &[Value]) {
-        if are_small(parameters) {
+        if are_small(parameters) && !query.take_custom_plan() {
             self.cached = Some(query.clone());
             self.parameters = parameters.to_vec();
         }

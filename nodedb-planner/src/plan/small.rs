@@ -4,7 +4,7 @@
 //! columns of the outer row. The root has one outer row without columns. A node may be given a *row goal*, and then
 //! returns only that many rows for each outer row. Plans may contain parameters.
 
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::sync::{Arc, OnceLock, RwLock};
 
 use arrow::datatypes::SchemaRef;
@@ -15,6 +15,11 @@ use nodedb_types::DataType;
 
 use super::kept::KeptQuery;
 use super::stamp::Stamp;
+
+/// Above this work of the small executor, planning an execution adds little to its cost.
+const CACHED_WORK_MAX: usize = 5000;
+/// After a costly run of a cached plan, this many executions do not use it.
+const CUSTOM_PLANS: u32 = 1000;
 
 /// The value of the setting `small_executor`, which says when the small executor is tried.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -33,6 +38,8 @@ pub struct CachedQuery {
     /// the query cannot be planned without the values of its parameters.
     pub(crate) plan: RwLock<Option<(Stamp, Option<Arc<Node>>)>>,
     has_succeeded: AtomicBool,
+    /// The number of executions that are still to be planned with their own values.
+    custom_plans: AtomicU32,
     schema: OnceLock<SchemaRef>,
 }
 
@@ -43,6 +50,7 @@ impl CachedQuery {
             query,
             plan,
             has_succeeded: AtomicBool::new(false),
+            custom_plans: AtomicU32::new(0),
             schema: OnceLock::new(),
         })
     }
@@ -52,14 +60,28 @@ impl CachedQuery {
         matches!(self.plan.read().as_deref(), Ok(Some((_, Some(own)))) if Arc::ptr_eq(own, plan))
     }
 
-    /// Whether the last execution that tried the cached plan got its result from that plan.
+    /// Whether the last execution that tried the cached plan got its result from that plan at a low cost.
     pub fn has_succeeded(&self) -> bool {
         self.has_succeeded.load(Ordering::Relaxed)
     }
 
-    /// Records whether an execution got its result from the cached plan.
-    pub fn set_succeeded(&self, has_succeeded: bool) {
-        self.has_succeeded.store(has_succeeded, Ordering::Relaxed);
+    /// Records an execution of the cached plan. `work` is the small executor's count, or `None` if it gave up. The cached
+    /// plan guesses the values of parameters. So if it was costly, the next executions get plans for their own values.
+    pub fn note_run(&self, work: Option<usize>, has_parameters: bool) {
+        let is_doubtful = has_parameters && work.is_none_or(|work| work > CACHED_WORK_MAX);
+        self.has_succeeded
+            .store(work.is_some() && !is_doubtful, Ordering::Relaxed);
+        if is_doubtful {
+            self.custom_plans.store(CUSTOM_PLANS, Ordering::Relaxed);
+        }
+    }
+
+    /// Counts one execution, and returns whether it is to be planned with its own values.
+    pub(crate) fn take_custom_plan(&self) -> bool {
+        let left = self.custom_plans.load(Ordering::Relaxed);
+        self.custom_plans
+            .store(left.saturating_sub(1), Ordering::Relaxed);
+        left > 0
     }
 
     /// Returns the Arrow schema of the query's result.

@@ -218,7 +218,10 @@ pub async fn run_small(
             .query(&of.query, result_schema(&of.columns()), &given, plan)
             .await;
         if let Some(cached) = cached.filter(|_| context.reports.is_none()) {
-            cached.set_succeeded(outcome.is_ok());
+            cached.note_run(
+                outcome.is_ok().then(|| run.work.get()),
+                !of.parameters.is_empty(),
+            );
         }
         let scans = run.scans.take();
         match outcome {
@@ -255,11 +258,14 @@ pub async fn run_cached(
             .query(&cached.query, cached.schema(), &given, plan)
             .await
         {
-            Ok(result) => return Ok(Some(result)),
+            Ok(result) => {
+                cached.note_run(Some(run.work.get()), !of.parameters.is_empty());
+                return Ok(Some(result));
+            }
             Err(Abort::Failed(failure)) if is_final(&failure, context.mode) => return Err(failure),
             Err(_) => {}
         }
     }
-    cached.set_succeeded(false);
+    cached.note_run(None, !of.parameters.is_empty());
     Ok(None)
 }
