@@ -3,6 +3,7 @@
 import contextlib
 import json
 import re
+import time
 
 import psycopg
 from psycopg import pq
@@ -70,6 +71,15 @@ class Ours(Side):
     """NodeDB gets no ANALYZE, because its plans must not need one."""
 
     after_load = "CREATE EXTENSION pg_stat_statements"
+
+    def load(self, schema):
+        """Also waits up to a minute for the automatic samples, so that the counts do not depend on timing."""
+        super().load(schema)
+        missing = """SELECT relname FROM pg_stat_user_tables WHERE n_live_tup >= 1000
+            EXCEPT SELECT tablename FROM pg_stats"""
+        end = time.monotonic() + 60
+        while self.run(missing)[1] and time.monotonic() < end:
+            time.sleep(0.5)
 
     def measure(self, statement):
         """The answer and the examined rows. EXPLAIN ANALYZE would not show them under a policy."""
