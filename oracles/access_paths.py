@@ -84,6 +84,11 @@ TYPES = {
     "interval": ("-1 day|0|24 hours|1 mon|31 days", typed("interval", "1 day|30 days"), []),
     "time": ("00:00|12:00|24:00", [], []),
     "inet": ("10.0.0.0/8|10.0.0.1|9.0.0.1|::1", typed("cidr", "10.0.0.0/8"), []),
+    "cidr": (
+        "9.0.0.0/8|10.0.0.0/8|10.0.0.0/16|10.0.0.1|::1",
+        typed("inet", "10.0.0.0/8|10.1.0.5/8|10.0.0.1|::1/9"),
+        [],
+    ),
     "int[]": ("{}|{1}|{1,2}|{1,NULL}|[0:0]={1}|{2}", [], []),
 }
 # The primary key, and the indexes.
@@ -96,6 +101,7 @@ SHAPES = [
     ("id", ["(g, v DESC, id DESC)"]),
     ("id", ["(v NULLS FIRST, g DESC NULLS LAST)", "(g DESC, w, v)"]),
     ("id", ["(g, v) WHERE w > 0", "(g, (id % 5) DESC) WHERE w > 0"]),
+    ("id", ["(v DESC, id) WHERE g = 1", "(v) WHERE g IS NULL AND w = 1"]),
     (None, ["(v DESC)", "(g, v)", "((id % 5))"]),
 ]
 # Each {…} is drawn anew: c and l are constants, o an operator, g and i are values of g and id, and t is a test.
@@ -106,6 +112,8 @@ TESTS = [
     "v IS NOT NULL",
     "v IS NOT DISTINCT FROM {c}",
     "({c} IS NULL OR v {o} {c})",
+    "v = coalesce({c}, v)",
+    "CASE WHEN {c} IS NULL THEN true ELSE v {o} {c} END",
     "(v, id) {o} ({c}, {i})",
     "(g, v) {o} ({g}, {c})",
     "(g, v, id) {o} ({g}, {c}, {i})",

@@ -14,7 +14,7 @@ import sys
 
 import psycopg
 
-TABLES = ["plain", "wide", "parted"]
+TABLES = ["plain", "wide", "parted", "fenced"]
 SCHEMA = """
 CREATE SCHEMA lookups; SET search_path = lookups;
 CREATE TABLE plain (k int PRIMARY KEY, a int, b int);
@@ -22,6 +22,8 @@ CREATE TABLE wide (k int, a int, b int, PRIMARY KEY (a, k));
 CREATE TABLE parted (k int PRIMARY KEY, a int, b int) PARTITION BY HASH (k);
 CREATE TABLE parted_0 PARTITION OF parted FOR VALUES WITH (MODULUS 2, REMAINDER 0);
 CREATE TABLE parted_1 PARTITION OF parted FOR VALUES WITH (MODULUS 2, REMAINDER 1);
+CREATE VIEW fenced WITH (security_barrier) AS SELECT * FROM plain WHERE k % 7 > 0;
+CREATE FUNCTION same(n int) RETURNS int LANGUAGE sql STABLE SECURITY DEFINER AS 'SELECT n';
 CREATE INDEX ON plain (a, b DESC); CREATE INDEX ON plain (b); CREATE INDEX ON wide (b); CREATE INDEX ON parted (a);
 INSERT INTO plain SELECT g, nullif(g * 7 % 13, 4), nullif(g * 5 % 17, 2) FROM generate_series(1, 40) g;
 INSERT INTO wide SELECT g, CASE WHEN g > 30 THEN 3 ELSE g % 9 END, nullif(g * 3 % 23, 1) FROM generate_series(1, 130) g;
@@ -90,7 +92,12 @@ class Generator:
         both, link, order = f"{x}.k, {self.pick(x, y)}.a, {y}.b", self.link(x, y), self.order()
         window = self.pick("rank()", "sum(b)", "count(*)", "dense_rank()")
         over = self.pick("PARTITION BY a", "ORDER BY a", "PARTITION BY a ORDER BY k", "ORDER BY k DESC")
+        near = self.pick("lead(b)", "lead(b, 3)", "lag(b, 2)", "lag(b, -1)", "sum(b)", "last_value(b)")
+        frame = f"ROWS BETWEEN 2 PRECEDING AND {self.pick('1 PRECEDING', 'CURRENT ROW', '2 FOLLOWING')}"
         query = self.pick(
+            f"SELECT k, a, ({near} OVER (ORDER BY {order} {frame}))::int b FROM {one}",
+            f"SELECT {order[0]} k, 1 a, 2 b FROM (SELECT * FROM {one} ORDER BY {order} LIMIT 5) w",
+            f"WITH {x}c AS (SELECT * FROM {one} {self.limit()}) SELECT {both} FROM {x}c {x} JOIN {x}c {y} ON {link}",
             f"SELECT {both} FROM {one} JOIN {other} ON {link}",
             f"SELECT {both} FROM {one} {self.pick('LEFT', 'RIGHT')} JOIN {other} ON {link}",
             f"SELECT {both} FROM {one} {self.pick('', 'LEFT')} JOIN LATERAL (SELECT * FROM {other} WHERE {link} {self.limit()}) {y} ON true",
@@ -114,7 +121,17 @@ class Generator:
 
     def query(self):
         end = self.pick(self.limit, self.limit, f"ORDER BY {self.order()}")
-        return f"SELECT * FROM {self.relation(self.pick(1, 2, 2))} t WHERE {self.condition('t', 1)} {end}"
+        rows = f"FROM {self.relation(self.pick(1, 2, 2))} t WHERE {self.condition('t', 1)}"
+        if self.random.random() < 0.75:
+            return f"SELECT * {rows} {end}"
+        # The small executor computes only a part of these, or runs after a routine.
+        return self.pick(
+            f"SELECT *, random() < 2 {rows} {end}",
+            f"SELECT count(random()) {rows}",
+            f"SELECT * {rows} AND k > same($1) {end}",
+            f"SELECT * {rows} {self.pick('EXCEPT', 'INTERSECT ALL')} SELECT * FROM {self.relation(1)} u {end}",
+            f"SELECT count(*) k, a, b {rows} GROUP BY ROLLUP (a, b) {end}",
+        )
 
 
 def answers(connection, query, values):
