@@ -107,11 +107,12 @@ pub(super) fn is_known(e: &Expr, own: &Ids) -> bool {
     })
 }
 
-/// Whether an expression reveals nothing about the columns `own`. As in PostgreSQL, parts without these columns may fail.
-pub(super) fn is_leakproof(e: &Expr, own: &Ids) -> bool {
+/// Whether an expression is leakproof for all values of its parameters. Even a part without columns must not fail,
+/// because a hidden row may decide whether it is evaluated.
+pub(super) fn is_leakproof(e: &Expr) -> bool {
     let filled = |part: &Expr| match part {
-        _ if is_known(part, own) => Some(Expr::column(ColumnId(0), part.data_type())),
-        Expr::InArray(operand, array) if is_known(array, own) => Some((**operand).clone()),
+        Expr::Parameter(_, data_type) => Some(Expr::column(ColumnId(0), *data_type)),
+        Expr::InArray(operand, array) if is_leakproof(array) => Some((**operand).clone()),
         _ => None,
     };
     e.clone().replace(&filled).is_leakproof()
