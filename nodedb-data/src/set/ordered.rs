@@ -74,13 +74,7 @@ pub(super) async fn send(
     let mut gather = Gather::new(cx, by, direction, sender.limit());
     let mut found = 0;
     for (at, part) in parts.iter().enumerate() {
-        let mut scan = Scan::new(part, cx, false);
-        while let Some(piece) = scan.next().await? {
-            found += piece.len();
-            gather
-                .add(at, part, piece.block, &piece.into_rows())
-                .await?;
-        }
+        found += gather.add_all(at, part).await?;
     }
     gather.send(parts, sender).await?;
     Ok(Some(found))
@@ -146,6 +140,16 @@ impl<'a> Gather<'a> {
             sender.row(&parts[at], id, None).await?;
         }
         Ok(())
+    }
+
+    /// Adds all matching rows of a shard to the sort, and returns their number.
+    pub(super) async fn add_all(&mut self, at: usize, part: &Part) -> Result<u64> {
+        let (mut scan, mut found) = (Scan::new(part, self.cx, false), 0);
+        while let Some(piece) = scan.next().await? {
+            found += piece.len();
+            self.add(at, part, piece.block, &piece.into_rows()).await?;
+        }
+        Ok(found)
     }
 
     /// Adds the given rows of a block to the sort, each with its sort key and its primary key.

@@ -53,13 +53,15 @@ pub(super) async fn best<'a>(
     // One entry more than a shard's share shows whether the last row has ties.
     let first = STRETCH_MAX.min((limit as usize).div_ceil(parts.len().max(1)) + 1);
     let mut walks = VecDeque::with_capacity(parts.len());
+    let mut sorted = Vec::new();
     for (at, part) in parts.iter().enumerate() {
         let way = WalkPlan::new(part, by, direction)?;
         let likely = part.likely_rows(&part.set).max(1);
         // The estimates know only committed rows.
         let is_mostly_own = part.has_many_own_rows() && way.entries <= STRETCH_MIN as u64;
         if !is_mostly_own && !way.is_worth_it(likely, limit) {
-            return Ok(None);
+            sorted.push(at);
+            continue;
         }
         let sort_units = likely.saturating_mul(u64::from(ROW_READ));
         let give_up = sort_units.min(part.rows.rows_alive() / GIVE_UP_PART);
@@ -79,6 +81,13 @@ pub(super) async fn best<'a>(
         }
         walk.take_changed(&mut gather).await?;
         walks.push_back((walk, way));
+    }
+    if sorted.len() == parts.len() {
+        return Ok(None);
+    }
+    // Shards can be very uneven. Those with few matching rows give all of them.
+    for at in sorted {
+        gather.add_all(at, &parts[at]).await?;
     }
     while let Some((mut walk, way)) = walks.pop_front() {
         if !way.seek(&mut walk.after) {
@@ -101,7 +110,8 @@ pub(super) async fn any<'a>(
     query: &'a SetQuery,
     parts: &[Part],
 ) -> Result<Option<Gather<'a>>> {
-    let (Some(part), Some(limit)) = (parts.first(), query.limit) else {
+    let largest = parts.iter().max_by_key(|part| part.rows.rows_alive());
+    let (Some(part), Some(limit)) = (largest, query.limit) else {
         return Ok(None);
     };
     let Some(SetExpr::Source(at)) = part.set.terms().first() else {
