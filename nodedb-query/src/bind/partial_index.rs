@@ -7,7 +7,7 @@
 use nodedb_sql::name::fold;
 use nodedb_types::datatype::Physical;
 use nodedb_types::schema::ColumnOrder;
-use nodedb_types::{Collection, Index, key};
+use nodedb_types::{Collection, DataType, Index, key};
 use sqlparser::ast::{BinaryOperator, Expr, UnaryOperator, Value};
 
 /// No column is added to an index that has so many.
@@ -19,10 +19,19 @@ pub fn add_condition_columns(index: &mut Index, table: &Collection, condition: O
     let is_plain = |at: &usize| !table.columns[*at].is_hidden;
     if index.method != "btree"
         || index.is_enforcing()
+        || index.operator_class.is_some()
         || !index.columns.first().is_some_and(is_plain)
     {
         return;
     }
+    // A flag such as `deleted_at IS NULL` often keeps most rows, and large joins can look up only an index's first column.
+    // So flags are added only to the index of a queue, which is sorted by a time or by the primary key.
+    let first = index.columns[0];
+    let is_queue = table.key.first() == Some(&first)
+        || matches!(
+            table.columns[first].data_type.unrounded(),
+            DataType::Timestamp | DataType::TimestampTz
+        );
     let mut terms = Vec::from_iter(condition);
     while let Some(term) = terms.pop().map(bare) {
         if let Expr::BinaryOp {
@@ -32,7 +41,7 @@ pub fn add_condition_columns(index: &mut Index, table: &Collection, condition: O
         } = term
         {
             terms.extend([&**left, &**right]);
-        } else if let Some(at) = fixed_column(term, table).filter(is_plain)
+        } else if let Some(at) = fixed_column(term, table, is_queue).filter(is_plain)
             && !index.columns.contains(&at)
             && index.columns.len() < COLUMNS_MAX
         {
@@ -53,7 +62,7 @@ fn bare(mut e: &Expr) -> &Expr {
     e
 }
 
-fn fixed_column(term: &Expr, table: &Collection) -> Option<usize> {
+fn fixed_column(term: &Expr, table: &Collection, with_flags: bool) -> Option<usize> {
     let (operand, is_word) = match term {
         Expr::BinaryOp {
             left,
@@ -85,7 +94,12 @@ fn fixed_column(term: &Expr, table: &Collection) -> Option<usize> {
     let is_text = matches!(data_type.physical(), Physical::Text);
     // An access path looks through a cast only from `varchar` to `text`.
     let is_cast = matches!(operand, Expr::Cast { .. }) && !is_text;
-    // Index entries have a limited length. A text that is only tested for being absent may be a long one.
-    let is_short = !data_type.can_be_out_of_line() || is_word && is_text;
-    (key::is_key_type(data_type) && is_short && !is_cast).then_some(at)
+    let is_flag = *data_type == DataType::Bool || !matches!(term, Expr::BinaryOp { .. });
+    // Index entries have a limited length. A required text that is compared with a word is taken to be a state.
+    let is_short = match data_type {
+        DataType::Text(Some(length)) | DataType::Char(length) => *length <= 255,
+        _ if is_text => is_word && table.columns[at].not_null,
+        _ => !data_type.can_be_out_of_line(),
+    };
+    (key::is_key_type(data_type) && is_short && !is_cast && (with_flags || !is_flag)).then_some(at)
 }
