@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """Random queries of the kinds that the small executor runs, compared with PostgreSQL.
 
-  lookups.py --ref DSN --dut DSN [--seed 1] [--queries 300] [--small-executor on]
+  lookups.py --ref DSN --dut DSN [--seed 1] [--queries 300] [--small-executor on] [--sharded]
 
 Relations with the columns (k, a, b) are nested in joins, subqueries, groups, windows and unions, under orders and limits.
 The tables have ties, NULLs and one frequent value, so row goals fall short and lists of lookups overflow. Every other
@@ -28,6 +28,10 @@ CREATE INDEX ON plain (a, b DESC); CREATE INDEX ON plain (b); CREATE INDEX ON wi
 INSERT INTO plain SELECT g, nullif(g * 7 % 13, 4), nullif(g * 5 % 17, 2) FROM generate_series(1, 40) g;
 INSERT INTO wide SELECT g, CASE WHEN g > 30 THEN 3 ELSE g % 9 END, nullif(g * 3 % 23, 1) FROM generate_series(1, 130) g;
 INSERT INTO parted SELECT g, nullif(g % 7, 5), g * g % 11 FROM generate_series(1, 25) g
+"""
+SHARDING = """
+ALTER TABLE plain DROP CONSTRAINT plain_pkey, ADD UNIQUE (k), SET (shard_by = 'a');
+ALTER TABLE wide SET (shard_by = 'a'); ALTER TABLE parted_0 SET (shards = 1); ALTER TABLE parted_1 SET (shard_by = 'k')
 """
 WRITES = "UPDATE plain SET a = b, b = a WHERE k IN (2, 3); DELETE FROM wide WHERE a = 1 AND k = 1"
 
@@ -151,11 +155,14 @@ def main():
     parser.add_argument("--seed", type=int, default=1)
     parser.add_argument("--queries", type=int, default=300)
     parser.add_argument("--small-executor", choices=["auto", "on", "off"], default="on")
+    parser.add_argument("--sharded", action="store_true", help="give NodeDB's tables shard_by or shards = 1")
     options = parser.parse_args()
     both = [psycopg.connect(dsn, autocommit=True, prepare_threshold=None) for dsn in (options.ref, options.dut)]
     for connection, setting in zip(both, ["jit = off", f"small_executor = {options.small_executor}"], strict=True):
         for statement in [f"SET {setting}", "DROP SCHEMA IF EXISTS lookups CASCADE", *SCHEMA.split(";")]:
             connection.execute(statement)
+    if options.sharded:
+        both[1].execute(SHARDING)
     failed = 0
     for number in range(options.queries):
         if number == options.queries // 2:
