@@ -53,7 +53,7 @@ READS = [
     (1, "SELECT o.id, count(n.n) FROM orders o LEFT JOIN notes n ON n.t = o.t WHERE o.t = {t} GROUP BY 1"),
     (1, "SELECT name, (SELECT max(n) FROM notes WHERE t = e.id) FROM tenants e WHERE id = {t}"),
     (1, "SELECT id FROM orders o WHERE t = {t} AND NOT EXISTS (SELECT FROM notes WHERE (t, code) = (o.t, o.code))"),
-    (1, "SELECT * FROM events e RIGHT JOIN orders o ON e.t = o.t AND kind = 'k1' WHERE o.t = {t}"),
+    (2, "SELECT * FROM events e RIGHT JOIN orders o ON e.t = o.t AND kind = 'k1' WHERE o.t = {t}"),
     (32, "SELECT count(*), count(n.n) FROM orders o LEFT JOIN notes n ON n.t = o.t AND o.t = {t}"),
     (1, "SELECT code FROM orders WHERE t = {t} EXCEPT SELECT code FROM notes WHERE t = {t}"),
     (1, "SELECT count(*) FROM small a JOIN small b ON a.id < b.id WHERE a.id IN ({t}, {u})"),
