@@ -2,6 +2,8 @@
 //!
 //! If a row has changed since it was read, it stays locked and the query runs again at a new snapshot. With a limit,
 //! only the wanted rows are read, and more if some were skipped.
+//!
+//! `SKIP LOCKED` passes over a changed row without locking it. It runs again only if it then has too few rows.
 
 use arrow::array::{BooleanArray, RecordBatch};
 use arrow::compute::filter_record_batch;
@@ -23,6 +25,8 @@ use crate::transaction::{Command, StatementContext, Transaction, changed_meanwhi
 
 /// Rows that are locked at a time where all are wanted.
 const CHUNK: u64 = 1024;
+/// How often `SKIP LOCKED` runs again for changed rows. It does not lock them, so they could change every time.
+const SKIP_RETRIES_MAX: u32 = 3;
 
 /// Runs `SELECT … FOR UPDATE` or one of its variants. The session's transaction keeps the row locks; outside of a
 /// transaction they end with the statement.
@@ -45,11 +49,12 @@ async fn rows(context: &StatementContext, command: Command, plan: &LockPlan) -> 
         return Ok(done);
     }
     let (mut context, mut command) = (context.clone(), command);
+    let mut tries = 0;
     loop {
-        match attempt(&context, &command, plan, most).await? {
+        match attempt(&context, &command, plan, most, tries).await? {
             Attempt::Done(done) => return Ok(done),
             Attempt::TooFew => most = more_than(most),
-            Attempt::Changed => {}
+            Attempt::Changed => tries += 1,
         }
         Counters::add(&context.worker.node.counters.retries, 1);
         command = command.again();
@@ -100,15 +105,16 @@ async fn by_key(
 }
 
 /// Runs a row-locking query as part of a larger statement, at that statement's snapshot. If a row has changed since the
-/// snapshot, the query fails with an error that restarts the whole statement.
+/// snapshot, the query fails with an error that restarts the whole statement. `tries` counts the restarts so far.
 pub(super) async fn part(
     context: &StatementContext,
     command: &Command,
     plan: &LockPlan,
+    tries: u32,
 ) -> Result<Done> {
     let mut most = begin(context, plan).await?;
     loop {
-        match attempt(context, command, plan, most).await? {
+        match attempt(context, command, plan, most, tries).await? {
             Attempt::Done(done) => return Ok(done),
             Attempt::TooFew => most = more_than(most),
             Attempt::Changed => return Err(changed_meanwhile().retryable()),
@@ -142,6 +148,7 @@ async fn attempt(
     command: &Command,
     plan: &LockPlan,
     most: Option<u64>,
+    tries: u32,
 ) -> Result<Attempt> {
     context.deadline.check()?;
     let mut memory = Charge::new(context.account());
@@ -156,9 +163,10 @@ async fn attempt(
     }
     drop(stream);
     let mut left = plan.wanted().unwrap_or(u64::MAX);
-    let mut shown = Vec::new();
+    let (mut shown, mut has_changed) = (Vec::new(), false);
     for batch in &batches {
-        let Some(held) = hold(context, command, plan, batch, &mut left).await? else {
+        let Some(held) = hold(context, command, plan, batch, &mut left, &mut has_changed).await?
+        else {
             return Ok(Attempt::Changed);
         };
         let kept = filter_record_batch(batch, &BooleanArray::from(held));
@@ -168,6 +176,9 @@ async fn attempt(
     if left > 0 && most.is_some_and(|most| read >= most) {
         return Ok(Attempt::TooFew);
     }
+    if left > 0 && has_changed && tries < SKIP_RETRIES_MAX {
+        return Ok(Attempt::Changed);
+    }
     Ok(Attempt::Done(Done {
         affected: 0,
         returning: behind(shown, plan.offset),
@@ -176,14 +187,17 @@ async fn attempt(
 }
 
 /// Locks rows of a batch, in order, until so many are held; says which are. `None`: one was changed since.
+/// Sets `has_changed` instead if such a row can be skipped.
 async fn hold(
     context: &StatementContext,
     command: &Command,
     plan: &LockPlan,
     batch: &RecordBatch,
     left: &mut u64,
+    has_changed: &mut bool,
 ) -> Result<Option<Vec<bool>>> {
     let mut held = vec![false; batch.num_rows()];
+    let skips_changed = plan.waiting == LockWaiting::Skip && plan.lock >= Lock::Share;
     let mut from = 0;
     while from < batch.num_rows() && *left > 0 {
         let count = (batch.num_rows() - from).min((*left).min(CHUNK) as usize);
@@ -211,6 +225,7 @@ async fn hold(
                 match outcome {
                     Locked::Held => {}
                     Locked::Skipped => held[at] = false,
+                    Locked::Changed if skips_changed => (held[at], *has_changed) = (false, true),
                     Locked::Changed => return Ok(None),
                 }
             }

@@ -75,7 +75,7 @@ async fn within(context: &StatementContext, command: &Command, parts: &impl Part
         let mut arbiters = Vec::new();
         // It also keeps what the parts see: what follows from their writes has higher numbers.
         let undo_point = command.cursor();
-        let done = attempt(&context, &command, parts, &mut arbiters).await;
+        let done = attempt(&context, &command, parts, &mut arbiters, tries).await;
         // An ON CONFLICT may meet a key that has come since its snapshot.
         let came_between = |failure: &Failure| {
             !arbiters.is_empty()
@@ -104,6 +104,7 @@ async fn attempt(
     command: &Command,
     parts: &impl Parts,
     arbiters: &mut Vec<String>,
+    tries: u32,
 ) -> Result<Done> {
     let command = &command.clone().at_one_snapshot();
     let mut context = context.clone();
@@ -121,7 +122,7 @@ async fn attempt(
                 context.wait_for_sequences().await?;
                 Box::pin(pipeline.write(context, command, *plan, Form::Tracked)).await?
             }
-            Plan::Lock(plan) => Box::pin(row_locks::part(context, command, &plan)).await?,
+            Plan::Lock(plan) => Box::pin(row_locks::part(context, command, &plan, tries)).await?,
             plan => {
                 let rows = read::collect(context.clone(), plan).await?;
                 let mut memory = Charge::new(context.account());

@@ -116,9 +116,9 @@ impl Writer<'_> {
                 return Err(changed(false));
             }
         }
-        // Another transaction has held the row during this statement, so `SKIP LOCKED` may pass it.
+        // Another transaction has held the row during this statement, so `SKIP LOCKED` may pass it. It stays unlocked.
         if !is_same && !free.is_own && waiting == LockWaiting::Skip && lock >= Lock::Share {
-            return Ok(Locked::Skipped);
+            return Ok(Locked::Changed);
         }
         if let Some(newest) = free.newest {
             self.take(table, &key, newest, lock)?;
