@@ -146,20 +146,25 @@ def messages(case, size):
     return ["; ".join(steps[at : at + STEPS_PER_MESSAGE]) for at in range(0, size, STEPS_PER_MESSAGE)]
 
 
+def cpu_seconds(server):
+    """Reads Linux's CPU clock of the server's process, which also counts the threads that have ended."""
+    return time.clock_gettime(~server.pid << 3 | 2)
+
+
 def measure(server, case, size, seconds_max):
     """The server's CPU seconds for one run of a case."""
     with psycopg.connect(server.url(), autocommit=True, prepare_threshold=None, sslmode="disable") as connection:
         connection.execute("DROP SCHEMA IF EXISTS scaling CASCADE; CREATE SCHEMA scaling; SET search_path = scaling")
         connection.execute(case.schema.format(n=size))
         connection.execute(f"SET statement_timeout = '{seconds_max}s'")
-        before, deadline = server.cpu_seconds(), time.monotonic() + seconds_max
+        before, deadline = cpu_seconds(server), time.monotonic() + seconds_max
         for message in [case.begin, *messages(case, size), "COMMIT"]:
             if time.monotonic() > deadline:
                 raise TimeoutError(f"over {seconds_max} s")
             connection.execute(message)
         # The cores may apply the rows after COMMIT has returned. A reader waits for that.
         connection.execute("SELECT count(*) FROM t")
-        return server.cpu_seconds() - before
+        return cpu_seconds(server) - before
 
 
 def main():
