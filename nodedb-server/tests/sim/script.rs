@@ -43,7 +43,8 @@ pub const STATEMENTS: Script = &[
     "CREATE INDEX t_n ON t (n)",
     "DROP TABLE bag",
     "CREATE TABLE bag (v INT PRIMARY KEY)",
-    "INSERT INTO bag VALUES (1), (2), (3), (4), (5), (6), (7), (8)",
+    // So many rows are committed with a separate decision.
+    "INSERT INTO bag SELECT generate_series(1, 65)",
     "DELETE FROM bag",
 ];
 
