@@ -16,7 +16,11 @@ SETUP = """
 CREATE TEMP TABLE t (id int PRIMARY KEY, g int, f float8);
 CREATE INDEX ON t (g);
 CREATE TEMP TABLE copied (id int, n text);
-CREATE TEMP SEQUENCE s;
+CREATE SEQUENCE IF NOT EXISTS public.shared_ctes;
+CREATE TEMP TABLE p (id int, n text) PARTITION BY HASH (id);
+CREATE TEMP TABLE p0 PARTITION OF p FOR VALUES WITH (MODULUS 2, REMAINDER 0);
+CREATE TEMP TABLE p1 PARTITION OF p FOR VALUES WITH (MODULUS 2, REMAINDER 1);
+INSERT INTO p SELECT generate_series(1, 40);
 INSERT INTO t SELECT i, nullif(i % 4, 0), 10 ^ (i % 20) / 3 FROM generate_series(1, 40) i
 """
 # Each gives a unique `id` and a value. {t} is the table, or its rows under a correlated condition.
@@ -30,7 +34,11 @@ UNORDERED = [
     "SELECT id, (SELECT u.id FROM t u WHERE u.id <> t.id LIMIT 1) FROM {t}",
     "WITH i AS (SELECT id, rank() OVER (ORDER BY -id) r FROM {t} LIMIT 4) SELECT id, b.r FROM i a JOIN i b USING (id)",
 ]
-VOLATILE = ["SELECT id, f FROM {t} ORDER BY random() LIMIT 5", "SELECT id, nextval('s') FROM {t}", "SELECT 1, random()"]
+VOLATILE = [
+    "SELECT id, f FROM {t} ORDER BY random() LIMIT 5",
+    "SELECT id, nextval('shared_ctes') FROM {t}",
+    "SELECT 1, random()",
+]
 READS = [
     "SELECT bool_and(b.n IS NOT NULL) FROM c a LEFT JOIN c b USING (id)",
     "SELECT bool_and(a.n = b.n) FROM c a JOIN c b USING (id)",
@@ -47,7 +55,11 @@ WRITES = [
     ", d AS (DELETE FROM t WHERE id IN (SELECT id FROM c) RETURNING id), "
     "i AS (INSERT INTO copied SELECT id, n::text FROM c RETURNING id) "
     "SELECT bool_and(d.id IS NOT DISTINCT FROM i.id) FROM d FULL JOIN i ON d.id = i.id",
-    "INSERT INTO copied SELECT id, n::text FROM c RETURNING n IN (SELECT n::text FROM c)",
+    "UPDATE t SET g = (n = (SELECT n FROM c b WHERE b.id = t.id))::int FROM c WHERE c.id = t.id RETURNING g = 1",
+    "UPDATE p SET n = (SELECT max(n::text) FROM c); SELECT count(DISTINCT n) = 1 FROM p",
+    "UPDATE p SET n = x.n FROM (SELECT n::text FROM c LIMIT 1) x; SELECT count(DISTINCT n) = 1 FROM p",
+    "DELETE FROM p WHERE id IN (SELECT id FROM c ORDER BY random() LIMIT 1); SELECT count(*) = 39 FROM p",
+    "UPDATE p SET n = c.n::text FROM c WHERE p.id = c.id RETURNING p.n = c.n::text",
     ", l AS (SELECT id FROM t WHERE id IN (SELECT id FROM c) FOR UPDATE) "
     "SELECT bool_and(n IS NOT NULL) FROM l LEFT JOIN c USING (id)",
 ]
@@ -90,6 +102,7 @@ def main():
             if answer != {(True,)}:
                 failed += 1
                 print(f"{statement}\n  gives {answer}")
+        connection.execute("DROP SEQUENCE public.shared_ctes")
     print(f"oracle: {len(chosen) - failed} passed {failed} failed")
     return bool(failed)
 

@@ -99,17 +99,7 @@ async fn evaluate(
     context: &RunContext,
     files: Option<&TemporaryFiles>,
 ) -> Result<StoredRows> {
-    let column = |(id, data_type)| {
-        let column = ResultColumn {
-            name: format!("{id:?}"),
-            data_type,
-            shown_as: None,
-            source: Default::default(),
-        };
-        (id, column)
-    };
-    let columns = rel.columns().into_iter().map(column).collect();
-    let plan = RelationalPlan::new(Query { rel, columns }, environment.clone());
+    let plan = RelationalPlan::new(Query::of(rel), environment.clone());
     let task = session::task(&context.account, files).map_err(unwrap)?;
     let (columns, mut batches) = (plan.columns(), Kept::new(&task));
     let (mut count, mut failure) = (0, None);

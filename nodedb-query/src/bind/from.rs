@@ -31,6 +31,8 @@ pub(super) struct Cte {
     /// Whether the statement has referred to this CTE yet. A CTE that is never used is still bound once, to report errors.
     pub named: bool,
     pub evaluation: Evaluation,
+    /// Whether the CTE is declared `NOT MATERIALIZED`.
+    pub is_not_materialized: bool,
 }
 
 /// How the references to a CTE get their rows.
@@ -532,6 +534,7 @@ impl Binder<'_> {
             scopes: self.levels.scopes.len(),
             named: false,
             evaluation: Evaluation::Inlined,
+            is_not_materialized: false,
         });
         let with_clauses = self.statement.with_clauses;
         let step = self.set_expr(right, &[]);

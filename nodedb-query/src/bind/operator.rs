@@ -124,13 +124,16 @@ impl Binder<'_> {
         self.statement
             .parameters
             .show_as(&r, self.statement.columns.shown_as(&l));
-        // Beside a `char(n)`, the trailing blanks of a literal or a `varchar(n)` do not count either.
+        // Beside a `char(n)`, the trailing blanks of a literal or a `varchar` do not count either.
         let blank_padded = DataType::BPCHAR;
         let is_char = |e: &Expr| matches!(type_of(e), Some(DataType::Char(_)));
-        let adapts = |e: &Expr| matches!(type_of(e), None | Some(DataType::Text(Some(_))));
         let (l, r) = match (is_char(&l), is_char(&r)) {
-            (true, false) if adapts(&r) => (l, self.coerce(r, blank_padded)?),
-            (false, true) if adapts(&l) => (self.coerce(l, blank_padded)?, r),
+            (true, false) if r.is_unknown() || self.is_varchar(&r) => {
+                (l, self.coerce(r, blank_padded)?)
+            }
+            (false, true) if l.is_unknown() || self.is_varchar(&l) => {
+                (self.coerce(l, blank_padded)?, r)
+            }
             _ => (l, r),
         };
         let data_type = match (type_of(&l), type_of(&r)) {
@@ -159,6 +162,12 @@ impl Binder<'_> {
             return Ok((self.coerce(l, both)?, self.coerce(r, both)?));
         }
         Ok((self.coerce(l, data_type)?, self.coerce(r, data_type)?))
+    }
+
+    pub(super) fn is_varchar(&self, e: &Expr) -> bool {
+        matches!(type_of(e), Some(DataType::Text(Some(_))))
+            || self.statement.columns.shown_as(e)
+                == Some(nodedb_expr::catalog::CatalogType::Varchar)
     }
 
     /// Binds a binary operator other than a comparison.

@@ -158,16 +158,19 @@ impl Binder<'_> {
             return body(self);
         };
         let (first, parts) = (self.levels.ctes.len(), self.statement.effects.parts.len());
+        let mut has_parts = false;
         loop {
-            let has_parts = may_write || self.statement.effects.parts.len() > parts;
             self.with_parts(with, may_write, has_parts)?;
             let bound = body(self).and_then(|bound| self.check_unnamed(first).map(|()| bound));
+            let found_parts = !has_parts && self.statement.effects.parts.len() > parts;
+            has_parts |= found_parts;
             let mut is_final = true;
             for (cte, table) in self.levels.ctes.drain(first..).zip(&with.cte_tables) {
                 if cte.evaluation == Evaluation::Ambiguous {
                     self.statement.materialized.insert(table.alias.name.span);
                     is_final = false;
                 }
+                is_final &= !(found_parts && matches!(cte.evaluation, Evaluation::Materialized(_)));
             }
             if is_final || bound.is_err() {
                 return bound;
@@ -189,7 +192,10 @@ impl Binder<'_> {
         let is_in_step = |cte: &Cte| matches!(cte.body, CteBody::Working(..));
         let is_read_again = was_named || self.levels.ctes[at..].iter().any(is_in_step);
         let cte = &mut self.levels.ctes[at];
-        if cte.evaluation == Evaluation::Inlined && !is_read_again || query.rel.is_repeatable() {
+        if cte.evaluation == Evaluation::Inlined && !is_read_again
+            || cte.is_not_materialized && !query.rel.is_volatile()
+            || query.rel.is_repeatable()
+        {
             return Ok(query);
         }
         let id = match cte.evaluation {
@@ -310,6 +316,8 @@ impl Binder<'_> {
                 columns,
                 body,
                 evaluation,
+                is_not_materialized: table.materialized
+                    == Some(ast::CteAsMaterialized::NotMaterialized),
                 // Under RECURSIVE a query sees the whole list, itself included.
                 visible: match with.recursive {
                     true => first + with.cte_tables.len(),
@@ -382,6 +390,48 @@ impl Binder<'_> {
         Ok(rows)
     }
 
+    /// Makes those subtrees of `rel` run before the statement whose rows could differ between two evaluations. An `UPDATE`
+    /// or `DELETE` of a partitioned table needs this, because it evaluates `rel` for each partition. `target` is the id of
+    /// that table's scan.
+    pub(super) fn compute_unrepeatable_first(&mut self, rel: &mut Rel, target: u32) -> Result<()> {
+        if rel.is_repeatable() {
+            return Ok(());
+        }
+        let mut stays = matches!(rel, Rel::Join { .. }) || !stands_alone(rel);
+        rel.scans_mut(&mut |scan| stays |= scan.id == target);
+        if stays {
+            for input in rel.inputs_mut() {
+                self.compute_unrepeatable_first(input, target)?;
+            }
+            let mut expressions = rel.expressions_mut().into_iter();
+            return expressions.try_for_each(|e| self.compute_subqueries_first(e, target));
+        }
+        let ids = rel.columns().into_iter().map(|(id, _)| id).collect();
+        *rel = self
+            .computed_first("subquery", Query::of(rel.clone()), Self::plain_read)?
+            .rel;
+        if let Rel::Virtual { columns, .. } = rel {
+            *columns = ids;
+        }
+        Ok(())
+    }
+
+    /// Applies [`Self::compute_unrepeatable_first`] to the subqueries of an expression.
+    pub(super) fn compute_subqueries_first(&mut self, e: &mut Expr, target: u32) -> Result<()> {
+        *e = std::mem::replace(e, Expr::bool(true)).transform::<Failure>(&mut |mut part| {
+            if let Expr::Subquery(subquery) = &mut part {
+                self.compute_unrepeatable_first(&mut subquery.rel, target)?;
+            }
+            Ok(part)
+        })?;
+        Ok(())
+    }
+
+    fn plain_read(&mut self, mut query: Query) -> Result<Template> {
+        self.statement.attach_extras(&mut query.rel);
+        Ok(Template::Query(PlannedQuery::new(query)))
+    }
+
     /// Makes a `WITH` query run once before the main statement, however often it is referenced. `query` is the result of
     /// binding its first reference.
     pub(super) fn computed_once(&mut self, at: usize, query: Query) -> Result<Query> {
@@ -395,14 +445,9 @@ impl Binder<'_> {
         let rows = match &query.rel {
             // The query itself has the locking clause.
             Rel::Virtual { table, .. } if is_last(&table.table) => query,
-            _ => self.computed_first(
-                &self.levels.ctes[at].name.clone(),
-                query,
-                |binder, mut query| {
-                    binder.statement.attach_extras(&mut query.rel);
-                    Ok(Template::Query(PlannedQuery::new(query)))
-                },
-            )?,
+            _ => {
+                self.computed_first(&self.levels.ctes[at].name.clone(), query, Self::plain_read)?
+            }
         };
         self.levels.ctes[at].body = CteBody::Part(self.statement.effects.parts.len() - 1);
         Ok(rows)

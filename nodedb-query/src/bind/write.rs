@@ -349,6 +349,12 @@ impl Binder<'_> {
                     scan.extras.clone_from(extras);
                 }
                 self.statement.attach_extras(rel);
+                if target.partitions.is_some() && self.statement.effects.is_statement {
+                    self.compute_unrepeatable_first(rel, scan.id)?;
+                    for (_, value) in assignments.iter_mut().flatten() {
+                        self.compute_subqueries_first(value, scan.id)?;
+                    }
+                }
                 let condition = instantiate::own_condition(rel, scan, assignments.as_deref());
                 let condition = condition.filter(|_| *alone);
                 *key = condition.and_then(|all| access::FixedKey::of(scan, &all.conjuncts()));

@@ -36,7 +36,7 @@ const RATCHETS: &[Ratchet] = &[
         measure: <[Line]>::len,
         size_max: 203,
         large: 100,
-        large_count_max: 25,
+        large_count_max: 24,
         fix: "split the function into steps with names",
     },
     Ratchet {

@@ -14,6 +14,23 @@ pub struct Query {
     pub columns: Vec<(ColumnId, ResultColumn)>,
 }
 
+impl Query {
+    /// Creates a query that returns all columns of `rel`, under internal names.
+    pub fn of(rel: Rel) -> Query {
+        let column = |(id, data_type)| {
+            let column = ResultColumn {
+                name: format!("{id:?}"),
+                data_type,
+                shown_as: None,
+                source: Default::default(),
+            };
+            (id, column)
+        };
+        let columns = rel.columns().into_iter().map(column).collect();
+        Query { rel, columns }
+    }
+}
+
 /// Evaluates the argument of `LIMIT` or `OFFSET` to a row count, or to `None` for NULL. `what` names the clause for errors.
 pub fn row_count(e: &Expr, what: &str) -> Result<Option<u64>> {
     match e.constant() {

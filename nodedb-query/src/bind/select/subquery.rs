@@ -110,6 +110,9 @@ impl Binder<'_> {
             }
         };
         let inner = Expr::column(*id, column.data_type);
+        if matches!(operand.data_type(), DataType::Char(_)) && self.is_varchar(&inner) {
+            self.cast_output(&mut query, &[DataType::BPCHAR])?;
+        }
         let (operand, inner) = match (
             document::is_field(&self.statement, &operand),
             document::is_field(&self.statement, &inner),
