@@ -1,5 +1,6 @@
 //! One immutable state of a database's catalog.
 
+mod filled;
 mod invalid;
 mod partitions;
 mod shared;
@@ -363,36 +364,6 @@ impl Snapshot {
             next.streams.remove(&stream.name);
         }
         next
-    }
-
-    /// Prepares this reloaded catalog to replace `before`, by copying the commit timestamps of past table rewrites and bulk
-    /// copies. They tell whether an MVCC snapshot is too old to see all rows of a table. See `with_filled`.
-    #[must_use]
-    pub fn succeeding(mut self, before: &Snapshot) -> Snapshot {
-        self.filled = before.filled.clone();
-        self
-    }
-
-    /// Records that the collections `ids` have all of their rows only at timestamp `at` and later. Use it after an
-    /// operation such as a table rewrite, which copies rows in several commits. A read at an earlier timestamp could miss
-    /// rows.
-    #[must_use]
-    pub fn with_filled(mut self, ids: &[CollectionId], at: CommitTs) -> Snapshot {
-        self.filled.extend(ids.iter().map(|id| (*id, at)));
-        self
-    }
-
-    /// Forgets when a hidden collection, which is now dropped, got its rows.
-    #[must_use]
-    pub(super) fn without_filled(mut self, id: CollectionId) -> Snapshot {
-        self.filled.remove(&id);
-        self
-    }
-
-    /// Whether `snapshot` is too old to see all rows of the collection. This happens if the rows were copied into it
-    /// later, as in a table rewrite.
-    pub fn is_filled_after(&self, id: CollectionId, snapshot: CommitTs) -> bool {
-        self.filled.get(&id).is_some_and(|at| *at > snapshot)
     }
 
     #[must_use]

@@ -27,11 +27,7 @@ impl Binder<'_> {
         let (mut rel, mut assignments, scope) = bound?;
         let others = self.joined_columns(&scope);
         let alone = from.is_empty();
-        let changed: Vec<usize> = assignments
-            .iter()
-            .flatten()
-            .map(|(column, _)| *column)
-            .collect();
+        let changed = Vec::from_iter(assignments.iter().flatten().map(|(column, _)| *column));
         self.may_write_target(&target, Privilege::Update, &changed)?;
         let portion = temporal::portion(
             self,
