@@ -16,7 +16,7 @@ use nodedb_types::budget;
 type Fixed = BTreeMap<ColumnId, Expr>;
 
 /// Whether constants are propagated into these inputs of a join. A graph walk chooses its own start.
-pub(super) fn are_wanted(inputs: &[Rel]) -> bool {
+pub(crate) fn are_wanted(inputs: &[Rel]) -> bool {
     fn has(rel: &Rel, test: fn(&Rel) -> bool) -> bool {
         test(rel) || rel.inputs().into_iter().any(|input| has(input, test))
     }

@@ -18,7 +18,7 @@
 
 mod buckets;
 mod calls;
-mod constants;
+pub(crate) mod constants;
 mod demand;
 mod domain;
 mod flatten;

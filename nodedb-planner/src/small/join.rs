@@ -12,7 +12,7 @@ use super::term::{self, Ids, Term, free, ids, keys_without, terms};
 use super::{COST_MAX, Demand, Planned, Planner};
 use crate::plan::small::{Mode, Needs, Node, Step, Subplan};
 use crate::relational::pushdown::is_never_true_of_nulls;
-use crate::relational::visible;
+use crate::relational::{constants, visible};
 
 /// An input of neighbouring inner joins.
 struct Member<'r> {
@@ -88,8 +88,9 @@ fn gather<'r>(rel: &'r Rel, members: &mut Vec<Member<'r>>, all: &mut Vec<Term>) 
     members.push(Member::new(rel));
 }
 
-/// Adds `b = value` for `a = b AND a = value`, where `a` and `b` are among the columns `own`.
-fn propagate(all: &mut Vec<Term>, own: &Ids) {
+/// Adds `b = value` for `a = b AND a = value`, where `a` and `b` are among the columns `own`. With `widens` it also follows
+/// a lossless cast of `a`, as in a join of `integer` with `bigint`.
+fn propagate(all: &mut Vec<Term>, own: &Ids, widens: bool) {
     let given = all.len();
     for at in 0..2 * given {
         let Some(fixing) = all.get(at).cloned() else {
@@ -99,17 +100,20 @@ fn propagate(all: &mut Vec<Term>, own: &Ids) {
             continue;
         };
         for link in 0..given {
-            let other = match &all[link].expr {
+            let (one, other) = match &all[link].expr {
                 Expr::Compare(CompareOp::Eq, one, other)
                 | Expr::Compare(CompareOp::Eq, other, one)
-                    if **one == *fixed =>
+                    if **one == *fixed || widens && one.without_widening() == fixed =>
                 {
-                    other
+                    (one, other)
                 }
                 _ => continue,
             };
             if other.as_column().is_some_and(|id| own.contains(&id)) {
-                let implied = term::equal((**other).clone(), value.clone());
+                let value = (**one)
+                    .clone()
+                    .replace(&|e| (e == fixed).then(|| value.clone()));
+                let implied = term::equal((**other).clone(), value);
                 if all.iter().all(|term| term.expr != implied) {
                     all.push(term::term(implied));
                 }
@@ -164,7 +168,8 @@ impl Planner<'_> {
             return None;
         }
         self.spend(demand.terms.len().pow(2))?;
-        propagate(&mut demand.terms, &all);
+        let is_sharded = |own: &Member<'_>| constants::are_wanted(std::slice::from_ref(own.rel));
+        propagate(&mut demand.terms, &all, members.iter().any(is_sharded));
         for term in &demand.terms {
             let touched = members
                 .iter()
