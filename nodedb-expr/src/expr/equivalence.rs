@@ -95,6 +95,10 @@ impl Pairs {
         all(a, b, |a, b| self.expr(a, b))
     }
 
+    fn arguments(&mut self, a: &[Expr], b: &[Expr]) -> bool {
+        all(a, b, |a, b| self.expr(as_text(a), as_text(b)))
+    }
+
     fn optional(&mut self, a: Option<&Expr>, b: Option<&Expr>) -> bool {
         match (a, b) {
             (Some(a), Some(b)) => self.expr(a, b),
@@ -123,11 +127,7 @@ impl Pairs {
                     arguments: b,
                     returns: t,
                 },
-            ) => {
-                std::ptr::eq(*f, *g)
-                    && s == t
-                    && all(a, b, |a, b| self.expr(as_text(a), as_text(b)))
-            }
+            ) => std::ptr::eq(*f, *g) && s == t && self.arguments(a, b),
             (
                 Expr::Volatile {
                     function: f,

@@ -41,7 +41,7 @@ impl Bound {
         };
         let is_one_row = matches!(&**input, Rel::Values { columns, rows } if columns.is_empty() && rows.len() == 1);
         match (&expressions[..], &query.columns[..]) {
-            ([(_, e)], [_]) if is_one_row && !self.calls_sequences && !self.calls_routines => {
+            ([(_, e)], [_]) if is_one_row && !self.calls.sequences && !self.calls.routines => {
                 SimpleExpression::of(e)
             }
             _ => None,
@@ -101,12 +101,12 @@ impl Bound {
 
     /// Whether the statement calls sequence functions, and so needs [`Environment::sequences`].
     pub fn calls_sequences(&self) -> bool {
-        self.calls_sequences
+        self.calls.sequences
     }
 
     /// Whether the statement acquires or releases advisory locks.
     pub fn takes_locks(&self) -> bool {
-        self.takes_locks
+        self.calls.locks
     }
 
     /// Whether the statement calls `pg_notify`.
@@ -117,13 +117,13 @@ impl Bound {
     /// Whether the statement may have side effects even if it is a `SELECT`. That is so if it calls `pg_notify` or a
     /// user-defined routine, or has a substatement that writes or locks rows.
     pub fn has_effects(&self) -> bool {
-        self.notifies || self.calls_routines || matches!(self.template, Template::Parts(..))
+        self.notifies || self.calls.routines || matches!(self.template, Template::Parts(..))
     }
 
     /// Whether the statement calls user-defined functions or procedures whose bodies the session must run. Inlined
     /// functions do not count.
     pub fn calls_routines(&self) -> bool {
-        self.calls_routines
+        self.calls.routines
     }
 
     /// Returns the procedure if the statement is a `CALL`. [`Bound::columns`] are then its output parameters, and the plan

@@ -119,7 +119,7 @@ use crate::context::BindContext;
 use permit::Permitted;
 use routine::statement;
 use select::why;
-use state::{Levels, OptionalDefinition, Source, Statement};
+use state::{Calls, Levels, OptionalDefinition, Source, Statement};
 
 pub use define::{
     Reads, check_definitions, check_policy, check_transform, is_default_volatile, literal_types,
@@ -168,10 +168,8 @@ pub struct Bound {
     hides_rows: bool,
     view: Option<nodedb_types::RelationName>,
     owners: permit::Owners,
-    calls_sequences: bool,
-    takes_locks: bool,
+    calls: Calls,
     notifies: bool,
-    calls_routines: bool,
     procedure: Option<ProcedureCall>,
     /// Expressions and columns that it was bound to.
     parts: usize,
@@ -228,7 +226,7 @@ pub fn bind_with(
     let (ast::Statement::Query(query), Some(rows)) = (statement, variables.rows_max) else {
         return Ok(bound);
     };
-    let has_effects = bound.calls_routines || bound.calls_sequences || !query.locks.is_empty();
+    let has_effects = bound.calls.routines || bound.calls.sequences || !query.locks.is_empty();
     match select::with_limit(query, rows).filter(|_| has_effects) {
         Some(limited) => bind(&ast::Statement::Query(limited)),
         None => Ok(bound),
@@ -284,10 +282,11 @@ fn bind_statement(statement: &ast::Statement, mut binder: Binder<'_>) -> Result<
         hides_rows: state.effects.hides_rows,
         view: state.effects.view,
         owners: state.effects.owners,
-        calls_sequences: state.calls.sequences,
-        takes_locks: state.calls.locks,
+        calls: Calls {
+            routines: state.calls.routines || procedure.is_some(),
+            ..state.calls
+        },
         notifies: state.effects.notifies,
-        calls_routines: state.calls.routines || procedure.is_some(),
         procedure,
         parts: state.expressions + state.last_column as usize,
         _permitted: permitted,

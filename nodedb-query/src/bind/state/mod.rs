@@ -10,4 +10,4 @@ mod statement;
 pub(super) use definition::OptionalDefinition;
 pub(super) use levels::{Clause, Levels, Nesting};
 pub(super) use source::Source;
-pub(super) use statement::Statement;
+pub(super) use statement::{Calls, Statement};
