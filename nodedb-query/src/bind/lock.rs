@@ -195,17 +195,7 @@ fn lock_template(
         }
     }
     binder.statement.attach_extras(&mut query.rel);
-    let lock = match strength {
-        LockStrength::Update => Lock::Update,
-        LockStrength::NoKeyUpdate => Lock::NoKeyUpdate,
-        LockStrength::Share => Lock::Share,
-        LockStrength::KeyShare => Lock::KeyShare,
-    };
-    let waiting = match clause.nonblock {
-        None => LockWaiting::Wait,
-        Some(ast::NonBlock::Nowait) => LockWaiting::Fail,
-        Some(ast::NonBlock::SkipLocked) => LockWaiting::Skip,
-    };
+    let (lock, waiting) = lock_mode(strength, clause);
     let identities = query.columns.split_off(shown);
     let by_key = KeyRead::of(&query).filter(|_| is_result && shown > 0 && targets.len() == 1);
     query.columns.extend(identities);
@@ -221,6 +211,21 @@ fn lock_template(
         waiting,
     };
     Ok((Template::Lock(Box::new(template)), columns))
+}
+
+fn lock_mode(strength: LockStrength, clause: &ast::LockClause) -> (Lock, LockWaiting) {
+    let lock = match strength {
+        LockStrength::Update => Lock::Update,
+        LockStrength::NoKeyUpdate => Lock::NoKeyUpdate,
+        LockStrength::Share => Lock::Share,
+        LockStrength::KeyShare => Lock::KeyShare,
+    };
+    let waiting = match clause.nonblock {
+        None => LockWaiting::Wait,
+        Some(ast::NonBlock::Nowait) => LockWaiting::Fail,
+        Some(ast::NonBlock::SkipLocked) => LockWaiting::Skip,
+    };
+    (lock, waiting)
 }
 
 impl LockTemplate {
