@@ -186,6 +186,17 @@ fn null_if_missing(graph: &mut Graph, side: &mut Rel, layers: &mut Layers) {
     }
 }
 
+/// Whether an expression reads a materialized CTE. The references to a correlated one share their rows only while they
+/// stay inside their lateral subquery.
+fn reads_materialized(e: &Expr) -> bool {
+    fn is_in(rel: &Rel) -> bool {
+        matches!(rel, Rel::Materialized { .. })
+            || rel.inputs().into_iter().any(is_in)
+            || rel.expressions().into_iter().any(reads_materialized)
+    }
+    e.any(|part| matches!(part, Expr::Subquery(subquery) if is_in(&subquery.rel)))
+}
+
 /// Takes expressions out of a projection and its input. The projection then passes on the columns that they read.
 fn take_of_list(
     graph: &mut Graph,
@@ -193,7 +204,9 @@ fn take_of_list(
     expressions: &mut Expressions,
     needed: &Named,
 ) -> Layers {
-    let stays = |id: &ColumnId, e: &Expr| needed.contains_key(id) || e.is_volatile();
+    let stays = |id: &ColumnId, e: &Expr| {
+        needed.contains_key(id) || e.is_volatile() || reads_materialized(e)
+    };
     let mut below = Named::new();
     for (_, e) in expressions.iter().filter(|(id, e)| stays(id, e)) {
         graph.used(e, &mut below);
