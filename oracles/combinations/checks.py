@@ -120,6 +120,11 @@ def same_in_incremental_views(round_):
         agree("the incremental view", query, node.run(query, owner), node.run(f"SELECT * FROM {name}"))
 
 
+def without_public(value):
+    """A dump qualifies calls, and the catalog then shows them as written (docs/reference/differences.md)."""
+    return value and value.replace('public."value ', '"value ')
+
+
 class Fingerprint:
     """What a server answers, and which writes it accepts. A copy of the server must do the same."""
 
@@ -136,7 +141,10 @@ class Fingerprint:
 
     def _ask(self, connection):
         for sql, role in self._reads:
-            yield sql, connection.run(sql, role)
+            answer = connection.run(sql, role)
+            if sql in CATALOG and answer.rows:
+                answer.rows = [tuple(map(without_public, row)) for row in answer.rows]
+            yield sql, answer
         for sql in self._writes:
             connection.must("BEGIN")
             answer = connection.run(sql)
