@@ -18,7 +18,7 @@ use crate::tokens::LineStarts;
 
 /// Literals that are nested more deeply stay as they are.
 const DEPTH_MAX: usize = 64;
-/// These numbers have a narrower type after a minus sign.
+/// Integer literals whose type depends on their sign: `2147483648` is a `bigint`, but `-2147483648` is an `integer`.
 const SIGN_DEPENDENT: [u64; 2] = [1 << 31, 1 << 63];
 
 /// The text of one statement, with the places of its plain numbers and strings.
