@@ -48,7 +48,7 @@ pub(super) struct Check {
     rows: Vec<Vec<Value>>,
     /// It runs at the end of the statement even if the constraint is deferred.
     is_immediate: bool,
-    /// It has waited in the queue of deferred checks.
+    /// Whether the check was deferred. Later statements may then have changed or deleted its rows.
     is_queued: bool,
 }
 

@@ -49,7 +49,7 @@ pub(super) async fn attempt(
     let number = by.command;
     if !two_phase::are_few(rows)
         || by.lock_timeout_ns.is_some()
-        // The undo would take these rows too.
+        // Undoing a failed attempt would also undo this statement's earlier writes and locks.
         || transaction.has_rows_from(number)
         || transaction.deferred.replay.is_relaxed.get()
         || table.properties.takes_part_in_sync()

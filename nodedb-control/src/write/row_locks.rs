@@ -186,8 +186,8 @@ async fn attempt(
     }))
 }
 
-/// Locks rows of a batch, in order, until so many are held; says which are. `None`: one was changed since.
-/// Sets `has_changed` instead if such a row can be skipped.
+/// Locks up to `left` rows of a batch, in order, and returns which rows are locked. Returns `None` if a row has changed
+/// since it was read. If `SKIP LOCKED` can skip that row, sets `has_changed` instead.
 async fn hold(
     context: &StatementContext,
     command: &Command,
