@@ -96,6 +96,23 @@ impl<'a> Paths<'a> {
             .chain(indexes.map(|index| (&index.columns[..], Some(&**index))))
     }
 
+    /// Whether a column of a table under a row policy looks like a tenant's id, whose values have many rows each: the
+    /// policy compares it with a value, or several indexes begin with it. Such a table has no statistics that could tell.
+    fn is_tenant(&self, column: usize) -> bool {
+        let scan = self.scan;
+        if !scan.collection.policies.is_enabled || scan.allowed.is_none() && !scan.is_fenced {
+            return false;
+        }
+        let fixes = |e: &Expr| matches!(self.restriction(e, column), Some(Restriction::Values(_)));
+        let mut led = self
+            .ordered()
+            .filter(|(columns, _)| columns.len() > 1 && columns[0] == column);
+        scan.allowed
+            .as_ref()
+            .is_some_and(|policy| policy.any(fixes))
+            || led.nth(1).is_some()
+    }
+
     /// Whether an expression reads the column at a position, apart from casts that keep its order.
     fn reads(&self, e: &Expr, column: usize) -> bool {
         use DataType::{Char, Date, Text};
@@ -220,6 +237,7 @@ impl<'a> Paths<'a> {
         served: &mut Vec<usize>,
     ) -> f64 {
         let (mut fixed, mut selective, mut lookups, mut bounds) = (0, 0, 1.0, None);
+        let mut listed = 0;
         for column in columns {
             let (mut values, mut is_common) = (None::<usize>, false);
             for (at, e) in conditions.iter().enumerate() {
@@ -237,17 +255,18 @@ impl<'a> Paths<'a> {
                 break;
             }
             (fixed, bounds) = (fixed + 1, None);
-            selective += usize::from(values.is_some());
+            listed += usize::from(values.is_some());
+            selective += usize::from(values.is_some() && !self.is_tenant(*column));
             lookups *= values.unwrap_or(1) as f64;
         }
         match (selective, bounds) {
+            _ if is_unique && listed == columns.len() => lookups,
             (0, Some(2..)) => RANGE_ROWS,
             (0, None) if fixed == 0 && !self.is_partial(columns) => UNBOUNDED,
             (0, _) => WEAK_ROWS,
-            _ if is_unique && selective == columns.len() => lookups,
             _ => {
                 let open = 3f64.powi((columns.len() - fixed) as i32);
-                let narrowing = selective + bounds.unwrap_or(0).min(2);
+                let narrowing = listed + bounds.unwrap_or(0).min(2);
                 lookups * (EQUAL_ROWS * open / narrowing as f64).max(2.0)
             }
         }

@@ -87,7 +87,9 @@ impl Planner<'_> {
                 inner.terms.splice(at..=at, links);
                 let is_selective = keys.rows < WEAK_ROWS;
                 let lookup = plan(self, &inner)?;
-                let driven = keys.join(lookup, &outer_columns(&inner, own) | free, false);
+                let mut driven = keys.join(lookup, &outer_columns(&inner, own) | free, false);
+                // Both plans return the same rows. If these are few, most keys give none.
+                driven.rows = driven.rows.min(best.rows);
                 if is_selective && driven.total < COST_MAX {
                     best.rows = best.rows.min(driven.rows);
                 }
