@@ -117,6 +117,7 @@ impl ScanRequest<'_> {
             Order::Key(_) | Order::Index { .. } => sources.walks_keys = self.limit.is_some(),
             Order::Any | Order::Rank(_) => {}
         }
+        sources.stops_early = self.limit.is_some() && !matches!(self.order, Order::Rank(_));
         let hints = hints_of(self.scan, &self.conjuncts);
         let indexed = IndexedExpressions::of(self.scan, &self.conjuncts);
         let shown: Vec<Expr> = shown.into_iter().map(|e| indexed.value(e)).collect();

@@ -34,9 +34,11 @@ pub(crate) struct Sources<'a> {
     pub walks_keys: bool,
     /// The ordered index in whose order the query reads rows, if any.
     pub walks_index: Option<IndexId>,
+    /// Whether the query stops at a limit, so that it may never need the whole set of its rows.
+    pub stops_early: bool,
     /// The conjunction around the terms that are being converted.
     outer: Option<Conditions>,
-    /// Its terms that a path has narrowed, and that are only tested on the rows.
+    /// Its terms that gain nothing from further indexes, and are only tested on the rows.
     narrowed: Vec<Expr>,
     /// The conditions that a row must pass before an expression that can fail.
     guards: Vec<Expr>,
@@ -70,6 +72,7 @@ impl<'a> Sources<'a> {
             asked: Vec::new(),
             walks_keys: false,
             walks_index: None,
+            stops_early: false,
             outer: None,
             narrowed: Vec::new(),
             guards: Vec::new(),
@@ -251,6 +254,11 @@ impl<'a> Sources<'a> {
         let paths = self.paths(&conditions, terms.len())?;
         let (mut sets, mut rest) = (Vec::new(), Vec::new());
         let narrowed_before = self.narrowed.len();
+        for term in &terms {
+            if self.stops_early && self.is_wide_or(term, &terms)? {
+                self.narrowed.push(term.clone());
+            }
+        }
         for (at, term) in terms.into_iter().enumerate() {
             if paths.iter().any(|path| path.answered[at]) {
                 continue;
@@ -304,6 +312,35 @@ impl<'a> Sources<'a> {
             && e.columns()
                 .iter()
                 .all(|(id, _)| self.scan.position(*id).is_some())
+    }
+
+    /// Whether `e` is an `OR` of plain comparisons for which indexes cannot exclude many rows of the conjunction `terms`.
+    /// Either one branch has no index, or one is `a > x` beside the term `a >= x`, as in keyset pagination.
+    fn is_wide_or(&self, e: &Expr, terms: &[Expr]) -> Result<bool> {
+        use CompareOp::{Gt, GtEq, Lt, LtEq};
+        let Expr::Or(branches) = e else {
+            return Ok(false);
+        };
+        let is_stored = |(id, _): &(ColumnId, DataType)| self.scan.position(*id).is_some();
+        if branches.len().max(terms.len()) > OR_OPERANDS_MAX
+            || !e.is_leakproof()
+            || !e.columns().iter().all(is_stored)
+        {
+            return Ok(false);
+        }
+        for branch in branches.iter().filter(|own| own.constant().is_none()) {
+            let is_its_bound = |term: &Expr| match (branch, term) {
+                (Expr::Compare(Gt, a, x), Expr::Compare(GtEq, b, y))
+                | (Expr::Compare(Lt, a, x), Expr::Compare(LtEq, b, y)) => a == b && x == y,
+                _ => false,
+            };
+            if terms.iter().any(is_its_bound)
+                || !(self.asks_index(branch, Unknown::IsFalse)? || self.has_path(branch)?)
+            {
+                return Ok(true);
+            }
+        }
+        Ok(false)
     }
 
     /// Whether an access path narrows a condition inside an `OR`.
