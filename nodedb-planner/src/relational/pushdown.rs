@@ -280,7 +280,13 @@ fn outer(
     }
     let terms: Vec<Expr> = on.conjuncts().into_iter().flat_map(factored).collect();
     let (to_left, to_right, on, here) = match kind {
-        JoinKind::Full | JoinKind::Inner => (Vec::new(), Vec::new(), terms, conditions),
+        JoinKind::Full | JoinKind::Inner => {
+            let implied = conditions.iter().filter_map(|e| of_merged(e, &terms));
+            let (to_left, to_right) = implied
+                .filter(|(a, b)| is_within(graph, a, &of_left) && is_within(graph, b, &of_right))
+                .unzip();
+            (to_left, to_right, terms, conditions)
+        }
         JoinKind::Right => {
             let (to_right, here) = sided(graph, conditions, &of_right);
             let (mut to_left, on) = sided(graph, terms, &of_left);
@@ -310,6 +316,27 @@ fn outer(
     let left = push_down(graph, left, to_left);
     let right = push_down(graph, right, to_right);
     filter(join(kind, left, right, on), here)
+}
+
+/// If `e` compares `COALESCE(a, b)` with constants and a full join's conditions `on` have `a = b`, returns that
+/// comparison for `a` and for `b`. Rows that match have equal values, so both are kept or neither is.
+fn of_merged(e: &Expr, on: &[Expr]) -> Option<(Expr, Expr)> {
+    if !matches!(e, Expr::Compare(..) | Expr::InList(..) | Expr::InSet(..)) {
+        return None;
+    }
+    let mut open = e.children().filter(|operand| operand.constant().is_none());
+    let (merged @ Expr::Coalesce(sides, _), None) = (open.next()?.without_widening(), open.next())
+    else {
+        return None;
+    };
+    let is_joined = |term: &Expr| term.equated().is_some() && term.children().eq(sides);
+    let of = |side: &Expr| {
+        e.clone()
+            .replace(&|part| (part == merged).then(|| side.clone()))
+    };
+    on.iter()
+        .any(is_joined)
+        .then(|| (of(&sides[0]), of(&sides[1])))
 }
 
 /// The constants that the rows of `other` have if they match, by `on`, a row of `kept` that satisfies `conditions`.
