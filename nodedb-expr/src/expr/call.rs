@@ -2,14 +2,17 @@
 //!
 //! A routine runs in the session, so its result is awaited. The operands of a node above a call are computed into
 //! columns, and [`eval`] then computes the node from these. `CASE`, `COALESCE`, `AND` and `OR` compute an operand only
-//! for the rows that reach it, so a routine runs exactly where SQL says.
+//! for the rows that reach it, so a routine runs exactly where SQL says. The rows of a batch that give a stable or
+//! immutable routine the same arguments share one call.
 
+use std::collections::HashMap;
 use std::convert::Infallible;
 use std::sync::Arc;
 
 use arrow::array::{Array, ArrayRef, AsArray, BooleanArray, RecordBatch, UInt32Array};
 use arrow::compute::{concat, filter_record_batch, take};
 use arrow::datatypes::{Field, Fields, Schema};
+use arrow::row::{RowConverter, SortField};
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use nodedb_types::arrow_map::value_at;
@@ -24,6 +27,8 @@ use crate::size::{check_length, heap_bytes};
 
 /// Calls that are sent to the session at once.
 const CALLS_PER_REQUEST: usize = 64;
+/// Most bytes of arguments that are searched for duplicates.
+const COMPARED_BYTES_MAX: usize = 1 << 20;
 
 /// Evaluates each expression for all rows of `batch`, and returns one array per expression. `routines` runs the calls
 /// of user-defined functions. If side effects make the order of calls matter, it evaluates one row at a time.
@@ -108,7 +113,9 @@ fn evaluate<'a>(
             return eval::evaluate(e, batch);
         }
         match e {
-            Expr::Routine { callee, arguments } => call(callee, arguments, batch, routines).await,
+            Expr::Routine { callee, arguments } => {
+                call(callee, arguments, e.is_volatile(), batch, routines).await
+            }
             Expr::With(value, body) => {
                 let value = evaluate(value, batch, routines).await?;
                 let wider = unnamed([batch.columns(), &[value]].concat(), rows)?;
@@ -186,9 +193,30 @@ fn unnamed(columns: Vec<ArrayRef>, rows: usize) -> Result<RecordBatch> {
     batch_of(Arc::new(Schema::new(fields)), columns, rows)
 }
 
+/// Returns for each row the position of the first row with the same bits in all `columns`, or `None` if the rows are not
+/// compared.
+fn first_equal_rows(columns: &[Option<ArrayRef>]) -> Option<Vec<usize>> {
+    let columns = Vec::from_iter(columns.iter().flatten().cloned());
+    let bytes = columns.iter().map(|column| column.get_buffer_memory_size());
+    if columns.first()?.len() < 2 || bytes.sum::<usize>() > COMPARED_BYTES_MAX {
+        return None;
+    }
+    let fields = columns
+        .iter()
+        .map(|column| SortField::new(column.data_type().clone()));
+    let keys = RowConverter::new(fields.collect())
+        .ok()?
+        .convert_columns(&columns)
+        .ok()?;
+    let mut firsts = HashMap::new();
+    let first = |(at, key)| *firsts.entry(key).or_insert(at);
+    Some(keys.iter().enumerate().map(first).collect())
+}
+
 async fn call(
     callee: &Arc<Callee>,
     arguments: &[Expr],
+    is_volatile: bool,
     batch: &RecordBatch,
     routines: &dyn Routines,
 ) -> Result<ArrayRef> {
@@ -206,14 +234,24 @@ async fn call(
         };
         arguments.iter().zip(&columns).map(value).collect()
     };
-    let (mut results, mut size) = (Vec::with_capacity(batch.num_rows()), 0);
-    for first in (0..batch.num_rows()).step_by(CALLS_PER_REQUEST) {
-        let rows = first..batch.num_rows().min(first + CALLS_PER_REQUEST);
-        let given = budget::scope(|| rows.map(row).collect())?;
+    let firsts = (!is_volatile).then(|| first_equal_rows(&columns)).flatten();
+    let first = |at: usize| firsts.as_ref().map_or(at, |firsts| firsts[at]);
+    let (called, repeated): (Vec<usize>, Vec<usize>) =
+        (0..batch.num_rows()).partition(|at| first(*at) == *at);
+    let (mut results, mut size) = (vec![Value::Null; batch.num_rows()], 0);
+    for rows in called.chunks(CALLS_PER_REQUEST) {
+        let given = budget::scope(|| rows.iter().copied().map(row).collect())?;
         let values = routines.call(callee, given).await?;
         size += values.iter().map(heap_bytes).sum::<usize>();
         check_length(size)?;
-        results.extend(values);
+        for (at, value) in rows.iter().zip(values) {
+            results[*at] = value;
+        }
+    }
+    for at in repeated {
+        size += heap_bytes(&results[first(at)]);
+        check_length(size)?;
+        results[at] = results[first(at)].clone();
     }
     budget::scope(|| array_of(&callee.returns, &results))
 }
