@@ -207,8 +207,7 @@ impl FromIterator<u32> for RowSet {
     }
 }
 
-/// Builds a [`RowSet`] incrementally. It uses an 8 KiB bitmap for each block of 65,536 row ids, so adding an id stays
-/// cheap as the set grows.
+/// Builds a [`RowSet`] incrementally. Adding an id stays cheap as the set grows.
 #[derive(Default)]
 pub struct RowSetBuilder {
     /// By ascending block.

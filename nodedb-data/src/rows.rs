@@ -29,6 +29,9 @@ use crate::store::buffer_pool::PendingRead;
 use crate::store::columns::scan::{ColumnBatch, ScanColumn};
 use crate::store::row_log::RowLog;
 
+/// The number of rows to pass to [`Rows::prefetch`] at a time.
+pub const PREFETCHED_ROWS: usize = 16;
+
 /// One MVCC version of a row, borrowed for the duration of a call.
 #[derive(Clone, Copy, Debug)]
 pub struct Version<'a> {
@@ -85,6 +88,15 @@ pub trait Rows {
 
     /// Returns the rows that exist as of the latest applied commit, within one block of 65,536 row ids.
     fn alive(&self, block: u16) -> BlockSet;
+
+    /// Starts to load rows into the CPU cache, so that their cache misses overlap. It does nothing for rows that are adjacent.
+    fn prefetch(&self, _ids: &[u32]) {}
+
+    /// Returns those of a block's `rows` that are in [`Rows::alive`].
+    fn alive_among(&self, block: u16, mut rows: BlockSet) -> BlockSet {
+        rows.intersect(&self.alive(block));
+        rows
+    }
 
     /// Returns the number of the first block of 65,536 row ids in which the table has rows. The search starts at block
     /// `from`.

@@ -508,31 +508,40 @@ fn merge(mine: &[u16], theirs: &[u16]) -> Vec<u16> {
     merged
 }
 
-/// Builds a [`BlockSet`]. It always uses a bitmap, so adding an id takes constant time.
-pub struct BlockBuilder(Box<Words>);
+/// Sorting up to this many ids is cheaper than clearing and reading a bitmap.
+const LISTED_MAX: usize = 128;
 
-impl Default for BlockBuilder {
-    fn default() -> BlockBuilder {
-        BlockBuilder(zeroed())
-    }
+/// Builds a [`BlockSet`] from ids in any order. Adding an id takes constant time.
+#[derive(Default)]
+pub struct BlockBuilder {
+    /// The first ids, which are not in the bitmap.
+    listed: Vec<u16>,
+    words: Option<Box<Words>>,
 }
 
 impl BlockBuilder {
     pub fn insert(&mut self, low: u16) {
+        if self.words.is_none() && self.listed.len() < LISTED_MAX {
+            if self.listed.is_empty() {
+                self.listed.reserve(LISTED_MAX / 4);
+            }
+            return self.listed.push(low);
+        }
         let (word, mask) = bit(low);
-        self.0[word] |= mask;
+        self.insert_word(word, mask);
     }
 
     /// Adds up to 64 ids that are given as a bitmask. Bit n of `bits` stands for the id `64 * at + n`.
     pub fn insert_word(&mut self, at: usize, bits: u64) {
-        self.0[at] |= bits;
+        self.words.get_or_insert_with(zeroed)[at] |= bits;
     }
 
     pub fn union(&mut self, ids: &BlockSet) {
         match &ids.0 {
             Form::Sparse(list) => list.iter().for_each(|low| self.insert(*low)),
             Form::Dense { words, .. } => {
-                for (mine, theirs) in self.0.iter_mut().zip(words.iter()) {
+                let own = self.words.get_or_insert_with(zeroed);
+                for (mine, theirs) in own.iter_mut().zip(words.iter()) {
                     *mine |= theirs;
                 }
             }
@@ -540,7 +549,13 @@ impl BlockBuilder {
     }
 
     pub fn finish(self) -> BlockSet {
-        BlockSet::from_words(self.0)
+        let Some(mut words) = self.words else {
+            return BlockSet::from_iter(self.listed);
+        };
+        for (word, mask) in self.listed.into_iter().map(bit) {
+            words[word] |= mask;
+        }
+        BlockSet::from_words(words)
     }
 }
 

@@ -60,7 +60,12 @@ impl Part {
             cx.spend(BLOCK_OPERATION).await?;
             let mut truth = match set {
                 SetExpr::All => Truth {
-                    yes: self.alive(scope),
+                    yes: match (scope.of, wanted) {
+                        (EvaluatedState::Applied, Some(wanted)) => {
+                            self.rows.alive_among(scope.block, wanted.clone())
+                        }
+                        _ => self.alive(scope),
+                    },
                     unknown: BlockSet::new(),
                 },
                 SetExpr::Nothing => Truth::default(),

@@ -20,6 +20,7 @@ use super::send::{MemoryCharge, Sender};
 use super::sorter::{Sorted, Sorter};
 use super::walk;
 use crate::row_set::BlockSet;
+use crate::rows::PREFETCHED_ROWS;
 
 /// The source of a query's sort order: the primary key or an ordered index.
 #[derive(Clone, Copy)]
@@ -176,6 +177,9 @@ impl<'a> Gather<'a> {
             } => 2 + columns.len() as u32,
             OrderSource::Key | OrderSource::Index { .. } => 2,
         };
+        if (2..=4 * PREFETCHED_ROWS).contains(&rows.len()) {
+            part.rows.prefetch(&rows.to_surrogates(block));
+        }
         part.read_each(cx, rows.surrogates(block), units, |version, row| {
             let order: Box<[u8]> = match (by, &method) {
                 (OrderSource::Key, _) => version.key.into(),

@@ -155,11 +155,8 @@ impl<'a> Scan<'a> {
         };
         let mut steady = BlockSet::new();
         if candidate == Some(block) {
-            let inside = range.map(|(low, high)| {
-                let mut inside = BlockSet::range(low, high);
-                inside.intersect(&part.rows.alive(block));
-                inside
-            });
+            let inside =
+                range.map(|(low, high)| part.rows.alive_among(block, BlockSet::range(low, high)));
             let truth = part
                 .evaluate_set(cx, self.set, scope, inside.as_ref(), false)
                 .await?;

@@ -12,7 +12,7 @@ use super::context::Context;
 use super::output::Batcher;
 use super::part::{Form, Part};
 use crate::pace::ROW_READ;
-use crate::rows::Version;
+use crate::rows::{PREFETCHED_ROWS, Version};
 use crate::store::buffer_pool::PendingRead;
 
 /// Fewer neighbouring rows are gathered with others before they are sent, unless they are stored in columns.
@@ -20,8 +20,9 @@ const BATCH_ROWS_MIN: usize = 256;
 
 pub(super) struct Sender<'a> {
     cx: &'a Context,
-    /// Where nothing but columns is asked for: these, and the rows of a frame at the most.
-    columns: Option<(Columns, usize)>,
+    output: &'a [OutputColumn],
+    /// Reads many rows at once, if the output has only columns. Most queries find too few rows to need it.
+    columns: Option<Columns>,
     batcher: Batcher,
     /// Units of filling the cells of a row.
     units: u32,
@@ -35,7 +36,7 @@ impl<'a> Sender<'a> {
     pub(super) fn new(
         cx: &'a Context,
         collection: &Collection,
-        columns: &[OutputColumn],
+        columns: &'a [OutputColumn],
         parts: &[Part],
         limit: Option<u64>,
     ) -> Result<Sender<'a>> {
@@ -46,18 +47,10 @@ impl<'a> Sender<'a> {
             }),
             None => Ok(None),
         };
-        let plain = columns.iter().map(|column| match column {
-            OutputColumn::Column(at) => Some(Input::column(*at)),
-            _ => None,
-        });
-        let plain: Option<Vec<Input>> = plain.collect();
-        let plain = plain.filter(|columns| !columns.is_empty()).map(|columns| {
-            let rows_max = FRAME_BYTES_MAX / 32 / columns.len();
-            Columns::to_send(collection, &columns).map(|c| (c, rows_max.clamp(1, ROWS_MAX)))
-        });
         Ok(Sender {
             cx,
-            columns: plain.transpose()?,
+            output: columns,
+            columns: None,
             batcher: Batcher::new(collection, columns, expression)?,
             units: 2 + columns.len() as u32 / 2,
             left: limit.unwrap_or(u64::MAX),
@@ -80,18 +73,25 @@ impl<'a> Sender<'a> {
         let mut left = &ids[..ids
             .len()
             .min(usize::try_from(self.left).unwrap_or(usize::MAX))];
-        let columns = self
-            .columns
-            .as_mut()
-            .filter(|_| left.len() >= BATCH_ROWS_MIN || part.collection.engine.has_columns());
-        let Some((columns, rows_max)) = columns else {
-            for id in left {
-                self.row(part, *id, None).await?;
+        let is_batch = left.len() >= BATCH_ROWS_MIN || part.collection.engine.has_columns();
+        if is_batch
+            && self.columns.is_none()
+            && let Some(inputs) = plain_columns(self.output)
+        {
+            self.columns = Some(Columns::to_send(&part.collection, &inputs)?);
+        }
+        let Some(columns) = self.columns.as_mut().filter(|_| is_batch) else {
+            for some in left.chunks(PREFETCHED_ROWS) {
+                part.rows.prefetch(some);
+                for id in some {
+                    self.row(part, *id, None).await?;
+                }
             }
             return Ok(());
         };
+        let rows_max = (FRAME_BYTES_MAX / 32 / self.output.len()).clamp(1, ROWS_MAX);
         while !left.is_empty() {
-            let piece = &left[..left.len().min(*rows_max)];
+            let piece = &left[..left.len().min(rows_max)];
             let batch = part.columns(self.cx, piece, columns).await?;
             let rows = batch.num_rows();
             left = &left[rows..];
@@ -163,6 +163,17 @@ impl<'a> Sender<'a> {
         }
         Ok(())
     }
+}
+
+/// The table columns of an output that has some, and nothing else.
+fn plain_columns(output: &[OutputColumn]) -> Option<Vec<Input>> {
+    let plain = output.iter().map(|column| match column {
+        OutputColumn::Column(at) => Some(Input::column(*at)),
+        _ => None,
+    });
+    plain
+        .collect::<Option<Vec<_>>>()
+        .filter(|all| !all.is_empty())
 }
 
 /// Bytes of memory charged to a statement's account. They are released when this value is dropped.

@@ -13,7 +13,7 @@ use super::table::Table;
 use crate::index::SharedIndex;
 use crate::pace::{BLOCK_OPERATION, CELLS_PER_UNIT, INDEX_STEP, ROW_SCANNED, Turn};
 use crate::row_set::{BlockSet, RowSet};
-use crate::rows::{KeyCursor, Mark, Rows, Version, poll_next};
+use crate::rows::{KeyCursor, Mark, PREFETCHED_ROWS, Rows, Version, poll_next};
 use crate::store::buffer_pool::PendingRead;
 use crate::store::columns::scan::{ColumnBatch, ScanColumn};
 use crate::store::row_log::{Location, RowLog};
@@ -45,6 +45,21 @@ impl Rows for Table {
             .block(block)
             .cloned()
             .unwrap_or_default()
+    }
+
+    fn alive_among(&self, block: u16, mut rows: BlockSet) -> BlockSet {
+        rows.intersect(self.alive.borrow().block(block).unwrap_or(&BlockSet::new()));
+        rows
+    }
+
+    fn prefetch(&self, ids: &[u32]) {
+        if !matches!(ids, [first, .., last] if first.abs_diff(*last) as usize > 4 * ids.len()) {
+            return;
+        }
+        let (locations, log) = (self.locations.borrow(), self.log.borrow());
+        let rows = ids.iter().filter_map(|id| Surrogate::new(*id));
+        rows.clone().for_each(|row| locations.prefetch(row));
+        rows.for_each(|row| log.prefetch(locations.get(row)));
     }
 
     fn next_alive_block(&self, from: u16) -> Option<u16> {
@@ -268,6 +283,9 @@ impl Table {
         let (mut finder, mut reader) = (locations.finder(), log.reader());
         let added = self.added.borrow();
         for id in ids.iter().skip(*done) {
+            if done.is_multiple_of(PREFETCHED_ROWS) {
+                Rows::prefetch(self, &ids[*done..ids.len().min(*done + PREFETCHED_ROWS)]);
+            }
             let surrogate = Surrogate::new(*id);
             let location = surrogate.map_or(Location::NONE, |surrogate| finder.get(surrogate));
             if location.is_none() || location.is_deletion() {

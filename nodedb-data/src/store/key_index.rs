@@ -330,11 +330,13 @@ impl KeyIndex {
             Bound::Unbounded if ascending => 0,
             Bound::Unbounded => cells,
         };
-        let children: Vec<usize> = match ascending {
-            true => (start..=cells).collect(),
-            false => (0..=start).rev().collect(),
-        };
-        for slot in children {
+        let further = if ascending { cells - start } else { start };
+        for step in 0..=further {
+            let slot = if ascending {
+                start + step
+            } else {
+                start - step
+            };
             if out.len() >= end {
                 break;
             }

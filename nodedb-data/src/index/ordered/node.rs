@@ -54,6 +54,11 @@ impl<T> Default for Node<T> {
 }
 
 impl<T> Entry<T> {
+    fn compare(&self, values: &[u8], other: Key<'_>) -> std::cmp::Ordering {
+        let (value, block) = self.key(values);
+        crate::store::node::compare(value, other.0).then(block.cmp(&other.1))
+    }
+
     fn key<'a>(&self, values: &'a [u8]) -> Key<'a> {
         (
             &values[self.start as usize..][..usize::from(self.len)],
@@ -82,7 +87,18 @@ impl<T> Node<T> {
     /// Binary search for a key. Returns `Ok` with its position, or `Err` with the position at which it would be inserted.
     pub(super) fn search(&self, key: Key<'_>) -> Result<usize, usize> {
         self.entries
-            .binary_search_by(|entry| entry.key(&self.values).cmp(&key))
+            .binary_search_by(|entry| entry.compare(&self.values, key))
+    }
+
+    /// The position of the first key that is at least `key`, from the position `from` on. This is an exponential search, so
+    /// it is fast if that key is near.
+    pub(super) fn rank_from(&self, from: usize, key: Key<'_>) -> usize {
+        let is_less = |entry: &Entry<T>| entry.compare(&self.values, key).is_lt();
+        let (mut low, mut step) = (from, 2);
+        while self.entries.get(low + step - 1).is_some_and(is_less) {
+            (low, step) = (low + step, 2 * step);
+        }
+        low + self.entries[low..self.len().min(low + step - 1)].partition_point(is_less)
     }
 
     /// The number of keys in the node that are smaller than `key`.
@@ -186,7 +202,8 @@ impl Leaf {
 
     /// Counts the rows of the keys from `low` (inclusive) to `high` (exclusive).
     pub(super) fn rows(&self, low: Key<'_>, high: Key<'_>) -> u64 {
-        let entries = self.node.rank(low)..self.node.rank(high);
+        let first = self.node.rank(low);
+        let entries = first..self.node.rank_from(first, high);
         entries.map(|at| self.node.item(at).len() as u64).sum()
     }
 

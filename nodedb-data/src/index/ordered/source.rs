@@ -19,6 +19,8 @@ use crate::row_set::{BlockSet, RowSet};
 
 /// Up to this many values are looked up anew in each block.
 const LOOKUPS_MAX: usize = 16;
+/// Several values with at most so many rows each are collected in one pass, which saves the lookups in each block.
+const COLLECTED_ROWS_MAX: u64 = 64;
 
 /// The state for evaluating one predicate, such as `x < 5`, with a single-column `btree` index.
 pub struct OrderedSource {
@@ -91,6 +93,9 @@ impl OrderedSource {
         (from, to): (u32, u32),
         mut see: impl FnMut(u16, &Postings),
     ) -> bool {
+        if self.lookups > 1 && self.rows <= self.lookups * COLLECTED_ROWS_MAX {
+            return false;
+        }
         if let KeyRanges::Prefixes(list) = &self.ranges
             && self.is_direct
         {

@@ -206,7 +206,8 @@ impl Values {
         let mut next = self.locate(low);
         while let Some(at) = next.filter(|at| self.lower_bound(*at) < high) {
             let node = &self.leaf(at)?.node;
-            for entry in node.rank(low)..node.rank(high) {
+            let first = node.rank(low);
+            for entry in first..node.rank_from(first, high) {
                 if !see(node.key(entry), node.item(entry))? {
                     return Ok(false);
                 }
@@ -289,12 +290,16 @@ impl Values {
 
     /// Counts the rows with keys from `low` (inclusive) to `high` (exclusive). `high` must not be smaller than `low`.
     pub(super) fn count(&self, low: Key<'_>, high: Key<'_>) -> Step<u64> {
-        let Some((first, last)) = self.locate(low).zip(self.locate(high)) else {
+        let Some(first) = self.locate(low) else {
             return Ok(0);
         };
-        if first == last {
+        if self
+            .after(first)
+            .is_none_or(|next| high < self.lower_bound(next))
+        {
             return Ok(self.leaf(first)?.rows(low, high));
         }
+        let last = self.locate(high).unwrap_or(first);
         let below = self.rows_before(first) + self.leaf(first)?.rows(FIRST, low);
         Ok(self.rows_before(last) + self.leaf(last)?.rows(FIRST, high) - below)
     }

@@ -94,7 +94,7 @@ impl ListWalk {
             pay(budget, INDEX_STEP)?;
             match self.keys.key() {
                 Some(key) if key <= value => {}
-                Some(key) if !node.is_before((key, 0)) => at = node.rank((key, 0)),
+                Some(key) if !node.is_before((key, 0)) => at = node.rank_from(at, (key, 0)),
                 _ => return Ok(LeafEnd::BeforeKey),
             }
         }
