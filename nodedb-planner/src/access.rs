@@ -431,8 +431,7 @@ fn get_plan(
     let Some((get, expressions)) = found else {
         return Ok(None);
     };
-    let keys = get.keys.len() as u64;
-    if keys > 1 && !chain.order.is_empty() || chain.limit.is_some_and(|limit| limit < keys) {
+    if !is_complete(&get, &chain.order, chain.limit) {
         return Ok(None);
     }
     Ok(Some(Plan::Get(GetPlan {
@@ -440,6 +439,12 @@ fn get_plan(
         get,
         projection: Arc::new(Projection::new(columns.to_vec(), expressions)),
     })))
+}
+
+/// Whether the rows of a get need neither a sort nor a cut.
+fn is_complete(get: &Get, order: &[SortKey], limit: Option<u64>) -> bool {
+    let keys = get.keys.len() as u64;
+    (keys <= 1 || order.is_empty()) && limit.is_none_or(|limit| limit >= keys)
 }
 
 /// Plans a read by primary key. Returns `None` unless the conditions in `conjuncts` give a value for every key
@@ -450,7 +455,7 @@ pub fn get_of(
     shown: &[Expr],
     environment: &Environment,
 ) -> Result<Option<(Get, Vec<Expr>)>> {
-    let Some((keys, rest)) = keys_of(scan, conjuncts.to_vec())? else {
+    let Some(mut get) = get_with(scan, conjuncts, &Arc::default(), environment)? else {
         return Ok(None);
     };
     let mut output = Vec::new();
@@ -461,6 +466,20 @@ pub fn get_of(
         };
         expressions.push(e);
     }
+    get.output = output.into();
+    Ok(Some((get, expressions)))
+}
+
+/// Like [`get_of`], for a read whose output columns are known.
+pub(crate) fn get_with(
+    scan: &Scan,
+    conjuncts: &[Expr],
+    output: &Arc<[OutputColumn]>,
+    environment: &Environment,
+) -> Result<Option<Get>> {
+    let Some((mut keys, rest)) = keys_of(scan, conjuncts.to_vec())? else {
+        return Ok(None);
+    };
     let filter = match rest.is_empty() {
         true => None,
         false => {
@@ -476,21 +495,21 @@ pub fn get_of(
             Some(Arc::new(compiled) as Arc<dyn nodedb_bridge::expression::BatchExpression>)
         }
     };
-    let mut located = Vec::with_capacity(keys.len());
-    let mut known = HashSet::with_capacity(keys.len());
-    for bytes in keys {
-        let shard = shard_of(&scan.collection, &bytes, environment);
-        if known.insert(bytes.clone()) {
-            located.push((shard, bytes));
-        }
+    if !keys.is_sorted_by(|a, b| a < b) {
+        let mut known = HashSet::with_capacity(keys.len());
+        let is_first = Vec::from_iter(keys.iter().map(|key| known.insert(key)));
+        let mut is_first = is_first.into_iter();
+        keys.retain(|_| is_first.next() == Some(true));
     }
-    let get = Get {
+    let located = keys
+        .into_iter()
+        .map(|key| (shard_of(&scan.collection, &key, environment), key));
+    Ok(Some(Get {
         collection: scan.collection.id,
-        keys: located,
+        keys: located.collect(),
         filter,
-        output: output.into(),
-    };
-    Ok(Some((get, expressions)))
+        output: output.clone(),
+    }))
 }
 
 /// Replaces columns by positions in `output`, adding those that are new. `None` when a column is

@@ -61,6 +61,11 @@ impl<'a> IndexedExpressions<'a> {
         }
     }
 
+    /// Returns the hidden columns of the partial indexes that apply.
+    pub(crate) fn partial_columns(&self) -> impl Iterator<Item = ColumnId> {
+        self.partial.iter().map(|partial| partial.column)
+    }
+
     /// Rewrites a query condition so that it reads indexed expressions from the hidden columns that store them. If `e`
     /// occurs in the predicate of a partial index, no partial index is used. The reason is that a partial index's hidden
     /// column is NULL where its predicate is false.

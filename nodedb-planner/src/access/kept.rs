@@ -3,19 +3,19 @@
 //! The choice of the index, the order and the output are kept. Everything that holds a value is derived again from the
 //! new conditions: the ranges of that one index, the filter and the routing. So no value of an earlier execution can
 //! reach a later one. The order relies on which columns the conditions fix or keep from being NULL, so a query is reused
-//! only if that is unchanged.
+//! only if that is unchanged, and if the same partial indexes apply.
 
 use std::borrow::Cow;
 
 use nodedb_bridge::op::IndexOp;
-use nodedb_bridge::op::ordered::Op;
+use nodedb_bridge::op::ordered::{CONTRACT, Op};
 use nodedb_bridge::plan::{Hints, Order, SetExpr, SetQuery, Source};
 use nodedb_expr::array::is_array;
-use nodedb_expr::expr::Expr;
+use nodedb_expr::expr::{ColumnId, Expr};
 use nodedb_expr::rel::Scan;
 use nodedb_types::Result;
 
-use super::expression_index::{IndexedExpressions, partial};
+use super::expression_index::IndexedExpressions;
 use super::order::TOP_ROWS_MAX;
 use super::path::{Conditions, Tree};
 use super::scan::hints_of;
@@ -30,8 +30,7 @@ impl KeptQuery {
         let is_plain = scan.extras.is_empty()
             && !scan.hints.is_copied
             && !is_array(&scan.collection)
-            && scan.computed.iter().all(|(_, e)| partial(e).is_none())
-            && chain.conjuncts.iter().all(is_simple)
+            && chain.conjuncts.iter().all(|e| is_steady(scan, e))
             && query
                 .set
                 .terms()
@@ -62,7 +61,8 @@ impl KeptQuery {
             Order::Any | Order::Key(_) => false,
         };
         let is_ordered = !chain.order.is_empty();
-        let conditions = Conditions::new(scan, &terms(scan, &chain.conjuncts), None);
+        let (terms, shape) = terms(scan, &chain.conjuncts);
+        let conditions = Conditions::new(scan, &terms, None);
         Some(KeptQuery {
             scan: scan.clone(),
             tree: match path {
@@ -70,7 +70,7 @@ impl KeptQuery {
                 None => None,
             },
             restrictions: restrictions(&conditions, is_ordered).collect(),
-            terms: chain.conjuncts.len(),
+            shape,
             is_ordered,
             is_order_within,
             query: SetQuery {
@@ -87,13 +87,15 @@ impl KeptQuery {
     /// these conditions or this limit need a new plan.
     pub(crate) fn query(&self, conjuncts: &[Expr], limit: Option<u64>) -> Result<Option<SetQuery>> {
         let is_top = |limit: Option<u64>| limit.map(|rows| rows <= TOP_ROWS_MAX);
-        if conjuncts.len() != self.terms
-            || !conjuncts.iter().all(is_simple)
+        let scan = &self.scan;
+        let (terms, shape) = terms(scan, conjuncts);
+        if shape != self.shape
+            || !conjuncts.iter().all(|e| is_steady(scan, e))
             || self.is_ordered && is_top(limit) != is_top(self.query.limit)
         {
             return Ok(None);
         }
-        let (scan, terms) = (&self.scan, terms(&self.scan, conjuncts));
+
         let conditions = Conditions::new(scan, &terms, None);
         if !restrictions(&conditions, self.is_ordered).eq(self.restrictions.iter().copied()) {
             return Ok(None);
@@ -143,10 +145,39 @@ impl KeptQuery {
     }
 }
 
-/// Whether the same indexes serve a condition for all its values. That is not so for a pattern or an `OR`.
-fn is_simple(e: &Expr) -> bool {
+/// Whether a change of values gives a condition no other index without a change of its restriction.
+fn is_steady(scan: &Scan, e: &Expr) -> bool {
+    let is_read = |position: &usize| {
+        let own = scan.columns.get(*position);
+        let computed = scan.computed.iter().find(|(id, _)| Some(id) == own);
+        e.any(|part| match part {
+            _ if computed.is_some_and(|(_, indexed)| {
+                indexed.any(|read| read.as_column().is_some() && read == part)
+            }) =>
+            {
+                true
+            }
+            Expr::Column { id, .. } => Some(id) == own,
+            _ => false,
+        })
+    };
+    let mut indexes = scan
+        .indexes
+        .iter()
+        .filter(|index| index.columns.iter().any(is_read));
     match e {
-        Expr::Not(inner) => matches!(**inner, Expr::Column { .. }),
+        Expr::Constant(..) => false,
+        _ if is_comparison(e) => true,
+        // The prefix of a pattern is a restriction.
+        Expr::Call { .. } => indexes.all(|index| index.method == CONTRACT.method),
+        _ => indexes.next().is_none() && !scan.collection.key.iter().any(is_read),
+    }
+}
+
+/// Whether a condition consists only of comparisons.
+fn is_comparison(e: &Expr) -> bool {
+    match e {
+        Expr::Not(_) | Expr::And(_) | Expr::Or(_) => e.children().all(is_comparison),
         Expr::InSet(_, set) => !set.is_computed(),
         _ => matches!(
             e,
@@ -155,13 +186,24 @@ fn is_simple(e: &Expr) -> bool {
     }
 }
 
-/// The conditions with the hidden columns of expression indexes in place of their expressions.
-fn terms<'a>(scan: &Scan, conjuncts: &'a [Expr]) -> Cow<'a, [Expr]> {
-    if scan.computed.is_empty() {
-        return conjuncts.into();
-    }
+/// The conditions with the hidden columns of expression indexes in place of their expressions, and their
+/// [`KeptQuery::shape`].
+fn terms<'a>(scan: &Scan, conjuncts: &'a [Expr]) -> (Cow<'a, [Expr]>, Vec<Option<ColumnId>>) {
     let indexed = IndexedExpressions::of(scan, conjuncts);
-    conjuncts.iter().map(|e| indexed.term(e.clone())).collect()
+    let terms: Cow<'a, [Expr]> = match scan.computed.is_empty() {
+        true => conjuncts.into(),
+        false => conjuncts.iter().map(|e| indexed.term(e.clone())).collect(),
+    };
+    let mut shape = Vec::from_iter(indexed.partial_columns().map(Some));
+    for term in terms.iter() {
+        shape.push(None);
+        term.visit(&mut |part| {
+            if let Expr::Column { id, .. } = part {
+                shape.push(Some(*id));
+            }
+        });
+    }
+    (terms, shape)
 }
 
 fn restrictions(

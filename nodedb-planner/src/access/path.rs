@@ -184,8 +184,15 @@ impl Conditions {
             answered: vec![true; self.terms.len()],
             is_computed: false,
         };
-        let mut alternatives = vec![Vec::new()];
+        let mut alternatives: Vec<Alternative<'_>> = vec![Vec::new()];
         for (at, term) in self.terms.iter().enumerate() {
+            if let (Condition::One(one), [only]) = (term, &mut alternatives[..])
+                && only.len() < RESTRICTIONS_MAX
+            {
+                path.answered[at] = tree.columns.contains(&one.column);
+                only.extend(path.answered[at].then_some((at, one)));
+                continue;
+            }
             let own = term.alternatives(
                 at,
                 &|column| tree.columns.contains(&column),
@@ -199,6 +206,12 @@ impl Conditions {
         for alternative in &alternatives {
             match Self::span(alternative, room, is_alone, &mut path)? {
                 Some(span) if span.is_empty() => return Ok(None),
+                Some(span) if is_alone => {
+                    return Ok(Some(Path {
+                        spans: vec![span],
+                        ..path
+                    }));
+                }
                 Some(span) => {
                     let terms = Vec::from_iter(path.used.iter().map(|(term, _)| *term));
                     narrowing

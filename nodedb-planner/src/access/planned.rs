@@ -3,42 +3,50 @@
 //! An execution takes the first of these that fits its values:
 //!
 //! 1. A read of one row by its key ([`KeyRead`]).
-//! 2. The kept set query of a read of one table ([`super::kept`]).
+//! 2. The kept get or set query of a read of one table ([`super::kept`]).
 //! 3. The cached plan of the small executor, if the last execution succeeded with it.
 //! 4. A new plan ([`plan_query`]).
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 
+use nodedb_bridge::plan::OutputColumn;
 use nodedb_expr::expr::Expr;
 use nodedb_expr::expr::fold::Given;
-use nodedb_expr::rel::{Query, Rel};
-use nodedb_types::{Result, budget};
+use nodedb_expr::rel::{Query, Rel, row_count};
+use nodedb_types::{DataType, Result, Value, budget};
 
-use super::{KeyRead, chain_of, is_outside, plan_query, prepare_scans, short_path};
+use super::{
+    Chain, KeyRead, chain_of, get_with, is_complete, is_outside, plan_query, prepare_scans,
+    short_path,
+};
 use crate::plan::kept::KeptQuery;
 use crate::plan::relational::{CachedPlan, are_small};
 use crate::plan::small::CachedQuery;
-use crate::plan::{Merge, Plan, Projection, SetPlan};
+use crate::plan::{GetPlan, Merge, Plan, Projection, SetPlan};
 
 /// A bound query with the parts of its plan that do not depend on the values of its parameters.
 pub struct PlannedQuery {
     cached: Arc<CachedQuery>,
     key_read: Option<KeyRead>,
-    /// Whether an execution has been a set query. Only the next one keeps its plan, because many queries run once.
-    was_set: AtomicBool,
-    set_read: OnceLock<Option<Box<SetRead>>>,
+    /// Whether an execution has read one table. Only the next one keeps its plan, because many queries run once.
+    was_table_read: AtomicBool,
+    table_read: OnceLock<Option<Box<TableRead>>>,
 }
 
-/// A [`SetPlan`] without values.
-struct SetRead {
+/// A [`GetPlan`] or a [`SetPlan`] without values.
+struct TableRead {
     /// The conditions as they were bound.
     conjuncts: Vec<Expr>,
-    kept: KeptQuery,
-    merge: Option<Merge>,
-    offset: u64,
-    limit: Option<u64>,
+    /// `LIMIT` and `OFFSET` as they were bound.
+    counts: [Option<Expr>; 2],
+    access: Access,
     projection: Arc<Projection>,
+}
+
+enum Access {
+    Get(Box<Chain>, Arc<[OutputColumn]>),
+    Set(Box<KeptQuery>, Option<Merge>),
 }
 
 impl PlannedQuery {
@@ -46,8 +54,8 @@ impl PlannedQuery {
         PlannedQuery {
             key_read: KeyRead::of(&query),
             cached: CachedQuery::new(query),
-            was_set: AtomicBool::new(false),
-            set_read: OnceLock::new(),
+            was_table_read: AtomicBool::new(false),
+            table_read: OnceLock::new(),
         }
     }
 
@@ -68,10 +76,10 @@ impl PlannedQuery {
         {
             return Ok(Plan::Get(plan));
         }
-        if let Some(Some(read)) = self.set_read.get()
+        if let Some(Some(read)) = self.table_read.get()
             && let Some(plan) = read.instantiate(given)?
         {
-            return Ok(Plan::Set(plan));
+            return Ok(plan);
         }
         if self.cached.has_succeeded() && are_small(given.parameters) {
             return Ok(Plan::Cached(Box::new(CachedPlan {
@@ -83,13 +91,14 @@ impl PlannedQuery {
         let mut plan = plan_query(self.query().clone(), given)?;
         match &mut plan {
             Plan::Relational(plan) => plan.use_cache(&self.cached, given.parameters),
-            Plan::Set(_)
-                if self.set_read.get().is_none() && self.was_set.swap(true, Ordering::Relaxed) =>
+            Plan::Get(_) | Plan::Set(_)
+                if self.table_read.get().is_none()
+                    && self.was_table_read.swap(true, Ordering::Relaxed) =>
             {
                 // Planning may be interrupted, so it runs outside of the cell.
                 let _ = self
-                    .set_read
-                    .set(SetRead::of(self.query(), given).map(Box::new));
+                    .table_read
+                    .set(TableRead::of(self.query(), given).map(Box::new));
             }
             _ => {}
         }
@@ -139,11 +148,12 @@ impl CachedPlan {
     }
 }
 
-impl SetRead {
-    /// Returns `None` unless only the query's conditions and its select list can differ between executions.
-    fn of(query: &Query, given: &Given<'_>) -> Option<SetRead> {
+impl TableRead {
+    /// Returns `None` unless only the query's conditions, limits and select list can differ between executions.
+    fn of(query: &Query, given: &Given<'_>) -> Option<TableRead> {
         let mut rel = query.rel.clone();
         prepare_scans(&mut rel, given).ok()?;
+        let counts = fill_counts(&mut rel, given).ok()?;
         let mut chain = has_fixed_limits(&rel).then(|| chain_of(&rel))??;
         let mut keys = chain.order.iter().map(|key| &key.expr);
         let is_fixed = keys.all(|e| matches!(e, Expr::Column { .. } | Expr::Constant(..)));
@@ -156,35 +166,88 @@ impl SetRead {
         }
         let filled = folded(&chain.conjuncts, given).ok()?;
         let conjuncts = std::mem::replace(&mut chain.conjuncts, filled);
-        let Plan::Set(plan) = short_path(query, &chain, given).ok()?? else {
-            return None;
+        let constant = |rows: u64| Expr::Constant(Value::Int8(rows as i64), DataType::Int8);
+        let counts =
+            counts.unwrap_or([chain.limit, Some(chain.offset)].map(|rows| rows.map(constant)));
+        let (access, projection) = match short_path(query, &chain, given).ok()?? {
+            Plan::Set(plan) => {
+                let kept = KeptQuery::of(&chain, &plan.query)?;
+                (Access::Set(Box::new(kept), plan.merge), plan.projection)
+            }
+            Plan::Get(plan) if chain.scan.extras.is_empty() => {
+                chain.conjuncts.clear();
+                (
+                    Access::Get(Box::new(chain), plan.get.output),
+                    plan.projection,
+                )
+            }
+            _ => return None,
         };
-        Some(SetRead {
+        Some(TableRead {
             conjuncts,
-            kept: KeptQuery::of(&chain, &plan.query)?,
-            merge: plan.merge,
-            offset: plan.offset,
-            limit: plan.limit,
-            projection: plan.projection,
+            counts,
+            access,
+            projection,
         })
     }
 
-    fn instantiate(&self, given: &Given<'_>) -> Result<Option<SetPlan>> {
-        let query = self
-            .kept
-            .query(&folded(&self.conjuncts, given)?, self.kept.query.limit)?;
+    fn instantiate(&self, given: &Given<'_>) -> Result<Option<Plan>> {
+        let count = |e: &Option<Expr>| {
+            e.clone()
+                .map_or(Ok(None), |e| row_count(&given.fold(e)?, ""))
+        };
+        // A new plan reports an invalid count.
+        let [Ok(limit), Ok(offset)] = self.counts.each_ref().map(count) else {
+            return Ok(None);
+        };
+        let (conjuncts, offset) = (folded(&self.conjuncts, given)?, offset.unwrap_or(0));
         let projection = match self.projection.is_plain() {
             true => self.projection.clone(),
             false => Arc::new(self.projection.folded(given)?),
         };
-        Ok(query.map(|query| SetPlan {
-            collection: self.kept.scan.collection.clone(),
-            query: Arc::new(query),
-            merge: self.merge.clone(),
-            offset: self.offset,
-            limit: self.limit,
-            projection,
-        }))
+        Ok(match &self.access {
+            Access::Get(chain, output) => {
+                let get = get_with(&chain.scan, &conjuncts, output, given.environment)?;
+                let get = get.filter(|get| offset == 0 && is_complete(get, &chain.order, limit));
+                let collection = chain.scan.collection.clone();
+                get.map(|get| {
+                    Plan::Get(GetPlan {
+                        collection,
+                        get,
+                        projection,
+                    })
+                })
+            }
+            Access::Set(kept, merge) => {
+                let query =
+                    kept.query(&conjuncts, limit.map(|rows| rows.saturating_add(offset)))?;
+                query.map(|query| {
+                    Plan::Set(SetPlan {
+                        collection: kept.scan.collection.clone(),
+                        query: Arc::new(query),
+                        merge: merge.clone(),
+                        offset,
+                        limit,
+                        projection,
+                    })
+                })
+            }
+        })
+    }
+}
+
+/// Fills in the values of a query's outermost `LIMIT` and `OFFSET`, and returns their former expressions.
+fn fill_counts(rel: &mut Rel, given: &Given<'_>) -> Result<Option<[Option<Expr>; 2]>> {
+    match rel {
+        Rel::Project { input, .. } => fill_counts(input, given),
+        Rel::Limit { limit, offset, .. } => {
+            let bound = [limit.clone(), offset.clone()];
+            for e in limit.iter_mut().chain(offset) {
+                *e = given.fold(e.clone())?;
+            }
+            Ok(Some(bound))
+        }
+        _ => Ok(None),
     }
 }
 

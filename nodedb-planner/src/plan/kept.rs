@@ -1,7 +1,7 @@
 //! The parts of a set query that are kept between executions. `access/kept.rs` makes and uses them.
 
 use nodedb_bridge::plan::SetQuery;
-use nodedb_expr::rel::Scan;
+use nodedb_expr::rel::{ColumnId, Scan};
 
 /// A planned set query without the values of its conditions.
 pub(crate) struct KeptQuery {
@@ -12,8 +12,8 @@ pub(crate) struct KeptQuery {
     pub tree: Option<usize>,
     /// The indexed columns that the conditions restrict, by their positions in the table.
     pub restrictions: Vec<(usize, Allowed)>,
-    /// The number of conditions.
-    pub terms: usize,
+    /// The hidden columns of the partial indexes that apply. Then, for each condition, `None` and the columns that it reads.
+    pub shape: Vec<Option<ColumnId>>,
     /// Whether an order was asked for. The query has none if the conditions fix all sort keys.
     pub is_ordered: bool,
     /// Whether the ordered scan covers only the ranges of the access path.

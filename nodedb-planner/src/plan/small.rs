@@ -8,6 +8,7 @@ use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::sync::{Arc, OnceLock, RwLock};
 
 use arrow::datatypes::SchemaRef;
+use nodedb_bridge::plan::OutputColumn;
 use nodedb_expr::batch::result_schema;
 use nodedb_expr::expr::{ColumnId, Expr};
 use nodedb_expr::rel::{AggregateCall, Query, Scan, SetCall, SortKey, VirtualRef, WindowCall};
@@ -229,7 +230,11 @@ pub struct Read {
     pub order: Vec<SortKey>,
     /// The first set query without a row goal and the first with one, if later requests can reuse them.
     pub(crate) kept: [OnceLock<Option<Box<KeptFetch>>>; 2],
+    pub(crate) kept_get: OnceLock<KeptGet>,
 }
+
+/// The output of a [`Read`] by primary key, and the expressions that compute the read's columns from it.
+pub(crate) type KeptGet = (Arc<[OutputColumn]>, Arc<[Expr]>);
 
 /// A request of a [`Read`] without its values.
 pub(crate) struct KeptFetch {

@@ -146,6 +146,7 @@ impl Planner<'_> {
             has_few_rows: rows <= FEW_ROWS_MAX,
             order,
             kept: Default::default(),
+            kept_get: Default::default(),
         };
         for (at, (term, e)) in inside.into_iter().zip(conditions).enumerate() {
             if !is_correlated(&term) {

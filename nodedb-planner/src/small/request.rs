@@ -10,9 +10,12 @@ use nodedb_types::{Failure, Result};
 
 use super::operators::references;
 use super::term::{is_false, simplified};
-use crate::access::{Chain, chain_of, get_of, plan_scan};
+use crate::access::{Chain, chain_of, get_of, get_with, plan_scan};
 use crate::plan::kept::KeptQuery;
 use crate::plan::small::{KeptFetch, Read};
+
+/// Up to this length, a list that an index is expected to serve is not converted to a hash set.
+const LISTED_MAX: usize = 64;
 
 /// A request of the small executor to the cores.
 pub enum Request {
@@ -76,7 +79,34 @@ impl<'a> Requests<'a> {
         Ok(chain)
     }
 
-    /// Plans the request for the rows that also satisfy `lookups`, or returns `None` if no row can. Each core returns
+    /// Plans a read by primary key, if the current conditions list whole keys.
+    fn get(&self) -> Result<Option<Fetch>> {
+        let (read, environment) = (self.read, self.given.environment);
+        let found = match read.kept_get.get() {
+            Some((output, expressions)) => {
+                get_with(&read.scan, &self.conjuncts, output, environment)?
+                    .map(|get| (get, expressions.clone()))
+            }
+            None => get_of(
+                &read.scan,
+                &self.conjuncts,
+                &references(&read.columns),
+                environment,
+            )?
+            .map(|(get, expressions)| (get, expressions.into())),
+        };
+        Ok(found.map(|(get, expressions)| {
+            read.kept_get
+                .get_or_init(|| (get.output.clone(), expressions.clone()));
+            Fetch {
+                request: Request::Get(get),
+                expressions,
+                has_goal: false,
+            }
+        }))
+    }
+
+    /// Plans the request for the rows that also satisfy the folded `lookups`, or returns `None` if no row can. Each core returns
     /// the first `goal` rows in the read's order if it can, and otherwise any rows up to one more than `rows_max`.
     pub fn fetch(
         &mut self,
@@ -86,8 +116,13 @@ impl<'a> Requests<'a> {
     ) -> Result<Option<Fetch>> {
         self.conjuncts.truncate(self.shared);
         for e in lookups {
-            self.conjuncts
-                .extend(simplified(self.given.fold(e)?).conjuncts());
+            let e = match &e {
+                Expr::InList(_, list) if !self.read.is_seek || list.len() > LISTED_MAX => {
+                    self.given.fold_node(e)?
+                }
+                _ => e,
+            };
+            self.conjuncts.extend(simplified(e).conjuncts());
         }
         if self.conjuncts.iter().any(is_false) {
             return Ok(None);
@@ -104,16 +139,10 @@ impl<'a> Requests<'a> {
                 has_goal: goal.is_some(),
             }));
         }
-        let shown = references(&read.columns);
-        if let Some((get, expressions)) =
-            get_of(&read.scan, &self.conjuncts, &shown, self.given.environment)?
-        {
-            return Ok(Some(Fetch {
-                request: Request::Get(get),
-                expressions: expressions.into(),
-                has_goal: false,
-            }));
+        if let Some(fetch) = self.get()? {
+            return Ok(Some(fetch));
         }
+        let shown = references(&read.columns);
         let mut chain = self.chain()?;
         for goal in [goal, None] {
             chain.order.retain(|_| goal.is_some());
