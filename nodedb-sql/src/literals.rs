@@ -124,7 +124,10 @@ struct Walk<'a> {
 impl Walk<'_> {
     fn statement(&mut self, statement: &mut ast::Statement) {
         match statement {
-            ast::Statement::Query(query) => self.query(query),
+            ast::Statement::Query(query) => {
+                self.query(query);
+                self.page(query);
+            }
             ast::Statement::Insert(insert) => {
                 if let Some(source) = &mut insert.source {
                     let is_plain = source.with.is_none()
@@ -154,7 +157,21 @@ impl Walk<'_> {
         }
     }
 
-    /// `LIMIT` and `OFFSET` stay, because the plan depends on them.
+    /// Visits the `OFFSET` of a statement that reads one page of its result.
+    fn page(&mut self, query: &mut ast::Query) {
+        if let Some(ast::LimitClause::LimitOffset {
+            limit: Some(_),
+            offset: Some(offset),
+            ..
+        }) = &mut query.limit_clause
+            && let Expr::Value(value) = &mut offset.value
+            && query.locks.is_empty()
+        {
+            self.value(value);
+        }
+    }
+
+    /// `LIMIT` stays, because the plan depends on it. So does the `OFFSET` of a subquery, where 0 is a barrier.
     fn query(&mut self, query: &mut ast::Query) {
         for cte in query.with.iter_mut().flat_map(|with| &mut with.cte_tables) {
             self.query(&mut cte.query);
