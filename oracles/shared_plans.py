@@ -28,6 +28,7 @@ INSERT INTO u SELECT i / 6, i % 6, nullif(i % 5, 0), chr(97 + i % 4) FROM genera
 INSERT INTO jobs SELECT i, chr(97 + i % 3), i % 7 FROM generate_series(1, 30) i;
 CREATE INDEX ON t (k, at); CREATE INDEX ON t (n); CREATE INDEX ON t (lower(s)); CREATE INDEX ON t ((k + 1));
 CREATE INDEX ON u (k); CREATE INDEX ON u (k, s, b); CREATE INDEX ON jobs (rank, id) WHERE state = 'a';
+CREATE INDEX ON jobs ((-rank)) WHERE state = 'b';
 CREATE TABLE shared_b.u AS SELECT a + 1 AS a, b, k::bigint, s FROM u;
 CREATE TABLE parts (id int PRIMARY KEY, s text) PARTITION BY RANGE (id);
 CREATE TABLE low PARTITION OF parts FOR VALUES FROM (0) TO (5); CREATE TABLE high PARTITION OF parts FOR VALUES FROM (5) TO (99);
@@ -73,6 +74,13 @@ SELECT id FROM t WHERE k BETWEEN #p AND #i ORDER BY k, at LIMIT 9
 SELECT id FROM t WHERE id BETWEEN SYMMETRIC #i AND #i
 SELECT id FROM t WHERE id > #i ORDER BY id LIMIT #p
 SELECT id FROM t WHERE id IN (#i, #i + 1, - #p) ORDER BY id
+SELECT id FROM t WHERE k >= #p ORDER BY k, at LIMIT 3 OFFSET #i
+SELECT id FROM t WHERE id IN (#p, #p) ORDER BY id LIMIT 1 OFFSET #p
+SELECT t.id, b FROM t JOIN u ON a = t.id ORDER BY t.id, b LIMIT 3 OFFSET #i
+SELECT id, n + 1 FROM t WHERE id IN (#p, #p) AND s <> #s ORDER BY id DESC LIMIT 1
+SELECT id FROM t WHERE k = #i AND (v = #s OR c LIKE 'a%') AND at IS NOT NULL
+SELECT id FROM jobs WHERE state = #s AND -rank < #p ORDER BY -rank, id LIMIT 3
+SELECT sum(k), sum(id), avg(n), sum(n), min(s), max(at), min(k), jsonb_agg(k ORDER BY id) FROM t WHERE id < #i
 SELECT count(*) FROM t WHERE n < #n
 SELECT id FROM t WHERE n = #q OR f = #n
 SELECT id FROM t WHERE n IN (#n, #i)

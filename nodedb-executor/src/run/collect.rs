@@ -21,7 +21,7 @@ use nodedb_expr::function::{compare, key_of};
 use nodedb_expr::rel::{AggregateCall, AggregateKind};
 use nodedb_types::arrow_map::{arrow_type, value_at};
 use nodedb_types::datatype::table::json::jsonb_from_written;
-use nodedb_types::json::{self, Json};
+use nodedb_types::json;
 use nodedb_types::{DataType, Failure, SqlState, Value, budget};
 
 use super::error::wrap;
@@ -65,7 +65,12 @@ pub(super) fn is_collecting(kind: AggregateKind) -> bool {
 
 /// Creates the DataFusion aggregate for a call. It takes the call's arguments, followed by its `ORDER BY` keys.
 pub(super) fn of(call: &AggregateCall) -> Arc<AggregateUDF> {
-    Arc::new(AggregateUDF::from(Collect::new(call)))
+    let mut how = Collect::new(call);
+    how.shown = format!(
+        "{:?}({:?} {:?} {})",
+        how.kind, how.types, how.order, how.distinct
+    );
+    Arc::new(AggregateUDF::from(how))
 }
 
 impl Collect {
@@ -82,7 +87,7 @@ impl Collect {
             .iter()
             .map(|k| (k.descending, k.nulls_first))
             .collect();
-        let shown = format!("{:?}({types:?} {order:?} {})", call.kind, call.distinct);
+
         Collect {
             kind: call.kind,
             returns: call.returns,
@@ -90,7 +95,7 @@ impl Collect {
             order,
             distinct: call.distinct,
             signature: Signature::variadic_any(Volatility::Immutable),
-            shown,
+            shown: String::new(),
         }
     }
 }
@@ -278,11 +283,7 @@ impl Collected {
                 )
             }
             (AggregateKind::Shapes(how), _) => how.of(rows.iter().map(|row| &row[0])),
-            (AggregateKind::JsonbAgg, _) => {
-                let items = rows.iter().map(|row| json_of(&row[0]));
-                let items = items.collect::<nodedb_types::Result<Vec<Json>>>()?;
-                written(&Json::Array(items))
-            }
+            (AggregateKind::JsonbAgg, _) => list(&rows),
             (AggregateKind::JsonAgg, _) => aggregated_array(rows.iter().map(|row| &row[0])),
             (AggregateKind::JsonbObjectAgg | AggregateKind::JsonObjectAgg, _)
                 if rows.iter().any(|row| row[0].is_null()) =>
@@ -325,16 +326,28 @@ fn bytes(rows: &[&Vec<Value>]) -> nodedb_types::Result<Value> {
     Ok(Value::Bytea(out))
 }
 
-fn json_of(value: &Value) -> nodedb_types::Result<Json> {
-    match nodedb_expr::function::jsonb_of(value)? {
-        Value::Jsonb(text) => Json::parse(&text),
-        _ => Ok(Json::Null),
+/// Appends the canonical text of a value as `jsonb`.
+fn write_jsonb(value: &Value, out: &mut String) -> nodedb_types::Result<()> {
+    match value {
+        Value::Null => out.push_str("null"),
+        Value::Jsonb(text) => {
+            budget::scan(text.len());
+            out.push_str(text);
+        }
+        other => write_jsonb(&nodedb_expr::function::jsonb_of(other)?, out)?,
     }
+    Ok(())
 }
 
-fn written(document: &Json) -> nodedb_types::Result<Value> {
-    let mut out = String::new();
-    document.write(&mut out);
+fn list(rows: &[&Vec<Value>]) -> nodedb_types::Result<Value> {
+    let mut out = String::from("[");
+    for (i, row) in rows.iter().enumerate() {
+        if i > 0 {
+            out.push_str(", ");
+        }
+        write_jsonb(&row[0], &mut out)?;
+    }
+    out.push(']');
     jsonb_from_written(out)
 }
 
@@ -346,7 +359,7 @@ fn object(rows: &[&Vec<Value>]) -> nodedb_types::Result<Value> {
         }
         json::quote(&key_of(&row[0], json::write_value)?, &mut out);
         out.push(':');
-        json_of(&row[1])?.write(&mut out);
+        write_jsonb(&row[1], &mut out)?;
     }
     out.push('}');
     // Of equal keys the last one stays.

@@ -7,11 +7,11 @@ use arrow::compute::filter;
 use datafusion_common::ScalarValue;
 use futures::{StreamExt, TryStreamExt, stream};
 use nodedb_expr::expr::{ColumnId, Expr};
-use nodedb_expr::rel::{AggregateCall, AggregateKind, WindowCall};
+use nodedb_expr::rel::{AggregateCall, WindowCall};
 use nodedb_types::DataType;
 
 use super::rows::{Inputs, Rows, Scope, batch};
-use super::{BYTES_MAX, Outcome, Run, attempt, within};
+use super::{BYTES_MAX, Outcome, Run, attempt, direct, within};
 use crate::run::grouping::{Prepared, output, result};
 use crate::run::memory::AccountPool;
 use crate::run::{size, window};
@@ -81,23 +81,6 @@ impl Operands {
     }
 }
 
-/// Computes `count(*)` or the count of a column without an accumulator. `counts` has the number of rows of each group.
-fn counted(call: &AggregateCall, rows: &Rows, counts: &[usize]) -> Option<ArrayRef> {
-    let nulls = match (call.kind, &call.arguments[..]) {
-        _ if call.distinct || call.filter.is_some() || !call.order.is_empty() => return None,
-        (AggregateKind::CountStar, []) => None,
-        (AggregateKind::Count, [Expr::Column { id, .. }]) => rows.get(*id)?.logical_nulls(),
-        _ => return None,
-    };
-    let mut end = 0;
-    let values = counts.iter().map(|count| {
-        end += count;
-        let own = nulls.as_ref().map(|all| all.slice(end - count, *count));
-        (count - own.map_or(0, |own| own.null_count())) as i64
-    });
-    Some(Arc::new(Int64Array::from_iter_values(values)))
-}
-
 impl Run<'_> {
     pub(super) async fn aggregate(
         &self,
@@ -125,8 +108,10 @@ impl Run<'_> {
                     .extend(Rows::empty(&[(*id, call.returns)]).columns);
                 continue;
             }
-            if let Some(counted) = counted(call, &rows, &counts) {
-                groups.columns.push((*id, counted));
+            if let Some(results) = attempt(|| direct::aggregate(call, &rows, &counts, scope))? {
+                groups.columns.push((*id, results));
+                within(groups.bytes(), BYTES_MAX)?;
+                self.worked(rows.len()).await?;
                 continue;
             }
             let operands = attempt(|| Operands::new(call, &rows, scope))?;

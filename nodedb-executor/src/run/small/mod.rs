@@ -6,7 +6,9 @@
 //! 4. If there is no other plan, a limit is reached or an expression fails, the caller runs the general executor at the
 //!    same snapshot. So an error that only this order of evaluation raises never reaches a client.
 
+mod direct;
 mod grouping;
+mod keys;
 mod node;
 mod parts;
 mod read;

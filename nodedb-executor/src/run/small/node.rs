@@ -15,7 +15,8 @@ use nodedb_expr::rel::row_count;
 use nodedb_planner::plan::small::{Equality, Needs, Node, Step, Subplan};
 use nodedb_types::{DataType, Failure, Value};
 
-use super::rows::{Groups, Rows, Scope, hashable};
+use super::keys::Keys;
+use super::rows::{Groups, Rows, Scope};
 use super::{BYTES_MAX, Outcome, ROWS_MAX, Run, attempt, within};
 
 /// What evaluating one node counts for besides its rows.
@@ -277,7 +278,10 @@ impl Run<'_> {
             .iter()
             .map(|(id, of)| Expr::column(*id, *of))
             .collect();
-        let mut parts = vec![Rows::empty(columns)];
+        if scope.outer.origins.is_empty() {
+            return Ok(Rows::empty(columns));
+        }
+        let mut parts = Vec::new();
         for origin in scope.each().origins {
             let outer = &scope.outer.take(vec![origin])?;
             let scope = Scope { outer, ..scope };
@@ -285,8 +289,8 @@ impl Run<'_> {
             let mut rows = self.node(start, scope, None).await?;
             loop {
                 if !all {
-                    let keys = hashable(&scope.keys(&rows.origins, &own, &rows)?)?;
-                    rows = rows.retain(|at| seen.insert(keys.row(at).data().to_vec()))?;
+                    let keys = Keys::of(&scope.keys(&rows.origins, &own, &rows)?)?;
+                    rows = rows.retain(|at| seen.insert(keys.row(at as u32).to_vec()))?;
                 }
                 count += rows.len();
                 within(rows.len(), WORKING_ROWS_MAX)?;

@@ -1,7 +1,7 @@
 //! Reads a table for a batch of outer rows.
 //!
 //! Outer rows that differ only in the value of one equality share a request with the list of these values, and the
-//! replies are matched by hashing. Other outer rows get a request each, with its own order and limit. Requests are in
+//! replies are matched by that value. Other outer rows get a request each, with its own order and limit. Requests are in
 //! flight together, in rounds that double.
 
 use std::sync::Arc;
@@ -272,6 +272,9 @@ fn most_varied<'r>(read: &'r Read, scope: Scope<'_>) -> Outcome<Option<&'r Equal
 
 /// Groups the outer rows by the columns that conditions refer to.
 fn groups_by(conditions: &[&Expr], scope: Scope<'_>) -> Outcome<Groups> {
+    if scope.outer.len() == 1 {
+        return Groups::of(&[], 1);
+    }
     let used = conditions.iter().flat_map(|e| e.columns());
     let arrays: Vec<_> = used
         .filter_map(|(id, _)| scope.outer.get(id).cloned())

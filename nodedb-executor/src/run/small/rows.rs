@@ -1,13 +1,14 @@
 //! Rows of the small executor, and how expressions are evaluated, compared and matched over them.
 
-use std::collections::HashMap;
 use std::ops::Range;
 use std::sync::Arc;
 
-use arrow::array::{Array, ArrayRef, RecordBatch, UInt32Array, new_empty_array, new_null_array};
+use arrow::array::{
+    Array, ArrayRef, AsArray, RecordBatch, UInt32Array, new_empty_array, new_null_array,
+};
 use arrow::compute::{SortOptions, take};
 use arrow::datatypes::{Field, Fields, Schema};
-use arrow::row::{self, RowConverter, SortField};
+
 use nodedb_expr::batch::batch_of;
 use nodedb_expr::expr::fold::Given;
 use nodedb_expr::expr::{ColumnId, Expr, eval};
@@ -16,6 +17,7 @@ use nodedb_expr::rel::SortKey;
 use nodedb_types::arrow_map::arrow_type;
 use nodedb_types::{DataType, Failure};
 
+use super::keys::Keys;
 use super::{BYTES_MAX, Outcome, ROWS_MAX, attempt, within};
 use crate::run::size;
 
@@ -75,19 +77,6 @@ fn taken(array: &ArrayRef, positions: &UInt32Array, bytes: &mut usize) -> Outcom
     })
 }
 
-/// Encodes rows as bytes that sort by `options`, and are equal if the rows have equal bits.
-fn encoded(arrays: &[ArrayRef], options: impl Fn(usize) -> SortOptions) -> Outcome<row::Rows> {
-    let field = |(at, array): (usize, &ArrayRef)| {
-        SortField::new_with_options(array.data_type().clone(), options(at))
-    };
-    let converter = RowConverter::new(arrays.iter().enumerate().map(field).collect())?;
-    Ok(converter.convert_columns(arrays)?)
-}
-
-pub(super) fn hashable(arrays: &[ArrayRef]) -> Outcome<row::Rows> {
-    encoded(arrays, |_| SortOptions::default())
-}
-
 impl Groups {
     /// Groups `rows` rows by the bits of `arrays`.
     pub(super) fn of(arrays: &[ArrayRef], rows: usize) -> Outcome<Groups> {
@@ -97,15 +86,21 @@ impl Groups {
                 firsts: vec![0; rows.min(1)],
             });
         }
-        let keys = hashable(arrays)?;
-        let (mut known, mut firsts) = (HashMap::with_capacity(rows), Vec::new());
-        let group = |(key, at)| {
-            *known.entry(key).or_insert_with(|| {
-                firsts.push(at);
-                firsts.len() as u32 - 1
-            })
-        };
-        let of_row = keys.iter().zip(0u32..).map(group).collect();
+        let keys = Keys::of(arrays)?;
+        // The sort is stable, so each run of equal keys begins with the first row of its group.
+        let (mut of_row, mut firsts) = (vec![0; rows], Vec::with_capacity(rows));
+        for run in keys.sorted().chunk_by(|a, b| keys.row(*a) == keys.row(*b)) {
+            run.iter().for_each(|at| of_row[*at as usize] = run[0]);
+        }
+        for at in 0..rows {
+            of_row[at] = match of_row[at] as usize {
+                first if first < at => of_row[first],
+                _ => {
+                    firsts.push(at as u32);
+                    firsts.len() as u32 - 1
+                }
+            };
+        }
         Ok(Groups { of_row, firsts })
     }
 }
@@ -176,6 +171,15 @@ impl Rows {
             .iter()
             .map(|at| self.origins[*at as usize])
             .collect();
+        self.picked(positions, origins)
+    }
+
+    /// Like [`Rows::gather`], for positions without NULL.
+    fn picked(&self, positions: Vec<u32>, origins: Vec<u32>) -> Outcome<Rows> {
+        if self.columns.is_empty() || positions.iter().copied().eq(0..self.len() as u32) {
+            let columns = self.columns.clone();
+            return within(origins.len(), ROWS_MAX).map(|()| Rows { columns, origins });
+        }
         self.gather(positions.into(), origins)
     }
 
@@ -228,39 +232,47 @@ impl Rows {
     }
 
     /// Gives outer row `i` a copy of the rows whose origin is `groups[i]`.
-    pub(super) fn spread(&self, groups: &[u32]) -> Outcome<Rows> {
+    pub(super) fn spread(self, groups: &[u32]) -> Outcome<Rows> {
+        if groups == [0] && self.origins.last().is_none_or(|last| *last == 0) {
+            return within(self.len(), ROWS_MAX).map(|()| self);
+        }
         self.pairs(groups.iter().map(|group| self.range(*group)))
     }
 
     /// Gives each outer row a copy of the rows at its positions.
     fn pairs(&self, matches: impl Iterator<Item = impl Iterator<Item = u32>>) -> Outcome<Rows> {
-        let (mut positions, mut origins) = (Vec::new(), Vec::new());
+        let mut positions = Vec::with_capacity(self.len());
+        let mut origins = Vec::with_capacity(self.len());
         for (own, origin) in matches.zip(0..) {
             positions.extend(own);
             within(positions.len(), ROWS_MAX)?;
             origins.resize(positions.len(), origin);
         }
-        self.gather(positions.into(), origins)
+        self.picked(positions, origins)
     }
 
-    /// A hash join: gives each outer row up to `goal` rows whose keys `own` equal its keys `outer`. NULL equals nothing.
+    /// An equijoin: gives each outer row up to `goal` rows whose keys `own` equal its keys `outer`. NULL equals nothing.
     pub(super) fn matched(
         &self,
         own: &[ArrayRef],
         outer: &[ArrayRef],
         goal: Option<usize>,
     ) -> Outcome<Rows> {
-        let (keys, wanted) = (hashable(own)?, hashable(outer)?);
-        let mut table: HashMap<_, Vec<u32>> = HashMap::with_capacity(wanted.num_rows());
-        for (at, key) in keys.iter().enumerate() {
-            if own.iter().all(|array| array.is_valid(at)) {
-                table.entry(key).or_default().push(at as u32);
-            }
+        let (keys, wanted) = (Keys::of(own)?, Keys::of(outer)?);
+        let mut sorted = keys.sorted();
+        for nulls in own.iter().filter_map(|array| array.nulls()) {
+            sorted.retain(|at| nulls.is_valid(*at as usize));
         }
-        let found = wanted
-            .iter()
-            .map(|key| table.get(&key).into_iter().flatten());
-        self.pairs(found.map(|all| all.copied().take(goal.unwrap_or(usize::MAX))))
+        let (keys, sorted) = (&keys, &sorted);
+        self.pairs((0..outer[0].len() as u32).map(|at| {
+            let key = wanted.row(at);
+            let rest = &sorted[sorted.partition_point(|own| keys.row(*own) < key)..];
+            let equal = rest
+                .iter()
+                .copied()
+                .take_while(move |own| keys.row(*own) == key);
+            equal.take(goal.unwrap_or(usize::MAX))
+        }))
     }
 }
 
@@ -315,6 +327,9 @@ impl Scope<'_> {
     /// Returns the positions of the rows for which a condition is true.
     pub(super) fn select(self, condition: &Expr, rows: &Rows) -> Outcome<Vec<u32>> {
         let mask = attempt(|| {
+            if let Expr::Column { id, .. } = condition {
+                return Ok(eval::true_only(self.column(rows, *id)?.as_boolean()));
+            }
             let mut inputs = Inputs::default();
             let e = inputs.position(condition, self.given)?;
             Ok(eval::holds(&e, &inputs.batch(self, rows)?)?)
@@ -360,12 +375,10 @@ impl Scope<'_> {
             return Ok(rows);
         }
         let arrays = self.keys(&rows.origins, order.iter().map(|key| &key.expr), &rows)?;
-        let keys = encoded(&arrays, |at| match at.checked_sub(1) {
+        let keys = Keys::ordered(&arrays, |at| match at.checked_sub(1) {
             Some(at) => SortOptions::new(order[at].descending, order[at].nulls_first),
             None => SortOptions::default(),
         })?;
-        let mut positions: Vec<u32> = (0..rows.len() as u32).collect();
-        positions.sort_by_key(|at| keys.row(*at as usize));
-        rows.take(positions)
+        rows.take(keys.sorted())
     }
 }
