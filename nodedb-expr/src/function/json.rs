@@ -1,6 +1,7 @@
 //! Functions of `jsonb`: members, elements, containment.
 
 use nodedb_types::budget;
+use nodedb_types::datatype::table::json::jsonb_from_written;
 use nodedb_types::json::{Json, write_value};
 use nodedb_types::value::Array;
 use nodedb_types::{DataType, Failure, Result, SqlState, Value};
@@ -245,8 +246,27 @@ pub(super) fn check_pairs(values: &[Value], function: &str) -> Result<()> {
     Err(Failure::new(SqlState::InvalidParameterValue, message).with_hint(hint))
 }
 
+/// Returns the members of an object if their text needs no normalization: the keys are distinct texts, and each value is
+/// written in its canonical form.
+fn plain_members(values: &[Value]) -> Option<Vec<(&str, &Value)>> {
+    use Value::{Bool, Int2, Int4, Int8, Jsonb, Null, Text};
+    let members = values.chunks(2).map(|pair| match pair {
+        [
+            Text(key),
+            value @ (Null | Bool(_) | Int2(_) | Int4(_) | Int8(_) | Text(_) | Jsonb(_)),
+        ] => Some((key.as_str(), value)),
+        _ => None,
+    });
+    let mut members: Vec<_> = members.collect::<Option<_>>()?;
+    members.sort_unstable_by_key(|(key, _)| *key);
+    members.is_sorted_by(|a, b| a.0 < b.0).then_some(members)
+}
+
 fn build_object(values: &[Value]) -> Result<Value> {
     check_pairs(values, "jsonb_build_object")?;
+    if let Some(members) = plain_members(values) {
+        return jsonb_from_written(nodedb_types::json::object(members));
+    }
     let mut out = String::from("{");
     for (i, pair) in values.chunks(2).enumerate() {
         if pair[0].is_null() {
