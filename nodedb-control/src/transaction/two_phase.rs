@@ -46,6 +46,12 @@ pub(crate) fn are_few(rows: &[StagedRow]) -> bool {
         && rows.iter().map(staged_bytes).sum::<usize>() <= FEW_ROWS_BYTES_MAX
 }
 
+/// Orders the failures of several cores; the least is reported. That is one which a retry cannot cure. A duplicate key
+/// comes last, because it may have been computed from a row that another core has found changed.
+fn precedence(failure: &Failure) -> (bool, bool) {
+    (failure.code() == SqlState::UniqueViolation, failure.retry())
+}
+
 /// How far a two-phase commit has come.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Phase {
@@ -239,7 +245,7 @@ impl TwoPhaseCommit {
         });
         let results: Vec<Result<()>> = futures::future::join_all(parts).await;
         let failures = results.into_iter().filter_map(Result::err);
-        failures.min_by_key(Failure::retry).map_or(Ok(()), Err)
+        failures.min_by_key(precedence).map_or(Ok(()), Err)
     }
 
     /// Asks for every vote. `may_commit`: what was read need not be looked at again.
@@ -278,8 +284,7 @@ impl TwoPhaseCommit {
         Ok(vote)
     }
 
-    /// Collects the votes of some cores. It waits for all, so that none is in flight when the outcome is sent. Of
-    /// several failures it prefers one that a retry cannot cure.
+    /// Collects the votes of some cores. It waits for all, so that none is in flight when the outcome is sent.
     async fn votes(&self, cores: impl Iterator<Item = CoreId>, may_commit: bool) -> Result<Vote> {
         let mut readers = Vec::new();
         for core in cores {
@@ -308,7 +313,7 @@ impl TwoPhaseCommit {
             may_commit || committed.is_none(),
             "a core commits only if it was allowed to"
         );
-        match (failures.into_iter().min_by_key(Failure::retry), committed) {
+        match (failures.into_iter().min_by_key(precedence), committed) {
             (Some(failure), _) => Err(failure),
             (None, Some(commit_ts)) => Ok(Vote::Committed(commit_ts)),
             (None, None) => Ok(Vote::Ready(chunks)),

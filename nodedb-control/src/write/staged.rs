@@ -338,6 +338,23 @@ pub(crate) async fn stage(
     context: &StatementContext,
     command: &Command,
     target: &Target,
+    mut rows: Vec<StagedRow>,
+) -> Result<()> {
+    let is_new = |row: &StagedRow| row.expected == Expected::Absent;
+    if rows.iter().any(|row| row.row.is_none()) && rows.iter().any(is_new) {
+        // Keys may move. A new key is a duplicate only if it is still taken after the deletions, and if the row that it
+        // was computed from is current. So all cores take the existing rows first.
+        let existing;
+        (rows, existing) = rows.into_iter().partition(is_new);
+        Box::pin(send_staged(context, command, target, existing)).await?;
+    }
+    send_staged(context, command, target, rows).await
+}
+
+async fn send_staged(
+    context: &StatementContext,
+    command: &Command,
+    target: &Target,
     rows: Vec<StagedRow>,
 ) -> Result<()> {
     let dispatcher = &context.worker.dispatcher;
@@ -346,11 +363,8 @@ pub(crate) async fn stage(
     let pace = pace(command, rows.len(), rows.iter().any(changes));
     rows.iter()
         .for_each(|row| command.transaction.write(row.shard));
-    // Deletions go first: a statement may give a key to another row than the one that had it.
-    let (deleted, written): (Vec<_>, Vec<_>) = rows.into_iter().partition(|r| r.row.is_none());
-    let mut parts = dispatcher.scatter(deleted.into_iter().chain(written));
+    let mut parts = dispatcher.scatter(rows);
     if command.transaction.sorts_locks.get() {
-        // The sort is stable, so the deletion of a key stays before its write.
         parts.sort_by(|a, b| a.key.cmp(&b.key));
     }
     let statement = &statement;

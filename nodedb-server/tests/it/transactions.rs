@@ -295,6 +295,29 @@ fn statements_over_several_cores_do_not_deadlock() {
 }
 
 #[test]
+fn concurrent_updates_of_a_primary_key_are_no_duplicates() {
+    let folder = Folder::new();
+    let node = open(&folder, 4);
+    block_on(async {
+        let clients = [connect(&node).await, connect(&node).await];
+        for column in ["e TEXT UNIQUE", "e TEXT"] {
+            let create = format!("CREATE TABLE u (id INT PRIMARY KEY, {column})");
+            run(&clients[0], &create).await;
+            run(&clients[0], "INSERT INTO u VALUES (0, 'a')").await;
+            let work = clients.iter().map(|client| async move {
+                for _ in 0..20 {
+                    run(client, "UPDATE u SET id = id + 1 WHERE e = 'a'").await;
+                }
+            });
+            join_all(work).await;
+            assert_eq!(rows(&clients[0], "SELECT id FROM u").await, ["40"]);
+            run(&clients[0], "DROP TABLE u").await;
+        }
+    });
+    node.stop().expect("stops");
+}
+
+#[test]
 fn a_transaction_commits_after_a_statement_that_did_not_reach_all_cores() {
     let folder = Folder::new();
     let node = open(&folder, 4);
