@@ -85,6 +85,9 @@ pub(super) async fn enforce(
             });
         }
     }
+    if changes.iter().all(|change| change.before.is_none()) {
+        return Ok(());
+    }
     let referred = referring(context, command, written, changes).await?;
     if referred.is_empty() {
         return Ok(());
