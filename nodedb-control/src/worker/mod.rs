@@ -8,6 +8,7 @@ mod fairness;
 pub mod pool;
 mod pump;
 
+use std::cell::Cell;
 use std::future::poll_fn;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -26,11 +27,20 @@ pub use pump::pump;
 
 pub use nodedb_types::limits::STACK_BYTES;
 
+/// The length of the timer that a busy worker keeps. It is below the default of `deadlock_timeout`.
+const KEPT_TIMER_NS: u64 = 50_000_000;
+/// A worker is busy if it sets two timers within this time.
+const BUSY_TIMERS_NS: u64 = 2_000_000;
+
 /// An implementation of [`Runtime`] that uses the current thread's local Tokio runtime.
 pub struct TokioRuntime {
     time: Arc<dyn TimeSource>,
     polls: Arc<Polls>,
     fairness: Rc<Fairness>,
+    /// When the timer of [`TokioRuntime::keep_timer`] expires.
+    kept_until_ns: Cell<u64>,
+    /// When a task last set a timer.
+    last_timer_ns: Cell<u64>,
 }
 
 impl TokioRuntime {
@@ -40,7 +50,19 @@ impl TokioRuntime {
             time,
             polls,
             fairness,
+            kept_until_ns: Cell::new(0),
+            last_timer_ns: Cell::new(0),
         })
+    }
+
+    /// Keeps an early timer running while tasks set later ones. Tokio wakes its own thread with a system call for each
+    /// timer that becomes the earliest, and every write in a transaction sets one for deadlock detection.
+    fn keep_timer(&self, now_ns: u64) {
+        if self.kept_until_ns.get() <= now_ns {
+            self.kept_until_ns.set(now_ns + KEPT_TIMER_NS);
+            // reason: only the registration of this timer matters.
+            tokio::spawn(tokio::time::sleep(Duration::from_nanos(KEPT_TIMER_NS)));
+        }
     }
 }
 
@@ -81,7 +103,14 @@ impl Runtime for TokioRuntime {
     }
 
     fn sleep_until(&self, ns: u64) -> LocalBoxFuture<'static, ()> {
-        let left = ns.saturating_sub(self.time.monotonic_ns());
+        let now_ns = self.time.monotonic_ns();
+        let left = ns.saturating_sub(now_ns);
+        // An idle worker sets few timers, and must not wake more often.
+        if now_ns.saturating_sub(self.last_timer_ns.replace(now_ns)) < BUSY_TIMERS_NS
+            && left > KEPT_TIMER_NS
+        {
+            self.keep_timer(now_ns);
+        }
         // reason: this is how a worker sleeps until a deadline.
         Box::pin(tokio::time::sleep(Duration::from_nanos(left)))
     }
