@@ -10,7 +10,7 @@
 
 mod calls;
 pub(crate) mod deferred;
-mod earlier_rows;
+pub mod earlier_rows;
 pub mod expression_index;
 mod extreme;
 pub mod grouped;

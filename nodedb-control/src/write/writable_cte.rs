@@ -114,13 +114,20 @@ async fn attempt(
     // Rows that parts hold for those behind them.
     let mut memory = Vec::new();
     let mut last = Done::default();
+    let mut has_only_locked = true;
     for at in 0..=parts.before() {
         let plan = parts.plan(at, &written).await?;
+        let is_only_write = has_only_locked && at == parts.before();
+        has_only_locked &= matches!(plan, Plan::Lock(_));
         let done = match plan {
             Plan::Write(plan) => {
                 arbiters.extend(plan.takes_conflicts_of());
                 context.wait_for_sequences().await?;
-                Box::pin(pipeline.write(context, command, *plan, Form::Tracked)).await?
+                let form = match is_only_write && !plan.is_tracked() {
+                    true => Form::InPlace,
+                    false => Form::Tracked,
+                };
+                Box::pin(pipeline.write(context, command, *plan, form)).await?
             }
             Plan::Lock(plan) => Box::pin(row_locks::part(context, command, &plan, tries)).await?,
             plan => {

@@ -22,7 +22,7 @@ struct Known(Vec<(ColumnId, DataType, ArrayRef)>);
 
 /// Inserts the results of the statement's earlier parts, such as writes in `WITH`, into the query tree. `parts` holds the
 /// rows of each part, by position.
-pub(super) fn fill_in(rel: &mut Rel, parts: &[Arc<dyn VirtualTable>]) -> Result<()> {
+pub fn fill_in(rel: &mut Rel, parts: &[Arc<dyn VirtualTable>]) -> Result<()> {
     let mut small = Vec::new();
     rel.leaves_mut(&mut |leaf| {
         if let Rel::Virtual { table, columns } = leaf

@@ -398,7 +398,14 @@ impl WriteTemplate {
         checks: &Arc<Checks>,
         given: &Given<'_>,
     ) -> Result<Option<Vec<RowWrite>>> {
-        let Some(predicate) = own_condition(rel, scan, assignments) else {
+        let mut predicate = own_condition(rel, scan, assignments);
+        if predicate.is_none() && !given.environment.written.is_empty() {
+            // An earlier part may have found the keys, as in `WHERE id = (SELECT … FOR UPDATE)`.
+            let mut rel = rel.clone();
+            access::earlier_rows::fill_in(&mut rel, &given.environment.written)?;
+            predicate = own_condition(&rel, scan, assignments);
+        }
+        let Some(predicate) = predicate else {
             return Ok(None);
         };
         let conjuncts = given.fold(predicate)?.conjuncts();
