@@ -78,6 +78,10 @@ CASES = {
         BOOKINGS % "v WITH =, r WITH &&",
         "INSERT INTO t VALUES (1, int4range({i}, {i} + 1)), (2, int4range({i}, {i} + 1))",
     ),
+    "exclusion in twenty groups": Case(
+        BOOKINGS % "v WITH =, r WITH &&", "INSERT INTO t SELECT generate_series(1, 20), int4range({i}, {i} + 1)"
+    ),
+    "exclusion, the range first": Case(BOOKINGS % "r WITH &&, v WITH =", BOOK),
     "exclusion with a trigger": Case(
         BOOKINGS % "r WITH &&"
         + f"""; CREATE FUNCTION f() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN RETURN NEW; END';

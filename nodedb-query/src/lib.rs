@@ -20,6 +20,7 @@ pub mod settings;
 #[cfg(test)]
 mod tests;
 
+pub use bind::exclusion_index::{add_group_columns, sorted_range};
 pub use bind::partial_index::add_condition_columns;
 pub use bind::plpgsql;
 pub use bind::{

@@ -16,7 +16,7 @@ use futures::future::LocalBoxFuture;
 use nodedb_sql::build::Sql;
 use nodedb_sql::sql;
 use nodedb_types::arrow_map::value_at;
-use nodedb_types::datatype::table::range::{KINDS, ranges};
+use nodedb_types::datatype::table::range::ranges;
 use nodedb_types::failure::Object;
 use nodedb_types::properties::Exclusion;
 use nodedb_types::{
@@ -35,9 +35,13 @@ use crate::transaction::{Command, StatementContext};
 
 /// New rows that one query checks.
 const ROWS_AT_A_TIME: usize = 128;
-/// With more groups in one check, those with at most [`JOINED_GROUP_ROWS_MAX`] new rows go to the join without a search.
+/// With more groups in one check, those with at most [`JOINED_GROUP_ROWS_MAX`] new rows may go to the join without a search.
 const SEARCHED_GROUPS_MAX: usize = 16;
 const JOINED_GROUP_ROWS_MAX: usize = 8;
+/// The search in one group costs as much as joining this many rows.
+const ROWS_PER_SEARCH: u64 = 64;
+/// If the size of the table is unknown, up to this many groups are searched.
+const UNCOUNTED_GROUPS_MAX: usize = 1000;
 
 /// New rows that must be checked against one exclusion constraint or deferrable unique constraint.
 pub(super) struct Check {
@@ -59,6 +63,7 @@ pub(super) fn checks(command: &Command, written: &Written, is_immediate: bool) -
         .indexes_of(written.collection.id)
         .filter(|index| index.properties.exclusion.is_some());
     let check = |index: &std::sync::Arc<Index>| {
+        let index = index.declared();
         let (columns, watched) = (index.entry_columns(), &written.watched);
         let new = written.changes.iter().filter_map(|change| {
             let after = change.after.as_ref()?.known(watched, &columns)?;
@@ -149,7 +154,8 @@ impl DeferredCheck for Check {
                 let mut context = context.clone();
                 context.command = Some(command.again().at_newest());
                 let are_intact = !self.is_queued && context.routines.is_none();
-                let rows = suspects(&context, table, (index, exclusion), rows, are_intact).await?;
+                let rows = suspects(&context, table, index, rows, are_intact).await?;
+                let index = &*index.declared();
                 for rows in rows.chunks(threshold(ROWS_AT_A_TIME, 2)) {
                     if let Some(keys) =
                         conflict(&context, table, (index, exclusion), Some(rows)).await?
@@ -185,6 +191,7 @@ pub(crate) async fn first_conflict(
     let Some(exclusion) = &index.properties.exclusion else {
         return Ok(None);
     };
+    let index = &*index.declared();
     let keys = conflict(context, table, (index, exclusion), None).await?;
     Ok(keys.map(|keys| violation(table, (index, exclusion), &keys, true)))
 }
@@ -248,43 +255,43 @@ fn elements_and_condition(table: &Collection, index: &Index) -> Result<(Vec<Sql>
 async fn suspects<'r>(
     context: &StatementContext,
     table: &Collection,
-    (index, exclusion): (&Index, &Exclusion),
+    index: &Index,
     rows: &'r [Vec<Value>],
     are_intact: bool,
 ) -> Result<Cow<'r, [Vec<Value>]>> {
-    let operators = &exclusion.operators;
-    let equal = operators.iter().take_while(|own| *own == "=").count();
-    let is_sorted = operators[equal..] == ["&&"]
-        && KINDS
-            .iter()
-            .any(|kind| kind.range == table.columns[index.columns[equal]].data_type);
-    if !is_sorted {
+    let Some(range_at) = nodedb_query::sorted_range(index, table) else {
         return Ok(rows.into());
-    }
+    };
+    let index = &*index.declared();
     let mut groups = BTreeMap::<_, Vec<_>>::new();
     for row in rows {
         groups
-            .entry(key::of_all(&row[..equal])?)
+            .entry(key::of_all(
+                row[..range_at].iter().chain(&row[range_at + 1..]),
+            )?)
             .or_default()
             .push(&row[..]);
     }
+    // The join reads all rows of its groups, and does not look around the place of a deleted row.
+    let may_join = are_intact
+        && groups.len() > threshold(SEARCHED_GROUPS_MAX, 1)
+        && match context.worker.node.sessions.tables.of(table.id).rows() {
+            Some(all) => all <= groups.len() as u64 * ROWS_PER_SEARCH,
+            None => groups.len() > threshold(UNCOUNTED_GROUPS_MAX, 1),
+        };
     let mut all = Vec::new();
     for group in groups.values() {
-        // The join is cheaper for many small groups, but it does not look around the place of a deleted row.
-        if are_intact
-            && groups.len() > threshold(SEARCHED_GROUPS_MAX, 1)
-            && group.len() <= JOINED_GROUP_ROWS_MAX
-        {
+        if may_join && group.len() <= JOINED_GROUP_ROWS_MAX {
             all.extend(group.iter().map(|row| row.to_vec()));
         } else {
-            all.extend(overlapping(context, table, index, group).await?);
+            all.extend(overlapping(context, table, index, range_at, group).await?);
         }
     }
     Ok(all.into())
 }
 
-/// Compares new rows with their neighbours in the index, and returns those that overlap one. The rows differ only in their
-/// last value, which is a range.
+/// Compares new rows with their neighbours in the index, and returns those that overlap one. The rows differ only in the
+/// range at position `range_at`.
 ///
 /// If any ranges of a sorted list overlap, then two adjacent ones do. An unchecked row can stand between two that overlap,
 /// and be deleted before its own check. That check then finds these two around its place, and returns one of them.
@@ -292,15 +299,16 @@ async fn overlapping(
     context: &StatementContext,
     table: &Collection,
     index: &Index,
+    range_at: usize,
     rows: &[&[Value]],
 ) -> Result<Vec<Vec<Value>>> {
-    let equal = index.columns.len() - 1;
+    let equal = (0..index.columns.len()).filter(|at| *at != range_at);
     let (elements, condition) = elements_and_condition(table, index)?;
-    let same = (0..equal).map(|at| sql!("{} = {}", elements[at], Sql::parameter(at + 1)));
+    let same = equal.map(|at| sql!("{} = {}", elements[at], Sql::parameter(at + 1)));
     let group = Sql::join(" AND ", same.chain([condition]));
     let (range, new, name) = (
-        &elements[equal],
-        Sql::parameter(equal + 1),
+        &elements[range_at],
+        Sql::parameter(range_at + 1),
         Sql::relation(&table.name),
     );
     let select = sql!("SELECT {} FROM {} WHERE {}", range, name, group);
@@ -312,11 +320,11 @@ async fn overlapping(
         range
     );
     let from = sql!("{} AND {} >= {} ORDER BY {}", select, range, new, range);
-    let data_type = &table.columns[index.columns[equal]].data_type;
+    let data_type = &table.columns[index.columns[range_at]].data_type;
     let mut unchecked = Vec::new();
     for row in rows {
         // An empty range overlaps nothing.
-        unchecked.extend(ranges(&row[equal])?.pop().map(|own| (own, row)));
+        unchecked.extend(ranges(&row[range_at])?.pop().map(|own| (own, row)));
     }
     unchecked.sort_by(|a, b| b.0.cmp(&a.0));
     let mut found = Vec::new();
@@ -346,7 +354,7 @@ async fn overlapping(
             if let Some(((first, _), (_, second))) = pair {
                 let mut row = row.to_vec();
                 if *first != own {
-                    row[equal] = second.clone();
+                    row[range_at] = second.clone();
                 }
                 found.push(row);
             }

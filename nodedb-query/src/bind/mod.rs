@@ -40,6 +40,7 @@ mod derived;
 mod document;
 mod domain;
 mod duration;
+pub(crate) mod exclusion_index;
 mod expression;
 mod extension;
 mod frame;

@@ -137,6 +137,7 @@ pub fn index(
             nulls_are_equal: create.nulls_are_equal,
         });
     }
+    nodedb_query::add_group_columns(&mut index, collection);
     nodedb_query::add_condition_columns(&mut index, collection, predicate);
     let is_changed = changed.columns != old.columns;
     Ok(NewIndex {
