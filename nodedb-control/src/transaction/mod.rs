@@ -13,6 +13,7 @@ pub mod deferred;
 pub mod locks;
 pub mod messages;
 pub mod notifications;
+pub(crate) mod pinned;
 pub mod read_set;
 mod replay;
 pub mod routine_calls;
@@ -392,6 +393,7 @@ impl Transaction {
     /// Records that the transaction is about to write rows of this shard.
     pub(super) fn write(&self, shard: ShardId) {
         self.enter(shard);
+        self.take_pinned();
         let mut shards = self.shards.borrow_mut();
         shards.written.insert(shard);
         shards.writes += 1;
@@ -469,6 +471,7 @@ impl Transaction {
     /// Undoes the row writes of the statements numbered `from` and later, and releases their row locks unless
     /// `keeps_locks` is set. Their table locks, deferred checks and schema changes stay.
     pub(crate) async fn undo_rows(&self, from: CommandNumber, keeps_locks: bool) -> Result<()> {
+        self.take_pinned();
         let dispatcher = &self.worker.dispatcher;
         let statement = self.worker.system_statement(self.worker.node.clock.now());
         let mut readers = Vec::new();

@@ -9,6 +9,7 @@ use nodedb_expr::catalog::environment::Environment;
 use nodedb_types::{ShardId, key};
 
 use super::Transaction;
+use super::pinned::PinnedRows;
 
 /// A transaction with more writes spreads its rows over the shards as usual.
 const COLOCATED_WRITES_MAX: u64 = 4;
@@ -26,6 +27,8 @@ pub(super) struct Shards {
     pub writes: u64,
     /// No statement with a higher number has locked or written a row.
     pub command_max: CommandNumber,
+    /// Some of the rows that the transaction has locked on these shards.
+    pub pinned: PinnedRows,
 }
 
 impl Transaction {

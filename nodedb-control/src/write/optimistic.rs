@@ -16,6 +16,7 @@ use nodedb_types::{Collection, CollectionId, CoreId, Result};
 
 use super::foreign_key::{self, Referenced};
 use super::unique::{self, Entries};
+use crate::transaction::pinned::PinnedRows;
 use crate::transaction::{Command, StatementContext, two_phase};
 
 /// The stages of the write pipeline that an optimistic attempt has completed. Each variant includes those before it.
@@ -57,13 +58,15 @@ pub(super) async fn attempt(
         return Ok(Completed::Nothing);
     }
     let constraints = Constraints::of(context, command, (table, watched), changes);
-    let Some(constraints) = constraints.ok().filter(|all| !all.is_empty()) else {
+    let Some(mut constraints) = constraints.ok().filter(|all| !all.is_empty()) else {
         return Ok(Completed::Nothing);
     };
     let mut completed = match constraints.referenced {
         Some(_) => Completed::References,
         None => Completed::Entries,
     };
+    let only_inserts = changes.iter().all(|change| change.before.is_none());
+    let pinned = only_inserts.then(|| constraints.skip_pinned(transaction.take_pinned()));
     by.lock_timeout_ns = Some(0);
     let statement = context.statement_of(Some(Arc::new(by)));
     let mut readers = Vec::new();
@@ -85,6 +88,12 @@ pub(super) async fn attempt(
     }
     if completed == Completed::Nothing {
         Box::pin(transaction.undo_rows(number, false)).await?;
+    } else if let Some(mut pinned) = pinned {
+        // The next statement may insert its children.
+        if let [row] = rows {
+            pinned.insert(table.id, &row.key);
+        }
+        transaction.set_pinned(pinned);
     }
     Ok(completed)
 }
@@ -114,6 +123,14 @@ impl Constraints {
             entries,
             referenced,
         })
+    }
+
+    /// Leaves out the referenced rows that are locked already. Returns the rows that are pinned if the attempt succeeds.
+    fn skip_pinned(&mut self, mut pinned: PinnedRows) -> PinnedRows {
+        for Referenced { collection, rows } in self.referenced.iter_mut().flatten() {
+            rows.retain(|row| pinned.insert(*collection, &row.key));
+        }
+        pinned
     }
 
     fn is_empty(&self) -> bool {

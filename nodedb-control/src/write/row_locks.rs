@@ -99,6 +99,7 @@ async fn by_key(
     };
     // The row may be newer than the statement, and so may a policy that hides it.
     context.check_policies()?;
+    command.transaction.pin(get.collection, &get.keys[0].1);
     context.count_key_lookup(get.collection);
     let row = context.computer().project(projection, row).await?;
     super::done_of(context, 0, Some(row)).map(Some)

@@ -11,7 +11,7 @@ use nodedb_bridge::plan::{
     Expected, OutputColumn, RowWrite, StageRows, StagedRow, TransactionRef, WriteBatch,
 };
 use nodedb_bridge::request::{Op, Statement};
-use nodedb_planner::plan::{WritePlan, WriteSource};
+use nodedb_planner::plan::{self, WritePlan, WriteSource};
 use nodedb_types::limits::STAGE_CHUNK_BYTES_MAX;
 use nodedb_types::{CollectionId, Failure, Result, ShardId, SqlState, threshold};
 
@@ -155,7 +155,12 @@ pub(super) async fn write_in_place(
             }
         },
     };
-    keyed(context, command, target, rows).await
+    let pinned = command.transaction.take_pinned();
+    let done = keyed(context, command, target, rows).await?;
+    if matches!(plan.command, plan::Command::Insert | plan::Command::Update) {
+        command.transaction.set_pinned(pinned);
+    }
+    Ok(done)
 }
 
 /// The pace of a write of so many rows. `may_wait`: some of them exist, so another transaction may have locked them.
