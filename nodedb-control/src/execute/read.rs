@@ -223,7 +223,8 @@ async fn ask_together(
     let (dispatcher, op) = (&context.worker.dispatcher, || Op::Query(query.clone()));
     match begin_query(context, statement, query).await {
         None => {
-            context.asked_all.set(true);
+            // Waking ahead trades CPU time for latency, which pays only for a search.
+            context.asked_all.set(matches!(query.order, Order::Rank(_)));
             dispatcher.gather(statement, |_| op()).await
         }
         shards => Gathered::new(dispatcher.send_to_owners(shards, statement, op).await),

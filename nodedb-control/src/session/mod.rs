@@ -121,7 +121,7 @@ pub struct Session {
     registered: Registered,
     /// Overrides `statement_timeout` for one statement, in nanoseconds.
     timeout_ns: Option<u64>,
-    /// The last statement asked all cores one question.
+    /// The last statement ranked rows on all cores.
     asked_all: Rc<Cell<bool>>,
     block: transaction::Block,
     sequences: Arc<Remembered>,
@@ -235,7 +235,7 @@ impl Session {
         Ok(session)
     }
 
-    /// Wakes the cores in advance if the last statement queried all of them, because the next one probably will too. Call
+    /// Wakes the cores in advance if the last statement ranked rows on all of them, as the next one probably will. Call
     /// it when input from the client arrives. The cores are woken only once, even if the input arrives in several pieces.
     pub fn expect(&self) {
         if self.asked_all.take() {
