@@ -20,7 +20,7 @@ use super::{
     Chain, KeyRead, chain_of, get_with, is_complete, is_outside, plan_query, prepare_scans,
     short_path,
 };
-use crate::plan::kept::KeptQuery;
+use crate::plan::kept::{KeptQuery, PLAN_BYTES_MAX, if_small};
 use crate::plan::relational::{CachedPlan, are_small};
 use crate::plan::small::CachedQuery;
 use crate::plan::{GetPlan, Merge, Plan, Projection, SetPlan};
@@ -96,9 +96,8 @@ impl PlannedQuery {
                     && self.was_table_read.swap(true, Ordering::Relaxed) =>
             {
                 // Planning may be interrupted, so it runs outside of the cell.
-                let _ = self
-                    .table_read
-                    .set(TableRead::of(self.query(), given).map(Box::new));
+                let read = if_small(PLAN_BYTES_MAX, || TableRead::of(self.query(), given));
+                let _ = self.table_read.set(read.map(Box::new));
             }
             _ => {}
         }

@@ -2,6 +2,18 @@
 
 use nodedb_bridge::plan::SetQuery;
 use nodedb_expr::rel::{ColumnId, Scan};
+use nodedb_types::budget;
+
+/// Most bytes of a plan that an execution adds to its cached statement. No account is charged for them.
+pub(crate) const PLAN_BYTES_MAX: usize = 128 << 10;
+/// The same limit for each request of a plan.
+pub(crate) const REQUEST_BYTES_MAX: usize = 16 << 10;
+
+/// Returns the result of `build` unless it holds more than `bytes_max` bytes. Call it inside a [`budget::scope`].
+pub(crate) fn if_small<T>(bytes_max: usize, build: impl FnOnce() -> Option<T>) -> Option<T> {
+    let before = budget::held();
+    build().filter(|_| budget::held() <= before + bytes_max)
+}
 
 /// A planned set query without the values of its conditions.
 pub(crate) struct KeptQuery {

@@ -25,6 +25,7 @@ use nodedb_expr::rel::{Query, Rel, SetCallKind, SortKey};
 use nodedb_expr::size::heap_bytes;
 use nodedb_types::vector::Metric;
 
+use crate::plan::kept::{PLAN_BYTES_MAX, if_small};
 use crate::plan::relational::RelationalPlan;
 use crate::plan::small::{CachedQuery, Mode, Needs, Node, Overflow, Step};
 use crate::plan::stamp::Stamp;
@@ -67,7 +68,9 @@ pub fn cached_plan(cached: &CachedQuery) -> Option<Arc<Node>> {
     }
     // Planning may be interrupted, so it runs outside of the lock. Any thread's result is as good.
     let stamp = Stamp::of(&cached.query.rel);
-    let plan = plan_query(&cached.query, Mode::Auto, &[]);
+    let plan = if_small(PLAN_BYTES_MAX, || {
+        plan_query(&cached.query, Mode::Auto, &[])
+    });
     *cached.plan.write().unwrap_or_else(PoisonError::into_inner) = Some((stamp, plan.clone()));
     plan
 }

@@ -11,7 +11,7 @@ use nodedb_types::{Failure, Result};
 use super::operators::references;
 use super::term::{is_false, simplified};
 use crate::access::{Chain, chain_of, get_of, get_with, plan_scan};
-use crate::plan::kept::KeptQuery;
+use crate::plan::kept::{KeptQuery, REQUEST_BYTES_MAX, if_small};
 use crate::plan::small::{KeptFetch, Read};
 
 /// Up to this length, a list that an index is expected to serve is not converted to a hash set.
@@ -153,7 +153,8 @@ impl<'a> Requests<'a> {
             let expressions: Arc<[Expr]> = planned.expressions.into();
             if kept(goal).get().is_none() {
                 let is_fixed = read.order.iter().all(|key| key.expr.as_column().is_some());
-                let query = KeptQuery::of(&chain, &planned.query).filter(|_| is_fixed);
+                let query = if_small(REQUEST_BYTES_MAX, || KeptQuery::of(&chain, &planned.query))
+                    .filter(|_| is_fixed);
                 let expressions = expressions.clone();
                 // Any thread's result is as good.
                 let _ =

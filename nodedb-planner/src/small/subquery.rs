@@ -117,6 +117,7 @@ impl Planner<'_> {
         if !e.has_subquery() {
             return Some(e);
         }
+        guard.iter().try_for_each(|e| self.check_expression(e, 0))?;
         let mut guard = guard.to_vec();
         self.spend(8 * guard.len())?;
         let undecided: Option<fn(&Expr) -> Expr> = match e {
