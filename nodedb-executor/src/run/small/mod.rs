@@ -170,10 +170,13 @@ impl<'a> Run<'a> {
 
     /// Charges new rows until the execution ends.
     async fn hold(&self, rows: Rows) -> Outcome<Rows> {
-        let bytes = rows.bytes();
+        self.charge(rows.bytes()).await.map(|()| rows)
+    }
+
+    async fn charge(&self, bytes: usize) -> Outcome<()> {
         within(self.memory.borrow().bytes() + bytes, TOTAL_BYTES_MAX)?;
         self.memory.borrow_mut().add(bytes)?;
-        self.worked(bytes / 1024).await.map(|()| rows)
+        self.worked(bytes / 1024).await
     }
 
     async fn query(

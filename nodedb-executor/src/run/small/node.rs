@@ -53,8 +53,8 @@ impl Run<'_> {
                     for_each_outer(scope, columns, rows.arrays(), rows.len())?
                 }
                 Node::Append { branches, order } => {
-                    let parts = branches.iter().map(|branch| self.node(branch, scope, goal));
-                    scope.sort(Rows::concat(try_join_all(parts).await?)?, order)?
+                    let parts = Box::pin(self.branches(branches, scope, goal)).await?;
+                    scope.sort(Rows::concat(parts)?, order)?
                 }
                 Node::Recursive {
                     columns,
@@ -98,6 +98,29 @@ impl Run<'_> {
             rows.cut(0, goal)
         }
         .boxed_local()
+    }
+
+    /// Evaluates the branches of a union. They run together only if each table gets one request at a time.
+    async fn branches(
+        &self,
+        all: &[Node],
+        scope: Scope<'_>,
+        goal: Option<usize>,
+    ) -> Outcome<Vec<Rows>> {
+        fn has_lookups(node: &Node) -> bool {
+            let inputs = node.inputs();
+            inputs.len() > 1 && !matches!(node, Node::Append { .. })
+                || inputs.into_iter().any(has_lookups)
+        }
+        let branches = all.iter().map(|branch| self.node(branch, scope, goal));
+        if scope.outer.len() == 1 && !all.iter().any(has_lookups) {
+            return try_join_all(branches).await;
+        }
+        let mut parts = Vec::new();
+        for branch in branches {
+            parts.push(branch.await?);
+        }
+        Ok(parts)
     }
 
     /// Evaluates a subplan once for each distinct value that it uses of `rows`. Returns the results, and for each of

@@ -152,7 +152,11 @@ impl Run<'_> {
         let (mut parts, mut rows, mut bytes) = (Vec::new(), 0, 0);
         for (at, list) in lists.enumerate() {
             let list = list?;
-            if let Some(mut fetch) = budget::scope(|| requests.fetch(list, goal, rows_max))? {
+            let (fetch, held) =
+                budget::scope(|| Ok((requests.fetch(list, goal, rows_max)?, budget::held())))?;
+            within(held, BYTES_MAX)?;
+            self.charge(held).await?;
+            if let Some(mut fetch) = fetch {
                 // The plan has expected an index. A scan for each outer row would be slower than a hash join.
                 if count > 1 && self.context.mode == Mode::Auto && !fetch.request.is_indexed() {
                     return Err(Abort::TooLarge);
