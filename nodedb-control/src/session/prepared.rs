@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use arrow::array::RecordBatch;
 use nodedb_bridge::account::Charge;
-use nodedb_expr::catalog::ResultColumn;
+use nodedb_expr::catalog::{CatalogType, ResultColumn};
 use nodedb_query::plans::{Kind, Prepared};
 use nodedb_sql::build::Sql;
 use nodedb_sql::name::fold;
@@ -35,9 +35,11 @@ fn no_statement(name: &str) -> Failure {
 }
 
 /// PostgreSQL ignores the length and the precision in the type of a parameter.
-fn unbounded(declared: DataType) -> DataType {
+fn unbounded(declared: DataType, shown: Option<CatalogType>) -> DataType {
     match declared {
-        DataType::Text(_) => DataType::Text(None),
+        DataType::Text(length) if length.is_some() || shown == Some(CatalogType::Varchar) => {
+            nodedb_query::VARCHAR_PARAMETER
+        }
         DataType::Numeric(_) => DataType::Numeric(None),
         other => other,
     }
@@ -91,8 +93,7 @@ impl Session {
                 let hint = |t| {
                     declared(t, &catalog)?
                         .without_domain("a parameter")
-                        .map(unbounded)
-                        .map(Some)
+                        .map(|of| Some(unbounded(of, nodedb_expr::type_name::catalog_type(t))))
                 };
                 let hints = types.iter().map(hint);
                 let hints = hints.collect::<Result<Vec<_>>>()?;

@@ -374,7 +374,8 @@ impl Binder<'_> {
             return self.same_rows(&l, &r);
         }
         let span = l.start();
-        let (l, r) = (self.expr(l)?, self.expr(r)?);
+        let bound = [self.expr(l)?, self.expr(r)?];
+        let (l, r) = super::varchar::operands(self, [l, r], bound)?;
         let (l, r) = self
             .unify_operands(CompareOp::Eq, l, r)
             .map_err(|f| self.at(f, span))?;
@@ -435,8 +436,9 @@ impl Binder<'_> {
         let operand = self.expr(e)?;
         let items = list
             .iter()
-            .map(|item| {
-                let item = self.expr(item)?;
+            .map(|written| {
+                let item = self.expr(written)?;
+                let item = super::varchar::beside_char(self, written, item, &operand)?;
                 registry::beside_registered(self, item, &operand)
             })
             .collect::<Result<Vec<_>>>()?;

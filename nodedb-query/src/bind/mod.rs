@@ -84,6 +84,7 @@ mod system_column;
 mod time;
 mod trial;
 mod type_name;
+pub(crate) mod varchar;
 mod variable;
 mod variadic;
 mod view;
@@ -324,8 +325,9 @@ impl<'a> Binder<'a> {
         };
         // A prepared statement keeps the types that it was declared with.
         let current = |of| type_name::current_type(&*context.catalog, of);
-        binder.statement.parameters.types =
-            parameter_types.iter().map(|of| of.map(current)).collect();
+        for declared in parameter_types {
+            binder.statement.parameters.declare(declared.map(current));
+        }
         binder
     }
 

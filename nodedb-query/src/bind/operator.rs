@@ -89,6 +89,7 @@ impl Binder<'_> {
         }
         let span = left.start();
         let (l, r) = (self.expr(left)?, self.expr(right)?);
+        let (l, r) = super::varchar::operands(self, [left, right], [l, r])?;
         self.compare(op, l, r).map_err(|f| self.at(f, span))
     }
 

@@ -343,6 +343,7 @@ impl Binder<'_> {
         let data_type = first.data_type();
         let (first, shared) = self.share(first);
         let compared = self.copy(&first)?;
+        let (compared, second) = super::varchar::operands(self, [a, b], [compared, second])?;
         let equal = self.compare(CompareOp::Eq, compared, second)?;
         let case = Expr::Case {
             branches: vec![(equal, Expr::Constant(Value::Null, data_type))],

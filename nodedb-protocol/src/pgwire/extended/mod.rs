@@ -583,6 +583,9 @@ impl Extended {
             .map(|oid| {
                 match DataType::from_oid(*oid).or_else(|| session.catalog().type_of_oid(*oid)) {
                     _ if UNKNOWN_OIDS.contains(oid) => Ok(None),
+                    _ if *oid == CatalogType::Varchar.oid() => {
+                        Ok(Some(nodedb_query::VARCHAR_PARAMETER))
+                    }
                     _ if let Some(shown) = CatalogType::from_oid(*oid) => {
                         Ok(Some(shown.computed_as()))
                     }

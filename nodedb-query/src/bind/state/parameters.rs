@@ -7,6 +7,7 @@ use nodedb_expr::expr::{Expr, Unknown};
 use nodedb_types::{DataType, Failure, Result, SqlState};
 
 use crate::bind::literals::Literals;
+use crate::bind::varchar::VARCHAR_PARAMETER;
 
 /// What is known about each parameter so far. Parameters are counted from 0.
 #[derive(Default)]
@@ -27,6 +28,16 @@ pub(in crate::bind) struct Parameters {
 }
 
 impl Parameters {
+    /// Adds the next parameter, with the type that the client has declared for it, if any.
+    pub fn declare(&mut self, mut declared: Option<DataType>) {
+        if declared == Some(VARCHAR_PARAMETER) {
+            self.shown.resize(self.types.len(), None);
+            self.shown.push(Some(CatalogType::Varchar));
+            declared = Some(DataType::Text(None));
+        }
+        self.types.push(declared);
+    }
+
     /// Returns the type of each parameter. Fails with 42P18 if a parameter has no type, and with 42P08 if one was used
     /// before its type was known.
     pub fn final_types(&self) -> Result<Vec<DataType>> {
