@@ -165,7 +165,7 @@ def main():
         both[1].execute(SHARDING)
     failed = 0
     for number in range(options.queries):
-        if number == options.queries // 2:
+        if number >= options.queries // 2 and both[1].info.transaction_status == psycopg.pq.TransactionStatus.IDLE:
             for connection in both:
                 connection.execute(f"BEGIN ISOLATION LEVEL SERIALIZABLE; {WRITES}")
         generator = Generator(options.seed * 1_000_003 + number)
@@ -174,6 +174,8 @@ def main():
         if expected != found:
             failed += 1
             print(f"#{number} {values} {query};\n  PostgreSQL: {str(expected)[:300]}\n  NodeDB:     {str(found)[:300]}")
+        # An error has aborted the transaction. The next query gets a new one.
+        if isinstance(expected, str) or isinstance(found, str):
             for connection in both:
                 connection.execute("ROLLBACK")
     for connection in both:

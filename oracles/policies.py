@@ -486,8 +486,9 @@ def run_case(proof, case, numbers):
         made = Statements(options.seed * 1_000_003 + n)
         for site in sites.values():
             mode = options.small_executor or ("on", "off", "auto")[n // len(CASES) % 3]
+            isolation = ("read committed", "serializable")[n // len(CASES) % 2]
             for connection in site.user, site.admin:
-                connection.execute(f"SET small_executor = {mode}")
+                connection.execute(f"SET small_executor = {mode}; SET default_transaction_isolation = '{isolation}'")
         kind = made.r.random()
         if kind < 0.25:
             text = made.write()

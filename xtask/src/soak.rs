@@ -24,6 +24,7 @@ const LOOPS: &[(&str, &str, &str)] = &[
 /// Step of `.ci/run`, what is raised, and the number. These need PostgreSQL or Python, which that script provides.
 const STEPS: &[(&str, &str, &str)] = &[
     ("combinations", "NODEDB_TEST_COMBINATIONS", "1000"),
+    ("pgdiff", "NODEDB_TEST_ALL_CASES", "1"),
     ("pairs", "NODEDB_TEST_ALL_CASES", "1"),
     ("edges", "NODEDB_TEST_ALL_CASES", "1"),
     ("traps", "NODEDB_TEST_ALL_CASES", "1"),
