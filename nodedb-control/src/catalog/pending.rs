@@ -215,6 +215,16 @@ impl Pending {
             .fold(to, |catalog, (_, change)| change.apply(catalog))
     }
 
+    /// Returns the tables of `before` in which this transaction has made a column `NOT NULL`.
+    fn with_new_not_null(&self, before: &Snapshot) -> Vec<CollectionId> {
+        let changes = self.changes.borrow();
+        let tables = changes.iter().filter_map(|(_, change)| match change {
+            Change::ChangeCollection(table) => before.allows_more_nulls(table).then_some(table.id),
+            _ => None,
+        });
+        tables.collect()
+    }
+
     fn filled(&self) -> Vec<CollectionId> {
         let changes = self.changes.borrow();
         let filled = changes.iter().filter_map(|(_, change)| match change {
@@ -288,8 +298,12 @@ impl Pending {
         }
         let at = clock.now();
         let filled = self.filled();
-        let next = |now| {
-            let next = self.applied(now, 0).with_filled(&filled, at);
+        let next = |now: Snapshot| {
+            let stricter = self.with_new_not_null(&now);
+            let next = self
+                .applied(now, 0)
+                .with_filled(&filled, at)
+                .with_filled(&stricter, at);
             let next = super::consumer::with_committed(next, commit_ts);
             stream_history::with_committed(next, self.stream_events(), commit_ts)
         };

@@ -104,6 +104,7 @@ async fn read_catalogs(
         let is_new = |table: &&Arc<Collection>| {
             let old = before.collection_by_id(table.id);
             old.is_none_or(|old| history(table).is_some() && history(table) != history(old))
+                || before.allows_more_nulls(table)
         };
         let mut new: Vec<_> = catalog
             .all_collections()

@@ -227,6 +227,7 @@ fn no_transaction_sees_a_part_of_a_table() {
         run("INSERT INTO t VALUES (1, 1), (2, 2); INSERT INTO u VALUES (1)").await;
         for change in [
             "ALTER TABLE t ALTER n TYPE BIGINT",
+            "ALTER TABLE t ALTER n SET NOT NULL",
             "ALTER TABLE t ADD s SERIAL",
             "CREATE TABLE v AS SELECT * FROM t",
             "TRUNCATE t",

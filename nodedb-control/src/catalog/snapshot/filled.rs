@@ -22,6 +22,15 @@ impl Snapshot {
         self
     }
 
+    /// Whether a column that is `NOT NULL` in `changed` is nullable in this catalog's version of the table. Plans rely on
+    /// the constraint, so snapshots from before such a change must not read the table.
+    pub(crate) fn allows_more_nulls(&self, changed: &nodedb_types::Collection) -> bool {
+        self.collection_by_id(changed.id).is_some_and(|old| {
+            let mut columns = old.columns.iter().zip(&changed.columns);
+            columns.any(|(old, new)| new.not_null && !old.not_null)
+        })
+    }
+
     /// Forgets when a hidden collection, which is now dropped, got its rows.
     #[must_use]
     pub(crate) fn without_filled(mut self, id: CollectionId) -> Snapshot {
