@@ -432,9 +432,11 @@ pub async fn create_index(
 pub(super) async fn build_index(
     ddl: &DdlContext,
     collection: &Collection,
-    mut index: Index,
+    index: Index,
     stop: &mut Stop,
 ) -> Result<()> {
+    let fitted = Box::pin(super::index::partial::fitted(ddl, collection, index));
+    let mut index = stop.unless(fitted).await??;
     index.state = IndexState::WriteOnly;
     let job = index_job(&ddl.context, &index);
     let mut built = draw_and_build(ddl, collection, index, &job, stop).await;

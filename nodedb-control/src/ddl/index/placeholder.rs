@@ -25,13 +25,18 @@ pub(in crate::ddl) async fn during(
     let can_move = |at: &usize| target.columns[*at].data_type.can_be_out_of_line();
     let mut placeholders = Vec::new();
     for index in indexes {
+        // A column from the condition of a partial index may get a type that cannot be indexed.
+        let index = match super::check_fits(target, index, &ddl.catalog()) {
+            Ok(()) => Index::clone(index),
+            Err(_) => index.declared().into_owned(),
+        };
         if index.columns.iter().any(can_move) {
             let id = IndexId(boot::next_id(ddl.worker(), "index", 1).await?);
             let placeholder = Index {
                 id,
                 collection: target.id,
                 state: IndexState::WriteOnly,
-                ..Index::clone(index)
+                ..index
             };
             everywhere(ddl.worker(), &SchemaStep::AddIndex(Arc::new(placeholder))).await?;
             placeholders.push(id);

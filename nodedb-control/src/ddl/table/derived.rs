@@ -33,7 +33,7 @@ pub(super) fn check(ddl: &DdlContext, old: &Collection, changed: &Collection) ->
         let is_retyped = |at: &usize| old.columns[*at].data_type != changed.columns[*at].data_type;
         if index.columns.iter().any(is_retyped) {
             let name = &index.name;
-            index::check_fits(changed, index, &catalog).map_err(|failure| {
+            index::check_fits(changed, &index.declared(), &catalog).map_err(|failure| {
                 failure.with_detail(format!("Index \"{name}\" does not fit the new type."))
             })?;
         }
