@@ -224,6 +224,8 @@ impl Planner<'_> {
                 scan.extras.is_empty() && !scan.hints.is_copied && !scan.collection.is_partitioned()
             }
             Rel::Values { rows, .. } => self.spend(4 * rows.len()).is_some(),
+            // Copies of a correlated CTE can get different constants, and must not share their rows.
+            Rel::Materialized { input, .. } => term::free(input).is_empty(),
             Rel::Expand { calls, .. } => calls
                 .iter()
                 .all(|(_, call)| !matches!(call.kind, SetCallKind::Routine(_))),
