@@ -578,7 +578,7 @@ impl Transaction {
             };
             drop((announced, policies));
             // After the decision, so that the next holder of these locks sees the transaction's rows.
-            release_locks(&transaction.worker, transaction.id, only_locking).await;
+            let released = discard(&transaction.worker, transaction.id, only_locking).await;
             transaction.deferred.synced.take();
             transaction.deferred.messages.announce(&node.topics);
             if let (Some(ticket), Ok(commit_ts)) = (ticket, &committed) {
@@ -591,6 +591,8 @@ impl Transaction {
             if committed.is_ok() && transaction.is_audited.get() {
                 audit::seal_soon(&transaction.worker);
             }
+            // A `NOWAIT` that follows the commit must find these rows free.
+            let _ = transaction.worker.dispatcher.all_done(released).await;
             committed.map(drop)
         };
         two_phase::unhindered(context, Box::pin(task)).await
@@ -699,6 +701,9 @@ async fn sweep(worker: &Rc<Worker>, leftovers: Vec<Leftover>) {
 
 /// Tells cores to discard what they hold of a transaction that they have not prepared.
 async fn discard(worker: &Worker, txn: TxnId, cores: Vec<CoreId>) -> Vec<ReplyReader> {
+    if cores.is_empty() {
+        return Vec::new();
+    }
     let statement = worker.system_statement(worker.node.clock.now());
     let mut readers = Vec::new();
     for core in cores {
@@ -707,16 +712,6 @@ async fn discard(worker: &Worker, txn: TxnId, cores: Vec<CoreId>) -> Vec<ReplyRe
         readers.push(worker.dispatcher.send(core, &statement, op).await);
     }
     readers
-}
-
-/// Releases the row locks of a transaction on cores where it has written nothing. Does not wait for the replies.
-async fn release_locks(worker: &Worker, txn: TxnId, cores: Vec<CoreId>) {
-    if !cores.is_empty() {
-        let (dispatcher, readers) = (worker.dispatcher.clone(), discard(worker, txn, cores).await);
-        worker.runtime.spawn(Box::pin(async move {
-            let _ = dispatcher.all_done(readers).await;
-        }));
-    }
 }
 
 async fn abort(worker: Rc<Worker>, txn: TxnId, cores: Vec<CoreId>, steps: Vec<Leftover>) {
