@@ -3,7 +3,8 @@
 //! If a row has changed since it was read, it stays locked and the query runs again at a new snapshot. With a limit,
 //! only the wanted rows are read, and more if some were skipped.
 //!
-//! `SKIP LOCKED` passes over a changed row without locking it. It runs again only if it then has too few rows.
+//! `SKIP LOCKED` passes over a changed row without locking it. Only if it then has too few rows, it locks such rows and
+//! runs again.
 
 use arrow::array::{BooleanArray, RecordBatch};
 use arrow::compute::filter_record_batch;
@@ -25,8 +26,6 @@ use crate::transaction::{Command, StatementContext, Transaction, changed_meanwhi
 
 /// Rows that are locked at a time where all are wanted.
 const CHUNK: u64 = 1024;
-/// How often `SKIP LOCKED` runs again for changed rows. It does not lock them, so they could change every time.
-const SKIP_RETRIES_MAX: u32 = 3;
 
 /// Runs `SELECT … FOR UPDATE` or one of its variants. The session's transaction keeps the row locks; outside of a
 /// transaction they end with the statement.
@@ -49,12 +48,11 @@ async fn rows(context: &StatementContext, command: Command, plan: &LockPlan) -> 
         return Ok(done);
     }
     let (mut context, mut command) = (context.clone(), command);
-    let mut tries = 0;
     loop {
-        match attempt(&context, &command, plan, most, tries).await? {
+        match attempt(&context, &command, plan, most).await? {
             Attempt::Done(done) => return Ok(done),
             Attempt::TooFew => most = more_than(most),
-            Attempt::Changed => tries += 1,
+            Attempt::Changed => {}
         }
         Counters::add(&context.worker.node.counters.retries, 1);
         command = command.again();
@@ -106,16 +104,15 @@ async fn by_key(
 }
 
 /// Runs a row-locking query as part of a larger statement, at that statement's snapshot. If a row has changed since the
-/// snapshot, the query fails with an error that restarts the whole statement. `tries` counts the restarts so far.
+/// snapshot, the query fails with an error that restarts the whole statement.
 pub(super) async fn part(
     context: &StatementContext,
     command: &Command,
     plan: &LockPlan,
-    tries: u32,
 ) -> Result<Done> {
     let mut most = begin(context, plan).await?;
     loop {
-        match attempt(context, command, plan, most, tries).await? {
+        match attempt(context, command, plan, most).await? {
             Attempt::Done(done) => return Ok(done),
             Attempt::TooFew => most = more_than(most),
             Attempt::Changed => return Err(changed_meanwhile().retryable()),
@@ -149,7 +146,6 @@ async fn attempt(
     command: &Command,
     plan: &LockPlan,
     most: Option<u64>,
-    tries: u32,
 ) -> Result<Attempt> {
     context.deadline.check()?;
     let mut memory = Charge::new(context.account());
@@ -164,10 +160,9 @@ async fn attempt(
     }
     drop(stream);
     let mut left = plan.wanted().unwrap_or(u64::MAX);
-    let (mut shown, mut has_changed) = (Vec::new(), false);
+    let (mut shown, mut changed) = (Vec::new(), Vec::new());
     for batch in &batches {
-        let Some(held) = hold(context, command, plan, batch, &mut left, &mut has_changed).await?
-        else {
+        let Some(held) = hold(context, command, plan, batch, &mut left, &mut changed).await? else {
             return Ok(Attempt::Changed);
         };
         let kept = filter_record_batch(batch, &BooleanArray::from(held));
@@ -177,7 +172,11 @@ async fn attempt(
     if left > 0 && most.is_some_and(|most| read >= most) {
         return Ok(Attempt::TooFew);
     }
-    if left > 0 && has_changed && tries < SKIP_RETRIES_MAX {
+    if left > 0 && !changed.is_empty() {
+        // Locked, so that they cannot change before every attempt.
+        for row in changed.into_iter().take(left as usize) {
+            Box::pin(lock_rows(context, command, row)).await?;
+        }
         return Ok(Attempt::Changed);
     }
     Ok(Attempt::Done(Done {
@@ -187,15 +186,15 @@ async fn attempt(
     }))
 }
 
-/// Locks up to `left` rows of a batch, in order, and returns which rows are locked. Returns `None` if a row has changed
-/// since it was read. If `SKIP LOCKED` can skip that row, sets `has_changed` instead.
+/// Locks rows of a batch in order until `left` is 0, and returns which rows are locked. Returns `None` if a row has changed
+/// since it was read. `SKIP LOCKED` skips such a row instead, and adds a request for its newest version to `changed`.
 async fn hold(
     context: &StatementContext,
     command: &Command,
     plan: &LockPlan,
     batch: &RecordBatch,
     left: &mut u64,
-    has_changed: &mut bool,
+    changed: &mut Vec<LockRows>,
 ) -> Result<Option<Vec<bool>>> {
     let mut held = vec![false; batch.num_rows()];
     let skips_changed = plan.waiting == LockWaiting::Skip && plan.lock >= Lock::Share;
@@ -211,22 +210,23 @@ async fn hold(
         });
         for (target, (collection, positions)) in groups {
             let rows = target.rows(batch, &positions)?;
-            let outcomes = lock_rows(
-                context,
-                command,
-                LockRows {
-                    collection,
-                    rows,
-                    lock: plan.lock,
-                    waiting: plan.waiting,
-                },
-            )
-            .await?;
+            let request = |rows| LockRows {
+                collection,
+                rows,
+                lock: plan.lock,
+                waiting: plan.waiting,
+            };
+            let outcomes = lock_rows(context, command, request(rows)).await?;
             for (at, outcome) in positions.into_iter().zip(outcomes) {
                 match outcome {
                     Locked::Held => {}
                     Locked::Skipped => held[at] = false,
-                    Locked::Changed if skips_changed => (held[at], *has_changed) = (false, true),
+                    Locked::Changed if skips_changed => {
+                        let mut newest = target.rows(batch, &[at])?;
+                        newest[0].read = None;
+                        changed.push(request(newest));
+                        held[at] = false;
+                    }
                     Locked::Changed => return Ok(None),
                 }
             }

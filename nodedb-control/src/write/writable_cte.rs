@@ -75,7 +75,7 @@ async fn within(context: &StatementContext, command: &Command, parts: &impl Part
         let mut arbiters = Vec::new();
         // It also keeps what the parts see: what follows from their writes has higher numbers.
         let undo_point = command.cursor();
-        let done = attempt(&context, &command, parts, &mut arbiters, tries).await;
+        let done = attempt(&context, &command, parts, &mut arbiters).await;
         // An ON CONFLICT may meet a key that has come since its snapshot.
         let came_between = |failure: &Failure| {
             !arbiters.is_empty()
@@ -104,7 +104,6 @@ async fn attempt(
     command: &Command,
     parts: &impl Parts,
     arbiters: &mut Vec<String>,
-    tries: u32,
 ) -> Result<Done> {
     let command = &command.clone().at_one_snapshot();
     let mut context = context.clone();
@@ -129,7 +128,7 @@ async fn attempt(
                 };
                 Box::pin(pipeline.write(context, command, *plan, form)).await?
             }
-            Plan::Lock(plan) => Box::pin(row_locks::part(context, command, &plan, tries)).await?,
+            Plan::Lock(plan) => Box::pin(row_locks::part(context, command, &plan)).await?,
             plan => {
                 let rows = read::collect(context.clone(), plan).await?;
                 let mut memory = Charge::new(context.account());
