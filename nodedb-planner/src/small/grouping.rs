@@ -9,7 +9,7 @@ use nodedb_types::{DataType, Value};
 
 use super::estimate::WEAK_ROWS;
 use super::operators::references;
-use super::term::{Ids, Term, add_uses, common_prefix, ids, sort_key, term, uses};
+use super::term::{Ids, Term, add_uses, common_prefix, ids, keys_without, sort_key, term, uses};
 use super::{Demand, Planned, Planner, UNBOUNDED, runs};
 use crate::plan::small::{Needs, Node, Step};
 use crate::relational::visible;
@@ -192,6 +192,14 @@ impl Planner<'_> {
             add_uses(e, &mut demand.columns);
         }
         let mut order = order_of(first);
+        // The binder numbers the rows of set-returning calls, so that ties of `ORDER BY` keep their order.
+        if let ([(id, call)], Rel::Expand { .. }, []) = (&calls[..], input, &order[..])
+            && matches!(call.kind, WindowKind::RowNumber)
+        {
+            demand.order = keys_without(&demand.order, &Ids::from([*id]));
+            let planned = self.rel(input, demand)?;
+            return self.filter(planned.then(Needs::Ahead(0), Step::Window(calls)), &above);
+        }
         let demanded = std::mem::replace(&mut demand.order, order.clone());
         let bound = |(id, call): &(ColumnId, WindowCall)| last_number(*id, call, &above);
         demand.goal = calls
