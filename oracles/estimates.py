@@ -3,7 +3,8 @@
 
     estimates.py --ndb PATH [--rows 8000] [--engine columnar]
 
-It also samples tables while they are changed and dropped. The last line says "estimates: N passed N failed".
+It also samples tables while they are changed and dropped, and checks that a hidden value does not decide which executor
+runs. The last line says "estimates: N passed N failed".
 """
 
 import argparse
@@ -24,6 +25,22 @@ CONDITIONS = [
 ]  # fmt: skip
 # The factor by which an estimate may be wrong.
 ERROR_MAX = 1.5
+POLICY = """
+CREATE ROLE eve; CREATE TABLE p (id int PRIMARY KEY, n int); INSERT INTO p SELECT g, g FROM generate_series(1, 12) g;
+CREATE TABLE r (id int PRIMARY KEY, org int, pay int); INSERT INTO r VALUES (1, 1, 5), (2, 2, 500);
+ALTER TABLE r ENABLE ROW LEVEL SECURITY; GRANT SELECT ON p, r TO eve;
+CREATE POLICY own ON r USING (EXISTS (SELECT FROM p WHERE p.id = 1 AND n = org) OR org = 0);
+SET ROLE eve; SET small_executor = on
+"""
+# The two executors return these rows in different orders.
+UNSORTED = "SELECT k FROM (VALUES (3), (1), (2)) v (k) JOIN (VALUES (1), (2), (3), (4), (5)) w (j) ON j = k WHERE "
+# Each would make the small executor give up, by a limit or an error, if it tested the pay of the hidden row.
+PROBES = [
+    """0 <= (SELECT count(*)
+    FROM (SELECT g * 10 + b AS n FROM generate_series(1, 900) g, generate_series(0, 4) b OFFSET 0) c,
+    LATERAL (SELECT FROM r WHERE id IN (1, 2) AND (id = 1 OR pay >= {}) AND id <> n OFFSET 0) z)""",
+    "NOT EXISTS (SELECT FROM r WHERE id = 2 AND (pay < {} OR org = 1 / (SELECT n - 1 FROM p WHERE id = 1)))",
+]
 
 
 def connect(server):
@@ -57,6 +74,19 @@ def change_schema(server):
                 connection.execute(change)
 
 
+def leaks(server):
+    """Returns the number of probes whose row order depends on the hidden value."""
+    found = 0
+    with connect(server) as connection:
+        connection.execute(POLICY)
+        for probe in PROBES:
+            below, above = (connection.execute(UNSORTED + probe.format(pay)).fetchall() for pay in (100, 900))
+            if below != above:
+                print(f"the order of rows reveals a hidden value: {probe}")
+                found += 1
+    return found
+
+
 def main():
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--ndb", required=True)
@@ -75,8 +105,8 @@ def main():
         failed = wrong_estimates(server)
         server.stop()
         server.start()
-        failed += wrong_estimates(server)
-    print(f"estimates: {2 * len(CONDITIONS) - failed} passed {failed} failed")
+        failed += wrong_estimates(server) + leaks(server)
+    print(f"estimates: {2 * len(CONDITIONS) + len(PROBES) - failed} passed {failed} failed")
     sys.exit(bool(failed))
 
 

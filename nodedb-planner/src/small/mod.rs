@@ -7,6 +7,7 @@
 //! Estimates come from the schema, and from a table's sample if the scan may use one. They are optimistic: the
 //! executor gives up if a read returns too many rows. Functions return `None` for a query that is not supported.
 
+mod barrier;
 mod estimate;
 mod grouping;
 mod join;

@@ -317,16 +317,6 @@ impl Planner<'_> {
         Some(Planned { sorted, ..planned })
     }
 
-    /// Only leakproof conditions and sort keys pass a security barrier.
-    fn barrier(&mut self, input: &Rel, mut demand: Demand) -> Option<Planned> {
-        let above = demand.retain(|term| term::is_leakproof(&term.expr));
-        let keys = demand.order.iter();
-        let safe = keys.take_while(|key| term::is_leakproof(&key.expr)).count();
-        demand.order.truncate(safe);
-        let planned = self.rel(input, demand)?;
-        self.filter(planned, &above)
-    }
-
     fn union(
         &mut self,
         sides: [&Rel; 2],
