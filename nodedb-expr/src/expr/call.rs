@@ -248,10 +248,14 @@ async fn call(
             results[*at] = value;
         }
     }
-    for at in repeated {
-        size += heap_bytes(&results[first(at)]);
-        check_length(size)?;
-        results[at] = results[first(at)].clone();
-    }
-    budget::scope(|| array_of(&callee.returns, &results))
+    budget::scope(|| {
+        for at in repeated {
+            let bytes = heap_bytes(&results[first(at)]);
+            budget::reserve(bytes);
+            size += bytes;
+            check_length(size)?;
+            results[at] = results[first(at)].clone();
+        }
+        array_of(&callee.returns, &results)
+    })
 }
