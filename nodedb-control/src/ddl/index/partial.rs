@@ -36,7 +36,10 @@ async fn has_long_texts(ddl: &DdlContext, table: &Collection, index: &Index) -> 
     let Some(bytes) = lengths.reduce(|sum, length| sql!("{} + {}", sum, length)) else {
         return Ok(false);
     };
-    let (from, most) = (Sql::relation(&table.name), Sql::integer(KEY_BYTES_MAX / 2));
+    let (mut from, most) = (Sql::relation(&table.name), Sql::integer(KEY_BYTES_MAX / 2));
+    if table.properties.versioning.is_some() {
+        from = sql!("{} FOR SYSTEM_TIME ALL", from);
+    }
     let long = sql!("SELECT 1 FROM {} WHERE {} > {} LIMIT 1", from, bytes, most);
     match ddl.first_row(&table.name, &long).await {
         // A materialized view that is not populated.

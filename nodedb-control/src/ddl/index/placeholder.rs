@@ -25,11 +25,8 @@ pub(in crate::ddl) async fn during(
     let can_move = |at: &usize| target.columns[*at].data_type.can_be_out_of_line();
     let mut placeholders = Vec::new();
     for index in indexes {
-        // A column from the condition of a partial index may get a type that cannot be indexed.
-        let index = match super::check_fits(target, index, &ddl.catalog()) {
-            Ok(()) => Index::clone(index),
-            Err(_) => index.declared().into_owned(),
-        };
+        // The build leaves out the columns of a condition if they do not fit.
+        let index = index.declared().into_owned();
         if index.columns.iter().any(can_move) {
             let id = IndexId(boot::next_id(ddl.worker(), "index", 1).await?);
             let placeholder = Index {
