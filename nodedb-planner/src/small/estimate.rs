@@ -12,6 +12,7 @@ use nodedb_types::{DataType, Index, Value};
 use super::UNBOUNDED;
 use super::term::{Ids, is_false, is_known};
 use crate::access::expression_index::partial;
+use crate::access::selectivity::Estimator;
 
 /// The estimated rows for one value of an index that is not unique.
 const EQUAL_ROWS: f64 = 10.0;
@@ -19,6 +20,8 @@ const EQUAL_ROWS: f64 = 10.0;
 const RANGE_ROWS: f64 = 100.0;
 /// The estimated rows for a condition that often keeps much of a table, such as a single bound or a Boolean value.
 pub(super) const WEAK_ROWS: f64 = 1000.0;
+/// The estimated rows of one tenant under a row policy.
+const TENANT_ROWS: f64 = 100_000.0;
 
 /// The primary key and the indexes of a table.
 pub(super) struct Paths<'a> {
@@ -100,7 +103,7 @@ impl<'a> Paths<'a> {
     /// policy compares it with a value, or several indexes begin with it. Such a table has no statistics that could tell.
     fn is_tenant(&self, column: usize) -> bool {
         let scan = self.scan;
-        if !scan.collection.policies.is_enabled || scan.allowed.is_none() && !scan.is_fenced {
+        if scan.allowed.is_none() && !scan.is_fenced || Estimator::of(scan).is_some() {
             return false;
         }
         let fixes = |e: &Expr| matches!(self.restriction(e, column), Some(Restriction::Values(_)));
@@ -263,6 +266,7 @@ impl<'a> Paths<'a> {
             _ if is_unique && listed == columns.len() => lookups,
             (0, Some(2..)) => RANGE_ROWS,
             (0, None) if fixed == 0 && !self.is_partial(columns) => UNBOUNDED,
+            (0, None) if listed > 0 && listed == fixed => TENANT_ROWS,
             (0, _) => WEAK_ROWS,
             _ => {
                 let open = 3f64.powi((columns.len() - fixed) as i32);
