@@ -51,6 +51,19 @@ impl<'r> Member<'r> {
         Member { rel, own, free }
     }
 
+    /// The equalities with constants in the member's own filter, such as a row policy.
+    fn fixed(&self) -> Vec<Term> {
+        let Rel::Filter { predicate, .. } = self.rel else {
+            return Vec::new();
+        };
+        let mut all = terms(predicate);
+        all.retain(|term| {
+            term::sides(&term.expr, &self.own)
+                .is_some_and(|(_, value)| value.is_constant() && value.runs_on_cores())
+        });
+        all
+    }
+
     /// The outer columns that the member's plan under `terms` refers to.
     fn uses(&self, terms: &[Term]) -> Ids {
         let of_terms = terms
@@ -167,9 +180,14 @@ impl Planner<'_> {
         if all.len() != members.iter().map(|member| member.own.len()).sum::<usize>() {
             return None;
         }
+        // The members apply their row policies themselves, but a value that one fixes also holds for its partners.
+        let policies = Vec::from_iter(members.iter().flat_map(Member::fixed));
+        let borrowed = policies.len();
+        demand.terms.splice(0..0, policies);
         self.spend(demand.terms.len().pow(2))?;
         let is_sharded = |own: &Member<'_>| constants::are_wanted(std::slice::from_ref(own.rel));
         propagate(&mut demand.terms, &all, members.iter().any(is_sharded));
+        demand.terms.drain(..borrowed);
         for term in &demand.terms {
             let touched = members
                 .iter()
