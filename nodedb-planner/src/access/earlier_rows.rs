@@ -117,11 +117,19 @@ impl Known {
 
 /// Whether `list` can replace the condition that implies it: its subquery returns all rows of a part, and cannot fail.
 fn is_equivalent(term: &Expr, list: &Expr) -> bool {
-    let is_part =
-        |e: &Expr| matches!(e, Expr::Subquery(query) if matches!(query.rel, Rel::Virtual { .. }));
+    let is_part = |e: &Expr| matches!(e, Expr::Subquery(query) if has_all_rows(&query.rel));
     let has_several = matches!(list, Expr::InList(_, values) if values.len() > 1);
     match term {
         Expr::Compare(_, left, right) => !has_several && (is_part(left) || is_part(right)),
         term => is_part(term),
+    }
+}
+
+fn has_all_rows(rel: &Rel) -> bool {
+    match rel {
+        Rel::Project { input, expressions } => {
+            expressions.iter().all(|(id, e)| e.as_column() == Some(*id)) && has_all_rows(input)
+        }
+        _ => matches!(rel, Rel::Virtual { .. }),
     }
 }
