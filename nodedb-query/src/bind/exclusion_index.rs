@@ -21,9 +21,11 @@ fn sole_range(index: &Index, table: &Collection) -> Option<usize> {
 }
 
 /// Repeats the columns that follow the range of an exclusion constraint at the start of its new index. Other indexes
-/// stay unchanged.
+/// stay unchanged. So does one in which such a column can be long, because index entries have a limited length.
 pub fn add_group_columns(index: &mut Index, table: &Collection) {
+    let is_short = |at: &usize| !table.columns[*at].data_type.can_be_out_of_line();
     if let Some(at) = sole_range(index, table)
+        && index.columns[at + 1..].iter().all(is_short)
         && index.orders.is_empty()
         && index.columns.len() <= COLUMNS_MAX
     {
