@@ -161,13 +161,20 @@ async fn attempt(
     drop(stream);
     let mut left = plan.wanted().unwrap_or(u64::MAX);
     let (mut shown, mut changed) = (Vec::new(), Vec::new());
+    let mut skipped = 0;
     for batch in &batches {
         let Some(held) = hold(context, command, plan, batch, &mut left, &mut changed).await? else {
             return Ok(Attempt::Changed);
         };
+        let last = held.iter().rposition(|held| *held).unwrap_or(0);
+        let tried = if left > 0 { &held[..] } else { &held[..last] };
+        skipped += tried.iter().filter(|held| !**held).count() as u64;
         let kept = filter_record_batch(batch, &BooleanArray::from(held));
         let kept = kept.map_err(|error| Failure::internal(error.to_string()))?;
         shown.push(plan.shown(&kept)?);
+    }
+    if let Some((_, ahead)) = &plan.read_ahead {
+        ahead.record(skipped);
     }
     if left > 0 && most.is_some_and(|most| read >= most) {
         return Ok(Attempt::TooFew);

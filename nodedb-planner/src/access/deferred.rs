@@ -20,29 +20,45 @@ impl LockPlan {
             return Ok(plan);
         }
         let given = Given::new(&self.parameters, &self.environment);
-        access::plan_query(self.limited(most), &given)
+        access::plan_query(self.limited(most.map(constant)), &given)
     }
 
     /// Plans the first read of the rows to lock, with the plan that `source` has kept from earlier executions.
     pub fn plan_first(&self, source: &SourceQuery, given: &Given<'_>) -> Result<()> {
         let most = self.first_read();
-        let plan = source.instantiate(given, most, || self.limited(most))?;
+        let plan = match most.filter(|_| self.read_ahead.is_some()) {
+            // The number differs between executions, so it is one more parameter.
+            Some(rows) => {
+                let limit = Expr::Parameter(self.parameters.len(), DataType::Int8);
+                let parameters = [&self.parameters[..], &[row_count(rows)]].concat();
+                let given = Given::new(&parameters, given.environment);
+                source.instantiate(&given, self.wanted(), || self.limited(Some(limit.clone())))?
+            }
+            None => source.instantiate(given, most, || self.limited(most.map(constant)))?,
+        };
         self.first.set(Some(plan));
         Ok(())
     }
 
-    fn limited(&self, most: Option<u64>) -> Query {
+    fn limited(&self, limit: Option<Expr>) -> Query {
         let mut query = (*self.query).clone();
-        if let Some(most) = most {
-            let most = i64::try_from(most).unwrap_or(i64::MAX);
+        if limit.is_some() {
             query.rel = Rel::Limit {
                 input: Box::new(query.rel),
-                limit: Some(Expr::Constant(Value::Int8(most), DataType::Int8)),
+                limit,
                 offset: None,
             };
         }
         query
     }
+}
+
+fn row_count(rows: u64) -> Value {
+    Value::Int8(i64::try_from(rows).unwrap_or(i64::MAX))
+}
+
+fn constant(rows: u64) -> Expr {
+    Expr::Constant(row_count(rows), DataType::Int8)
 }
 
 impl CheckQueries {

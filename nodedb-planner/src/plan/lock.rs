@@ -4,6 +4,8 @@ use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering::Relaxed;
 
 use arrow::array::{AsArray, RecordBatch};
 use arrow::datatypes::Int64Type;
@@ -42,10 +44,33 @@ pub struct LockPlan {
     pub targets: Vec<LockTarget>,
     pub lock: Lock,
     pub waiting: LockWaiting,
+    /// For `SKIP LOCKED`: how many rows this execution reads beyond its limit, and the source of that number.
+    pub read_ahead: Option<(u64, Arc<ReadAhead>)>,
 }
 
-/// Rows beyond the limit that `SKIP LOCKED` reads at once, because other workers of a queue hold the first ones.
-const READ_AHEAD: u64 = 32;
+/// Predicts how many rows a query with `SKIP LOCKED` must read beyond its limit, because other workers of a queue hold the
+/// first ones. It follows the recent maximum of the rows that the query has skipped.
+#[derive(Default)]
+pub struct ReadAhead(AtomicU64);
+
+impl ReadAhead {
+    const ROWS_MIN: u64 = 2;
+    const ROWS_MAX: u64 = 256;
+    /// The prediction falls by one row in this many executions.
+    const EXECUTIONS_PER_ROW: u64 = 16;
+
+    /// Returns the number of extra rows to read.
+    pub fn rows(&self) -> u64 {
+        Self::ROWS_MIN + self.0.load(Relaxed) / Self::EXECUTIONS_PER_ROW
+    }
+
+    /// Records how many rows an execution has skipped.
+    pub fn record(&self, skipped: u64) {
+        let needed = skipped.min(Self::ROWS_MAX) * Self::EXECUTIONS_PER_ROW;
+        self.0
+            .store(needed.max(self.0.load(Relaxed).saturating_sub(1)), Relaxed);
+    }
+}
 
 impl LockPlan {
     /// Returns how many rows the query has to lock, or `None` for all of its rows.
@@ -56,10 +81,8 @@ impl LockPlan {
     /// Returns how many rows a locking query should read at first, or `None` for all. With `SKIP LOCKED` these are more
     /// than it has to lock, because other transactions may have locked some rows.
     pub fn first_read(&self) -> Option<u64> {
-        match self.waiting == LockWaiting::Skip && !self.query.rel.is_volatile() {
-            true => Some(self.wanted()?.saturating_add(READ_AHEAD)),
-            false => self.wanted(),
-        }
+        let ahead = self.read_ahead.as_ref().map_or(0, |(rows, _)| *rows);
+        Some(self.wanted()?.saturating_add(ahead))
     }
 
     /// Removes the extra columns that were read only to lock the rows, and returns the columns that the client selected.

@@ -30,7 +30,7 @@ use relational::{CachedPlan, RelationalPlan};
 pub use check::{CheckQueries, Checked, CheckedRows};
 pub use check::{CheckQuery, Violation};
 pub(crate) use check::{RowsTable, put_rows};
-pub use lock::{LockPlan, LockTarget};
+pub use lock::{LockPlan, LockTarget, ReadAhead};
 pub use merge::{Merge, MergeKey};
 pub use projection::{Cost, Projection};
 pub use stage::{Arbiters, Change, Staging, Taken, Watched, existing_output};

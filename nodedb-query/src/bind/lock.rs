@@ -14,7 +14,7 @@ use nodedb_expr::expr::fold::Given;
 use nodedb_expr::name::denied;
 use nodedb_expr::rel::{JoinKind, Query, Rel, Scan, row_count};
 use nodedb_planner::access::{KeyRead, SourceQuery};
-use nodedb_planner::plan::{LockPlan, LockTarget, Plan};
+use nodedb_planner::plan::{LockPlan, LockTarget, Plan, ReadAhead};
 use nodedb_sql::extension::{self, LockStrength};
 use nodedb_types::access::{ObjectKind, Part, PolicyCommand, Privilege};
 use nodedb_types::schema::View;
@@ -30,6 +30,7 @@ pub(super) struct LockTemplate {
     query: Arc<Query>,
     by_key: Option<KeyRead>,
     source: SourceQuery,
+    read_ahead: Option<Arc<ReadAhead>>,
     limit: Option<Expr>,
     offset: Option<Expr>,
     shown: usize,
@@ -200,6 +201,7 @@ fn lock_template(
     let by_key = KeyRead::of(&query).filter(|_| is_result && shown > 0 && targets.len() == 1);
     query.columns.extend(identities);
     let template = LockTemplate {
+        read_ahead: (waiting == LockWaiting::Skip && !query.rel.is_volatile()).then(Arc::default),
         query: Arc::new(query),
         by_key,
         source: SourceQuery::default(),
@@ -237,6 +239,7 @@ impl LockTemplate {
         let by_key = self.by_key.as_ref().map(|read| read.instantiate(given));
         let plan = Box::new(LockPlan {
             first: None.into(),
+            read_ahead: self.read_ahead.clone().map(|ahead| (ahead.rows(), ahead)),
             by_key: by_key.transpose()?.flatten(),
             query: self.query.clone(),
             parameters: given.parameters.into(),
