@@ -125,10 +125,15 @@ fn is_equivalent(term: &Expr, list: &Expr) -> bool {
     }
 }
 
+/// Whether `rel` only selects columns of a part.
 fn has_all_rows(rel: &Rel) -> bool {
     match rel {
         Rel::Project { input, expressions } => {
-            expressions.iter().all(|(id, e)| e.as_column() == Some(*id)) && has_all_rows(input)
+            let passes = |(own, e): &(ColumnId, Expr)| {
+                matches!(e, Expr::Column { id, .. } if id == own)
+                    && input.columns().iter().any(|(id, _)| id == own)
+            };
+            expressions.iter().all(passes) && has_all_rows(input)
         }
         _ => matches!(rel, Rel::Virtual { .. }),
     }
