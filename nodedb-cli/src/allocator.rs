@@ -1,6 +1,9 @@
 //! The global allocator. It counts each thread's memory, so that statements are charged for what parsing,
 //! planning and functions allocate ([`nodedb_types::budget`]).
 
+#[cfg(any(test, not(any(feature = "jemalloc", debug_assertions))))]
+mod cache;
+
 use std::alloc::{GlobalAlloc, Layout};
 use std::sync::OnceLock;
 use std::thread::Thread;
@@ -14,7 +17,10 @@ use nodedb_types::budget::note_allocation;
 /// one turn. Figures are in `docs/benchmarks.md`.
 #[cfg(feature = "jemalloc")]
 static INNER: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
-#[cfg(not(feature = "jemalloc"))]
+#[cfg(not(any(feature = "jemalloc", debug_assertions)))]
+static INNER: cache::Cached = cache::Cached;
+/// Without optimization, the cache is slower than the system's allocator.
+#[cfg(all(not(feature = "jemalloc"), debug_assertions))]
 static INNER: std::alloc::System = std::alloc::System;
 
 #[global_allocator]
