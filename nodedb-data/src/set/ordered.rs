@@ -94,6 +94,8 @@ pub(super) struct Gather<'a> {
     by: OrderSource<'a>,
     direction: Direction,
     sorter: Sorter<Entry>,
+    /// The result if it needed no sort: the position of each row's part, and its id.
+    pub(super) presorted: Vec<(usize, u32)>,
     held: MemoryCharge<'a>,
 }
 
@@ -117,6 +119,7 @@ impl<'a> Gather<'a> {
             by,
             direction,
             sorter: Sorter::new(limit),
+            presorted: Vec::new(),
             held: MemoryCharge::new(cx),
         }
     }
@@ -124,8 +127,8 @@ impl<'a> Gather<'a> {
     /// Whether an ordered index scan should continue at the index key `order`, because it may still find rows for the top-k
     /// result. `order` includes all columns of the index, even if the query sorts by only the leading ones.
     pub(super) fn wants_from(&self, order: &[u8]) -> bool {
-        let order = turn(order.into(), self.direction);
         self.sorter.wants(|worst| {
+            let order = turn(order.into(), self.direction);
             let beginning = &order[..order.len().min(worst.0.len())];
             (beginning, &[][..]).cmp(&(&*worst.0, &*worst.1))
         })
@@ -137,6 +140,15 @@ impl<'a> Gather<'a> {
     }
 
     pub(super) async fn send(self, parts: &[Part], sender: &mut Sender<'_>) -> Result<()> {
+        for some in self.presorted.chunks(PREFETCHED_ROWS) {
+            for (at, part) in parts.iter().enumerate() {
+                let own = some.iter().filter(|row| row.0 == at);
+                part.rows.prefetch(&Vec::from_iter(own.map(|row| row.1)));
+            }
+            for (at, id) in some {
+                sender.row(&parts[*at], *id, None).await?;
+            }
+        }
         for (_, _, at, id) in finish(self.cx, self.sorter).await? {
             sender.row(&parts[at], id, None).await?;
         }

@@ -344,7 +344,8 @@ async fn any(
     }
     let mut set_rows = 0;
     for part in parts {
-        let mut scan = Scan::new(part, cx, query.limit.is_some());
+        let may_stop = |limit| !part.is_row_wise(&part.set) || !part.is_narrowed_to(limit);
+        let mut scan = Scan::new(part, cx, query.limit.is_some_and(may_stop));
         while !sender.is_done()
             && let Some(piece) = scan.next().await?
         {

@@ -59,16 +59,8 @@ impl ScanChunk {
 impl<'a> Scan<'a> {
     /// Starts a scan for the query's matching rows on one shard. `limited` is true if the caller may stop before the end.
     pub(super) fn new(part: &'a Part, cx: &'a Context, limited: bool) -> Scan<'a> {
-        let is_selective = |term: &SetExpr| match term {
-            SetExpr::Source(at) => part.leaf(*at).is_ok_and(|leaf| {
-                !leaf.is_expression()
-                    && leaf.estimate(part.rows.rows_alive()).rows <= UNDIVIDED_ROWS_MAX
-            }),
-            _ => false,
-        };
-        let small = limited
-            && part.is_row_wise(&part.set)
-            && !part.set.terms().first().is_some_and(is_selective);
+        let small =
+            limited && part.is_row_wise(&part.set) && !part.is_narrowed_to(UNDIVIDED_ROWS_MAX);
         let stored = part.stored_set(cx);
         part.is_set_reused.set(stored.is_some());
         let is_first = part.hints.shared.is_some() && stored.is_none() && !limited;
@@ -189,6 +181,16 @@ impl<'a> Scan<'a> {
 }
 
 impl Part {
+    /// Whether an index is estimated to leave at most `rows` rows for the other predicates.
+    pub(super) fn is_narrowed_to(&self, rows: u64) -> bool {
+        let Some(SetExpr::Source(at)) = self.set.terms().first() else {
+            return false;
+        };
+        self.leaf(*at).is_ok_and(|leaf| {
+            !leaf.is_expression() && leaf.estimate(self.rows.rows_alive()).rows <= rows
+        })
+    }
+
     /// Returns the rows of `changed` that satisfy the query's whole predicate in the version that the snapshot sees. The
     /// rows of `changed` belong to one block and have changed since the snapshot (the set U).
     pub(super) async fn visible(

@@ -176,6 +176,11 @@ fn plain_columns(output: &[OutputColumn]) -> Option<Vec<Input>> {
         .filter(|all| !all.is_empty())
 }
 
+/// Rounds a charge up. All cores share the account, so it must not change for each row.
+fn charged(bytes: usize) -> usize {
+    bytes.next_multiple_of(2048)
+}
+
 /// Bytes of memory charged to a statement's account. They are released when this value is dropped.
 pub(super) struct MemoryCharge<'a> {
     cx: &'a Context,
@@ -191,9 +196,10 @@ impl<'a> MemoryCharge<'a> {
     /// memory.
     pub(super) fn set(&mut self, bytes: usize) -> Result<()> {
         let account = &self.cx.statement().account;
-        match bytes.checked_sub(self.bytes) {
+        match charged(bytes).checked_sub(charged(self.bytes)) {
+            Some(0) => {}
             Some(more) => account.charge(more)?,
-            None => account.release(self.bytes - bytes),
+            None => account.release(charged(self.bytes) - charged(bytes)),
         }
         self.bytes = bytes;
         Ok(())
@@ -210,6 +216,6 @@ impl<'a> MemoryCharge<'a> {
 
 impl Drop for MemoryCharge<'_> {
     fn drop(&mut self) {
-        self.cx.statement().account.release(self.bytes);
+        self.cx.statement().account.release(charged(self.bytes));
     }
 }
