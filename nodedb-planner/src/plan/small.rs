@@ -227,6 +227,8 @@ pub struct Read {
     pub is_seek: bool,
     /// Whether each outer row is expected to have so few rows that reading them all is cheaper than a request with a limit.
     pub has_few_rows: bool,
+    /// The estimated number of rows that indexes find for one outer row.
+    pub rows_each: f64,
     pub order: Vec<SortKey>,
     /// The first set query without a row goal and the first with one, if later requests can reuse them.
     pub(crate) kept: [OnceLock<Option<Box<KeptFetch>>>; 2],

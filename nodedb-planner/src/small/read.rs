@@ -143,6 +143,7 @@ impl Planner<'_> {
             lookups: Vec::new(),
             optional: Vec::new(),
             is_seek,
+            rows_each: rows,
             has_few_rows: rows <= FEW_ROWS_MAX,
             order,
             kept: Default::default(),

@@ -4,6 +4,7 @@
 //! replies are matched by that value. Other outer rows get a request each, with its own order and limit. Requests are in
 //! flight together, in rounds that double.
 
+use std::ops::Range;
 use std::sync::Arc;
 
 use nodedb_bridge::plan::SetQuery;
@@ -12,7 +13,7 @@ use nodedb_expr::expr::{Expr, eval};
 use nodedb_planner::plan::small::{Equality, Mode, Overflow, Read};
 use nodedb_planner::small::{Request, Requests};
 use nodedb_types::arrow_map::value_at;
-use nodedb_types::{Failure, budget, threshold};
+use nodedb_types::{Failure, ShardId, budget, threshold};
 
 use super::rows::{Groups, Rows, Scope};
 use super::{Abort, BYTES_MAX, Outcome, ROWS_MAX, Run, attempt, within};
@@ -25,8 +26,30 @@ const ROWS_PER_REQUEST: usize = 32;
 const WORK_PER_REQUEST: usize = 128;
 /// What a request counts for that has tested all rows of its table. A plan must not repeat such a scan often.
 const WORK_PER_SCAN: usize = super::WORK_MAX / 12;
+/// Among so many rows, one is likely to pass the remaining conditions.
+const FIRST_STAGE_ROWS: f64 = 16.0;
 const FIRST_ROUND: usize = 8;
 const ROUND_MAX: usize = 32;
+
+/// How much the requests of a read ask for.
+struct Extent {
+    goal: Option<usize>,
+    rows_max: usize,
+    /// If set, the rows of other shards may be left out.
+    shards: Option<Range<u16>>,
+}
+
+/// Divides the shards into those that are asked first and the rest, if any one of many rows is enough, as for `EXISTS`.
+fn stages(read: &Read, scope: Scope<'_>, goal: Option<usize>) -> Vec<Option<Range<u16>>> {
+    let shards = scope.given.environment.shards;
+    let first = ((f64::from(shards) * FIRST_STAGE_ROWS / read.rows_each).ceil() as u16).max(1);
+    let first = threshold(first, 1);
+    let is_any = goal == Some(1) && read.is_seek && read.order.is_empty();
+    match is_any && first <= shards / 2 && read.scan.collection.shard_columns().is_empty() {
+        true => vec![Some(0..first), Some(first..shards)],
+        false => vec![None],
+    }
+}
 
 /// A request that is in flight.
 struct Sent {
@@ -85,8 +108,13 @@ impl Run<'_> {
         };
         let conditions = |group: usize| filled(read, &lookups, scope, groups.firsts[group]);
         let all = (0..groups.firsts.len()).map(conditions);
+        let extent = Extent {
+            goal: pushed,
+            rows_max,
+            shards: None,
+        };
         let rows = self
-            .fetch(read, all, scope, pushed, rows_max)
+            .fetch(read, all, scope, &extent)
             .await?
             .ok_or(overflow)?;
         rows.cut(0, goal)?.spread(&groups.of_row)
@@ -112,27 +140,42 @@ impl Run<'_> {
             key.outer.data_type(),
         );
         let outer = scope.keys(&groups.of_row, [&key.outer], scope.outer)?;
-        let mut lists = vec![Vec::new(); groups.firsts.len()];
-        for at in Groups::of(&outer, scope.outer.len())?.firsts {
-            let value = value_at(&values, at as usize, &data_type)?;
-            if !value.is_null() {
-                lists[groups.of_row[at as usize] as usize].push(Expr::Constant(value, data_type));
+        let inner = attempt(|| Ok(scope.given.fold(key.inner.clone())?))?;
+        let mut open = Groups::of(&outer, scope.outer.len())?.firsts;
+        let mut parts = Vec::new();
+        for shards in stages(read, scope, goal) {
+            let mut lists = vec![Vec::new(); groups.firsts.len()];
+            for at in open.iter().map(|at| *at as usize) {
+                let value = value_at(&values, at, &data_type)?;
+                if !value.is_null() {
+                    lists[groups.of_row[at] as usize].push(Expr::Constant(value, data_type));
+                }
+            }
+            let all = lists.into_iter().zip(&groups.firsts).map(|(list, first)| {
+                let mut conditions = filled(read, &others, scope, *first)?;
+                conditions.push(match list.is_empty() {
+                    true => Expr::bool(false),
+                    false => Expr::InList(Box::new(inner.clone()), list),
+                });
+                Ok(conditions)
+            });
+            let extent = Extent {
+                goal: None,
+                rows_max,
+                shards,
+            };
+            let Some(rows) = self.fetch(read, all, scope, &extent).await? else {
+                return Ok(None);
+            };
+            let own = scope.keys(&rows.origins, [&key.inner], &rows)?;
+            let found = rows.matched(&own, &outer, goal)?;
+            open.retain(|at| extent.shards.is_some() && found.range(*at).is_empty());
+            parts.push(found);
+            if open.is_empty() {
+                break;
             }
         }
-        let inner = attempt(|| Ok(scope.given.fold(key.inner.clone())?))?;
-        let all = lists.into_iter().zip(&groups.firsts).map(|(list, first)| {
-            let mut conditions = filled(read, &others, scope, *first)?;
-            conditions.push(match list.is_empty() {
-                true => Expr::bool(false),
-                false => Expr::InList(Box::new(inner.clone()), list),
-            });
-            Ok(conditions)
-        });
-        let Some(rows) = self.fetch(read, all, scope, None, rows_max).await? else {
-            return Ok(None);
-        };
-        let own = scope.keys(&rows.origins, [&key.inner], &rows)?;
-        rows.matched(&own, &outer, goal).map(Some)
+        scope.sort(Rows::concat(parts)?, &[]).map(Some)
     }
 
     /// Sends a request for each list of conditions. The origin of a row is the position of its list. Returns `None` if
@@ -142,9 +185,9 @@ impl Run<'_> {
         read: &Read,
         lists: impl ExactSizeIterator<Item = Outcome<Vec<Expr>>>,
         scope: Scope<'_>,
-        goal: Option<usize>,
-        rows_max: usize,
+        extent: &Extent,
     ) -> Outcome<Option<Rows>> {
+        let Extent { goal, rows_max, .. } = *extent;
         let mut requests = attempt(|| Ok(Requests::new(read, scope.given)?))?;
         let count = lists.len();
         within(count * WORK_PER_REQUEST, super::WORK_MAX)?;
@@ -164,6 +207,11 @@ impl Run<'_> {
                 let is_scan = self.context.mode == Mode::Auto
                     && matches!(&fetch.request, Request::Query(query) if !query.sources.is_empty())
                     && !fetch.request.is_indexed();
+                if let (Request::Query(query), Some(shards)) = (&mut fetch.request, &extent.shards)
+                    && query.shards().is_none()
+                {
+                    Arc::make_mut(query).hints.shards = Some(shards.clone().map(ShardId).collect());
+                }
                 let mut shown = None;
                 if let (Request::Query(query), Some(_)) = (&mut fetch.request, self.context.reports)
                 {
