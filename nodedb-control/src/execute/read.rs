@@ -24,17 +24,17 @@ pub type Rows = LocalBoxStream<'static, Result<RecordBatch>>;
 /// this call, and the caller can still plan again. The returned `Rows` holds the query's MVCC snapshot.
 pub async fn start(context: StatementContext, plan: Plan) -> Result<Rows> {
     let deadline = context.deadline.clone();
-    deadline.guard(begin(context, plan)).await?
+    deadline.guard(std::pin::pin!(begin(context, plan))).await?
 }
 
 async fn begin(context: StatementContext, plan: Plan) -> Result<Rows> {
     match plan {
         Plan::Get(get) => {
-            let batches = get_rows(&context, get).await?;
+            let batches = Box::pin(get_rows(&context, get)).await?;
             Ok(futures::stream::iter(batches.into_iter().map(Ok)).boxed_local())
         }
-        Plan::Set(set) => set_rows(context, set).await,
-        Plan::Relational(plan) => scan::relational(context, *plan, None).await,
+        Plan::Set(set) => Box::pin(set_rows(context, set)).await,
+        Plan::Relational(plan) => Box::pin(scan::relational(context, *plan, None)).await,
         Plan::Cached(plan) => {
             if let Some(rows) = scan::cached(&context, &plan).await? {
                 return Ok(rows);

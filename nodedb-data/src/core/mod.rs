@@ -460,6 +460,10 @@ impl Core {
                 };
                 reply.finish(result).await;
             }),
+            Op::Query(query) => Box::pin(async move {
+                let result = state.query(&statement, &query, &reply).await;
+                reply.finish(result).await;
+            }),
             Op::GetRow(get) => Box::pin(async move {
                 let result = state.get_row(&statement, &get, &reply).await;
                 reply.finish(result.map(|()| None)).await;

@@ -195,8 +195,11 @@ impl Context {
     }
 
     /// Runs `work`. If `measure` is true, adds the CPU time that it uses to the query's total, which `cpu_ns` returns.
-    pub async fn metered<T>(&self, measure: bool, work: impl Future<Output = T>) -> T {
-        let mut work: Pin<Box<dyn Future<Output = T> + '_>> = Box::pin(work);
+    pub async fn metered<T>(
+        &self,
+        measure: bool,
+        mut work: Pin<Box<dyn Future<Output = T> + '_>>,
+    ) -> T {
         poll_fn(|cx| {
             if !measure {
                 return work.as_mut().poll(cx);

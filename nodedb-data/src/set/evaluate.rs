@@ -209,7 +209,7 @@ impl Part {
     ) -> Result<Truth> {
         let EvaluatedState::Applied = scope.of else {
             let rows = wanted.cloned().unwrap_or_else(|| self.alive(scope));
-            return self.row_wise(cx, leaf, scope.block, &rows).await;
+            return Box::pin(self.row_wise(cx, leaf, scope.block, &rows)).await;
         };
         let (all, from_ns) = (self.rows.rows_alive(), cx.metered_ns());
         let truth = match leaf.form() {
@@ -237,7 +237,7 @@ impl Part {
                 // Other terms have seen the applied version of these, which is not the visible
                 // one: an expression must not meet rows that the terms before it would refuse.
                 rows.subtract(&self.rows.changed_since(cx.snapshot(), scope.block)?);
-                self.row_wise(cx, leaf, scope.block, &rows).await?
+                Box::pin(self.row_wise(cx, leaf, scope.block, &rows)).await?
             }
         };
         leaf.count(&truth);

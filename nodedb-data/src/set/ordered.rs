@@ -68,7 +68,7 @@ pub(super) async fn send(
     direction: Direction,
     sender: &mut Sender<'_>,
 ) -> Result<Option<u64>> {
-    if let Some(best) = walk::best(cx, parts, by, direction, sender.limit()).await? {
+    if let Some(best) = Box::pin(walk::best(cx, parts, by, direction, sender.limit())).await? {
         best.send(parts, sender).await?;
         return Ok(None);
     }

@@ -49,7 +49,7 @@ pub async fn run(
     shards: Vec<Rc<dyn Rows>>,
     cx: &Context,
 ) -> Result<Option<Box<ScanReport>>> {
-    cx.metered(query.explain, answer(query, shards, cx))
+    cx.metered(query.explain, Box::pin(answer(query, shards, cx)))
         .await
         .map(|report| {
             report.map(|mut report| {
@@ -72,10 +72,10 @@ async fn answer(
         return Err(Failure::internal("a score without a ranking"));
     }
     match &query.output {
-        Output::Groups(grouping) => return groups(query, grouping, shards, cx).await,
+        Output::Groups(grouping) => return Box::pin(groups(query, grouping, shards, cx)).await,
         // Without a limit all rows are looked at anyway.
         Output::Count if query.limit.is_none() && !without_expressions(query).1.is_empty() => {
-            return groups(query, &Grouping::default(), shards, cx).await;
+            return Box::pin(groups(query, &Grouping::default(), shards, cx)).await;
         }
         Output::Count => {}
         Output::Rows(columns) => {
@@ -322,7 +322,7 @@ async fn rows(
             })
         }
         Order::Rank(spec) => {
-            let outcome = rank::send(cx, parts, spec, sender).await?;
+            let outcome = Box::pin(rank::send(cx, parts, spec, sender)).await?;
             Ok(Totals {
                 set_rows: Some(outcome.set_rows),
                 ranking: Some(outcome.how),

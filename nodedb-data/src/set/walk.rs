@@ -231,7 +231,7 @@ pub(super) async fn any<'a>(
         within: Some(within),
         ties: &Ties::Any,
     };
-    best(cx, parts, by, Direction::Ascending, query.limit).await
+    Box::pin(best(cx, parts, by, Direction::Ascending, query.limit)).await
 }
 
 /// What a walk goes along.

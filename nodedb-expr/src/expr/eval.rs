@@ -36,6 +36,10 @@ pub fn evaluate(expr: &Expr, batch: &RecordBatch) -> Result<ArrayRef> {
     if batch.num_rows() == 0 {
         return Ok(new_empty_array(&arrow_type(&expr.data_type())));
     }
+    if let Expr::Column { id, .. } = expr {
+        budget::tick();
+        return Ok(batch.column(id.0 as usize).clone());
+    }
     budget::scope(|| eval(expr, batch)?.into_array(batch.num_rows()))
 }
 

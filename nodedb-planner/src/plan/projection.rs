@@ -139,7 +139,9 @@ impl Projection {
     }
 
     fn compute(&self, batch: &RecordBatch) -> Result<RecordBatch> {
-        if let Some(rows) = eval::row_by_row(&self.expressions, batch) {
+        if !self.is_plain()
+            && let Some(rows) = eval::row_by_row(&self.expressions, batch)
+        {
             let rows = rows
                 .map(|row| self.compute(&row))
                 .collect::<Result<Vec<_>>>()?;

@@ -36,7 +36,9 @@ impl Run<'_> {
         async move {
             let rows = match node {
                 Node::Read(read) => Box::pin(self.read(read, scope, goal)).await?,
-                Node::Values { columns, rows } => self.values(columns, rows, scope).await?,
+                Node::Values { columns, rows } => {
+                    Box::pin(self.values(columns, rows, scope)).await?
+                }
                 Node::Table(table, columns) => {
                     let batch = attempt(|| Ok(table.table.rows()?))?;
                     for_each_outer(scope, columns, batch.columns().to_vec(), batch.num_rows())?
@@ -78,7 +80,9 @@ impl Run<'_> {
                         .filter(|end| *end <= ROWS_MAX);
                     self.node(input, scope, end).await?.cut(offset, limit)?
                 }
-                Node::Match(input, keys) => self.matched(input, keys, scope, goal).await?,
+                Node::Match(input, keys) => {
+                    Box::pin(self.matched(input, keys, scope, goal)).await?
+                }
                 Node::Stage { input, needs, step } => match (goal, needs) {
                     (Some(_), Needs::Rows | Needs::Runs(_)) | (_, Needs::Prefix(_)) => {
                         let goal = goal.unwrap_or(ROWS_MAX + 1);

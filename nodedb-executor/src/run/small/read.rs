@@ -88,7 +88,7 @@ impl Run<'_> {
             let rows_max = pushed.map_or(ROWS_MAX, |goal| {
                 ROWS_MAX.min(count * (goal + ROWS_PER_REQUEST))
             });
-            match self.together(read, key, scope, goal, rows_max).await? {
+            match Box::pin(self.together(read, key, scope, goal, rows_max)).await? {
                 Some(rows) => return Ok(rows),
                 None if pushed.is_none() => return Err(overflow),
                 None => {}

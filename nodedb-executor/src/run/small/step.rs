@@ -40,9 +40,8 @@ impl Run<'_> {
                 value,
                 guard,
             } => {
-                let result = self
-                    .subquery(plan, *value, guard.as_ref(), &rows, scope)
-                    .await?;
+                let result =
+                    Box::pin(self.subquery(plan, *value, guard.as_ref(), &rows, scope)).await?;
                 rows.columns.push((*column, result));
                 Ok(rows)
             }
