@@ -79,7 +79,8 @@ CASES = {
         "INSERT INTO t VALUES (1, int4range({i}, {i} + 1)), (2, int4range({i}, {i} + 1))",
     ),
     "exclusion in twenty groups": Case(
-        BOOKINGS % "v WITH =, r WITH &&", "INSERT INTO t SELECT generate_series(1, 20), int4range({i}, {i} + 1)"
+        BOOKINGS % "v WITH =, r WITH &&" + "; INSERT INTO t SELECT generate_series(21, 2000), int4range(0, 1)",
+        "INSERT INTO t SELECT generate_series(1, 20), int4range({i}, {i} + 1) WHERE {i} % 20 = 0",
     ),
     "exclusion, the range first": Case(BOOKINGS % "r WITH &&, v WITH =", BOOK),
     "exclusion with a trigger": Case(

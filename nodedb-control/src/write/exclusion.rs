@@ -12,7 +12,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::rc::Rc;
 
-use futures::future::LocalBoxFuture;
+use futures::future::{LocalBoxFuture, try_join};
+use futures::{StreamExt, TryStreamExt, stream};
 use nodedb_sql::build::Sql;
 use nodedb_sql::sql;
 use nodedb_types::arrow_map::value_at;
@@ -38,6 +39,8 @@ const ROWS_AT_A_TIME: usize = 128;
 /// With more groups in one check, those with at most [`JOINED_GROUP_ROWS_MAX`] new rows may go to the join without a search.
 const SEARCHED_GROUPS_MAX: usize = 16;
 const JOINED_GROUP_ROWS_MAX: usize = 8;
+/// Groups that are searched concurrently, so that their requests wake the cores together.
+const GROUPS_AT_A_TIME: usize = 8;
 /// The search in one group costs as much as joining this many rows.
 const ROWS_PER_SEARCH: u64 = 64;
 /// If the size of the table is unknown, up to this many groups are searched.
@@ -279,14 +282,16 @@ async fn suspects<'r>(
             Some(all) => all <= groups.len() as u64 * ROWS_PER_SEARCH,
             None => groups.len() > threshold(UNCOUNTED_GROUPS_MAX, 1),
         };
-    let mut all = Vec::new();
-    for group in groups.values() {
-        if may_join && group.len() <= JOINED_GROUP_ROWS_MAX {
-            all.extend(group.iter().map(|row| row.to_vec()));
-        } else {
-            all.extend(overlapping(context, table, index, range_at, group).await?);
+    let of_groups = groups.values().map(|group| async move {
+        match may_join && group.len() <= JOINED_GROUP_ROWS_MAX {
+            true => Ok(group.iter().map(|row| row.to_vec()).collect()),
+            false => overlapping(context, table, index, range_at, group).await,
         }
-    }
+    });
+    let all: Vec<_> = stream::iter(of_groups)
+        .buffered(GROUPS_AT_A_TIME)
+        .try_concat()
+        .await?;
     Ok(all.into())
 }
 
@@ -327,22 +332,19 @@ async fn overlapping(
         unchecked.extend(ranges(&row[range_at])?.pop().map(|own| (own, row)));
     }
     unchecked.sort_by(|a, b| b.0.cmp(&a.0));
-    let mut found = Vec::new();
+    let (owner, mut found) = (RunAs::owner_of(table), Vec::new());
     while let Some((_, least)) = unchecked.last() {
         let from = match unchecked.len() <= threshold(8, 1) {
             true => sql!("{} LIMIT 2", from),
             false => sql!("{} LIMIT 64", from),
         };
         let mut sorted = Vec::new();
-        for query in [&before, &from] {
-            for batch in RunAs::owner_of(table)
-                .query(context, query, least.to_vec())
-                .await?
-            {
-                for at in 0..batch.num_rows() {
-                    let value = value_at(batch.column(0), at, data_type)?;
-                    sorted.extend(ranges(&value)?.pop().map(|range| (range, value)));
-                }
+        let read = |query| owner.query(context, query, least.to_vec());
+        let (lower, upper) = try_join(read(&before), read(&from)).await?;
+        for batch in lower.iter().chain(&upper) {
+            for at in 0..batch.num_rows() {
+                let value = value_at(batch.column(0), at, data_type)?;
+                sorted.extend(ranges(&value)?.pop().map(|range| (range, value)));
             }
         }
         // The neighbours are known for the least row, and for all rows before the last one that was read.
