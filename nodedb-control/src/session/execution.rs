@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use arrow::array::{Array, RecordBatch, StringArray};
+use arrow::array::{Array, RecordBatch, StringBuilder};
 use futures::StreamExt;
 use futures::stream::LocalBoxStream;
 use nodedb_bridge::account::{Charge, MemoryAccount};
@@ -364,15 +364,21 @@ pub fn padded(batch: &RecordBatch, columns: &[ResultColumn]) -> Result<RecordBat
     for (array, column) in arrays.iter_mut().zip(columns) {
         if let DataType::Char(length) = column.data_type {
             budget::reserve(PADDED_COPIES * array.len() * length as usize);
-            let values = (0..array.len()).map(|row| match array.is_null(row) {
-                true => Ok(None),
-                false => {
-                    let text = text(&**array, row)?;
-                    let blanks = (length as usize).saturating_sub(text.chars().count());
-                    Ok(Some(text.to_owned() + &" ".repeat(blanks)))
+            let mut values = StringBuilder::with_capacity(
+                array.len(),
+                (array.len() - array.null_count()) * length as usize,
+            );
+            let blanks = " ".repeat(length as usize);
+            for row in 0..array.len() {
+                if array.is_null(row) {
+                    values.append_null();
+                    continue;
                 }
-            });
-            *array = Arc::new(values.collect::<Result<StringArray>>()?);
+                let text = text(&**array, row)?;
+                std::fmt::Write::write_str(&mut values, text).expect("a builder takes all");
+                values.append_value(blanks.get(text.chars().count()..).unwrap_or_default());
+            }
+            *array = Arc::new(values.finish());
         }
     }
     RecordBatch::try_new(batch.schema(), arrays)

@@ -19,7 +19,7 @@
 mod record;
 
 use arrow::array::{Array, AsArray, RecordBatch};
-use arrow::datatypes::{DataType as Arrow, Int16Type, Int32Type, Int64Type};
+use arrow::datatypes::{DataType as Arrow, Decimal128Type, Int16Type, Int32Type, Int64Type};
 use bytes::{BufMut, BytesMut};
 use nodedb_control::session::Session;
 use nodedb_expr::catalog::{CatalogType, ResultColumn};
@@ -569,6 +569,9 @@ fn cell(
     let at = out.len();
     out.put_u32(0);
     match format {
+        Format::Text if let Some((units, scale)) = fixed_point(array, row, data_type) => {
+            put_digits(out, units, scale);
+        }
         Format::Text => {
             scratch.clear();
             text::format(&arrow_map::value_at(array, row, data_type)?, scratch);
@@ -579,6 +582,39 @@ fn cell(
     let length = (out.len() - at - 4) as u32;
     out[at..at + 4].copy_from_slice(&length.to_be_bytes());
     Ok(())
+}
+
+/// Returns an integer or a short `numeric(p, s)` as its digits and its scale, which is at most 18.
+fn fixed_point(array: &dyn Array, row: usize, data_type: &DataType) -> Option<(i64, i8)> {
+    Some(match (data_type, array.data_type()) {
+        (DataType::Int4, Arrow::Int32) => (array.as_primitive::<Int32Type>().value(row).into(), 0),
+        (DataType::Int8, Arrow::Int64) => (array.as_primitive::<Int64Type>().value(row), 0),
+        (DataType::Numeric(Some(_)), Arrow::Decimal128(_, scale @ 0..=18)) => (
+            array
+                .as_primitive::<Decimal128Type>()
+                .value(row)
+                .try_into()
+                .ok()?,
+            *scale,
+        ),
+        _ => return None,
+    })
+}
+
+/// Writes a result of [`fixed_point`] as text.
+fn put_digits(out: &mut BytesMut, units: i64, mut scale: i8) {
+    let mut text = [b'-'; 21];
+    let (mut at, mut rest) = (text.len(), units.unsigned_abs());
+    while rest > 0 || scale >= 0 {
+        at -= 1;
+        text[at] = b'0' + (rest % 10) as u8;
+        (rest, scale) = (rest / 10, scale - 1);
+        if scale == 0 {
+            at -= 1;
+            text[at] = b'.';
+        }
+    }
+    out.put_slice(&text[at - usize::from(units < 0)..]);
 }
 
 fn encode_binary(
