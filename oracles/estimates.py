@@ -28,7 +28,7 @@ ERROR_MAX = 1.5
 POLICY = """
 CREATE ROLE eve; CREATE TABLE p (id int PRIMARY KEY, n int); INSERT INTO p SELECT g, g FROM generate_series(1, 12) g;
 CREATE TABLE r (id int PRIMARY KEY, org int, pay int); INSERT INTO r VALUES (1, 1, 5), (2, 2, 500);
-ALTER TABLE r ENABLE ROW LEVEL SECURITY; GRANT SELECT ON p, r TO eve;
+CREATE INDEX ON r (pay); ALTER TABLE r ENABLE ROW LEVEL SECURITY; GRANT SELECT ON p, r TO eve;
 CREATE POLICY own ON r USING (EXISTS (SELECT FROM p WHERE p.id = 1 AND n = org) OR org = 0);
 SET ROLE eve; SET small_executor = on
 """

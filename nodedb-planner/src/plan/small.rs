@@ -143,7 +143,8 @@ impl Node {
     /// Returns the operator's inputs and subplans.
     pub fn inputs(&self) -> Vec<&Node> {
         match self {
-            Node::Read(_) | Node::Values { .. } | Node::Table(..) | Node::Working(_) => Vec::new(),
+            Node::Read(read) => read.policy.iter().map(|plan| &*plan.node).collect(),
+            Node::Values { .. } | Node::Table(..) | Node::Working(_) => Vec::new(),
             Node::Append { branches, .. } => branches.iter().collect(),
             Node::Recursive { start, step, .. } => vec![start, step],
             Node::Limit { input, .. } | Node::Materialized { input, .. } => vec![input],
@@ -223,6 +224,9 @@ pub struct Read {
     pub lookups: Vec<(Expr, Option<Equality>)>,
     /// Conditions that a filter above the read tests. The cores test them too if there is only one outer row.
     pub optional: Vec<Expr>,
+    /// Tests the conditions of a row policy or a security barrier view that the cores cannot test. Its outer rows are the
+    /// table's rows, and it returns a row for each visible one.
+    pub policy: Option<Subplan>,
     /// Whether an index serves `lookups`, so that one request for each outer row is affordable.
     pub is_seek: bool,
     /// Whether each outer row is expected to have so few rows that reading them all is cheaper than a request with a limit.

@@ -1,90 +1,73 @@
-//! Which conditions and sort keys pass a security barrier (S1).
+//! Security barriers (S1).
 //!
-//! They must be leakproof. That is not enough if hidden rows leave the cores, as under a policy with a subquery. Such rows
-//! count towards the executor's limits, and the order of a result can show whether the executor gave up. So only indexed
-//! columns may then select rows below the barrier. Lookups need these columns.
+//! The order of a result can show whether the small executor gave up. So a hidden row must not count towards its limits,
+//! and no operator may see one. A barrier is supported only over one table, whose read applies all conditions that hide
+//! rows: on the cores, or through [`Read::policy`](crate::plan::small::Read::policy).
 
-use nodedb_expr::expr::{ColumnId, Expr};
-use nodedb_expr::rel::{Rel, Scan};
+use nodedb_expr::expr::Expr;
+use nodedb_expr::rel::{Rel, SetKind};
 
-use super::term::{self, Ids, add_uses, ids, uses};
+use super::term::{self, Ids, Term};
 use super::{Demand, Planned, Planner};
-use crate::access::expression_index::partial;
+use crate::plan::small::{Node, Step};
 
 impl Planner<'_> {
-    /// Plans a security barrier over `input`.
+    /// Plans a security barrier over `input`. Only leakproof conditions and sort keys pass it.
     pub(super) fn barrier(&mut self, input: &Rel, mut demand: Demand) -> Option<Planned> {
-        let protected = match is_filtered_by_cores(input) {
-            true => Ids::new(),
-            false => &ids(input) - &indexed(input),
-        };
-        let passes = |e: &Expr| term::is_leakproof(e) && uses(e).is_disjoint(&protected);
-        let above = demand.retain(|term| passes(&term.expr));
-        let safe = demand
-            .order
-            .iter()
-            .take_while(|key| passes(&key.expr))
-            .count();
+        self.fence(input)?;
+        let above = demand.retain(|term| term::is_leakproof(&term.expr));
+        let keys = demand.order.iter();
+        let safe = keys.take_while(|key| term::is_leakproof(&key.expr)).count();
         demand.order.truncate(safe);
         let planned = self.rel(input, demand)?;
         self.filter(planned, &above)
     }
+
+    /// Records the scans below a barrier. Returns `None` unless every condition below the barrier reaches these scans.
+    fn fence(&mut self, rel: &Rel) -> Option<()> {
+        match rel {
+            // A second policy may lie above the barrier.
+            Rel::Scan(scan) if scan.is_fenced && scan.allowed.is_some() => return None,
+            Rel::Scan(scan) => self.fenced.extend([scan.id]),
+            Rel::Project { .. } if rel.expressions().into_iter().all(Expr::runs_on_cores) => {}
+            Rel::Values { rows, .. } if rows.is_empty() => {}
+            Rel::Filter { .. }
+            | Rel::SetOperation {
+                kind: SetKind::Union,
+                all: true,
+                ..
+            } => {}
+            _ => return None,
+        }
+        rel.inputs()
+            .into_iter()
+            .try_for_each(|input| self.fence(input))
+    }
+
+    /// Plans the test of `terms` for an outer row with the columns `own`. The plan returns one row if they are true.
+    /// Returns `None` if the test of a single row could exceed the executor's limits.
+    pub(super) fn policy(&mut self, terms: &[Term], own: &Ids) -> Option<Planned> {
+        let planned = self.filter(Planned::one_row(), terms)?;
+        let is_own = terms.iter().all(|term| term.uses.is_subset(own));
+        (is_own && is_bounded(&planned.node, true)).then_some(planned)
+    }
 }
 
-/// Whether a relation is one table whose conditions are all tested by the cores.
-fn is_filtered_by_cores(rel: &Rel) -> bool {
-    match rel {
-        Rel::Scan(scan) => !scan.is_fenced,
-        Rel::Project { input, .. } | Rel::Filter { input, .. } => {
-            rel.expressions().into_iter().all(Expr::runs_on_cores) && is_filtered_by_cores(input)
-        }
+/// Whether a node finds its first row with a fixed number of requests. With `is_single` it must have no further row.
+fn is_bounded(node: &Node, is_single: bool) -> bool {
+    match node {
+        Node::Read(read) => !is_single || read.rows_each <= 1.0,
+        Node::Values { rows, .. } => rows.len() <= 1,
+        Node::Append { branches, .. } => branches.iter().all(|own| is_bounded(own, is_single)),
+        Node::Stage { input, step, .. } => match &**step {
+            // For one outer row, the cores test the conditions of a filter too.
+            Step::Project(_) | Step::Filter(_) => is_bounded(input, is_single),
+            Step::Subquery { plan, .. } => is_bounded(input, true) && is_bounded(&plan.node, false),
+            Step::Join { right, .. } => {
+                is_bounded(input, true) && is_bounded(&right.node, is_single)
+            }
+            _ => false,
+        },
         _ => false,
     }
-}
-
-/// Returns the columns of a relation that hold the values of indexed columns.
-fn indexed(rel: &Rel) -> Ids {
-    match rel {
-        Rel::Scan(scan) => indexed_in(scan),
-        Rel::Project { input, expressions }
-        | Rel::Aggregate {
-            input,
-            keys: expressions,
-            ..
-        } => {
-            let below = indexed(input);
-            let copy = |(id, e): &(ColumnId, Expr)| below.contains(&e.as_column()?).then_some(*id);
-            expressions.iter().filter_map(copy).collect()
-        }
-        Rel::SetOperation {
-            left,
-            right,
-            columns,
-            ..
-        } => {
-            let of = |side: &Rel| -> Ids {
-                let below = indexed(side);
-                let pairs = columns.iter().zip(side.columns());
-                pairs
-                    .filter(|(_, own)| below.contains(&own.0))
-                    .map(|(column, _)| column.0)
-                    .collect()
-            };
-            &of(left) & &of(right)
-        }
-        _ => rel.inputs().into_iter().flat_map(indexed).collect(),
-    }
-}
-
-/// Returns the columns of a table's primary key, ordered indexes and partial indexes.
-fn indexed_in(scan: &Scan) -> Ids {
-    let ordered = scan.indexes.iter().filter(|index| index.method == "btree");
-    let positions = ordered
-        .flat_map(|index| &index.columns)
-        .chain(&scan.collection.key);
-    let mut all: Ids = positions.map(|at| scan.columns[*at]).collect();
-    for (_, e) in scan.computed.iter().filter(|(_, e)| partial(e).is_some()) {
-        add_uses(e, &mut all);
-    }
-    all
 }

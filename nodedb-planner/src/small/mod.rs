@@ -19,6 +19,7 @@ mod sampled;
 mod subquery;
 mod term;
 
+use std::collections::BTreeSet;
 use std::sync::{Arc, PoisonError};
 
 use nodedb_expr::expr::{ColumnId, Expr};
@@ -84,6 +85,7 @@ fn plan_query(query: &Query, mode: Mode, overflows: &[Overflow]) -> Option<Arc<N
         last_id: FIRST_ID,
         recursion: None,
         tables: 0,
+        fenced: BTreeSet::new(),
     };
     planner.check(&query.rel, 0)?;
     if mode == Mode::Auto && planner.tables == 0 {
@@ -104,6 +106,8 @@ struct Planner<'a> {
     recursion: Option<String>,
     /// The number of scans in the query.
     tables: usize,
+    /// The ids of the scans below security barriers.
+    fenced: BTreeSet<u32>,
 }
 
 /// What an operator's parent asks of it.

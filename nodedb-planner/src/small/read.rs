@@ -7,7 +7,7 @@ use super::estimate::{Paths, WEAK_ROWS};
 use super::term::{self, Ids, Term, add_uses};
 use super::{COST_MAX, Demand, Planned, Planner, UNBOUNDED};
 use crate::access::expression_index::partial;
-use crate::plan::small::{Node, Read};
+use crate::plan::small::{Node, Read, Subplan};
 
 /// Reading this many rows costs less than one more request.
 const FEW_ROWS_MAX: f64 = 8.0;
@@ -58,9 +58,42 @@ fn depends_on_values(scan: &Scan, conditions: &[Expr]) -> bool {
 impl Planner<'_> {
     pub(super) fn table(&mut self, scan: &Scan, demand: Demand) -> Option<Planned> {
         let own: Ids = scan.columns.iter().chain(&scan.identity).copied().collect();
+        // Only leakproof conditions have passed a barrier, so these are its own.
+        let hides = |term: &&Term| self.fenced.contains(&scan.id) && !term.expr.runs_on_cores();
+        let policy = Vec::from_iter(demand.terms.iter().filter(hides).cloned());
         self.with_subqueries(&own, &Ids::new(), demand, &|planner, demand| {
-            planner.read(scan, &own, demand)
+            let (planned, above) = match policy.is_empty() {
+                true => planner.read(scan, &own, demand)?,
+                false => planner.read_visible(scan, &own, demand.clone(), &policy)?,
+            };
+            planner.filter(planned, &above)
         })
+    }
+
+    /// Like [`Planner::read`], for a read that tests the conditions `policy` itself.
+    fn read_visible(
+        &mut self,
+        scan: &Scan,
+        own: &Ids,
+        mut demand: Demand,
+        policy: &[Term],
+    ) -> Option<(Planned, Vec<Term>)> {
+        let uses: Ids = policy.iter().flat_map(|term| &term.uses).copied().collect();
+        demand.terms.retain(|term| term.expr.runs_on_cores());
+        demand.columns.extend(&uses);
+        let ((mut planned, above), test) =
+            (self.read(scan, own, &demand)?, self.policy(policy, own)?);
+        let Node::Read(read) = &mut planned.node else {
+            return None;
+        };
+        read.policy = Some(Subplan {
+            node: Box::new(test.node),
+            uses: uses.into_iter().collect(),
+        });
+        planned.startup += test.total;
+        planned.total += planned.rows * test.total;
+        planned.depth += test.depth + 1;
+        Some((planned, above))
     }
 
     /// Plans a relation with the columns `own` by calling `plan`. Subqueries of the conditions run first if they give
@@ -101,7 +134,8 @@ impl Planner<'_> {
         Some(best.after(first, &outer_columns(&demand, own) | free))
     }
 
-    fn read(&mut self, scan: &Scan, own: &Ids, demand: &Demand) -> Option<Planned> {
+    /// Plans a read. Also returns the conditions that a filter above it must test.
+    fn read(&mut self, scan: &Scan, own: &Ids, demand: &Demand) -> Option<(Planned, Vec<Term>)> {
         let is_for_cores = |term: &Term| {
             !term.has_subquery
                 && !scan.identity.iter().any(|id| term.uses.contains(id))
@@ -142,6 +176,7 @@ impl Planner<'_> {
             conditions: Vec::new(),
             lookups: Vec::new(),
             optional: Vec::new(),
+            policy: None,
             is_seek,
             rows_each: rows,
             has_few_rows: rows <= FEW_ROWS_MAX,
@@ -180,7 +215,7 @@ impl Planner<'_> {
         let mut planned = Planned::leaf(Node::Read(Box::new(read)), rows);
         planned.sorted = sorted;
         planned.startup = if can_stop { 0.0 } else { rows };
-        self.filter(planned, &above)
+        Some((planned, above))
     }
 }
 

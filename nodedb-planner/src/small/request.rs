@@ -18,6 +18,7 @@ use crate::plan::small::{KeptFetch, Read};
 const LISTED_MAX: usize = 64;
 
 /// A request of the small executor to the cores.
+#[derive(Clone)]
 pub enum Request {
     Get(Get),
     Query(Arc<SetQuery>),

@@ -11,6 +11,7 @@ mod grouping;
 mod keys;
 mod node;
 mod parts;
+mod policy;
 mod read;
 mod rows;
 mod step;

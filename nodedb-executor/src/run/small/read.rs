@@ -11,10 +11,11 @@ use nodedb_bridge::plan::SetQuery;
 use nodedb_bridge::reply::{Frame, ReplyReader};
 use nodedb_expr::expr::{Expr, eval};
 use nodedb_planner::plan::small::{Equality, Mode, Overflow, Read};
-use nodedb_planner::small::{Request, Requests};
+use nodedb_planner::small::{Fetch, Request, Requests};
 use nodedb_types::arrow_map::value_at;
 use nodedb_types::{Failure, ShardId, budget, threshold};
 
+use super::policy::PolicyRead;
 use super::rows::{Groups, Rows, Scope};
 use super::{Abort, BYTES_MAX, Outcome, ROWS_MAX, Run, attempt, within};
 use crate::run::ScanRun;
@@ -212,20 +213,27 @@ impl Run<'_> {
                 {
                     Arc::make_mut(query).hints.shards = Some(shards.clone().map(ShardId).collect());
                 }
-                let mut shown = None;
-                if let (Request::Query(query), Some(_)) = (&mut fetch.request, self.context.reports)
-                {
-                    Arc::make_mut(query).explain = true;
-                    shown = Some(query.clone());
+                if let Some(policy) = &read.policy {
+                    let (run, rows_max) = (self, rows_max - rows);
+                    let visible = PolicyRead {
+                        run,
+                        read,
+                        policy,
+                        scope,
+                        rows_max,
+                    };
+                    let Some(mut own) = Box::pin(visible.rows(fetch, goal)).await? else {
+                        return Ok(None);
+                    };
+                    own.origins.fill(at as u32);
+                    (rows, bytes) = (rows + own.len(), bytes + own.bytes());
+                    within(bytes, BYTES_MAX)?;
+                    self.worked(own.len() + usize::from(is_scan) * WORK_PER_SCAN)
+                        .await?;
+                    parts.push(self.hold(own).await?);
+                } else {
+                    sent.push(self.send(fetch, at as u32, is_scan).await);
                 }
-                sent.push(Sent {
-                    origin: at as u32,
-                    replies: self.context.host.send(fetch.request).await,
-                    expressions: fetch.expressions,
-                    shown,
-                    has_goal: fetch.has_goal,
-                    is_scan,
-                });
             }
             self.worked(WORK_PER_REQUEST).await?;
             if sent.len() < round && at + 1 < count {
@@ -249,6 +257,22 @@ impl Run<'_> {
             return Ok(Some(Rows::empty(&read.columns)));
         }
         scope.sort(Rows::concat(parts)?, &read.order).map(Some)
+    }
+
+    async fn send(&self, mut fetch: Fetch, origin: u32, is_scan: bool) -> Sent {
+        let mut shown = None;
+        if let (Request::Query(query), Some(_)) = (&mut fetch.request, self.context.reports) {
+            Arc::make_mut(query).explain = true;
+            shown = Some(query.clone());
+        }
+        Sent {
+            origin,
+            replies: self.context.host.send(fetch.request).await,
+            expressions: fetch.expressions,
+            shown,
+            has_goal: fetch.has_goal,
+            is_scan,
+        }
     }
 
     /// Reads the replies to one request, core by core. Returns `None` if there are more than `rows_max` rows.
