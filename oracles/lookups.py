@@ -14,7 +14,7 @@ import sys
 
 import psycopg
 
-TABLES = ["plain", "wide", "parted", "fenced"]
+TABLES = ["plain", "wide", "parted", "fenced", "guarded"]
 SCHEMA = """
 CREATE SCHEMA lookups; SET search_path = lookups;
 CREATE TABLE plain (k int PRIMARY KEY, a int, b int);
@@ -23,6 +23,7 @@ CREATE TABLE parted (k int PRIMARY KEY, a int, b int) PARTITION BY HASH (k);
 CREATE TABLE parted_0 PARTITION OF parted FOR VALUES WITH (MODULUS 2, REMAINDER 0);
 CREATE TABLE parted_1 PARTITION OF parted FOR VALUES WITH (MODULUS 2, REMAINDER 1);
 CREATE VIEW fenced WITH (security_barrier) AS SELECT * FROM plain WHERE k % 7 > 0;
+CREATE VIEW guarded WITH (security_barrier) AS SELECT * FROM wide w WHERE EXISTS (SELECT FROM plain p WHERE p.k = w.b AND p.a < 4);
 CREATE FUNCTION same(n int) RETURNS int LANGUAGE sql STABLE SECURITY DEFINER AS 'SELECT n';
 CREATE INDEX ON plain (a, b DESC); CREATE INDEX ON plain (b); CREATE INDEX ON wide (b); CREATE INDEX ON parted (a);
 INSERT INTO plain SELECT g, nullif(g * 7 % 13, 4), nullif(g * 5 % 17, 2) FROM generate_series(1, 40) g;
