@@ -6,7 +6,7 @@ use nodedb_types::budget;
 
 /// Most bytes of a plan that an execution adds to its cached statement. No account is charged for them.
 pub(crate) const PLAN_BYTES_MAX: usize = 128 << 10;
-/// The same limit for each request of a plan.
+/// Most bytes that a plan keeps for one of its requests.
 pub(crate) const REQUEST_BYTES_MAX: usize = 16 << 10;
 
 /// Returns the result of `build` unless it holds more than `bytes_max` bytes. Call it inside a [`budget::scope`].
