@@ -269,12 +269,16 @@ impl Shared {
             let ids = cores.replica.set_aside.collections().map(|id| id.0);
             ids.collect()
         };
+        // A borrow inside the struct expression would last until its end. `lag` borrows `applied` again, which deadlocks
+        // if a writer waits between the two.
+        let committed = self.committed.borrow().index();
+        let applied = *self.progress.applied.borrow();
         Status {
             clients: self.clients.clone(),
             problem: self.problem().map(str::to_owned),
             set_aside: self.cores().map(set_aside),
-            committed: self.committed.borrow().index(),
-            applied: *self.progress.applied.borrow(),
+            committed,
+            applied,
             lag_ms: self.lag().as_millis() as u64,
             wall_ms: self.time.unix_ms(),
             version: env!("CARGO_PKG_VERSION").to_owned(),
