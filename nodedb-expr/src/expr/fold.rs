@@ -140,6 +140,7 @@ impl<'a> Given<'a> {
             }
             Expr::And(terms) => Ok(junction(terms, true)),
             Expr::Or(terms) => Ok(junction(terms, false)),
+            e if is_null_by_operand(&e) => Ok(Expr::Constant(Value::Null, e.data_type())),
             e if operand_bytes(&e).is_some_and(|bytes| bytes <= FOLDED_BYTES_MAX)
                 && e.is_constant() =>
             {
@@ -221,6 +222,16 @@ pub(super) fn may_be_long(data_type: &DataType) -> bool {
             | Physical::Array(_)
             | Physical::Record(_)
     )
+}
+
+/// Whether a constant NULL operand makes the result NULL. As in PostgreSQL, the other operands are then not evaluated.
+fn is_null_by_operand(e: &Expr) -> bool {
+    let is_strict = match e {
+        Expr::Call { function, .. } => function.strict,
+        _ => matches!(e, Expr::Compare(..)),
+    };
+    let is_null = |operand: &Expr| operand.constant().is_some_and(Value::is_null);
+    is_strict && e.children().any(is_null)
 }
 
 /// What the operands take, bytes, when all are constants.
