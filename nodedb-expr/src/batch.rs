@@ -5,7 +5,7 @@ use std::sync::Arc;
 use arrow::array::{Array, ArrayRef, RecordBatch, RecordBatchOptions};
 use arrow::compute;
 use arrow::datatypes::{Schema, SchemaRef};
-use nodedb_types::arrow_map::{BatchBuilder, value_at};
+use nodedb_types::arrow_map::{array_of_values, value_at};
 use nodedb_types::{DataType, Failure, Result, Value, budget};
 
 use crate::size::heap_bytes;
@@ -15,13 +15,8 @@ pub fn array_of<'a>(
     data_type: &DataType,
     values: impl IntoIterator<Item = &'a Value>,
 ) -> Result<ArrayRef> {
-    let mut builder = BatchBuilder::new(&[(String::new(), *data_type)]);
-    for value in values {
-        budget::reserve(heap_bytes(value));
-        builder.push_value(0, value)?;
-        builder.end_row();
-    }
-    Ok(builder.finish()?.column(0).clone())
+    let reserve = |value: &&Value| budget::reserve(heap_bytes(value));
+    array_of_values(data_type, &mut values.into_iter().inspect(reserve))
 }
 
 /// Returns the value in an Arrow array that has exactly one row.

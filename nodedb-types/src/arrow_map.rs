@@ -29,9 +29,11 @@
 //! [`BatchBuilder`] writes batches row by row, [`value_at`] reads cells, from what other engines
 //! make of the arrays too (views, dictionaries, other units).
 
+mod buffers;
 mod builder;
 mod portable;
 mod read;
+mod schemas;
 
 use std::sync::Arc;
 
@@ -44,7 +46,7 @@ use crate::failure::{Failure, Result};
 use crate::numeric::{DIGITS_MAX, Numeric};
 use crate::value::DataType;
 
-pub use builder::BatchBuilder;
+pub use builder::{BatchBuilder, array_of_values};
 pub use portable::{portable, portable_type, portable_value};
 pub use read::{bytes, text, value_at};
 

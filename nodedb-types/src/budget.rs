@@ -251,6 +251,7 @@ pub fn before_effect() {
 
 /// Records that the calling thread has allocated `bytes`. A negative number records freed memory. The global allocator
 /// calls this.
+#[inline]
 pub fn note_allocation(bytes: isize) {
     STATE.with(|state| {
         state.held.set(state.held.get().wrapping_add(bytes));

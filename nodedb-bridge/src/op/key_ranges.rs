@@ -64,22 +64,25 @@ pub(super) fn between(
     low: &Bound<Value>,
     high: &Bound<Value>,
 ) -> Result<KeyRange> {
-    let equal = |value| {
-        let mut entry = prefix.to_vec();
-        encode(value, order, &mut entry).map(|()| with_prefix(entry.into()))
+    // The least bytes of the entries with this value, or the least bytes behind them.
+    let end = |value, is_behind: bool| -> Result<Box<[u8]>> {
+        let mut key = key::of(value)?;
+        arrange(&mut key, order);
+        let behind = &[u8::MAX][..usize::from(is_behind)];
+        Ok([prefix, &key, behind].concat().into())
     };
     let (first, last) = match order.descending {
         true => (high, low),
         false => (low, high),
     };
     let low = match first {
-        Bound::Included(value) => equal(value)?.0,
-        Bound::Excluded(value) => equal(value)?.1,
+        Bound::Included(value) => end(value, false)?,
+        Bound::Excluded(value) => end(value, true)?,
         Bound::Unbounded => [prefix, &[VALUE]].concat().into(),
     };
     let high = match last {
-        Bound::Included(value) => equal(value)?.1,
-        Bound::Excluded(value) => equal(value)?.0,
+        Bound::Included(value) => end(value, true)?,
+        Bound::Excluded(value) => end(value, false)?,
         Bound::Unbounded => [prefix, &[NULL_LAST]].concat().into(),
     };
     Ok((low, high))
@@ -117,6 +120,11 @@ impl KeyRanges {
             KeyRanges::Between(ranges) => ranges.get(at).map(Cow::Borrowed),
             KeyRanges::Prefixes(keys) => keys.get(at).map(with_prefix).map(Cow::Owned),
         }
+    }
+
+    /// Returns the range if there is exactly one.
+    pub fn only(&self) -> Option<Cow<'_, KeyRange>> {
+        (self.len() == 1).then(|| self.get(0))?
     }
 
     pub fn iter(&self) -> impl Iterator<Item = Cow<'_, KeyRange>> {

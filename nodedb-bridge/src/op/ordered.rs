@@ -130,7 +130,14 @@ impl Op {
         match self {
             Op::Listed(list) => Ok(KeyRanges::Prefixes(list.bytes.clone())),
             Op::Leading(leading) => Ok(leading.ranges.clone()),
-            op => ranges_of(&[], [std::slice::from_ref(op)]),
+            Op::Range { low, high } => {
+                let range = key_ranges::between(&[], ColumnOrder::default(), low, high)?;
+                Ok(KeyRanges::union(vec![range]))
+            }
+            Op::In(_) | Op::IsNull => {
+                let keys = prefixes(&[], std::slice::from_ref(self))?;
+                Ok(KeyRanges::Prefixes(SortedKeys::of_bytes(keys)))
+            }
         }
     }
 
@@ -380,15 +387,17 @@ fn ranges_of<'a>(
 /// Encodes every combination of the values that `span` allows for the first columns of an index. `orders` is as for
 /// [`Leading::op`]. Fails if the span has a range.
 pub fn prefixes(orders: &[ColumnOrder], span: &[Op]) -> Result<Vec<Box<[u8]>>> {
-    let mut prefixes = vec![Box::<[u8]>::default()];
-    for (at, op) in span.iter().enumerate() {
-        let mut keys: Vec<Vec<u8>> = match op {
-            Op::IsNull => vec![key::of(&Value::Null)?],
+    let keys_of = |at: usize| {
+        let mut keys: Vec<Box<[u8]>> = match &span[at] {
+            Op::IsNull => vec![key::of(&Value::Null)?.into()],
             Op::In(values) => {
-                let known = values.iter().filter(|value| !value.is_null());
-                known.map(key::of).collect::<Result<_>>()?
+                let mut keys = Vec::with_capacity(values.len());
+                for value in values.iter().filter(|value| !value.is_null()) {
+                    keys.push(key::of(value)?.into());
+                }
+                keys
             }
-            Op::Listed(list) => list.bytes.iter().map(|key| key.into_owned()).collect(),
+            Op::Listed(list) => list.bytes.iter().map(Box::from).collect(),
             Op::Range { .. } | Op::Leading(_) => {
                 return Err(Failure::internal("a range in the prefix of a key"));
             }
@@ -396,6 +405,14 @@ pub fn prefixes(orders: &[ColumnOrder], span: &[Op]) -> Result<Vec<Box<[u8]>>> {
         for key in &mut keys {
             key_ranges::arrange(key, orders.get(at).copied().unwrap_or_default());
         }
+        Ok(keys)
+    };
+    if span.is_empty() {
+        return Ok(vec![Box::default()]);
+    }
+    let mut prefixes = keys_of(0)?;
+    for at in 1..span.len() {
+        let keys = keys_of(at)?;
         let mut longer = Vec::with_capacity(prefixes.len() * keys.len());
         for prefix in &prefixes {
             budget::reserve(prefix.len() * keys.len());

@@ -101,6 +101,21 @@ impl SetQuery {
         next().filter(|_| next().is_none())
     }
 
+    /// Returns the position in `sources` of the predicate that is also the `within` of an order by an index.
+    pub fn within_source(&self) -> Option<usize> {
+        let Order::Index {
+            index: Some(walked),
+            within: Some(within),
+            ..
+        } = &self.order
+        else {
+            return None;
+        };
+        self.sources.iter().position(|source| {
+            matches!(source, Source::Index { index, op: IndexOp::Ordered(op) } if index == walked && op == within)
+        })
+    }
+
     /// Returns the columns that the query's output and expressions read. Returns `None` if the query needs more than column
     /// values, such as the row id or a score.
     pub fn columns_read(&self) -> Option<Vec<usize>> {

@@ -51,9 +51,9 @@ impl Ordered {
                 None => return Err(broken_off()),
             }
         }
-        let heads: Vec<RecordBatch> = self.cores.iter().flat_map(|c| c.head.clone()).collect();
-        if heads.is_empty() {
-            return Ok(Vec::new());
+        let heads = Vec::from_iter(self.cores.iter_mut().flat_map(|core| core.head.take()));
+        if heads.len() <= 1 {
+            return Ok(heads);
         }
         let (merged, given) = self.merge.first(&heads)?;
         for ((core, head), given) in self.cores.iter_mut().zip(heads).zip(given) {

@@ -292,7 +292,7 @@ async fn set_rows(context: StatementContext, plan: SetPlan) -> Result<Rows> {
                     if ready.is_empty() || cut.left == 0 {
                         return Ok(None);
                     }
-                    let kept = ready.into_iter().filter_map(|batch| cut.apply(&batch));
+                    let kept = ready.into_iter().filter_map(|batch| cut.apply(batch));
                     let shown = computer.project_all(&projection, kept.collect()).await?;
                     let following = match cut.left {
                         0 => Vec::new(),
@@ -307,7 +307,7 @@ async fn set_rows(context: StatementContext, plan: SetPlan) -> Result<Rows> {
     let gathered = ask_together(&context, &statement, &query).await;
     let parts = gathered.batches(&statement.account).await?;
     let merged = merge.merge(parts, usize::try_from(few).ok())?;
-    let kept = merged.iter().filter_map(|batch| cut.apply(batch));
+    let kept = merged.into_iter().filter_map(|batch| cut.apply(batch));
     let shown = computer
         .project_all(&plan.projection, kept.collect())
         .await?;
@@ -329,9 +329,10 @@ struct Cut {
 }
 
 impl Cut {
-    fn apply(&mut self, batch: &RecordBatch) -> Option<RecordBatch> {
-        let kept = window(batch.clone(), self.skip, Some(self.left));
-        self.skip -= self.skip.min(batch.num_rows() as u64);
+    fn apply(&mut self, batch: RecordBatch) -> Option<RecordBatch> {
+        let rows = batch.num_rows() as u64;
+        let kept = window(batch, self.skip, Some(self.left));
+        self.skip -= self.skip.min(rows);
         self.left -= kept.as_ref().map_or(0, |kept| kept.num_rows() as u64);
         kept
     }
@@ -342,7 +343,10 @@ fn window(batch: RecordBatch, offset: u64, limit: Option<u64>) -> Option<RecordB
     let rows = batch.num_rows() as u64;
     let from = offset.min(rows);
     let kept = (rows - from).min(limit.unwrap_or(u64::MAX));
-    (kept > 0).then(|| batch.slice(from as usize, kept as usize))
+    (kept > 0).then(|| match kept == rows {
+        true => batch,
+        false => batch.slice(from as usize, kept as usize),
+    })
 }
 
 /// Streams of several cores, in the order in which their rows arrive.
@@ -370,7 +374,7 @@ impl Unordered {
             let Some(batch) = self.arrival().await? else {
                 return Ok(None);
             };
-            if let Some(kept) = self.cut.apply(&batch) {
+            if let Some(kept) = self.cut.apply(batch) {
                 return Ok(Some(kept));
             }
         }

@@ -132,7 +132,8 @@ pub async fn cached(context: &StatementContext, plan: &CachedPlan) -> Result<Opt
         .map(SmallResult::into_stream))
 }
 
-/// Starts executing a relational plan, and returns once its first rows are ready. The small executor is tried first.
+/// Starts executing a relational plan, and returns once its first rows are ready. A query with `FROM` tries the small
+/// executor first.
 pub async fn relational(
     statement_context: StatementContext,
     mut plan: RelationalPlan,
@@ -147,7 +148,11 @@ pub async fn relational(
         mode: statement_context.reading.small_executor,
         reports: explain.as_ref(),
     };
-    if !explain.as_ref().is_some_and(Reports::is_of_plan) {
+    // A select list alone needs no lookups.
+    let is_constant = one_row(&plan).is_some();
+    let is_tried =
+        !is_constant || small.mode == Mode::On || statement_context.reading.explained.is_some();
+    if is_tried && !explain.as_ref().is_some_and(Reports::is_of_plan) {
         let result = Box::pin(run_small(&plan, &small)).await?;
         let outline = statement_context
             .reading
@@ -179,7 +184,10 @@ pub async fn relational(
         foreign_keys_hold: (statement_context.command.as_ref())
             .is_none_or(Command::sees_foreign_keys_hold),
     };
-    if !is_inline && let Some(result) = run_small_parts(&mut plan, &small, &context).await? {
+    if !is_inline
+        && is_tried
+        && let Some(result) = run_small_parts(&mut plan, &small, &context).await?
+    {
         return Ok(result.into_stream());
     }
     let worker = statement_context.worker.clone();
@@ -209,7 +217,7 @@ pub async fn relational(
             let _ = answer.send(opened);
         }
     };
-    if one_row(&plan).is_none() {
+    if !is_constant {
         runtime.spawn(Box::pin(open_scans));
     }
     let mut rows: BoxStream<'static, Result<RecordBatch>> = match &worker.node.executor {

@@ -468,6 +468,10 @@ impl Core {
                 let result = state.get_row(&statement, &get, &reply).await;
                 reply.finish(result.map(|()| None)).await;
             }),
+            Op::Get(get) => Box::pin(async move {
+                let result = state.get(&statement, &get, &reply).await;
+                reply.finish(result.map(|()| None)).await;
+            }),
             Op::Write(mut batch) => Box::pin(async move {
                 let result = state.write(&statement, &mut batch, &reply).await;
                 reply.finish(result.map(|()| None)).await;

@@ -52,7 +52,7 @@ impl Output {
             .map(|column| field(&collection, column))
             .collect::<Result<Vec<_>>>()?;
         Ok(Output {
-            builder: BatchBuilder::new(&fields),
+            builder: BatchBuilder::named(&fields),
             collection,
             columns,
             ended: Vec::new(),
@@ -70,7 +70,8 @@ impl Output {
             match column {
                 OutputColumn::Column(c) => {
                     let data_type = &self.collection.columns[*c].data_type;
-                    self.builder.push(n, view.column(*c, data_type)?)?;
+                    self.builder
+                        .push_stored(n, view.column_bytes(*c)?, data_type)?;
                 }
                 OutputColumn::Key => self.builder.push(n, ValueRef::Bytea(row.key))?,
                 OutputColumn::Surrogate => {
@@ -156,19 +157,19 @@ fn only_in_sets() -> Failure {
     Failure::internal("a read by key has neither scores nor predicates to show")
 }
 
-fn field(collection: &Collection, column: &OutputColumn) -> Result<(String, DataType)> {
+fn field<'a>(collection: &'a Collection, column: &OutputColumn) -> Result<(&'a str, DataType)> {
     Ok(match column {
         OutputColumn::Column(c) => {
             let column = collection
                 .columns
                 .get(*c)
                 .ok_or_else(|| Failure::internal("a plan names an unknown column"))?;
-            (column.name.clone(), column.data_type)
+            (&column.name, column.data_type)
         }
-        OutputColumn::Key => ("key".into(), DataType::Bytea),
-        OutputColumn::Surrogate => ("surrogate".into(), DataType::Int8),
-        OutputColumn::Version => ("version".into(), DataType::Int8),
-        OutputColumn::Shard => ("shard".into(), DataType::Int4),
+        OutputColumn::Key => ("key", DataType::Bytea),
+        OutputColumn::Surrogate => ("surrogate", DataType::Int8),
+        OutputColumn::Version => ("version", DataType::Int8),
+        OutputColumn::Shard => ("shard", DataType::Int4),
         OutputColumn::Truth(_) | OutputColumn::Score => return Err(only_in_sets()),
     })
 }
@@ -185,6 +186,7 @@ pub async fn filter(
     let fields: Vec<(String, DataType)> = inputs
         .iter()
         .map(|input| field(collection, &OutputColumn::Column(input.column)))
+        .map(|found| found.map(|(name, data_type)| (name.to_owned(), data_type)))
         .collect::<Result<_>>()?;
     let mut builder = BatchBuilder::new(&fields);
     let mut kept = Vec::with_capacity(rows.len());

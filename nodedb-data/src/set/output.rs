@@ -53,18 +53,21 @@ struct Deferred {
     rows: BatchBuilder,
 }
 
-fn name_and_type(collection: &Collection, column: &OutputColumn) -> Result<(String, DataType)> {
+fn name_and_type<'a>(
+    collection: &'a Collection,
+    column: &OutputColumn,
+) -> Result<(&'a str, DataType)> {
     Ok(match column {
         OutputColumn::Column(at) => match collection.columns.get(*at) {
-            Some(column) => (column.name.clone(), column.data_type),
+            Some(column) => (&column.name, column.data_type),
             None => return Err(Failure::internal("the output names an unknown column")),
         },
-        OutputColumn::Key => ("key".to_owned(), DataType::Bytea),
-        OutputColumn::Surrogate => ("surrogate".to_owned(), DataType::Int8),
-        OutputColumn::Version => ("version".to_owned(), DataType::Int8),
-        OutputColumn::Shard => ("shard".to_owned(), DataType::Int4),
-        OutputColumn::Truth(at) => (format!("truth_{at}"), DataType::Bool),
-        OutputColumn::Score => ("score".to_owned(), DataType::Float8),
+        OutputColumn::Key => ("key", DataType::Bytea),
+        OutputColumn::Surrogate => ("surrogate", DataType::Int8),
+        OutputColumn::Version => ("version", DataType::Int8),
+        OutputColumn::Shard => ("shard", DataType::Int4),
+        OutputColumn::Truth(_) => ("truth", DataType::Bool),
+        OutputColumn::Score => ("score", DataType::Float8),
     })
 }
 
@@ -104,7 +107,7 @@ impl Batcher {
             named.push((name, data_type));
         }
         Ok(Batcher {
-            batch: BatchBuilder::new(&named),
+            batch: BatchBuilder::named(&named),
             cells,
             deferred,
         })
@@ -142,7 +145,11 @@ impl Batcher {
         let (is_large, row) = (self.is_large(row), &row.inline());
         for (at, cell) in self.cells.iter().enumerate() {
             let value = match cell {
-                Cell::Column(column, data_type) => row.column(*column, data_type)?,
+                Cell::Column(column, data_type) => {
+                    self.batch
+                        .push_stored(at, row.column_bytes(*column)?, data_type)?;
+                    continue;
+                }
                 Cell::Key => ValueRef::Bytea(version.key),
                 Cell::Surrogate => ValueRef::Int8(i64::from(version.surrogate.get())),
                 // Timestamps stay below 2^63 until the year 4199.

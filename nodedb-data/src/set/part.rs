@@ -19,7 +19,7 @@ use nodedb_types::{Collection, DataType, Failure, Result, ShardId, SqlState, Sur
 
 use super::columns::{Columns, ROWS_MAX, named};
 use super::context::Context;
-use super::keys::Keys;
+use super::keys::{DESCENT, Keys};
 use crate::index::{Estimate, SharedIndex, Source, Truth};
 use crate::large::Purpose;
 use crate::pace::{EXPRESSION_CALL, EXPRESSION_ROW, ROW_READ, ROWS_PER_UNIT, UNITS_PER_TURN};
@@ -45,6 +45,8 @@ pub(super) struct Part {
     /// The number of rows that were read to evaluate a predicate or a score.
     pub(super) examined: Cell<u64>,
     pub(super) hints: Hints,
+    /// The position of the predicate that also bounds the query's ordered index scan, if there is one.
+    pub(super) within: Option<usize>,
     /// Whether a scan reused the row set that an earlier query computed.
     pub(super) is_set_reused: Cell<bool>,
     /// Whether the query must compute the complete set of matching rows, because the set is reported or is shared with
@@ -196,6 +198,7 @@ impl Part {
             set: SetExpr::Nothing,
             examined: Cell::new(0),
             hints: query.hints.clone(),
+            within: query.within_source(),
             is_set_reused: Cell::new(false),
             mismatches: OnceCell::new(),
             needs_whole_set: query.explain || query.hints.shared.is_some(),
@@ -255,7 +258,13 @@ impl Part {
     /// The approximate cost of preparing the query's predicates, in work units. It is high if the predicates look up many
     /// values.
     pub(super) fn setup_units(&self) -> u32 {
-        let setup = self.leaves.iter().map(|leaf| leaf.estimate(0).setup);
+        // An ordered index has counted or collected its range already.
+        let spent =
+            |leaf: &Leaf| u64::from(DESCENT) * u64::from(matches!(leaf.form, Form::Index { .. }));
+        let setup = self
+            .leaves
+            .iter()
+            .map(|leaf| spent(leaf) + leaf.estimate(0).setup);
         setup.sum::<u64>().min(u64::from(UNITS_PER_TURN)) as u32
     }
 

@@ -91,16 +91,14 @@ async fn answer(
     let totals = match &query.output {
         Output::Count => count(query, &parts, cx).await?,
         Output::Groups(_) => return Err(Failure::internal("groups are not sent as rows")),
-        Output::Rows(columns) => match parts.first().map(|part| part.collection.clone()) {
-            Some(collection) => {
-                let mut sender = Sender::new(cx, &collection, columns, &parts, query.limit)?;
-                let mut totals = rows(query, &parts, cx, &mut sender).await?;
-                sender.flush().await?;
-                totals.fetched = sender.fetched;
-                totals
-            }
-            None => Totals::default(),
-        },
+        Output::Rows(_) if parts.is_empty() => Totals::default(),
+        Output::Rows(columns) => {
+            let mut sender = Sender::new(cx, columns, query.limit);
+            let mut totals = rows(query, &parts, cx, &mut sender).await?;
+            sender.flush().await?;
+            totals.fetched = sender.fetched;
+            totals
+        }
     };
     Ok(query
         .explain

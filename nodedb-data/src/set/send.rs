@@ -5,7 +5,7 @@ use nodedb_bridge::plan::OutputColumn;
 use nodedb_bridge::reply::Frame;
 use nodedb_types::limits::FRAME_BYTES_MAX;
 use nodedb_types::row::RowView;
-use nodedb_types::{Collection, Failure, Result, Surrogate};
+use nodedb_types::{Failure, Result, Surrogate};
 
 use super::columns::{Columns, ROWS_MAX};
 use super::context::Context;
@@ -23,7 +23,8 @@ pub(super) struct Sender<'a> {
     output: &'a [OutputColumn],
     /// Reads many rows at once, if the output has only columns. Most queries find too few rows to need it.
     columns: Option<Columns>,
-    batcher: Batcher,
+    /// Made for the first row, because most cores find none for a lookup.
+    batcher: Option<Batcher>,
     /// Units of filling the cells of a row.
     units: u32,
     /// Rows still to be sent at the most.
@@ -35,27 +36,18 @@ pub(super) struct Sender<'a> {
 impl<'a> Sender<'a> {
     pub(super) fn new(
         cx: &'a Context,
-        collection: &Collection,
         columns: &'a [OutputColumn],
-        parts: &[Part],
         limit: Option<u64>,
-    ) -> Result<Sender<'a>> {
-        let expression = |at: usize| match parts.first() {
-            Some(part) => Ok(match part.leaf(at)?.form() {
-                Form::Index { .. } | Form::Keys(_) => None,
-                Form::Expression(expression) => Some(expression.clone()),
-            }),
-            None => Ok(None),
-        };
-        Ok(Sender {
+    ) -> Sender<'a> {
+        Sender {
             cx,
             output: columns,
             columns: None,
-            batcher: Batcher::new(collection, columns, expression)?,
+            batcher: None,
             units: 2 + columns.len() as u32 / 2,
             left: limit.unwrap_or(u64::MAX),
             fetched: 0,
-        })
+        }
     }
 
     /// True when the limit is reached.
@@ -109,7 +101,10 @@ impl<'a> Sender<'a> {
         }
         let surrogate = Surrogate::new(id).ok_or_else(|| Failure::internal("0 names no row"))?;
         loop {
-            let (batcher, units) = (&mut self.batcher, self.units);
+            let batcher = match &mut self.batcher {
+                Some(batcher) => batcher,
+                none => none.insert(batcher_of(part, self.output)?),
+            };
             let (mut full, mut stub) = (false, None);
             let mut show = |version: Version<'_>| {
                 let row = RowView::new(version.row)?;
@@ -138,12 +133,11 @@ impl<'a> Sender<'a> {
                 return Err(Failure::internal(format!("row {id} is no longer visible")));
             }
             if let Some(stub) = stub {
-                let batch =
-                    Box::pin(self.batcher.finish_large(self.cx, &*part.rows, &stub)).await?;
+                let batch = Box::pin(batcher.finish_large(self.cx, &*part.rows, &stub)).await?;
                 self.cx.send(Frame::Batch(batch)).await?;
             }
-            self.batcher.evaluate_full(self.cx).await?;
-            self.cx.spend(ROW_READ + units).await?;
+            batcher.evaluate_full(self.cx).await?;
+            self.cx.spend(ROW_READ + self.units).await?;
             if !full {
                 break;
             }
@@ -157,12 +151,21 @@ impl<'a> Sender<'a> {
 
     /// Sends the buffered rows, if there are any.
     pub(super) async fn flush(&mut self) -> Result<()> {
-        if self.batcher.rows() > 0 {
-            let batch = self.batcher.finish(self.cx).await?;
+        if let Some(batcher) = self.batcher.as_mut().filter(|batcher| batcher.rows() > 0) {
+            let batch = batcher.finish(self.cx).await?;
             self.cx.send(Frame::Batch(batch)).await?;
         }
         Ok(())
     }
+}
+
+fn batcher_of(part: &Part, output: &[OutputColumn]) -> Result<Batcher> {
+    Batcher::new(&part.collection, output, |at| {
+        Ok(match part.leaf(at)?.form() {
+            Form::Index { .. } | Form::Keys(_) => None,
+            Form::Expression(expression) => Some(expression.clone()),
+        })
+    })
 }
 
 /// The table columns of an output that has some, and nothing else.

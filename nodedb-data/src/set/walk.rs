@@ -6,6 +6,8 @@
 //! start, and after each batch of entries for the rows that changed during it. A row is taken once:
 //! either the walk met it before it changed, or it is taken from U.
 
+mod entries;
+
 use std::borrow::Cow;
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::Bound;
@@ -33,8 +35,6 @@ const LIMIT_MAX: u64 = super::sorter::RUN as u64;
 const STRETCH_MIN: usize = 32;
 /// Entries of the longest stretch.
 const STRETCH_MAX: usize = 1024;
-/// Up to this many shards of a core each give as many entries as the limit. More are read in turns.
-const MERGED_SHARDS_MAX: usize = 2;
 /// A walk gives up beyond this many entries or this part of the rows: the guess was wrong.
 const GIVE_UP_MIN: u64 = 256;
 const GIVE_UP_PART: u64 = 4;
@@ -52,12 +52,17 @@ pub(super) async fn best<'a>(
         return Ok(None);
     };
     let mut gather = Gather::new(cx, by, direction, Some(limit));
+    let ways = parts.iter().map(|part| WalkPlan::new(part, by, direction));
+    let ways = ways.collect::<Result<Vec<_>>>()?;
+    if let Some(rows) = entries::first_rows(cx, parts, &ways, by, limit as usize).await? {
+        gather.presorted = rows;
+        return Ok(Some(gather));
+    }
     // One entry more than a shard's share shows whether the last row has ties.
     let first = STRETCH_MAX.min((limit as usize).div_ceil(parts.len().max(1)) + 1);
     let mut walks = VecDeque::with_capacity(parts.len());
     let mut sorted = Vec::new();
-    for (at, part) in parts.iter().enumerate() {
-        let way = WalkPlan::new(part, by, direction)?;
+    for (at, (part, way)) in parts.iter().zip(ways).enumerate() {
         let likely = part.likely_rows(&part.set).max(1);
         // The estimates know only committed rows.
         let is_mostly_own = part.has_many_own_rows() && way.entries <= STRETCH_MIN as u64;
@@ -87,12 +92,6 @@ pub(super) async fn best<'a>(
     if sorted.len() == parts.len() {
         return Ok(None);
     }
-    if sorted.is_empty()
-        && let Some(rows) = by_entries(&walks, by, limit as usize).await?
-    {
-        gather.presorted = rows;
-        return Ok(Some(gather));
-    }
     // Shards can be very uneven. Those with few matching rows give all of them.
     for at in sorted {
         gather.add_all(at, &parts[at]).await?;
@@ -109,87 +108,6 @@ pub(super) async fn best<'a>(
         }
     }
     Ok(Some(gather))
-}
-
-/// Finds the first `limit` rows from index entries alone, as pairs of a part's position and a row id. Returns `None` if a
-/// condition or a tie needs the rows, or if any row has changed since the snapshot.
-async fn by_entries(
-    walks: &VecDeque<(Walk<'_>, WalkPlan)>,
-    by: OrderSource<'_>,
-    limit: usize,
-) -> Result<Option<Vec<(usize, u32)>>> {
-    let is_unchanged = |walk: &Walk<'_>| {
-        matches!(
-            walk.part.rows.next_changed_block(walk.cx.snapshot(), 0),
-            Ok(None)
-        )
-    };
-    let is_plain = |(walk, way): &(Walk<'_>, WalkPlan)| {
-        walk.terms.rest == SetExpr::All
-            && way.ranges.as_ref().is_none_or(|all| all.len() == 1)
-            && walk.taken.is_empty()
-            && is_unchanged(walk)
-    };
-    // If ties have an order, the entries must have only these columns, and one more entry must show that there is no tie.
-    let untied = match by {
-        OrderSource::Index { columns: 0, .. } => return Ok(None),
-        OrderSource::Key
-        | OrderSource::Index {
-            ties: Ties::Any, ..
-        } => None,
-        OrderSource::Index { index: None, .. } => return Ok(None),
-        OrderSource::Index { columns, .. } => Some(columns),
-    };
-    if walks.len() > MERGED_SHARDS_MAX || limit > STRETCH_MAX || !walks.iter().all(is_plain) {
-        return Ok(None);
-    }
-    let (wanted, mut all) = (limit + usize::from(untied.is_some()), Vec::new());
-    for (walk, way) in walks {
-        let (mut after, end) = (None, all.len() + wanted);
-        while all.len() < end && way.seek(&mut after) {
-            // The range may be much shorter than the limit.
-            let length = (end - all.len()).min(STRETCH_MIN.max(all.len()));
-            let mut entries = way.read(walk.cx, walk.part, after.take(), length).await?;
-            walk.cx.spend(DESCENT + entries.len() as u32).await?;
-            after = entries.last().cloned();
-            if after.is_none() {
-                break;
-            }
-            entries.retain(|(entry, _)| way.ranges.as_ref().is_none_or(|own| own.contains(entry)));
-            if !entries.iter().all(|(entry, _)| walk.terms.hold(entry)) {
-                return Ok(None);
-            }
-            all.extend(
-                entries
-                    .into_iter()
-                    .map(|(entry, row)| (entry, walk.at, row)),
-            );
-        }
-        // The entries are those of the snapshot only if nothing has changed up to now.
-        if !is_unchanged(walk) {
-            return Ok(None);
-        }
-    }
-    match walks[0].1.direction {
-        _ if walks.len() == 1 => {}
-        Direction::Ascending => all.sort_by(|a, b| a.0.cmp(&b.0)),
-        Direction::Descending => all.sort_by(|a, b| b.0.cmp(&a.0)),
-    }
-    all.truncate(wanted);
-    if let (Some(columns), Some((entry, at, row))) = (untied, all.first()) {
-        let (walk, way) = &walks[*at];
-        if all.windows(2).any(|pair| pair[0].0 == pair[1].0)
-            || !walk.is_whole_entry(way, (entry, *row), columns).await?
-        {
-            return Ok(None);
-        }
-    }
-    Ok(Some(
-        all.into_iter()
-            .take(limit)
-            .map(|(_, at, row)| (at, row))
-            .collect(),
-    ))
 }
 
 /// Finds any `limit` rows of a query without an order by scanning its most selective range. Returns `None` if it is
@@ -261,9 +179,13 @@ impl WalkPlan {
         {
             let method = plan.index.insert(index_of(&*part.rows, index)?).borrow();
             if let Some(op) = within {
-                let source = method.source(&IndexOp::Ordered(op.clone()))?;
-                plan.entries = method.estimate(&source).rows;
-                plan.ranges = Some(op.ranges()?);
+                let describe = |source: &_| (method.estimate(source).rows, method.ranges(source));
+                let (entries, ranges) = match part.within.map(|at| part.leaves[at].form()) {
+                    Some(Form::Index { source, .. }) => describe(&source.borrow()),
+                    _ => describe(&method.source(&IndexOp::Ordered(op.clone()))?),
+                };
+                plan.entries = entries;
+                plan.ranges = Some(ranges.map_or_else(|| op.ranges(), Ok)?);
             }
         } else if let Some(keys) = part.keys() {
             plan.entries = keys.borrow().estimate(plan.entries).rows;
@@ -387,24 +309,6 @@ struct Walk<'a> {
 }
 
 impl Walk<'_> {
-    /// Whether the index entry of a row consists of only the first `columns` columns of the index.
-    async fn is_whole_entry(
-        &self,
-        way: &WalkPlan,
-        (entry, row): (&[u8], u32),
-        columns: usize,
-    ) -> Result<bool> {
-        let mut is_whole = false;
-        if let Some(method) = &way.index {
-            let read = self.part.read_each(self.cx, [row], 1, |_, row| {
-                is_whole = *method.borrow().order_bytes(row, columns)? == *entry;
-                Ok(())
-            });
-            read.await?;
-        }
-        Ok(is_whole)
-    }
-
     /// Looks at the first rows that the query's own transaction has written, in the order of the walk. If these show that
     /// no later one is wanted, the later ones are decided too.
     async fn take_own(

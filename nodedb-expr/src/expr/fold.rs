@@ -126,7 +126,7 @@ impl<'a> Given<'a> {
                     ))),
                 }
             }
-            Expr::Constant(..) => Ok(e),
+            Expr::Constant(..) | Expr::Column { .. } => Ok(e),
             Expr::Cast {
                 operand,
                 to,
@@ -224,14 +224,16 @@ pub(super) fn may_be_long(data_type: &DataType) -> bool {
     )
 }
 
-/// Whether a constant NULL operand makes the result NULL. As in PostgreSQL, the other operands are then not evaluated.
+/// Whether a constant NULL operand makes the result NULL, and another operand could fail on a row. As in PostgreSQL, that
+/// operand is then not evaluated. A plain `column = NULL` keeps its form, from which keys and partitions are derived.
 fn is_null_by_operand(e: &Expr) -> bool {
     let is_strict = match e {
         Expr::Call { function, .. } => function.strict,
         _ => matches!(e, Expr::Compare(..)),
     };
     let is_null = |operand: &Expr| operand.constant().is_some_and(Value::is_null);
-    is_strict && e.children().any(is_null)
+    let may_fail = |operand: &Expr| !operand.is_constant() && !operand.is_leakproof();
+    is_strict && e.children().any(is_null) && e.children().any(may_fail)
 }
 
 /// What the operands take, bytes, when all are constants.

@@ -3,17 +3,19 @@
 use std::sync::Arc;
 
 use arrow::array::types::{
-    Date32Type, Decimal128Type, Float32Type, Float64Type, Int16Type, Int32Type, Int64Type,
-    IntervalMonthDayNano, IntervalMonthDayNanoType, TimestampMicrosecondType,
+    BinaryType, Date32Type, Decimal128Type, Float32Type, Float64Type, Int16Type, Int32Type,
+    Int64Type, IntervalMonthDayNano, IntervalMonthDayNanoType, LargeBinaryType,
+    TimestampMicrosecondType, Utf8Type,
 };
 use arrow::array::{
-    ArrayBuilder, ArrayRef, BinaryBuilder, BooleanBuilder, FixedSizeBinaryBuilder,
-    FixedSizeListBuilder, Float32Builder, LargeBinaryBuilder, ListBuilder, PrimitiveBuilder,
-    RecordBatch, RecordBatchOptions, StringArray,
+    ArrayRef, BooleanBuilder, FixedSizeBinaryBuilder, FixedSizeListBuilder, Float32Builder,
+    ListBuilder, RecordBatch, RecordBatchOptions,
 };
-use arrow::datatypes::{Field, Schema, SchemaRef};
+use arrow::datatypes::{DataType as Arrow, SchemaRef};
 
-use super::{NANOS_PER_MICRO, arrow_type, field, item};
+use super::buffers::{Fixed, ROWS, Varying};
+use super::schemas::schema_of;
+use super::{NANOS_PER_MICRO, arrow_type, item};
 use crate::datatype::{Physical, RowType};
 use crate::datetime::Interval;
 use crate::failure::{Failure, Result};
@@ -35,12 +37,17 @@ pub struct BatchBuilder {
 impl BatchBuilder {
     /// Creates an empty builder for columns with these names and types.
     pub fn new(columns: &[(String, DataType)]) -> BatchBuilder {
-        let fields: Vec<Field> = columns
-            .iter()
-            .map(|(name, t)| field(name, t, true))
-            .collect();
+        BatchBuilder::of(columns)
+    }
+
+    /// Creates an empty builder like [`BatchBuilder::new`], from borrowed names.
+    pub fn named(columns: &[(&str, DataType)]) -> BatchBuilder {
+        BatchBuilder::of(columns)
+    }
+
+    fn of(columns: &[(impl AsRef<str>, DataType)]) -> BatchBuilder {
         BatchBuilder {
-            schema: Arc::new(Schema::new(fields)),
+            schema: schema_of(columns),
             columns: columns.iter().map(|(_, t)| ColumnBuilder::new(t)).collect(),
             bytes: 0,
             rows: 0,
@@ -96,42 +103,56 @@ impl BatchBuilder {
     /// Returns the batch and resets the builder for reuse. Fails with XX000 unless each column has one cell per row, and
     /// with XX001 if stored text is not UTF-8.
     pub fn finish(&mut self) -> Result<RecordBatch> {
-        let arrays: Vec<_> = self.columns.iter_mut().map(ColumnBuilder::finish).collect();
+        let columns = self.columns.iter_mut().zip(self.schema.fields());
+        let (mut arrays, mut failed) = (Vec::with_capacity(columns.len()), None);
+        // Every column is reset, also after a failure.
+        for (column, field) in columns {
+            match column.finish(field.data_type()) {
+                Ok(array) => arrays.push(array),
+                Err(failure) => failed = Some(failure),
+            }
+        }
         let options = RecordBatchOptions::new().with_row_count(Some(self.rows));
         self.bytes = 0;
         self.rows = 0;
-        let arrays = arrays.into_iter().collect::<Result<_>>()?;
+        failed.map_or(Ok(()), Err)?;
         RecordBatch::try_new_with_options(self.schema.clone(), arrays, &options)
             .map_err(|error| Failure::internal(format!("rows do not make a batch: {error}")))
     }
 }
 
-/// Rows that a new column has room for. Arrow's own builders begin with room for 1024, which for
-/// the one row of a read by key costs more than the row.
-const ROWS: usize = 8;
-/// Bytes that a new column of texts has room for.
-const BYTES: usize = 256;
+/// Builds an Arrow array of `data_type` from one value for each row. It fails in the same cases as [`BatchBuilder::push`].
+pub fn array_of_values(
+    data_type: &DataType,
+    values: &mut dyn Iterator<Item = &Value>,
+) -> Result<ArrayRef> {
+    let mut column = ColumnBuilder::new(data_type);
+    for value in values {
+        column.push(ValueRef::from(value))?;
+    }
+    column.finish(&arrow_type(data_type))
+}
 
 enum ColumnBuilder {
     Bool(BooleanBuilder),
-    Int2(PrimitiveBuilder<Int16Type>),
-    Int4(PrimitiveBuilder<Int32Type>),
-    Int8(PrimitiveBuilder<Int64Type>),
-    Float4(PrimitiveBuilder<Float32Type>),
-    Float8(PrimitiveBuilder<Float64Type>),
+    Int2(Fixed<Int16Type>),
+    Int4(Fixed<Int32Type>),
+    Int8(Fixed<Int64Type>),
+    Float4(Fixed<Float32Type>),
+    Float8(Fixed<Float64Type>),
     /// With precision and scale.
-    Decimal(PrimitiveBuilder<Decimal128Type>, u8, u8),
+    Decimal(Fixed<Decimal128Type>, u8, u8),
     /// With room for the bytes of one value.
-    OpenDecimal(LargeBinaryBuilder, Vec<u8>),
+    OpenDecimal(Varying<i64>, Vec<u8>),
     /// Stored bytes are checked to be UTF-8 together, when the array is made.
-    Text(BinaryBuilder),
-    Bytes(BinaryBuilder),
+    Text(Varying<i32>),
+    Bytes(Varying<i32>),
     /// With the declared type.
-    Record(BinaryBuilder, RowType),
+    Record(Varying<i32>, RowType),
     Uuid(FixedSizeBinaryBuilder),
-    Date(PrimitiveBuilder<Date32Type>),
-    Timestamp(PrimitiveBuilder<TimestampMicrosecondType>),
-    Interval(PrimitiveBuilder<IntervalMonthDayNanoType>),
+    Date(Fixed<Date32Type>),
+    Timestamp(Fixed<TimestampMicrosecondType>),
+    Interval(Fixed<IntervalMonthDayNanoType>),
     /// With its dimensions.
     Vector(FixedSizeListBuilder<Float32Builder>, usize),
     OpenVector(ListBuilder<Float32Builder>),
@@ -139,38 +160,26 @@ enum ColumnBuilder {
 
 impl ColumnBuilder {
     fn new(data_type: &DataType) -> ColumnBuilder {
-        let arrow = arrow_type(data_type);
         match data_type.physical() {
             Physical::Bool => ColumnBuilder::Bool(BooleanBuilder::with_capacity(ROWS)),
-            Physical::Int2 => ColumnBuilder::Int2(PrimitiveBuilder::with_capacity(ROWS)),
-            Physical::Int4 => ColumnBuilder::Int4(PrimitiveBuilder::with_capacity(ROWS)),
-            Physical::Int8 => ColumnBuilder::Int8(PrimitiveBuilder::with_capacity(ROWS)),
-            Physical::Float4 => ColumnBuilder::Float4(PrimitiveBuilder::with_capacity(ROWS)),
-            Physical::Float8 => ColumnBuilder::Float8(PrimitiveBuilder::with_capacity(ROWS)),
-            Physical::Numeric(Some((precision, scale))) => ColumnBuilder::Decimal(
-                PrimitiveBuilder::with_capacity(ROWS).with_data_type(arrow),
-                precision,
-                scale,
-            ),
-            Physical::Numeric(None) => ColumnBuilder::OpenDecimal(
-                LargeBinaryBuilder::with_capacity(ROWS, BYTES),
-                Vec::new(),
-            ),
-            Physical::Text | Physical::Jsonb => {
-                ColumnBuilder::Text(BinaryBuilder::with_capacity(ROWS, BYTES))
+            Physical::Int2 => ColumnBuilder::Int2(Fixed::new()),
+            Physical::Int4 => ColumnBuilder::Int4(Fixed::new()),
+            Physical::Int8 => ColumnBuilder::Int8(Fixed::new()),
+            Physical::Float4 => ColumnBuilder::Float4(Fixed::new()),
+            Physical::Float8 => ColumnBuilder::Float8(Fixed::new()),
+            Physical::Numeric(Some((precision, scale))) => {
+                ColumnBuilder::Decimal(Fixed::new(), precision, scale)
             }
+            Physical::Numeric(None) => ColumnBuilder::OpenDecimal(Varying::new(), Vec::new()),
+            Physical::Text | Physical::Jsonb => ColumnBuilder::Text(Varying::new()),
             Physical::Bytea | Physical::Geometry | Physical::Geography | Physical::Array(_) => {
-                ColumnBuilder::Bytes(BinaryBuilder::with_capacity(ROWS, BYTES))
+                ColumnBuilder::Bytes(Varying::new())
             }
-            Physical::Record(of) => {
-                ColumnBuilder::Record(BinaryBuilder::with_capacity(ROWS, BYTES), of)
-            }
+            Physical::Record(of) => ColumnBuilder::Record(Varying::new(), of),
             Physical::Uuid => ColumnBuilder::Uuid(FixedSizeBinaryBuilder::with_capacity(ROWS, 16)),
-            Physical::Date => ColumnBuilder::Date(PrimitiveBuilder::with_capacity(ROWS)),
-            Physical::Timestamp | Physical::TimestampTz => ColumnBuilder::Timestamp(
-                PrimitiveBuilder::with_capacity(ROWS).with_data_type(arrow),
-            ),
-            Physical::Interval => ColumnBuilder::Interval(PrimitiveBuilder::with_capacity(ROWS)),
+            Physical::Date => ColumnBuilder::Date(Fixed::new()),
+            Physical::Timestamp | Physical::TimestampTz => ColumnBuilder::Timestamp(Fixed::new()),
+            Physical::Interval => ColumnBuilder::Interval(Fixed::new()),
             Physical::Vector(Some(n)) => {
                 let elements = Float32Builder::with_capacity(usize::from(n));
                 let lists = FixedSizeListBuilder::with_capacity(elements, i32::from(n), ROWS);
@@ -199,21 +208,21 @@ impl ColumnBuilder {
                 size_of::<i32>()
             }
             ColumnBuilder::Bool(b) => null(b, BooleanBuilder::append_null, 1),
-            ColumnBuilder::Int2(b) => null(b, PrimitiveBuilder::append_null, 2),
-            ColumnBuilder::Int4(b) => null(b, PrimitiveBuilder::append_null, 4),
-            ColumnBuilder::Int8(b) => null(b, PrimitiveBuilder::append_null, 8),
-            ColumnBuilder::Float4(b) => null(b, PrimitiveBuilder::append_null, 4),
-            ColumnBuilder::Float8(b) => null(b, PrimitiveBuilder::append_null, 8),
-            ColumnBuilder::Decimal(b, ..) => null(b, PrimitiveBuilder::append_null, 16),
-            ColumnBuilder::OpenDecimal(b, _) => null(b, LargeBinaryBuilder::append_null, 8),
-            ColumnBuilder::Text(b) => null(b, BinaryBuilder::append_null, 4),
+            ColumnBuilder::Int2(b) => null(b, Fixed::append_null, 2),
+            ColumnBuilder::Int4(b) => null(b, Fixed::append_null, 4),
+            ColumnBuilder::Int8(b) => null(b, Fixed::append_null, 8),
+            ColumnBuilder::Float4(b) => null(b, Fixed::append_null, 4),
+            ColumnBuilder::Float8(b) => null(b, Fixed::append_null, 8),
+            ColumnBuilder::Decimal(b, ..) => null(b, Fixed::append_null, 16),
+            ColumnBuilder::OpenDecimal(b, _) => null(b, Varying::append_null, 8),
+            ColumnBuilder::Text(b) => null(b, Varying::append_null, 4),
             ColumnBuilder::Bytes(b) | ColumnBuilder::Record(b, _) => {
-                null(b, BinaryBuilder::append_null, 4)
+                null(b, Varying::append_null, 4)
             }
             ColumnBuilder::Uuid(b) => null(b, FixedSizeBinaryBuilder::append_null, 16),
-            ColumnBuilder::Date(b) => null(b, PrimitiveBuilder::append_null, 4),
-            ColumnBuilder::Timestamp(b) => null(b, PrimitiveBuilder::append_null, 8),
-            ColumnBuilder::Interval(b) => null(b, PrimitiveBuilder::append_null, 16),
+            ColumnBuilder::Date(b) => null(b, Fixed::append_null, 4),
+            ColumnBuilder::Timestamp(b) => null(b, Fixed::append_null, 8),
+            ColumnBuilder::Interval(b) => null(b, Fixed::append_null, 16),
         }
     }
 
@@ -333,33 +342,32 @@ impl ColumnBuilder {
         }
     }
 
-    fn finish(&mut self) -> Result<ArrayRef> {
-        let builder: &mut dyn ArrayBuilder = match self {
-            ColumnBuilder::Bool(b) => b,
-            ColumnBuilder::Int2(b) => b,
-            ColumnBuilder::Int4(b) => b,
-            ColumnBuilder::Int8(b) => b,
-            ColumnBuilder::Float4(b) => b,
-            ColumnBuilder::Float8(b) => b,
-            ColumnBuilder::Decimal(b, ..) => b,
-            ColumnBuilder::OpenDecimal(b, _) => b,
-            ColumnBuilder::Text(b) => return texts(b),
-            ColumnBuilder::Bytes(b) | ColumnBuilder::Record(b, _) => b,
-            ColumnBuilder::Uuid(b) => b,
-            ColumnBuilder::Date(b) => b,
-            ColumnBuilder::Timestamp(b) => b,
-            ColumnBuilder::Interval(b) => b,
-            ColumnBuilder::Vector(b, _) => b,
-            ColumnBuilder::OpenVector(b) => b,
-        };
-        Ok(builder.finish())
-    }
-}
-
-fn texts(builder: &mut BinaryBuilder) -> Result<ArrayRef> {
-    match StringArray::try_from_binary(builder.finish()) {
-        Ok(texts) => Ok(Arc::new(texts)),
-        Err(_) => Err(malformed("text that is not UTF-8")),
+    /// Returns the array, which has the type `arrow`, and resets the builder.
+    fn finish(&mut self, arrow: &Arrow) -> Result<ArrayRef> {
+        let not_text = |_| malformed("text that is not UTF-8");
+        let broken = |error| Failure::internal(format!("bytes do not make an array: {error}"));
+        Ok(match self {
+            ColumnBuilder::Bool(b) => Arc::new(b.finish()),
+            ColumnBuilder::Int2(b) => Arc::new(b.finish()),
+            ColumnBuilder::Int4(b) => Arc::new(b.finish()),
+            ColumnBuilder::Int8(b) => Arc::new(b.finish()),
+            ColumnBuilder::Float4(b) => Arc::new(b.finish()),
+            ColumnBuilder::Float8(b) => Arc::new(b.finish()),
+            ColumnBuilder::Decimal(b, ..) => Arc::new(b.finish().with_data_type(arrow.clone())),
+            ColumnBuilder::OpenDecimal(b, _) => {
+                Arc::new(b.finish::<LargeBinaryType>().map_err(broken)?)
+            }
+            ColumnBuilder::Text(b) => Arc::new(b.finish::<Utf8Type>().map_err(not_text)?),
+            ColumnBuilder::Bytes(b) | ColumnBuilder::Record(b, _) => {
+                Arc::new(b.finish::<BinaryType>().map_err(broken)?)
+            }
+            ColumnBuilder::Uuid(b) => Arc::new(b.finish()),
+            ColumnBuilder::Date(b) => Arc::new(b.finish()),
+            ColumnBuilder::Timestamp(b) => Arc::new(b.finish().with_data_type(arrow.clone())),
+            ColumnBuilder::Interval(b) => Arc::new(b.finish()),
+            ColumnBuilder::Vector(b, _) => Arc::new(b.finish()),
+            ColumnBuilder::OpenVector(b) => Arc::new(b.finish()),
+        })
     }
 }
 
@@ -369,7 +377,7 @@ fn null<B>(builder: &mut B, append: fn(&mut B), bytes: usize) -> usize {
 }
 
 fn fixed<T: arrow::array::types::ArrowPrimitiveType>(
-    builder: &mut PrimitiveBuilder<T>,
+    builder: &mut Fixed<T>,
     value: T::Native,
 ) -> usize {
     builder.append_value(value);

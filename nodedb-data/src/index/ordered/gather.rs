@@ -2,6 +2,7 @@
 
 use nodedb_bridge::op::key_ranges::KeyRanges;
 use nodedb_bridge::plan::SortedKeys;
+use nodedb_types::threshold;
 
 use super::node::Key;
 use super::postings::Postings;
@@ -15,6 +16,9 @@ pub(super) const LOOKUP: u32 = 3 * INDEX_STEP;
 
 /// The number of ranges that are sampled for an estimate.
 const SAMPLE: usize = 32;
+
+/// A range with at most so many rows is collected instead of counted, which saves a second descent.
+const SHORT_ROWS_MAX: u64 = 16;
 
 /// Estimates the number of rows in some ranges of an index, without reading from disk.
 pub(super) fn estimate(values: &Values, ranges: &KeyRanges) -> u64 {
@@ -49,9 +53,33 @@ pub(super) struct Gathered {
     from: Option<(Vec<u8>, u32)>,
     listed: Option<ListWalk>,
     rows: Option<RowSet>,
+    /// Entries that were read without a budget, and do not count as examined yet.
+    unreported: u64,
 }
 
 impl Gathered {
+    /// Collects the rows at once if they are one short range whose leaves are in memory. Otherwise collects nothing.
+    pub(super) fn if_short(values: &Values, ranges: &KeyRanges) -> Gathered {
+        let (mut all, Some(range)) = (Gathered::default(), ranges.only()) else {
+            return Gathered::default();
+        };
+        let scanned = values.scan((&range.0, 0), (&range.1, 0), |(_, block), rows| {
+            all.met += rows.len() as u64;
+            all.unreported += 1;
+            let is_short = all.met <= threshold(SHORT_ROWS_MAX, 1);
+            if is_short {
+                add(&mut all.builder, block, rows);
+            }
+            Ok(is_short)
+        });
+        if !matches!(scanned, Ok(true)) {
+            return Gathered::default();
+        }
+        all.ranges = 1;
+        all.finish();
+        all
+    }
+
     pub(super) fn is_done(&self) -> bool {
         self.rows.is_some()
     }
@@ -91,6 +119,10 @@ impl Gathered {
         ranges: &KeyRanges,
         budget: &Budget,
     ) -> Step<()> {
+        if self.is_done() {
+            budget.examine(std::mem::take(&mut self.unreported));
+            return Ok(());
+        }
         if let KeyRanges::Prefixes(keys) = ranges {
             return self.add_listed(values, keys, budget);
         }
@@ -102,9 +134,6 @@ impl Gathered {
 
     /// Collects the rows of all index entries that begin with one of `keys`. Each key counts as one collected range.
     fn add_listed(&mut self, values: &Values, keys: &SortedKeys, budget: &Budget) -> Step<()> {
-        if self.is_done() {
-            return Ok(());
-        }
         let walk = self.listed.get_or_insert_with(|| ListWalk::new(keys));
         let scanned = values.scan_listed(walk, budget, |(_, block), rows, _| {
             self.met += rows.len() as u64;

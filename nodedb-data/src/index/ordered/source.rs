@@ -1,7 +1,7 @@
 //! Predicates of the ordered index.
 //!
-//! A few values are read in place. A range or a long list is first collected into one set, in
-//! steps. If the list is longer than the index, the index's values are looked up in the list.
+//! One short range or rare value is collected at once. A few other values are read in place. A longer range or list is
+//! first collected into one set, in steps. If the list is longer than the index, the index's values are looked up in the list.
 
 use nodedb_bridge::op::IndexOp;
 use nodedb_bridge::op::key_ranges::KeyRanges;
@@ -31,7 +31,7 @@ pub struct OrderedSource {
     rows: u64,
     /// Values that are looked up to gather them all.
     lookups: u64,
-    /// The values are few, and none of their leaves has caused a page miss.
+    /// The values are few and not collected, and none of their leaves has caused a page miss.
     is_direct: bool,
     gathered: Gathered,
 }
@@ -46,18 +46,23 @@ impl OrderedSource {
         let (ranges, content) = (op.ranges()?, &index.content);
         let for_null =
             matches!(op, Op::IsNull | Op::Leading(_)).then(|| ranges.contains(&index.null));
-        let mut rows = estimate(&content.values, &ranges);
+        let gathered = Gathered::if_short(&content.values, &ranges);
+        let mut rows = match gathered.is_done() {
+            true => gathered.met,
+            false => estimate(&content.values, &ranges),
+        };
         if for_null == Some(true) {
             rows += content.nulls.len();
         }
         let lookups = (ranges.len() as u64).min(content.values.rows());
         Ok(OrderedSource {
-            is_direct: matches!(&ranges, KeyRanges::Prefixes(list) if list.len() <= threshold(LOOKUPS_MAX, 1)),
+            is_direct: !gathered.is_done()
+                && matches!(&ranges, KeyRanges::Prefixes(list) if list.len() <= threshold(LOOKUPS_MAX, 1)),
             ranges,
             for_null,
             rows,
             lookups,
-            gathered: Gathered::default(),
+            gathered,
         })
     }
 

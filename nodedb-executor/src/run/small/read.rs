@@ -28,7 +28,7 @@ const WORK_PER_REQUEST: usize = 128;
 /// What a request counts for that has tested all rows of its table. A plan must not repeat such a scan often.
 const WORK_PER_SCAN: usize = super::WORK_MAX / 12;
 /// Among so many rows, one is likely to pass the remaining conditions.
-const FIRST_STAGE_ROWS: f64 = 16.0;
+const FIRST_STAGE_ROWS: f64 = 8.0;
 const FIRST_ROUND: usize = 8;
 const ROUND_MAX: usize = 32;
 

@@ -156,7 +156,7 @@ impl IndexMethod for Composite {
     }
 
     fn source(&self, op: &IndexOp) -> Result<CompositeSource> {
-        CompositeSource::new(op)
+        CompositeSource::new(self, op)
     }
 
     fn estimate(&self, source: &CompositeSource) -> Estimate {

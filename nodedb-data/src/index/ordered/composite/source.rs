@@ -1,4 +1,5 @@
-//! Predicates of the composite index. Their ranges of entries are collected into one set, in steps.
+//! Predicates of the composite index. Their ranges of entries are collected into one set: one short range at once, and
+//! others in steps.
 
 use std::cell::OnceCell;
 
@@ -35,7 +36,7 @@ enum Predicate {
 }
 
 impl CompositeSource {
-    pub(super) fn new(op: &IndexOp) -> Result<CompositeSource> {
+    pub(super) fn new(index: &Composite, op: &IndexOp) -> Result<CompositeSource> {
         let IndexOp::Ordered(op) = op else {
             return Err(Failure::internal(
                 "an ordered index was asked for another op",
@@ -45,11 +46,15 @@ impl CompositeSource {
             Op::IsNull => Predicate::IsNull,
             op => Predicate::InRanges(op.ranges()?),
         };
+        let gathered = match &predicate {
+            Predicate::IsNull => Gathered::default(),
+            Predicate::InRanges(ranges) => Gathered::if_short(&index.content.values, ranges),
+        };
         Ok(CompositeSource {
             predicate,
             has_unknown: !matches!(op, Op::IsNull | Op::Leading(_)),
             rows: OnceCell::new(),
-            gathered: Gathered::default(),
+            gathered,
             walk: None,
         })
     }
@@ -66,7 +71,10 @@ impl CompositeSource {
         let Predicate::InRanges(ranges) = &self.predicate else {
             return index.content.nulls.len();
         };
-        estimate(&index.content.values, ranges)
+        match self.gathered.is_done() {
+            true => self.gathered.met,
+            false => estimate(&index.content.values, ranges),
+        }
     }
 
     /// Counts the index's rows that match the predicate. Returns `None` if counting would be expensive: the predicate lists
