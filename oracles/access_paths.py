@@ -236,10 +236,12 @@ class Run:
             print(f"{self.label}: {report!a}", flush=True)
 
     def compare(self, statement):
-        indexed, plain = answer(self.ours, statement, "indexed"), answer(self.ours, statement, "plain")
         expected = answer(self.reference, statement, "plain")
-        # PostgreSQL lacks some aggregates, and casts constants that no row needs.
-        is_right = indexed == plain and (indexed == expected or expected in ("42883", "22003"))
+        # PostgreSQL lacks some aggregates, and casts constants that no row needs. Our tables must then stay unchanged too.
+        is_excused = expected in ("42883", "22003")
+        with self.ours.transaction(force_rollback=True) if is_excused else contextlib.nullcontext():
+            indexed, plain = answer(self.ours, statement, "indexed"), answer(self.ours, statement, "plain")
+        is_right = indexed == plain and (indexed == expected or is_excused)
         self.judge(is_right, f"{statement}: {indexed} with indexes, {plain} without, {expected} in PostgreSQL")
 
     def conflict(self, family, row):
