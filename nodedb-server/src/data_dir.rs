@@ -20,7 +20,7 @@ use serde::{Deserialize, Serialize};
 
 /// The version of the data directory format that this build reads and writes. It also covers the rows of the catalog. A
 /// directory or a backup of any other version is refused.
-pub const FORMAT: u32 = 7;
+pub const FORMAT: u32 = 8;
 
 /// The contents of a data directory's `manifest` file: the parameters that the directory was created with.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]

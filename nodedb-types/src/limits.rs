@@ -69,8 +69,9 @@ pub const RETENTION_FAILURES_MAX: u32 = 32;
 pub const EXPIRY_SKIPPED_MAX: usize = 16 << 10;
 /// The maximum memory for one statement's new rows and buffered replies, in bytes.
 pub const STATEMENT_BYTES_MAX: usize = 256 << 20;
-/// The maximum length of an encoded key, in bytes. Several keys must fit one index page.
-pub const KEY_BYTES_MAX: usize = 1024;
+/// The maximum length of an encoded key, in bytes. Three keys must fit one index page. PostgreSQL's limit is 2,704 bytes,
+/// including its headers.
+pub const KEY_BYTES_MAX: usize = 2712;
 /// Longest `VARCHAR(n)` and `CHAR(n)`, as in PostgreSQL.
 pub const CHARACTERS_MAX: u32 = 10_485_760;
 /// The maximum number of dimensions of a `vector` value. A vector of this size still fits within the row size limit,

@@ -449,20 +449,16 @@ fn split(
     let right = store.allocate(PAGE_BYTES);
     let mut left_page: Box<Page> = (&*store.change(id)).into();
     let level = node::level(&left_page);
-    let at = node::split_point(&left_page, slot);
+    let kept = node::split_point(&left_page, slot, key.len());
     let mut right_page: Box<Page> = vec![0; PAGE_BYTES].into();
     node::init(&mut right_page, level, 0);
-    node::split_off(&mut left_page, at, &mut right_page);
-    let fits = match slot.checked_sub(at) {
-        Some(beyond) if beyond > 0 || level > 0 => {
-            node::insert(&mut right_page, beyond, key, value)
-        }
-        _ => node::insert(&mut left_page, slot, key, value),
+    let moved_from = kept - usize::from(slot < kept);
+    node::split_off(&mut left_page, moved_from, &mut right_page);
+    let fits = match slot.checked_sub(kept) {
+        Some(beyond) => node::insert(&mut right_page, beyond, key, value),
+        None => node::insert(&mut left_page, slot, key, value),
     };
     assert!(fits, "a cell fits half a page");
-    if level == 0 && node::count(&right_page) == 0 {
-        unreachable!("a split leaves cells on both sides");
-    }
     let separator = node::key(&right_page, 0).to_vec();
     if level > 0 {
         let first = node::value(&right_page, 0);

@@ -23,10 +23,10 @@ use super::key_page::{PAGE_BYTES, PAGE_BYTES_MIN, Page};
 const SLOTS_AT: usize = 16;
 const CELL_HEADER: usize = 6;
 
-/// The maximum length of a key, in bytes. Several keys of this length fit into a page.
+/// The maximum length of a key, in bytes. Three keys of this length fit into a page, so [`split_point`] always finds a split.
 pub const KEY_MAX: usize = nodedb_types::limits::KEY_BYTES_MAX;
 
-const _: () = assert!((KEY_MAX + CELL_HEADER + 2) * 4 <= PAGE_BYTES - SLOTS_AT);
+const _: () = assert!((KEY_MAX + CELL_HEADER + 2) * 3 <= PAGE_BYTES - SLOTS_AT);
 
 #[inline]
 fn get_u16(page: &Page, at: usize) -> usize {
@@ -231,22 +231,35 @@ pub fn split_off(page: &mut Page, from: usize, right: &mut Page) {
     remove_all(page, from..cells);
 }
 
-/// Returns the slot at which to split a full B+tree page, so that both halves have about the same size in bytes. If the new
-/// key goes at the end, the left page keeps nearly all cells instead. Inserting keys in ascending order therefore produces
-/// full pages.
-pub fn split_point(page: &Page, inserting_at: usize) -> usize {
+/// Returns how many cells stay in a full B+tree page when it is split to make room for a key of `key_bytes` bytes at the slot
+/// `inserting_at`. The new cell is counted: it goes to the left page if `inserting_at` is less than the result. Both pages
+/// get at least one cell, and about the same number of bytes.
+///
+/// If the new key goes at the end, the left page keeps nearly all cells instead. Inserting keys in ascending order therefore
+/// produces full pages.
+pub fn split_point(page: &Page, inserting_at: usize, key_bytes: usize) -> usize {
     let cells = count(page);
     assert!(cells >= 2, "a full page has several cells");
     if inserting_at == cells {
         return cells - 1;
     }
-    let total: usize = (0..cells).map(|s| CELL_HEADER + key(page, s).len()).sum();
+    let bytes = |slot: usize| {
+        let length = match slot.cmp(&inserting_at) {
+            std::cmp::Ordering::Less => key(page, slot).len(),
+            std::cmp::Ordering::Equal => key_bytes,
+            std::cmp::Ordering::Greater => key(page, slot - 1).len(),
+        };
+        CELL_HEADER + 2 + length
+    };
+    // The total is at most 4/3 of a page, and a cell at most 1/3. So the left page takes at most 2/3 + 1/3.
+    let total: usize = (0..=cells).map(bytes).sum();
     let mut left = 0;
     for slot in 0..cells - 1 {
-        left += CELL_HEADER + key(page, slot).len();
+        left += bytes(slot);
         if left * 2 >= total {
             return slot + 1;
         }
     }
+    // The right page takes the last two cells, which always fit.
     cells - 1
 }

@@ -240,7 +240,7 @@ pub fn place(name: &[u8]) -> Answer<Vec<u8>> {
     key::encode_bytes(name, &mut bytes);
     match bytes.len() <= KEY_BYTES_MAX {
         true => Ok(bytes),
-        false => fail("ERR the key is too long, the limit is 1024 bytes"),
+        false => fail("ERR the key is too long, the limit is 2712 bytes"),
     }
 }
 
