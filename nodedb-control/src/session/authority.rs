@@ -299,16 +299,12 @@ impl Session {
         }
         let writes = [Privilege::Update, Privilege::Delete, Privilege::Truncate];
         let writes = writes.into_iter().map(Privileges::of);
-        let mut enough = writes.fold(Privileges::NONE, Privileges::and);
-        match mode {
-            LockMode::AccessShare => {
-                enough = enough.with(Privilege::Select);
-            }
-            LockMode::RowShare | LockMode::RowExclusive => {
-                enough = enough.with(Privilege::Insert);
-            }
-            _ => {}
-        }
+        let writes = writes.fold(Privileges::NONE, Privileges::and);
+        let enough = match mode {
+            LockMode::AccessShare => Privileges::of(Privilege::Select),
+            LockMode::RowExclusive => writes.with(Privilege::Insert),
+            _ => writes,
+        };
         let may = table.access.allows(ObjectKind::Table, &who);
         match may.common(enough).is_empty() {
             false => Ok(()),

@@ -343,6 +343,8 @@ pub async fn drop(
     changed.checks.retain(|_| !reads_it.next().unwrap_or(false));
     changed.references.retain(|r| !r.columns.contains(&at));
     changed.columns[at] = dropped(at, collection.columns[at].data_type);
+    let column = nodedb_types::access::Part::Column(at);
+    changed.access.parts.retain(|grant| grant.part != column);
     if changed.is_key(at) {
         (changed.key, changed.key_name) = (Vec::new(), None);
         change_key(ddl, &now, changed, stop).await?;

@@ -117,7 +117,12 @@ impl Binder<'_> {
                 Action::Delete
             }
             ast::MergeAction::Update(update) => match update.assignments.is_empty() {
-                true => Action::Nothing,
+                // `DO NOTHING` shows which rows match, so it needs the privilege to read.
+                true => {
+                    let table = crate::bind::permit::Relation::Table(scan.collection.clone());
+                    self.reads(table, &scan.columns, false);
+                    Action::Nothing
+                }
                 false => {
                     let assignments = self.assignments(&update.assignments, scan)?;
                     let columns: Vec<usize> = assignments.iter().map(|(at, _)| *at).collect();
