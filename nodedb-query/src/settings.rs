@@ -88,6 +88,7 @@ const TABLE: &[Definition] = &[
     setting("client_min_messages", "notice", false, Some(message_level), "Least severe message that is sent."),
     setting("DateStyle", "ISO, MDY", true, Some(style::dates), "Format of dates, and the order of their fields."),
     setting("deadlock_timeout", "100ms", false, Some(duration), "Time to wait for a lock before checking for a deadlock."),
+    setting("default_shards", "all", false, Some(|v| only(v, &["1", "all"], &[])), "The option shards of new tables that name no engine: 1 or all. A table with one shard returns its rows in the order of insertion."),
     setting("default_table_access_method", "heap", false, Some(|v| only(v, &["heap"], &[])), "Default table access method, for compatibility with PostgreSQL."),
     setting("default_tablespace", "", false, Some(|v| only(v, &[""], &[])), "Only the default tablespace exists."),
     setting(TextSettings::CONFIGURATION, "pg_catalog.english", false, Some(text_configuration), "Default text search configuration."),
@@ -834,67 +835,4 @@ pub enum FollowerReads {
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn values_are_checked_and_made_canonical() {
-        let mut s = Settings::new("me", [("client_encoding", "utf-8")]).expect("starts");
-        assert_eq!(s.get("CLIENT_ENCODING").expect("known"), "UTF8");
-        assert_eq!(s.get("session_authorization").expect("known"), "me");
-        s.set("statement_timeout", "1500").expect("a duration");
-        assert_eq!(s.get("statement_timeout").expect("known"), "1500ms");
-        assert_eq!(s.statement_timeout_ns(), Some(1_500_000_000));
-        s.set("statement_timeout", "2min").expect("a duration");
-        assert_eq!(s.get("statement_timeout").expect("known"), "2min");
-        let code = |r: Result<()>| r.expect_err("refused").code();
-        for (given, name) in [("europe/berlin", "Europe/Berlin"), ("-7", "<-07>+07")] {
-            s.set("TimeZone", given).expect("a time zone");
-            assert_eq!(s.get("timezone").expect("known"), name);
-            assert_eq!(s.style().zone.name(), name);
-        }
-        assert_eq!(
-            code(s.set("TimeZone", "Mars/Olympus")),
-            SqlState::InvalidParameterValue
-        );
-        assert_eq!(
-            code(s.set("DateStyle", "x")),
-            SqlState::InvalidParameterValue
-        );
-        assert_eq!(
-            code(s.set("server_version", "1")),
-            SqlState::ObjectNotInPrerequisiteState
-        );
-        s.set("search_path", "a , \"$user\",\"B \"\"c\"")
-            .expect("a path");
-        assert_eq!(s.path().schemas, ["a", "me", "B \"c"].map(Arc::<str>::from));
-        assert_eq!(
-            code(s.set("search_path", "a,,b")),
-            SqlState::InvalidParameterValue
-        );
-        let unknown = s.set("statement_timeot", "1").expect_err("unknown");
-        assert_eq!(unknown.code(), SqlState::UndefinedObject);
-        assert_eq!(unknown.hint(), Some("did you mean \"statement_timeout\"?"));
-        assert_eq!(s.accuracy(), Accuracy::Recall(0.98));
-        s.set("hnsw.ef_search", "10").expect("in its range");
-        s.set("vector_recall", "1").expect("in its range");
-        assert_eq!(s.accuracy(), Accuracy::Ef(10));
-        assert!(s.set("vector_recall", "1.5").is_err() && s.set("hnsw.ef_search", "0").is_err());
-        s.reset("hnsw.ef_search").expect("known");
-        assert_eq!(s.accuracy(), Accuracy::Recall(1.0));
-    }
-
-    #[test]
-    fn a_client_hears_of_changes_once() {
-        let mut s = Settings::new("me", [("application_name", "psql")]).expect("starts");
-        assert!(s.take_reported().is_empty());
-        s.set("application_name", "other").expect("any");
-        assert_eq!(
-            s.take_reported(),
-            [("application_name", "other".to_owned())]
-        );
-        s.reset_all();
-        assert_eq!(s.take_reported(), [("application_name", "psql".to_owned())]);
-        assert!(s.take_reported().is_empty());
-    }
-}
+mod tests;

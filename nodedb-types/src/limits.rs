@@ -69,6 +69,9 @@ pub const RETENTION_FAILURES_MAX: u32 = 32;
 pub const EXPIRY_SKIPPED_MAX: usize = 16 << 10;
 /// The maximum memory for one statement's new rows and buffered replies, in bytes.
 pub const STATEMENT_BYTES_MAX: usize = 256 << 20;
+/// A table with `shards = 1` uses this many row ids before it reuses any. Rows are read in the order of their ids, so until
+/// then they come in the order of insertion, also after deletes and rollbacks. Unused ids cost at most 8 bytes each.
+pub const IDS_BEFORE_REUSE: u64 = 1 << 18;
 /// The maximum length of an encoded key, in bytes. Three keys must fit one index page. PostgreSQL's limit is 2,704 bytes,
 /// including its headers.
 pub const KEY_BYTES_MAX: usize = 2712;

@@ -186,6 +186,11 @@ impl Session {
         let tag = prepared.parsed.syntax.tag;
         let mut statement = temporary::with_temporary_name(self, statement.clone())?;
         self.check_stored_setting(&mut statement)?;
+        if let SchemaStatement::CreateTable(table) = &mut statement
+            && self.settings.get("default_shards")? == "1"
+        {
+            crate::ddl::table::sharding::default_to_one_shard(table);
+        }
         let acts_at_commit =
             matches!(&statement, SchemaStatement::CreateTable(table) if table.at_commit.is_some());
         let tag = match &statement {

@@ -11,6 +11,7 @@ use nodedb_bridge::request::Statement;
 use nodedb_types::limits::EXPRESSION_ROWS_MAX;
 use nodedb_types::row::stub::is_stub;
 use nodedb_types::row::{self, RowView};
+use nodedb_types::sharding::Sharding;
 use nodedb_types::{CollectionId, CommitTs, IndexId, Result, ShardId, Surrogate};
 
 use super::output::{Output, OutputRow, filter};
@@ -63,12 +64,15 @@ impl State {
         let mut output = Output::new(collection.clone(), get.output.clone())?;
         let mut held: Vec<BufferedRow> = Vec::new();
         let mut held_bytes = 0;
+        // A table with one shard returns its rows in the order of insertion.
+        let sorts = get.keys.len() > 1 && collection.properties.sharding == Sharding::Single;
+        let holds = sorts || get.filter.is_some();
         for (n, (shard, key)) in get.keys.iter().enumerate() {
             let table = self.table(*shard, get.collection)?;
             self.wait_key_applied(&table, key, statement, reply).await?;
-            self.find(&table, key, statement, |row| match get.filter {
-                None => output.push(row),
-                Some(_) => {
+            self.find(&table, key, statement, |row| match holds {
+                false => output.push(row),
+                true => {
                     held_bytes += row.row.len();
                     held.push(BufferedRow {
                         shard: row.shard,
@@ -83,15 +87,19 @@ impl State {
             .await?;
             let last = n + 1 == get.keys.len();
             let many = held.len() >= EXPRESSION_ROWS_MAX || held_bytes >= FILTER_BYTES;
-            if let Some(expression) = &get.filter
-                && !held.is_empty()
-                && (last || many)
-            {
-                let rows: Vec<_> = held.iter().map(BufferedRow::output).collect();
-                let task = self.task(statement, reply);
-                let kept = filter(self, task, &collection, expression, &rows).await?;
-                self.spend(rows.len() as u32 * crate::pace::EXPRESSION_ROW)
-                    .await;
+            if !held.is_empty() && (last || many) {
+                if sorts {
+                    held.sort_unstable_by_key(|row| row.surrogate.get());
+                }
+                let mut kept = None;
+                if let Some(expression) = &get.filter {
+                    let rows: Vec<_> = held.iter().map(BufferedRow::output).collect();
+                    let task = self.task(statement, reply);
+                    kept = Some(filter(self, task, &collection, expression, &rows).await?);
+                    self.spend(rows.len() as u32 * crate::pace::EXPRESSION_ROW)
+                        .await;
+                }
+                let kept = kept.into_iter().flatten().chain(std::iter::repeat(true));
                 for (held, _) in held.iter().zip(kept).filter(|(_, kept)| *kept) {
                     output.push(&held.output())?;
                 }

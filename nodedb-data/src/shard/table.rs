@@ -10,9 +10,10 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use nodedb_types::failure::Object;
-use nodedb_types::limits::{KEY_BYTES_MAX, ROW_BYTES_MAX};
+use nodedb_types::limits::{IDS_BEFORE_REUSE, KEY_BYTES_MAX, ROW_BYTES_MAX};
 use nodedb_types::row::{self, RowView};
 use nodedb_types::schema::IndexState;
+use nodedb_types::sharding::Sharding;
 use nodedb_types::{
     ActorId, Collection, CollectionId, CommitTs, Failure, Index, IndexId, Result, SchemaVersion,
     ShardId, SqlState, Surrogate,
@@ -243,7 +244,12 @@ impl Table {
         if used >= ids.share.capacity() {
             return Err(self.is_full());
         }
-        let mut ordinals = ids.candidates(used);
+        // The cursor goes on to new ids while half of the earlier ones count as used.
+        let least = match self.collection.borrow().properties.sharding {
+            Sharding::Single => (IDS_BEFORE_REUSE / 2).min(ids.share.capacity() - 1),
+            Sharding::Key | Sharding::Columns(_) => 0,
+        };
+        let mut ordinals = ids.candidates(used.max(least));
         while let Some(ordinal) = locations.first_free(ordinals.clone()) {
             ordinals.start = ordinal + 1;
             let is_columnar = |id| columns.as_ref().is_some_and(|columns| columns.contains(id));

@@ -20,7 +20,7 @@
 //! **The cursor** goes through the ordinals in ascending order and skips those in use. At the end
 //! of the ordinals used so far, it wraps around if most of them are free, and otherwise takes the
 //! next 1,024. So ids stay dense, and sets and arrays take memory only for the rows that exist.
-//! Only speed depends on the cursor. A checkpoint stores it, and replay advances it.
+//! Only speed and the order of unordered reads depend on the cursor. A checkpoint stores it, and replay advances it.
 
 use std::ops::{Range, RangeInclusive};
 

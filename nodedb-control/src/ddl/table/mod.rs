@@ -24,7 +24,7 @@ pub mod rename;
 pub mod revalidate;
 pub mod rewrite;
 pub mod serial;
-mod sharding;
+pub mod sharding;
 pub mod sync;
 pub mod timeseries;
 pub mod topic;
