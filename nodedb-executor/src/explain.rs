@@ -1,6 +1,7 @@
 //! `EXPLAIN`: a plan as a tree of lines or as JSON, with what the cores reported after `ANALYZE`.
 
 mod json;
+mod markup;
 mod names;
 mod small;
 mod tree;
@@ -85,6 +86,16 @@ impl Explained {
     /// Returns the output of `EXPLAIN (FORMAT JSON)` as text.
     pub fn json(self, analyzed: Option<&Analyzed>) -> String {
         format!("{:#}", json::document(self.nodes, analyzed))
+    }
+
+    /// Returns the document of [`Explained::json`] as XML.
+    pub fn xml(self, analyzed: Option<&Analyzed>) -> String {
+        markup::xml(&json::document(self.nodes, analyzed))
+    }
+
+    /// Returns the document of [`Explained::json`] as YAML.
+    pub fn yaml(self, analyzed: Option<&Analyzed>) -> String {
+        markup::yaml(&json::document(self.nodes, analyzed))
     }
 }
 

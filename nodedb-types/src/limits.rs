@@ -248,7 +248,7 @@ pub const HTTP_TRANSACTIONS_MAX: usize = 1000;
 pub const REPLY_BYTES_MAX: usize = 256 << 10;
 /// The maximum length of the `Idempotency-Key` of an HTTP request, in bytes.
 pub const REPLY_KEY_BYTES_MAX: usize = 255;
-/// The maximum number of prepared statements and portals together in one session.
+/// The maximum number of prepared statements and cursors together in one session, and also that of its portals.
 pub const PREPARED_PER_SESSION_MAX: usize = 10_000;
 
 /// Limits the memory that all sessions keep between statements, such as for prepared statements. Together they may

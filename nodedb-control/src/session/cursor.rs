@@ -4,7 +4,7 @@
 //! behind its position only when it is to scroll. One WITH HOLD has all its rows from the beginning, since
 //! nothing of its transaction is left later.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::rc::Rc;
 use std::sync::Arc;
 
@@ -22,6 +22,7 @@ use nodedb_types::{Failure, Result, SqlState, Value};
 use super::Session;
 use super::execution::{Execution, Tag};
 use super::kept::Paused;
+use super::portal::{Portals, Remaining};
 use crate::node::cancel::Deadline;
 use crate::node::listed::{Details, Listing};
 
@@ -32,6 +33,8 @@ struct Batch {
 
 pub(super) struct Cursor {
     execution: Execution,
+    /// Rows that come before those of `execution`. A portal had not sent them yet when it became this cursor.
+    unread: Option<RecordBatch>,
     /// For its rows, unless it is held.
     account: Arc<MemoryAccount>,
     /// Of its statement.
@@ -63,7 +66,11 @@ impl Cursor {
     /// Reads until this row is known, or that there is none. `None`: all of them.
     async fn read_to(&mut self, row: Option<u64>, session: &Session) -> Result<()> {
         while !self.is_complete && row.is_none_or(|row| self.read < row) {
-            let Some(rows) = self.execution.next().await? else {
+            let next = match self.unread.take() {
+                Some(rows) => Some(rows),
+                None => self.execution.next().await?,
+            };
+            let Some(rows) = next else {
                 self.is_complete = true;
                 break;
             };
@@ -184,13 +191,14 @@ impl Cursor {
     }
 }
 
-/// A session's cursors, and the statements that it has prepared with SQL `PREPARE`.
+/// A session's cursors, named portals and named prepared statements.
 #[derive(Default)]
 pub(super) struct Named {
     cursors: BTreeMap<String, Cursor>,
     /// Cursors that routines have opened without a name.
     unnamed: u64,
-    pub statements: BTreeMap<String, super::prepared::NamedStatement>,
+    pub portals: Portals,
+    pub statements: HashMap<String, super::prepared::NamedStatement>,
 }
 
 impl Named {
@@ -236,7 +244,76 @@ impl Session {
     pub fn cursor_columns(&self, name: &str) -> Result<Arc<[ResultColumn]>> {
         let cursor = self.named.cursors.get(name);
         let columns = cursor.and_then(|cursor| cursor.execution.columns.clone());
-        columns.ok_or_else(|| no_cursor(name))
+        let of_portal = || self.named.portals.get(name)?.statement()?.columns.clone();
+        columns.or_else(of_portal).ok_or_else(|| no_cursor(name))
+    }
+
+    /// Whether a cursor or an open portal has this name.
+    pub fn has_cursor(&self, name: &str) -> bool {
+        self.named.cursors.contains_key(name) || self.named.portals.get(name).is_some()
+    }
+
+    /// If a portal has this name, turns it into a cursor that continues with its remaining rows.
+    async fn adopt_portal(&mut self, name: &str, deadline: &Deadline) -> Result<()> {
+        let Some(portal) = self.named.portals.get(name) else {
+            return Ok(());
+        };
+        let query = portal
+            .statement()
+            .filter(|query| query.columns.is_some() && !query.writes());
+        let (Some(query), Some(transaction)) = (query, self.transaction()) else {
+            let what = "FETCH or MOVE on a portal that is not a query inside a transaction block";
+            return Err(Failure::unsupported(what));
+        };
+        // The query would be bound again with the privileges and policies of the routine's owner (S2).
+        if self.definer.is_some() {
+            return Err(Failure::unsupported(
+                "FETCH or MOVE on a portal in a SECURITY DEFINER routine",
+            ));
+        }
+        let declared_in = Some(transaction.last_command());
+        let text = query.text().clone();
+        let (execution, unread, position) = match portal.hand_over(name) {
+            Remaining::All(parameters) => {
+                let declared = self.declare(
+                    (name.to_owned(), text),
+                    (false, false),
+                    query,
+                    &parameters,
+                    deadline,
+                );
+                return Box::pin(declared).await.map(drop);
+            }
+            Remaining::Rows {
+                execution,
+                rest,
+                sent,
+            } => (*execution, rest, sent),
+        };
+        self.named.check_room()?;
+        let details = Details::Cursor {
+            is_held: false,
+            is_binary: false,
+            scrolls: false,
+        };
+        let cursor = Cursor {
+            execution,
+            unread,
+            account: Arc::new(self.worker.node.account_in(&self.kept.cursors)),
+            _memory: self.keep(query.kept_bytes())?,
+            _paused: Some(self.pause()?),
+            _listing: self.list_object(name, text, details),
+            batches: VecDeque::new(),
+            first: position + 1,
+            read: position,
+            is_complete: false,
+            position,
+            scrolls: false,
+            is_held: false,
+            declared_in,
+        };
+        self.named.cursors.insert(name.to_owned(), cursor);
+        Ok(())
     }
 
     /// Returns the query of a `DECLARE` as a statement of its own. `text` is the text of the whole `DECLARE`.
@@ -277,6 +354,7 @@ impl Session {
             } => self.fetch(&fold(name)?, *direction, *moves, deadline).await,
             CursorStatement::Close { name: None } => {
                 self.named.cursors.clear();
+                self.named.portals.close_all();
                 Ok(Execution::done(Tag::Plain("CLOSE CURSOR ALL")))
             }
             CursorStatement::Close { name: Some(name) } => {
@@ -286,7 +364,12 @@ impl Session {
         }
     }
 
-    pub(super) fn close_cursor(&mut self, name: &str) -> Result<()> {
+    /// Closes a cursor or a named portal. Fails with 34000 if there is none of this name.
+    pub fn close_cursor(&mut self, name: &str) -> Result<()> {
+        if let Some(portal) = self.named.portals.get(name) {
+            portal.hand_over(name);
+            return Ok(());
+        }
         let cursor = self.named.cursors.remove(name);
         cursor.map(drop).ok_or_else(|| no_cursor(name))
     }
@@ -296,7 +379,7 @@ impl Session {
         loop {
             self.named.unnamed += 1;
             let name = format!("<unnamed portal {}>", self.named.unnamed);
-            if !self.named.cursors.contains_key(&name) {
+            if !self.has_cursor(&name) {
                 return name;
             }
         }
@@ -333,7 +416,7 @@ impl Session {
                 "DECLARE CURSOR must not contain data-modifying statements in WITH",
             ));
         }
-        if self.named.cursors.contains_key(&name) {
+        if self.has_cursor(&name) {
             let message = format!("cursor \"{name}\" already exists");
             return Err(Failure::new(SqlState::DuplicateCursor, message));
         }
@@ -356,6 +439,7 @@ impl Session {
         let execution = deadline.guard(run).await??;
         let mut cursor = Cursor {
             execution,
+            unread: None,
             account,
             _memory: memory,
             _paused: paused,
@@ -393,6 +477,7 @@ impl Session {
         moves: bool,
         deadline: &Deadline,
     ) -> Result<Execution> {
+        self.adopt_portal(name, deadline).await?;
         let mut cursor = self
             .named
             .cursors

@@ -12,9 +12,9 @@ use nodedb_expr::catalog::environment::Environment;
 use nodedb_planner::plan::relational::RelationalPlan;
 use nodedb_planner::plan::{Plan, SetPlan};
 use nodedb_query::Bound;
-use nodedb_sql::statement::ExplainOptions;
 use nodedb_sql::statement::alter_table::AlterTable;
 use nodedb_sql::statement::transaction::Isolation;
+use nodedb_sql::statement::{ExplainFormat, ExplainOptions};
 use nodedb_types::{Failure, Result, Value, budget};
 
 use super::compute::Planner;
@@ -240,17 +240,21 @@ fn formatted(
     options: ExplainOptions,
     analyzed: Option<&Analyzed>,
 ) -> Result<Execution> {
-    if !options.is_json {
-        return answer(plan.lines);
-    }
-    let columns = utility::explain_columns(true);
-    let document = nodedb_types::datatype::table::json::from_written(plan.json(analyzed))?;
+    let document = match options.format {
+        ExplainFormat::Text => return answer(plan.lines),
+        ExplainFormat::Xml => return answer(vec![plan.xml(analyzed)]),
+        ExplainFormat::Yaml => return answer(vec![plan.yaml(analyzed)]),
+        ExplainFormat::Json => {
+            nodedb_types::datatype::table::json::from_written(plan.json(analyzed))?
+        }
+    };
+    let columns = utility::explain_columns(ExplainFormat::Json);
     let batches = utility::rows(&columns, vec![vec![document]])?;
     Ok(Execution::ready(columns, Tag::Plain("EXPLAIN"), batches))
 }
 
 fn answer(lines: Vec<String>) -> Result<Execution> {
-    let columns = utility::explain_columns(false);
+    let columns = utility::explain_columns(ExplainFormat::Text);
     let values = lines.into_iter().map(|line| vec![utility::text(line)]);
     let batches = utility::rows(&columns, values.collect())?;
     Ok(Execution::ready(columns, Tag::Plain("EXPLAIN"), batches))

@@ -50,7 +50,8 @@ pub mod notices;
 mod notification;
 mod plpgsql;
 mod policy_changes;
-mod prepared;
+pub mod portal;
+pub mod prepared;
 mod routine;
 mod row_size;
 mod schema;
@@ -434,7 +435,7 @@ impl Session {
             Statement::Explain { options, statement } => {
                 let bound = bound(statement)?;
                 let (parameters, options) = (bound.parameters().to_vec(), *options);
-                let columns = Some(utility::explain_columns(options.is_json));
+                let columns = Some(utility::explain_columns(options.format));
                 prepared(Kind::Explain { bound, options }, parameters, columns)
             }
             other if let Some(query) = compute::bindable(other) => {

@@ -1,5 +1,9 @@
-//! `PREPARE`, `EXECUTE` and `DEALLOCATE` in SQL.
+//! Named prepared statements: `PREPARE`, `EXECUTE` and `DEALLOCATE`.
+//!
+//! As in PostgreSQL, SQL and the extended query protocol share these names. So a Bind message can use the statement of a
+//! `PREPARE`, and `EXECUTE` that of a Parse message.
 
+use std::rc::Rc;
 use std::sync::Arc;
 
 use arrow::array::RecordBatch;
@@ -8,7 +12,7 @@ use nodedb_expr::catalog::{CatalogType, ResultColumn};
 use nodedb_query::plans::{Kind, Prepared};
 use nodedb_sql::build::Sql;
 use nodedb_sql::name::fold;
-use nodedb_sql::parse::{self, Parsed};
+use nodedb_sql::parse::{self, Parsed, Statement};
 use nodedb_sql::sql;
 use nodedb_sql::statement::cursor::PreparedStatement;
 use nodedb_types::arrow_map::value_at;
@@ -18,14 +22,18 @@ use sqlparser::ast::{self, Ident};
 use super::Session;
 use super::execution::{Execution, Tag};
 use super::kept::KeptStatement;
+use super::utility::explain_columns;
 use crate::ddl::table::create::declared;
 use crate::node::cancel::Deadline;
 use crate::node::listed::{Details, Listing};
 
-/// A statement that was prepared with the SQL command `PREPARE`.
-pub(super) struct NamedStatement {
-    pub statement: KeptStatement,
-    listing: Listing,
+/// A statement that `PREPARE` or a Parse message has given a name.
+pub struct NamedStatement {
+    /// `None` if the text of the Parse message was blank.
+    pub statement: Option<KeptStatement>,
+    /// The parameter type OIDs in the Parse message. Empty for `PREPARE`.
+    pub declared: Vec<u32>,
+    pub listing: Listing,
     _memory: Charge,
 }
 
@@ -46,15 +54,66 @@ fn unbounded(declared: DataType, shown: Option<CatalogType>) -> DataType {
 }
 
 impl Session {
-    /// Whether the SQL command `PREPARE` has created a statement of this name.
-    pub fn has_statement(&self, name: &str) -> bool {
-        self.named.statements.contains_key(name)
+    /// Returns the prepared statement of this name. Fails with 26000 if there is none.
+    pub fn named_statement(&self, name: &str) -> Result<&NamedStatement> {
+        let found = self.named.statements.get(name);
+        found.ok_or_else(|| no_statement(name))
     }
 
-    pub(super) fn named_statement(&self, name: &Ident) -> Result<&NamedStatement> {
-        let name = fold(name)?;
-        let found = self.named.statements.get(&name);
-        found.ok_or_else(|| no_statement(&name))
+    /// Checks that a new prepared statement can get this name. Fails with 42P05 if the name is taken, and with 54000 if the
+    /// session has too many.
+    pub fn check_statement_name(&self, name: &str) -> Result<()> {
+        if self.named.statements.contains_key(name) {
+            let message = format!("prepared statement \"{name}\" already exists");
+            return Err(Failure::new(SqlState::DuplicatePreparedStatement, message));
+        }
+        self.named.check_room()
+    }
+
+    /// Stores a prepared statement under a name that [`Session::check_statement_name`] has accepted. `prepared` is `None` for
+    /// a blank `text`. `declared` are the client's parameter type OIDs. Fails with 53200 if the statement does not fit.
+    pub fn name_statement(
+        &mut self,
+        name: String,
+        text: &str,
+        prepared: Option<Rc<Prepared>>,
+        declared: Vec<u32>,
+        details: Details,
+    ) -> Result<()> {
+        let head = match &details {
+            Details::Statement {
+                head: Some(head), ..
+            } => head.len(),
+            _ => 0,
+        };
+        let more = name.len() + head + size_of_val(&declared[..]);
+        let (statement, _memory) = match prepared {
+            Some(prepared) => {
+                let (statement, memory) = self.keep_statement(text, prepared, more)?;
+                (Some(statement), memory)
+            }
+            None => (None, self.keep(more)?),
+        };
+        let text = statement.as_ref().map(KeptStatement::text);
+        let named = NamedStatement {
+            listing: self.list_object(&name, text.unwrap_or_default(), details),
+            statement,
+            declared,
+            _memory,
+        };
+        self.named.statements.insert(name, named);
+        Ok(())
+    }
+
+    /// Removes a prepared statement. Returns whether there was one of this name.
+    pub fn close_statement(&mut self, name: &str) -> bool {
+        self.named.statements.remove(name).is_some()
+    }
+
+    /// Returns the statement that an `EXECUTE` names.
+    pub(super) fn executable(&self, name: &Ident) -> Result<&KeptStatement> {
+        let statement = self.named_statement(&fold(name)?)?.statement.as_ref();
+        statement.ok_or_else(|| Failure::unsupported("EXECUTE of an empty statement"))
     }
 
     /// Returns the result columns of an `EXECUTE`. `None` for `PREPARE`, `DEALLOCATE` and statements without rows.
@@ -64,9 +123,11 @@ impl Session {
     ) -> Result<Option<Arc<[ResultColumn]>>> {
         match statement {
             PreparedStatement::Prepare { .. } | PreparedStatement::Deallocate { .. } => Ok(None),
-            PreparedStatement::Execute { name, .. } => {
-                Ok(self.named_statement(name)?.statement.columns())
-            }
+            PreparedStatement::Execute {
+                explain: Some(options),
+                ..
+            } => Ok(Some(explain_columns(options.format))),
+            PreparedStatement::Execute { name, .. } => Ok(self.executable(name)?.columns()),
         }
     }
 
@@ -84,11 +145,7 @@ impl Session {
                 statement,
             } => {
                 let name = fold(name)?;
-                if self.has_statement(&name) {
-                    let message = format!("prepared statement \"{name}\" already exists");
-                    return Err(Failure::new(SqlState::DuplicatePreparedStatement, message));
-                }
-                self.named.check_room()?;
+                self.check_statement_name(&name)?;
                 let catalog = self.catalog();
                 let hint = |t| {
                     declared(t, &catalog)?
@@ -113,33 +170,37 @@ impl Session {
                     parameters: prepared.parameters.iter().enumerate().map(oid).collect(),
                     head: Some(head.to_owned()),
                 };
-                let (statement, _memory) =
-                    self.keep_statement(text, prepared, name.len() + head.len())?;
-                let kept = NamedStatement {
-                    listing: self.list_object(&name, statement.text(), details),
-                    statement,
-                    _memory,
-                };
-                self.named.statements.insert(name, kept);
+                self.name_statement(name, text, Some(prepared), Vec::new(), details)?;
                 Ok(Execution::done(Tag::Plain("PREPARE")))
             }
-            // A listener that keeps statements by name has forgotten its own by now.
-            PreparedStatement::Deallocate { name } => {
-                match name {
-                    None => self.named.statements.clear(),
-                    Some(name) => drop(self.named.statements.remove(&fold(name)?)),
-                }
-                let tag = if name.is_some() {
-                    "DEALLOCATE"
-                } else {
-                    "DEALLOCATE ALL"
-                };
-                Ok(Execution::done(Tag::Plain(tag)))
+            PreparedStatement::Deallocate { name: None } => {
+                self.named.statements.clear();
+                Ok(Execution::done(Tag::Plain("DEALLOCATE ALL")))
             }
-            PreparedStatement::Execute { name, arguments } => {
-                let named = self.named_statement(name)?;
-                named.listing.count_run();
-                let prepared = self.restore(&named.statement).await?;
+            PreparedStatement::Deallocate { name: Some(name) } => {
+                let name = fold(name)?;
+                match self.close_statement(&name) {
+                    true => Ok(Execution::done(Tag::Plain("DEALLOCATE"))),
+                    false => Err(no_statement(&name)),
+                }
+            }
+            PreparedStatement::Execute {
+                name,
+                arguments,
+                explain,
+            } => {
+                self.named_statement(&fold(name)?)?.listing.count_run();
+                let mut prepared = self.restore(self.executable(name)?).await?;
+                // A Parse message can prepare any statement, also an `EXECUTE` of this one.
+                let Statement::Sql(statement) = &prepared.parsed.statement else {
+                    return Err(Failure::unsupported("EXECUTE of this kind of statement"));
+                };
+                if let Some(options) = *explain {
+                    let statement = statement.clone();
+                    let parsed =
+                        Arc::new(Parsed::new(text, Statement::Explain { options, statement }));
+                    prepared = self.prepare(&parsed, &prepared.hints).await?;
+                }
                 let (wanted, given) = (prepared.parameters.len(), arguments.len());
                 if wanted != given {
                     let message = format!(

@@ -151,12 +151,14 @@ impl Session {
         }
         let prepared = match &prepared.parsed.statement {
             Statement::Prepared(statement) => match &**statement {
-                PreparedStatement::Execute { name, .. } => {
-                    match &self.named_statement(name).ok()?.statement {
-                        KeptStatement::Whole(prepared) => prepared,
-                        KeptStatement::Evicted(_) => prepared,
-                    }
-                }
+                PreparedStatement::Execute {
+                    name,
+                    explain: None,
+                    ..
+                } => match self.executable(name).ok()? {
+                    KeptStatement::Whole(prepared) => prepared,
+                    KeptStatement::Evicted(_) => prepared,
+                },
                 _ => return None,
             },
             _ => prepared,

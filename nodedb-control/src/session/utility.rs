@@ -10,6 +10,7 @@ use nodedb_query::plans::Prepared;
 use nodedb_query::settings::Settings;
 use nodedb_sql::name;
 use nodedb_sql::parse::{Parsed, Statement};
+use nodedb_sql::statement::ExplainFormat;
 use nodedb_sql::statement::cursor::CursorStatement;
 use nodedb_sql::statement::maintenance::Maintenance;
 use nodedb_sql::statement::setting::{Discard, SetConfig, SettingStatement};
@@ -48,7 +49,8 @@ pub fn columns(list: &[(&str, DataType)]) -> Arc<[ResultColumn]> {
 
 pub const TEXT: DataType = DataType::Text(None);
 
-pub(super) fn explain_columns(is_json: bool) -> Arc<[ResultColumn]> {
+pub(super) fn explain_columns(format: ExplainFormat) -> Arc<[ResultColumn]> {
+    let is_json = format == ExplainFormat::Json;
     let json = nodedb_types::datatype::table::json::JSON;
     columns(&[("QUERY PLAN", if is_json { json } else { TEXT })])
 }
@@ -133,7 +135,7 @@ impl Session {
     /// Returns the result columns of a utility statement, or `None` if it returns no rows.
     pub(super) fn utility_columns(&self, parsed: &Parsed) -> Result<Option<Arc<[ResultColumn]>>> {
         Ok(match &parsed.statement {
-            Statement::ExplainAlter(_) => Some(explain_columns(false)),
+            Statement::ExplainAlter(_) => Some(explain_columns(ExplainFormat::Text)),
             Statement::Setting(statement) => match &**statement {
                 SettingStatement::Show(name) => Some(show_columns(name.as_deref())?),
                 _ => None,

@@ -540,7 +540,6 @@ impl Connection<'_> {
                 Box::pin(copy_to(&mut self.socket, &self.session, rows)).await?;
                 continue;
             }
-            self.extended.forget(&parsed.statement, &self.session)?;
             if are_several {
                 shared = self.session.shared_statement(&parsed.text);
             }

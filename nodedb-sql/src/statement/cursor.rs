@@ -4,7 +4,7 @@ use sqlparser::ast::{self, Ident};
 use sqlparser::parser::Parser;
 use sqlparser::tokenizer::Token;
 
-use super::Statement;
+use super::{ExplainOptions, Statement};
 use crate::grammar::{Grammar, ParseResult, invalid, unsupported};
 use crate::print::{Print, Printer, Words, items, when};
 
@@ -161,9 +161,21 @@ pub enum PreparedStatement {
     Execute {
         name: Ident,
         arguments: Vec<ast::Expr>,
+        /// Set for `EXPLAIN EXECUTE`.
+        explain: Option<ExplainOptions>,
     },
     /// `DEALLOCATE name`, or `DEALLOCATE ALL` if `name` is `None`.
     Deallocate { name: Option<Ident> },
+}
+
+impl PreparedStatement {
+    /// Turns `EXECUTE` into `EXPLAIN EXECUTE`.
+    pub(super) fn explained(mut self, options: ExplainOptions) -> PreparedStatement {
+        if let PreparedStatement::Execute { explain, .. } = &mut self {
+            *explain = Some(options);
+        }
+        self
+    }
 }
 
 impl From<PreparedStatement> for Statement {
@@ -195,7 +207,12 @@ pub(super) fn prepare(parser: &mut Parser) -> ParseResult<Statement> {
 pub(super) fn execute(parser: &mut Parser) -> ParseResult<Statement> {
     parser.need("execute")?;
     let (name, arguments) = (parser.name()?, optional_list(parser, Grammar::expr)?);
-    Ok(PreparedStatement::Execute { name, arguments }.into())
+    Ok(PreparedStatement::Execute {
+        name,
+        arguments,
+        explain: None,
+    }
+    .into())
 }
 
 pub(super) fn deallocate(parser: &mut Parser) -> ParseResult<Statement> {
@@ -276,8 +293,12 @@ impl Print for PreparedStatement {
             } => {
                 out.put(("PREPARE ", name, items(" (", types, ")"), " AS ", statement));
             }
-            PreparedStatement::Execute { name, arguments } => {
-                out.put(("EXECUTE ", name, items(" (", arguments, ")")));
+            PreparedStatement::Execute {
+                name,
+                arguments,
+                explain,
+            } => {
+                out.put((explain, "EXECUTE ", name, items(" (", arguments, ")")));
             }
             PreparedStatement::Deallocate { name } => {
                 out.put(("DEALLOCATE ", name, when(name.is_none(), "ALL")));

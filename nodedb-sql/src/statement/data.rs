@@ -13,8 +13,11 @@ use sqlparser::ast::{
 use sqlparser::parser::Parser;
 use sqlparser::tokenizer::Token;
 
+use super::ExplainFormat;
+use super::cursor::CursorStatement;
 use super::schema::SchemaStatement;
 use super::table::{CreateTable, options};
+use super::view::CreateMaterializedView;
 use super::{Statement, setting, source, stream};
 use crate::extension::{self, Overriding, Tag};
 use crate::grammar::{Grammar, ParseResult, invalid, is_any, unsupported};
@@ -553,12 +556,30 @@ pub(super) fn explain(parser: &mut Parser) -> ParseResult<Statement> {
     let (syntax, statement) = super::statement(parser)?;
     match statement {
         Statement::Sql(statement) => Ok(Statement::Explain { options, statement }),
+        Statement::Prepared(prepared) if syntax.tag == "EXECUTE" => {
+            Ok(prepared.explained(options).into())
+        }
+        Statement::Cursor(cursor) => match *cursor {
+            CursorStatement::Declare {
+                query: statement, ..
+            } => Ok(Statement::Explain { options, statement }),
+            _ => unsupported("EXPLAIN of this statement"),
+        },
         Statement::Schema(change) => match *change {
+            SchemaStatement::CreateTable(CreateTable {
+                query: Some(query), ..
+            })
+            | SchemaStatement::CreateMaterializedView(CreateMaterializedView { query, .. })
+                if !options.analyze =>
+            {
+                let statement = Box::new(ast::Statement::Query(query));
+                Ok(Statement::Explain { options, statement })
+            }
             SchemaStatement::AlterTable(_) if options.analyze => {
                 unsupported("EXPLAIN ANALYZE of ALTER TABLE")
             }
-            SchemaStatement::AlterTable(_) if options.is_json => {
-                unsupported("EXPLAIN of ALTER TABLE in JSON")
+            SchemaStatement::AlterTable(_) if options.format != ExplainFormat::Text => {
+                unsupported("EXPLAIN of ALTER TABLE in another format than text")
             }
             SchemaStatement::AlterTable(alter) => Ok(Statement::ExplainAlter(Box::new(alter))),
             _ => unsupported(format!("EXPLAIN of {}", syntax.tag)),
@@ -593,27 +614,31 @@ fn explain_options(parser: &mut Parser) -> ParseResult<super::ExplainOptions> {
         return Ok(chosen);
     }
     for (name, value) in options(parser)? {
-        let is_on = match (name.as_str(), value.to_lowercase().as_str()) {
-            ("format", "text") => false,
-            ("format", "json") => true,
-            ("format", "xml" | "yaml") => {
-                return unsupported("EXPLAIN in another format than text or JSON");
-            }
-            (name, "true" | "on" | "1") if name != "format" => true,
-            (name, "false" | "off" | "0") if name != "format" => false,
-            (_, other) => {
-                let message = format!("unrecognized value for EXPLAIN option: \"{other}\"");
-                return Err(Failure::new(SqlState::InvalidParameterValue, message).into());
-            }
+        let value = value.to_lowercase();
+        let unrecognized = || {
+            let message = format!("unrecognized value for EXPLAIN option: \"{value}\"");
+            Failure::new(SqlState::InvalidParameterValue, message)
+        };
+        let is_on = || match value.as_str() {
+            "true" | "on" | "1" => Ok(true),
+            "false" | "off" | "0" => Ok(false),
+            _ => Err(unrecognized()),
         };
         match name.as_str() {
-            "analyze" | "analyse" => chosen.analyze = is_on,
-            "format" => chosen.is_json = is_on,
-            "costs" => chosen.hides_estimates = !is_on,
-            // The plan is always shown whole, with the times that there are.
-            "verbose" | "timing" | "summary" => {}
-            "buffers" | "wal" | "settings" => {
-                return unsupported(format!("the EXPLAIN option {name}"));
+            "analyze" | "analyse" => chosen.analyze = is_on()?,
+            "costs" => chosen.hides_estimates = !is_on()?,
+            "format" => {
+                chosen.format = match value.as_str() {
+                    "text" => ExplainFormat::Text,
+                    "json" => ExplainFormat::Json,
+                    "xml" => ExplainFormat::Xml,
+                    "yaml" => ExplainFormat::Yaml,
+                    _ => return Err(unrecognized().into()),
+                }
+            }
+            // A plan always shows all that was measured.
+            "buffers" | "settings" | "summary" | "timing" | "verbose" | "wal" => {
+                is_on()?;
             }
             _ => return invalid(format!("unrecognized EXPLAIN option \"{name}\"")),
         }

@@ -55,9 +55,37 @@ pub(crate) use syntax::{QUERY, find, statement};
 pub struct ExplainOptions {
     /// `ANALYZE`: the statement is executed, not only planned.
     pub analyze: bool,
-    pub is_json: bool,
+    pub format: ExplainFormat,
     /// `COSTS OFF`: the plan is shown without estimates.
     pub hides_estimates: bool,
+}
+
+/// The option `FORMAT` of `EXPLAIN`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub enum ExplainFormat {
+    #[default]
+    Text,
+    Json,
+    Xml,
+    Yaml,
+}
+
+impl Print for ExplainOptions {
+    fn print(&self, out: &mut Printer<'_>) {
+        let format = match self.format {
+            ExplainFormat::Text if !self.hides_estimates => {
+                return out.put(("EXPLAIN ", when(self.analyze, "ANALYZE ")));
+            }
+            ExplainFormat::Text => None,
+            ExplainFormat::Json => Some("FORMAT JSON"),
+            ExplainFormat::Xml => Some("FORMAT XML"),
+            ExplainFormat::Yaml => Some("FORMAT YAML"),
+        };
+        let analyze = self.analyze.then_some("ANALYZE");
+        let costs = self.hides_estimates.then_some("COSTS OFF");
+        let all = Vec::from_iter([analyze, format, costs].into_iter().flatten());
+        out.put(crate::print::items("EXPLAIN (", &all, ") "));
+    }
 }
 
 /// The syntax tree of one SQL statement.
@@ -101,18 +129,7 @@ impl Print for Statement {
     fn print(&self, out: &mut Printer<'_>) {
         match self {
             Statement::Sql(statement) => out.put(statement),
-            Statement::Explain { options, statement } if options.hides_estimates => {
-                let analyze = when(options.analyze, "ANALYZE, ");
-                let format = when(options.is_json, "FORMAT JSON, ");
-                out.put(("EXPLAIN (", analyze, format, "COSTS OFF) ", statement));
-            }
-            Statement::Explain { options, statement } if options.is_json => {
-                let analyze = when(options.analyze, "ANALYZE, ");
-                out.put(("EXPLAIN (", analyze, "FORMAT JSON) ", statement));
-            }
-            Statement::Explain { options, statement } => {
-                out.put(("EXPLAIN ", when(options.analyze, "ANALYZE "), statement));
-            }
+            Statement::Explain { options, statement } => out.put((options, statement)),
             Statement::Live(query) => out.put(("LIVE ", query)),
             Statement::ExplainAlter(statement) => out.put(("EXPLAIN ", statement)),
             Statement::ReadStream(statement) => out.put(statement),

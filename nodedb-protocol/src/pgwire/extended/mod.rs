@@ -4,31 +4,30 @@
 //! one implicit transaction ([`Session::begin_implicit`]). Later messages queue behind the write, so replies keep their
 //! order. After an error, all messages up to the next Sync are skipped.
 
+mod portal;
 mod run;
 
-use std::cell::{Cell, RefCell};
+use std::cell::Cell;
 use std::collections::HashMap;
 use std::pin::pin;
 use std::rc::Rc;
-use std::sync::Arc;
 
-use arrow::array::RecordBatch;
 use bytes::BytesMut;
 use nodedb_bridge::account::Charge;
-use nodedb_control::node::listed::{Details, Listing};
+use nodedb_control::node::listed::Details;
 use nodedb_control::session::Session;
-use nodedb_control::session::execution::{Execution, Tag};
-use nodedb_control::session::kept::{Evicted, KeptStatement, Paused};
+use nodedb_control::session::execution::Tag;
+use nodedb_control::session::kept::{Evicted, KeptStatement};
 use nodedb_control::session::transaction::Status;
 use nodedb_expr::catalog::CatalogType;
 use nodedb_query::plans::{Kind, Prepared};
+use nodedb_sql::parse;
 use nodedb_sql::statement::cursor::PreparedStatement;
-use nodedb_sql::statement::setting::{Discard, SettingStatement};
-use nodedb_sql::{name, parse};
 use nodedb_types::limits::PREPARED_PER_SESSION_MAX;
 use nodedb_types::text::encoding::Encoding;
 use nodedb_types::{DataType, Failure, Result, SqlState, Value, budget};
 
+use self::portal::{Portal, Run};
 use super::copy::{copy, copy_to};
 use super::frame::{Bind, Format, Message, Target};
 use super::parameters::Decoder;
@@ -36,8 +35,6 @@ use super::reply::{self, Severity};
 use super::results::{Columns, Stop, watched};
 use super::socket::{End, Socket};
 use super::value;
-use crate::buffers::Reservation;
-use crate::shared::Listening;
 
 pub(super) use self::run::execute;
 
@@ -101,29 +98,13 @@ impl<T> Named<T> {
 /// A statement's name stands for nothing when its text was blank.
 type Statement = Option<Rc<Prepared>>;
 
-/// A statement that the session keeps.
-struct Kept {
+/// The unnamed statement. The session keeps the named ones, because SQL shares their names.
+struct Unnamed {
     statement: Option<KeptStatement>,
-    /// As the client declared them.
+    /// The parameter type OIDs that the client has declared.
     types: Vec<u32>,
-    /// The unnamed statement is charged only if it is large, when the session becomes idle.
+    /// It is charged only if it is large, when the session becomes idle.
     memory: Option<Charge>,
-    /// If it has a name.
-    listing: Option<Listing>,
-}
-
-/// A portal of the extended query protocol: a prepared statement with its parameter values and its execution state.
-pub struct Portal {
-    statement: Statement,
-    parameters: Arc<[Value]>,
-    formats: Vec<Format>,
-    run: RefCell<Run>,
-    /// Of its statement and its parameters, if it has a name.
-    _memory: Option<Charge>,
-    /// Of large parameters, if it has no name.
-    _buffer: Option<Reservation>,
-    /// If it has a name.
-    _listing: Option<Listing>,
 }
 
 /// What the caller of [`Extended::at_once`] must still do to finish handling a message.
@@ -140,23 +121,6 @@ pub enum NextStep {
     Message(Message),
 }
 
-/// Where a portal's execution stands.
-enum Run {
-    Waiting,
-    Open {
-        execution: Box<Execution>,
-        /// Rows of a batch that was sent in part.
-        rest: Option<RecordBatch>,
-        _paused: Paused,
-    },
-    Ended {
-        /// Tag for an Execute after the end, which gives no rows.
-        tag: Tag,
-        /// A write cannot run again; a query is at its end.
-        wrote: bool,
-    },
-}
-
 /// What waits for the Sync.
 enum Deferred {
     Output(BytesMut),
@@ -165,7 +129,7 @@ enum Deferred {
 
 #[derive(Default)]
 pub struct Extended {
-    statements: Named<Kept>,
+    unnamed: Option<Unnamed>,
     portals: Named<Rc<Portal>>,
     /// Skipping up to the Sync.
     failed: Cell<bool>,
@@ -182,7 +146,7 @@ impl Extended {
         }
         self.deferred.clear();
         session.forget_preparing();
-        if let Some(kept) = &mut self.statements.unnamed
+        if let Some(kept) = &mut self.unnamed
             && let Some(KeptStatement::Whole(prepared)) = &kept.statement
             && kept.memory.is_none()
             && (prepared.memory.is_some() || prepared.parsed.memory.is_some())
@@ -217,31 +181,6 @@ impl Extended {
             session.settings.encoding(),
         );
         session.fail();
-    }
-
-    /// If `statement` is `DEALLOCATE` or `DISCARD ALL`, drops the affected statements that were prepared with pgwire Parse
-    /// messages. Statements from SQL's `PREPARE` are dropped by the session instead. Fails with 26000 for an unknown name.
-    pub fn forget(&mut self, statement: &parse::Statement, session: &Session) -> Result<()> {
-        match statement {
-            parse::Statement::Prepared(statement) => match &**statement {
-                PreparedStatement::Deallocate { name: None } => self.statements.clear(),
-                PreparedStatement::Deallocate { name: Some(name) } => {
-                    let name = name::fold(name)?;
-                    if !session.has_statement(&name) {
-                        self.kept(&name)?;
-                        self.statements.remove(&name);
-                    }
-                }
-                _ => {}
-            },
-            parse::Statement::Setting(statement)
-                if **statement == SettingStatement::Discard(Discard::All) =>
-            {
-                self.statements.clear();
-            }
-            _ => {}
-        }
-        Ok(())
     }
 
     /// Handles a message of the extended query protocol, such as Bind or Execute, as far as is possible without awaiting.
@@ -402,12 +341,12 @@ impl Extended {
         &mut self,
         message: Message,
         socket: &mut Socket,
-        session: &Session,
+        session: &mut Session,
     ) -> Result<NextStep, Failure> {
         let encoding = socket.encoding;
         match message {
             Message::Bind(bind) => {
-                let Some(statement) = self.whole(&bind.statement)? else {
+                let Some(statement) = self.whole(&bind.statement, session)? else {
                     return Ok(NextStep::Message(Message::Bind(bind)));
                 };
                 let decoder = self.decoder(&bind, &statement, session)?;
@@ -417,12 +356,12 @@ impl Extended {
                 self.bind(bind, statement, parameters?, socket, session)?;
             }
             Message::Describe(Target::Statement(name)) => {
-                let Some(statement) = self.whole(&name)? else {
+                let Some(statement) = self.whole(&name, session)? else {
                     return Ok(NextStep::Message(Message::Describe(Target::Statement(
                         name,
                     ))));
                 };
-                self.describe(&name, &statement, socket);
+                self.describe(&name, &statement, socket, session);
             }
             Message::Describe(Target::Portal(name)) => {
                 // A cursor that SQL has declared is a portal, too.
@@ -432,29 +371,32 @@ impl Extended {
                     self.answer(socket, |out| describe(out, Some(&columns), &[], encoding));
                     return Ok(NextStep::Nothing);
                 }
-                let portal = self.portal(&name)?.clone();
+                let portal = self.portal(&name, session)?;
                 let columns = columns(&portal.statement);
                 self.answer(socket, |out| {
                     describe(out, columns, &portal.formats, encoding)
                 });
             }
             Message::Close(Target::Statement(name)) => {
-                self.statements.remove(&name);
+                match name.as_str() {
+                    "" => self.unnamed = None,
+                    name => {
+                        session.close_statement(name);
+                    }
+                }
                 self.answer(socket, |out| reply::empty(out, reply::CLOSE_COMPLETE));
             }
             Message::Close(Target::Portal(name)) => {
                 self.portals.remove(&name);
+                if !name.is_empty() && session.has_cursor(&name) && self.deferred.is_empty() {
+                    session.close_cursor(&name)?;
+                }
                 self.answer(socket, |out| reply::empty(out, reply::CLOSE_COMPLETE));
             }
             Message::Execute { portal, rows_max } => {
-                let found = self.portal(&portal)?.clone();
+                let found = self.portal(&portal, session)?;
                 if !self.runs_now(&found, session) {
                     return Ok(NextStep::Message(Message::Execute { portal, rows_max }));
-                }
-                if let Some(statement) = &found.statement
-                    && found.is_waiting()
-                {
-                    self.forget(&statement.parsed.statement, session)?;
                 }
                 return Ok(NextStep::Run {
                     portal: found,
@@ -475,6 +417,17 @@ impl Extended {
                 statement.is_some_and(|s| s.writes() && matches!(s.kind, Kind::Utility))
             }
             Deferred::Output(_) => false,
+        })
+    }
+
+    /// Whether a statement waits for its Sync that adds or removes named prepared statements.
+    fn has_deferred_naming(&self) -> bool {
+        let names = |prepared: &Rc<Prepared>| {
+            matches!(&prepared.parsed.statement, parse::Statement::Prepared(statement)
+                if !matches!(**statement, PreparedStatement::Execute { .. }))
+        };
+        self.deferred.iter().any(|deferred| {
+            matches!(deferred, Deferred::Execute { portal, .. } if portal.statement.as_ref().is_some_and(names))
         })
     }
 
@@ -502,7 +455,7 @@ impl Extended {
             }
             Message::Parse { name, text, types } => {
                 // It may name what the change makes.
-                if self.has_deferred_schema() {
+                if self.has_deferred_schema() || self.has_deferred_naming() {
                     self.run_deferred(socket, session, 0).await?;
                 }
                 watched(socket, pin!(self.parse(name, &text, types, session))).await??;
@@ -523,7 +476,7 @@ impl Extended {
             }
             Message::Describe(Target::Statement(name)) => {
                 let statement = self.restore(&name, socket, session).await?;
-                self.describe(&name, &statement, socket);
+                self.describe(&name, &statement, socket, session);
             }
             // They were answered at once, or the connection deals with them itself.
             Message::Close(_)
@@ -545,7 +498,10 @@ impl Extended {
         socket: &mut Socket,
         session: &mut Session,
     ) -> Result<Statement, Stop> {
-        let Some(kept) = self.kept(name)?.statement.clone() else {
+        if self.has_deferred_naming() {
+            self.run_deferred(socket, session, 0).await?;
+        }
+        let Some(kept) = self.kept(name, session)?.0.cloned() else {
             return Ok(None);
         };
         // As for a Parse.
@@ -556,8 +512,14 @@ impl Extended {
         Ok(Some(prepared))
     }
 
-    fn describe(&mut self, name: &str, statement: &Statement, socket: &mut Socket) {
-        let oids = parameter_oids(statement, self.declared(name));
+    fn describe(
+        &mut self,
+        name: &str,
+        statement: &Statement,
+        socket: &mut Socket,
+        session: &Session,
+    ) {
+        let oids = parameter_oids(statement, self.declared(name, session));
         let encoding = socket.encoding;
         self.answer(socket, |out| {
             describe_statement(out, statement, &oids, encoding)
@@ -569,15 +531,13 @@ impl Extended {
         name: String,
         text: &str,
         types: Vec<u32>,
-        session: &Session,
+        session: &mut Session,
     ) -> Result<(), Failure> {
-        if !name.is_empty() && self.statements.get(&name).is_some() {
-            return Err(Failure::new(
-                SqlState::DuplicatePreparedStatement,
-                format!("prepared statement \"{name}\" already exists"),
-            ));
+        match name.as_str() {
+            // As in PostgreSQL, a failed Parse leaves no unnamed statement.
+            "" => self.unnamed = None,
+            name => session.check_statement_name(name)?,
         }
-        self.check_room()?;
         let hints = types
             .iter()
             .map(|oid| {
@@ -600,9 +560,6 @@ impl Extended {
                 }
             })
             .collect::<Result<Vec<_>>>()?;
-        // As PostgreSQL does, a failed Parse leaves no unnamed statement.
-        self.statements.remove(&name);
-        let more = name.len() + size_of_val(&types[..]);
         let is_shared = name.is_empty() && hints.is_empty();
         let mut prepared = is_shared.then(|| session.shared_statement(text)).flatten();
         if prepared.is_none() {
@@ -611,82 +568,80 @@ impl Extended {
                 session.share_statement(prepared);
             }
         }
-        let details = (!name.is_empty()).then(|| Details::Statement {
-            parameters: parameter_oids(&prepared, &types),
-            head: None,
-        });
-        let (statement, memory) = match prepared {
-            prepared if name.is_empty() => (prepared.map(KeptStatement::Whole), None),
-            Some(prepared) => {
-                let (statement, memory) = session.keep_statement(text, prepared, more)?;
-                (Some(statement), Some(memory))
-            }
-            None => (None, Some(session.keep(more)?)),
-        };
-        let text = || {
-            statement
-                .as_ref()
-                .map(KeptStatement::text)
-                .unwrap_or_default()
-        };
-        let kept = Kept {
-            listing: details.map(|details| session.list_object(&name, text(), details)),
-            memory,
-            statement,
+        if !name.is_empty() {
+            let details = Details::Statement {
+                parameters: parameter_oids(&prepared, &types),
+                head: None,
+            };
+            return session.name_statement(name, text, prepared, types, details);
+        }
+        self.unnamed = Some(Unnamed {
+            statement: prepared.map(KeptStatement::Whole),
             types,
-        };
-        self.statements.insert(name, kept);
+            memory: None,
+        });
         Ok(())
     }
 
     fn check_room(&self) -> Result<()> {
-        match self.statements.len() + self.portals.len() < PREPARED_PER_SESSION_MAX {
+        match self.portals.len() < PREPARED_PER_SESSION_MAX {
             true => Ok(()),
             false => Err(Failure::new(
                 SqlState::ProgramLimitExceeded,
-                format!(
-                    "a session can have at most {PREPARED_PER_SESSION_MAX} prepared statements and portals"
-                ),
+                format!("a session can have at most {PREPARED_PER_SESSION_MAX} portals"),
             )),
         }
     }
 
     /// The types that the client has declared for a statement.
-    fn declared(&self, name: &str) -> &[u32] {
-        self.statements.get(name).map_or(&[], |kept| &kept.types)
+    fn declared<'a>(&'a self, name: &str, session: &'a Session) -> &'a [u32] {
+        self.kept(name, session).map_or(&[], |(_, types)| types)
     }
 
-    /// The statement of this name; `None` if it was evicted.
-    fn whole(&self, name: &str) -> Result<Option<Statement>> {
-        Ok(match &self.kept(name)?.statement {
+    /// The statement of this name. `None` if it was evicted, or if a deferred statement can still change what the name means.
+    fn whole(&self, name: &str, session: &Session) -> Result<Option<Statement>> {
+        if !name.is_empty() && self.has_deferred_naming() {
+            return Ok(None);
+        }
+        Ok(match self.kept(name, session)?.0 {
             None => Some(None),
             Some(KeptStatement::Whole(prepared)) => Some(Some(prepared.clone())),
             Some(KeptStatement::Evicted(_)) => None,
         })
     }
 
-    fn kept(&self, name: &str) -> Result<&Kept> {
-        self.statements.get(name).ok_or_else(|| {
-            let what = match name {
-                "" => "unnamed prepared statement does not exist".to_owned(),
-                name => format!("prepared statement \"{name}\" does not exist"),
-            };
-            Failure::new(SqlState::InvalidStatementName, what)
-        })
+    /// The statement of this name, and its declared parameter types. Fails with 26000 if there is none.
+    fn kept<'a>(
+        &'a self,
+        name: &str,
+        session: &'a Session,
+    ) -> Result<(Option<&'a KeptStatement>, &'a [u32])> {
+        if !name.is_empty() {
+            let named = session.named_statement(name)?;
+            return Ok((named.statement.as_ref(), &named.declared));
+        }
+        let unnamed = self.unnamed.as_ref().ok_or_else(|| {
+            let message = "unnamed prepared statement does not exist";
+            Failure::new(SqlState::InvalidStatementName, message)
+        })?;
+        Ok((unnamed.statement.as_ref(), &unnamed.types))
     }
 
-    fn portal(&self, name: &str) -> Result<&Rc<Portal>> {
-        self.portals.get(name).ok_or_else(|| {
-            Failure::new(
+    /// The portal of this name. A cursor that SQL has declared is a portal too.
+    fn portal(&self, name: &str, session: &Session) -> Result<Rc<Portal>> {
+        match self.portals.get(name) {
+            Some(portal) => Ok(portal.clone()),
+            None if session.has_cursor(name) => Ok(Rc::new(Portal::of_cursor(name))),
+            None => Err(Failure::new(
                 SqlState::InvalidCursorName,
                 format!("portal \"{name}\" does not exist"),
-            )
-        })
+            )),
+        }
     }
 
     /// Checks a Bind against its statement.
     fn decoder(&self, bind: &Bind, statement: &Statement, session: &Session) -> Result<Decoder> {
-        if !bind.portal.is_empty() && self.portals.get(&bind.portal).is_some() {
+        if !bind.portal.is_empty() && session.has_cursor(&bind.portal) {
             return Err(Failure::new(
                 SqlState::DuplicateCursor,
                 format!("cursor \"{}\" already exists", bind.portal),
@@ -708,10 +663,11 @@ impl Extended {
         check_formats(&bind.parameter_formats, types.len(), "parameter formats")?;
         let width = columns(statement).map_or(0, |c| c.len());
         check_formats(&bind.result_formats, width, "result formats")?;
+        let declared = self.declared(&bind.statement, session);
         let typed = |(at, data_type): (usize, &DataType)| {
             (
                 session.present_type(*data_type),
-                shown(self.declared(&bind.statement), statement, at),
+                shown(declared, statement, at),
             )
         };
         Ok(Decoder {
@@ -723,43 +679,24 @@ impl Extended {
 
     fn bind(
         &mut self,
-        bind: Bind,
+        mut bind: Bind,
         statement: Statement,
         parameters: Vec<Value>,
         socket: &mut Socket,
-        session: &Session,
+        session: &mut Session,
     ) -> Result<()> {
-        let given: usize = bind
-            .parameters
-            .iter()
-            .flatten()
-            .map(|bytes| bytes.len())
-            .sum();
-        let unnamed_bytes = if bind.portal.is_empty() { given } else { 0 };
-        let buffers = &session.worker().node.shared().buffers;
-        let buffer = buffers.of(session.claimant()).reserve(unnamed_bytes)?;
-        let memory = (!bind.portal.is_empty()).then(|| {
-            let own = bind.portal.len() + given + size_of_val(&parameters[..]);
-            // It keeps its statement, also when that is closed.
-            session.keep(own + statement.as_ref().map_or(0, |s| s.kept_bytes()))
-        });
-        if let Some(Kept {
-            listing: Some(listing),
-            ..
-        }) = self.statements.get(&bind.statement)
-        {
-            listing.count_run();
+        if !bind.statement.is_empty() {
+            session
+                .named_statement(&bind.statement)?
+                .listing
+                .count_run();
         }
-        let portal = Portal {
-            _listing: list_portal(&bind, &statement, session),
-            statement,
-            parameters: parameters.into(),
-            formats: bind.result_formats,
-            run: RefCell::new(Run::Waiting),
-            _memory: memory.transpose()?,
-            _buffer: buffer,
-        };
-        self.portals.insert(bind.portal, Rc::new(portal));
+        let portal = Rc::new(Portal::new(&mut bind, statement, parameters, session)?);
+        if !bind.portal.is_empty() {
+            let weak = Rc::downgrade(&portal);
+            session.name_portal(bind.portal.clone(), weak);
+        }
+        self.portals.insert(bind.portal, portal);
         self.answer(socket, |out| reply::empty(out, reply::BIND_COMPLETE));
         Ok(())
     }
@@ -772,7 +709,7 @@ impl Extended {
         socket: &mut Socket,
         session: &mut Session,
     ) -> Result<(), Stop> {
-        let portal = self.portal(name)?.clone();
+        let portal = self.portal(name, session)?;
         if let Some(statement) = &portal.statement
             && statement.is_copy()
             && portal.is_waiting()
@@ -804,25 +741,6 @@ impl Extended {
     }
 }
 
-impl Portal {
-    /// It matters which transaction it is part of.
-    fn acts(&self) -> bool {
-        let statement = self.statement.as_ref();
-        statement.is_some_and(|s| s.acts())
-    }
-
-    /// It begins or ends a transaction.
-    fn controls(&self) -> bool {
-        let statement = self.statement.as_ref().map(|s| &s.parsed.statement);
-        matches!(statement, Some(parse::Statement::Transaction(_)))
-    }
-
-    /// It has not been run.
-    fn is_waiting(&self) -> bool {
-        matches!(*self.run.borrow(), Run::Waiting)
-    }
-}
-
 /// The types of the parameters as the client sees them. `declared`: what it has said of them.
 fn parameter_oids(statement: &Statement, declared: &[u32]) -> Vec<u32> {
     let types = statement.as_ref().map_or(&[][..], |s| &s.parameters);
@@ -836,17 +754,6 @@ fn parameter_oids(statement: &Statement, declared: &[u32]) -> Vec<u32> {
 fn shown(declared: &[u32], statement: &Statement, at: usize) -> Option<CatalogType> {
     let declared = declared.get(at).and_then(|oid| CatalogType::from_oid(*oid));
     declared.or_else(|| statement.as_ref()?.parameter_shown(at))
-}
-
-/// Lists a portal in `pg_cursors`, if it has a name.
-fn list_portal(bind: &Bind, statement: &Statement, session: &Session) -> Option<Listing> {
-    let prepared = statement.as_ref().filter(|_| !bind.portal.is_empty())?;
-    let details = Details::Cursor {
-        is_held: false,
-        is_binary: false,
-        scrolls: false,
-    };
-    Some(session.list_object(&bind.portal, prepared.text().clone(), details))
 }
 
 fn check_formats(formats: &[Format], wanted: usize, what: &str) -> Result<()> {

@@ -5,7 +5,7 @@ use std::rc::Rc;
 
 use arrow::array::RecordBatch;
 use nodedb_control::session::Session;
-use nodedb_control::session::execution::{Execution, Tag};
+use nodedb_control::session::execution::Execution;
 use nodedb_sql::parse::Statement;
 use nodedb_types::{Failure, Result, SqlState};
 
@@ -22,14 +22,16 @@ pub(in crate::pgwire) async fn execute(
     socket: &mut Socket,
     session: &mut Session,
 ) -> Result<(), Stop> {
+    let state = portal.run.replace(Run::Taken);
+    if let Run::Cursor(name) = state {
+        portal.run.replace(Run::Cursor(name.clone()));
+        return Box::pin(execute_cursor(portal, &name, rows_max, socket, session)).await;
+    }
     let Some(statement) = &portal.statement else {
+        portal.run.replace(state);
         reply::empty(&mut socket.out, reply::EMPTY_QUERY);
         return Ok(());
     };
-    let state = portal.run.replace(Run::Ended {
-        tag: Tag::Empty,
-        wrote: true,
-    });
     let (mut execution, rest) = match state {
         Run::Waiting => {
             // A local change must last until the Sync, and an error before that must undo any change.
@@ -49,7 +51,7 @@ pub(in crate::pgwire) async fn execute(
         Run::Open {
             execution, rest, ..
         } => (*execution, rest),
-        Run::Ended { wrote: true, .. } => {
+        Run::Ended { wrote: true, .. } | Run::Taken | Run::Cursor(_) => {
             return Err(Stop::Failed(Failure::new(
                 SqlState::ObjectNotInPrerequisiteState,
                 "portal cannot be run anymore",
@@ -73,6 +75,7 @@ pub(in crate::pgwire) async fn execute(
     };
     check_alive(session, &execution.tag)?;
     count_rows(session, sent);
+    portal.sent.set(portal.sent.get() + sent);
     if sent == limit {
         let _paused = session.pause()?;
         // The end is not known until another row is asked for, as in PostgreSQL.
@@ -90,6 +93,25 @@ pub(in crate::pgwire) async fn execute(
         tag: execution.tag.clone(),
         wrote: statement.writes(),
     });
+    Ok(())
+}
+
+/// Sends at most `rows_max` rows (0: all) of the SQL cursor `name`, in the formats of `portal`.
+async fn execute_cursor(
+    portal: &Portal,
+    name: &str,
+    rows_max: u32,
+    socket: &mut Socket,
+    session: &mut Session,
+) -> Result<(), Stop> {
+    let mut execution = watched(socket, pin!(session.execute_cursor(name, rows_max))).await??;
+    let form = Form::of(session, &portal.formats);
+    let (sent, _) = rows(form, &mut execution, None, u64::MAX, socket).await?;
+    count_rows(session, sent);
+    match rows_max > 0 && sent == u64::from(rows_max) {
+        true => reply::empty(&mut socket.out, reply::PORTAL_SUSPENDED),
+        false => complete(socket, &execution.tag, sent),
+    }
     Ok(())
 }
 
