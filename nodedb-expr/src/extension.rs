@@ -86,7 +86,7 @@ pub static PACKAGES: [&Package; 12] = [
     },
     &Package {
         summary: "cryptographic functions",
-        functions: &["digest", "gen_random_bytes", "hmac"],
+        functions: &["armor", "crypt", "dearmor", "decrypt", "decrypt_iv", "digest", "encrypt", "encrypt_iv", "gen_random_bytes", "gen_salt", "hmac", "pgp_armor_headers", "pgp_sym_decrypt", "pgp_sym_decrypt_bytea", "pgp_sym_encrypt", "pgp_sym_encrypt_bytea"],
         ..package(2, "pgcrypto", "1.3")
     },
     &PLPGSQL,

@@ -9,14 +9,8 @@ static ABSENT: &[&str] = &[
     "array_to_vector",
     "box",
     "circle",
-    "crypt",
-    "decrypt",
-    "decrypt_iv",
     "dmetaphone",
     "dmetaphone_alt",
-    "encrypt",
-    "encrypt_iv",
-    "gen_salt",
     "h3_cells_to_multi_polygon_geometry",
     "h3_compact_cells",
     "h3_grid_path_cells",
@@ -82,7 +76,7 @@ static ABSENT: &[&str] = &[
 ];
 
 /// Families of functions, by the beginnings of their names.
-static FAMILIES: &[&str] = &["lo_", "pg_stat_get_", "pgp_", "xml"];
+static FAMILIES: &[&str] = &["lo_", "pg_stat_get_", "pgp_key_id", "pgp_pub_", "xml"];
 
 /// Whether PostgreSQL or one of its known extensions has this function, but NodeDB does not.
 pub fn is_absent(name: &str) -> bool {

@@ -1,15 +1,26 @@
 //! Cryptographic hashes and random bytes: `sha256` and its like, and the functions of `pgcrypto`.
 
+pub(super) mod armor;
+mod cipher;
+mod password;
+mod pgp;
+
 use hmac::{Hmac, KeyInit, Mac};
 use md5::Md5;
 use nodedb_types::{DataType, Failure, Result, SqlState, Value};
 use sha1::Sha1;
 use sha2::{Digest, Sha224, Sha256, Sha384, Sha512};
 
-use super::{BYTEA, Function, INT4, Kernel, Returns, TEXT, arguments, row, wrong_arguments};
+use super::{Argument, BYTEA, Function, INT4, Kernel, Returns, TEXT, TEXT_TYPE, TEXTS, arguments, row, wrong_arguments};
+use crate::catalog::Sessions;
 
 /// The most bytes of one call of `gen_random_bytes`, as in pgcrypto.
 const RANDOM_BYTES_MAX: usize = 1024;
+
+/// The error 39000, with which pgcrypto reports most failures.
+fn failed(message: &str) -> Failure {
+    Failure::new(SqlState::ExternalRoutineInvocationException, message)
+}
 
 /// The hash of `data`, or its HMAC if there is a key.
 fn hash(algorithm: &str, data: &[u8], key: Option<&[u8]>) -> Result<Value> {
@@ -59,8 +70,7 @@ fn digest(values: &[Value]) -> Result<Value> {
 
 fn random_bytes(count: i32) -> Result<Value> {
     let Ok(count @ 1..=RANDOM_BYTES_MAX) = usize::try_from(count) else {
-        let code = SqlState::ExternalRoutineInvocationException;
-        return Err(Failure::new(code, "Length not in range"));
+        return Err(failed("Length not in range"));
     };
     let mut bytes = vec![0u8; count];
     rand::fill(&mut bytes[..]);
@@ -68,6 +78,7 @@ fn random_bytes(count: i32) -> Result<Value> {
 }
 
 const B: DataType = DataType::Bytea;
+const T: DataType = TEXT_TYPE;
 
 macro_rules! sha {
     ($name:literal) => {
@@ -77,7 +88,22 @@ macro_rules! sha {
 
 const DIGEST: &str = "a hash by the named algorithm (pgcrypto)";
 const HMAC: &str = "the HMAC of data and a key by the named algorithm (pgcrypto)";
+const RAW: &str = "applies AES or Blowfish with a raw key, without authentication (pgcrypto)";
+const ENCRYPTED: &str = "an OpenPGP message that is encrypted with a password (pgcrypto)";
+const DECRYPTED: &str = "the content of an OpenPGP message that is encrypted with a password (pgcrypto)";
 
+/// A function that draws random bytes in each call.
+const fn random(
+    name: &'static str,
+    arguments: &'static [Argument],
+    returns: DataType,
+    kernel: fn(&[Value], &dyn Sessions) -> Result<Value>,
+    summary: &'static str,
+) -> Function {
+    Function::new(name, arguments, Returns::Is(returns), Kernel::PerRow(kernel), summary)
+}
+
+#[rustfmt::skip]
 pub(super) static FUNCTIONS: &[Function] = &[
     sha!("sha224"),
     sha!("sha256"),
@@ -87,11 +113,23 @@ pub(super) static FUNCTIONS: &[Function] = &[
     row("digest", &[BYTEA, TEXT], B, digest, DIGEST),
     row("hmac", &[TEXT, TEXT, TEXT], B, digest, HMAC),
     row("hmac", &[BYTEA, BYTEA, TEXT], B, digest, HMAC),
-    Function::new(
-        "gen_random_bytes",
-        &[INT4],
-        Returns::Is(B),
-        Kernel::PerRow(|v, _| arguments!(v, Value::Int4(count) => random_bytes(*count))),
-        "cryptographically strong random bytes (pgcrypto)",
-    ),
+    random("gen_random_bytes", &[INT4], B, |v, _| arguments!(v, Value::Int4(count) => random_bytes(*count)), "cryptographically strong random bytes (pgcrypto)"),
+    row("crypt", &[TEXT, TEXT], T, password::crypt, "the hash of a password, with a new salt or that of an earlier hash (pgcrypto)"),
+    random("gen_salt", &[TEXT], T, |v, _| password::gen_salt(v), "a salt for `crypt`, of the kind `bf` or `md5` (pgcrypto)"),
+    random("gen_salt", &[TEXT, INT4], T, |v, _| password::gen_salt(v), "a salt for `crypt`, with a cost (pgcrypto)"),
+    row("encrypt", &[BYTEA, BYTEA, TEXT], B, cipher::encrypt, RAW),
+    row("decrypt", &[BYTEA, BYTEA, TEXT], B, cipher::decrypt, RAW),
+    row("encrypt_iv", &[BYTEA, BYTEA, BYTEA, TEXT], B, cipher::encrypt, RAW),
+    row("decrypt_iv", &[BYTEA, BYTEA, BYTEA, TEXT], B, cipher::decrypt, RAW),
+    random("pgp_sym_encrypt", &[TEXT, TEXT], B, |v, _| pgp::encrypt(v), ENCRYPTED),
+    random("pgp_sym_encrypt", &[TEXT, TEXT, TEXT], B, |v, _| pgp::encrypt(v), ENCRYPTED),
+    random("pgp_sym_encrypt_bytea", &[BYTEA, TEXT], B, |v, _| pgp::encrypt(v), ENCRYPTED),
+    random("pgp_sym_encrypt_bytea", &[BYTEA, TEXT, TEXT], B, |v, _| pgp::encrypt(v), ENCRYPTED),
+    row("pgp_sym_decrypt", &[BYTEA, TEXT], T, pgp::decrypt::<true>, DECRYPTED),
+    row("pgp_sym_decrypt", &[BYTEA, TEXT, TEXT], T, pgp::decrypt::<true>, DECRYPTED),
+    row("pgp_sym_decrypt_bytea", &[BYTEA, TEXT], B, pgp::decrypt::<false>, DECRYPTED),
+    row("pgp_sym_decrypt_bytea", &[BYTEA, TEXT, TEXT], B, pgp::decrypt::<false>, DECRYPTED),
+    row("armor", &[BYTEA], T, armor::armor, "bytes in OpenPGP's ASCII armor (pgcrypto)"),
+    row("armor", &[BYTEA, TEXTS, TEXTS], T, armor::armor, "bytes in OpenPGP's ASCII armor, with headers (pgcrypto)"),
+    row("dearmor", &[TEXT], B, armor::dearmor, "the bytes in an ASCII armor (pgcrypto)"),
 ];

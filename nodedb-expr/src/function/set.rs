@@ -6,6 +6,7 @@ use std::fmt;
 use nodedb_types::{DataType, Failure, Result, SqlState, Value};
 
 use super::array::TEXTS;
+use super::crypto::armor;
 use super::json::{json, plain};
 use super::spatial::{access::dump, cell};
 use super::{TEXT_TYPE, arguments, json_text};
@@ -135,6 +136,8 @@ static FUNCTIONS: &[SetFunction] = &[
     set(OPTION_VALUE, &[TEXTS], T, |v| {
         options(v, |_, value| value.into())
     }),
+    set(HEADER_KEY, &[T], T, |v| armor::headers(v, 0)),
+    set(HEADER_VALUE, &[T], T, |v| armor::headers(v, 1)),
     set(KEYWORD, &[], T, |_| Ok(keywords(|word, _| word))),
     set(KEYWORD_CODE, &[], T, |_| {
         Ok(keywords(
@@ -176,6 +179,8 @@ const FIELD_PATH: &str = "jsonb_fields.path";
 const FIELD_TYPE: &str = "jsonb_fields.type";
 const OPTION_NAME: &str = "pg_options_to_table.option_name";
 const OPTION_VALUE: &str = "pg_options_to_table.option_value";
+const HEADER_KEY: &str = "pgp_armor_headers.key";
+const HEADER_VALUE: &str = "pgp_armor_headers.value";
 const DUMP_PATH: &str = "st_dump.path";
 const DUMP_SHAPE: &str = "st_dump.geom";
 
@@ -199,6 +204,7 @@ pub fn record(name: &str) -> Option<Columns> {
             ("catcode", KEYWORD_CODE),
             ("catdesc", KEYWORD_KIND),
         ]),
+        "pgp_armor_headers" => Some(&[("key", HEADER_KEY), ("value", HEADER_VALUE)]),
         "jsonb_fields" => Some(&[("path", FIELD_PATH), ("type", FIELD_TYPE)]),
         "st_dump" => Some(&[("path", DUMP_PATH), ("geom", DUMP_SHAPE)]),
         _ => super::text_search::rows::record(name),
