@@ -171,6 +171,17 @@ impl SnapshotSlot {
             snapshot,
         }
     }
+
+    /// Takes a snapshot that another thread has taken before. That thread must keep its guard while this one is in use.
+    pub fn share(&self, snapshot: CommitTs) -> SnapshotGuard {
+        let mut held = self.0.held.borrow_mut();
+        *held.entry(snapshot.0).or_insert(0) += 1;
+        self.0.publish(&held);
+        SnapshotGuard {
+            slot: self.clone(),
+            snapshot,
+        }
+    }
 }
 
 /// Registers an MVCC snapshot as in use. Until the guard is dropped, the cores keep the row versions that the snapshot

@@ -284,6 +284,16 @@ pub trait Sessions: Send + Sync {
         Vec::new()
     }
 
+    /// Returns the connection of the given session, or `None` if there is no such session.
+    fn connection(&self, _process_id: i32) -> Option<Connection> {
+        None
+    }
+
+    /// When the node began to serve, in microseconds since 1970.
+    fn started_us(&self) -> i64 {
+        0
+    }
+
     /// Returns how full the queue of `NOTIFY` messages is, from 0 to 1.
     fn notification_queue_usage(&self) -> f64 {
         0.0
@@ -298,6 +308,16 @@ pub trait Sessions: Send + Sync {
 
     /// The node's clock, in microseconds since 1970.
     fn now_us(&self) -> i64;
+}
+
+/// What a session can ask about its own connection.
+pub struct Connection {
+    /// The client's address. `None` for a background job, and for a client in the server's process.
+    pub client: Option<std::net::SocketAddr>,
+    /// The address to which the client has connected.
+    pub server: Option<std::net::SocketAddr>,
+    /// The text of the statement that the client has sent.
+    pub statement: Arc<str>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -1,5 +1,12 @@
 //! Every bound of the server in one place, each with its reason (B1).
 
+/// Most ended transactions with an id whose outcome a node remembers, for `pg_xact_status` and `pg_current_snapshot`. Each
+/// takes 24 bytes.
+pub const ENDED_TRANSACTIONS_MAX: usize = 1 << 16;
+
+/// Most snapshots that one transaction exports. Each is kept by a task until the transaction ends.
+pub const EXPORTED_SNAPSHOTS_MAX: usize = 100;
+
 /// The minimum number of shards in a data directory. It is enough to use all cores of a laptop.
 pub const SHARDS_MIN: u16 = 4;
 /// The maximum number of shards. Each step of a schema change writes a record per shard, which must stay cheap.

@@ -35,6 +35,8 @@ const SEARCHED_BYTES_MAX: usize = 16 * SHOWN_BYTES_MAX;
 pub struct Origin {
     pub protocol: Protocol,
     pub client: Option<SocketAddr>,
+    /// The address to which the client has connected.
+    pub server: Option<SocketAddr>,
     /// The TLS parameters of the connection. `None` if it is not encrypted.
     pub encryption: Option<Encryption>,
     /// The database that the client asked to connect to. `None` means the database of the `Worker` that opens the session.

@@ -23,6 +23,7 @@ pub mod restored;
 pub mod statistics;
 pub mod sync;
 pub mod topics;
+pub mod transactions;
 pub mod upcall;
 
 use std::any::Any;
@@ -40,7 +41,7 @@ use nodedb_bridge::runtime::Runtime;
 use nodedb_bridge::share::Claimant;
 use nodedb_bridge::trace::Tracer;
 use nodedb_expr::catalog::environment::{Environment, RowIds};
-use nodedb_expr::catalog::{Files, SessionInfo, Sessions, Signal};
+use nodedb_expr::catalog::{Connection, Files, SessionInfo, Sessions, Signal};
 use nodedb_query::plans::PlanCache;
 use nodedb_types::limits::KEPT_SHARE_OF_NODE;
 use nodedb_types::{
@@ -102,6 +103,9 @@ pub struct Node {
     pub is_on_network: AtomicBool,
     /// The state that the protocol listeners share. Its concrete type is defined in `nodedb-protocol`.
     pub listeners: OnceLock<Box<dyn Any + Send + Sync>>,
+    pub transactions: transactions::Transactions,
+    /// When the node began to serve, in microseconds since 1970.
+    started_us: i64,
     pub victims: Victims,
     pub advisory: Advisory,
     pub relations: TableLocks,
@@ -190,6 +194,8 @@ impl Node {
             sessions,
             is_on_network: AtomicBool::new(false),
             listeners: OnceLock::new(),
+            transactions: transactions::Transactions::default(),
+            started_us: clock.time().unix_us(),
             victims: Victims::default(),
             advisory: Advisory::default(),
             relations: TableLocks::default(),
@@ -245,6 +251,19 @@ impl Sessions for Node {
     fn channels(&self, process_id: i32) -> Vec<String> {
         let session = SessionId(u64::from(process_id as u32));
         self.sessions.notifications.channels(session)
+    }
+
+    fn connection(&self, process_id: i32) -> Option<Connection> {
+        let activity = self.sessions.activity(SessionId(u64::from(process_id as u32)))?;
+        Some(Connection {
+            client: activity.origin.client,
+            server: activity.origin.server,
+            statement: activity.present().statement,
+        })
+    }
+
+    fn started_us(&self) -> i64 {
+        self.started_us
     }
 
     fn notification_queue_usage(&self) -> f64 {

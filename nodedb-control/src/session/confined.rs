@@ -5,7 +5,7 @@
 
 use std::sync::Arc;
 
-use nodedb_expr::catalog::{Sessions, Signal};
+use nodedb_expr::catalog::{Connection, Sessions, Signal};
 use nodedb_sql::parse::{Parsed, Statement};
 use nodedb_sql::statement::Class;
 use nodedb_sql::statement::maintenance::Maintenance;
@@ -81,6 +81,14 @@ impl Sessions for Watched {
 
     fn notification_queue_usage(&self) -> f64 {
         self.0.notification_queue_usage()
+    }
+
+    fn connection(&self, process_id: i32) -> Option<Connection> {
+        self.0.connection(process_id)
+    }
+
+    fn started_us(&self) -> i64 {
+        Sessions::started_us(&*self.0)
     }
 
     fn blockers(&self, process_id: i32) -> Vec<i32> {

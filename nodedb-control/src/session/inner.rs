@@ -47,6 +47,8 @@ pub(super) struct Inner {
     /// While a schedule runs a procedure: the insert of the row that records this run of the schedule. If the procedure
     /// runs `ROLLBACK`, the row is lost, and is inserted again from here. Cleared when the procedure commits.
     pub claim: RefCell<Option<nodedb_bridge::plan::RowWrite>>,
+    /// The seed of `random()` in the next statement, once the session has called `setseed`.
+    pub random_seed: Cell<Option<u64>>,
     pub model_calls: Cell<super::routine::embed::Calls>,
 }
 

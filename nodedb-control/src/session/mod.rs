@@ -827,6 +827,10 @@ impl Session {
     pub fn environment(&self) -> Environment {
         let mut environment = self.worker.environment(&self.info);
         self.confine_sessions(&mut environment.sessions);
+        if let Some(seed) = self.inner.random_seed.get() {
+            environment.random_seed = seed;
+            self.inner.random_seed.set(Some(seed.wrapping_add(1)));
+        }
         if let Some(transaction) = self.transaction() {
             environment.now_us = transaction.now_us;
             environment.trigger_depth = self.inner.trigger_depth();

@@ -472,6 +472,10 @@ impl Session {
                 }
                 "SET"
             }
+            Control::SetSnapshot(name) => {
+                self.block_for("SET TRANSACTION SNAPSHOT")?.import_snapshot(name)?;
+                "SET"
+            }
             Control::SetConstraints {
                 names,
                 are_deferred,

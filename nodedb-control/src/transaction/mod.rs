@@ -10,6 +10,7 @@ mod context;
 pub(crate) mod counting;
 pub mod deadlock;
 pub mod deferred;
+mod identity;
 pub mod locks;
 pub mod messages;
 pub mod notifications;
@@ -98,6 +99,8 @@ pub struct Transaction {
     advisory: RefCell<Vec<(CommandNumber, advisory::Held)>>,
     /// It has rows of the audit log.
     is_audited: Cell<bool>,
+    /// `None` until it gets a public id, or exports or imports a snapshot.
+    identity: RefCell<Option<Box<identity::Identity>>>,
 }
 
 /// The handle through which one statement reads and writes in an open transaction. It holds the transaction and the
@@ -171,6 +174,7 @@ impl Transaction {
             relations: RefCell::default(),
             advisory: RefCell::default(),
             is_audited: Cell::new(false),
+            identity: RefCell::default(),
         })
     }
 
@@ -528,6 +532,7 @@ impl Transaction {
                 .notify(self.last.get(), notifications, || context.account())?;
         }
         if self.shards.borrow().writes == 0 {
+            identity::end(self.identity.take(), None);
             // Before its locks are released, so that the next holder's notifications come later.
             let (ticket, now) = (self.ticket(), self.worker.node.clock.now());
             Box::pin(self.roll_back()).await;
@@ -554,7 +559,10 @@ impl Transaction {
         let shards = Vec::from_iter(written);
         let writing = self.worker.dispatcher.owners(shards.iter().copied());
         only_locking.retain(|core| !writing.contains(core));
+        // The commit goes on even if the session ends.
+        let identity = self.identity.take();
         if shards.is_empty() {
+            identity::end(identity, None);
             self.relations.take();
             return Ok(());
         }
@@ -572,6 +580,7 @@ impl Transaction {
                 (by.session, transaction.worker.database()),
             );
             let committed = two_phase::end(by, transaction.id, shards, check, is_small).await;
+            identity::end(identity, committed.as_ref().err());
             let steps = match &committed {
                 Ok(commit_ts) => transaction.publish(*commit_ts),
                 Err(_) => transaction.schema.undo(0),
@@ -659,6 +668,7 @@ impl Transaction {
     /// What is to be done to end it without an effect.
     fn abort(&self) -> Option<impl Future<Output = ()> + 'static> {
         self.end_cursors();
+        self.identity.take();
         let cores = self.cores();
         self.shards.take();
         self.deferred.changes.take();

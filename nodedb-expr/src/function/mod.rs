@@ -55,6 +55,7 @@ pub mod resolve;
 
 pub mod search;
 mod sequence;
+mod server;
 pub mod set;
 mod sketch;
 mod spatial;
@@ -66,6 +67,7 @@ pub mod text_search;
 pub mod tile;
 mod time;
 pub mod time_bucket;
+mod transaction;
 mod trigonometry;
 pub mod trigram;
 pub mod user_type;
@@ -373,6 +375,8 @@ static TABLES: &[&[Function]] = &[
     number_template::input::FUNCTIONS,
     null::FUNCTIONS,
     monitoring::FUNCTIONS,
+    server::FUNCTIONS,
+    transaction::FUNCTIONS,
     notification::FUNCTIONS,
     bit::FUNCTIONS,
     network::FUNCTIONS,

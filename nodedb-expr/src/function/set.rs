@@ -214,6 +214,7 @@ pub fn record(name: &str) -> Option<Columns> {
 fn all() -> impl Iterator<Item = &'static SetFunction> {
     let others = [
         super::jsonpath::SET_FUNCTIONS,
+        super::transaction::SET_FUNCTIONS,
         super::text_search::rows::FUNCTIONS,
     ];
     FUNCTIONS.iter().chain(others.into_iter().flatten())

@@ -206,13 +206,6 @@ pub(super) static FUNCTIONS: &[Function] = &[
         "the session runs on a follower",
     ),
     row(
-        "txid_current",
-        &[],
-        DataType::Int8,
-        |_| Err(Failure::unsupported("txid_current")),
-        "transaction numbers are not shown",
-    ),
-    row(
         "pg_relation_is_publishable",
         &[INT8],
         B,

@@ -1,8 +1,11 @@
-//! Built-in functions that wait or change the session. They are called like routines, so no kernel blocks a thread.
+//! Built-in functions that wait, change the session or need its transaction.
+//!
+//! They are called like routines, so no kernel blocks a thread.
 
 use std::sync::{Arc, LazyLock};
 
 use nodedb_types::datatype::table::pseudo::VOID;
+use nodedb_types::datatype::table::snapshot::TXID_SNAPSHOT;
 use nodedb_types::{CollectionId, DataType, RelationName};
 
 use super::{Attributes, Declared, Form, Language, Mode, Parameter, Routine, RoutineKind};
@@ -15,6 +18,14 @@ pub enum Internal {
     SleepFor,
     SleepUntil,
     SetConfig,
+    SetSeed,
+    /// `pg_terminate_backend` with a time to wait.
+    Terminate,
+    TransactionId,
+    TransactionIdIfAssigned,
+    TransactionStatus,
+    CurrentSnapshot,
+    ExportSnapshot,
     Embed,
     Event(super::EventFunction),
 }
@@ -22,12 +33,19 @@ pub enum Internal {
 const TEXT: DataType = DataType::Text(None);
 
 #[rustfmt::skip]
-const FUNCTIONS: [(&str, Internal, &[DataType], DataType); 5] = [
+const FUNCTIONS: [(&str, Internal, &[DataType], DataType); 12] = [
     ("pg_sleep", Internal::Sleep, &[DataType::Float8], VOID),
     ("pg_sleep_for", Internal::SleepFor, &[DataType::Interval], VOID),
     ("pg_sleep_until", Internal::SleepUntil, &[DataType::TimestampTz], VOID),
     ("set_config", Internal::SetConfig, &[TEXT, TEXT, DataType::Bool], TEXT),
     ("embed", Internal::Embed, &[TEXT, TEXT], DataType::Vector(None)),
+    ("setseed", Internal::SetSeed, &[DataType::Float8], VOID),
+    ("pg_terminate_backend", Internal::Terminate, &[DataType::Int4, DataType::Int8], DataType::Bool),
+    ("pg_export_snapshot", Internal::ExportSnapshot, &[], TEXT),
+    ("txid_current", Internal::TransactionId, &[], DataType::Int8),
+    ("txid_current_if_assigned", Internal::TransactionIdIfAssigned, &[], DataType::Int8),
+    ("txid_status", Internal::TransactionStatus, &[DataType::Int8], TEXT),
+    ("txid_current_snapshot", Internal::CurrentSnapshot, &[], TXID_SNAPSHOT),
 ];
 
 static ROUTINES: LazyLock<[Arc<Routine>; FUNCTIONS.len()]> = LazyLock::new(|| {
@@ -52,7 +70,7 @@ static ROUTINES: LazyLock<[Arc<Routine>; FUNCTIONS.len()]> = LazyLock::new(|| {
             attributes: Attributes {
                 is_strict: internal != Internal::SetConfig,
                 volatility: match internal {
-                    Internal::Embed => Volatility::Stable,
+                    Internal::Embed | Internal::TransactionId | Internal::TransactionIdIfAssigned | Internal::CurrentSnapshot => Volatility::Stable,
                     _ => Volatility::Volatile,
                 },
                 ..Attributes::default()

@@ -182,6 +182,7 @@ async fn connection(
         database: None,
         protocol: Protocol::Http,
         client: stream.client(),
+        server: stream.server(),
         encryption: stream.encryption(),
     };
     let certified = Certified(stream.certified().map(Arc::from));

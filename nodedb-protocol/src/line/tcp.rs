@@ -101,6 +101,7 @@ async fn run(stream: Stream, worker: &Rc<Worker>, idle: &Cell<bool>) -> Result<(
         database: None,
         protocol: Protocol::Points,
         client,
+        server: incoming.stream.server(),
         encryption: incoming.stream.encryption(),
     };
     login::check_encrypted(origin)?;

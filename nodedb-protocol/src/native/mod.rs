@@ -75,6 +75,7 @@ pub async fn serve(mut stream: Stream, worker: Rc<Worker>) {
         database: None,
         protocol: Protocol::Native,
         client,
+        server: stream.server(),
         encryption: stream.encryption(),
     };
     let (certified, admission) = (stream.certified(), stream.admission.clone());

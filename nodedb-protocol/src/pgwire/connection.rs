@@ -56,6 +56,7 @@ pub async fn serve(stream: Stream, worker: Rc<Worker>) {
         database: None,
         protocol: Protocol::Postgres,
         client: stream.client(),
+        server: stream.server(),
         encryption: None,
     };
     let mut socket = Socket::new(stream, worker.node.shared().buffers.clone());

@@ -99,6 +99,7 @@ pub async fn serve(mut stream: Stream, worker: Rc<Worker>) {
         database: None,
         protocol: Protocol::Resp,
         client,
+        server: stream.server(),
         encryption: stream.encryption(),
     };
     Counters::add(&worker.node.counters.connections, 1);

@@ -85,7 +85,7 @@ pub const STATEMENTS: &[Syntax] = &[
     row("abort", transaction::rollback, "ROLLBACK", Transaction, "The same as `ROLLBACK`."),
     row("savepoint", transaction::savepoint, "SAVEPOINT", Transaction, "Names a point to roll back to."),
     row("release", transaction::savepoint, "RELEASE", Transaction, "Forgets a savepoint."),
-    row("set transaction", transaction::set, "SET", Transaction, "Sets the isolation level and the access mode."),
+    row("set transaction", transaction::set, "SET", Transaction, "Sets the isolation level and the access mode, or imports a snapshot."),
     row("set local transaction", transaction::set, "SET", Transaction, "The same as `SET TRANSACTION`."),
     row("set session characteristics", transaction::set, "SET", Transaction, "Sets the modes of later transactions."),
     row("set constraints", transaction::constraints, "SET CONSTRAINTS", Transaction, "Defers foreign keys, or checks them now."),

@@ -5,7 +5,7 @@ use sqlparser::parser::Parser;
 use super::Statement;
 use super::table::phrase_of;
 use crate::grammar::{Grammar, ParseResult};
-use crate::print::{Name, Print, Printer, when};
+use crate::print::{Literal, Name, Print, Printer, when};
 use sqlparser::ast::ObjectName;
 
 /// The isolation level of a transaction.
@@ -81,6 +81,8 @@ pub enum Control {
     RollbackTo(String),
     /// `SET TRANSACTION`: sets the isolation level or other modes of the current transaction.
     Set(Modes),
+    /// `SET TRANSACTION SNAPSHOT`, with the name that `pg_export_snapshot` has returned.
+    SetSnapshot(String),
     /// `SET SESSION CHARACTERISTICS AS TRANSACTION`: sets defaults, such as the isolation level, for the session's later
     /// transactions.
     SetSession(Modes),
@@ -184,9 +186,11 @@ pub(super) fn savepoint(parser: &mut Parser) -> ParseResult<Statement> {
 }
 
 pub(super) fn set(parser: &mut Parser) -> ParseResult<Statement> {
-    parser.refuse(&["set transaction snapshot"], "")?;
     parser.need("set")?;
     parser.eat("local");
+    if parser.eat("transaction snapshot") {
+        return Ok(Statement::Transaction(Control::SetSnapshot(parser.string()?)));
+    }
     let control = if parser.eat("session characteristics as") {
         Control::SetSession
     } else {
@@ -282,6 +286,7 @@ impl Print for Control {
             Control::Release(name) => out.put(("RELEASE SAVEPOINT ", Name(name))),
             Control::RollbackTo(name) => out.put(("ROLLBACK TO SAVEPOINT ", Name(name))),
             Control::Set(modes) => out.put(("SET TRANSACTION", modes)),
+            Control::SetSnapshot(name) => out.put(("SET TRANSACTION SNAPSHOT ", Literal(name))),
             Control::SetSession(modes) => {
                 out.put(("SET SESSION CHARACTERISTICS AS TRANSACTION", modes))
             }

@@ -4,7 +4,7 @@
 //! |---|---|
 //! | [`calling`] | statements that call routines, and `CALL` |
 //! | [`sql`] | bodies in SQL |
-//! | [`internal`] | `pg_sleep`, `set_config` and `embed` |
+//! | [`internal`] | `pg_sleep`, `set_config`, `txid_current` and their like |
 //! | [`event`] | the functions of change streams, topics and schedules |
 //! | [`restricted`] | calls from the query of a materialized view or of `CREATE TABLE … AS` |
 //! | [`isolated`] | calls that run as another role than the session's current one |
@@ -107,7 +107,7 @@ impl Session {
                 let value = Box::pin(internal::run_internal(
                     session,
                     function,
-                    &call.arguments,
+                    &call,
                     deadline,
                 ))
                 .await;

@@ -20,6 +20,7 @@ pub mod pseudo;
 pub mod range;
 pub mod refcursor;
 pub mod regconfig;
+pub mod snapshot;
 pub mod sparsevec;
 pub mod tid;
 pub mod time;
@@ -85,6 +86,8 @@ pub static TYPES: &[&TypeDefinition] = &[
     &range::TSTZ[1],
     &range::DATE[0],
     &range::DATE[1],
+    &snapshot::DEFINITION,
+    &snapshot::TXID_DEFINITION,
     &halfvec::DEFINITION,
     &sparsevec::DEFINITION,
     &pseudo::RECORD_DEFINITION,

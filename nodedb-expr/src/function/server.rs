@@ -1,0 +1,43 @@
+//! Functions that tell about the server and the session's connection to it.
+
+use std::net::SocketAddr;
+
+use nodedb_types::datatype::table::network::INET;
+use nodedb_types::value::Element;
+use nodedb_types::{DataType, Result, Value};
+
+use super::{Argument, Function, INT4, TEXT_TYPE, row, stable};
+use crate::catalog::Connection;
+use crate::catalog::environment::Environment;
+
+fn connection(environment: &Environment) -> Option<Connection> {
+    environment.sessions.connection(environment.session.process_id)
+}
+
+fn address(of: Option<SocketAddr>) -> Result<Value> {
+    of.map_or(Ok(Value::Null), |of| nodedb_types::text::parse(&of.ip().to_canonical().to_string(), &INET))
+}
+
+fn port(of: Option<SocketAddr>) -> Result<Value> {
+    Ok(of.map(|of| i32::from(of.port())).into())
+}
+
+fn started(_: &[Value], environment: &Environment) -> Result<Value> {
+    Ok(Value::TimestampTz(environment.sessions.started_us()))
+}
+
+const I: DataType = DataType::Int4;
+
+#[rustfmt::skip]
+pub(super) static FUNCTIONS: &[Function] = &[
+    stable("inet_client_addr", &[], INET, |_, e| address(connection(e).and_then(|own| own.client)), "the client's address"),
+    stable("inet_client_port", &[], I, |_, e| port(connection(e).and_then(|own| own.client)), "the client's port"),
+    stable("inet_server_addr", &[], INET, |_, e| address(connection(e).and_then(|own| own.server)), "the address to which the client has connected"),
+    stable("inet_server_port", &[], I, |_, e| port(connection(e).and_then(|own| own.server)), "the port to which the client has connected"),
+    stable("current_query", &[], TEXT_TYPE, |_, e| Ok(connection(e).map(|own| own.statement.to_string()).into()), "the statement that the client has sent"),
+    stable("pg_postmaster_start_time", &[], DataType::TimestampTz, started, "when the node began to serve"),
+    stable("pg_conf_load_time", &[], DataType::TimestampTz, started, "when the node read its configuration, which it does at its start"),
+    row("pg_jit_available", &[], DataType::Bool, |_| Ok(false.into()), "false: queries are not compiled to machine code"),
+    row("pg_column_compression", &[Argument::Any], TEXT_TYPE, |_| Ok(Value::Null), "NULL: values are not compressed one by one"),
+    row("pg_safe_snapshot_blocking_pids", &[INT4], DataType::Array(Element::Int4), |_| Ok(Vec::<i32>::new().into()), "an empty array: no session waits for a safe snapshot"),
+];
