@@ -4,7 +4,9 @@
 //! settings that cannot change an answer are in [`ineffective`] (Q1).
 
 pub mod accuracy;
+pub mod description;
 mod executor;
+mod fixed;
 mod ineffective;
 pub mod lock_timeouts;
 mod restrictions;
@@ -28,6 +30,7 @@ use nodedb_types::text::encoding::Encoding;
 use nodedb_types::{Failure, Result, SqlState};
 
 use accuracy::Accuracy;
+pub use fixed::refuse_unsupported;
 use lock_timeouts::LockTimeouts;
 use restrictions::{RESTRICTED_KINDS, TRUSTED_OWNERS, relation_kinds, role_names};
 
@@ -260,6 +263,13 @@ impl Settings {
         Arc::make_mut(&mut self.values).insert("in_hot_standby".to_owned(), "on".to_owned());
     }
 
+    /// Sets `port` and `ssl`, which describe the client's connection.
+    pub fn show_connection(&mut self, port: u16, is_encrypted: bool) {
+        let values = Arc::make_mut(&mut self.values);
+        values.insert("port".to_owned(), port.to_string());
+        values.extend(is_encrypted.then(|| ("ssl".to_owned(), "on".to_owned())));
+    }
+
     pub fn is_on_follower(&self) -> bool {
         self.values.contains_key("in_hot_standby")
     }
@@ -336,8 +346,9 @@ impl Settings {
                 format!("parameter \"{}\" cannot be changed", definition.name),
             ));
         };
+        let checked = check(&self.completed(definition.name, value));
         let value =
-            check(&self.completed(definition.name, value)).map_err(|refusal| match refusal {
+            checked.and_then(|value| description::with_unit(definition.name, value)).map_err(|refusal| match refusal {
                 Refusal::Invalid => Failure::new(
                     SqlState::InvalidParameterValue,
                     format!(
@@ -463,7 +474,7 @@ impl Settings {
             description: d.description,
         });
         // Every statement that is bound asks for them, so defaults are not copied.
-        let others = ineffective::TABLE.iter().map(|d| Setting {
+        let others = ineffective::TABLE.iter().chain(fixed::TABLE).map(|d| Setting {
             name: d.name.into(),
             value: match self.values.get(d.name) {
                 None if d.name != "transaction_deferrable" => d.default.into(),
@@ -635,7 +646,7 @@ pub fn check_settings_bytes(bytes: usize) -> Result<()> {
 fn known(name: &str) -> &'static Definition {
     let found = TABLE
         .iter()
-        .chain(ineffective::TABLE)
+        .chain(ineffective::TABLE).chain(fixed::TABLE)
         .find(|d| d.name == name);
     found.expect("the table has it")
 }
@@ -658,11 +669,12 @@ fn own_name(name: &str) -> Option<String> {
 fn definition(name: &str) -> Result<&'static Definition> {
     if let Some(definition) = TABLE
         .iter()
-        .chain(ineffective::TABLE)
+        .chain(ineffective::TABLE).chain(fixed::TABLE)
         .find(|d| d.name.eq_ignore_ascii_case(name))
     {
         return Ok(definition);
     }
+    refuse_unsupported(name)?;
     let failure = Failure::new(
         SqlState::UndefinedObject,
         format!("unrecognized configuration parameter \"{name}\""),

@@ -158,7 +158,10 @@ impl Session {
         parameters: impl IntoIterator<Item = (&'a str, &'a str)>,
         secret: Vec<u8>,
     ) -> Result<Session> {
-        let settings = Settings::new(&role.name, parameters)?;
+        let mut settings = Settings::new(&role.name, parameters)?;
+        if let Some(server) = origin.server {
+            settings.show_connection(server.port(), origin.encryption.is_some());
+        }
         let node = &worker.node;
         let claimant = Claimant::of_role(role);
         worker.runtime.work_for(claimant);

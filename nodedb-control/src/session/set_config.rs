@@ -63,7 +63,13 @@ fn set_all(
         if !is_local {
             session.set_for_good(&name);
         } else if !session.set_local(&name)? {
-            shown.push(value);
+            // The transaction ends with this statement, so the value is only checked.
+            let mut trial = session.settings.clone();
+            match &value {
+                Value::Text(value) => trial.set(&name, value)?,
+                _ => trial.reset(&name)?,
+            }
+            shown.push(Value::Text(trial.get(&name).unwrap_or_default()));
             continue;
         }
         match &value {

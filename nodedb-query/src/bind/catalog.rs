@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use nodedb_expr::catalog::Registry;
 use nodedb_expr::catalog::lookup::SharedLookup;
-use nodedb_expr::expr::Expr;
+use nodedb_expr::expr::{Expr, Unknown};
 use nodedb_expr::function::resolve::undefined;
 use nodedb_expr::function::{Function, Kernel, array};
 use nodedb_expr::name::{PG_CATALOG, no_relation, qualified, relation_name};
@@ -106,7 +106,7 @@ fn constant_for(
     Ok(Some(Expr::Constant(value, data_type)))
 }
 
-/// A setting of the session: its function is given all of them.
+/// A setting of the session: its function is given all that its first argument may name.
 fn current_setting(binder: &mut Binder<'_>, arguments: &[&ast::Expr]) -> Result<Option<Expr>> {
     let (name, missing_ok) = match arguments {
         [name] => (binder.expr(name)?, Expr::bool(false)),
@@ -114,9 +114,15 @@ fn current_setting(binder: &mut Binder<'_>, arguments: &[&ast::Expr]) -> Result<
         _ => return Err(undefined("current_setting", &[])),
     };
     binder.statement.reads_catalog = true;
-    let settings = binder.context.catalog.settings().into_iter();
+    let mut settings = binder.context.catalog.settings();
+    if let Expr::Unknown(Unknown::Text(wanted, _)) = &name {
+        settings.retain(|setting| setting.name.eq_ignore_ascii_case(wanted));
+        if settings.is_empty() && arguments.len() == 1 {
+            crate::settings::refuse_unsupported(wanted)?;
+        }
+    }
     let pairs =
-        settings.flat_map(|setting| [setting.name.into_owned(), setting.value.into_owned()]);
+        settings.into_iter().flat_map(|setting| [setting.name.into_owned(), setting.value.into_owned()]);
     let pairs: Vec<String> = pairs.collect();
     let all = Expr::Constant(pairs.into(), array::TEXTS);
     let arguments = vec![name, missing_ok, all];

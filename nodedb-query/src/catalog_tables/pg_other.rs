@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use nodedb_expr::catalog::Setting;
 use nodedb_expr::collation;
 use nodedb_expr::oid::{OWNER_OID, PG_CATALOG_OID, table_oid};
 use nodedb_types::access::{Access, ObjectKind, Part, Privilege};
@@ -14,8 +15,9 @@ use super::access::{Roles, owner_oid};
 use super::layout::{LAYOUTS, Layout};
 use super::lookup::namespace_names;
 use super::{
-    NO, NULL, Row, Snapshot, Table, Values, YES, int, list_or_null, named, oid, table_of, text,
+    NULL, Row, Snapshot, Table, Values, YES, int, list_or_null, named, oid, table_of, text,
 };
+use crate::settings::description::Description;
 
 pub(super) static TABLES: &[Table] = &[
     table_of("pg_namespace", "oid, nspname, nspowner, nspacl",
@@ -33,10 +35,7 @@ named("collation_character_set_applicability", |snapshot| standard_collations(sn
     table_of("pg_user", "usename, usesysid, usecreatedb, usesuper, userepl, usebypassrls, passwd, valuntil, useconfig",
         users,
     ),
-    table_of("pg_settings", "name, setting, unit, category, short_desc, extra_desc, context, vartype, source, min_val, max_val,
-         enumvals, boot_val, reset_val, sourcefile, sourceline, pending_restart",
-        settings,
-    ),
+    named("pg_settings", settings),
     // NodeDB's own.
     table_of("ndb_streams", "name, collection, retention_bytes, created_ts, relid, acl, columns, filter, snapshot, format",
         streams,
@@ -187,35 +186,20 @@ fn users(snapshot: &Snapshot) -> Vec<Values> {
         .collect()
 }
 
-fn settings(snapshot: &Snapshot) -> Vec<Values> {
-    snapshot
-        .catalog
-        .settings()
-        .into_iter()
-        // Not those that applications have made up.
-        .filter(|setting| !setting.name.contains('.'))
-        .map(|s| {
-            vec![
-                text(s.name),
-                text(&*s.value),
-                NULL,
-                text("Settings"),
-                text(s.description),
-                NULL,
-                text("user"),
-                text("string"),
-                text("default"),
-                NULL,
-                NULL,
-                NULL,
-                text(&*s.value),
-                text(&*s.value),
-                NULL,
-                NULL,
-                NO,
-            ]
+fn settings(snapshot: &Snapshot) -> Vec<Row> {
+    let row = |setting: Setting| {
+        let own = Description::of(&setting.name)?;
+        let is_set = own.context == "user" && setting.value != own.default;
+        let default = own.without_unit(if is_set { own.default } else { &setting.value });
+        Some(row! {
+            name: &*setting.name, setting: own.without_unit(&setting.value), unit: own.unit(), category: "Settings",
+            short_desc: setting.description, context: own.context, vartype: own.kind,
+            source: if is_set { "session" } else { "default" }, boot_val: &*default, reset_val: &*default, pending_restart: false,
         })
-        .collect()
+    };
+    let all = snapshot.catalog.settings().into_iter();
+    // Not those that applications have made up.
+    all.filter(|setting| !setting.name.contains('.')).filter_map(row).collect()
 }
 
 fn streams(snapshot: &Snapshot) -> Vec<Values> {
