@@ -347,8 +347,9 @@ impl Settings {
             ));
         };
         let checked = check(&self.completed(definition.name, value));
-        let value =
-            checked.and_then(|value| description::with_unit(definition.name, value)).map_err(|refusal| match refusal {
+        let value = checked
+            .and_then(|value| description::with_unit(definition.name, value))
+            .map_err(|refusal| match refusal {
                 Refusal::Invalid => Failure::new(
                     SqlState::InvalidParameterValue,
                     format!(
@@ -474,14 +475,17 @@ impl Settings {
             description: d.description,
         });
         // Every statement that is bound asks for them, so defaults are not copied.
-        let others = ineffective::TABLE.iter().chain(fixed::TABLE).map(|d| Setting {
-            name: d.name.into(),
-            value: match self.values.get(d.name) {
-                None if d.name != "transaction_deferrable" => d.default.into(),
-                _ => self.value(d).into(),
-            },
-            description: d.description,
-        });
+        let others = ineffective::TABLE
+            .iter()
+            .chain(fixed::TABLE)
+            .map(|d| Setting {
+                name: d.name.into(),
+                value: match self.values.get(d.name) {
+                    None if d.name != "transaction_deferrable" => d.default.into(),
+                    _ => self.value(d).into(),
+                },
+                description: d.description,
+            });
         effective.chain(others).collect()
     }
 
@@ -646,7 +650,8 @@ pub fn check_settings_bytes(bytes: usize) -> Result<()> {
 fn known(name: &str) -> &'static Definition {
     let found = TABLE
         .iter()
-        .chain(ineffective::TABLE).chain(fixed::TABLE)
+        .chain(ineffective::TABLE)
+        .chain(fixed::TABLE)
         .find(|d| d.name == name);
     found.expect("the table has it")
 }
@@ -669,7 +674,8 @@ fn own_name(name: &str) -> Option<String> {
 fn definition(name: &str) -> Result<&'static Definition> {
     if let Some(definition) = TABLE
         .iter()
-        .chain(ineffective::TABLE).chain(fixed::TABLE)
+        .chain(ineffective::TABLE)
+        .chain(fixed::TABLE)
         .find(|d| d.name.eq_ignore_ascii_case(name))
     {
         return Ok(definition);

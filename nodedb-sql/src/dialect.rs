@@ -237,6 +237,10 @@ impl Dialect for NodeDialect {
             token if is(token, "grouping") && parser.sees("grouping sets (") => {
                 return Some(nested_sets(parser));
             }
+            token if is(token, "collation") && parser.sees("collation for (") => {
+                parser.eat("collation for");
+                return Some(parser.parse_function(crate::name::ident("pg_collation_for").into()));
+            }
             token if is(token, "trim") => return trim_blanks(parser),
             Token::Word(word) if matches!(word.keyword, Keyword::NoKeyword | Keyword::NAME) => {
                 return typed_literal(parser);
@@ -436,7 +440,7 @@ fn expanded_row(parser: &mut Parser) -> Option<Result<Expr, ParserError>> {
     Some(parse())
 }
 
-/// `TRIM([side] FROM text)`, which names no characters.
+/// `TRIM([side] FROM text [, characters])`.
 fn trim_blanks(parser: &mut Parser) -> Option<Result<Expr, ParserError>> {
     let trim_where = parser.choose(&[
         ("trim ( from", None),
@@ -445,10 +449,14 @@ fn trim_blanks(parser: &mut Parser) -> Option<Result<Expr, ParserError>> {
         ("trim ( trailing from", Some(ast::TrimWhereField::Trailing)),
     ])?;
     Some(parser.parse_expr().and_then(|text| {
+        let trim_what = parser
+            .eat(",")
+            .then(|| parser.parse_expr().map(Box::new))
+            .transpose()?;
         parser.expect_token(&Token::RParen)?;
         Ok(Expr::Trim {
             trim_where,
-            trim_what: None,
+            trim_what,
             expr: Box::new(text),
             trim_characters: None,
         })

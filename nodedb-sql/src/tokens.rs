@@ -75,6 +75,13 @@ pub(crate) fn tokenize(text: &str) -> Result<Vec<TokenWithSpan>, TokenizerError>
                 tokens.pop();
                 continue;
             }
+            // The older form of the text search operator `@@`.
+            (Token::AtSign, [.., last])
+                if last.token == Token::AtAt && last.span.end == span.start =>
+            {
+                last.token = operator("@@@");
+                continue;
+            }
             // The older form of `f(a => 1)`.
             (Token::Assignment, _) => Token::RArrow,
             (Token::CustomBinaryOperator(symbol), _) if signs_begin(&symbol) < symbol.len() => {

@@ -254,7 +254,9 @@ impl Sessions for Node {
     }
 
     fn connection(&self, process_id: i32) -> Option<Connection> {
-        let activity = self.sessions.activity(SessionId(u64::from(process_id as u32)))?;
+        let activity = self
+            .sessions
+            .activity(SessionId(u64::from(process_id as u32)))?;
         Some(Connection {
             client: activity.origin.client,
             server: activity.origin.server,

@@ -96,15 +96,23 @@ impl Transactions {
     pub(crate) fn snapshot(&self, at: CommitTs) -> Result<Snapshot> {
         let (state, xmax) = (self.state(), at.0 + 1);
         if at.0 < state.forgotten_until {
-            let detail = format!("More than {ENDED_TRANSACTIONS_MAX} transactions with an id have ended since it was taken.");
-            return Err(Failure::new(SqlState::SnapshotTooOld, "snapshot too old").with_detail(detail));
+            let detail = format!(
+                "More than {ENDED_TRANSACTIONS_MAX} transactions with an id have ended since it was taken."
+            );
+            return Err(
+                Failure::new(SqlState::SnapshotTooOld, "snapshot too old").with_detail(detail)
+            );
         }
         let later = state.ended.iter().rev().take_while(|own| own.at > at.0);
         let ids = later.map(|own| own.id).chain(state.running.iter().copied());
         let mut running: Vec<u64> = ids.filter(|id| *id < xmax).collect();
         running.sort_unstable();
         let xmin = running.first().copied().unwrap_or(xmax);
-        Ok(Snapshot { xmin, xmax, running })
+        Ok(Snapshot {
+            xmin,
+            xmax,
+            running,
+        })
     }
 
     /// Makes a snapshot available under a name, until [`Transactions::withdraw`] is called.

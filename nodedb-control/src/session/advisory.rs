@@ -6,7 +6,7 @@ use arrow::array::RecordBatch;
 use nodedb_bridge::account::Charge;
 use nodedb_expr::catalog::ResultColumn;
 use nodedb_planner::plan::Plan;
-use nodedb_types::{Failure, Result};
+use nodedb_types::Result;
 
 use super::execution::{Execution, Tag};
 use super::{Session, written_again};
@@ -28,9 +28,14 @@ pub(super) async fn run_locking(
     let run = loop {
         let undo_point = context.command.as_ref().map(|command| command.cursor());
         let run = match plan {
-            Plan::Lock(_) => {
-                let what = "an advisory lock in a SELECT that locks rows";
-                return Err(Failure::unsupported(what));
+            Plan::Lock(lock) => {
+                session.check_writable("SELECT FOR UPDATE")?;
+                let done = Box::pin(write::row_locks::select(&context, &lock)).await;
+                let columns = columns.clone().unwrap_or_else(|| [].into());
+                done.map(|done| {
+                    Execution::ready(columns, Tag::Rows("SELECT"), done.returning)
+                        .with_memory(done.memory)
+                })
             }
             Plan::Write(write) => {
                 session.check_may_write(&write)?;

@@ -473,7 +473,8 @@ impl Session {
                 "SET"
             }
             Control::SetSnapshot(name) => {
-                self.block_for("SET TRANSACTION SNAPSHOT")?.import_snapshot(name)?;
+                self.block_for("SET TRANSACTION SNAPSHOT")?
+                    .import_snapshot(name)?;
                 "SET"
             }
             Control::SetConstraints {

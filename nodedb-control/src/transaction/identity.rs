@@ -65,12 +65,20 @@ impl Transaction {
     /// Returns the id that `pg_current_xact_id` shows. The first call assigns it.
     pub(crate) fn public_id(&self) -> u64 {
         let node = &self.worker.node;
-        self.with_identity(|own| *own.id.get_or_insert_with(|| node.transactions.begin(&node.clock)))
+        self.with_identity(|own| {
+            *own.id
+                .get_or_insert_with(|| node.transactions.begin(&node.clock))
+        })
     }
 
     /// Whether the transaction would have an id in PostgreSQL: it has asked for one, or has written or locked a row.
     pub(crate) fn has_public_id(&self) -> bool {
-        self.has_row_locks() || self.identity.borrow().as_ref().is_some_and(|own| own.id.is_some())
+        self.has_row_locks()
+            || self
+                .identity
+                .borrow()
+                .as_ref()
+                .is_some_and(|own| own.id.is_some())
     }
 
     /// Lets other transactions import `snapshot` until this one ends. Returns the name under which they find it.
@@ -81,7 +89,8 @@ impl Transaction {
         }
         let number = self.with_identity(|own| own.exported.len()) + 1;
         if number > EXPORTED_SNAPSHOTS_MAX {
-            let message = format!("a transaction exports at most {EXPORTED_SNAPSHOTS_MAX} snapshots");
+            let message =
+                format!("a transaction exports at most {EXPORTED_SNAPSHOTS_MAX} snapshots");
             return Err(Failure::new(SqlState::ProgramLimitExceeded, message));
         }
         let name = format!("{:08X}-{:08X}-{number}", self.id.0 >> 32, self.id.0 as u32);
@@ -110,19 +119,24 @@ impl Transaction {
             return Err(Failure::new(SqlState::ActiveTransaction, message));
         }
         if self.isolation() == Isolation::ReadCommitted {
-            return refused("a snapshot-importing transaction must have isolation level SERIALIZABLE or REPEATABLE READ");
+            return refused(
+                "a snapshot-importing transaction must have isolation level SERIALIZABLE or REPEATABLE READ",
+            );
         }
         let Some(exported) = self.worker.node.transactions.exported(name) else {
             let message = format!("invalid snapshot identifier: \"{name}\"");
             return Err(Failure::new(SqlState::InvalidParameterValue, message));
         };
         if self.isolation() == Isolation::Serializable && !exported.is_serializable {
-            return refused("a serializable transaction cannot import a snapshot from a non-serializable transaction");
+            return refused(
+                "a serializable transaction cannot import a snapshot from a non-serializable transaction",
+            );
         }
         if exported.database != self.worker.database() {
             return refused("cannot import a snapshot from a different database");
         }
-        self.snapshot.replace(Some(self.worker.slot.share(exported.snapshot)));
+        self.snapshot
+            .replace(Some(self.worker.slot.share(exported.snapshot)));
         self.with_identity(|own| own.imported = Some(exported));
         Ok(())
     }

@@ -59,7 +59,12 @@ pub(super) fn is_collecting(kind: AggregateKind) -> bool {
     use AggregateKind::{ArrayAgg, RangeIntersection, RangeUnion, Shapes, StringAgg};
     matches!(
         kind,
-        StringAgg | ArrayAgg | Shapes(_) | RangeUnion | RangeIntersection
+        StringAgg
+            | ArrayAgg
+            | Shapes(_)
+            | AggregateKind::BitStrings(_)
+            | RangeUnion
+            | RangeIntersection
     ) || kind.is_json()
 }
 
@@ -283,6 +288,7 @@ impl Collected {
                 )
             }
             (AggregateKind::Shapes(how), _) => how.of(rows.iter().map(|row| &row[0])),
+            (AggregateKind::BitStrings(how), _) => how.of(rows.iter().map(|row| &row[0])),
             (AggregateKind::JsonbAgg, _) => list(&rows),
             (AggregateKind::JsonAgg, _) => aggregated_array(rows.iter().map(|row| &row[0])),
             (AggregateKind::JsonbObjectAgg | AggregateKind::JsonObjectAgg, _)

@@ -377,6 +377,7 @@ fn function(call: &AggregateCall) -> Arc<AggregateUDF> {
         AggregateKind::StringAgg
         | AggregateKind::ArrayAgg
         | AggregateKind::Shapes(_)
+        | AggregateKind::BitStrings(_)
         | AggregateKind::RangeUnion
         | AggregateKind::RangeIntersection
         | AggregateKind::JsonAgg

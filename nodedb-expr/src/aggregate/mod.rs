@@ -14,6 +14,7 @@ mod spatial;
 
 use nodedb_types::{DataType, Result};
 
+use crate::function::bit::Bitwise;
 use crate::spatial::combine::Combination;
 
 pub use fold::Fold;
@@ -150,13 +151,13 @@ pub static AGGREGATES: &[Aggregate] = &[
     .summary("the bounding box of the geometries"),
     Aggregate::new("bit_and", AggregateKind::BitAnd, signature::bitwise)
         .fields(INTEGERS)
-        .summary("the bitwise AND of integers"),
+        .summary("the bitwise AND of integers or bit strings"),
     Aggregate::new("bit_or", AggregateKind::BitOr, signature::bitwise)
         .fields(INTEGERS)
-        .summary("the bitwise OR of integers"),
+        .summary("the bitwise OR of integers or bit strings"),
     Aggregate::new("bit_xor", AggregateKind::BitXor, signature::bitwise)
         .fields(INTEGERS)
-        .summary("the bitwise XOR of integers"),
+        .summary("the bitwise XOR of integers or bit strings"),
     Aggregate::new("range_agg", AggregateKind::RangeUnion, |given| {
         signature::ranges(given, true)
     })
@@ -275,6 +276,8 @@ pub enum AggregateKind {
     BitAnd,
     BitOr,
     BitXor,
+    /// `bit_and`, `bit_or` or `bit_xor` over bit strings.
+    BitStrings(Bitwise),
     First,
     Last,
     Increase,
@@ -352,9 +355,20 @@ impl AggregateKind {
         let mut all = AGGREGATES.iter().chain([&COUNT_STAR]);
         let found = all.find(|aggregate| match self {
             AggregateKind::Fold(fold) => aggregate.name == fold.name,
+            AggregateKind::BitStrings(how) => aggregate.name == how.aggregate_name(),
             kind => aggregate.kind == kind,
         });
         found.expect("every kind of aggregate is in the table")
+    }
+
+    /// Returns the kind that computes this aggregate over bit strings.
+    pub fn of_bit_strings(self) -> AggregateKind {
+        match self {
+            AggregateKind::BitAnd => AggregateKind::BitStrings(Bitwise::And),
+            AggregateKind::BitOr => AggregateKind::BitStrings(Bitwise::Or),
+            AggregateKind::BitXor => AggregateKind::BitStrings(Bitwise::Xor),
+            other => other,
+        }
     }
 
     /// Whether this is one of the aggregates that build JSON, such as `json_agg` or `jsonb_object_agg`.

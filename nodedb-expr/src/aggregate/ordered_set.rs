@@ -5,7 +5,6 @@
 
 use std::cmp::Ordering;
 
-use nodedb_types::value::{Array, Element};
 use nodedb_types::{DataType, Failure, Result, SqlState, Value};
 
 use crate::function::compare::order;
@@ -97,27 +96,14 @@ pub static FINISH: Function = internal("within_group", &[Argument::Any], |values
                 .min_by_key(|run| !run.len())
                 .map_or(Value::Null, |run| run[0].clone()))
         }
-        ([Value::Array(fractions)], DataType::Array(element)) if !all.is_empty() => {
-            each(fractions, *element, at)
-        }
+        ([Value::Array(fractions)], DataType::Array(element)) if !all.is_empty() => fractions
+            .map(*element, |fraction| at(&fraction))
+            .map(Value::Array),
         (_, _) => at(&direct[0]),
     }
 })
 .variadic()
 .sees_null();
-
-fn each(
-    fractions: &Array,
-    element: Element,
-    at: impl Fn(&Value) -> Result<Value>,
-) -> Result<Value> {
-    let values = fractions
-        .items()?
-        .iter()
-        .map(at)
-        .collect::<Result<Vec<_>>>()?;
-    Array::new(element, &values).map(Value::Array)
-}
 
 fn percentile(sorted: &[Value], fraction: &Value, interpolates: bool) -> Result<Value> {
     let Value::Float8(fraction) = *fraction else {

@@ -1,6 +1,6 @@
 //! Argument and result types of aggregates.
 
-use nodedb_types::datatype::table::bit::is_bit_string;
+use nodedb_types::datatype::table::bit::{BIT, is_bit_string};
 use nodedb_types::datatype::table::json::JSON;
 use nodedb_types::datatype::table::network::{CIDR, INET};
 use nodedb_types::datatype::table::range::Kind;
@@ -104,7 +104,7 @@ pub(super) fn statistic(given: &Given) -> Result<Signature> {
 pub(super) fn bitwise(given: &Given) -> Result<Signature> {
     match given.single()? {
         t if is_integer(t) => unary(t, t),
-        t if is_bit_string(t) => Err(Failure::unsupported("this aggregate over bit strings")),
+        t if is_bit_string(t) => unary(t, BIT),
         _ => Err(given.undefined()),
     }
 }

@@ -16,6 +16,7 @@ enum Sought {
     Effects,
     Routines,
     Notifications,
+    SessionLocks,
 }
 
 impl Sought {
@@ -24,7 +25,7 @@ impl Sought {
         match self {
             Sought::Volatile | Sought::Effects => callee.routine.is_volatile(),
             Sought::Routines => true,
-            Sought::Notifications => false,
+            Sought::Notifications | Sought::SessionLocks => false,
         }
     }
 }
@@ -89,6 +90,7 @@ impl Expr {
                 Sought::Volatile => true,
                 Sought::Effects => function.has_effects(),
                 Sought::Notifications => function.notifies(),
+                Sought::SessionLocks => function.takes_locks() && !function.name.contains("_xact_"),
                 Sought::Routines => false,
             },
             Expr::Routine { callee, .. } => sought.includes(callee),
@@ -112,6 +114,11 @@ impl Rel {
     /// Whether an expression in this query tree calls `pg_notify`.
     pub fn notifies(&self) -> bool {
         self.calls(Sought::Notifications)
+    }
+
+    /// Whether an expression in this query tree takes or releases an advisory lock that outlasts the transaction.
+    pub fn has_session_locks(&self) -> bool {
+        self.calls(Sought::SessionLocks)
     }
 
     fn calls(&self, sought: Sought) -> bool {

@@ -1,9 +1,10 @@
 //! Functions of advisory locks. They act on the session's locks through [`AdvisoryLocks`], once for each
 //! row.
 
+use nodedb_types::datatype::table::pseudo::{VOID, void};
 use nodedb_types::{DataType, Result, Value};
 
-use super::{Argument, Function, INT4, INT8, Kernel, Returns, TEXT_TYPE, wrong_arguments};
+use super::{Argument, Function, INT4, INT8, Kernel, Returns, wrong_arguments};
 use crate::catalog::{AdvisoryKey, AdvisoryLock, AdvisoryLocks};
 
 type Act = fn(&[Value], &dyn AdvisoryLocks) -> Result<Value>;
@@ -27,11 +28,6 @@ fn key(values: &[Value]) -> Result<AdvisoryKey> {
     }
 }
 
-/// What PostgreSQL's type `void` shows.
-fn nothing() -> Value {
-    Value::Text(String::new())
-}
-
 fn wait<const IS_SHARED: bool, const IS_OF_TRANSACTION: bool>(
     values: &[Value],
     locks: &dyn AdvisoryLocks,
@@ -41,7 +37,7 @@ fn wait<const IS_SHARED: bool, const IS_OF_TRANSACTION: bool>(
         is_shared: IS_SHARED,
         is_of_transaction: IS_OF_TRANSACTION,
     };
-    locks.lock(lock, true).map(|_| nothing())
+    locks.lock(lock, true).map(|_| void())
 }
 
 fn attempt<const IS_SHARED: bool, const IS_OF_TRANSACTION: bool>(
@@ -62,13 +58,13 @@ fn unlock<const IS_SHARED: bool>(values: &[Value], locks: &dyn AdvisoryLocks) ->
 
 fn unlock_all(_: &[Value], locks: &dyn AdvisoryLocks) -> Result<Value> {
     locks.unlock_all();
-    Ok(nothing())
+    Ok(void())
 }
 
 const ONE: &[Argument] = &[INT8];
 const TWO: &[Argument] = &[INT4, INT4];
 const B: DataType = DataType::Bool;
-const V: DataType = TEXT_TYPE;
+const V: DataType = VOID;
 
 const WAIT: &str = "takes an advisory lock for the session, and waits for it";
 const WAIT_SHARED: &str = "the same, shared with others that ask for that";

@@ -58,6 +58,37 @@ fn bitwise(values: &[Value], name: &str, combine: fn(bool, bool) -> bool) -> Res
     Ok(BitString::new(a.len(), |at| combine(a.get(at), b.get(at)))?.into_bit())
 }
 
+/// The operation with which `bit_and`, `bit_or` or `bit_xor` combines bit strings.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub enum Bitwise {
+    And,
+    Or,
+    Xor,
+}
+
+impl Bitwise {
+    pub(crate) fn aggregate_name(self) -> &'static str {
+        match self {
+            Bitwise::And => "bit_and",
+            Bitwise::Or => "bit_or",
+            Bitwise::Xor => "bit_xor",
+        }
+    }
+
+    /// Combines the bit strings that are not NULL. Fails with 22026 if their lengths differ.
+    pub fn of<'a>(self, values: impl Iterator<Item = &'a Value>) -> Result<Value> {
+        let mut present = values.filter(|value| !value.is_null()).cloned();
+        let Some(first) = present.next() else {
+            return Ok(Value::Null);
+        };
+        present.try_fold(cast_to(&first, BIT)?, |all, next| match self {
+            Bitwise::And => bitwise(&[all, next], "AND", |a, b| a & b),
+            Bitwise::Or => bitwise(&[all, next], "OR", |a, b| a | b),
+            Bitwise::Xor => bitwise(&[all, next], "XOR", |a, b| a ^ b),
+        })
+    }
+}
+
 fn not(values: &[Value]) -> Result<Value> {
     let bits = Bits::of(&values[0])?;
     Ok(BitString::new(bits.len(), |at| !bits.get(at))?.into_bit())

@@ -99,7 +99,10 @@ fn overlay(input: &[u8], new: &[u8], from: i32, count: i32) -> Result<Value> {
         ));
     }
     let start = &input[..input.len().min(from as usize - 1)];
-    let skip = (i64::from(from) - 1 + i64::from(count)).max(0) as usize;
+    let end = from
+        .checked_add(count)
+        .ok_or_else(|| super::arithmetic::out_of_range("integer"))?;
+    let skip = end.max(1) as usize - 1;
     bytes([start, new, &input[input.len().min(skip)..]].concat())
 }
 

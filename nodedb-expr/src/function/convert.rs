@@ -134,6 +134,7 @@ pub(super) static FUNCTIONS: &[Function] = &[
     row("convert", &[BYTEA, TEXT, TEXT], BYTES, convert, "text in one encoding as text in another"),
     row("convert_from", &[BYTEA, TEXT], TEXT_TYPE, |v| arguments!(v, Value::Bytea(bytes), Value::Text(from) => Ok(encoding(from, "source")?.decode(bytes)?.into_owned().into())), "the text that bytes are in an encoding"),
     row("convert_to", &[TEXT, TEXT], BYTES, |v| arguments!(v, Value::Text(text), Value::Text(to) => Ok(encoding(to, "destination")?.encode(text)?.into_owned().into())), "the bytes of a text in an encoding"),
+    row("length", &[BYTEA, TEXT], DataType::Int4, |v| arguments!(v, Value::Bytea(bytes), Value::Text(of) => Ok(Value::Int4(encoding(of, "source")?.decode(bytes)?.chars().count() as i32))), "the number of characters that bytes are in an encoding"),
     row("unistr", &[TEXT], TEXT_TYPE, |v| arguments!(v, Value::Text(text) => unistr(text)), "with its Unicode escapes replaced"),
     row("parse_ident", &[TEXT], array::TEXTS, parse_ident, "the parts of a qualified name"),
     row("parse_ident", &[TEXT, BOOL], array::TEXTS, parse_ident, "the same; if not strict, other text may follow"),

@@ -11,7 +11,10 @@ use nodedb_types::{DataType, Failure, Result, SqlState, Value};
 use sha1::Sha1;
 use sha2::{Digest, Sha224, Sha256, Sha384, Sha512};
 
-use super::{Argument, BYTEA, Function, INT4, Kernel, Returns, TEXT, TEXT_TYPE, TEXTS, arguments, row, wrong_arguments};
+use super::{
+    Argument, BYTEA, Function, INT4, Kernel, Returns, TEXT, TEXT_TYPE, TEXTS, arguments, row,
+    wrong_arguments,
+};
 use crate::catalog::Sessions;
 
 /// The most bytes of one call of `gen_random_bytes`, as in pgcrypto.
@@ -90,7 +93,8 @@ const DIGEST: &str = "a hash by the named algorithm (pgcrypto)";
 const HMAC: &str = "the HMAC of data and a key by the named algorithm (pgcrypto)";
 const RAW: &str = "applies AES or Blowfish with a raw key, without authentication (pgcrypto)";
 const ENCRYPTED: &str = "an OpenPGP message that is encrypted with a password (pgcrypto)";
-const DECRYPTED: &str = "the content of an OpenPGP message that is encrypted with a password (pgcrypto)";
+const DECRYPTED: &str =
+    "the content of an OpenPGP message that is encrypted with a password (pgcrypto)";
 
 /// A function that draws random bytes in each call.
 const fn random(
@@ -100,7 +104,13 @@ const fn random(
     kernel: fn(&[Value], &dyn Sessions) -> Result<Value>,
     summary: &'static str,
 ) -> Function {
-    Function::new(name, arguments, Returns::Is(returns), Kernel::PerRow(kernel), summary)
+    Function::new(
+        name,
+        arguments,
+        Returns::Is(returns),
+        Kernel::PerRow(kernel),
+        summary,
+    )
 }
 
 #[rustfmt::skip]

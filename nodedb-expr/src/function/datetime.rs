@@ -15,7 +15,7 @@ use nodedb_types::{DataType, Failure, Result, SqlState, Value};
 
 use super::{
     DATE, FLOAT8, Function, INT4, INTERVAL, NUMERIC_TYPE, TEXT, TIMESTAMP, TIMESTAMPTZ, arguments,
-    array, row, wrong_arguments,
+    array, row, stable, wrong_arguments,
 };
 use crate::batch::Evaluated;
 
@@ -127,7 +127,48 @@ pub(crate) fn scaled(a: Interval, scale: impl Fn(f64) -> f64) -> Result<Interval
     })
 }
 
+/// The spellings of each field of a date or a time. The first is the one that the functions test for.
+const UNIT_SPELLINGS: [&str; 22] = [
+    "year years y yr yrs",
+    "month months mon mons",
+    "day days d",
+    "hour hours h hr hrs",
+    "minute minutes m min mins mm",
+    "second seconds s sec secs",
+    "epoch",
+    "week weeks w",
+    "quarter qtr",
+    "millisecond milliseconds ms msec msecs msecond mseconds millisecon",
+    "microsecond microseconds us usec usecs usecond useconds microsecon",
+    "decade decades dec decs",
+    "century centuries c cent",
+    "millennium millennia mil mils millenium",
+    "dow",
+    "doy",
+    "isodow",
+    "isoyear",
+    "julian j jd",
+    "timezone",
+    "timezone_hour timezone_h",
+    "timezone_minute timezone_m",
+];
+
+fn known_unit(unit: &str) -> Option<&'static str> {
+    let is_meant = |all: &&str| all.split(' ').any(|known| known.eq_ignore_ascii_case(unit));
+    UNIT_SPELLINGS.into_iter().find(is_meant)?.split(' ').next()
+}
+
+/// Returns the usual name of a field that may be abbreviated or in the plural, such as `month` for `Mons`.
+pub(super) fn unit_name(unit: &str) -> &str {
+    known_unit(unit).unwrap_or(unit)
+}
+
+/// The error for a field that the type `of` does not have: 0A000 if another type has it, and 22023 otherwise.
 pub(super) fn unknown_unit(unit: &str, of: &str) -> Failure {
+    if known_unit(unit).is_some() {
+        let message = format!("unit \"{unit}\" not supported for type {of}");
+        return Failure::new(SqlState::FeatureNotSupported, message);
+    }
     Failure::new(
         SqlState::InvalidParameterValue,
         format!("unit \"{unit}\" not recognized for type {of}"),
@@ -157,14 +198,9 @@ fn iso_week(days: i64) -> (i64, i64) {
     (year, (days - iso_year_start(year)) / 7 + 1)
 }
 
-/// Whether `unit` names a field of a timestamp, such as `year`.
-pub(super) fn is_unit(unit: &str) -> bool {
-    extract_timestamp(unit, 0, WITH).is_ok()
-}
-
 /// A field of an infinite timestamp: an infinite float if the field grows with time, else NULL.
 fn extract_infinite(unit: &str, micros: i64, of: &str) -> Result<Value> {
-    extract_timestamp(unit, 0, of)?;
+    extract_timestamp(unit, 0, WITH).map_err(|_| unknown_unit(unit, of))?;
     let grows = [
         "epoch",
         "julian",
@@ -174,12 +210,10 @@ fn extract_infinite(unit: &str, micros: i64, of: &str) -> Result<Value> {
         "century",
         "millennium",
     ];
-    Ok(
-        match grows.contains(&unit.strip_suffix('s').unwrap_or(unit)) {
-            true => Value::Float8(f64::INFINITY.copysign(micros as f64)),
-            false => Value::Null,
-        },
-    )
+    Ok(match grows.contains(&unit) {
+        true => Value::Float8(f64::INFINITY.copysign(micros as f64)),
+        false => Value::Null,
+    })
 }
 
 /// Converts the value of a date or time field to the `numeric` that `extract` returns.
@@ -195,7 +229,7 @@ fn field(values: &[Value]) -> Result<Value> {
     let [Value::Text(unit), value] = values else {
         return Err(wrong_arguments(values));
     };
-    let unit = &unit.to_lowercase();
+    let unit = unit_name(unit);
     match value {
         Value::Timestamp(micros) => extract_timestamp(unit, *micros, WITHOUT),
         Value::TimestampTz(micros) => extract_timestamp(unit, *micros, WITH),
@@ -223,14 +257,14 @@ fn extract_timestamp(unit: &str, micros: i64, of: &str) -> Result<Value> {
     // There is no year 0: 1 BC is -1.
     let shown = |year: i64| if year > 0 { year } else { year - 1 };
     match unit {
-        "year" | "years" => whole(shown(year)),
-        "month" | "months" => whole(i64::from(month)),
-        "day" | "days" => whole(i64::from(day)),
-        "hour" | "hours" => whole(time / HOUR_US),
-        "minute" | "minutes" => whole(time % HOUR_US / MINUTE_US),
-        "second" | "seconds" => decimal(i128::from(time % MINUTE_US), 6),
-        "millisecond" | "milliseconds" => decimal(i128::from(time % MINUTE_US), 3),
-        "microsecond" | "microseconds" => whole(time % MINUTE_US),
+        "year" => whole(shown(year)),
+        "month" => whole(i64::from(month)),
+        "day" => whole(i64::from(day)),
+        "hour" => whole(time / HOUR_US),
+        "minute" => whole(time % HOUR_US / MINUTE_US),
+        "second" => decimal(i128::from(time % MINUTE_US), 6),
+        "millisecond" => decimal(i128::from(time % MINUTE_US), 3),
+        "microsecond" => whole(time % MINUTE_US),
         "epoch" => decimal(i128::from(micros), 6),
         "dow" => whole((days + 4).rem_euclid(7)),
         "isodow" => whole((days + 3).rem_euclid(7) + 1),
@@ -244,7 +278,7 @@ fn extract_timestamp(unit: &str, micros: i64, of: &str) -> Result<Value> {
         } else {
             -((99 - (year - 1)) / 100)
         }),
-        "millennium" | "millenium" => whole(if year > 0 {
+        "millennium" => whole(if year > 0 {
             (year + 999) / 1000
         } else {
             -((999 - (year - 1)) / 1000)
@@ -284,11 +318,8 @@ fn extract_date(unit: &str, date: i32) -> Result<Value> {
         "timezone_hour",
         "timezone_minute",
     ];
-    if of_time.contains(&unit.strip_suffix('s').unwrap_or(unit)) {
-        return Err(Failure::new(
-            SqlState::FeatureNotSupported,
-            format!("unit \"{unit}\" not supported for type date"),
-        ));
+    if of_time.contains(&unit) {
+        return Err(unknown_unit(unit, "date"));
     }
     match unit {
         "epoch" if is_finite_date(date) => whole(i64::from(date) * (DAY_US / SECOND_US)),
@@ -300,18 +331,18 @@ fn extract_date(unit: &str, date: i32) -> Result<Value> {
 pub(super) fn extract_interval(unit: &str, i: Interval) -> Result<Value> {
     let time = i.micros;
     match unit {
-        "year" | "years" => whole(i64::from(i.months / 12)),
-        "month" | "months" => whole(i64::from(i.months % 12)),
+        "year" => whole(i64::from(i.months / 12)),
+        "month" => whole(i64::from(i.months % 12)),
         "quarter" => whole(i64::from(i.months % 12 / 3 + 1)),
         "decade" => whole(i64::from(i.months / 120)),
         "century" => whole(i64::from(i.months / 1200)),
         "millennium" => whole(i64::from(i.months / 12_000)),
-        "day" | "days" => whole(i64::from(i.days)),
-        "hour" | "hours" => whole(time / HOUR_US),
-        "minute" | "minutes" => whole(time % HOUR_US / MINUTE_US),
-        "second" | "seconds" => decimal(i128::from(time % MINUTE_US), 6),
-        "millisecond" | "milliseconds" => decimal(i128::from(time % MINUTE_US), 3),
-        "microsecond" | "microseconds" => whole(time % MINUTE_US),
+        "day" => whole(i64::from(i.days)),
+        "hour" => whole(time / HOUR_US),
+        "minute" => whole(time % HOUR_US / MINUTE_US),
+        "second" => decimal(i128::from(time % MINUTE_US), 6),
+        "millisecond" => decimal(i128::from(time % MINUTE_US), 3),
+        "microsecond" => whole(time % MINUTE_US),
         "epoch" => {
             // A year has 365.25 days here, a month of the rest 30.
             let days = i128::from(i.months % 12) * 30 + i128::from(i.days);
@@ -329,13 +360,13 @@ pub(super) fn truncate(unit: &str, micros: i64) -> Result<i64> {
     let days = micros.div_euclid(DAY_US);
     let time = |step: i64| micros - micros.rem_euclid(step);
     Ok(match unit {
-        "microsecond" | "microseconds" => micros,
-        "millisecond" | "milliseconds" => time(1000),
-        "second" | "seconds" => time(SECOND_US),
-        "minute" | "minutes" => time(MINUTE_US),
-        "hour" | "hours" => time(HOUR_US),
-        "day" | "days" => days * DAY_US,
-        "week" | "weeks" => (days - (days + 3).rem_euclid(7)) * DAY_US,
+        "microsecond" => micros,
+        "millisecond" => time(1000),
+        "second" => time(SECOND_US),
+        "minute" => time(MINUTE_US),
+        "hour" => time(HOUR_US),
+        "day" => days * DAY_US,
+        "week" => (days - (days + 3).rem_euclid(7)) * DAY_US,
         _ => return truncate_date(unit, days),
     })
 }
@@ -345,9 +376,9 @@ fn truncate_date(unit: &str, days: i64) -> Result<i64> {
     let (year, month, _) = civil_from_days(days);
     let start = |year: i64, month: u32| days_from_civil(year, month, 1) * DAY_US;
     check_timestamp(match unit {
-        "month" | "months" => start(year, month),
+        "month" => start(year, month),
         "quarter" => start(year, (month - 1) / 3 * 3 + 1),
-        "year" | "years" => start(year, 1),
+        "year" => start(year, 1),
         "decade" => start(year.div_euclid(10) * 10, 1),
         "century" => start((year - 1).div_euclid(100) * 100 + 1, 1),
         "millennium" => start((year - 1).div_euclid(1000) * 1000 + 1, 1),
@@ -379,7 +410,7 @@ pub(super) fn truncate_by<C: Fn(&str, i64) -> Result<i64>>(
         })
     };
     let with = |row: usize| -> Result<Option<(String, C)>> {
-        let unit = text(&arguments[0], row)?.map(|unit| unit.to_lowercase());
+        let unit = text(&arguments[0], row)?.map(|unit| unit_name(&unit).to_owned());
         let more = arguments
             .get(2)
             .map(|argument| text(argument, row))
@@ -488,6 +519,7 @@ const TS: DataType = DataType::Timestamp;
 const TZ: DataType = DataType::TimestampTz;
 const IV: DataType = DataType::Interval;
 const D: DataType = DataType::Date;
+const SINCE: &str = "years, months and days until the beginning of today";
 const WITHOUT: &str = "timestamp without time zone";
 const WITH: &str = "timestamp with time zone";
 
@@ -685,7 +717,7 @@ pub(super) static FUNCTIONS: &[Function] = &[
         "date_part",
         &[TEXT, DATE],
         DataType::Float8,
-        |v| arguments!(v, Value::Text(u), Value::Date(d) => extract_timestamp(&u.to_lowercase(), timestamp_of_date(*d)?, "date")?.coerce(&DataType::Float8)),
+        |v| arguments!(v, Value::Text(u), Value::Date(d) => extract_timestamp(unit_name(u), timestamp_of_date(*d)?, "date")?.coerce(&DataType::Float8)),
         "a field of a date",
     ),
     row(
@@ -722,6 +754,21 @@ pub(super) static FUNCTIONS: &[Function] = &[
         IV,
         |v| arguments!(v, Value::TimestampTz(a), Value::TimestampTz(b) => age(*a, *b)),
         "years, months and days between",
+    ),
+    // The binder adds the first argument.
+    stable(
+        "age",
+        &[TIMESTAMP],
+        IV,
+        |v, _| Err(wrong_arguments(v)),
+        SINCE,
+    ),
+    stable(
+        "age",
+        &[TIMESTAMPTZ],
+        IV,
+        |v, _| Err(wrong_arguments(v)),
+        SINCE,
     ),
     row(
         "make_date",

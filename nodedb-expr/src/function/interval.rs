@@ -6,7 +6,7 @@ use nodedb_types::datetime::{
 };
 use nodedb_types::{DataType, Failure, Result, SqlState, Value};
 
-use super::datetime::{timestamp_at, unknown_unit};
+use super::datetime::{timestamp_at, unit_name, unknown_unit};
 use super::{DATE, FLOAT8, Function, INT4, INTERVAL, TEXT, TIMESTAMP, TIMESTAMPTZ, arguments, row};
 
 const DAY_US: i64 = 86_400_000_000;
@@ -76,8 +76,7 @@ fn justify_interval(i: Interval) -> Result<Interval> {
 fn truncate(unit: &str, i: Interval) -> Result<Interval> {
     let months = |step: i32| made((i.months / step * step).into(), 0, 0);
     let micros = |step: i64| made(i.months.into(), i.days.into(), i.micros / step * step);
-    let unit = unit.to_lowercase();
-    match unit.strip_suffix('s').unwrap_or(&unit) {
+    match unit_name(unit) {
         "millennium" => months(12_000),
         "century" => months(1_200),
         "decade" => months(120),
@@ -90,7 +89,7 @@ fn truncate(unit: &str, i: Interval) -> Result<Interval> {
         "second" => micros(1_000_000),
         "millisecond" => micros(1_000),
         "microsecond" => Ok(i),
-        _ => Err(unknown_unit(&unit, "interval")),
+        _ => Err(unknown_unit(unit, "interval")),
     }
 }
 

@@ -32,9 +32,20 @@ fn place(index: i64, length: usize) -> i64 {
     }
 }
 
+/// The texts of a path or of a list of keys. Fails with 2202E if the array has several dimensions.
+fn listed(texts: &Array) -> Result<Vec<Option<String>>> {
+    match texts.is_list() || texts.dimensions().len() <= 1 {
+        true => path_steps(texts),
+        false => Err(Failure::new(
+            SqlState::ArraySubscriptError,
+            "wrong number of array subscripts",
+        )),
+    }
+}
+
 /// NULL is no key.
 fn listed_keys(keys: &Array) -> Result<Vec<String>> {
-    Ok(path_steps(keys)?.into_iter().flatten().collect())
+    Ok(listed(keys)?.into_iter().flatten().collect())
 }
 
 fn without_keys(j: &str, keys: &[String]) -> Result<Value> {
@@ -186,7 +197,7 @@ fn edited(j: &str, path: &Array, what: &Edit<'_>) -> Result<Value> {
         };
         return Err(invalid(format!("cannot {verb} scalar")));
     }
-    edit(&mut j, &path_steps(path)?, 0, what)?;
+    edit(&mut j, &listed(path)?, 0, what)?;
     written(&j)
 }
 

@@ -9,7 +9,8 @@ pub mod absent;
 mod advisory;
 pub(crate) mod arithmetic;
 pub mod array;
-pub(crate) mod bit;
+pub mod bit;
+mod byte_count;
 mod bytes;
 pub mod cast;
 pub mod catalog;
@@ -351,6 +352,7 @@ static TABLES: &[&[Function]] = &[
     crypto::FUNCTIONS,
     uuid::FUNCTIONS,
     bytes::FUNCTIONS,
+    byte_count::FUNCTIONS,
     normal::FUNCTIONS,
     pattern::FUNCTIONS,
     regexp::FUNCTIONS,

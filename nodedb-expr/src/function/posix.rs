@@ -7,6 +7,7 @@
 //! patterns, and long texts under patterns that are not simple, are left to our automaton altogether.
 
 mod automaton;
+mod dialect;
 mod syntax;
 
 use std::cell::OnceCell;

@@ -16,7 +16,7 @@ use crate::size::check_size;
 fn with<T>(pattern: &str, flags: &str, f: impl FnOnce(&Pattern) -> Result<T>) -> Result<T> {
     let mut options = Options::default();
     for flag in budget::ticking(flags.chars()) {
-        if !options.set(flag)? {
+        if !options.set(flag) {
             return Err(Failure::new(
                 SqlState::InvalidParameterValue,
                 format!("invalid regular expression option: \"{flag}\""),

@@ -11,11 +11,15 @@ use crate::catalog::Connection;
 use crate::catalog::environment::Environment;
 
 fn connection(environment: &Environment) -> Option<Connection> {
-    environment.sessions.connection(environment.session.process_id)
+    environment
+        .sessions
+        .connection(environment.session.process_id)
 }
 
 fn address(of: Option<SocketAddr>) -> Result<Value> {
-    of.map_or(Ok(Value::Null), |of| nodedb_types::text::parse(&of.ip().to_canonical().to_string(), &INET))
+    of.map_or(Ok(Value::Null), |of| {
+        nodedb_types::text::parse(&of.ip().to_canonical().to_string(), &INET)
+    })
 }
 
 fn port(of: Option<SocketAddr>) -> Result<Value> {

@@ -572,7 +572,10 @@ fn overlay(s: &str, new: &str, from: i32, count: i32) -> Result<Value> {
         ));
     }
     let start: String = s.chars().take(from as usize - 1).collect();
-    let skip = (i64::from(from) - 1 + i64::from(count)).max(0) as usize;
+    let end = from
+        .checked_add(count)
+        .ok_or_else(|| super::arithmetic::out_of_range("integer"))?;
+    let skip = end.max(1) as usize - 1;
     let end: String = s.chars().skip(skip).collect();
     text(start + new + &end)
 }

@@ -226,13 +226,6 @@ pub(super) static FUNCTIONS: &[Function] = &[
         |v| row_count(v, SqlState::InvalidRowOffset, "OFFSET"),
         "the number itself; negative ones are refused",
     ),
-    row(
-        "pg_size_pretty",
-        &[INT8],
-        T,
-        |v| arguments!(v, Value::Int8(n) => text(size_pretty(*n))),
-        "bytes in readable units",
-    ),
 ];
 
 /// What a computed LIMIT or OFFSET counts by.
@@ -241,18 +234,4 @@ fn row_count(values: &[Value], state: SqlState, what: &str) -> Result<Value> {
         0.. => Ok(Value::Int8(*n)),
         _ => Err(Failure::new(state, format!("{what} must not be negative"))),
     })
-}
-
-fn size_pretty(bytes: i64) -> String {
-    const UNITS: [&str; 6] = ["bytes", "kB", "MB", "GB", "TB", "PB"];
-    if bytes.unsigned_abs() < 10 * 1024 {
-        return format!("{bytes} {}", UNITS[0]);
-    }
-    // Counted in halves of the unit, so that there is only one rounding.
-    let (mut halves, mut unit) = (bytes / 512, 1);
-    while halves.abs() >= 20 * 1024 - 1 && unit + 1 < UNITS.len() {
-        halves /= 1024;
-        unit += 1;
-    }
-    format!("{} {}", (halves + halves.signum()) / 2, UNITS[unit])
 }

@@ -419,6 +419,9 @@ pub(super) fn check_template(template: &str) -> Result<()> {
 }
 
 fn print(template: &str, moment: &Moment) -> Result<Value> {
+    if template.is_empty() {
+        return Ok(Value::Null);
+    }
     check_template(template)?;
     let mut out = String::new();
     for part in parts(template) {

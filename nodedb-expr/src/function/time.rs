@@ -4,10 +4,12 @@ use nodedb_types::datatype::table::{time, timetz};
 use nodedb_types::datetime::{
     DAY_US, Interval, TimeZone, date_of_timestamp, is_finite_date, timestamp_of_date,
 };
-use nodedb_types::{DataType, Failure, Result, SqlState, Value};
+use nodedb_types::{DataType, Result, Value};
 
 use super::compare::order;
-use super::datetime::{add_interval, extract_interval, is_unit, timestamp_at, unknown_unit, whole};
+use super::datetime::{
+    add_interval, extract_interval, timestamp_at, unit_name, unknown_unit, whole,
+};
 use super::zone::{add_in, offset, session};
 use super::{
     Argument, DATE, Function, INTERVAL, Kernel, NUMERIC_TYPE, Returns, TEXT, TIMESTAMP,
@@ -33,7 +35,7 @@ fn extract(unit: &str, value: &Value) -> Result<Value> {
     let (micros, offset) = parts(value)?;
     let of = offset.map_or(time::TIME, |_| timetz::TIMETZ).plain_name();
     let offset = offset.map(i64::from);
-    match (unit.strip_suffix('s').unwrap_or(unit), offset) {
+    match (unit, offset) {
         ("epoch", _) => {
             let utc = micros - offset.unwrap_or(0) * 1_000_000;
             extract_interval(unit, time::interval(utc))
@@ -44,16 +46,12 @@ fn extract(unit: &str, value: &Value) -> Result<Value> {
         ("timezone", Some(offset)) => whole(offset),
         ("timezone_hour", Some(offset)) => whole(offset / 3600),
         ("timezone_minute", Some(offset)) => whole(offset % 3600 / 60),
-        _ if is_unit(unit) => Err(Failure::new(
-            SqlState::FeatureNotSupported,
-            format!("unit \"{unit}\" not supported for type {of}"),
-        )),
         _ => Err(unknown_unit(unit, &of)),
     }
 }
 
 fn extract_exact(values: &[Value]) -> Result<Value> {
-    arguments!(values, Value::Text(unit), time => extract(&unit.to_lowercase(), time))
+    arguments!(values, Value::Text(unit), time => extract(unit_name(unit), time))
 }
 
 fn extract_float(values: &[Value]) -> Result<Value> {

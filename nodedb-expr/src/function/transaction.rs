@@ -38,4 +38,9 @@ pub(super) static FUNCTIONS: &[Function] = &[
     row("txid_visible_in_snapshot", &[INT8, OLD], DataType::Bool, is_visible, VISIBLE),
 ];
 
-pub(super) static SET_FUNCTIONS: &[SetFunction] = &[set("txid_snapshot_xip", &[TXID_SNAPSHOT], DataType::Int8, running)];
+pub(super) static SET_FUNCTIONS: &[SetFunction] = &[set(
+    "txid_snapshot_xip",
+    &[TXID_SNAPSHOT],
+    DataType::Int8,
+    running,
+)];

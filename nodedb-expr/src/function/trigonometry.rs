@@ -137,8 +137,20 @@ pub(super) static FUNCTIONS: &[Function] = &[
         |v| arguments!(v, Value::Float8(y), Value::Float8(x) => Ok(Value::Float8(in_degrees(y.atan2(*x))))),
         "angle of a point in degrees",
     ),
-    float!("sinh", f64::sinh, "hyperbolic sine"),
-    float!("cosh", f64::cosh, "hyperbolic cosine"),
+    row(
+        "sinh",
+        &[FLOAT8],
+        F8,
+        |v| arguments!(v, Value::Float8(x) => Ok(Value::Float8(x.sinh()))),
+        "hyperbolic sine",
+    ),
+    row(
+        "cosh",
+        &[FLOAT8],
+        F8,
+        |v| arguments!(v, Value::Float8(x) => Ok(Value::Float8(x.cosh()))),
+        "hyperbolic cosine",
+    ),
     float!("tanh", f64::tanh, "hyperbolic tangent"),
     float!("asinh", f64::asinh, "inverse hyperbolic sine"),
     inside!(

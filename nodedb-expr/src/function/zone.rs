@@ -10,7 +10,7 @@ use nodedb_types::text::Style;
 use nodedb_types::value::{Array, Element};
 use nodedb_types::{DataType, Failure, Result, SqlState, Value};
 
-use super::datetime::{add_interval, exact_field, extract_in, truncate, truncate_by};
+use super::datetime::{add_interval, exact_field, extract_in, truncate, truncate_by, unit_name};
 use super::{
     Argument, Function, INTERVAL, NUMERIC_TYPE, TEXT, TEXT_TYPE, TIMESTAMP, TIMESTAMPTZ, arguments,
     array, row, template,
@@ -95,11 +95,10 @@ pub fn add_in(zone: &TimeZone, moment: i64, interval: Interval, sign: i64) -> Re
 
 /// Units of less than a day are cut off the moment, since the local time of the result may come twice.
 fn truncate_in(zone: &TimeZone, unit: &str, moment: i64) -> Result<i64> {
-    let unit = unit.to_lowercase();
+    let unit = unit_name(unit);
     let local = zone.local(moment)?;
-    let cut = truncate(&unit, local)?;
-    let is_of_time = ["microsecond", "millisecond", "second", "minute", "hour"]
-        .contains(&unit.strip_suffix('s').unwrap_or(&unit));
+    let cut = truncate(unit, local)?;
+    let is_of_time = ["microsecond", "millisecond", "second", "minute", "hour"].contains(&unit);
     match is_of_time {
         true => Ok(moment - (local - cut)),
         false => zone.moment(cut),
@@ -252,14 +251,14 @@ pub(super) static FUNCTIONS: &[Function] = &[
         "session_extract",
         &[TEXT, TIMESTAMPTZ, TEXT],
         NUMERIC_TYPE,
-        |v| arguments!(v, Value::Text(u), Value::TimestampTz(t), Value::Text(z) => extract_in(&session(z)?, &u.to_lowercase(), *t).and_then(exact_field)),
+        |v| arguments!(v, Value::Text(u), Value::TimestampTz(t), Value::Text(z) => extract_in(&session(z)?, unit_name(u), *t).and_then(exact_field)),
         "a field of a timestamp in the session's zone",
     ),
     row(
         "session_part",
         &[TEXT, TIMESTAMPTZ, TEXT],
         DataType::Float8,
-        |v| arguments!(v, Value::Text(u), Value::TimestampTz(t), Value::Text(z) => extract_in(&session(z)?, &u.to_lowercase(), *t)?.coerce(&DataType::Float8)),
+        |v| arguments!(v, Value::Text(u), Value::TimestampTz(t), Value::Text(z) => extract_in(&session(z)?, unit_name(u), *t)?.coerce(&DataType::Float8)),
         "a field of a timestamp in the session's zone",
     ),
     array(

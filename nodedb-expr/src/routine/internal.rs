@@ -70,7 +70,10 @@ static ROUTINES: LazyLock<[Arc<Routine>; FUNCTIONS.len()]> = LazyLock::new(|| {
             attributes: Attributes {
                 is_strict: internal != Internal::SetConfig,
                 volatility: match internal {
-                    Internal::Embed | Internal::TransactionId | Internal::TransactionIdIfAssigned | Internal::CurrentSnapshot => Volatility::Stable,
+                    Internal::Embed
+                    | Internal::TransactionId
+                    | Internal::TransactionIdIfAssigned
+                    | Internal::CurrentSnapshot => Volatility::Stable,
                     _ => Volatility::Volatile,
                 },
                 ..Attributes::default()

@@ -458,6 +458,9 @@ impl Binder<'_> {
             }
             kind = kind.of_intervals();
         }
+        if returns == nodedb_types::datatype::table::bit::BIT {
+            kind = kind.of_bit_strings();
+        }
         if distinct {
             require_equality(arguments.iter().map(Expr::data_type))?;
         }

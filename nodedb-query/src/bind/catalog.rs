@@ -121,8 +121,9 @@ fn current_setting(binder: &mut Binder<'_>, arguments: &[&ast::Expr]) -> Result<
             crate::settings::refuse_unsupported(wanted)?;
         }
     }
-    let pairs =
-        settings.into_iter().flat_map(|setting| [setting.name.into_owned(), setting.value.into_owned()]);
+    let pairs = settings
+        .into_iter()
+        .flat_map(|setting| [setting.name.into_owned(), setting.value.into_owned()]);
     let pairs: Vec<String> = pairs.collect();
     let all = Expr::Constant(pairs.into(), array::TEXTS);
     let arguments = vec![name, missing_ok, all];

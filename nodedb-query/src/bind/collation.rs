@@ -77,6 +77,27 @@ pub(super) fn collate(
     Ok(with_name(&COLLATE, bound, &name, of))
 }
 
+/// Binds `COLLATION FOR (e)`: the quoted name of the expression's collation, or NULL if it has none.
+pub(super) fn name_of(binder: &mut Binder<'_>, e: &ast::Expr) -> Result<Expr> {
+    // Otherwise a clause that changes no order is discarded.
+    binder.statement.rows.has_collations = true;
+    let bound = binder.expr(e)?;
+    let name = match (
+        super::type_of(&bound),
+        collation_of(&binder.statement, &bound),
+    ) {
+        (Some(of), _) if !is_collatable(of.element_or_self()) => {
+            let message = format!("collations are not supported by type {}", of.plain_name());
+            return Err(Failure::new(SqlState::DatatypeMismatch, message));
+        }
+        (None, _) | (_, Some(Collation::Indeterminate | Collation::Conflict)) => None,
+        (_, Some(Collation::Implicit(name) | Collation::Explicit(name))) => Some(name),
+        (_, None) => Some(DEFAULT.to_owned()),
+    };
+    let name = name.map(|name| nodedb_types::quote::quoted(&name));
+    Ok(Expr::Constant(name.into(), DataType::Text(None)))
+}
+
 /// Notes the collation that a column of a table was declared with.
 pub(super) fn declare(statement: &mut Statement, id: ColumnId, name: Option<&String>) {
     if let Some(name) = name {

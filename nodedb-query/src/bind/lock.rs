@@ -128,8 +128,11 @@ fn lock_template(
     is_result: bool,
 ) -> Result<(Template, Vec<ResultColumn>)> {
     // The select list is also computed for rows that are skipped.
-    if query.rel.notifies() {
-        let what = "pg_notify() in a query that locks rows";
+    if query.rel.notifies() || query.rel.has_session_locks() {
+        let what = match query.rel.notifies() {
+            true => "pg_notify() in a query that locks rows",
+            false => "an advisory lock of the session in a query that locks rows",
+        };
         let hint = "Lock the rows in a subquery, and call the function outside of it.";
         return Err(Failure::unsupported(what).with_hint(hint));
     }

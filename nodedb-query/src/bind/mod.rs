@@ -55,6 +55,7 @@ mod lock;
 mod name;
 mod named;
 mod operator;
+mod operator_function;
 pub(crate) mod partial_index;
 mod partition;
 mod permit;

@@ -3,6 +3,7 @@
 use nodedb_expr::algorithm::Algorithm;
 use nodedb_expr::catalog::{CatalogType, Registry};
 use nodedb_expr::expr::Expr;
+use nodedb_expr::function::absent::is_absent;
 use nodedb_expr::function::catalog::PARTITION_ANCESTORS;
 use nodedb_expr::function::compare::CompareOp;
 use nodedb_expr::function::notification::CHANNELS;
@@ -291,6 +292,9 @@ impl Binder<'_> {
         }
         let (schema, function, span) = schema_and_name(name)?;
         let is_built_in = schema.is_none_or(|schema| schema == PG_CATALOG);
+        if is_absent(&function) && record(&function).is_none() {
+            return Err(self.at(Failure::unsupported(format!("{function}()")), span));
+        }
         if let Some(found) = Algorithm::named(&function).filter(|_| is_built_in && !with_ordinality)
         {
             let relation = algorithm::relation(self, found, name, arguments, alias);

@@ -18,8 +18,8 @@ use crate::context::BindContext;
 
 const TEXT: DataType = DataType::Text(None);
 
-/// Rebuilds a text search or JSON path call so that the session setting it depends on is an explicit argument. For any
-/// other call, returns `None` and leaves `arguments` unchanged.
+/// Rebuilds a call of text search, JSON paths or `age`, so that the setting or the date on which it depends is an explicit
+/// argument. For any other call, returns `None` and leaves `arguments` unchanged.
 pub(super) fn call_with_setting(
     binder: &mut Binder<'_>,
     function: &Function,
@@ -43,6 +43,10 @@ pub(super) fn call_with_setting(
             });
         }
         given
+    } else if name == "age" {
+        let today = binder.call("current_date", Vec::new(), span)?;
+        let midnight = binder.convert(today, arguments[0].data_type().unrounded(), true)?;
+        vec![midnight, arguments.remove(0)]
     } else if name.starts_with("jsonb_path_") {
         with_path_zone(binder.context, std::mem::take(arguments))
     } else if text_search::FUNCTIONS.iter().any(|own| own.name == name) {

@@ -26,8 +26,8 @@ use super::routine::callers;
 use super::select::search;
 use super::start::Start;
 use super::{
-    Binder, at_time, catalog, collation, document, domain, duration, extension, gaps, registry,
-    type_of, variadic,
+    Binder, at_time, catalog, collation, document, domain, duration, extension, gaps,
+    operator_function, registry, type_of, variadic,
 };
 
 impl Binder<'_> {
@@ -251,9 +251,12 @@ impl Binder<'_> {
                 let sum = self.call("+", bound, span)?;
                 self.convert(sum, to, true)
             }
+            ("pg_collation_for", [e]) => collation::name_of(self, e),
             ("nullif", [a, b]) => self.nullif(a, b),
             // The form is a word of the grammar.
-            ("normalize", [e, ast::Expr::Identifier(form)]) if form.quote_style.is_none() => {
+            ("normalize", [e, ast::Expr::Identifier(form)])
+                if ["nfc", "nfd", "nfkc", "nfkd"].contains(&&*fold_case(form)) =>
+            {
                 let form = ast::Expr::value(ast::Value::SingleQuotedString(form.value.clone()));
                 self.function_of("normalize", &[e, &form], span)
             }
@@ -278,6 +281,11 @@ impl Binder<'_> {
                 if let Some(function) = Populate::named(&name) {
                     return populate::bind_call(self, function, bound, None)
                         .map_err(|f| self.at(f, span));
+                }
+                if overloads(&name).is_empty()
+                    && let Some(call) = operator_function::call(self, &name, &bound)?
+                {
+                    return Ok(call);
                 }
                 if overloads(&name).is_empty()
                     && let [_] = bound[..]

@@ -20,34 +20,46 @@ use super::{
 use crate::settings::description::Description;
 
 pub(super) static TABLES: &[Table] = &[
-    table_of("pg_namespace", "oid, nspname, nspowner, nspacl",
-        namespaces,
-    ),
-
-
-    named("pg_database", databases), named("pg_db_role_setting", stored_settings), named("pg_group", groups), named("pg_init_privs", initial_privileges),
-named("collations", |snapshot| standard_collations(snapshot, &row! { pad_attribute: "NO PAD" })),
-named("collation_character_set_applicability", |snapshot| standard_collations(snapshot, &row! { character_set_name: "UTF8" })),
-    table_of("pg_roles", "rolname, rolsuper, rolinherit, rolcreaterole, rolcreatedb, rolcanlogin, rolreplication,
+    table_of("pg_namespace", "oid, nspname, nspowner, nspacl", namespaces),
+    named("pg_database", databases),
+    named("pg_db_role_setting", stored_settings),
+    named("pg_group", groups),
+    named("pg_init_privs", initial_privileges),
+    named("collations", |snapshot| {
+        standard_collations(snapshot, &row! { pad_attribute: "NO PAD" })
+    }),
+    named("collation_character_set_applicability", |snapshot| {
+        standard_collations(snapshot, &row! { character_set_name: "UTF8" })
+    }),
+    table_of(
+        "pg_roles",
+        "rolname, rolsuper, rolinherit, rolcreaterole, rolcreatedb, rolcanlogin, rolreplication,
          rolconnlimit, rolpassword, rolvaliduntil, rolbypassrls, rolconfig, oid",
         roles,
     ),
-    table_of("pg_user", "usename, usesysid, usecreatedb, usesuper, userepl, usebypassrls, passwd, valuntil, useconfig",
+    table_of(
+        "pg_user",
+        "usename, usesysid, usecreatedb, usesuper, userepl, usebypassrls, passwd, valuntil, useconfig",
         users,
     ),
     named("pg_settings", settings),
     // NodeDB's own.
-    table_of("ndb_streams", "name, collection, retention_bytes, created_ts, relid, acl, columns, filter, snapshot, format",
+    table_of(
+        "ndb_streams",
+        "name, collection, retention_bytes, created_ts, relid, acl, columns, filter, snapshot, format",
         streams,
     ),
-    table_of("pg_collation", "oid, collname, collnamespace, collowner, collprovider, collisdeterministic, collencoding,
+    table_of(
+        "pg_collation",
+        "oid, collname, collnamespace, collowner, collprovider, collisdeterministic, collencoding,
          collcollate, collctype, colliculocale, collversion",
         collations,
     ),
-    table_of("pg_tablespace", "oid, spcname, spcowner, spcacl, spcoptions",
+    table_of(
+        "pg_tablespace",
+        "oid, spcname, spcowner, spcacl, spcoptions",
         tablespaces,
     ),
-
 ];
 
 fn namespaces(snapshot: &Snapshot) -> Vec<Values> {
@@ -199,7 +211,9 @@ fn settings(snapshot: &Snapshot) -> Vec<Row> {
     };
     let all = snapshot.catalog.settings().into_iter();
     // Not those that applications have made up.
-    all.filter(|setting| !setting.name.contains('.')).filter_map(row).collect()
+    all.filter(|setting| !setting.name.contains('.'))
+        .filter_map(row)
+        .collect()
 }
 
 fn streams(snapshot: &Snapshot) -> Vec<Values> {

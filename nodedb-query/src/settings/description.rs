@@ -5,8 +5,21 @@ use super::{Checked, Refusal, definition};
 /// Units with their sizes, the largest first.
 type Units = &'static [(&'static str, f64)];
 
-const MEMORY: Units = &[("TB", 1_099_511_627_776.0), ("GB", 1_073_741_824.0), ("MB", 1_048_576.0), ("kB", 1024.0), ("B", 1.0)];
-const TIME: Units = &[("d", 864e8), ("h", 36e8), ("min", 6e7), ("s", 1e6), ("ms", 1e3), ("us", 1.0)];
+const MEMORY: Units = &[
+    ("TB", 1_099_511_627_776.0),
+    ("GB", 1_073_741_824.0),
+    ("MB", 1_048_576.0),
+    ("kB", 1024.0),
+    ("B", 1.0),
+];
+const TIME: Units = &[
+    ("d", 864e8),
+    ("h", 36e8),
+    ("min", 6e7),
+    ("s", 1e6),
+    ("ms", 1e3),
+    ("us", 1.0),
+];
 
 /// The unit of a number that is written without one.
 struct Unit {
@@ -36,11 +49,20 @@ const ENUMS: &str = "archive_mode backslash_quote bytea_output client_min_messag
     log_min_error_statement log_min_messages log_statement password_encryption plan_cache_mode session_replication_role \
     stats_fetch_consistency synchronous_commit track_functions transaction_isolation wal_level xmlbinary xmloption";
 /// The ends of the names of settings that may have fractions.
-const REALS: [&str; 6] = ["_cost", "_fraction", "_multiplier", "_rate", "_factor", "_cost_delay"];
+const REALS: [&str; 6] = [
+    "_cost",
+    "_fraction",
+    "_multiplier",
+    "_rate",
+    "_factor",
+    "_cost_delay",
+];
 
 impl Unit {
     fn of(setting: &str) -> Option<&'static Unit> {
-        UNITS.iter().find(|unit| unit.settings.split(' ').any(|known| known == setting))
+        UNITS
+            .iter()
+            .find(|unit| unit.settings.split(' ').any(|known| known == setting))
     }
 
     /// Converts a value such as `4MB` to a number of this unit. `None` if the value has a unit of another kind.
@@ -59,13 +81,26 @@ pub(super) fn with_unit(setting: &str, value: String) -> Checked {
     let Some(unit) = Unit::of(setting) else {
         return Ok(value);
     };
-    let count = unit.count(&value).filter(|count| *count <= f64::from(i32::MAX)).ok_or(Refusal::Invalid)?;
-    let count = if setting == "vacuum_cost_delay" { count } else { count.round() };
+    let count = unit
+        .count(&value)
+        .filter(|count| *count <= f64::from(i32::MAX))
+        .ok_or(Refusal::Invalid)?;
+    let count = if setting == "vacuum_cost_delay" {
+        count
+    } else {
+        count.round()
+    };
     let total = count * unit.size;
-    Ok(match unit.family.iter().find(|(_, size)| total > 0.0 && total % size == 0.0) {
-        Some((name, size)) => format!("{}{name}", total / size),
-        None => count.to_string(),
-    })
+    Ok(
+        match unit
+            .family
+            .iter()
+            .find(|(_, size)| total > 0.0 && total % size == 0.0)
+        {
+            Some((name, size)) => format!("{}{name}", total / size),
+            None => count.to_string(),
+        },
+    )
 }
 
 /// What `pg_settings` tells about a setting besides its value.
@@ -87,12 +122,25 @@ impl Description {
         let kind = match own.default {
             _ if ENUMS.split(' ').any(|known| known == own.name) => "enum",
             "on" | "off" => "bool",
-            _ if REALS.iter().any(|end| own.name.ends_with(end)) || is_number && own.default.contains('.') => "real",
+            _ if REALS.iter().any(|end| own.name.ends_with(end))
+                || is_number && own.default.contains('.') =>
+            {
+                "real"
+            }
             _ if is_number || unit.is_some() => "integer",
             _ => "string",
         };
-        let context = if own.check.is_some() { "user" } else { "internal" };
-        Some(Description { unit, default: own.default, kind, context })
+        let context = if own.check.is_some() {
+            "user"
+        } else {
+            "internal"
+        };
+        Some(Description {
+            unit,
+            default: own.default,
+            kind,
+            context,
+        })
     }
 
     /// The unit of the numbers that [`Description::without_unit`] returns.

@@ -11,7 +11,13 @@ const fn fact(name: &'static str, value: &'static str, description: &'static str
 
 /// A setting of a session whose other values are refused with 0A000.
 const fn single(name: &'static str, value: &'static str, check: Check) -> Definition {
-    setting(name, value, false, Some(check), "Only this value is supported.")
+    setting(
+        name,
+        value,
+        false,
+        Some(check),
+        "Only this value is supported.",
+    )
 }
 
 const SIZE: &str = "PostgreSQL's value, for clients that compute with it.";
@@ -67,7 +73,10 @@ fn off(value: &str) -> Checked {
 }
 
 fn exactly(value: &str, wanted: &str) -> Checked {
-    value.eq_ignore_ascii_case(wanted).then(|| wanted.to_owned()).ok_or(Refusal::Unsupported)
+    value
+        .eq_ignore_ascii_case(wanted)
+        .then(|| wanted.to_owned())
+        .ok_or(Refusal::Unsupported)
 }
 
 /// PostgreSQL's other settings. They concern its processes, files and replication. A `*` ends the beginning of several names.

@@ -110,7 +110,10 @@ impl Parsed {
             ),
             Statement::Transaction(control) => matches!(
                 control,
-                Control::Set(_) | Control::SetSnapshot(_) | Control::SetSession(_) | Control::SetConstraints { .. }
+                Control::Set(_)
+                    | Control::SetSnapshot(_)
+                    | Control::SetSession(_)
+                    | Control::SetConstraints { .. }
             ),
             Statement::Cursor(cursor) => {
                 matches!(**cursor, CursorStatement::Declare { is_held: false, .. })

@@ -189,7 +189,9 @@ pub(super) fn set(parser: &mut Parser) -> ParseResult<Statement> {
     parser.need("set")?;
     parser.eat("local");
     if parser.eat("transaction snapshot") {
-        return Ok(Statement::Transaction(Control::SetSnapshot(parser.string()?)));
+        return Ok(Statement::Transaction(Control::SetSnapshot(
+            parser.string()?,
+        )));
     }
     let control = if parser.eat("session characteristics as") {
         Control::SetSession

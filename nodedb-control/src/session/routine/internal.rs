@@ -37,7 +37,9 @@ pub(super) async fn run_internal(
         }
         (Internal::SetSeed, [Value::Float8(seed)]) => return set_seed(session, *seed),
         (Internal::Terminate, [Value::Int4(process_id), Value::Int8(wait_ms)]) => {
-            return deadline.guard(terminate(session, *process_id, *wait_ms)).await?;
+            return deadline
+                .guard(terminate(session, *process_id, *wait_ms))
+                .await?;
         }
         _ => return of_transaction(session, function, call),
     };
@@ -65,16 +67,23 @@ fn set_seed(session: &Session, seed: f64) -> Result<Value> {
 /// `wait_ms`.
 async fn terminate(session: &Session, process_id: i32, wait_ms: i64) -> Result<Value> {
     let Ok(wait_ms) = u64::try_from(wait_ms) else {
-        return Err(Failure::new(SqlState::NumericOutOfRange, "\"timeout\" must not be negative"));
+        return Err(Failure::new(
+            SqlState::NumericOutOfRange,
+            "\"timeout\" must not be negative",
+        ));
     };
     let (sessions, runtime) = (session.environment().sessions, &session.worker.runtime);
     let is_signalled = sessions.signal(session.info.role, process_id, Signal::Terminate)?;
-    let end_ns = runtime.now_ns().saturating_add(wait_ms.saturating_mul(1_000_000));
+    let end_ns = runtime
+        .now_ns()
+        .saturating_add(wait_ms.saturating_mul(1_000_000));
     while wait_ms > 0 && sessions.connection(process_id).is_some() {
         if runtime.now_ns() >= end_ns {
             return Ok(Value::Bool(false));
         }
-        runtime.sleep_until(runtime.now_ns() + TERMINATE_POLL_NS).await;
+        runtime
+            .sleep_until(runtime.now_ns() + TERMINATE_POLL_NS)
+            .await;
     }
     Ok(Value::Bool(is_signalled))
 }
@@ -83,14 +92,19 @@ async fn terminate(session: &Session, process_id: i32, wait_ms: i64) -> Result<V
 fn of_transaction(session: &Session, function: Internal, call: &Invocation) -> Result<Value> {
     let (node, returns) = (&session.worker.node, &call.callee.returns);
     let transaction = session.transaction();
-    let transaction = transaction.ok_or_else(|| Failure::internal("a call outside of a transaction"))?;
+    let transaction =
+        transaction.ok_or_else(|| Failure::internal("a call outside of a transaction"))?;
     let snapshot = || match session.inner.reads_as() {
         Some(command) => command.snapshot(),
         None => transaction.snapshot(),
     };
     match function {
-        Internal::ExportSnapshot => return transaction.export_snapshot(snapshot()).map(Value::Text),
-        Internal::TransactionIdIfAssigned if !transaction.has_public_id() => return Ok(Value::Null),
+        Internal::ExportSnapshot => {
+            return transaction.export_snapshot(snapshot()).map(Value::Text);
+        }
+        Internal::TransactionIdIfAssigned if !transaction.has_public_id() => {
+            return Ok(Value::Null);
+        }
         // Only the leader knows the transactions that write.
         _ => session.check_leading(&format!("{}()", &*call.callee.routine.name))?,
     }
@@ -106,7 +120,10 @@ fn of_transaction(session: &Session, function: Internal, call: &Invocation) -> R
             Value::Int8(id) if id.cast_unsigned() <= node.clock.now().0 => {
                 Ok(node.transactions.status(id.cast_unsigned()).into())
             }
-            _ => Err(Failure::new(SqlState::InvalidParameterValue, "the transaction ID is in the future")),
+            _ => Err(Failure::new(
+                SqlState::InvalidParameterValue,
+                "the transaction ID is in the future",
+            )),
         },
         _ => Err(Failure::internal("a function met arguments of other types")),
     }

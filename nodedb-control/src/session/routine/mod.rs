@@ -104,13 +104,8 @@ impl Session {
             Language::Sql => Box::pin(run_sql(session, &call.callee, call.arguments)).await,
             Language::PlPgSql => Box::pin(run_plpgsql(session, call, may_commit)).await,
             Language::Internal(function) => {
-                let value = Box::pin(internal::run_internal(
-                    session,
-                    function,
-                    &call,
-                    deadline,
-                ))
-                .await;
+                let value =
+                    Box::pin(internal::run_internal(session, function, &call, deadline)).await;
                 value.map(Returned::Value)
             }
         }

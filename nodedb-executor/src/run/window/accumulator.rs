@@ -175,6 +175,7 @@ pub(super) fn of(call: &Call, aggregate: &AggregateCall) -> Result<Box<dyn Funct
         AggregateKind::StringAgg
         | AggregateKind::ArrayAgg
         | AggregateKind::Shapes(_)
+        | AggregateKind::BitStrings(_)
         | AggregateKind::RangeUnion
         | AggregateKind::RangeIntersection
         | AggregateKind::JsonAgg

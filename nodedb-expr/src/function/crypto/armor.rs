@@ -24,13 +24,22 @@ fn checksum(data: &[u8]) -> String {
 }
 
 fn header_lines(keys: &Array, values: &Array) -> Result<String> {
-    if keys.dimensions().len() > 1 || keys.dimensions().len() != values.dimensions().len() || keys.len() != values.len() {
-        return Err(Failure::new(SqlState::ArraySubscriptError, "mismatched array dimensions"));
+    if keys.dimensions().len() > 1
+        || keys.dimensions().len() != values.dimensions().len()
+        || keys.len() != values.len()
+    {
+        return Err(Failure::new(
+            SqlState::ArraySubscriptError,
+            "mismatched array dimensions",
+        ));
     }
     let mut lines = String::new();
     for pair in keys.items()?.into_iter().zip(values.items()?) {
         let (Value::Text(key), Value::Text(value)) = pair else {
-            return Err(Failure::new(SqlState::NullValueNotAllowed, "null value not allowed in a header"));
+            return Err(Failure::new(
+                SqlState::NullValueNotAllowed,
+                "null value not allowed in a header",
+            ));
         };
         let line = format!("{key}: {value}");
         if !line.is_ascii() || line.contains('\n') || key.contains(": ") {
@@ -46,7 +55,9 @@ fn header_lines(keys: &Array, values: &Array) -> Result<String> {
 pub(super) fn armor(values: &[Value]) -> Result<Value> {
     let (data, headers) = match values {
         [Value::Bytea(data)] => (data, String::new()),
-        [Value::Bytea(data), Value::Array(keys), Value::Array(values)] => (data, header_lines(keys, values)?),
+        [Value::Bytea(data), Value::Array(keys), Value::Array(values)] => {
+            (data, header_lines(keys, values)?)
+        }
         other => return Err(wrong_arguments(other)),
     };
     let mut text = format!("-----BEGIN PGP MESSAGE-----\n{headers}\n");
@@ -65,7 +76,9 @@ fn corrupt() -> Failure {
 /// Returns the lines between the markers: those of the headers, and those of the body.
 fn parts(text: &str) -> Result<(Vec<&str>, Vec<&str>)> {
     let mut lines = budget::ticking(text.lines());
-    lines.find(|line| line.starts_with("-----BEGIN")).ok_or_else(corrupt)?;
+    lines
+        .find(|line| line.starts_with("-----BEGIN"))
+        .ok_or_else(corrupt)?;
     let headers = lines.by_ref().take_while(|line| !line.is_empty()).collect();
     let mut body: Vec<&str> = lines.collect();
     let end = body.iter().position(|line| line.starts_with("-----END"));

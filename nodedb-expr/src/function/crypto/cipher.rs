@@ -105,7 +105,13 @@ struct Scheme {
 impl Scheme {
     /// Reads the arguments of `encrypt`, `decrypt` and their forms with an initialization vector. Also returns the data.
     fn of(values: &[Value]) -> Result<(Scheme, Vec<u8>)> {
-        let [Value::Bytea(data), Value::Bytea(key), iv @ .., Value::Text(name)] = values else {
+        let [
+            Value::Bytea(data),
+            Value::Bytea(key),
+            iv @ ..,
+            Value::Text(name),
+        ] = values
+        else {
             return Err(wrong_arguments(values));
         };
         let unknown = || {
@@ -171,13 +177,17 @@ pub(super) fn decrypt(values: &[Value]) -> Result<Value> {
         return Err(wrong());
     }
     for block in data.chunks_exact_mut(size) {
-        let before = scheme.iv.as_mut().map(|iv| std::mem::replace(iv, block.to_vec()));
+        let before = scheme
+            .iv
+            .as_mut()
+            .map(|iv| std::mem::replace(iv, block.to_vec()));
         scheme.cipher.decrypt(block);
         xor(block, &before.unwrap_or_default());
     }
     if scheme.is_padded {
         let count = data.last().copied().unwrap_or(0);
-        if !(1..=size).contains(&usize::from(count)) || !data.ends_with(&vec![count; count.into()]) {
+        if !(1..=size).contains(&usize::from(count)) || !data.ends_with(&vec![count; count.into()])
+        {
             return Err(wrong());
         }
         data.truncate(data.len() - usize::from(count));

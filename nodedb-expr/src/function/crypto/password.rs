@@ -40,7 +40,12 @@ fn bcrypt(password: &[u8], setting: &str) -> Option<String> {
     let is_valid = |number: &i32| COSTS.contains(number) && format!("{number:02}") == cost;
     let cost = cost.parse().ok().filter(is_valid)?;
     let salt = encoding.decode(rest.get(..22)?).ok()?;
-    let key: Vec<u8> = password.iter().copied().chain([0]).take(KEY_BYTES_MAX).collect();
+    let key: Vec<u8> = password
+        .iter()
+        .copied()
+        .chain([0])
+        .take(KEY_BYTES_MAX)
+        .collect();
     let mut state = Blowfish::bc_init_state();
     state.salted_expand_key(&salt, &key);
     for _ in 0..1u64 << cost {
@@ -51,11 +56,17 @@ fn bcrypt(password: &[u8], setting: &str) -> Option<String> {
     let mut hash = Vec::new();
     for block in b"OrpheanBeholderScryDoubt".as_chunks::<8>().0 {
         let block = u64::from_be_bytes(*block);
-        let halves = (0..64).fold([(block >> 32) as u32, block as u32], |halves, _| state.bc_encrypt(halves));
+        let halves = (0..64).fold([(block >> 32) as u32, block as u32], |halves, _| {
+            state.bc_encrypt(halves)
+        });
         hash.extend(halves.into_iter().flat_map(u32::to_be_bytes));
     }
     hash.pop();
-    Some(format!("$2a${cost:02}${}{}", encoding.encode(salt), encoding.encode(hash)))
+    Some(format!(
+        "$2a${cost:02}${}{}",
+        encoding.encode(salt),
+        encoding.encode(hash)
+    ))
 }
 
 /// Hashes a password as FreeBSD's MD5-based crypt does. `setting` is a salt or an earlier hash, without its prefix `$1$`.
@@ -69,7 +80,8 @@ fn md5_crypt(password: &[u8], setting: &str) -> String {
     };
     let alternate = hash(&[password, salt.as_bytes(), password]);
     let mut tail: Vec<u8> = alternate.into_iter().cycle().take(password.len()).collect();
-    let bits = (0..usize::BITS - password.len().leading_zeros()).map(|at| (password.len() >> at) & 1);
+    let bits =
+        (0..usize::BITS - password.len().leading_zeros()).map(|at| (password.len() >> at) & 1);
     tail.extend(bits.map(|bit| if bit == 1 { 0 } else { password[0] }));
     let mut sum = hash(&[password, b"$1$", salt.as_bytes(), &tail]);
     for round in 0..MD5_ROUNDS {
@@ -82,9 +94,18 @@ fn md5_crypt(password: &[u8], setting: &str) -> String {
         sum = hash(&[first, salt.as_bytes(), again, last]);
     }
     let mut text = format!("$1${salt}$");
-    let groups: [&[usize]; 6] = [&[0, 6, 12], &[1, 7, 13], &[2, 8, 14], &[3, 9, 15], &[4, 10, 5], &[11]];
+    let groups: [&[usize]; 6] = [
+        &[0, 6, 12],
+        &[1, 7, 13],
+        &[2, 8, 14],
+        &[3, 9, 15],
+        &[4, 10, 5],
+        &[11],
+    ];
     for group in groups {
-        let bits = group.iter().fold(0, |bits, at| (bits << 8) | usize::from(sum[*at]));
+        let bits = group
+            .iter()
+            .fold(0, |bits, at| (bits << 8) | usize::from(sum[*at]));
         let digit = |at: usize| char::from(CRYPT.as_str().as_bytes()[(bits >> (6 * at)) & 63]);
         text.extend((0..=group.len()).map(digit));
     }
@@ -114,10 +135,16 @@ pub(super) fn gen_salt(values: &[Value]) -> Result<Value> {
     Ok(Value::Text(match &*algorithm.to_ascii_lowercase() {
         "bf" if rounds == 0 || COSTS.contains(&rounds) => {
             let cost = if rounds == 0 { DEFAULT_COST } else { rounds };
-            format!("$2a${cost:02}${}", GeneralPurpose::new(&BCRYPT, UNPADDED).encode(random))
+            format!(
+                "$2a${cost:02}${}",
+                GeneralPurpose::new(&BCRYPT, UNPADDED).encode(random)
+            )
         }
         "md5" if [0, MD5_ROUNDS].contains(&rounds) => {
-            format!("$1${}", GeneralPurpose::new(&CRYPT, UNPADDED).encode(&random[..6]))
+            format!(
+                "$1${}",
+                GeneralPurpose::new(&CRYPT, UNPADDED).encode(&random[..6])
+            )
         }
         "bf" | "md5" => return Err(invalid("gen_salt: Incorrect number of rounds")),
         "des" | "xdes" => return Err(unsupported("a password hash with DES")),

@@ -39,7 +39,13 @@ const CIPHERS: [(&str, u8, usize); 6] = [
 ];
 const BLOWFISH: u8 = 4;
 const AES128: u8 = 7;
-const DIGESTS: [(&str, u8); 5] = [("md5", 1), ("sha1", 2), ("sha256", 8), ("sha384", 9), ("sha512", 10)];
+const DIGESTS: [(&str, u8); 5] = [
+    ("md5", 1),
+    ("sha1", 2),
+    ("sha256", 8),
+    ("sha384", 9),
+    ("sha512", 10),
+];
 /// The bytes that are hashed or decompressed between two checks of the statement's limits.
 const STEP_BYTES: usize = 16 << 10;
 
@@ -68,7 +74,9 @@ struct Options {
 fn cipher_named(name: &str) -> Result<u8> {
     match CIPHERS.iter().find(|known| known.0 == name) {
         Some(known) => Ok(known.1),
-        None if ["3des", "cast5"].contains(&name) => Err(Failure::unsupported(format!("the cipher {name}"))),
+        None if ["3des", "cast5"].contains(&name) => {
+            Err(Failure::unsupported(format!("the cipher {name}")))
+        }
         None => Err(failed("Unsupported cipher algorithm")),
     }
 }
@@ -106,7 +114,9 @@ impl Options {
             ("s2k-cipher-algo", _) => self.key_cipher = Some(cipher_named(value)?),
             ("s2k-digest-algo", _) => {
                 let found = DIGESTS.iter().find(|known| known.0 == value);
-                self.derivation.digest = found.ok_or_else(|| failed("Unsupported digest algorithm"))?.1;
+                self.derivation.digest = found
+                    .ok_or_else(|| failed("Unsupported digest algorithm"))?
+                    .1;
             }
             ("s2k-mode", Ok(mode @ (0 | 1 | 3))) => self.derivation.mode = mode as u8,
             ("s2k-count", Ok(wanted @ 1024..)) => {
@@ -160,7 +170,12 @@ impl Derivation {
         };
         let salt = if mode > 0 { take(rest)? } else { [0; 8] };
         let [count] = if mode == 3 { take(rest)? } else { [0] };
-        Ok(Derivation { mode, digest, salt, count })
+        Ok(Derivation {
+            mode,
+            digest,
+            salt,
+            count,
+        })
     }
 
     fn write(&self, out: &mut Vec<u8>) {
@@ -179,7 +194,11 @@ impl Derivation {
             _ => return Err(failed("Unsupported digest algorithm")),
         };
         let unit = [&self.salt[..if self.mode > 0 { 8 } else { 0 }], password].concat();
-        let length = unit.len().max(if self.mode == 3 { hashed_bytes(self.count) } else { 0 });
+        let length = unit.len().max(if self.mode == 3 {
+            hashed_bytes(self.count)
+        } else {
+            0
+        });
         let hashes = (0..).flat_map(|zeros| hash(zeros, &unit, length));
         Ok(hashes.take(key_bytes(cipher)?).collect())
     }
@@ -188,7 +207,9 @@ impl Derivation {
 fn key_bytes(cipher: u8) -> Result<usize> {
     match CIPHERS.iter().find(|known| known.1 == cipher) {
         Some(known) => Ok(known.2),
-        None if [2, 3].contains(&cipher) => Err(Failure::unsupported("a message with the cipher 3des or cast5")),
+        None if [2, 3].contains(&cipher) => Err(Failure::unsupported(
+            "a message with the cipher 3des or cast5",
+        )),
         None => Err(corrupt()),
     }
 }
@@ -232,7 +253,10 @@ fn read_packet(rest: &mut &[u8]) -> Result<(u8, Vec<u8>)> {
                 short @ ..192 => (usize::from(short), true),
                 high @ 192..224 => {
                     let [low] = take(rest)?;
-                    (usize::from(u16::from_be_bytes([high - 192, low])) + 192, true)
+                    (
+                        usize::from(u16::from_be_bytes([high - 192, low])) + 192,
+                        true,
+                    )
                 }
                 0xFF => (u32::from_be_bytes(take(rest)?) as usize, true),
                 partial => (1 << (partial & 31), false),
@@ -241,7 +265,14 @@ fn read_packet(rest: &mut &[u8]) -> Result<(u8, Vec<u8>)> {
         budget::scan(length.min(rest.len()));
         body.extend(rest.split_off(..length).ok_or_else(corrupt)?);
         if is_last {
-            return Ok((if is_new { first & 63 } else { (first >> 2) & 15 }, body));
+            return Ok((
+                if is_new {
+                    first & 63
+                } else {
+                    (first >> 2) & 15
+                },
+                body,
+            ));
         }
     }
 }
@@ -251,7 +282,10 @@ fn read_all(mut source: impl Read) -> Result<Vec<u8>> {
     let mut all = Vec::new();
     loop {
         budget::spend(STEP_BYTES);
-        let read = source.by_ref().take(STEP_BYTES as u64).read_to_end(&mut all);
+        let read = source
+            .by_ref()
+            .take(STEP_BYTES as u64)
+            .read_to_end(&mut all);
         check_length(all.len())?;
         if read.map_err(|_| corrupt())? == 0 {
             return Ok(all);
@@ -267,16 +301,24 @@ fn content(data: &Value, options: &Options) -> Result<Vec<u8>> {
         body[0] = if options.is_unicode { b'u' } else { b't' };
     }
     match data {
-        Value::Text(text) if options.converts_line_ends => body.extend(text.replace('\n', "\r\n").bytes()),
+        Value::Text(text) if options.converts_line_ends => {
+            body.extend(text.replace('\n', "\r\n").bytes())
+        }
         _ => body.extend(bytes(data)),
     }
-    let (literal, level) = (packet(LITERAL, &body), Compression::new(options.compression_level));
+    let (literal, level) = (
+        packet(LITERAL, &body),
+        Compression::new(options.compression_level),
+    );
     let compressed = match (options.compression, options.compression_level) {
         (0, _) | (_, 0) => return Ok(literal),
         (1, _) => read_all(DeflateEncoder::new(&literal[..], level))?,
         _ => read_all(ZlibEncoder::new(&literal[..], level))?,
     };
-    Ok(packet(COMPRESSED, &[vec![options.compression], compressed].concat()))
+    Ok(packet(
+        COMPRESSED,
+        &[vec![options.compression], compressed].concat(),
+    ))
 }
 
 fn checksum(data: &[u8]) -> Vec<u8> {
@@ -292,7 +334,10 @@ pub(super) fn encrypt(values: &[Value]) -> Result<Value> {
     if password.is_empty() {
         return Err(illegal());
     }
-    let key_cipher = options.key_cipher.filter(|_| options.has_session_key).unwrap_or(options.cipher);
+    let key_cipher = options
+        .key_cipher
+        .filter(|_| options.has_session_key)
+        .unwrap_or(options.cipher);
     let mut key = options.derivation.key(password.as_bytes(), key_cipher)?;
     let mut header = vec![4, key_cipher];
     options.derivation.write(&mut header);
@@ -321,7 +366,9 @@ pub(super) fn encrypt(values: &[Value]) -> Result<Value> {
         cipher.feed_back(&prefix[2..], rest, true);
         packet(ENCRYPTED, &body)
     };
-    Ok(Value::Bytea([packet(SESSION_KEY, &header), encrypted].concat()))
+    Ok(Value::Bytea(
+        [packet(SESSION_KEY, &header), encrypted].concat(),
+    ))
 }
 
 /// Returns the cipher of the data, from the body of a message's first packet.
@@ -334,7 +381,9 @@ fn session_cipher(mut header: &[u8], password: &str) -> Result<Cipher> {
     derived.feed_back(&[], &mut wrapped, false);
     match wrapped.split_first() {
         None => Ok(derived),
-        Some((cipher, key)) if key_bytes(*cipher).is_ok_and(|size| size == key.len()) => keyed(*cipher, key),
+        Some((cipher, key)) if key_bytes(*cipher).is_ok_and(|size| size == key.len()) => {
+            keyed(*cipher, key)
+        }
         Some(_) => Err(corrupt()),
     }
 }
@@ -355,7 +404,9 @@ fn opened(mut message: &[u8], password: &str) -> Result<Vec<u8>> {
             body.remove(0);
             cipher.feed_back(&[], &mut body, false);
             let sum = body.split_off(body.len() - 20);
-            if !nodedb_types::scram::is_same(&checksum(&body), &sum) || !body.ends_with(&CHECKSUM_HEADER) {
+            if !nodedb_types::scram::is_same(&checksum(&body), &sum)
+                || !body.ends_with(&CHECKSUM_HEADER)
+            {
                 return Err(corrupt());
             }
             body.truncate(body.len() - CHECKSUM_HEADER.len());
@@ -395,7 +446,9 @@ pub(super) fn decrypt<const IS_TEXT: bool>(values: &[Value]) -> Result<Value> {
     let (LITERAL, [format, name_bytes, rest @ ..]) = (tag, &body[..]) else {
         return Err(corrupt());
     };
-    let data = rest.get(usize::from(*name_bytes) + 4..).ok_or_else(corrupt)?;
+    let data = rest
+        .get(usize::from(*name_bytes) + 4..)
+        .ok_or_else(corrupt)?;
     if !IS_TEXT {
         return Ok(Value::Bytea(data.to_vec()));
     }

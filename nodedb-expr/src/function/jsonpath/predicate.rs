@@ -15,7 +15,7 @@ fn unless_error<T>(outcome: Outcome<T>) -> Outcome<Option<T>> {
     }
 }
 
-fn regex_options(flags: &str) -> Result<Options> {
+fn regex_options(flags: &str) -> Options {
     let mut options = Options::with_case(flags.contains('i'));
     options.set(match (flags.contains('s'), flags.contains('m')) {
         _ if flags.contains('q') => 'q',
@@ -23,8 +23,8 @@ fn regex_options(flags: &str) -> Result<Options> {
         (true, false) => 's',
         (false, true) => 'n',
         (false, false) => 'p',
-    })?;
-    Ok(options)
+    });
+    options
 }
 
 impl Evaluator<'_> {
@@ -68,7 +68,7 @@ impl Evaluator<'_> {
                 };
                 let matches = |operand: &Operand| match operand {
                     Operand::Scalar(Json::String(text)) => {
-                        with_regex(pattern, regex_options(flags)?, |regex| {
+                        with_regex(pattern, regex_options(flags), |regex| {
                             Ok(Some(regex.is_match(text)))
                         })
                     }

@@ -1,12 +1,14 @@
 //! Parses PostgreSQL's advanced regular expressions into a tree, and prints the tree in the syntax of
 //! the `regex` crate.
 //!
-//! Collating elements of several characters and the basic and extended dialects are refused with 0A000.
+//! A pattern of the basic or the extended dialect is translated first ([`super::dialect`]).
 
 use std::fmt::Write;
 
 use nodedb_types::budget;
 use nodedb_types::{Failure, Result, SqlState};
+
+use super::dialect::{self, Dialect};
 
 /// Largest count of a bound such as `{2,5}`: PostgreSQL's figure.
 const COUNT_MAX: u32 = 255;
@@ -29,6 +31,7 @@ pub struct Options {
     is_expanded: bool,
     /// No character is special.
     is_literal: bool,
+    dialect: Dialect,
 }
 
 impl Options {
@@ -40,8 +43,8 @@ impl Options {
     }
 
     /// Sets the option for one flag letter of a regular expression, such as `i` to ignore case. Returns false for an
-    /// unknown letter. Fails with 0A000 for the unsupported flags `b` and `e`.
-    pub fn set(&mut self, flag: char) -> Result<bool> {
+    /// unknown letter.
+    pub fn set(&mut self, flag: char) -> bool {
         match flag {
             'i' | 'c' => self.ignores_case = flag == 'i',
             'x' | 't' => self.is_expanded = flag == 'x',
@@ -50,14 +53,11 @@ impl Options {
                 self.stops_at_newline = matches!(flag, 'n' | 'm' | 'p');
                 self.anchors_at_newline = matches!(flag, 'n' | 'm' | 'w');
             }
-            'b' | 'e' => {
-                return Err(Failure::unsupported(format!(
-                    "the regular expression option \"{flag}\""
-                )));
-            }
-            _ => return Ok(false),
+            'b' => self.dialect = Dialect::Basic,
+            'e' => self.dialect = Dialect::Extended,
+            _ => return false,
         }
-        Ok(true)
+        true
     }
 }
 
@@ -215,9 +215,9 @@ fn named_class(name: &str) -> Option<&'static str> {
     })
 }
 
-/// Parses a regular expression. Fails with 2201B if it is invalid, 0A000 if it is not supported, and 54000 if it is too
-/// big.
+/// Parses a regular expression. Fails with 2201B if it is invalid, and with 54000 if it is too big.
 pub(super) fn parse(pattern: &str, options: Options) -> Result<Tree> {
+    let translated;
     let mut parser = Parser {
         rest: pattern,
         options,
@@ -235,6 +235,10 @@ pub(super) fn parse(pattern: &str, options: Options) -> Result<Tree> {
         }
         Node::Sequence(parser.rest.chars().map(Node::Char).collect())
     } else {
+        if parser.options.dialect != Dialect::Advanced {
+            translated = dialect::translate(parser.rest, parser.options.dialect);
+            parser.rest = &translated;
+        }
         parser.alternatives(0)?
     };
     Ok(Tree {
@@ -280,7 +284,12 @@ impl Parser<'_> {
             self.options.is_literal = true;
             return Ok(());
         }
-        self.take("***:");
+        if self.take("***:") {
+            self.options.dialect = Dialect::Advanced;
+        }
+        if self.options.dialect != Dialect::Advanced {
+            return Ok(());
+        }
         let flags = self.rest.strip_prefix("(?");
         let Some(flags) = flags.filter(|flags| flags.starts_with(char::is_alphabetic)) else {
             return Ok(());
@@ -288,7 +297,7 @@ impl Parser<'_> {
         let unknown = || invalid("invalid embedded option");
         let (flags, rest) = flags.split_once(')').ok_or_else(unknown)?;
         for flag in flags.chars() {
-            if !self.options.set(flag)? {
+            if !self.options.set(flag) {
                 return Err(unknown());
             }
         }
@@ -477,12 +486,9 @@ impl Parser<'_> {
             'y' => return Ok(Node::Assertion(Assertion::WordBoundary)),
             'Y' => return Ok(Node::Assertion(Assertion::NotWordBoundary)),
             'a' => 0x07,
-            // A backspace and a backslash in PostgreSQL. In most dialects they are word boundaries, so either
-            // reading would silently change what a pattern matches.
-            'b' | 'B' => {
-                return Err(Failure::unsupported(format!("the escape \\{c} in a regular expression"))
-                    .with_hint(r"Write \y for a word boundary, \Y for its opposite, \u0008 for a backspace or \\ for a backslash."));
-            }
+            // Most other dialects read these two as word boundaries.
+            'b' => 0x08,
+            'B' => 0x5C,
             't' => 0x09,
             'n' => 0x0A,
             'v' => 0x0B,
@@ -591,9 +597,9 @@ impl Parser<'_> {
                 .map(|members| Node::Class(format!("[{members}]")))
                 .ok_or_else(|| invalid("invalid character class")),
             (_, Some(c), None) => Ok(Node::Char(c)),
-            _ => Err(Failure::unsupported(
-                "a named collating element in a regular expression",
-            )),
+            _ => dialect::named_character(name)
+                .map(Node::Char)
+                .ok_or_else(|| invalid("invalid collating element")),
         }
     }
 }

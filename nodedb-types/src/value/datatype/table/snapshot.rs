@@ -70,7 +70,11 @@ impl Snapshot {
         running.dedup();
         let is_inside = running.iter().all(|id| (xmin..xmax).contains(id));
         let is_valid = (1..=xmax).contains(&xmin) && is_inside && running.is_sorted();
-        is_valid.then_some(Snapshot { xmin, xmax, running })
+        is_valid.then_some(Snapshot {
+            xmin,
+            xmax,
+            running,
+        })
     }
 
     fn parse(text: &str) -> Result<Snapshot> {
@@ -80,7 +84,11 @@ impl Snapshot {
             let (xmin, rest) = text.split_once(':')?;
             let (xmax, running) = rest.split_once(':')?;
             let running = running.split_terminator(',').map(number);
-            Snapshot::checked(number(xmin)?, number(xmax)?, running.collect::<Option<_>>()?)
+            Snapshot::checked(
+                number(xmin)?,
+                number(xmax)?,
+                running.collect::<Option<_>>()?,
+            )
         };
         read().ok_or_else(|| {
             let message = format!("invalid input syntax for type pg_snapshot: \"{text}\"");
@@ -112,13 +120,23 @@ fn receive(bytes: &[u8]) -> Result<Datum> {
         };
         let running: Vec<u64> = running.iter().copied().map(u64::from_be_bytes).collect();
         let is_complete = running.len() == u32::from_be_bytes(*count) as usize;
-        Snapshot::checked(u64::from_be_bytes(*xmin), u64::from_be_bytes(*xmax), running).filter(|_| is_complete)
+        Snapshot::checked(
+            u64::from_be_bytes(*xmin),
+            u64::from_be_bytes(*xmax),
+            running,
+        )
+        .filter(|_| is_complete)
     };
-    read().map(|own| Datum::Text(own.to_string())).ok_or_else(|| bad_binary("pg_snapshot"))
+    read()
+        .map(|own| Datum::Text(own.to_string()))
+        .ok_or_else(|| bad_binary("pg_snapshot"))
 }
 
 fn send(datum: Datum<&str, &[u8]>) -> Vec<u8> {
-    let ids: Vec<u64> = text_of(datum).split([':', ',']).flat_map(str::parse::<u64>).collect();
+    let ids: Vec<u64> = text_of(datum)
+        .split([':', ','])
+        .flat_map(str::parse::<u64>)
+        .collect();
     let count = ids.len().saturating_sub(2) as u32;
     let ids = ids.into_iter().flat_map(u64::to_be_bytes);
     count.to_be_bytes().into_iter().chain(ids).collect()
