@@ -217,7 +217,7 @@ fn dimension(table: &Collection, at: usize, (bounds, extent): (&str, &str)) -> R
 
 /// Prepares rows for writing to an array table, where each row is one cell. It checks that the cell is within bounds,
 /// and computes which tile (fixed-size box of cells) contains it.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub struct Tiling {
     array: Arc<Collection>,
     dimensions: Vec<Dimension>,

@@ -28,6 +28,7 @@ pub mod scan;
 pub mod selectivity;
 pub mod slice;
 mod source;
+pub(crate) mod stored_calls;
 mod text_prefix;
 
 use std::collections::HashSet;
@@ -51,6 +52,7 @@ use crate::plan::{GetPlan, Merge, MergeKey, Plan, Projection, SetPlan, shard_of}
 use path::{Conditions, Tree};
 use restriction::within;
 
+pub use deferred::plan_over_rows;
 pub use key_read::{FixedKey, KeyRead};
 pub use planned::{PlannedQuery, SourceQuery};
 pub(crate) use scan::ScanPlan;
@@ -61,6 +63,7 @@ pub(crate) use source::Sources;
 pub fn plan_query(mut query: Query, given: &Given<'_>) -> Result<Plan> {
     fill_in(&mut query, given)?;
     joined_query::inline(&mut query.rel);
+    stored_calls::read_from_indexes(&mut query.rel);
     if let Some(chain) = chain_of(&query.rel)
         && let Some(plan) = short_path(&query, &chain, given)?
     {

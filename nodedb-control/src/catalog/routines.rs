@@ -46,6 +46,11 @@ impl Snapshot {
             .or_else(built_in)
     }
 
+    /// Whether a user has created a function or a procedure.
+    pub fn has_routines(&self) -> bool {
+        self.all_routines().next().is_some()
+    }
+
     pub fn all_routines(&self) -> impl Iterator<Item = &Arc<Routine>> {
         self.all_objects().filter_map(Object::as_routine)
     }

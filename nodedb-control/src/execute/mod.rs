@@ -2,6 +2,7 @@
 
 pub mod analyze;
 pub mod bulk;
+pub(crate) mod calls;
 pub mod compute;
 pub mod export;
 mod locate;

@@ -112,7 +112,7 @@ fn problem(of: &str, problem: String) -> Vec<Value> {
 }
 
 pub(super) async fn check(
-    session: &Session,
+    session: &mut Session,
     collection: &ast::ObjectName,
     deadline: &Deadline,
 ) -> Result<Execution> {
@@ -125,7 +125,7 @@ pub(super) async fn check(
 }
 
 async fn problems_of(
-    session: &Session,
+    session: &mut Session,
     catalog: &crate::catalog::Snapshot,
     collection: &Arc<Collection>,
     deadline: &Deadline,
@@ -154,13 +154,20 @@ async fn problems_of(
         let compared = check_entries(&context, &statement, collection, index);
         problems.extend(deadline.guard(compared).await??);
     }
-    let mut reader = session.statement_context([].into(), deadline);
-    let alone = || {
-        Transaction::new(&session.worker, Isolation::ReadCommitted).command(context.lock_timeouts)
+    let violated = async |mut reader: StatementContext| {
+        let alone = || Transaction::new(&context.worker, Isolation::ReadCommitted).command(context.lock_timeouts);
+        reader.command.get_or_insert_with(alone);
+        deadline.guard(Box::pin(violated_constraints(&reader, catalog, collection))).await?
     };
-    reader.command.get_or_insert_with(alone);
-    let violated = Box::pin(violated_constraints(&reader, catalog, collection));
-    problems.extend(deadline.guard(violated).await??);
+    problems.extend(match catalog.has_routines() {
+        // The statements of routines need a transaction of the session.
+        true => {
+            let owner = collection.access.owner;
+            let run = async |session: &mut Session, _| session.run_restricted(owner, deadline, violated).await;
+            Box::pin(session.in_transaction(deadline, run)).await?
+        }
+        false => violated(session.statement_context([].into(), deadline)).await?,
+    });
     batches.extend(utility::rows(&columns(), problems)?);
     Ok(batches)
 }

@@ -20,7 +20,7 @@ use nodedb_planner::plan::{Command, WritePlan, WriteSource};
 use nodedb_query::copy::columns::{Columns, Input, named_type};
 use nodedb_query::copy::options::{Options, position};
 use nodedb_query::plans::{Kind, Prepared};
-use nodedb_query::{BindContext, Bound, NewRow, RowMaker, RowRules};
+use nodedb_query::{BindContext, Bound, NewRow, RowFilter, RowMaker, RowRules};
 use nodedb_sql::build::Sql;
 use nodedb_sql::parse::{self, Parsed};
 use nodedb_sql::statement::copy::{CopyFrom, CopyTo};
@@ -61,8 +61,9 @@ pub struct CopyIn {
     load: Option<Load>,
     /// They are held, however many there are.
     is_held: bool,
-    /// Set if the table has triggers or partitions: the `INSERT` that writes the held rows at the end.
+    /// Set if the rows need the session, as for triggers: the `INSERT` that writes the held rows at the end.
     triggering: Option<Arc<Bound>>,
+    filter: Option<RowFilter>,
     /// The catalog whose rules the rows are tested against.
     catalog: Arc<Snapshot>,
     /// See [`CopyIn::expect_duplicates`].
@@ -210,7 +211,13 @@ impl Session {
             &positions,
             self.settings.encoding(),
         )?;
-        self.begin_rows(collection, positions, options, text, read_binary)
+        let filter = copy.condition.as_ref().map(|written| {
+            let settings = self.settings.all_and_own();
+            let context = bind_context(&self.worker, &self.info, &settings, catalog.clone());
+            budget::scope(|| RowFilter::new(&collection, written, &context))
+        });
+        let filter = filter.transpose()?;
+        self.begin_rows(collection, positions, options, filter, text, read_binary)
     }
 
     /// Begins a `COPY FROM` with an empty column list. Each empty input line inserts a row of default values.
@@ -218,7 +225,7 @@ impl Session {
         self.check_writable("COPY FROM")?;
         let none = |_: &[u8], _: &DataType, _| Err(Failure::internal("the rows are text"));
         let options = Options::new(&[], &table, &[], Default::default())?;
-        self.begin_rows(table, Vec::new(), options, &"COPY".into(), none)
+        self.begin_rows(table, Vec::new(), options, None, &"COPY".into(), none)
     }
 
     /// Begins a bulk write that works like `COPY FROM`, but takes rows that are already decoded, as the line protocol has
@@ -240,7 +247,12 @@ impl Session {
         let none = |_: &[u8], _: &DataType, _| Err(Failure::internal("rows without a format"));
         let (collection, positions) = (collection.clone(), positions.to_vec());
         let options = Options::new(&[], &collection, &positions, Default::default())?;
-        self.begin_rows(collection, positions, options, &text.into(), none)
+        let copy = self.begin_rows(collection, positions, options, None, &text.into(), none)?;
+        if copy.triggering.is_some() {
+            let what = "line protocol for a table whose rows need a routine or a query";
+            return Err(Failure::unsupported(what).with_hint("Write the rows with SQL."));
+        }
+        Ok(copy)
     }
 
     fn begin_rows(
@@ -248,6 +260,7 @@ impl Session {
         collection: Arc<Collection>,
         positions: Vec<usize>,
         options: Options,
+        filter: Option<RowFilter>,
         text: &Arc<str>,
         read_binary: ReadBinary,
     ) -> Result<CopyIn> {
@@ -267,6 +280,7 @@ impl Session {
         let mut context = self.statement_context(bound.schema_versions().clone(), &deadline);
         context.sequences = self.sequence_calls(&bound, false);
         environment.sequences = context.sequences.clone().map(|calls| calls as _);
+        let is_held = bound.holds_rows() || filter.is_some();
         Ok(CopyIn {
             catalog,
             running: self.activity().run(text, &Arc::default()),
@@ -275,7 +289,7 @@ impl Session {
             input: Input::new(options.dialect.as_ref()),
             values: Vec::new(),
             watched: bound.watched(),
-            maker: bound.row_maker(environment)?,
+            maker: bound.row_maker(environment, is_held)?,
             columns: Columns {
                 header: options.header,
                 style: self.info.style.clone(),
@@ -286,8 +300,9 @@ impl Session {
             },
             held: Held::new(self.account()),
             load: None,
-            is_held: bound.holds_rows(),
-            triggering: bound.holds_rows().then_some(bound),
+            is_held,
+            triggering: is_held.then_some(bound),
+            filter,
             expects_duplicates: false,
             _span: span,
         })
@@ -534,7 +549,7 @@ impl CopyIn {
             bound = self.renew()?.unwrap_or(bound.clone());
             let rows = || self.held.rows.iter().map(|row| row.row);
             session
-                .copy_with_triggers(&bound, rows, &self.context)
+                .copy_with_triggers(&bound, rows, self.filter.as_ref(), &self.context)
                 .await
         };
         let written = Box::pin(written)
@@ -684,11 +699,12 @@ impl CopyIn {
             positions,
             ..
         } = &self.columns;
+        let changed = || {
+            let message = format!("table \"{}\" was changed concurrently", collection.name);
+            Failure::new(SqlState::ObjectInUse, message)
+        };
         if !self.has_same_rules(&catalog)? {
-            return Err(Failure::new(
-                SqlState::ObjectInUse,
-                format!("table \"{}\" was changed concurrently", collection.name),
-            ));
+            return Err(changed());
         }
         let bound = bind_insert(
             worker,
@@ -749,7 +765,7 @@ impl CopyIn {
         Err(Failure::new(
             SqlState::ProgramLimitExceeded,
             format!(
-                "COPY into a table with triggers, partitions, a history, an exclusion constraint or a foreign key to itself takes at most {max} bytes"
+                "COPY with WHERE, or into a table with triggers, called functions, partitions, a history, an exclusion constraint or a foreign key to itself, takes at most {max} bytes"
             ),
         )
         .with_hint("Load the rows in several statements."))

@@ -6,7 +6,8 @@
 //! * No statement that the server has built is bound to a view, in any session.
 //! * A job's session binds only the tables that it was opened for. They are compared by id, in the snapshot that the
 //!   statement is bound to, and again whenever it is bound anew.
-//! * That session has the rights of the table's owner. It calls no routine and no sequence.
+//! * That session has the rights of the table's owner. It calls no sequence, and routines only through
+//!   [`Session::run_restricted`].
 
 use std::rc::Rc;
 use std::sync::Arc;
@@ -66,6 +67,11 @@ impl Session {
         }
     }
 
+    /// Whether this is the session of a job, and is not running a routine as the owner of a table.
+    pub(super) fn acts_for_node(&self) -> bool {
+        self.login.is_of_node && !self.inner.is_restricted.get()
+    }
+
     /// Returns the tables that a job's session may use without privilege checks or row policies.
     pub(super) fn unrestricted_tables(&self) -> Vec<RelationName> {
         let tables = &self.login.tables;
@@ -79,7 +85,7 @@ impl Session {
 
     /// Checks that the table names in a server-built statement still refer to the tables that it was built for.
     pub(super) fn check_tables(&self, parsed: &Parsed, catalog: &Snapshot) -> Result<()> {
-        if self.login.is_of_node {
+        if self.acts_for_node() {
             let known = &self.login.tables;
             let is_known = |name: &RelationName| known.iter().any(|table| table.name == *name);
             if known.is_empty() || !parsed.tables.iter().all(is_known) {

@@ -51,8 +51,9 @@ impl Session {
         self.schema_change(context, tag, task).await
     }
 
-    /// Like [`Session::change_schema`] for a change that runs a query, which may call routines.
-    async fn change_schema_calling<T>(
+    /// Like [`Session::change_schema`] for a change that computes or tests rows, and so may call routines. These can only
+    /// read.
+    pub(super) async fn change_schema_calling<T>(
         &mut self,
         tag: &'static str,
         deadline: &Deadline,
@@ -72,6 +73,7 @@ impl Session {
             }
             let mut context = session.statement_context([].into(), deadline);
             let requests = context.open_channel();
+            requests.shared.restricted_to.set(Some(session.info.role));
             let change = session.schema_change(context, tag, task);
             calling::serving(session, requests, deadline, change).await
         };
@@ -220,9 +222,12 @@ impl Session {
             SchemaStatement::CreateMaterializedView(view) => {
                 self.create_materialized(view, tag, deadline).await?
             }
-            // A default or a `USING` clause may call one.
-            statement @ SchemaStatement::AlterTable(_)
-                if self.catalog().all_routines().next().is_some() =>
+            statement @ (SchemaStatement::AlterTable(_)
+            | SchemaStatement::CreateTable(_)
+            | SchemaStatement::CreateIndex(_)
+            | SchemaStatement::Reindex(_)
+            | SchemaStatement::Type(_))
+                if self.catalog().has_routines() && !acts_at_commit =>
             {
                 let task = move |ddl, mut stop| async move {
                     statement::run(&ddl, statement, &mut stop).await

@@ -5,11 +5,11 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use nodedb_planner::plan::Command;
-use nodedb_planner::plan::trigger::Triggers;
-use nodedb_query::{BindContext, Bound};
+use nodedb_planner::plan::trigger::{PlannedTrigger, Triggers};
+use nodedb_query::{BindContext, Bound, RowFilter};
 use nodedb_sql::statement::schema::SchemaStatement;
 use nodedb_types::trigger::{Event, Timing};
-use nodedb_types::{Collection, CollectionId, Failure, RelationName, Result, RoleId, SqlState};
+use nodedb_types::{Collection, CollectionId, Failure, RelationName, Result, RoleId, SqlState, Value};
 
 use super::Session;
 use super::execution::Execution;
@@ -18,6 +18,7 @@ use super::routine::isolated::Isolated;
 use crate::ddl::change::{DdlContext, Outcome};
 use crate::ddl::statement;
 use crate::ddl::table::rewrite::lock_to_truncate;
+use crate::execute::compute::Computer;
 use crate::node::cancel::Deadline;
 use crate::transaction::{StatementContext, deferred};
 use crate::write::trigger::{Transitions, for_statement};
@@ -116,12 +117,13 @@ impl Session {
         calling::serving(self, requests, deadline, work).await
     }
 
-    /// Writes the encoded rows of a `COPY` as one `INSERT`, so that triggers fire. Returns the number of rows that the
-    /// triggers let through. `begun` is the context in which the rows were received.
+    /// Writes the encoded rows of a `COPY` as one `INSERT`, so that triggers fire and routines run. Returns the number
+    /// of rows that `filter` and the triggers let through. `begun` is the context in which the rows were received.
     pub(super) async fn copy_with_triggers<'a, Rows: Iterator<Item = &'a [u8]>>(
         &mut self,
         insert: &Bound,
         rows: impl Fn() -> Rows,
+        filter: Option<&RowFilter>,
         begun: &StatementContext,
     ) -> Result<u64> {
         let run = async |session: &mut Session, _| {
@@ -129,9 +131,11 @@ impl Session {
                 session.statement_context(insert.schema_versions().clone(), &begun.deadline);
             (context.sequences, context.catalog_version) =
                 (begun.sequences.clone(), begun.catalog_version);
-            let (environment, requests) = (session.environment(), context.open_channel());
+            let (mut environment, requests) = (session.environment(), context.open_channel());
+            environment.sequences = begun.sequences.clone().map(|calls| calls as _);
+            let _tables = context.require_command()?.transaction.use_tables(insert.schema_versions().iter().map(|(id, _)| *id));
             let plan = async || {
-                let mut plan = super::written_again(insert.plan_rows(rows(), &environment)?)?;
+                let mut plan = super::written_again(insert.plan_rows(rows(), filter, &environment)?)?;
                 plan.command = Command::Copy;
                 Ok(plan)
             };
@@ -139,6 +143,21 @@ impl Session {
             calling::serving(session, requests, &begun.deadline, work).await
         };
         Ok(self.in_transaction(&begun.deadline, run).await?.affected)
+    }
+
+    /// Whether an async trigger has no `WHEN` condition, or one that is true for the rows `old` and `new`.
+    pub async fn fires(
+        &mut self,
+        trigger: &PlannedTrigger,
+        old: Option<&[Value]>,
+        new: Option<&[Value]>,
+    ) -> Result<bool> {
+        let (deadline, role) = (self.deadline(), self.info.role);
+        if trigger.calling_condition().is_none() {
+            return Computer::new(self.worker.clone(), deadline).fires(trigger, old, new).await;
+        }
+        let fires = async |context: StatementContext| context.fires(trigger, (old, new), None).await;
+        self.run_restricted(role, &deadline, fires).await
     }
 
     /// Runs the deferred constraint checks and triggers that are due, or all of them if `is_commit` is set.

@@ -2,14 +2,19 @@
 //!
 //! The statement does not borrow its session. The session drives the statement and serves its requests in turn
 //! (`session::routine`), so a routine can run any statement of its own, with the session's role and settings.
+//!
+//! A write whose routines must see its earlier rows reads its input through [`Paced`], which holds back the calls for a row
+//! until the rows before it have been taken.
 
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 use std::sync::Arc;
 
+use arrow::array::RecordBatch;
 use futures::channel::{mpsc, oneshot};
-use futures::future::BoxFuture;
-use futures::{FutureExt, SinkExt};
+use futures::future::{BoxFuture, Either, poll_immediate, select};
+use futures::stream::LocalBoxStream;
+use futures::{FutureExt, SinkExt, StreamExt};
 use nodedb_bridge::plan::CommandNumber;
 use nodedb_expr::routine::{Callee, Pieces, Routines};
 use nodedb_types::datatype::RowType;
@@ -105,6 +110,8 @@ impl Returned {
 /// A request to the session to call routines in order, with the channel for their results.
 pub(crate) struct Request {
     pub calls: Vec<Invocation>,
+    /// The owner of the table whose constraint, generated column or index makes the calls.
+    pub table_owner: Option<RoleId>,
     pub answer: oneshot::Sender<Result<Vec<Returned>>>,
 }
 
@@ -144,10 +151,51 @@ impl Shared {
 }
 
 /// The part of the statement's end that a query's thread can use.
+#[derive(Clone)]
 struct Port {
     sender: mpsc::Sender<Request>,
     /// That of its invocations.
     role: Option<RoleId>,
+    /// That of its requests.
+    table_owner: Option<RoleId>,
+    is_paced: bool,
+}
+
+/// The rows of a query, whose calls wait until all rows that it has delivered have been taken.
+pub(crate) struct Paced {
+    rows: LocalBoxStream<'static, Result<RecordBatch>>,
+    /// The query's own channel.
+    requests: Requests,
+    session: RoutineCalls,
+    waiting: Option<Request>,
+}
+
+impl Paced {
+    /// Returns the next rows. The caller must have written the earlier ones.
+    pub async fn next(&mut self) -> Result<Option<RecordBatch>> {
+        loop {
+            // The query has delivered a row before it asks for the calls of the next one.
+            if let Some(rows) = poll_immediate(self.rows.next()).await {
+                return rows.transpose();
+            }
+            if let Some(request) = self.waiting.take() {
+                if let Some(command) = self.requests.shared.reading() {
+                    self.session.read_as(command);
+                }
+                let mut sender = self.session.port.sender.clone();
+                sender.feed(request).await.map_err(|_| gone())?;
+            }
+            match select(self.rows.next(), self.requests.queue.next()).await {
+                Either::Left((rows, _)) => return rows.transpose(),
+                Either::Right((Some(request), _)) => self.waiting = Some(request),
+                Either::Right((None, rows)) => return rows.await.transpose(),
+            }
+        }
+    }
+}
+
+fn gone() -> Failure {
+    Failure::internal("the session has stopped serving calls")
 }
 
 pub(crate) fn channel() -> (RoutineCalls, Requests) {
@@ -155,7 +203,7 @@ pub(crate) fn channel() -> (RoutineCalls, Requests) {
     let (sender, queue) = mpsc::channel(0);
     let shared = Rc::<Shared>::default();
     let calls = RoutineCalls {
-        port: Arc::new(Port { sender, role: None }),
+        port: Arc::new(Port { sender, role: None, table_owner: None, is_paced: false }),
         shared: shared.clone(),
     };
     (calls, Requests { queue, shared })
@@ -166,12 +214,11 @@ impl Port {
         &self,
         calls: Vec<Invocation>,
     ) -> impl Future<Output = Result<Vec<Returned>>> + use<> {
-        let mut sender = self.sender.clone();
+        let (mut sender, table_owner) = (self.sender.clone(), self.table_owner);
         async move {
-            let gone = || Failure::internal("the session has stopped serving calls");
             let (answer, results) = oneshot::channel();
             sender
-                .feed(Request { calls, answer })
+                .feed(Request { calls, table_owner, answer })
                 .await
                 .map_err(|_| gone())?;
             results.await.map_err(|_| gone())?
@@ -180,6 +227,10 @@ impl Port {
 }
 
 impl Routines for Port {
+    fn is_row_by_row(&self) -> bool {
+        self.is_paced
+    }
+
     fn call(
         &self,
         callee: &Arc<Callee>,
@@ -245,8 +296,31 @@ impl RoutineCalls {
         if role.is_none() {
             return self.port.clone();
         }
-        let sender = self.port.sender.clone();
-        Arc::new(Port { sender, role })
+        Arc::new(Port { role, ..Port::clone(&self.port) })
+    }
+
+    /// Returns a handle for the calls that the constraints, generated columns and indexes of `table` make.
+    pub(crate) fn of_table(&self, table: &Collection) -> RoutineCalls {
+        let table_owner = Some(table.access.owner);
+        RoutineCalls {
+            port: Arc::new(Port { table_owner, ..Port::clone(&self.port) }),
+            shared: self.shared.clone(),
+        }
+    }
+
+    /// Runs a query whose calls are held back. `start` must run it with the handle that it is given.
+    pub(crate) fn paced(
+        &self,
+        start: impl FnOnce(RoutineCalls) -> LocalBoxStream<'static, Result<RecordBatch>>,
+    ) -> Paced {
+        let (mut own, requests) = channel();
+        Arc::make_mut(&mut own.port).is_paced = true;
+        Paced {
+            rows: start(own),
+            requests,
+            session: self.clone(),
+            waiting: None,
+        }
     }
 
     /// Sets the command, and thus the snapshot, with which the statement reads from now on. Non-volatile functions that the

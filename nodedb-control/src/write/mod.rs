@@ -47,7 +47,7 @@ use nodedb_sql::statement::transaction::Isolation;
 use nodedb_types::limits::{SCOPE_FREE_BYTES, STATEMENT_RETRIES_MAX, WAL_FRAME_BYTES_MAX};
 use nodedb_types::{CoreId, Failure, Result, ShardId, SqlState, threshold};
 
-use crate::execute::compute::{cost_if, is_large, offload};
+use crate::execute::compute::{is_large, offload};
 use crate::execute::nested::Writer;
 use crate::execute::read;
 use crate::node::Counters;
@@ -272,10 +272,7 @@ async fn fold_all(
     let (mut held, mut memory) = (Charge::new(account.clone()), Charge::new(account));
     let mut bytes = 0;
     while let Some(batch) = deadline.guard(batches.next()).await? {
-        let (own, batch) = (sink.clone(), batch?);
-        let cost = cost_if(is_large(&batch), sink.cost());
-        let fold = move || own.fold(&batch);
-        let more = match context.computer().run(cost, fold).await? {
+        let more = match context.fold(sink, batch?).await? {
             Folded::Writes(rows) => {
                 let more = rows.iter().map(write_bytes).sum();
                 writes.extend(rows);

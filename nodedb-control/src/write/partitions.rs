@@ -9,13 +9,15 @@ use std::sync::Arc;
 use arrow::array::RecordBatch;
 use arrow::compute::interleave_record_batch;
 use nodedb_bridge::account::Charge;
+use nodedb_expr::batch::arrow_failure;
+use nodedb_expr::expr::call;
 use nodedb_planner::plan::partition::{PartitionedWrite, Router};
 use nodedb_planner::plan::{Cost, WritePlan};
-use nodedb_types::{Failure, Result};
+use nodedb_types::{Collection, Failure, Result};
 
 use super::Done;
 use super::pipeline::{Form, Pipeline};
-use super::trigger::row_by_row::read_all;
+use super::trigger::row_by_row::{Reader, read_all};
 use crate::transaction::{Command, StatementContext};
 
 /// Rows of one batch of `RETURNING`.
@@ -25,6 +27,7 @@ struct Writer<'a> {
     pipeline: &'a mut Pipeline,
     context: &'a StatementContext,
     command: &'a Command,
+    table: &'a Collection,
     done: Done,
     /// Of the rows that are returned or moved.
     memory: Charge,
@@ -34,7 +37,7 @@ pub(super) async fn write(
     pipeline: &mut Pipeline,
     context: &StatementContext,
     command: &Command,
-    write: PartitionedWrite,
+    (table, write): (&Collection, PartitionedWrite),
 ) -> Result<Done> {
     let command = &command.clone().at_one_snapshot();
     let context = &StatementContext {
@@ -48,6 +51,7 @@ pub(super) async fn write(
         pipeline,
         context,
         command,
+        table,
         done: Done::default(),
         memory,
     };
@@ -58,6 +62,7 @@ pub(super) async fn write(
     let mut moved = Vec::new();
     for (leaf, input) in write.updated {
         let ((batches, _memory), router) = (read_all(context, input).await?, write.router.clone());
+        let batches = writer.with_keys(&*router, Some(leaf), batches).await?;
         let (plans, leaving) = context
             .computer()
             .run(Cost::Unknown, move || router.separate(leaf, &batches))
@@ -75,8 +80,10 @@ pub(super) async fn write(
     writer.done.affected -= moved.iter().map(|rows| rows.num_rows() as u64).sum::<u64>();
     match write.inserted {
         Some(input) => {
-            let (batches, _memory) = read_all(context, input).await?;
-            writer.insert(write.router, batches).await?;
+            let mut input = Reader::new(context, input, write.is_paced)?;
+            while let Some((batches, _memory)) = input.next(context).await? {
+                writer.insert(write.router.clone(), batches).await?;
+            }
         }
         None => writer.insert(write.router, moved).await?,
     }
@@ -106,8 +113,28 @@ impl Writer<'_> {
         Ok(done.returning)
     }
 
+    /// Appends the values of the partition keys that call routines. See [`Router::calling_keys`].
+    async fn with_keys(
+        &self,
+        router: &dyn Router,
+        leaf: Option<usize>,
+        mut batches: Vec<RecordBatch>,
+    ) -> Result<Vec<RecordBatch>> {
+        let keys = router.calling_keys(leaf)?;
+        for batch in batches.iter_mut().filter(|_| !keys.is_empty()) {
+            let routines = self.context.rules_of(self.table);
+            let values = Box::pin(call::evaluate_all(&keys, batch, &routines));
+            let values = self.context.deadline.guard(values).await??;
+            let columns = batch.columns().iter().cloned().chain(values);
+            let wider = RecordBatch::try_from_iter_with_nullable(columns.map(|own| ("", own, true)));
+            *batch = wider.map_err(arrow_failure)?;
+        }
+        Ok(batches)
+    }
+
     /// `RETURNING` gives the rows in the order of `batches`, on which drivers rely.
     async fn insert(&mut self, router: Arc<dyn Router>, batches: Vec<RecordBatch>) -> Result<()> {
+        let batches = self.with_keys(&*router, None, batches).await?;
         let (mut returned, mut order) = (Vec::new(), Vec::new());
         for routed in self
             .context

@@ -120,7 +120,10 @@ impl Pipeline {
     ) -> Result<Done> {
         let (collection, watched) = (plan.collection.clone(), plan.watched.clone());
         let (kind, counted) = (plan.command, CountedWrite::of(&plan));
-        let (returning, portion) = (calling_returning(&plan).cloned(), plan.portion.clone());
+        // Such a write makes the calls of its `RETURNING` after each row.
+        let is_row_by_row = matches!(plan.source, WriteSource::RowByRow(_));
+        let returning = calling_returning(&plan).filter(|_| !is_row_by_row).cloned();
+        let portion = plan.portion.clone();
         if context.routines.is_some() {
             let entry = self.in_use.entry(collection.id);
             entry.or_insert_with(|| command.transaction.use_tables([collection.id]));
@@ -137,13 +140,13 @@ impl Pipeline {
         }
         let number = command.transaction_ref.command;
         let statement = *self.outbox_statement.get_or_insert(number);
-        let mut is_indexed = matches!(plan.source, WriteSource::RowByRow(_));
+        let mut is_indexed = is_row_by_row;
         let form = if is_indexed { Form::Tracked } else { form };
         let (mut done, changes, completed) = match (&plan.source, form) {
             (WriteSource::Partitions(_), _) | (_, Form::InPlace) => {
                 let done = match plan.source {
                     WriteSource::Partitions(write) => {
-                        Box::pin(super::partitions::write(self, context, command, *write)).await?
+                        Box::pin(super::partitions::write(self, context, command, (&collection, *write))).await?
                     }
                     _ => staged::write_in_place(context, command, plan).await?,
                 };

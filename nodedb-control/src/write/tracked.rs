@@ -104,9 +104,7 @@ pub(super) async fn write(
     let drained = match plan.source {
         WriteSource::Keyed(writes) => Drained::Writes(writes),
         WriteSource::RowByRow(rows) => {
-            let triggers = plan
-                .triggers
-                .ok_or_else(|| Failure::internal("rows for no triggers"))?;
+            let triggers = plan.triggers.unwrap_or_default();
             let write = row_by_row::Write {
                 target,
                 kind: plan.command,

@@ -142,7 +142,8 @@ impl Physical {
             parts: graph.parts.iter().map(|_| None).collect(),
             working: Vec::new(),
             is_limited: false,
-            is_ordered: is_ordered(&graph.root),
+            is_ordered: is_ordered(&graph.root)
+|| (context.routines.as_ref()).is_some_and(|port| port.is_row_by_row()),
             graph,
             context,
             environment,

@@ -1,7 +1,7 @@
 //! Evaluates expressions that call routines.
 //!
 //! A routine runs in the session, so its result is awaited. The operands of a node above a call are computed into
-//! columns, and [`eval`] then computes the node from these. `CASE`, `COALESCE`, `AND` and `OR` compute an operand only
+//! columns, and [`super::eval`] then computes the node from these. `CASE`, `COALESCE`, `AND` and `OR` compute an operand only
 //! for the rows that reach it, so a routine runs exactly where SQL says. The rows of a batch that give a stable or
 //! immutable routine the same arguments share one call.
 
@@ -18,7 +18,7 @@ use futures::future::BoxFuture;
 use nodedb_types::arrow_map::value_at;
 use nodedb_types::{Result, Value, budget};
 
-use super::eval::{self, true_only};
+use super::eval::true_only;
 use super::fold::may_be_long;
 use super::{ColumnId, Expr};
 use crate::batch::{array_of, arrow_failure, batch_of};
@@ -102,7 +102,8 @@ pub async fn filter(
     Ok(batch)
 }
 
-fn evaluate<'a>(
+/// Evaluates an expression for all rows of `batch`. `routines` runs its calls.
+pub fn evaluate<'a>(
     e: &'a Expr,
     batch: &'a RecordBatch,
     routines: &'a dyn Routines,
@@ -110,7 +111,7 @@ fn evaluate<'a>(
     let rows = batch.num_rows();
     async move {
         if rows == 0 || !e.calls_routine() {
-            return eval::evaluate(e, batch);
+            return routines.compute(e, batch).await;
         }
         match e {
             Expr::Routine { callee, arguments } => {
@@ -123,7 +124,7 @@ fn evaluate<'a>(
             }
             _ => {
                 let operands = unnamed(operands(e, batch, routines).await?, rows)?;
-                eval::evaluate(&over_operands(e), &operands)
+                routines.compute(&over_operands(e), &operands).await
             }
         }
     }
@@ -157,7 +158,8 @@ async fn operands(e: &Expr, batch: &RecordBatch, routines: &dyn Routines) -> Res
     Ok(values)
 }
 
-async fn evaluate_where(
+/// Evaluates an expression for the rows of `batch` that `mask` selects. The result is NULL for the other rows.
+pub async fn evaluate_where(
     mask: &BooleanArray,
     e: &Expr,
     batch: &RecordBatch,

@@ -136,17 +136,35 @@ impl Level {
         }
     }
 
+    /// Returns the parts of the keys of this table and the tables below it that call routines.
+    pub fn calling_keys(&self) -> Vec<Expr> {
+        let mut all = Vec::from_iter(self.key.iter().filter(|e| e.calls_routine()).cloned());
+        for child in &self.children {
+            if let Child::Level(below) = child {
+                let mut more = below.calling_keys();
+                more.retain(|e| !all.contains(e));
+                all.extend(more);
+            }
+        }
+        all
+    }
+
     /// Finds the leaf partition for each of `rows`, which are positions in `batch`, and stores it in `leaves`. `position`
-    /// maps a column to its position in the batch. Fails with 23514 for a row that no partition accepts.
+    /// maps a column to its position in the batch. The last columns of the batch have the values of the keys `called`.
+    /// Fails with 23514 for a row that no partition accepts.
     pub fn route(
         &self,
         batch: &RecordBatch,
         position: &dyn Fn(ColumnId) -> Option<usize>,
+        called: &[Expr],
         rows: &[u32],
         leaves: &mut [usize],
     ) -> Result<()> {
         let own = take(batch, rows)?;
         let column = |e: &Expr| {
+            if let Some(at) = called.iter().position(|known| known == e) {
+                return Ok(own.column(own.num_columns() - called.len() + at).clone());
+            }
             eval::evaluate(
                 &crate::expr::compiled::positioned(e.clone(), &mut |id| position(id))?,
                 &own,
@@ -173,7 +191,7 @@ impl Level {
         {
             match child {
                 Child::Leaf(leaf) => rows.iter().for_each(|row| leaves[*row as usize] = *leaf),
-                Child::Level(level) => level.route(batch, position, &rows, leaves)?,
+                Child::Level(level) => level.route(batch, position, called, &rows, leaves)?,
             }
         }
         Ok(())

@@ -3,11 +3,13 @@
 //! A volatile call may return another value each time, so it must not be copied or shared. Some also have
 //! an effect (`nextval`, `setval`, advisory locks), so they must not be dropped or run for extra rows.
 
+use std::sync::Arc;
+
 use nodedb_types::{Failure, Result};
 
 use super::Expr;
 use super::rel::{Rel, SetCallKind};
-use crate::routine::{Callee, not_callable};
+use crate::routine::{Callee, Routine, not_callable};
 
 /// Which calls are looked for.
 #[derive(Clone, Copy, PartialEq)]
@@ -45,6 +47,17 @@ impl Expr {
     /// needs the session, such as `pg_sleep`. Inlined functions do not count.
     pub fn calls_routine(&self) -> bool {
         self.calls(Sought::Routines)
+    }
+
+    /// Returns the routines that the expression or its subqueries call, without those that are inlined.
+    pub fn routines(&self) -> Vec<Arc<Routine>> {
+        let mut all = Vec::new();
+        self.visit(&mut |e| match e {
+            Expr::Routine { callee, .. } => all.push(callee.routine.clone()),
+            Expr::Subquery(subquery) => all.extend(subquery.rel.routines()),
+            _ => {}
+        });
+        all
     }
 
     /// Whether a core can evaluate the expression. Subqueries, routines, volatile functions and privilege checks need the
@@ -109,6 +122,19 @@ impl Rel {
 
     pub fn calls_routine(&self) -> bool {
         self.calls(Sought::Routines)
+    }
+
+    /// Returns the routines that this query tree calls, without those that are inlined.
+    pub fn routines(&self) -> Vec<Arc<Routine>> {
+        let mut all = Vec::from_iter(self.expressions().into_iter().flat_map(Expr::routines));
+        all.extend(self.inputs().into_iter().flat_map(Rel::routines));
+        if let Rel::Expand { calls, .. } = self {
+            all.extend(calls.iter().filter_map(|(_, call)| match &call.kind {
+                SetCallKind::Routine(callee) => Some(callee.routine.clone()),
+                _ => None,
+            }));
+        }
+        all
     }
 
     /// Whether an expression in this query tree calls `pg_notify`.

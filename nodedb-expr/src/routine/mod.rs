@@ -10,18 +10,21 @@ pub mod library;
 mod options;
 pub mod plpgsql;
 mod text;
+mod words;
 
 use std::any::Any;
 use std::fmt;
 use std::sync::{Arc, OnceLock};
 
-use futures::future::BoxFuture;
+use arrow::array::{ArrayRef, RecordBatch};
+use futures::future::{BoxFuture, ready};
 use nodedb_sql::parse::{self, Parsed};
 use nodedb_types::access::Access;
 use nodedb_types::comment::Comments;
 use nodedb_types::datatype::table::pseudo::{TRIGGER, VOID};
 use nodedb_types::{CollectionId, DataType, Failure, RelationName, Result, Value};
 
+use crate::expr::{Expr, eval};
 use crate::volatility::Volatility;
 
 pub use event::EventFunction;
@@ -30,6 +33,7 @@ pub use internal::Internal;
 pub use internal::internal_routines;
 pub use library::library;
 pub use nodedb_sql::statement::routine::{Mode, Parallel, RoutineKind};
+pub use words::Words;
 
 /// A function or a procedure.
 #[derive(Clone, PartialEq, Debug)]
@@ -291,6 +295,10 @@ impl Routine {
         self.attributes.volatility == Volatility::Volatile
     }
 
+    pub fn is_immutable(&self) -> bool {
+        self.attributes.volatility == Volatility::Immutable
+    }
+
     pub fn is_polymorphic(&self) -> bool {
         let is_it = |p: &Parameter| matches!(p.declared, Declared::Polymorphic(_));
         self.inputs().any(is_it)
@@ -410,10 +418,21 @@ pub trait Routines: Send + Sync {
         let rows = self.call(callee, vec![arguments]);
         Box::pin(async move { Ok(Box::pin(futures::stream::once(rows)) as Pieces) })
     }
+
+    /// Evaluates a part of an expression that calls no routine, such as an argument. An implementation for a thread that
+    /// must not be held up moves long work to another one.
+    fn compute(&self, e: &Expr, batch: &RecordBatch) -> BoxFuture<'static, Result<ArrayRef>> {
+        Box::pin(ready(eval::evaluate(e, batch)))
+    }
+
+    /// Whether the query must deliver each row before it makes the calls for the next one.
+    fn is_row_by_row(&self) -> bool {
+        false
+    }
 }
 
-/// Creates the 0A000 error for calling a routine in a place that cannot wait for the session to run it, such as a
-/// check constraint. The message contains "calling function", the routine's signature, and then `place`.
+/// Creates the 0A000 error for calling a routine in a place that cannot wait for the session to run it, such as the
+/// filter of a change stream. The message contains "calling function", the routine's signature, and then `place`.
 pub fn not_callable(callee: &Callee, place: &str) -> Failure {
     let signature = callee.routine.signature();
     Failure::unsupported(format!("calling function {signature} {place}")).with_hint(

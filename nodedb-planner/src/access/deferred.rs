@@ -5,7 +5,7 @@ use std::sync::Arc;
 use nodedb_expr::expr::Expr;
 use nodedb_expr::expr::fold::Given;
 use nodedb_expr::rel::{Query, Rel, VirtualRef};
-use nodedb_types::{DataType, Result, Value, budget};
+use nodedb_types::{Collection, DataType, Result, Value, budget};
 
 use crate::access::{self, SourceQuery};
 use crate::plan::relational::RelationalPlan;
@@ -65,19 +65,29 @@ impl CheckQueries {
     /// Plans the query that searches the written `rows` for a violation of a row policy or view check option. Pass the
     /// query's result to [`CheckQueries::verify`].
     pub fn plan(&self, kind: Checked, rows: CheckedRows) -> Result<Plan> {
-        let mut query = self.query(kind)?.query.clone();
-        let table = VirtualRef {
-            name: self.collection.name.to_string(),
-            table: Arc::new(RowsTable {
-                collection: self.collection.clone(),
-                rows,
-            }),
-        };
-        budget::scope(|| {
-            put_rows(&mut query.rel, table);
-            access::plan_query(query, &Given::new(&self.parameters, &self.environment))
-        })
+        let (query, given) = (self.query(kind)?.query.clone(), Given::new(&self.parameters, &self.environment));
+        plan_over_rows(query, &self.collection, rows, &given)
     }
+}
+
+/// Plans a query over `rows` of `table` that are not stored. They take the place of the operator at the query's bottom.
+pub fn plan_over_rows(
+    mut query: Query,
+    table: &Arc<Collection>,
+    rows: CheckedRows,
+    given: &Given<'_>,
+) -> Result<Plan> {
+    let table = VirtualRef {
+        name: table.name.to_string(),
+        table: Arc::new(RowsTable {
+            collection: table.clone(),
+            rows,
+        }),
+    };
+    budget::scope(|| {
+        put_rows(&mut query.rel, table);
+        access::plan_query(query, given)
+    })
 }
 
 impl Plan {

@@ -5,6 +5,7 @@
 //! the cores are asked; a relational plan is run by `nodedb_executor::Executor`, which asks the cores through
 //! `nodedb_executor::Scans`.
 
+mod calling;
 mod check;
 pub(crate) mod kept;
 mod lock;

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use arrow::array::RecordBatch;
+use nodedb_expr::expr::Expr;
 use nodedb_types::{CollectionId, Result};
 
 use super::WritePlan;
@@ -19,6 +20,8 @@ pub struct PartitionedWrite {
     /// The rows to insert. They are passed to [`Router::route`], together with the rows that an `UPDATE` moves between
     /// partitions.
     pub inserted: Option<Input>,
+    /// Whether each inserted row must be written before the input makes its calls for the next row.
+    pub is_paced: bool,
     pub router: Arc<dyn Router>,
 }
 
@@ -46,6 +49,10 @@ pub trait Router: Send + Sync {
 
     /// Returns the names of the constraints, in all leaf partitions, that the write's `ON CONFLICT` handles.
     fn takes_conflicts_of(&self) -> Vec<String>;
+
+    /// Returns the partition keys that call routines. Their values must be appended to each batch that is passed to
+    /// [`Router::route`], for which `leaf` is `None`, or to [`Router::separate`]. They refer to positions in that batch.
+    fn calling_keys(&self, leaf: Option<usize>) -> Result<Vec<Expr>>;
 
     /// Assigns each row of `batches` to its partition, and plans the inserts into those partitions. The rows have the
     /// parent table's columns. Fails with 23514 if a row belongs to no partition.

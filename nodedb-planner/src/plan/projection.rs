@@ -109,6 +109,11 @@ impl Projection {
         &self.columns
     }
 
+    /// Returns the expression of each column, over positions of the input batch.
+    pub fn expressions(&self) -> &[Expr] {
+        &self.expressions
+    }
+
     pub fn cost(&self) -> Cost {
         self.cost
     }

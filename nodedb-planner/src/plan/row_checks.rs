@@ -1,19 +1,24 @@
 //! Computes the generated columns of a new row, then evaluates its CHECK constraints.
+//!
+//! Expressions that call routines have to wait for the session, so they have methods of their own, which end in `calling`.
+//! The other methods fail on such an expression. So no path can skip a rule (C1).
 
 use std::sync::Arc;
 
-use arrow::array::{Array, AsArray, RecordBatch};
+use arrow::array::{Array, ArrayRef, AsArray, BooleanArray, RecordBatch};
 use arrow::datatypes::{Field, Schema};
 use nodedb_expr::array::Tiling;
 use nodedb_expr::batch::arrow_failure;
 use nodedb_expr::expr::compiled::positioned;
-use nodedb_expr::expr::{ColumnId, Expr, eval};
+use nodedb_expr::expr::{ColumnId, Expr, call, eval};
+use nodedb_expr::routine::Routines;
 use nodedb_types::arrow_map::{BatchBuilder, value_at};
 use nodedb_types::datatype::table::json::jsonb_from_written;
 use nodedb_types::failure::Object;
 use nodedb_types::json::DEPTH_MAX;
 use nodedb_types::{Collection, DataType, Failure, Result, SqlState, Value};
 
+use crate::plan::trigger::batch_of;
 use crate::plan::{Violation, check_not_null, failing_row};
 
 /// Fails with 22008 for an interval that could be stored and never read: batches count its time in nanoseconds. Fails
@@ -50,6 +55,7 @@ pub struct Checks {
     reads: Vec<usize>,
     /// Set for an array.
     tiling: Option<Box<Tiling>>,
+    calls_routines: bool,
 }
 
 impl Checks {
@@ -63,6 +69,8 @@ impl Checks {
         policies: Vec<RowCheck>,
         position: &dyn Fn(ColumnId) -> Option<usize>,
     ) -> Result<Arc<Checks>> {
+        let calls_routines = generated.iter().any(|(_, e)| e.calls_routine())
+            || conditions.iter().any(|(_, e)| e.calls_routine());
         let mut reads = Vec::new();
         let mut place = |id: ColumnId| {
             let wanted = position(id)?;
@@ -90,6 +98,7 @@ impl Checks {
             conditions,
             policies,
             reads,
+            calls_routines,
         }))
     }
 
@@ -112,6 +121,24 @@ impl Checks {
     /// Whether new rows need only NOT NULL checks, and the table has no generated columns.
     pub fn is_only_not_null(&self) -> bool {
         self.generated.is_empty() && self.conditions.is_empty() && self.policies.is_empty()
+    }
+
+    /// Whether a generated column or a CHECK constraint calls a routine.
+    pub fn calls_routines(&self) -> bool {
+        self.calls_routines
+    }
+
+    /// Returns a copy without the generated columns and the CHECK constraints.
+    pub(crate) fn without_expressions(&self) -> Checks {
+        Checks {
+            collection: self.collection.clone(),
+            generated: Vec::new(),
+            conditions: Vec::new(),
+            policies: self.policies.clone(),
+            reads: self.reads.clone(),
+            tiling: self.tiling.clone(),
+            calls_routines: false,
+        }
     }
 
     /// Columns of one row that the expressions read.
@@ -148,16 +175,47 @@ impl Checks {
     ) -> Result<()> {
         // A text can be generated, and so can a value that is computed from the vector.
         self.fill(values)?;
+        if self.clear_vectors(values, old)? {
+            self.fill(values)?;
+        }
+        self.check(values)
+    }
+
+    /// Works like [`Checks::complete_update`], and runs calls through `routines`.
+    pub(crate) async fn complete_update_calling(
+        &self,
+        values: &mut [Value],
+        old: &[Value],
+        routines: &dyn Routines,
+    ) -> Result<()> {
+        let all = BooleanArray::from(vec![true]);
+        let row = loop {
+            let row = batch_of(self.collection.types(), [&*values])?;
+            let row = self.generate_calling(&row, 0, &all, routines).await?;
+            for (at, _) in &self.generated {
+                values[*at] = value_at(row.column(*at), 0, &self.collection.columns[*at].data_type)?;
+            }
+            if !self.clear_vectors(values, |at| Ok(old[at].clone()))? {
+                break row;
+            }
+        };
+        self.without_expressions().check(values)?;
+        self.check_calling(&row, 0, &all, routines).await
+    }
+
+    /// Clears each embedding vector whose source text has changed. Returns whether there was one.
+    fn clear_vectors(
+        &self,
+        values: &mut [Value],
+        old: impl Fn(usize) -> Result<Value>,
+    ) -> Result<bool> {
         let mut is_changed = false;
         for own in &self.collection.properties.embeddings {
             if !values[own.column].is_null() && old(own.source)? != values[own.source] {
                 (values[own.column], is_changed) = (Value::Null, true);
             }
         }
-        if is_changed {
-            self.fill(values)?;
-        }
-        self.check(values)
+        Ok(is_changed)
     }
 
     fn fill(&self, values: &mut [Value]) -> Result<()> {
@@ -180,17 +238,53 @@ impl Checks {
         if self.generated.is_empty() {
             return Ok(rows.clone());
         }
-        let reads: Vec<usize> = self.reads.iter().map(|column| first + column).collect();
-        let input = rows.project(&reads).map_err(arrow_failure)?;
-        let (mut fields, mut columns) = (Vec::new(), rows.columns().to_vec());
+        let (input, mut columns) = (self.input_of(rows, first)?, rows.columns().to_vec());
         for (column, e) in &self.generated {
             columns[first + column] = eval::evaluate(e, &input)?;
         }
-        for (field, column) in rows.schema().fields().iter().zip(&columns) {
-            fields.push(Field::new(field.name(), column.data_type().clone(), true));
+        with_columns(rows, columns)
+    }
+
+    /// Works like [`Checks::generate`] for the rows that `written` selects, and runs calls through `routines`.
+    pub(crate) async fn generate_calling(
+        &self,
+        rows: &RecordBatch,
+        first: usize,
+        written: &BooleanArray,
+        routines: &dyn Routines,
+    ) -> Result<RecordBatch> {
+        let (input, mut columns) = (self.input_of(rows, first)?, rows.columns().to_vec());
+        for (column, e) in &self.generated {
+            columns[first + column] = call::evaluate_where(written, e, &input, routines).await?;
         }
-        let schema = Arc::new(Schema::new(fields));
-        RecordBatch::try_new(schema, columns).map_err(arrow_failure)
+        with_columns(rows, columns)
+    }
+
+    /// Fails with 23514 if one of the rows that `written` selects violates a CHECK constraint. The table's columns begin at
+    /// position `first`. Calls run through `routines`.
+    pub(crate) async fn check_calling(
+        &self,
+        rows: &RecordBatch,
+        first: usize,
+        written: &BooleanArray,
+        routines: &dyn Routines,
+    ) -> Result<()> {
+        let input = self.input_of(rows, first)?;
+        for (name, condition) in &self.conditions {
+            let holds = call::evaluate_where(written, condition, &input, routines).await?;
+            if let Some(row) = holds.as_boolean().iter().position(|own| own == Some(false)) {
+                let columns = self.collection.columns.iter().zip(&rows.columns()[first..]);
+                let values = columns.map(|(column, all)| value_at(all, row, &column.data_type));
+                return Err(self.violated(name, &values.collect::<Result<Vec<_>>>()?));
+            }
+        }
+        Ok(())
+    }
+
+    /// Columns of a batch that the expressions read.
+    fn input_of(&self, rows: &RecordBatch, first: usize) -> Result<RecordBatch> {
+        let reads: Vec<usize> = self.reads.iter().map(|column| first + column).collect();
+        rows.project(&reads).map_err(arrow_failure)
     }
 
     /// Creates the 42501 error for an existing row that row policies do not let the role change.
@@ -229,26 +323,40 @@ impl Checks {
             let holds = eval::evaluate(condition, &input)?;
             let holds = holds.as_boolean();
             if holds.is_valid(0) && !holds.value(0) {
-                let relation = &self.collection.name;
-                // The partition constraint has no name.
-                let constraint = Some(name.clone()).filter(|name| !name.is_empty());
-                let what = constraint
-                    .as_ref()
-                    .map_or("partition constraint".to_owned(), |name| {
-                        format!("check constraint \"{name}\"")
-                    });
-                let message = format!("new row for relation \"{relation}\" violates {what}");
-                return Err(Failure::new(SqlState::CheckViolation, message)
-                    .with_detail(failing_row(&self.collection, values))
-                    .with_object(Object {
-                        table: Some(relation.clone()),
-                        column: None,
-                        constraint,
-                    }));
+                return Err(self.violated(name, values));
             }
         }
         Ok(())
     }
+
+    /// The error for a row that violates the constraint `name`.
+    fn violated(&self, name: &str, values: &[Value]) -> Failure {
+        let relation = &self.collection.name;
+        // The partition constraint has no name.
+        let constraint = Some(name.to_owned()).filter(|name| !name.is_empty());
+        let what = constraint
+            .as_ref()
+            .map_or("partition constraint".to_owned(), |name| {
+                format!("check constraint \"{name}\"")
+            });
+        let message = format!("new row for relation \"{relation}\" violates {what}");
+        Failure::new(SqlState::CheckViolation, message)
+            .with_detail(failing_row(&self.collection, values))
+            .with_object(Object {
+                table: Some(relation.clone()),
+                column: None,
+                constraint,
+            })
+    }
+}
+
+/// A batch with the names of `rows` and other columns.
+fn with_columns(rows: &RecordBatch, columns: Vec<ArrayRef>) -> Result<RecordBatch> {
+    let mut fields = Vec::new();
+    for (field, column) in rows.schema().fields().iter().zip(&columns) {
+        fields.push(Field::new(field.name(), column.data_type().clone(), true));
+    }
+    nodedb_expr::batch::batch_of(Arc::new(Schema::new(fields)), columns, rows.num_rows())
 }
 
 /// A row policy condition that new rows must satisfy, with the policy's name if it is restrictive.

@@ -8,18 +8,18 @@ use arrow::array::types::Int32Type;
 use arrow::array::{AsArray, RecordBatch};
 use nodedb_bridge::plan::{Expected, LockRow, RowAction, RowWrite, StagedRow};
 use nodedb_expr::batch::arrow_failure;
-use nodedb_expr::expr::{Expr, eval};
-use nodedb_expr::routine::Callee;
+use nodedb_expr::expr::{Expr, call, eval};
+use nodedb_expr::routine::{Callee, Routines};
 use nodedb_types::arrow_map::{BatchBuilder, value_at};
 use nodedb_types::trigger::{Event, Timing, Trigger};
 use nodedb_types::{Collection, DataType, Failure, Result, Value, budget};
 
 use super::row_checks::Checks;
 use super::write::{Identity, encode, key_of};
-use super::{Command, Cost, Folded, Plan, ROW_IDENTITY, Sink, SinkKind, shard_of};
+use super::{Command, Cost, Plan, Sink, SinkKind, shard_of};
 
 /// The enabled triggers that one write can fire.
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, Default)]
 pub struct Triggers {
     /// The trigger events (such as `INSERT` and `UPDATE`) that the statement can cause. Its statement-level `BEFORE`
     /// triggers fire in the order of this list.
@@ -92,20 +92,39 @@ impl PlannedTrigger {
 
     /// Whether the trigger fires for the given old and new row: it has no `WHEN` condition, or the condition is true.
     pub fn applies(&self, old: Option<&[Value]>, new: Option<&[Value]>) -> Result<bool> {
-        let Some(Condition { expr, reads }) = &self.condition else {
+        let Some(condition) = &self.condition else {
             return Ok(true);
         };
+        budget::scope(|| Ok(eval::holds(&condition.expr, &condition.input(old, new)?)?.value(0)))
+    }
+
+    /// Returns the trigger's `WHEN` condition if it calls a routine. [`PlannedTrigger::applies`] fails for such a condition.
+    pub fn calling_condition(&self) -> Option<&Condition> {
+        self.condition.as_ref().filter(|own| own.expr.calls_routine())
+    }
+}
+
+impl Condition {
+    /// Whether the condition is true for the given old and new row. `routines` runs its calls.
+    pub async fn holds(
+        &self,
+        old: Option<&[Value]>,
+        new: Option<&[Value]>,
+        routines: &dyn Routines,
+    ) -> Result<bool> {
+        let input = budget::scope(|| self.input(old, new))?;
+        Ok(call::filter(&self.expr, input, routines).await?.num_rows() > 0)
+    }
+
+    fn input(&self, old: Option<&[Value]>, new: Option<&[Value]>) -> Result<RecordBatch> {
         let value = |(is_new, column, _): &(bool, usize, DataType)| {
             let row = if *is_new { new } else { old };
             row.map_or(&Value::Null, |row| &row[*column])
         };
-        budget::scope(|| {
-            let input = match reads.is_empty() {
-                true => nodedb_expr::batch::rows_only(1)?,
-                false => batch_of(reads.iter().map(|read| read.2), [reads.iter().map(value)])?,
-            };
-            Ok(eval::holds(expr, &input)?.value(0))
-        })
+        match &self.reads[..] {
+            [] => nodedb_expr::batch::rows_only(1),
+            reads => batch_of(reads.iter().map(|read| read.2), [reads.iter().map(value)]),
+        }
     }
 }
 
@@ -132,6 +151,9 @@ pub fn batch_of<'a>(
 /// the row and writes it.
 pub struct RowByRow {
     pub input: Input,
+    /// Whether each row must be written before the input makes its calls for the next row. That is so if the input calls a
+    /// volatile routine that can see the table.
+    pub is_paced: bool,
     pub sink: RowSink,
 }
 
@@ -164,14 +186,6 @@ pub struct RowSink {
 impl RowSink {
     pub fn cost(&self) -> Cost {
         self.sink.cost()
-    }
-
-    /// The position in the input of the row's first column.
-    fn first(&self) -> usize {
-        match self.sink.kind {
-            SinkKind::Insert { .. } => 0,
-            _ => ROW_IDENTITY.len(),
-        }
     }
 
     pub fn event(&self, batch: &RecordBatch, row: usize) -> Event {
@@ -212,7 +226,7 @@ impl RowSink {
         // All columns are tracked, and their old values come last, before the choice of a MERGE.
         let is_merge = matches!(self.sink.kind, SinkKind::Merge { .. });
         let old = || values(batch.num_columns() - usize::from(is_merge) - table.columns.len());
-        let new = || values(self.first()).map(|new| without_generated(table, new));
+        let new = || values(self.sink.first_column()).map(|new| without_generated(table, new));
         Ok(Candidate {
             event,
             old: (event != Event::Insert).then(old).transpose()?,
@@ -220,8 +234,8 @@ impl RowSink {
         })
     }
 
-    /// One row of the input, with the values that its triggers have returned.
-    fn with_values(
+    /// Returns one row of the input, with the values `new` that its triggers have returned.
+    pub fn with_values(
         &self,
         batch: &RecordBatch,
         row: usize,
@@ -234,17 +248,11 @@ impl RowSink {
         let new = batch_of(self.sink.collection.types(), [new])?;
         let mut columns = one.columns().to_vec();
         columns.splice(
-            self.first()..self.first() + new.num_columns(),
+            self.sink.first_column()..self.sink.first_column() + new.num_columns(),
             new.columns().iter().cloned(),
         );
         let named = columns.into_iter().map(|column| ("", column, true));
         RecordBatch::try_from_iter_with_nullable(named).map_err(arrow_failure)
-    }
-
-    /// Checks and encodes the row at position `row` of `batch`, and returns the writes for it. If the row's triggers have
-    /// returned values, pass them as `new`; they replace the new values in `batch`.
-    pub fn fold(&self, batch: &RecordBatch, row: usize, new: Option<&[Value]>) -> Result<Folded> {
-        budget::scope(|| self.sink.fold(&self.with_values(batch, row, new)?))
     }
 
     /// Computes `RETURNING` for a row of a view that an `INSTEAD OF` trigger has handled.
@@ -256,7 +264,7 @@ impl RowSink {
     ) -> Result<Option<RecordBatch>> {
         budget::scope(|| {
             self.sink
-                .returned(&self.with_values(batch, row, new)?, self.first())
+                .returned(&self.with_values(batch, row, new)?, self.sink.first_column())
         })
     }
 
@@ -269,9 +277,26 @@ impl RowSink {
     /// Builds the write with which `ON CONFLICT DO UPDATE` replaces the row `old` by `new`. It first computes the generated
     /// columns of `new` and checks its constraints. `key` is the primary key of `old`; changing it fails with 0A000.
     pub fn upserted(&self, key: &[u8], old: &[Value], mut new: Vec<Value>) -> Result<RowWrite> {
-        let table = &self.sink.collection;
         let checks = self.upsert_checks.as_ref().unwrap_or(&self.sink.checks);
         budget::scope(|| checks.complete_update(&mut new, |at| Ok(old[at].clone())))?;
+        self.replacement(key, old, new)
+    }
+
+    /// Works like [`RowSink::upserted`] for a table whose rules call routines.
+    pub async fn upserted_calling(
+        &self,
+        key: &[u8],
+        old: &[Value],
+        mut new: Vec<Value>,
+        routines: &dyn Routines,
+    ) -> Result<RowWrite> {
+        let checks = self.upsert_checks.as_ref().unwrap_or(&self.sink.checks);
+        checks.complete_update_calling(&mut new, old, routines).await?;
+        budget::scope(|| self.replacement(key, old, new))
+    }
+
+    fn replacement(&self, key: &[u8], old: &[Value], new: Vec<Value>) -> Result<RowWrite> {
+        let table = &self.sink.collection;
         if key_of(table, &new)?.is_some_and(|new| *new != *key) {
             return Err(Failure::unsupported(
                 "changing the primary key in ON CONFLICT DO UPDATE",

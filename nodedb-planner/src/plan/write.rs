@@ -64,10 +64,11 @@ pub struct WritePlan {
 
 impl WritePlan {
     /// Whether the control plane must see the written rows, and so computes them itself instead of leaving that to a core.
-    /// This is needed to check unique or foreign keys, to run queries for row policies or `WITH CHECK OPTION`, and to write
-    /// to a partitioned table.
+    /// This is needed to check unique or foreign keys, to run queries for row policies or `WITH CHECK OPTION`, to call
+    /// routines, and to write to a partitioned table.
     pub fn is_tracked(&self) -> bool {
         !self.watched.is_empty() || self.check_queries.is_some() || self.collection.is_partitioned()
+|| matches!(self.source, WriteSource::Ready { .. } | WriteSource::RowByRow(_))
     }
 
     pub fn takes_conflicts(&self) -> bool {
@@ -151,6 +152,7 @@ pub struct Staged {
 
 /// The last step of a write that reads its input, such as `INSERT … SELECT` or `UPDATE … WHERE`. It turns each batch of
 /// input rows into row writes.
+#[derive(Clone)]
 pub struct Sink {
     pub collection: Arc<Collection>,
     pub kind: SinkKind,
@@ -162,6 +164,7 @@ pub struct Sink {
     pub watched: Arc<[usize]>,
 }
 
+#[derive(Clone)]
 pub enum SinkKind {
     /// An `INSERT`. The input has one column for each column of the collection.
     Insert {
@@ -269,7 +272,15 @@ impl Sink {
     fn updated(&self, batch: &RecordBatch) -> Result<RecordBatch> {
         let first = ROW_IDENTITY.len();
         let batch = self.checks.generate(batch, first)?;
-        let mut columns = None;
+        match self.without_old_vectors(&batch)? {
+            Some(cleared) => self.checks.generate(&cleared, first),
+            None => Ok(batch),
+        }
+    }
+
+    /// Clears the vectors of embedded texts that have changed. Returns `None` if the statement assigns no such text.
+    pub(super) fn without_old_vectors(&self, batch: &RecordBatch) -> Result<Option<RecordBatch>> {
+        let (first, mut columns) = (ROW_IDENTITY.len(), None);
         for own in &self.collection.properties.embeddings {
             let Some(at) = self.watched.iter().position(|column| *column == own.source) else {
                 continue;
@@ -293,11 +304,11 @@ impl Sink {
                 arrow::compute::nullif(&**vectors, &changed.into()).map_err(arrow_failure)?;
         }
         let Some(columns) = columns else {
-            return Ok(batch);
+            return Ok(None);
         };
         let named = columns.into_iter().map(|column| ("", column, true));
         let batch = RecordBatch::try_from_iter_with_nullable(named).map_err(arrow_failure)?;
-        self.checks.generate(&batch, first)
+        Ok(Some(batch))
     }
 
     fn update(&self, batch: &RecordBatch) -> Result<Staged> {

@@ -196,7 +196,7 @@ pub fn reads_in(
     ))
 }
 
-fn read_by(e: &Expr, scan: &Scan) -> BTreeSet<usize> {
+pub(super) fn read_by(e: &Expr, scan: &Scan) -> BTreeSet<usize> {
     let columns = e.columns().into_iter();
     columns.filter_map(|(id, _)| scan.position(id)).collect()
 }
@@ -519,7 +519,7 @@ pub(super) fn checks_of(
 }
 
 /// Where expressions of a definition are bound, which know the collection by its own name.
-fn own_scope(collection: &Collection, relation: &NamedRelation) -> Scope {
+pub(super) fn own_scope(collection: &Collection, relation: &NamedRelation) -> Scope {
     let mut own = relation.clone();
     own.name = collection.name.to_string();
     own.scan = None;

@@ -4,15 +4,16 @@
 //! on the session, or on names that `ALTER TYPE` can change. It may depend on the body of a function: [`Derived`] shows when
 //! a schema change has given it another meaning.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use nodedb_expr::expr::{ColumnId, Expr};
 use nodedb_expr::function::record::{FIELD_AT, FIELDS_ARE_NULL};
 use nodedb_expr::function::user_type::DOMAIN_CHECK;
 use nodedb_expr::volatility::Volatility;
-use nodedb_types::{Collection, DataType, Result, Value, text};
+use nodedb_types::{Collection, CollectionId, DataType, Failure, Result, SqlState, Value, text};
 
-use super::{Binder, define};
+use super::{Binder, define, partition};
 use crate::context::BindContext;
 
 /// The position and bound expression of each generated column of a table. This includes the hidden columns that store
@@ -24,6 +25,13 @@ impl Derived {
         let mut binder = Binder::new(context, &[]);
         let (_, relation) = define::scan_of(&mut binder, table)?;
         define::generated_of(&mut binder, table, &relation).map(Derived)
+    }
+
+    /// Leaves out the columns that call one of these routines, so that they count as changed afterwards.
+    #[must_use]
+    pub fn without_calls_of(mut self, routines: &[CollectionId]) -> Derived {
+        self.0.retain(|(_, e)| !depends_on_bodies(e, routines));
+        self
     }
 
     /// Returns the positions of the generated columns whose expression differs from the one in `before`.
@@ -101,6 +109,13 @@ impl RowRules {
         Ok(RowRules(all))
     }
 
+    /// Leaves out the rules that call one of these routines, so that they count as changed afterwards.
+    #[must_use]
+    pub fn without_calls_of(mut self, routines: &[CollectionId]) -> RowRules {
+        self.0.retain(|(_, e)| !depends_on_bodies(e, routines));
+        self
+    }
+
     /// Returns the table's rules that check a value against a domain and that a schema change has added or altered.
     /// `before` has the rules from before the schema change.
     pub fn with_other_domains(&self, before: &RowRules) -> Vec<RowRule> {
@@ -138,6 +153,49 @@ impl RowRules {
     }
 }
 
+/// Whether an expression calls one of these routines, and only immutable ones. A constraint with other calls may read
+/// tables, so the stored rows need not satisfy it any more.
+fn depends_on_bodies(e: &Expr, routines: &[CollectionId]) -> bool {
+    let called = e.routines();
+    called.iter().any(|own| routines.contains(&own.id)) && called.iter().all(|own| own.is_immutable())
+}
+
+/// Returns the rules of a table that call routines, each with the positions of the columns that it reads.
+pub fn calling_rules(
+    table: &Arc<Collection>,
+    context: &BindContext<'_>,
+) -> Result<Vec<(RowRule, BTreeSet<usize>)>> {
+    // Each new binder gives the columns of its first table the same ids.
+    let (scan, _) = define::scan_of(&mut Binder::new(context, &[]), table)?;
+    let all = RowRules::of(table, context)?.0.into_iter();
+    let calling = all.filter(|(_, e)| e.calls_routine());
+    Ok(calling.map(|(rule, e)| (rule, define::read_by(&e, &scan))).collect())
+}
+
+/// Fails with 42P17 if the condition of a partial index calls a routine that is not immutable.
+pub fn check_predicate(table: &Arc<Collection>, condition: &str, context: &BindContext<'_>) -> Result<()> {
+    let mut binder = Binder::new(context, &[]);
+    let (_, relation) = define::scan_of(&mut binder, table)?;
+    let called = define::over(&mut binder, table, &relation, condition)?.routines();
+    if called.iter().all(|own| own.is_immutable()) {
+        return Ok(());
+    }
+    let message = "functions in index predicate must be marked IMMUTABLE";
+    Err(Failure::new(SqlState::InvalidObjectDefinition, message))
+}
+
+/// Whether the constraints, the generated columns or the partition keys of a table call a routine.
+pub(super) fn has_calling_rules(table: &Arc<Collection>, context: &BindContext<'_>) -> bool {
+    let bind = |binder: &mut Binder<'_>| -> Result<bool> {
+        let (scan, relation) = define::scan_of(binder, table)?;
+        define::checks_of(binder, table, &relation)?;
+        define::generated_of(binder, table, &relation)?;
+        partition::constraint(binder, table, &scan.columns)?;
+        Ok(binder.statement.calls.routines)
+    };
+    Binder::new(context, &[]).of_row(true, bind).unwrap_or(true)
+}
+
 /// Whether values of a type have values of the type with this OID in them, or are such values.
 fn contains_type(of: DataType, type_oid: u32) -> bool {
     match of.element_or_self() {
@@ -157,6 +215,7 @@ fn contains_type(of: DataType, type_oid: u32) -> bool {
 pub(super) fn is_fixed(e: &Expr) -> bool {
     match e {
         Expr::Volatile { .. } | Expr::Access { .. } => false,
+        Expr::Routine { callee, .. } => callee.routine.is_immutable(),
         Expr::Call {
             function,
             arguments,

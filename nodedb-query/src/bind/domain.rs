@@ -31,9 +31,9 @@ pub fn check_domain(name: &str, domain: &Domain, context: &BindContext<'_>) -> R
         if bound.has_subquery() {
             return Err(Failure::unsupported("a subquery in a check constraint"));
         }
-        if bound.is_volatile() {
+        if bound.any(|part| matches!(part, Expr::Volatile { .. })) {
             return Err(Failure::unsupported(
-                "a volatile function in the constraint of a domain",
+                "a volatile built-in function in the constraint of a domain",
             ));
         }
     }

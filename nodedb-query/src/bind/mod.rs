@@ -128,7 +128,7 @@ pub use define::{
     Reads, check_definitions, check_policy, check_transform, is_default_volatile, literal_types,
     policy_condition, reads_in, reads_of, type_over,
 };
-pub use derived::{Derived, RowRule, RowRules, seeks_in_document};
+pub use derived::{Derived, RowRule, RowRules, calling_rules, check_predicate, seeks_in_document};
 pub use domain::check_domain;
 pub use incremental::{Bucket, Incremental};
 pub use partition::{PartitionCheck, is_same_condition};
@@ -151,7 +151,7 @@ pub use variable::{
 };
 pub use view::{view_of, view_types};
 pub use write::{
-    NewRow, RowMaker, async_trigger, trigger_condition, truncate_triggers, updatable_columns,
+    NewRow, RowFilter, RowMaker, async_trigger, trigger_condition, truncate_triggers, updatable_columns,
 };
 
 /// A query or write whose names and types have been resolved against the catalog. It can run many times, with different

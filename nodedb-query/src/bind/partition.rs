@@ -2,15 +2,16 @@
 
 use std::sync::Arc;
 
-use arrow::array::RecordBatch;
+use arrow::array::{AsArray, RecordBatch};
 use nodedb_expr::expr::compiled::positioned;
-use nodedb_expr::expr::{ColumnId, Expr, eval};
+use nodedb_expr::expr::{ColumnId, Expr, call};
 use nodedb_expr::function::compare::CompareOp;
 use nodedb_expr::function::registry::PARTITION_KEY;
 use nodedb_expr::partition::{Child, Leaf, Level, Partitions, positions, same_indexes};
 use nodedb_expr::rel::Scan;
+use nodedb_expr::routine::Routines;
 use nodedb_types::partition::{Bound, remainder_key};
-use nodedb_types::{Collection, DataType, Failure, Result, Value, budget};
+use nodedb_types::{Collection, DataType, Failure, Result, Value};
 
 use super::from::named;
 use super::name::{NamedColumn, NamedRelation};
@@ -40,9 +41,11 @@ impl PartitionCheck {
         Ok(PartitionCheck { columns, condition })
     }
 
-    /// Whether every row in `batch` lies within the bounds of the table partition that is being checked.
-    pub fn holds(&self, batch: &RecordBatch) -> Result<bool> {
-        budget::scope(|| Ok(eval::holds(&self.condition, batch)?.true_count() == batch.num_rows()))
+    /// Whether every row in `batch` lies within the bounds of the table partition that is being checked. `routines` evaluates
+    /// the keys.
+    pub async fn holds(&self, batch: &RecordBatch, routines: &dyn Routines) -> Result<bool> {
+        let within = call::evaluate(&self.condition, batch, routines).await?;
+        Ok(within.as_boolean().true_count() == batch.num_rows())
     }
 }
 
@@ -136,11 +139,9 @@ fn bind_level(
     root: &Scan,
     leaves: &mut Vec<Leaf>,
 ) -> Result<Level> {
-    let key = partition_key(
-        binder,
-        &table,
-        &relation_over(&root.collection, &root.columns)?,
-    )?;
+    // A query only compares the key with its conditions. A write binds it again, for the constraints of the partitions.
+    let relation = relation_over(&root.collection, &root.columns)?;
+    let key = binder.of_row(true, |binder| partition_key(binder, &table, &relation))?;
     let partitions = binder.context.catalog.partitions(&table);
     let mut level = Level::new(table, key);
     for partition in partitions {

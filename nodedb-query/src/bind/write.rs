@@ -5,6 +5,7 @@
 
 mod arbiter;
 mod assignment;
+mod calls;
 mod change;
 mod check_query;
 mod conflict;
@@ -58,7 +59,7 @@ use conflict::Conflict;
 use document::Fields;
 use target::Target;
 
-pub use maker::{NewRow, RowMaker};
+pub use maker::{NewRow, RowFilter, RowMaker};
 pub use target::updatable_columns;
 pub use trigger::{async_trigger, trigger_condition, truncate_triggers};
 
@@ -91,6 +92,7 @@ pub(super) struct WriteTemplate {
     portion: Option<[Expr; 2]>,
     /// Set for a partitioned table: the writes that carry this one out.
     partitions: Option<Arc<partition::LeafWrites>>,
+    calls: calls::Calls,
 }
 
 enum WriteKind {
@@ -209,6 +211,7 @@ impl Binder<'_> {
             source: access::SourceQuery::default(),
             portion: None,
             partitions: None,
+            calls: Default::default(),
             policies: queried.take_policies(Checked::Proposed, policies),
             check_queries: check_query::check_queries(&mut self.statement, scan, queried.clone())?,
             command: Command::Insert,
@@ -363,10 +366,11 @@ impl Binder<'_> {
         if template.portion.is_some() {
             template.watched = (0..target.columns.len()).collect();
         }
+        partition::add_partition_constraint(self, &mut template)?;
+        template.note_calls(self, false);
         if target.partitions.is_some() {
             template.partitions = Some(partition::leaf_writes(self, &template, target, queried)?);
         }
-        partition::add_partition_constraint(self, &mut template)?;
         let command = template.command;
         Ok((command, Template::Write(Box::new(template)), columns))
     }

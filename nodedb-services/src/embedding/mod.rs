@@ -21,6 +21,7 @@ use nodedb_bridge::account::Charge;
 use nodedb_control::catalog::consumer::Position;
 use nodedb_control::catalog::{Snapshot, system};
 use nodedb_control::execute::nested::RunAs;
+use nodedb_control::transaction::StatementContext;
 use nodedb_control::node::model::{Embedder, is_refusal};
 use nodedb_control::session::Session;
 use nodedb_control::write;
@@ -206,7 +207,6 @@ impl Target {
             session.pace(&session.deadline()).await?;
             let parameters =
                 [&row.key[..], &[Value::Vector(vector.to_vec()), text.into()]].concat();
-            let mut context = session.statement_context([].into(), &session.deadline());
             let plan = |context: &mut _| match run_as.plan_over(
                 catalog.clone(),
                 context,
@@ -216,11 +216,12 @@ impl Target {
                 Plan::Write(plan) => Ok(*plan),
                 _ => Err(Failure::internal("a write became a read")),
             };
-            let (outer, first) = (context.clone(), plan(&mut context)?);
-            Box::pin(write::write(&context, first, async || {
-                plan(&mut outer.clone())
-            }))
-            .await?;
+            let write = async |mut context: StatementContext| {
+                let (outer, first) = (context.clone(), plan(&mut context)?);
+                Box::pin(write::write(&context, first, async || plan(&mut outer.clone()))).await
+            };
+            let deadline = session.deadline();
+            session.run_restricted(run_as.role(), &deadline, write).await?;
         }
         Ok(())
     }

@@ -13,6 +13,7 @@ use nodedb_bridge::plan::RowWrite;
 use nodedb_control::catalog::sync::{Conflict, Kind, shared_columns, shortened};
 use nodedb_control::catalog::system;
 use nodedb_control::execute::nested::RunAs;
+use nodedb_control::transaction::StatementContext;
 use nodedb_control::node::Worker;
 use nodedb_control::node::activity::Origin;
 use nodedb_control::persist::sync::{self, Data, Entry, PAGE_ROWS, now_us};
@@ -552,7 +553,7 @@ impl Local {
         Ok(violation)
     }
 
-    async fn upsert(&self, table: &Collection, rows: &[Object]) -> Result<()> {
+    async fn upsert(&mut self, table: &Collection, rows: &[Object]) -> Result<()> {
         let columns = shared_columns(table);
         let value = |(row, at): (&Object, &usize)| {
             let column = &table.columns[*at];
@@ -589,12 +590,15 @@ impl Local {
     }
 
     async fn write(
-        &self,
+        &mut self,
         table: &Collection,
         statement: &Sql,
         parameters: Vec<Value>,
     ) -> Result<()> {
-        let (context, run_as) = (next_command(&self.session), RunAs::owner_of(table));
-        Box::pin(run_as.write(&context, statement, parameters, &mut WholeStatement)).await
+        let (run_as, deadline) = (RunAs::owner_of(table), self.session.deadline());
+        let write = async |context: StatementContext| {
+            Box::pin(run_as.write(&context, statement, parameters, &mut WholeStatement)).await
+        };
+        self.session.run_restricted(run_as.role(), &deadline, write).await
     }
 }

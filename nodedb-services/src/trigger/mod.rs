@@ -8,7 +8,6 @@ use std::sync::Arc;
 use nodedb_bridge::event::{EventOp, WriteEvent};
 use nodedb_control::catalog::consumer::Position;
 use nodedb_control::catalog::system;
-use nodedb_control::execute::compute::Computer;
 use nodedb_control::session::Session;
 use nodedb_control::transaction::routine_calls::{Invocation, TriggerData};
 use nodedb_event::retry::OnFailure;
@@ -109,13 +108,6 @@ impl Planned {
     }
 }
 
-async fn fires(session: &Session, trigger: &PlannedTrigger, old: &Row, new: &Row) -> Result<bool> {
-    let computer = Computer::new(session.worker().clone(), session.deadline());
-    computer
-        .fires(trigger, old.as_deref(), new.as_deref())
-        .await
-}
-
 fn converted(value: Value, to: &DataType) -> Result<Value> {
     match as_text(&value) {
         Some(text) => budget::scope(|| value.coerce(to).or_else(|_| text::parse(&text, to))),
@@ -163,7 +155,7 @@ impl Handler for AsyncTrigger {
             session.pace(&session.deadline()).await?;
             let old = planned.row(&change.table, &event.before)?;
             let new = planned.row(&change.table, &event.after)?;
-            if !fires(session, trigger, &old, &new).await? {
+            if !session.fires(trigger, old.as_deref(), new.as_deref()).await? {
                 continue;
             }
             // A core records one actor for a transaction, so all its calls must have the same depth.
@@ -252,7 +244,7 @@ impl Handler for AsyncTrigger {
             Ok(texts.is_array().then_some(values))
         };
         let (old, new) = (row(&payload["old"])?, row(&payload["new"])?);
-        if fires(session, trigger, &old, &new).await? {
+        if session.fires(trigger, old.as_deref(), new.as_deref()).await? {
             session.set_event_depth(1);
             planned.call(session, trigger, old, new).await?;
         }

@@ -18,6 +18,7 @@ use nodedb_control::catalog::consumer::{Definition, Position};
 use nodedb_control::ddl::table::incremental::{Analysis, State};
 use nodedb_control::ddl::table::materialized;
 use nodedb_control::execute::nested::RunAs;
+use nodedb_control::transaction::StatementContext;
 use nodedb_control::node::Worker;
 use nodedb_control::session::Session;
 use nodedb_control::write;
@@ -198,8 +199,8 @@ impl IncrementalView {
         })
     }
 
-    async fn maintain(&self, session: &Session, from: &Position) -> Result<Applied> {
-        let (worker, consumer) = (session.worker(), &self.shared.consumer);
+    async fn maintain(&self, session: &mut Session, from: &Position) -> Result<Applied> {
+        let (worker, consumer) = (&session.worker().clone(), &self.shared.consumer);
         let transaction = session.transaction();
         let transaction =
             transaction.ok_or_else(|| Failure::internal("a batch without a transaction"))?;
@@ -256,7 +257,7 @@ impl IncrementalView {
 
 /// Replaces the view's rows that satisfy a condition by those of its query.
 async fn recompute(
-    session: &Session,
+    session: &mut Session,
     catalog: &Snapshot,
     view: &Collection,
     condition: &Sql,
@@ -273,18 +274,18 @@ async fn recompute(
         condition
     );
     for statement in [delete, insert] {
-        let mut context = session.statement_context([].into(), &session.deadline());
-        let tree = statement.tree()?;
-        let Plan::Write(plan) =
-            run_as.plan_over(catalog.clone(), &mut context, &tree, parameters.to_vec())?
-        else {
-            return Err(Failure::internal("a write became a read"));
+        let (tree, deadline) = (statement.tree()?, session.deadline());
+        let write = async |mut context: StatementContext| {
+            let Plan::Write(plan) = run_as.plan_over(catalog.clone(), &mut context, &tree, parameters.to_vec())? else {
+                return Err(Failure::internal("a write became a read"));
+            };
+            let transaction = &context.require_command()?.transaction;
+            transaction.check_filled(&context.schema_versions)?;
+            // The runner repeats the whole batch.
+            let again = async || Err(nodedb_control::transaction::changed_meanwhile());
+            Box::pin(write::write(&context, *plan, again)).await
         };
-        let transaction = &context.require_command()?.transaction;
-        transaction.check_filled(&context.schema_versions)?;
-        // The runner repeats the whole batch.
-        let again = async || Err(nodedb_control::transaction::changed_meanwhile());
-        Box::pin(write::write(&context, *plan, again)).await?;
+        session.run_restricted(run_as.role(), &deadline, write).await?;
     }
     Ok(())
 }

@@ -19,6 +19,8 @@ pub struct CopyFrom {
     pub columns: Vec<ast::Ident>,
     /// The `COPY` options, with their names in lower case.
     pub options: Vec<(String, CopyValue)>,
+    /// The `WHERE` condition. Rows for which it is not true are left out.
+    pub condition: Option<ast::Expr>,
 }
 
 #[derive(Debug, Clone, PartialEq)]
@@ -70,13 +72,12 @@ pub(super) fn copy(parser: &mut Parser) -> ParseResult<Statement> {
         return unsupported("COPY from anything but STDIN");
     }
     let options = options(parser)?;
-    if parser.eat("where") {
-        return unsupported("WHERE in COPY");
-    }
+    let condition = parser.eat("where").then(|| parser.expr()).transpose()?;
     Ok(Statement::Copy(Box::new(CopyFrom {
         relation,
         columns,
         options,
+        condition,
     })))
 }
 
@@ -208,6 +209,9 @@ impl Print for CopyFrom {
             " FROM STDIN",
         ));
         put_options(&self.options, out);
+        if let Some(condition) = &self.condition {
+            out.put((" WHERE ", condition));
+        }
     }
 }
 

@@ -82,6 +82,9 @@ async fn build(
     };
     let skip = create.if_not_exists;
     let mut new = index(create, exclusion, &ddl.catalog(), &typed)?;
+    if let (Some(condition), Some(table)) = (&new.index.condition, ddl.catalog().collection_by_id(new.index.collection)) {
+        ddl.bind(|context| nodedb_query::check_predicate(table, condition, context))?;
+    }
     if let Some(changed) = new.collection {
         let name = &new.index.name;
         if ddl.catalog().has_relation(name) {

@@ -6,6 +6,7 @@ use nodedb_types::{Collection, Failure, Index, IndexId, RelationName, Result, Sq
 
 use crate::ddl::change::{self, DdlContext, Outcome};
 use crate::ddl::stop::Stop;
+use crate::ddl::table::derived;
 use crate::ddl::table::partition::inherit::counterparts;
 
 pub async fn run(ddl: &DdlContext, what: &Reindex, stop: &mut Stop) -> Result<Outcome> {
@@ -100,10 +101,12 @@ async fn rebuild(
         }
     }
     // A primary key is the order of the rows themselves.
-    for index in catalog.indexes_by_age(table.id) {
-        if only.is_some_and(|only| *only != index.name) {
-            continue;
-        }
+    let mut indexes = catalog.indexes_by_age(table.id);
+    indexes.retain(|index| only.is_none_or(|only| *only == index.name));
+    if derived::reindex(ddl, table, &indexes, stop).await? {
+        return Ok(());
+    }
+    for index in indexes {
         // Writers of these tables hold locks on the entries that are replaced.
         let referring =
             Vec::from_iter(change::references_by(&ddl.catalog(), index).map(|(of, _)| of.id));

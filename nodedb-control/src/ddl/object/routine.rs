@@ -260,7 +260,8 @@ fn check_replacement(old: &Routine, new: &Routine) -> Result<()> {
 
 /// Stores another definition under the same key, and computes the values again that tables store of it.
 async fn redefine(ddl: &DdlContext, old: &Routine, new: Routine, stop: &mut Stop) -> Result<()> {
-    derived::recomputing(ddl, old, replace_for_callers(ddl, old, new), stop).await
+    let change = replace_for_callers(ddl, old, new.clone());
+    derived::recomputing(ddl, (old, &new), change, stop).await
 }
 
 /// Stores another definition under the same key. Those that call it must go on doing so.
@@ -274,8 +275,7 @@ async fn replace_for_callers(ddl: &DdlContext, old: &Routine, new: Routine) -> R
     };
     let what = format!("changing function {} in this way", old.signature());
     Err(Failure::unsupported(what)
-        .with_detail(format!("It would change the meaning of {caller}, or make it invalid."))
-        .with_hint("A check constraint, a generated column or an index can only call a function in SQL whose body is one expression."))
+        .with_detail(format!("It would change the meaning of {caller}, or make it invalid.")))
 }
 
 /// Fails with 0A000 if a stored definition would call a routine that has just got its name, or could no longer

@@ -366,9 +366,11 @@ impl DdlContext {
         table: &RelationName,
         query: &Sql,
     ) -> Result<Option<RecordBatch>> {
-        self.validating(table)
-            .first_row(&self.reader(), query)
-            .await
+        let reader = match self.catalog().collection(table) {
+            Some(known) => self.reader().testing(known),
+            None => self.reader(),
+        };
+        self.validating(table).first_row(&reader, query).await
     }
 
     /// Calls `bind` with a binder context for validating definitions. The context resolves every name but reads no file.

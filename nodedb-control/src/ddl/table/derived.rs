@@ -8,10 +8,10 @@
 
 use std::sync::Arc;
 
-use nodedb_expr::routine::Routine;
+use nodedb_expr::routine::{Attributes, Routine, Words};
 use nodedb_expr::user_type::UserType;
-use nodedb_query::Derived;
-use nodedb_types::{Collection, Failure, Result, SqlState};
+use nodedb_query::{Derived, RowRule};
+use nodedb_types::{Collection, CollectionId, Failure, Index, Result, SqlState};
 
 use super::{revalidate, rewrite};
 use crate::catalog::Snapshot;
@@ -83,17 +83,57 @@ fn has_derived(table: &Collection) -> bool {
     table.columns.iter().any(|column| column.is_generated)
 }
 
-/// Runs `change`, which redefines a locked routine, and then updates what depends on the routine. Tables whose stored
+/// Whether two definitions of a routine can give different results.
+fn may_differ(old: &Routine, new: &Routine) -> bool {
+    let relevant = |own: &Attributes| (own.volatility, own.is_strict, own.is_security_definer, own.settings.clone());
+    (old.language, &old.source, &old.parameters) != (new.language, &new.source, &new.parameters)
+        || relevant(&old.attributes) != relevant(&new.attributes)
+}
+
+/// Returns the immutable routines whose bodies may call `routine`, also through others.
+fn immutable_callers(catalog: &Snapshot, routine: &Routine) -> Vec<Arc<Routine>> {
+    let (mut names, mut all) = (vec![routine.name.clone()], Vec::new());
+    let mut others = Vec::from_iter(catalog.all_routines().filter(|own| own.id != routine.id));
+    while let Some(name) = names.pop() {
+        let lowered = name.to_lowercase();
+        let may_call = |own: &mut &Arc<Routine>| {
+            let mut words = Words::default();
+            if own.source.to_lowercase().contains(&lowered) {
+                words.add(&own.source);
+            }
+            words.has(&lowered)
+        };
+        for caller in others.extract_if(.., may_call) {
+            names.push(caller.name.clone());
+            all.extend(caller.is_immutable().then(|| caller.clone()));
+        }
+    }
+    all
+}
+
+/// Runs `change`, which redefines a locked routine as `new`, and then updates what depends on the routine. Tables whose stored
 /// values would now differ are rewritten. Checks and domains that call the routine are revalidated.
 ///
 /// The role must own the affected tables, because an error message can show their rows.
 pub(in crate::ddl) async fn recomputing(
     ddl: &DdlContext,
-    routine: &Routine,
+    (routine, new): (&Routine, &Routine),
     change: impl Future<Output = Result<()>>,
     stop: &mut Stop,
 ) -> Result<()> {
-    let callers = callers_of_routine(&ddl.catalog(), routine);
+    let mut callers = callers_of_routine(&ddl.catalog(), routine);
+    // The routines whose results may change. Binding shows that only for those that are inlined.
+    let mut changed: Vec<CollectionId> = Vec::new();
+    if may_differ(routine, new) {
+        changed.push(routine.id);
+        let catalog = ddl.catalog();
+        for other in nodedb_types::budget::scope(|| Ok(immutable_callers(&catalog, routine)))? {
+            changed.push(other.id);
+            let mut more = callers_of_routine(&catalog, &other);
+            more.retain(|caller| !callers.contains(caller));
+            callers.extend(more);
+        }
+    }
     let mut has_domains = false;
     for caller in &callers {
         if let Address::OfType(name, ..) = caller
@@ -110,12 +150,12 @@ pub(in crate::ddl) async fn recomputing(
             && let Some(table) = catalog.collection(name).filter(|table| has_derived(table))
             && before.iter().all(|(known, _)| known.id != table.id)
         {
-            before.push((table.clone(), derived(ddl, table)?));
+            before.push((table.clone(), derived(ddl, table)?.without_calls_of(&changed)));
         }
     }
     change.await?;
     if has_domains {
-        Box::pin(revalidate::after_domain_change(ddl, &catalog, stop)).await?;
+        Box::pin(revalidate::changed_domains(ddl, &catalog, &changed, stop)).await?;
     }
     for (old, values) in before {
         if derived(ddl, &old)?.changed_since(&values).is_empty() {
@@ -134,9 +174,33 @@ pub(in crate::ddl) async fn recomputing(
         Box::pin(recompute(ddl, &table, &columns, stop)).await?;
     }
     Box::pin(revalidate::after_function_change(
-        ddl, &catalog, &callers, stop,
+        ddl, &catalog, &callers, &changed, stop,
     ))
     .await
+}
+
+/// Computes the values of a locked table's `indexes` again if routines have computed them, and builds all of its indexes.
+/// Returns false, and does nothing, if there are no such values.
+pub(in crate::ddl) async fn reindex(
+    ddl: &DdlContext,
+    table: &Collection,
+    indexes: &[&Arc<Index>],
+    stop: &mut Stop,
+) -> Result<bool> {
+    if !has_derived(table) || table.is_partitioned() || !ddl.catalog().has_routines() {
+        return Ok(false);
+    }
+    let table = Arc::new(table.clone());
+    let indexed = Vec::from_iter(indexes.iter().flat_map(|own| own.entry_columns()));
+    let rules = ddl.bind(|context| nodedb_query::calling_rules(&table, context))?;
+    let columns = Vec::from_iter(rules.iter().filter_map(|(rule, _)| match *rule {
+        RowRule::Generated(at) if table.columns[at].is_hidden && indexed.contains(&at) => Some(at),
+        _ => None,
+    }));
+    if !columns.is_empty() {
+        Box::pin(recompute(ddl, &table, &columns, stop)).await?;
+    }
+    Ok(!columns.is_empty())
 }
 
 /// Writes a locked table again, because these columns get other values.
@@ -172,7 +236,7 @@ async fn recompute(
         unchanged.columns[*at].default = None;
     }
     ddl.bind(|context| nodedb_query::check_definitions(table, Some(&unchanged), context))?;
-    rewrite::as_owner(ddl, table, Collection::clone(table), stop).await?;
+    rewrite::as_owner(ddl, &Arc::new(unchanged), Collection::clone(table), stop).await?;
     let catalog = ddl.catalog();
     let now = catalog.require(&table.name)?;
     for index in catalog.indexes_of(now.id).filter(|_| !now.is_partitioned()) {

@@ -25,6 +25,7 @@ pub mod revalidate;
 pub mod rewrite;
 pub mod serial;
 pub mod sharding;
+mod stored;
 pub mod sync;
 pub mod timeseries;
 pub mod topic;

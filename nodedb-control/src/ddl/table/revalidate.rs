@@ -6,7 +6,7 @@ use nodedb_expr::user_type::UserType;
 use nodedb_query::{RowRule, RowRules};
 use nodedb_sql::build::Sql;
 use nodedb_sql::sql;
-use nodedb_types::{Collection, Failure, Result, SqlState};
+use nodedb_types::{Collection, CollectionId, Failure, Result, SqlState};
 
 use crate::catalog::Snapshot;
 use crate::catalog::dependency::{Address, Part};
@@ -26,12 +26,22 @@ pub(in crate::ddl) async fn after_domain_change(
     before: &Arc<Snapshot>,
     stop: &mut Stop,
 ) -> Result<()> {
+    changed_domains(ddl, before, &[], stop).await
+}
+
+/// Works like [`after_domain_change`]. A domain also counts as changed if it calls one of `routines`.
+pub(super) async fn changed_domains(
+    ddl: &DdlContext,
+    before: &Arc<Snapshot>,
+    routines: &[CollectionId],
+    stop: &mut Stop,
+) -> Result<()> {
     for table in ddl.catalog().all_collections().filter(has_rules) {
         let old = ddl.bind_in(before, |context| RowRules::of(table, context));
         let rules = match ddl.bind(|context| RowRules::of(table, context)) {
             // This change has not broken it.
             Err(_) if old.is_err() => continue,
-            new => new?.with_other_domains(&old.unwrap_or_default()),
+            new => new?.with_other_domains(&old.unwrap_or_default().without_calls_of(routines)),
         };
         test_as_author(ddl, table, rules, stop).await?;
     }
@@ -39,11 +49,12 @@ pub(in crate::ddl) async fn after_domain_change(
 }
 
 /// Revalidates the check constraints among `callers` after a locked function was redefined, and fails if a row violates
-/// one. `before` is the catalog with the function's old definition.
+/// one. `before` is the catalog with the function's old definition. `routines` are those whose results may have changed.
 pub(super) async fn after_function_change(
     ddl: &DdlContext,
     before: &Arc<Snapshot>,
     callers: &[Address],
+    routines: &[CollectionId],
     stop: &mut Stop,
 ) -> Result<()> {
     for caller in callers {
@@ -54,7 +65,7 @@ pub(super) async fn after_function_change(
         let table = table.ok_or_else(|| ddl.outdated())?;
         let old = ddl.bind_in(before, |context| RowRules::of(&table, context));
         let new = ddl.bind(|context| RowRules::of(&table, context))?;
-        let mut rules = new.with_other_conditions(&old.unwrap_or_default());
+        let mut rules = new.with_other_conditions(&old.unwrap_or_default().without_calls_of(routines));
         rules.retain(|rule| matches!(rule, RowRule::Check(at) if table.checks[*at].name == *name));
         test_as_author(ddl, &table, rules, stop).await?;
     }
@@ -156,7 +167,7 @@ async fn test(ddl: &DdlContext, table: &Collection, rule: RowRule, run: RunAs) -
             sql!("SELECT count({}) FROM {}", value, rows)
         }
     };
-    match run.first_row(&ddl.reader(), &query).await {
+    match run.first_row(&ddl.reader().testing(table), &query).await {
         Ok(Some(_)) if matches!(rule, RowRule::Check(_)) => {
             Err(violated(table, rule, SqlState::CheckViolation))
         }

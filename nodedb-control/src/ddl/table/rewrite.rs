@@ -14,6 +14,7 @@ use futures::StreamExt;
 use nodedb_bridge::plan::SchemaStep;
 use nodedb_bridge::port::TableEvent;
 use nodedb_expr::name::denied;
+use nodedb_planner::plan::trigger::{Input, RowByRow};
 use nodedb_planner::plan::{Folded, Plan, WriteSource};
 use nodedb_sql::build::Sql;
 use nodedb_sql::sql;
@@ -25,7 +26,7 @@ use nodedb_types::{
 };
 use sqlparser::ast;
 
-use super::{history, materialized};
+use super::{history, materialized, stored};
 use crate::catalog::pending::Change;
 use crate::catalog::{Snapshot, system};
 use crate::ddl::attempt::Definition;
@@ -34,7 +35,6 @@ use crate::ddl::index::entries::{autocommit, not_unique};
 use crate::ddl::index::placeholder;
 use crate::ddl::stop::Stop;
 use crate::ddl::{comment, object, sequence, stream_history};
-use crate::execute::compute::{cost_if, is_large};
 use crate::execute::nested::RunAs;
 use crate::execute::read;
 use crate::node::job::Job;
@@ -225,7 +225,7 @@ pub(super) async fn fill(
     {
         (column.is_generated, column.default) = (false, None);
     }
-    let target = Collection {
+    let mut target = Collection {
         checks: new
             .checks
             .iter()
@@ -240,20 +240,15 @@ pub(super) async fn fill(
         properties: new.placement(),
         ..new.clone()
     };
+    let values = &stored::keep(ddl, (old, new), values, &mut source, &mut target)?;
+    let names = Vec::from_iter(values.iter().map(|(at, _)| Sql::name(&target.columns[*at].name)));
     let catalog = ddl.catalog();
     let catalog = Arc::unwrap_or_clone(catalog).without_collection(old.id);
     let catalog = catalog.with_collection(Arc::new(source));
     let catalog = Arc::new(catalog.with_collection(Arc::new(target)));
     let columns = match values.is_empty() {
         true => Sql::default(),
-        false => sql!(
-            "({})",
-            Sql::list(
-                values
-                    .iter()
-                    .map(|(at, _)| Sql::name(&new.columns[*at].name))
-            )
-        ),
+        false => sql!("({})", Sql::list(names)),
     };
     let insert = sql!(
         "INSERT INTO {} {} OVERRIDING SYSTEM VALUE SELECT {} FROM {} AS {} {}",
@@ -297,16 +292,19 @@ pub(super) async fn copy(
     let Plan::Write(plan) = planned? else {
         return Err(Failure::internal("a write became a read"));
     };
-    let (WriteSource::Read { read, sink }, true) = (plan.source, plan.watched.is_empty()) else {
-        return Err(Failure::internal("a copy of a table that is no plain one"));
+    let (read, sink) = match plan.source {
+        WriteSource::Read { read, sink } if plan.watched.is_empty() => (read, sink),
+        // Routines see the old table, so the order of calls and writes does not matter.
+        WriteSource::RowByRow(rows) if plan.watched.is_empty() => match *rows {
+            RowByRow { input: Input::Read(read), sink, .. } => (read, sink.sink),
+            _ => return Err(Failure::internal("a copy of a table without a query")),
+        },
+        _ => return Err(Failure::internal("a copy of a table that is no plain one")),
     };
     let mut done = 0;
     let mut batches = read::start(context.clone(), *read).await?;
     while let Some(batch) = batches.next().await {
-        let (batch, sink) = (batch?, sink.clone());
-        let cost = cost_if(is_large(&batch), sink.cost());
-        let fold = move || sink.fold(&batch);
-        let folded = context.computer().run(cost, fold).await?;
+        let folded = context.fold(&sink, batch?).await?;
         let Folded::Writes(rows) = folded else {
             return Err(Failure::internal("a copy that changes rows"));
         };

@@ -16,7 +16,7 @@ use nodedb_expr::routine::ProcedureCall;
 use nodedb_planner::plan::{Command, Plan};
 use nodedb_query::Bound;
 use nodedb_types::arrow_map::value_at;
-use nodedb_types::{Failure, Result, Value};
+use nodedb_types::{Failure, Result, RoleId, Value};
 
 use super::restricted::Restricted;
 use crate::execute::read;
@@ -171,7 +171,7 @@ pub(in crate::session) async fn serving<T>(
 ) -> T {
     let mut work = pin!(work);
     loop {
-        let Request { calls, answer } = match select(work.as_mut(), requests.queue.next()).await {
+        let Request { calls, table_owner, answer } = match select(work.as_mut(), requests.queue.next()).await {
             Either::Left((done, _)) => return done,
             Either::Right((Some(request), _)) => request,
             Either::Right((None, _)) => return work.await,
@@ -179,7 +179,7 @@ pub(in crate::session) async fn serving<T>(
         let before = session
             .transaction()
             .map(|transaction| transaction.last_command());
-        let results = Box::pin(serve(session, calls, &requests, deadline)).await;
+        let results = Box::pin(serve(session, calls, table_owner, &requests, deadline)).await;
         let after = session
             .transaction()
             .map(|transaction| transaction.last_command());
@@ -193,11 +193,18 @@ pub(in crate::session) async fn serving<T>(
 
 async fn serve(
     session: &mut Session,
-    calls: Vec<Invocation>,
+    mut calls: Vec<Invocation>,
+    table_owner: Option<RoleId>,
     requests: &Requests,
     deadline: &Deadline,
 ) -> Result<Vec<Returned>> {
-    let scope = Restricted::enter(session, requests.shared.restricted_to.get())?;
+    // The superuser who loads a dump has not chosen to run the functions of its tables (S3).
+    let owner = table_owner.filter(|_| session.is_loading());
+    if owner.is_some() {
+        calls.iter_mut().for_each(|call| call.role = None);
+    }
+    let role = owner.or(requests.shared.restricted_to.get());
+    let scope = Restricted::enter(session, role, calls.first().map(|call| &call.callee.routine.name))?;
     let mut results = Vec::with_capacity(calls.len());
     // A call is charged for its own result only while it runs.
     let mut memory = (calls.len() > 1).then(|| Charge::new(scope.session.account()));
@@ -243,6 +250,25 @@ async fn call_procedure(
     };
     let rows = utility::rows(&columns, vec![values])?;
     Ok(Execution::ready(columns, Tag::Plain("CALL"), rows))
+}
+
+impl Session {
+    /// Runs `work`, a statement that the server has built, with a new context in the session's transaction. The routines that
+    /// it calls run as `role` and can only read (S3).
+    pub async fn run_restricted<T>(
+        &mut self,
+        role: RoleId,
+        deadline: &Deadline,
+        work: impl AsyncFnOnce(StatementContext) -> T,
+    ) -> T {
+        let mut context = self.statement_context([].into(), deadline);
+        if !self.catalog().has_routines() {
+            return work(context).await;
+        }
+        let requests = context.open_channel();
+        requests.shared.restricted_to.set(Some(role));
+        Box::pin(serving(self, requests, deadline, work(context))).await
+    }
 }
 
 impl StatementContext {

@@ -35,9 +35,13 @@ pub(in crate::session) async fn change_routine(
         path.with_temporary(session.info.path.temporary.clone())
             .into()
     });
+    let may_recompute = !matches!(statement, RoutineStatement::Drop { .. }) && session.catalog().has_routines();
     let task =
         move |ddl, mut stop| async move { routine::run(&ddl, statement, path, &mut stop).await };
-    session.change_schema(tag, deadline, task).await
+    match may_recompute {
+        true => Box::pin(session.change_schema_calling(tag, deadline, task)).await,
+        false => session.change_schema(tag, deadline, task).await,
+    }
 }
 
 /// Gives `SET` clauses the canonical names and values of their settings, and applies them to `settings`.

@@ -6,7 +6,7 @@
 //! | [`sql`] | bodies in SQL |
 //! | [`internal`] | `pg_sleep`, `set_config`, `txid_current` and their like |
 //! | [`event`] | the functions of change streams, topics and schedules |
-//! | [`restricted`] | calls from the query of a materialized view or of `CREATE TABLE … AS` |
+//! | [`restricted`] | calls by schema changes, loads and jobs, which may only read |
 //! | [`isolated`] | calls that run as another role than the session's current one |
 //! | [`definition`] | the session's part of `CREATE FUNCTION` |
 
@@ -58,7 +58,7 @@ impl Session {
             });
         }
         // A Redis client has named no table, so it must not run the triggers and policies of one (S3).
-        if self.login.is_of_node || matches!(self.activity().origin.protocol, Protocol::Resp) {
+        if self.acts_for_node() || matches!(self.activity().origin.protocol, Protocol::Resp) {
             let message = format!(
                 "function {} cannot be called by an internal operation or a Redis command",
                 routine.signature()

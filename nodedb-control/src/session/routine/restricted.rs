@@ -1,10 +1,12 @@
-//! Routines that run while a schema change fills a table from a query.
+//! Routines that run while a schema change fills or tests a table, while a dump is loaded, or for a background job.
 //!
-//! They run as the role of that query. For a refresh this is the view's owner, who must not leave a setting,
+//! They run as the role of that query. For a refresh or an index this is the table's owner, who must not leave a setting,
 //! temporary table, prepared statement or deferred check in the session of a more privileged role (S2). So they
 //! can only read. That also keeps them from changing the definitions on which the schema change is working.
 
-use nodedb_types::{Failure, Result, RoleId, SqlState};
+use nodedb_sql::name::ident;
+use nodedb_types::name::PUBLIC;
+use nodedb_types::{Failure, RelationName, Result, RoleId, SqlState};
 
 use super::Definer;
 use crate::session::Session;
@@ -15,20 +17,40 @@ pub(super) struct Restricted<'s> {
     pub session: &'s mut Session,
     /// The definer before, if there is a restriction.
     around: Option<Definer>,
+    /// The session's empty search path, if it was replaced.
+    path: Option<String>,
 }
 
 impl<'s> Restricted<'s> {
     /// Switches the session to `role` and restricts it to reading. Does nothing if `role` is `None`.
-    pub fn enter(session: &'s mut Session, role: Option<RoleId>) -> Result<Restricted<'s>> {
-        let mut around = None;
-        if let Some(id) = role {
-            let role = session.catalog().role_by_id(id);
-            let role = role.ok_or_else(|| Failure::internal("a query without its role"))?;
-            around = Some(session.definer.replace((role.id, role.name.clone())));
-            session.inner.is_restricted.set(true);
-            session.settings_changed();
+    ///
+    /// Tools and jobs have an empty search path, with which few bodies work. It is replaced by the schema of `routine` and
+    /// `public`, where an inlined body finds its names too (C1).
+    pub fn enter(
+        session: &'s mut Session,
+        role: Option<RoleId>,
+        routine: Option<&RelationName>,
+    ) -> Result<Restricted<'s>> {
+        let mut scope = Restricted {
+            session,
+            around: None,
+            path: None,
+        };
+        let (Some(id), session) = (role, &mut *scope.session) else {
+            return Ok(scope);
+        };
+        let role = session.catalog().role_by_id(id);
+        let role = role.ok_or_else(|| Failure::internal("a query without its role"))?;
+        scope.around = Some(session.definer.replace((role.id, role.name.clone())));
+        session.inner.is_restricted.set(true);
+        let path = session.settings.get("search_path")?;
+        if let Some(routine) = routine.filter(|_| path.trim_matches('"').is_empty()) {
+            scope.path = Some(path);
+            let schemas = [routine.schema(), PUBLIC].map(|own| ident(own).to_string());
+            session.settings.set("search_path", &schemas.join(", "))?;
         }
-        Ok(Restricted { session, around })
+        session.settings_changed();
+        Ok(scope)
     }
 }
 
@@ -36,6 +58,9 @@ impl Drop for Restricted<'_> {
     fn drop(&mut self) {
         if let Some(definer) = self.around.take() {
             self.session.definer = definer;
+            if let Some(path) = self.path.take() {
+                self.session.settings.restore("search_path", &path);
+            }
             // A restricted routine cannot begin another schema change.
             self.session.inner.is_restricted.set(false);
             self.session.settings_changed();
@@ -51,7 +76,7 @@ impl Session {
             return Ok(());
         }
         let message = format!(
-            "{what} is not allowed in a function that is called to fill a new table or a materialized view"
+            "{what} is not allowed in a function that is called to fill or check a table or a materialized view"
         );
         Err(Failure::new(SqlState::FeatureNotSupported, message))
     }

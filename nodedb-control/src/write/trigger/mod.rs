@@ -115,7 +115,7 @@ pub(crate) async fn for_statement(
     role: Option<RoleId>,
 ) -> Result<()> {
     for trigger in triggers.of(timing, false, event) {
-        if !context.computer().fires(trigger, None, None).await? {
+        if !context.fires(trigger, (None, None), role).await? {
             continue;
         }
         let mut invocation = invocation(table, trigger, role);
@@ -196,7 +196,7 @@ pub(super) async fn after(
         );
         for trigger in triggers.of(Timing::After, true, event) {
             context.deadline.check()?;
-            if !context.computer().fires(trigger, old, new).await? {
+            if !context.fires(trigger, (old, new), written.role).await? {
                 continue;
             }
             let mut invocation = invocation(table, trigger, written.role);

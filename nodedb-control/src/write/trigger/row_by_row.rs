@@ -1,13 +1,15 @@
-//! The write stage for statements with `BEFORE` or `INSTEAD OF` triggers.
+//! The write stage for statements with `BEFORE` or `INSTEAD OF` triggers, or with routines that must see the earlier rows.
 //!
 //! All input is read first, and the existing rows in it are locked. So a conflict with another transaction restarts the
 //! statement before a row trigger has run. Each row then passes its triggers, and is written with its unique entries before
 //! the next one starts: a trigger sees what the statement has done so far.
+//!
+//! If the input itself calls such a routine, it is *paced* instead: it computes a row only when the one before is written.
 
 use std::collections::HashSet;
 
 use arrow::array::RecordBatch;
-use futures::StreamExt;
+use futures::{StreamExt, TryFutureExt};
 use nodedb_bridge::account::Charge;
 use nodedb_bridge::plan::{CommandNumber, Lock, RowWrite};
 use nodedb_planner::plan::trigger::{
@@ -17,10 +19,11 @@ use nodedb_planner::plan::{
     self, Arbiters, Change, CheckQueries, Folded, Staged, affected_twice, merged_twice,
 };
 use nodedb_types::trigger::{Event, Timing};
-use nodedb_types::{Result, SqlState, Value};
+use nodedb_types::{Result, SqlState, Value, budget};
 
 use super::{are_fired, call, invocation};
 use crate::execute::read;
+use crate::transaction::routine_calls::Paced;
 use crate::transaction::{Command, StatementContext};
 use crate::write::tracked::{decided, lock_read};
 use crate::write::{Done, Target, check_queries, check_size, staged, sync, unique};
@@ -61,8 +64,6 @@ impl<'a> Write<'a> {
         command: &'a Command,
         rows: RowByRow,
     ) -> Result<(Done, Vec<Change>)> {
-        let (batches, _memory) = read_all(context, rows.input).await?;
-        let is_instead = self.triggers.are_instead();
         let mut writer = Writer {
             context,
             command,
@@ -73,20 +74,56 @@ impl<'a> Write<'a> {
             memory: Charge::new(context.account()),
             changes: Vec::new(),
         };
-        if !is_instead {
-            writer.lock(&batches).await?;
-        }
-        for batch in &batches {
-            for row in 0..batch.num_rows() {
-                context.deadline.check()?;
-                match is_instead {
-                    true => writer.instead(batch, row).await?,
-                    false => writer.row(batch, row).await?,
-                }
-            }
+        let mut input = Reader::new(context, rows.input, rows.is_paced)?;
+        while let Some((batches, _memory)) = input.next(context).await? {
+            writer.write(&batches).await?;
         }
         writer.done.memory = Some(writer.memory);
         Ok((writer.done, writer.changes))
+    }
+}
+
+/// Reads the input of a write: all at once, or row by row if it is paced.
+pub(in crate::write) enum Reader {
+    Whole(Option<Input>),
+    /// Also has the memory of the rows so far, which the write keeps track of.
+    Paced(Box<Paced>, Charge),
+}
+
+impl Reader {
+    pub fn new(context: &StatementContext, input: Input, is_paced: bool) -> Result<Reader> {
+        let plan = match input {
+            Input::Read(plan) if is_paced => plan,
+            input => return Ok(Reader::Whole(Some(input))),
+        };
+        let rows = context.require_routines()?.paced(|calls| {
+            let context = StatementContext {
+                routines: Some(calls),
+                ..context.clone()
+            };
+            read::start(context, *plan).try_flatten_stream().boxed_local()
+        });
+        Ok(Reader::Paced(Box::new(rows), Charge::new(context.account())))
+    }
+
+    /// Returns the next rows with their memory charge. The caller must have written the earlier ones.
+    pub async fn next(&mut self, context: &StatementContext) -> Result<Option<(Vec<RecordBatch>, Charge)>> {
+        let (rows, memory) = match self {
+            Reader::Paced(rows, memory) => (rows, memory),
+            Reader::Whole(input) => match input.take() {
+                Some(input) => return read_all(context, input).await.map(Some),
+                None => return Ok(None),
+            },
+        };
+        let Some(batch) = context.deadline.guard(Box::pin(rows.next())).await?? else {
+            return Ok(None);
+        };
+        // A row may be a slice of a larger batch.
+        let columns = batch.columns().iter();
+        memory.add(columns.map(|own| own.to_data().get_slice_memory_size().unwrap_or(0)).sum())?;
+        check_size(context, memory.bytes())?;
+        context.wait_for_sequences().await?;
+        Ok(Some((vec![batch], Charge::new(context.account()))))
     }
 }
 
@@ -112,6 +149,23 @@ pub(in crate::write) async fn read_all(
 }
 
 impl Writer<'_> {
+    async fn write(&mut self, batches: &[RecordBatch]) -> Result<()> {
+        let is_instead = self.plan.triggers.are_instead();
+        if !is_instead && self.plan.triggers.is_row_by_row() {
+            self.lock(batches).await?;
+        }
+        for batch in batches {
+            for row in 0..batch.num_rows() {
+                self.context.deadline.check()?;
+                match is_instead {
+                    true => self.instead(batch, row).await?,
+                    false => self.row(batch, row).await?,
+                }
+            }
+        }
+        Ok(())
+    }
+
     /// Locks the existing rows of the input in the versions that were read.
     async fn lock(&self, batches: &[RecordBatch]) -> Result<()> {
         let (mut updated, mut deleted) = (Vec::new(), Vec::new());
@@ -151,7 +205,7 @@ impl Writer<'_> {
             .filter(|_| are_fired(self.context))
         {
             let (old, new) = (row.old.as_deref(), row.new.as_deref());
-            if !self.context.computer().fires(trigger, old, new).await? {
+            if !self.context.fires(trigger, (old, new), self.context.nested_role()).await? {
                 continue;
             }
             let mut invocation = invocation(table, trigger, self.context.nested_role());
@@ -188,7 +242,7 @@ impl Writer<'_> {
         let (sink, batch) = (self.sink.clone(), batch.clone());
         let returned = move || sink.returned(&batch, at, row.new.as_deref());
         let returning = self.compute(returned).await?;
-        self.count(1, returning)
+        self.count(1, returning).await
     }
 
     async fn row(&mut self, batch: &RecordBatch, at: usize) -> Result<()> {
@@ -197,15 +251,22 @@ impl Writer<'_> {
             .as_ref()
             .is_some_and(|row| self.written.contains(&row.key))
         {
-            return Err(merged_twice());
+            // A row that joins several times is changed once.
+            return match self.plan.kind {
+                plan::Command::Merge => Err(merged_twice()),
+                _ => Ok(()),
+            };
         }
-        let mut row = self.sink.candidate(batch, at)?;
-        if !self.fire(Timing::Before, &mut row).await? {
-            return Ok(());
+        let mut new = None;
+        if self.plan.triggers.is_row_by_row() {
+            let mut row = self.sink.candidate(batch, at)?;
+            if !self.fire(Timing::Before, &mut row).await? {
+                return Ok(());
+            }
+            new = row.new;
         }
-        let (sink, batch) = (self.sink.clone(), batch.clone());
-        let fold = move || sink.fold(&batch, at, row.new.as_deref());
-        match self.compute(fold).await? {
+        let row = budget::scope(|| self.sink.with_values(batch, at, new.as_deref()))?;
+        match self.context.fold(&self.sink.sink, row).await? {
             // The statement's own command finds out if a trigger has changed the row since it was read.
             Folded::Staged(staged) if existing.is_some() => self.stage(self.context, staged).await,
             Folded::Staged(staged) => self.stage(&self.next_command(), staged).await,
@@ -280,7 +341,8 @@ impl Writer<'_> {
         }
     }
 
-    /// One row of an `ON CONFLICT DO UPDATE` with `BEFORE UPDATE` triggers. `staged`: what it would do without them.
+    /// One row of an `ON CONFLICT DO UPDATE` with `BEFORE UPDATE` triggers, or with rules that call routines. `staged`:
+    /// what it would do without them.
     async fn upsert(
         &mut self,
         context: &StatementContext,
@@ -311,8 +373,13 @@ impl Writer<'_> {
                 }
                 let (sink, key) = (self.sink.clone(), old.key);
                 let (old, new) = (row.old.unwrap_or_default(), row.new.unwrap_or_default());
-                let upserted = move || sink.upserted(&key, &old, new.clone());
-                let write = self.compute(upserted).await?;
+                let write = if sink.sink.checks.calls_routines() {
+                    let routines = context.rules_of(&target.collection);
+                    let upserted = Box::pin(sink.upserted_calling(&key, &old, new, &routines));
+                    context.deadline.guard(upserted).await??
+                } else {
+                    self.compute(move || sink.upserted(&key, &old, new.clone())).await?
+                };
                 (vec![write], self.context)
             }
             (Some(_), _) => (writes, context),
@@ -356,12 +423,17 @@ impl Writer<'_> {
         ))
         .await?;
         self.changes.extend(staged.changes);
-        self.count(staged.affected, staged.returning)
+        self.count(staged.affected, staged.returning).await
     }
 
-    fn count(&mut self, affected: u64, returning: Option<RecordBatch>) -> Result<()> {
+    /// Counts written rows, and makes the calls of their `RETURNING`.
+    async fn count(&mut self, affected: u64, returning: Option<RecordBatch>) -> Result<()> {
         self.done.affected += affected;
-        if let Some(rows) = returning.filter(|rows| rows.num_rows() > 0) {
+        if let Some(mut rows) = returning.filter(|rows| rows.num_rows() > 0) {
+            if let Some(calls) = self.plan.target.returning.as_ref().and_then(|own| own.calls.as_ref()) {
+                let routines = self.context.require_routines()?.port(self.context.nested_role());
+                rows = calls.call(&rows, &*routines).await?;
+            }
             self.memory.add(rows.get_array_memory_size())?;
             self.done.returning.push(rows);
         }

@@ -9,6 +9,7 @@
 //! | [`define`] | `CREATE FUNCTION` and `CREATE PROCEDURE` |
 //! | [`body`] | bodies in SQL and their results |
 //! | [`callers`] | the definitions that call a routine |
+//! | [`reach`] | the tables that a routine can use |
 
 pub(super) mod body;
 pub(super) mod callers;
@@ -16,6 +17,7 @@ pub(super) mod define;
 mod inline;
 mod overload;
 pub mod plpgsql;
+pub(super) mod reach;
 pub(super) mod statement;
 
 use std::sync::Arc;
@@ -29,7 +31,7 @@ use nodedb_expr::function::{Argument, absent, highlight, overloads};
 use nodedb_expr::name::{PG_CATALOG, denied, name_parts, schema_and_name};
 use nodedb_expr::rel::{SetCall, SetCallKind};
 use nodedb_expr::routine::{
-    Callee, Compiled, Declared, Routine, RoutineKind, internal_routines, not_callable,
+    Callee, Compiled, Declared, Routine, RoutineKind, internal_routines,
 };
 use nodedb_expr::type_name::array_type;
 use nodedb_sql::print::Edits;
@@ -55,7 +57,7 @@ const KEYWORDS: [&str; 7] = [
 pub(super) struct RoutineState {
     /// The functions whose bodies are being inlined.
     inlining: Vec<CollectionId>,
-    /// An expression over one row is bound, which the cores evaluate: a check, a generated column or a part of an index.
+    /// An expression over one row is bound: a check, a generated column or a part of an index.
     is_of_row: bool,
     /// That expression is only compared with others, so it needs no privileges.
     is_unchecked: bool,
@@ -97,13 +99,17 @@ enum Choice {
 }
 
 impl Binder<'_> {
-    /// Runs `bind` for a table's per-row expression, such as a check constraint, which the cores evaluate. Set
+    /// Runs `bind` for a table's per-row expression, such as a check constraint. Set
     /// `is_unchecked` if the expression will only be compared with another one and never evaluated.
     pub(super) fn of_row<T>(&mut self, is_unchecked: bool, bind: impl FnOnce(&mut Self) -> T) -> T {
         let state = &mut self.statement.routines;
         let around = (state.is_of_row, state.is_unchecked);
         (state.is_of_row, state.is_unchecked) = (true, is_unchecked || around.1);
+        let had_calls = self.statement.calls.routines;
         let bound = bind(self);
+        if is_unchecked {
+            self.statement.calls.routines = had_calls;
+        }
         (
             self.statement.routines.is_of_row,
             self.statement.routines.is_unchecked,
@@ -174,10 +180,6 @@ impl Binder<'_> {
         let routine = callee.routine.clone();
         if let Some(inlined) = inline::inlined(self, &callee, &arguments)? {
             return self.as_declared(inlined, &routine.returns);
-        }
-        if self.statement.routines.is_of_row {
-            let place = "in a check constraint, a generated column or an index";
-            return Err(not_callable(&callee, place));
         }
         self.statement.calls.routines = true;
         let callee = Arc::new(callee);

@@ -1,7 +1,6 @@
 //! Turns a bound write and its parameters into a plan: encodes rows, assigns keys to shards and plans
 //! nested reads.
 
-use arrow::array::RecordBatch;
 use nodedb_bridge::schedule;
 use nodedb_planner::plan::trigger::{Input, RowByRow, RowSink, batch_of};
 use nodedb_planner::plan::{Arbiters, CheckQueries};
@@ -38,10 +37,10 @@ impl WriteTemplate {
         if let Some(leaves) = &self.partitions {
             return self.over_partitions(leaves, given, None);
         }
-        let checks = &self.checks(given)?;
-        if self.is_row_by_row() {
-            return self.row_by_row(checks, given, None);
+        if self.is_row_by_row() || self.calls.in_rules {
+            return self.with_input(self.input(given)?, given);
         }
+        let checks = &self.checks(given)?;
         let mut arbiters = None;
         let source = match &self.kind {
             WriteKind::Rows { rows, conflict } => {
@@ -120,38 +119,22 @@ impl WriteTemplate {
         self.plan(source, arbiters, given)
     }
 
-    fn is_row_by_row(&self) -> bool {
-        self.triggers
-            .as_deref()
-            .is_some_and(Triggers::is_row_by_row)
+    pub(super) fn is_row_by_row(&self) -> bool {
+        self.calls.is_row_by_row || self.triggers.as_deref().is_some_and(Triggers::is_row_by_row)
     }
 
-    /// Plans a write whose rows go through triggers first, one row at a time. `given_rows`, if set, are inserted instead of
-    /// the statement's `VALUES`.
-    pub(super) fn row_by_row(
-        &self,
-        checks: &Arc<Checks>,
-        given: &Given<'_>,
-        given_rows: Option<Vec<RecordBatch>>,
-    ) -> Result<Plan> {
-        let input = given_rows.map_or_else(|| self.input(given), |rows| Ok(Input::Ready(rows)))?;
-        let (sink, arbiters) = self.row_sink(checks, given)?;
-        self.plan(
-            WriteSource::RowByRow(Box::new(RowByRow { input, sink })),
-            arbiters,
-            given,
-        )
-    }
-
-    /// Plans a write from input rows that are already computed. `batches` must have the column layout that the write
-    /// expects.
-    pub(super) fn with_input(&self, batches: Vec<RecordBatch>, given: &Given<'_>) -> Result<Plan> {
-        let checks = &self.checks(given)?;
-        if self.is_row_by_row() {
-            return self.row_by_row(checks, given, Some(batches));
-        }
-        let (RowSink { sink, .. }, arbiters) = self.row_sink(checks, given)?;
-        self.plan(WriteSource::Ready { batches, sink }, arbiters, given)
+    /// Plans a write whose rows control computes from `input`, which must have the column layout that the write expects.
+    pub(super) fn with_input(&self, input: Input, given: &Given<'_>) -> Result<Plan> {
+        let (sink, arbiters) = self.row_sink(&self.checks(given)?, given)?;
+        let source = match input {
+            input if self.is_row_by_row() => {
+                let is_paced = self.calls.is_paced;
+                WriteSource::RowByRow(Box::new(RowByRow { input, is_paced, sink }))
+            }
+            Input::Ready(batches) => WriteSource::Ready { batches, sink: sink.sink },
+            Input::Read(read) => WriteSource::Read { read, sink: sink.sink },
+        };
+        self.plan(source, arbiters, given)
     }
 
     /// Returns the input of the write: either precomputed rows or a planned read. Both have the column layout that the
@@ -222,13 +205,14 @@ impl WriteTemplate {
         Ok((sink, arbiters))
     }
 
-    /// Whether triggers can change the rows that `ON CONFLICT DO UPDATE` computes.
+    /// Whether the rows that `ON CONFLICT DO UPDATE` computes are checked later, because triggers can change them or the
+    /// checks call routines.
     fn postpones_upsert_checks(&self) -> bool {
         let mut all = self
             .triggers
             .iter()
             .flat_map(|triggers| triggers.of(Timing::Before, true, Event::Update));
-        all.next().is_some()
+        all.next().is_some() || self.calls.in_rules
     }
 
     pub(super) fn plan(
@@ -512,7 +496,8 @@ impl WriteTemplate {
             input: Box::new(rel),
             expressions,
         };
-        if others.is_some() && !self.triggers.as_deref().is_some_and(Triggers::are_instead) {
+        // A paced write skips the rows that it has changed.
+        if others.is_some() && !self.calls.is_paced && !self.triggers.as_deref().is_some_and(Triggers::are_instead) {
             // A row that joins several times is changed once.
             rel = Rel::Distinct {
                 input: Box::new(rel),

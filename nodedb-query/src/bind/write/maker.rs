@@ -6,11 +6,12 @@
 use std::ops::Range;
 
 use nodedb_expr::catalog::environment::Environment;
-use nodedb_planner::plan::types;
+use nodedb_planner::plan::trigger::{Input, batch_of};
+use nodedb_planner::plan::{CheckedRows, types};
 use nodedb_types::{ShardId, Value, key, row};
 
 use super::*;
-use crate::Bound;
+use crate::{BindContext, Bound};
 
 /// Hidden keys that are taken at a time: four times as many as before, up to so many.
 const IDS_AT_ONCE_MAX: u64 = 16 << 10;
@@ -51,58 +52,69 @@ pub struct NewRow<'a> {
     pub values: Option<&'a [Value]>,
 }
 
+/// The condition of `COPY … WHERE`. It refers to the table's columns by their positions.
+#[derive(Clone)]
+pub struct RowFilter(Expr);
+
+impl RowFilter {
+    pub fn new(table: &Arc<Collection>, written: &ast::Expr, context: &BindContext<'_>) -> Result<RowFilter> {
+        let mut binder = Binder::new(context, &[]);
+        let (scan, relation) = define::scan_of(&mut binder, table)?;
+        binder.levels.scopes.push(define::own_scope(table, &relation));
+        let bound = binder.clause_condition(written, "WHERE", "COPY FROM WHERE conditions")?;
+        if bound.has_subquery() || bound.sequence_calls() > 0 {
+            return Err(Failure::unsupported("a subquery or a sequence function in the condition of COPY"));
+        }
+        if !binder.statement.parameters.types.is_empty() {
+            return Err(Failure::new(SqlState::UndefinedParameter, "there is no parameter $1"));
+        }
+        let is_known = |id: ColumnId| scan.position(id).filter(|at| !table.columns[*at].is_generated);
+        if bound.columns().iter().any(|(id, _)| is_known(*id).is_none()) {
+            return Err(Failure::unsupported("a generated column or a system column in the condition of COPY"));
+        }
+        nodedb_expr::expr::compiled::positioned(bound, &mut |id| scan.position(id)).map(RowFilter)
+    }
+}
+
 impl Bound {
     /// Creates the `RowMaker` with which a bulk load, such as `COPY`, turns input values into table rows. This statement
     /// serves as the template, and must be an `INSERT` with one row of values.
-    pub fn row_maker(&self, environment: Environment) -> Result<RowMaker> {
-        let has_values = matches!(&self.template, Template::Write(write) if matches!(write.kind, WriteKind::Rows { .. }));
-        if self.calls_routines() && !(self.holds_rows() && has_values) {
-            let what =
-                "loading rows whose defaults or row policies call a function that is not inlined";
-            return Err(Failure::unsupported(what).with_hint("Use INSERT statements instead."));
-        }
+    /// If `is_held`, its rows must go to [`Bound::plan_rows`], so it skips constraint checks and defaults that call routines.
+    pub fn row_maker(&self, environment: Environment, is_held: bool) -> Result<RowMaker> {
         match &self.template {
-            Template::Write(write) => write.maker(environment),
+            Template::Write(write) => write.maker(environment, is_held || write.holds_rows()),
             Template::Query(..) | Template::Lock(_) | Template::Parts(..) => Err(no_insert()),
         }
     }
 
     /// Whether a bulk load with this `INSERT` must pass its rows to [`Bound::plan_rows`] instead of storing them directly.
-    /// This is the case if the table has triggers, a row history or partitions. The [`RowMaker`] then skips defaults and
-    /// constraint checks.
+    /// This is the case if the table has triggers, a row history or partitions, or if its rows need a routine or a query.
     pub fn holds_rows(&self) -> bool {
         matches!(&self.template, Template::Write(write) if write.holds_rows())
     }
 
-    /// Plans the insertion of bulk-loaded `rows`, which replace the `VALUES` of this `INSERT`. The statement's [`RowMaker`]
-    /// must have encoded them. A load needs this if the table has triggers or partitions, for example.
+    /// Plans the insertion of those bulk-loaded `rows` that pass `filter`. They replace the `VALUES` of this `INSERT`. The
+    /// statement's [`RowMaker`] must have encoded them.
     pub fn plan_rows<'a>(
         &self,
         rows: impl Iterator<Item = &'a [u8]>,
+        filter: Option<&RowFilter>,
         environment: &Environment,
     ) -> Result<Plan> {
-        const BATCH_ROWS: usize = 1024;
         let Template::Write(write) = &self.template else {
             return Err(no_insert());
         };
-        let (types, mut rows, mut batches) =
-            (types(&write.collection), rows.peekable(), Vec::new());
-        while rows.peek().is_some() {
-            let values = rows
-                .by_ref()
-                .take(BATCH_ROWS)
-                .map(|row| row::RowView::new(row)?.to_values(&types));
-            let values = values.collect::<Result<Vec<_>>>()?;
-            batches.push(nodedb_planner::plan::trigger::batch_of(
-                types.iter().copied(),
-                &values,
-            )?);
-        }
         let given = Given::new(&[], environment);
+        let input = match write.completing_query(filter)? {
+            Some(query) => {
+                let rows = CheckedRows::Encoded(rows.map(Box::from).collect());
+                Input::Read(Box::new(access::plan_over_rows(query, &write.collection, rows, &given)?))
+            }
+            None => Input::Ready(decoded(rows, &types(&write.collection))?),
+        };
         match &write.partitions {
-            Some(leaves) => write.over_partitions(leaves, &given, Some(batches)),
-            None if write.triggers.is_none() => write.with_input(batches, &given),
-            None => write.row_by_row(&write.checks(&given)?, &given, Some(batches)),
+            Some(leaves) => write.over_partitions(leaves, &given, Some(input)),
+            None => write.with_input(input, &given),
         }
     }
 
@@ -119,6 +131,21 @@ impl Bound {
         let (by_key, _) = write.on_conflict(conflict, &write.checks(&given)?, &given)?;
         Ok(by_key)
     }
+}
+
+fn decoded<'a>(
+    rows: impl Iterator<Item = &'a [u8]>,
+    types: &[DataType],
+) -> Result<Vec<arrow::array::RecordBatch>> {
+    const BATCH_ROWS: usize = 1024;
+    let (mut rows, mut batches) = (rows.peekable(), Vec::new());
+    while rows.peek().is_some() {
+        let values = rows.by_ref().take(BATCH_ROWS);
+        let values = values.map(|row| row::RowView::new(row)?.to_values(types));
+        let values = values.collect::<Result<Vec<_>>>()?;
+        batches.push(batch_of(types.iter().copied(), &values)?);
+    }
+    Ok(batches)
 }
 
 /// The columns that a row's key depends on.
@@ -138,6 +165,53 @@ impl WriteTemplate {
         self.triggers.is_some()
             || self.partitions.is_some()
             || self.collection.properties.versioning.is_some()
+            || self.check_queries.is_some()
+            || self.calls.in_rules
+            || matches!(self.kind, WriteKind::Query { .. })
+    }
+
+    /// The value of each column in the only row of the `INSERT`. It is bound as a query if a default calls a routine.
+    fn only_row(&self) -> Result<Vec<&Expr>> {
+        match &self.kind {
+            WriteKind::Rows { rows, .. } if rows.len() == 1 => Ok(rows[0].iter().collect()),
+            WriteKind::Query { query, .. } if let Rel::Project { expressions, .. } = &query.rel => {
+                Ok(expressions.iter().map(|(_, e)| e).collect())
+            }
+            _ => Err(no_insert()),
+        }
+    }
+
+    /// The query over the held rows that computes the defaults which call routines, and applies the filter. `None` if there
+    /// is nothing to do.
+    fn completing_query(&self, filter: Option<&RowFilter>) -> Result<Option<Query>> {
+        let row = self.only_row()?;
+        if filter.is_none() && !row.iter().any(|e| e.calls_routine()) {
+            return Ok(None);
+        }
+        let (mut held, mut expressions, mut columns) = (Vec::new(), Vec::new(), Vec::new());
+        for ((e, column), at) in row.into_iter().zip(&self.collection.columns).zip(0..) {
+            let (own, data_type) = (ColumnId(OLD_VALUES + at), column.data_type);
+            let value = match e.calls_routine() {
+                true => e.clone(),
+                false => Expr::column(own, data_type),
+            };
+            let shown = ResultColumn {
+                name: column.name.clone(),
+                data_type,
+                shown_as: None,
+                source: Default::default(),
+            };
+            held.push((own, data_type));
+            expressions.push((ColumnId(at), value));
+            columns.push((ColumnId(at), shown));
+        }
+        // The held rows take its place.
+        let input = Box::new(Rel::Values { columns: held, rows: Vec::new() });
+        let mut rel = Rel::Project { input, expressions };
+        if let Some(RowFilter(predicate)) = filter {
+            rel = Rel::Filter { input: Box::new(rel), predicate: predicate.clone() };
+        }
+        Ok(Some(Query { rel, columns }))
     }
 
     /// Rows that are made here do not pass these queries.
@@ -149,18 +223,12 @@ impl WriteTemplate {
         Err(Failure::unsupported(what).with_hint("Use INSERT statements instead."))
     }
 
-    fn maker(&self, environment: Environment) -> Result<RowMaker> {
-        self.refuse_check_queries()?;
-        let WriteKind::Rows { rows, .. } = &self.kind else {
-            return Err(no_insert());
-        };
-        let [row] = &rows[..] else {
-            return Err(no_insert());
-        };
+    fn maker(&self, environment: Environment, is_held: bool) -> Result<RowMaker> {
         let given = Given::new(&[], &environment);
         let cell = |e: &Expr| {
             Ok(match e {
                 Expr::Parameter(at, _) => Cell::Given(*at),
+                e if e.calls_routine() => Cell::Constant(Value::Null),
                 e if e.any(|e| matches!(e, Expr::Parameter(..))) => Cell::Computed(e.clone()),
                 e => match given.fold(e.clone())? {
                     Expr::Constant(value, _) => Cell::Constant(value),
@@ -168,8 +236,8 @@ impl WriteTemplate {
                 },
             })
         };
-        let cells = row.iter().map(cell).collect::<Result<_>>()?;
-        let (checks, collection) = match self.holds_rows() {
+        let cells = self.only_row()?.into_iter().map(cell).collect::<Result<_>>()?;
+        let (checks, collection) = match is_held {
             // A trigger may still supply the key.
             true => (
                 Checks::postponed(&self.collection)?,

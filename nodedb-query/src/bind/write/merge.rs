@@ -373,6 +373,7 @@ impl Binder<'_> {
             source: Default::default(),
             portion: None,
             partitions: None,
+            calls: Default::default(),
             policies: Vec::new(),
             check_queries: None,
             command: Command::Merge,

@@ -15,6 +15,7 @@ use arrow::array::{RecordBatch, new_null_array};
 use nodedb_bridge::plan::OutputColumn;
 use nodedb_expr::batch::arrow_failure;
 use nodedb_expr::catalog::environment::Environment;
+use nodedb_expr::expr::compiled::positioned;
 use nodedb_expr::expr::fold::Given;
 use nodedb_expr::expr::{ColumnId, Expr};
 use nodedb_expr::partition::{Child, Leaf, Level, Partitions, has_same_key, take};
@@ -43,6 +44,8 @@ pub(super) struct LeafWrites {
     writes: Vec<WriteTemplate>,
     /// For an `UPDATE` that can move rows: the deletion and the insertion of each leaf. Otherwise empty.
     moves: Vec<[WriteTemplate; 2]>,
+    /// The partition keys that call routines.
+    calling_keys: Vec<Expr>,
 }
 
 impl LeafWrites {
@@ -255,7 +258,10 @@ pub(super) fn leaf_writes(
         }
         writes.push(write);
     }
+    let calling_keys = tree.root.calling_keys();
+    binder.statement.calls.routines |= !calling_keys.is_empty();
     Ok(Arc::new(LeafWrites {
+        calling_keys,
         scan: root.clone(),
         tree,
         writes,
@@ -326,8 +332,10 @@ fn leaf_write(
         triggers,
         kind,
         partitions: None,
+        calls: Default::default(),
     };
     add_partition_constraint(binder, &mut write)?;
+    write.note_calls(binder, of.calls.is_paced);
     Ok(write)
 }
 
@@ -351,6 +359,8 @@ fn leaf_moves(
         Conditions::default(),
     )?;
     deletion.returning = None;
+    // All rows are read before the first one moves.
+    update.calls.is_paced = false;
     // Both get the same rows. Of two lists of watched columns, the longer one has the other's.
     let watched = std::cmp::max_by_key(&update.watched, &deletion.watched, |own| own.len()).clone();
     (update.watched, deletion.watched) = (watched.clone(), watched);
@@ -446,7 +456,7 @@ impl WriteTemplate {
         &self,
         leaves: &Arc<LeafWrites>,
         given: &Given<'_>,
-        rows: Option<Vec<RecordBatch>>,
+        rows: Option<Input>,
     ) -> Result<Plan> {
         let router = LeafRouter {
             leaves: leaves.clone(),
@@ -457,6 +467,7 @@ impl WriteTemplate {
             plans: Vec::new(),
             updated: Vec::new(),
             inserted: None,
+            is_paced: self.calls.is_paced,
             router: Arc::new(router),
         };
         if let WriteKind::Change { rel, scan, .. } = &self.kind {
@@ -472,7 +483,7 @@ impl WriteTemplate {
             }
         } else {
             write.inserted =
-                Some(rows.map_or_else(|| self.input(given), |rows| Ok(Input::Ready(rows)))?);
+                Some(rows.map_or_else(|| self.input(given), Ok)?);
         }
         let plan = write_of(self.plan(WriteSource::Partitions(Box::new(write)), None, given)?)?;
         // All of these are about rows, which are the leaves'.
@@ -504,13 +515,15 @@ fn rearranged(
 }
 
 impl LeafRouter {
-    /// The rows of a batch, which has the columns of the partitioned table, by their leaves.
+    /// The rows of a batch, by their leaves. It has the columns of the partitioned table, and then the keys that call routines.
     fn by_leaf(&self, batch: &RecordBatch) -> Result<BTreeMap<usize, Vec<u32>>> {
         let rows: Vec<u32> = (0..batch.num_rows() as u32).collect();
         let (mut leaves, mut all) = (vec![0; rows.len()], BTreeMap::<_, Vec<_>>::new());
+        let has_keys = batch.num_columns() > self.leaves.scan.columns.len();
         self.leaves.tree.root.route(
             batch,
             &|id| self.leaves.scan.position(id),
+            if has_keys { &self.leaves.calling_keys[..] } else { &[] },
             &rows,
             &mut leaves,
         )?;
@@ -526,7 +539,7 @@ impl LeafRouter {
             random_seed,
             ..Environment::clone(&self.environment)
         };
-        write_of(write.with_input(batches, &Given::new(&self.parameters, &environment))?)
+        write_of(write.with_input(Input::Ready(batches), &Given::new(&self.parameters, &environment))?)
     }
 }
 
@@ -546,6 +559,18 @@ impl Router for LeafRouter {
             }
         }
         names
+    }
+
+    fn calling_keys(&self, leaf: Option<usize>) -> Result<Vec<Expr>> {
+        let mut position = |id: ColumnId| {
+            let column = self.leaves.scan.position(id)?;
+            match leaf {
+                Some(at) => Some(ROW_IDENTITY.len() + self.leaves.tree.leaves[at].positions[column]?),
+                None => Some(column),
+            }
+        };
+        let keys = self.leaves.calling_keys.iter();
+        keys.map(|e| positioned(e.clone(), &mut position)).collect()
     }
 
     fn route(&self, batches: &[RecordBatch]) -> Result<Vec<Routed>> {
@@ -588,7 +613,11 @@ impl Router for LeafRouter {
         for batch in batches {
             let source = |column: usize| Some(ROW_IDENTITY.len() + leaf.positions[column]?);
             let new = rearranged(batch, &self.leaves.scan.collection, source)?;
-            for (to, rows) in self.by_leaf(&new)? {
+            let width = batch.num_columns() - self.leaves.calling_keys.len();
+            let keyed = new.columns().iter().chain(&batch.columns()[width..]);
+            let keyed = RecordBatch::try_from_iter_with_nullable(keyed.map(|own| ("", own.clone(), true)));
+            let batch = &batch.project(&Vec::from_iter(0..width)).map_err(arrow_failure)?;
+            for (to, rows) in self.by_leaf(&keyed.map_err(arrow_failure)?)? {
                 if to == at {
                     staying.push(take(batch, &rows)?);
                 } else {

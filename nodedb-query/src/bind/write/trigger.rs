@@ -19,7 +19,7 @@ use sqlparser::ast;
 use crate::bind::from::named;
 use crate::bind::name::{NamedColumn, NamedRelation, Scope};
 use crate::bind::state::Statement;
-use crate::bind::{Binder, resolve};
+use crate::bind::{Binder, derived, resolve};
 use crate::context::BindContext;
 
 /// The column ids of a table's `OLD` and `NEW` rows in a trigger.
@@ -201,7 +201,7 @@ pub(super) fn trigger_function(
     found.ok_or_else(|| Failure::internal(format!("trigger \"{}\" has no function", trigger.name)))
 }
 
-/// Marks the statement as calling routines if its foreign key actions can fire triggers.
+/// Marks the statement as calling routines if its foreign key actions can do that.
 pub(super) fn note_cascades(
     binder: &mut Binder<'_>,
     table: &Collection,
@@ -212,7 +212,7 @@ pub(super) fn note_cascades(
         cascades_to_routines(binder.context, table, events, assigned);
 }
 
-/// Whether referential actions of a write can reach a table that has triggers, or defaults that may call a routine.
+/// Whether referential actions of a write can reach a table that has triggers, or defaults or rules that may call a routine.
 fn cascades_to_routines(
     context: &BindContext<'_>,
     table: &Collection,
@@ -228,6 +228,7 @@ fn cascades_to_routines(
         return false;
     }
     let tables = catalog.collections();
+    let has_routines = !catalog.routines().is_empty();
     let may_call = |table: &Collection| {
         let mut actions = table
             .references
@@ -236,7 +237,7 @@ fn cascades_to_routines(
         table.triggers.iter().any(|trigger| !trigger.is_async)
             || actions.any(|action| action == ReferenceAction::SetDefault)
     };
-    if !tables.iter().any(|table| may_call(table)) {
+    if !has_routines && !tables.iter().any(|table| may_call(table)) {
         return false;
     }
     let acts = |action| {
@@ -249,6 +250,10 @@ fn cascades_to_routines(
     while let Some(id) = next.pop() {
         for other in &tables {
             let mut keys = other.references.iter().filter(|key| key.to == id);
+            let updates = keys.clone().any(|key| acts(key.on_update) || key.on_delete == ReferenceAction::SetNull);
+            if has_routines && updates && derived::has_calling_rules(other, context) {
+                return true;
+            }
             if keys.any(|key| acts(key.on_delete) || acts(key.on_update))
                 && !reached.contains(&other.id)
             {
@@ -338,8 +343,8 @@ pub(in crate::bind) fn when(
         let message = "cannot use subquery in trigger WHEN condition";
         return Err(Failure::new(SqlState::FeatureNotSupported, message));
     }
-    if bound.calls_routine() || bound.has_effects() {
-        let what = "a call with side effects, or of a function that is not inlined, in a trigger's WHEN condition";
+    if bound.sequence_calls() > 0 {
+        let what = "a built-in function with side effects in a trigger's WHEN condition";
         return Err(Failure::unsupported(what).with_hint("Test it in the trigger function."));
     }
     Ok((versions, bound))

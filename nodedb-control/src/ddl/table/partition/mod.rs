@@ -284,7 +284,7 @@ pub async fn attach(
 /// Fails with 23514 unless all rows of a locked table are within its bounds.
 async fn check_rows(ddl: &DdlContext, name: &RelationName, is_default: bool) -> Result<()> {
     let table = ddl.catalog().require(name)?.clone();
-    let check = Arc::new(ddl.bind(|context| PartitionCheck::new(&table, context))?);
+    let check = ddl.bind(|context| PartitionCheck::new(&table, context))?;
     let columns = check
         .columns
         .iter()
@@ -298,14 +298,10 @@ async fn check_rows(ddl: &DdlContext, name: &RelationName, is_default: bool) -> 
         false => format!("partition constraint of relation \"{name}\" is violated by some row"),
     };
     entries::for_each_batch(ddl, table.id, columns.collect(), async |batch| {
-        let (check, batch) = (check.clone(), batch.clone());
-        let holds = move || check.holds(&batch);
-        match ddl
-            .context
-            .computer()
-            .run(nodedb_planner::plan::Cost::Unknown, holds)
-            .await?
-        {
+        let routines = ddl.context.rules_of(&table);
+        let holds = check.holds(&batch, &routines).await?;
+        ddl.worker().runtime.yield_now().await;
+        match holds {
             true => Ok(()),
             false => Err(Failure::new(SqlState::CheckViolation, message.clone())),
         }

@@ -1,0 +1,88 @@
+//! Decides how a write is carried out if it calls routines.
+//!
+//! * If the table's generated columns or constraints call one, control computes the rows, because a core cannot wait.
+//! * A volatile routine sees the rows that its statement has written so far. If it can use the table, the rows are
+//!   therefore written one at a time. Otherwise nobody can tell, and they are written in batches.
+
+use std::sync::Arc;
+
+use nodedb_expr::expr::Expr;
+use nodedb_expr::routine::Routine;
+use nodedb_planner::plan::trigger::Triggers;
+
+use super::conflict::Action;
+use super::{WriteKind, WriteTemplate, with_generated};
+use crate::bind::Binder;
+use crate::bind::routine::reach::may_see;
+
+/// What the routines that a write calls mean for its execution.
+#[derive(Clone, Copy, Default)]
+pub(super) struct Calls {
+    /// A generated column or a constraint calls a routine.
+    pub in_rules: bool,
+    /// The input calls a volatile routine that can see the table.
+    pub is_paced: bool,
+    /// The rows must be written one at a time, even if no trigger asks for that.
+    pub is_row_by_row: bool,
+}
+
+impl WriteTemplate {
+    /// Fills in `self.calls`. `is_paced` is set for the write of a partition if it is for the write of its table.
+    pub(super) fn note_calls(&mut self, binder: &Binder<'_>, is_paced: bool) {
+        if !binder.statement.calls.routines || self.triggers.as_deref().is_some_and(Triggers::are_instead) {
+            return;
+        }
+        let sees = |called: Vec<Arc<Routine>>| may_see(binder.context, called, &self.collection);
+        let conflict = match &self.kind {
+            WriteKind::Rows { conflict, .. } | WriteKind::Query { conflict, .. } => Some(conflict),
+            _ => None,
+        };
+        let is_upsert = conflict.is_some_and(|own| matches!(own.action, Action::Update { .. }));
+        let is_paced = is_paced || sees(self.called_by_input());
+        let is_row_by_row = is_paced || sees(self.called_for_rows());
+        self.calls = Calls { in_rules: false, is_paced, is_row_by_row };
+        if !self.is_row_by_row() {
+            self.keep_stored_values();
+        }
+        self.calls.in_rules = self.generated.iter().any(|(_, e)| e.calls_routine())
+            || self.checks.iter().any(|(_, e)| e.calls_routine());
+        self.calls.is_row_by_row |= is_upsert && self.calls.in_rules;
+        if is_upsert && self.calls.is_row_by_row {
+            self.watched = (0..self.columns.len()).collect();
+        }
+    }
+
+    fn called_by_input(&self) -> Vec<Arc<Routine>> {
+        match &self.kind {
+            WriteKind::Rows { .. } => Vec::new(),
+            WriteKind::Query { query, .. } | WriteKind::Merge { query, .. } => query.rel.routines(),
+            WriteKind::Change { rel, assignments, .. } => {
+                let values = assignments.iter().flatten().flat_map(|(_, e)| e.routines());
+                values.chain(rel.routines()).collect()
+            }
+        }
+    }
+
+    /// The routines that constraints, row policies and `RETURNING` call.
+    fn called_for_rows(&self) -> Vec<Arc<Routine>> {
+        let mut all = Vec::from_iter(self.checks.iter().flat_map(|(_, e)| e.routines()));
+        for check in self.check_queries.iter().flat_map(|all| all.iter()) {
+            all.extend(check.query.rel.routines());
+        }
+        if let Some(calls) = self.returning.as_ref().and_then(|own| own.calls.as_ref()) {
+            all.extend(calls.expressions().iter().flat_map(Expr::routines));
+        }
+        all
+    }
+
+    /// An `UPDATE` does not call the routine of a generated column whose inputs it leaves alone.
+    fn keep_stored_values(&mut self) {
+        let WriteKind::Change { scan, assignments: Some(assignments), .. } = &self.kind else {
+            return;
+        };
+        let embeddings = self.collection.properties.embeddings.iter();
+        let assigned = assignments.iter().map(|(at, _)| *at).chain(embeddings.map(|own| own.column));
+        let changed = with_generated(assigned.collect(), &self.generated, scan);
+        self.generated.retain(|(at, e)| changed.contains(at) || !e.calls_routine());
+    }
+}
