@@ -98,15 +98,7 @@ pub async fn write(
         return Ok(());
     }
     write_schemas(&schemas, out)?;
-    for relation in &relations {
-        let (kind, word) = match relation.text(0) {
-            "S" => (ObjectKind::Sequence, "SEQUENCE"),
-            _ => (ObjectKind::Table, "TABLE"),
-        };
-        let known = named(&Access::default().whole(kind), relation.text(2));
-        let on = On::whole(kind, format!("{word} {}", relation.text(1)));
-        on.write(&known, relation.text(2), relation.field(3), out)?;
-    }
+    write_relations(&relations, out)?;
     for column in ask(client, COLUMNS).await? {
         if has(column.text(0)) {
             let on = On {
@@ -126,6 +118,42 @@ pub async fn write(
     }
     for default in ask(client, DEFAULTS).await? {
         write_default(&default, out)?;
+    }
+    Ok(())
+}
+
+/// Writes the owners and privileges of schemas and tables once more, for the part of the dump before the rows. During a load,
+/// the routines of a table's constraints, generated columns and indexes run as its owner (S3).
+pub async fn write_early(
+    client: &Client,
+    dump: &Dump,
+    has: impl Fn(&str) -> bool,
+    out: &mut Script,
+) -> Result<()> {
+    let relations = ask(client, RELATIONS).await?;
+    let is_table = |r: &&Row| matches!(r.text(0), "r" | "p") && has(r.text(1));
+    let tables: Vec<&Row> = relations.iter().filter(is_table).collect();
+    if dump.no_owner || tables.iter().all(|table| table.text(2) == OWNER) {
+        return Ok(());
+    }
+    let schemas = ask(client, SCHEMAS).await?;
+    write_owners(&schemas, &tables, out)?;
+    if dump.no_privileges {
+        return Ok(());
+    }
+    write_schemas(&schemas, out)?;
+    write_relations(&tables, out)
+}
+
+fn write_relations(relations: &[&Row], out: &mut Script) -> Result<()> {
+    for relation in relations {
+        let (kind, word) = match relation.text(0) {
+            "S" => (ObjectKind::Sequence, "SEQUENCE"),
+            _ => (ObjectKind::Table, "TABLE"),
+        };
+        let known = named(&Access::default().whole(kind), relation.text(2));
+        let on = On::whole(kind, format!("{word} {}", relation.text(1)));
+        on.write(&known, relation.text(2), relation.field(3), out)?;
     }
     Ok(())
 }

@@ -8,9 +8,11 @@ use tokio_postgres::Client;
 use super::{Dump, Row, Script, ask};
 
 /// OID, definition, the name as a call has it, and for a `SECURITY DEFINER` routine the statement that gives it its owner.
+/// Last, whether it is in PL/pgSQL or not immutable.
 const ROUTINES: &str = "SELECT p.oid, pg_get_functiondef(p.oid), quote_ident(p.proname), CASE WHEN p.prosecdef THEN \
      format('ALTER ROUTINE %I.%I(%s) OWNER TO %I', n.nspname, p.proname, pg_get_function_identity_arguments(p.oid), \
-     pg_get_userbyid(p.proowner)) END FROM pg_proc p \
+     pg_get_userbyid(p.proowner)) END, p.provolatile <> 'i' OR l.lanname <> 'sql' \
+     FROM pg_proc p JOIN pg_language l ON l.oid = p.prolang \
      JOIN pg_namespace n ON n.oid = p.pronamespace WHERE n.nspname !~ '^pg_' ORDER BY p.oid";
 /// A routine, an object that it requires, and whether that is an index.
 const DEPENDENCIES: &str = "SELECT proid, refid, refid IN (SELECT indexrelid FROM pg_index) \
@@ -19,6 +21,7 @@ const DEPENDENCIES: &str = "SELECT proid, refid, refid IN (SELECT indexrelid FRO
 pub struct Routines {
     /// The routines that are not written to the dump yet.
     waiting: Vec<Row>,
+    all: Vec<Row>,
     dependencies: Vec<Row>,
     /// OIDs of tables, views and routines.
     written: BTreeSet<String>,
@@ -41,8 +44,10 @@ fn may_call(sql: &str, routine: &Row) -> bool {
 
 impl Routines {
     pub async fn read(client: &Client, dump: &Dump) -> Result<Routines> {
+        let all = ask(client, ROUTINES).await?;
         Ok(Routines {
-            waiting: ask(client, ROUTINES).await?,
+            waiting: all.clone(),
+            all,
             dependencies: ask(client, DEPENDENCIES).await?,
             written: BTreeSet::new(),
             has_owners: !dump.no_owner,
@@ -64,6 +69,16 @@ impl Routines {
     /// Whether an expression may call a routine that has not been written to the dump yet.
     pub fn is_missing_for(&self, expression: &str) -> bool {
         self.waiting.iter().any(|r| may_call(expression, r))
+    }
+
+    /// Whether an expression may call a routine.
+    pub fn are_called_by(&self, expression: &str) -> bool {
+        self.all.iter().any(|r| may_call(expression, r))
+    }
+
+    /// Whether a constraint must follow the rows, because a routine that it may call reads other tables or slows a load.
+    pub fn must_follow_rows(&self, constraint: &str) -> bool {
+        self.all.iter().any(|r| r.text(4) == "t" && may_call(constraint, r))
     }
 
     /// Whether any function or procedure in the dump depends on the table or view `relation`.

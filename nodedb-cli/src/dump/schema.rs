@@ -186,7 +186,7 @@ impl Schema {
         routines.write_ready(&mut before)?;
         let mut defaults = all.take_calling_defaults(&routines)?;
         for (expression, statement) in &types.constraints {
-            let out = match needs_relation(expression, &routines) {
+            let out = match needs_relation(expression, &routines) || routines.must_follow_rows(expression) {
                 true => &mut defaults,
                 false => &mut before,
             };
@@ -197,6 +197,10 @@ impl Schema {
         let mut after: Script = Script::default();
         all.write_owners(&mut before)?;
         all.write_late_defaults(&mut before)?;
+        let of_domains = types.constraints.iter().map(|(expression, _)| &**expression);
+        if all.row_expressions().chain(of_domains).any(|own| routines.are_called_by(own)) {
+            access::write_early(client, dump, |name| all.has(name), &mut before).await?;
+        }
         // Foreign keys and `ON CONFLICT` may refer to what only an index keeps unique.
         let is_early = |index: &Row| {
             all.tables
@@ -522,13 +526,22 @@ impl Definitions {
         Ok(statements)
     }
 
-    /// Adds the checks that call routines which follow a table after the rows, like foreign keys.
+    /// Adds the checks after the rows, like foreign keys, if they call routines that follow a table or may read one.
     fn postpone_calling_checks(&mut self, routines: &Routines) {
         for constraint in &mut self.constraints {
-            if constraint.text(1) == "c" && routines.is_missing_for(constraint.text(3)) {
+            if constraint.text(1) == "c" && (routines.is_missing_for(constraint.text(3)) || routines.must_follow_rows(constraint.text(3))) {
                 constraint.0[6] = Some("t".to_owned());
             }
         }
+    }
+
+    /// The generated columns, constraints, indexes and partition keys of all tables.
+    fn row_expressions(&self) -> impl Iterator<Item = &str> {
+        let generated = self.columns.iter().filter(|c| !c.text(7).is_empty());
+        (generated.map(|c| c.text(6)))
+            .chain(self.constraints.iter().map(|c| c.text(3)))
+            .chain(self.indexes.iter().map(|i| i.text(2)))
+            .chain(self.tables.iter().filter_map(|t| t.field(4)))
     }
 
     /// Whether the routines are written that a table's generated columns, constraints and partition key call.
