@@ -25,9 +25,9 @@ pub use bind::partial_index::add_condition_columns;
 pub use bind::plpgsql;
 pub use bind::varchar::VARCHAR_PARAMETER;
 pub use bind::{
-    Bound, NewRow, Reads, RowFilter, RowMaker, Trial, bind, check_definitions, check_policy, check_transform,
-    is_default_volatile, literal_types, policy_condition, reads_of, rows_seen, stream_filter,
-    type_over, view_of, view_types,
+    Bound, NewRow, Reads, RowFilter, RowMaker, Trial, bind, check_definitions, check_policy,
+    check_transform, is_default_volatile, literal_types, policy_condition, reads_of, rows_seen,
+    stream_filter, type_over, view_of, view_types,
 };
 pub use bind::{Bucket, Incremental};
 pub use bind::{
@@ -37,7 +37,9 @@ pub use bind::{
     Conflict, Shape, Variable, VariableUse, Variables, bind_stored, bind_with, no_record_field,
     unassigned_record,
 };
-pub use bind::{Derived, INTERNAL_CTID, RowRule, RowRules, calling_rules, check_predicate, seeks_in_document};
+pub use bind::{
+    Derived, INTERNAL_CTID, RowRule, RowRules, calling_rules, check_predicate, seeks_in_document,
+};
 pub use bind::{PartitionCheck, is_same_condition};
 pub use bind::{Place, check_column_type, check_domain, rebound, resolve_type};
 pub use bind::{Rename, reads_in, renamed_condition, renamed_expression, renamed_view};

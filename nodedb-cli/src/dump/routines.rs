@@ -78,7 +78,9 @@ impl Routines {
 
     /// Whether a constraint must follow the rows, because a routine that it may call reads other tables or slows a load.
     pub fn must_follow_rows(&self, constraint: &str) -> bool {
-        self.all.iter().any(|r| r.text(4) == "t" && may_call(constraint, r))
+        self.all
+            .iter()
+            .any(|r| r.text(4) == "t" && may_call(constraint, r))
     }
 
     /// Whether any function or procedure in the dump depends on the table or view `relation`.

@@ -186,7 +186,9 @@ impl Schema {
         routines.write_ready(&mut before)?;
         let mut defaults = all.take_calling_defaults(&routines)?;
         for (expression, statement) in &types.constraints {
-            let out = match needs_relation(expression, &routines) || routines.must_follow_rows(expression) {
+            let out = match needs_relation(expression, &routines)
+                || routines.must_follow_rows(expression)
+            {
                 true => &mut defaults,
                 false => &mut before,
             };
@@ -197,8 +199,15 @@ impl Schema {
         let mut after: Script = Script::default();
         all.write_owners(&mut before)?;
         all.write_late_defaults(&mut before)?;
-        let of_domains = types.constraints.iter().map(|(expression, _)| &**expression);
-        if all.row_expressions().chain(of_domains).any(|own| routines.are_called_by(own)) {
+        let of_domains = types
+            .constraints
+            .iter()
+            .map(|(expression, _)| &**expression);
+        if all
+            .row_expressions()
+            .chain(of_domains)
+            .any(|own| routines.are_called_by(own))
+        {
             access::write_early(client, dump, |name| all.has(name), &mut before).await?;
         }
         // Foreign keys and `ON CONFLICT` may refer to what only an index keeps unique.
@@ -529,7 +538,10 @@ impl Definitions {
     /// Adds the checks after the rows, like foreign keys, if they call routines that follow a table or may read one.
     fn postpone_calling_checks(&mut self, routines: &Routines) {
         for constraint in &mut self.constraints {
-            if constraint.text(1) == "c" && (routines.is_missing_for(constraint.text(3)) || routines.must_follow_rows(constraint.text(3))) {
+            if constraint.text(1) == "c"
+                && (routines.is_missing_for(constraint.text(3))
+                    || routines.must_follow_rows(constraint.text(3)))
+            {
                 constraint.0[6] = Some("t".to_owned());
             }
         }

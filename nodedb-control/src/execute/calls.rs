@@ -87,7 +87,10 @@ impl StatementContext {
     /// Turns a batch of input rows into row writes, like [`Sink::fold`]. The table's rules may call routines.
     pub(crate) async fn fold(&self, sink: &Arc<Sink>, batch: RecordBatch) -> Result<Folded> {
         if sink.checks.calls_routines() {
-            return self.deadline.guard(Box::pin(self.fold_calling(sink, batch))).await?;
+            return self
+                .deadline
+                .guard(Box::pin(self.fold_calling(sink, batch)))
+                .await?;
         }
         let (cost, sink) = (cost_if(is_large(&batch), sink.cost()), sink.clone());
         self.computer().run(cost, move || sink.fold(&batch)).await
@@ -115,6 +118,8 @@ impl StatementContext {
             return self.computer().fires(trigger, old, new).await;
         };
         let routines = self.evaluator(self.routines.as_ref().map(|calls| calls.port(role)));
-        self.deadline.guard(Box::pin(condition.holds(old, new, &routines))).await?
+        self.deadline
+            .guard(Box::pin(condition.holds(old, new, &routines)))
+            .await?
     }
 }

@@ -155,15 +155,22 @@ async fn problems_of(
         problems.extend(deadline.guard(compared).await??);
     }
     let violated = async |mut reader: StatementContext| {
-        let alone = || Transaction::new(&context.worker, Isolation::ReadCommitted).command(context.lock_timeouts);
+        let alone = || {
+            Transaction::new(&context.worker, Isolation::ReadCommitted)
+                .command(context.lock_timeouts)
+        };
         reader.command.get_or_insert_with(alone);
-        deadline.guard(Box::pin(violated_constraints(&reader, catalog, collection))).await?
+        deadline
+            .guard(Box::pin(violated_constraints(&reader, catalog, collection)))
+            .await?
     };
     problems.extend(match catalog.has_routines() {
         // The statements of routines need a transaction of the session.
         true => {
             let owner = collection.access.owner;
-            let run = async |session: &mut Session, _| session.run_restricted(owner, deadline, violated).await;
+            let run = async |session: &mut Session, _| {
+                session.run_restricted(owner, deadline, violated).await
+            };
             Box::pin(session.in_transaction(deadline, run)).await?
         }
         false => violated(session.statement_context([].into(), deadline)).await?,

@@ -9,7 +9,9 @@ use nodedb_planner::plan::trigger::{PlannedTrigger, Triggers};
 use nodedb_query::{BindContext, Bound, RowFilter};
 use nodedb_sql::statement::schema::SchemaStatement;
 use nodedb_types::trigger::{Event, Timing};
-use nodedb_types::{Collection, CollectionId, Failure, RelationName, Result, RoleId, SqlState, Value};
+use nodedb_types::{
+    Collection, CollectionId, Failure, RelationName, Result, RoleId, SqlState, Value,
+};
 
 use super::Session;
 use super::execution::Execution;
@@ -133,9 +135,13 @@ impl Session {
                 (begun.sequences.clone(), begun.catalog_version);
             let (mut environment, requests) = (session.environment(), context.open_channel());
             environment.sequences = begun.sequences.clone().map(|calls| calls as _);
-            let _tables = context.require_command()?.transaction.use_tables(insert.schema_versions().iter().map(|(id, _)| *id));
+            let _tables = context
+                .require_command()?
+                .transaction
+                .use_tables(insert.schema_versions().iter().map(|(id, _)| *id));
             let plan = async || {
-                let mut plan = super::written_again(insert.plan_rows(rows(), filter, &environment)?)?;
+                let mut plan =
+                    super::written_again(insert.plan_rows(rows(), filter, &environment)?)?;
                 plan.command = Command::Copy;
                 Ok(plan)
             };
@@ -154,9 +160,12 @@ impl Session {
     ) -> Result<bool> {
         let (deadline, role) = (self.deadline(), self.info.role);
         if trigger.calling_condition().is_none() {
-            return Computer::new(self.worker.clone(), deadline).fires(trigger, old, new).await;
+            return Computer::new(self.worker.clone(), deadline)
+                .fires(trigger, old, new)
+                .await;
         }
-        let fires = async |context: StatementContext| context.fires(trigger, (old, new), None).await;
+        let fires =
+            async |context: StatementContext| context.fires(trigger, (old, new), None).await;
         self.run_restricted(role, &deadline, fires).await
     }
 

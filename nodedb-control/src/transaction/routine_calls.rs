@@ -203,7 +203,12 @@ pub(crate) fn channel() -> (RoutineCalls, Requests) {
     let (sender, queue) = mpsc::channel(0);
     let shared = Rc::<Shared>::default();
     let calls = RoutineCalls {
-        port: Arc::new(Port { sender, role: None, table_owner: None, is_paced: false }),
+        port: Arc::new(Port {
+            sender,
+            role: None,
+            table_owner: None,
+            is_paced: false,
+        }),
         shared: shared.clone(),
     };
     (calls, Requests { queue, shared })
@@ -218,7 +223,11 @@ impl Port {
         async move {
             let (answer, results) = oneshot::channel();
             sender
-                .feed(Request { calls, table_owner, answer })
+                .feed(Request {
+                    calls,
+                    table_owner,
+                    answer,
+                })
                 .await
                 .map_err(|_| gone())?;
             results.await.map_err(|_| gone())?
@@ -296,14 +305,20 @@ impl RoutineCalls {
         if role.is_none() {
             return self.port.clone();
         }
-        Arc::new(Port { role, ..Port::clone(&self.port) })
+        Arc::new(Port {
+            role,
+            ..Port::clone(&self.port)
+        })
     }
 
     /// Returns a handle for the calls that the constraints, generated columns and indexes of `table` make.
     pub(crate) fn of_table(&self, table: &Collection) -> RoutineCalls {
         let table_owner = Some(table.access.owner);
         RoutineCalls {
-            port: Arc::new(Port { table_owner, ..Port::clone(&self.port) }),
+            port: Arc::new(Port {
+                table_owner,
+                ..Port::clone(&self.port)
+            }),
             shared: self.shared.clone(),
         }
     }

@@ -126,7 +126,8 @@ impl Writer<'_> {
             let values = Box::pin(call::evaluate_all(&keys, batch, &routines));
             let values = self.context.deadline.guard(values).await??;
             let columns = batch.columns().iter().cloned().chain(values);
-            let wider = RecordBatch::try_from_iter_with_nullable(columns.map(|own| ("", own, true)));
+            let wider =
+                RecordBatch::try_from_iter_with_nullable(columns.map(|own| ("", own, true)));
             *batch = wider.map_err(arrow_failure)?;
         }
         Ok(batches)

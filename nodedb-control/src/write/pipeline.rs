@@ -146,7 +146,13 @@ impl Pipeline {
             (WriteSource::Partitions(_), _) | (_, Form::InPlace) => {
                 let done = match plan.source {
                     WriteSource::Partitions(write) => {
-                        Box::pin(super::partitions::write(self, context, command, (&collection, *write))).await?
+                        Box::pin(super::partitions::write(
+                            self,
+                            context,
+                            command,
+                            (&collection, *write),
+                        ))
+                        .await?
                     }
                     _ => staged::write_in_place(context, command, plan).await?,
                 };

@@ -143,7 +143,7 @@ impl Physical {
             working: Vec::new(),
             is_limited: false,
             is_ordered: is_ordered(&graph.root)
-|| (context.routines.as_ref()).is_some_and(|port| port.is_row_by_row()),
+                || (context.routines.as_ref()).is_some_and(|port| port.is_row_by_row()),
             graph,
             context,
             environment,

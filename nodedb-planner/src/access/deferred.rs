@@ -65,7 +65,10 @@ impl CheckQueries {
     /// Plans the query that searches the written `rows` for a violation of a row policy or view check option. Pass the
     /// query's result to [`CheckQueries::verify`].
     pub fn plan(&self, kind: Checked, rows: CheckedRows) -> Result<Plan> {
-        let (query, given) = (self.query(kind)?.query.clone(), Given::new(&self.parameters, &self.environment));
+        let (query, given) = (
+            self.query(kind)?.query.clone(),
+            Given::new(&self.parameters, &self.environment),
+        );
         plan_over_rows(query, &self.collection, rows, &given)
     }
 }

@@ -39,7 +39,8 @@ fn rewrite(rel: &mut Rel) -> Vec<Indexed> {
         Rel::Sort { input, keys } => {
             let Rel::Project { input, expressions } = &mut **input else {
                 let all = rewrite(input);
-                keys.iter_mut().for_each(|key| in_value(&mut key.expr, &all));
+                keys.iter_mut()
+                    .for_each(|key| in_value(&mut key.expr, &all));
                 return all;
             };
             let all = rewrite(input);
@@ -79,7 +80,13 @@ fn in_condition(condition: &mut Expr, all: &[Indexed]) {
     for own in all {
         let indexed = IndexedExpressions::of(&own.scan, &own.terms);
         let terms = condition.clone().conjuncts().into_iter();
-        let terms = terms.map(|e| if e.calls_routine() { indexed.term(e) } else { e });
+        let terms = terms.map(|e| {
+            if e.calls_routine() {
+                indexed.term(e)
+            } else {
+                e
+            }
+        });
         *condition = Expr::all(terms.collect());
     }
 }

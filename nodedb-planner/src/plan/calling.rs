@@ -38,8 +38,11 @@ impl Sink {
         batch: &RecordBatch,
         routines: &dyn Routines,
     ) -> Result<RecordBatch> {
-        let (checks, first, written) = (&self.checks, self.first_column(), self.written_rows(batch));
-        let batch = checks.generate_calling(batch, first, &written, routines).await?;
+        let (checks, first, written) =
+            (&self.checks, self.first_column(), self.written_rows(batch));
+        let batch = checks
+            .generate_calling(batch, first, &written, routines)
+            .await?;
         if first == 0 || self.collection.properties.embeddings.is_empty() {
             return Ok(batch);
         }
@@ -53,7 +56,9 @@ impl Sink {
         let columns = [cleared.columns(), &batch.columns()[width..]].concat();
         let named = columns.into_iter().map(|column| ("", column, true));
         let batch = RecordBatch::try_from_iter_with_nullable(named).map_err(arrow_failure)?;
-        checks.generate_calling(&batch, first, &written, routines).await
+        checks
+            .generate_calling(&batch, first, &written, routines)
+            .await
     }
 
     /// Returns a copy that neither computes generated columns nor evaluates CHECK constraints.
@@ -67,6 +72,8 @@ impl Sink {
     /// Fails with 23514 if a row of the result of [`Sink::generate_calling`] violates a CHECK constraint.
     pub async fn check_calling(&self, batch: &RecordBatch, routines: &dyn Routines) -> Result<()> {
         let (first, written) = (self.first_column(), self.written_rows(batch));
-        self.checks.check_calling(batch, first, &written, routines).await
+        self.checks
+            .check_calling(batch, first, &written, routines)
+            .await
     }
 }

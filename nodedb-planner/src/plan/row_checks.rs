@@ -193,7 +193,8 @@ impl Checks {
             let row = batch_of(self.collection.types(), [&*values])?;
             let row = self.generate_calling(&row, 0, &all, routines).await?;
             for (at, _) in &self.generated {
-                values[*at] = value_at(row.column(*at), 0, &self.collection.columns[*at].data_type)?;
+                values[*at] =
+                    value_at(row.column(*at), 0, &self.collection.columns[*at].data_type)?;
             }
             if !self.clear_vectors(values, |at| Ok(old[at].clone()))? {
                 break row;

@@ -100,7 +100,9 @@ impl PlannedTrigger {
 
     /// Returns the trigger's `WHEN` condition if it calls a routine. [`PlannedTrigger::applies`] fails for such a condition.
     pub fn calling_condition(&self) -> Option<&Condition> {
-        self.condition.as_ref().filter(|own| own.expr.calls_routine())
+        self.condition
+            .as_ref()
+            .filter(|own| own.expr.calls_routine())
     }
 }
 
@@ -263,8 +265,10 @@ impl RowSink {
         new: Option<&[Value]>,
     ) -> Result<Option<RecordBatch>> {
         budget::scope(|| {
-            self.sink
-                .returned(&self.with_values(batch, row, new)?, self.sink.first_column())
+            self.sink.returned(
+                &self.with_values(batch, row, new)?,
+                self.sink.first_column(),
+            )
         })
     }
 
@@ -291,7 +295,9 @@ impl RowSink {
         routines: &dyn Routines,
     ) -> Result<RowWrite> {
         let checks = self.upsert_checks.as_ref().unwrap_or(&self.sink.checks);
-        checks.complete_update_calling(&mut new, old, routines).await?;
+        checks
+            .complete_update_calling(&mut new, old, routines)
+            .await?;
         budget::scope(|| self.replacement(key, old, new))
     }
 

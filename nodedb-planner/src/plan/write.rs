@@ -67,8 +67,13 @@ impl WritePlan {
     /// This is needed to check unique or foreign keys, to run queries for row policies or `WITH CHECK OPTION`, to call
     /// routines, and to write to a partitioned table.
     pub fn is_tracked(&self) -> bool {
-        !self.watched.is_empty() || self.check_queries.is_some() || self.collection.is_partitioned()
-|| matches!(self.source, WriteSource::Ready { .. } | WriteSource::RowByRow(_))
+        !self.watched.is_empty()
+            || self.check_queries.is_some()
+            || self.collection.is_partitioned()
+            || matches!(
+                self.source,
+                WriteSource::Ready { .. } | WriteSource::RowByRow(_)
+            )
     }
 
     pub fn takes_conflicts(&self) -> bool {

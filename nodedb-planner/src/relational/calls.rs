@@ -47,7 +47,13 @@ fn lift_own(graph: &mut Graph, rel: &mut Rel) -> Result<()> {
         _ => return Ok(()),
     }
     let mut sides: Vec<Side> = rel.inputs().into_iter().map(Side::of).collect();
-    let is_inner = matches!(rel, Rel::Join { kind: JoinKind::Inner, .. });
+    let is_inner = matches!(
+        rel,
+        Rel::Join {
+            kind: JoinKind::Inner,
+            ..
+        }
+    );
     if let Rel::Join { on, .. } | Rel::Mark { on, .. } = &*rel
         && !is_inner
         && needs_pairs(on, &sides)
@@ -90,7 +96,11 @@ fn needs_pairs(e: &Expr, sides: &[Side]) -> bool {
 fn is_opaque(e: &Expr) -> bool {
     matches!(
         e,
-        Expr::Routine { .. } | Expr::Case { .. } | Expr::Coalesce(..) | Expr::With(..) | Expr::Or(_)
+        Expr::Routine { .. }
+            | Expr::Case { .. }
+            | Expr::Coalesce(..)
+            | Expr::With(..)
+            | Expr::Or(_)
     )
 }
 
@@ -107,7 +117,11 @@ fn numbered(graph: &mut Graph, side: &mut Rel, on: &mut Expr) -> (Expr, Rel, Col
     let meanings = Vec::from_iter(pairs.map(|(old, new)| (old.0, Expr::column(new.0, new.1))));
     *on = substituted(std::mem::replace(on, Expr::bool(true)), &meanings);
     let copied = columns[columns.len() - 1].0;
-    (Expr::column(id, DataType::Int8), Rel::Shared { part, columns }, copied)
+    (
+        Expr::column(id, DataType::Int8),
+        Rel::Shared { part, columns },
+        copied,
+    )
 }
 
 fn has_number(number: Expr, other: ColumnId) -> Expr {
@@ -117,22 +131,39 @@ fn has_number(number: Expr, other: ColumnId) -> Expr {
 
 /// Replaces the condition of an outer, semi, anti or mark join by an equality of row numbers.
 fn join_by_numbers(graph: &mut Graph, rel: &mut Rel) -> Result<()> {
-    let is_full = matches!(rel, Rel::Join { kind: JoinKind::Full, .. });
+    let is_full = matches!(
+        rel,
+        Rel::Join {
+            kind: JoinKind::Full,
+            ..
+        }
+    );
     let (preserved, other, on) = match rel {
-        Rel::Join { kind: JoinKind::Right, left, right, on } => (right, left, on),
-        Rel::Join { left, right, on, .. } | Rel::Mark { left, right, on, .. } => (left, right, on),
+        Rel::Join {
+            kind: JoinKind::Right,
+            left,
+            right,
+            on,
+        } => (right, left, on),
+        Rel::Join {
+            left, right, on, ..
+        }
+        | Rel::Mark {
+            left, right, on, ..
+        } => (left, right, on),
         _ => return Ok(()),
     };
     let (number, copy, copied) = numbered(graph, preserved, on);
-    let matches = |graph: &mut Graph, rows: Rel, on: &Expr, mut shown: Vec<(ColumnId, DataType)>| {
-        let mut pairs = join(JoinKind::Inner, copy, rows, vec![on.clone()]);
-        lift_own(graph, &mut pairs)?;
-        shown.push((copied, DataType::Int8));
-        Ok::<_, Failure>(Rel::Project {
-            input: Box::new(pairs),
-            expressions: kept(&shown),
-        })
-    };
+    let matches =
+        |graph: &mut Graph, rows: Rel, on: &Expr, mut shown: Vec<(ColumnId, DataType)>| {
+            let mut pairs = join(JoinKind::Inner, copy, rows, vec![on.clone()]);
+            lift_own(graph, &mut pairs)?;
+            shown.push((copied, DataType::Int8));
+            Ok::<_, Failure>(Rel::Project {
+                input: Box::new(pairs),
+                expressions: kept(&shown),
+            })
+        };
     if is_full {
         let (other_number, rows, other_copied) = numbered(graph, other, on);
         let pairs = matches(graph, rows, on, vec![(other_copied, DataType::Int8)])?;

@@ -157,7 +157,8 @@ impl RowRules {
 /// tables, so the stored rows need not satisfy it any more.
 fn depends_on_bodies(e: &Expr, routines: &[CollectionId]) -> bool {
     let called = e.routines();
-    called.iter().any(|own| routines.contains(&own.id)) && called.iter().all(|own| own.is_immutable())
+    called.iter().any(|own| routines.contains(&own.id))
+        && called.iter().all(|own| own.is_immutable())
 }
 
 /// Returns the rules of a table that call routines, each with the positions of the columns that it reads.
@@ -169,11 +170,17 @@ pub fn calling_rules(
     let (scan, _) = define::scan_of(&mut Binder::new(context, &[]), table)?;
     let all = RowRules::of(table, context)?.0.into_iter();
     let calling = all.filter(|(_, e)| e.calls_routine());
-    Ok(calling.map(|(rule, e)| (rule, define::read_by(&e, &scan))).collect())
+    Ok(calling
+        .map(|(rule, e)| (rule, define::read_by(&e, &scan)))
+        .collect())
 }
 
 /// Fails with 42P17 if the condition of a partial index calls a routine that is not immutable.
-pub fn check_predicate(table: &Arc<Collection>, condition: &str, context: &BindContext<'_>) -> Result<()> {
+pub fn check_predicate(
+    table: &Arc<Collection>,
+    condition: &str,
+    context: &BindContext<'_>,
+) -> Result<()> {
     let mut binder = Binder::new(context, &[]);
     let (_, relation) = define::scan_of(&mut binder, table)?;
     let called = define::over(&mut binder, table, &relation, condition)?.routines();

@@ -627,11 +627,15 @@ pub(super) fn no_columns() -> Rel {
 fn relation_of(column: ColumnId, call: SetCall, ordinality: Option<&NamedColumn>) -> Rel {
     let counted = ordinality.map(|own| (own.id, SetCall::ordinality()));
     match call.kind {
-        SetCallKind::Series if counted.is_none() && !call.arguments.iter().any(Expr::calls_routine) => Rel::Series {
-            column,
-            data_type: call.returns,
-            arguments: call.arguments,
-        },
+        SetCallKind::Series
+            if counted.is_none() && !call.arguments.iter().any(Expr::calls_routine) =>
+        {
+            Rel::Series {
+                column,
+                data_type: call.returns,
+                arguments: call.arguments,
+            }
+        }
         _ => Rel::Expand {
             input: Box::new(no_columns()),
             calls: [(column, call)].into_iter().chain(counted).collect(),

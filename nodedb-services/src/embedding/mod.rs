@@ -21,9 +21,9 @@ use nodedb_bridge::account::Charge;
 use nodedb_control::catalog::consumer::Position;
 use nodedb_control::catalog::{Snapshot, system};
 use nodedb_control::execute::nested::RunAs;
-use nodedb_control::transaction::StatementContext;
 use nodedb_control::node::model::{Embedder, is_refusal};
 use nodedb_control::session::Session;
+use nodedb_control::transaction::StatementContext;
 use nodedb_control::write;
 use nodedb_event::retry::OnFailure;
 use nodedb_planner::plan::Plan;
@@ -218,10 +218,15 @@ impl Target {
             };
             let write = async |mut context: StatementContext| {
                 let (outer, first) = (context.clone(), plan(&mut context)?);
-                Box::pin(write::write(&context, first, async || plan(&mut outer.clone()))).await
+                Box::pin(write::write(&context, first, async || {
+                    plan(&mut outer.clone())
+                }))
+                .await
             };
             let deadline = session.deadline();
-            session.run_restricted(run_as.role(), &deadline, write).await?;
+            session
+                .run_restricted(run_as.role(), &deadline, write)
+                .await?;
         }
         Ok(())
     }

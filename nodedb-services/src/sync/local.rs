@@ -13,11 +13,11 @@ use nodedb_bridge::plan::RowWrite;
 use nodedb_control::catalog::sync::{Conflict, Kind, shared_columns, shortened};
 use nodedb_control::catalog::system;
 use nodedb_control::execute::nested::RunAs;
-use nodedb_control::transaction::StatementContext;
 use nodedb_control::node::Worker;
 use nodedb_control::node::activity::Origin;
 use nodedb_control::persist::sync::{self, Data, Entry, PAGE_ROWS, now_us};
 use nodedb_control::session::Session;
+use nodedb_control::transaction::StatementContext;
 use nodedb_control::transaction::locks::table;
 use nodedb_control::write::sync::LocalWrite;
 use nodedb_control::write::{self, WholeStatement};
@@ -599,6 +599,8 @@ impl Local {
         let write = async |context: StatementContext| {
             Box::pin(run_as.write(&context, statement, parameters, &mut WholeStatement)).await
         };
-        self.session.run_restricted(run_as.role(), &deadline, write).await
+        self.session
+            .run_restricted(run_as.role(), &deadline, write)
+            .await
     }
 }

@@ -155,7 +155,10 @@ impl Handler for AsyncTrigger {
             session.pace(&session.deadline()).await?;
             let old = planned.row(&change.table, &event.before)?;
             let new = planned.row(&change.table, &event.after)?;
-            if !session.fires(trigger, old.as_deref(), new.as_deref()).await? {
+            if !session
+                .fires(trigger, old.as_deref(), new.as_deref())
+                .await?
+            {
                 continue;
             }
             // A core records one actor for a transaction, so all its calls must have the same depth.
@@ -244,7 +247,10 @@ impl Handler for AsyncTrigger {
             Ok(texts.is_array().then_some(values))
         };
         let (old, new) = (row(&payload["old"])?, row(&payload["new"])?);
-        if session.fires(trigger, old.as_deref(), new.as_deref()).await? {
+        if session
+            .fires(trigger, old.as_deref(), new.as_deref())
+            .await?
+        {
             session.set_event_depth(1);
             planned.call(session, trigger, old, new).await?;
         }

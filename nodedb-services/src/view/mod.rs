@@ -18,9 +18,9 @@ use nodedb_control::catalog::consumer::{Definition, Position};
 use nodedb_control::ddl::table::incremental::{Analysis, State};
 use nodedb_control::ddl::table::materialized;
 use nodedb_control::execute::nested::RunAs;
-use nodedb_control::transaction::StatementContext;
 use nodedb_control::node::Worker;
 use nodedb_control::session::Session;
+use nodedb_control::transaction::StatementContext;
 use nodedb_control::write;
 use nodedb_event::retry::OnFailure;
 use nodedb_planner::plan::Plan;
@@ -276,7 +276,9 @@ async fn recompute(
     for statement in [delete, insert] {
         let (tree, deadline) = (statement.tree()?, session.deadline());
         let write = async |mut context: StatementContext| {
-            let Plan::Write(plan) = run_as.plan_over(catalog.clone(), &mut context, &tree, parameters.to_vec())? else {
+            let Plan::Write(plan) =
+                run_as.plan_over(catalog.clone(), &mut context, &tree, parameters.to_vec())?
+            else {
                 return Err(Failure::internal("a write became a read"));
             };
             let transaction = &context.require_command()?.transaction;
@@ -285,7 +287,9 @@ async fn recompute(
             let again = async || Err(nodedb_control::transaction::changed_meanwhile());
             Box::pin(write::write(&context, *plan, again)).await
         };
-        session.run_restricted(run_as.role(), &deadline, write).await?;
+        session
+            .run_restricted(run_as.role(), &deadline, write)
+            .await?;
     }
     Ok(())
 }

@@ -82,7 +82,10 @@ async fn build(
     };
     let skip = create.if_not_exists;
     let mut new = index(create, exclusion, &ddl.catalog(), &typed)?;
-    if let (Some(condition), Some(table)) = (&new.index.condition, ddl.catalog().collection_by_id(new.index.collection)) {
+    if let (Some(condition), Some(table)) = (
+        &new.index.condition,
+        ddl.catalog().collection_by_id(new.index.collection),
+    ) {
         ddl.bind(|context| nodedb_query::check_predicate(table, condition, context))?;
     }
     if let Some(changed) = new.collection {

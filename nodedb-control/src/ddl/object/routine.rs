@@ -274,8 +274,9 @@ async fn replace_for_callers(ddl: &DdlContext, old: &Routine, new: Routine) -> R
         return Ok(());
     };
     let what = format!("changing function {} in this way", old.signature());
-    Err(Failure::unsupported(what)
-        .with_detail(format!("It would change the meaning of {caller}, or make it invalid.")))
+    Err(Failure::unsupported(what).with_detail(format!(
+        "It would change the meaning of {caller}, or make it invalid."
+    )))
 }
 
 /// Fails with 0A000 if a stored definition would call a routine that has just got its name, or could no longer

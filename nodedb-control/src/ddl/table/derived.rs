@@ -85,7 +85,14 @@ fn has_derived(table: &Collection) -> bool {
 
 /// Whether two definitions of a routine can give different results.
 fn may_differ(old: &Routine, new: &Routine) -> bool {
-    let relevant = |own: &Attributes| (own.volatility, own.is_strict, own.is_security_definer, own.settings.clone());
+    let relevant = |own: &Attributes| {
+        (
+            own.volatility,
+            own.is_strict,
+            own.is_security_definer,
+            own.settings.clone(),
+        )
+    };
     (old.language, &old.source, &old.parameters) != (new.language, &new.source, &new.parameters)
         || relevant(&old.attributes) != relevant(&new.attributes)
 }
@@ -150,7 +157,10 @@ pub(in crate::ddl) async fn recomputing(
             && let Some(table) = catalog.collection(name).filter(|table| has_derived(table))
             && before.iter().all(|(known, _)| known.id != table.id)
         {
-            before.push((table.clone(), derived(ddl, table)?.without_calls_of(&changed)));
+            before.push((
+                table.clone(),
+                derived(ddl, table)?.without_calls_of(&changed),
+            ));
         }
     }
     change.await?;

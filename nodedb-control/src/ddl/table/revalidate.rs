@@ -65,7 +65,8 @@ pub(super) async fn after_function_change(
         let table = table.ok_or_else(|| ddl.outdated())?;
         let old = ddl.bind_in(before, |context| RowRules::of(&table, context));
         let new = ddl.bind(|context| RowRules::of(&table, context))?;
-        let mut rules = new.with_other_conditions(&old.unwrap_or_default().without_calls_of(routines));
+        let mut rules =
+            new.with_other_conditions(&old.unwrap_or_default().without_calls_of(routines));
         rules.retain(|rule| matches!(rule, RowRule::Check(at) if table.checks[*at].name == *name));
         test_as_author(ddl, &table, rules, stop).await?;
     }

@@ -241,7 +241,11 @@ pub(super) async fn fill(
         ..new.clone()
     };
     let values = &stored::keep(ddl, (old, new), values, &mut source, &mut target)?;
-    let names = Vec::from_iter(values.iter().map(|(at, _)| Sql::name(&target.columns[*at].name)));
+    let names = Vec::from_iter(
+        values
+            .iter()
+            .map(|(at, _)| Sql::name(&target.columns[*at].name)),
+    );
     let catalog = ddl.catalog();
     let catalog = Arc::unwrap_or_clone(catalog).without_collection(old.id);
     let catalog = catalog.with_collection(Arc::new(source));
@@ -296,7 +300,11 @@ pub(super) async fn copy(
         WriteSource::Read { read, sink } if plan.watched.is_empty() => (read, sink),
         // Routines see the old table, so the order of calls and writes does not matter.
         WriteSource::RowByRow(rows) if plan.watched.is_empty() => match *rows {
-            RowByRow { input: Input::Read(read), sink, .. } => (read, sink.sink),
+            RowByRow {
+                input: Input::Read(read),
+                sink,
+                ..
+            } => (read, sink.sink),
             _ => return Err(Failure::internal("a copy of a table without a query")),
         },
         _ => return Err(Failure::internal("a copy of a table that is no plain one")),

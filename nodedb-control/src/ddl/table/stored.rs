@@ -44,7 +44,10 @@ pub(super) fn keep(
     };
     let bound = Arc::new(target.clone());
     let rules = ddl.bind(|context| nodedb_query::calling_rules(&bound, context))?;
-    for (rule, _) in rules.iter().filter(|(_, reads)| reads.iter().all(is_unchanged)) {
+    for (rule, _) in rules
+        .iter()
+        .filter(|(_, reads)| reads.iter().all(is_unchanged))
+    {
         match *rule {
             RowRule::Check(at) if old.checks.contains(&bound.checks[at]) => {
                 target.checks.retain(|own| *own != bound.checks[at]);

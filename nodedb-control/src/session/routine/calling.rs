@@ -171,7 +171,11 @@ pub(in crate::session) async fn serving<T>(
 ) -> T {
     let mut work = pin!(work);
     loop {
-        let Request { calls, table_owner, answer } = match select(work.as_mut(), requests.queue.next()).await {
+        let Request {
+            calls,
+            table_owner,
+            answer,
+        } = match select(work.as_mut(), requests.queue.next()).await {
             Either::Left((done, _)) => return done,
             Either::Right((Some(request), _)) => request,
             Either::Right((None, _)) => return work.await,
@@ -204,7 +208,11 @@ async fn serve(
         calls.iter_mut().for_each(|call| call.role = None);
     }
     let role = owner.or(requests.shared.restricted_to.get());
-    let scope = Restricted::enter(session, role, calls.first().map(|call| &call.callee.routine.name))?;
+    let scope = Restricted::enter(
+        session,
+        role,
+        calls.first().map(|call| &call.callee.routine.name),
+    )?;
     let mut results = Vec::with_capacity(calls.len());
     // A call is charged for its own result only while it runs.
     let mut memory = (calls.len() > 1).then(|| Charge::new(scope.session.account()));

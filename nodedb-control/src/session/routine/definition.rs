@@ -35,7 +35,8 @@ pub(in crate::session) async fn change_routine(
         path.with_temporary(session.info.path.temporary.clone())
             .into()
     });
-    let may_recompute = !matches!(statement, RoutineStatement::Drop { .. }) && session.catalog().has_routines();
+    let may_recompute =
+        !matches!(statement, RoutineStatement::Drop { .. }) && session.catalog().has_routines();
     let task =
         move |ddl, mut stop| async move { routine::run(&ddl, statement, path, &mut stop).await };
     match may_recompute {

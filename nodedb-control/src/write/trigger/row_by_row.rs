@@ -101,13 +101,21 @@ impl Reader {
                 routines: Some(calls),
                 ..context.clone()
             };
-            read::start(context, *plan).try_flatten_stream().boxed_local()
+            read::start(context, *plan)
+                .try_flatten_stream()
+                .boxed_local()
         });
-        Ok(Reader::Paced(Box::new(rows), Charge::new(context.account())))
+        Ok(Reader::Paced(
+            Box::new(rows),
+            Charge::new(context.account()),
+        ))
     }
 
     /// Returns the next rows with their memory charge. The caller must have written the earlier ones.
-    pub async fn next(&mut self, context: &StatementContext) -> Result<Option<(Vec<RecordBatch>, Charge)>> {
+    pub async fn next(
+        &mut self,
+        context: &StatementContext,
+    ) -> Result<Option<(Vec<RecordBatch>, Charge)>> {
         let (rows, memory) = match self {
             Reader::Paced(rows, memory) => (rows, memory),
             Reader::Whole(input) => match input.take() {
@@ -120,7 +128,11 @@ impl Reader {
         };
         // A row may be a slice of a larger batch.
         let columns = batch.columns().iter();
-        memory.add(columns.map(|own| own.to_data().get_slice_memory_size().unwrap_or(0)).sum())?;
+        memory.add(
+            columns
+                .map(|own| own.to_data().get_slice_memory_size().unwrap_or(0))
+                .sum(),
+        )?;
         check_size(context, memory.bytes())?;
         context.wait_for_sequences().await?;
         Ok(Some((vec![batch], Charge::new(context.account()))))
@@ -205,7 +217,11 @@ impl Writer<'_> {
             .filter(|_| are_fired(self.context))
         {
             let (old, new) = (row.old.as_deref(), row.new.as_deref());
-            if !self.context.fires(trigger, (old, new), self.context.nested_role()).await? {
+            if !self
+                .context
+                .fires(trigger, (old, new), self.context.nested_role())
+                .await?
+            {
                 continue;
             }
             let mut invocation = invocation(table, trigger, self.context.nested_role());
@@ -378,7 +394,8 @@ impl Writer<'_> {
                     let upserted = Box::pin(sink.upserted_calling(&key, &old, new, &routines));
                     context.deadline.guard(upserted).await??
                 } else {
-                    self.compute(move || sink.upserted(&key, &old, new.clone())).await?
+                    self.compute(move || sink.upserted(&key, &old, new.clone()))
+                        .await?
                 };
                 (vec![write], self.context)
             }
@@ -430,8 +447,17 @@ impl Writer<'_> {
     async fn count(&mut self, affected: u64, returning: Option<RecordBatch>) -> Result<()> {
         self.done.affected += affected;
         if let Some(mut rows) = returning.filter(|rows| rows.num_rows() > 0) {
-            if let Some(calls) = self.plan.target.returning.as_ref().and_then(|own| own.calls.as_ref()) {
-                let routines = self.context.require_routines()?.port(self.context.nested_role());
+            if let Some(calls) = self
+                .plan
+                .target
+                .returning
+                .as_ref()
+                .and_then(|own| own.calls.as_ref())
+            {
+                let routines = self
+                    .context
+                    .require_routines()?
+                    .port(self.context.nested_role());
                 rows = calls.call(&rows, &*routines).await?;
             }
             self.memory.add(rows.get_array_memory_size())?;

@@ -30,9 +30,7 @@ use nodedb_expr::function::set::{is_set_function, record};
 use nodedb_expr::function::{Argument, absent, highlight, overloads};
 use nodedb_expr::name::{PG_CATALOG, denied, name_parts, schema_and_name};
 use nodedb_expr::rel::{SetCall, SetCallKind};
-use nodedb_expr::routine::{
-    Callee, Compiled, Declared, Routine, RoutineKind, internal_routines,
-};
+use nodedb_expr::routine::{Callee, Compiled, Declared, Routine, RoutineKind, internal_routines};
 use nodedb_expr::type_name::array_type;
 use nodedb_sql::print::Edits;
 use nodedb_sql::{extension, name, parse};

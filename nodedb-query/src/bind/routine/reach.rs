@@ -31,7 +31,8 @@ pub(in crate::bind) fn may_see(
         let above = std::iter::successors(Some(table.clone()), |own| catalog.parent(own));
         above.last().map(|own| own.id)
     };
-    let (mut routines, mut views, mut tables) = (catalog.routines(), catalog.views(), catalog.collections());
+    let (mut routines, mut views, mut tables) =
+        (catalog.routines(), catalog.views(), catalog.collections());
     while !INDIRECT.iter().any(|word| words.has(word)) {
         let known = words.count();
         for routine in Vec::from_iter(routines.extract_if(.., |own| words.has(&own.name))) {
@@ -41,7 +42,8 @@ pub(in crate::bind) fn may_see(
             words.add(&view.query);
         }
         for other in Vec::from_iter(tables.extract_if(.., |own| words.has(&own.name))) {
-            if root(&other) == root(table) || other.references.iter().any(|key| key.to == table.id) {
+            if root(&other) == root(table) || other.references.iter().any(|key| key.to == table.id)
+            {
                 return true;
             }
             add_table(context, &other, &mut words);
@@ -55,10 +57,20 @@ pub(in crate::bind) fn may_see(
 
 /// Adds the words of what runs when a table is read or written.
 fn add_table(context: &BindContext<'_>, table: &Collection, words: &mut Words) {
-    let functions = table.triggers.iter().filter_map(|own| context.catalog.routine(own.routine));
+    let functions = table
+        .triggers
+        .iter()
+        .filter_map(|own| context.catalog.routine(own.routine));
     functions.for_each(|function| words.add_routine(&function));
-    let policies = table.policies.all.iter().flat_map(|own| own.using.iter().chain(&own.check));
-    let defaults = table.columns.iter().filter_map(|own| own.default.as_deref());
+    let policies = table
+        .policies
+        .all
+        .iter()
+        .flat_map(|own| own.using.iter().chain(&own.check));
+    let defaults = table
+        .columns
+        .iter()
+        .filter_map(|own| own.default.as_deref());
     let checks = table.checks.iter().map(|own| &*own.condition);
     for text in policies.map(|own| &*own.text).chain(defaults).chain(checks) {
         words.add(text);

@@ -29,7 +29,9 @@ pub(super) struct Calls {
 impl WriteTemplate {
     /// Fills in `self.calls`. `is_paced` is set for the write of a partition if it is for the write of its table.
     pub(super) fn note_calls(&mut self, binder: &Binder<'_>, is_paced: bool) {
-        if !binder.statement.calls.routines || self.triggers.as_deref().is_some_and(Triggers::are_instead) {
+        if !binder.statement.calls.routines
+            || self.triggers.as_deref().is_some_and(Triggers::are_instead)
+        {
             return;
         }
         let sees = |called: Vec<Arc<Routine>>| may_see(binder.context, called, &self.collection);
@@ -40,7 +42,11 @@ impl WriteTemplate {
         let is_upsert = conflict.is_some_and(|own| matches!(own.action, Action::Update { .. }));
         let is_paced = is_paced || sees(self.called_by_input());
         let is_row_by_row = is_paced || sees(self.called_for_rows());
-        self.calls = Calls { in_rules: false, is_paced, is_row_by_row };
+        self.calls = Calls {
+            in_rules: false,
+            is_paced,
+            is_row_by_row,
+        };
         if !self.is_row_by_row() {
             self.keep_stored_values();
         }
@@ -56,7 +62,9 @@ impl WriteTemplate {
         match &self.kind {
             WriteKind::Rows { .. } => Vec::new(),
             WriteKind::Query { query, .. } | WriteKind::Merge { query, .. } => query.rel.routines(),
-            WriteKind::Change { rel, assignments, .. } => {
+            WriteKind::Change {
+                rel, assignments, ..
+            } => {
                 let values = assignments.iter().flatten().flat_map(|(_, e)| e.routines());
                 values.chain(rel.routines()).collect()
             }
@@ -77,12 +85,21 @@ impl WriteTemplate {
 
     /// An `UPDATE` does not call the routine of a generated column whose inputs it leaves alone.
     fn keep_stored_values(&mut self) {
-        let WriteKind::Change { scan, assignments: Some(assignments), .. } = &self.kind else {
+        let WriteKind::Change {
+            scan,
+            assignments: Some(assignments),
+            ..
+        } = &self.kind
+        else {
             return;
         };
         let embeddings = self.collection.properties.embeddings.iter();
-        let assigned = assignments.iter().map(|(at, _)| *at).chain(embeddings.map(|own| own.column));
+        let assigned = assignments
+            .iter()
+            .map(|(at, _)| *at)
+            .chain(embeddings.map(|own| own.column));
         let changed = with_generated(assigned.collect(), &self.generated, scan);
-        self.generated.retain(|(at, e)| changed.contains(at) || !e.calls_routine());
+        self.generated
+            .retain(|(at, e)| changed.contains(at) || !e.calls_routine());
     }
 }

@@ -120,7 +120,11 @@ impl WriteTemplate {
     }
 
     pub(super) fn is_row_by_row(&self) -> bool {
-        self.calls.is_row_by_row || self.triggers.as_deref().is_some_and(Triggers::is_row_by_row)
+        self.calls.is_row_by_row
+            || self
+                .triggers
+                .as_deref()
+                .is_some_and(Triggers::is_row_by_row)
     }
 
     /// Plans a write whose rows control computes from `input`, which must have the column layout that the write expects.
@@ -129,10 +133,20 @@ impl WriteTemplate {
         let source = match input {
             input if self.is_row_by_row() => {
                 let is_paced = self.calls.is_paced;
-                WriteSource::RowByRow(Box::new(RowByRow { input, is_paced, sink }))
+                WriteSource::RowByRow(Box::new(RowByRow {
+                    input,
+                    is_paced,
+                    sink,
+                }))
             }
-            Input::Ready(batches) => WriteSource::Ready { batches, sink: sink.sink },
-            Input::Read(read) => WriteSource::Read { read, sink: sink.sink },
+            Input::Ready(batches) => WriteSource::Ready {
+                batches,
+                sink: sink.sink,
+            },
+            Input::Read(read) => WriteSource::Read {
+                read,
+                sink: sink.sink,
+            },
         };
         self.plan(source, arbiters, given)
     }
@@ -497,7 +511,10 @@ impl WriteTemplate {
             expressions,
         };
         // A paced write skips the rows that it has changed.
-        if others.is_some() && !self.calls.is_paced && !self.triggers.as_deref().is_some_and(Triggers::are_instead) {
+        if others.is_some()
+            && !self.calls.is_paced
+            && !self.triggers.as_deref().is_some_and(Triggers::are_instead)
+        {
             // A row that joins several times is changed once.
             rel = Rel::Distinct {
                 input: Box::new(rel),

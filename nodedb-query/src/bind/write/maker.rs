@@ -57,20 +57,41 @@ pub struct NewRow<'a> {
 pub struct RowFilter(Expr);
 
 impl RowFilter {
-    pub fn new(table: &Arc<Collection>, written: &ast::Expr, context: &BindContext<'_>) -> Result<RowFilter> {
+    pub fn new(
+        table: &Arc<Collection>,
+        written: &ast::Expr,
+        context: &BindContext<'_>,
+    ) -> Result<RowFilter> {
         let mut binder = Binder::new(context, &[]);
         let (scan, relation) = define::scan_of(&mut binder, table)?;
-        binder.levels.scopes.push(define::own_scope(table, &relation));
+        binder
+            .levels
+            .scopes
+            .push(define::own_scope(table, &relation));
         let bound = binder.clause_condition(written, "WHERE", "COPY FROM WHERE conditions")?;
         if bound.has_subquery() || bound.sequence_calls() > 0 {
-            return Err(Failure::unsupported("a subquery or a sequence function in the condition of COPY"));
+            return Err(Failure::unsupported(
+                "a subquery or a sequence function in the condition of COPY",
+            ));
         }
         if !binder.statement.parameters.types.is_empty() {
-            return Err(Failure::new(SqlState::UndefinedParameter, "there is no parameter $1"));
+            return Err(Failure::new(
+                SqlState::UndefinedParameter,
+                "there is no parameter $1",
+            ));
         }
-        let is_known = |id: ColumnId| scan.position(id).filter(|at| !table.columns[*at].is_generated);
-        if bound.columns().iter().any(|(id, _)| is_known(*id).is_none()) {
-            return Err(Failure::unsupported("a generated column or a system column in the condition of COPY"));
+        let is_known = |id: ColumnId| {
+            scan.position(id)
+                .filter(|at| !table.columns[*at].is_generated)
+        };
+        if bound
+            .columns()
+            .iter()
+            .any(|(id, _)| is_known(*id).is_none())
+        {
+            return Err(Failure::unsupported(
+                "a generated column or a system column in the condition of COPY",
+            ));
         }
         nodedb_expr::expr::compiled::positioned(bound, &mut |id| scan.position(id)).map(RowFilter)
     }
@@ -108,7 +129,12 @@ impl Bound {
         let input = match write.completing_query(filter)? {
             Some(query) => {
                 let rows = CheckedRows::Encoded(rows.map(Box::from).collect());
-                Input::Read(Box::new(access::plan_over_rows(query, &write.collection, rows, &given)?))
+                Input::Read(Box::new(access::plan_over_rows(
+                    query,
+                    &write.collection,
+                    rows,
+                    &given,
+                )?))
             }
             None => Input::Ready(decoded(rows, &types(&write.collection))?),
         };
@@ -206,10 +232,16 @@ impl WriteTemplate {
             columns.push((ColumnId(at), shown));
         }
         // The held rows take its place.
-        let input = Box::new(Rel::Values { columns: held, rows: Vec::new() });
+        let input = Box::new(Rel::Values {
+            columns: held,
+            rows: Vec::new(),
+        });
         let mut rel = Rel::Project { input, expressions };
         if let Some(RowFilter(predicate)) = filter {
-            rel = Rel::Filter { input: Box::new(rel), predicate: predicate.clone() };
+            rel = Rel::Filter {
+                input: Box::new(rel),
+                predicate: predicate.clone(),
+            };
         }
         Ok(Some(Query { rel, columns }))
     }
@@ -236,7 +268,11 @@ impl WriteTemplate {
                 },
             })
         };
-        let cells = self.only_row()?.into_iter().map(cell).collect::<Result<_>>()?;
+        let cells = self
+            .only_row()?
+            .into_iter()
+            .map(cell)
+            .collect::<Result<_>>()?;
         let (checks, collection) = match is_held {
             // A trigger may still supply the key.
             true => (

@@ -482,8 +482,7 @@ impl WriteTemplate {
                 }
             }
         } else {
-            write.inserted =
-                Some(rows.map_or_else(|| self.input(given), Ok)?);
+            write.inserted = Some(rows.map_or_else(|| self.input(given), Ok)?);
         }
         let plan = write_of(self.plan(WriteSource::Partitions(Box::new(write)), None, given)?)?;
         // All of these are about rows, which are the leaves'.
@@ -523,7 +522,11 @@ impl LeafRouter {
         self.leaves.tree.root.route(
             batch,
             &|id| self.leaves.scan.position(id),
-            if has_keys { &self.leaves.calling_keys[..] } else { &[] },
+            if has_keys {
+                &self.leaves.calling_keys[..]
+            } else {
+                &[]
+            },
             &rows,
             &mut leaves,
         )?;
@@ -539,7 +542,10 @@ impl LeafRouter {
             random_seed,
             ..Environment::clone(&self.environment)
         };
-        write_of(write.with_input(Input::Ready(batches), &Given::new(&self.parameters, &environment))?)
+        write_of(write.with_input(
+            Input::Ready(batches),
+            &Given::new(&self.parameters, &environment),
+        )?)
     }
 }
 
@@ -565,7 +571,9 @@ impl Router for LeafRouter {
         let mut position = |id: ColumnId| {
             let column = self.leaves.scan.position(id)?;
             match leaf {
-                Some(at) => Some(ROW_IDENTITY.len() + self.leaves.tree.leaves[at].positions[column]?),
+                Some(at) => {
+                    Some(ROW_IDENTITY.len() + self.leaves.tree.leaves[at].positions[column]?)
+                }
                 None => Some(column),
             }
         };
@@ -615,8 +623,11 @@ impl Router for LeafRouter {
             let new = rearranged(batch, &self.leaves.scan.collection, source)?;
             let width = batch.num_columns() - self.leaves.calling_keys.len();
             let keyed = new.columns().iter().chain(&batch.columns()[width..]);
-            let keyed = RecordBatch::try_from_iter_with_nullable(keyed.map(|own| ("", own.clone(), true)));
-            let batch = &batch.project(&Vec::from_iter(0..width)).map_err(arrow_failure)?;
+            let keyed =
+                RecordBatch::try_from_iter_with_nullable(keyed.map(|own| ("", own.clone(), true)));
+            let batch = &batch
+                .project(&Vec::from_iter(0..width))
+                .map_err(arrow_failure)?;
             for (to, rows) in self.by_leaf(&keyed.map_err(arrow_failure)?)? {
                 if to == at {
                     staying.push(take(batch, &rows)?);

@@ -250,7 +250,9 @@ fn cascades_to_routines(
     while let Some(id) = next.pop() {
         for other in &tables {
             let mut keys = other.references.iter().filter(|key| key.to == id);
-            let updates = keys.clone().any(|key| acts(key.on_update) || key.on_delete == ReferenceAction::SetNull);
+            let updates = keys
+                .clone()
+                .any(|key| acts(key.on_update) || key.on_delete == ReferenceAction::SetNull);
             if has_routines && updates && derived::has_calling_rules(other, context) {
                 return true;
             }
