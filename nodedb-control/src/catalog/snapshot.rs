@@ -6,6 +6,8 @@ mod partitions;
 mod shared;
 mod types;
 
+pub use shared::RUN_REDIS_SCRIPTS;
+
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::ops::{Deref, DerefMut};
 use std::sync::Arc;

@@ -644,7 +644,7 @@ fn administers(who: &Authority, catalog: &crate::catalog::Snapshot, of: &Role) -
     };
     let may_create = own.as_ref().is_some_and(|own| own.has(Right::CreateRole));
     who.is_superuser
-        || may_create && !of.has(Right::Superuser)
+        || may_create && !of.has(Right::Superuser) && !catalog.runs_scripts(of.id)
         || own.as_ref().is_some_and(is_admin)
 }
 

@@ -75,6 +75,9 @@ fn check_may(ddl: &DdlContext, role: &Role, options: Option<&Options>, what: &st
     if changes(Right::BypassRls) {
         return Err(refused("must be superuser to change bypassrls attribute"));
     }
+    if role.id != who.role && ddl.catalog().runs_scripts(role.id) {
+        return Err(refused("must be superuser to alter roles that may run scripts"));
+    }
     let own = ddl.catalog().role_by_id(who.role);
     let is_password_only = options.is_some_and(Options::is_password_only);
     match own.is_some_and(|own| own.has(Right::CreateRole))
@@ -199,7 +202,7 @@ pub(super) async fn write(ddl: &DdlContext, role: Role) -> Result<()> {
 }
 
 /// Locks the role `name` until the transaction ends, and returns its definition. `may` checks that the current role is
-/// allowed to change it.
+/// allowed to change it. Fails with 42939 for a predefined role.
 pub(super) async fn held(
     ddl: &DdlContext,
     name: &str,
@@ -207,6 +210,7 @@ pub(super) async fn held(
     stop: &mut Stop,
 ) -> Result<Role> {
     let found = ddl.catalog().role(name).ok_or_else(|| undefined(name))?;
+    check_name(name)?;
     // Also before the lock, so that a role without rights cannot block others.
     may(&found)?;
     stop.unless(ddl.lock(Definition::Role(found.id))).await??;

@@ -10,9 +10,15 @@ use nodedb_types::{DatabaseId, Failure, Result, RoleId, SqlState};
 
 use super::Snapshot;
 
+/// The id of the predefined role `pg_run_redis_scripts`. Its members may run Lua scripts over the Redis protocol.
+pub const RUN_REDIS_SCRIPTS: RoleId = RoleId(9001);
+
+/// The roles that every node has without a row in its catalog. They cannot log in, and cannot be changed or dropped.
+const PREDEFINED: [(RoleId, &str); 1] = [(RUN_REDIS_SCRIPTS, "pg_run_redis_scripts")];
+
 #[derive(Clone, Debug)]
 pub(super) struct Shared {
-    /// The roles that have a row in the catalog, by name.
+    /// The predefined roles and those that have a row in the catalog, by name.
     roles: BTreeMap<Arc<str>, Arc<Role>>,
     role_names: HashMap<RoleId, Arc<str>>,
     databases: BTreeMap<DatabaseId, Arc<Database>>,
@@ -20,9 +26,18 @@ pub(super) struct Shared {
 
 impl Default for Shared {
     fn default() -> Shared {
+        let roles = PREDEFINED.map(|(id, name)| {
+            let role = Role {
+                id,
+                name: name.into(),
+                rights: vec![Right::Inherit],
+                ..Role::owner()
+            };
+            (role.name.clone(), Arc::new(role))
+        });
         Shared {
-            roles: BTreeMap::new(),
-            role_names: HashMap::new(),
+            roles: roles.into(),
+            role_names: PREDEFINED.map(|(id, name)| (id, Arc::from(name))).into(),
             databases: Database::built_in()
                 .map(|known| (known.id, Arc::new(known)))
                 .into(),
@@ -71,6 +86,12 @@ impl Snapshot {
             }
         }
         all
+    }
+
+    /// Whether a role is `pg_run_redis_scripts` or one of its members. Scripts run in an interpreter that is written in C,
+    /// so `CREATEROLE` is not enough to change such a role or to join it.
+    pub fn runs_scripts(&self, role: RoleId) -> bool {
+        self.roles_of(role, false).contains(&RUN_REDIS_SCRIPTS)
     }
 
     /// Returns the authority of a role, including what it inherits through memberships. A dropped role has only the
