@@ -76,7 +76,9 @@ fn check_may(ddl: &DdlContext, role: &Role, options: Option<&Options>, what: &st
         return Err(refused("must be superuser to change bypassrls attribute"));
     }
     if role.id != who.role && ddl.catalog().runs_scripts(role.id) {
-        return Err(refused("must be superuser to alter roles that may run scripts"));
+        return Err(refused(
+            "must be superuser to alter roles that may run scripts",
+        ));
     }
     let own = ddl.catalog().role_by_id(who.role);
     let is_password_only = options.is_some_and(Options::is_password_only);

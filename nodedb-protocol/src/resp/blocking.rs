@@ -1,4 +1,4 @@
-//! Commands that can wait for a key: the blocking pops and moves, and `XREAD`.
+//! Commands that can wait for a key: the blocking pops and moves, `XREAD` and `XREADGROUP`.
 //!
 //! Such a command is tried as its non-blocking form. If it finds nothing, the connection waits for a signal from
 //! [`super::waiters`] and tries again. It holds no lock and no snapshot meanwhile. Inside `MULTI` it never waits.
@@ -16,10 +16,10 @@ use super::multi_key::{self, ask_for};
 use super::reply::{Reply, Version};
 use super::request::Words;
 use super::shared::Shared;
-use super::streams::{self, Id};
+use super::streams::{self, Id, Reading, State};
 use super::waiters::Waiter;
-use super::words::{exact_integer, float, integer, is, syntax};
-use super::{large_streams, together};
+use super::words::{exact_integer, float, is, syntax};
+use super::{groups, large_streams, together};
 
 /// The names of the blocking Redis commands, each with its arity (the number of arguments, including the name).
 pub const COMMANDS: &[(&str, i32)] = &[
@@ -33,6 +33,7 @@ pub const COMMANDS: &[(&str, i32)] = &[
     ("bzpopmin", -3),
     ("lmpop", -4),
     ("xread", -4),
+    ("xreadgroup", -7),
     ("zmpop", -4),
 ];
 
@@ -46,6 +47,8 @@ enum Action {
     Move(Vec<Bytes>),
     /// Reads up to so many entries of each stream, after these ids. `None` stands for `$` until the first try.
     Read(Vec<Option<Id>>, usize),
+    /// Runs these words of `XREADGROUP`.
+    ReadGroup(Vec<Bytes>),
 }
 
 /// A parsed command.
@@ -76,7 +79,7 @@ fn timeout_in_seconds(word: &[u8]) -> Answer<Duration> {
 fn parse(name: &[u8], words: &[Bytes]) -> Answer<Request> {
     let last = words.len() - 1;
     let (keys, kind, action) = match name {
-        b"xread" => return parse_read(words),
+        b"xread" | b"xreadgroup" => return parse_read(words),
         b"lmpop" => return parse_pops(Kind::List, &words[1..], None),
         b"zmpop" => return parse_pops(Kind::Sorted, &words[1..], None),
         b"blmpop" => return parse_pops(Kind::List, &words[2..], Some(&words[1])),
@@ -133,40 +136,24 @@ fn parse_pops(kind: Kind, words: &[Bytes], timeout: Option<&Bytes>) -> Answer<Re
     })
 }
 
-/// `XREAD [COUNT n] [BLOCK ms] STREAMS key… id…`
+/// `XREAD` and `XREADGROUP`.
 fn parse_read(words: &[Bytes]) -> Answer<Request> {
-    let (mut count, mut timeout, mut rest) = (usize::MAX, None, &words[1..]);
-    let streams = loop {
-        match rest {
-            [word, value, ..] if is(word, "count") => {
-                let given = usize::try_from(integer(value)?).ok();
-                count = given.filter(|count| *count > 0).unwrap_or(usize::MAX);
-            }
-            [word, value, ..] if is(word, "block") => match exact_integer(value) {
-                Some(ms @ 0..) => timeout = Some(Duration::from_millis(ms as u64)),
-                Some(_) => return fail("ERR timeout is negative"),
-                None => return fail("ERR timeout is not an integer or out of range"),
-            },
-            [word, _, ..] if is(word, "streams") => break &rest[1..],
-            _ => return syntax(),
-        }
-        rest = &rest[2..];
-    };
-    if !streams.len().is_multiple_of(2) {
-        return fail(
-            "ERR Unbalanced XREAD list of streams: for each stream key an ID or '$' must be specified.",
-        );
-    }
-    let (keys, ids) = streams.split_at(streams.len() / 2);
-    let ids = ids.iter().map(|id| match &id[..] {
+    let reading = Reading::parse(words)?;
+    let ids = reading.ids.iter().map(|id| match &id[..] {
         b"$" => Ok(None),
+        b">" => fail(
+            "ERR The > ID can be specified only when calling XREADGROUP using the GROUP <group> <consumer> option.",
+        ),
         id => streams::parse_id(id, 0).map(Some),
     });
     Ok(Request {
-        keys: keys.to_vec(),
+        keys: reading.keys.to_vec(),
         kind: Kind::Stream,
-        action: Action::Read(ids.collect::<Answer<_>>()?, count),
-        timeout,
+        action: match is(&words[0], "xread") {
+            true => Action::Read(ids.collect::<Answer<_>>()?, reading.count),
+            false => Action::ReadGroup(words.to_vec()),
+        },
+        timeout: reading.timeout,
     })
 }
 
@@ -203,17 +190,16 @@ impl Blocked {
 
     /// Retries the blocked command. Returns its reply, or `None` if it must keep waiting.
     pub async fn retry(&mut self, client: &mut Client) -> Result<Option<Reply>> {
-        let reply = self.request.attempt(client, false).await?;
-        if let (Some(_), Action::Move(words)) = (&reply, &self.request.action) {
-            client.signal(client.database, [&words[..]]);
-        }
-        Ok(reply)
+        self.request.attempt(client, false).await
     }
 }
 
 impl Request {
     /// `None`: there is nothing yet. A key of another type is an error only at the first try, as in Redis.
     async fn attempt(&mut self, client: &mut Client, is_first: bool) -> Result<Option<Reply>> {
+        if let Action::ReadGroup(words) = &self.action {
+            return read_group(client, words, &self.keys, is_first).await;
+        }
         let mut found = Vec::new();
         for (at, key) in self.keys.iter().enumerate() {
             let entry = match client.entry(key).await? {
@@ -228,7 +214,7 @@ impl Request {
             };
             let reply = match (&mut self.action, entry) {
                 (Action::Read(after, count), entry) => {
-                    let last = entry.as_ref().map_or(0, streams::last_id);
+                    let last = entry.as_ref().map_or(0, |entry| State::of(entry).last_id);
                     let after = *after[at].get_or_insert(last);
                     if let Some(entry) = entry.filter(|_| last > after) {
                         let range = streams::Range::after(after, *count);
@@ -239,7 +225,7 @@ impl Request {
                     }
                     None
                 }
-                (_, None) => None,
+                (_, None) | (Action::ReadGroup(_), _) => None,
                 (Action::Pop(command, count), _) => pop(client, command, key, *count).await?,
                 (Action::Move(words), _) => {
                     let moved = together::run(client, words, true, |client, words| {
@@ -252,14 +238,34 @@ impl Request {
                 return Ok(reply);
             }
         }
-        Ok((!found.is_empty()).then(|| match client.version() {
-            Version::Resp3 => Reply::Map(found),
-            Version::Resp2 => {
-                let pair = |(key, entries)| Reply::Array(vec![key, entries]);
-                Reply::Array(found.into_iter().map(pair).collect())
-            }
-        }))
+        Ok(streams::by_stream(found, client.version()))
     }
+}
+
+/// Tries an `XREADGROUP`. `None`: there is nothing to deliver yet.
+async fn read_group(
+    client: &mut Client,
+    words: &[Bytes],
+    keys: &[Bytes],
+    is_first: bool,
+) -> Result<Option<Reply>> {
+    let read = together::run(client, words, true, |client, words| {
+        together::steps(groups::read(client, words))
+    });
+    let reply = read.await?;
+    let is_gone = |text: &str| text.starts_with("NOGROUP") || text.starts_with("WRONGTYPE");
+    if is_first || !matches!(&reply, Reply::Error(text) if is_gone(text)) {
+        return Ok(Some(reply).filter(|reply| *reply != Reply::NullArray));
+    }
+    for key in keys {
+        if !matches!(client.entry(key).await?, Ok(Some(entry)) if entry.kind == Kind::Stream) {
+            return Ok(Some(Reply::error(
+                "UNBLOCKED the stream key no longer exists",
+            )));
+        }
+    }
+    let text = "NOGROUP the consumer group this client was blocked on no longer exists";
+    Ok(Some(Reply::error(text)))
 }
 
 /// Pops from one key. `None`: another client was faster.

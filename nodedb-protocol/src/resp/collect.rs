@@ -64,6 +64,7 @@ fn operation(place: &[u8]) -> Result<Arc<dyn KeyOperation>> {
         seed: 0,
         is_together: false,
         is_part: false,
+        frozen_us: None,
     };
     Ok(Step::new(generic::collect, call))
 }

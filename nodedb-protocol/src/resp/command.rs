@@ -11,9 +11,12 @@ use smallvec::{SmallVec, smallvec};
 use super::keys::{Answer, Halt, ITEMS, Keys, Kind, SCORES, is_shortened, place, wrong_type};
 use super::reply::{OK, Reply, Version};
 use super::words::Call;
-use super::{generic, hashes, items, lists, sets, sorted, streams, strings};
+use super::{
+    bitmaps, generic, groups, hashes, hyperloglog, items, lists, sets, sorted, streams, strings,
+};
 
-type Function = fn(&mut Keys<'_>, &Call) -> Answer;
+/// A key operation, written as a function of the rows of one key.
+pub type Function = fn(&mut Keys<'_>, &Call) -> Answer;
 
 /// The implementation of a Redis command for one key.
 #[derive(Clone, Copy, Debug)]
@@ -46,7 +49,7 @@ pub struct Command {
     pub run: Run,
     fold: Fold,
     /// Words that belong to each key, where there may be several keys.
-    step: usize,
+    pub step: usize,
 }
 
 const fn one(name: &'static str, arity: i32, writes: bool, run: Function) -> Command {
@@ -90,6 +93,10 @@ const fn all(
 
 pub static COMMANDS: &[Command] = &[
     one("append", 3, true, strings::append),
+    one("bitcount", -2, false, bitmaps::count),
+    one("bitfield", -2, true, bitmaps::field),
+    one("bitfield_ro", -2, false, bitmaps::field),
+    one("bitpos", -3, false, bitmaps::position),
     one("decr", 2, true, strings::decrement),
     one("decrby", 3, true, strings::decrement_by),
     each("del", true, generic::delete, Fold::Sum, 1),
@@ -126,6 +133,7 @@ pub static COMMANDS: &[Command] = &[
     one("linsert", 5, true, lists::insert),
     one("llen", 2, false, |k, c| hashes::length(k, c, Kind::List)),
     one("lpop", -2, true, lists::pop_left),
+    one("lpos", -3, false, lists::find),
     one("lpush", -3, true, lists::push_left),
     one("lpushx", -3, true, lists::push_left_if_there),
     one("lrange", 4, false, lists::elements),
@@ -138,6 +146,7 @@ pub static COMMANDS: &[Command] = &[
     one("pexpire", -3, true, generic::expire_milliseconds),
     one("pexpireat", -3, true, generic::expire_at_millisecond),
     one("pexpiretime", 2, false, generic::expires_at_millisecond),
+    one("pfadd", -2, true, hyperloglog::add),
     one("psetex", 4, true, strings::set_for_milliseconds),
     one("pttl", 2, false, generic::milliseconds_left),
     one("rpop", -2, true, lists::pop_right),
@@ -163,6 +172,7 @@ pub static COMMANDS: &[Command] = &[
     one("ttl", 2, false, generic::seconds_left),
     one("type", 2, false, generic::kind),
     each("unlink", true, generic::delete, Fold::Sum, 1),
+    one("xack", -4, true, groups::records::acknowledge),
     one("xadd", -5, true, streams::add),
     one("xdel", -3, true, streams::delete),
     one("xlen", 2, false, |k, c| hashes::length(k, c, Kind::Stream)),
@@ -236,6 +246,9 @@ pub static COMMANDS: &[Command] = &[
     one("zscore", 3, false, sorted::score),
 ];
 
+/// The words that a core handles for a command that cannot be split. A longer one runs on another thread.
+const WORDS_MAX: usize = 2048;
+
 /// Commands on many elements of a list or entries of a stream.
 const MAY_BE_LARGE: [&str; 6] = ["linsert", "lpop", "lrem", "ltrim", "rpop", "xtrim"];
 
@@ -289,11 +302,15 @@ impl KeyOperation for Step {
     fn is_large(&self) -> bool {
         let call = &self.call;
         let is = |name: &[u8]| call.word(0).eq_ignore_ascii_case(name);
-        // These two fill a value up to an offset.
-        let filled = match (is(b"setrange"), is(b"setbit")) {
-            (true, _) => call.integer(2).unwrap_or(0),
-            (_, true) => call.integer(2).unwrap_or(0) / 8,
-            _ => 0,
+        let has_many_words =
+            call.len() > WORDS_MAX && (is(b"pfadd") || is(b"bitfield") || is(b"bitfield_ro"));
+        // These fill a value up to an offset.
+        let filled = match () {
+            () if has_many_words => return true,
+            () if is(b"setrange") => call.integer(2).unwrap_or(0),
+            () if is(b"setbit") => call.integer(2).unwrap_or(0) / 8,
+            () if is(b"bitfield") => bitmaps::filled_bytes(call),
+            () => 0,
         };
         filled > ROW_BYTES_MAX as i64 || call.words.iter().any(|word| word.len() > ROW_BYTES_MAX)
     }
@@ -303,6 +320,7 @@ impl KeyOperation for Step {
         let mut keys = Keys::new(
             rows,
             self.first_key().map(|place| (self.call.word(1), place)),
+            self.call.frozen_us,
         );
         let answer = match self.run {
             Run::Key(run) => run(&mut keys, &self.call),

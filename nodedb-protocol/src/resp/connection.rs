@@ -1,7 +1,9 @@
 //! The state of one client: authentication, and the commands about the connection and the server.
 
 mod multi;
+mod steps;
 
+use std::collections::BTreeSet;
 use std::rc::Rc;
 use std::sync::Arc;
 
@@ -14,24 +16,21 @@ use nodedb_types::role::OWNER;
 use nodedb_types::{Failure, SqlState, budget};
 
 use super::blocking::{self, Blocked};
+use super::clients::{self, Listing};
 use super::command::{LARGE, Unit, fits, named};
 use super::database::{DATABASES, Databases, Group, Watched, error_of};
-use super::keys::Entry;
-use super::memory::{Held, Memory, detached, footprint};
+use super::keys::{Entry, Halt};
+use super::memory::{Held, Memory, footprint};
 use super::pubsub::{self, Delivery, Subscriber};
 use super::query::Query;
 use super::reply::{OK, Reply, Version};
 use super::request::Words;
-use super::server::{self, REDIS_VERSION, unknown_part};
-use super::shared::Shared;
+use super::server::{self, REDIS_VERSION};
 use super::words::{Call, Seeds, exact_integer, is};
-use super::{large, multi_key, parts, scan, together};
+use super::{definition, large, multi_key, parts, scan, script, together};
 use crate::admission::Admission;
 use crate::login::{self, Demand};
 use crate::shared::Listening;
-
-/// The longest name that a client may give itself.
-const NAME_BYTES_MAX: usize = 4096;
 
 pub struct Client {
     pub(super) worker: Rc<Worker>,
@@ -42,7 +41,7 @@ pub struct Client {
     pub(super) databases: Databases,
     pub(super) database: usize,
     pub(super) version: Version,
-    name: Bytes,
+    pub(super) listing: Listing,
     /// Commands since `MULTI`.
     queued: Option<Vec<Vec<Bytes>>>,
     /// One of them was refused.
@@ -56,6 +55,10 @@ pub struct Client {
     pub(super) subscriber: Option<Subscriber>,
     /// The messages that the client's open transaction has published. They are delivered after the commit.
     pub(super) unsent: Vec<Delivery>,
+    /// The keys, with their databases, whose blocked clients are woken after the open transaction has committed.
+    pub(super) unsignalled: BTreeSet<(usize, Bytes)>,
+    /// The time that commands see while a script runs, in microseconds since 1970.
+    pub(super) frozen_us: Option<i64>,
     /// The blocking Redis command that the client is waiting in, if any.
     pub(super) blocked: Option<Box<Blocked>>,
     memory: Memory,
@@ -91,13 +94,7 @@ fn several(name: &[u8]) -> Option<&'static multi_key::MultiKeyCommand> {
 /// Fails where there is no such command, or not with so many words.
 fn check(words: &[Bytes]) -> Result<(), Reply> {
     let name = words.first().map_or(&b""[..], |word| &word[..]);
-    let own = named(name).map(|command| command.arity);
-    let mut others = server::others().filter(|(other, _)| is(name, other));
-    let other = others.next().map(|(_, arity)| *arity);
-    let arity = own
-        .or(other)
-        .or_else(|| several(name).map(|(_, arity, ..)| *arity));
-    match arity {
+    match definition::find(name).map(|definition| definition.arity) {
         None => Err(unknown(words)),
         Some(arity) if fits(arity, words.len()) => Ok(()),
         Some(_) => Err(wrong_number(name)),
@@ -121,7 +118,7 @@ impl Client {
             databases: Databases::default(),
             database: 0,
             version: Version::Resp2,
-            name: Bytes::new(),
+            listing: Listing::default(),
             queued: None,
             has_refused: false,
             watched: Vec::new(),
@@ -130,6 +127,8 @@ impl Client {
             shown: "RESP".into(),
             subscriber: None,
             unsent: Vec::new(),
+            unsignalled: BTreeSet::new(),
+            frozen_us: None,
             blocked: None,
         };
         let user = client.certified.clone().unwrap_or_else(|| OWNER.to_owned());
@@ -141,6 +140,9 @@ impl Client {
         {
             client.session = Session::new(&client.worker, origin, &role, [], Vec::new()).ok();
             client.memory = Memory::new(&client.worker.node.shared().buffers_of(&role));
+        }
+        if let Some(session) = &client.session {
+            client.listing.enter(session);
         }
         client
     }
@@ -244,18 +246,6 @@ impl Client {
         }
     }
 
-    /// Wakes the blocked clients that are waiting for any key written by `commands`. The commands must already be
-    /// committed.
-    pub(super) fn signal<'a>(
-        &self,
-        database: usize,
-        commands: impl IntoIterator<Item = &'a [Bytes]>,
-    ) {
-        Shared::of(&self.worker.node)
-            .waiters
-            .signal(database, commands);
-    }
-
     /// Reads the row that stores a Redis key. A string's value is left out. Inside a transaction, this also locks the key.
     /// The inner `Err` is an error reply for the client.
     pub(super) async fn entry(
@@ -280,6 +270,7 @@ impl Client {
             seed: self.seeds.take(&self.worker.node.clock),
             is_together,
             is_part: false,
+            frozen_us: self.frozen_us,
         }
     }
 
@@ -331,7 +322,9 @@ impl Client {
         let run = self
             .databases
             .run(session, self.database, units, &self.shown);
-        run.await
+        let answers = run.await?;
+        self.signal(units.iter().map(Unit::words));
+        Ok(answers)
     }
 
     /// Runs several short Redis key commands together. Fails if one of them replies with an error.
@@ -428,7 +421,7 @@ impl Client {
             }
         }
         if group.units[0].writes {
-            self.signal(self.database, group.units.iter().map(Unit::words));
+            self.signal(group.units.iter().map(Unit::words));
         }
     }
 
@@ -530,14 +523,9 @@ impl Client {
         let reply = match &self.queued {
             Some(_) if !ends.iter().any(|end| is(&name, end)) => shown(self.queue(&words)),
             _ if is(&name, "exec") => self.execute().await,
-            _ => {
-                let reply = shown(Box::pin(self.other(&words)).await);
-                if self.blocked.is_none() {
-                    self.signal(self.database, [&words[..]]);
-                }
-                reply
-            }
+            _ => shown(Box::pin(self.other(&words)).await),
         };
+        clients::show(self);
         reply.encode(self.version, out);
     }
 
@@ -584,6 +572,10 @@ impl Client {
             b"echo" => Reply::Bulk(text(1).to_vec()),
             b"select" => match exact_integer(text(1)).map(usize::try_from) {
                 Some(Ok(database)) if database < DATABASES => {
+                    if self.is_in_transaction() {
+                        // Without tables a key cannot be locked.
+                        self.make_tables_of(database).await?;
+                    }
                     self.database = database;
                     OK
                 }
@@ -611,23 +603,12 @@ impl Client {
                 self.watched.clear();
                 OK
             }
-            b"time" => {
-                let ms = self.worker.node.clock.time().unix_ms();
-                let parts = [ms / 1000, ms % 1000 * 1000];
-                Reply::Array(
-                    parts
-                        .iter()
-                        .map(|part| Reply::text(part.to_string()))
-                        .collect(),
-                )
-            }
-            b"client" => self.client(words),
-            b"command" => server::commands(words),
-            b"config" => {
+            b"client" => clients::answer(self, words).or_else(Halt::into_reply)?,
+            b"command" => {
                 let words = words.to_vec();
-                self.compute(move || Ok(server::config(&words))).await?
+                self.compute(move || Ok(definition::answer(&words))).await?
             }
-            b"info" => server::info(self, words).await?,
+            _ if script::is_command(&name) => Box::pin(script::answer(self, &name, words)).await?,
             _ if is_in(blocking::COMMANDS) => blocking::answer(self, &name, words).await?,
             _ if is_in(pubsub::COMMANDS) => pubsub::answer(self, &name, words).await?,
             _ if named(&name).is_some() => match parts::is_long(words, bytes_of(words)) {
@@ -637,7 +618,10 @@ impl Client {
             },
             _ => match several(&name) {
                 Some((_, _, writes, steps)) => together::run(self, words, *writes, *steps).await?,
-                None => scan::answer(self, &name, words).await?,
+                None => match server::answer(self, &name, words).await? {
+                    Some(reply) => reply,
+                    None => scan::answer(self, &name, words).await?,
+                },
             },
         })
     }
@@ -661,7 +645,9 @@ impl Client {
         })?;
         (self.admission.log_in(node, &role)).map_err(|failure| error_of(&failure))?;
         let session = Session::new(&self.worker, self.origin, &role, [], Vec::new());
-        self.session = Some(session.map_err(|failure| error_of(&failure))?);
+        let session = session.map_err(|failure| error_of(&failure))?;
+        self.listing.enter(&session);
+        self.session = Some(session);
         self.databases = Databases::default();
         self.memory.move_to(&node.shared().buffers_of(&role));
         Ok(())
@@ -687,10 +673,10 @@ impl Client {
                     at += 3;
                 }
                 (word, Some(given), _) if is(word, "setname") => {
-                    if let Some(refusal) = refuse_name(given) {
+                    if let Err(refusal) = clients::check_name(given) {
                         return refusal;
                     }
-                    name = Some(detached(given));
+                    name = Some(given);
                     at += 2;
                 }
                 (word, ..) => {
@@ -709,7 +695,7 @@ impl Client {
         let id = i64::from(session.process());
         self.version = version;
         if let Some(name) = name {
-            self.name = name;
+            self.listing.set_name(name);
         }
         let number = if version == Version::Resp3 { 3 } else { 2 };
         let pair = |name: &str, value: Reply| (Reply::text(name), value);
@@ -722,29 +708,6 @@ impl Client {
             pair("role", Reply::text("master")),
             pair("modules", Reply::Array(Vec::new())),
         ])
-    }
-
-    fn client(&mut self, words: &[Bytes]) -> Reply {
-        let id = self.session.as_ref().map_or(0, Session::process);
-        let address = self.origin.client.map(|client| client.to_string());
-        match (&words[1].to_ascii_lowercase()[..], words.len()) {
-            (b"id", 2) => Reply::Integer(i64::from(id)),
-            (b"getname", 2) if self.name.is_empty() => Reply::Null,
-            (b"getname", 2) => Reply::Bulk(self.name.to_vec()),
-            (b"setname", 3) => refuse_name(&words[2]).unwrap_or_else(|| {
-                self.name = detached(&words[2]);
-                OK
-            }),
-            (b"setinfo", 4) | (b"no-evict" | b"no-touch", 3) => OK,
-            (b"info" | b"list", 2) => Reply::text(format!(
-                "id={id} addr={} name={} db={} resp={}\n",
-                address.unwrap_or_default(),
-                String::from_utf8_lossy(&self.name),
-                self.database,
-                if self.version == Version::Resp3 { 3 } else { 2 },
-            )),
-            _ => unknown_part(words),
-        }
     }
 
     /// Returns the client's session, and whether the Redis database `at` has tables.
@@ -783,17 +746,6 @@ impl Client {
         let session = session.ok_or_else(|| Failure::internal("a client without a session"))?;
         query.run(session, database, parameters).await
     }
-}
-
-/// The error for a name that a client may not give itself.
-fn refuse_name(name: &[u8]) -> Option<Reply> {
-    if name.len() > NAME_BYTES_MAX {
-        return Some(Reply::error(format!(
-            "ERR Client names cannot be longer than {NAME_BYTES_MAX} bytes."
-        )));
-    }
-    let text = "ERR Client names cannot contain spaces, newlines or special characters.";
-    (!name.iter().all(u8::is_ascii_graphic)).then(|| Reply::error(text))
 }
 
 fn shown(reply: Result<Reply, Failure>) -> Reply {

@@ -53,6 +53,8 @@ impl Watched {
 #[derive(Default)]
 pub struct Databases {
     known: [Option<Tables>; DATABASES],
+    /// A database whose tables a transaction has missed. They are created before the next attempt.
+    pub wanted: Option<usize>,
 }
 
 /// Consecutive pipelined requests of one Redis client that run as one batch. They are either all reads or all writes.
@@ -142,10 +144,16 @@ impl Databases {
         Ok(known.clone())
     }
 
-    /// Returns the tables of a Redis database, and creates them if they do not exist.
+    /// Returns the tables of a Redis database, and creates them if they do not exist. Inside a transaction that is not
+    /// possible. It then fails with 40001, so that the transaction begins again.
     pub async fn make(&mut self, session: &mut Session, database: usize) -> Result<Tables> {
         if let Some(tables) = self.tables(session, database)? {
             return Ok(tables);
+        }
+        if session.is_in_transaction() {
+            self.wanted = Some(database);
+            let message = "the tables of a database must be created first";
+            return Err(Failure::new(SqlState::SerializationFailure, message));
         }
         let made = define(session, database).await;
         match self.tables(session, database)? {
@@ -388,6 +396,7 @@ fn about(key: &Bytes, version: u64) -> Call {
         seed: 0,
         is_together: false,
         is_part: false,
+        frozen_us: None,
     }
 }
 

@@ -1,9 +1,14 @@
 //! Commands on a key, whatever it holds.
 
-use super::keys::{Answer, Entry, Keys, Kind, fail};
+use bytes::Bytes;
+
+use super::connection::Client;
+use super::keys::{Answer, Entry, Halt, Keys, Kind, fail};
 use super::reply::Reply;
+use super::server::check_subcommand;
 use super::strings::moment;
-use super::words::{Call, is};
+use super::together::ask_all;
+use super::words::{Call, exact_integer, is};
 
 pub fn delete(keys: &mut Keys<'_>, call: &Call) -> Answer {
     let was_there = keys.find(call.word(1))?.is_some();
@@ -59,7 +64,7 @@ fn expire(keys: &mut Keys<'_>, call: &Call, unit: i64, is_span: bool) -> Answer 
             word => {
                 let word = String::from_utf8_lossy(word);
                 let error = Reply::error(format!("ERR Unsupported option {word}"));
-                return Err(super::keys::Halt::Error(error));
+                return Err(Halt::Error(error));
             }
         }
     }
@@ -144,4 +149,36 @@ pub fn expires_at_second(keys: &mut Keys<'_>, call: &Call) -> Answer {
 
 pub fn expires_at_millisecond(keys: &mut Keys<'_>, call: &Call) -> Answer {
     Ok(expiry(keys.find(call.word(1))?, |at_ms| at_ms))
+}
+
+/// Implements `OBJECT`. The encoding of a container is the one that Redis uses for a large one, whatever its size.
+pub async fn object(client: &mut Client, words: &[Bytes]) -> Answer {
+    let known = [
+        ("encoding", 3),
+        ("freq", 3),
+        ("idletime", 3),
+        ("refcount", 3),
+    ];
+    check_subcommand(words, &known).map_err(Halt::Error)?;
+    let Some(entry) = client.entry(&words[2]).await?.map_err(Halt::Error)? else {
+        return Ok(Reply::Null);
+    };
+    Ok(Reply::text(
+        match (&words[1].to_ascii_lowercase()[..], entry.kind) {
+            (b"refcount", _) => return Ok(Reply::Integer(1)),
+            (b"freq" | b"idletime", _) => return fail("ERR accesses to keys are not tracked"),
+            (_, Kind::Hash | Kind::Set) => "hashtable",
+            (_, Kind::List) => "quicklist",
+            (_, Kind::Sorted) => "skiplist",
+            (_, Kind::Stream) => "stream",
+            (_, Kind::String) => {
+                let start = ask_all(client, "getrange", &words[2], ["0", "44"].map(Bytes::from));
+                match start.await?.concat() {
+                    start if exact_integer(&start).is_some() => "int",
+                    start if start.len() <= 44 => "embstr",
+                    _ => "raw",
+                }
+            }
+        },
+    ))
 }

@@ -5,7 +5,7 @@
 use nodedb_types::budget;
 
 use super::keys::{Answer, fail};
-use super::reply::Reply;
+use super::reply::{Reply, Version};
 use super::words::{Call, exact_integer, float, is, matches, range, syntax};
 
 /// One item of a Redis value: a hash field with its value, a set member, or a sorted set member with its score.
@@ -115,16 +115,17 @@ pub fn random(items: &[Item], call: &Call) -> Answer<Done> {
         true => Reply::Double(item.score),
         false => value(item),
     };
-    kept(pairs(chosen.map(|item| (name(item), second(item))), call))
+    kept(pairs(
+        chosen.map(|item| (name(item), second(item))),
+        call.version,
+    ))
 }
 
 /// Two replies for each item: one behind another in RESP2, else in arrays of their own.
-fn pairs(all: impl Iterator<Item = (Reply, Reply)>, call: &Call) -> Reply {
-    match call.version {
-        super::reply::Version::Resp2 => Reply::Array(all.flat_map(|(a, b)| [a, b]).collect()),
-        super::reply::Version::Resp3 => {
-            Reply::Array(all.map(|(a, b)| Reply::Array(vec![a, b])).collect())
-        }
+pub fn pairs(all: impl Iterator<Item = (Reply, Reply)>, version: Version) -> Reply {
+    match version {
+        Version::Resp2 => Reply::Array(all.flat_map(|(a, b)| [a, b]).collect()),
+        Version::Resp3 => Reply::Array(all.map(|(a, b)| Reply::Array(vec![a, b])).collect()),
     }
 }
 
@@ -214,7 +215,7 @@ impl Wanted {
         kept(match self.with_scores {
             true => pairs(
                 chosen.map(|item| (name(item), Reply::Double(item.score))),
-                call,
+                call.version,
             ),
             false => Reply::Array(chosen.map(name).collect()),
         })
@@ -442,7 +443,7 @@ fn pop(items: &[Item], call: &Call, descends: bool) -> Answer<Done> {
     let reply = match count {
         // One member stands alone, not in an array of its own.
         None => Reply::Array(popped.flat_map(|(a, b)| [a, b]).collect()),
-        Some(_) => pairs(popped, call),
+        Some(_) => pairs(popped, call.version),
     };
     Ok((reply, places))
 }

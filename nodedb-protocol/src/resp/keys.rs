@@ -6,12 +6,13 @@
 //! |---|---|
 //! | `key` | |
 //! | `type` | `string`, `hash`, `list`, `set`, `zset` or `stream` |
-//! | `value` | of a string; of a stream its last id |
+//! | `value` | of a string; of a stream its [state](super::streams::State) |
 //! | `id`, `length` | of the others: the name and the number of their items |
 //! | `first` | where a list begins; of a sorted set the members whose names are shortened |
 //! | `expires_at` | |
 //!
-//! `redis.dbN_items` has the fields, members and elements. `redis.dbN_scores` has the members of sorted sets, and the
+//! `redis.dbN_items` has the fields, members and elements, and the [consumer groups](super::groups::records) of
+//! streams. `redis.dbN_scores` has the members of sorted sets, and the
 //! entries of streams, which need its ordered index too: their score is 0, and `whole` has their fields. Each item
 //! belongs to a key and an id. A new value gets a new id, so a key is deleted or replaced in one row: what belongs
 //! to the old id is noted in `redis.dbN_dropped`, and deleted later.
@@ -21,7 +22,7 @@
 use std::borrow::Cow;
 use std::sync::Arc;
 
-use nodedb_bridge::key_operation::{KeyRows, LISTED_MAX, Stop};
+use nodedb_bridge::key_operation::{KeyRow, KeyRows, LISTED_MAX, Stop};
 use nodedb_types::limits::KEY_BYTES_MAX;
 use nodedb_types::row::{self, RowView, ValueRef};
 use nodedb_types::{DataType, Failure, Value, key};
@@ -39,6 +40,8 @@ pub const DROPPED: usize = 3;
 /// Longest item that is part of its row's key. Of a longer one the key has the beginning and a hash.
 const SHORT_MAX: usize = 256;
 const HASH_BYTES: usize = 32;
+/// The bytes of a long item's name that are kept in its row's key, before the hash.
+pub const KEPT_BYTES: usize = SHORT_MAX + 1 - HASH_BYTES;
 
 pub const KEY_COLUMNS: [(&str, DataType); 7] = [
     ("key", DataType::Bytea),
@@ -110,7 +113,7 @@ impl Kind {
 #[derive(Clone, PartialEq, Debug)]
 pub struct Entry {
     pub kind: Kind,
-    /// For a Redis string, its value. For a Redis stream, the id of the last entry that was added. Empty for other types.
+    /// For a Redis string, its value. For a Redis stream, its encoded state. Empty for other types.
     pub value: Vec<u8>,
     /// The id that links a Redis key to the rows that store its items, such as hash fields or list elements.
     pub id: i64,
@@ -138,11 +141,12 @@ impl Halt {
         Halt::Error(Reply::error(text))
     }
 
-    /// Returns the Redis error reply in a `Halt::Error`. It is for code that reads no rows, such as argument parsing. No
-    /// other variant can arise there, so any other becomes an internal error.
+    /// Returns the Redis error reply or the failure that has stopped a command. It is for code outside of key operations.
+    /// No other variant can arise there, so any other becomes an internal error.
     pub fn into_reply(self) -> Result<Reply, Failure> {
         match self {
             Halt::Error(error) => Ok(error),
+            Halt::Stop(Stop::Failed(failure)) => Err(failure),
             _ => Err(Failure::internal(
                 "rows were read outside of a key operation",
             )),
@@ -165,6 +169,11 @@ impl From<Failure> for Halt {
 pub type Answer<T = Reply> = Result<T, Halt>;
 
 pub fn fail<T>(text: &'static str) -> Answer<T> {
+    Err(Halt::Error(Reply::error(text)))
+}
+
+/// Ends a command with an error reply. `text` begins with the error code.
+pub fn fail_with<T>(text: String) -> Answer<T> {
     Err(Halt::Error(Reply::error(text)))
 }
 
@@ -247,7 +256,7 @@ pub fn place(name: &[u8]) -> Answer<Vec<u8>> {
 /// What an item is called in the key of its row; `None`: as it is.
 fn shortened(item: &[u8]) -> Option<Vec<u8>> {
     is_shortened(item).then(|| {
-        let mut short = item[..SHORT_MAX + 1 - HASH_BYTES].to_vec();
+        let mut short = item[..KEPT_BYTES].to_vec();
         short.extend_from_slice(digest(&SHA256, item).as_ref());
         short
     })
@@ -275,11 +284,21 @@ pub struct Keys<'a> {
     rows: &'a mut dyn KeyRows,
     /// The name of the command's key, and its [`place`].
     own: Option<(&'a [u8], &'a [u8])>,
+    /// The time that the command sees instead of the clock.
+    frozen_us: Option<i64>,
 }
 
 impl<'a> Keys<'a> {
-    pub fn new(rows: &'a mut dyn KeyRows, own: Option<(&'a [u8], &'a [u8])>) -> Keys<'a> {
-        Keys { rows, own }
+    pub fn new(
+        rows: &'a mut dyn KeyRows,
+        own: Option<(&'a [u8], &'a [u8])>,
+        frozen_us: Option<i64>,
+    ) -> Keys<'a> {
+        Keys {
+            rows,
+            own,
+            frozen_us,
+        }
     }
 
     fn place(&self, name: &[u8]) -> Answer<Cow<'a, [u8]>> {
@@ -289,19 +308,35 @@ impl<'a> Keys<'a> {
         }
     }
 
+    fn now_us(&self) -> i64 {
+        self.frozen_us.unwrap_or_else(|| self.rows.now_us())
+    }
+
+    /// Reads the row of a key, and judges its expiry by the time that the command sees.
+    fn row(&mut self, place: &[u8]) -> Answer<Option<KeyRow>> {
+        let mut found = self.rows.get(KEYS, place)?;
+        if let Some(now_us) = self.frozen_us
+            && let Some(found) = found.as_mut().filter(|found| found.is_expired)
+        {
+            let expires_us = Entry::decode(&found.row)?.expires_us;
+            found.is_expired = expires_us.is_some_and(|at| at <= now_us);
+        }
+        Ok(found)
+    }
+
     pub fn now_ms(&self) -> i64 {
-        self.rows.now_us() / 1000
+        self.now_us() / 1000
     }
 
     pub fn find(&mut self, name: &[u8]) -> Answer<Option<Entry>> {
-        let found = self.rows.get(KEYS, &self.place(name)?)?;
+        let found = self.row(&self.place(name)?)?;
         let found = found.filter(|found| !found.is_expired);
         Ok(found.map(|found| Entry::decode(&found.row)).transpose()?)
     }
 
     /// Returns the row version of a Redis key for `WATCH`, or 0 if the key does not exist.
     pub fn version(&mut self, name: &[u8]) -> Answer<u64> {
-        let found = self.rows.get(KEYS, &self.place(name)?)?;
+        let found = self.row(&self.place(name)?)?;
         let found = found.filter(|found| !found.is_expired);
         Ok(found.map_or(0, |found| found.version.0))
     }
@@ -317,7 +352,7 @@ impl<'a> Keys<'a> {
 
     /// Stores `entry` as the row of the Redis key `name`. If `entry` has already expired, deletes the key instead.
     pub fn save(&mut self, name: &[u8], entry: &Entry) -> Answer<()> {
-        if entry.expires_us.is_some_and(|at| at <= self.rows.now_us()) {
+        if entry.expires_us.is_some_and(|at| at <= self.now_us()) {
             return self.delete(name);
         }
         let row = match entry.encode(name) {
@@ -331,7 +366,7 @@ impl<'a> Keys<'a> {
 
     /// Notes the items of a value that has expired and is about to be replaced.
     fn drop_expired(&mut self, name: &[u8], place: &[u8]) -> Answer<()> {
-        let found = self.rows.get(KEYS, place)?;
+        let found = self.row(place)?;
         match found.filter(|found| found.is_expired) {
             Some(found) => self.drop_items(name, Some(&Entry::decode(&found.row)?)),
             None => Ok(()),
@@ -366,7 +401,7 @@ impl<'a> Keys<'a> {
 
     /// Notes that items belong to nothing any more.
     fn drop_items(&mut self, name: &[u8], old: Option<&Entry>) -> Answer<()> {
-        let Some(old) = old.filter(|old| old.length > 0) else {
+        let Some(old) = old.filter(|old| old.length > 0 || old.kind == Kind::Stream) else {
             return Ok(());
         };
         let mut bytes = place(name)?;
@@ -374,7 +409,7 @@ impl<'a> Keys<'a> {
         let values = [
             Value::Bytea(name.to_vec()),
             Value::Int8(old.id),
-            Value::TimestampTz(self.rows.now_us()),
+            Value::TimestampTz(self.now_us()),
         ];
         let types = DROPPED_COLUMNS.map(|(_, data_type)| data_type);
         let row = row::encode(&values, &types)?;
@@ -442,6 +477,12 @@ impl<'a> Keys<'a> {
             ValueRef::Bytea(value) => Some(value.to_vec()),
             _ => Some(Vec::new()),
         })
+    }
+
+    /// Reads one entry of the stream `name`, whose internal id is `id`. `entry` is the encoded entry id.
+    pub fn entry(&mut self, name: &[u8], id: i64, entry: &[u8]) -> Answer<Option<Item>> {
+        let row = self.item_row(SCORES, name, id, entry)?;
+        Ok(row.map(|row| item_of(&row, Kind::Stream)).transpose()?)
     }
 
     pub fn has_item(&mut self, table: usize, name: &[u8], id: i64, item: &[u8]) -> Answer<bool> {

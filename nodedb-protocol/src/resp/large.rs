@@ -15,7 +15,7 @@ use super::command::{Run, named};
 use super::connection::Client;
 use super::items::Item;
 use super::keys::{Halt, Kind};
-use super::lists::take_out;
+use super::lists::{Search, take_out};
 use super::multi_key::{Answer, ask_for};
 use super::parts::ITEMS_MAX;
 use super::query::Query;
@@ -148,6 +148,22 @@ async fn of_list(client: &mut Client, words: &[Bytes]) -> Result<Reply> {
             let name = Bytes::copy_from_slice(name);
             let popped = pop(client, &name, key, first.min(length)).await?;
             Ok(joined(&popped))
+        }
+        b"lpos" => {
+            let (mut search, mut examined) = match Search::parse(&words[3..]) {
+                Ok(search) => (search, 0),
+                Err(halt) => return halt.into_reply(),
+            };
+            while let Some(places) = search.window(length, examined, ITEMS_MAX as i64) {
+                examined += places.end - places.start;
+                let ends = [places.start, places.end - 1].map(|at| Bytes::from(at.to_string()));
+                let part = client
+                    .alone([["lrange".into(), key.clone()], ends].concat())
+                    .await?;
+                let values = Answer::read(part).texts().unwrap_or_default();
+                search.examine(places.start, &values, &words[2]);
+            }
+            Ok(search.reply())
         }
         b"ltrim" => {
             let kept = range(first, second, length as usize);

@@ -8,11 +8,10 @@ use nodedb_types::{Result, Value};
 use super::connection::Client;
 use super::items::Item;
 use super::keys::{Entry, Halt, Kind};
-use super::multi_key::ask_for;
 use super::parts::ITEMS_MAX;
 use super::query::Query;
 use super::reply::Reply;
-use super::streams::{Options, Range, decode_id, fields, id_text, last_id, shown};
+use super::streams::{Options, Range, decode_id, discard, id_text, shown};
 use super::together;
 use super::words::is;
 
@@ -105,39 +104,16 @@ async fn add_and_trim(client: &mut Client, words: &[Bytes]) -> Result<Reply> {
             };
             excess.ids = decode_id(&last.name)..=*excess.ids.end();
             removed += items.len();
-            let ids = items.iter().map(|item| id_word(&item.name));
-            let deletion = ["xdel".into(), key.clone()].into_iter().chain(ids);
-            client.alone(deletion.collect()).await?;
+            let ids = items.into_iter().map(|item| item.name);
+            if let Err(halt) = client.operate(discard, key, ids, true).await {
+                return halt.into_reply();
+            }
         }
     }
     Ok(added.unwrap_or(Reply::Integer(removed as i64)))
 }
 
-fn id_word(name: &[u8]) -> Bytes {
+/// Returns the id of a stream entry as a word of a command. `name` is the encoded id.
+pub fn id_word(name: &[u8]) -> Bytes {
     id_text(decode_id(name)).into()
-}
-
-/// Copies the Redis stream at the key `from` to the key `to`, entry by entry. `to` must not exist, and the caller must
-/// have begun a transaction.
-pub async fn copy(client: &mut Client, from: &Bytes, to: &Bytes) -> Result<()> {
-    let Ok(Some(stream)) = find(client, from).await? else {
-        return Ok(());
-    };
-    let mut copied = 0;
-    while copied < last_id(&stream) {
-        let items = read(client, from, &stream, &Range::after(copied, ITEMS_MAX)).await?;
-        for item in &items {
-            let start = vec!["xadd".into(), to.clone(), id_word(&item.name)];
-            client.all(vec![[start, fields(item)].concat()]).await?;
-        }
-        let Some(last) = items.last() else {
-            // The last entry was deleted. Adding and deleting it gives the copy the same last id.
-            let (id, empty) = (id_word(&stream.value), Bytes::new());
-            ask_for(client, "xadd", &[to, &id, &empty, &empty]).await?;
-            ask_for(client, "xdel", &[to, &id]).await?;
-            break;
-        };
-        copied = decode_id(&last.name).max(copied + 1);
-    }
-    Ok(())
 }

@@ -4,10 +4,12 @@
 
 use std::ops::Range;
 
+use bytes::Bytes;
+
 use super::keys::{Answer, Entry, Halt, ITEMS, Keys, Kind, fail, position};
 use super::parts::ITEMS_MAX;
 use super::reply::{OK, Reply};
-use super::words::{Call, range};
+use super::words::{Call, exact_integer, integer, is, range, syntax};
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum End {
@@ -274,9 +276,9 @@ pub fn remove(keys: &mut Keys<'_>, call: &Call) -> Answer {
 
 pub fn insert(keys: &mut Keys<'_>, call: &Call) -> Answer {
     let behind = match call.word(2) {
-        word if super::words::is(word, "before") => 0,
-        word if super::words::is(word, "after") => 1,
-        _ => return super::words::syntax(),
+        word if is(word, "before") => 0,
+        word if is(word, "after") => 1,
+        _ => return syntax(),
     };
     let name = call.word(1);
     let Some(list) = keys.of_kind(name, Kind::List)? else {
@@ -289,4 +291,110 @@ pub fn insert(keys: &mut Keys<'_>, call: &Call) -> Answer {
     values.insert(at + behind, call.word(4).to_vec());
     rewrite(keys, name, list, &values)?;
     Ok(Reply::Integer(values.len() as i64))
+}
+
+/// The options and the progress of an `LPOS`.
+pub struct Search {
+    is_backward: bool,
+    /// The matches that are still to be skipped.
+    skipped: u64,
+    /// The most matches to return, if the reply is an array.
+    count: Option<usize>,
+    /// The most elements to look at.
+    examined_max: i64,
+    found: Vec<Reply>,
+}
+
+impl Search {
+    /// Reads the options of `LPOS`, which follow the element.
+    pub fn parse(options: &[Bytes]) -> Answer<Search> {
+        let (mut rank, mut count, mut examined_max) = (1, None, i64::MAX);
+        for option in options.chunks(2) {
+            let limit = |error: &'static str| match exact_integer(&option[1]) {
+                Some(0) => Ok(i64::MAX),
+                Some(limit @ 1..) => Ok(limit),
+                _ => fail(error),
+            };
+            match option {
+                [word, value] if is(word, "rank") => rank = integer(value)?,
+                [word, _] if is(word, "count") => {
+                    count = Some(limit("ERR COUNT can't be negative")? as usize)
+                }
+                [word, _] if is(word, "maxlen") => {
+                    examined_max = limit("ERR MAXLEN can't be negative")?
+                }
+                _ => return syntax(),
+            }
+            if rank == 0 {
+                return fail(
+                    "ERR RANK can't be zero: use 1 to start from the first match, 2 from the second ... or use \
+                     negative to start from the end of the list",
+                );
+            }
+        }
+        Ok(Search {
+            is_backward: rank < 0,
+            skipped: rank.unsigned_abs() - 1,
+            count,
+            examined_max,
+            found: Vec::new(),
+        })
+    }
+
+    /// Returns the next places to look at in a list of `length` elements, after `examined` of them. `None` ends the search.
+    pub fn window(&self, length: i64, examined: i64, size: i64) -> Option<Range<i64>> {
+        let end = (examined + size).min(length).min(self.examined_max);
+        let places = if self.is_backward {
+            length - end..length - examined
+        } else {
+            examined..end
+        };
+        (examined < end && self.found.len() < self.count.unwrap_or(1)).then_some(places)
+    }
+
+    /// Looks for `element` among `values`, the first of which is at the place `start`.
+    pub fn examine<T: AsRef<[u8]>>(&mut self, start: i64, values: &[T], element: &[u8]) {
+        let matches = (start..)
+            .zip(values)
+            .filter(|(_, value)| value.as_ref() == element);
+        let mut places: Vec<i64> = matches.map(|(at, _)| at).collect();
+        if self.is_backward {
+            places.reverse();
+        }
+        let skipped = self.skipped.min(places.len() as u64);
+        self.skipped -= skipped;
+        self.found.extend(
+            places
+                .into_iter()
+                .skip(skipped as usize)
+                .map(Reply::Integer),
+        );
+        self.found.truncate(self.count.unwrap_or(1));
+    }
+
+    pub fn reply(mut self) -> Reply {
+        match self.count {
+            Some(_) => Reply::Array(self.found),
+            None => self.found.pop().unwrap_or(Reply::Null),
+        }
+    }
+}
+
+/// Implements `LPOS`.
+pub fn find(keys: &mut Keys<'_>, call: &Call) -> Answer {
+    let (name, mut search, mut examined) = (call.word(1), Search::parse(call.rest(3))?, 0);
+    let Some(list) = keys.of_kind(name, Kind::List)? else {
+        return Ok(search.reply());
+    };
+    // Most searches end early, so the windows begin small.
+    while let Some(places) = search.window(list.length, examined, 8 + 3 * examined) {
+        examined += places.end - places.start;
+        check_size(0..examined)?;
+        search.examine(
+            places.start,
+            &read_all(keys, name, &list, places)?,
+            call.word(2),
+        );
+    }
+    Ok(search.reply())
 }

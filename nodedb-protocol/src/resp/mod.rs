@@ -8,29 +8,41 @@
 //! |---|---|
 //! | [`request`], [`reply`] | what is on the wire |
 //! | [`command`] | the table of commands on keys |
+//! | [`definition`] | the definitions of all commands, and `COMMAND` |
 //! | [`keys`] | the tables behind them, as commands see them |
 //! | `strings`, `hashes`, `lists`, `sets`, `sorted`, `streams`, `generic` | what these commands do, each as a key operation on a core |
 //! | `items` | commands on all items of a value |
 //! | `large` | the same where there are many, and long lists |
 //! | `ranks` | the same for sorted sets, by an index |
 //! | `large_streams` | the same for streams, by that index too |
+//! | [`groups`] | consumer groups of streams |
+//! | `bitmaps`, `hyperloglog`, `geo` | structures that are stored in strings and sorted sets |
+//! | [`script`] | Lua scripts |
 //! | `blocking`, [`waiters`] | commands that wait for a key |
 //! | [`pubsub`] | publish and subscribe |
 //! | `parts` | commands with many words |
-//! | `multi_key`, `together` | commands on several keys that depend on one another |
+//! | `multi_key`, `together`, `copy`, `algebra`, `sort` | commands on several keys that depend on one another |
 //! | [`database`] | running them: tables, groups, `MULTI` |
 //! | `memory` | counting what a client holds |
 //! | `query` | the SQL statements behind large commands |
 //! | [`collect`] | background deletion of expired keys and orphaned items |
-//! | [`connection`], `server` | commands about the connection and the server |
+//! | [`connection`], `clients`, `server` | commands about the connection and the server |
 
+mod algebra;
+mod bitmaps;
 mod blocking;
+mod clients;
 pub mod collect;
 mod command;
 mod connection;
+mod copy;
 mod database;
+mod definition;
 mod generic;
+mod geo;
+mod groups;
 mod hashes;
+mod hyperloglog;
 mod items;
 mod keys;
 mod large;
@@ -45,9 +57,11 @@ mod ranks;
 mod reply;
 mod request;
 pub mod scan;
+mod script;
 mod server;
 mod sets;
 mod shared;
+mod sort;
 mod sorted;
 mod streams;
 mod strings;
@@ -216,6 +230,7 @@ impl Wire<'_> {
                 return false;
             };
             idle.set(false);
+            clients::show(client);
             reply.encode(client.version(), self.out);
             client.answer_all(blocked.rest, self.out).await;
         }

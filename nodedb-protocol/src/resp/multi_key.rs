@@ -1,4 +1,4 @@
-//! Commands on several keys that depend on one another.
+//! The table of the commands that run as a transaction of several steps, and those on several lists, sets and strings.
 
 use bytes::Bytes;
 use futures::FutureExt;
@@ -7,41 +7,61 @@ use nodedb_types::Result;
 
 use super::command::number;
 use super::connection::Client;
-use super::reply::{OK, Reply, header};
-use super::together::Steps;
+use super::reply::{Reply, header};
+use super::together::{Steps, steps};
 use super::words::is;
+use super::{algebra, bitmaps, copy, generic, geo, groups, hyperloglog, sort};
 
 /// The definition of a multi-key command: its name, its arity, whether it writes, and its implementation.
 pub type MultiKeyCommand = (&'static str, i32, bool, Steps);
 
+#[rustfmt::skip]
 pub static COMMANDS: &[MultiKeyCommand] = &[
-    ("copy", -3, true, |client, words| {
-        copy(client, words).boxed_local()
-    }),
-    ("lmove", 5, true, |client, words| {
-        move_element(client, words).boxed_local()
-    }),
-    ("msetnx", -3, true, |client, words| {
-        set_all_new(client, words).boxed_local()
-    }),
-    ("rename", 3, true, |client, words| {
-        rename(client, words).boxed_local()
-    }),
-    ("renamenx", 3, true, |client, words| {
-        rename(client, words).boxed_local()
-    }),
-    ("rpoplpush", 3, true, |client, words| {
-        move_element(client, words).boxed_local()
-    }),
+    ("bitop", -4, true, |c, w| steps(bitmaps::combine(c, w))),
+    ("copy", -3, true, |c, w| steps(copy::copy(c, w))),
+    ("geoadd", -5, true, |c, w| steps(geo::add(c, w))),
+    ("geodist", -4, false, |c, w| steps(geo::distance(c, w))),
+    ("geohash", -2, false, |c, w| steps(geo::describe(c, w))),
+    ("geopos", -2, false, |c, w| steps(geo::describe(c, w))),
+    ("georadius", -6, true, |c, w| steps(geo::search(c, w))),
+    ("georadius_ro", -6, false, |c, w| steps(geo::search(c, w))),
+    ("georadiusbymember", -5, true, |c, w| steps(geo::search(c, w))),
+    ("georadiusbymember_ro", -5, false, |c, w| steps(geo::search(c, w))),
+    ("geosearch", -7, false, |c, w| steps(geo::search(c, w))),
+    ("geosearchstore", -8, true, |c, w| steps(geo::search(c, w))),
+    ("lmove", 5, true, |c, w| move_element(c, w).boxed_local()),
+    ("move", 3, true, |c, w| steps(copy::move_key(c, w))),
+    ("msetnx", -3, true, |c, w| set_all_new(c, w).boxed_local()),
+    ("object", -2, false, |c, w| steps(generic::object(c, w))),
+    ("pfcount", -2, false, |c, w| steps(hyperloglog::count(c, w))),
+    ("pfmerge", -2, true, |c, w| steps(hyperloglog::merge(c, w))),
+    ("rename", 3, true, |c, w| steps(copy::rename(c, w))),
+    ("renamenx", 3, true, |c, w| steps(copy::rename(c, w))),
+    ("rpoplpush", 3, true, |c, w| move_element(c, w).boxed_local()),
     ("sdiff", -2, false, combine),
     ("sdiffstore", -3, true, combine),
     ("sinter", -2, false, combine),
+    ("sintercard", -3, false, |c, w| steps(algebra::count_common(c, w))),
     ("sinterstore", -3, true, combine),
-    ("smove", 4, true, |client, words| {
-        move_member(client, words).boxed_local()
-    }),
+    ("smove", 4, true, |c, w| move_member(c, w).boxed_local()),
+    ("sort", -2, true, |c, w| steps(sort::answer(c, w))),
+    ("sort_ro", -2, false, |c, w| steps(sort::answer(c, w))),
     ("sunion", -2, false, combine),
     ("sunionstore", -3, true, combine),
+    ("xautoclaim", -6, true, |c, w| steps(groups::pending::claim_idle(c, w))),
+    ("xclaim", -6, true, |c, w| steps(groups::pending::claim(c, w))),
+    ("xgroup", -2, true, |c, w| steps(groups::manage(c, w))),
+    ("xinfo", -2, false, |c, w| steps(groups::info::answer(c, w))),
+    ("xpending", -3, false, |c, w| steps(groups::pending::list(c, w))),
+    ("xsetid", -3, true, |c, w| steps(groups::set_id(c, w))),
+    ("zdiff", -3, false, |c, w| steps(algebra::combine(c, w))),
+    ("zdiffstore", -4, true, |c, w| steps(algebra::combine(c, w))),
+    ("zinter", -3, false, |c, w| steps(algebra::combine(c, w))),
+    ("zintercard", -3, false, |c, w| steps(algebra::combine(c, w))),
+    ("zinterstore", -4, true, |c, w| steps(algebra::combine(c, w))),
+    ("zrangestore", -5, true, |c, w| steps(algebra::store_range(c, w))),
+    ("zunion", -3, false, |c, w| steps(algebra::combine(c, w))),
+    ("zunionstore", -4, true, |c, w| steps(algebra::combine(c, w))),
 ];
 
 /// Words of one command that copies items.
@@ -222,91 +242,4 @@ async fn set_all_new(client: &mut Client, words: &[Bytes]) -> Result<Reply> {
         Answer::Error(error) => Ok(error),
         _ => Ok(Reply::Integer(1)),
     }
-}
-
-async fn rename(client: &mut Client, words: &[Bytes]) -> Result<Reply> {
-    let (from, to) = (&words[1], &words[2]);
-    let only_new = is(&words[0], "renamenx");
-    let is_there = |answer| matches!(answer, Answer::Number(1));
-    if !is_there(ask_for(client, "exists", &[from]).await?) {
-        return Ok(Reply::error("ERR no such key"));
-    }
-    if only_new && is_there(ask_for(client, "exists", &[to]).await?) {
-        return Ok(Reply::Integer(0));
-    }
-    if from != to {
-        duplicate(client, from, to).await?;
-        ask_for(client, "del", &[from]).await?;
-    }
-    Ok(if only_new { Reply::Integer(1) } else { OK })
-}
-
-async fn copy(client: &mut Client, words: &[Bytes]) -> Result<Reply> {
-    let replaces = match &words[3..] {
-        [] => false,
-        [word] if is(word, "replace") => true,
-        _ => return Ok(Reply::error("ERR syntax error")),
-    };
-    let (from, to) = (&words[1], &words[2]);
-    if from == to {
-        return Ok(Reply::error(
-            "ERR source and destination objects are the same",
-        ));
-    }
-    let is_there = |answer| matches!(answer, Answer::Number(1));
-    let is_free = replaces || !is_there(ask_for(client, "exists", &[to]).await?);
-    if !is_free || !is_there(ask_for(client, "exists", &[from]).await?) {
-        return Ok(Reply::Integer(0));
-    }
-    duplicate(client, from, to).await?;
-    Ok(Reply::Integer(1))
-}
-
-/// Gives a key the value and the expiry of another one.
-async fn duplicate(client: &mut Client, from: &Bytes, to: &Bytes) -> Result<()> {
-    ask_for(client, "del", &[to]).await?;
-    let Answer::Text(Some(kind)) = ask_for(client, "type", &[from]).await? else {
-        return Ok(());
-    };
-    let (first, last) = (&Bytes::from_static(b"0"), &Bytes::from_static(b"-1"));
-    let (read, add_with) = match &kind[..] {
-        b"string" => {
-            if let Answer::Text(Some(value)) = ask_for(client, "get", &[from]).await? {
-                ask_for(client, "set", &[to, &value]).await?;
-            }
-            (Answer::Text(None), "set")
-        }
-        b"stream" => {
-            super::large_streams::copy(client, from, to).await?;
-            (Answer::Text(None), "xadd")
-        }
-        b"hash" => (ask_for(client, "hgetall", &[from]).await?, "hset"),
-        b"set" => (ask_for(client, "smembers", &[from]).await?, "sadd"),
-        b"list" => (
-            ask_for(client, "lrange", &[from, first, last]).await?,
-            "rpush",
-        ),
-        _ => {
-            let mut pairs = Vec::new();
-            let range = [from, first, last];
-            for member in ask_for(client, "zrange", &range)
-                .await?
-                .texts()
-                .unwrap_or_default()
-            {
-                if let Answer::Text(Some(score)) =
-                    ask_for(client, "zscore", &[from, &member]).await?
-                {
-                    pairs.extend([score, member]);
-                }
-            }
-            (Answer::Texts(pairs), "zadd")
-        }
-    };
-    add(client, add_with, to, &read.texts().unwrap_or_default()).await?;
-    if let Answer::Number(at @ 1..) = ask_for(client, "pexpiretime", &[from]).await? {
-        let at = Bytes::from(at.to_string());
-        ask_for(client, "pexpireat", &[to, &at]).await?;
-    }
-    Ok(())
 }

@@ -29,6 +29,7 @@ fn form(words: &[Bytes]) -> Option<(usize, usize, Whole)> {
         b"del" | b"unlink" => (1, 1, Whole::Sum),
         b"mset" => (1, 2, Whole::Last),
         b"hdel" | b"sadd" | b"srem" | b"xdel" | b"zrem" => (2, 1, Whole::Sum),
+        b"xack" => (3, 1, Whole::Sum),
         b"hset" => (2, 2, Whole::Sum),
         b"hmset" => (2, 2, Whole::Last),
         b"hmget" | b"smismember" | b"zmscore" => (2, 1, Whole::Array),

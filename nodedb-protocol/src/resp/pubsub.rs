@@ -5,7 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
 use nodedb_bridge::account::Charge;
@@ -13,9 +13,10 @@ use nodedb_types::Result;
 use tokio::sync::Notify;
 
 use super::connection::Client;
+use super::memory::Held;
 use super::reply::{Reply, Version};
 use super::server::unknown_part;
-use super::shared::Shared;
+use super::shared::{Shared, locked};
 use super::words::{is, matches};
 
 /// The names of the pub/sub commands, each with its arity (the number of arguments, including the name).
@@ -24,7 +25,10 @@ pub const COMMANDS: &[(&str, i32)] = &[
     ("publish", 3),
     ("pubsub", -2),
     ("punsubscribe", -1),
+    ("spublish", 3),
+    ("ssubscribe", -2),
     ("subscribe", -2),
+    ("sunsubscribe", -1),
     ("unsubscribe", -1),
 ];
 
@@ -44,9 +48,10 @@ const SUBSCRIPTION_BYTES: usize = 512;
 /// Steps of matching, at worst, after which a command lets other connections run.
 const MATCH_STEPS_MAX: usize = 1 << 20;
 
-/// Positions of channels and patterns in arrays of two.
+/// The kinds of subscriptions, as positions in arrays of three. Shard channels have names of their own, and match no pattern.
 const CHANNELS: usize = 0;
 const PATTERNS: usize = 1;
+const SHARD_CHANNELS: usize = 2;
 
 /// The mailboxes of each channel or pattern, by the subscriber's number.
 type Subscribers = BTreeMap<Bytes, BTreeMap<u64, Arc<Mailbox>>>;
@@ -55,12 +60,14 @@ type Subscribers = BTreeMap<Bytes, BTreeMap<u64, Arc<Mailbox>>>;
 #[derive(Default)]
 pub struct Broker {
     /// Copied on write, so that patterns are matched without the lock.
-    subscribers: Mutex<[Arc<Subscribers>; 2]>,
+    subscribers: Mutex<[Arc<Subscribers>; 3]>,
     last_number: AtomicU64,
     backlog_bytes: AtomicUsize,
 }
 
 struct Message {
+    /// The kind of the subscription that it is for.
+    kind: usize,
     /// The pattern that matched; `None` for a subscription to the channel itself.
     pattern: Option<Bytes>,
     channel: Bytes,
@@ -89,13 +96,9 @@ pub struct Subscriber {
     broker: Arc<Broker>,
     number: u64,
     mailbox: Arc<Mailbox>,
-    names: [BTreeSet<Bytes>; 2],
+    names: [BTreeSet<Bytes>; 3],
     /// The longest name so far, bytes, and the charge for as many of these as there were at the last subscription.
     memory: (usize, Option<Charge>),
-}
-
-fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 impl Message {
@@ -135,11 +138,12 @@ impl Broker {
         locked(&self.subscribers)[kind].clone()
     }
 
-    async fn address(&self, channel: &[u8], payload: &[u8]) -> Vec<Delivery> {
+    async fn address(&self, kind: usize, channel: &[u8], payload: &[u8]) -> Vec<Delivery> {
         // A slice would keep the whole buffer of the request alive.
         let [channel, payload] = [channel, payload].map(Bytes::copy_from_slice);
         let to = |mailbox: &Arc<Mailbox>, pattern: Option<&Bytes>| {
             let message = Message {
+                kind: if pattern.is_some() { PATTERNS } else { kind },
                 pattern: pattern.cloned(),
                 channel: channel.clone(),
                 payload: payload.clone(),
@@ -147,8 +151,11 @@ impl Broker {
             Delivery(mailbox.clone(), message)
         };
         let mut deliveries = Vec::new();
-        if let Some(mailboxes) = locked(&self.subscribers)[CHANNELS].get(&channel) {
+        if let Some(mailboxes) = locked(&self.subscribers)[kind].get(&channel) {
             deliveries.extend(mailboxes.values().map(|mailbox| to(mailbox, None)));
+        }
+        if kind == SHARD_CHANNELS {
+            return deliveries;
         }
         let mut steps = 0;
         for (pattern, mailboxes) in self.snapshot(PATTERNS).iter() {
@@ -182,6 +189,21 @@ impl Subscriber {
 
     fn count(&self) -> usize {
         self.names.iter().map(BTreeSet::len).sum()
+    }
+
+    /// Returns the numbers of its channels, patterns and shard channels.
+    pub fn counts(&self) -> [usize; 3] {
+        self.names.each_ref().map(BTreeSet::len)
+    }
+
+    /// The number that confirms a change of a subscription of this kind. Shard channels are counted apart.
+    fn confirmed_count(&self, kind: usize) -> usize {
+        let [channels, patterns, shard_channels] = self.counts();
+        if kind == SHARD_CHANNELS {
+            shard_channels
+        } else {
+            channels + patterns
+        }
     }
 
     fn add(&mut self, kind: usize, name: &[u8]) {
@@ -218,11 +240,9 @@ impl Subscriber {
             backlog.bytes -= message.bytes();
             let total = &self.broker.backlog_bytes;
             total.fetch_sub(message.bytes(), Ordering::Relaxed);
-            let (kind, name, label) = match &message.pattern {
-                Some(pattern) => (PATTERNS, pattern, "pmessage"),
-                None => (CHANNELS, &message.channel, "message"),
-            };
-            if self.names[kind].contains(name) {
+            let name = message.pattern.as_ref().unwrap_or(&message.channel);
+            let label = ["message", "pmessage", "smessage"][message.kind];
+            if self.names[message.kind].contains(name) {
                 let parts = message.pattern.iter();
                 let parts = parts.chain([&message.channel, &message.payload]);
                 let parts = parts.map(|part| Reply::Bulk(part.to_vec()));
@@ -239,7 +259,7 @@ impl Subscriber {
 
 impl Drop for Subscriber {
     fn drop(&mut self) {
-        for kind in [CHANNELS, PATTERNS] {
+        for kind in [CHANNELS, PATTERNS, SHARD_CHANNELS] {
             for name in std::mem::take(&mut self.names[kind]) {
                 self.remove(kind, &name);
             }
@@ -263,8 +283,10 @@ pub fn receive(client: &mut Client, out: &mut Vec<u8>, bytes_max: usize) {
 
 /// Whether `name` is a Redis command that starts or ends pub/sub subscriptions, such as `SUBSCRIBE`.
 pub fn changes_subscriptions(name: &[u8]) -> bool {
-    let all = ["subscribe", "psubscribe", "unsubscribe", "punsubscribe"];
-    all.iter().any(|own| is(name, own))
+    let mut all = COMMANDS
+        .iter()
+        .filter(|(own, _)| own.ends_with("subscribe"));
+    all.any(|(own, _)| is(name, own))
 }
 
 /// Returns an error reply if the client is a RESP2 subscriber and may not use the command `name`. Such a client could not
@@ -284,11 +306,15 @@ pub fn refusal(client: &Client, name: &[u8]) -> Option<Reply> {
 /// Runs a Redis pub/sub command, such as `PUBLISH` or `SUBSCRIBE`, and returns its reply. `name` is the command name in
 /// lower case, and `words` is the whole request.
 pub async fn answer(client: &mut Client, name: &[u8], words: &[Bytes]) -> Result<Reply> {
-    let kind = if name[0] == b'p' { PATTERNS } else { CHANNELS };
+    let kind = match name {
+        b"psubscribe" | b"punsubscribe" => PATTERNS,
+        b"spublish" | b"ssubscribe" | b"sunsubscribe" => SHARD_CHANNELS,
+        _ => CHANNELS,
+    };
     if name.ends_with(b"unsubscribe") {
         return Ok(unsubscribe(client, name, kind, &words[1..]));
     }
-    let publishes = name == b"publish";
+    let publishes = name.ends_with(b"publish");
     if !client.channel_privilege(publishes)? {
         client.make_tables_of(0).await?;
         client.channel_privilege(publishes)?;
@@ -300,14 +326,18 @@ pub async fn answer(client: &mut Client, name: &[u8], words: &[Bytes]) -> Result
     }
     let broker = Shared::of(&client.worker.node).broker.clone();
     Ok(match name {
-        b"publish" => {
-            let deliveries = broker.address(&words[1], &words[2]).await;
+        b"publish" | b"spublish" => {
+            let deliveries = broker.address(kind, &words[1], &words[2]).await;
             let count = deliveries.len();
             match client.is_in_transaction() {
                 true if client.unsent.len() + count > UNSENT_MAX => {
                     return Ok(Reply::error("ERR too many messages in one transaction"));
                 }
-                true => client.unsent.extend(deliveries),
+                true => {
+                    // A script can publish much more than it has sent.
+                    client.hold_more(Held::Transaction, count.min(1) * words[2].len())?;
+                    client.unsent.extend(deliveries);
+                }
                 false => broker.deliver(deliveries),
             }
             Reply::Integer(count as i64)
@@ -352,7 +382,7 @@ fn subscribe(
     own.memory = (longest, Some(memory));
     for name in names {
         own.add(kind, name);
-        confirmation(command, Some(name), own.count()).encode(version, &mut out);
+        confirmation(command, Some(name), own.confirmed_count(kind)).encode(version, &mut out);
     }
     Reply::Raw(out.into())
 }
@@ -366,7 +396,7 @@ fn unsubscribe(client: &mut Client, command: &[u8], kind: usize, names: &[Bytes]
         (Some(own), []) => own.names[kind].iter().cloned().collect(),
         _ => names.to_vec(),
     };
-    let count = |own: &Option<Subscriber>| own.as_ref().map_or(0, Subscriber::count);
+    let count = |own: &Option<Subscriber>| own.as_ref().map_or(0, |own| own.confirmed_count(kind));
     if names.is_empty() {
         confirmation(command, None, count(&own)).encode(version, &mut out);
     }
@@ -380,11 +410,16 @@ fn unsubscribe(client: &mut Client, command: &[u8], kind: usize, names: &[Bytes]
     Reply::Raw(out.into())
 }
 
-/// `PUBSUB CHANNELS`, `NUMSUB` and `NUMPAT`.
+/// `PUBSUB CHANNELS`, `NUMSUB`, `NUMPAT`, `SHARDCHANNELS` and `SHARDNUMSUB`.
 async fn inspect(broker: &Broker, words: &[Bytes]) -> Reply {
-    let channels = broker.snapshot(CHANNELS);
-    match (&words[1].to_ascii_lowercase()[..], &words[2..]) {
-        (b"channels", given @ ([] | [_])) => {
+    let name = words[1].to_ascii_lowercase();
+    let channels = broker.snapshot(if name.starts_with(b"shard") {
+        SHARD_CHANNELS
+    } else {
+        CHANNELS
+    });
+    match (&name[..], &words[2..]) {
+        (b"channels" | b"shardchannels", given @ ([] | [_])) => {
             let pattern = given.first().map_or(&b"*"[..], |pattern| &pattern[..]);
             let (mut found, mut steps) = (Vec::new(), 0);
             for channel in channels.keys() {
@@ -394,7 +429,7 @@ async fn inspect(broker: &Broker, words: &[Bytes]) -> Reply {
             }
             Reply::Array(found)
         }
-        (b"numsub", names) => {
+        (b"numsub" | b"shardnumsub", names) => {
             let pairs = names.iter().flat_map(|name| {
                 let count = channels.get(name).map_or(0, BTreeMap::len);
                 [Reply::Bulk(name.to_vec()), Reply::Integer(count as i64)]

@@ -60,6 +60,15 @@ pub enum Query {
     Entries {
         descends: bool,
     },
+    /// Reads the shortened name, the whole name and the value of up to `$5` items, whose names are at least `$3` and less
+    /// than `$4`. `$1` is their key, and `$2` is its internal id.
+    Items {
+        descends: bool,
+    },
+    /// Counts a range of items, which has the parameters `$1` to `$4` of [`Query::Items`].
+    CountItems,
+    /// Deletes a range of items, which has the parameters `$1` to `$4` of [`Query::Items`].
+    DeleteItems,
     /// Reads the metadata of the sorted set `$1`: its id, its length and its number of overlong member names. A name is
     /// overlong if it does not fit in a primary key.
     SortedSet,
@@ -80,7 +89,7 @@ pub enum Query {
 pub enum Output {
     Count,
     Score,
-    /// Selects the names and scores of a Redis sorted set's members, in the set's order (reversed if `descends`). The last
+    /// Selects the names, scores and whole names of a sorted set's members, in the set's order (reversed if `descends`). The last
     /// two parameters of the SQL query are its `LIMIT` and `OFFSET`.
     Ordered {
         descends: bool,
@@ -161,7 +170,23 @@ impl Query {
                 relation(table),
             )
         };
+        let items = || {
+            sql!(
+                r#"FROM {} WHERE "key" = $1 AND "id" = $2 AND "item" >= $3 AND "item" < $4"#,
+                relation(Table::Items)
+            )
+        };
         match self {
+            Query::Items { descends } => {
+                let direction = sql!(if descends { "DESC" } else { "ASC" });
+                sql!(
+                    r#"SELECT "item", "whole", "value" {} ORDER BY "item" {} LIMIT $5"#,
+                    items(),
+                    direction
+                )
+            }
+            Query::CountItems => sql!("SELECT count(*) {}", items()),
+            Query::DeleteItems => sql!("DELETE {}", items()),
             Query::CountKeys => sql!("SELECT count(*), count(expires_at) FROM {}", keys),
             Query::AllKeys => sql!(r#"SELECT "key" FROM {}"#, keys),
             Query::FirstKeys => sql!(
@@ -221,7 +246,7 @@ fn members(scores: &Sql, output: Output, filter: Filter) -> Sql {
         Output::Ordered { descends } => {
             let direction = sql!(if descends { "DESC" } else { "ASC" });
             sql!(
-                r#"SELECT "item", "score" {} ORDER BY "score" {}, "item" {} LIMIT {} OFFSET {}"#,
+                r#"SELECT "item", "score", "whole" {} ORDER BY "score" {}, "item" {} LIMIT {} OFFSET {}"#,
                 rows,
                 direction,
                 direction,

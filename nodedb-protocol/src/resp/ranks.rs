@@ -2,15 +2,18 @@
 //! time in proportion to its length.
 //!
 //! Queries find the members that a command needs. The command then runs on those members only.
+//!
+//! The index has only the beginning of a long name. So it does not order members that have the same score and the same
+//! beginning. A range that ends among such members gets all of them. Ranks and ranges of names read such a set as a whole.
 
-use arrow::array::{AsArray, RecordBatch};
+use arrow::array::{Array, AsArray, RecordBatch};
 use arrow::datatypes::{Float64Type, Int64Type};
 use bytes::Bytes;
 use nodedb_types::{Result, Value};
 
 use super::connection::Client;
 use super::items::{By, Item, asked, score_of};
-use super::keys::Answer;
+use super::keys::{Answer, KEPT_BYTES};
 use super::query::Comparison::{AtLeast, AtMost, Equal, Greater, Less};
 use super::query::{Filter, Output, Query};
 use super::reply::Reply;
@@ -21,6 +24,7 @@ struct Set {
     key: Value,
     id: i64,
     length: i64,
+    has_long_names: bool,
 }
 
 /// The result of querying a large sorted set on behalf of a Redis command.
@@ -39,16 +43,21 @@ fn integer(batches: &[RecordBatch], column: usize) -> Option<i64> {
 }
 
 impl Set {
-    /// `None` where the order of the index is not that of the members, or there are none.
+    /// Returns `None` if the set does not exist.
     async fn open(client: &mut Client, key: &Bytes) -> Result<Option<Set>> {
         let key = Value::Bytea(key.to_vec());
         let found = client.query(client.database, Query::SortedSet, vec![key.clone()]);
         let found = found.await?;
         let [id, length, shortened] = [0, 1, 2].map(|column| integer(&found, column));
-        let (Some(id), Some(length), Some(0)) = (id, length, shortened) else {
+        let (Some(id), Some(length), Some(shortened)) = (id, length, shortened) else {
             return Ok(None);
         };
-        Ok(Some(Set { key, id, length }))
+        Ok(Some(Set {
+            key,
+            id,
+            length,
+            has_long_names: shortened > 0,
+        }))
     }
 
     /// Runs a query on its members.
@@ -69,8 +78,50 @@ impl Set {
         Ok(integer(&counted.await?, 0).unwrap_or(0))
     }
 
-    /// Members in ascending order: `most` of them, behind `offset`, from the end where it descends.
+    /// Members in ascending order: `most` of them, behind `offset`, from the end where it descends. If the set has long
+    /// names, `offset` must be 0, and further members may follow.
     async fn members(
+        &self,
+        client: &mut Client,
+        condition: Condition,
+        descends: bool,
+        window: (i64, i64),
+    ) -> Result<Vec<Item>> {
+        let mut members = self
+            .in_index_order(client, condition, descends, window)
+            .await?;
+        if !self.has_long_names {
+            if descends {
+                members.reverse();
+            }
+            return Ok(members);
+        }
+        if let Some(last) = members.last().filter(|last| last.name.len() >= KEPT_BYTES) {
+            let (score, start) = (last.score, last.name[..KEPT_BYTES].to_vec());
+            members.retain(|member| member.score != score || !member.name.starts_with(&start));
+            let end = [&start[..], &[u8::MAX; 64]].concat();
+            let filter = Filter {
+                score: [Some(Equal), None],
+                name: [Some(AtLeast), Some(AtMost)],
+            };
+            let alike = (
+                filter,
+                vec![Value::Float8(score), Value::Bytea(start), Value::Bytea(end)],
+            );
+            members.extend(
+                self.in_index_order(client, alike, false, (0, i64::MAX))
+                    .await?,
+            );
+        }
+        members.sort_by(|a, b| {
+            a.score
+                .total_cmp(&b.score)
+                .then_with(|| a.name.cmp(&b.name))
+        });
+        Ok(members)
+    }
+
+    async fn in_index_order(
         &self,
         client: &mut Client,
         (filter, mut parameters): Condition,
@@ -83,14 +134,16 @@ impl Set {
         for batch in &batches.await? {
             let names = batch.column(0).as_binary::<i32>();
             let scores = batch.column(1).as_primitive::<Float64Type>();
-            members.extend((0..batch.num_rows()).map(|row| Item {
-                name: names.value(row).to_vec(),
-                value: Vec::new(),
-                score: scores.value(row) + 0.0,
+            let wholes = batch.column(2).as_binary::<i32>();
+            members.extend((0..batch.num_rows()).map(|row| {
+                Item {
+                    name: if wholes.is_null(row) { names } else { wholes }
+                        .value(row)
+                        .to_vec(),
+                    value: Vec::new(),
+                    score: scores.value(row) + 0.0,
+                }
             }));
-        }
-        if descends {
-            members.reverse();
         }
         Ok(members)
     }
@@ -165,7 +218,7 @@ pub async fn find(client: &mut Client, call: &Call) -> Result<Found> {
         return Ok(Found::All);
     };
     let (by, descends) = match &name[..] {
-        b"zrank" | b"zrevrank" => {
+        b"zrank" | b"zrevrank" if !set.has_long_names => {
             let rank = set.rank(client, &call.words[2]).await?;
             let rank = rank.map(|rank| match name == b"zrank" {
                 true => rank,
@@ -195,6 +248,7 @@ pub async fn find(client: &mut Client, call: &Call) -> Result<Found> {
     let condition = match asked.by {
         By::Rank => return by_rank(client, &set, call, asked.descends).await,
         By::Score => by_score(low, high).ok(),
+        By::Name if set.has_long_names => None,
         By::Name => {
             let score = set.only_score(client).await?;
             score.map(|score| by_name(score, low, high))
@@ -215,21 +269,31 @@ pub async fn find(client: &mut Client, call: &Call) -> Result<Found> {
     Ok(Found::Members(members.await?, call.clone()))
 }
 
-/// Members from one rank to another; the command then asks for all that it gets.
+/// Members from one rank to another; the command then asks for their ranks among those that it gets.
 async fn by_rank(client: &mut Client, set: &Set, call: &Call, descends: bool) -> Result<Found> {
     let bound = |at: usize| exact_integer(call.word(at)).unwrap_or(0);
     let places = range(bound(2), bound(3), set.length as usize);
     let (start, count) = (places.start as i64, places.len() as i64);
     // From the end that is nearer.
     let behind = set.length - places.end as i64;
-    let (descends, offset) = match start <= behind {
-        true => (descends, start),
-        false => (!descends, behind),
+    let is_near = start <= behind;
+    let (descends, offset) = if is_near {
+        (descends, start)
+    } else {
+        (!descends, behind)
     };
-    let all = Condition::default();
-    let members = set.members(client, all, descends, (offset, count)).await?;
+    let skipped = if set.has_long_names { 0 } else { offset };
+    let window = (skipped, offset - skipped + count);
+    let members = set
+        .members(client, Condition::default(), descends, window)
+        .await?;
+    // The ranks among the members that were read.
+    let first = match is_near {
+        true => offset - skipped,
+        false => members.len() as i64 - window.1,
+    };
     let mut words = call.words.to_vec();
-    words[2] = Bytes::from_static(b"0");
-    words[3] = Bytes::from_static(b"-1");
+    words[2] = first.to_string().into();
+    words[3] = (first + count - 1).to_string().into();
     Ok(Found::Members(members, call.with(words)))
 }

@@ -10,6 +10,8 @@
 
 use std::borrow::Cow;
 
+use bytes::Bytes;
+
 /// The version of the Redis protocol that a client speaks: RESP2 or RESP3.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub enum Version {
@@ -43,6 +45,10 @@ pub const OK: Reply = Reply::Status("OK");
 impl Reply {
     pub fn text(text: impl Into<String>) -> Reply {
         Reply::Bulk(text.into().into_bytes())
+    }
+
+    pub fn bulk(bytes: &[u8]) -> Reply {
+        Reply::Bulk(bytes.to_vec())
     }
 
     pub fn error(text: impl Into<Cow<'static, str>>) -> Reply {
@@ -102,19 +108,22 @@ impl Reply {
     }
 }
 
-fn line(kind: u8, text: &[u8], out: &mut Vec<u8>) {
+/// Appends a reply that is one line: the character `kind`, and `text`.
+pub fn line(kind: u8, text: &[u8], out: &mut Vec<u8>) {
     out.push(kind);
     out.extend_from_slice(text);
     out.extend_from_slice(b"\r\n");
 }
 
-fn number(kind: u8, n: i64, out: &mut Vec<u8>) {
+/// Appends a line with the character `kind` and a number: an integer reply, or the header of a longer one.
+pub fn number(kind: u8, n: i64, out: &mut Vec<u8>) {
     out.push(kind);
     put_integer(n, out);
     out.extend_from_slice(b"\r\n");
 }
 
-fn bulk(bytes: &[u8], out: &mut Vec<u8>) {
+/// Appends a bulk string.
+pub fn bulk(bytes: &[u8], out: &mut Vec<u8>) {
     number(b'$', bytes.len() as i64, out);
     out.extend_from_slice(bytes);
     out.extend_from_slice(b"\r\n");
@@ -134,6 +143,25 @@ pub fn header(reply: &[u8], at: &mut usize) -> Option<i64> {
     let end = line.iter().position(|byte| *byte == b'\r')?;
     *at += end + 3;
     super::words::exact_integer(&line[..end])
+}
+
+/// Returns the strings and numbers of a reply in RESP2, in their order and without its arrays. A null string is `None`.
+pub fn flattened(reply: Vec<u8>) -> Vec<Option<Bytes>> {
+    let (reply, mut at, mut all) = (Bytes::from(reply), 0, Vec::new());
+    while let Some(length) = reply.get(at..).and_then(|rest| memchr::memchr(b'\r', rest)) {
+        let (kind, text) = (reply[at], at + 1..at + length);
+        at += length + 2;
+        match (kind, super::words::exact_integer(&reply[text.clone()])) {
+            (b'*', _) => {}
+            (b'$', Some(length @ 0..)) => {
+                all.push(Some(reply.slice(at..at + length as usize)));
+                at += length as usize + 2;
+            }
+            (b'$', _) => all.push(None),
+            _ => all.push(Some(reply.slice(text))),
+        }
+    }
+    all
 }
 
 /// Concatenates the elements of several encoded arrays into one array reply.

@@ -1,96 +1,79 @@
-//! The commands that describe the server: `COMMAND`, `CONFIG` and `INFO`.
+//! The commands that describe the server, such as `CONFIG`, `INFO` and `TIME`.
+
+use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
-use nodedb_types::Failure;
+use nodedb_control::node::activity::now_us;
+use nodedb_types::{Result, SqlState};
 
-use super::command::COMMANDS;
+use super::clients::user_of;
+use super::command::fits;
 use super::connection::Client;
 use super::database::DATABASES;
-use super::reply::Reply;
-use super::words::{is, matches};
-use super::{blocking, multi_key, pubsub, scan};
+use super::reply::{OK, Reply};
+use super::scan;
+use super::shared::Shared;
+use super::words::{exact_integer, is, matches};
 
 /// The version of Redis whose commands and replies the server emulates.
 pub const REDIS_VERSION: &str = "7.0.15";
 
-/// Commands beside those on keys, with their number of words.
-const OTHERS: &[(&str, i32)] = &[
-    ("auth", -2),
-    ("client", -2),
-    ("command", -1),
-    ("config", -2),
-    ("dbsize", 1),
-    ("discard", 1),
-    ("echo", 2),
-    ("exec", 1),
-    ("flushall", -1),
-    ("flushdb", -1),
-    ("hello", -1),
-    ("info", -1),
-    ("keys", 2),
-    ("multi", 1),
-    ("ping", -1),
-    ("quit", -1),
-    ("randomkey", 1),
-    ("reset", 1),
-    ("scan", -2),
-    ("select", 2),
-    ("time", 1),
-    ("unwatch", 1),
-    ("watch", -2),
-];
-
-/// Returns the name and argument count (arity) of the Redis commands in three groups: server commands, blocking
-/// commands and pub/sub commands. The ordinary commands on one or several keys are listed separately.
-pub fn others() -> impl Iterator<Item = &'static (&'static str, i32)> {
-    OTHERS
-        .iter()
-        .chain(blocking::COMMANDS)
-        .chain(pubsub::COMMANDS)
-}
-
-pub async fn info(client: &mut Client, words: &[Bytes]) -> Result<Reply, Failure> {
-    let node = &client.worker.node;
-    let wants = |section: &str| {
-        let all = ["all", "default", "everything"];
-        let given = &words[1..];
-        given.is_empty()
-            || given
-                .iter()
-                .any(|word| is(word, section) || all.iter().any(|all| is(word, all)))
-    };
-    let mut text = String::new();
-    if wants("server") {
-        text += &format!(
-            "# Server\r\nredis_version:{REDIS_VERSION}\r\nnodedb_version:{}\r\n\
-             redis_mode:standalone\r\nprocess_id:{}\r\n\r\n",
-            env!("CARGO_PKG_VERSION"),
-            std::process::id()
-        );
-    }
-    if wants("persistence") {
-        text += "# Persistence\r\nloading:0\r\naof_enabled:1\r\n\r\n";
-    }
-    if wants("replication") {
-        text += "# Replication\r\nrole:master\r\nconnected_slaves:0\r\n\r\n";
-    }
-    if wants("stats") {
-        let commands = &node.counters.statements;
-        let commands = commands.load(std::sync::atomic::Ordering::Relaxed);
-        text += &format!("# Stats\r\ntotal_commands_processed:{commands}\r\n\r\n");
-    }
-    if wants("keyspace") {
-        text += "# Keyspace\r\n";
-        for at in 0..DATABASES {
-            let (keys, expires) = scan::counts(client, at).await?;
-            if keys > 0 {
-                text += &format!("db{at}:keys={keys},expires={expires},avg_ttl=0\r\n");
-            }
+/// Answers a command about the server. Returns `None` for other commands. `name` is the command name in lower case.
+pub async fn answer(client: &mut Client, name: &[u8], words: &[Bytes]) -> Result<Option<Reply>> {
+    let now_us = now_us(&client.worker.node.clock);
+    Ok(Some(match name {
+        b"time" => {
+            let parts = [now_us / 1_000_000, now_us % 1_000_000];
+            Reply::Array(parts.map(|part| Reply::text(part.to_string())).to_vec())
         }
-    }
-    Ok(Reply::text(text))
+        // Every write is saved when it is acknowledged.
+        b"lastsave" => Reply::Integer(now_us / 1_000_000),
+        b"role" => Reply::Array(vec![
+            Reply::text("master"),
+            Reply::Integer(0),
+            Reply::Array(Vec::new()),
+        ]),
+        // A node has no replicas in the sense of Redis. A cluster has replicated a write before it is acknowledged.
+        b"wait" => match [&words[1], &words[2]].map(|word| exact_integer(word)) {
+            [None, _] => Reply::error("ERR value is not an integer or out of range"),
+            [_, None] => Reply::error("ERR timeout is not an integer or out of range"),
+            [_, Some(..0)] => Reply::error("ERR timeout is negative"),
+            _ => Reply::Integer(0),
+        },
+        b"cluster" | b"readonly" | b"readwrite" => {
+            Reply::error("ERR This instance has cluster support disabled")
+        }
+        b"acl" => match check_subcommand(words, &[("whoami", 2)]) {
+            Ok(()) => Reply::text(user_of(client.session()?.activity())),
+            Err(error) => error,
+        },
+        b"config" => {
+            let words = words.to_vec();
+            client.compute(move || Ok(config(&words))).await?
+        }
+        b"info" => info(client, words).await?,
+        _ => return Ok(None),
+    }))
 }
 
+/// Fails unless the second word of a request is one of the `known` subcommands, with the right number of words.
+pub fn check_subcommand(words: &[Bytes], known: &[(&str, i32)]) -> Result<(), Reply> {
+    let name = String::from_utf8_lossy(&words[0]);
+    match known.iter().find(|(own, _)| is(&words[1], own)) {
+        Some((_, arity)) if fits(*arity, words.len()) => Ok(()),
+        Some((own, _)) => Err(Reply::error(format!(
+            "ERR wrong number of arguments for '{}|{own}' command",
+            name.to_lowercase()
+        ))),
+        None => Err(Reply::error(format!(
+            "ERR unknown subcommand '{}'. Try {} HELP.",
+            String::from_utf8_lossy(&words[1][..words[1].len().min(128)]),
+            name.to_uppercase()
+        ))),
+    }
+}
+
+/// The error for a subcommand with words that it does not take.
 pub fn unknown_part(words: &[Bytes]) -> Reply {
     let name = String::from_utf8_lossy(&words[0]).to_uppercase();
     let part = String::from_utf8_lossy(&words[1]);
@@ -99,67 +82,135 @@ pub fn unknown_part(words: &[Bytes]) -> Reply {
     ))
 }
 
-pub fn commands(words: &[Bytes]) -> Reply {
-    let count = COMMANDS.len() + multi_key::COMMANDS.len() + others().count();
-    match words
-        .get(1)
-        .map(|word| word.to_ascii_lowercase())
-        .as_deref()
-    {
-        None => {
-            let known = COMMANDS.iter().map(|command| {
-                let flag = if command.writes { "write" } else { "readonly" };
-                (command.name, command.arity, flag, 1)
-            });
-            let several = multi_key::COMMANDS.iter().map(|(name, arity, writes, _)| {
-                let flag = if *writes { "write" } else { "readonly" };
-                (*name, *arity, flag, 1)
-            });
-            let others = others().map(|(name, arity)| (*name, *arity, "fast", 0));
-            let all = known
-                .chain(several)
-                .chain(others)
-                .map(|(name, arity, flag, key)| {
-                    Reply::Array(vec![
-                        Reply::text(name),
-                        Reply::Integer(i64::from(arity)),
-                        Reply::Set(vec![Reply::Status(flag)]),
-                        Reply::Integer(key),
-                        Reply::Integer(key),
-                        Reply::Integer(key),
-                    ])
-                });
-            Reply::Array(all.collect())
+async fn info(client: &mut Client, words: &[Bytes]) -> Result<Reply> {
+    let wants = |section: &str| {
+        let all = ["all", "default", "everything"];
+        let given = &words[1..];
+        given.is_empty()
+            || given
+                .iter()
+                .any(|word| is(word, section) || all.iter().any(|all| is(word, all)))
+    };
+    let mut sections = Vec::new();
+    for title in [
+        "Server",
+        "Clients",
+        "Memory",
+        "Persistence",
+        "Stats",
+        "Replication",
+        "Cluster",
+    ] {
+        if wants(title) {
+            sections.push(format!("# {title}\n{}", section(client, title)));
         }
-        Some(b"count") => Reply::Integer(count as i64),
-        Some(b"docs") => Reply::Map(Vec::new()),
-        Some(_) => unknown_part(words),
     }
+    if wants("keyspace") {
+        let mut text = "# Keyspace\n".to_owned();
+        for at in 0..DATABASES {
+            match scan::counts(client, at).await {
+                Ok((0, _)) => {}
+                Ok((keys, expires)) => {
+                    text += &format!("db{at}:keys={keys},expires={expires},avg_ttl=0\n")
+                }
+                // Libraries ask when they connect, also as a role that may use only some databases.
+                Err(failure)
+                    if failure.code() == SqlState::InsufficientPrivilege
+                        && !client.is_in_transaction() => {}
+                Err(failure) => return Err(failure),
+            }
+        }
+        sections.push(text);
+    }
+    Ok(Reply::text(sections.join("\n").replace('\n', "\r\n")))
+}
+
+/// The lines of one section of `INFO`.
+fn section(client: &Client, title: &str) -> String {
+    let node = &client.worker.node;
+    match title {
+        "Server" => {
+            let now_us = now_us(&node.clock);
+            // The system's monotonic clock is created when the node starts.
+            let seconds = node.clock.time().monotonic_ns() / 1_000_000_000;
+            format!(
+                "redis_version:{REDIS_VERSION}\nnodedb_version:{}\nredis_mode:standalone\nos:Linux\narch_bits:{}\n\
+                 process_id:{}\nserver_time_usec:{now_us}\nuptime_in_seconds:{seconds}\nuptime_in_days:{}\n",
+                env!("CARGO_PKG_VERSION"),
+                usize::BITS,
+                std::process::id(),
+                seconds / 86_400,
+            )
+        }
+        "Clients" => {
+            let (all, blocked) = Shared::of(node).clients.counts();
+            format!("connected_clients:{all}\nblocked_clients:{blocked}\n")
+        }
+        "Memory" => memory() + "maxmemory:0\nmaxmemory_human:0B\nmaxmemory_policy:noeviction\n",
+        "Persistence" => {
+            "loading:0\nasync_loading:0\nrdb_bgsave_in_progress:0\naof_enabled:1\naof_rewrite_in_progress:0\n"
+                .to_owned()
+        }
+        "Stats" => format!(
+            "total_connections_received:{}\ntotal_commands_processed:{}\nevicted_keys:0\n",
+            node.counters.connections.load(Ordering::Relaxed),
+            node.counters.statements.load(Ordering::Relaxed),
+        ),
+        "Replication" => "role:master\nconnected_slaves:0\n".to_owned(),
+        _ => "cluster_enabled:0\n".to_owned(),
+    }
+}
+
+/// The lines about the resident memory of the whole process.
+fn memory() -> String {
+    let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
+    let names = [
+        ("used_memory", "VmRSS:"),
+        ("used_memory_rss", "VmRSS:"),
+        ("used_memory_peak", "VmHWM:"),
+    ];
+    let lines = names.into_iter().filter_map(|(name, label)| {
+        let rest = status.lines().find_map(|line| line.strip_prefix(label))?;
+        let kilobytes: u64 = rest.split_whitespace().next()?.parse().ok()?;
+        let (bytes, megabytes) = (kilobytes << 10, kilobytes as f64 / 1024.0);
+        Some(format!("{name}:{bytes}\n{name}_human:{megabytes:.2}M\n"))
+    });
+    lines.collect()
 }
 
 /// Settings that clients ask for, as they are here.
 const SETTINGS: &[(&str, &str)] = &[
     ("appendonly", "yes"),
     ("appendfsync", "always"),
+    ("cluster-enabled", "no"),
     ("databases", "16"),
     ("maxmemory", "0"),
     ("maxmemory-policy", "noeviction"),
+    ("notify-keyspace-events", ""),
+    ("proto-max-bulk-len", "67108864"),
     ("save", ""),
     ("timeout", "0"),
 ];
 
-pub fn config(words: &[Bytes]) -> Reply {
-    match &words[1].to_ascii_lowercase()[..] {
-        b"get" if words.len() > 2 => {
-            let fits = |name: &str| {
-                let mut patterns = words[2..].iter();
-                patterns.any(|pattern| matches(&pattern.to_ascii_lowercase(), name.as_bytes()))
-            };
-            let found = SETTINGS.iter().filter(|(name, _)| fits(name));
-            let found = found.map(|(name, value)| (Reply::text(*name), Reply::text(*value)));
-            Reply::Map(found.collect())
-        }
-        b"set" => Reply::error("ERR settings can only be changed in the server's configuration"),
-        _ => unknown_part(words),
+fn config(words: &[Bytes]) -> Reply {
+    if let Err(error) = check_subcommand(words, &[("get", -3), ("set", -4)]) {
+        return error;
+    }
+    if is(&words[1], "get") {
+        let fits = |name: &str| {
+            let mut patterns = words[2..].iter();
+            patterns.any(|pattern| matches(&pattern.to_ascii_lowercase(), name.as_bytes()))
+        };
+        let found = SETTINGS.iter().filter(|(name, _)| fits(name));
+        let found = found.map(|(name, value)| (Reply::text(*name), Reply::text(*value)));
+        return Reply::Map(found.collect());
+    }
+    let is_present = |pair: &[Bytes]| {
+        let mut all = SETTINGS.iter();
+        all.any(|(name, value)| pair.len() == 2 && is(&pair[0], name) && is(&pair[1], value))
+    };
+    match words[2..].chunks(2).all(is_present) {
+        true => OK,
+        false => Reply::error("ERR settings can only be changed in the server's configuration"),
     }
 }

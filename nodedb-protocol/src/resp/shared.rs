@@ -1,11 +1,13 @@
 //! The state that the RESP connections of a node share.
 
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use nodedb_control::node::Node;
 
+use super::clients::Clients;
 use super::pubsub::Broker;
 use super::scan::Cursors;
+use super::script::registry::Scripts;
 use super::waiters::Waiters;
 use super::watch::Watches;
 use crate::shared::Listening;
@@ -20,6 +22,15 @@ pub(super) struct Shared {
     pub waiters: Arc<Waiters>,
     /// The Redis pub/sub subscriptions of all clients on this node.
     pub broker: Arc<Broker>,
+    /// The cached and the running Lua scripts.
+    pub scripts: Arc<Scripts>,
+    /// The connections that `CLIENT LIST` shows.
+    pub clients: Arc<Clients>,
+}
+
+/// Locks a mutex, also if a thread has panicked while it held the lock.
+pub(super) fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 impl Shared {

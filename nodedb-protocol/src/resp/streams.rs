@@ -1,18 +1,19 @@
 //! Commands on streams, as key operations.
 //!
 //! An entry is an item. Its name is its id in 16 big-endian bytes, so items are ordered by id. Its value is its fields
-//! and values as a RESP array. The key's row holds the last id that was added, and stays when the stream is empty.
+//! and values as a RESP array. The key's row holds the [`State`], and stays when the stream is empty.
 //! Ranges and trimming list the items of a short stream. For a long one they are left to [`super::large_streams`].
 
 use std::ops::RangeInclusive;
+use std::time::Duration;
 
 use bytes::Bytes;
 
 use super::items::Item;
-use super::keys::{Answer, Entry, Halt, Keys, Kind, SCORES, fail};
+use super::keys::{Answer, Entry, Halt, Keys, Kind, SCORES, fail, fail_with};
 use super::multi_key;
-use super::reply::{Reply, Version};
-use super::words::{Call, integer, is, syntax};
+use super::reply::{OK, Reply, Version};
+use super::words::{Call, exact_integer, integer, is, syntax};
 
 /// The id of a stream entry: milliseconds in the high 64 bits, and the sequence number in the low 64 bits.
 pub type Id = u128;
@@ -29,8 +30,48 @@ pub fn decode_id(bytes: &[u8]) -> Id {
     bytes.try_into().map_or(0, Id::from_be_bytes)
 }
 
-pub fn last_id(stream: &Entry) -> Id {
-    decode_id(&stream.value)
+/// Returns the `N` bytes of `value` from position `at`, or zeros if it is too short.
+pub fn field<const N: usize>(value: &[u8], at: usize) -> [u8; N] {
+    let bytes = value.get(at..).and_then(<[u8]>::first_chunk::<N>);
+    bytes.copied().unwrap_or([0; N])
+}
+
+/// What the row of a stream's key says about the stream.
+///
+/// | bytes | hold |
+/// |---|---|
+/// | 16 | `last_id`, big-endian like the name of an entry |
+/// | 8 | `added`, little-endian |
+/// | 16 | `deleted_max`, little-endian |
+#[derive(Clone, Copy, Default)]
+pub struct State {
+    /// The id of the last entry that was added.
+    pub last_id: Id,
+    /// The number of entries that were ever added.
+    pub added: i64,
+    /// The highest id that `XDEL` has deleted, or 0.
+    pub deleted_max: Id,
+}
+
+impl State {
+    pub fn of(stream: &Entry) -> State {
+        State {
+            last_id: Id::from_be_bytes(field(&stream.value, 0)),
+            // Earlier versions stored only the last id.
+            added: i64::from_le_bytes(field(&stream.value, 16)).max(stream.length),
+            deleted_max: Id::from_le_bytes(field(&stream.value, 24)),
+        }
+    }
+
+    pub fn encode(&self) -> Vec<u8> {
+        let last_id = self.last_id.to_be_bytes();
+        [
+            &last_id[..],
+            &self.added.to_le_bytes(),
+            &self.deleted_max.to_le_bytes(),
+        ]
+        .concat()
+    }
 }
 
 pub fn id_text(id: Id) -> String {
@@ -66,13 +107,120 @@ fn array(words: &[Bytes]) -> Reply {
     )
 }
 
+/// Formats a stream entry as its id and its fields.
+pub fn shown_entry(item: &Item) -> Reply {
+    let id = Reply::text(id_text(decode_id(&item.name)));
+    Reply::Array(vec![id, array(&fields(item))])
+}
+
 /// Formats stream entries as the reply of `XRANGE`.
 pub fn shown(items: &[Item]) -> Reply {
-    let entries = items.iter().map(|item| {
-        let id = Reply::text(id_text(decode_id(&item.name)));
-        Reply::Array(vec![id, array(&fields(item))])
-    });
-    Reply::Array(entries.collect())
+    Reply::Array(items.iter().map(shown_entry).collect())
+}
+
+/// Formats keys with their entries as the reply of `XREAD`. Returns `None` if there are no keys.
+pub fn by_stream(found: Vec<(Reply, Reply)>, version: Version) -> Option<Reply> {
+    (!found.is_empty()).then(|| match version {
+        Version::Resp3 => Reply::Map(found),
+        Version::Resp2 => {
+            let pair = |(key, entries)| Reply::Array(vec![key, entries]);
+            Reply::Array(found.into_iter().map(pair).collect())
+        }
+    })
+}
+
+/// The arguments of `XREAD` or `XREADGROUP`.
+pub struct Reading<'w> {
+    /// The group and the consumer.
+    pub group: Option<[&'w Bytes; 2]>,
+    pub needs_acknowledgement: bool,
+    /// The most entries of each stream.
+    pub count: usize,
+    /// `None` if the command does not wait. Zero if it waits without a limit.
+    pub timeout: Option<Duration>,
+    pub keys: &'w [Bytes],
+    /// For each key the id behind which it is read.
+    pub ids: &'w [Bytes],
+}
+
+impl<'w> Reading<'w> {
+    pub fn parse(words: &'w [Bytes]) -> Answer<Reading<'w>> {
+        let (mut count, mut timeout, mut rest) = (usize::MAX, None, &words[1..]);
+        let (mut group, mut needs_acknowledgement) = (None, true);
+        let only_for_groups = |option: &str| match is(&words[0], "xread") {
+            true => fail_with(format!(
+                "ERR The {option} option is only supported by XREADGROUP. You called XREAD instead."
+            )),
+            false => Ok(()),
+        };
+        let streams = loop {
+            rest = match rest {
+                [word, value, rest @ ..] if is(word, "count") => {
+                    let given = usize::try_from(integer(value)?).ok();
+                    count = given.filter(|count| *count > 0).unwrap_or(usize::MAX);
+                    rest
+                }
+                [word, value, rest @ ..] if is(word, "block") => {
+                    timeout = match exact_integer(value) {
+                        Some(ms @ 0..) => Some(Duration::from_millis(ms as u64)),
+                        Some(_) => return fail("ERR timeout is negative"),
+                        None => return fail("ERR timeout is not an integer or out of range"),
+                    };
+                    rest
+                }
+                [word, name, consumer, rest @ ..] if is(word, "group") => {
+                    only_for_groups("GROUP")?;
+                    group = Some([name, consumer]);
+                    rest
+                }
+                [word, rest @ ..] if is(word, "noack") => {
+                    only_for_groups("NOACK")?;
+                    needs_acknowledgement = false;
+                    rest
+                }
+                [word, _, ..] if is(word, "streams") => break &rest[1..],
+                _ => return syntax(),
+            };
+        };
+        if !streams.len().is_multiple_of(2) {
+            return fail(
+                "ERR Unbalanced XREAD list of streams: for each stream key an ID or '$' must be specified.",
+            );
+        }
+        let (keys, ids) = streams.split_at(streams.len() / 2);
+        Ok(Reading {
+            group,
+            needs_acknowledgement,
+            count,
+            timeout,
+            keys,
+            ids,
+        })
+    }
+}
+
+/// An end of an interval of ids, and whether a leading `(` excludes it.
+fn bound(text: &[u8], sequence: u64) -> Answer<(Id, bool)> {
+    match text {
+        b"-" => Ok((0, false)),
+        b"+" => Ok((Id::MAX, false)),
+        [b'(', id @ ..] => parse_id(id, sequence).map(|id| (id, true)),
+        id => parse_id(id, sequence).map(|id| (id, false)),
+    }
+}
+
+/// Parses the start of an interval of ids, and returns the first id in it.
+pub fn parse_start(text: &[u8]) -> Answer<Id> {
+    let (start, is_excluded) = bound(text, 0)?;
+    let start = start.checked_add(Id::from(is_excluded));
+    start.map_or_else(|| fail("ERR invalid start ID for the interval"), Ok)
+}
+
+/// Parses the end of an interval of ids, and returns the last id in it.
+pub fn parse_end(text: &[u8]) -> Answer<Id> {
+    let (end, is_excluded) = bound(text, u64::MAX)?;
+    let end = end.checked_sub(Id::from(is_excluded));
+    end.map_or_else(|| fail("ERR invalid end ID for the interval"), Ok)
 }
 
 /// A range of Redis stream entries to read: the ids, the direction and the maximum count.
@@ -96,20 +244,8 @@ impl Range {
     /// Parses a Redis `XRANGE` or `XREVRANGE` request into the range of stream entries that it selects.
     pub fn parse(words: &[Bytes]) -> Answer<Range> {
         let descends = is(&words[0], "xrevrange");
-        let bound = |text: &[u8], sequence: u64| match text {
-            b"-" => Ok((0, false)),
-            b"+" => Ok((Id::MAX, false)),
-            [b'(', id @ ..] => parse_id(id, sequence).map(|id| (id, true)),
-            id => parse_id(id, sequence).map(|id| (id, false)),
-        };
-        let (start, is_excluded) = bound(&words[2 + usize::from(descends)], 0)?;
-        let Some(start) = start.checked_add(Id::from(is_excluded)) else {
-            return fail("ERR invalid start ID for the interval");
-        };
-        let (end, is_excluded) = bound(&words[3 - usize::from(descends)], u64::MAX)?;
-        let Some(end) = end.checked_sub(Id::from(is_excluded)) else {
-            return fail("ERR invalid end ID for the interval");
-        };
+        let start = parse_start(&words[2 + usize::from(descends)])?;
+        let end = parse_end(&words[3 - usize::from(descends)])?;
         let mut count = usize::MAX;
         for option in words[4..].chunks(2) {
             match option {
@@ -142,7 +278,7 @@ impl Range {
     fn remove(&self, keys: &mut Keys<'_>, name: &[u8], stream: &mut Entry) -> Answer<i64> {
         let items = self.list(keys, name, stream)?;
         let ids: Vec<Id> = items.iter().map(|item| decode_id(&item.name)).collect();
-        remove(keys, name, stream, &ids)
+        Ok(remove(keys, name, stream, &ids)?.len() as i64)
     }
 }
 
@@ -234,17 +370,20 @@ impl Options {
     }
 }
 
-fn remove(keys: &mut Keys<'_>, name: &[u8], stream: &mut Entry, ids: &[Id]) -> Answer<i64> {
+/// Removes entries, and returns the ids of those that existed.
+fn remove(keys: &mut Keys<'_>, name: &[u8], stream: &mut Entry, ids: &[Id]) -> Answer<Vec<Id>> {
     let items: Vec<[u8; 16]> = ids.iter().map(|id| id.to_be_bytes()).collect();
     keys.expect(SCORES, name, stream.id, items.iter().map(|item| &item[..]))?;
-    let before = stream.length;
-    for item in &items {
+    stream.value = State::of(stream).encode();
+    let mut removed = Vec::new();
+    for (id, item) in ids.iter().zip(&items) {
         if keys.has_item(SCORES, name, stream.id, item)? {
             keys.remove_item(SCORES, name, stream.id, item)?;
             stream.length -= 1;
+            removed.push(*id);
         }
     }
-    Ok(before - stream.length)
+    Ok(removed)
 }
 
 pub fn add(keys: &mut Keys<'_>, call: &Call) -> Answer {
@@ -269,7 +408,8 @@ pub fn add(keys: &mut Keys<'_>, call: &Call) -> Answer {
         None if options.must_exist => return Ok(Reply::Null),
         None => keys.new_entry(Kind::Stream, call.seed),
     };
-    let Some(next) = last_id(&stream).checked_add(1) else {
+    let mut state = State::of(&stream);
+    let Some(next) = state.last_id.checked_add(1) else {
         return fail("ERR The stream has exhausted the last possible ID, unable to add more items");
     };
     let id = next.max(*wanted.start());
@@ -279,7 +419,8 @@ pub fn add(keys: &mut Keys<'_>, call: &Call) -> Answer {
         );
     }
     let value = array(fields).encoded(Version::Resp2);
-    stream.value = id.to_be_bytes().to_vec();
+    (state.last_id, state.added) = (id, state.added.saturating_add(1));
+    stream.value = state.encode();
     // A key operation does not list what it has written itself, so the older entries are trimmed first.
     let mut is_kept = true;
     if let Some(excess) = options.excess(stream.length + 1) {
@@ -322,13 +463,48 @@ fn shrink(
 pub fn delete(keys: &mut Keys<'_>, call: &Call) -> Answer {
     shrink(keys, call.word(1), |keys, stream| {
         let ids = call.rest(2).iter().map(|id| parse_id(id, 0));
-        remove(
+        let removed = remove(
             keys,
             call.word(1),
             stream,
             &ids.collect::<Answer<Vec<_>>>()?,
-        )
+        )?;
+        let mut state = State::of(stream);
+        state.deleted_max = removed.iter().copied().fold(state.deleted_max, Id::max);
+        stream.value = state.encode();
+        Ok(removed.len() as i64)
     })
+}
+
+/// The internal command that trims the entries with the encoded ids behind its key.
+pub fn discard(keys: &mut Keys<'_>, call: &Call) -> Answer {
+    let ids: Vec<Id> = call.rest(2).iter().map(|id| decode_id(id)).collect();
+    shrink(keys, call.word(1), |keys, stream| {
+        Ok(remove(keys, call.word(1), stream, &ids)?.len() as i64)
+    })
+}
+
+/// The internal command that returns the stored fields of the entries with the encoded ids behind its key.
+pub fn by_id(keys: &mut Keys<'_>, call: &Call) -> Answer {
+    let (name, ids) = (call.word(1), call.rest(2));
+    let Some(stream) = keys.of_kind(name, Kind::Stream)? else {
+        return Ok(Reply::Array(vec![Reply::Null; ids.len()]));
+    };
+    keys.expect(SCORES, name, stream.id, ids.iter().map(|id| &**id))?;
+    let mut values = Vec::new();
+    for id in ids {
+        let item = keys.entry(name, stream.id, id)?;
+        values.push(item.map_or(Reply::Null, |item| Reply::Bulk(item.value)));
+    }
+    Ok(Reply::Array(values))
+}
+
+/// The internal command that gives a stream the encoded [`State`] behind its key. It creates a missing stream.
+pub fn set_state(keys: &mut Keys<'_>, call: &Call) -> Answer {
+    let found = keys.of_kind(call.word(1), Kind::Stream)?;
+    let mut stream = found.unwrap_or_else(|| keys.new_entry(Kind::Stream, call.seed));
+    stream.value = call.word(2).to_vec();
+    keys.save(call.word(1), &stream).map(|()| OK)
 }
 
 pub fn trim(keys: &mut Keys<'_>, call: &Call) -> Answer {

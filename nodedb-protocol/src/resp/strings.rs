@@ -5,7 +5,7 @@ use super::reply::{OK, Reply, put_integer, shown};
 use super::words::{Call, float, integer, is, syntax};
 
 /// Bits and bytes beyond this are in no value: a value fits a row.
-const OFFSET_MAX: i64 = 512 << 20;
+pub const OFFSET_MAX: i64 = 512 << 20;
 
 /// What `SET` says about expiry.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -326,8 +326,8 @@ pub fn set_range(keys: &mut Keys<'_>, call: &Call) -> Answer {
     Ok(Reply::Integer(entry.value.len() as i64))
 }
 
-/// Makes a value at least so long.
-fn grow(value: &mut Vec<u8>, length: i64) -> Answer<()> {
+/// Appends zeros to a string until it has `length` bytes. Fails if that exceeds the limit of a value.
+pub fn grow(value: &mut Vec<u8>, length: i64) -> Answer<()> {
     if length as usize > nodedb_types::limits::VALUE_BYTES_MAX {
         return fail("ERR the value is too long, the limit is 64 MB");
     }

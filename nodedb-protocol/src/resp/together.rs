@@ -1,11 +1,15 @@
 //! Runs a command of several steps as a transaction, unless the client is in one already.
 
 use bytes::Bytes;
+use futures::FutureExt;
 use futures::future::LocalBoxFuture;
 use nodedb_types::{Failure, Result, SqlState};
 
+use super::command::named;
 use super::connection::Client;
-use super::reply::Reply;
+use super::keys::{Answer, Halt};
+use super::reply::{Reply, Version, flattened};
+use super::shared::Shared;
 use nodedb_sql::statement::transaction::{Isolation, Modes};
 
 /// The maximum number of attempts for a Redis command whose transaction keeps conflicting with other transactions.
@@ -45,27 +49,86 @@ async fn once(client: &mut Client, words: &[Bytes], writes: bool, steps: Steps) 
     if writes {
         client.make_tables_of(client.database).await?;
     }
-    let isolation = match writes {
+    let isolation = match writes || named(&words[0]).is_none() {
         // Each step locks its keys, and reads them as they are then.
         true => Isolation::ReadCommitted,
+        // Queries read one large value, and take no lock.
         false => Isolation::RepeatableRead,
     };
-    let modes = Modes {
+    begin(client, isolation).await?;
+    let done = steps(client, words).await;
+    end(client, done.as_ref().is_ok_and(|reply| !reply.is_error())).await?;
+    done
+}
+
+/// Begins a transaction for a client. First it creates the tables that an earlier attempt has missed.
+pub async fn begin(client: &mut Client, isolation: Isolation) -> Result<()> {
+    if let Some(database) = client.databases.wanted.take() {
+        client.make_tables_of(database).await?;
+    }
+    client.session()?.begin_block(Modes {
         isolation: Some(isolation),
         is_read_only: None,
         is_deferrable: None,
-    };
-    client.session()?.begin_block(modes)?;
-    let done = steps(client, words).await;
-    let session = client.session()?;
-    match done {
-        Ok(reply) if !reply.is_error() => {
-            session.commit_block().await?;
-            Ok(reply)
-        }
-        other => {
-            session.roll_back_block().await;
-            other
-        }
+    })
+}
+
+/// Commits or rolls back a client's transaction. After a commit, its messages are sent and blocked clients are woken.
+pub async fn end(client: &mut Client, commits: bool) -> Result<()> {
+    let (messages, keys) = (
+        std::mem::take(&mut client.unsent),
+        std::mem::take(&mut client.unsignalled),
+    );
+    if !commits {
+        client.session()?.roll_back_block().await;
+        return Ok(());
     }
+    client.session()?.commit_block().await?;
+    Shared::of(&client.worker.node).broker.deliver(messages);
+    for (database, key) in &keys {
+        client.signal_keys(*database, [key]);
+    }
+    Ok(())
+}
+
+/// Turns the steps of a command that ends with an [`Answer`] into the result of [`Steps`].
+pub fn steps<'a>(command: impl Future<Output = Answer> + 'a) -> LocalBoxFuture<'a, Result<Reply>> {
+    command
+        .map(|answer| answer.or_else(Halt::into_reply))
+        .boxed_local()
+}
+
+/// Returns the [`flattened`] parts of a reply in RESP2. An error reply ends the command.
+pub fn decoded(reply: Vec<u8>) -> Answer<Vec<Option<Bytes>>> {
+    match reply.first() {
+        Some(b'-') => Err(Halt::Error(Reply::Raw(reply.into()))),
+        _ => Ok(flattened(reply)),
+    }
+}
+
+/// Runs the command `name` on one key as a step of another command, and returns the [`decoded`] reply.
+pub async fn ask(
+    client: &mut Client,
+    name: &'static str,
+    key: &Bytes,
+    arguments: impl IntoIterator<Item = Bytes>,
+) -> Answer<Vec<Option<Bytes>>> {
+    let words = [Bytes::from(name), key.clone()]
+        .into_iter()
+        .chain(arguments);
+    let version = std::mem::replace(&mut client.version, Version::Resp2);
+    let reply = client.part(words.collect()).await;
+    client.version = version;
+    decoded(reply?)
+}
+
+/// Like [`ask`], but leaves out nulls.
+pub async fn ask_all(
+    client: &mut Client,
+    name: &'static str,
+    key: &Bytes,
+    arguments: impl IntoIterator<Item = Bytes>,
+) -> Answer<Vec<Bytes>> {
+    let parts = ask(client, name, key, arguments).await?;
+    Ok(parts.into_iter().flatten().collect())
 }

@@ -61,17 +61,12 @@ impl Waiters {
         waiter
     }
 
-    /// Wakes the blocked clients that are waiting for any key that `commands` may have added an item to. Call it after the
-    /// commands have committed.
-    pub(super) fn signal<'a>(
-        &self,
-        database: usize,
-        commands: impl IntoIterator<Item = &'a [Bytes]>,
-    ) {
+    /// Wakes the blocked clients that are waiting for one of `keys`. Call it after the writes to them have committed.
+    pub(super) fn signal<'a>(&self, database: usize, keys: impl IntoIterator<Item = &'a Bytes>) {
         if self.count.load(Ordering::SeqCst) == 0 {
             return;
         }
-        for key in commands.into_iter().filter_map(filled_key) {
+        for key in keys {
             let queues = self.queues();
             for (kind, most) in [
                 (Kind::List, 1),
@@ -104,22 +99,14 @@ impl Drop for Waiter {
     }
 }
 
-/// The key at which a command can create a list or a sorted set, or add to a stream.
-fn filled_key(words: &[Bytes]) -> Option<&Bytes> {
-    const FIRST: [&str; 5] = ["lpush", "rpush", "xadd", "zadd", "zincrby"];
-    const SECOND: [&str; 7] = [
-        "blmove",
-        "brpoplpush",
-        "copy",
-        "lmove",
-        "rename",
-        "renamenx",
-        "rpoplpush",
-    ];
-    let name = words.first()?;
-    let is_in = |names: &[&str]| names.iter().any(|own| super::words::is(name, own));
-    match is_in(&FIRST) {
-        true => words.get(1),
-        false => words.get(2).filter(|_| is_in(&SECOND)),
+/// Returns the keys that blocked clients must look at again after a command on single keys. The command may have added
+/// items to them, or may have deleted the stream that a consumer group reads.
+pub(super) fn signalled_keys(words: &[Bytes]) -> &[Bytes] {
+    let is_in = |names: &[&str]| names.iter().any(|own| super::words::is(&words[0], own));
+    match words.len() {
+        ..2 => &[],
+        _ if is_in(&["lpush", "rpush", "xadd", "zadd", "zincrby"]) => &words[1..2],
+        _ if is_in(&["del", "unlink"]) => &words[1..],
+        _ => &[],
     }
 }

@@ -44,6 +44,9 @@ pub struct Call {
     pub is_together: bool,
     /// Whether this call handles one key of a multi-key command that must write all its keys or none.
     pub is_part: bool,
+    /// The time that the command sees instead of the clock, in microseconds since 1970. All commands of a script see the
+    /// same time, so no key expires while it runs.
+    pub frozen_us: Option<i64>,
 }
 
 impl Call {

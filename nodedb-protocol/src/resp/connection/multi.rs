@@ -1,17 +1,15 @@
 //! `WATCH`, `MULTI` and `EXEC`: commands that are queued, and then run as one transaction.
 
 use bytes::Bytes;
-use nodedb_sql::statement::transaction::Modes;
+use nodedb_sql::statement::transaction::Isolation;
 use nodedb_types::{Failure, SqlState};
 
 use super::Client;
 use crate::resp::command::Unit;
-use crate::resp::database::{DATABASES, Watched, error_of};
+use crate::resp::database::{Watched, error_of};
 use crate::resp::memory::{Held, detached, footprint};
 use crate::resp::reply::{OK, Reply};
-use crate::resp::shared::Shared;
-use crate::resp::together::{TRIES_MAX, is_in_the_way};
-use crate::resp::words::{exact_integer, is};
+use crate::resp::together::{self, TRIES_MAX, is_in_the_way};
 
 /// Commands that a `MULTI` may queue.
 const QUEUED_MAX: usize = 100_000;
@@ -56,17 +54,7 @@ impl Client {
         let Some(queued) = self.queued.take() else {
             return Reply::error("ERR EXEC without MULTI");
         };
-        let mut database = self.database;
-        let reply = self.execute_queued(&queued).await;
-        let unsent = std::mem::take(&mut self.unsent);
-        if matches!(reply, Reply::Array(_)) {
-            Shared::of(&self.worker.node).broker.deliver(unsent);
-            for words in &queued {
-                database = selected(words).unwrap_or(database);
-                self.signal(database, [&words[..]]);
-            }
-        }
-        reply
+        self.execute_queued(&queued).await
     }
 
     /// Runs queued commands: on one core in one step where that is possible.
@@ -98,6 +86,7 @@ impl Client {
             match run.await {
                 Ok(None) => return Reply::NullArray,
                 Ok(Some((units, answers))) => {
+                    self.signal(units.iter().map(Unit::words));
                     let each = units.iter().zip(answers).map(|(unit, answers)| {
                         let mut out = Vec::new();
                         unit.reply(answers, &mut out);
@@ -113,7 +102,6 @@ impl Client {
         let database = self.database;
         for _ in 0..TRIES_MAX {
             self.database = database;
-            self.unsent.clear();
             if let Err(failure) = self.hold(Held::Parts, 0) {
                 return error_of(&failure);
             }
@@ -132,38 +120,15 @@ impl Client {
         queued: &[Vec<Bytes>],
         watched: &[Watched],
     ) -> Result<Reply, Failure> {
-        let Some(session) = self.session.as_mut() else {
-            return Ok(Reply::Null);
-        };
-        // Tables cannot be made within the transaction.
-        let selected = queued.iter().filter_map(|words| {
-            let uses_channels = is(&words[0], "publish") || is(&words[0], "pubsub");
-            selected(words).or(uses_channels.then_some(0))
-        });
+        // Without tables a key cannot be locked.
         let used = watched.iter().map(|watched| watched.database);
-        let used = used.chain([self.database]).chain(selected);
-        for database in used.collect::<Vec<_>>() {
-            self.databases.make(session, database).await?;
+        for database in used.chain([self.database]) {
+            self.make_tables_of(database).await?;
         }
-        session.begin_block(Modes::default())?;
+        together::begin(self, Isolation::ReadCommitted).await?;
         let replies = self.each_within(queued, watched).await;
-        let Some(session) = self.session.as_mut() else {
-            return Ok(Reply::Null);
-        };
-        match replies {
-            Ok(Some(replies)) => {
-                session.commit_block().await?;
-                Ok(Reply::Array(replies))
-            }
-            Ok(None) => {
-                session.roll_back_block().await;
-                Ok(Reply::NullArray)
-            }
-            Err(failure) => {
-                session.roll_back_block().await;
-                Err(failure)
-            }
-        }
+        together::end(self, matches!(replies, Ok(Some(_)))).await?;
+        Ok(replies?.map_or(Reply::NullArray, Reply::Array))
     }
 
     async fn each_within(
@@ -188,25 +153,10 @@ impl Client {
         for words in queued {
             tokio::task::coop::consume_budget().await;
 
-            replies.push(match self.unit(&words[..], false).is_some() {
-                true => Reply::Raw(self.part(words.clone()).await?.into()),
-                false => {
-                    let before = self.memory.get(Held::Parts);
-                    let reply = Box::pin(self.other(words)).await?.encoded(self.version);
-                    self.hold(Held::Parts, before + reply.len())?;
-                    Reply::Raw(reply)
-                }
-            });
+            let reply = self.nested(words.clone()).await?;
+            self.hold_more(Held::Parts, reply.len())?;
+            replies.push(Reply::Raw(reply.into()));
         }
         Ok(Some(replies))
     }
-}
-
-/// The database that a valid `SELECT` names.
-fn selected(words: &[Bytes]) -> Option<usize> {
-    let [name, number] = words else {
-        return None;
-    };
-    let database = usize::try_from(exact_integer(number)?).ok()?;
-    (is(name, "select") && database < DATABASES).then_some(database)
 }
