@@ -43,8 +43,9 @@ use script::Script;
 pub const URL: &str = "postgres://nodedb@127.0.0.1:6432/nodedb";
 /// The dump's session runs no code of a user (S3): it finds only `pg_catalog`, cannot write, and refuses a view that has
 /// taken the name of a table or a sequence. With the empty path, every name in a definition comes with its schema.
+/// Definitions are dumped as they are stored, so a load changes none of them.
 const SETTINGS: &str = "SET search_path = ''; SET default_transaction_read_only = on; \
-    SET restrict_nonsystem_relation_kind = 'view'";
+    SET restrict_nonsystem_relation_kind = 'view'; SET stored_definitions = on";
 /// Bytes of rows in one `COPY`, about: each is a statement that must fit a server's memory.
 const COPY_BYTES: usize = 8 << 20;
 

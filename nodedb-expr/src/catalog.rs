@@ -511,6 +511,9 @@ pub struct SessionInfo {
     /// The setting `row_security`. If it is true, row policies filter rows. If it is false, a statement that is subject to
     /// a row policy fails instead.
     pub row_security: bool,
+    /// The setting `stored_definitions`: whether the catalog shows definitions as they are stored, instead of in
+    /// PostgreSQL's form.
+    pub shows_stored_definitions: bool,
     /// The setting `system_time`: the timestamp or commit number as of which the session reads system-versioned tables.
     /// `None` if it is not set.
     pub system_time: Option<Arc<str>>,

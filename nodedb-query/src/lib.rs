@@ -40,12 +40,12 @@ pub use bind::{
 pub use bind::{
     Derived, INTERNAL_CTID, RowRule, RowRules, calling_rules, check_predicate, seeks_in_document,
 };
-pub use bind::{PartitionCheck, is_same_condition};
+pub use bind::{PartitionCheck, is_same_condition, output_name};
 pub use bind::{Place, check_column_type, check_domain, rebound, resolve_type};
 pub use bind::{Rename, reads_in, renamed_condition, renamed_expression, renamed_view};
 pub use bind::{Resolution, policy_resolutions, updatable_columns, view_resolutions};
 pub use bind::{async_trigger, trigger_condition, truncate_triggers};
 pub use bind::{graph_of, is_policy_shadowed, is_view_shadowed};
-pub use catalog_tables::{ObjectLiteral, index_definition, sized};
+pub use catalog_tables::{ObjectLiteral, sized};
 pub use catalog_tables::{find_relation, is_system_relation};
 pub use context::BindContext;

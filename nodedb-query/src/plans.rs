@@ -462,6 +462,7 @@ mod tests {
             text: Default::default(),
             path: Arc::default(),
             row_security: true,
+            shows_stored_definitions: false,
             system_time: None,
             acts_for: None,
             trusted_owners: None,

@@ -133,6 +133,7 @@ const TABLE: &[Definition] = &[
     setting(executor::SMALL, "auto", false, Some(|v| only(v, &["auto", "on", "off"], &[])), "When the executor for queries that need few rows is tried: auto, on (whenever it can run the query) or off."),
     setting("standard_conforming_strings", "on", true, Some(on), "Backslashes in ordinary strings are not escape characters."),
     setting("statement_timeout", "0", false, Some(duration), "Maximum duration of a statement; 0 is no limit."),
+    setting(style::STORED_DEFINITIONS, "off", false, Some(on_or_off), "Whether the catalog shows definitions as they are stored, without the casts and the layout of PostgreSQL."),
     setting("synchronize_seqscans", "off", false, Some(on_or_off), "Scans do not depend on one another."),
     setting(SYSTEM_TIME, "", false, Some(moment), "A time or a commit at which system-versioned tables are read; the session is read-only then."),
     setting("TimeZone", "UTC", true, Some(style::time_zone), "Time zone of the session."),

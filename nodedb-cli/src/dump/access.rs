@@ -54,7 +54,8 @@ const AUDITED: &str = "SELECT quote_ident(n.nspname) || '.' || quote_ident(c.rel
 /// Table, name, whether it is permissive, command, conditions, and a role; a row for each role.
 const POLICIES: &str = "SELECT quote_ident(n.nspname) || '.' || quote_ident(c.relname), quote_ident(p.polname), \
      p.polpermissive, CASE p.polcmd WHEN 'r' THEN 'SELECT' WHEN 'a' THEN 'INSERT' WHEN 'w' THEN 'UPDATE' \
-     WHEN 'd' THEN 'DELETE' ELSE 'ALL' END, p.polqual, p.polwithcheck, r.rolname \
+     WHEN 'd' THEN 'DELETE' ELSE 'ALL' END, pg_get_expr(p.polqual, p.polrelid), \
+     pg_get_expr(p.polwithcheck, p.polrelid), r.rolname \
      FROM pg_policy p JOIN pg_class c ON c.oid = p.polrelid AND c.relpersistence <> 't' \
      JOIN pg_namespace n ON n.oid = c.relnamespace LEFT JOIN pg_roles r ON r.oid = ANY (p.polroles) \
      ORDER BY c.oid, p.polname, r.rolname";

@@ -96,7 +96,7 @@ const ENGINES: &str = "SELECT c.oid, (SELECT string_agg(CASE WHEN o LIKE 'toast.
      (SELECT min(substr(o, strpos(o, '=') + 1)) FROM unnest(c.reloptions) o WHERE o LIKE 'retention=%') FROM pg_class c \
      WHERE c.relkind IN ('r', 'p') AND c.relpersistence <> 't' AND c.reloptions IS NOT NULL";
 const COLUMNS: &str = "SELECT a.attrelid, a.attnum, quote_ident(a.attname), \
-     format_type(a.atttypid, a.atttypmod), a.attnotnull, a.attidentity, d.adbin, \
+     format_type(a.atttypid, a.atttypmod), a.attnotnull, a.attidentity, pg_get_expr(d.adbin, d.adrelid), \
      a.attgenerated, quote_ident(l.collname) \
      FROM pg_attribute a JOIN pg_class c ON c.oid = a.attrelid \
      LEFT JOIN pg_collation l ON l.oid = a.attcollation AND l.collname <> 'default' \

@@ -170,6 +170,7 @@ fn session_of_node(catalog: &Snapshot) -> SessionInfo {
         text: Default::default(),
         path: Arc::default(),
         row_security: true,
+        shows_stored_definitions: false,
         system_time: None,
         acts_for: None,
         trusted_owners: None,

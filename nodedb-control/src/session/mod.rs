@@ -192,6 +192,7 @@ impl Session {
             text: settings.text().clone(),
             path: settings.path().clone(),
             row_security: true,
+            shows_stored_definitions: false,
             system_time: None,
             acts_for: None,
             trusted_owners: None,
@@ -255,6 +256,10 @@ impl Session {
         let row_security = self.settings.has_row_security();
         if self.info.row_security != row_security {
             Arc::make_mut(&mut self.info).row_security = row_security;
+        }
+        let shows_stored = self.settings.shows_stored_definitions();
+        if self.info.shows_stored_definitions != shows_stored {
+            Arc::make_mut(&mut self.info).shows_stored_definitions = shows_stored;
         }
         let trusted = self.settings.trusted_owners();
         if self.info.trusted_owners != trusted {

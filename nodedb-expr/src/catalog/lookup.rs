@@ -21,10 +21,14 @@ pub enum Definition {
     Constraint,
     Trigger,
     View,
+    /// The query of a view, whose lists are wrapped at this length of a line.
+    WrappedView(i32),
     Rule,
     Routine,
     Arguments,
     IdentityArguments,
+    /// The default of one parameter of a routine. Parameters are counted from 1.
+    ArgumentDefault(usize),
     Result,
     Body,
     PartitionKey,
@@ -116,6 +120,9 @@ pub trait NameLookup {
 
     /// Returns the definition of an object as SQL text, or `None` if there is no such object.
     fn definition(&self, what: Definition, oid: i64, is_pretty: bool) -> Option<String>;
+
+    /// Returns the SQL text of a value of a column such as `pg_attrdef.adbin`, or `None` if its object does not exist.
+    fn expression(&self, tree: &str, is_pretty: bool) -> Option<String>;
 }
 
 /// Looks up roles and catalog objects, for the functions that check privileges.

@@ -66,6 +66,13 @@ const fn visible(name: &'static str, kernel: Look) -> Function {
 }
 
 pub(super) static FUNCTIONS: &[Function] = &[
+    defined("pg_get_expr", &[TEXT, INT8], expression),
+    defined("pg_get_expr", &[TEXT, INT8, BOOL], expression),
+    defined("pg_get_function_arg_default", &[INT8, INT4], |v, l| {
+        arguments!(v, _, Value::Int4(number) => {
+            definition(Definition::ArgumentDefault(usize::try_from(*number).unwrap_or(0)), v, l)
+        })
+    }),
     defined("pg_get_indexdef", &[INT8], |v, l| {
         definition(Definition::Index, v, l)
     }),
@@ -239,13 +246,21 @@ fn definition(what: Definition, values: &[Value], lookup: &dyn CatalogLookup) ->
         .into())
 }
 
+fn expression(values: &[Value], lookup: &dyn CatalogLookup) -> Result<Value> {
+    let [Value::Text(tree), more @ ..] = values else {
+        return Err(wrong_arguments(values));
+    };
+    let is_pretty = more.last() == Some(&Value::Bool(true));
+    Ok(lookup.expression(tree, is_pretty).into())
+}
+
 fn view(values: &[Value], lookup: &dyn CatalogLookup) -> Result<Value> {
     match values {
-        [Value::Text(name), ..] => definition(
-            Definition::View,
-            &[lookup.oid_of(Registry::Relation, name, true)?.into()],
-            lookup,
-        ),
+        [Value::Text(name), more @ ..] => {
+            let oid = Value::from(lookup.oid_of(Registry::Relation, name, true)?);
+            definition(Definition::View, &[&[oid], more].concat(), lookup)
+        }
+        [_, Value::Int4(width)] => definition(Definition::WrappedView(*width), values, lookup),
         _ => definition(Definition::View, values, lookup),
     }
 }

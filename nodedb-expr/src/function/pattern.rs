@@ -134,6 +134,22 @@ fn like(values: &[Value], fold: bool) -> Result<Value> {
     Ok(Value::Bool(matches))
 }
 
+fn like_escape(values: &[Value]) -> Result<Value> {
+    arguments!(values, Value::Text(pattern), Value::Text(escape) => {
+        budget::scan(pattern.len());
+        let (escape, mut changed, mut is_escaped) = (escape_of(escape)?, String::new(), false);
+        for c in pattern.chars() {
+            let is_escape = c == escape && !is_escaped;
+            if is_escape || c == '\\' && !is_escaped {
+                changed.push('\\');
+            }
+            changed.extend((!is_escape).then_some(c));
+            is_escaped = is_escape;
+        }
+        Ok(Value::Text(changed))
+    })
+}
+
 /// Each byte is matched as the character that has its number. NUL stands for "no escape", so it gets another one.
 fn like_bytes(values: &[Value]) -> Result<Value> {
     let character = |byte: &u8| {
@@ -183,6 +199,13 @@ pub(super) static FUNCTIONS: &[Function] = &[
         B,
         |v| like(v, false),
         "LIKE with an escape character",
+    ),
+    row(
+        "like_escape",
+        &[TEXT, TEXT],
+        super::TEXT_TYPE,
+        like_escape,
+        "a pattern of LIKE with the backslash as its escape character",
     ),
     row("~~", &[BYTEA, BYTEA], B, like_bytes, "LIKE"),
     row(

@@ -25,11 +25,13 @@ impl fmt::Display for Declared {
     }
 }
 
+/// A function that returns the name of a type, with its schema if the reader needs that.
+type TypeText<'a> = &'a dyn Fn(&Declared) -> String;
+
 impl Routine {
     /// Returns the parameter list of this function or procedure as SQL text, such as `a integer, OUT b text`. The columns
-    /// of `RETURNS TABLE` are left out. `with_defaults` adds the `DEFAULT` clauses. With `is_qualified`, even types in the
-    /// schema `public` are written with their schema.
-    pub fn arguments_text(&self, with_defaults: bool, is_qualified: bool) -> String {
+    /// of `RETURNS TABLE` are left out. `with_defaults` adds the `DEFAULT` clauses.
+    pub fn arguments_text(&self, with_defaults: bool, type_text: TypeText<'_>) -> String {
         let one = |parameter: &Parameter| {
             let mode = match parameter.mode {
                 Mode::In if self.kind == RoutineKind::Procedure => "IN ",
@@ -42,7 +44,7 @@ impl Routine {
             let default = default.map(|value| format!(" DEFAULT {value}"));
             [
                 mode,
-                &named(parameter, is_qualified),
+                &named(parameter, type_text),
                 &default.unwrap_or_default(),
             ]
             .concat()
@@ -52,14 +54,14 @@ impl Routine {
     }
 
     /// Returns a function's return type as it is written after `RETURNS`, such as `SETOF integer`. Returns `None` for a
-    /// procedure. With `is_qualified`, even types in the schema `public` are written with their schema.
-    pub fn result_text(&self, is_qualified: bool) -> Option<String> {
+    /// procedure.
+    pub fn result_text(&self, type_text: TypeText<'_>) -> Option<String> {
         let columns = self.parameters.iter().filter(|p| p.mode == Mode::Table);
-        let columns: Vec<String> = columns.map(|column| named(column, is_qualified)).collect();
+        let columns: Vec<String> = columns.map(|column| named(column, type_text)).collect();
         (self.kind == RoutineKind::Function).then(|| match self.returns_set {
             true if !columns.is_empty() => format!("TABLE({})", columns.join(", ")),
-            true => format!("SETOF {}", type_text(&self.returns, is_qualified)),
-            false => type_text(&self.returns, is_qualified),
+            true => format!("SETOF {}", type_text(&self.returns)),
+            false => type_text(&self.returns),
         })
     }
 
@@ -72,15 +74,14 @@ impl Routine {
         }
     }
 
-    /// Returns the `CREATE OR REPLACE` statement for this function or procedure. With `is_qualified`, even types in the
-    /// schema `public` are written with their schema.
-    pub fn definition(&self, is_qualified: bool) -> String {
+    /// Returns the `CREATE OR REPLACE` statement for this function or procedure.
+    pub fn definition(&self, type_text: TypeText<'_>) -> String {
         let (kind, name) = (self.kind.name().to_uppercase(), qualified(&self.name));
-        let arguments = self.arguments_text(true, is_qualified);
+        let arguments = self.arguments_text(true, type_text);
         // reason: it is shown to users and written to dumps; the server does not parse it.
         let mut lines = vec![format!("CREATE OR REPLACE {kind} {name}({arguments})")];
         lines.extend(
-            self.result_text(is_qualified)
+            self.result_text(type_text)
                 .map(|text| format!(" RETURNS {text}")),
         );
         lines.push(format!(" LANGUAGE {}", self.language.name()));
@@ -131,18 +132,8 @@ impl Routine {
     }
 }
 
-/// `is_qualified`: a type in `public` has its schema too.
-fn type_text(declared: &Declared, is_qualified: bool) -> String {
-    match declared {
-        Declared::Named { name, .. } if is_qualified && name.schema() == PUBLIC => {
-            format!("{PUBLIC}.{declared}")
-        }
-        _ => declared.to_string(),
-    }
-}
-
-fn named(parameter: &Parameter, is_qualified: bool) -> String {
-    let of = type_text(&parameter.declared, is_qualified);
+fn named(parameter: &Parameter, type_text: TypeText<'_>) -> String {
+    let of = type_text(&parameter.declared);
     match &parameter.name {
         Some(name) => format!("{} {of}", quoted(name)),
         None => of,

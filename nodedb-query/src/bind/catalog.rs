@@ -44,14 +44,6 @@ fn looked_up(
         | "pg_collation_is_visible" => {
             constant_for(binder, arguments, Value::Bool(true), DataType::Bool)
         }
-        // Expressions are kept as text.
-        "pg_get_expr" => {
-            let Some(first) = arguments.first() else {
-                return Ok(None);
-            };
-            let kept = binder.expr(first)?;
-            binder.coerce(kept, TEXT).map(Some)
-        }
         "pg_get_statisticsobjdef"
         | "pg_get_statisticsobjdef_columns"
         | "pg_tablespace_location" => constant_for(binder, arguments, Value::Null, TEXT),

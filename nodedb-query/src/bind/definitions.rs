@@ -1,15 +1,17 @@
 //! Connects the binder and the catalog's tables, which show what binding a stored definition finds.
 
+use std::convert::Infallible;
 use std::sync::Arc;
 
+use nodedb_expr::expr::fold::Preparation;
 use nodedb_planner::plan::Command;
 use nodedb_types::access::Condition;
 use nodedb_types::name::SearchPath;
 use nodedb_types::schema::View;
-use nodedb_types::{Collection, CollectionId, IndexId, Result};
+use nodedb_types::{Collection, CollectionId, IndexId, Result, Value, budget};
 use sqlparser::ast;
 
-use super::CallSite;
+use super::{Binder, CallSite, style};
 use crate::catalog_tables::{DefinitionBinder, Lookup, ObjectLiteral, Snapshot};
 use crate::context::BindContext;
 
@@ -52,6 +54,20 @@ struct Definitions;
 impl DefinitionBinder for Definitions {
     fn is_built_in(&self, name: &str) -> bool {
         super::is_built_in(name)
+    }
+
+    fn output_name(&self, e: &ast::Expr) -> String {
+        super::output_name(e)
+    }
+
+    fn constant(&self, e: &ast::Expr, context: &BindContext<'_>) -> Option<Value> {
+        let mut binder = Binder::new(context, &[]);
+        binder.source.is_stored = true;
+        let bound = budget::scope(|| style::existing(&mut binder, |binder| binder.expr(e)));
+        let mut preparation = Preparation::default();
+        let fold = &mut |e| Ok::<_, Infallible>(preparation.fold_node(e));
+        let Ok(folded) = bound.ok()?.transform(fold);
+        folded.constant().cloned()
     }
 
     fn qualified_view(&self, view: &View, context: &BindContext<'_>) -> Result<String> {

@@ -9,7 +9,7 @@ pub(super) mod search;
 mod subquery;
 pub(super) mod why;
 
-pub(super) use label::output_name;
+pub use label::output_name;
 
 use nodedb_expr::catalog::ResultColumn;
 use nodedb_expr::coercion::plain;

@@ -12,6 +12,7 @@ use nodedb_types::acl::AclItem;
 use nodedb_types::role::{DefaultGrant, Role};
 use nodedb_types::{Collection, DatabaseId, NamespaceId, RelationName, RoleId, Value};
 
+use super::node_tree::Place;
 use super::{NULL, Snapshot, Table, Values, oid, table_of, text};
 
 pub(super) static TABLES: &[Table] = &[
@@ -195,7 +196,7 @@ fn defaults(snapshot: &Snapshot) -> Vec<Values> {
 }
 
 fn condition(snapshot: &Snapshot, table: &Arc<Collection>, kept: Option<&Condition>) -> Value {
-    kept.map(|kept| super::stored::parenthesized(&snapshot.policy_text(table, kept)))
+    kept.map(|kept| snapshot.printed_policy(table, kept, false))
         .into()
 }
 
@@ -228,8 +229,8 @@ fn policies(snapshot: &Snapshot) -> Vec<Values> {
             }),
             Value::Bool(policy.is_permissive),
             roles.collect::<Vec<i64>>().into(),
-            condition(snapshot, collection, policy.using.as_ref()),
-            condition(snapshot, collection, policy.check.as_ref()),
+            Place::PolicyUsing.value(table_oid(collection), at, policy.using.is_some()),
+            Place::PolicyCheck.value(table_oid(collection), at, policy.check.is_some()),
         ]
     })
 }

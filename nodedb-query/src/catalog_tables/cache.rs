@@ -1,7 +1,7 @@
 //! Keeps what was computed from one catalog snapshot: the rows of its larger tables, and the maps of its functions.
 //!
-//! The snapshot owns the cache, so nothing is ever invalidated. What a reader sees also depends on its rights and on its
-//! search path, so each such pair has an entry.
+//! The snapshot owns the cache, so nothing is ever invalidated. What a reader sees also depends on its rights, its
+//! search path and its output settings, so each such combination has an entry.
 
 use std::collections::{HashMap, VecDeque};
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
@@ -11,6 +11,7 @@ use nodedb_expr::catalog::CatalogCache;
 use nodedb_types::Result;
 use nodedb_types::access::Authority;
 use nodedb_types::name::SearchPath;
+use nodedb_types::text::Style;
 
 use super::Snapshot;
 use super::names::Maps;
@@ -36,6 +37,9 @@ struct Reader {
     who: Arc<Authority>,
     role: nodedb_types::RoleId,
     path: Arc<SearchPath>,
+    /// The constants in definitions are printed in this style.
+    style: Style,
+    shows_stored_definitions: bool,
 }
 
 /// The cached catalog table rows and lookup maps for one combination of privileges and search path.
@@ -63,6 +67,8 @@ impl Computed {
             who: snapshot.catalog.who(),
             role: snapshot.session.role,
             path: snapshot.session.path.clone(),
+            style: snapshot.session.style.clone(),
+            shows_stored_definitions: snapshot.session.shows_stored_definitions,
         };
         let mut all = cache.0.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some((_, known)) = all.iter().find(|(own, _)| *own == reader) {

@@ -15,7 +15,8 @@ use nodedb_types::{Collection, RelationName, Value};
 
 use super::index::{self, Listed};
 use super::lookup::{namespace_of, quoted_columns};
-use super::stored::{bare, columns_in, parenthesized};
+use super::node_tree::Place;
+use super::stored::columns_in;
 use super::{Keys, Row, Snapshot, Table, built_in, keyed, list_or_null, named, yes_or_no};
 
 pub(super) static TABLES: &[Table] = &[
@@ -193,22 +194,29 @@ impl Constraint {
         }
     }
 
+    /// Returns the condition of a `CHECK` constraint.
+    pub fn condition(&self, snapshot: &Snapshot, is_pretty: bool) -> Option<String> {
+        Some(match &self.kind {
+            Kind::Check(table, own) => snapshot.printed_condition(table, &own.condition, is_pretty),
+            Kind::OfDomain(domain, own) => {
+                snapshot.printed_domain_check(domain.as_domain()?, &own.condition, is_pretty)
+            }
+            _ => return None,
+        })
+    }
+
     /// Returns the constraint's SQL definition, as `pg_get_constraintdef` prints it.
     pub fn definition(&self, snapshot: &Snapshot, is_pretty: bool) -> String {
-        let (show, words) = (&|text: &str| snapshot.expression(text), self.kind_names().1);
-        let condition = |text: &str| {
-            if is_pretty {
-                bare(&show(text))
-            } else {
-                parenthesized(&show(text))
-            }
-        };
+        let words = self.kind_names().1;
         let body = match &self.kind {
-            Kind::Check(_, check) | Kind::OfDomain(_, check) => {
-                format!("({})", condition(&check.condition))
+            Kind::Check(..) | Kind::OfDomain(..) => {
+                format!(
+                    "({})",
+                    self.condition(snapshot, is_pretty).unwrap_or_default()
+                )
             }
             Kind::Foreign(table, key, to) => reference_definition(snapshot, table, key, &to.table),
-            Kind::Indexed(Listed { table, index, .. }) => match index
+            Kind::Indexed(listed @ Listed { table, index, .. }) => match index
                 .properties
                 .exclusion
                 .as_ref()
@@ -218,15 +226,17 @@ impl Constraint {
                     let element = |(at, operator)| {
                         format!(
                             "{} WITH {operator}",
-                            index::element(table, index, at, show, None)
+                            listed.element(snapshot, at, is_pretty)
                         )
                     };
                     let elements: Vec<String> =
                         own.operators.iter().enumerate().map(element).collect();
-                    let filter = index
-                        .condition
-                        .as_ref()
-                        .map(|text| format!(" WHERE ({})", condition(text)));
+                    let filter = index.condition.as_ref().map(|text| {
+                        format!(
+                            " WHERE ({})",
+                            snapshot.printed_condition(table, text, is_pretty)
+                        )
+                    });
                     let more = [
                         index::included(table, index),
                         index::options(index),
@@ -342,8 +352,8 @@ fn constraints(snapshot: &Snapshot, keys: &Keys<'_>) -> Vec<Row> {
                     conexclop: list_or_null(operators.zip(types).map(|(name, of)| built_in::operator_oid(name, of))),
                 }
             }
-            Kind::Check(_, check) => row! { conbin: parenthesized(&snapshot.expression(&check.condition)) },
-            Kind::OfDomain(domain, check) => row! { contypid: i64::from(domain.oid()), conbin: parenthesized(&snapshot.expression(&check.condition)) },
+            Kind::Check(..) => row! { conbin: Place::Check.value(own.oid, 0, true) },
+            Kind::OfDomain(domain, _) => row! { contypid: i64::from(domain.oid()), conbin: Place::Check.value(own.oid, 0, true) },
             Kind::Foreign(_, key, to) => {
                 let equal = list_or_null(key.to_columns.iter().map(|at| built_in::operator_oid("=", to.table.columns[*at].data_type)));
                 row! {

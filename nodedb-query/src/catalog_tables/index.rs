@@ -3,17 +3,17 @@
 use std::sync::Arc;
 
 use nodedb_expr::catalog::Catalog;
-use nodedb_expr::name::qualified;
 use nodedb_expr::oid::{index_oid, key_index_oid, table_oid};
 use nodedb_types::properties::ReplicaIdentity;
 use nodedb_types::quote::quoted;
 use nodedb_types::schema::{IndexState, ReferenceTiming, Unique};
-use nodedb_types::{Collection, Index, IndexId};
+use nodedb_types::{Collection, DataType, Index, IndexId};
 use sqlparser::ast;
 
 use super::lookup::quoted_columns;
+use super::node_tree::Place;
 use super::pg_class::collation_of;
-use super::stored::{bare, parenthesized};
+use super::stored::bare;
 use super::{Keys, Row, Snapshot, Table, built_in, keyed, named, numbers};
 
 pub(super) static TABLES: &[Table] = &[
@@ -135,61 +135,62 @@ impl Listed {
             .filter(|column| column.is_hidden)
             .map(|column| &*column.name)
     }
-}
 
-/// A function that formats the text of a stored expression for display.
-pub(super) type Show<'a> = &'a dyn Fn(&str) -> String;
-
-/// Returns the `CREATE INDEX` statement of an index.
-pub fn index_definition(table: &Collection, index: &Index) -> String {
-    definition(
-        table,
-        &qualified(&table.name),
-        &index.declared(),
-        &str::to_owned,
-        None,
-    )
-}
-
-/// Returns the `CREATE INDEX` statement of an index. `trigram_schema` is the schema with which to qualify the operator
-/// classes of `pg_trgm`.
-pub(super) fn definition(
-    table: &Collection,
-    table_name: &str,
-    index: &Index,
-    show: Show<'_>,
-    trigram_schema: Option<&str>,
-) -> String {
-    let columns: Vec<String> = (0..index.columns.len())
-        .map(|at| element(table, index, at, show, trigram_schema))
-        .collect();
-    let is_unique = index.unique.is_some()
-        || index
-            .properties
-            .exclusion
-            .as_ref()
-            .is_some_and(|own| own.is_unique);
-    // reason: this is catalog text for clients, and the server never parses it.
-    let mut text = format!(
-        "CREATE {}INDEX {} ON {}{table_name} USING {} ({}){}",
-        if is_unique { "UNIQUE " } else { "" },
-        quoted(&index.name),
-        if table.is_partitioned() { "ONLY " } else { "" },
-        index.declared_method(),
-        columns.join(", "),
-        included(table, index),
-    );
-    if index.unique.is_some_and(|unique| unique.nulls_are_equal) {
-        text.push_str(" NULLS NOT DISTINCT");
+    /// Returns the `CREATE INDEX` statement of the index.
+    pub fn definition(&self, snapshot: &Snapshot, is_pretty: bool) -> String {
+        let (table, index) = (&self.table, &self.index);
+        let columns = (0..index.columns.len()).map(|at| self.element(snapshot, at, is_pretty));
+        // reason: this is catalog text for clients, and the server never parses it.
+        let mut text = format!(
+            "CREATE {}INDEX {} ON {}{} USING {} ({}){}",
+            if self.is_unique() { "UNIQUE " } else { "" },
+            quoted(&index.name),
+            if table.is_partitioned() { "ONLY " } else { "" },
+            snapshot.name_in_definition(&table.name, is_pretty),
+            index.declared_method(),
+            columns.collect::<Vec<_>>().join(", "),
+            included(table, index),
+        );
+        if index.unique.is_some_and(|unique| unique.nulls_are_equal) {
+            text.push_str(" NULLS NOT DISTINCT");
+        }
+        text.push_str(&options(index));
+        if let Some(condition) = &index.condition {
+            text.push_str(" WHERE ");
+            text.push_str(&snapshot.printed_condition(table, condition, is_pretty));
+        }
+        text
     }
-    text.push_str(&options(index));
-    text.extend(
-        index
-            .condition
-            .iter()
-            .map(|condition| format!(" WHERE ({})", bare(&show(condition)))),
-    );
-    text
+
+    /// Returns the SQL for the key at position `at`: its column or expression, collation, operator class and sort order.
+    pub fn element(&self, snapshot: &Snapshot, at: usize, is_pretty: bool) -> String {
+        let column = self.index.columns[at];
+        let (mut text, collation) = value(snapshot, &self.table, column, is_pretty);
+        text.extend(collation.map(|name| format!(" COLLATE {name}")));
+        let class = self.index.declared_class(at);
+        let class =
+            class.filter(|class| !is_default_class(class, self.table.columns[column].data_type));
+        text.extend(class.map(|class| match snapshot.schema_of_class(class) {
+            Some(schema) => format!(" {}.{class}", quoted(&schema)),
+            None => format!(" {class}"),
+        }));
+        let order = self.index.declared_order(at);
+        text + match (order.descending, order.nulls_first) {
+            (false, false) => "",
+            (false, true) => " NULLS FIRST",
+            (true, true) => " DESC",
+            (true, false) => " DESC NULLS LAST",
+        }
+    }
+}
+
+/// Whether an index on a column of the type `of` has this operator class unless it names another one.
+fn is_default_class(class: &str, of: DataType) -> bool {
+    match of {
+        DataType::Array(_) => class == "array_ops",
+        DataType::Text(_) => class == "text_ops",
+        _ => class.strip_suffix("_ops") == Some(&*of.catalog_name()),
+    }
 }
 
 /// Returns the ` INCLUDE (…)` clause of an index, or an empty string if it has none.
@@ -202,10 +203,17 @@ pub(super) fn included(table: &Collection, index: &Index) -> String {
 
 /// Returns the ` WITH (…)` clause of an index, or an empty string if it has none.
 pub(super) fn options(index: &Index) -> String {
-    let all = index.options.iter().chain(&index.properties.storage);
-    let all: Vec<String> = all
-        .map(|(name, value)| format!("{name}='{}'", value.replace('\'', "''")))
-        .collect();
+    let string =
+        |(name, value): &(String, String)| format!("{name}='{}'", value.replace('\'', "''"));
+    let storage = index
+        .properties
+        .storage
+        .iter()
+        .map(|own| match quoted(&own.1) == own.1 {
+            true => format!("{}={}", own.0, own.1),
+            false => string(own),
+        });
+    let all: Vec<String> = index.options.iter().map(string).chain(storage).collect();
     if all.is_empty() {
         String::new()
     } else {
@@ -213,47 +221,28 @@ pub(super) fn options(index: &Index) -> String {
     }
 }
 
-/// Returns the SQL for the index element at position `at`: its column or expression, operator class and sort order.
-pub(super) fn element(
+/// Returns the SQL for a key of an index or a partitioned table, and the collation that the key names. A hidden column
+/// gives its expression. If that is a document field that has since become a column, it gives the column's name.
+pub(super) fn value(
+    snapshot: &Snapshot,
     table: &Collection,
-    index: &Index,
-    at: usize,
-    show: Show<'_>,
-    trigram_schema: Option<&str>,
-) -> String {
-    let class = index.declared_class(at).map(|class| match trigram_schema {
-        Some(schema) if class.ends_with("_trgm_ops") => format!(" {}.{class}", quoted(schema)),
-        _ => format!(" {class}"),
-    });
-    let order = index.declared_order(at);
-    let words = match (order.descending, order.nulls_first) {
-        (false, false) => "",
-        (false, true) => " NULLS FIRST",
-        (true, true) => " DESC",
-        (true, false) => " DESC NULLS LAST",
-    };
-    [
-        &value(table, index.columns[at], show),
-        &class.unwrap_or_default(),
-        words,
-    ]
-    .concat()
-}
-
-/// Returns the SQL for an index column: the quoted name of an ordinary column, or the expression of a hidden one. If that
-/// expression is a document field that has since become a column, returns the column's name.
-pub(super) fn value(table: &Collection, column: usize, show: Show<'_>) -> String {
+    column: usize,
+    is_pretty: bool,
+) -> (String, Option<String>) {
     let column = &table.columns[column];
     if !column.is_hidden {
-        return quoted(&column.name);
+        return (quoted(&column.name), None);
     }
     let name = match nodedb_sql::parse::expression(&bare(&column.name)) {
         Ok(ast::Expr::Identifier(name)) => nodedb_sql::name::fold(&name).ok(),
         _ => None,
     };
     match name.filter(|name| table.column(name).is_some()) {
-        Some(name) => quoted(&name),
-        None => show(&column.name),
+        Some(name) => (quoted(&name), None),
+        None => {
+            let key = snapshot.printed_key(table, &column.name, is_pretty);
+            (key.element, key.collation)
+        }
     }
 }
 
@@ -272,10 +261,6 @@ fn indexes(snapshot: &Snapshot, asked: &Keys<'_>) -> Vec<Row> {
                 column.data_type,
             )
         };
-        let expressions: Vec<String> = listed
-            .expressions()
-            .map(|text| parenthesized(&snapshot.expression(text)))
-            .collect();
         row! {
             indexrelid: listed.oid,
             indrelid: table_oid(table),
@@ -295,8 +280,8 @@ fn indexes(snapshot: &Snapshot, asked: &Keys<'_>) -> Vec<Row> {
             indcollation: numbers(keys().map(collation_of)),
             indclass: numbers(keys().enumerate().map(class)),
             indoption: numbers((0..index.columns.len()).map(option)),
-            indexprs: (!expressions.is_empty()).then(|| expressions.join(", ")),
-            indpred: index.condition.as_ref().map(|text| parenthesized(&snapshot.expression(text))),
+            indexprs: Place::IndexKeys.value(listed.oid, 0, keys().any(|column| column.is_hidden)),
+            indpred: Place::IndexCondition.value(listed.oid, 0, index.condition.is_some()),
         }
     };
     let (catalog, mut tables) = (&snapshot.catalog, snapshot.catalog.collections());
@@ -306,12 +291,12 @@ fn indexes(snapshot: &Snapshot, asked: &Keys<'_>) -> Vec<Row> {
 }
 
 fn index_view(snapshot: &Snapshot) -> Vec<Row> {
-    let row = |Listed { table, index, .. }| {
+    let row = |listed: Listed| {
         row! {
-            schemaname: table.name.schema(),
-            tablename: &*table.name,
-            indexname: &*index.name,
-            indexdef: definition(&table, &qualified(&table.name), &index, &|text| snapshot.expression(text), snapshot.trigram_schema().as_deref()),
+            schemaname: listed.table.name.schema(),
+            tablename: &*listed.table.name,
+            indexname: &*listed.index.name,
+            indexdef: listed.definition(snapshot, false),
         }
     };
     all(&snapshot.catalog).into_iter().map(row).collect()

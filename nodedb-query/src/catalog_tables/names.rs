@@ -10,7 +10,7 @@ use nodedb_expr::catalog::lookup::{Definition, NameLookup};
 use nodedb_expr::function::registry::{canonical, missing};
 use nodedb_expr::name::{PG_CATALOG, qualified, type_names};
 use nodedb_expr::oid::{collection_oid, rule_oid};
-use nodedb_expr::routine::Routine;
+use nodedb_expr::routine::{Declared, Routine};
 use nodedb_types::name::{OWN_TEMPORARY, PUBLIC};
 use nodedb_types::quote::quoted;
 use nodedb_types::schema::View;
@@ -18,6 +18,7 @@ use nodedb_types::trigger::Trigger;
 use nodedb_types::{Collection, RelationName, Result};
 
 use super::constraint::{self, Constraint};
+use super::deparse::Layout;
 use super::description::descriptions;
 use super::index::{self, Listed};
 use super::lookup::{format_type, role_names};
@@ -195,7 +196,7 @@ impl Lookup {
             .any(|own| of.is_some_and(|of| own.package.types.contains(&of)))
     }
 
-    fn table(&self, oid: i64) -> Option<&Arc<Collection>> {
+    pub(super) fn table(&self, oid: i64) -> Option<&Arc<Collection>> {
         let all = || {
             self.snapshot
                 .catalog
@@ -205,6 +206,47 @@ impl Lookup {
                 .collect()
         };
         self.computed.maps.tables.get_or_init(all).get(&oid)
+    }
+
+    pub(super) fn index(&self, oid: i64) -> Option<&Listed> {
+        let all = || {
+            let all = index::all(&self.snapshot.catalog).into_iter();
+            all.map(|own| (own.oid, own)).collect()
+        };
+        self.computed.maps.indexes.get_or_init(all).get(&oid)
+    }
+
+    pub(super) fn constraint(&self, oid: i64) -> Option<&Constraint> {
+        let all = || {
+            let all = constraint::all(&self.snapshot.catalog).into_iter();
+            all.map(|own| (own.oid, own)).collect()
+        };
+        self.computed.maps.constraints.get_or_init(all).get(&oid)
+    }
+
+    pub(super) fn routine_of(&self, oid: i64) -> Option<&Arc<Routine>> {
+        let all = || {
+            let all = self.snapshot.catalog.routines().into_iter();
+            all.map(|own| (routine_oid(&own), own)).collect()
+        };
+        self.computed.maps.routines.get_or_init(all).get(&oid)
+    }
+
+    fn view(&self, oid: i64) -> Option<&Arc<View>> {
+        let all = || {
+            super::pg_class::all_views(&self.snapshot)
+                .into_iter()
+                .collect()
+        };
+        self.computed.maps.views.get_or_init(all).get(&oid)
+    }
+
+    fn trigger(&self, oid: i64) -> Option<&TableTrigger> {
+        let all = || {
+            let all = super::trigger::all(&self.snapshot.catalog).into_iter();
+            all.map(|own| (collection_oid(own.1.id), own)).collect()
+        };
+        self.computed.maps.triggers.get_or_init(all).get(&oid)
     }
 }
 
@@ -309,100 +351,67 @@ impl NameLookup for Lookup {
     }
 
     fn definition(&self, what: Definition, oid: i64, is_pretty: bool) -> Option<String> {
-        let (snapshot, maps) = (&self.snapshot, &self.computed.maps);
-        let (catalog, show) = (&snapshot.catalog, &|text: &str| snapshot.expression(text));
-        let index = || {
-            maps.indexes
-                .get_or_init(|| {
-                    index::all(catalog)
-                        .into_iter()
-                        .map(|own| (own.oid, own))
-                        .collect()
-                })
-                .get(&oid)
-        };
-        let view = |oid| {
-            maps.views
-                .get_or_init(|| super::pg_class::all_views(snapshot).into_iter().collect())
-                .get(&oid)
-        };
-        let routine = || {
-            let all = maps.routines.get_or_init(|| {
-                catalog
-                    .routines()
-                    .into_iter()
-                    .map(|own| (routine_oid(&own), own))
-                    .collect()
-            });
-            all.get(&oid)
-        };
-        let is_qualified = !snapshot.sees_public();
+        let (snapshot, layout) = (&self.snapshot, Layout::of(is_pretty));
+        let type_text = &|declared: &Declared| snapshot.printed_type(declared);
+        let routine = || Some(snapshot.printed_routine(self.routine_of(oid)?));
         match what {
-            Definition::Index => {
-                let Listed { table, index, .. } = index()?;
-                let name = if is_pretty {
-                    snapshot.shown_name(&table.name)
-                } else {
-                    qualified(&table.name)
-                };
-                Some(index::definition(
-                    table,
-                    &name,
-                    index,
-                    show,
-                    snapshot.trigram_schema().as_deref(),
-                ))
-            }
+            Definition::Index => Some(self.index(oid)?.definition(snapshot, is_pretty)),
             Definition::IndexColumn(number) => {
-                let listed = index()?;
+                let listed = self.index(oid)?;
+                let value = |at| index::value(snapshot, &listed.table, at, is_pretty).0;
                 Some(
                     listed
                         .columns()
                         .nth(number - 1)
-                        .map_or_else(String::new, |column| {
-                            index::value(&listed.table, column, show)
-                        }),
+                        .map(value)
+                        .unwrap_or_default(),
                 )
             }
-            Definition::Constraint => {
-                let all = maps.constraints.get_or_init(|| {
-                    constraint::all(catalog)
-                        .into_iter()
-                        .map(|own| (own.oid, own))
-                        .collect()
-                });
-                Some(all.get(&oid)?.definition(snapshot, is_pretty))
-            }
+            Definition::Constraint => Some(self.constraint(oid)?.definition(snapshot, is_pretty)),
             Definition::Trigger => {
-                let all = maps.triggers.get_or_init(|| {
-                    super::trigger::all(catalog)
-                        .into_iter()
-                        .map(|own| (collection_oid(own.1.id), own))
-                        .collect()
-                });
-                all.get(&oid).map(|(table, trigger)| {
-                    super::trigger::definition(snapshot, table, trigger, is_pretty)
-                })
-            }
-            Definition::PartitionKey => super::partition::key_definition(self.table(oid)?, show),
-            Definition::PartitionConstraint => {
-                super::partition::constraint_definition(catalog, self.table(oid)?, show)
-            }
-            Definition::View => Some(snapshot.query_of(view(oid)?)),
-            Definition::Rule => {
-                let view = view(oid - rule_oid(0))?;
-                // reason: this is catalog text for clients, and the server never parses it.
-                Some(format!(
-                    "CREATE RULE \"_RETURN\" AS ON SELECT TO {} DO INSTEAD {}",
-                    qualified(&view.name),
-                    snapshot.query_of(view)
+                let (table, trigger) = self.trigger(oid)?;
+                Some(super::trigger::definition(
+                    snapshot, table, trigger, is_pretty,
                 ))
             }
-            Definition::Routine => Some(routine()?.definition(is_qualified)),
-            Definition::Arguments => Some(routine()?.arguments_text(true, is_qualified)),
-            Definition::IdentityArguments => Some(routine()?.arguments_text(false, is_qualified)),
-            Definition::Result => routine()?.result_text(is_qualified),
+            Definition::PartitionKey => {
+                super::partition::key_definition(snapshot, self.table(oid)?)
+            }
+            Definition::PartitionConstraint => {
+                super::partition::constraint_definition(snapshot, self.table(oid)?)
+            }
+            Definition::View => Some(snapshot.printed_view(self.view(oid)?, layout)),
+            Definition::WrappedView(width) => {
+                let layout = Layout {
+                    width,
+                    ..Layout::of(true)
+                };
+                Some(snapshot.printed_view(self.view(oid)?, layout))
+            }
+            Definition::Rule => {
+                let view = self.view(oid.checked_sub(rule_oid(0))?)?;
+                // reason: this is catalog text for clients, and the server never parses it.
+                Some(format!(
+                    "CREATE RULE \"_RETURN\" AS\n    ON SELECT TO {} DO INSTEAD {}",
+                    snapshot.name_in_definition(&view.name, is_pretty),
+                    snapshot.printed_view(view, layout)
+                ))
+            }
+            Definition::Routine => Some(routine()?.definition(type_text)),
+            Definition::Arguments => Some(routine()?.arguments_text(true, type_text)),
+            Definition::IdentityArguments => {
+                Some(self.routine_of(oid)?.arguments_text(false, type_text))
+            }
+            Definition::ArgumentDefault(number) => {
+                let mut parameters = routine()?.parameters.into_iter();
+                parameters.nth(number.checked_sub(1)?)?.default
+            }
+            Definition::Result => self.routine_of(oid)?.result_text(type_text),
             Definition::Body => routine()?.unquoted_body(),
         }
+    }
+
+    fn expression(&self, tree: &str, is_pretty: bool) -> Option<String> {
+        self.printed_tree(tree, is_pretty)
     }
 }

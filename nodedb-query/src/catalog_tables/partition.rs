@@ -4,11 +4,15 @@ use std::sync::Arc;
 
 use nodedb_expr::catalog::Catalog;
 use nodedb_expr::oid::table_oid;
-use nodedb_expr::partition::{formatted, has_same_key, key_types, same_indexes};
+use nodedb_expr::partition::{has_same_key, key_types, same_indexes};
 use nodedb_types::partition::{Bound, Limit, Strategy};
+use nodedb_types::quote::quoted;
+use nodedb_types::text::{Style, format_in};
 use nodedb_types::{Collection, Value};
 
-use super::index::{self, Listed, Show};
+use super::deparse::constant_text;
+use super::index::{self, Listed};
+use super::node_tree::Place;
 use super::pg_class::collation_of;
 use super::{Row, Snapshot, Table, built_in, named, numbers};
 
@@ -97,10 +101,6 @@ fn partitioned_tables(snapshot: &Snapshot) -> Vec<Row> {
         } else {
             "btree"
         };
-        let expressions: Vec<_> = key()
-            .filter(|column| column.is_hidden)
-            .map(|column| snapshot.expression(&column.name))
-            .collect();
         Some(row! {
             partrelid: table_oid(&table),
             partstrat: own.strategy.name()[..1].to_lowercase(),
@@ -109,7 +109,7 @@ fn partitioned_tables(snapshot: &Snapshot) -> Vec<Row> {
             partattrs: numbers(own.key.iter().map(|at| if table.columns[*at].is_hidden { 0 } else { at + 1 })),
             partclass: numbers(key().map(|column| built_in::class_oid(method, None, column.data_type))),
             partcollation: numbers(key().map(collation_of)),
-            partexprs: (!expressions.is_empty()).then(|| expressions.join(", ")),
+            partexprs: Place::PartitionKeys.value(table_oid(&table), 0, key().any(|column| column.is_hidden)),
         })
     };
     snapshot
@@ -120,32 +120,29 @@ fn partitioned_tables(snapshot: &Snapshot) -> Vec<Row> {
         .collect()
 }
 
-fn key_parts(table: &Collection, show: Show<'_>) -> Vec<String> {
-    table
-        .partition_key()
-        .iter()
-        .map(|at| index::value(table, *at, show))
-        .collect()
-}
-
 /// Returns a table's partition key as the SQL text that follows `PARTITION BY`.
-pub(super) fn key_definition(table: &Collection, show: Show<'_>) -> Option<String> {
+pub(super) fn key_definition(snapshot: &Snapshot, table: &Collection) -> Option<String> {
     let strategy = table.properties.partitioning.as_ref()?.strategy;
-    Some(format!(
-        "{} ({})",
-        strategy.name(),
-        key_parts(table, show).join(", ")
-    ))
+    let part = |at: &usize| match index::value(snapshot, table, *at, false) {
+        (value, Some(collation)) => format!("{value} COLLATE {collation}"),
+        (value, None) => value,
+    };
+    let parts: Vec<String> = table.partition_key().iter().map(part).collect();
+    Some(format!("{} ({})", strategy.name(), parts.join(", ")))
 }
 
 /// A bound with its values as literals.
-fn literals(parent: &Collection, bound: &Bound<Vec<u8>>) -> Option<Bound<String>> {
+fn literals(parent: &Collection, bound: &Bound<Vec<u8>>, style: &Style) -> Option<Bound<String>> {
     let literal = |_, value: &Value| {
-        Ok(match value {
-            Value::Int4(number @ 0..) => number.to_string(),
-            Value::Bool(truth) => truth.to_string(),
-            other => format!("'{}'", formatted(other).replace('\'', "''")),
-        })
+        let mut text = String::new();
+        format_in(value, style, &mut text);
+        let of = match value {
+            Value::Bool(_) => "bool",
+            Value::Int4(_) => "int4",
+            Value::Numeric(_) => "numeric",
+            _ => "",
+        };
+        Ok(constant_text(&text, of).0)
     };
     bound
         .decoded(&key_types(parent))
@@ -163,52 +160,55 @@ fn limit_text(limit: &Limit<String>) -> &str {
 }
 
 /// Returns a partition's bound as SQL: `FOR VALUES …` or `DEFAULT`.
-pub(super) fn bound_definition(catalog: &Arc<dyn Catalog>, table: &Collection) -> Option<String> {
+pub(super) fn bound_definition(snapshot: &Snapshot, table: &Collection) -> Option<String> {
     let limits = |all: &[Limit<String>]| all.iter().map(limit_text).collect::<Vec<_>>().join(", ");
-    Some(match literals(&*catalog.parent(table)?, table.bound()?)? {
-        Bound::Default => "DEFAULT".to_owned(),
-        Bound::List(all) => {
-            let all: Vec<&str> = all
-                .iter()
-                .map(|item| item.as_deref().unwrap_or("NULL"))
-                .collect();
-            format!("FOR VALUES IN ({})", all.join(", "))
-        }
-        Bound::Range(from, to) => {
-            format!("FOR VALUES FROM ({}) TO ({})", limits(&from), limits(&to))
-        }
-        Bound::Hash { modulus, remainder } => {
-            format!("FOR VALUES WITH (modulus {modulus}, remainder {remainder})")
-        }
-    })
+    let parent = snapshot.catalog.parent(table)?;
+    Some(
+        match literals(&parent, table.bound()?, &snapshot.session.style)? {
+            Bound::Default => "DEFAULT".to_owned(),
+            Bound::List(all) => {
+                let all: Vec<&str> = all
+                    .iter()
+                    .map(|item| item.as_deref().unwrap_or("NULL"))
+                    .collect();
+                format!("FOR VALUES IN ({})", all.join(", "))
+            }
+            Bound::Range(from, to) => {
+                format!("FOR VALUES FROM ({}) TO ({})", limits(&from), limits(&to))
+            }
+            Bound::Hash { modulus, remainder } => {
+                format!("FOR VALUES WITH (modulus {modulus}, remainder {remainder})")
+            }
+        },
+    )
 }
 
 /// Returns a partition's constraint as SQL: the condition that all of its rows satisfy.
-pub(super) fn constraint_definition(
-    catalog: &Arc<dyn Catalog>,
-    table: &Collection,
-    show: Show<'_>,
-) -> Option<String> {
-    let parent = catalog.parent(table)?;
-    let condition = |of: &Collection| {
-        condition(
-            &parent,
-            &key_parts(&parent, show),
-            literals(&parent, of.bound()?)?,
-        )
+pub(super) fn constraint_definition(snapshot: &Snapshot, table: &Collection) -> Option<String> {
+    let mut terms = Vec::new();
+    add_constraint(&snapshot.catalog, table, &mut terms);
+    (!terms.is_empty()).then(|| snapshot.printed_condition(table, &terms.join(" AND "), false))
+}
+
+/// Adds the conditions of a partition to `terms`, in the form of a stored check. Those of its ancestors come first.
+fn add_constraint(catalog: &Arc<dyn Catalog>, table: &Collection, terms: &mut Vec<String>) {
+    let Some(parent) = catalog.parent(table) else {
+        return;
     };
-    let own = condition(table).or_else(|| {
-        let others: Vec<String> = catalog
-            .partitions(&parent)
-            .iter()
-            .filter_map(|other| condition(other))
-            .collect();
-        (!others.is_empty()).then(|| format!("(NOT ({}))", others.join(" OR ")))
-    });
-    match (constraint_definition(catalog, &parent, show), own) {
-        (Some(above), Some(own)) => Some(format!("({above} AND {own})")),
-        (above, own) => above.or(own),
-    }
+    add_constraint(catalog, &parent, terms);
+    let part = |at: &usize| match &parent.columns[*at] {
+        column if column.is_hidden => column.name.clone(),
+        column => quoted(&column.name),
+    };
+    let key: Vec<String> = parent.partition_key().iter().map(part).collect();
+    let style = Style::in_zone(Default::default());
+    let condition =
+        |of: &Collection| condition(&parent, &key, literals(&parent, of.bound()?, &style)?);
+    terms.extend(condition(table).or_else(|| {
+        let others = catalog.partitions(&parent);
+        let others: Vec<String> = others.iter().filter_map(|other| condition(other)).collect();
+        (!others.is_empty()).then(|| format!("(NOT (({})))", others.join(") OR (")))
+    }));
 }
 
 /// `None` for the default partition.
@@ -256,5 +256,5 @@ fn condition(parent: &Collection, key: &[String], bound: Bound<String>) -> Optio
             }
         }
     }
-    Some(format!("({})", terms.join(" AND ")))
+    Some(terms.join(" AND "))
 }

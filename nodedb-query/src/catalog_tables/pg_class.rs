@@ -14,10 +14,11 @@ use nodedb_types::schema::{Identity, View};
 use nodedb_types::{Collection, Column, DataType, Engine, RelationName, Value};
 
 use super::access::{Roles, owner_oid};
+use super::deparse::Layout;
 use super::layout::LAYOUTS;
 use super::lookup::namespace_of;
+use super::node_tree::Place;
 use super::pg_type::{alignment, storage, type_of_column};
-use super::stored::parenthesized;
 use super::{Keys, Row, Snapshot, Table, built_in, index, keyed, list_or_null, named, sequence};
 
 pub(super) static TABLES: &[Table] = &[
@@ -128,7 +129,7 @@ fn table_class(
         relam: if table.is_partitioned() { 0 } else { built_in::method_oid("heap") },
         relhassubclass: !snapshot.catalog.partitions(table).is_empty(),
         relispartition: table.bound().is_some(),
-        relpartbound: super::partition::bound_definition(&snapshot.catalog, table),
+        relpartbound: super::partition::bound_definition(snapshot, table),
         relhasindex: has_index,
         relnatts: width(table) as i16,
         relchecks: table.checks.len() as i16,
@@ -330,8 +331,15 @@ fn dropped(relation: i64, at: usize) -> Row {
     .concat()
 }
 
+/// Whether a column has a row in `pg_attrdef`. As in PostgreSQL, `DEFAULT NULL` counts only if that NULL needs a cast.
 pub(super) fn has_default(column: &Column) -> bool {
-    column.default.is_some() && column.identity.is_none()
+    let is_null = |text: &String| {
+        text.eq_ignore_ascii_case("null")
+            && !column.is_generated
+            && column.domain.is_none()
+            && type_of_column(column).1 < 0
+    };
+    column.default.as_ref().is_some_and(|text| !is_null(text)) && column.identity.is_none()
 }
 
 fn attributes(snapshot: &Snapshot, keys: &Keys<'_>) -> Vec<Row> {
@@ -430,27 +438,15 @@ fn attributes(snapshot: &Snapshot, keys: &Keys<'_>) -> Vec<Row> {
     rows
 }
 
-impl Snapshot {
-    /// A column's default or generation expression.
-    pub(super) fn default_of(&self, column: &Column) -> Option<String> {
-        let text = self.expression(column.default.as_ref().filter(|_| has_default(column))?);
-        Some(if column.is_generated {
-            parenthesized(&text)
-        } else {
-            text
-        })
-    }
-}
-
 fn defaults(snapshot: &Snapshot, keys: &Keys<'_>) -> Vec<Row> {
     let mut rows = Vec::new();
     for table in snapshot.catalog.collections() {
         if !keys.has_oid(table_oid(&table)) {
             continue;
         }
-        for (at, column) in table.shown() {
-            let row = |text| row! { oid: default_oid(&table, at), adrelid: table_oid(&table), adnum: at as i16 + 1, adbin: text };
-            rows.extend(snapshot.default_of(column).map(row));
+        let oid = table_oid(&table);
+        for (at, _) in table.shown().filter(|(_, column)| has_default(column)) {
+            rows.push(row! { oid: default_oid(&table, at), adrelid: oid, adnum: at as i16 + 1, adbin: Place::Default.value(oid, at, true) });
         }
     }
     rows
@@ -516,7 +512,7 @@ fn views(snapshot: &Snapshot) -> Vec<Row> {
     let roles = Roles::of(snapshot);
     let row = |view: Arc<View>| {
         row! {
-            schemaname: view.name.schema(), viewname: &*view.name, viewowner: roles.name(view.access.owner), definition: snapshot.query_of(&view),
+            schemaname: view.name.schema(), viewname: &*view.name, viewowner: roles.name(view.access.owner), definition: snapshot.printed_view(&view, Layout::of(false)),
         }
     };
     snapshot.catalog.views().into_iter().map(row).collect()
@@ -531,7 +527,7 @@ fn materialized_views(snapshot: &Snapshot) -> Vec<Row> {
             matviewowner: roles.name(table.access.owner),
             hasindexes: !snapshot.catalog.indexes(table.id).is_empty(),
             ispopulated: table.materialized.as_ref()?.is_populated,
-            definition: snapshot.query_of(&table.defining_view()?),
+            definition: snapshot.printed_view(&table.defining_view()?, Layout::of(false)),
         })
     };
     snapshot

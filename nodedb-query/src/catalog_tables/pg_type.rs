@@ -8,7 +8,9 @@ use nodedb_types::datatype::{CatalogType, TYPES};
 use nodedb_types::{CollectionId, Column, DataType, RelationName};
 
 use super::access::owner_oid;
+use super::deparse::Layout;
 use super::lookup::namespace_of;
+use super::node_tree::Place;
 use super::{Keys, Row, Snapshot, Table, built_in, keyed, named};
 
 pub(super) static TABLES: &[Table] = &[
@@ -257,10 +259,7 @@ fn types(snapshot: &Snapshot, keys: &Keys<'_>) -> Vec<Row> {
             ),
             Some(Body::Domain(domain)) => {
                 let (stored_as, (base, modifier)) = (domain.base.data_type, identify(domain.base));
-                let default = domain
-                    .default
-                    .as_ref()
-                    .map(|text| snapshot.expression(text));
+                let default = snapshot.printed_domain_default(domain, Layout::FLAT);
                 let own = Type {
                     length: stored_as.typlen(),
                     category: nodedb_expr::coercion::category(stored_as),
@@ -271,7 +270,7 @@ fn types(snapshot: &Snapshot, keys: &Keys<'_>) -> Vec<Row> {
                 };
                 (
                     own,
-                    row! { typtype: "d", typnotnull: domain.not_null, typbasetype: base, typtypmod: modifier, typdefaultbin: default.clone(), typdefault: default },
+                    row! { typtype: "d", typnotnull: domain.not_null, typbasetype: base, typtypmod: modifier, typdefaultbin: Place::DomainDefault.value(oid, 0, default.is_some()), typdefault: default },
                 )
             }
             _ => (composite, row! { typtype: "c", typrelid: relation }),

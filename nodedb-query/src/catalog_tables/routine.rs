@@ -19,6 +19,7 @@ use nodedb_types::{DataType, RelationName, Value};
 
 use super::access::{Roles, owner_oid};
 use super::lookup::namespace_of;
+use super::node_tree::Place;
 use super::{
     NO, NULL, Snapshot, Table, Values, YES, int, listed, named, oid, table_of, text, yes_or_no,
 };
@@ -181,10 +182,7 @@ fn signature(snapshot: &Snapshot, routine: &Routine) -> [Value; 8] {
         },
         list_if(has_modes, all().map(|p| mode(p).to_owned())),
         list_if(all().any(|parameter| parameter.name.is_some()), names),
-        match defaults.is_empty() {
-            true => NULL,
-            false => text(defaults.join(", ")),
-        },
+        Place::ParameterDefaults.value(routine_oid(routine), 0, !defaults.is_empty()),
     ]
 }
 
@@ -390,6 +388,7 @@ fn parameters(snapshot: &Snapshot) -> Vec<Values> {
     let mut rows = Vec::new();
     for routine in shown(snapshot) {
         let is_own = routine.access.is_owned_by(&who);
+        let routine = snapshot.printed_routine(&routine);
         for (at, parameter) in routine.parameters.iter().enumerate() {
             let mut row = specific(snapshot, &routine);
             row.push(int(at as i32 + 1));

@@ -15,7 +15,9 @@ use nodedb_types::view::CheckOption;
 use nodedb_types::{Column, DataType, RelationName};
 
 use super::access::Roles;
+use super::deparse::Layout;
 use super::layout::LAYOUTS;
+use super::pg_class::has_default;
 use super::pg_type::EXTENSION_TYPES;
 use super::{Row, Snapshot, Table, named, namespace_names, yes_or_no};
 
@@ -179,7 +181,7 @@ fn views(snapshot: &Snapshot) -> Vec<Row> {
         let is_writable = updatable(snapshot, &view).contains(&true);
         let own = row! {
             // Only its owner sees what it reads.
-            view_definition: view.access.is_owned_by(&who).then(|| snapshot.query_of(&view)),
+            view_definition: view.access.is_owned_by(&who).then(|| snapshot.printed_view(&view, Layout::of(false))),
             check_option: view.options.check.map_or("none", CheckOption::name).to_uppercase(),
             is_updatable: yes_or_no(is_writable),
             is_insertable_into: yes_or_no(is_writable),
@@ -206,7 +208,11 @@ fn column_row(
     is_writable: bool,
 ) -> Row {
     let (default, domain) = (
-        snapshot.default_of(column),
+        has_default(column)
+            .then(|| {
+                snapshot.printed_default(&*snapshot.catalog.collection(relation)?, column, false)
+            })
+            .flatten(),
         column.domain.and_then(|id| snapshot.catalog.type_by_id(id)),
     );
     let is_required = column.not_null
@@ -331,7 +337,7 @@ fn domains(snapshot: &Snapshot) -> Vec<Row> {
     all.filter_map(|own| {
         let domain = own.as_domain()?;
         let base = Column::new("", domain.base.data_type);
-        let default = row! { domain_default: domain.default.as_ref().map(|text| snapshot.expression(text)), dtd_identifier: "1" };
+        let default = row! { domain_default: snapshot.printed_domain_default(domain, Layout::of(false)), dtd_identifier: "1" };
         Some([snapshot.domain_identity(&own.name), description(&base), snapshot.type_identity(&base), default].concat())
     }).collect()
 }

@@ -1,4 +1,4 @@
-//! Stored definitions as a session is shown them, and the objects that they name.
+//! Definitions in their stored form, and the objects that they name. [`super::deparse`] has PostgreSQL's form.
 //!
 //! A stored text leaves out the schema `public`. A session that would not find an object there, such as that of
 //! `pg_dump`, gets the text with every schema.
@@ -12,9 +12,10 @@ use nodedb_sql::name::{ident, lowered};
 use nodedb_sql::parse;
 use nodedb_sql::print::{Edits, Print};
 use nodedb_types::access::Condition;
-use nodedb_types::name::PUBLIC;
+use nodedb_types::name::{OWN_TEMPORARY, PUBLIC};
+use nodedb_types::quote::quoted;
 use nodedb_types::schema::View;
-use nodedb_types::{Collection, CollectionId, IndexId, RelationName, Result};
+use nodedb_types::{Collection, CollectionId, IndexId, RelationName, Result, Value};
 use sqlparser::ast::{self, Expr};
 use sqlparser::tokenizer::Location;
 
@@ -26,6 +27,12 @@ use crate::context::BindContext;
 pub(crate) trait DefinitionBinder: Send + Sync {
     /// Whether a built-in function has this name.
     fn is_built_in(&self, name: &str) -> bool;
+
+    /// The name of an output column that has no alias.
+    fn output_name(&self, e: &Expr) -> String;
+
+    /// The value of an expression that consists of literals and built-in casts.
+    fn constant(&self, e: &Expr, context: &BindContext<'_>) -> Option<Value>;
 
     /// Returns a view's query with all object names schema-qualified.
     fn qualified_view(&self, view: &View, context: &BindContext<'_>) -> Result<String>;
@@ -278,15 +285,60 @@ impl Snapshot {
         qualified.unwrap_or_else(|| condition.text.to_string())
     }
 
-    /// The query of a view, as `pg_get_viewdef` gives it.
-    pub(super) fn query_of(&self, view: &View) -> String {
-        format!("{};", self.view_text(view))
+    /// Returns the stored query of a view, changed so that it gives the view's columns their names. `pg_dump` writes no
+    /// list of columns, unlike `ndb dump`.
+    pub(super) fn named_view_text(&self, view: &View) -> String {
+        let text = self.view_text(view);
+        let rename = || {
+            let mut query = parse::query(&text).ok()?;
+            let is_ordered = query.order_by.is_some();
+            let mut body = &mut *query.body;
+            while let ast::SetExpr::SetOperation { left, .. } = body {
+                body = left;
+            }
+            let names = || view.columns.iter().map(|(name, _)| name);
+            let label = |item: &ast::SelectItem| match item {
+                ast::SelectItem::UnnamedExpr(e) => Some(self.binder.output_name(e)),
+                ast::SelectItem::ExprWithAlias { alias, .. } => Some(lowered(alias)),
+                _ => None,
+            };
+            if let ast::SetExpr::Select(select) = body {
+                let labels = select.projection.iter().map(label);
+                if labels.eq(names().cloned().map(Some)) {
+                    return None;
+                }
+                // `ORDER BY` and `DISTINCT ON` may use the old names.
+                if !is_ordered && select.distinct.is_none() {
+                    for (item, name) in select.projection.iter_mut().zip(names()) {
+                        let (ast::SelectItem::UnnamedExpr(expr)
+                        | ast::SelectItem::ExprWithAlias { expr, .. }) = item
+                        else {
+                            return None;
+                        };
+                        let (expr, alias) = (expr.clone(), ident(name));
+                        *item = ast::SelectItem::ExprWithAlias { expr, alias };
+                    }
+                    return Some(Edits::default().text(&query));
+                }
+            }
+            let names: Vec<String> = names().map(|name| quoted(name)).collect();
+            let (own, names) = (quoted(&view.name), names.join(", "));
+            // reason: this is catalog text for clients, and the server never parses it.
+            Some(format!("SELECT {names} FROM ({text}) {own}({names})"))
+        };
+        let is_wanted = !self.session.shows_stored_definitions;
+        is_wanted.then(rename).flatten().unwrap_or(text)
     }
 
-    /// Returns the schema of the `pg_trgm` extension, or `None` if that schema is in the search path.
-    pub(super) fn trigram_schema(&self) -> Option<String> {
+    /// Returns the schema of the extension that has an operator class, or `None` if the search path finds the class.
+    pub(super) fn schema_of_class(&self, class: &str) -> Option<String> {
+        let package = match class.split_once('_')? {
+            (_, "trgm_ops") => "pg_trgm",
+            ("vector" | "halfvec" | "sparsevec", _) => "vector",
+            _ => return None,
+        };
         let mut all = self.catalog.extensions().into_iter();
-        let found = all.find(|own| own.package.name == "pg_trgm" && !self.is_in_path(&own.name))?;
+        let found = all.find(|own| own.package.name == package && !self.is_in_path(&own.name))?;
         Some(found.name.schema().to_owned())
     }
 
@@ -295,8 +347,19 @@ impl Snapshot {
     pub(super) fn shown_name(&self, name: &RelationName) -> String {
         let exists = |other: &RelationName| self.catalog.has_relation(other);
         let meant = super::find_relation(&self.session.path, None, name, exists);
-        match meant == *name && self.is_in_path(name) {
-            true => nodedb_types::quote::quoted(name),
+        match meant == *name {
+            true => quoted(name),
+            false => qualified(name),
+        }
+    }
+
+    /// Returns the name of the relation that a definition is on. Only the pretty layout leaves out its schema.
+    pub(super) fn name_in_definition(&self, name: &RelationName, is_pretty: bool) -> String {
+        match is_pretty {
+            true => self.shown_name(name),
+            false if self.session.path.temporary.as_deref() == Some(name.schema()) => {
+                format!("{OWN_TEMPORARY}.{}", quoted(name))
+            }
             false => qualified(name),
         }
     }

@@ -3,17 +3,17 @@
 use std::sync::Arc;
 
 use nodedb_expr::catalog::Catalog;
+use nodedb_expr::name::{PG_CATALOG, qualified};
 use nodedb_expr::oid::{collection_oid, table_oid};
 use nodedb_sql::name::ident;
+use nodedb_sql::print;
 use nodedb_sql::statement::trigger::{Action, Definition, TriggerStatement};
-use nodedb_sql::{parse, print};
-use nodedb_types::name::PUBLIC;
+use nodedb_types::quote::quoted;
 use nodedb_types::schema::ReferenceTiming;
 use nodedb_types::trigger::{Event, Timing, Trigger};
 use nodedb_types::{Collection, RelationName, Value};
-use sqlparser::ast::{Expr, ObjectName};
+use sqlparser::ast::{Expr, Ident, ObjectName};
 
-use super::stored::{bare, parenthesized};
 use super::{NULL, Snapshot, Table, Values, int, oid, table_of, text};
 
 pub(super) static TABLES: &[Table] = &[
@@ -164,9 +164,7 @@ fn triggers(snapshot: &Snapshot) -> Vec<Values> {
                 schema,
                 text(&*table.name),
                 int(table.triggers.iter().filter(is_earlier).count() as i32),
-                condition(snapshot, &trigger)
-                    .map(|condition| print::text(&condition))
-                    .into(),
+                condition(snapshot, &table, &trigger, false).into(),
                 text(call),
                 text(if trigger.is_per_row {
                     "ROW"
@@ -185,45 +183,40 @@ fn triggers(snapshot: &Snapshot) -> Vec<Values> {
     rows
 }
 
-/// `WHEN`, with the parentheses that PostgreSQL puts around an operator.
-fn condition(snapshot: &Snapshot, trigger: &Trigger) -> Option<Expr> {
-    parse::expression(&parenthesized(
-        &snapshot.expression(trigger.condition.as_ref()?),
-    ))
-    .ok()
+fn condition(
+    snapshot: &Snapshot,
+    table: &Collection,
+    trigger: &Trigger,
+    is_pretty: bool,
+) -> Option<String> {
+    Some(snapshot.printed_when(table, trigger.condition.as_ref()?, is_pretty))
 }
 
-/// Returns the `CREATE TRIGGER` statement of a trigger. With `is_pretty`, the schema `public` is omitted from the table's
-/// name, and the `WHEN` condition is shown as written.
+/// Returns the `CREATE TRIGGER` statement of a trigger, as `pg_get_triggerdef` prints it.
 pub(super) fn definition(
     snapshot: &Snapshot,
     table: &Collection,
     trigger: &Trigger,
     is_pretty: bool,
 ) -> String {
-    let object = |name: &RelationName, is_short: bool| -> ObjectName {
-        let schema = (!is_short || name.schema() != PUBLIC || !snapshot.sees_public())
-            .then(|| ident(name.schema()));
-        schema
-            .into_iter()
-            .chain([ident(name)])
-            .collect::<Vec<_>>()
-            .into()
-    };
-    let function = snapshot
-        .catalog
-        .routine(trigger.routine)
-        .map(|routine| object(&routine.name, true));
-    let written =
-        || parse::expression(&bare(&snapshot.expression(trigger.condition.as_ref()?))).ok();
+    // The printer copies an identifier without quotes as it is, so one can carry finished text.
+    let finished = Ident::new::<String>;
+    let function = snapshot.catalog.routine(trigger.routine);
+    let function =
+        function.map(|own| ObjectName::from(finished(snapshot.trigger_function(&own.name))));
+    let condition = condition(snapshot, table, trigger, is_pretty);
+    // The events have a fixed order.
+    let mut events = trigger.events.clone();
+    let order = [Event::Insert, Event::Delete, Event::Update, Event::Truncate];
+    events.sort_by_key(|event| order.iter().position(|own| own == event));
     print::text(&TriggerStatement {
         name: ident(&trigger.name),
-        table: object(&table.name, is_pretty),
+        table: finished(snapshot.name_in_definition(&table.name, is_pretty)).into(),
         action: Action::Create(Box::new(Definition {
             or_replace: false,
             constraint: trigger.constraint,
             timing: trigger.timing,
-            events: trigger.events.clone(),
+            events,
             columns: trigger
                 .columns
                 .iter()
@@ -233,13 +226,23 @@ pub(super) fn definition(
             new_table: trigger.new_table.as_deref().map(ident),
             is_per_row: trigger.is_per_row,
             is_async: trigger.is_async,
-            condition: if is_pretty {
-                written()
-            } else {
-                condition(snapshot, trigger)
-            },
+            condition: condition.map(|text| Expr::Identifier(finished(text))),
             function: function.unwrap_or(ObjectName(Vec::new())),
             arguments: trigger.arguments.to_vec(),
         })),
     })
+}
+
+impl Snapshot {
+    /// Returns the name of a trigger's function, with its schema unless the search path finds the function.
+    fn trigger_function(&self, name: &RelationName) -> String {
+        let exists = |other: &RelationName| {
+            let all = self.catalog.routines_named(other);
+            !other.is_temporary() && all.iter().any(|own| own.inputs().next().is_none())
+        };
+        match name.schema() == PG_CATALOG || self.session.path.find(None, name, exists) == *name {
+            true => quoted(name),
+            false => qualified(name),
+        }
+    }
 }

@@ -14,7 +14,15 @@ fn date_style(value: &str) -> Option<DateStyle> {
     DateStyle::default().changed(value, DateStyle::default())
 }
 
+pub(super) const STORED_DEFINITIONS: &str = "stored_definitions";
+
 impl Settings {
+    /// Whether `stored_definitions` is on. The catalog then shows definitions as they are stored.
+    pub fn shows_stored_definitions(&self) -> bool {
+        let value = self.values.get(STORED_DEFINITIONS);
+        value.is_some_and(|value| value == "on")
+    }
+
     /// Completes a partial `DateStyle` value with the part of the current setting that it leaves unchanged. Returns the
     /// values of all other settings as they are.
     pub(super) fn completed<'v>(&self, name: &str, value: &'v str) -> Cow<'v, str> {

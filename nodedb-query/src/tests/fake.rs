@@ -249,6 +249,7 @@ impl Db {
                 user: "ada".to_owned(),
                 role: RoleId::OWNER,
                 row_security: true,
+                shows_stored_definitions: false,
                 system_time: None,
                 acts_for: None,
                 trusted_owners: None,

@@ -358,18 +358,22 @@ fn field(expression: &str) -> Option<String> {
 
 /// `table_column_idx`, with a number when that is taken.
 fn free_name(collection: &Collection, columns: &[usize], catalog: &Snapshot) -> RelationName {
-    let name = |at: &usize| {
-        let column = &collection.columns[*at];
-        let called = column.name.split('(').next();
-        let called = called.filter(|name| !name.is_empty()).map(str::to_owned);
-        match column.is_hidden {
-            true => called
-                .or_else(|| field(&column.name))
-                .unwrap_or("expr".to_owned()),
-            false => column.name.clone(),
-        }
+    let label = |text: &str| {
+        let label = nodedb_query::output_name(&nodedb_sql::parse::expression(text).ok()?);
+        (label != "?column?").then_some(label)
     };
-    let names: Vec<String> = columns.iter().map(name).collect();
+    let mut names: Vec<String> = Vec::new();
+    for column in columns.iter().map(|at| &collection.columns[*at]) {
+        let own = match column.is_hidden {
+            true => field(&column.name).or_else(|| label(&column.name)),
+            false => Some(column.name.clone()),
+        };
+        let own = own.unwrap_or_else(|| "expr".to_owned());
+        let numbered = (1..).map(|number: usize| format!("{own}{number}"));
+        let mut all = std::iter::once(own.clone()).chain(numbered);
+        let free = all.find(|name| !names.contains(name));
+        names.extend(free);
+    }
     let is_taken = |name: &str| catalog.has_relation(&collection.name.beside(name));
     collection
         .name

@@ -170,6 +170,7 @@ fn bind(
         text: Default::default(),
         path: Arc::default(),
         row_security: true,
+        shows_stored_definitions: false,
         system_time: None,
         acts_for: None,
         trusted_owners: None,

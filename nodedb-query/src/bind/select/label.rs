@@ -3,7 +3,7 @@
 use super::*;
 
 /// Returns the name that PostgreSQL gives to an output column that has no alias.
-pub(in crate::bind) fn output_name(e: &ast::Expr) -> String {
+pub fn output_name(e: &ast::Expr) -> String {
     use ast::Expr as E;
     strong_name(e).unwrap_or_else(|| match e {
         E::Cast {
