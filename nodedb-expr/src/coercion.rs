@@ -5,6 +5,7 @@
 //! print the digits that PostgreSQL prints.
 
 use nodedb_types::datatype::table::bit::{BIT, VARBIT, is_bit_string};
+use nodedb_types::datatype::table::json::JSON;
 use nodedb_types::datatype::table::sparsevec::SPARSEVEC;
 use nodedb_types::datatype::{Cast, RowType};
 use nodedb_types::value::Element;
@@ -231,14 +232,7 @@ pub fn casts_explicitly(from: DataType, to: DataType) -> bool {
             | (DataType::Int4 | DataType::Int8, BIT)
             | (BIT, DataType::Int4 | DataType::Int8)
             | (DataType::Geography(_), DataType::Geometry(_))
-            | (
-                DataType::Geography(_) | DataType::Geometry(_),
-                DataType::Bytea
-            )
-            | (
-                DataType::Bytea,
-                DataType::Geography(_) | DataType::Geometry(_)
-            )
+            | (DataType::Geometry(_), JSON | DataType::Jsonb)
     ) || (from == DataType::Jsonb && (is_number(to) || to == DataType::Bool))
 }
 
@@ -256,8 +250,21 @@ pub fn casts_on_assignment(from: DataType, to: DataType) -> bool {
     casts_implicitly(from, to)
         || (is_number(from) && is_number(to))
         || (time_rank(from).is_some() && time_rank(to).is_some())
+        || is_spatial_conversion(from, to)
         || to == DataType::Text(None)
         || Cast::find(from, to).is_some()
+}
+
+/// Whether the cast reads a shape from text or bytes, or writes one as bytes. PostGIS makes these casts implicit. Here they
+/// apply to assignments and to the arguments of spatial functions, so that they change no other overload resolution.
+pub(crate) fn is_spatial_conversion(from: DataType, to: DataType) -> bool {
+    use DataType::{Bytea, Geography, Geometry, Text};
+    matches!(
+        (from, to),
+        (Text(_), Geometry(_))
+            | (Bytea, Geometry(_) | Geography(_))
+            | (Geometry(_) | Geography(_), Bytea)
+    )
 }
 
 /// Whether the type is `vector`, `halfvec` or `sparsevec`.

@@ -20,6 +20,8 @@ pub struct Package {
     pub functions: &'static [&'static str],
     /// The OIDs of the extension's types.
     pub types: &'static [u32],
+    /// The names that the extension's read-only relations take in its schema.
+    pub relations: &'static [&'static str],
 }
 
 const fn package(number: u32, name: &'static str, version: &'static str) -> Package {
@@ -30,6 +32,7 @@ const fn package(number: u32, name: &'static str, version: &'static str) -> Pack
         summary: "",
         functions: &[],
         types: &[],
+        relations: &[],
     }
 }
 
@@ -44,6 +47,20 @@ pub static STAT_STATEMENTS: Package = Package {
     summary: "track planning and execution statistics of all SQL statements executed",
     functions: &["pg_stat_statements_reset"],
     ..package(20, "pg_stat_statements", "1.10")
+};
+
+/// The extension `postgis`. Its types and most of its functions also work without it, but tools ask for its version to
+/// learn whether its relations exist.
+pub static POSTGIS: Package = Package {
+    summary: "spatial types and functions",
+    functions: &[
+        "postgis_full_version",
+        "postgis_lib_version",
+        "postgis_version",
+    ],
+    types: &[oid::GEOMETRY, oid::GEOGRAPHY],
+    relations: &["geography_columns", "geometry_columns", "spatial_ref_sys"],
+    ..package(3, "postgis", "3.3.2")
 };
 
 /// All extensions that can be installed, ordered by name.
@@ -107,11 +124,7 @@ pub static PACKAGES: [&Package; 12] = [
         ..package(2, "pgcrypto", "1.3")
     },
     &PLPGSQL,
-    &Package {
-        summary: "spatial types and functions",
-        types: &[oid::GEOMETRY, oid::GEOGRAPHY],
-        ..package(3, "postgis", "3.3.2")
-    },
+    &POSTGIS,
     &Package {
         summary: "text search dictionary that removes accents",
         functions: &["unaccent"],

@@ -3,7 +3,7 @@
 use nodedb_sql::name::ident;
 use nodedb_types::datatype::table::{bit, json, time, timetz, tsquery, tsvector};
 use nodedb_types::datatype::{CatalogType, PRECISION_MAX, Registry};
-use nodedb_types::geo::{Kind, SRID_MAX, SRID_WGS84, Subtype};
+use nodedb_types::geo::{SRID_MAX, SRID_WGS84, Subtype};
 use nodedb_types::value::Element;
 use nodedb_types::{DataType, Failure, Result, SqlState, limits};
 use sqlparser::ast;
@@ -200,16 +200,28 @@ fn shape(modifiers: &[String], geography: bool) -> Result<DataType> {
         [kind, srid] => (kind.as_str(), srid.as_str()),
         _ => return Err(bad_modifier("geometry")),
     };
-    let srid = srid.parse().ok().filter(|n| (0..=SRID_MAX).contains(n));
-    let srid = srid.ok_or_else(|| bad_modifier("geometry"))?;
-    let kind = Kind::from_name(name);
-    if kind.is_none() && !name.eq_ignore_ascii_case("geometry") {
+    // A negative SRID means unknown. The parser has kept the quotes of the modifiers.
+    let srid = srid
+        .trim_matches('\'')
+        .parse::<i32>()
+        .ok()
+        .filter(|n| *n <= SRID_MAX);
+    let srid = srid.ok_or_else(|| bad_modifier("geometry"))?.max(0);
+    let name = name.trim_matches(['\'', '"']);
+    let Some((kind, dimensions)) = Subtype::parse_name(name) else {
+        let upper = name.to_ascii_uppercase();
+        if nodedb_types::geo::wkt::is_unsupported_kind(&upper) {
+            return Err(Failure::unsupported(format!("a geometry of type {upper}")));
+        }
         let message = format!("invalid geometry type modifier: {name}");
         return Err(Failure::new(SqlState::InvalidParameterValue, message));
-    }
+    };
     match (geography, srid) {
-        (false, _) => Ok(DataType::Geometry(Subtype::new(kind, srid))),
-        (true, 0 | SRID_WGS84) => Ok(DataType::Geography(kind)),
+        (false, _) => Ok(DataType::Geometry(Subtype::new(kind, dimensions, srid))),
+        (true, _) if modifiers.is_empty() => Ok(DataType::Geography(None)),
+        (true, 0 | SRID_WGS84) => Ok(DataType::Geography(Subtype::new(
+            kind, dimensions, SRID_WGS84,
+        ))),
         (true, _) => Err(Failure::unsupported(format!("SRID {srid} of a geography"))
             .with_hint("Geographies are in SRID 4326.")),
     }

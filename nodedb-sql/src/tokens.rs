@@ -82,6 +82,15 @@ pub(crate) fn tokenize(text: &str) -> Result<Vec<TokenWithSpan>, TokenizerError>
                 last.token = operator("@@@");
                 continue;
             }
+            // sqlparser has no negative type modifiers. GeoAlchemy writes an unknown SRID as in `geometry(Point, -1)`.
+            (Token::Number(digits, _), [.., name, open, _, comma, minus])
+                if minus.token == Token::Minus
+                    && (&open.token, &comma.token) == (&Token::LParen, &Token::Comma)
+                    && matches!(&name.token, Token::Word(word) if ["geometry", "geography"].iter().any(|own| word.value.eq_ignore_ascii_case(own))) =>
+            {
+                minus.token = Token::Number(format!("-{digits}"), false);
+                continue;
+            }
             // The older form of `f(a => 1)`.
             (Token::Assignment, _) => Token::RArrow,
             (Token::CustomBinaryOperator(symbol), _) if signs_begin(&symbol) < symbol.len() => {

@@ -87,7 +87,10 @@ impl Class {
         let is_ordered = definition.comparison == Comparison::Order
             && !matches!(
                 data_type.element_or_self(),
-                DataType::Record(_) | DataType::Vector(_)
+                DataType::Record(_)
+                    | DataType::Vector(_)
+                    | DataType::Geometry(_)
+                    | DataType::Geography(_)
             );
         let own = match data_type {
             TSVECTOR => Some(Class::Lexemes),

@@ -237,7 +237,7 @@ fn check_index(collection: &Collection, index: &Index) -> Result<IndexOptions> {
                     data_type.name()
                 ),
             )
-            .with_hint("Specify USING hnsw for vectors or USING rtree for spatial data."));
+            .with_hint("Specify USING hnsw for vectors or USING gist for spatial data."));
         }
     }
     for (at, column) in index.columns.iter().enumerate() {

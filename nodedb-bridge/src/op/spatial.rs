@@ -6,6 +6,7 @@
 //! on them as an expression, which a core can offload.
 
 use nodedb_types::geo::bounds::{self, Bounds};
+use nodedb_types::geo::geocentric::GeocentricBox;
 use nodedb_types::geo::relate::Relation;
 use nodedb_types::geo::sphere::Spherical;
 use nodedb_types::geo::{self, Geometry, Kind};
@@ -58,6 +59,43 @@ pub static CONTRACT: Contract = Contract {
     both: |_, _| None,
     rank,
 };
+
+/// An operator class of PostGIS. All of them give the same index.
+pub struct OperatorClass {
+    pub method: &'static str,
+    pub name: &'static str,
+    /// Whether the class is for `geography`, and not for `geometry`.
+    pub is_geodetic: bool,
+    pub is_default: bool,
+}
+
+const fn class(
+    method: &'static str,
+    name: &'static str,
+    is_geodetic: bool,
+    is_default: bool,
+) -> OperatorClass {
+    OperatorClass {
+        method,
+        name,
+        is_geodetic,
+        is_default,
+    }
+}
+
+pub static OPERATOR_CLASSES: [OperatorClass; 11] = [
+    class("gist", "gist_geometry_ops_2d", false, true),
+    class("gist", "gist_geometry_ops_nd", false, false),
+    class("gist", "gist_geography_ops", true, true),
+    class("spgist", "spgist_geometry_ops_2d", false, true),
+    class("spgist", "spgist_geometry_ops_3d", false, false),
+    class("spgist", "spgist_geometry_ops_nd", false, false),
+    class("spgist", "spgist_geography_ops_nd", true, true),
+    class("brin", "brin_geometry_inclusion_ops_2d", false, true),
+    class("brin", "brin_geometry_inclusion_ops_3d", false, false),
+    class("brin", "brin_geometry_inclusion_ops_4d", false, false),
+    class("brin", "brin_geography_inclusion_ops", true, true),
+];
 
 /// Formats a shape as WKT, truncated if it is long.
 pub(super) fn shown(shape: &Value) -> String {
@@ -161,7 +199,7 @@ pub fn may_fail(collection: &Collection, index: &Index, op: &IndexOp) -> bool {
     };
     let has_places = matches!(
         collection.columns[index.columns[0]].data_type,
-        DataType::Geography(Some(Kind::Point))
+        DataType::Geography(Some(subtype)) if subtype.kind() == Some(Kind::Point)
     );
     !has_places && !matches!(op, Op::Candidates { .. })
 }
@@ -172,8 +210,13 @@ pub fn may_fail(collection: &Collection, index: &Index, op: &IndexOp) -> bool {
 pub fn candidates(index: &Index, call: &Call) -> Option<IndexOp> {
     let (shape, _, rest) = shape_beside(index, call)?;
     let distance = match (call.name.as_str(), rest) {
-        ("st_dwithin", [Argument::Constant(Value::Float8(d))]) if *d >= 0.0 => *d,
-        ("&&", []) => 0.0,
+        (
+            "st_dwithin" | "st_3ddwithin" | "st_dfullywithin",
+            [Argument::Constant(Value::Float8(d))],
+        ) if *d >= 0.0 => *d,
+        // A distance on the sphere differs from that on the ellipsoid by less than 1 %.
+        ("st_dwithin", [Argument::Constant(Value::Float8(d)), _]) if *d >= 0.0 => *d * 1.01,
+        ("&&" | "&&&" | "~" | "@" | "~=" | "st_3dintersects", []) => 0.0,
         (name, []) if Relation::named(name)? != Relation::Disjoint => 0.0,
         _ => return None,
     };
@@ -181,6 +224,10 @@ pub fn candidates(index: &Index, call: &Call) -> Option<IndexOp> {
         Value::Geometry(ewkb) => {
             let exact = bounds::widened(geo::bbox(ewkb)?, distance);
             (vec![bounds::for_single_precision(exact)], ewkb)
+        }
+        Value::Geography(ewkb) if call.name == "&&" => {
+            let around = GeocentricBox::of(&Geometry::from_ewkb(ewkb).ok()?)?;
+            (around.in_degrees().ok()?, ewkb)
         }
         Value::Geography(ewkb) => {
             let shape = Spherical::new(&Geometry::from_ewkb(ewkb).ok()?).ok()?;

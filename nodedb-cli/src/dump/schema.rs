@@ -11,13 +11,14 @@ use super::routines::Routines;
 use super::{Dump, Row, Script, access, ask, literal, quoted, search_path};
 
 /// Names of types that PostgreSQL has only by extensions begin so.
-const FOREIGN_TYPES: [&str; 7] = [
+const FOREIGN_TYPES: [&str; 8] = [
     "vector",
     "halfvec",
     "sparsevec",
     "geography",
     "geometry",
     "box2d",
+    "box3d",
     "h3index",
 ];
 

@@ -567,6 +567,9 @@ impl Snapshot {
                 let message = format!("permission denied: \"{name}\" is a system catalog");
                 return Failure::new(SqlState::InsufficientPrivilege, message);
             }
+            if self.is_extension_relation(name) && self.view_definition(name).is_none() {
+                return Failure::unsupported(format!("changing \"{name}\""));
+            }
             if self.sequences.contains_key(name) || self.view_definition(name).is_some() {
                 let message = format!("\"{name}\" is not a table");
                 return Failure::new(SqlState::WrongObjectType, message);
@@ -659,6 +662,7 @@ impl Snapshot {
             || self.view(name).is_some()
             || self.graph(name).is_some()
             || self.key_names.contains(name)
+            || self.is_extension_relation(name)
     }
 }
 

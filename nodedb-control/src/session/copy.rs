@@ -191,6 +191,23 @@ impl Session {
             .inspect_err(|f| self.activity().failed(&parsed.text, f))
     }
 
+    /// Whether the statement is a `COPY … FROM STDIN` into a read-only relation of an extension. A dump of PostGIS has one
+    /// for `spatial_ref_sys`, usually without rows, and must load.
+    pub fn copies_into_extension(&self, parsed: &Parsed) -> Result<bool> {
+        let parse::Statement::Copy(copy) = &parsed.statement else {
+            return Ok(false);
+        };
+        let catalog = self.catalog();
+        match catalog.relation(&copy.relation) {
+            Ok(name)
+                if catalog.is_extension_relation(&name) && catalog.collection(&name).is_none() =>
+            {
+                self.admit(&parsed.statement).map(|()| true)
+            }
+            _ => Ok(false),
+        }
+    }
+
     fn begin_copy(
         &self,
         copy: &CopyFrom,

@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use nodedb_types::datatype::table::{bit, halfvec, sparsevec};
 use nodedb_types::datatype::{LogicalType, RowType};
-use nodedb_types::geo::{Kind, Subtype};
+use nodedb_types::geo::{Dimensions, Kind, Subtype};
 use nodedb_types::limits::COLUMNS_MAX;
 use nodedb_types::schema::{ColumnOrder, IndexState};
 use nodedb_types::value::Element;
@@ -355,7 +355,9 @@ fn put_type(out: &mut Vec<u8>, data_type: DataType) {
 }
 
 fn tag_and_modifier(data_type: DataType) -> (u8, u32) {
-    let shape = |kind: Option<Kind>| kind.map_or(0, |k| k as u32);
+    let shape = |of: Subtype| {
+        (of.srid() as u32) << 8 | of.dimensions().code() << 6 | of.kind().map_or(0, Kind::code)
+    };
     match data_type {
         DataType::Bool => (1, 0),
         DataType::Int2 => (2, 0),
@@ -380,11 +382,8 @@ fn tag_and_modifier(data_type: DataType) -> (u8, u32) {
         }
         DataType::Jsonb => (15, 0),
         DataType::Vector(n) => (16, n.map_or(0, |n| u32::from(n) + 1)),
-        DataType::Geometry(of) => (
-            17,
-            of.map_or(0, |of| (of.srid() as u32) << 8 | shape(of.kind())),
-        ),
-        DataType::Geography(kind) => (18, shape(kind)),
+        DataType::Geometry(of) => (17, of.map_or(0, shape)),
+        DataType::Geography(of) => (18, of.map_or(0, shape)),
         DataType::Char(length) => (19, length),
         DataType::Logical(logical) if logical.is_enum() => (32, logical.oid()),
         DataType::Record(row) => (33, row.oid()),
@@ -418,13 +417,13 @@ fn data_type(fields: &mut Fields<'_>) -> Result<DataType> {
 fn plain_type(tag: u8, modifier: u32) -> Result<DataType> {
     let less_one = modifier.checked_sub(1);
     let narrow = |n: u32| u16::try_from(n).map_err(|_| malformed("a type's modifier"));
-    let shape = || match modifier & 0xff {
-        0 => Ok(None),
-        n => Kind::ALL
-            .into_iter()
-            .find(|&k| k as u32 == n)
-            .map(Some)
-            .ok_or_else(|| malformed("an unknown shape")),
+    let shape = || -> Result<Option<Subtype>> {
+        let kind = match modifier & 0x3f {
+            0 => None,
+            code => Some(Kind::from_code(code).ok_or_else(|| malformed("an unknown shape"))?),
+        };
+        let dimensions = Dimensions::from_code(modifier >> 6);
+        Ok(Subtype::new(kind, dimensions, (modifier >> 8) as i32))
     };
     Ok(match tag {
         1 => DataType::Bool,
@@ -449,8 +448,8 @@ fn plain_type(tag: u8, modifier: u32) -> Result<DataType> {
         14 => DataType::Interval,
         15 => DataType::Jsonb,
         16 => DataType::Vector(less_one.map(narrow).transpose()?),
-        17 => DataType::Geometry(Subtype::new(shape()?, (modifier >> 8) as i32)),
-        18 => DataType::Geography(shape()?),
+        17 => DataType::Geometry(shape()?),
+        18 => DataType::Geography(shape()?.map(Subtype::on_globe)),
         19 => DataType::Char(modifier),
         22 => DataType::numeric((modifier >> 16).into(), (modifier as i16).into())
             .ok_or_else(|| malformed("a type's modifier"))?,
@@ -508,8 +507,10 @@ mod tests {
             Array(Element::Numeric(None)),
         ];
         for kind in Kind::ALL {
-            all.extend([0, 4326].map(|srid| Geometry(Subtype::new(Some(kind), srid))));
-            all.push(Geography(Some(kind)));
+            all.extend(
+                [0, 4326].map(|srid| Geometry(Subtype::new(Some(kind), Dimensions::XYZ, srid))),
+            );
+            all.push(Geography(Some(Subtype::of_kind(kind).on_globe())));
         }
         all
     }

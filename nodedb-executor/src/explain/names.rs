@@ -242,6 +242,7 @@ impl Names {
             WindowKind::FirstValue => "first_value",
             WindowKind::LastValue => "last_value",
             WindowKind::NthValue => "nth_value",
+            WindowKind::Cluster(how) => how.name(),
             WindowKind::Fusion => "rrf",
             WindowKind::Facet => "facet",
             WindowKind::Aggregate(kind) => kind.definition().name,

@@ -62,6 +62,7 @@ pub(super) fn is_collecting(kind: AggregateKind) -> bool {
         StringAgg
             | ArrayAgg
             | Shapes(_)
+            | AggregateKind::VectorTile
             | AggregateKind::BitStrings(_)
             | RangeUnion
             | RangeIntersection
@@ -289,6 +290,10 @@ impl Collected {
             }
             (AggregateKind::Shapes(how), _) => how.of(rows.iter().map(|row| &row[0])),
             (AggregateKind::BitStrings(how), _) => how.of(rows.iter().map(|row| &row[0])),
+            (AggregateKind::VectorTile, _) => nodedb_expr::spatial::vector_tile::layer(
+                &rows,
+                self.how.types.len() - self.how.order.len(),
+            ),
             (AggregateKind::JsonbAgg, _) => list(&rows),
             (AggregateKind::JsonAgg, _) => aggregated_array(rows.iter().map(|row| &row[0])),
             (AggregateKind::JsonbObjectAgg | AggregateKind::JsonObjectAgg, _)

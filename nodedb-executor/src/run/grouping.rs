@@ -378,6 +378,7 @@ fn function(call: &AggregateCall) -> Arc<AggregateUDF> {
         | AggregateKind::ArrayAgg
         | AggregateKind::Shapes(_)
         | AggregateKind::BitStrings(_)
+        | AggregateKind::VectorTile
         | AggregateKind::RangeUnion
         | AggregateKind::RangeIntersection
         | AggregateKind::JsonAgg

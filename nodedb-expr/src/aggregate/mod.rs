@@ -129,13 +129,23 @@ pub static AGGREGATES: &[Aggregate] = &[
         AggregateKind::Shapes(Combination::Collect),
         spatial::combination,
     )
+    .aliases(&["st_memcollect"])
     .summary("the geometries as a multi-geometry or collection"),
     Aggregate::new(
         "st_union",
         AggregateKind::Shapes(Combination::Union),
         spatial::combination,
     )
+    .aliases(&["st_memunion"])
     .summary("the union of the geometries"),
+    Aggregate::new("st_polygonize", AggregateKind::Shapes(Combination::Polygons), spatial::combination)
+        .summary("the polygons that the lines enclose"),
+    Aggregate::new("st_asmvt", AggregateKind::VectorTile, spatial::vector_tile)
+        .without_window()
+        .summary("the rows as a layer of a vector tile; its name, its extent, and the columns of geometry and id"),
+    Aggregate::new("st_3dextent", AggregateKind::Fold(&spatial::EXTENT_3D), spatial::extent_3d)
+        .distinct(Distinct::Ignored)
+        .summary("the bounding box of the geometries in space"),
     Aggregate::new(
         "st_makeline",
         AggregateKind::Shapes(Combination::Line),
@@ -287,6 +297,7 @@ pub enum AggregateKind {
     ApproxCountDistinct,
     Rollup,
     Shapes(Combination),
+    VectorTile,
     RangeUnion,
     RangeIntersection,
     Fold(&'static Fold),

@@ -120,6 +120,7 @@ pub(super) fn min_max(given: &Given) -> Result<Signature> {
     use DataType::{Bool, Bytea, Jsonb, Record, Uuid, Vector};
     match given.single_or_text()? {
         Bool | Uuid | Bytea | Jsonb | Record(_) | Vector(_) => Err(given.undefined()),
+        DataType::Geometry(_) | DataType::Geography(_) => Err(given.undefined()),
         t if Kind::of_either(t).is_some() => Err(given.undefined()),
         CIDR => unary(INET, INET),
         t if is_ordered(t) => unary(t, t),

@@ -232,6 +232,7 @@ pub enum WindowKind {
     FirstValue,
     LastValue,
     NthValue,
+    Cluster(crate::spatial::cluster::Clustering),
     Aggregate(AggregateKind),
     /// A call of `rrf` (reciprocal rank fusion), which combines several rankings. Like `Facet`, it is rewritten by the
     /// binder and never appears in a plan.

@@ -46,44 +46,6 @@ static ABSENT: &[&str] = &[
     "pg_tablespace_size",
     "point",
     "polygon",
-    "st_addpoint",
-    "st_affine",
-    "st_asgml",
-    "st_askml",
-    "st_asmvt",
-    "st_asmvtgeom",
-    "st_assvg",
-    "st_astwkb",
-    "st_clusterdbscan",
-    "st_clusterkmeans",
-    "st_concavehull",
-    "st_dumppoints",
-    "st_dumprings",
-    "st_force2d",
-    "st_frechetdistance",
-    "st_hausdorffdistance",
-    "st_isring",
-    "st_issimple",
-    "st_linemerge",
-    "st_linesubstring",
-    "st_m",
-    "st_makevalid",
-    "st_maxdistance",
-    "st_node",
-    "st_offsetcurve",
-    "st_pointonsurface",
-    "st_polygonize",
-    "st_reduceprecision",
-    "st_removerepeatedpoints",
-    "st_segmentize",
-    "st_simplifypreservetopology",
-    "st_simplifyvw",
-    "st_snap",
-    "st_snaptogrid",
-    "st_split",
-    "st_subdivide",
-    "st_voronoipolygons",
-    "st_z",
     "to_ascii",
     "vector_accum",
     "vector_avg",
@@ -119,9 +81,29 @@ static FAMILIES: &[&str] = &[
     "xml",
 ];
 
+/// What only PostGIS has: the names of functions, and `name/n` for overloads with `n` arguments. `oracles/postgis.py`
+/// writes the file.
+static OF_POSTGIS: std::sync::LazyLock<std::collections::BTreeSet<&str>> =
+    std::sync::LazyLock::new(|| {
+        include_str!("absent_postgis.txt")
+            .split_whitespace()
+            .collect()
+    });
+
+/// Whether PostGIS has an overload of this function or operator with so many arguments that NodeDB lacks.
+pub(crate) fn is_absent_overload(name: &str, types: &[Option<nodedb_types::DataType>]) -> bool {
+    let has_geometry = types
+        .iter()
+        .any(|of| matches!(of, Some(nodedb_types::DataType::Geometry(_))));
+    (has_geometry || name.starts_with("st_"))
+        && OF_POSTGIS.contains(format!("{name}/{}", types.len()).as_str())
+}
+
 /// Whether PostgreSQL or one of its known extensions has this function, but NodeDB does not.
 pub fn is_absent(name: &str) -> bool {
-    ABSENT.binary_search(&name).is_ok() || FAMILIES.iter().any(|f| name.starts_with(f))
+    ABSENT.binary_search(&name).is_ok()
+        || OF_POSTGIS.contains(name)
+        || FAMILIES.iter().any(|f| name.starts_with(f))
 }
 
 #[cfg(test)]

@@ -1,7 +1,8 @@
 //! Casts between types, one value at a time, as PostgreSQL does them.
 
 use nodedb_types::datatype::table::bit::{BIT, Bits, VARBIT, is_bit_string};
-use nodedb_types::geo::Geometry;
+use nodedb_types::datatype::table::json::{JSON, from_written};
+use nodedb_types::geo::{Geometry, geojson};
 use nodedb_types::numeric::Numeric;
 use nodedb_types::vector::elements;
 use nodedb_types::{DataType, Failure, Result, SqlState, Value};
@@ -67,14 +68,11 @@ pub fn cast(value: Value, to: &DataType, explicit: bool) -> Result<Value> {
         (Value::Geometry(bytes) | Value::Geography(bytes), DataType::Bytea) => {
             Ok(Value::Bytea(bytes))
         }
-        (Value::Bytea(bytes), DataType::Geometry(_)) => {
+        (Value::Bytea(bytes), DataType::Geometry(_) | DataType::Geography(_)) => {
             Value::Geometry(Geometry::from_ewkb(&bytes)?.to_ewkb()).coerce(to)
         }
-        (Value::Bytea(bytes), DataType::Geography(kind)) => {
-            let shape = Geometry::from_ewkb(&bytes)?.into_geography()?;
-            shape.check_kind(*kind)?;
-            Ok(Value::Geography(shape.to_ewkb()))
-        }
+        (Value::Geometry(ewkb), &JSON) => from_written(geojson::format_cast(&ewkb)?),
+        (shape @ Value::Geometry(_), DataType::Jsonb) => super::jsonb_of(&shape),
         (Value::Jsonb(text), to)
             if !matches!(
                 to,

@@ -2,7 +2,7 @@
 
 use nodedb_types::budget;
 use nodedb_types::datatype::table::json::jsonb_from_written;
-use nodedb_types::json::{Json, write_value};
+use nodedb_types::json::{Json, write_jsonb};
 use nodedb_types::value::Array;
 use nodedb_types::{DataType, Failure, Result, SqlState, Value};
 
@@ -212,7 +212,7 @@ fn to_jsonb(values: &[Value]) -> Result<Value> {
         return Err(super::wrong_arguments(values));
     };
     let mut out = String::new();
-    write_value(value, &mut out);
+    write_jsonb(value, &mut out);
     nodedb_types::json::canonical(&out).map(Value::Jsonb)
 }
 
@@ -278,9 +278,9 @@ fn build_object(values: &[Value]) -> Result<Value> {
         if i > 0 {
             out.push_str(", ");
         }
-        nodedb_types::json::quote(&key_of(&pair[0], write_value)?, &mut out);
+        nodedb_types::json::quote(&key_of(&pair[0], write_jsonb)?, &mut out);
         out.push_str(": ");
-        write_value(&pair[1], &mut out);
+        write_jsonb(&pair[1], &mut out);
     }
     out.push('}');
     nodedb_types::json::canonical(&out).map(Value::Jsonb)
@@ -292,7 +292,7 @@ fn build_array(values: &[Value]) -> Result<Value> {
         if i > 0 {
             out.push_str(", ");
         }
-        write_value(value, &mut out);
+        write_jsonb(value, &mut out);
     }
     out.push(']');
     nodedb_types::json::canonical(&out).map(Value::Jsonb)

@@ -390,11 +390,6 @@ static TABLES: &[&[Function]] = &[
     vector::HALFVEC_DISTANCES,
     vector::SPARSEVEC_DISTANCES,
     vector::FUNCTIONS,
-    spatial::convert::FUNCTIONS,
-    spatial::access::FUNCTIONS,
-    spatial::relation::FUNCTIONS,
-    spatial::compute::FUNCTIONS,
-    spatial::cell::FUNCTIONS,
     array::FUNCTIONS,
     tile::FUNCTIONS,
     history::FUNCTIONS,
@@ -407,9 +402,13 @@ static TABLES: &[&[Function]] = &[
     advisory::FUNCTIONS,
 ];
 
+fn all() -> impl Iterator<Item = &'static Function> {
+    TABLES.iter().copied().flatten().chain(&*spatial::FUNCTIONS)
+}
+
 static BY_NAME: LazyLock<HashMap<&'static str, Vec<&'static Function>>> = LazyLock::new(|| {
     let mut by_name: HashMap<_, Vec<_>> = HashMap::new();
-    for function in TABLES.iter().flat_map(|t| t.iter()) {
+    for function in all() {
         by_name.entry(function.name).or_default().push(function);
     }
     by_name
@@ -427,8 +426,5 @@ pub(crate) fn names() -> impl Iterator<Item = &'static str> {
 
 /// Iterates over all built-in functions and operators, for the reference documentation.
 pub fn reference() -> impl Iterator<Item = &'static Function> {
-    TABLES
-        .iter()
-        .flat_map(|t| t.iter())
-        .chain(trigram::OPERATORS)
+    all().chain(trigram::OPERATORS)
 }

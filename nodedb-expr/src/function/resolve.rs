@@ -11,7 +11,9 @@ use nodedb_types::{DataType, Failure, Result, SqlState};
 
 use super::{Argument, Function, GEOGRAPHY, GEOMETRY, Returns, names, overloads};
 use crate::catalog::similar;
-use crate::coercion::{casts_implicitly, category, common_type, digits, is_preferred, plain};
+use crate::coercion::{
+    casts_implicitly, category, common_type, digits, is_preferred, is_spatial_conversion, plain,
+};
 use crate::extension::Package;
 use crate::routine::{Declared, Parameter, Routine};
 
@@ -61,11 +63,22 @@ fn fits(function: &Function, types: &[Option<DataType>]) -> bool {
             .iter()
             .enumerate()
             .all(|(i, t)| match (declared(function, i), t) {
-                (Some(Argument::Is(wanted)), Some(given)) => casts_implicitly(*given, wanted),
+                (Some(Argument::Is(wanted)), Some(given)) => {
+                    casts_implicitly(*given, wanted)
+                        || is_spatial_conversion(*given, wanted) && is_spatial(function, types)
+                }
                 (Some(Argument::Array), Some(given)) => matches!(given, DataType::Array(_)),
                 (None, _) => false,
                 _ => true,
             })
+}
+
+/// Whether the call is of a function of PostGIS, or has a geometry among its arguments.
+fn is_spatial(function: &Function, types: &[Option<DataType>]) -> bool {
+    function.name.starts_with("st_")
+        || types
+            .iter()
+            .any(|of| matches!(of, Some(DataType::Geometry(_))))
 }
 
 /// The type that all elements of a call have, in arrays and alone; `None` where it takes none. Fails when
@@ -317,7 +330,11 @@ fn signature(name: &str, types: &[Option<DataType>]) -> String {
 }
 
 /// Returns the error 42883 for an unknown function or operator, worded as in PostgreSQL. It may suggest a similar name.
+/// An overload that only PostGIS has gets 0A000 instead.
 pub fn undefined(name: &str, types: &[Option<DataType>]) -> Failure {
+    if super::absent::is_absent_overload(name, types) {
+        return Failure::unsupported(signature(name, types));
+    }
     let what = if name.starts_with(|c: char| c.is_alphabetic() || c == '_') {
         "function"
     } else {

@@ -8,7 +8,7 @@ use nodedb_types::{DataType, Failure, Result, SqlState, Value};
 use super::array::TEXTS;
 use super::crypto::armor;
 use super::json::{json, plain};
-use super::spatial::{access::dump, cell};
+use super::spatial::{self, cell};
 use super::{TEXT_TYPE, arguments, json_text};
 use nodedb_types::datatype::table::h3index::H3INDEX;
 use nodedb_types::datatype::table::json::JSON;
@@ -39,7 +39,6 @@ pub const EXPAND_POSITION: &str = "_pg_expandarray.n";
 
 const J: DataType = DataType::Jsonb;
 const T: DataType = TEXT_TYPE;
-const G: DataType = DataType::Geometry(None);
 const I: DataType = DataType::Int4;
 const OID: DataType = DataType::Int8;
 
@@ -117,10 +116,6 @@ static FUNCTIONS: &[SetFunction] = &[
         |v| arguments!(v, Value::Array(array) => array.items()),
     ),
     set("generate_subscripts", &[T, I], I, subscripts),
-    set(DUMP_PATH, &[G], DataType::Array(Element::Int4), |v| {
-        dump(v, true)
-    }),
-    set(DUMP_SHAPE, &[G], G, |v| dump(v, false)),
     set("h3_grid_disk", &[H3INDEX], H3INDEX, cell::disk),
     set("h3_grid_disk", &[H3INDEX, I], H3INDEX, cell::disk),
     set("h3_cell_to_children", &[H3INDEX], H3INDEX, cell::children),
@@ -181,8 +176,6 @@ const OPTION_NAME: &str = "pg_options_to_table.option_name";
 const OPTION_VALUE: &str = "pg_options_to_table.option_value";
 const HEADER_KEY: &str = "pgp_armor_headers.key";
 const HEADER_VALUE: &str = "pgp_armor_headers.value";
-const DUMP_PATH: &str = "st_dump.path";
-const DUMP_SHAPE: &str = "st_dump.geom";
 
 pub type Columns = &'static [(&'static str, &'static str)];
 
@@ -206,7 +199,7 @@ pub fn record(name: &str) -> Option<Columns> {
         ]),
         "pgp_armor_headers" => Some(&[("key", HEADER_KEY), ("value", HEADER_VALUE)]),
         "jsonb_fields" => Some(&[("path", FIELD_PATH), ("type", FIELD_TYPE)]),
-        "st_dump" => Some(&[("path", DUMP_PATH), ("geom", DUMP_SHAPE)]),
+        _ if name.starts_with("st_") => spatial::sets::record(name),
         _ => super::text_search::rows::record(name),
     }
 }
@@ -215,6 +208,7 @@ fn all() -> impl Iterator<Item = &'static SetFunction> {
     let others = [
         super::jsonpath::SET_FUNCTIONS,
         super::transaction::SET_FUNCTIONS,
+        spatial::sets::FUNCTIONS,
         super::text_search::rows::FUNCTIONS,
     ];
     FUNCTIONS.iter().chain(others.into_iter().flatten())

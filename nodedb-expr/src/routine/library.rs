@@ -159,5 +159,5 @@ static ROUTINES: LazyLock<Vec<Arc<Routine>>> = LazyLock::new(|| {
 
 /// Returns all built-in functions that are written in PL/pgSQL.
 pub fn library() -> impl Iterator<Item = &'static Arc<Routine>> {
-    ROUTINES.iter()
+    ROUTINES.iter().chain(&*super::postgis::ROUTINES)
 }

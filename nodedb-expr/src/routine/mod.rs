@@ -9,6 +9,7 @@ mod internal;
 pub mod library;
 mod options;
 pub mod plpgsql;
+pub mod postgis;
 mod text;
 mod words;
 

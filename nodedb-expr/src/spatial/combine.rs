@@ -1,16 +1,19 @@
-//! One shape from many: the aggregates `ST_Collect`, `ST_Union` and `ST_MakeLine`, and their forms for arrays.
+//! One shape from many: the aggregates `ST_Collect`, `ST_Union`, `ST_MakeLine` and `ST_Polygonize`, and their forms for
+//! arrays.
 
-use geo::Coord;
-use nodedb_types::geo::{Geometry, Kind, Shape};
+use nodedb_types::geo::{Dimensions, Geometry, Kind};
 use nodedb_types::{Result, Value, budget};
 
-use super::{collected, dimension, overlay, vertices};
+use super::faces::Graph;
+use super::tree::{Path, Tree};
+use super::{Parts, dimension, elevation, invalid, overlay, repair};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Combination {
     Collect,
     Union,
     Line,
+    Polygons,
 }
 
 impl Combination {
@@ -25,20 +28,40 @@ impl Combination {
             return Ok(Value::Null);
         };
         all.iter().try_for_each(|other| first.check_srid(other))?;
-        let srid = first.srid();
-        let shapes: Vec<Shape> = all.into_iter().map(Geometry::into_shape).collect();
+        let (srid, own) = (first.srid(), first.dimensions());
+        let dimensions = all
+            .iter()
+            .map(Geometry::dimensions)
+            .fold(own, Dimensions::union);
+        let shapes: Vec<Tree> = all.iter().map(Tree::of).collect();
         let result = match self {
-            Combination::Collect => Geometry::of_shape(collected(shapes), srid)?,
-            Combination::Union => match Geometry::of_shape(collected(shapes), srid)? {
-                all if all.is_empty() => {
-                    Geometry::empty(Kind::ALL[dimension(all.shape()) as usize], srid)
+            Combination::Collect if all.iter().any(|other| other.dimensions() != own) => {
+                return Err(invalid(
+                    "Cannot ST_Collect geometries with differing dimensionality.",
+                ));
+            }
+            Combination::Collect => Tree::collected(shapes).geometry(srid, own)?,
+            Combination::Union => match Tree::collected(shapes).geometry(srid, Dimensions::XY)? {
+                whole if whole.is_empty() => {
+                    Tree::empty(Kind::ALL[dimension(whole.shape()) as usize])
+                        .geometry(srid, dimensions)?
                 }
-                all => overlay::dissolved(&all)?,
+                whole => elevation::restored(
+                    overlay::dissolved(&whole)?,
+                    &all.iter().collect::<Vec<_>>(),
+                )?,
             },
             Combination::Line => match line(&shapes) {
-                Some(line) => Geometry::of_shape(Shape::LineString(line.into()), srid)?,
+                Some(line) => Tree::line(line).geometry(srid, dimensions)?,
                 None => return Ok(Value::Null),
             },
+            Combination::Polygons => {
+                let whole = Tree::collected(shapes);
+                let (lines, whole) = (repair::linework(&whole), whole.geometry(srid, dimensions)?);
+                Parts::measurable(&whole)?;
+                let faces = repair::polygon_trees(Graph::new(&lines).polygons());
+                repair::elevated(&Tree::collection(Kind::GeometryCollection, faces), &whole)?
+            }
         };
         Ok(Value::Geometry(result.to_ewkb()))
     }
@@ -62,15 +85,15 @@ fn gather(value: &Value, all: &mut Vec<Geometry>) -> Result<()> {
 
 /// Through the points and along the lines; other shapes are left out. A line needs two points, so a single one is
 /// repeated.
-fn line(shapes: &[Shape]) -> Option<Vec<Coord>> {
-    let mut found: Option<Vec<Coord>> = None;
+fn line(shapes: &[Tree]) -> Option<Path> {
+    let mut found: Option<Path> = None;
     for shape in shapes {
-        let kind = Kind::of(shape);
+        let kind = shape.kind;
         if matches!(kind, Kind::Point | Kind::MultiPoint | Kind::LineString) {
             let points = found.get_or_insert_default();
-            let is_joined =
-                kind == Kind::LineString && vertices(shape).next().as_ref() == points.last();
-            points.extend(vertices(shape).skip(usize::from(is_joined)));
+            let is_joined = kind == Kind::LineString
+                && shape.vertices().next().map(|v| v.xy()) == points.last().map(|v| v.xy());
+            points.extend(shape.vertices().skip(usize::from(is_joined)));
         }
     }
     found.map(|points| match points[..] {

@@ -1,11 +1,12 @@
-//! Area, length and centroid in the plane, and positions along a line.
+//! Area, length and centroid in the plane, a point inside of a shape, and the position of a point along a line.
 
-use geo::{Area, Centroid, Coord, LineString};
+use geo::{Area, Centroid, Coord};
 use nodedb_types::geo::prepared::{Prepared, Role, distance};
-use nodedb_types::geo::{Geometry, Kind, Shape, rings};
+use nodedb_types::geo::{Dimensions, Geometry, Kind, bounds, rings};
 use nodedb_types::{Result, budget};
 
-use super::{Parts, invalid};
+use super::tree::{Tree, Vertex};
+use super::{Parts, linear};
 
 fn path_length(points: &[Coord]) -> f64 {
     let pairs = budget::ticking(points.windows(2));
@@ -39,41 +40,82 @@ pub(crate) fn centroid(geometry: &Geometry) -> Result<Geometry> {
     }
 }
 
-fn line_of<'a>(geometry: &'a Geometry, function: &str) -> Result<&'a LineString> {
-    match geometry.shape() {
-        Shape::LineString(line) => Ok(line),
-        _ => Err(invalid(format!(
-            "the first argument of {function} must be a line"
-        ))),
+/// `ST_PointOnSurface`: the middle of the widest stretch of the polygons on their scan lines. Without polygons, the vertex
+/// that is nearest to the centroid; the ends of lines come last.
+pub(crate) fn point_on_surface(geometry: &Geometry) -> Result<Geometry> {
+    let centre = centroid(geometry)?;
+    let (parts, srid) = (Tree::of(geometry).highest_leaves(), geometry.srid());
+    let Some(centre) = centre.x()?.zip(centre.y()?).map(Coord::from) else {
+        return Tree::empty(Kind::Point).like(geometry);
+    };
+    let polygons = parts.iter().filter(|part| part.kind == Kind::Polygon);
+    let widest = polygons
+        .map(inner_point)
+        .reduce(|best, next| if next.0 > best.0 { next } else { best });
+    if let Some((_, c)) = widest {
+        return Geometry::point(c.x, c.y, srid);
     }
+    let ranked = parts.iter().flat_map(|part| {
+        let path = &part.paths[0];
+        let rank = move |(at, v): (usize, &Vertex)| {
+            (
+                (at == 0 || at + 1 == path.len(), distance(v.xy(), centre)),
+                *v,
+            )
+        };
+        path.iter().enumerate().map(rank)
+    });
+    let nearest =
+        budget::ticking(ranked).reduce(|best, next| if next.0 < best.0 { next } else { best });
+    let point = nearest.map_or_else(
+        || Tree::empty(Kind::Point),
+        |(_, vertex)| Tree::point(vertex),
+    );
+    point.geometry(
+        srid,
+        Dimensions {
+            has_m: false,
+            ..geometry.dimensions()
+        },
+    )
 }
 
-/// The point at a fraction of the length of a line.
-pub(crate) fn interpolated(geometry: &Geometry, fraction: f64) -> Result<Geometry> {
-    let line = line_of(geometry, "ST_LineInterpolatePoint")?;
-    if !(0.0..=1.0).contains(&fraction) {
-        return Err(invalid("the fraction must be between 0 and 1"));
-    }
-    let mut rest = fraction * length(geometry)?;
-    let mut found = line.0.last().copied();
-    for step in budget::ticking(line.lines()).filter(|_| fraction < 1.0) {
-        let length = distance(step.start, step.end);
-        if rest < length {
-            found = Some(step.start + step.delta() * (rest / length));
-            break;
+/// Returns the width and the middle of the widest stretch of a polygon on its scan line. That is a horizontal line near the
+/// polygon's middle that passes no vertex. The polygon must not be empty.
+pub(crate) fn inner_point(polygon: &Tree) -> (f64, Coord) {
+    let [_, mut below, _, mut above] = bounds::around(polygon.paths[0].iter().map(Vertex::xy));
+    let middle = (below + above) / 2.0;
+    for Vertex { y, .. } in polygon.vertices() {
+        match y <= middle {
+            true => below = below.max(y),
+            false => above = above.min(y),
         }
-        rest -= length;
     }
-    match found {
-        Some(c) => Geometry::point(c.x, c.y, geometry.srid()),
-        None => Ok(Geometry::empty(Kind::Point, geometry.srid())),
-    }
+    let y = (below + above) / 2.0;
+    let edges = polygon.paths.iter().flat_map(|ring| ring.windows(2));
+    let mut crossings: Vec<f64> = edges
+        .filter(|edge| (edge[0].y > y) != (edge[1].y > y))
+        .map(|edge| {
+            edge[0]
+                .towards(&edge[1], (y - edge[0].y) / (edge[1].y - edge[0].y))
+                .x
+        })
+        .collect();
+    crossings.sort_unstable_by(f64::total_cmp);
+    let stretches = crossings
+        .as_chunks()
+        .0
+        .iter()
+        .map(|[a, b]| (b - a, Coord::from(((a + b) / 2.0, y))));
+    stretches.fold((0.0, polygon.paths[0][0].xy()), |best, next| {
+        if next.0 > best.0 { next } else { best }
+    })
 }
 
 /// Finds the place on `line` that is nearest to `point`, and returns it as a fraction of the line's length. `None` if
 /// either geometry is empty.
 pub(crate) fn located(line: &Geometry, point: &Geometry) -> Result<Option<f64>> {
-    line_of(line, "ST_LineLocatePoint")?;
+    linear::path_of(line, "ST_LineLocatePoint")?;
     line.check_srid(point)?;
     let Some(c) = point.x()?.zip(point.y()?).map(Coord::from) else {
         return Ok(None);

@@ -6,15 +6,27 @@
 
 pub(crate) mod buffer;
 mod clip;
+pub mod cluster;
 pub(crate) mod combine;
+pub(crate) mod distance;
+pub(crate) mod edit;
+pub(crate) mod elevation;
+pub(crate) mod faces;
 pub(crate) mod geodesic;
 pub(crate) mod geohash;
+pub(crate) mod linear;
+pub(crate) mod markup;
 pub(crate) mod measure;
 pub(crate) mod outline;
 pub(crate) mod overlay;
 pub mod predicate;
 pub(crate) mod projection;
+pub mod reference_system;
+pub(crate) mod repair;
+pub(crate) mod simplify;
+pub(crate) mod tree;
 pub(crate) mod validity;
+pub mod vector_tile;
 
 use geo::{Coord, CoordsIter, GeometryCollection, LineString, MapCoords, Point, Polygon};
 use nodedb_types::geo::bounds::{self, Bounds};

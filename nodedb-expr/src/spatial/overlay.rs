@@ -122,6 +122,11 @@ fn cut(
     Ok(found)
 }
 
+/// Cuts lines where they meet, and keeps each piece once.
+pub(crate) fn noded(lines: &[LineString]) -> Result<Vec<LineString>> {
+    cut(lines, &prepared_lines(&[])?, |_| true)
+}
+
 fn is_outside(cover: &Cover) -> bool {
     cover.location() == Location::Exterior
 }

@@ -1,12 +1,15 @@
 //! Spatial predicates over prepared operands. Expressions and joins share them.
 
 use nodedb_types::geo::bounds::{self, Bounds};
+use nodedb_types::geo::geocentric::GeocentricBox;
 use nodedb_types::geo::geography::check_radius;
 use nodedb_types::geo::prepared::Prepared;
 use nodedb_types::geo::relate::Relation;
 use nodedb_types::geo::sphere::Spherical;
 use nodedb_types::geo::{Geometry, bbox, planar};
 use nodedb_types::{Failure, Result, budget};
+
+use super::projection::gnomonic;
 
 #[derive(Clone, Copy, PartialEq, Debug)]
 enum Question {
@@ -27,7 +30,8 @@ pub struct Predicate {
 /// A geometry or geography, converted to the form in which a spatial predicate such as `ST_Intersects` can test it.
 pub enum Operand {
     Plane(Prepared),
-    Globe(Spherical),
+    Globe(Spherical, Geometry),
+    GlobeBox(Option<GeocentricBox>),
     Box(Option<Bounds>),
 }
 
@@ -67,8 +71,14 @@ impl Predicate {
         budget::scan(ewkb.len());
         Ok(match (self.question, self.is_geodetic) {
             (Question::Boxes, false) => Operand::Box(bbox(ewkb).map(bounds::single_precision)),
+            (Question::Boxes, true) => {
+                Operand::GlobeBox(GeocentricBox::of(&Geometry::from_ewkb(ewkb)?))
+            }
             (_, false) => Operand::Plane(Prepared::new(&Geometry::from_ewkb(ewkb)?)?),
-            (_, true) => Operand::Globe(Spherical::new(&Geometry::from_ewkb(ewkb)?)?),
+            (_, true) => {
+                let geography = Geometry::from_ewkb(ewkb)?;
+                Operand::Globe(Spherical::new(&geography)?, geography)
+            }
         })
     }
 
@@ -96,16 +106,28 @@ impl Predicate {
         match (self.question, a, b) {
             (Question::Relation(relation), Plane(a), Plane(b)) => relation.holds(a, b),
             (Question::Near, Plane(a), Plane(b)) => planar::is_within(a, b, distance),
-            (Question::Near, Globe(a), Globe(b)) => a.is_within(b, distance),
+            (Question::Near, Globe(a, _), Globe(b, _)) => a.is_within(b, distance),
             (Question::Boxes, Operand::Box(a), Operand::Box(b)) => {
                 Ok(a.zip(*b).is_some_and(|(a, b)| bounds::meet(&a, &b)))
             }
-            (Question::Relation(Relation::Intersects), Globe(a), Globe(b)) => Ok(a.intersects(b)),
-            (Question::Relation(Relation::Covers), Globe(outer), Globe(inner))
-            | (Question::Relation(Relation::CoveredBy), Globe(inner), Globe(outer))
-                if inner.is_point() || inner.is_empty() =>
-            {
-                Ok(outer.intersects(inner))
+            (Question::Relation(Relation::Intersects), Globe(a, _), Globe(b, _)) => {
+                Ok(a.intersects(b))
+            }
+            (Question::Boxes, Operand::GlobeBox(a), Operand::GlobeBox(b)) => {
+                Ok(a.zip(*b).is_some_and(|(a, b)| a.meets(&b)))
+            }
+            (Question::Relation(Relation::Covers), Globe(outer, around), Globe(inner, inside))
+            | (
+                Question::Relation(Relation::CoveredBy),
+                Globe(inner, inside),
+                Globe(outer, around),
+            ) => {
+                let meets = outer.intersects(inner);
+                if !meets || inner.is_point() {
+                    return Ok(meets);
+                }
+                let [around, inside] = gnomonic(around, inside)?;
+                Relation::Covers.holds(&Prepared::new(&around)?, &Prepared::new(&inside)?)
             }
             _ => Err(Failure::unsupported("this relation of geographies")
                 .with_hint("Use ST_Intersects, or cast to geometry to compare on the plane.")),

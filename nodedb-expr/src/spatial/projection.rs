@@ -1,82 +1,72 @@
-//! Map projections: Web Mercator for `ST_Transform`, and a local one in which geographies are buffered and overlaid.
-
-use std::f64::consts::PI;
+//! The tiles of a web map, and the local projections in which geographies are buffered, overlaid and compared.
 
 use geo::Coord;
-use nodedb_types::geo::bounds::Bounds;
 use nodedb_types::geo::sphere::{self, Vector};
 use nodedb_types::geo::{Geometry, SRID_WGS84};
 use nodedb_types::{Failure, Result};
 
 use super::geodesic::{Earth, RADIUS};
-use super::{invalid, mapped, vertices};
+use super::{bounds_of, invalid, mapped, vertices};
 
-pub(crate) const SRID_MERCATOR: i32 = 3857;
-/// The radius of the sphere of Web Mercator, metres.
-const EQUATOR_RADIUS: f64 = 6_378_137.0;
+const SRID_MERCATOR: i32 = 3857;
+/// Half the width of the world in Web Mercator, metres.
+const HALF_WORLD: f64 = std::f64::consts::PI * 6_378_137.0;
 /// How far from its centre the local projection is used, metres.
 const LOCAL_METRES_MAX: f64 = 9e6;
 
-/// Normalizes an angle to the range from -π to π.
-fn wrapped(radians: f64) -> f64 {
-    match radians.abs() <= PI + 1e-12 {
-        true => radians,
-        false => (radians + PI).rem_euclid(2.0 * PI) - PI,
-    }
-}
-
-fn to_mercator(c: Coord) -> Result<Coord> {
-    if c.y.abs() > 90.0 || c.x.to_radians().abs() > 10.0 {
-        return Err(invalid("the longitude or latitude is out of range"));
-    }
-    let (x, y) = (wrapped(c.x.to_radians()), c.y.to_radians().tan().asinh());
-    Ok(Coord { x, y } * EQUATOR_RADIUS)
-}
-
-fn from_mercator(c: Coord) -> Result<Coord> {
-    let Coord { x, y } = c * (1.0 / EQUATOR_RADIUS);
-    Ok((wrapped(x).to_degrees(), y.sinh().atan().to_degrees()).into())
-}
-
-/// Computes `ST_Transform`: converts a geometry to the reference system `srid`.
-pub(crate) fn transformed(geometry: &Geometry, srid: i32) -> Result<Geometry> {
-    let shape = match (geometry.srid(), srid) {
-        (_, ..=0) => return Err(invalid(format!("{srid} is an invalid target SRID"))),
-        (0, _) => {
-            return Err(invalid("Input geometry has unknown (0) SRID")
-                .with_hint("Declare its reference system with ST_SetSRID."));
-        }
-        (from, to) if from == to => return Ok(geometry.clone()),
-        (SRID_WGS84, SRID_MERCATOR) => mapped(geometry.shape(), to_mercator)?,
-        (SRID_MERCATOR, SRID_WGS84) => mapped(geometry.shape(), from_mercator)?,
-        (from, to) => {
-            let what = format!("a transformation from SRID {from} to {to}");
-            return Err(Failure::unsupported(what).with_hint("The SRIDs are 4326 and 3857."));
-        }
+/// Returns the rectangle of the map tile in column `x` and row `y` at the level `zoom`. The box of `world` is the tile at
+/// level 0, by default that of Web Mercator. `margin` is a fraction of the tile's size. Fails if there is no such tile.
+pub(crate) fn tile(
+    zoom: i32,
+    [x, y]: [i32; 2],
+    world: Option<&Geometry>,
+    margin: f64,
+) -> Result<Geometry> {
+    let count = (0..32).contains(&zoom).then(|| f64::from(zoom).exp2());
+    let (x, y) = (f64::from(x), f64::from(y));
+    let count = count.filter(|count| x.min(y) >= 0.0 && x.max(y) < *count && margin >= -0.5);
+    let count = count.ok_or_else(|| invalid("there is no such tile"))?;
+    let area = world.map_or(
+        Some([-HALF_WORLD, -HALF_WORLD, HALF_WORLD, HALF_WORLD]),
+        bounds_of,
+    );
+    let area = area.filter(|[x0, y0, x1, y1]| x0 < x1 && y0 < y1);
+    let [x0, y0, x1, y1] =
+        area.ok_or_else(|| invalid("the bounds of the world must not be empty"))?;
+    let (width, height) = ((x1 - x0) / count, (y1 - y0) / count);
+    let (left, right) = match 1.0 + 2.0 * margin > count {
+        true => (x0, x1),
+        false => (x0 + width * (x - margin), x0 + width * (x + 1.0 + margin)),
     };
-    Geometry::of_shape(shape, srid)
+    let (low, high) = (y1 - height * (y + 1.0 + margin), y1 - height * (y - margin));
+    Geometry::rectangle(
+        [left, low.max(y0), right, high.min(y1)],
+        world.map_or(SRID_MERCATOR, Geometry::srid),
+    )
 }
 
-/// Returns the bounding box, in Web Mercator metres, of the map tile in column `x` and row `y` at the level `zoom`.
-/// Fails if there is no such tile.
-pub fn tile(zoom: i32, x: i32, y: i32) -> Result<Bounds> {
-    let count = (0..32).contains(&zoom).then(|| 1i64 << zoom);
-    let has = |count: &i64| {
-        [x, y]
-            .iter()
-            .all(|at| (0..*count).contains(&i64::from(*at)))
+/// Projects two geographies from the earth's centre onto a plane, where their edges are straight lines. Fails with 0A000 if
+/// together they approach a hemisphere.
+pub(crate) fn gnomonic(a: &Geometry, b: &Geometry) -> Result<[Geometry; 2]> {
+    let (sine, cosine) = {
+        let centre = Local::around(&[a, b], 0.0)?.centre;
+        let (x, y) = (centre.x.to_radians(), centre.y.to_radians());
+        (
+            Coord::from((x.sin(), y.sin())),
+            Coord::from((x.cos(), y.cos())),
+        )
     };
-    let count = count
-        .filter(has)
-        .ok_or_else(|| invalid("there is no such tile"))?;
-    let half = PI * EQUATOR_RADIUS;
-    let (size, x, y) = (2.0 * half / count as f64, f64::from(x), f64::from(y));
-    Ok([
-        size * x - half,
-        half - size * (y + 1.0),
-        size * (x + 1.0) - half,
-        half - size * y,
-    ])
+    let east = [-sine.x, cosine.x, 0.0];
+    let north = [-sine.y * cosine.x, -sine.y * sine.x, cosine.y];
+    let up = sphere::cross(east, north);
+    let flat = |geography: &Geometry| {
+        let shape = mapped(geography.shape(), |c| {
+            let [x, y, height] = [east, north, up].map(|axis| sphere::dot(axis, sphere::vector(c)));
+            Ok(Coord { x, y } / height)
+        })?;
+        Geometry::of_shape(shape, 0)
+    };
+    Ok([flat(a)?, flat(b)?])
 }
 
 /// An azimuthal equidistant map projection that is centred on a group of geographies. Distances from its centre are exact.
@@ -108,13 +98,14 @@ impl Local {
             let (metres, azimuth) = Earth::new(true).course(self.centre, c);
             Ok(Coord::from(azimuth.to_radians().sin_cos()) * metres)
         })?;
-        Geometry::of_shape(shape, 0)
+        Geometry::of_shape(shape, 0)?.with_extra(geography.dimensions(), geography.extra().to_vec())
     }
 
     pub(crate) fn on_globe(&self, geometry: &Geometry) -> Result<Geometry> {
         let shape = mapped(geometry.shape(), |Coord { x, y }| {
             Ok(Earth::new(true).destination(self.centre, x.hypot(y), x.atan2(y).to_degrees()))
         })?;
-        Geometry::of_shape(shape, SRID_WGS84)
+        Geometry::of_shape(shape, SRID_WGS84)?
+            .with_extra(geometry.dimensions(), geometry.extra().to_vec())
     }
 }

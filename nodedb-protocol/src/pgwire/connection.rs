@@ -533,6 +533,10 @@ impl Connection<'_> {
             if are_together {
                 self.session.begin_implicit();
             }
+            if self.session.copies_into_extension(&parsed)? {
+                Box::pin(super::copy::copy_nothing(&mut self.socket)).await?;
+                continue;
+            }
             if let Some(data) = self.session.copy_in(&parsed, value::decode_encoded)? {
                 Box::pin(copy(&mut self.socket, &mut self.session, data)).await?;
                 continue;

@@ -76,6 +76,28 @@ pub(super) async fn copy(
     show(socket, session, &mut execution).await
 }
 
+/// Runs a `COPY … FROM STDIN` into a relation that cannot be changed. It fails with 0A000 if the client sends a row.
+pub(super) async fn copy_nothing(socket: &mut Socket) -> Result<(), Stop> {
+    reply::copy_in(&mut socket.out, 0, Format::Text);
+    let mut is_empty = true;
+    loop {
+        let frame = socket.frame().await?;
+        match frame.decode(socket.encoding) {
+            Ok(Message::CopyData(data)) => is_empty &= matches!(data.trim_ascii(), b"" | b"\\."),
+            Ok(Message::Flush | Message::Sync) => {}
+            Ok(Message::CopyDone) if is_empty => break,
+            Ok(Message::CopyDone | Message::CopyFail(_)) => {
+                return Err(Stop::Failed(Failure::unsupported(
+                    "adding rows to a relation of an extension",
+                )));
+            }
+            _ => return Err(Stop::End(End::Gone)),
+        }
+    }
+    complete(socket, &Tag::Changed("COPY", 0), 0);
+    Ok(())
+}
+
 /// Runs a `COPY … TO STDOUT`, sending its rows to the client.
 pub(super) async fn copy_to(
     socket: &mut Socket,

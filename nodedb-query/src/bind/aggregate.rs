@@ -336,6 +336,7 @@ impl Binder<'_> {
             return self.call(name, bound.arguments, span);
         }
         let (id, returns) = (self.column_id(), bound.returns);
+        let is_tile = bound.kind == AggregateKind::VectorTile;
         collation::inherit(&mut self.statement, id, &bound.arguments);
         let is_key = bound
             .arguments
@@ -384,6 +385,10 @@ impl Binder<'_> {
         };
         Ok(if is_key {
             super::collation::text_of_key(value)
+        } else if is_tile {
+            // A tile without rows is empty, not NULL.
+            let empty = Expr::Constant(Value::Bytea(Vec::new()), returns);
+            Expr::Coalesce(vec![value, empty], returns)
         } else {
             value
         })

@@ -515,6 +515,19 @@ fn diff_query(table: &Collection, from: &ast::Expr, to: &ast::Expr) -> Result<as
     let names = table.key.iter().map(|at| &table.columns[*at].name);
     let key = Sql::list(names.map(|name| sql!("{}, v.{}", Sql::string(name), Sql::name(name))));
     let mut row = sql!("pg_catalog.to_jsonb(v.*)");
+    // GeoJSON would hide a change of M.
+    for (_, column) in table
+        .shown()
+        .filter(|(_, own)| matches!(own.data_type, DataType::Geometry(_)))
+    {
+        let (key, name) = (Sql::string(&column.name), Sql::name(&column.name));
+        row = sql!(
+            "({} || pg_catalog.jsonb_build_object({}, v.{}::text))",
+            row,
+            key,
+            name
+        );
+    }
     if table.document().is_some() {
         row = sql!("(v.document || ({} - 'document'))", row);
     }

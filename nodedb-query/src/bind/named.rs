@@ -16,6 +16,25 @@ fn parameters(function: &str) -> Option<&'static str> {
         "jsonb_set" => "jsonb_in path replacement create_if_missing=true",
         "jsonb_set_lax" => "jsonb_in path replacement create_if_missing=true null_value_treatment",
         "jsonb_insert" => "jsonb_in path replacement insert_after",
+        "st_point" => "x y srid",
+        "st_pointz" => "xcoordinate ycoordinate zcoordinate srid",
+        "st_pointm" => "xcoordinate ycoordinate mcoordinate srid",
+        "st_pointzm" => "xcoordinate ycoordinate zcoordinate mcoordinate srid",
+        "st_asmvtgeom" => "geom bounds extent=4096 buffer=256 clip_geom",
+        "st_tileenvelope" => {
+            "zoom x y bounds=0102000020110F00000200000093107C45F81B73C193107C45F81B73C193107C45F81B734193107C45F81B7341 margin"
+        }
+        "st_asgeojson" => "geom maxdecimaldigits=9 options",
+        "st_assvg" => "geom rel=0 maxdecimaldigits",
+        "st_dwithin" => "geog1 geog2 tolerance use_spheroid",
+        "st_distance" => "geog1 geog2 use_spheroid",
+        "st_area" | "st_length" | "st_perimeter" => "geog use_spheroid",
+        "st_intersection" | "st_union" | "st_difference" | "st_symdifference" => {
+            "geom1 geom2 gridsize"
+        }
+        "st_clusterdbscan" => "geom eps minpoints",
+        "st_clusterkmeans" => "geom k",
+        "st_subdivide" => "geom maxvertices",
         "parse_ident" => "str strict",
         _ if function.starts_with("jsonb_path_") => "target path vars={} silent",
         _ => return None,

@@ -85,7 +85,9 @@ pub(super) fn expanded_row(e: &ast::Expr) -> Option<&ast::Expr> {
 }
 
 /// The functions that are called with a relation's name to get its rows as JSON.
-const ROW_TO_JSON: [&str; 5] = [
+const ROW_TO_JSON: [&str; 7] = [
+    "st_asgeojson",
+    "st_asmvt",
     "to_json",
     "to_jsonb",
     "row_to_json",

@@ -5,6 +5,7 @@ use nodedb_expr::expr::Expr;
 use nodedb_expr::function::compare::require_equality;
 use nodedb_expr::function::resolve::undefined;
 use nodedb_expr::rel::{WindowCall, WindowKind};
+use nodedb_expr::spatial::cluster::Clustering;
 use nodedb_sql::extension::{window_base, without_base};
 use nodedb_types::{DataType, Failure, Result, SqlState};
 use sqlparser::ast::{self, Spanned};
@@ -28,6 +29,8 @@ pub(super) fn kind(name: &str) -> Option<WindowKind> {
         "first_value" => WindowKind::FirstValue,
         "last_value" => WindowKind::LastValue,
         "nth_value" => WindowKind::NthValue,
+        "st_clusterdbscan" => WindowKind::Cluster(Clustering::Dbscan),
+        "st_clusterkmeans" => WindowKind::Cluster(Clustering::KMeans),
         _ => return None,
     })
 }
@@ -274,6 +277,15 @@ impl Binder<'_> {
             }
             (WindowKind::FirstValue | WindowKind::LastValue, 1) => (vec![value], value),
             (WindowKind::NthValue, 2) if is_count(1) => (vec![value, number], value),
+            (WindowKind::Cluster(how), count) if count == how.arguments().len() => {
+                let fits = |(given, wanted): (&Option<DataType>, &DataType)| {
+                    given.is_none_or(|own| nodedb_expr::coercion::casts_implicitly(own, *wanted))
+                };
+                if !types.iter().zip(how.arguments()).all(fits) {
+                    return Err(none());
+                }
+                (how.arguments().to_vec(), number)
+            }
             _ => return Err(none()),
         };
         let arguments = arguments.into_iter().zip(expected);

@@ -290,9 +290,14 @@ static CLASSES: LazyLock<Vec<Class>> = LazyLock::new(|| {
             is_default,
         })
     };
+    let spatial = [DataType::Geometry(None), DataType::Geography(None)];
+    for own in &nodedb_bridge::op::spatial::OPERATOR_CLASSES {
+        let of = spatial[usize::from(own.is_geodetic)].oid().into();
+        add(own.method, own.name.to_owned(), of, own.is_default);
+    }
     for known in TYPES
         .iter()
-        .filter(|known| known.comparison != Comparison::None)
+        .filter(|known| known.comparison != Comparison::None && !spatial.contains(&known.data_type))
     {
         let (name, of) = (known.catalog_name, i64::from(known.oid));
         for method in ["btree", "hash", "gist"] {

@@ -106,6 +106,9 @@ pub(super) fn rows(
     name: &'static str,
     compute: impl FnOnce() -> Result<RecordBatch>,
 ) -> Result<RecordBatch> {
+    if name == super::postgis::REFERENCE_SYSTEMS {
+        return super::postgis::all_reference_systems(compute);
+    }
     if !KEPT.split_whitespace().any(|kept| kept == name) {
         return compute();
     }

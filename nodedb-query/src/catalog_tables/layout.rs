@@ -24,6 +24,13 @@ pub(super) static LAYOUTS: LazyLock<Vec<Layout>> = LazyLock::new(|| {
         .collect()
 });
 
+/// Iterates over the layouts of the relations that the catalog lists: the system's, and those of PostGIS if it is installed.
+pub(super) fn listed(
+    catalog: &dyn nodedb_expr::catalog::Catalog,
+) -> impl Iterator<Item = &'static Layout> + use<> {
+    LAYOUTS.iter().chain(super::postgis::layouts(catalog))
+}
+
 /// By name alone: no two schemas have the same.
 static BY_NAME: LazyLock<HashMap<&str, &Layout>> = LazyLock::new(|| {
     LAYOUTS

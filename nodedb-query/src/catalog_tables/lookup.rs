@@ -8,7 +8,7 @@ use nodedb_expr::oid::{
     INFORMATION_SCHEMA_OID, PG_CATALOG_OID, PUBLIC_OID, namespace_oid, sequence_oid, table_oid,
 };
 use nodedb_types::datatype::CatalogType;
-use nodedb_types::geo::{Kind, Subtype};
+use nodedb_types::geo::Subtype;
 use nodedb_types::name::PUBLIC;
 use nodedb_types::quote::quoted;
 use nodedb_types::value::Element;
@@ -28,6 +28,9 @@ pub(crate) fn relation_oid(catalog: &Arc<dyn Catalog>, name: &RelationName) -> O
         return Some(table_oid(&table));
     }
     if let Ok(Some(layout)) = Layout::find(name.schema(), name) {
+        return Some(layout.oid);
+    }
+    if let Some(layout) = super::postgis::layout(name.schema(), name, &**catalog) {
         return Some(layout.oid);
     }
     if !catalog.has_relation(name) {
@@ -122,12 +125,11 @@ pub fn sized(data_type: DataType, modifier: i32) -> DataType {
             let element = Element::of(sized(element.into(), modifier));
             element.map_or(data_type, DataType::Array)
         }
-        DataType::Geometry(_) | DataType::Geography(_) if modifier >= 0 => {
-            let kind = Kind::from_code(modifier as u32 >> 2 & 0x3F);
-            match data_type {
-                DataType::Geometry(_) => DataType::Geometry(Subtype::new(kind, modifier >> 8)),
-                _ => DataType::Geography(kind),
-            }
+        DataType::Geometry(_) if modifier >= 0 => {
+            DataType::Geometry(Subtype::from_modifier(modifier))
+        }
+        DataType::Geography(_) if modifier >= 0 => {
+            DataType::Geography(Subtype::from_modifier(modifier).map(Subtype::on_globe))
         }
         other if let Some(sized) = other.with_length(modifier as u32) => sized,
         other if modifier >= 0 => other.with_precision(modifier as u8).unwrap_or(other),

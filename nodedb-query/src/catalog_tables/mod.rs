@@ -33,6 +33,7 @@ mod pg_class;
 mod pg_other;
 mod pg_stats;
 mod pg_type;
+mod postgis;
 mod privilege;
 mod routine;
 mod schema;
@@ -159,6 +160,7 @@ static TABLES: &[&[Table]] = &[
     pg_other::TABLES,
     pg_stats::TABLES,
     pg_type::TABLES,
+    postgis::TABLES,
     routine::TABLES,
     schema::TABLES,
     sequence::TABLES,
@@ -277,7 +279,10 @@ pub(crate) fn table(
     catalog: &dyn Catalog,
     snapshot: impl FnOnce() -> Snapshot,
 ) -> Result<Option<Arc<dyn VirtualTable>>> {
-    let of_extension = || monitoring::extension_view(schema, name, catalog);
+    let of_extension = || {
+        monitoring::extension_view(schema, name, catalog)
+            .or_else(|| postgis::layout(schema, name, catalog))
+    };
     let Some(layout) = Layout::find(schema, name)?.or_else(of_extension) else {
         return Ok(None);
     };

@@ -153,7 +153,7 @@ fn table_class(
 fn classes(snapshot: &Snapshot, keys: &Keys<'_>) -> Vec<Row> {
     let (catalog, roles, mut rows) = (&snapshot.catalog, Roles::of(snapshot), Vec::new());
     let of_system = Access::open(ObjectKind::Table, Privilege::Select);
-    for layout in LAYOUTS.iter().filter(|own| keys.has(own.oid, &own.name)) {
+    for layout in super::layout::listed(&**catalog).filter(|own| keys.has(own.oid, &own.name)) {
         let common = relation(
             snapshot,
             layout.oid,
@@ -344,7 +344,7 @@ pub(super) fn has_default(column: &Column) -> bool {
 
 fn attributes(snapshot: &Snapshot, keys: &Keys<'_>) -> Vec<Row> {
     let (catalog, roles, mut rows) = (&snapshot.catalog, Roles::of(snapshot), Vec::new());
-    for layout in LAYOUTS.iter().filter(|own| keys.has_oid(own.oid)) {
+    for layout in super::layout::listed(&**catalog).filter(|own| keys.has_oid(own.oid)) {
         for (at, (own, default)) in layout.columns.iter().zip(&layout.defaults).enumerate() {
             let column = Column {
                 shown_as: own.shown_as,

@@ -12,7 +12,7 @@ use nodedb_types::schema::Stream;
 use nodedb_types::{DatabaseId, Value};
 
 use super::access::{Roles, owner_oid};
-use super::layout::{LAYOUTS, Layout};
+use super::layout::Layout;
 use super::lookup::namespace_names;
 use super::{
     NULL, Row, Snapshot, Table, Values, YES, int, list_or_null, named, oid, table_of, text,
@@ -117,8 +117,7 @@ fn initial_privileges(snapshot: &Snapshot) -> Vec<Row> {
     let roles = Roles::of(snapshot);
     let row = |oid: i64, class: &str, acl: Value| row! { objoid: oid, classoid: Layout::class(class), privtype: "i", initprivs: acl };
     let readable = roles.acl(&Access::open(ObjectKind::Table, Privilege::Select));
-    let tables = LAYOUTS
-        .iter()
+    let tables = super::layout::listed(&*snapshot.catalog)
         .map(|layout| row(layout.oid, "pg_class", readable.clone()));
     let schema = row(
         PG_CATALOG_OID,

@@ -76,8 +76,7 @@ pub(super) fn relations(catalog: &Arc<dyn Catalog>) -> Vec<(i64, Relation)> {
         );
     }
     all.extend(
-        super::layout::LAYOUTS
-            .iter()
+        super::layout::listed(&**catalog)
             .map(|layout| (layout.oid, system_relation(layout.name.clone()))),
     );
     all

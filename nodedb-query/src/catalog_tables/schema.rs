@@ -16,7 +16,6 @@ use nodedb_types::{Column, DataType, RelationName};
 
 use super::access::Roles;
 use super::deparse::Layout;
-use super::layout::LAYOUTS;
 use super::pg_class::has_default;
 use super::pg_type::EXTENSION_TYPES;
 use super::{Row, Snapshot, Table, named, namespace_names, yes_or_no};
@@ -162,8 +161,7 @@ fn tables(snapshot: &Snapshot) -> Vec<Row> {
         .map(|table| row(&table.name, false, true))
         .chain(views.map(|view| row(&view.name, true, updatable(snapshot, &view).contains(&true))))
         .chain(
-            LAYOUTS
-                .iter()
+            super::layout::listed(&*snapshot.catalog)
                 .map(|layout| row(&layout.name, layout.is_view, false)),
         )
         .collect()

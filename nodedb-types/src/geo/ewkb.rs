@@ -2,19 +2,25 @@
 //!
 //! ```text
 //! u8   byte order, 1 = little-endian (stored geometries always are)
-//! u32  kind, with flag 0x2000_0000 when an SRID follows
+//! u32  kind, with flag 0x2000_0000 when an SRID follows, 0x8000_0000 for Z, 0x4000_0000 for M
 //! u32  SRID, only with the flag, only in the outermost header of stored geometries
 //! Point            f64 x, f64 y; both NaN when empty
 //! LineString       u32 n, n × (x, y)
 //! Polygon          u32 rings, each u32 n, n × (x, y)
 //! Multi…, Collection   u32 n, n × a whole geometry
 //! ```
-//! Reading also takes big-endian bytes and headers in the parts. Counts are never trusted: space
+//! Z and M follow each x and y, if the flags say so. All parts have the same of them.
+//!
+//! Reading also takes big-endian bytes, SRIDs in the parts, and ISO's kinds from 1001 on.
+//! Counts are never trusted: space
 //! is reserved for no more items than the bytes that are left could hold.
 
 use ::geo::{Coord, LineString, MultiLineString, MultiPoint, MultiPolygon, Point, Polygon};
 
-use super::{Geometry, Kind, Shape, check_line, check_ring, checked_srid, empty_point, rings};
+use super::{
+    Dimensions, Extra, Geometry, Kind, Shape, check_line, check_ring, checked_srid, empty_point,
+    rings,
+};
 use crate::budget;
 use crate::failure::{Failure, Result};
 use crate::limits::GEOMETRY_DEPTH_MAX;
@@ -23,96 +29,141 @@ use crate::sqlstate::SqlState;
 const FLAG_Z: u32 = 0x8000_0000;
 const FLAG_M: u32 = 0x4000_0000;
 const FLAG_SRID: u32 = 0x2000_0000;
+const FLAGS: u32 = FLAG_Z | FLAG_M | FLAG_SRID;
 /// Bytes of the smallest whole geometry: order, kind, count.
 const PART_BYTES_MIN: usize = 9;
 
+/// How a geometry is written as well-known binary. The default is the stored form.
+#[derive(Clone, Copy, Default)]
+pub struct Format {
+    /// ISO's form, which has no SRID and marks Z and M by the thousands of the kind.
+    pub is_iso: bool,
+    pub is_big_endian: bool,
+}
+
 /// Encodes a geometry as canonical EWKB.
 pub fn encode(geometry: &Geometry) -> Vec<u8> {
-    let mut out = Vec::with_capacity(25);
-    put(geometry.srid, &geometry.shape, &mut out);
-    out
+    encode_as(geometry, Format::default())
 }
 
-fn put(srid: i32, shape: &Shape, out: &mut Vec<u8>) {
-    header(Kind::of(shape), srid, out);
-    match shape {
-        Shape::Point(p) => put_coord(p.0, out),
-        Shape::LineString(line) => put_coords(&line.0, out),
-        Shape::Polygon(p) => put_rings(p, out),
-        Shape::MultiPoint(m) => {
-            put_parts(m.0.iter(), Kind::Point, |p, out| put_coord(p.0, out), out)
+/// Encodes a geometry as WKB or EWKB of either byte order.
+pub fn encode_as(geometry: &Geometry, format: Format) -> Vec<u8> {
+    let mut writer = Writer {
+        out: Vec::with_capacity(25),
+        format,
+        dimensions: geometry.dimensions,
+        extra: geometry.extra.iter(),
+    };
+    let srid = if format.is_iso { 0 } else { geometry.srid };
+    writer.shape(srid, &geometry.shape);
+    writer.out
+}
+
+struct Writer<'a> {
+    out: Vec<u8>,
+    format: Format,
+    dimensions: Dimensions,
+    /// Z and M of the vertices that are still to be written.
+    extra: std::slice::Iter<'a, Extra>,
+}
+
+impl Writer<'_> {
+    fn shape(&mut self, srid: i32, shape: &Shape) {
+        self.header(Kind::of(shape), srid);
+        match shape {
+            Shape::Point(p) => self.coord(p.0),
+            Shape::LineString(line) => self.coords(&line.0),
+            Shape::Polygon(p) => self.rings(p),
+            Shape::MultiPoint(m) => self.parts(&m.0, Kind::Point, |w, p| w.coord(p.0)),
+            Shape::MultiLineString(m) => self.parts(&m.0, Kind::LineString, |w, l| w.coords(&l.0)),
+            Shape::MultiPolygon(m) => self.parts(&m.0, Kind::Polygon, Self::rings),
+            Shape::GeometryCollection(c) => {
+                self.count(c.0.len());
+                c.0.iter().for_each(|part| self.shape(0, part));
+            }
+            Shape::Line(_) | Shape::Rect(_) | Shape::Triangle(_) => {
+                unreachable!("no reader builds lines, rectangles or triangles")
+            }
         }
-        Shape::MultiLineString(m) => {
-            put_parts(
-                m.0.iter(),
-                Kind::LineString,
-                |line, out| put_coords(&line.0, out),
-                out,
-            );
+    }
+
+    fn header(&mut self, kind: Kind, srid: i32) {
+        self.out.push(u8::from(!self.format.is_big_endian));
+        let (z, m) = (self.dimensions.has_z, self.dimensions.has_m);
+        let marks = match self.format.is_iso {
+            true => u32::from(z) * 1000 + u32::from(m) * 2000,
+            false => u32::from(z) * FLAG_Z + u32::from(m) * FLAG_M,
+        };
+        self.u32(kind.code() + marks + u32::from(srid != 0) * FLAG_SRID);
+        if srid != 0 {
+            self.u32(srid as u32);
         }
-        Shape::MultiPolygon(m) => put_parts(m.0.iter(), Kind::Polygon, put_rings, out),
-        Shape::GeometryCollection(c) => {
-            put_u32(c.0.len(), out);
-            c.0.iter().for_each(|part| put(0, part, out));
+    }
+
+    fn parts<T>(&mut self, parts: &[T], kind: Kind, put: impl Fn(&mut Self, &T)) {
+        self.count(parts.len());
+        for part in parts {
+            self.header(kind, 0);
+            put(self, part);
         }
-        Shape::Line(_) | Shape::Rect(_) | Shape::Triangle(_) => {
-            unreachable!("no reader builds lines, rectangles or triangles")
+    }
+
+    fn rings(&mut self, polygon: &Polygon) {
+        let rings = rings(polygon);
+        self.count(rings.len());
+        rings.for_each(|ring| self.coords(ring));
+    }
+
+    fn coords(&mut self, coords: &[Coord]) {
+        self.count(coords.len());
+        coords.iter().for_each(|c| self.coord(*c));
+    }
+
+    fn coord(&mut self, c: Coord) {
+        self.f64(c.x);
+        self.f64(c.y);
+        if self.dimensions != Dimensions::XY {
+            let extra = match c.x.is_nan() {
+                true => [f64::NAN; 2],
+                false => *self.extra.next().expect("each vertex has its Z and M"),
+            };
+            self.dimensions.present(extra).for_each(|c| self.f64(c));
         }
+    }
+
+    fn count(&mut self, n: usize) {
+        self.u32(u32::try_from(n).expect("a statement's bytes bound the number of points"));
+    }
+
+    fn u32(&mut self, n: u32) {
+        self.out.extend(match self.format.is_big_endian {
+            true => n.to_be_bytes(),
+            false => n.to_le_bytes(),
+        });
+    }
+
+    fn f64(&mut self, c: f64) {
+        self.out.extend(match self.format.is_big_endian {
+            true => c.to_be_bytes(),
+            false => c.to_le_bytes(),
+        });
     }
 }
 
-fn header(kind: Kind, srid: i32, out: &mut Vec<u8>) {
-    out.push(1);
-    let flag = if srid == 0 { 0 } else { FLAG_SRID };
-    out.extend((kind.code() | flag).to_le_bytes());
-    if srid != 0 {
-        out.extend(srid.to_le_bytes());
-    }
-}
-
-fn put_parts<'a, T: 'a>(
-    parts: impl ExactSizeIterator<Item = &'a T>,
-    kind: Kind,
-    put: impl Fn(&T, &mut Vec<u8>),
-    out: &mut Vec<u8>,
-) {
-    put_u32(parts.len(), out);
-    for part in parts {
-        header(kind, 0, out);
-        put(part, out);
-    }
-}
-
-fn put_rings(polygon: &Polygon, out: &mut Vec<u8>) {
-    let rings = rings(polygon);
-    put_u32(rings.len(), out);
-    rings.for_each(|ring| put_coords(ring, out));
-}
-
-fn put_coords(coords: &[Coord], out: &mut Vec<u8>) {
-    put_u32(coords.len(), out);
-    coords.iter().for_each(|c| put_coord(*c, out));
-}
-
-fn put_coord(c: Coord, out: &mut Vec<u8>) {
-    out.extend(c.x.to_le_bytes());
-    out.extend(c.y.to_le_bytes());
-}
-
-fn put_u32(n: usize, out: &mut Vec<u8>) {
-    let n = u32::try_from(n).expect("a statement's bytes bound the number of points");
-    out.extend(n.to_le_bytes());
-}
-
-/// Decodes a geometry from EWKB, the binary format of PostGIS. Fails with 22P03 for malformed bytes, with 0A000 for Z
-/// or M coordinates and for curves, and with 54001 if geometry collections are nested too deeply.
+/// Decodes a geometry from EWKB, the binary format of PostGIS. Fails with 22P03 for malformed bytes, with 0A000 for
+/// curves, and with 54001 if geometry collections are nested too deeply.
 pub fn decode(bytes: &[u8]) -> Result<Geometry> {
-    let mut reader = Reader { bytes, big: false };
+    let mut reader = Reader {
+        bytes,
+        big: false,
+        dimensions: Dimensions::XY,
+        extra: Vec::new(),
+    };
     let (srid, shape) = reader.geometry(None, GEOMETRY_DEPTH_MAX)?;
     if !reader.bytes.is_empty() {
         return Err(bad("unexpected bytes after the end of the geometry"));
     }
-    Ok(Geometry::new(srid, shape))
+    Geometry::new(srid, shape).with_extra(reader.dimensions, reader.extra)
 }
 
 /// Decodes a geometry from EWKB in hexadecimal digits. Fails with 22P02 for malformed input.
@@ -143,6 +194,9 @@ fn bad(what: impl std::fmt::Display) -> Failure {
 struct Reader<'a> {
     bytes: &'a [u8],
     big: bool,
+    /// The dimensions of the outermost header.
+    dimensions: Dimensions,
+    extra: Vec<Extra>,
 }
 
 impl Reader<'_> {
@@ -167,7 +221,12 @@ impl Reader<'_> {
         } else {
             self.u32()? as i32
         };
-        let kind = kind(code)?;
+        let (kind, dimensions) = kind(code)?;
+        if depth == GEOMETRY_DEPTH_MAX {
+            self.dimensions = dimensions;
+        } else if dimensions != self.dimensions {
+            return Err(bad("a part has other dimensions than its collection"));
+        }
         if only.is_some_and(|only| only != kind) {
             return Err(bad(format_args!("a {kind} among parts of another kind")));
         }
@@ -208,7 +267,9 @@ impl Reader<'_> {
 
     fn point(&mut self) -> Result<Point> {
         let (x, y) = (self.f64()?, self.f64()?);
+        self.read_extra()?;
         if x.is_nan() && y.is_nan() {
+            self.extra.pop();
             return Ok(empty_point());
         }
         finite(x, y).map(Point)
@@ -219,8 +280,20 @@ impl Reader<'_> {
         for _ in 0..count {
             let (x, y) = (self.f64()?, self.f64()?);
             coords.push(finite(x, y)?);
+            self.read_extra()?;
         }
         Ok(coords)
+    }
+
+    /// Reads Z and M of a vertex, if the geometry has either.
+    fn read_extra(&mut self) -> Result<()> {
+        let Dimensions { has_z, has_m } = self.dimensions;
+        if has_z || has_m {
+            let z = if has_z { self.f64()? } else { 0.0 };
+            let m = if has_m { self.f64()? } else { 0.0 };
+            self.extra.push([z, m]);
+        }
+        Ok(())
     }
 
     fn line(&mut self) -> Result<Vec<Coord>> {
@@ -285,20 +358,24 @@ fn finite(x: f64, y: f64) -> Result<Coord> {
 }
 
 /// The kind of a WKB header, which says extra dimensions by flags or by thousands.
-fn kind(code: u32) -> Result<Kind> {
-    let plain = code & !(FLAG_Z | FLAG_M | FLAG_SRID);
-    let has_extra = code & (FLAG_Z | FLAG_M) != 0 || matches!(plain, 1001..=3017);
+fn kind(code: u32) -> Result<(Kind, Dimensions)> {
+    let (thousands, plain) = ((code & !FLAGS) / 1000, (code & !FLAGS) % 1000);
+    let dimensions = Dimensions {
+        has_z: code & FLAG_Z != 0 || thousands & 1 != 0,
+        has_m: code & FLAG_M != 0 || thousands & 2 != 0,
+    };
     match Kind::from_code(plain) {
-        Some(kind) if !has_extra => Ok(kind),
-        _ if has_extra => Err(Failure::unsupported("a Z or M coordinate")),
-        _ if matches!(plain, 8..=17) => Err(Failure::unsupported("a curve, surface or triangle")),
+        Some(kind) if thousands < 4 => Ok((kind, dimensions)),
+        None if thousands < 4 && matches!(plain, 8..=17) => {
+            Err(Failure::unsupported("a curve, surface or triangle"))
+        }
         _ => Err(bad(format_args!("kind {code}"))),
     }
 }
 
 /// Returns the coordinates of a point in stored EWKB. `None` for an empty point and for other kinds of geometry.
 pub fn point_of(ewkb: &[u8]) -> Option<(f64, f64)> {
-    let (code, body) = stored_header(ewkb)?;
+    let (code, _, body) = stored_header(ewkb)?;
     if code != Kind::Point.code() {
         return None;
     }
@@ -310,7 +387,7 @@ pub fn point_of(ewkb: &[u8]) -> Option<(f64, f64)> {
 /// Returns the kind and the SRID of stored EWKB, or `None` if the bytes are not a geometry.
 pub fn kind_of(ewkb: &[u8]) -> Option<(Kind, i32)> {
     let (code, _) = stored_u32(ewkb.strip_prefix(&[1])?)?;
-    let kind = Kind::from_code(code & !FLAG_SRID)?;
+    let kind = Kind::from_code(code & !FLAGS)?;
     if code & FLAG_SRID == 0 {
         return Some((kind, 0));
     }
@@ -332,15 +409,15 @@ pub fn bbox(ewkb: &[u8]) -> Option<[f64; 4]> {
 
 /// Extends the bounds by the geometry at the start of the bytes; gives the bytes behind it.
 fn extend_bbox<'a>(bytes: &'a [u8], depth: usize, bounds: &mut [f64; 4]) -> Option<&'a [u8]> {
-    let (code, mut rest) = stored_header(bytes)?;
+    let (code, width, mut rest) = stored_header(bytes)?;
     match Kind::from_code(code)? {
-        Kind::Point => extend_coord(rest, bounds),
-        Kind::LineString => extend_coords(rest, bounds),
+        Kind::Point => extend_coord(rest, width, bounds),
+        Kind::LineString => extend_coords(rest, width, bounds),
         Kind::Polygon => {
             let count;
             (count, rest) = stored_u32(rest)?;
             for _ in 0..count {
-                rest = extend_coords(rest, bounds)?;
+                rest = extend_coords(rest, width, bounds)?;
             }
             Some(rest)
         }
@@ -359,28 +436,28 @@ fn extend_bbox<'a>(bytes: &'a [u8], depth: usize, bounds: &mut [f64; 4]) -> Opti
     }
 }
 
-fn extend_coords<'a>(bytes: &'a [u8], bounds: &mut [f64; 4]) -> Option<&'a [u8]> {
+fn extend_coords<'a>(bytes: &'a [u8], width: usize, bounds: &mut [f64; 4]) -> Option<&'a [u8]> {
     let (count, mut rest) = stored_u32(bytes)?;
     for _ in 0..count {
-        rest = extend_coord(rest, bounds)?;
+        rest = extend_coord(rest, width, bounds)?;
     }
     Some(rest)
 }
 
-fn extend_coord<'a>(bytes: &'a [u8], b: &mut [f64; 4]) -> Option<&'a [u8]> {
+fn extend_coord<'a>(bytes: &'a [u8], width: usize, b: &mut [f64; 4]) -> Option<&'a [u8]> {
     let (x, rest) = stored_f64(bytes)?;
-    let (y, rest) = stored_f64(rest)?;
+    let (y, _) = stored_f64(rest)?;
     // min and max pass over the NaN of an empty point.
     *b = [b[0].min(x), b[1].min(y), b[2].max(x), b[3].max(y)];
-    Some(rest)
+    bytes.get(width..)
 }
 
-fn stored_header(bytes: &[u8]) -> Option<(u32, &[u8])> {
+/// Returns the kind's code, the bytes of one vertex, and the bytes behind the header.
+fn stored_header(bytes: &[u8]) -> Option<(u32, usize, &[u8])> {
     let (code, rest) = stored_u32(bytes.strip_prefix(&[1])?)?;
-    if code & FLAG_SRID == 0 {
-        return Some((code, rest));
-    }
-    Some((code & !FLAG_SRID, rest.get(4..)?))
+    let width = 16 + 8 * (code & (FLAG_Z | FLAG_M)).count_ones() as usize;
+    let srid_bytes = if code & FLAG_SRID == 0 { 0 } else { 4 };
+    Some((code & !FLAGS, width, rest.get(srid_bytes..)?))
 }
 
 fn stored_u32(bytes: &[u8]) -> Option<(u32, &[u8])> {
@@ -401,13 +478,15 @@ mod tests {
         "POINT(13.4 52.5)",
         "LINESTRING(0 0,1 2,-3 4)",
         "POLYGON((0 0,4 0,4 4,0 4,0 0),(1 1,2 1,2 2,1 1))",
-        "MULTIPOINT((1 2),EMPTY,(3 4))",
+        "MULTIPOINT(1 2,EMPTY,3 4)",
         "MULTILINESTRING((0 0,1 1),(5 5,6 7))",
         "MULTIPOLYGON(((0 0,1 0,1 1,0 0)),((5 5,6 5,6 6,5 5)))",
         "GEOMETRYCOLLECTION(POINT(1 2),GEOMETRYCOLLECTION(LINESTRING(0 0,9 -9)),POINT EMPTY)",
         "POLYGON EMPTY",
         "LINESTRING EMPTY",
         "GEOMETRYCOLLECTION EMPTY",
+        "MULTILINESTRINGM((0 0 1,1 1 2),EMPTY)",
+        "GEOMETRYCOLLECTION(POINT EMPTY,LINESTRING(0 0 1 2,3 4 5 6))",
     ];
 
     fn bytes(text: &str) -> Vec<u8> {
@@ -481,7 +560,7 @@ mod tests {
     }
 
     #[test]
-    fn depth_and_extra_dimensions_are_refused() {
+    fn depth_and_curves_are_refused() {
         let nested = |n: usize| {
             let mut b = [1u8, 7, 0, 0, 0, 1, 0, 0, 0].repeat(n);
             b.extend([1, 7, 0, 0, 0, 0, 0, 0, 0]);
@@ -491,7 +570,7 @@ mod tests {
         let f = decode(&nested(100_000)).unwrap_err();
         assert_eq!(f.code(), SqlState::StatementTooComplex);
         assert_eq!(bbox(&nested(100_000)), None);
-        for code in [0x8000_0001u32, 1001, 0x4000_0001, 8] {
+        for code in [0x8000_0008u32, 1009, 8] {
             let mut b = vec![1];
             b.extend(code.to_le_bytes());
             b.extend([0; 24]);

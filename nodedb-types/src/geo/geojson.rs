@@ -10,8 +10,8 @@ use ::geo::{
 use serde_json::Value as Json;
 
 use super::{
-    Geometry, Kind, SRID_WGS84, Shape, check_line, check_ring, checked_srid, empty_point, invalid,
-    number,
+    Dimensions, Extra, Geometry, Kind, SRID_WGS84, Shape, check_line, check_ring, checked_srid,
+    empty_point, invalid, number,
 };
 use crate::budget;
 use crate::failure::{Failure, Result};
@@ -22,14 +22,17 @@ use crate::sqlstate::SqlState;
 /// the ground.
 pub const DECIMALS: usize = 9;
 
-/// Parses a GeoJSON geometry. Fails with 22023 if the text is not one, and with 0A000 if a point has a third coordinate.
+/// Parses a GeoJSON geometry. Fails with 22023 if the text is not one. If any position has a third coordinate,
+/// the geometry has Z, which is 0 for the other positions.
 pub fn parse(text: &str) -> Result<Geometry> {
     // Two bytes of text can be an element of an array.
     budget::reserve(text.len().saturating_mul(size_of::<Json>() / 2));
     budget::spend(text.len());
     let json: Json = serde_json::from_str(text).map_err(|e| bad(e.to_string()))?;
     let srid = reference_system(&json)?;
-    Ok(Geometry::new(srid, shape(&json, GEOMETRY_DEPTH_MAX)?))
+    let mut reader = Reader::default();
+    let shape = reader.shape(&json, GEOMETRY_DEPTH_MAX)?;
+    Geometry::new(srid, shape).with_extra(reader.dimensions, reader.extra)
 }
 
 fn bad(detail: impl Into<String>) -> Failure {
@@ -56,116 +59,185 @@ fn reference_system(json: &Json) -> Result<i32> {
     }
 }
 
-fn shape(json: &Json, depth: usize) -> Result<Shape> {
-    if depth == 0 {
-        return Err(Failure::new(
-            SqlState::StatementTooComplex,
-            format!("geometries may be nested at most {GEOMETRY_DEPTH_MAX} deep"),
-        ));
-    }
-    let name = json.get("type").and_then(Json::as_str);
-    let Some(kind) = Kind::ALL.into_iter().find(|k| Some(k.name()) == name) else {
-        return Err(bad("The member \"type\" does not name a geometry."));
-    };
-    if kind == Kind::GeometryCollection {
-        let parts = list(json.get("geometries"), "geometries", |part| {
-            shape(part, depth - 1)
-        })?;
-        return Ok(Shape::GeometryCollection(GeometryCollection::from(parts)));
-    }
-    let coordinates = json.get("coordinates");
-    Ok(match kind {
-        Kind::Point => Shape::Point(point(coordinates)?),
-        Kind::LineString => Shape::LineString(line(coordinates)?),
-        Kind::Polygon => Shape::Polygon(polygon(coordinates)?),
-        Kind::MultiPoint => Shape::MultiPoint(MultiPoint::new(parts(coordinates, point)?)),
-        Kind::MultiLineString => {
-            Shape::MultiLineString(MultiLineString::new(parts(coordinates, line)?))
+#[derive(Default)]
+struct Reader {
+    dimensions: Dimensions,
+    extra: Vec<Extra>,
+}
+
+impl Reader {
+    fn shape(&mut self, json: &Json, depth: usize) -> Result<Shape> {
+        // A multi-geometry needs a level for its parts in the stored form.
+        if depth <= 1 {
+            return Err(Failure::new(
+                SqlState::StatementTooComplex,
+                format!("geometries may be nested at most {GEOMETRY_DEPTH_MAX} deep"),
+            ));
         }
-        Kind::MultiPolygon => Shape::MultiPolygon(MultiPolygon::new(parts(coordinates, polygon)?)),
-        Kind::GeometryCollection => unreachable!("returned above"),
-    })
-}
+        let name = json.get("type").and_then(Json::as_str);
+        let Some(kind) = name.and_then(Kind::from_name) else {
+            return Err(bad("The member \"type\" does not name a geometry."));
+        };
+        let member = member_of(kind);
+        let Some(body) = json.get(member) else {
+            return Err(bad(format!("The member \"{member}\" is missing.")));
+        };
+        Ok(match kind {
+            Kind::Point => Shape::Point(self.point(body)?),
+            Kind::LineString => Shape::LineString(self.line(body)?),
+            Kind::Polygon => Shape::Polygon(self.polygon(body)?),
+            Kind::MultiPoint => Shape::MultiPoint(MultiPoint::new(self.list(body, Self::point)?)),
+            Kind::MultiLineString => {
+                Shape::MultiLineString(MultiLineString::new(self.list(body, Self::line)?))
+            }
+            Kind::MultiPolygon => {
+                Shape::MultiPolygon(MultiPolygon::new(self.list(body, Self::polygon)?))
+            }
+            Kind::GeometryCollection => {
+                let parts = self.list(body, |reader, part| reader.shape(part, depth - 1))?;
+                Shape::GeometryCollection(GeometryCollection::from(parts))
+            }
+        })
+    }
 
-fn list<T>(json: Option<&Json>, what: &str, item: impl Fn(&Json) -> Result<T>) -> Result<Vec<T>> {
-    match json {
-        Some(Json::Array(items)) => items.iter().map(item).collect(),
-        _ => Err(bad(format!("The member \"{what}\" is not an array."))),
+    fn list<T>(
+        &mut self,
+        json: &Json,
+        item: impl Fn(&mut Self, &Json) -> Result<T>,
+    ) -> Result<Vec<T>> {
+        match json {
+            Json::Array(items) => items.iter().map(|json| item(self, json)).collect(),
+            _ => Err(bad("The coordinates or geometries are not an array.")),
+        }
+    }
+
+    fn point(&mut self, json: &Json) -> Result<Point> {
+        match json {
+            Json::Array(none) if none.is_empty() => Ok(empty_point()),
+            json => Ok(Point(self.coord(json)?)),
+        }
+    }
+
+    fn coord(&mut self, json: &Json) -> Result<Coord> {
+        let Json::Array(items) = json else {
+            return Err(bad("A position is not an array."));
+        };
+        let [x, y, rest @ ..] = items.as_slice() else {
+            return Err(bad("A position has fewer than two coordinates."));
+        };
+        let number = |json: &Json| {
+            let finite = json.as_f64().filter(|c| c.is_finite());
+            finite.ok_or_else(|| bad("A coordinate is not a number."))
+        };
+        let z = match rest.first() {
+            None => 0.0,
+            Some(Json::Null) => f64::NAN,
+            Some(z) => number(z)?,
+        };
+        self.dimensions.has_z |= !rest.is_empty();
+        self.extra.push([z, 0.0]);
+        Ok((number(x)?, number(y)?).into())
+    }
+
+    fn line(&mut self, json: &Json) -> Result<LineString> {
+        let coords = self.list(json, Self::coord)?;
+        check_line(coords.len()).map_err(invalid)?;
+        Ok(LineString::new(coords))
+    }
+
+    fn polygon(&mut self, json: &Json) -> Result<Polygon> {
+        let rings = self.list(json, |reader, ring| {
+            let ring = reader.list(ring, Self::coord)?;
+            check_ring(&ring).map_err(invalid)?;
+            Ok(LineString::new(ring))
+        })?;
+        Ok(super::polygon(rings))
     }
 }
 
-fn parts<T>(json: Option<&Json>, item: fn(Option<&Json>) -> Result<T>) -> Result<Vec<T>> {
-    list(json, "coordinates", |part| item(Some(part)))
-}
-
-fn point(json: Option<&Json>) -> Result<Point> {
-    match json {
-        Some(Json::Array(none)) if none.is_empty() => Ok(empty_point()),
-        Some(json) => Ok(Point(coord(json)?)),
-        None => Err(bad("The member \"coordinates\" is missing.")),
+fn member_of(kind: Kind) -> &'static str {
+    match kind {
+        Kind::GeometryCollection => "geometries",
+        _ => "coordinates",
     }
-}
-
-fn coord(json: &Json) -> Result<Coord> {
-    let Json::Array(items) = json else {
-        return Err(bad("A position is not an array."));
-    };
-    match items.as_slice() {
-        [x, y] => match (x.as_f64(), y.as_f64()) {
-            (Some(x), Some(y)) if x.is_finite() && y.is_finite() => Ok(Coord { x, y }),
-            _ => Err(bad("A coordinate is not a number.")),
-        },
-        [_, _, _, ..] => Err(Failure::unsupported("a Z or M coordinate")),
-        _ => Err(bad("A position has fewer than two coordinates.")),
-    }
-}
-
-fn line(json: Option<&Json>) -> Result<LineString> {
-    let coords = list(json, "coordinates", coord)?;
-    check_line(coords.len()).map_err(invalid)?;
-    Ok(LineString::new(coords))
-}
-
-fn polygon(json: Option<&Json>) -> Result<Polygon> {
-    let rings = list(json, "coordinates", |ring| {
-        let ring = list(Some(ring), "coordinates", coord)?;
-        check_ring(&ring).map_err(invalid)?;
-        Ok(LineString::new(ring))
-    })?;
-    Ok(super::polygon(rings))
 }
 
 /// Formats a geometry as GeoJSON without spaces, with at most `decimals` digits after the point. The reference system is
 /// included if it is known and is not WGS 84.
 pub fn format(geometry: &Geometry, decimals: usize) -> String {
-    let crs = match geometry.srid {
-        0 | SRID_WGS84 => String::new(),
-        srid => {
-            format!("\"crs\":{{\"type\":\"name\",\"properties\":{{\"name\":\"EPSG:{srid}\"}}}},")
-        }
+    format_as(geometry, decimals, WITH_FOREIGN_CRS)
+}
+
+/// Formats a geometry in stored EWKB as its cast to `json` does: with 15 decimals, and with any known reference system.
+pub fn format_cast(ewkb: &[u8]) -> Result<String> {
+    Ok(format_as(
+        &Geometry::from_ewkb(ewkb)?,
+        super::wkt::DECIMALS,
+        WITH_SHORT_CRS,
+    ))
+}
+
+// The bits of the options of `ST_AsGeoJSON`.
+const WITH_BOX: i32 = 1;
+const WITH_SHORT_CRS: i32 = 2;
+const WITH_LONG_CRS: i32 = 4;
+const WITH_FOREIGN_CRS: i32 = 8;
+
+/// Formats a geometry as GeoJSON with the options of `ST_AsGeoJSON`. They are a sum of 1 for the bounding box, 2 for the
+/// short name of the reference system, 4 for its long name, and 8 for the short name unless it is WGS 84. M is omitted.
+pub fn format_as(geometry: &Geometry, decimals: usize, options: i32) -> String {
+    let has = |option: i32| options & option != 0;
+    let authority = match geometry.srid {
+        0 => None,
+        _ if has(WITH_LONG_CRS) => Some("urn:ogc:def:crs:EPSG:"),
+        srid if has(WITH_SHORT_CRS) || has(WITH_FOREIGN_CRS) && srid != SRID_WGS84 => Some("EPSG"),
+        _ => None,
     };
+    let mut members = authority.map_or_else(String::new, |authority| {
+        let name = format!("{authority}:{}", geometry.srid);
+        format!("\"crs\":{{\"type\":\"name\",\"properties\":{{\"name\":\"{name}\"}}}},")
+    });
+    let has_z = geometry.dimensions.has_z;
+    if has(WITH_BOX) {
+        let [x0, y0, x1, y1] = super::bbox(&geometry.to_ewkb()).unwrap_or_default();
+        let [[z0, _], [z1, _]] = geometry.extra_range();
+        let corners = match has_z {
+            true => vec![x0, y0, z0, x1, y1, z1],
+            false => vec![x0, y0, x1, y1],
+        };
+        let digits = decimals.min(BOX_DECIMALS_MAX);
+        let corners: Vec<String> = corners.iter().map(|c| format!("{c:.digits$}")).collect();
+        members.extend(["\"bbox\":[", &corners.join(","), "],"]);
+    }
     let mut writer = Writer {
         out: String::new(),
         decimals,
+        extra: if has_z {
+            geometry.extra.iter()
+        } else {
+            [].iter()
+        },
     };
-    writer.shape(&geometry.shape, &crs);
+    writer.shape(&geometry.shape, &members);
     writer.out
 }
 
-struct Writer {
+/// The corners of a box are padded with zeros, so their digits must be bounded.
+const BOX_DECIMALS_MAX: usize = 30;
+
+struct Writer<'a> {
     out: String,
     decimals: usize,
+    /// Z of the vertices that are still to be written. Empty if the geometry has no Z.
+    extra: std::slice::Iter<'a, Extra>,
 }
 
-impl Writer {
-    fn shape(&mut self, shape: &Shape, crs: &str) {
+impl Writer<'_> {
+    fn shape(&mut self, shape: &Shape, members: &str) {
         let kind = Kind::of(shape);
-        let member = match kind {
-            Kind::GeometryCollection => "geometries",
-            _ => "coordinates",
-        };
+        let member = member_of(kind);
         self.out
-            .push_str(&format!("{{\"type\":\"{kind}\",{crs}\"{member}\":"));
+            .push_str(&format!("{{\"type\":\"{kind}\",{members}\"{member}\":"));
         match shape {
             Shape::Point(p) => self.point(p),
             Shape::LineString(line) => self.coords(&line.0),
@@ -214,6 +286,14 @@ impl Writer {
         number::push(c.x, self.decimals, &mut self.out);
         self.out.push(',');
         number::push(c.y, self.decimals, &mut self.out);
+        match self.extra.next() {
+            Some([z, _]) if z.is_nan() => self.out.push_str(",null"),
+            Some([z, _]) => {
+                self.out.push(',');
+                number::push(*z, self.decimals, &mut self.out);
+            }
+            None => {}
+        }
         self.out.push(']');
     }
 }
@@ -248,7 +328,7 @@ mod tests {
             ),
             (
                 r#"{"type":"MultiPoint","coordinates":[[1,2],[3,4]]}"#,
-                "SRID=4326;MULTIPOINT((1 2),(3 4))",
+                "SRID=4326;MULTIPOINT(1 2,3 4)",
             ),
             (
                 r#"{"type":"GeometryCollection","geometries":[{"type":"Point","coordinates":[1,2]}]}"#,
@@ -292,8 +372,6 @@ mod tests {
                 "{json}"
             );
         }
-        let high = parse(r#"{"type":"Point","coordinates":[1,2,3]}"#).unwrap_err();
-        assert_eq!(high.code(), SqlState::FeatureNotSupported);
         let nested = r#"{"type":"GeometryCollection","geometries":["#.repeat(100_000);
         assert!(parse(&nested).is_err());
     }

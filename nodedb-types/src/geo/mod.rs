@@ -1,14 +1,14 @@
 //! Spatial types: planar geometries and geometries on the WGS 84 ellipsoid, as in PostGIS.
 //!
-//! Rows and indexes hold canonical EWKB ([`ewkb`]): little-endian, two coordinates, the SRID in
+//! Rows and indexes hold canonical EWKB ([`ewkb`]): little-endian, two to four coordinates, the SRID in
 //! the outermost header when it is not 0. A [`Geometry`] is that, parsed; it is built by the
-//! readers ([`wkt`], [`ewkb`], [`geojson`]), which check that coordinates are finite, rings are
-//! closed and lines have two points. An empty point is a point at (NaN, NaN), as in EWKB; no
-//! other NaN occurs.
+//! readers ([`wkt`], [`ewkb`], [`geojson`]), which check that x and y are finite, rings are
+//! closed and lines have two points. An empty point is a point at (NaN, NaN), as in EWKB. Otherwise
+//! only Z and M can be NaN.
 //!
 //! Measuring is in [`planar`] for `GEOMETRY` and in [`geography`] for `GEOGRAPHY`. Many questions
-//! about one shape go to its [`prepared`] or [`sphere`] form. Z and M coordinates and curves are
-//! refused (0A000).
+//! about one shape go to its [`prepared`] or [`sphere`] form. All of these see only x and y: Z and M
+//! are kept in a list beside the [`Shape`]. Curves are refused (0A000).
 
 use std::fmt;
 
@@ -17,11 +17,13 @@ use crate::sqlstate::SqlState;
 
 mod bands;
 pub mod bounds;
+mod dimensions;
 pub mod ewkb;
+pub mod geocentric;
 pub mod geography;
 pub mod geojson;
 pub mod least;
-pub(crate) mod number;
+pub mod number;
 pub mod planar;
 pub mod prepared;
 pub mod relate;
@@ -30,6 +32,7 @@ pub mod split;
 mod subtype;
 pub mod wkt;
 
+pub use dimensions::{Dimensions, Extra};
 pub use ewkb::{bbox, kind_of, point_of};
 pub use subtype::Subtype;
 
@@ -119,12 +122,56 @@ impl fmt::Display for Kind {
 pub struct Geometry {
     srid: i32,
     shape: Shape,
+    dimensions: Dimensions,
+    /// One entry for each vertex, in the order of WKB. An empty point has none. Empty if there is neither Z nor M.
+    extra: Vec<Extra>,
 }
 
 impl Geometry {
     /// `shape` must be one that the readers of this module could have built.
     fn new(srid: i32, shape: Shape) -> Geometry {
-        Geometry { srid, shape }
+        Geometry {
+            srid,
+            shape,
+            dimensions: Dimensions::XY,
+            extra: Vec::new(),
+        }
+    }
+
+    /// Replaces the Z and M coordinates. `extra` must have one entry for each vertex, in the order of WKB, unless
+    /// `dimensions` has neither Z nor M. Fails with 22023 for an infinite coordinate.
+    pub fn with_extra(mut self, dimensions: Dimensions, mut extra: Vec<Extra>) -> Result<Geometry> {
+        if dimensions == Dimensions::XY {
+            extra = Vec::new();
+        }
+        for [z, m] in &mut extra {
+            *z = if dimensions.has_z { *z } else { 0.0 };
+            *m = if dimensions.has_m { *m } else { 0.0 };
+            if z.is_infinite() || m.is_infinite() {
+                return Err(invalid("coordinates must be finite"));
+            }
+        }
+        (self.dimensions, self.extra) = (dimensions, extra);
+        Ok(self)
+    }
+
+    pub fn dimensions(&self) -> Dimensions {
+        self.dimensions
+    }
+
+    /// Returns Z and M of each vertex, in the order of WKB. The list is empty if the geometry has neither.
+    pub fn extra(&self) -> &[Extra] {
+        &self.extra
+    }
+
+    /// Returns the least Z and M, and then the greatest. They are 0 if no vertex has a number there.
+    pub fn extra_range(&self) -> [Extra; 2] {
+        [f64::min, f64::max].map(|pick: fn(f64, f64) -> f64| {
+            [0, 1].map(|axis| {
+                let all = self.extra.iter().map(|extra| extra[axis]);
+                all.filter(|c| !c.is_nan()).reduce(pick).unwrap_or(0.0)
+            })
+        })
     }
 
     /// Creates a geometry from a computed shape. Fails with 22023 if a coordinate is not finite, or a line or ring has too
@@ -200,11 +247,19 @@ impl Geometry {
         Ok(self)
     }
 
-    /// Parses the text input of a spatial column: WKT, EWKT, or EWKB in hexadecimal digits.
+    /// Parses the text input of a spatial column: WKT, EWKT, GeoJSON, or EWKB in hexadecimal digits. The digits may
+    /// follow `SRID=n;`.
     pub fn from_text(text: &str) -> Result<Geometry> {
         let trimmed = text.trim();
         match trimmed.as_bytes().first() {
             Some(b'0' | b'1') => ewkb::from_hex(trimmed),
+            Some(b'{') => geojson::parse(trimmed),
+            Some(b'S' | b's')
+                if let Some((prefix, digits)) = trimmed.split_once(';')
+                    && digits.starts_with('0') =>
+            {
+                ewkb::from_hex(digits)?.with_srid(wkt::parse_srid(&trimmed[..=prefix.len()])?)
+            }
             _ => wkt::parse(text),
         }
     }
@@ -238,23 +293,15 @@ impl Geometry {
         }
     }
 
-    /// Checks that this geometry is of the kind that a column requires, such as point, and fails with 22023 otherwise. If
-    /// `column` is `None`, any kind is accepted.
-    pub fn check_kind(&self, column: Option<Kind>) -> Result<()> {
-        match column {
-            Some(kind) if kind != self.kind() => Err(invalid(format!(
-                "Geometry type ({}) does not match column type ({kind})",
-                self.kind()
-            ))),
-            _ => Ok(()),
-        }
-    }
-
     /// Casts the geometry to `geography`, whose coordinates are degrees on WGS 84. An unknown SRID is taken as WGS 84.
     /// Fails with 0A000 for any other reference system. Out-of-range coordinates are normalised.
     pub fn into_geography(self) -> Result<Geometry> {
         match self.srid {
-            0 | SRID_WGS84 => Ok(Geometry::new(SRID_WGS84, geography::onto_globe(self.shape))),
+            0 | SRID_WGS84 => Ok(Geometry {
+                srid: SRID_WGS84,
+                shape: geography::onto_globe(self.shape),
+                ..self
+            }),
             srid => Err(Failure::unsupported(format_args!(
                 "geography in the reference system {srid}"
             ))
@@ -264,17 +311,16 @@ impl Geometry {
 }
 
 /// Parses the text of a `geometry` value, or of a `geography` value if `geography` is set. Returns the EWKB to store.
-/// `kind` is the kind of shape that the column requires, such as point.
+/// `subtype` is the type modifier of the column.
 ///
-/// Fails with 22P02 for malformed text, and with 22023 for another kind of shape. Fails with 0A000 for Z or M
-/// coordinates, for curves, and for a geography that is not in WGS 84.
-pub fn parse_text(text: &str, geography: bool, kind: Option<Kind>) -> Result<Vec<u8>> {
+/// Fails with 22P02 for malformed text, and with 22023 if the modifier does not allow the shape. Fails with
+/// 0A000 for curves, and for a geography that is not in WGS 84.
+pub fn parse_text(text: &str, geography: bool, subtype: Option<Subtype>) -> Result<Vec<u8>> {
     let mut geometry = Geometry::from_text(text)?;
     if geography {
         geometry = geometry.into_geography()?;
     }
-    geometry.check_kind(kind)?;
-    Ok(geometry.to_ewkb())
+    Ok(Subtype::fit(subtype, geometry)?.to_ewkb())
 }
 
 /// Appends stored EWKB as upper-case hexadecimal digits. This is the text output format of a spatial column.
@@ -404,6 +450,8 @@ pub fn rings(polygon: &::geo::Polygon<f64>) -> impl ExactSizeIterator<Item = &[:
 mod tests {
     use super::*;
 
+    const POINT: Subtype = Subtype::of_kind(Kind::Point).on_globe();
+
     #[test]
     fn columns_take_text_and_keep_ewkb() {
         let hex = |text: &str, geography, kind| {
@@ -415,7 +463,7 @@ mod tests {
         let plain = "0101000000000000000000F03F0000000000000040";
         let wgs84 = "0101000020E6100000000000000000F03F0000000000000040";
         assert_eq!(hex("POINT(1 2)", false, None), plain);
-        assert_eq!(hex("POINT(1 2)", true, Some(Kind::Point)), wgs84);
+        assert_eq!(hex("POINT(1 2)", true, Some(POINT)), wgs84);
         assert_eq!(hex("SRID=4326;POINT(1 2)", false, None), wgs84);
         assert_eq!(hex(plain, true, None), wgs84);
         assert_eq!(
@@ -434,7 +482,7 @@ mod tests {
 
         let fail = |text, geography, kind| parse_text(text, geography, kind).unwrap_err();
         assert_eq!(
-            fail("POLYGON((0 0,1 0,1 1,0 0))", true, Some(Kind::Point)).to_string(),
+            fail("POLYGON((0 0,1 0,1 1,0 0))", true, Some(POINT)).to_string(),
             "Geometry type (Polygon) does not match column type (Point) (22023)"
         );
         let foreign = fail("SRID=3857;POINT(1 2)", true, None);

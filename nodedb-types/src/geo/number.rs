@@ -4,16 +4,21 @@
 use std::fmt::Write;
 
 /// Appends `x` with at most `decimals` digits after the point.
-pub(crate) fn push(x: f64, decimals: usize, out: &mut String) {
+pub fn push(x: f64, decimals: usize, out: &mut String) {
     let size = x.abs();
     if size == 0.0 {
-        out.push_str(if x.is_sign_negative() { "-0" } else { "0" });
+        out.push('0');
+    } else if !x.is_finite() {
+        write!(out, "{x}").expect("a String takes every write");
     } else if size <= 1e-8 || size >= 1e15 {
         push_with_exponent(x, decimals, out);
     } else {
         let start = out.len();
         write!(out, "{x}").expect("a String takes every write");
         round(out, start, decimals);
+        if &out[start..] == "-0" {
+            out.remove(start);
+        }
     }
 }
 
@@ -39,7 +44,7 @@ fn round(out: &mut String, start: usize, decimals: usize) {
     let Some(point) = out[start..].find('.').map(|at| start + at) else {
         return;
     };
-    let end = point + 1 + decimals;
+    let end = (point + 1).saturating_add(decimals);
     if out.len() > end {
         let dropped = &out.as_bytes()[end..];
         let odd = out.as_bytes()[..end]
@@ -93,7 +98,7 @@ mod tests {
     fn numbers_are_short_and_rounded() {
         for (x, decimals, want) in [
             (13.4, 15, "13.4"),
-            (-0.0, 15, "-0"),
+            (-0.0, 15, "0"),
             (52.0, 15, "52"),
             (1.0 / 3.0, 15, "0.333333333333333"),
             (2.0 / 3.0, 15, "0.666666666666667"),

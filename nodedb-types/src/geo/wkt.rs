@@ -9,36 +9,84 @@ use ::geo::{
     Polygon,
 };
 
-use super::{Geometry, Kind, Shape, check_line, check_ring, checked_srid, empty_point, number};
+use super::{
+    Dimensions, Extra, Geometry, Kind, Shape, check_line, check_ring, checked_srid, empty_point,
+    number,
+};
 use crate::budget;
 use crate::failure::{Failure, Result};
 use crate::limits::GEOMETRY_DEPTH_MAX;
 use crate::sqlstate::SqlState;
 
 /// Decimals that PostGIS writes unless told otherwise.
-const DECIMALS: usize = 15;
+pub const DECIMALS: usize = 15;
 /// How much of the text before an error its hint repeats, bytes.
 const HINT_BYTES: usize = 40;
 
 /// Parses a geometry from well-known text (WKT or EWKT), such as `POINT(1 2)`. Fails with 22P02 for malformed text, and
-/// with 0A000 for Z or M coordinates and for curves.
+/// with 0A000 for curves.
 pub fn parse(text: &str) -> Result<Geometry> {
-    let mut parser = Parser { text, at: 0 };
+    let mut parser = Parser::new(text);
     let srid = parser.srid()?;
     let shape = parser.geometry(GEOMETRY_DEPTH_MAX)?;
     if parser.peek().is_some() {
         parser.at += 1;
         return Err(parser.bad("parse error - invalid geometry"));
     }
-    Ok(Geometry::new(srid, shape))
+    Geometry::new(srid, shape).with_extra(parser.dimensions.unwrap_or_default(), parser.extra)
+}
+
+/// Parses the prefix `SRID=n;` of EWKT.
+pub(super) fn parse_srid(text: &str) -> Result<i32> {
+    let mut parser = Parser::new(text);
+    let srid = parser.srid()?;
+    match parser.peek() {
+        Some(_) => Err(parser.bad("parse error - invalid geometry")),
+        None => Ok(srid),
+    }
+}
+
+/// Whether a name in upper case is that of a curve, a surface or a triangle, which only PostGIS has.
+pub fn is_unsupported_kind(word: &str) -> bool {
+    const FOREIGN: [&str; 8] = [
+        "CIRCULARSTRING",
+        "COMPOUNDCURVE",
+        "CURVEPOLYGON",
+        "MULTICURVE",
+        "MULTISURFACE",
+        "POLYHEDRALSURFACE",
+        "TIN",
+        "TRIANGLE",
+    ];
+    FOREIGN.iter().any(|name| word.starts_with(name))
 }
 
 struct Parser<'a> {
     text: &'a str,
     at: usize,
+    /// Known after the first vertex, or the first `Z`, `M` or `ZM`.
+    dimensions: Option<Dimensions>,
+    extra: Vec<Extra>,
 }
 
 impl<'a> Parser<'a> {
+    fn new(text: &'a str) -> Parser<'a> {
+        Parser {
+            text,
+            at: 0,
+            dimensions: None,
+            extra: Vec::new(),
+        }
+    }
+
+    /// Fails unless all parts so far have these dimensions.
+    fn require(&mut self, dimensions: Dimensions) -> Result<()> {
+        match *self.dimensions.get_or_insert(dimensions) == dimensions {
+            true => Ok(()),
+            false => Err(self.bad("can not mix dimensionality in a geometry")),
+        }
+    }
+
     /// A failure that points at what was read so far, as PostGIS's hints do.
     fn bad(&self, message: &str) -> Failure {
         let end = (self.at.min(self.text.len())..=self.text.len())
@@ -154,34 +202,26 @@ impl<'a> Parser<'a> {
         Ok(shape)
     }
 
-    /// The word that names a kind; a `Z`, `M` or `ZM` behind or attached to it is refused.
+    /// The word that names a kind; a `Z`, `M` or `ZM` may follow, with or without a blank.
     fn kind(&mut self) -> Result<Kind> {
-        const FOREIGN: [&str; 8] = [
-            "CIRCULARSTRING",
-            "COMPOUNDCURVE",
-            "CURVEPOLYGON",
-            "MULTICURVE",
-            "MULTISURFACE",
-            "POLYHEDRALSURFACE",
-            "TIN",
-            "TRIANGLE",
-        ];
         let word = self.word().to_ascii_uppercase();
-        if FOREIGN.iter().any(|name| word.starts_with(name)) {
+        if is_unsupported_kind(&word) {
             return Err(Failure::unsupported(format_args!(
                 "a geometry of type {word}"
             )));
         }
-        if let Some(kind) = Kind::from_name(&word) {
-            let flat = !["Z", "M", "ZM"]
-                .into_iter()
-                .any(|extra| self.eat_word(extra));
-            return if flat { Ok(kind) } else { Err(has_extra()) };
+        let (name, attached) = Dimensions::split(&word);
+        let kind =
+            Kind::from_name(name).ok_or_else(|| self.bad("parse error - invalid geometry"))?;
+        let marked = [Dimensions::XYZ, Dimensions::XYM, Dimensions::XYZM];
+        let dimensions = match attached {
+            Dimensions::XY => marked.into_iter().find(|one| self.eat_word(one.suffix())),
+            attached => Some(attached),
+        };
+        if let Some(dimensions) = dimensions {
+            self.require(dimensions)?;
         }
-        if Kind::from_name(word.trim_end_matches('M').trim_end_matches('Z')).is_some() {
-            return Err(has_extra());
-        }
-        Err(self.bad("parse error - invalid geometry"))
+        Ok(kind)
     }
 
     /// Items separated by commas up to the closing parenthesis.
@@ -235,13 +275,27 @@ impl<'a> Parser<'a> {
     fn coord(&mut self) -> Result<Coord> {
         budget::tick();
         let (x, y) = (self.number()?, self.number()?);
-        if self
-            .peek()
-            .is_some_and(|b| b.is_ascii_digit() || matches!(b, b'-' | b'+' | b'.'))
-        {
-            return Err(has_extra());
-        }
+        let (z, m) = (self.optional_number()?, self.optional_number()?);
+        let (dimensions, extra) = match (z, m) {
+            (Some(z), Some(m)) => (Dimensions::XYZM, Some([z, m])),
+            (Some(m), None) if self.dimensions == Some(Dimensions::XYM) => {
+                (Dimensions::XYM, Some([0.0, m]))
+            }
+            (Some(z), None) => (Dimensions::XYZ, Some([z, 0.0])),
+            (None, _) => (Dimensions::XY, None),
+        };
+        self.require(dimensions)?;
+        self.extra.extend(extra);
         Ok(Coord { x, y })
+    }
+
+    /// A third or fourth coordinate, which may be `NaN`.
+    fn optional_number(&mut self) -> Result<Option<f64>> {
+        match self.peek() {
+            Some(b'0'..=b'9' | b'-' | b'+' | b'.') => self.number().map(Some),
+            Some(b'N' | b'n') if self.eat_word("NaN") => Ok(Some(f64::NAN)),
+            _ => Ok(None),
+        }
     }
 
     fn number(&mut self) -> Result<f64> {
@@ -255,10 +309,6 @@ impl<'a> Parser<'a> {
             }
         }
     }
-}
-
-fn has_extra() -> Failure {
-    Failure::unsupported("a Z or M coordinate")
 }
 
 pub(super) fn empty(kind: Kind) -> Shape {
@@ -275,80 +325,109 @@ pub(super) fn empty(kind: Kind) -> Shape {
 
 /// Formats a geometry as WKT with at most fifteen decimals (`ST_AsText`).
 pub fn format(geometry: &Geometry) -> String {
-    let mut out = String::new();
-    put(&geometry.shape, &mut out);
-    out
+    format_as(geometry, false, DECIMALS)
 }
 
-/// `ST_AsEWKT`: formats a geometry as WKT, with the prefix `SRID=n;` if its reference system is known.
+/// `ST_AsEWKT`: formats a geometry as EWKT, with the prefix `SRID=n;` if its reference system is known.
 pub fn format_ewkt(geometry: &Geometry) -> String {
-    match geometry.srid {
-        0 => format(geometry),
-        srid => format!("SRID={srid};{}", format(geometry)),
-    }
+    format_as(geometry, true, DECIMALS)
 }
 
-fn put(shape: &Shape, out: &mut String) {
-    out.push_str(&Kind::of(shape).name().to_ascii_uppercase());
-    let body = out.len();
-    match shape {
-        Shape::Point(p) => put_point(p, out),
-        Shape::LineString(line) => put_coords(&line.0, out),
-        Shape::Polygon(p) => put_polygon(p, out),
-        Shape::MultiPoint(m) => put_list(m.0.iter(), out, put_point),
-        Shape::MultiLineString(m) => {
-            put_list(m.0.iter(), out, |line, out| put_coords(&line.0, out))
-        }
-        Shape::MultiPolygon(m) => put_list(m.0.iter(), out, put_polygon),
-        Shape::GeometryCollection(c) => put_list(c.0.iter(), out, put),
-        Shape::Line(_) | Shape::Rect(_) | Shape::Triangle(_) => {
-            unreachable!("no reader builds lines, rectangles or triangles")
-        }
-    }
-    if out[body..] == *EMPTY {
-        out.insert(body, ' ');
-    }
+/// Formats a geometry as ISO's WKT, or with `is_extended` as PostGIS's EWKT. EWKT has the SRID, marks only an M without a
+/// Z, and writes the points of a multipoint without parentheses.
+pub fn format_as(geometry: &Geometry, is_extended: bool, decimals: usize) -> String {
+    let mut writer = Writer {
+        out: match geometry.srid {
+            srid @ 1.. if is_extended => format!("SRID={srid};"),
+            _ => String::new(),
+        },
+        is_extended,
+        decimals,
+        dimensions: geometry.dimensions,
+        extra: geometry.extra.iter(),
+    };
+    writer.shape(&geometry.shape);
+    writer.out
 }
 
 const EMPTY: &str = "EMPTY";
 
-fn put_list<T>(
-    items: impl ExactSizeIterator<Item = T>,
-    out: &mut String,
-    put: impl Fn(T, &mut String),
-) {
-    if items.len() == 0 {
-        return out.push_str(EMPTY);
+struct Writer<'a> {
+    out: String,
+    is_extended: bool,
+    decimals: usize,
+    dimensions: Dimensions,
+    /// Z and M of the vertices that are still to be written.
+    extra: std::slice::Iter<'a, Extra>,
+}
+
+impl Writer<'_> {
+    fn shape(&mut self, shape: &Shape) {
+        self.out
+            .push_str(&Kind::of(shape).name().to_ascii_uppercase());
+        match (self.dimensions, self.is_extended) {
+            (Dimensions::XYM, true) => self.out.push('M'),
+            (Dimensions::XY, _) | (_, true) => {}
+            (marked, false) => self.out.extend([" ", marked.suffix(), " "]),
+        }
+        let body = self.out.len();
+        match shape {
+            Shape::Point(p) => self.point(p),
+            Shape::LineString(line) => self.coords(&line.0),
+            Shape::Polygon(p) => self.polygon(p),
+            Shape::MultiPoint(m) => {
+                self.list(m.0.iter(), |w, p| match w.is_extended && !p.x().is_nan() {
+                    true => w.coord(&p.0),
+                    false => w.point(p),
+                })
+            }
+            Shape::MultiLineString(m) => self.list(m.0.iter(), |w, line| w.coords(&line.0)),
+            Shape::MultiPolygon(m) => self.list(m.0.iter(), Self::polygon),
+            Shape::GeometryCollection(c) => self.list(c.0.iter(), Self::shape),
+            Shape::Line(_) | Shape::Rect(_) | Shape::Triangle(_) => {
+                unreachable!("no reader builds lines, rectangles or triangles")
+            }
+        }
+        if self.out[body..] == *EMPTY && !self.out[..body].ends_with(' ') {
+            self.out.insert(body, ' ');
+        }
     }
-    for (i, item) in items.enumerate() {
-        out.push(if i == 0 { '(' } else { ',' });
-        put(item, out);
+
+    fn list<T>(&mut self, items: impl ExactSizeIterator<Item = T>, put: impl Fn(&mut Self, T)) {
+        if items.len() == 0 {
+            return self.out.push_str(EMPTY);
+        }
+        for (i, item) in items.enumerate() {
+            self.out.push(if i == 0 { '(' } else { ',' });
+            put(self, item);
+        }
+        self.out.push(')');
     }
-    out.push(')');
-}
 
-fn put_polygon(polygon: &Polygon, out: &mut String) {
-    put_list(super::rings(polygon), out, put_coords);
-}
+    fn polygon(&mut self, polygon: &Polygon) {
+        self.list(super::rings(polygon), Self::coords);
+    }
 
-fn put_coords(coords: &[Coord], out: &mut String) {
-    put_list(coords.iter(), out, put_coord);
-}
+    fn coords(&mut self, coords: &[Coord]) {
+        self.list(coords.iter(), Self::coord);
+    }
 
-fn put_point(point: &Point, out: &mut String) {
-    let coords = if point.x().is_nan() {
-        &[][..]
-    } else {
-        std::slice::from_ref(&point.0)
-    };
-    put_coords(coords, out);
-}
+    fn point(&mut self, point: &Point) {
+        match point.x().is_nan() {
+            true => self.coords(&[]),
+            false => self.coords(&[point.0]),
+        }
+    }
 
-fn put_coord(c: &Coord, out: &mut String) {
-    budget::spend(16);
-    number::push(c.x, DECIMALS, out);
-    out.push(' ');
-    number::push(c.y, DECIMALS, out);
+    fn coord(&mut self, c: &Coord) {
+        budget::spend(16);
+        number::push(c.x, self.decimals, &mut self.out);
+        let extra = self.extra.next().copied().unwrap_or_default();
+        for next in [c.y].into_iter().chain(self.dimensions.present(extra)) {
+            self.out.push(' ');
+            number::push(next, self.decimals, &mut self.out);
+        }
+    }
 }
 
 #[cfg(test)]
@@ -362,8 +441,8 @@ mod tests {
             ("  POINT ( -1.50  +2e1 ) ", "POINT(-1.5 20)"),
             ("SRID=4326;POINT(1 2)", "SRID=4326;POINT(1 2)"),
             ("srid = 0; POINT EMPTY", "POINT EMPTY"),
-            ("MULTIPOINT(1 2, 3 4)", "MULTIPOINT((1 2),(3 4))"),
-            ("MultiPoint((1 2), empty)", "MULTIPOINT((1 2),EMPTY)"),
+            ("MULTIPOINT(1 2, 3 4)", "MULTIPOINT(1 2,3 4)"),
+            ("MultiPoint((1 2), empty)", "MULTIPOINT(1 2,EMPTY)"),
             (
                 "POINT(0.3333333333333333 1e-9)",
                 "POINT(0.333333333333333 1e-9)",
@@ -429,16 +508,7 @@ mod tests {
 
     #[test]
     fn what_is_not_supported_says_so() {
-        for text in [
-            "POINT Z (1 2 3)",
-            "POINTZ(1 2 3)",
-            "POINT(1 2 3)",
-            "POINT ZM EMPTY",
-            "POINTM(1 2 3)",
-            "LINESTRING(0 0 1,1 1 1)",
-            "CIRCULARSTRING(0 0,1 1,2 0)",
-            "TIN EMPTY",
-        ] {
+        for text in ["CIRCULARSTRING(0 0,1 1,2 0)", "TIN EMPTY"] {
             assert_eq!(
                 parse(text).unwrap_err().code(),
                 SqlState::FeatureNotSupported,

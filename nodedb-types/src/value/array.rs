@@ -14,7 +14,6 @@
 use crate::budget;
 use crate::datatype::{LogicalType, RowType};
 use crate::failure::{Failure, Result};
-use crate::geo::Kind;
 use crate::limits::{ARRAY_DIMENSIONS_MAX, ARRAY_ELEMENTS_MAX};
 use crate::row::{self, ValueRef};
 use crate::sqlstate::SqlState;
@@ -41,7 +40,7 @@ pub enum Element {
     Jsonb,
     Vector(Option<u16>),
     Geometry(Option<crate::geo::Subtype>),
-    Geography(Option<Kind>),
+    Geography(Option<crate::geo::Subtype>),
     Logical(LogicalType),
     Record(RowType),
 }

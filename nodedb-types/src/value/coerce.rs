@@ -9,7 +9,7 @@
 use crate::datatype::Cast;
 use crate::datetime::{date_of_timestamp, timestamp_of_date};
 use crate::failure::{Failure, Result};
-use crate::geo::{Geometry, Kind, Subtype};
+use crate::geo::{Geometry, Subtype};
 use crate::numeric::Numeric;
 use crate::sqlstate::SqlState;
 use crate::text;
@@ -53,6 +53,9 @@ impl Value {
                 if value.data_type() == to.without_length() =>
             {
                 of.check_length(Value::Logical(value))
+            }
+            (value @ Value::Logical(_), DataType::Geometry(Some(_))) => {
+                value.coerce(&DataType::Geometry(None))?.coerce(to)
             }
             (value @ Value::Logical(_), _) | (value, DataType::Logical(_)) => {
                 match value
@@ -127,15 +130,18 @@ impl Value {
                 Ok(Value::Vector(elements))
             }
             (value @ Value::Geometry(_), DataType::Geometry(None)) => Ok(value),
-            (Value::Geometry(ewkb), DataType::Geometry(subtype)) => fitted(&ewkb, *subtype),
-            (Value::Geography(ewkb), DataType::Geography(kind)) => {
-                check_kind(&ewkb, *kind)?;
-                Ok(Value::Geography(ewkb))
+            (Value::Geometry(ewkb), DataType::Geometry(subtype)) => {
+                fitted(&ewkb, *subtype).map(Value::Geometry)
             }
-            (Value::Geometry(ewkb), DataType::Geography(kind)) => {
+            (value @ Value::Geography(_), DataType::Geography(None)) => Ok(value),
+            (Value::Geography(ewkb), DataType::Geography(subtype)) => {
+                fitted(&ewkb, *subtype).map(Value::Geography)
+            }
+            (Value::Geometry(ewkb), DataType::Geography(subtype)) => {
                 let geography = Geometry::from_ewkb(&ewkb)?.into_geography()?;
-                geography.check_kind(*kind)?;
-                Ok(Value::Geography(geography.to_ewkb()))
+                Ok(Value::Geography(
+                    Subtype::fit(*subtype, geography)?.to_ewkb(),
+                ))
             }
 
             (Value::Array(array), DataType::Array(element)) if array.element() == *element => {
@@ -305,21 +311,14 @@ fn blank_padded(mut string: String, length: u32) -> Result<Value> {
     }
 }
 
-fn fitted(ewkb: &[u8], subtype: Option<Subtype>) -> Result<Value> {
-    let geometry = Subtype::fit(subtype, Geometry::from_ewkb(ewkb)?)?;
-    Ok(Value::Geometry(geometry.to_ewkb()))
-}
-
-fn check_kind(ewkb: &[u8], kind: Option<Kind>) -> Result<()> {
-    match kind {
-        Some(kind) => Geometry::from_ewkb(ewkb)?.check_kind(Some(kind)),
-        None => Ok(()),
-    }
+fn fitted(ewkb: &[u8], subtype: Option<Subtype>) -> Result<Vec<u8>> {
+    Ok(Subtype::fit(subtype, Geometry::from_ewkb(ewkb)?)?.to_ewkb())
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::geo::Kind;
 
     fn fails(value: Value, to: DataType) -> &'static str {
         value.coerce(&to).unwrap_err().code().code()
@@ -429,10 +428,12 @@ mod tests {
             "22000"
         );
         let point = crate::geo::parse_text("POINT(1 2)", false, None).unwrap();
-        let line = DataType::Geography(Some(Kind::LineString));
+        let line = DataType::Geography(Some(Subtype::of_kind(Kind::LineString).on_globe()));
         assert_eq!(fails(Value::Geometry(point.clone()), line), "22023");
         let expected = crate::geo::parse_text("POINT(1 2)", true, None).unwrap();
-        let there = Value::Geometry(point).coerce(&DataType::Geography(Some(Kind::Point)));
+        let there = Value::Geometry(point).coerce(&DataType::Geography(Some(
+            Subtype::of_kind(Kind::Point).on_globe(),
+        )));
         assert_eq!(there.unwrap(), Value::Geography(expected));
     }
 }

@@ -21,6 +21,7 @@ use std::fmt::Write;
 use crate::budget;
 use crate::datetime::{self, TimeZone};
 use crate::failure::Result;
+use crate::geo::geojson;
 use crate::text;
 use crate::value::{Record, Value};
 
@@ -118,6 +119,13 @@ pub fn canonical(text: &str) -> Result<String> {
 
 /// Builds the canonical text of a JSON object from names and values, as PostgreSQL's `to_jsonb` does for a row.
 pub fn object<'a>(members: impl IntoIterator<Item = (&'a str, &'a Value)>) -> String {
+    object_with(members, write_value)
+}
+
+fn object_with<'a>(
+    members: impl IntoIterator<Item = (&'a str, &'a Value)>,
+    write: fn(&Value, &mut String),
+) -> String {
     let mut members: Vec<_> = members.into_iter().collect();
     members.sort_by(|(a, _), (b, _)| key_order(a, b));
     let mut out = String::from("{");
@@ -127,7 +135,7 @@ pub fn object<'a>(members: impl IntoIterator<Item = (&'a str, &'a Value)>) -> St
         }
         quote(key, &mut out);
         out.push_str(": ");
-        write_value(value, &mut out);
+        write(value, &mut out);
     }
     out.push('}');
     out
@@ -161,15 +169,7 @@ pub fn write_value(value: &Value, out: &mut String) {
             write_value(&Value::Vector(elements.into_owned()), out);
         }
         Value::Array(array) => array.write_nested(["[", ", ", "]"], out, write_value),
-        Value::Record(record) => {
-            let mut members = Vec::new();
-            record.shown(|_, field, value| members.push((field.name.clone(), value)));
-            // The last of equal keys is kept.
-            members.reverse();
-            members.sort_by(|(a, _), (b, _)| key_order(a, b));
-            members.dedup_by(|(a, _), (b, _)| a == b);
-            out.push_str(&object(members.iter().map(|(key, value)| (&**key, value))));
-        }
+        Value::Record(record) => write_record(record, out, write_value),
         Value::Timestamp(us) => quote(&iso_8601(*us, ""), out),
         Value::TimestampTz(us) => quote(&iso_8601(*us, "+00:00"), out),
         Value::Logical(v) if v.data_type().is_json() => {
@@ -195,6 +195,30 @@ pub fn write_value(value: &Value, out: &mut String) {
     }
 }
 
+fn write_record(record: &Record, out: &mut String, write: fn(&Value, &mut String)) {
+    let mut members = Vec::new();
+    record.shown(|_, field, value| members.push((field.name.clone(), value)));
+    // The last of equal keys is kept.
+    members.reverse();
+    members.sort_by(|(a, _), (b, _)| key_order(a, b));
+    members.dedup_by(|(a, _), (b, _)| a == b);
+    let members = members.iter().map(|(key, value)| (&**key, value));
+    out.push_str(&object_with(members, write));
+}
+
+/// Appends a value as `to_jsonb` writes it. Unlike [`write_value`], it writes a geometry as GeoJSON, which has no M and
+/// rounds the coordinates.
+pub fn write_jsonb(value: &Value, out: &mut String) {
+    match value {
+        Value::Geometry(ewkb) if let Ok(text) = geojson::format_cast(ewkb) => {
+            out.push_str(&canonical(&text).unwrap_or(text));
+        }
+        Value::Array(array) => array.write_nested(["[", ", ", "]"], out, write_jsonb),
+        Value::Record(record) => write_record(record, out, write_jsonb),
+        other => write_value(other, out),
+    }
+}
+
 /// Appends a value as JSON, as `to_json` writes it. No blanks are added, row fields keep their order, and JSON values are
 /// copied unchanged.
 pub fn write_text(value: &Value, out: &mut String) {
@@ -204,6 +228,7 @@ pub fn write_text(value: &Value, out: &mut String) {
         Value::Logical(v) if v.data_type().is_json() => v.output(out),
         Value::Array(array) => array.write_nested(["[", ",", "]"], out, write_text),
         Value::Record(record) => write_fields(record, ",", out),
+        Value::Geometry(ewkb) if let Ok(text) = geojson::format_cast(ewkb) => out.push_str(&text),
         other => write_value(other, out),
     }
 }

@@ -52,7 +52,10 @@ pub fn is_key_type(data_type: &DataType) -> bool {
     data_type.definition().comparison == Comparison::Order
         && !matches!(
             data_type.element_or_self(),
-            DataType::Vector(_) | DataType::Record(_)
+            DataType::Vector(_)
+                | DataType::Record(_)
+                | DataType::Geometry(_)
+                | DataType::Geography(_)
         )
 }
 

@@ -63,7 +63,7 @@ pub fn parse(text: &str, data_type: &DataType) -> Result<Value> {
             let geometry = geo::Subtype::fit(*subtype, geo::Geometry::from_text(text)?)?;
             Ok(Value::Geometry(geometry.to_ewkb()))
         }
-        DataType::Geography(kind) => geo::parse_text(text, true, *kind).map(Value::Geography),
+        DataType::Geography(subtype) => geo::parse_text(text, true, *subtype).map(Value::Geography),
         DataType::Array(element) => array::parse(text, *element, parse),
         DataType::Logical(logical) => logical.input(text),
         DataType::Record(of) => record::parse(text, *of, parse),

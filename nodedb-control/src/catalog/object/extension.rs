@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use nodedb_bridge::op::inverted::{self, Class};
-use nodedb_expr::extension::{Extension, PLPGSQL, Package};
+use nodedb_expr::extension::{Extension, PLPGSQL, POSTGIS, Package};
 use nodedb_expr::routine::{Declared, Language};
 use nodedb_types::{Collection, Index, RelationName, RoleId};
 use serde_json::{Map, Value as Json, json};
@@ -73,6 +73,14 @@ impl Snapshot {
     pub fn extensions(&self) -> Vec<Arc<Extension>> {
         installed(self.objects_of(Kind::Extension))
     }
+
+    /// Whether an installed extension has a relation of this name, such as `spatial_ref_sys`.
+    pub fn is_extension_relation(&self, name: &RelationName) -> bool {
+        let is_home = |own: &Arc<Extension>| {
+            own.package.id == POSTGIS.id && own.name.schema() == name.schema()
+        };
+        POSTGIS.relations.contains(&&**name) && self.extensions().iter().any(is_home)
+    }
 }
 
 /// The definitions that call a function of an extension, have one of its types, or are written in its language.
@@ -107,7 +115,13 @@ fn dependents(catalog: &Snapshot, name: &str) -> Vec<Address> {
         all.extend(indexes.map(|index| Address::part(&table.name, Part::Index, &index.name)));
     }
     let views = catalog.stored_queries();
-    let views = views.filter(|view| view.columns.iter().any(|(_, of)| package.has_type(*of)));
+    let is_its = |name: &RelationName| {
+        package.relations.contains(&&**name) && catalog.is_extension_relation(name)
+    };
+    let views = views.filter(|view| {
+        view.columns.iter().any(|(_, of)| package.has_type(*of))
+            || view.reads.iter().any(|(name, _)| is_its(name))
+    });
     all.extend(views.map(|view| catalog.address_of_query(view)));
     all
 }

@@ -11,6 +11,7 @@ mod inverted;
 pub(super) mod partial;
 pub(super) mod placeholder;
 pub mod reindex;
+mod spatial;
 
 use nodedb_bridge::op;
 use nodedb_sql::name::{fold, relation};
@@ -52,8 +53,17 @@ pub fn index(
     catalog: &Snapshot,
     typed: Typed<'_>,
 ) -> Result<NewIndex> {
-    let create = &mut create.clone();
+    let (table, create) = (create.table.clone(), &mut create.clone());
+    let shape = spatial::take(create, |element| {
+        let table = catalog.require(&catalog.relation(&table).ok()?).ok()?;
+        let element = stored_expression(&catalog.with_routine_schemas(element).ok()?).ok()?;
+        typed(table, &element).ok().filter(|_| exclusion.is_none())
+    })?;
     let mut properties = declared::take(create, exclusion.is_some())?;
+    if let Some((method, class)) = shape {
+        (properties.method, properties.classes) =
+            (Some(method), class.map(Some).into_iter().collect());
+    }
     let elements = create.elements.iter_mut().map(|element| &mut element.value);
     for expression in elements.chain(&mut create.condition) {
         *expression = catalog.with_routine_schemas(expression)?;

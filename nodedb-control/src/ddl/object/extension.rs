@@ -87,6 +87,13 @@ pub async fn create(ddl: &DdlContext, new: &CreateExtension, stop: &mut Stop) ->
     ddl.keep_role(owner, stop).await?;
     namespace::share(ddl, &schema, stop).await?;
     let extension = Extension::new(package, &schema, owner);
+    let mut relations = package.relations.iter();
+    if let Some(taken) = relations.find(|own| {
+        ddl.catalog()
+            .has_relation(&RelationName::new(&schema, **own))
+    }) {
+        return Err(duplicate(SqlState::DuplicateTable, "relation", taken));
+    }
     ddl.catalog()
         .all_routines()
         .try_for_each(|routine| check_distinct(&extension, routine))?;

@@ -176,6 +176,7 @@ pub(super) fn of(call: &Call, aggregate: &AggregateCall) -> Result<Box<dyn Funct
         | AggregateKind::ArrayAgg
         | AggregateKind::Shapes(_)
         | AggregateKind::BitStrings(_)
+        | AggregateKind::VectorTile
         | AggregateKind::RangeUnion
         | AggregateKind::RangeIntersection
         | AggregateKind::JsonAgg

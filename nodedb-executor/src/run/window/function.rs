@@ -145,6 +145,9 @@ pub(super) fn of(call: &Call) -> Result<Box<dyn Function>> {
             last: 0..0,
             near: [0; 2],
         }),
+        WindowKind::Cluster(how) => {
+            Box::new(super::cluster::Clusters::new(how, call.arguments.clone()))
+        }
         WindowKind::Fusion | WindowKind::Facet => {
             return Err(wrap(Failure::internal("a call that the binder has left")));
         }

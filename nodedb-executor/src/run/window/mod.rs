@@ -14,6 +14,7 @@
 
 mod accumulator;
 mod aggregate;
+mod cluster;
 mod frame;
 mod function;
 mod numbers;

@@ -1,15 +1,11 @@
 //! Functions that tell the kind, the parts and the vertices of a shape.
 
-use geo::{Coord, LineString, Point};
-use nodedb_types::geo::{Geometry, Kind, Shape, is_empty, rings};
-use nodedb_types::value::{Array, Element};
-use nodedb_types::{Result, Value, budget};
+use nodedb_types::Result;
+use nodedb_types::geo::{Dimensions, Geometry, Kind};
 
-use super::{FromSql, Geography, ToSql, function, like};
-use crate::function::{Function, arguments};
-use crate::spatial::{
-    Parts, bounds_of, collected, dimension, invalid, is_single, members, vertices,
-};
+use super::{Entry, function};
+use crate::spatial::tree::{Path, Tree, Vertex, multi_of};
+use crate::spatial::{dimension, edit, invalid, is_single, linear, vertices};
 
 fn count(n: usize) -> i32 {
     n.try_into().unwrap_or(i32::MAX)
@@ -20,142 +16,152 @@ fn position(n: i32) -> Option<usize> {
     usize::try_from(n).ok()?.checked_sub(1)
 }
 
-fn point(model: &Geometry, c: Option<Coord>) -> Result<Option<Geometry>> {
-    c.map(|c| like(model, Shape::Point(Point(c)))).transpose()
+fn point(model: &Geometry, vertex: Option<Vertex>) -> Result<Option<Geometry>> {
+    vertex
+        .map(|vertex| Tree::point(vertex).like(model))
+        .transpose()
 }
 
-fn line_of(geometry: &Geometry) -> Option<&[Coord]> {
-    match geometry.shape() {
-        Shape::LineString(line) => Some(&line.0),
-        _ => None,
-    }
+fn line_of(geometry: &Geometry) -> Option<Path> {
+    linear::path_of(geometry, "").ok()
 }
 
 /// Negative numbers count from the end.
-fn point_n(geometry: &Geometry, n: i32) -> Option<Coord> {
+fn point_n(geometry: &Geometry, n: i32) -> Option<Vertex> {
     let line = line_of(geometry)?;
     let at = position(n).or_else(|| line.len().checked_sub(n.unsigned_abs() as usize))?;
     line.get(at).copied()
 }
 
+fn rings_of(geometry: &Geometry) -> Option<Vec<Path>> {
+    (geometry.kind() == Kind::Polygon).then(|| Tree::of(geometry).paths)
+}
+
 fn ring_n(geometry: &Geometry, at: Option<usize>) -> Result<Option<Geometry>> {
-    let ring: Option<&LineString> = match (geometry.shape(), at) {
-        (Shape::Polygon(polygon), Some(0)) => Some(polygon.exterior()),
-        (Shape::Polygon(polygon), Some(at)) => polygon.interiors().get(at - 1),
-        _ => None,
-    };
-    let line = ring.map(|ring| like(geometry, Shape::LineString(ring.clone())));
-    line.transpose()
+    let ring = rings_of(geometry).zip(at).and_then(|(rings, at)| {
+        // The outer ring of an empty polygon is an empty line.
+        rings.into_iter().nth(at).or((at == 0).then(Path::new))
+    });
+    ring.map(|ring| Tree::line(ring).like(geometry)).transpose()
+}
+
+fn members(geometry: &Geometry) -> Vec<Tree> {
+    match geometry.is_empty() {
+        true => Vec::new(),
+        false => Tree::of(geometry).into_members(),
+    }
 }
 
 fn member_n(geometry: &Geometry, n: i32) -> Result<Option<Geometry>> {
-    let at = position(n).filter(|_| !geometry.is_empty());
-    let member = at.and_then(|at| members(geometry.shape().clone()).into_iter().nth(at));
-    member.map(|member| like(geometry, member)).transpose()
+    let member = position(n).and_then(|at| members(geometry).into_iter().nth(at));
+    member.map(|member| member.like(geometry)).transpose()
 }
 
-fn is_closed(shape: Shape) -> bool {
-    match shape {
-        _ if is_empty(&shape) => false,
-        Shape::LineString(line) => line.is_closed(),
-        _ if is_single(&shape) => true,
-        several => members(several).into_iter().all(is_closed),
+/// Z counts, and M does not.
+fn is_closed(tree: &Tree) -> bool {
+    let place = |v: &Vertex| [v.x, v.y, v.z];
+    !tree.is_empty()
+        && tree
+            .paths
+            .iter()
+            .all(|path| path.first().map(place) == path.last().map(place))
+        && tree.members.iter().all(is_closed)
+}
+
+fn is_ring(geometry: &Geometry) -> Result<bool> {
+    if geometry.is_empty() {
+        return Ok(false);
     }
+    let path = linear::path_of(geometry, "ST_IsRing")?;
+    Ok(crate::spatial::tree::is_closed(&path) && linear::is_simple(&Tree::line(path))?)
 }
 
 /// The points (1), lines (2) or polygons (3) of a shape. 0 stands for the highest of these that it has.
 fn extracted(geometry: Geometry, code: i32) -> Result<Geometry> {
-    let code = match code {
-        0 => dimension(geometry.shape()) as usize + 1,
-        1..=3 => code as usize,
+    let kind = match code {
+        0 => Kind::ALL[dimension(geometry.shape()) as usize],
+        1..=3 => Kind::ALL[code as usize - 1],
         _ => return Err(invalid("only points, lines and polygons can be extracted")),
     };
-    let (parts, srid) = (Parts::of(geometry.shape()), geometry.srid());
-    let wanted: Vec<Shape> = match code {
-        1 => parts.points.into_iter().map(Shape::Point).collect(),
-        2 => parts.lines.into_iter().map(Shape::LineString).collect(),
-        _ => parts.polygons.into_iter().map(Shape::Polygon).collect(),
+    match is_single(geometry.shape()) {
+        true if geometry.kind() == kind => Ok(geometry),
+        true => Tree::empty(kind).like(&geometry),
+        false => {
+            Tree::collection(multi_of(kind), Tree::of(&geometry).leaves_of(kind)).like(&geometry)
+        }
+    }
+}
+
+/// Z (0) or M (1) of a point.
+fn extra(point: &Geometry, axis: usize) -> Result<Option<f64>> {
+    if point.kind() != Kind::Point {
+        let name = ["ST_Z", "ST_M"][axis];
+        return Err(invalid(format!(
+            "Argument to {name}() must have type POINT"
+        )));
+    }
+    let is_present = [point.dimensions().has_z, point.dimensions().has_m][axis];
+    Ok(point
+        .extra()
+        .first()
+        .filter(|_| is_present)
+        .map(|extra| extra[axis]))
+}
+
+/// Only an M without a Z is part of the name.
+fn type_name(geometry: &Geometry) -> String {
+    let suffix = if geometry.dimensions() == Dimensions::XYM {
+        "M"
+    } else {
+        ""
     };
-    match (is_single(geometry.shape()), wanted.is_empty()) {
-        (true, true) => Ok(Geometry::empty(Kind::ALL[code - 1], srid)),
-        (true, false) => Ok(geometry),
-        (false, true) => Ok(Geometry::empty(Kind::ALL[code + 2], srid)),
-        (false, false) => Geometry::of_shape(collected(wanted), srid),
-    }
-}
-
-type Visit<'a> = &'a mut dyn FnMut(&[Value], Shape) -> Result<()>;
-
-fn walk(shape: Shape, path: &mut Vec<Value>, visit: Visit<'_>) -> Result<()> {
-    budget::tick();
-    if is_single(&shape) {
-        return visit(path, shape);
-    }
-    for (number, member) in (1..).zip(members(shape)) {
-        path.push(Value::Int4(number));
-        walk(member, path, visit)?;
-        path.pop();
-    }
-    Ok(())
-}
-
-/// Computes one column of `ST_Dump`: the component shapes of a geometry, or their paths if `wants_paths` is set.
-pub(in crate::function) fn dump(values: &[Value], wants_paths: bool) -> Result<Vec<Value>> {
-    let geometry = arguments!(values, only => Geometry::read(only))?;
-    let (srid, mut found) = (geometry.srid(), Vec::new());
-    if !geometry.is_empty() {
-        walk(
-            geometry.into_shape(),
-            &mut Vec::new(),
-            &mut |path, shape| {
-                found.push(match wants_paths {
-                    true => Value::Array(Array::new(Element::Int4, path)?),
-                    false => Geometry::of_shape(shape, srid)?.value(),
-                });
-                Ok(())
-            },
-        )?;
-    }
-    Ok(found)
+    geometry.kind().name().to_ascii_uppercase() + suffix
 }
 
 #[rustfmt::skip]
-pub(in crate::function) static FUNCTIONS: &[Function] = &[
-    function!("geometrytype", "the kind, such as POINT", |g: Geometry| -> String { g.kind().name().to_ascii_uppercase() }),
-    function!("geometrytype", "the kind, such as POINT", |g: Geography| -> String { g.0.kind().name().to_ascii_uppercase() }),
+pub(super) static FUNCTIONS: &[Entry] = &[
+    function!("geometrytype", "the kind, such as POINT", |g: Geometry| -> String { type_name(&g) }).or_geography(),
     function!("st_geometrytype", "the kind, such as ST_Point", |g: Geometry| -> String { format!("ST_{}", g.kind()) }),
+    function!("st_srid", "the SRID", |g: Geometry| -> i32 { g.srid() }).or_geography(),
     function!("st_dimension", "0 for points, 1 for lines, 2 for polygons", |g: Geometry| -> i32 { dimension(g.shape()) }),
-    function!("st_ndims", "the number of coordinates of a point: 2", |_g: Geometry| -> i32 { 2 }),
+    function!("st_ndims st_coorddim", "the number of coordinates of a vertex: 2, 3 or 4", |g: Geometry| -> i16 { g.dimensions().count() as i16 }),
+    function!("st_zmflag", "0 without Z and M, 1 with M, 2 with Z, 3 with both", |g: Geometry| -> i16 { g.dimensions().code() as i16 }),
+    function!("st_memsize", "the bytes of its stored form", |g: Geometry| -> i32 { count(g.to_ewkb().len()) }),
+    function!("st_hasarc", "whether it has a curve; no geometry does", |_g: Geometry| -> bool { false }),
     function!("st_isempty", "whether it has no point", |g: Geometry| -> bool { g.is_empty() }),
     function!("st_iscollection", "whether it is a multi-geometry or a collection", |g: Geometry| -> bool { !is_single(g.shape()) }),
-    function!("st_isclosed", "whether its lines end where they begin", |g: Geometry| -> bool { is_closed(g.into_shape()) }),
+    function!("st_isclosed", "whether its lines end where they begin", |g: Geometry| -> bool { is_closed(&Tree::of(&g)) }),
+    function!("st_issimple", "whether its lines meet only at their ends", |g: Geometry| -> bool { linear::is_simple(&Tree::of(&g))? }),
+    function!("st_isring", "whether a line is closed and simple", |g: Geometry| -> bool { is_ring(&g)? }),
+    function!("st_ispolygoncw", "whether outer rings run clockwise, and holes the other way", |g: Geometry| -> bool { edit::is_oriented(&g, true) }),
+    function!("st_ispolygonccw", "whether outer rings run counterclockwise, and holes the other way",
+        |g: Geometry| -> bool { edit::is_oriented(&g, false) }),
     function!("st_x", "x of a point", |g: Geometry| -> Option<f64> { g.x()? }),
     function!("st_y", "y of a point", |g: Geometry| -> Option<f64> { g.y()? }),
-    function!("st_xmin", "the least x", |g: Geometry| -> Option<f64> { bounds_of(&g).map(|b| b[0]) }),
-    function!("st_ymin", "the least y", |g: Geometry| -> Option<f64> { bounds_of(&g).map(|b| b[1]) }),
-    function!("st_xmax", "the greatest x", |g: Geometry| -> Option<f64> { bounds_of(&g).map(|b| b[2]) }),
-    function!("st_ymax", "the greatest y", |g: Geometry| -> Option<f64> { bounds_of(&g).map(|b| b[3]) }),
+    function!("st_z", "Z of a point", |g: Geometry| -> Option<f64> { extra(&g, 0)? }),
+    function!("st_m", "M of a point", |g: Geometry| -> Option<f64> { extra(&g, 1)? }),
     function!("st_npoints", "the number of vertices", |g: Geometry| -> i32 { count(vertices(g.shape()).count()) }),
     function!("st_numpoints", "the number of vertices of a line", |g: Geometry| -> Option<i32> { line_of(&g).map(|line| count(line.len())) }),
     function!("st_pointn", "a vertex of a line, from 1, or from -1 at the end",
         |g: Geometry, n: i32| -> Option<Geometry> { point(&g, point_n(&g, n))? }),
-    function!("st_startpoint", "the first vertex", |g: Geometry| -> Option<Geometry> { point(&g, vertices(g.shape()).next())? }),
+    function!("st_startpoint", "the first vertex", |g: Geometry| -> Option<Geometry> {
+        let first = Tree::of(&g).vertices().next();
+        point(&g, first)?
+    }),
     function!("st_endpoint", "the last vertex of a line", |g: Geometry| -> Option<Geometry> { point(&g, point_n(&g, -1))? }),
-    function!("st_numgeometries", "the number of members",
-        |g: Geometry| -> i32 { if g.is_empty() { 0 } else { count(members(g.into_shape()).len()) } }),
+    function!("st_points", "all vertices as a multipoint", |g: Geometry| -> Geometry {
+        let points = Tree::of(&g).vertices().map(Tree::point).collect();
+        Tree::collection(Kind::MultiPoint, points).like(&g)?
+    }),
+    function!("st_numgeometries", "the number of members", |g: Geometry| -> i32 { count(members(&g).len()) }),
     function!("st_geometryn", "a member, from 1", |g: Geometry, n: i32| -> Option<Geometry> { member_n(&g, n)? }),
     function!("st_nrings", "the number of rings",
-        |g: Geometry| -> i32 { count(Parts::of(g.shape()).polygons.iter().flat_map(rings).count()) }),
-    function!("st_numinteriorrings", "the number of holes of a polygon", |g: Geometry| -> Option<i32> {
-        match g.shape() {
-            Shape::Polygon(polygon) => Some(count(polygon.interiors().len())),
-            _ => None,
-        }
-    }),
+        |g: Geometry| -> i32 { count(Tree::of(&g).leaves_of(Kind::Polygon).iter().map(|one| one.paths.len()).sum()) }),
+    function!("st_numinteriorrings st_numinteriorring", "the number of holes of a polygon",
+        |g: Geometry| -> Option<i32> { rings_of(&g).map(|rings| count(rings.len().saturating_sub(1))) }),
     function!("st_exteriorring", "the outer ring of a polygon", |g: Geometry| -> Option<Geometry> { ring_n(&g, Some(0))? }),
     function!("st_interiorringn", "a hole of a polygon, from 1",
         |g: Geometry, n: i32| -> Option<Geometry> { ring_n(&g, position(n).map(|at| at + 1))? }),
-    function!("st_collectionextract", "the members of the highest dimension", |g: Geometry| -> Geometry { extracted(g, 0)? }),
-    function!("st_collectionextract", "the points (1), lines (2) or polygons (3)",
-        |g: Geometry, code: i32| -> Geometry { extracted(g, code)? }),
+    function!("st_collectionextract", "the points (1), lines (2) or polygons (3); by default those of the highest dimension",
+        |g: Geometry| [code: i32 = 0] -> Geometry { extracted(g, code)? }),
 ];

@@ -7,8 +7,8 @@ use nodedb_types::geo::{Geometry, SRID_WGS84, Shape};
 use nodedb_types::limits::H3_CELLS_MAX;
 use nodedb_types::{DataType, Failure, Result, SqlState, Value, budget};
 
-use super::{Box2d, FromSql, Geography, Sql, ToSql, function};
-use crate::function::{Argument, Function, row, wrong_arguments};
+use super::{Box2d, Entry, FromSql, Geography, Sql, ToSql, function};
+use crate::function::{Argument, row, wrong_arguments};
 use crate::spatial::{bounds_of, geohash, invalid};
 
 /// Work of finding a cell or its outline.
@@ -130,7 +130,7 @@ fn is_cell(values: &[Value]) -> Result<Value> {
 }
 
 #[rustfmt::skip]
-pub(in crate::function) static FUNCTIONS: &[Function] = &[
+pub(super) static FUNCTIONS: &[Entry] = &[
     function!("st_geohash", "the longest geohash whose cell holds it", |g: Geometry| -> Option<String> { hash(&g, 0)? }),
     function!("st_geohash", "the longest geohash whose cell holds it", |g: Geography| -> Option<String> { hash(&g.0, 0)? }),
     function!("st_geohash", "a geohash of so many characters", |g: Geometry, n: i32| -> Option<String> { hash(&g, n)? }),
@@ -157,7 +157,7 @@ pub(in crate::function) static FUNCTIONS: &[Function] = &[
     function!("h3_cell_to_boundary_geography", "a cell as a polygon", |cell: CellIndex| -> Geography { Geography(outline(cell)?) }),
     function!("h3_get_resolution", "the resolution of a cell", |cell: CellIndex| -> i32 { u8::from(cell.resolution()).into() }),
     function!("h3_is_pentagon", "whether a cell has five sides", |cell: CellIndex| -> bool { cell.is_pentagon() }),
-    row("h3_is_valid_cell", &[Argument::Is(H3INDEX)], DataType::Bool, is_cell, "whether the number names a cell"),
+    Entry::of(row("h3_is_valid_cell", &[Argument::Is(H3INDEX)], DataType::Bool, is_cell, "whether the number names a cell")),
     function!("h3_cell_to_parent", "the next larger cell", |cell: CellIndex| -> CellIndex { parent(cell, cell.resolution().pred())? }),
     function!("h3_cell_to_parent", "the larger cell at a resolution",
         |cell: CellIndex, resolution: Resolution| -> CellIndex { parent(cell, Some(resolution))? }),

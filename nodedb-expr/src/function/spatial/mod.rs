@@ -1,21 +1,96 @@
 //! Spatial functions, with the names and meanings of PostGIS. The algorithms are in [`crate::spatial`].
 //!
 //! An entry is written as a closure with typed arguments ([`function`]). Its argument and result types in SQL follow
-//! from those in Rust.
+//! from those in Rust. One entry can stand for several overloads: see [`Entry`].
 
-pub(super) mod access;
+mod access;
+mod boxes;
 pub(super) mod cell;
-pub(super) mod compute;
-pub(super) mod convert;
-pub(super) mod relation;
+mod compute;
+mod convert;
+mod edit;
+mod library;
+mod output;
+mod relation;
+pub(super) mod sets;
 
+use std::sync::LazyLock;
+
+use nodedb_types::datatype::RowType;
 use nodedb_types::datatype::table::box2d::{self, BOX2D};
+use nodedb_types::datatype::table::box3d::{self, BOX3D, Cuboid};
+use nodedb_types::datatype::table::json::{Fragment, JSON};
 use nodedb_types::geo::bounds::Bounds;
 use nodedb_types::geo::{Geometry, Shape};
-use nodedb_types::value::Element;
+use nodedb_types::value::{Element, Record};
 use nodedb_types::{DataType, Result, Value};
 
-use super::wrong_arguments;
+use super::{Argument, Function, GEOGRAPHY, GEOMETRY, wrong_arguments};
+
+/// The overloads of all spatial functions and operators.
+pub(super) static FUNCTIONS: LazyLock<Vec<Function>> = LazyLock::new(|| {
+    let tables = [
+        convert::FUNCTIONS,
+        output::FUNCTIONS,
+        access::FUNCTIONS,
+        boxes::FUNCTIONS,
+        relation::FUNCTIONS,
+        compute::FUNCTIONS,
+        edit::FUNCTIONS,
+        cell::FUNCTIONS,
+        library::FUNCTIONS,
+    ];
+    tables
+        .into_iter()
+        .flatten()
+        .flat_map(Entry::overloads)
+        .collect()
+});
+
+/// A line of a table of spatial functions.
+struct Entry {
+    /// The overload with all arguments. Its name may be several names, separated by blanks.
+    function: Function,
+    /// How many of the last arguments may be omitted.
+    optional: usize,
+    /// Whether each overload also exists with geographies in the place of its geometry arguments.
+    takes_geography: bool,
+}
+
+impl Entry {
+    const fn of(function: Function) -> Entry {
+        Entry {
+            function,
+            optional: 0,
+            takes_geography: false,
+        }
+    }
+
+    const fn or_geography(mut self) -> Entry {
+        self.takes_geography = true;
+        self
+    }
+
+    fn overloads(&'static self) -> Vec<Function> {
+        let (own, mut all) = (self.function.arguments, Vec::new());
+        let on_globe = |of: &Argument| if *of == GEOMETRY { GEOGRAPHY } else { *of };
+        let geographies = self
+            .takes_geography
+            .then(|| &*own.iter().map(on_globe).collect::<Vec<_>>().leak());
+        for name in self.function.name.split(' ') {
+            for arguments in [own].into_iter().chain(geographies) {
+                all.extend(
+                    (own.len() - self.optional..=own.len()).map(|count| Function {
+                        name,
+                        arguments: &arguments[..count],
+                        ..self.function
+                    }),
+                );
+            }
+        }
+        all
+    }
+}
 
 /// A Rust type that stands for a SQL type.
 trait Sql {
@@ -36,8 +111,10 @@ struct Geography(Geometry);
 struct Geometries(Value);
 /// A geometry or NULL that is encoded already.
 struct Encoded(Value);
+struct Json(String);
 struct Jsonb(String);
 struct Box2d(Bounds);
+struct Box3d(Cuboid);
 
 macro_rules! sql_types {
     ($($rust:ty = $sql:expr $(, from $pattern:pat => $read:expr)? $(, to $own:ident => $value:expr)?;)+) => {$(
@@ -63,15 +140,19 @@ macro_rules! sql_types {
 
 sql_types! {
     bool = DataType::Bool, from Value::Bool(b) => *b, to b => Value::Bool(b);
+    i16 = DataType::Int2, to n => Value::Int2(n);
     i32 = DataType::Int4, from Value::Int4(n) => *n, to n => Value::Int4(n);
     i64 = DataType::Int8, to n => Value::Int8(n);
     f64 = DataType::Float8, from Value::Float8(x) => *x, to x => Value::Float8(x);
     String = DataType::Text(None), from Value::Text(s) => s.clone(), to s => Value::Text(s);
     Vec<u8> = DataType::Bytea, from Value::Bytea(b) => b.clone(), to b => Value::Bytea(b);
+    Json = JSON, from json @ Value::Logical(_) => Json(Fragment::of(json)?.text().to_owned());
     Jsonb = DataType::Jsonb, from Value::Jsonb(s) => Jsonb(s.clone());
-    Box2d = BOX2D, to b => box2d::value(b.0);
+    Record = DataType::Record(RowType::ANY), from Value::Record(row) => row.clone();
+    Box2d = BOX2D, from own @ Value::Logical(_) => Box2d(box2d::bounds(own)?), to b => box2d::value(b.0);
+    Box3d = BOX3D, from own @ Value::Logical(_) => Box3d(box3d::cuboid(own)?), to b => box3d::value(b.0);
     Geometry = DataType::Geometry(None),
-        from Value::Geometry(ewkb) => Geometry::from_ewkb(ewkb)?,
+        from Value::Geometry(ewkb) | Value::Geography(ewkb) => Geometry::from_ewkb(ewkb)?,
         to g => Value::Geometry(g.to_ewkb());
     Geography = DataType::Geography(None),
         from Value::Geography(ewkb) => Geography(Geometry::from_ewkb(ewkb)?),
@@ -85,34 +166,56 @@ impl<T: Sql> Sql for Option<T> {
     const TYPE: DataType = T::TYPE;
 }
 
+impl<T: FromSql> FromSql for Option<T> {
+    fn read(value: &Value) -> Result<Self> {
+        T::read(value).map(Some)
+    }
+}
+
 impl<T: ToSql> ToSql for Option<T> {
     fn value(self) -> Value {
         self.map_or(Value::Null, T::value)
     }
 }
 
-/// An entry of the function table: `function!(name, summary, |a: A, b: B| -> R { … })`. The body may use `?`.
+/// An [`Entry`]: `function!(names, summary, |a: A, b: B| [c: C = default] -> R { … })`. The arguments in brackets are
+/// optional. The body may use `?`.
 macro_rules! function {
-    ($name:literal, $summary:literal, |$($argument:ident: $of:ty),+| -> $returns:ty { $($body:tt)+ }) => {
-        $crate::function::row(
-            $name,
-            &[$($crate::function::Argument::Is(<$of as super::Sql>::TYPE)),+],
-            <$returns as super::Sql>::TYPE,
-            |values| {
-                let [$($argument),+] = values else {
-                    return Err($crate::function::wrong_arguments(values));
-                };
-                $(let $argument = <$of as super::FromSql>::read($argument)?;)+
-                let result: $returns = { $($body)+ };
-                Ok(super::ToSql::value(result))
-            },
-            $summary,
-        )
+    ($name:literal, $summary:literal, |$($argument:ident: $of:ty),*|
+        $([$($optional:ident: $optional_of:ty = $default:expr),+])? -> $returns:ty { $($body:tt)+ }) => {
+        super::Entry {
+            function: $crate::function::row(
+                $name,
+                &[
+                    $($crate::function::Argument::Is(<$of as super::Sql>::TYPE),)*
+                    $($($crate::function::Argument::Is(<$optional_of as super::Sql>::TYPE),)+)?
+                ],
+                <$returns as super::Sql>::TYPE,
+                |values| {
+                    let _rest = &mut values.iter();
+                    $(let $argument: $of = super::next(_rest)?.ok_or_else(|| $crate::function::wrong_arguments(values))?;)*
+                    $($(let $optional: $optional_of = match super::next(_rest)? {
+                        Some(given) => given,
+                        None => $default,
+                    };)+)?
+                    let result: $returns = { $($body)+ };
+                    Ok(super::ToSql::value(result))
+                },
+                $summary,
+            ),
+            optional: <[&str]>::len(&[$($(stringify!($optional)),+)?]),
+            takes_geography: false,
+        }
     };
 }
 use function;
 
-/// A shape in the reference system of another.
+/// Reads the next argument of a call, if there is one.
+fn next<T: FromSql>(rest: &mut std::slice::Iter<'_, Value>) -> Result<Option<T>> {
+    rest.next().map(T::read).transpose()
+}
+
+/// A shape without Z and M, in the reference system of another.
 fn like(model: &Geometry, shape: Shape) -> Result<Geometry> {
     Geometry::of_shape(shape, model.srid())
 }

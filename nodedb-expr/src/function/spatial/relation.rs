@@ -7,12 +7,14 @@ use std::sync::Arc;
 use arrow::array::{Array, ArrayRef, AsArray, BooleanArray};
 use arrow::datatypes::Float64Type;
 use nodedb_types::geo::relate::{self, Matrix};
-use nodedb_types::geo::{Geometry, planar, wkt};
-use nodedb_types::{DataType, Failure, Result, Value};
+use nodedb_types::geo::{Geometry, geography, planar, wkt};
+use nodedb_types::{DataType, Result, Value};
 
-use super::function;
+use super::compute::{greatest_distance, on_globe};
+use super::{Entry, Geography, function};
 use crate::batch::Evaluated;
-use crate::function::{BOOL, FLOAT8, Function, GEOGRAPHY, GEOMETRY, row, wrong_arguments};
+use crate::function::{FLOAT8, GEOGRAPHY, GEOMETRY, row, wrong_arguments};
+use crate::spatial::distance::in_space;
 use crate::spatial::predicate::{Operand, Predicate};
 use crate::spatial::validity::defect;
 
@@ -23,11 +25,7 @@ fn of_row(name: &str, values: &[Value]) -> Result<Value> {
         other => return Err(wrong_arguments(other)),
     };
     let distance = match rest {
-        [Value::Float8(distance)] | [Value::Float8(distance), Value::Bool(true)] => *distance,
-        [_, Value::Bool(false)] => {
-            let failure = Failure::unsupported("ST_DWithin on a sphere");
-            return Err(failure.with_hint("Omit use_spheroid, or pass true."));
-        }
+        [Value::Float8(distance)] => *distance,
         _ => 0.0,
     };
     let predicate = Predicate::named(name, is_geodetic).ok_or_else(|| wrong_arguments(values))?;
@@ -66,8 +64,8 @@ fn of_batch(predicate: Predicate, arguments: &[Evaluated]) -> Option<ArrayRef> {
 
 macro_rules! predicate {
     ($name:literal, [$first:ident, $($more:ident),+], $summary:literal) => {
-        row($name, &[$first, $($more),+], DataType::Bool, |values| of_row($name, values), $summary)
-            .with_fast_path(|arguments, _| of_batch(Predicate::named($name, $first == GEOGRAPHY)?, arguments))
+        Entry::of(row($name, &[$first, $($more),+], DataType::Bool, |values| of_row($name, values), $summary)
+            .with_fast_path(|arguments, _| of_batch(Predicate::named($name, $first == GEOGRAPHY)?, arguments)))
     };
 }
 
@@ -85,10 +83,16 @@ fn reason(geometry: &Geometry) -> Result<String> {
     Ok(format!("{what}[{coordinates}]"))
 }
 
+/// Whether a distance exists and is at most `radius`. Fails with 22023 for a negative radius.
+fn is_within(distance: Option<f64>, radius: f64) -> Result<bool> {
+    geography::check_radius(radius)?;
+    Ok(distance.is_some_and(|distance| distance <= radius))
+}
+
 #[rustfmt::skip]
-pub(in crate::function) static FUNCTIONS: &[Function] = &[
+pub(super) static FUNCTIONS: &[Entry] = &[
     predicate!("&&", [GEOMETRY, GEOMETRY], "their bounding boxes meet"),
-    predicate!("&&", [GEOGRAPHY, GEOGRAPHY], "refused: use ST_Intersects"),
+    predicate!("&&", [GEOGRAPHY, GEOGRAPHY], "their bounding boxes in space meet"),
     predicate!("st_intersects", [GEOMETRY, GEOMETRY], "they share a point"),
     predicate!("st_intersects", [GEOGRAPHY, GEOGRAPHY], "they share a point"),
     predicate!("st_disjoint", [GEOMETRY, GEOMETRY], "they share no point"),
@@ -96,17 +100,21 @@ pub(in crate::function) static FUNCTIONS: &[Function] = &[
     predicate!("st_within", [GEOMETRY, GEOMETRY], "the first lies within the second"),
     predicate!("st_containsproperly", [GEOMETRY, GEOMETRY], "the second lies in the interior of the first"),
     predicate!("st_covers", [GEOMETRY, GEOMETRY], "no point of the second is outside of the first"),
-    predicate!("st_covers", [GEOGRAPHY, GEOGRAPHY], "the second is a point of the first"),
+    predicate!("st_covers", [GEOGRAPHY, GEOGRAPHY], "no point of the second is outside of the first"),
     predicate!("st_coveredby", [GEOMETRY, GEOMETRY], "no point of the first is outside of the second"),
-    predicate!("st_coveredby", [GEOGRAPHY, GEOGRAPHY], "the first is a point of the second"),
+    predicate!("st_coveredby", [GEOGRAPHY, GEOGRAPHY], "no point of the first is outside of the second"),
     predicate!("st_equals", [GEOMETRY, GEOMETRY], "they have the same points"),
     predicate!("st_touches", [GEOMETRY, GEOMETRY], "they meet, but their interiors do not"),
     predicate!("st_crosses", [GEOMETRY, GEOMETRY], "their interiors meet in a lower dimension, and neither covers the other"),
     predicate!("st_overlaps", [GEOMETRY, GEOMETRY], "they share a part of their own dimension, and neither covers the other"),
     predicate!("st_dwithin", [GEOMETRY, GEOMETRY, FLOAT8], "within a distance in the plane"),
     predicate!("st_dwithin", [GEOGRAPHY, GEOGRAPHY, FLOAT8], "within so many metres on the ellipsoid"),
-    row("st_dwithin", &[GEOGRAPHY, GEOGRAPHY, FLOAT8, BOOL], DataType::Bool, |values| of_row("st_dwithin", values),
-        "within so many metres on the ellipsoid"),
+    function!("st_dwithin", "within so many metres on the ellipsoid (true) or a sphere (false)",
+        |a: Geography, b: Geography, d: f64, is_ellipsoid: bool| -> bool { is_within(on_globe(&a.0, &b.0, is_ellipsoid)?, d)? }),
+    function!("st_dfullywithin", "all their points are within a distance",
+        |a: Geometry, b: Geometry, d: f64| -> bool { is_within(greatest_distance(&a, &b)?, d)? }),
+    function!("st_3ddwithin", "points and lines within a distance in space", |a: Geometry, b: Geometry, d: f64| -> bool { is_within(in_space(&a, &b)?, d)? }),
+    function!("st_3dintersects", "points and lines that share a point in space", |a: Geometry, b: Geometry| -> bool { is_within(in_space(&a, &b)?, 0.0)? }),
     function!("st_relate", "the DE-9IM matrix", |a: Geometry, b: Geometry| -> String { matrix(&a, &b)? }),
     function!("st_relate", "whether the DE-9IM matrix fits a pattern",
         |a: Geometry, b: Geometry, pattern: String| -> bool { relate::matches(&matrix(&a, &b)?, &pattern)? }),

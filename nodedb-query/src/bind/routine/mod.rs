@@ -208,12 +208,15 @@ impl Binder<'_> {
         let is_stored =
             || self.statement.routines.is_of_row || self.source.path.is_of_definitions();
         if let Some(schema) = schema {
-            let found = named(
+            let mut found = named(
                 self.source
                     .path
                     .find(Some(&schema), &name, |_| true)
                     .schema(),
             );
+            if found.is_empty() && super::extension::is_in_schema(self.context, &schema, &name) {
+                found = nodedb_expr::routine::postgis::named(&name);
+            }
             // A quoted body is only text, so nobody has checked its names.
             let state = &self.statement.routines;
             let is_quoted = !state.inlining.is_empty() && !state.is_resolved;

@@ -274,6 +274,11 @@ pub(super) fn assign_field(
         let value = match binder.expr(value)? {
             Expr::Unknown(Unknown::Null) => Expr::Constant(Value::Null, DataType::Jsonb),
             value if type_of(&value) == Some(DataType::Jsonb) => value,
+            // GeoJSON would lose M and some digits.
+            value if matches!(type_of(&value), Some(DataType::Geometry(_))) => {
+                let digits = binder.convert(value, DataType::Text(None), true)?;
+                binder.call("to_jsonb", vec![digits], Span::empty())?
+            }
             value => binder.call("to_jsonb", vec![value], Span::empty())?,
         };
         let own = document::field(path.stored.clone(), &path.steps)?;

@@ -279,6 +279,13 @@ impl Binder<'_> {
             return Err(Failure::new(SqlState::FeatureNotSupported, message));
         }
         let catalog = &self.context.catalog;
+        if nodedb_expr::extension::POSTGIS.relations.contains(&&*found)
+            && catalog.has_relation(&found)
+            && catalog.collection(&found).is_none()
+            && catalog.view(&found).is_none()
+        {
+            return Err(self.at(Failure::unsupported(format!("changing \"{table}\"")), span));
+        }
         let is_materialized = |table: Arc<Collection>| table.materialized.is_some();
         if let Some(schema) = schema.filter(|_| catalog.has_relation(&found)) {
             self.may_use(&schema).map_err(|f| self.at(f, span))?;

@@ -6,7 +6,7 @@ use std::borrow::Cow;
 use super::table::bit::BIT;
 use super::table::{ArrayDefinition, TYPES};
 use super::{LogicalType, RowType};
-use crate::geo::{Kind, SRID_WGS84, Subtype};
+use crate::geo::Subtype;
 
 use crate::value::{DataType, Element};
 
@@ -74,7 +74,7 @@ impl DataType {
             // Without quotes it means `bit(1)`.
             &BIT => "\"bit\"".to_owned(),
             DataType::Geometry(Some(subtype)) => format!("geometry({subtype})"),
-            DataType::Geography(Some(kind)) => format!("geography({},{SRID_WGS84})", kind.name()),
+            DataType::Geography(Some(subtype)) => format!("geography({subtype})"),
             DataType::Array(element) => format!("{}[]", DataType::from(*element).name()),
             plain => plain.plain_name().to_string(),
         }
@@ -148,8 +148,6 @@ impl DataType {
     /// Returns the type's `atttypmod`, or -1 if it has no modifier. The length, precision and scale, dimensions or subtype
     /// are packed as in PostgreSQL, pgvector and PostGIS.
     pub fn type_modifier(&self) -> i32 {
-        let spatial =
-            |srid: i32, kind: Option<Kind>| srid << 8 | (kind.map_or(0, Kind::code) as i32) << 2;
         match self {
             DataType::Numeric(Some((precision, scale))) => {
                 (i32::from(*precision) << 16 | i32::from(*scale)) + MODIFIER_OFFSET
@@ -162,8 +160,9 @@ impl DataType {
                 .unwrap_or(i32::MAX)
                 .saturating_add(MODIFIER_OFFSET),
             sized if let Some(length) = sized.length() => length as i32,
-            DataType::Geometry(Some(subtype)) => spatial(subtype.srid(), subtype.kind()),
-            DataType::Geography(Some(kind)) => spatial(SRID_WGS84, Some(*kind)),
+            DataType::Geometry(Some(subtype)) | DataType::Geography(Some(subtype)) => {
+                subtype.modifier()
+            }
             DataType::Array(element) => DataType::from(*element).type_modifier(),
             _ => -1,
         }
@@ -182,7 +181,9 @@ impl DataType {
                 format!("{}({length})", sized.catalog_name())
             }
             DataType::Geometry(Some(_)) => self.name().to_ascii_lowercase(),
-            DataType::Geography(Some(kind)) => format!("geography({kind})").to_ascii_lowercase(),
+            DataType::Geography(Some(subtype)) => {
+                format!("geography({})", subtype.name()).to_ascii_lowercase()
+            }
             DataType::Array(element) => format!("{}[]", DataType::from(*element).spelling()),
             DataType::Logical(of) if of.is_enum() => format!("enum({})", of.oid()),
             DataType::Record(of) if !of.is_anonymous() => format!("row({})", of.oid()),
@@ -230,7 +231,10 @@ impl DataType {
                 DataType::from_spelling(name)?.with_length(length.parse().ok()?)?
             }
             ("geometry", Some(subtype)) => DataType::Geometry(Some(Subtype::parse(subtype)?)),
-            ("geography", Some(kind)) => DataType::Geography(Some(Kind::from_name(kind)?)),
+            ("geography", Some(name)) => {
+                let (kind, dimensions) = Subtype::parse_name(name)?;
+                DataType::Geography(Subtype::new(kind, dimensions, crate::geo::SRID_WGS84))
+            }
             _ => return None,
         })
     }
@@ -239,6 +243,7 @@ impl DataType {
 #[cfg(test)]
 pub(crate) mod tests {
     use super::*;
+    use crate::geo::Kind;
 
     /// Every type, with and without its modifier.
     pub(crate) const ALL: [DataType; 29] = [
@@ -265,8 +270,8 @@ pub(crate) mod tests {
         DataType::Geometry(None),
         DataType::Geometry(Some(Subtype::of_kind(Kind::MultiPolygon))),
         DataType::Geography(None),
-        DataType::Geography(Some(Kind::Point)),
-        DataType::Geography(Some(Kind::GeometryCollection)),
+        DataType::Geography(Some(Subtype::of_kind(Kind::Point).on_globe())),
+        DataType::Geography(Some(Subtype::of_kind(Kind::GeometryCollection).on_globe())),
         DataType::Array(Element::Int4),
         DataType::Array(Element::Text(None)),
         DataType::Array(Element::Text(Some(10))),
@@ -310,7 +315,7 @@ pub(crate) mod tests {
             (DataType::Numeric(Some((10, 2))), "numeric(10,2)", 655_366),
             (DataType::Vector(Some(384)), "vector(384)", 384),
             (
-                DataType::Geography(Some(Kind::Point)),
+                DataType::Geography(Some(Subtype::of_kind(Kind::Point).on_globe())),
                 "geography(Point,4326)",
                 1_107_460,
             ),

@@ -69,9 +69,9 @@ pub enum DataType {
     Vector(Option<u16>),
     /// `GEOMETRY`: a shape in a plane. It holds the required subtype if one is declared, as in `geometry(point)`.
     Geometry(Option<crate::geo::Subtype>),
-    /// `GEOGRAPHY`: a shape on the WGS 84 ellipsoid. It holds the required kind of shape if one is declared, as in
+    /// `GEOGRAPHY`: a shape on the WGS 84 ellipsoid. It holds the required subtype if one is declared, as in
     /// `geography(point)`.
-    Geography(Option<crate::geo::Kind>),
+    Geography(Option<crate::geo::Subtype>),
     Array(Element),
     /// A type that has its own OID but is stored as `int8`, `text` or `bytea`. Examples are enums, `bit` and `citext`.
     Logical(LogicalType),

@@ -9,6 +9,7 @@
 
 pub mod bit;
 pub mod box2d;
+pub mod box3d;
 pub mod citext;
 pub mod h3index;
 pub mod halfvec;
@@ -55,6 +56,7 @@ pub static TYPES: &[&TypeDefinition] = &[
     &GEOMETRY,
     &GEOGRAPHY,
     &box2d::DEFINITION,
+    &box3d::DEFINITION,
     &h3index::DEFINITION,
     &tid::DEFINITION,
     &BPCHAR,
@@ -393,14 +395,12 @@ static VECTOR: TypeDefinition = TypeDefinition {
 static GEOMETRY: TypeDefinition = TypeDefinition {
     summary: "a shape in the plane",
     array: array(16389, "geometry[]", "_geometry"),
-    comparison: Comparison::Equality,
     ..TypeDefinition::new(DataType::Geometry(None), oid::GEOMETRY, "geometry")
 };
 
 static GEOGRAPHY: TypeDefinition = TypeDefinition {
     summary: "a shape on the WGS 84 ellipsoid",
     array: array(16390, "geography[]", "_geography"),
-    comparison: Comparison::Equality,
     ..TypeDefinition::new(DataType::Geography(None), oid::GEOGRAPHY, "geography")
 };
 
