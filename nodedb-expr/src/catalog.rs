@@ -514,6 +514,8 @@ pub struct SessionInfo {
     /// The setting `stored_definitions`: whether the catalog shows definitions as they are stored, instead of in
     /// PostgreSQL's form.
     pub shows_stored_definitions: bool,
+    /// Whether `session_replication_role` is `replica`. Foreign keys and ordinary triggers are off then.
+    pub is_replica: bool,
     /// The setting `system_time`: the timestamp or commit number as of which the session reads system-versioned tables.
     /// `None` if it is not set.
     pub system_time: Option<Arc<str>>,

@@ -79,6 +79,7 @@ pub struct Prepared {
     pub style: Style,
     pub path: Arc<SearchPath>,
     pub row_security: bool,
+    pub is_replica: bool,
     pub system_time: Option<Arc<str>>,
     /// The memory reservation for the bound statement. `None` if the statement is small.
     pub memory: Option<Charge>,
@@ -240,6 +241,7 @@ struct Key {
     style: Style,
     path: Arc<SearchPath>,
     row_security: bool,
+    is_replica: bool,
     system_time: Option<Arc<str>>,
     /// Whether `text` is the key of a [`shared`] statement.
     is_shared: bool,
@@ -262,6 +264,7 @@ impl Key {
             style: session.style.clone(),
             path: session.path.clone(),
             row_security: session.row_security,
+            is_replica: session.is_replica,
             system_time: session.system_time.clone(),
             is_shared: false,
         }
@@ -367,6 +370,7 @@ impl PlanCache {
             style: prepared.style.clone(),
             path: prepared.path.clone(),
             row_security: prepared.row_security,
+            is_replica: prepared.is_replica,
             system_time: prepared.system_time.clone(),
             is_shared: false,
         };
@@ -438,6 +442,7 @@ mod tests {
             style: Style::default(),
             path: Arc::default(),
             row_security: true,
+            is_replica: false,
             system_time: None,
             memory: None,
             query_id: Default::default(),
@@ -463,6 +468,7 @@ mod tests {
             path: Arc::default(),
             row_security: true,
             shows_stored_definitions: false,
+            is_replica: false,
             system_time: None,
             acts_for: None,
             trusted_owners: None,

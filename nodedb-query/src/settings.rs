@@ -39,6 +39,8 @@ use restrictions::{RESTRICTED_KINDS, TRUSTED_OWNERS, relation_kinds, role_names}
 pub const SERVER_VERSION: &str = concat!("15.0 (NodeDB ", env!("CARGO_PKG_VERSION"), ")");
 
 pub const SESSION_USER: &str = "session_authorization";
+/// Only a superuser may set it.
+pub const REPLICATION_ROLE: &str = "session_replication_role";
 const EF_SEARCH: &str = "hnsw.ef_search";
 const SYSTEM_TIME: &str = "system_time";
 const VECTOR_RECALL: &str = "vector_recall";
@@ -130,6 +132,7 @@ const TABLE: &[Definition] = &[
     setting("server_version", SERVER_VERSION, true, None, "PostgreSQL version that the server is compatible with."),
     setting("server_version_num", "150000", false, None, "Compatible PostgreSQL version, as a number."),
     setting(SESSION_USER, "", true, Some(any), "The session's user."),
+    setting(REPLICATION_ROLE, "origin", false, Some(|v| only(v, &["origin", "replica", "local"], &[])), "With replica, foreign keys and ordinary triggers are off; only for superusers."),
     setting(executor::SMALL, "auto", false, Some(|v| only(v, &["auto", "on", "off"], &[])), "When the executor for queries that need few rows is tried: auto, on (whenever it can run the query) or off."),
     setting("standard_conforming_strings", "on", true, Some(on), "Backslashes in ordinary strings are not escape characters."),
     setting("statement_timeout", "0", false, Some(duration), "Maximum duration of a statement; 0 is no limit."),
@@ -741,6 +744,9 @@ fn on_or_off(value: &str) -> Checked {
 }
 
 fn message_level(value: &str) -> Checked {
+    if value.eq_ignore_ascii_case("debug") {
+        return any("debug2");
+    }
     only(
         value,
         &[

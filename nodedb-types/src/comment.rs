@@ -16,6 +16,8 @@ pub enum Described {
     Key,
     /// The target of `COMMENT ON INDEX` for the index of a table's primary key.
     KeyIndex,
+    /// The target of `COMMENT ON POLICY`: the row policy with this name.
+    Policy(String),
 }
 
 pub type Comments = BTreeMap<Described, String>;

@@ -77,6 +77,7 @@ pub struct Role {
     /// The settings from `ALTER ROLE … SET`, by database. The key `None` stands for all databases.
     pub settings: BTreeMap<Option<DatabaseId>, StoredSettings>,
     pub tokens: Vec<AccessToken>,
+    pub comment: Option<String>,
 }
 
 /// A role's membership in another role. The member can switch to that role with `SET ROLE`. A member with `INHERIT` also
@@ -129,6 +130,7 @@ impl Role {
             defaults: Vec::new(),
             settings: BTreeMap::new(),
             tokens: Vec::new(),
+            comment: None,
         }
     }
 

@@ -199,7 +199,7 @@ fn of_table(catalog: &Snapshot, table: &Collection) -> Vec<Address> {
     let streams =
         streams.map(|stream| Address::part(&table.name, Part::Stream, stream.shown_name()));
     let foreign_keys = catalog
-        .references_to(table.id)
+        .references_reaching(table)
         .filter(|(of, _)| of.id != table.id)
         .map(|(of, key)| Address::part(&of.name, Part::Constraint, &key.name));
     let readers = readers(catalog, &table.name);

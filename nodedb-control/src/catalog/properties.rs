@@ -3,7 +3,7 @@
 use nodedb_types::history::Versioning;
 use nodedb_types::partition::{Bound, Limit, Partition, Partitioning, Strategy};
 use nodedb_types::properties::{
-    Embedding, Exclusion, IndexProperties, Period, ReplicaIdentity, TableProperties,
+    Embedding, Exclusion, ExtendedStatistics, IndexProperties, Period, ReplicaIdentity, TableProperties,
 };
 use nodedb_types::schema::ReferenceTiming;
 use nodedb_types::sharding::Sharding;
@@ -37,6 +37,15 @@ pub(super) fn put_of_table(definition: &mut Map<String, Json>, own: &TableProper
         "period": own.period.as_ref().map(|own| json!([own.name, own.columns])),
         "embeddings": Vec::from_iter(own.embeddings.iter().map(|own| json!([own.id.0, own.column, own.source, own.model.0]))),
     });
+    if own.ignores_foreign_keys {
+        json["ignores_foreign_keys"] = json!(true);
+    }
+    if let Some(id) = own.of_type {
+        json["of_type"] = json!(id.0);
+    }
+    if !own.statistics.is_empty() {
+        json["statistics"] = own.statistics.iter().map(statistics_json).collect();
+    }
     match &own.sharding {
         Sharding::Key => {}
         Sharding::Columns(columns) => json["sharding"] = json!(columns),
@@ -86,6 +95,12 @@ pub(super) fn of_table(definition: &Json) -> Option<TableProperties> {
             })
         })?,
         history_of: None,
+        ignores_foreign_keys: own["ignores_foreign_keys"] == true,
+        of_type: own["of_type"].as_u64().map(|id| CollectionId(id as u32)),
+        statistics: optional(&own["statistics"], |all| {
+            all.as_array()?.iter().map(read_statistics).collect()
+        })?
+        .unwrap_or_default(),
         sharding: match &own["sharding"] {
             Json::Null => Sharding::Key,
             count if *count == 1 => Sharding::Single,
@@ -100,6 +115,15 @@ pub(super) fn of_table(definition: &Json) -> Option<TableProperties> {
         })?
         .unwrap_or_default(),
     })
+}
+
+fn statistics_json(own: &ExtendedStatistics) -> Json {
+    json!([own.id.0, own.name, own.columns, own.expressions, own.kinds, own.target, own.comment])
+}
+
+fn read_statistics(own: &Json) -> Option<ExtendedStatistics> {
+    let (id, name, columns, expressions, kinds, target, comment) = serde_json::from_value(own.clone()).ok()?;
+    Some(ExtendedStatistics { id: CollectionId(id), name, columns, expressions, kinds, target, comment })
 }
 
 fn read_embedding(own: &Json) -> Option<Embedding> {

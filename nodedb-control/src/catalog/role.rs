@@ -25,6 +25,7 @@ pub fn row(role: &Role) -> Result<Vec<Value>> {
         "member_of": access::memberships_json(&role.member_of),
         "defaults": access::defaults_json(&role.defaults),
         "tokens": tokens_json(&role.tokens),
+        "comment": role.comment,
         "settings": settings.collect::<Json>(),
     });
     Ok(vec![
@@ -71,6 +72,7 @@ pub fn read(row: &[Value]) -> Result<Role> {
         member_of: access::memberships(&definition).ok_or_else(bad)?,
         defaults: access::defaults(&definition).ok_or_else(bad)?,
         tokens: read_tokens(&definition["tokens"]).ok_or_else(bad)?,
+        comment: definition["comment"].as_str().map(str::to_owned),
     })
 }
 

@@ -171,6 +171,7 @@ fn session_of_node(catalog: &Snapshot) -> SessionInfo {
         path: Arc::default(),
         row_security: true,
         shows_stored_definitions: false,
+        is_replica: false,
         system_time: None,
         acts_for: None,
         trusted_owners: None,

@@ -763,8 +763,9 @@ impl Catalog for SessionCatalog {
     }
 
     fn referred(&self, collection: CollectionId) -> BTreeSet<usize> {
-        let references = self.snapshot.references_to(collection);
-        references.flat_map(|(_, r)| r.to_columns.clone()).collect()
+        let (snapshot, table) = (&self.snapshot, self.snapshot.collection_by_id(collection));
+        let keys = |table| snapshot.references_reaching(table).map(move |(_, key)| snapshot.narrowed(key, table));
+        table.map(Arc::as_ref).into_iter().flat_map(keys).flat_map(|key| key.to_columns).collect()
     }
 
     fn collections(&self) -> Vec<Arc<Collection>> {

@@ -327,6 +327,7 @@ pub async fn create_collection(
         key_value::check_referred(&to)?;
         for reference in collection.references.iter().filter(|r| r.to == id) {
             ddl.may_refer(&to, &reference.to_columns)?;
+            super::table::partition::referenced::lock_leaves(ddl, &to, reference, stop).await?;
         }
     }
     super::table::sync::invalidate_references(&mut collection, &ddl.catalog());

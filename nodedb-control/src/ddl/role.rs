@@ -253,6 +253,7 @@ pub async fn create(
         defaults: Vec::new(),
         settings: Default::default(),
         tokens: Vec::new(),
+        comment: None,
     };
     check_may(
         ddl,

@@ -532,6 +532,10 @@ pub(super) async fn switch(
     table: Arc<Collection>,
     switch: &Switch,
 ) -> Result<Outcome> {
+    let table = match switch.is_all {
+        true => super::table::unchecked::switch(ddl, table, switch.state.fires()).await?,
+        false => table,
+    };
     let subject = Subject { table, view: None };
     let named = switch
         .name

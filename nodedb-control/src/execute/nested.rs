@@ -205,6 +205,7 @@ impl RunAs {
                 style: info.style.clone(),
                 path: info.path.clone(),
                 row_security: info.row_security,
+                is_replica: info.is_replica,
                 system_time: info.system_time.clone(),
                 memory: None,
                 query_id: Default::default(),

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use nodedb_bridge::expression::RowTest;
 use nodedb_expr::name::denied;
 use nodedb_query::BindContext;
-use nodedb_query::settings::SESSION_USER;
+use nodedb_query::settings::{REPLICATION_ROLE, SESSION_USER};
 use nodedb_sql::name;
 use nodedb_sql::parse::{Parsed, Statement};
 use nodedb_sql::statement::Class;
@@ -212,6 +212,9 @@ impl Session {
     /// logged-in user may not switch to those roles.
     pub fn check_role(&self) -> Result<()> {
         self.may_become(self.settings.session_user())?;
+        if self.settings.is_replica() {
+            check_sets_replication_role(&self.catalog(), self.activity().role)?;
+        }
         match self.settings.role() {
             Some(name) => self.may_take(name).map(drop),
             None => Ok(()),
@@ -240,6 +243,11 @@ impl Session {
     /// Sets a session setting. The setting `role` accepts only roles that the login role is a member of.
     pub(super) fn set_setting(&mut self, name: &str, value: &str) -> Result<()> {
         self.may_change(name)?;
+        if name.eq_ignore_ascii_case(REPLICATION_ROLE) {
+            // The `SET` clause of a `SECURITY DEFINER` routine is applied before its role becomes the current one.
+            let role = self.definer.as_ref().map_or(self.info.role, |(id, _)| *id);
+            check_sets_replication_role(&self.catalog(), role)?;
+        }
         if name.eq_ignore_ascii_case("role") && value != "none" {
             self.may_take(value)?;
         }
@@ -311,4 +319,13 @@ impl Session {
             true => Err(denied("table", name)),
         }
     }
+}
+
+/// Fails with 42501 unless `role` may set `session_replication_role`.
+fn check_sets_replication_role(catalog: &crate::catalog::Snapshot, role: RoleId) -> Result<()> {
+    if catalog.authority(role).is_superuser {
+        return Ok(());
+    }
+    let message = format!("permission denied to set parameter \"{REPLICATION_ROLE}\"");
+    Err(Failure::new(SqlState::InsufficientPrivilege, message))
 }

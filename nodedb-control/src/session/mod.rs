@@ -193,6 +193,7 @@ impl Session {
             path: settings.path().clone(),
             row_security: true,
             shows_stored_definitions: false,
+            is_replica: false,
             system_time: None,
             acts_for: None,
             trusted_owners: None,
@@ -260,6 +261,10 @@ impl Session {
         let shows_stored = self.settings.shows_stored_definitions();
         if self.info.shows_stored_definitions != shows_stored {
             Arc::make_mut(&mut self.info).shows_stored_definitions = shows_stored;
+        }
+        let is_replica = self.settings.is_replica();
+        if self.info.is_replica != is_replica {
+            Arc::make_mut(&mut self.info).is_replica = is_replica;
         }
         let trusted = self.settings.trusted_owners();
         if self.info.trusted_owners != trusted {
@@ -413,6 +418,7 @@ impl Session {
             style: self.info.style.clone(),
             path: self.info.path.clone(),
             row_security: self.info.row_security,
+            is_replica: self.info.is_replica,
             system_time: self.info.system_time.clone(),
             memory,
             query_id: Default::default(),
@@ -673,6 +679,7 @@ impl Session {
             && prepared.style == self.info.style
             && prepared.path == self.info.path
             && prepared.row_security == self.info.row_security
+            && prepared.is_replica == self.info.is_replica
             && prepared.system_time == self.info.system_time
             && (!shows_settings || prepared.settings_version == self.settings_version)
     }

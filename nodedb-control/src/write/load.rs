@@ -85,7 +85,7 @@ impl Load {
         table::enter_planned(&context, table.id).await?;
         let catalog = command.transaction.catalog();
         catalog.check_enforcing_indexes(table.id)?;
-        let Some(constraints) = NewRows::new(&catalog, table) else {
+        let Some(constraints) = NewRows::new(&context, &catalog, table) else {
             return Ok(None);
         };
         let config = &context.worker.node.config;

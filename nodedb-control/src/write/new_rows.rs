@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use nodedb_types::{Collection, Result, Value, threshold};
 
-use super::foreign_key::{Check, Keys, check_or_defer};
+use super::foreign_key::{Check, Keys, are_ignored, check_or_defer};
 use super::unique::Entries;
 use crate::catalog::Snapshot;
 use crate::transaction::{Command, StatementContext};
@@ -35,11 +35,12 @@ pub(super) struct NewRows {
 impl NewRows {
     /// Collects the unique indexes and foreign keys that a bulk load must maintain. The table must be locked.
     ///
-    /// Returns `None` if the table references itself, has an exclusion constraint or a deferrable unique constraint, or
+    /// Returns `None` if the table references itself, ignores its foreign keys, has an exclusion constraint or a deferrable unique constraint, or
     /// records its writes in a sync outbox.
-    pub fn new(catalog: &Snapshot, collection: &Arc<Collection>) -> Option<NewRows> {
+    pub fn new(context: &StatementContext, catalog: &Snapshot, collection: &Arc<Collection>) -> Option<NewRows> {
         let indexes = || catalog.indexes_of(collection.id);
-        if collection.references.iter().any(|r| r.to == collection.id)
+        if catalog.references_reaching(collection).any(|(of, _)| of.id == collection.id)
+            || !collection.references.is_empty() && are_ignored(context, collection)
             || collection.properties.subscribed.is_some()
             || indexes().any(|index| index.properties.exclusion.is_some())
         {

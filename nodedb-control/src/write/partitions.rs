@@ -71,10 +71,12 @@ pub(super) async fn write(
             .memory
             .add(leaving.iter().map(RecordBatch::get_array_memory_size).sum())?;
         moved.extend(leaving);
+        writer.pipeline.is_updating_partitions = true;
         for plan in plans {
             let returned = writer.leaf(plan).await?;
             writer.done.returning.extend(returned);
         }
+        writer.pipeline.is_updating_partitions = false;
     }
     // A row that moves was counted when it was deleted, and is counted again below.
     writer.done.affected -= moved.iter().map(|rows| rows.num_rows() as u64).sum::<u64>();

@@ -105,6 +105,8 @@ pub(super) struct Pipeline {
     in_use: BTreeMap<CollectionId, Rc<[CollectionId]>>,
     /// A referential action or a remainder has joined the queue.
     has_nested: bool,
+    /// The leaves of an `UPDATE` are being written. A deletion there moves rows to another partition.
+    pub is_updating_partitions: bool,
     /// The command of the first write. It identifies the statement in the outbox.
     outbox_statement: Option<CommandNumber>,
 }
@@ -203,6 +205,7 @@ impl Pipeline {
             merged_at: Vec::new(),
             is_indexed,
             has_locked_referenced: completed == Completed::References,
+            is_move: self.is_updating_partitions && kind == plan::Command::Delete,
             triggers,
             role: context.nested_role(),
             portion,
@@ -262,7 +265,7 @@ impl Pipeline {
     fn enqueue(&mut self, written: Written) {
         match self.queue.iter_mut().find(|waiting| {
             trigger::fire_alike(waiting, &written)
-                && (waiting.role, &waiting.portion) == (written.role, &written.portion)
+                && (waiting.role, &waiting.portion, waiting.is_move) == (written.role, &written.portion, written.is_move)
         }) {
             Some(waiting) => {
                 waiting.affected += written.affected;
@@ -286,6 +289,7 @@ impl Pipeline {
             merged_at: Vec::new(),
             is_indexed: true,
             has_locked_referenced: true,
+            is_move: false,
             triggers: None,
             role: None,
             portion: None,

@@ -42,6 +42,8 @@ pub(super) struct Written {
     pub is_indexed: bool,
     /// Whether the rows that this write refers to by foreign keys are already locked, so the pipeline can skip that check.
     pub has_locked_referenced: bool,
+    /// Whether this write deletes rows that an `UPDATE` moves to another partition.
+    pub is_move: bool,
     /// The triggers to fire for this write, if any.
     pub triggers: Option<Arc<Triggers>>,
     /// The role as which this write's triggers run. It is set if the write comes from a nested statement, such as the

@@ -1,6 +1,6 @@
 //! The settings with which a tool keeps its session from running the code of other roles (S3).
 
-use super::{Checked, Refusal, Settings, schemas};
+use super::{Checked, REPLICATION_ROLE, Refusal, Settings, schemas};
 
 pub(super) const RESTRICTED_KINDS: &str = "restrict_nonsystem_relation_kind";
 pub(super) const TRUSTED_OWNERS: &str = "trusted_owners";
@@ -18,6 +18,11 @@ pub(super) fn role_names(value: &str) -> Checked {
 }
 
 impl Settings {
+    /// Whether `session_replication_role` is `replica`.
+    pub fn is_replica(&self) -> bool {
+        self.values.get(REPLICATION_ROLE).is_some_and(|role| role == "replica")
+    }
+
     /// Whether statements are forbidden to use user-defined views, because `restrict_nonsystem_relation_kind` includes
     /// `view`. Imports and dumps use this setting.
     pub fn restricts_views(&self) -> bool {

@@ -250,6 +250,7 @@ impl Db {
                 role: RoleId::OWNER,
                 row_security: true,
                 shows_stored_definitions: false,
+                is_replica: false,
                 system_time: None,
                 acts_for: None,
                 trusted_owners: None,

@@ -187,7 +187,9 @@ impl Pass {
             return Ok(true);
         }
         let catalog = session.catalog();
-        let mut guards: Vec<_> = catalog.references_to(self.table.id).collect();
+        let reaching = catalog.references_reaching(&self.table);
+        let reaching = Vec::from_iter(reaching.map(|(of, key)| (of, catalog.narrowed(key, &self.table))));
+        let mut guards = Vec::from_iter(reaching.iter().map(|(of, key)| (*of, key)));
         let mut keys = self.table.key.clone();
         keys.extend(guards.iter().flat_map(|(_, guard)| &guard.to_columns));
         guards.retain(|(_, guard)| {

@@ -52,9 +52,10 @@ pub struct Definition {
 #[derive(Debug, Clone, PartialEq)]
 pub struct Switch {
     pub state: State,
-    /// The trigger's name, or `None` for `ALL` and `USER`. These two are equivalent, because foreign keys are not
-    /// implemented as triggers.
+    /// The trigger's name, or `None` for `ALL` and `USER`.
     pub name: Option<Ident>,
+    /// `ALL`: the checks and actions of foreign keys are switched too.
+    pub is_all: bool,
 }
 
 const STATES: [(&str, State); 4] = [
@@ -70,11 +71,12 @@ pub(super) fn switch(parser: &mut Parser) -> ParseResult<Option<Switch>> {
         return Ok(None);
     };
     let takes_all = matches!(state, State::Enabled | State::Disabled);
-    let name = match takes_all && (parser.eat("all") || parser.eat("user")) {
+    let is_all = takes_all && parser.eat("all");
+    let name = match is_all || takes_all && parser.eat("user") {
         true => None,
         false => Some(parser.name()?),
     };
-    Ok(Some(Switch { state, name }))
+    Ok(Some(Switch { state, name, is_all }))
 }
 
 pub(super) fn create(parser: &mut Parser) -> ParseResult<Statement> {
@@ -327,7 +329,7 @@ impl Print for Switch {
         out.put((phrase_of(&STATES, &self.state), " "));
         match &self.name {
             Some(name) => out.put(name),
-            None => out.put("USER"),
+            None => out.put(if self.is_all { "ALL" } else { "USER" }),
         }
     }
 }

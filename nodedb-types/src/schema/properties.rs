@@ -29,6 +29,28 @@ pub struct TableProperties {
     pub history_of: Option<CollectionId>,
     pub period: Option<Period>,
     pub sharding: Sharding,
+    /// Whether `DISABLE TRIGGER ALL` is in force. Writes to the table then cause no checks and no actions of foreign keys.
+    pub ignores_foreign_keys: bool,
+    /// The composite type of a typed table (`CREATE TABLE … OF`).
+    pub of_type: Option<CollectionId>,
+    pub statistics: Vec<ExtendedStatistics>,
+}
+
+/// An object of `CREATE STATISTICS`. It is kept for the catalog and for dumps. The planner estimates from a sample of
+/// whole rows, which already shows how columns depend on each other.
+#[derive(Clone, PartialEq, Debug)]
+pub struct ExtendedStatistics {
+    pub id: CollectionId,
+    /// The name, which is unique in the schema of the table.
+    pub name: String,
+    /// The positions of the columns, in ascending order.
+    pub columns: Vec<usize>,
+    pub expressions: Vec<String>,
+    /// The kinds that the statement has listed, such as `mcv`. Empty means all.
+    pub kinds: Vec<String>,
+    /// The value of `SET STATISTICS`, or -1.
+    pub target: i32,
+    pub comment: Option<String>,
 }
 
 /// An application-time period, declared as `PERIOD FOR name (start, end)`. It is the time during which a row is valid,

@@ -53,8 +53,7 @@ impl Event {
 pub enum State {
     Enabled,
     Disabled,
-    /// `ENABLE REPLICA TRIGGER`. In PostgreSQL, such a trigger fires only in sessions that apply replicated changes.
-    /// NodeDB has no such sessions, so the trigger never fires.
+    /// `ENABLE REPLICA TRIGGER`: it fires only while `session_replication_role` is `replica`.
     Replica,
     Always,
 }
@@ -77,6 +76,7 @@ impl State {
         }
     }
 
+    /// Whether a trigger in this state fires while `session_replication_role` has its default.
     pub fn fires(self) -> bool {
         matches!(self, State::Enabled | State::Always)
     }
@@ -119,7 +119,16 @@ impl Trigger {
     /// Whether the trigger fires synchronously for a statement of the kind `event`, such as `INSERT`. It is false for a
     /// disabled trigger, and for an async trigger, which runs after the commit.
     pub fn fires_on(&self, event: Event) -> bool {
-        self.state.fires() && !self.is_async && self.events.contains(&event)
+        self.fires_in(false, event)
+    }
+
+    /// Like [`Trigger::fires_on`], in a session whose `session_replication_role` is `replica` if `is_replica`.
+    pub fn fires_in(&self, is_replica: bool, event: Event) -> bool {
+        let is_enabled = match is_replica {
+            true => matches!(self.state, State::Replica | State::Always),
+            false => self.state.fires(),
+        };
+        is_enabled && !self.is_async && self.events.contains(&event)
     }
 
     pub fn has_transition_tables(&self) -> bool {
@@ -157,8 +166,12 @@ impl View {
 
     /// Whether the view has an enabled `INSTEAD OF` trigger for this event.
     pub fn has_instead_of(&self, event: Event) -> bool {
-        self.triggers
-            .iter()
-            .any(|trigger| trigger.timing == Timing::InsteadOf && trigger.fires_on(event))
+        self.has_instead_of_in(false, event)
+    }
+
+    /// Like [`View::has_instead_of`], in a session whose `session_replication_role` is `replica` if `is_replica`.
+    pub fn has_instead_of_in(&self, is_replica: bool, event: Event) -> bool {
+        let mut all = self.triggers.iter();
+        all.any(|own| own.timing == Timing::InsteadOf && own.fires_in(is_replica, event))
     }
 }

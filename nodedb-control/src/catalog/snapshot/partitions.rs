@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use nodedb_types::partition::Bound;
+use nodedb_types::schema::Reference;
 use nodedb_types::{Collection, CollectionId};
 
 use super::Snapshot;
@@ -50,6 +51,27 @@ impl Snapshot {
     pub fn parent(&self, table: &Collection) -> Option<&Arc<Collection>> {
         let parent = table.properties.partition.as_ref()?.parent;
         self.collection_by_id(*self.trees.partitioned.get(&parent)?)
+    }
+
+    /// Iterates over the foreign keys that can refer to rows of `table`, each with its referencing table. These are the
+    /// keys to the table itself, and to the partitioned tables above it.
+    pub fn references_reaching(
+        &self,
+        table: &Collection,
+    ) -> impl Iterator<Item = (&Arc<Collection>, &Reference)> + use<'_> {
+        let above = std::iter::successors(self.parent(table), |own| self.parent(own));
+        let ids = std::iter::once(table.id).chain(above.map(|own| own.id));
+        ids.flat_map(|id| self.references_to(id))
+    }
+
+    /// Returns a foreign key as if it referred to `table`, which is its target or a partition below that.
+    pub fn narrowed(&self, key: &Reference, table: &Collection) -> Reference {
+        let mut narrowed = key.clone();
+        if let Some(to) = self.collection_by_id(key.to).filter(|to| to.id != table.id) {
+            let own = |at: &usize| table.column(&to.columns[*at].name);
+            (narrowed.to, narrowed.to_columns) = (table.id, key.to_columns.iter().filter_map(own).collect());
+        }
+        narrowed
     }
 
     /// The partitions of a table, oldest first.

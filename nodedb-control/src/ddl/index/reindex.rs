@@ -113,6 +113,9 @@ async fn rebuild(
         for id in referring.into_iter().filter(|id| *id != table.id) {
             ddl.lock_exclusive(id, stop).await?;
         }
+        if table.bound().is_some() && index.unique.is_some() {
+            crate::ddl::table::rewrite::lock_referring(ddl, table.id, stop).await?;
+        }
         if change::delete_index(ddl, index).await? {
             let index = Index {
                 id: IndexId(0),

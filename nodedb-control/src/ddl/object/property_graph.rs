@@ -78,6 +78,8 @@ async fn create(ddl: &DdlContext, statement: &CreateGraph, stop: &mut Stop) -> R
             "a temporary table in a property graph",
         ));
     }
+    let tables = Vec::from_iter(view.reads.iter().map(|(name, _)| name.clone()));
+    stop.unless(Box::pin(crate::ddl::table::unchecked::check_between(ddl, &tables))).await??;
     view.access = Access::of(ddl.context.info.role);
     view.id = match super::reserve(ddl, &name, stop).await {
         Err(failure) if failure.code() == SqlState::DuplicateTable => {

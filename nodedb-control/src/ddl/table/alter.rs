@@ -720,6 +720,7 @@ pub(super) async fn enforce(
 
         key_value::check_referred(&to)?;
         ddl.may_refer(&to, &reference.to_columns)?;
+        super::partition::referenced::lock_leaves(ddl, &to, &reference, stop).await?;
         if reference.is_valid {
             refers(ddl, &collection, &reference).await?;
         }

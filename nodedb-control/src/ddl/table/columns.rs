@@ -641,7 +641,10 @@ async fn set_type(
     let own = collection.references.iter();
     let own = own.filter(|r| r.columns.contains(&at));
     let others = catalog.references_to(collection.id);
-    let others = others.filter(|(_, r)| r.to_columns.contains(&at));
+    let mut others = others.filter(|(_, r)| r.to_columns.contains(&at)).peekable();
+    if others.peek().is_some() {
+        collection.refuse_partitioned("changing the type of a referenced column")?;
+    }
     let both = own
         .map(|r| (collection, r))
         .chain(others)

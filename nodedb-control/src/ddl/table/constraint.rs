@@ -242,7 +242,6 @@ fn reference(
         true => collection,
         false => catalog.require(&table)?,
     };
-    to.refuse_partitioned("a foreign key that refers to a key")?;
     if to.require_table().is_err() {
         let message = format!("referenced relation \"{table}\" is not a table");
         return Err(Failure::new(SqlState::WrongObjectType, message));

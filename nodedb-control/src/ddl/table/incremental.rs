@@ -171,6 +171,7 @@ fn bind(
         path: Arc::default(),
         row_security: true,
         shows_stored_definitions: false,
+        is_replica: false,
         system_time: None,
         acts_for: None,
         trusted_owners: None,

@@ -29,3 +29,6 @@ mod stored;
 pub mod sync;
 pub mod timeseries;
 pub mod topic;
+pub mod statistics;
+pub mod typed;
+pub(super) mod unchecked;

@@ -540,7 +540,9 @@ pub async fn lock_to_truncate(
             // They need no privilege of their own.
             tables.push(ddl.lock_exclusive(partition, stop).await?.id);
         } else if let Some((of, _)) = catalog
-            .references_to(tables[at])
+            .collection_by_id(tables[at])
+            .into_iter()
+            .flat_map(|table| catalog.references_reaching(table))
             .find(|(of, _)| !tables.contains(&of.id))
         {
             if !cascade {
@@ -569,10 +571,14 @@ pub async fn lock_to_truncate(
 
 /// Waits for the writers of the tables that refer to a locked table, and keeps them out. Their locks on its rows and unique
 /// entries are lost when these are replaced.
-async fn lock_referring(ddl: &DdlContext, table: CollectionId, stop: &mut Stop) -> Result<()> {
+pub(in crate::ddl) async fn lock_referring(ddl: &DdlContext, table: CollectionId, stop: &mut Stop) -> Result<()> {
     let mut locked = BTreeSet::from([table]);
     // A referring table may be replaced during the wait.
-    let referring = || Vec::from_iter(ddl.catalog().references_to(table).map(|(of, _)| of.id));
+    let referring = || {
+        let catalog = ddl.catalog();
+        let keys = catalog.collection_by_id(table).into_iter().flat_map(|own| catalog.references_reaching(own));
+        Vec::from_iter(keys.map(|(of, _)| of.id))
+    };
     while let Some(id) = referring().into_iter().find(|id| !locked.contains(id)) {
         ddl.lock_exclusive(id, stop).await?;
         locked.insert(id);

@@ -72,11 +72,7 @@ pub(super) fn referenced_key(
 ) -> Result<Option<Box<[u8]>>> {
     let mut referenced = Vec::with_capacity(order.len());
     for at in order {
-        let data_type = match to.columns[reference.to_columns[*at]].data_type {
-            DataType::Char(_) => DataType::BPCHAR,
-            other => without_modifiers(other),
-        };
-        let Ok(value) = values[*at].clone().coerce(&data_type) else {
+        let Some(value) = as_referenced(&values[*at], &to.columns[reference.to_columns[*at]]) else {
             return Ok(None);
         };
         referenced.push(value);
@@ -87,6 +83,15 @@ pub(super) fn referenced_key(
     }
     let bytes = key::of_all(&referenced)?;
     Ok(key::check_length(&bytes).is_ok().then(|| bytes.into()))
+}
+
+/// Converts a value of a foreign key to the type of the referenced column. `None` if that type has no such value.
+pub(super) fn as_referenced(value: &Value, column: &Column) -> Option<Value> {
+    let data_type = match column.data_type {
+        DataType::Char(_) => DataType::BPCHAR,
+        other => without_modifiers(other),
+    };
+    value.clone().coerce(&data_type).ok()
 }
 
 /// Builds the SQL expression that a query uses to compare a foreign key column with the column that it references. As in

@@ -6,9 +6,11 @@
 //!   such a row in the meantime needs the lock that this statement holds.
 //! * Referential actions are nested statements. Their changes pass through the pipeline too.
 //! * `NO ACTION` is checked at the end of the statement, and a deferred constraint at the commit ([`deferred`]).
+//! * A key of a partitioned table is locked in the partition that it belongs to ([`partitions`]).
 
 mod deferred;
 mod keys;
+mod partitions;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
@@ -59,6 +61,22 @@ pub(super) enum Check {
     },
 }
 
+/// Whether foreign keys are switched off for the writes of a statement to `table`, by `session_replication_role` or by
+/// `DISABLE TRIGGER ALL`.
+pub(super) fn are_ignored(context: &StatementContext, table: &Collection) -> bool {
+    context.info.is_replica || table.properties.ignores_foreign_keys
+}
+
+/// Fails with 0A000 if a property graph relies on the foreign keys of `table`, which a write is about to ignore.
+fn refuse_graph(catalog: &Snapshot, table: &Collection) -> Result<()> {
+    let has_keys = || !table.references.is_empty() || catalog.references_to(table.id).next().is_some();
+    let mut graphs = catalog.objects_of(crate::catalog::object::Kind::Graph);
+    match graphs.any(|graph| graph.requires(&table.name)) && has_keys() {
+        true => Err(Failure::unsupported("writing to a table of a property graph while foreign keys are off")),
+        false => Ok(()),
+    }
+}
+
 /// Enforces the foreign keys for one write. Referential actions run through `writer`. Checks that must wait for the end of
 /// the statement are added to `checks`.
 pub(super) async fn enforce(
@@ -71,6 +89,9 @@ pub(super) async fn enforce(
     writer: &mut impl Writer,
 ) -> Result<()> {
     let table = &written.collection;
+    if are_ignored(context, table) {
+        return refuse_graph(&command.transaction.catalog(), table);
+    }
     for reference in table
         .references
         .iter()
@@ -197,19 +218,25 @@ async fn referring(
     loop {
         let catalog = command.transaction.catalog();
         let mut all = Vec::new();
-        for (of, reference) in catalog.references_to(written.collection.id) {
+        for (of, reference) in catalog.references_reaching(&written.collection) {
             // A statement on the partitioned table takes care of it, and can move rows.
             if catalog.parent(of).is_some_and(|parent| {
                 nodedb_expr::partition::parent_reference(parent, of, reference).is_some()
             }) {
                 continue;
             }
-            let removed = removed(written, changes, reference)?;
+            let is_inherited = reference.to != written.collection.id;
+            let mut reference = catalog.narrowed(reference, &written.collection);
+            let removed = removed(written, changes, &reference)?;
             if !removed.is_empty() {
                 for table in std::iter::once(of).chain(catalog.descendants(of)) {
                     Box::pin(table::share(context, table.id)).await?;
                 }
-                all.push((of.clone(), reference.clone(), removed));
+                if is_inherited && written.is_move {
+                    let leaf = &written.collection;
+                    Box::pin(partitions::prepare_move(context, command, (of, leaf), &mut reference, &removed)).await?;
+                }
+                all.push((of.clone(), reference, removed));
             }
         }
         // A schema change may have replaced a table during a lock wait.
@@ -593,6 +620,8 @@ pub(super) fn newly_referenced(
     let mut all = Vec::new();
     for reference in &table.references {
         if deferred.is_deferred(&reference.name, reference.timing)
+            || are_ignored(context, table)
+            || target(&catalog, reference)?.is_partitioned()
             || reference.to == table.id && changes.iter().any(|change| change.before.is_some())
         {
             return Ok(None);
@@ -640,6 +669,22 @@ async fn present(
 ) -> Result<()> {
     let catalog = command.transaction.catalog();
     let to = target(&catalog, reference)?;
+    let missing = match to.is_partitioned() {
+        true => Box::pin(partitions::lock_keys(context, command, of, reference, keys)).await?,
+        false => lock_keys(context, command, of, reference, keys).await?,
+    };
+    missing.map_or(Ok(()), |key| Err(not_present(of, reference, &to, &key)))
+}
+
+/// Locks the rows that a foreign key refers to, in a table without partitions. Returns a key that has no row, if any.
+async fn lock_keys(
+    context: &StatementContext,
+    command: &Command,
+    of: &Collection,
+    reference: &Reference,
+    keys: &[Vec<Value>],
+) -> Result<Option<Vec<Value>>> {
+    let catalog = command.transaction.catalog();
     let Referenced {
         collection,
         mut rows,
@@ -672,10 +717,8 @@ async fn present(
             Ok(None)
         });
     let missing = unless_deadlocked(context, command, all).await?;
-    match missing.into_iter().flatten().next() {
-        Some(key) => Err(not_present(of, reference, &to, wanted[&key])),
-        None => Ok(()),
-    }
+    let first = missing.into_iter().flatten().next();
+    Ok(first.map(|key| wanted[&key].clone()))
 }
 
 fn violation(message: String, of: &Collection, reference: &Reference) -> Failure {

@@ -203,8 +203,10 @@ fn vertex_table(
     references: Vec<(Option<&Scan>, &[Expr])>,
 ) -> Result<VertexTable> {
     let rows = property_graph::element_rows(binder, &all.graph, table, &|_| false)?;
+    // Only in the graph's own tables is a foreign key never switched off.
+    let is_own = |scan: &Scan| all.graph.view.reads.iter().any(|(name, _)| *name == scan.collection.name);
     let has_foreign_keys = matches!(&rows.rel, Rel::Scan(vertices) if references.iter().all(|(edges, key)| {
-        edges.is_some_and(|edges| has_foreign_key((edges, key), (vertices, &rows.key)))
+        edges.is_some_and(|edges| is_own(edges) && is_own(vertices) && has_foreign_key((edges, key), (vertices, &rows.key)))
     }));
     let key = cast_key(binder, &rows.key)?;
     Ok(VertexTable {

@@ -147,10 +147,10 @@ pub(super) fn fold(triggers: &Arc<Triggers>, given: &Given<'_>) -> Result<Arc<Tr
 }
 
 /// Whether `trigger` fires on `event`. `assigned` lists the columns that the write updates.
-pub(super) fn is_fired(trigger: &Trigger, event: Event, assigned: &[usize]) -> bool {
+pub(super) fn is_fired(context: &BindContext<'_>, trigger: &Trigger, event: Event, assigned: &[usize]) -> bool {
     let is_named =
         trigger.columns.is_empty() || trigger.columns.iter().any(|at| assigned.contains(at));
-    trigger.fires_on(event) && (event != Event::Update || is_named)
+    trigger.fires_in(context.session.is_replica, event) && (event != Event::Update || is_named)
 }
 
 /// Binds the triggers that a write can fire for `events`. `assigned` lists the columns that it updates, including
@@ -162,7 +162,7 @@ pub(super) fn triggers(
     assigned: &[usize],
     are_inlined: bool,
 ) -> Result<Option<Arc<Triggers>>> {
-    let mut all = Vec::new();
+    let (context, mut all) = (binder.context, Vec::new());
     // Each partition has a copy of the row triggers of its table.
     let is_elsewhere = |trigger: &Trigger| {
         trigger.is_per_row
@@ -175,7 +175,7 @@ pub(super) fn triggers(
     {
         for event in events
             .iter()
-            .filter(|event| is_fired(definition, **event, assigned))
+            .filter(|event| is_fired(context, definition, **event, assigned))
         {
             let function = trigger_function(binder.context, definition)?;
             binder.note_owner(&function.access, &function.name);
@@ -246,7 +246,12 @@ fn cascades_to_routines(
             ReferenceAction::NoAction | ReferenceAction::Restrict
         )
     };
-    let (mut reached, mut next): (Vec<CollectionId>, _) = (Vec::new(), vec![table.id]);
+    // A foreign key to a partitioned table also acts for its partitions.
+    let with_ancestors = |table: &Collection| {
+        let above = std::iter::successors(catalog.parent(table), |own| catalog.parent(own));
+        Vec::from_iter(above.map(|own| own.id).chain([table.id]))
+    };
+    let (mut reached, mut next): (Vec<CollectionId>, _) = (Vec::new(), with_ancestors(table));
     while let Some(id) = next.pop() {
         for other in &tables {
             let mut keys = other.references.iter().filter(|key| key.to == id);

@@ -372,6 +372,7 @@ pub(super) fn column_operation(
             _ => Some(operation.clone()),
         },
         Operation::DropColumn { .. } | Operation::RenameColumn { .. } => Some(operation.clone()),
+        Operation::Triggers(switch) if switch.is_all && !is_only => Some(operation.clone()),
         _ => None,
     })
 }

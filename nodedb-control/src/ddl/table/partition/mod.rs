@@ -5,6 +5,7 @@
 
 mod bound;
 pub mod inherit;
+pub(in crate::ddl) mod referenced;
 
 use std::sync::Arc;
 
@@ -261,6 +262,9 @@ pub async fn attach(
             "a partition with a row trigger that has transition tables",
         ));
     }
+    if table.properties.of_type.is_some() {
+        return Err(wrong_kind("cannot attach a typed table as partition"));
+    }
     inherit::check_definition(ddl, &parent, &table)?;
     let catalog = ddl.catalog();
     let (own, is_default) = (checked.len(), |other: &&Arc<Collection>| {
@@ -337,6 +341,7 @@ async fn detach(
         .iter()
         .try_for_each(|key| ddl.command.transaction.check_settled(key.to))?;
     let mut changed = Collection::clone(&*ddl.table(name, is_partition, stop).await?);
+    referenced::check_detachable(ddl, &changed, stop).await?;
     changed.properties.partition = None;
     ddl.replace(changed).await?;
     let copies: Vec<_> = parent
