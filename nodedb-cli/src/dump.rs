@@ -11,6 +11,7 @@
 mod access;
 mod events;
 mod extension;
+mod extras;
 mod history;
 mod models;
 mod routines;

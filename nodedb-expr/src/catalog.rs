@@ -160,6 +160,11 @@ pub trait Catalog: Send + Sync {
             .find(|routine| routine.id == id)
     }
 
+    /// Returns the collations that users have created.
+    fn collations(&self) -> Vec<Arc<crate::collation::UserCollation>> {
+        Vec::new()
+    }
+
     /// The installed extensions.
     fn extensions(&self) -> Vec<Arc<Extension>> {
         Vec::new()

@@ -4,13 +4,28 @@
 //! of CLDR. All collations are deterministic: only equal strings are equal. So a collation changes no key, index, group
 //! or join. Where text is ordered, the binder replaces it by its *collation key* (`bind/collation.rs`): ICU's sort key, a
 //! zero byte, and the text. Such keys are never stored, so a new version of ICU cannot corrupt an index.
+//!
+//! A collation that a user creates is another name for one of these. Columns and stored definitions have that name without
+//! a schema, so it is unique in its database.
 
 use std::cell::RefCell;
 
+use icu_collator::options::{AlternateHandling, CollatorOptions, Strength};
 use icu_collator::{Collator, CollatorBorrowed};
 use icu_locale_core::Locale;
 use nodedb_types::datatype::table::citext::CITEXT;
-use nodedb_types::{DataType, Failure, Result, SqlState, budget};
+use nodedb_types::{CollectionId, DataType, Failure, RelationName, Result, SqlState, budget};
+
+/// A collation that a user has created.
+#[derive(Clone, PartialEq, Debug)]
+pub struct UserCollation {
+    pub id: CollectionId,
+    pub name: RelationName,
+    /// The name of the built-in collation that has its order, such as `de-u-co-phonebk-x-icu` or `C`.
+    pub order: String,
+    pub access: nodedb_types::access::Access,
+    pub comment: Option<String>,
+}
 
 /// The name of the default collation, which sorts text by Unicode code point.
 pub const DEFAULT: &str = "default";
@@ -62,20 +77,22 @@ pub fn is_collatable(of: DataType) -> bool {
 }
 
 /// Validates a collation for a column or expression of the type `of`. Returns its name, or `None` for the default
-/// collation.
+/// collation. `order_of` gives the [`UserCollation::order`] of a name that a user has created.
 ///
 /// Fails with 42704 for an unknown name, with 42804 for a type without collations, and with 0A000 for a locale on an array
 /// or a `citext`.
 pub fn checked_collation(
     name: &sqlparser::ast::ObjectName,
     of: DataType,
+    order_of: impl Fn(&str) -> Option<String>,
 ) -> Result<Option<String>> {
     let last = name.0.last().and_then(|part| part.as_ident());
     let name = last
         .map(nodedb_sql::name::fold)
         .transpose()?
         .unwrap_or_default();
-    if !is_by_code_point(&name) && locale(&name).is_none() {
+    let order = order_of(&name).unwrap_or_else(|| name.clone());
+    if !is_by_code_point(&order) && locale(&order).is_none() {
         let message = format!("collation \"{name}\" for encoding \"UTF8\" does not exist");
         return Err(Failure::new(SqlState::UndefinedObject, message));
     }
@@ -83,13 +100,36 @@ pub fn checked_collation(
         let message = format!("collations are not supported by type {}", of.plain_name());
         return Err(Failure::new(SqlState::DatatypeMismatch, message));
     }
-    if !is_by_code_point(&name) && !matches!(of, DataType::Text(_) | DataType::Char(_)) {
+    if !is_by_code_point(&order) && !matches!(of, DataType::Text(_) | DataType::Char(_)) {
         return Err(Failure::unsupported(format!(
             "collation \"{name}\" for type {}",
             of.plain_name()
         )));
     }
     Ok(Some(name).filter(|name| name != DEFAULT))
+}
+
+/// The options for the keywords `ks` and `ka` of a locale. ICU4X reads `co`, `kf` and `kn` itself. Returns `None` if the
+/// locale has another keyword that changes the order.
+pub fn options(locale: &Locale) -> Option<CollatorOptions> {
+    let (mut options, keywords) = (
+        CollatorOptions::default(),
+        locale.extensions.unicode.keywords.to_string(),
+    );
+    let words = Vec::from_iter(keywords.split('-'));
+    for (at, word) in words.iter().enumerate() {
+        match (*word, words.get(at + 1).copied().unwrap_or_default()) {
+            ("ks", "level1") => options.strength = Some(Strength::Primary),
+            ("ks", "level2") => options.strength = Some(Strength::Secondary),
+            ("ks", "level4") => options.strength = Some(Strength::Quaternary),
+            ("ks", "identic") => options.strength = Some(Strength::Identical),
+            ("ka", "shifted") => options.alternate_handling = Some(AlternateHandling::Shifted),
+            ("ks", "level3") | ("ka", "noignore") | ("kb" | "kc", "false") => {}
+            ("ka" | "kb" | "kc" | "kr" | "ks" | "kv", _) => return None,
+            _ => {}
+        }
+    }
+    Some(options)
 }
 
 thread_local! {
@@ -102,7 +142,9 @@ pub(crate) fn key(text: &str, name: &str) -> Result<Vec<u8>> {
     budget::reserve(8 * text.len());
     let last = LAST.take().filter(|(known, _)| known == name);
     let last = last.or_else(|| {
-        let collator = Collator::try_new(locale(name)?.into(), Default::default());
+        let locale = locale(name)?;
+        let options = options(&locale)?;
+        let collator = Collator::try_new(locale.into(), options);
         Some((name.to_owned(), collator.ok()?))
     });
     let last = last.ok_or_else(|| Failure::unsupported(format!("collation \"{name}\"")))?;

@@ -16,7 +16,9 @@ FAULTS = ("differs", "left out without 0A000", "fixture fails")
 def arguments():
     parser = argparse.ArgumentParser(prog="python -m manual", description=__doc__)
     parser.add_argument("--ndb", required=True, help="the binary")
-    parser.add_argument("--manual", default="/usr/share/doc/postgresql-doc-15/html", help="the folder of the HTML pages")
+    parser.add_argument(
+        "--manual", default="/usr/share/doc/postgresql-doc-15/html", help="the folder of the HTML pages"
+    )
     parser.add_argument("--pages", default="", help="only the pages whose name or chapter matches this expression")
     parser.add_argument("--every", type=int, default=1, help="only every n-th page")
     parser.add_argument("--percent", type=float, default=98, help="the share of the examples that must agree")

@@ -10,7 +10,9 @@ FEATURES = {
     "foreign data wrappers": OBJECT + "(foreign|server|user mapping)|^import foreign|on foreign |_fdw\\b",
     "large objects": r"\blo_\w+\(|large object",
     "XML": r"\bxml\w*\b(?! *')|\bxml '|\bxpath|_to_xml",
-    "C functions": r"language '?(c|internal)\b|^load |stype = internal|" + OBJECT + "(language|transform|access method|conversion)",
+    "C functions": r"language '?(c|internal)\b|^load |stype = internal|"
+    + OBJECT
+    + "(language|transform|access method|conversion)",
     "operators and their classes": OBJECT + "operator",
     "prepared transactions": r"^(prepare transaction|(commit|rollback) prepared)",
     "logical replication": OBJECT + "(publication|subscription)",

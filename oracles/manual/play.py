@@ -89,7 +89,10 @@ def clean(url):
     others = "SELECT quote_ident(datname) FROM pg_database WHERE datname !~ '^(template.|postgres|nodedb)$'"
     schemas = "SELECT quote_ident(nspname) FROM pg_namespace WHERE nspname !~ '^(pg_|information_schema$|sys$)'"
     roles = "SELECT quote_ident(rolname) FROM pg_roles WHERE rolname !~ '^(pg_|postgres$|nodedb$)'"
-    for kind, query in (("EVENT TRIGGER", "evtname FROM pg_event_trigger"), ("PUBLICATION", "pubname FROM pg_publication")):
+    for kind, query in (
+        ("EVENT TRIGGER", "evtname FROM pg_event_trigger"),
+        ("PUBLICATION", "pubname FROM pg_publication"),
+    ):
         for name in session.names(f"SELECT {query}"):
             session.send(f"DROP {kind} {name}")
     for name in session.names(others):

@@ -55,7 +55,7 @@ const AUDITED: &str = "SELECT quote_ident(n.nspname) || '.' || quote_ident(c.rel
 const POLICIES: &str = "SELECT quote_ident(n.nspname) || '.' || quote_ident(c.relname), quote_ident(p.polname), \
      p.polpermissive, CASE p.polcmd WHEN 'r' THEN 'SELECT' WHEN 'a' THEN 'INSERT' WHEN 'w' THEN 'UPDATE' \
      WHEN 'd' THEN 'DELETE' ELSE 'ALL' END, pg_get_expr(p.polqual, p.polrelid), \
-     pg_get_expr(p.polwithcheck, p.polrelid), r.rolname \
+     pg_get_expr(p.polwithcheck, p.polrelid), r.rolname, obj_description(p.oid, 'pg_policy') \
      FROM pg_policy p JOIN pg_class c ON c.oid = p.polrelid AND c.relpersistence <> 't' \
      JOIN pg_namespace n ON n.oid = c.relnamespace LEFT JOIN pg_roles r ON r.oid = ANY (p.polroles) \
      ORDER BY c.oid, p.polname, r.rolname";
@@ -231,6 +231,13 @@ pub async fn write_policies(
             }
         }
         writeln!(out, "\n{text};")?;
+        if let Some(comment) = one.field(7) {
+            writeln!(
+                out,
+                "\nCOMMENT ON POLICY {name} ON {table} IS {};",
+                super::literal(comment)
+            )?;
+        }
     }
     Ok(())
 }

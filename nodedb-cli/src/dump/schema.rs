@@ -181,6 +181,7 @@ impl Schema {
             writeln!(before, "CREATE SCHEMA {};\n", schema.text(0))?;
         }
         super::extension::write(client, dump, &mut before).await?;
+        let collation_owners = super::extras::write_collations(client, dump, &mut before).await?;
         let types = super::types::read(client, dump).await?;
         before.append(&types.definitions)?;
         all.write_sequences(&mut before)?;
@@ -234,6 +235,7 @@ impl Schema {
         all.write_references(&mut after)?;
         all.write_partitions(&mut after)?;
         super::storage::write(client, dump, |name| all.has(name), &mut after).await?;
+        super::extras::write(client, |name| all.has(name), &mut after).await?;
         all.write_comments(&mut after)?;
         all.write_streams(&mut after)?;
         // After the rows, so that loading them fires nothing.
@@ -246,6 +248,7 @@ impl Schema {
         let refreshes = all.refreshes(&dependencies)?;
         after.append(&search_path::with_public(client, dump, refreshes).await?)?;
         after.append(&types.owners)?;
+        after.append(&collation_owners)?;
         for graph in all.views.iter().filter(|v| is_graph(v) && !dump.no_owner) {
             let (name, owner) = (graph.text(0), graph.text(1));
             writeln!(after, "\nALTER PROPERTY GRAPH {name} OWNER TO {owner};")?;

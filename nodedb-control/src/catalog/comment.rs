@@ -12,6 +12,7 @@ pub(crate) fn json(comments: &Comments) -> Json {
         Described::Constraint(name) => json!(["constraint", name, text]),
         Described::Key => json!(["key", null, text]),
         Described::KeyIndex => json!(["key index", null, text]),
+        Described::Policy(name) => json!(["policy", name, text]),
     };
     comments.iter().map(one).collect()
 }
@@ -27,6 +28,7 @@ pub(crate) fn read(items: &[Json]) -> Option<Comments> {
             "constraint" => Described::Constraint(which.as_str()?.to_owned()),
             "key" => Described::Key,
             "key index" => Described::KeyIndex,
+            "policy" => Described::Policy(which.as_str()?.to_owned()),
             _ => return None,
         };
         Some((what, text.as_str()?.to_owned()))

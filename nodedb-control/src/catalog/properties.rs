@@ -3,7 +3,8 @@
 use nodedb_types::history::Versioning;
 use nodedb_types::partition::{Bound, Limit, Partition, Partitioning, Strategy};
 use nodedb_types::properties::{
-    Embedding, Exclusion, ExtendedStatistics, IndexProperties, Period, ReplicaIdentity, TableProperties,
+    Embedding, Exclusion, ExtendedStatistics, IndexProperties, Period, ReplicaIdentity,
+    TableProperties,
 };
 use nodedb_types::schema::ReferenceTiming;
 use nodedb_types::sharding::Sharding;
@@ -118,12 +119,29 @@ pub(super) fn of_table(definition: &Json) -> Option<TableProperties> {
 }
 
 fn statistics_json(own: &ExtendedStatistics) -> Json {
-    json!([own.id.0, own.name, own.columns, own.expressions, own.kinds, own.target, own.comment])
+    json!([
+        own.id.0,
+        own.name,
+        own.columns,
+        own.expressions,
+        own.kinds,
+        own.target,
+        own.comment
+    ])
 }
 
 fn read_statistics(own: &Json) -> Option<ExtendedStatistics> {
-    let (id, name, columns, expressions, kinds, target, comment) = serde_json::from_value(own.clone()).ok()?;
-    Some(ExtendedStatistics { id: CollectionId(id), name, columns, expressions, kinds, target, comment })
+    let (id, name, columns, expressions, kinds, target, comment) =
+        serde_json::from_value(own.clone()).ok()?;
+    Some(ExtendedStatistics {
+        id: CollectionId(id),
+        name,
+        columns,
+        expressions,
+        kinds,
+        target,
+        comment,
+    })
 }
 
 fn read_embedding(own: &Json) -> Option<Embedding> {

@@ -763,9 +763,12 @@ impl Catalog for SessionCatalog {
     }
 
     fn referred(&self, collection: CollectionId) -> BTreeSet<usize> {
-        let (snapshot, table) = (&self.snapshot, self.snapshot.collection_by_id(collection));
-        let keys = |table| snapshot.references_reaching(table).map(move |(_, key)| snapshot.narrowed(key, table));
-        table.map(Arc::as_ref).into_iter().flat_map(keys).flat_map(|key| key.to_columns).collect()
+        let Some(table) = self.snapshot.collection_by_id(collection) else {
+            return BTreeSet::new();
+        };
+        let keys = self.snapshot.references_reaching(table);
+        keys.flat_map(|(_, key)| self.snapshot.narrowed(key, table).to_columns)
+            .collect()
     }
 
     fn collections(&self) -> Vec<Arc<Collection>> {
@@ -818,6 +821,10 @@ impl Catalog for SessionCatalog {
 
     fn user_types(&self) -> Vec<Arc<UserType>> {
         self.snapshot.all_types().cloned().collect()
+    }
+
+    fn collations(&self) -> Vec<Arc<nodedb_expr::collation::UserCollation>> {
+        self.snapshot.collations().cloned().collect()
     }
 
     fn streams(&self) -> Vec<Arc<Stream>> {

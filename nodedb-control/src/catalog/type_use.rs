@@ -159,6 +159,12 @@ pub fn of_table(catalog: &Snapshot, table: &Collection) -> Vec<Use> {
             named(catalog, filter, false),
         );
     }
+    all.extend(
+        table
+            .properties
+            .of_type
+            .map(|id| (Address::Table(table.name.clone()), id)),
+    );
     if let Some(view) = table.defining_view() {
         let whole = Address::Table(table.name.clone());
         all.retain(|(address, _)| !matches!(address, Address::Part(_, Part::Column, _)));

@@ -38,6 +38,7 @@ pub(super) fn prune(collection: &mut Collection) {
             checks.chain(references).any(|known| known == name)
         }
         Described::Key | Described::KeyIndex => collection.has_primary_key(),
+        Described::Policy(name) => collection.policies.all.iter().any(|own| own.name == *name),
     });
     collection.comments = comments;
 }
@@ -82,11 +83,14 @@ pub async fn comment(ddl: &DdlContext, comment: Comment, stop: &mut Stop) -> Res
         }
         Subject::Type(name) | Subject::Domain(name) => {
             let is_domain = matches!(comment.subject, Subject::Domain(_));
-            let may = |own: &UserType| ddl.owns(&own.access, "type", &own.name);
-            let held = user_type::find_and_lock(ddl, name, is_domain, may, stop).await?;
-            let mut changed = Arc::unwrap_or_clone(held.ok_or_else(|| user_type::undefined(name))?);
-            set(&mut changed.comments, Described::Object, text);
-            user_type::replace(ddl, changed).await?;
+            of_type(
+                ddl,
+                (name, is_domain),
+                |_| Ok(Described::Object),
+                text,
+                stop,
+            )
+            .await?;
         }
         Subject::Column(name) => column(ddl, name, text, stop).await?,
         Subject::Trigger { name, table } => {
@@ -106,6 +110,31 @@ pub async fn comment(ddl: &DdlContext, comment: Comment, stop: &mut Stop) -> Res
         Subject::Extension(name) => {
             super::object::extension::describe(ddl, &fold(name)?, text, stop).await?;
         }
+        Subject::Collation(name) => {
+            super::object::collation::describe(ddl, name, text, stop).await?
+        }
+        Subject::Statistics(name) => {
+            super::table::statistics::describe(ddl, name, text, stop).await?
+        }
+        Subject::Role(name) => super::role::describe(ddl, &fold(name)?, text, stop).await?,
+        Subject::Policy { name, table } => {
+            policy(ddl, fold(name)?, &relation(table)?, text, stop).await?
+        }
+        Subject::DomainConstraint { name, domain } => {
+            let name = fold(name)?;
+            let find = |own: &UserType| {
+                let mut checks = own.as_domain().into_iter().flat_map(|own| &own.checks);
+                let message = format!(
+                    "constraint \"{name}\" for domain {} does not exist",
+                    own.name
+                );
+                let found = checks
+                    .any(|check| check.name == name)
+                    .then(|| Described::Constraint(name.clone()));
+                found.ok_or_else(|| undefined(SqlState::UndefinedObject, message))
+            };
+            of_type(ddl, (domain, true), find, text, stop).await?;
+        }
         Subject::Schema(name) => namespace::describe(ddl, &fold(name)?, text, stop).await?,
         Subject::Database(name) => {
             let describe = |database: &mut nodedb_types::database::Database| {
@@ -121,11 +150,42 @@ pub async fn comment(ddl: &DdlContext, comment: Comment, stop: &mut Stop) -> Res
     Ok(Outcome::Done)
 }
 
+/// Of a type, or of the part of it that `find` returns.
+async fn of_type(
+    ddl: &DdlContext,
+    (name, is_domain): (&ObjectName, bool),
+    find: impl FnOnce(&UserType) -> Result<Described>,
+    text: Option<String>,
+    stop: &mut Stop,
+) -> Result<()> {
+    let may = |own: &UserType| ddl.owns(&own.access, "type", &own.name);
+    let held = user_type::find_and_lock(ddl, name, is_domain, may, stop).await?;
+    let mut changed = Arc::unwrap_or_clone(held.ok_or_else(|| user_type::undefined(name))?);
+    let what = find(&changed)?;
+    set(&mut changed.comments, what, text);
+    user_type::replace(ddl, changed).await
+}
+
+async fn policy(
+    ddl: &DdlContext,
+    name: String,
+    table: &RelationName,
+    text: Option<String>,
+    stop: &mut Stop,
+) -> Result<()> {
+    let collection = held(ddl, table, "table", stop).await?;
+    if !collection.policies.all.iter().any(|own| own.name == name) {
+        let message = format!("policy \"{name}\" for table \"{table}\" does not exist");
+        return Err(undefined(SqlState::UndefinedObject, message));
+    }
+    of_collection(ddl, &collection, Described::Policy(name), text).await
+}
+
 /// Fails with 42501 unless the role owns the object. It is called before anything is locked.
 fn check_may(ddl: &DdlContext, catalog: &Snapshot, subject: &Subject) -> Result<()> {
     let name = match subject {
         Subject::Table(name) | Subject::View(name) | Subject::Index(name) => name.clone(),
-        Subject::MaterializedView(name) => name.clone(),
+        Subject::MaterializedView(name) | Subject::Policy { table: name, .. } => name.clone(),
         Subject::Sequence(name) | Subject::Constraint { table: name, .. } => name.clone(),
         Subject::Column(name) => {
             let mut of = name.clone();
@@ -138,6 +198,10 @@ fn check_may(ddl: &DdlContext, catalog: &Snapshot, subject: &Subject) -> Result<
         | Subject::Schema(_)
         | Subject::Database(_)
         | Subject::Routine(_)
+        | Subject::Collation(_)
+        | Subject::Statistics(_)
+        | Subject::Role(_)
+        | Subject::DomainConstraint { .. }
         | Subject::Trigger { .. } => {
             return Ok(());
         }

@@ -204,7 +204,22 @@ impl DdlContext {
 }
 
 pub async fn run(ddl: &DdlContext, statement: GrantStatement, stop: &mut Stop) -> Result<Outcome> {
+    if let GrantStatement::Privileges { change, .. } | GrantStatement::Roles { change, .. } =
+        &statement
+        && let Some(by) = &change.by
+        && ddl.role(by)?.id != ddl.context.info.role
+    {
+        return Err(Failure::new(
+            SqlState::FeatureNotSupported,
+            "grantor must be current user",
+        ));
+    }
     match statement {
+        GrantStatement::Privileges {
+            what,
+            on: Objects::Types(names),
+            change,
+        } => super::object::user_type::grant(ddl, &what, &names, &change),
         GrantStatement::Privileges { what, on, change } => {
             on_objects(ddl, &what, &on, &change, stop).await
         }
@@ -407,14 +422,14 @@ async fn on_objects(
                 .collect::<Result<_>>()?
         }
         Objects::RoutinesIn(kind, schemas) => {
-            let is_other = |of: RoutineKind| kind.is_some_and(|kind| kind != of);
+            let is_other = |of: RoutineKind| kind.is_some_and(|kind| !kind.includes(of));
             let mut all = all_in(ddl, ObjectKind::Routine, schemas)?;
             all.retain(
                 |object| !matches!(object, Object::Routine(routine) if is_other(routine.kind)),
             );
             all
         }
-        Objects::Streams(_) => Vec::new(),
+        Objects::Streams(_) | Objects::Types(_) => Vec::new(),
     };
     let mut notices = Vec::new();
     for object in &objects {

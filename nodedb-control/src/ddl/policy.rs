@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use nodedb_types::access::{Policy, PolicyCommand};
+use nodedb_types::comment::Described;
 use nodedb_types::{Collection, Failure, RelationName, Result, RoleId, SqlState};
 use sqlparser::ast::{Expr, Ident};
 
@@ -203,7 +204,9 @@ pub async fn run(ddl: &DdlContext, statement: PolicyStatement, stop: &mut Stop) 
             if all.iter().any(|policy| policy.name == to) {
                 return Err(taken(&to, &table));
             }
-            all[at].name = to;
+            let old = std::mem::replace(&mut all[at].name, to.clone());
+            let text = changed.comments.remove(&Described::Policy(old));
+            super::comment::set(&mut changed.comments, Described::Policy(to), text);
         }
         Action::Drop { if_exists } => match found {
             Some(at) => {

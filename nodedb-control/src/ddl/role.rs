@@ -327,6 +327,19 @@ pub async fn set(
     Ok(Outcome::Done)
 }
 
+/// `COMMENT ON ROLE`.
+pub(super) async fn describe(
+    ddl: &DdlContext,
+    name: &str,
+    text: Option<String>,
+    stop: &mut Stop,
+) -> Result<()> {
+    let may = |role: &Role| check_may(ddl, role, None, "must have CREATEROLE privilege");
+    let mut role = held(ddl, name, may, stop).await?;
+    role.comment = text;
+    write(ddl, role).await
+}
+
 pub async fn rename(ddl: &DdlContext, name: &str, to: String, stop: &mut Stop) -> Result<Outcome> {
     check_name(&to)?;
     let may = |role: &Role| check_may(ddl, role, None, "permission denied to rename role");

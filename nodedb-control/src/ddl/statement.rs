@@ -7,7 +7,7 @@ use nodedb_sql::query::names_in;
 use nodedb_sql::statement::alter_table::ColumnChange;
 use nodedb_sql::statement::alter_table::Operation;
 use nodedb_sql::statement::alter_table::{AlterTable, RelationKind};
-use nodedb_sql::statement::grant::Owned;
+use nodedb_sql::statement::grant::{GrantStatement, Owned, Passing};
 use nodedb_sql::statement::role::RoleStatement;
 use nodedb_sql::statement::schema::SchemaStatement;
 use nodedb_sql::statement::sequence::{Action, SequenceStatement};
@@ -25,7 +25,7 @@ use super::stop::Stop;
 use super::table::definition::free_key_name;
 use super::table::partition;
 use super::table::{array, constraint, create, like, materialized, rename, rewrite, serial, topic};
-use super::table::{embedding, exclusion, history, period, property};
+use super::table::{embedding, exclusion, history, period, property, typed};
 use super::{comment, drop, grant, namespace, policy, role, sequence};
 
 /// Runs a schema statement other than `CREATE TABLE AS`. That one runs through [`rewrite::create_as`], because the session
@@ -192,8 +192,12 @@ async fn create_table(ddl: &DdlContext, table: &CreateTable, stop: &mut Stop) ->
             skip,
         );
     }
+    let of_type = table.of_type.as_ref();
     let mut expanded = match &table.partition_of {
         Some(of) => Box::pin(partition::definition(ddl, table, of, stop)).await?,
+        None if let Some(of) = of_type => {
+            like::expand(&typed::with_columns(table, of, &catalog)?, ddl)?
+        }
         None => budget::scope(|| like::expand(table, ddl))?,
     };
     let copied = std::mem::take(&mut expanded.indexes);
@@ -203,6 +207,9 @@ async fn create_table(ddl: &DdlContext, table: &CreateTable, stop: &mut Stop) ->
     // A collection of documents needs no columns, and is not the same as an empty table.
     if collection.columns.is_empty() && table.is_collection {
         return Err(Failure::unsupported("a collection without columns"));
+    }
+    if let Some(of) = of_type {
+        collection.properties.of_type = Some(typed::composite(&catalog, &of.name)?.0);
     }
     if let Some(by) = &table.partition_by {
         partition::set_key(ddl, &mut collection, by)?;
@@ -399,7 +406,18 @@ async fn change_role(
     let named = |name: &ast::Ident| role_name(name, &ddl.context.info);
     match statement {
         RoleStatement::Create { name, options } => {
-            role::create(ddl, name::fold(&name)?, options, stop).await
+            let members = options.members.clone().into_iter().zip([false, true]);
+            let outcome = role::create(ddl, name::fold(&name)?, options, stop).await?;
+            for (members, is_admin) in members.filter(|(all, _)| !all.is_empty()) {
+                let (roles, change) = (vec![name.clone()], Passing::to(members, is_admin));
+                Box::pin(grant::run(
+                    ddl,
+                    GrantStatement::Roles { roles, change },
+                    stop,
+                ))
+                .await?;
+            }
+            Ok(outcome)
         }
         RoleStatement::Alter { name, options } => {
             role::alter(ddl, &named(&name)?, options, stop).await

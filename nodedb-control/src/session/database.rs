@@ -230,7 +230,12 @@ impl Session {
         let value = settings.get(&name)?;
         // It could lock others out, give them another role, make their dumps hold past rows, or switch their
         // foreign keys off.
-        if ["session_authorization", "session_replication_role", "system_time"].contains(&name.as_str())
+        if [
+            "session_authorization",
+            "session_replication_role",
+            "system_time",
+        ]
+        .contains(&name.as_str())
             || name == "role" && matches!(statement, SchemaStatement::Database(_))
         {
             return Err(Failure::unsupported(format!(

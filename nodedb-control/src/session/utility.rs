@@ -386,6 +386,10 @@ impl Session {
                 value,
                 is_local,
             } => return self.set(name, value.as_deref(), *is_local),
+            SettingStatement::SetFromCurrent { name, is_local } => {
+                let value = self.settings.get(name)?;
+                return self.set(name, Some(&value), *is_local);
+            }
             SettingStatement::SetZoneOffset { interval, is_local } => {
                 return self.set("timezone", Some(&offset_hours(interval)?), *is_local);
             }

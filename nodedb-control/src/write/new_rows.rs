@@ -37,9 +37,15 @@ impl NewRows {
     ///
     /// Returns `None` if the table references itself, ignores its foreign keys, has an exclusion constraint or a deferrable unique constraint, or
     /// records its writes in a sync outbox.
-    pub fn new(context: &StatementContext, catalog: &Snapshot, collection: &Arc<Collection>) -> Option<NewRows> {
+    pub fn new(
+        context: &StatementContext,
+        catalog: &Snapshot,
+        collection: &Arc<Collection>,
+    ) -> Option<NewRows> {
         let indexes = || catalog.indexes_of(collection.id);
-        if catalog.references_reaching(collection).any(|(of, _)| of.id == collection.id)
+        if catalog
+            .references_reaching(collection)
+            .any(|(of, _)| of.id == collection.id)
             || !collection.references.is_empty() && are_ignored(context, collection)
             || collection.properties.subscribed.is_some()
             || indexes().any(|index| index.properties.exclusion.is_some())

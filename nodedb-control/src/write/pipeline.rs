@@ -265,7 +265,8 @@ impl Pipeline {
     fn enqueue(&mut self, written: Written) {
         match self.queue.iter_mut().find(|waiting| {
             trigger::fire_alike(waiting, &written)
-                && (waiting.role, &waiting.portion, waiting.is_move) == (written.role, &written.portion, written.is_move)
+                && (waiting.role, &waiting.portion, waiting.is_move)
+                    == (written.role, &written.portion, written.is_move)
         }) {
             Some(waiting) => {
                 waiting.affected += written.affected;

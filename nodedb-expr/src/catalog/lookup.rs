@@ -33,6 +33,9 @@ pub enum Definition {
     Body,
     PartitionKey,
     PartitionConstraint,
+    Statistics,
+    /// The columns and expressions of a statistics object.
+    StatisticsColumns,
 }
 
 /// A relation, with the information needed to check privileges on it.

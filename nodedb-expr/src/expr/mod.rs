@@ -10,6 +10,7 @@ pub mod compiled;
 pub(crate) mod equivalence;
 pub mod eval;
 pub mod fold;
+pub mod folding;
 pub mod list;
 pub mod partition;
 pub mod quantified;

@@ -94,6 +94,12 @@ pub(super) static FUNCTIONS: &[Function] = &[
     defined("pg_get_triggerdef", &[INT8, BOOL], |v, l| {
         definition(Definition::Trigger, v, l)
     }),
+    defined("pg_get_statisticsobjdef", &[INT8], |v, l| {
+        definition(Definition::Statistics, v, l)
+    }),
+    defined("pg_get_statisticsobjdef_columns", &[INT8], |v, l| {
+        definition(Definition::StatisticsColumns, v, l)
+    }),
     defined("pg_get_viewdef", &[INT8], view),
     defined("pg_get_viewdef", &[INT8, BOOL], view),
     defined("pg_get_viewdef", &[INT8, INT4], view),

@@ -6,6 +6,7 @@
 //! What needs the binder (aggregates, windows, `text_match`, catalog lookups) is resolved there.
 
 pub mod absent;
+mod accumulate;
 mod advisory;
 pub(crate) mod arithmetic;
 pub mod array;
@@ -364,6 +365,7 @@ static TABLES: &[&[Function]] = &[
     zone::FUNCTIONS,
     time_bucket::FUNCTIONS,
     sketch::FUNCTIONS,
+    accumulate::FUNCTIONS,
     json::FUNCTIONS,
     json_text::FUNCTIONS,
     document::FUNCTIONS,

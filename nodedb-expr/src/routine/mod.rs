@@ -4,6 +4,7 @@
 //! [`Callee`]. A simple function in SQL is then inlined. Any other call is sent to the session through [`Routines`],
 //! because its body may run statements.
 
+pub mod aggregate;
 mod event;
 mod internal;
 pub mod library;
@@ -199,6 +200,8 @@ pub struct Attributes {
     pub parallel: Parallel,
     pub cost: Option<f32>,
     pub rows: Option<f32>,
+    /// The definition of an aggregate. `None` for a function or a procedure.
+    pub aggregate: Option<aggregate::UserAggregate>,
 }
 
 impl Default for Attributes {
@@ -212,6 +215,7 @@ impl Default for Attributes {
             parallel: Parallel::Unsafe,
             cost: None,
             rows: None,
+            aggregate: None,
         }
     }
 }
@@ -324,6 +328,7 @@ impl Routine {
         let parameters = self.parameters.iter().map(|p| &p.declared);
         let named = parameters
             .chain([&self.returns])
+            .chain(self.attributes.aggregate.iter().map(|own| &own.state))
             .filter_map(|declared| match declared {
                 Declared::Named { name, .. } => Some(name),
                 _ => None,

@@ -58,7 +58,7 @@ impl Routine {
     pub fn result_text(&self, type_text: TypeText<'_>) -> Option<String> {
         let columns = self.parameters.iter().filter(|p| p.mode == Mode::Table);
         let columns: Vec<String> = columns.map(|column| named(column, type_text)).collect();
-        (self.kind == RoutineKind::Function).then(|| match self.returns_set {
+        (self.kind != RoutineKind::Procedure).then(|| match self.returns_set {
             true if !columns.is_empty() => format!("TABLE({})", columns.join(", ")),
             true => format!("SETOF {}", type_text(&self.returns)),
             false => type_text(&self.returns),
@@ -78,6 +78,16 @@ impl Routine {
     pub fn definition(&self, type_text: TypeText<'_>) -> String {
         let (kind, name) = (self.kind.name().to_uppercase(), qualified(&self.name));
         let arguments = self.arguments_text(true, type_text);
+        if let Some(aggregate) = &self.attributes.aggregate {
+            let arguments = if arguments.is_empty() {
+                "*"
+            } else {
+                &arguments
+            };
+            let clauses = self.aggregate_clauses(aggregate, type_text).join(", ");
+            // reason: it is shown to users and written to dumps; the server does not parse it.
+            return format!("CREATE OR REPLACE {kind} {name}({arguments}) ({clauses})\n");
+        }
         // reason: it is shown to users and written to dumps; the server does not parse it.
         let mut lines = vec![format!("CREATE OR REPLACE {kind} {name}({arguments})")];
         lines.extend(
@@ -102,6 +112,28 @@ impl Routine {
             format!("AS {tag}${}{tag}$", self.source)
         }));
         lines.join("\n") + "\n"
+    }
+
+    fn aggregate_clauses(
+        &self,
+        own: &super::aggregate::UserAggregate,
+        type_text: TypeText<'_>,
+    ) -> Vec<String> {
+        let clauses = [
+            Some(format!("SFUNC = {}", qualified(&own.transition.name))),
+            Some(format!("STYPE = {}", type_text(&own.state))),
+            own.initial
+                .as_ref()
+                .map(|text| format!("INITCOND = '{}'", text.replace('\'', "''"))),
+            own.finish
+                .as_ref()
+                .map(|own| format!("FINALFUNC = {}", qualified(&own.name))),
+            own.has_extra.then(|| "FINALFUNC_EXTRA".to_owned()),
+            (self.attributes.parallel == Parallel::Safe).then(|| "PARALLEL = SAFE".to_owned()),
+            (self.attributes.parallel == Parallel::Restricted)
+                .then(|| "PARALLEL = RESTRICTED".to_owned()),
+        ];
+        clauses.into_iter().flatten().collect()
     }
 
     /// The attributes that are not the default, each after a blank.

@@ -44,9 +44,7 @@ fn looked_up(
         | "pg_collation_is_visible" => {
             constant_for(binder, arguments, Value::Bool(true), DataType::Bool)
         }
-        "pg_get_statisticsobjdef"
-        | "pg_get_statisticsobjdef_columns"
-        | "pg_tablespace_location" => constant_for(binder, arguments, Value::Null, TEXT),
+        "pg_tablespace_location" => constant_for(binder, arguments, Value::Null, TEXT),
         // Files hold rows of all collections, so bytes are not known of one: NULL, as of an
         // object that there is not.
         "pg_relation_size"

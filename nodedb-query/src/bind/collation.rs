@@ -61,6 +61,13 @@ pub(super) fn text_of_key(key: Expr) -> Expr {
     call(&TEXT_OF_KEY, vec![key], DataType::Text(None))
 }
 
+/// The built-in collation that stands behind `name`, if a user has created that name.
+fn order_of(binder: &Binder<'_>, name: &str) -> Option<String> {
+    let mut all = binder.context.catalog.collations().into_iter();
+    all.find(|own| *own.name == *name)
+        .map(|own| own.order.clone())
+}
+
 /// Binds the expression `e COLLATE name`.
 pub(super) fn collate(
     binder: &mut Binder<'_>,
@@ -69,7 +76,9 @@ pub(super) fn collate(
 ) -> Result<Expr> {
     let bound = binder.typed(e)?;
     let of = bound.data_type();
-    let name = checked_collation(name, of)?.unwrap_or(DEFAULT.to_owned());
+    let created = |name: &str| order_of(binder, name);
+    let name = checked_collation(name, of, created)?.unwrap_or(DEFAULT.to_owned());
+    let name = created(&name).unwrap_or(name);
     if is_by_code_point(&name) && !binder.statement.rows.has_collations {
         return Ok(bound);
     }
@@ -99,13 +108,15 @@ pub(super) fn name_of(binder: &mut Binder<'_>, e: &ast::Expr) -> Result<Expr> {
 }
 
 /// Notes the collation that a column of a table was declared with.
-pub(super) fn declare(statement: &mut Statement, id: ColumnId, name: Option<&String>) {
+pub(super) fn declare(binder: &mut Binder<'_>, id: ColumnId, name: Option<&String>) {
     if let Some(name) = name {
+        let name = order_of(binder, name).unwrap_or_else(|| name.clone());
+        let statement = &mut binder.statement;
         statement.rows.has_collations = true;
         statement
             .rows
             .collations
-            .insert(id, Collation::Implicit(name.clone()));
+            .insert(id, Collation::Implicit(name));
     }
 }
 

@@ -190,7 +190,7 @@ pub(super) fn leaf_scan(
     indexes.retain(|index| super::relation::is_for_scans(index));
     let mut all = Vec::new();
     for (id, column) in columns.iter().zip(&table.columns) {
-        collation::declare(&mut binder.statement, *id, column.collation.as_ref());
+        collation::declare(binder, *id, column.collation.as_ref());
         binder
             .statement
             .columns

@@ -354,7 +354,7 @@ impl Binder<'_> {
                 .columns
                 .catalog_types
                 .extend(c.shown_as.map(|shown| (id, shown)));
-            collation::declare(&mut self.statement, id, c.collation.as_ref());
+            collation::declare(self, id, c.collation.as_ref());
             NamedColumn {
                 name: c.name.clone(),
                 id,

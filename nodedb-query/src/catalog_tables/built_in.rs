@@ -104,6 +104,10 @@ static ROUTINES: LazyLock<Vec<Signature>> = LazyLock::new(|| {
             ..Signature::new(name, "f", arguments, ANY_ELEMENT)
         });
     }
+    for (name, of, _) in nodedb_expr::routine::aggregate::operator_functions() {
+        let of = i64::from(of.oid());
+        all.push(Signature::new(&name, "f", vec![of; 2], of));
+    }
     let mut prefixes: Vec<String> = built_in_types()
         .into_iter()
         .map(|own| own.functions)
@@ -154,10 +158,11 @@ pub(super) fn procedures() -> impl Iterator<Item = Row> {
     })
 }
 
-fn aggregates(_: &Snapshot) -> Vec<Row> {
+fn aggregates(snapshot: &Snapshot) -> Vec<Row> {
     routines()
         .filter(|(_, own)| own.kind == "a")
         .map(|(oid, _)| row! { aggfnoid: oid, aggkind: "n" })
+        .chain(super::routine::aggregates(snapshot))
         .collect()
 }
 

@@ -27,6 +27,7 @@ pub(super) static TABLES: &[Table] = &[
 ];
 
 const DATABASE: &str = "pg_database";
+const ROLE: &str = "pg_authid";
 const RELATION: &str = "pg_class";
 const NAMESPACE: &str = "pg_namespace";
 const ROUTINE: &str = "pg_proc";
@@ -57,6 +58,18 @@ pub(crate) fn descriptions(catalog: &Arc<dyn Catalog>) -> Vec<Description> {
             Described::Column(at) => Some((own, RELATION, *at as i32 + 1)),
             Described::Key => Some((constraint_oid(&collection), CONSTRAINT, 0)),
             Described::KeyIndex => Some((key_index_oid(&collection), RELATION, 0)),
+            Described::Policy(name) => {
+                let at = collection
+                    .policies
+                    .all
+                    .iter()
+                    .position(|own| own.name == *name)?;
+                Some((
+                    nodedb_expr::oid::policy_oid(&collection, at),
+                    "pg_policy",
+                    0,
+                ))
+            }
             Described::Constraint(name) => {
                 let mut checks = collection.checks.iter();
                 let mut references = collection.references.iter();
@@ -92,7 +105,21 @@ pub(crate) fn descriptions(catalog: &Arc<dyn Catalog>) -> Vec<Description> {
         });
     }
     for own in catalog.user_types() {
-        add(&own.comments, &|_| Some((own.oid().into(), TYPE, 0)));
+        add(&own.comments, &|what| match what {
+            Described::Constraint(name) => {
+                let at = own
+                    .as_domain()?
+                    .checks
+                    .iter()
+                    .position(|check| check.name == *name)?;
+                Some((
+                    nodedb_expr::oid::domain_check_oid(own.id, at),
+                    CONSTRAINT,
+                    0,
+                ))
+            }
+            _ => Some((own.oid().into(), TYPE, 0)),
+        });
     }
     for namespace in catalog.namespaces() {
         add(&namespace.comments, &|_| {
@@ -111,7 +138,34 @@ pub(crate) fn descriptions(catalog: &Arc<dyn Catalog>) -> Vec<Description> {
         });
     }
     all.extend(outside_of_schemas(catalog));
+    all.extend(single_comments(catalog));
     all
+}
+
+/// The comments of roles, collations and statistics objects.
+fn single_comments(catalog: &Arc<dyn Catalog>) -> impl Iterator<Item = Description> {
+    let roles = catalog.roles().into_iter();
+    let roles = roles.map(|own| (i64::from(own.id.0), ROLE, own.comment.clone()));
+    let collations = catalog.collations().into_iter();
+    let collations = collations.map(|own| {
+        (
+            nodedb_expr::collation::oid(&own.name),
+            "pg_collation",
+            own.comment.clone(),
+        )
+    });
+    let statistics = super::extended_statistics::all(catalog).into_iter();
+    let statistics =
+        statistics.map(|(_, own)| (collection_oid(own.id), "pg_statistic_ext", own.comment));
+    let all = roles.chain(collations).chain(statistics);
+    all.filter_map(|(object, class, text)| {
+        Some(Description {
+            object,
+            class,
+            column: 0,
+            text: text?,
+        })
+    })
 }
 
 /// The comments of databases and extensions, and that which the schema `public` begins with.
@@ -161,7 +215,7 @@ fn rows(snapshot: &Snapshot, is_shared: bool) -> Vec<Row> {
     };
     descriptions(&snapshot.catalog)
         .into_iter()
-        .filter(|one| (one.class == DATABASE) == is_shared)
+        .filter(|one| [DATABASE, ROLE].contains(&one.class) == is_shared)
         .map(row)
         .collect()
 }

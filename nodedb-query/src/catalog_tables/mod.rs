@@ -18,6 +18,7 @@ mod definitions;
 mod deparse;
 mod depend;
 mod description;
+mod extended_statistics;
 mod extension;
 mod granted;
 mod index;
@@ -151,6 +152,7 @@ static TABLES: &[&[Table]] = &[
     definitions::TABLES,
     depend::TABLES,
     description::TABLES,
+    extended_statistics::TABLES,
     extension::TABLES,
     granted::TABLES,
     index::TABLES,

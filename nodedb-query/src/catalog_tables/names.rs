@@ -380,6 +380,10 @@ impl NameLookup for Lookup {
             Definition::PartitionConstraint => {
                 super::partition::constraint_definition(snapshot, self.table(oid)?)
             }
+            Definition::Statistics => super::extended_statistics::definition(snapshot, oid, true),
+            Definition::StatisticsColumns => {
+                super::extended_statistics::definition(snapshot, oid, false)
+            }
             Definition::View => Some(snapshot.printed_view(self.view(oid)?, layout)),
             Definition::WrappedView(width) => {
                 let layout = Layout {

@@ -126,6 +126,7 @@ fn table_class(
     let mut row = relation(snapshot, table_oid(table), &table.name, kind, &table.access);
     row.extend(row! {
         reltype: i64::from(of_type(table.id)),
+        reloftype: table.properties.of_type.map_or(0, |id| i64::from(of_type(id))),
         relam: if table.is_partitioned() { 0 } else { built_in::method_oid("heap") },
         relhassubclass: !snapshot.catalog.partitions(table).is_empty(),
         relispartition: table.bound().is_some(),

@@ -252,22 +252,29 @@ fn streams(snapshot: &Snapshot) -> Vec<Values> {
         .collect()
 }
 
-/// Returns the rows of `pg_collation`: the collations that sort by code point, and the locales that columns use.
+/// Returns the rows of `pg_collation`: the collations that sort by code point, the locales that columns use, and those
+/// that users have created.
 fn collations(snapshot: &Snapshot) -> Vec<Values> {
     let tables = snapshot.catalog.collections();
     let columns = tables.iter().flat_map(|table| &table.columns);
     let used = columns.filter_map(|column| column.collation.as_deref());
+    let created = snapshot.catalog.collations();
     let names: std::collections::BTreeSet<&str> = used
+        .chain(created.iter().map(|own| &*own.name))
         .chain(collation::BY_CODE_POINT.map(|(_, name)| name))
         .collect();
     let row = |name: &str| {
-        let locale = collation::locale(name).map(|locale| locale.to_string());
+        let own = created.iter().find(|own| *own.name == *name);
+        let locale =
+            collation::locale(own.map_or(name, |own| &own.order)).map(|locale| locale.to_string());
         let plain = locale.is_none().then_some("C");
         vec![
             oid(collation::oid(name)),
             text(name),
-            oid(PG_CATALOG_OID),
-            oid(OWNER_OID),
+            oid(own.map_or(PG_CATALOG_OID, |own| {
+                super::lookup::namespace_of(&snapshot.catalog, &own.name)
+            })),
+            own.map_or(oid(OWNER_OID), |own| super::access::owner_oid(&own.access)),
             text(if plain.is_some() { "c" } else { "i" }),
             YES,
             int(-1),

@@ -199,6 +199,7 @@ fn variadic_oid(snapshot: &Snapshot, routine: &Routine) -> i64 {
 /// A body that is not quoted has no source, as in PostgreSQL.
 fn source(routine: &Routine) -> Value {
     text(match routine.form {
+        _ if routine.kind == RoutineKind::Aggregate => "aggregate_dummy",
         Form::Quoted => &*routine.source,
         _ => "",
     })
@@ -209,7 +210,12 @@ fn procedures(snapshot: &Snapshot) -> Vec<Values> {
     let row = |routine: Arc<Routine>| {
         let attributes = &routine.attributes;
         let mut languages = LANGUAGES.iter();
-        let language = languages.find(|(name, _)| *name == routine.language.name());
+        let written_in = if attributes.aggregate.is_some() {
+            "internal"
+        } else {
+            routine.language.name()
+        };
+        let language = languages.find(|(name, _)| *name == written_in);
         let rows = if routine.returns_set { 1000.0 } else { 0.0 };
         let mut row = vec![
             oid(routine_oid(&routine)),
@@ -224,6 +230,7 @@ fn procedures(snapshot: &Snapshot) -> Vec<Values> {
             text(match routine.kind {
                 RoutineKind::Function => "f",
                 RoutineKind::Procedure => "p",
+                RoutineKind::Aggregate => "a",
             }),
             Value::Bool(attributes.is_security_definer),
             Value::Bool(attributes.is_leakproof),
@@ -254,6 +261,28 @@ fn procedures(snapshot: &Snapshot) -> Vec<Values> {
         row
     };
     snapshot.catalog.routines().into_iter().map(row).collect()
+}
+
+/// The rows of `pg_aggregate` for the aggregates that users have created.
+pub(super) fn aggregates(snapshot: &Snapshot) -> Vec<super::Row> {
+    let function = |own: &nodedb_expr::routine::aggregate::Support| {
+        own.id
+            .map_or_else(|| super::built_in::oid_of(&own.name), collection_oid)
+    };
+    let row = |routine: Arc<Routine>| {
+        let own = routine.attributes.aggregate.as_ref()?;
+        Some(row! {
+            aggfnoid: routine.oid(), aggkind: "n", aggtransfn: function(&own.transition),
+            aggfinalfn: own.finish.as_ref().map_or(0, function), aggfinalextra: own.has_extra, aggfinalmodify: "r",
+            aggmfinalmodify: "r", aggtranstype: type_oid(snapshot, &own.state), agginitval: own.initial.clone(),
+        })
+    };
+    snapshot
+        .catalog
+        .routines()
+        .into_iter()
+        .filter_map(row)
+        .collect()
 }
 
 /// The tables, views and other routines that must exist before each routine can be created.
@@ -347,10 +376,13 @@ fn routines(snapshot: &Snapshot) -> Vec<Values> {
 
     let row = |routine: Arc<Routine>| {
         let attributes = &routine.attributes;
-        let is_function = routine.kind == RoutineKind::Function;
+        let is_function = routine.kind != RoutineKind::Procedure;
         let mut row = specific(snapshot, &routine);
         row.extend([row[0].clone(), row[1].clone(), text(&*routine.name)]);
-        row.push(text(routine.kind.name().to_uppercase()));
+        row.push(match routine.kind {
+            RoutineKind::Aggregate => NULL,
+            kind => text(kind.name().to_uppercase()),
+        });
         row.extend(match is_function {
             true => described(snapshot, &routine.returns),
             false => [NULL, NULL, NULL],

@@ -20,7 +20,9 @@ pub(super) fn role_names(value: &str) -> Checked {
 impl Settings {
     /// Whether `session_replication_role` is `replica`.
     pub fn is_replica(&self) -> bool {
-        self.values.get(REPLICATION_ROLE).is_some_and(|role| role == "replica")
+        self.values
+            .get(REPLICATION_ROLE)
+            .is_some_and(|role| role == "replica")
     }
 
     /// Whether statements are forbidden to use user-defined views, because `restrict_nonsystem_relation_kind` includes

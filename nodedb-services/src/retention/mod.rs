@@ -188,7 +188,8 @@ impl Pass {
         }
         let catalog = session.catalog();
         let reaching = catalog.references_reaching(&self.table);
-        let reaching = Vec::from_iter(reaching.map(|(of, key)| (of, catalog.narrowed(key, &self.table))));
+        let reaching =
+            Vec::from_iter(reaching.map(|(of, key)| (of, catalog.narrowed(key, &self.table))));
         let mut guards = Vec::from_iter(reaching.iter().map(|(of, key)| (*of, key)));
         let mut keys = self.table.key.clone();
         keys.extend(guards.iter().flat_map(|(_, guard)| &guard.to_columns));

@@ -105,6 +105,8 @@ pub enum Operation {
     Attach(ObjectName, Option<Bound<Expr>>),
     Detach(ObjectName),
     Temporal(TemporalChange),
+    /// `OF type`, or `NOT OF` if `None`.
+    OfType(Option<ObjectName>),
 }
 
 #[derive(Debug, Clone, PartialEq)]
@@ -162,15 +164,7 @@ const ROW_SECURITY: [(&str, RowSecurity); 4] = [
 ];
 
 /// How PostgreSQL's other operations begin.
-const UNSUPPORTED: &[&str] = &[
-    "disable",
-    "enable",
-    "inherit",
-    "no inherit",
-    "not of",
-    "of",
-    "options",
-];
+const UNSUPPORTED: &[&str] = &["disable", "enable", "inherit", "no inherit", "options"];
 
 const GENERATED: [(&str, Identity); 2] = [
     ("SET GENERATED ALWAYS", Identity::Always),
@@ -351,7 +345,12 @@ fn property(parser: &mut Parser) -> ParseResult<Option<Operation>> {
         let name = parser.qualified_name()?;
         // Readers are never blocked, and writers only until the commit.
         parser.eat("concurrently");
+        parser.refuse(&["finalize"], " in DETACH PARTITION")?;
         Operation::Detach(name)
+    } else if parser.eat("of") {
+        Operation::OfType(Some(parser.qualified_name()?))
+    } else if parser.eat("not of") {
+        Operation::OfType(None)
     } else if parser.eat("cluster on") {
         Operation::ClusterOn(Some(parser.name()?))
     } else if parser.eat("set without cluster") {
@@ -568,6 +567,8 @@ impl Print for Operation {
             }
             Operation::ClusterOn(Some(index)) => out.put(("CLUSTER ON ", index)),
             Operation::ClusterOn(None) => out.put("SET WITHOUT CLUSTER"),
+            Operation::OfType(Some(name)) => out.put(("OF ", name)),
+            Operation::OfType(None) => out.put("NOT OF"),
             Operation::Keep => out.put("SET TABLESPACE pg_default"),
             Operation::Attach(name, bound) => {
                 out.put(("ATTACH PARTITION ", name, clause(" ", bound)))

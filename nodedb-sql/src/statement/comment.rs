@@ -34,6 +34,17 @@ pub enum Subject {
         table: ObjectName,
     },
     Routine(Signature),
+    Collation(ObjectName),
+    Statistics(ObjectName),
+    Role(Ident),
+    Policy {
+        name: Ident,
+        table: ObjectName,
+    },
+    DomainConstraint {
+        name: Ident,
+        domain: ObjectName,
+    },
 }
 
 #[derive(Debug, Clone, PartialEq)]
@@ -68,7 +79,14 @@ pub(super) fn comment(parser: &mut Parser) -> ParseResult<Statement> {
         }
         "extension" => Subject::Extension(parser.name()?),
         "column" => Subject::Column(parser.qualified_name()?),
-        "function" | "procedure" | "routine" => {
+        "collation" => Subject::Collation(parser.qualified_name()?),
+        "statistics" => Subject::Statistics(parser.qualified_name()?),
+        "role" => Subject::Role(parser.name()?),
+        "policy" => {
+            let (name, table) = parser.name_on_table()?;
+            Subject::Policy { name, table }
+        }
+        "aggregate" | "function" | "procedure" | "routine" => {
             parser.prev_token();
             let kind = routine::kind(parser)?;
             Subject::Routine(routine::signature(parser, kind)?)
@@ -76,11 +94,11 @@ pub(super) fn comment(parser: &mut Parser) -> ParseResult<Statement> {
         "constraint" => {
             let name = parser.name()?;
             parser.need("on")?;
-            if matches!(parser.ahead(1), Token::Word(_)) && !parser.sees("domain is") {
-                parser.refuse(&["domain"], "")?;
+            let is_named = matches!(parser.ahead(1), Token::Word(_)) && !parser.sees("domain is");
+            match (is_named && parser.eat("domain"), parser.qualified_name()?) {
+                (true, domain) => Subject::DomainConstraint { name, domain },
+                (false, table) => Subject::Constraint { name, table },
             }
-            let table = parser.qualified_name()?;
-            Subject::Constraint { name, table }
         }
         other => {
             let what = format!("COMMENT ON {}", other.to_uppercase());
@@ -111,6 +129,13 @@ impl Print for Comment {
             Subject::Type(name) => out.put(("TYPE ", name)),
             Subject::Domain(name) => out.put(("DOMAIN ", name)),
             Subject::Trigger { name, table } => out.put(("TRIGGER ", name, " ON ", table)),
+            Subject::Collation(name) => out.put(("COLLATION ", name)),
+            Subject::Statistics(name) => out.put(("STATISTICS ", name)),
+            Subject::Role(name) => out.put(("ROLE ", name)),
+            Subject::Policy { name, table } => out.put(("POLICY ", name, " ON ", table)),
+            Subject::DomainConstraint { name, domain } => {
+                out.put(("CONSTRAINT ", name, " ON DOMAIN ", domain))
+            }
             Subject::Extension(name) => out.put(("EXTENSION ", name)),
             Subject::Column(name) => out.put(("COLUMN ", name)),
             Subject::Constraint { name, table } => out.put(("CONSTRAINT ", name, " ON ", table)),

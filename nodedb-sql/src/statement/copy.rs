@@ -125,7 +125,7 @@ fn option(parser: &mut Parser) -> ParseResult<(String, CopyValue)> {
     let value = match parser.peek_token_ref().token {
         ref token if is_end(token) => CopyValue::None,
         Token::LParen => CopyValue::Columns(parser.names()?),
-        Token::Mul => return unsupported("* in an option of COPY"),
+        Token::Mul => CopyValue::Text(parser.next_token().to_string()),
         _ => CopyValue::Text(text(parser)?),
     };
     Ok((name, value))
@@ -168,8 +168,14 @@ fn old_options(parser: &mut Parser, with: bool) -> ParseResult<Vec<(String, Copy
         } else if parser.eat("force null") {
             add("force_null", list(parser)?);
         } else if parser.eat("force quote") {
-            parser.refuse(&["*"], " in an option of COPY")?;
-            add("force_quote", list(parser)?);
+            add(
+                "force_quote",
+                if parser.eat("*") {
+                    word("*")
+                } else {
+                    list(parser)?
+                },
+            );
         } else {
             let names = ["delimiter", "null", "quote", "escape", "encoding"];
             let Some(name) = names.into_iter().find(|name| parser.eat(name)) else {

@@ -27,11 +27,7 @@ pub(super) fn create(parser: &mut Parser) -> ParseResult<Statement> {
         let is_repeated = if parser.eat("schema") {
             schema.replace(parser.name()?).is_some()
         } else if parser.eat("version") {
-            let written = match parser.ahead(0) {
-                Token::Word(_) => lowered(&parser.name()?),
-                _ => parser.string()?,
-            };
-            version.replace(written).is_some()
+            version.replace(self::version(parser)?).is_some()
         } else if parser.eat("cascade") {
             // No extension here requires another one.
             std::mem::replace(&mut cascades, true)
@@ -63,5 +59,35 @@ impl Print for CreateExtension {
         if let Some(version) = &self.version {
             out.put((" VERSION ", Literal(version)));
         }
+    }
+}
+
+/// `ALTER EXTENSION name UPDATE [TO version]`.
+#[derive(Debug, Clone, PartialEq)]
+pub struct UpdateExtension {
+    pub name: Ident,
+    pub version: Option<String>,
+}
+
+pub(super) fn alter(parser: &mut Parser) -> ParseResult<Statement> {
+    parser.need("alter extension")?;
+    let name = parser.name()?;
+    parser.refuse(&["add", "drop", "set schema"], " in ALTER EXTENSION")?;
+    parser.need("update")?;
+    let version = parser.after("to", version)?;
+    Ok(super::object::ObjectStatement::UpdateExtension(UpdateExtension { name, version }).into())
+}
+
+fn version(parser: &mut Parser) -> ParseResult<String> {
+    match parser.ahead(0) {
+        Token::Word(_) => Ok(lowered(&parser.name()?)),
+        _ => parser.string(),
+    }
+}
+
+impl Print for UpdateExtension {
+    fn print(&self, out: &mut Printer<'_>) {
+        let version = self.version.as_ref().map(|own| (" TO ", Literal(own)));
+        out.put(("ALTER EXTENSION ", &self.name, " UPDATE", version));
     }
 }

@@ -31,7 +31,7 @@ pub(super) fn any(parser: &mut Parser) -> ParseResult<Statement> {
     if stream::is_read(parser) {
         return stream::read(parser);
     }
-    let mut statement = data(parser)?;
+    let mut statement = setting::update(parser)?.map_or_else(|| data(parser), Ok)?;
     if let ast::Statement::Query(query) = &mut statement
         && let Some(into) = take_into(&mut query.body)
     {

@@ -67,7 +67,13 @@ pub(super) fn alter(parser: &mut Parser) -> ParseResult<Statement> {
         }
         .into());
     }
-    parser.refuse(&["set tablespace", "refresh"], " in ALTER DATABASE")?;
+    if parser.eat("refresh collation version")
+        || parser
+            .after("set tablespace", super::table::tablespace)?
+            .is_some()
+    {
+        return statement(name, Action::Alter(Options::new()));
+    }
     let action = if let Some(to) = parser.after("rename to", Grammar::name)? {
         Action::Rename(to)
     } else if let Some(setting) = stored_setting(parser)? {

@@ -71,6 +71,8 @@ pub struct Passing {
     /// revoked.
     pub option: bool,
     pub cascade: bool,
+    /// The role after `GRANTED BY`.
+    pub by: Option<Ident>,
 }
 
 #[derive(Debug, Clone, PartialEq)]
@@ -81,6 +83,8 @@ pub enum Objects {
     Databases(Vec<Ident>),
     Streams(Vec<Ident>),
     Models(Vec<Ident>),
+    /// Types or domains.
+    Types(Vec<ObjectName>),
     /// All tables or sequences in these schemas.
     AllIn(ObjectKind, Vec<Ident>),
     Routines(Vec<Signature>),
@@ -226,15 +230,10 @@ fn objects(parser: &mut Parser) -> ParseResult<Objects> {
     if parser.eat("change stream") || parser.eat("stream") {
         return Ok(Objects::Streams(idents(parser)?));
     }
-    for other in [
-        "type",
-        "domain",
-        "language",
-        "large",
-        "foreign",
-        "tablespace",
-        "parameter",
-    ] {
+    if is_named && (parser.eat("type") || parser.eat("domain")) {
+        return Ok(Objects::Types(names(parser)?));
+    }
+    for other in ["language", "large", "foreign", "tablespace", "parameter"] {
         if is_named && parser.eat(other) {
             let what = format!("a privilege on a {other}");
             return unsupported(what);
@@ -256,16 +255,14 @@ fn passing(parser: &mut Parser, is_grant: bool, only_option: bool) -> ParseResul
     if is_grant {
         option = parser.eat("with grant option") || parser.eat("with admin option");
     }
-    if parser.eat("granted by") {
-        parser.name()?;
-        return unsupported("GRANTED BY");
-    }
+    let by = parser.after("granted by", Grammar::name)?;
     let cascade = !is_grant && parser.cascade();
     Ok(Passing {
         is_grant,
         roles,
         option,
         cascade,
+        by,
     })
 }
 
@@ -397,6 +394,17 @@ impl Print for GrantStatement {
 }
 
 impl Passing {
+    /// A grant to `roles`, with the grant or admin option if `option`.
+    pub fn to(roles: Vec<Ident>, option: bool) -> Passing {
+        Passing {
+            is_grant: true,
+            roles,
+            option,
+            cascade: false,
+            by: None,
+        }
+    }
+
     /// Prints the whole `GRANT` or `REVOKE`. `option`: the word before `OPTION`.
     fn put(&self, what: impl Print, option: &str, out: &mut Printer<'_>) {
         let option = self.option.then_some(option);
@@ -408,9 +416,15 @@ impl Passing {
                 &self.roles,
                 option.map(|word| (" WITH ", word, " OPTION")),
             ));
+            out.put(crate::print::clause(" GRANTED BY ", &self.by));
         } else {
             out.put(("REVOKE ", option.map(|word| (word, " OPTION FOR ")), what));
-            out.put((" FROM ", &self.roles, when(self.cascade, " CASCADE")));
+            out.put((
+                " FROM ",
+                &self.roles,
+                crate::print::clause(" GRANTED BY ", &self.by),
+                when(self.cascade, " CASCADE"),
+            ));
         }
     }
 }
@@ -432,6 +446,7 @@ impl Print for Objects {
             Objects::Schemas(names) => out.put(("SCHEMA ", names)),
             Objects::Databases(names) => out.put(("DATABASE ", names)),
             Objects::Streams(names) => out.put(("CHANGE STREAM ", names)),
+            Objects::Types(names) => out.put(("TYPE ", names)),
             Objects::Models(names) => out.put(("MODEL ", names)),
             Objects::AllIn(kind, schemas) => {
                 out.put((

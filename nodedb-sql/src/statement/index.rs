@@ -9,7 +9,7 @@ use super::alter_table::{self, AlterTable, Operation, RelationKind};
 use super::schema::SchemaStatement;
 use super::table;
 use super::table::{Options, options, put_options};
-use crate::grammar::{Grammar, ParseResult, invalid, is_any, unsupported};
+use crate::grammar::{Grammar, ParseResult, invalid, is_any};
 use crate::print::{Print, Printer, clause, items, when};
 
 #[derive(Debug, Clone, PartialEq)]
@@ -129,6 +129,10 @@ pub enum Reindex {
     Table(ObjectName),
     Schema(Ident),
     Database(Ident),
+    /// `REINDEX SYSTEM`, which has nothing to do: the catalog has no indexes.
+    System(Ident),
+    /// `CLUSTER` without a table, which has nothing to do either.
+    Clustered,
 }
 
 pub(super) fn reindex(parser: &mut Parser) -> ParseResult<Statement> {
@@ -136,8 +140,7 @@ pub(super) fn reindex(parser: &mut Parser) -> ParseResult<Statement> {
     if parser.sees("(") {
         skip_command_options(parser)?;
     }
-    parser.refuse(&["system"], " in REINDEX")?;
-    let Some(kind) = ["index", "table", "schema", "database"]
+    let Some(kind) = ["index", "table", "schema", "database", "system"]
         .into_iter()
         .find(|kind| parser.eat(kind))
     else {
@@ -148,6 +151,7 @@ pub(super) fn reindex(parser: &mut Parser) -> ParseResult<Statement> {
         "index" => Reindex::Index(parser.qualified_name()?),
         "table" => Reindex::Table(parser.qualified_name()?),
         "schema" => Reindex::Schema(parser.name()?),
+        "system" => Reindex::System(parser.name()?),
         _ => Reindex::Database(parser.name()?),
     })
     .into())
@@ -177,10 +181,18 @@ pub(super) fn cluster(parser: &mut Parser) -> ParseResult<Statement> {
         skip_command_options(parser)?;
     }
     if parser.is_at_end() {
-        return unsupported("CLUSTER without a table");
+        return Ok(SchemaStatement::Reindex(Reindex::Clustered).into());
     }
-    let name = parser.qualified_name()?;
-    let index = parser.after("using", Grammar::name)?;
+    // The old syntax is `CLUSTER index ON table`.
+    let (index, name) = match is_any(parser.ahead(1), "on") {
+        true => parser
+            .name_on_table()
+            .map(|(index, name)| (Some(index), name))?,
+        false => {
+            let name = parser.qualified_name()?;
+            (parser.after("using", Grammar::name)?, name)
+        }
+    };
     Ok(SchemaStatement::AlterTable(AlterTable {
         kind: RelationKind::Table,
         name,
@@ -196,6 +208,8 @@ impl Print for Reindex {
         match self {
             Reindex::Index(name) => out.put(("REINDEX INDEX ", name)),
             Reindex::Table(name) => out.put(("REINDEX TABLE ", name)),
+            Reindex::System(name) => out.put(("REINDEX SYSTEM ", name)),
+            Reindex::Clustered => out.put("CLUSTER"),
             Reindex::Schema(name) => out.put(("REINDEX SCHEMA ", name)),
             Reindex::Database(name) => out.put(("REINDEX DATABASE ", name)),
         }

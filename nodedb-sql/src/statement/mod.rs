@@ -5,10 +5,12 @@
 //! family of statements.
 
 pub mod access_token;
+pub mod aggregate;
 pub mod alter_table;
 pub mod array;
 pub mod block;
 pub mod build;
+pub mod collation;
 pub mod comment;
 pub mod consumer;
 pub mod copy;
@@ -33,6 +35,7 @@ pub mod schema;
 pub mod sequence;
 pub mod setting;
 mod source;
+pub mod statistics;
 pub mod stream;
 pub mod subscription;
 mod syntax;

@@ -9,7 +9,8 @@ use super::schema::{self, DropKind, SchemaStatement};
 use crate::grammar::{Grammar, ParseResult};
 use crate::print::{Print, Printer};
 
-/// A statement that creates or alters a consumer group, a webhook, a model, a schedule or a property graph.
+/// A statement that creates or alters a consumer group, a webhook, a model, a schedule, a property graph, a collation, a
+/// statistics object or an extension.
 #[derive(Debug, Clone, PartialEq)]
 pub enum ObjectStatement {
     Group(super::topic::GroupStatement),
@@ -17,6 +18,9 @@ pub enum ObjectStatement {
     Model(super::model::ModelStatement),
     Schedule(super::schedule::ScheduleStatement),
     Graph(super::property_graph::GraphStatement),
+    Collation(super::collation::CollationStatement),
+    Statistics(super::statistics::StatisticsStatement),
+    UpdateExtension(super::create_extension::UpdateExtension),
 }
 
 impl From<ObjectStatement> for Statement {
@@ -41,6 +45,9 @@ impl Print for ObjectStatement {
             ObjectStatement::Model(statement) => out.put(statement),
             ObjectStatement::Schedule(statement) => out.put(statement),
             ObjectStatement::Graph(statement) => out.put(statement),
+            ObjectStatement::Collation(statement) => out.put(statement),
+            ObjectStatement::Statistics(statement) => out.put(statement),
+            ObjectStatement::UpdateExtension(statement) => out.put(statement),
         }
     }
 }

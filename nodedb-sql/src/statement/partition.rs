@@ -40,7 +40,20 @@ pub(super) fn by(parser: &mut Parser) -> ParseResult<PartitionBy> {
 
 /// Reads what follows `PARTITION OF`.
 pub(super) fn of(parser: &mut Parser, table: &mut CreateTable) -> ParseResult<PartitionOf> {
-    let (parent, mut columns) = (parser.qualified_name()?, Vec::new());
+    Ok(PartitionOf {
+        parent: parser.qualified_name()?,
+        columns: elements(parser, table)?,
+        bound: bound(parser)?,
+    })
+}
+
+/// Reads the optional list of a table that gets its columns from elsewhere. Adds the constraints to `table`, and returns
+/// the clauses of columns.
+pub(super) fn elements(
+    parser: &mut Parser,
+    table: &mut CreateTable,
+) -> ParseResult<Vec<(Ident, Vec<ColumnClause>)>> {
+    let mut columns = Vec::new();
     let mut element = |parser: &mut Parser| {
         if table::sees_constraint(parser) {
             table.constraints.push(table::constraint(parser)?);
@@ -55,11 +68,7 @@ pub(super) fn of(parser: &mut Parser, table: &mut CreateTable) -> ParseResult<Pa
     if parser.sees("(") {
         parser.in_parentheses(|parser| parser.list(&mut element))?;
     }
-    Ok(PartitionOf {
-        parent,
-        columns,
-        bound: bound(parser)?,
-    })
+    Ok(columns)
 }
 
 /// Parses a partition bound: `DEFAULT` or `FOR VALUES …`.
@@ -119,23 +128,28 @@ impl Print for PartitionBy {
 impl PartitionOf {
     /// Prints the `PARTITION OF` clause. `constraints` are the table constraints of the new partition.
     pub(super) fn put(&self, constraints: &[table::Constraint], out: &mut Printer<'_>) {
-        let columns: Vec<_> = self
-            .columns
-            .iter()
-            .map(|(name, clauses)| (name, Spaced(clauses)))
-            .collect();
-        let columns = columns.iter().map(|column| column as &dyn Print);
-        let elements: Vec<_> = columns
-            .chain(constraints.iter().map(|own| own as _))
-            .collect();
-        out.put((
-            " PARTITION OF ",
-            &self.parent,
-            crate::print::items(" (", &elements, ")"),
-            " ",
-            &self.bound,
-        ));
+        out.put((" PARTITION OF ", &self.parent));
+        put_elements(&self.columns, constraints, out);
+        out.put((" ", &self.bound));
     }
+}
+
+/// Prints the list that [`elements`] reads, unless it is empty.
+pub(super) fn put_elements(
+    columns: &[(Ident, Vec<ColumnClause>)],
+    constraints: &[table::Constraint],
+    out: &mut Printer<'_>,
+) {
+    let columns = Vec::from_iter(
+        columns
+            .iter()
+            .map(|(name, clauses)| (name, Spaced(clauses))),
+    );
+    let columns = columns.iter().map(|column| column as &dyn Print);
+    let elements: Vec<_> = columns
+        .chain(constraints.iter().map(|own| own as _))
+        .collect();
+    out.put(crate::print::items(" (", &elements, ")"));
 }
 
 impl Print for Bound<Expr> {

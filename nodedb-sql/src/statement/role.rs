@@ -10,6 +10,7 @@ use sqlparser::tokenizer::Token;
 
 use super::Statement;
 use super::database::{StoredSetting, stored_setting};
+use super::grant::{GrantStatement, Passing};
 use super::schema::SchemaStatement;
 use crate::grammar::{Grammar, ParseResult, invalid, is_any, unsupported};
 use crate::print::clause;
@@ -52,6 +53,8 @@ pub struct Options {
     pub valid_until: Option<String>,
     /// The roles that a new role becomes a member of.
     pub in_roles: Vec<Ident>,
+    /// The roles that become members of a new role: first those without the admin option, then those with it.
+    pub members: [Vec<Ident>; 2],
 }
 
 impl Options {
@@ -103,8 +106,20 @@ pub(super) fn create(parser: &mut Parser) -> ParseResult<Statement> {
 }
 
 pub(super) fn alter(parser: &mut Parser) -> ParseResult<Statement> {
+    let is_group = parser.sees("alter group");
     begin(parser)?;
     let name = parser.name()?;
+    if is_group && let Some(is_grant) = parser.choose(&[("add user", true), ("drop user", false)]) {
+        let change = Passing {
+            is_grant,
+            ..Passing::to(parser.list(Grammar::name)?, false)
+        };
+        return Ok(GrantStatement::Roles {
+            roles: vec![name],
+            change,
+        }
+        .into());
+    }
     if let Some(to) = parser.after("rename to", Grammar::name)? {
         return Ok(SchemaStatement::Role(RoleStatement::Rename { name, to }).into());
     }
@@ -122,9 +137,12 @@ pub(super) fn alter(parser: &mut Parser) -> ParseResult<Statement> {
             .into());
         }
         None if database.is_some() => return parser.unexpected("SET or RESET"),
-        None => parser.refuse(&["add", "drop"], " in ALTER ROLE")?,
+        None => {}
     }
     let options = options(parser)?;
+    if options.members.iter().any(|all| !all.is_empty()) {
+        return unsupported("a list of members in ALTER ROLE");
+    }
     if !options.in_roles.is_empty() {
         return invalid("syntax error at or near \"IN\"");
     }
@@ -170,9 +188,12 @@ fn options(parser: &mut Parser) -> ParseResult<Options> {
         } else if parser.eat("in role") || parser.eat("in group") {
             once(options.in_roles.is_empty())?;
             options.in_roles = parser.list(Grammar::name)?;
-        } else if ["in", "role", "admin", "user", "sysid"].contains(&&*next) {
-            let what = format!("{} in a statement about a role", next.to_uppercase());
-            return unsupported(what);
+        } else if let Some(at) = parser.choose(&[("role", 0), ("user", 0), ("admin", 1)]) {
+            once(options.members[at].is_empty())?;
+            options.members[at] = parser.list(Grammar::name)?;
+        } else if parser.eat("sysid") {
+            // PostgreSQL ignores it too.
+            parser.parse_literal_uint()?;
         } else {
             return Ok(options);
         }
@@ -229,5 +250,9 @@ impl Print for Options {
                 .map(|time| (" VALID UNTIL ", Literal(time))),
         );
         out.put(items(" IN ROLE ", &self.in_roles, ""));
+        out.put((
+            items(" ROLE ", &self.members[0], ""),
+            items(" ADMIN ", &self.members[1], ""),
+        ));
     }
 }

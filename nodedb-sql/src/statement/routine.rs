@@ -28,20 +28,28 @@ pub enum RoutineStatement {
 pub enum RoutineKind {
     Function,
     Procedure,
+    Aggregate,
 }
 
 impl RoutineKind {
-    /// Returns `function` or `procedure`, for use in messages.
+    /// Whether a statement about routines of this kind can name one of the kind `other`. An aggregate is a function too.
+    pub fn includes(self, other: RoutineKind) -> bool {
+        self == other || (self, other) == (RoutineKind::Function, RoutineKind::Aggregate)
+    }
+
+    /// Returns `function`, `procedure` or `aggregate`, for use in messages.
     pub fn name(self) -> &'static str {
         match self {
             RoutineKind::Function => "function",
             RoutineKind::Procedure => "procedure",
+            RoutineKind::Aggregate => "aggregate",
         }
     }
 }
 
-/// `None` stands for both kinds.
-const KINDS: [(&str, Option<RoutineKind>); 3] = [
+/// `None` stands for all kinds.
+const KINDS: [(&str, Option<RoutineKind>); 4] = [
+    ("AGGREGATE", Some(RoutineKind::Aggregate)),
     ("FUNCTION", Some(RoutineKind::Function)),
     ("PROCEDURE", Some(RoutineKind::Procedure)),
     ("ROUTINE", None),
@@ -132,6 +140,8 @@ pub enum Body {
     Return(Box<Expr>),
     /// A `BEGIN ATOMIC` body of queries and writes. A `RETURN` in it is stored as a `SELECT`.
     Atomic(Vec<ast::Statement>),
+    /// The clauses of `CREATE AGGREGATE`.
+    Aggregate(Box<super::aggregate::Clauses>),
 }
 
 #[derive(Debug, Clone, PartialEq)]
@@ -254,7 +264,7 @@ pub(super) fn alter(parser: &mut Parser) -> ParseResult<Statement> {
         Alteration::SetSchema(parser.name()?)
     } else {
         let options = options(parser, false)?;
-        if options.is_empty() {
+        if options.is_empty() || kind == Some(RoutineKind::Aggregate) {
             return parser.unexpected("an option");
         }
         parser.eat("restrict");
@@ -284,7 +294,12 @@ pub(super) fn kind(parser: &mut Parser) -> ParseResult<Option<RoutineKind>> {
 
 pub(super) fn signature(parser: &mut Parser, kind: Option<RoutineKind>) -> ParseResult<Signature> {
     let name = parser.qualified_name()?;
-    let parameters = parser.sees("(").then(|| parameters(parser, false));
+    let parameters = match kind {
+        Some(RoutineKind::Aggregate) => {
+            Some(super::aggregate::parameters(parser).map(|(all, _)| all))
+        }
+        _ => parser.sees("(").then(|| parameters(parser, false)),
+    };
     Ok(Signature {
         kind,
         name,
@@ -300,11 +315,14 @@ fn parameters(parser: &mut Parser, has_defaults: bool) -> ParseResult<Vec<Parame
 }
 
 /// `[mode] [name] [mode] type [DEFAULT value]`.
-fn parameter(parser: &mut Parser, has_default: bool) -> ParseResult<ParameterDefinition> {
+pub(super) fn parameter(
+    parser: &mut Parser,
+    has_default: bool,
+) -> ParseResult<ParameterDefinition> {
     let mut mode = parser.choose(&MODES);
     // Only what follows tells a name from a type: `timestamp with time zone`, but `timestamp text`.
     let start = parser.index();
-    let is_type = type_name(parser).is_ok() && is_any(parser.ahead(0), ", ) = default");
+    let is_type = type_name(parser).is_ok() && is_any(parser.ahead(0), ", ) = default order");
     while parser.index() > start {
         parser.prev_token();
     }
@@ -320,7 +338,7 @@ fn parameter(parser: &mut Parser, has_default: bool) -> ParseResult<ParameterDef
     })
 }
 
-fn type_name(parser: &mut Parser) -> ParseResult<TypeName> {
+pub(super) fn type_name(parser: &mut Parser) -> ParseResult<TypeName> {
     let dots = (0..).take_while(|at| is(parser.ahead(2 * at + 1), "."));
     let after = 2 * dots.count() + 1;
     if *parser.ahead(after) != Token::Mod {
@@ -510,6 +528,7 @@ impl Print for Body {
     fn print(&self, out: &mut Printer<'_>) {
         match self {
             Body::Return(value) => out.put(("RETURN ", value)),
+            Body::Aggregate(clauses) => out.put(&**clauses),
             Body::Atomic(statements) => {
                 out.put("BEGIN ATOMIC ");
                 statements.iter().for_each(|one| out.put((one, "; ")));

@@ -127,6 +127,11 @@ pub enum SettingStatement {
         interval: String,
         is_local: bool,
     },
+    /// `SET name FROM CURRENT`.
+    SetFromCurrent {
+        name: String,
+        is_local: bool,
+    },
     /// `RESET name`, or `RESET ALL` if `None`.
     Reset(Option<String>),
     Show(Option<String>),
@@ -171,11 +176,11 @@ pub(super) fn set(parser: &mut Parser) -> ParseResult<Statement> {
     if !is_named(parser) && !parser.sees("session authorization") {
         is_local = parser.choose(&[("local", true), ("session", false)]) == Some(true);
     }
-    parser.refuse(&["xml option"], " in SET")?;
     // Settings with words of their own, and the word that means their default.
     let special = [
         ("time zone", ("timezone", "local")),
         ("names", ("client_encoding", "default")),
+        ("xml option", ("xmloption", "default")),
         ("role", ("role", "none")),
         (
             "session authorization",
@@ -195,7 +200,9 @@ pub(super) fn set(parser: &mut Parser) -> ParseResult<Statement> {
         Some((name, default)) => (name.to_owned(), default),
         None => {
             let name = option_name(parser)?;
-            parser.refuse(&["from current"], " in SET")?;
+            if parser.eat("from current") {
+                return Ok(SettingStatement::SetFromCurrent { name, is_local }.into());
+            }
             if !parser.eat("=") {
                 parser.need("to")?;
             }
@@ -216,6 +223,26 @@ pub(super) fn set(parser: &mut Parser) -> ParseResult<Statement> {
         is_local,
     }
     .into())
+}
+
+/// Parses `UPDATE pg_settings SET setting = …`, if that comes next. As in PostgreSQL, it calls `set_config` for each row.
+pub(super) fn update(parser: &mut Parser) -> ParseResult<Option<ast::Statement>> {
+    if !parser.eat("update pg_settings set setting =")
+        && !parser.eat("update pg_catalog . pg_settings set setting =")
+    {
+        return Ok(None);
+    }
+    let value = crate::build::Sql::expression(&parser.expr()?);
+    let condition = parser.after("where", Grammar::expr)?;
+    let condition = condition.map_or(crate::sql!("true"), |own| {
+        crate::build::Sql::expression(&own)
+    });
+    let query = crate::sql!(
+        "SELECT set_config(name, CAST({} AS text), false) FROM pg_catalog.pg_settings WHERE {}",
+        value,
+        condition
+    );
+    Ok(Some(query.tree()?))
 }
 
 /// `is_name`: the value is quoted where a list of names needs that.
@@ -287,6 +314,9 @@ impl Print for SettingStatement {
             }
             SettingStatement::SetZoneOffset { interval, is_local } => {
                 out.put((set(is_local), "TIME ZONE INTERVAL ", Literal(interval)));
+            }
+            SettingStatement::SetFromCurrent { name, is_local } => {
+                out.put((set(is_local), Name(name), " FROM CURRENT"))
             }
             SettingStatement::Discard(what) => out.put(what.tag()),
         }

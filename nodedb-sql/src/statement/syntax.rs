@@ -119,6 +119,7 @@ pub const STATEMENTS: &[Syntax] = &[
     row("cluster", index::cluster, "CLUSTER", Schema, "Records the index, but does not reorder the rows."),
     row("drop index", schema::drop, "DROP INDEX", Schema, "Drops indexes."),
     row("create view", view::create, "CREATE VIEW", Schema, "Creates or replaces a view."),
+    row("create recursive view", view::create, "CREATE VIEW", Schema, "Creates a view whose query reads the view itself."),
     row("alter view", alter_table::alter, "ALTER VIEW", Schema, "Changes the name, the schema, the options or the owner of a view."),
     row("drop view", object::drop, "DROP VIEW", Schema, "Drops views."),
     row("create materialized view", view::create_materialized, "CREATE MATERIALIZED VIEW", Schema, "Stores the rows of a query."),
@@ -136,6 +137,15 @@ pub const STATEMENTS: &[Syntax] = &[
     row("drop function", routine::drop, "DROP FUNCTION", Schema, "Drops functions."),
     row("drop procedure", routine::drop, "DROP PROCEDURE", Schema, "Drops procedures."),
     row("drop routine", routine::drop, "DROP ROUTINE", Schema, "Drops functions or procedures."),
+    row("create aggregate", super::aggregate::create, "CREATE AGGREGATE", Schema, "Creates or replaces an aggregate function from a transition function and a final function."),
+    row("alter aggregate", routine::alter, "ALTER AGGREGATE", Schema, "Changes the name, the schema or the owner of an aggregate."),
+    row("drop aggregate", routine::drop, "DROP AGGREGATE", Schema, "Drops aggregates."),
+    row("create collation", super::collation::create, "CREATE COLLATION", Schema, "Names the order of a locale."),
+    row("alter collation", super::collation::alter, "ALTER COLLATION", Schema, "Changes the name, the schema or the owner of a collation."),
+    row("drop collation", object::drop, "DROP COLLATION", Schema, "Drops collations."),
+    row("create statistics", super::statistics::create, "CREATE STATISTICS", Schema, "Records a statistics object. The planner does not need one."),
+    row("alter statistics", super::statistics::alter, "ALTER STATISTICS", Schema, "Changes the name or the target of a statistics object."),
+    row("drop statistics", super::statistics::drop, "DROP STATISTICS", Schema, "Drops statistics objects."),
     row("create sequence", sequence::create, "CREATE SEQUENCE", Schema, "Creates a sequence."),
     row("alter sequence", sequence::alter, "ALTER SEQUENCE", Schema, "Changes or restarts a sequence."),
     row("drop sequence", schema::drop, "DROP SEQUENCE", Schema, "Drops sequences."),
@@ -149,6 +159,7 @@ pub const STATEMENTS: &[Syntax] = &[
     row("alter schema", schema::alter_schema, "ALTER SCHEMA", Schema, "Changes the name or the owner of a schema."),
     row("drop schema", schema::drop, "DROP SCHEMA", Schema, "Drops schemas."),
     row("create extension", super::create_extension::create, "CREATE EXTENSION", Schema, "Installs one of the extensions that are part of the server."),
+    row("alter extension", super::create_extension::alter, "ALTER EXTENSION", Schema, "Checks the version of an extension. `UPDATE` has nothing to do."),
     row("drop extension", schema::drop, "DROP EXTENSION", Schema, "Drops extensions."),
     row("create database", super::database::create, "CREATE DATABASE", Schema, "Creates a database, as a copy of a template."),
     row("alter database", super::database::alter, "ALTER DATABASE", Schema, "Changes the name, the owner, the limits or the settings of a database."),
@@ -238,10 +249,10 @@ pub const UNSUPPORTED: &[&str] = &[
 /// over this list.
 #[rustfmt::skip]
 pub const UNSUPPORTED_OBJECTS: &[&str] = &[
-    "access method", "aggregate", "cast", "collation", "conversion",
-    "default conversion", "event trigger", "extension", "foreign data wrapper", "foreign table",
+    "access method", "cast", "conversion",
+    "default conversion", "event trigger", "foreign data wrapper", "foreign table",
     "language", "large object", "operator", "procedural language",
-    "publication", "recursive view", "rule", "server", "statistics",
+    "publication", "rule", "server",
     "system", "tablespace", "text search", "transform",
 ];
 

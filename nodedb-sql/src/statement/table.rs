@@ -37,9 +37,17 @@ pub struct CreateTable {
     pub with_data: bool,
     pub partition_by: Option<PartitionBy>,
     pub partition_of: Option<PartitionOf>,
+    pub of_type: Option<OfType>,
     /// Whether the table keeps the history of its rows (`WITH SYSTEM VERSIONING`).
     pub is_versioned: bool,
     pub period: Option<Period>,
+}
+
+/// The clause `OF type` of a typed table, with the clauses that its list gives to columns.
+#[derive(Debug, Clone, PartialEq)]
+pub struct OfType {
+    pub name: ObjectName,
+    pub columns: Vec<(Ident, Vec<ColumnClause>)>,
 }
 
 /// The table clause `PERIOD FOR name (start, end)`. It names the two columns that hold the time range in which a row is
@@ -195,6 +203,7 @@ impl CreateTable {
             with_data: true,
             partition_by: None,
             partition_of: None,
+            of_type: None,
             is_versioned: false,
             period: None,
             if_not_exists: false,
@@ -274,16 +283,19 @@ pub(super) fn create(parser: &mut Parser) -> ParseResult<Statement> {
         if_not_exists,
         ..CreateTable::new(parser.qualified_name()?)
     };
-    parser.refuse(&["of"], " in CREATE TABLE")?;
+    if let Some(name) = parser.after("of", Grammar::qualified_name)? {
+        let columns = partition::elements(parser, &mut table)?;
+        table.of_type = Some(OfType { name, columns });
+    }
     table.partition_of =
         parser.after("partition of", |parser| partition::of(parser, &mut table))?;
     let has_names = matches!(parser.ahead(1), Token::Word(_)) && is_any(parser.ahead(2), ", )");
     if has_names && has_query(parser) {
         table.names = parser.optional_names()?;
     }
-    let is_partition = table.partition_of.is_some();
-    let has_list = is_partition || parser.eat("(");
-    if has_list && !is_partition && !parser.eat(")") {
+    let is_derived = table.partition_of.is_some() || table.of_type.is_some();
+    let has_list = is_derived || parser.eat("(");
+    if has_list && !is_derived && !parser.eat(")") {
         parser.list(|parser| element(parser, &mut table))?;
         parser.need(")")?;
     }
@@ -690,6 +702,9 @@ impl Print for CreateTable {
         out.put(items(" (", &self.names, ")"));
         if let Some(of) = &self.partition_of {
             of.put(&self.constraints, out);
+        } else if let Some(of) = &self.of_type {
+            out.put((" OF ", &of.name));
+            partition::put_elements(&of.columns, &self.constraints, out);
         } else if self.query.is_none() {
             let mut elements: Vec<&dyn Print> = self.columns.iter().map(|c| c as _).collect();
             for like in self.likes.iter().rev() {

@@ -76,7 +76,11 @@ pub(super) fn switch(parser: &mut Parser) -> ParseResult<Option<Switch>> {
         true => None,
         false => Some(parser.name()?),
     };
-    Ok(Some(Switch { state, name, is_all }))
+    Ok(Some(Switch {
+        state,
+        name,
+        is_all,
+    }))
 }
 
 pub(super) fn create(parser: &mut Parser) -> ParseResult<Statement> {

@@ -65,6 +65,7 @@ pub enum LabelChange {
 #[derive(Debug, Clone, PartialEq)]
 pub enum AttributeChange {
     Add(Attribute),
+    SetType(Attribute),
     Drop { name: Ident, if_exists: bool },
     Rename(Ident, Ident),
 }
@@ -198,8 +199,15 @@ fn label_change(parser: &mut Parser) -> ParseResult<LabelChange> {
 }
 
 fn attribute_change(parser: &mut Parser) -> ParseResult<AttributeChange> {
-    parser.refuse(&["alter attribute", "set"], " in ALTER TYPE")?;
-    let change = if parser.eat("add attribute") {
+    parser.refuse(&["set"], " in ALTER TYPE")?;
+    let change = if parser.eat("alter attribute") {
+        let name = parser.name()?;
+        parser.eat("set data");
+        parser.need("type")?;
+        let data_type = data_type(parser)?;
+        parser.refuse(&["collate"], " for an attribute")?;
+        AttributeChange::SetType(Attribute { name, data_type })
+    } else if parser.eat("add attribute") {
         AttributeChange::Add(attribute(parser)?)
     } else if parser.eat("drop attribute") {
         let (if_exists, name) = (parser.eat("if exists"), parser.name()?);
@@ -210,7 +218,7 @@ fn attribute_change(parser: &mut Parser) -> ParseResult<AttributeChange> {
         parser.need("to")?;
         AttributeChange::Rename(old, parser.name()?)
     };
-    // It concerns typed tables, of which there are none.
+    // It concerns typed tables, whose type cannot be changed.
     parser.cascade();
     Ok(change)
 }
@@ -295,6 +303,9 @@ impl Print for AttributeChange {
     fn print(&self, out: &mut Printer<'_>) {
         match self {
             AttributeChange::Add(attribute) => out.put(("ADD ATTRIBUTE ", attribute)),
+            AttributeChange::SetType(own) => {
+                out.put(("ALTER ATTRIBUTE ", &own.name, " TYPE ", &own.data_type))
+            }
             AttributeChange::Drop { name, if_exists } => {
                 out.put(("DROP ATTRIBUTE ", when(*if_exists, "IF EXISTS "), name));
             }

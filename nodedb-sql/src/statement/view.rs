@@ -57,12 +57,16 @@ pub(super) fn create(parser: &mut Parser) -> ParseResult<Statement> {
         }
         other => other == Persistence::Temporary,
     };
+    let is_recursive = parser.eat("recursive");
     parser.need("view")?;
     parser.refuse(&["if not exists"], " in CREATE VIEW")?;
     let (name, columns) = (parser.qualified_name()?, parser.optional_names()?);
     let mut options = parser.after("with", options)?.unwrap_or_default();
     parser.need("as")?;
-    let query = parser.parse_query()?;
+    let mut query = parser.parse_query()?;
+    if is_recursive {
+        query = recursive(&name, &columns, query)?;
+    }
     let check = parser.choose(&CHECK_OPTIONS);
     options.extend(check.map(|check| (CHECK_OPTION.to_owned(), check.to_owned())));
     Ok(SchemaStatement::CreateView(CreateView {
@@ -74,6 +78,44 @@ pub(super) fn create(parser: &mut Parser) -> ParseResult<Statement> {
         query,
     })
     .into())
+}
+
+/// The query of a recursive view: `WITH RECURSIVE name (columns) AS (inner) SELECT columns FROM name`.
+fn recursive(
+    name: &ObjectName,
+    columns: &[Ident],
+    inner: Box<ast::Query>,
+) -> ParseResult<Box<ast::Query>> {
+    let Some(name) = name
+        .0
+        .last()
+        .and_then(|part| part.as_ident())
+        .filter(|_| !columns.is_empty())
+    else {
+        return invalid("a recursive view needs a list of columns");
+    };
+    let template = crate::sql!("WITH RECURSIVE v AS (SELECT 1) SELECT 1 FROM v").tree()?;
+    if let ast::Statement::Query(mut query) = template
+        && let Some(own) = query
+            .with
+            .as_mut()
+            .and_then(|with| with.cte_tables.first_mut())
+        && let ast::SetExpr::Select(select) = &mut *query.body
+        && let ast::TableFactor::Table { name: from, .. } = &mut select.from[0].relation
+    {
+        // The names keep their positions in the text, by which the binder tells them apart.
+        let column = |name: &Ident| ast::TableAliasColumnDef {
+            name: name.clone(),
+            data_type: None,
+        };
+        (own.alias.name, own.alias.columns, own.query) =
+            (name.clone(), columns.iter().map(column).collect(), inner);
+        *from = name.clone().into();
+        let item = |name: &Ident| ast::SelectItem::UnnamedExpr(ast::Expr::Identifier(name.clone()));
+        select.projection = columns.iter().map(item).collect();
+        return Ok(query);
+    }
+    Err(nodedb_types::Failure::internal("the template of a recursive view has another form").into())
 }
 
 pub(super) fn create_materialized(parser: &mut Parser) -> ParseResult<Statement> {

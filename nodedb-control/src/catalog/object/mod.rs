@@ -11,6 +11,7 @@
 //! | `source` | the SQL text of the definition, such as a view's query |
 //! | `definition` | `kind`, `database`, the owner and privileges, and what the kind adds |
 
+mod collation;
 mod entry;
 mod extension;
 mod group;
@@ -139,6 +140,7 @@ kinds! {
     Graph(PropertyGraph) = property_graph::ENTRY,
     /// An embedding model.
     Model(Model) = model::ENTRY,
+    Collation(nodedb_expr::collation::UserCollation) = collation::ENTRY,
 }
 
 impl Kind {

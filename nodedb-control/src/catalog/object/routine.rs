@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use nodedb_expr::routine::aggregate::{Support, UserAggregate};
 use nodedb_expr::routine::{
     Attributes, Declared, Form, Language, Mode, Parallel, Parameter, Polymorphic, Requires,
     Routine, RoutineKind,
@@ -45,7 +46,8 @@ pub(super) static ENTRY: Entry<KeyedRoutine> = Entry {
     decode,
 };
 
-const KINDS: [(RoutineKind, &str); 2] = [
+const KINDS: [(RoutineKind, &str); 3] = [
+    (RoutineKind::Aggregate, "aggregate"),
     (RoutineKind::Function, "function"),
     (RoutineKind::Procedure, "procedure"),
 ];
@@ -143,12 +145,41 @@ fn encode<'a>(keyed: &'a KeyedRoutine, definition: &mut Map<String, Json>) -> &'
         "parallel": word(&PARALLEL, attributes.parallel),
         "cost": attributes.cost.map(|cost| cost.to_string()),
         "rows": attributes.rows.map(|rows| rows.to_string()),
+        "aggregate": attributes.aggregate.as_ref().map(aggregate_json),
         "relations": requires.relations.iter().map(|name| [name.schema(), name]).collect::<Vec<_>>(),
         "routines": requires.routines.iter().map(|id| id.0).collect::<Json>(),
     });
     definition.insert("routine".to_owned(), own);
     definition.insert("comments".to_owned(), comment::json(&routine.comments));
     &routine.source
+}
+
+fn aggregate_json(own: &UserAggregate) -> Json {
+    let support = |own: &Support| json!([own.name.schema(), &*own.name, own.id.map(|id| id.0)]);
+    json!({
+        "transition": support(&own.transition),
+        "state": type_json(&own.state),
+        "initial": own.initial,
+        "finish": own.finish.as_ref().map(support),
+        "extra": own.has_extra,
+    })
+}
+
+fn aggregate_of(stored: &Json) -> Option<UserAggregate> {
+    let support = |own: &Json| {
+        let id = own[2].as_u64().map(|id| CollectionId(id as u32));
+        Some(Support {
+            name: name_of(own)?,
+            id,
+        })
+    };
+    Some(UserAggregate {
+        transition: support(&stored["transition"])?,
+        state: type_of(&stored["state"])?,
+        initial: stored["initial"].as_str().map(str::to_owned),
+        finish: support(&stored["finish"]),
+        has_extra: stored["extra"].as_bool()?,
+    })
 }
 
 fn type_json(declared: &Declared) -> Json {
@@ -206,6 +237,10 @@ fn decode(stored: Stored<'_>) -> Option<Object> {
             parallel: meaning(&PARALLEL, &own["parallel"])?,
             cost: number(&own["cost"]),
             rows: number(&own["rows"]),
+            aggregate: match &own["aggregate"] {
+                Json::Null => None,
+                aggregate => Some(aggregate_of(aggregate)?),
+            },
         },
         requires: Requires {
             relations: list(&own["relations"], name_of)?,

@@ -59,9 +59,9 @@ impl Snapshot {
         &self,
         table: &Collection,
     ) -> impl Iterator<Item = (&Arc<Collection>, &Reference)> + use<'_> {
-        let above = std::iter::successors(self.parent(table), |own| self.parent(own));
+        let above = std::iter::successors(self.parent(table), move |own| self.parent(own));
         let ids = std::iter::once(table.id).chain(above.map(|own| own.id));
-        ids.flat_map(|id| self.references_to(id))
+        ids.flat_map(move |id| self.references_to(id))
     }
 
     /// Returns a foreign key as if it referred to `table`, which is its target or a partition below that.
@@ -69,7 +69,8 @@ impl Snapshot {
         let mut narrowed = key.clone();
         if let Some(to) = self.collection_by_id(key.to).filter(|to| to.id != table.id) {
             let own = |at: &usize| table.column(&to.columns[*at].name);
-            (narrowed.to, narrowed.to_columns) = (table.id, key.to_columns.iter().filter_map(own).collect());
+            (narrowed.to, narrowed.to_columns) =
+                (table.id, key.to_columns.iter().filter_map(own).collect());
         }
         narrowed
     }

@@ -45,7 +45,8 @@ pub async fn run(ddl: &DdlContext, what: &Reindex, stop: &mut Stop) -> Result<Ou
             ddl.owns(&schema.access, "schema", &name)?;
             (tables_in(Some(&name)), None)
         }
-        Reindex::Database(name) => {
+        Reindex::Clustered => (Vec::new(), None),
+        Reindex::Database(name) | Reindex::System(name) => {
             let database = catalog.database();
             if *database.name != fold(name)? {
                 return Err(Failure::unsupported(
@@ -53,7 +54,14 @@ pub async fn run(ddl: &DdlContext, what: &Reindex, stop: &mut Stop) -> Result<Ou
                 ));
             }
             ddl.owns(&database.access, "database", &database.name)?;
-            (tables_in(None), None)
+            (
+                if matches!(what, Reindex::System(_)) {
+                    Vec::new()
+                } else {
+                    tables_in(None)
+                },
+                None,
+            )
         }
     };
     let is_named = matches!(what, Reindex::Index(_) | Reindex::Table(_));

@@ -6,7 +6,7 @@ use nodedb_expr::extension::{Extension, PACKAGES, PLPGSQL, Package};
 use nodedb_expr::function::resolve::has_function_like;
 use nodedb_expr::routine::Routine;
 use nodedb_sql::name::fold;
-use nodedb_sql::statement::create_extension::CreateExtension;
+use nodedb_sql::statement::create_extension::{CreateExtension, UpdateExtension};
 use nodedb_types::access::{ObjectKind, Privilege};
 use nodedb_types::{Failure, RelationName, Result, RoleId, SqlState};
 
@@ -204,4 +204,36 @@ pub(in crate::ddl) async fn reassign(
         }
     }
     Ok(())
+}
+
+/// `ALTER EXTENSION … UPDATE`. An extension always has the only version that the server contains.
+pub(super) fn update(ddl: &DdlContext, statement: &UpdateExtension) -> Result<Outcome> {
+    let (name, catalog) = (fold(&statement.name)?, ddl.catalog());
+    let Some(own) = catalog
+        .extensions()
+        .into_iter()
+        .find(|own| own.package.name == name)
+    else {
+        return Err(Failure::new(
+            SqlState::UndefinedObject,
+            format!("extension \"{name}\" does not exist"),
+        ));
+    };
+    ddl.owns(&own.access, "extension", &name)?;
+    let version = own.package.version;
+    if let Some(other) = statement
+        .version
+        .as_ref()
+        .filter(|wanted| *wanted != version)
+    {
+        let message = format!(
+            "extension \"{name}\" has no update path from version \"{version}\" to version \"{other}\""
+        );
+        return Err(Failure::new(SqlState::InvalidParameterValue, message));
+    }
+    let message = format!("version \"{version}\" of extension \"{name}\" is already installed");
+    Ok(Outcome::Skipped(Failure::new(
+        SqlState::SuccessfulCompletion,
+        message,
+    )))
 }

@@ -1,6 +1,7 @@
 //! Creates, locks, replaces and deletes the objects of `sys.objects`. Each kind's statements have a module here.
 
 mod called;
+pub mod collation;
 pub mod extension;
 pub mod group;
 mod inlined;
@@ -39,6 +40,11 @@ pub(super) async fn run(
         ObjectStatement::Model(own) => Box::pin(model::run(ddl, own, stop)).await,
         ObjectStatement::Schedule(own) => Box::pin(schedule::run(ddl, own, stop)).await,
         ObjectStatement::Graph(own) => Box::pin(property_graph::run(ddl, own, stop)).await,
+        ObjectStatement::Collation(own) => Box::pin(collation::run(ddl, own, stop)).await,
+        ObjectStatement::Statistics(own) => {
+            Box::pin(super::table::statistics::run(ddl, own, stop)).await
+        }
+        ObjectStatement::UpdateExtension(own) => extension::update(ddl, &own),
     }
 }
 
@@ -61,6 +67,7 @@ pub async fn hold_used(ddl: &DdlContext, before: &Snapshot, stop: &mut Stop) -> 
     inlined::refuse_broken(ddl, before)?;
     literals::hold(ddl, before, stop).await?;
     user_type::hold_used(ddl, before, stop).await?;
+    collation::hold_used(ddl, before, stop).await?;
     called::hold(ddl, before, stop).await
 }
 

@@ -79,7 +79,10 @@ async fn create(ddl: &DdlContext, statement: &CreateGraph, stop: &mut Stop) -> R
         ));
     }
     let tables = Vec::from_iter(view.reads.iter().map(|(name, _)| name.clone()));
-    stop.unless(Box::pin(crate::ddl::table::unchecked::check_between(ddl, &tables))).await??;
+    stop.unless(Box::pin(crate::ddl::table::unchecked::check_between(
+        ddl, &tables,
+    )))
+    .await??;
     view.access = Access::of(ddl.context.info.role);
     view.id = match super::reserve(ddl, &name, stop).await {
         Err(failure) if failure.code() == SqlState::DuplicateTable => {

@@ -110,7 +110,10 @@ fn check_body(
     path: Option<Arc<SearchPath>>,
 ) -> Result<()> {
     let own = || (routine.form != Form::Quoted).then(|| ddl.context.info.path.clone());
-    let Some(path) = path.or_else(own) else {
+    let Some(path) = path
+        .or_else(own)
+        .filter(|_| routine.kind != RoutineKind::Aggregate)
+    else {
         return Ok(());
     };
     let session = SessionInfo {
@@ -228,7 +231,7 @@ fn check_replacement(old: &Routine, new: &Routine) -> Result<()> {
     const RESULT: &str = "cannot change return type of existing function";
     if (&old.returns, old.returns_set) != (&new.returns, new.returns_set) {
         return Err(refused(match old.kind {
-            RoutineKind::Function => RESULT,
+            RoutineKind::Function | RoutineKind::Aggregate => RESULT,
             RoutineKind::Procedure => "cannot change whether a procedure has output parameters",
         }));
     }
@@ -310,6 +313,13 @@ async fn alter(
     change(ddl, owned(ddl, signature, stop).await?, alteration, stop).await
 }
 
+fn is_aggregate(routine: &Routine) -> Failure {
+    Failure::new(
+        SqlState::WrongObjectType,
+        format!("\"{}\" is an aggregate function", routine.name),
+    )
+}
+
 /// Whether a caller has the name of a routine in its text. A trigger has the id of its function, but its `WHEN` has names.
 fn is_by_name(caller: &Address, routine: &Routine) -> bool {
     !(routine.is_trigger() && matches!(caller, Address::Part(_, Part::Trigger, _)))
@@ -324,6 +334,9 @@ pub(in crate::ddl) async fn change(
 ) -> Result<()> {
     let mut new = Routine::clone(&old);
     new.name = match alteration {
+        Alteration::Options(_) if old.kind == RoutineKind::Aggregate => {
+            return Err(is_aggregate(&old));
+        }
         Alteration::Options(options) => {
             new.set_options(options)?;
             check_leakproof(ddl, &new, Some(&old))?;
@@ -395,7 +408,12 @@ pub async fn follow_rename(
         }
         let mut new = Routine::clone(&old);
         let types = new.parameters.iter_mut().map(|p| &mut p.declared);
-        for declared in types.chain([&mut new.returns]) {
+        let state = new
+            .attributes
+            .aggregate
+            .iter_mut()
+            .map(|own| &mut own.state);
+        for declared in types.chain([&mut new.returns]).chain(state) {
             match declared {
                 Declared::Named { name, .. } if name == from => name.clone_from(to),
                 _ => {}
@@ -426,6 +444,13 @@ async fn drop_all(
             SqlState::InvalidSchemaName,
         ];
         match locked(ddl, signature, may_drop, stop).await {
+            Ok(routine)
+                if routine.kind == RoutineKind::Aggregate
+                    && signature.kind == Some(RoutineKind::Function) =>
+            {
+                return Err(is_aggregate(&routine)
+                    .with_hint("Use DROP AGGREGATE to drop aggregate functions."));
+            }
             Ok(routine) => targets.push(Address::Object(Kind::Routine, routine.key())),
             Err(failure) if if_exists && missing.contains(&failure.code()) => {
                 let message = match (failure.code(), &signature.parameters) {
@@ -468,7 +493,11 @@ pub fn find(ddl: &DdlContext, signature: &Signature) -> Result<Arc<Routine>> {
         .collect::<Vec<_>>()
         .join(".");
     let Some(written) = &signature.parameters else {
-        found.retain(|routine| signature.kind.is_none_or(|kind| kind == routine.kind));
+        found.retain(|routine| {
+            signature
+                .kind
+                .is_none_or(|kind| kind.includes(routine.kind))
+        });
         return match &found[..] {
             [] => Err(Failure::new(
                 SqlState::UndefinedFunction,
@@ -510,7 +539,11 @@ pub fn find(ddl: &DdlContext, signature: &Signature) -> Result<Arc<Routine>> {
             SqlState::UndefinedFunction,
             format!("{what} {shown} does not exist"),
         )),
-        Some(routine) if signature.kind.is_some_and(|kind| kind != routine.kind) => {
+        Some(routine)
+            if signature
+                .kind
+                .is_some_and(|kind| !kind.includes(routine.kind)) =>
+        {
             Err(Failure::new(
                 SqlState::WrongObjectType,
                 format!("{shown} is not a {what}"),

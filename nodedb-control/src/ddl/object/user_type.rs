@@ -11,10 +11,11 @@ use std::sync::Arc;
 
 use nodedb_expr::user_type::{Body, Composite, UserType};
 use nodedb_sql::name::fold;
+use nodedb_sql::statement::grant::{Passing, Wanted};
 use nodedb_sql::statement::user_type::{
     Action, Attribute, AttributeChange, Definition, LabelChange, TypeStatement,
 };
-use nodedb_types::access::Access;
+use nodedb_types::access::{Access, Privilege};
 use nodedb_types::datatype::{CatalogType, Enum, Field, Label, oid};
 use nodedb_types::schema::check_width;
 use nodedb_types::{DataType, Failure, RelationName, Result, SqlState};
@@ -55,6 +56,38 @@ pub async fn run(ddl: &DdlContext, statement: TypeStatement, stop: &mut Stop) ->
         Action::Attributes(changes) => change_attributes(ddl, &old, &changes, stop).await,
         Action::Domain(change) => domain::alter(ddl, &old, change, stop).await,
     }
+}
+
+/// `GRANT` and `REVOKE` on types. `PUBLIC` always has `USAGE` on a type, so only revoking that could change anything.
+pub fn grant(
+    ddl: &DdlContext,
+    what: &[Wanted],
+    names: &[ObjectName],
+    change: &Passing,
+) -> Result<Outcome> {
+    let catalog = ddl.catalog();
+    for name in names {
+        catalog
+            .user_type(&catalog.type_name(name)?)
+            .ok_or_else(|| undefined(name))?;
+    }
+    if let Some(other) = what
+        .iter()
+        .filter_map(|own| own.privilege)
+        .find(|own| *own != Privilege::Usage)
+    {
+        let message = format!("invalid privilege type {} for type", other.word());
+        return Err(Failure::new(SqlState::InvalidGrantOperation, message));
+    }
+    for role in &change.roles {
+        if ddl.grantee(role)? == nodedb_types::RoleId::PUBLIC && !change.is_grant && !change.option
+        {
+            return Err(Failure::unsupported(
+                "revoking the use of a type from PUBLIC",
+            ));
+        }
+    }
+    Ok(Outcome::Done)
 }
 
 /// Returns the 42704 error for an unknown type name.
@@ -352,6 +385,19 @@ async fn change_attributes(
         return Err(wrong_kind(&old.name, "a composite type"));
     };
     let (catalog, relation) = (ddl.catalog(), &old.name);
+    if let Some(table) = catalog
+        .all_collections()
+        .find(|table| table.properties.of_type == Some(old.id))
+    {
+        return Err(
+            Failure::unsupported("changing the attributes of the type of a typed table").with_hint(
+                format!(
+                    "First make \"{}\" an ordinary table, with NOT OF.",
+                    table.name
+                ),
+            ),
+        );
+    }
     let (mut fields, mut slots, mut notices) = (own.fields().to_vec(), own.slots, Vec::new());
     let position =
         |fields: &[Field], name: &str| fields.iter().position(|field| field.name == name);
@@ -373,6 +419,15 @@ async fn change_attributes(
                 fields.push(added);
                 slots += 1;
             }
+            AttributeChange::SetType(attribute) => {
+                let name = fold(&attribute.name)?;
+                let Some(at) = position(&fields, &name) else {
+                    return missing(SqlState::UndefinedColumn, &column(&name), relation, false);
+                };
+                check_unused(ddl, old)?;
+                fields[at] = field(&catalog, attribute, fields[at].slot, &[])?;
+                check_nesting(&catalog, old, fields[at].data_type)?;
+            }
             AttributeChange::Drop { name, if_exists } => match position(&fields, &fold(name)?) {
                 Some(at) => drop(fields.remove(at)),
                 None => {
@@ -391,7 +446,10 @@ async fn change_attributes(
             },
         }
     }
-    if (fields.len(), slots) != (own.fields().len(), own.slots) {
+    let is_retyped = changes
+        .iter()
+        .any(|change| matches!(change, AttributeChange::SetType(_)));
+    if is_retyped || (fields.len(), slots) != (own.fields().len(), own.slots) {
         derived::refuse_other_fields(ddl, &ddl.catalog(), old, &dropped_fields(own, &fields))?;
     }
     let new = UserType {
@@ -401,6 +459,18 @@ async fn change_attributes(
     definitions::replace_with_literals(ddl, new, None, stop).await?;
     Box::pin(revalidate::after_type_change(ddl, old, stop)).await?;
     Ok(Outcome::noted(notices))
+}
+
+/// Fails with 0A000 if anything but a routine uses a composite type. Stored values cannot get another type for a field.
+fn check_unused(ddl: &DdlContext, own: &UserType) -> Result<()> {
+    let mut users = type_use::dependents(&ddl.catalog(), &own.name).into_iter();
+    match users.find(|user| !matches!(user, Address::Object(Kind::Routine, _))) {
+        None => Ok(()),
+        Some(user) => {
+            let message = format!("cannot alter type \"{}\" because {user} uses it", own.name);
+            Err(Failure::new(SqlState::FeatureNotSupported, message))
+        }
+    }
 }
 
 /// Refuses an attribute that would make a type contain itself, or make the types that contain it deeper.
@@ -454,10 +524,13 @@ pub async fn delete_part(
     replace(ddl, changed).await.map(|()| Vec::new())
 }
 
-/// The positions of the attributes that are not among `kept`.
+/// The positions of the attributes that are not among `kept`, or have another type there.
 fn dropped_fields(old: &Composite, kept: &[Field]) -> Vec<usize> {
     let before = old.fields();
-    let is_dropped = |at: &usize| kept.iter().all(|field| field.slot != before[*at].slot);
+    let is_dropped = |at: &usize| {
+        kept.iter()
+            .all(|field| (field.slot, field.data_type) != (before[*at].slot, before[*at].data_type))
+    };
     (0..before.len()).filter(is_dropped).collect()
 }
 

@@ -81,6 +81,7 @@ pub(in crate::ddl) async fn alter_if(
         may(found)?;
         super::topic::check_operation(found, &operation)?;
         super::array::check_operation(found, &operation)?;
+        super::typed::check_operation(found, &operation)?;
         super::materialized::check_operation(found, &operation)
     };
     let mut collection = ddl.table(table, is_allowed, stop).await?;
@@ -303,6 +304,9 @@ async fn carry_out(
             .await
             .map(|()| Outcome::Done),
         Operation::Triggers(switch) => crate::ddl::trigger::switch(ddl, collection, &switch).await,
+        Operation::OfType(name) => super::typed::set(ddl, &collection, name.as_ref())
+            .await
+            .map(|()| Outcome::Done),
         Operation::RowSecurity(change) => policy::switch(ddl, &collection, change).await,
         Operation::SetOptions(given) => {
             options::alter(
@@ -457,6 +461,7 @@ impl DdlContext {
         crate::catalog::type_use::qualify_table(&catalog, changed);
         if let Some(old) = catalog.collection_by_id(changed.id) {
             super::derived::check(self, old, changed)?;
+            super::statistics::fit(self, old, changed)?;
         }
         let indexes = catalog.indexes_of(changed.id);
         key_value::check_constraints(changed, indexes.map(|index| &**index))?;

@@ -593,7 +593,7 @@ async fn set_type(
     nodedb_query::check_column_type(&name, to)?;
     (column.data_type, column.domain, column.shown_as) = (to, declared.domain, shown_as);
     column.collation = collation.map_or(Ok(None), |name| {
-        nodedb_expr::collation::checked_collation(&name, to)
+        nodedb_expr::collation::checked_collation(&name, to, |name| ddl.catalog().order_of(name))
     })?;
     pin_default_type(column, from)?;
     create::check_key_types(&changed)?;
@@ -641,7 +641,9 @@ async fn set_type(
     let own = collection.references.iter();
     let own = own.filter(|r| r.columns.contains(&at));
     let others = catalog.references_to(collection.id);
-    let mut others = others.filter(|(_, r)| r.to_columns.contains(&at)).peekable();
+    let mut others = others
+        .filter(|(_, r)| r.to_columns.contains(&at))
+        .peekable();
     if others.peek().is_some() {
         collection.refuse_partitioned("changing the type of a referenced column")?;
     }

@@ -234,7 +234,9 @@ pub(super) fn column(
             ColumnClause::NotNull => column.not_null = true,
             ColumnClause::Collate(name) => {
                 column.collation =
-                    nodedb_expr::collation::checked_collation(name, column.data_type)?
+                    nodedb_expr::collation::checked_collation(name, column.data_type, |name| {
+                        catalog.order_of(name)
+                    })?
             }
             ColumnClause::Default(_) if column.is_generated => {
                 return Err(default_and_generated(column));

@@ -240,6 +240,7 @@ impl Copied<'_> {
                     self.has("constraints") && source.checks.iter().any(|c| c.name == *name)
                 }
                 Described::Key | Described::KeyIndex => self.has("indexes"),
+                Described::Policy(_) => false,
             };
             if is_copied {
                 to.parts.insert(what.clone(), text.clone());
@@ -320,7 +321,7 @@ impl Copied<'_> {
 }
 
 /// A column with what every `LIKE` copies: its name, its type, its collation and `NOT NULL`.
-fn plain(column: &Column, catalog: &Snapshot) -> Result<ColumnDefinition> {
+pub(super) fn plain(column: &Column, catalog: &Snapshot) -> Result<ColumnDefinition> {
     let of = match column.domain.and_then(|id| catalog.type_by_id(id)) {
         Some(domain) => Sql::relation(&domain.name),
         None if let Some(shown) = column.shown_as => Sql::catalog_type(shown),

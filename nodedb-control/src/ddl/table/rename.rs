@@ -368,6 +368,9 @@ pub async fn move_object(
             )
             .await
         }
+        Address::Object(Kind::Collation, name) => {
+            crate::ddl::object::collation::rename(ddl, name, moved(ddl, name, schema)?, stop).await
+        }
         other => Err(Failure::unsupported(format!(
             "moving {other} to another schema"
         ))),

@@ -571,12 +571,19 @@ pub async fn lock_to_truncate(
 
 /// Waits for the writers of the tables that refer to a locked table, and keeps them out. Their locks on its rows and unique
 /// entries are lost when these are replaced.
-pub(in crate::ddl) async fn lock_referring(ddl: &DdlContext, table: CollectionId, stop: &mut Stop) -> Result<()> {
+pub(in crate::ddl) async fn lock_referring(
+    ddl: &DdlContext,
+    table: CollectionId,
+    stop: &mut Stop,
+) -> Result<()> {
     let mut locked = BTreeSet::from([table]);
     // A referring table may be replaced during the wait.
     let referring = || {
         let catalog = ddl.catalog();
-        let keys = catalog.collection_by_id(table).into_iter().flat_map(|own| catalog.references_reaching(own));
+        let keys = catalog
+            .collection_by_id(table)
+            .into_iter()
+            .flat_map(|own| catalog.references_reaching(own));
         Vec::from_iter(keys.map(|(of, _)| of.id))
     };
     while let Some(id) = referring().into_iter().find(|id| !locked.contains(id)) {

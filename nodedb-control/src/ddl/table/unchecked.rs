@@ -19,9 +19,13 @@ pub(in crate::ddl) async fn switch(
     is_on: bool,
 ) -> Result<Arc<Collection>> {
     let catalog = ddl.catalog();
-    let has_keys = !table.references.is_empty() || catalog.references_reaching(&table).next().is_some();
+    let has_keys =
+        !table.references.is_empty() || catalog.references_reaching(&table).next().is_some();
     if has_keys && !ddl.who().is_superuser {
-        let message = format!("permission denied: only a superuser can switch the foreign keys of table \"{}\"", table.name);
+        let message = format!(
+            "permission denied: only a superuser can switch the foreign keys of table \"{}\"",
+            table.name
+        );
         return Err(Failure::new(SqlState::InsufficientPrivilege, message)
             .with_hint("To switch only the triggers, write USER in place of ALL."));
     }
@@ -46,7 +50,10 @@ pub(in crate::ddl) async fn check_between(ddl: &DdlContext, tables: &[RelationNa
                 && key.timing == nodedb_types::schema::ReferenceTiming::Always
                 && first_orphan(&ddl.reader(), of, to, key).await?.is_some()
             {
-                let message = format!("a row of table \"{}\" violates foreign key constraint \"{}\"", of.name, key.name);
+                let message = format!(
+                    "a row of table \"{}\" violates foreign key constraint \"{}\"",
+                    of.name, key.name
+                );
                 return Err(Failure::new(SqlState::ForeignKeyViolation, message)
                     .with_hint("Repair the rows, or add the constraint again as NOT VALID."));
             }

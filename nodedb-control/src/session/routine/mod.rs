@@ -5,11 +5,13 @@
 //! | [`calling`] | statements that call routines, and `CALL` |
 //! | [`sql`] | bodies in SQL |
 //! | [`internal`] | `pg_sleep`, `set_config`, `txid_current` and their like |
+//! | [`aggregate`] | the transitions and the result of a user-defined aggregate |
 //! | [`event`] | the functions of change streams, topics and schedules |
 //! | [`restricted`] | calls by schema changes, loads and jobs, which may only read |
 //! | [`isolated`] | calls that run as another role than the session's current one |
 //! | [`definition`] | the session's part of `CREATE FUNCTION` |
 
+mod aggregate;
 pub(super) mod calling;
 pub(super) mod definition;
 pub(super) mod embed;
@@ -84,6 +86,10 @@ impl Session {
         session.pace(deadline).await?;
         if let Some(trigger) = &call.trigger {
             session.inner.mark_trigger(trigger.depth);
+        }
+        if attributes.aggregate.is_some() {
+            let folded = aggregate::fold(session, &call, deadline, calling_command);
+            return Box::pin(folded).await.map(Returned::Value);
         }
         let scope = Scope::enter(session, &routine)?;
         let mut memory = Charge::new(scope.session.inner.account()?);

@@ -72,7 +72,8 @@ pub(super) fn referenced_key(
 ) -> Result<Option<Box<[u8]>>> {
     let mut referenced = Vec::with_capacity(order.len());
     for at in order {
-        let Some(value) = as_referenced(&values[*at], &to.columns[reference.to_columns[*at]]) else {
+        let Some(value) = as_referenced(&values[*at], &to.columns[reference.to_columns[*at]])
+        else {
             return Ok(None);
         };
         referenced.push(value);

@@ -69,10 +69,13 @@ pub(super) fn are_ignored(context: &StatementContext, table: &Collection) -> boo
 
 /// Fails with 0A000 if a property graph relies on the foreign keys of `table`, which a write is about to ignore.
 fn refuse_graph(catalog: &Snapshot, table: &Collection) -> Result<()> {
-    let has_keys = || !table.references.is_empty() || catalog.references_to(table.id).next().is_some();
+    let has_keys =
+        || !table.references.is_empty() || catalog.references_to(table.id).next().is_some();
     let mut graphs = catalog.objects_of(crate::catalog::object::Kind::Graph);
     match graphs.any(|graph| graph.requires(&table.name)) && has_keys() {
-        true => Err(Failure::unsupported("writing to a table of a property graph while foreign keys are off")),
+        true => Err(Failure::unsupported(
+            "writing to a table of a property graph while foreign keys are off",
+        )),
         false => Ok(()),
     }
 }
@@ -234,7 +237,14 @@ async fn referring(
                 }
                 if is_inherited && written.is_move {
                     let leaf = &written.collection;
-                    Box::pin(partitions::prepare_move(context, command, (of, leaf), &mut reference, &removed)).await?;
+                    Box::pin(partitions::prepare_move(
+                        context,
+                        command,
+                        (of, leaf),
+                        &mut reference,
+                        &removed,
+                    ))
+                    .await?;
                 }
                 all.push((of.clone(), reference, removed));
             }

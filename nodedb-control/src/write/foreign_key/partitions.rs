@@ -25,16 +25,24 @@ struct Bounds {
 
 impl Bounds {
     fn of(partitions: &[&Arc<Collection>]) -> Bounds {
-        let mut all = Bounds { ranges: BTreeMap::new(), hashed: BTreeMap::new(), default: None };
+        let mut all = Bounds {
+            ranges: BTreeMap::new(),
+            hashed: BTreeMap::new(),
+            default: None,
+        };
         for (at, table) in partitions.iter().enumerate() {
             match table.bound() {
                 Some(Bound::Hash { modulus, remainder }) => {
-                    all.hashed.entry(*modulus).or_default().insert(*remainder, at);
+                    all.hashed
+                        .entry(*modulus)
+                        .or_default()
+                        .insert(*remainder, at);
                 }
                 Some(Bound::Default) | None => all.default = Some(at),
                 Some(bound) => {
                     let ranges = bound.ranges().into_iter();
-                    all.ranges.extend(ranges.map(|(start, end)| (start, (end, at))));
+                    all.ranges
+                        .extend(ranges.map(|(start, end)| (start, (end, at))));
                 }
             }
         }
@@ -81,12 +89,17 @@ pub(super) async fn lock_keys(
                 as_referenced(&key[at], &to.columns[*column])
             };
             let values: Option<Vec<Value>> = to.partition_key().iter().map(value).collect();
-            match values.map(|values| bounds.find(&values)).transpose()?.flatten() {
+            match values
+                .map(|values| bounds.find(&values))
+                .transpose()?
+                .flatten()
+            {
                 Some(at) => routed.entry(at).or_default().push(key),
                 None => return Ok(Some(key)),
             }
         }
-        let narrowed = |(at, keys): (usize, _)| (catalog.narrowed(&reference, partitions[at]), keys);
+        let narrowed =
+            |(at, keys): (usize, _)| (catalog.narrowed(&reference, partitions[at]), keys);
         pending.extend(routed.into_iter().map(narrowed));
     }
     Ok(None)

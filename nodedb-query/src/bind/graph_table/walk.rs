@@ -204,7 +204,13 @@ fn vertex_table(
 ) -> Result<VertexTable> {
     let rows = property_graph::element_rows(binder, &all.graph, table, &|_| false)?;
     // Only in the graph's own tables is a foreign key never switched off.
-    let is_own = |scan: &Scan| all.graph.view.reads.iter().any(|(name, _)| *name == scan.collection.name);
+    let is_own = |scan: &Scan| {
+        all.graph
+            .view
+            .reads
+            .iter()
+            .any(|(name, _)| *name == scan.collection.name)
+    };
     let has_foreign_keys = matches!(&rows.rel, Rel::Scan(vertices) if references.iter().all(|(edges, key)| {
         edges.is_some_and(|edges| is_own(edges) && is_own(vertices) && has_foreign_key((edges, key), (vertices, &rows.key)))
     }));

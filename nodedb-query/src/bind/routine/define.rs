@@ -22,7 +22,7 @@ use crate::bind::resolve::Resolver;
 use crate::bind::{Binder, type_of};
 use crate::context::BindContext;
 
-fn invalid<T>(message: impl Into<String>) -> Result<T> {
+pub(super) fn invalid<T>(message: impl Into<String>) -> Result<T> {
     Err(Failure::new(
         SqlState::InvalidFunctionDefinition,
         message.into(),
@@ -68,6 +68,9 @@ pub fn routine_of(
     }
     for written in new.parameters.iter().chain(columns) {
         add_parameter(&mut routine, written, context)?;
+    }
+    if let Some(Body::Aggregate(clauses)) = &new.body {
+        return super::aggregate::define(routine, clauses, context);
     }
     routine.returns = result_type(&routine, new.returns.as_ref(), context)?;
     check_types(&routine)?;
@@ -289,7 +292,7 @@ fn check_domains(routine: &Routine, context: &BindContext<'_>) -> Result<()> {
 }
 
 /// The rules for polymorphic types and pseudo-types.
-fn check_types(routine: &Routine) -> Result<()> {
+pub(super) fn check_types(routine: &Routine) -> Result<()> {
     for result in routine
         .outputs()
         .map(|p| &p.declared)
@@ -347,7 +350,7 @@ fn set_body(routine: &mut Routine, new: &CreateRoutine, context: &BindContext<'_
         _ => None,
     });
     match (quoted, &new.body) {
-        (None, None) => return invalid("no function body specified"),
+        (None, None | Some(Body::Aggregate(_))) => return invalid("no function body specified"),
         (Some(_), Some(_)) => return invalid("duplicate function body specified"),
         (Some([source]), None) => routine.source.clone_from(source),
         (Some(_), None) => {

@@ -7,10 +7,12 @@
 //! | [`overload`] | the choice among them, and polymorphic types |
 //! | [`inline`] | simple functions in SQL as expressions |
 //! | [`define`] | `CREATE FUNCTION` and `CREATE PROCEDURE` |
+//! | [`aggregate`] | `CREATE AGGREGATE`, and calls of such aggregates |
 //! | [`body`] | bodies in SQL and their results |
 //! | [`callers`] | the definitions that call a routine |
 //! | [`reach`] | the tables that a routine can use |
 
+mod aggregate;
 pub(super) mod body;
 pub(super) mod callers;
 pub(super) mod define;
@@ -127,7 +129,16 @@ impl Binder<'_> {
             return Ok(None);
         };
         self.note_built_in(&call.name);
-        let routines = self.routines_called(&call.name)?;
+        let mut routines = self.routines_called(&call.name)?;
+        if routines
+            .iter()
+            .any(|(_, own)| own.kind == RoutineKind::Aggregate)
+        {
+            if let Some(value) = aggregate::call(self, call, list, &routines)? {
+                return Ok(Some(value));
+            }
+            routines.retain(|(_, own)| own.kind != RoutineKind::Aggregate);
+        }
         if routines.is_empty() {
             return Ok(None);
         }
@@ -335,6 +346,9 @@ impl Binder<'_> {
                     return chosen.map(Choice::Routine).map_err(|f| self.at(f, span));
                 }
                 None if kind == RoutineKind::Function => return Ok(Choice::BuiltIn(written.values)),
+                Some(routine) if kind.includes(routine.kind) => {
+                    Failure::new(SqlState::GroupingError, "aggregate functions are not allowed in functions in FROM")
+                }
                 _ if kind == RoutineKind::Function => {
                     Failure::new(SqlState::WrongObjectType, format!("{} is a procedure", shown()))
                         .with_hint("To call a procedure, use CALL.")

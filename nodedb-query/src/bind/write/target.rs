@@ -343,13 +343,19 @@ impl Binder<'_> {
     ) -> Result<Option<Target>> {
         if let Some(view) = self.context.catalog.view(name) {
             let mut target = match command {
-                Command::Insert if view.has_instead_of_in(self.context.session.is_replica, Event::Insert) => {
+                Command::Insert
+                    if view.has_instead_of_in(self.context.session.is_replica, Event::Insert) =>
+                {
                     self.instead_target(&view, false)?
                 }
-                Command::Update if view.has_instead_of_in(self.context.session.is_replica, Event::Update) => {
+                Command::Update
+                    if view.has_instead_of_in(self.context.session.is_replica, Event::Update) =>
+                {
                     self.instead_target(&view, true)?
                 }
-                Command::Delete if view.has_instead_of_in(self.context.session.is_replica, Event::Delete) => {
+                Command::Delete
+                    if view.has_instead_of_in(self.context.session.is_replica, Event::Delete) =>
+                {
                     self.instead_target(&view, true)?
                 }
                 _ => self.view_target(&view, command)?,

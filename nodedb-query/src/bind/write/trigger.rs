@@ -147,7 +147,12 @@ pub(super) fn fold(triggers: &Arc<Triggers>, given: &Given<'_>) -> Result<Arc<Tr
 }
 
 /// Whether `trigger` fires on `event`. `assigned` lists the columns that the write updates.
-pub(super) fn is_fired(context: &BindContext<'_>, trigger: &Trigger, event: Event, assigned: &[usize]) -> bool {
+pub(super) fn is_fired(
+    context: &BindContext<'_>,
+    trigger: &Trigger,
+    event: Event,
+    assigned: &[usize],
+) -> bool {
     let is_named =
         trigger.columns.is_empty() || trigger.columns.iter().any(|at| assigned.contains(at));
     trigger.fires_in(context.session.is_replica, event) && (event != Event::Update || is_named)

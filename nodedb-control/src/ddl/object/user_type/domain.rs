@@ -6,6 +6,7 @@ use nodedb_expr::user_type::{Body, Domain, UserType};
 use nodedb_sql::name::fold;
 use nodedb_sql::statement::user_type::{DomainChange, DomainClause};
 use nodedb_sql::stored::stored_expression;
+use nodedb_types::comment::Described;
 use nodedb_types::schema::Check;
 use nodedb_types::{Failure, RelationName, Result, SqlState};
 use sqlparser::ast;
@@ -117,7 +118,7 @@ pub(super) async fn alter(
 ) -> Result<Outcome> {
     let (name, before) = (&old.name, old.as_domain());
     let before = before.ok_or_else(|| super::wrong_kind(name, "a domain"))?;
-    let mut domain = before.clone();
+    let (mut domain, mut comments) = (before.clone(), old.comments.clone());
     let position = |constraint: &str| {
         before
             .checks
@@ -132,14 +133,18 @@ pub(super) async fn alter(
         DomainChange::Set(clause) => apply(&mut domain, name, &clause, &ddl.catalog())?,
         DomainChange::DropDefault => domain.default = None,
         DomainChange::DropConstraint { name, if_exists } => match position(&fold(&name)?) {
-            Some(at) => drop(domain.checks.remove(at)),
+            Some(at) => {
+                drop(comments.remove(&Described::Constraint(domain.checks.remove(at).name)))
+            }
             None => return absent(&fold(&name)?, if_exists),
         },
         DomainChange::RenameConstraint(from, to) => match (position(&fold(&from)?), fold(&to)?) {
             (None, _) => return absent(&fold(&from)?, false),
             (_, to) if position(&to).is_some() => return Err(taken(&to, name)),
             (Some(at), to) => {
-                domain.checks[at].name = to;
+                let from = std::mem::replace(&mut domain.checks[at].name, to.clone());
+                let text = comments.remove(&Described::Constraint(from));
+                crate::ddl::comment::set(&mut comments, Described::Constraint(to), text);
                 domain.checks.sort_by(|a, b| a.name.cmp(&b.name));
             }
         },
@@ -157,6 +162,7 @@ pub(super) async fn alter(
         ddl,
         UserType {
             body,
+            comments,
             ..old.clone()
         },
     )

@@ -28,8 +28,12 @@ pub(in crate::ddl) async fn lock_leaves(
         ddl.lock_exclusive(table.id, stop).await?;
         let key = catalog.narrowed(key, table);
         let mut indexes = catalog.indexes_of(table.id);
-        if !key.is_to(&table.key) && !indexes.any(|own| is_referable(own) && key.is_to(&own.columns)) {
-            let message = format!("there is no unique constraint matching given keys for referenced table \"{name}\"");
+        if !key.is_to(&table.key)
+            && !indexes.any(|own| is_referable(own) && key.is_to(&own.columns))
+        {
+            let message = format!(
+                "there is no unique constraint matching given keys for referenced table \"{name}\""
+            );
             return Err(Failure::new(SqlState::InvalidForeignKey, message));
         }
     }
@@ -37,9 +41,17 @@ pub(in crate::ddl) async fn lock_leaves(
 }
 
 /// Fails with 23503 if a row refers to a row of the locked `partition` through a table above it.
-pub(super) async fn check_detachable(ddl: &DdlContext, partition: &Collection, stop: &mut Stop) -> Result<()> {
+pub(super) async fn check_detachable(
+    ddl: &DdlContext,
+    partition: &Collection,
+    stop: &mut Stop,
+) -> Result<()> {
     let is_inherited = |key: &Reference| key.to != partition.id;
-    if !ddl.catalog().references_reaching(partition).any(|(_, key)| is_inherited(key)) {
+    if !ddl
+        .catalog()
+        .references_reaching(partition)
+        .any(|(_, key)| is_inherited(key))
+    {
         return Ok(());
     }
     lock_referring(ddl, partition.id, stop).await?;
@@ -50,7 +62,8 @@ pub(super) async fn check_detachable(ddl: &DdlContext, partition: &Collection, s
         let key = catalog.narrowed(key, partition);
         let equal = key.columns.iter().zip(&key.to_columns).map(|(own, other)| {
             let (own, other) = (&of.columns[*own], &partition.columns[*other]);
-            let value = crate::write::compared(sql!("referring.{}", Sql::name(&own.name)), own, other);
+            let value =
+                crate::write::compared(sql!("referring.{}", Sql::name(&own.name)), own, other);
             sql!("referenced.{} = {}", Sql::name(&other.name), value)
         });
         let query = sql!(
@@ -60,10 +73,21 @@ pub(super) async fn check_detachable(ddl: &DdlContext, partition: &Collection, s
             Sql::join(" AND ", equal)
         );
         let owner = RunAs::owner_of(of).with_table(&partition.name);
-        if stop.unless(owner.first_row(&ddl.reader(), &query)).await??.is_some() {
-            let message = format!("removing partition \"{}\" violates foreign key constraint \"{}\"", partition.name, key.name);
-            return Err(Failure::new(SqlState::ForeignKeyViolation, message)
-                .with_detail(format!("A key is still referenced from table \"{}\".", of.name)));
+        if stop
+            .unless(owner.first_row(&ddl.reader(), &query))
+            .await??
+            .is_some()
+        {
+            let message = format!(
+                "removing partition \"{}\" violates foreign key constraint \"{}\"",
+                partition.name, key.name
+            );
+            return Err(
+                Failure::new(SqlState::ForeignKeyViolation, message).with_detail(format!(
+                    "A key is still referenced from table \"{}\".",
+                    of.name
+                )),
+            );
         }
     }
     Ok(())

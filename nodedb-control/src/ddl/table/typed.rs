@@ -1,0 +1,120 @@
+//! Typed tables: `CREATE TABLE … OF` and `ALTER TABLE … OF`. Such a table has exactly the attributes of a composite type.
+
+use nodedb_expr::user_type::Body;
+use nodedb_sql::name::{fold, ident};
+use nodedb_sql::statement::alter_table::{ColumnChange, Operation};
+use nodedb_sql::statement::table::{CreateTable, OfType};
+use nodedb_types::{Collection, CollectionId, Column, Failure, Result, SqlState};
+use sqlparser::ast::ObjectName;
+
+use crate::catalog::Snapshot;
+use crate::ddl::change::DdlContext;
+use crate::ddl::object::user_type;
+
+/// Returns the id of a composite type, and its attributes as columns.
+pub fn composite(catalog: &Snapshot, written: &ObjectName) -> Result<(CollectionId, Vec<Column>)> {
+    let name = catalog.type_name(written)?;
+    let found = catalog
+        .user_type(&name)
+        .ok_or_else(|| user_type::undefined(written))?;
+    let Body::Composite(own) = &found.body else {
+        return Err(Failure::new(
+            SqlState::WrongObjectType,
+            format!("type {name} is not a composite type"),
+        ));
+    };
+    let fields = own.fields();
+    Ok((
+        found.id,
+        fields
+            .iter()
+            .map(|field| Column::new(&*field.name, field.data_type))
+            .collect(),
+    ))
+}
+
+/// Returns the statement with the attributes of its type as columns.
+pub fn with_columns(table: &CreateTable, of: &OfType, catalog: &Snapshot) -> Result<CreateTable> {
+    let mut table = table.clone();
+    for column in composite(catalog, &of.name)?.1 {
+        table.columns.push(super::like::plain(&column, catalog)?);
+    }
+    for (name, clauses) in &of.columns {
+        let name = fold(name)?;
+        let column = table
+            .columns
+            .iter_mut()
+            .find(|column| column.name == ident(&name));
+        let missing = || {
+            Failure::new(
+                SqlState::UndefinedColumn,
+                format!("column \"{name}\" does not exist"),
+            )
+        };
+        column
+            .ok_or_else(missing)?
+            .clauses
+            .extend(clauses.iter().cloned());
+    }
+    Ok(table)
+}
+
+/// Makes a locked table a typed one, or an ordinary one if `written` is `None`.
+pub(super) async fn set(
+    ddl: &DdlContext,
+    table: &Collection,
+    written: Option<&ObjectName>,
+) -> Result<()> {
+    let mut changed = table.clone();
+    changed.properties.of_type = match written {
+        None if table.properties.of_type.is_none() => {
+            return Err(Failure::new(
+                SqlState::WrongObjectType,
+                format!("\"{}\" is not a typed table", table.name),
+            ));
+        }
+        None => None,
+        Some(_) if table.bound().is_some() => {
+            return Err(Failure::new(
+                SqlState::WrongObjectType,
+                "typed tables cannot inherit",
+            ));
+        }
+        Some(written) => {
+            let (id, columns) = composite(&ddl.catalog(), written)?;
+            let shape = |column: &Column| (column.name.clone(), column.data_type, column.domain);
+            if !table
+                .shown()
+                .map(|(_, column)| shape(column))
+                .eq(columns.iter().map(shape))
+            {
+                let message = format!(
+                    "the columns of table \"{}\" differ from the attributes of the type",
+                    table.name
+                );
+                return Err(Failure::new(SqlState::DatatypeMismatch, message));
+            }
+            Some(id)
+        }
+    };
+    ddl.replace(changed).await
+}
+
+/// Fails with 42809 for an operation that would make a typed table differ from its type.
+pub(super) fn check_operation(table: &Collection, operation: &Operation) -> Result<()> {
+    let what = match operation {
+        _ if table.properties.of_type.is_none() => return Ok(()),
+        Operation::AddColumn { .. } => "add column to",
+        Operation::DropColumn { .. } => "drop column from",
+        Operation::RenameColumn { .. } => "rename column of",
+        Operation::AlterColumn {
+            change: ColumnChange::SetType { .. },
+            ..
+        } => "alter column type of",
+        _ => return Ok(()),
+    };
+    Err(Failure::new(
+        SqlState::WrongObjectType,
+        format!("cannot {what} typed table"),
+    ))
+}

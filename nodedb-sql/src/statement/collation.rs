@@ -1,0 +1,108 @@
+//! `CREATE COLLATION` and `ALTER COLLATION`.
+
+use sqlparser::ast::{Ident, ObjectName};
+use sqlparser::parser::Parser;
+use sqlparser::tokenizer::{Token, TokenWithSpan};
+
+use super::Statement;
+use super::object::ObjectStatement;
+use super::table::{Options, options, put_options};
+use crate::grammar::{Grammar, ParseResult, is};
+use crate::print::{Print, Printer, when};
+
+#[derive(Debug, Clone, PartialEq)]
+pub struct CollationStatement {
+    pub name: ObjectName,
+    pub action: Action,
+}
+
+#[derive(Debug, Clone, PartialEq)]
+pub enum Action {
+    Create { source: Source, if_not_exists: bool },
+    Rename(Ident),
+    SetSchema(Ident),
+    Owner(Ident),
+    RefreshVersion,
+}
+
+/// What a new collation is made from.
+#[derive(Debug, Clone, PartialEq)]
+pub enum Source {
+    Options(Options),
+    Copy(ObjectName),
+}
+
+pub(super) fn create(parser: &mut Parser) -> ParseResult<Statement> {
+    parser.need("create collation")?;
+    let (if_not_exists, name) = (parser.eat("if not exists"), parser.qualified_name()?);
+    let source = match parser.after("from", Grammar::qualified_name)? {
+        Some(other) => Source::Copy(other),
+        None => Source::Options(options(parser)?),
+    };
+    let action = Action::Create {
+        source,
+        if_not_exists,
+    };
+    Ok(ObjectStatement::Collation(CollationStatement { name, action }).into())
+}
+
+pub(super) fn alter(parser: &mut Parser) -> ParseResult<Statement> {
+    parser.need("alter collation")?;
+    let name = parser.qualified_name()?;
+    let action = if parser.eat("rename to") {
+        Action::Rename(parser.name()?)
+    } else if parser.eat("set schema") {
+        Action::SetSchema(parser.name()?)
+    } else if parser.eat("owner to") {
+        Action::Owner(parser.name()?)
+    } else {
+        parser.need("refresh version")?;
+        Action::RefreshVersion
+    };
+    Ok(ObjectStatement::Collation(CollationStatement { name, action }).into())
+}
+
+/// Whether stored SQL has a `COLLATE` clause with this name, in any schema.
+pub fn is_named_in(text: &str, name: &str) -> bool {
+    if !text.contains("COLLATE") {
+        return false;
+    }
+    let tokens = nodedb_types::budget::scope(|| crate::parse::tokens(text)).unwrap_or_default();
+    let names_it = |rest: &[TokenWithSpan]| {
+        let at = if rest.get(1).is_some_and(|own| is(&own.token, ".")) {
+            2
+        } else {
+            0
+        };
+        rest.get(at).is_some_and(|own| {
+            matches!(&own.token, Token::Word(word) if crate::name::lowered(&word.to_ident(own.span)) == name)
+        })
+    };
+    (0..tokens.len()).any(|at| is(&tokens[at].token, "collate") && names_it(&tokens[at + 1..]))
+}
+
+impl Print for CollationStatement {
+    fn print(&self, out: &mut Printer<'_>) {
+        let altered = ("ALTER COLLATION ", &self.name);
+        match &self.action {
+            Action::Create {
+                source,
+                if_not_exists,
+            } => {
+                out.put((
+                    "CREATE COLLATION ",
+                    when(*if_not_exists, "IF NOT EXISTS "),
+                    &self.name,
+                ));
+                match source {
+                    Source::Options(options) => put_options(" (", options, out),
+                    Source::Copy(other) => out.put((" FROM ", other)),
+                }
+            }
+            Action::Rename(to) => out.put((altered, " RENAME TO ", to)),
+            Action::SetSchema(to) => out.put((altered, " SET SCHEMA ", to)),
+            Action::Owner(to) => out.put((altered, " OWNER TO ", to)),
+            Action::RefreshVersion => out.put((altered, " REFRESH VERSION")),
+        }
+    }
+}
