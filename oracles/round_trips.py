@@ -186,6 +186,19 @@ CREATE INDEX ON parted (lower(t))
 CREATE INDEX parted_only ON ONLY parted (t)
 ALTER TABLE parted ADD FOREIGN KEY (k) REFERENCES base
 CREATE TABLE to_parted (k int, at date, FOREIGN KEY (k, at) REFERENCES parted)
+CREATE AGGREGATE "Odd one".gathered (anycompatible) (sfunc = array_append, stype = anycompatiblearray, initcond = '{}')
+CREATE AGGREGATE doubled (int) (sfunc = int4pl, stype = int, finalfunc = twice, initcond = 0)
+COMMENT ON AGGREGATE doubled (int) IS 'twice the sum'
+CREATE VIEW folded AS SELECT doubled(k), "Odd one".gathered(t ORDER BY at) FROM parted
+CREATE COLLATION "Odd one"."by digits" (provider = icu, locale = 'en-u-kn-true')
+COMMENT ON COLLATION "Odd one"."by digits" IS 'a2 before a10'
+CREATE TABLE by_digits (a text COLLATE "Odd one"."by digits", b int)
+CREATE STATISTICS together (ndistinct) ON a, b FROM by_digits
+CREATE STATISTICS lowered ON lower(a), b FROM by_digits
+ALTER STATISTICS together SET STATISTICS 10
+COMMENT ON STATISTICS together IS 'a and b'
+CREATE TYPE shape AS (a int, b text)
+CREATE TABLE typed OF shape (PRIMARY KEY (a), b DEFAULT 'b')
 INSERT INTO parted VALUES (1, '2019-01-01'), (1, '2021-01-01')
 CREATE TABLE listed (m "Odd one".mood) PARTITION BY LIST (m)
 CREATE TABLE listed_sad PARTITION OF listed FOR VALUES IN ('it''s', NULL)

@@ -54,6 +54,32 @@ def use_function(draw):
     )
 
 
+def use_aggregate(draw):
+    """A new aggregate and a view that depends on it."""
+    table = draw.table()
+    column = draw.column(table, fields=False, ordered=True)
+    step, name = new_routine(draw, "step"), new_routine(draw, "fold")
+    return (
+        f"CREATE FUNCTION {step}(bigint, {column.type}) RETURNS bigint IMMUTABLE STRICT RETURN $1 + 1; "
+        f"CREATE AGGREGATE {name}({column.type}) (sfunc = {step}, stype = bigint, initcond = 0); "
+        f"CREATE VIEW {draw.new_relation('view').sql} AS SELECT {name}({column.sql}) AS other FROM {table.sql}"
+    )
+
+
+def use_collation(draw):
+    table, name = draw.table(), quote(draw.numbered("collation"))
+    return (
+        f"CREATE COLLATION {name} FROM \"C\"; "
+        f"ALTER TABLE {table.sql} ADD {quote(draw.new_name(table.columns))} text COLLATE {name}"
+    )
+
+
+def create_statistics(draw):
+    table = draw.table()
+    first, second = (draw.column(table, fields=False, ordered=True) for _ in range(2))
+    return f"CREATE STATISTICS {table.beside(draw.numbered('statistics'))} ON {first.sql}, {second.sql} FROM {table.sql}"
+
+
 def create_procedure(draw):
     """It writes a table, and reports a violated constraint without the row."""
     table = draw.table()

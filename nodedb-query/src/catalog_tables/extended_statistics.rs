@@ -67,7 +67,10 @@ pub(super) fn definition(snapshot: &Snapshot, oid: i64, is_whole: bool) -> Optio
         .columns
         .iter()
         .map(|at| quoted(&table.columns[*at].name));
-    let expressions = own.expressions.iter().map(|text| snapshot.printed_key(&table, text, false).element);
+    let expressions = own
+        .expressions
+        .iter()
+        .map(|text| snapshot.printed_key(&table, text, false).element);
     let parts = Vec::from_iter(columns.chain(expressions)).join(", ");
     if !is_whole {
         return Some(parts);
