@@ -33,8 +33,9 @@ use sqlparser::tokenizer::{Token, TokenWithSpan};
 
 use crate::backtracking::Backtracking;
 use crate::data_type::{cast_call, national_cast};
-use crate::extension;
-use crate::grammar::{Grammar, is};
+use crate::grammar::{Grammar, ParseResult, for_hook, is};
+use crate::query::call;
+use crate::{extension, select, subquery};
 use crate::object::object;
 
 const POSTGRES: PostgreSqlDialect = PostgreSqlDialect {};
@@ -48,14 +49,12 @@ pub(crate) struct NodeDialect {
     backtracking: Option<Box<Backtracking>>,
     /// The operands that fill the holes of a template.
     trees: Vec<Expr>,
-    /// The statement has a `FOR SYSTEM_TIME`. Otherwise `at`, `before` and `changes` stay possible as aliases of tables.
-    has_system_time: bool,
-}
+    }
 
 /// A shared instance of the dialect, for tokenizing.
 pub(crate) const DIALECT: &NodeDialect = &NodeDialect {
     backtracking: None,
-    has_system_time: false,
+    
     trees: Vec::new(),
 };
 
@@ -65,9 +64,6 @@ impl NodeDialect {
     pub(crate) fn limited(tokens: &[TokenWithSpan], trees: Vec<Expr>) -> NodeDialect {
         let backtracking = Some(Box::new(Backtracking::new(tokens.len())));
         NodeDialect {
-            has_system_time: tokens
-                .iter()
-                .any(|token| extension::Tag::Temporal.is_token(&token.token)),
             backtracking,
             trees,
         }
@@ -159,10 +155,6 @@ impl Dialect for NodeDialect {
         supports_xml_expressions
     }
 
-    fn supports_table_versioning(&self) -> bool {
-        self.has_system_time
-    }
-
     fn supports_named_fn_args_with_assignment_operator(&self) -> bool {
         true
     }
@@ -190,12 +182,6 @@ impl Dialect for NodeDialect {
         }
     }
 
-    /// These words end a select list.
-    fn is_column_alias(&self, keyword: &Keyword, parser: &mut Parser) -> bool {
-        let ends = [Keyword::ON, Keyword::FOR, Keyword::WINDOW];
-        !ends.contains(keyword) && POSTGRES.is_column_alias(keyword, parser)
-    }
-
     fn parse_prefix(&self, parser: &mut Parser) -> Option<Result<Expr, ParserError>> {
         if let Some(operand) = self
             .backtracking
@@ -210,10 +196,14 @@ impl Dialect for NodeDialect {
             parser.advance_token();
             return Some(Ok(self.trees[at].clone()));
         }
-        if let Some(argument) =
-            crate::graph_table::argument(parser).or_else(|| crate::temporal::system_time(parser))
-        {
+        if let Some(argument) = crate::graph_table::argument(parser) {
             return Some(argument);
+        }
+        if parser.sees("(") && let Some(row) = expanded_row(parser) {
+            return Some(row);
+        }
+        if let Some(operand) = subquery::operand(parser) {
+            return Some(for_hook(operand));
         }
         let other = self.prec_value(Precedence::PgOther);
         let (op, precedence) = match &parser.peek_token_ref().token {
@@ -223,7 +213,10 @@ impl Dialect for NodeDialect {
             Token::AtSign => (UnaryOperator::PGAbs, other),
             Token::PGSquareRoot => (UnaryOperator::PGSquareRoot, other),
             Token::PGCubeRoot => (UnaryOperator::PGCubeRoot, other),
-            Token::LParen => return expanded_row(parser),
+            // These words are keywords only before a parenthesis.
+            Token::Word(word) if matches!(word.keyword, Keyword::EXISTS | Keyword::TRIM | Keyword::STRUCT) && !is(parser.ahead(1), "(") => {
+                return Some(parser.parse_identifier().map(Expr::Identifier));
+            }
             Token::LBrace => return Some(object(parser)),
             token if is(token, "interval") => return rounded_interval(parser),
             Token::Word(word) if word.keyword == Keyword::CAST && parser.sees("cast (") => {
@@ -235,7 +228,8 @@ impl Dialect for NodeDialect {
             }
             token if is(token, "substring") => return similar_substring(parser),
             token if is(token, "grouping") && parser.sees("grouping sets (") => {
-                return Some(nested_sets(parser));
+                parser.eat("grouping sets (");
+return Some(for_hook(select::grouping_sets(parser)).map(Expr::GroupingSets));
             }
             token if is(token, "collation") && parser.sees("collation for (") => {
                 parser.eat("collation for");
@@ -276,8 +270,11 @@ impl Dialect for NodeDialect {
                     .map(|collation| Expr::Collate { expr, collation }),
             );
         }
-        if let Some(test) = quantified(parser, left) {
-            return Some(test);
+        let test = subquery::quantified(parser, left)
+            .or_else(|| subquery::membership(parser, left))
+            .or_else(|| pattern_test(parser, left, precedence));
+        if let Some(test) = test {
+            return Some(for_hook(test));
         }
         if let Some(cast) = national_cast(parser, left) {
             return Some(cast);
@@ -306,15 +303,7 @@ impl Dialect for NodeDialect {
 /// in parentheses is an [`Expr::Nested`] and has none.
 fn level(e: &Expr) -> Option<u8> {
     let precedence = match e {
-        Expr::IsNull(_)
-        | Expr::IsNotNull(_)
-        | Expr::IsTrue(_)
-        | Expr::IsNotTrue(_)
-        | Expr::IsFalse(_)
-        | Expr::IsNotFalse(_)
-        | Expr::IsUnknown(_)
-        | Expr::IsNotUnknown(_)
-        | Expr::IsDistinctFrom(..)
+        Expr::IsDistinctFrom(..)
         | Expr::IsNotDistinctFrom(..) => Precedence::Is,
         Expr::BinaryOp {
             op:
@@ -327,8 +316,7 @@ fn level(e: &Expr) -> Option<u8> {
             ..
         } => Precedence::Eq,
         Expr::Between { .. }
-        | Expr::InList { .. }
-        | Expr::InSubquery { .. }
+        
         | Expr::Like { .. }
         | Expr::ILike { .. }
         | Expr::SimilarTo { .. } => Precedence::Between,
@@ -337,39 +325,43 @@ fn level(e: &Expr) -> Option<u8> {
     Some(POSTGRES.prec_value(precedence))
 }
 
-/// `left @> ANY (…)` and its like. sqlparser takes only comparisons and patterns before `ANY` and `ALL`.
-fn quantified(parser: &mut Parser, left: &Expr) -> Option<Result<Expr, ParserError>> {
-    const OPERATORS: [&str; 13] = [
-        "<<", "<<=", ">>", ">>=", "&&", "@>", "<@", "&<", "&>", "-|-", "@@", "^@", "%",
-    ];
-    let is_all = is(parser.ahead(1), "all");
-    if !(is_all || is(parser.ahead(1), "any") || is(parser.ahead(1), "some"))
-        || *parser.ahead(2) != Token::LParen
-    {
-        return None;
-    }
-    let symbol =
-        Some(parser.ahead(0).to_string()).filter(|symbol| OPERATORS.contains(&&**symbol))?;
-    parser.advance_token();
-    parser.advance_token();
-    let (left, compare_op) = (Box::new(left.clone()), BinaryOperator::Custom(symbol));
-    parser.advance_token();
-    let right = parser
-        .parse_expr()
-        .and_then(|right| parser.expect_token(&Token::RParen).map(|_| Box::new(right)));
-    Some(right.map(|right| match is_all {
-        true => Expr::AllOp {
-            left,
-            compare_op,
-            right,
-        },
-        false => Expr::AnyOp {
-            left,
-            compare_op,
-            right,
-            is_some: false,
-        },
-    }))
+/// `[NOT] LIKE`, `ILIKE` and `SIMILAR TO`, whose `ESCAPE` is an expression and not only a literal.
+fn pattern_test(parser: &mut Parser, left: &Expr, precedence: u8) -> Option<ParseResult<Expr>> {
+    let negated = parser.sees("not");
+    let keyword = match parser.ahead(usize::from(negated)) {
+        Token::Word(word) if matches!(word.keyword, Keyword::LIKE | Keyword::ILIKE | Keyword::SIMILAR) => word.keyword,
+        _ => return None,
+    };
+    let span = parser.peek_token_ref().span;
+    parser.eat("not");
+    parser.skip();
+    let mut parse = || -> ParseResult<Expr> {
+        let any = match keyword {
+            Keyword::SIMILAR => parser.need("to").map(|()| false)?,
+            _ => parser.eat("any"),
+        };
+        let (expr, mut pattern) = (Box::new(left.clone()), Box::new(parser.parse_subexpr(precedence)?));
+        let escape_char = match parser.after("escape", |parser| Ok(parser.parse_subexpr(precedence)?))? {
+            None => None,
+            Some(Expr::Value(value)) if matches!(value.value, ast::Value::SingleQuotedString(_)) => Some(value),
+            // As in PostgreSQL, a function translates the pattern.
+            Some(escape) if keyword == Keyword::SIMILAR => {
+                let right = Box::new(call("similar_to_escape", span, [*pattern, escape].into_iter()));
+                let op = if negated { BinaryOperator::PGRegexNotMatch } else { BinaryOperator::PGRegexMatch };
+                return Ok(Expr::Nested(Box::new(Expr::BinaryOp { left: expr, op, right })));
+            }
+            Some(escape) => {
+                *pattern = call("like_escape", span, [(*pattern).clone(), escape].into_iter());
+                None
+            }
+        };
+        Ok(match keyword {
+            Keyword::LIKE => Expr::Like { negated, any, expr, pattern, escape_char },
+            Keyword::ILIKE => Expr::ILike { negated, any, expr, pattern, escape_char },
+            _ => Expr::SimilarTo { negated, expr, pattern, escape_char },
+        })
+    };
+    Some(parse())
 }
 
 /// `[NOT] BETWEEN SYMMETRIC` and `ASYMMETRIC`.
@@ -422,12 +414,10 @@ fn expanded_row(parser: &mut Parser) -> Option<Result<Expr, ParserError>> {
         access_chain: vec![ast::AccessExpr::Dot(field)],
     };
     let mut parse = || {
-        parser.advance_token();
-        let mut row = match parser.sees("select") || parser.sees("with") {
-            true => Expr::Subquery(parser.parse_query()?),
-            false => Expr::Nested(Box::new(parser.parse_expr()?)),
-        };
-        parser.expect_token(&Token::RParen)?;
+        let mut row = for_hook(match select::is_subquery(parser, 0) {
+            true => select::enclosed(parser).map(Expr::Subquery),
+            false => parser.in_parentheses(Grammar::expr).map(|row| Expr::Nested(Box::new(row))),
+        })?;
         loop {
             parser.expect_token(&Token::Period)?;
             if parser.peek_token_ref().token == Token::Mul {
@@ -496,26 +486,10 @@ fn similar_substring(parser: &mut Parser) -> Option<Result<Expr, ParserError>> {
     Some(parse())
 }
 
-/// `GROUPING SETS` within another one. sqlparser reads only the outermost.
-fn nested_sets(parser: &mut Parser) -> Result<Expr, ParserError> {
-    parser.eat("grouping sets (");
-    let sets = parser.parse_comma_separated(|parser| {
-        Ok(match parser.eat("( )") {
-            true => Vec::new(),
-            false => match parser.parse_expr()? {
-                Expr::Tuple(keys) => keys,
-                Expr::Nested(key) => vec![*key],
-                key => vec![key],
-            },
-        })
-    })?;
-    parser.expect_token(&Token::RParen)?;
-    Ok(Expr::GroupingSets(sets))
-}
-
 /// `type 'text'` for a type that is no keyword of sqlparser.
 fn typed_literal(parser: &mut Parser) -> Option<Result<Expr, ParserError>> {
-    if !matches!(parser.ahead(1), Token::SingleQuotedString(_)) {
+    let length = if is(parser.ahead(1), ".") { 3 } else { 1 };
+    if !matches!(parser.ahead(length), Token::SingleQuotedString(_)) || is(parser.ahead(length - 1), "*") {
         return None;
     }
     Some(parser.parse_object_name(false).and_then(|name| {

@@ -19,8 +19,12 @@
 //! | `VARIADIC` before an argument | the argument | [`variadic`] |
 //! | `EXPLAIN WHY key` | an option of sqlparser's `EXPLAIN` | [`explained_row`] |
 //! | `GRAPH_TABLE (… MATCH …)` | the argument of a function in `FROM` | [`graph_table`] |
+//! | `SEARCH`, `CYCLE` | the settings of the `WITH` query | [`clauses::Search`], [`clauses::Cycle`] |
+//! | `ROWS FROM`, `CAST(…)` and its like in `FROM` | a join of calls; the argument of a call | [`clauses::RowsFrom`], [`clauses::TableCall`] |
+//! | `TABLESAMPLE`, `GROUP BY DISTINCT`, `CURRENT OF` | the sample, a modifier, the condition | [`clauses`] |
 //! | `FOR SYSTEM_TIME`, `FOR PORTION OF`, `DELETE HISTORY` | the version of a table | [`crate::temporal`] |
 
+pub mod clauses;
 pub mod graph_table;
 mod pattern;
 pub mod temporal;
@@ -66,7 +70,12 @@ pub(crate) enum Tag {
     GraphTable,
     Subscript,
     Why,
-    Temporal,
+ Temporal,
+ Search,
+ Cycle,
+ RowsFrom,
+ SpecialCall,
+ CurrentOf,
 }
 
 impl Tag {
@@ -86,12 +95,8 @@ impl Tag {
             Tag::GraphTable => "MATCH",
             Tag::Subscript => "[]",
             Tag::Why => "WHY",
-            Tag::Temporal => "SYSTEM_TIME",
+            Tag::Temporal => "SYSTEM_TIME",Tag::Search => "SEARCH", Tag::Cycle => "CYCLE", Tag::RowsFrom => "ROWS FROM", Tag::SpecialCall => "CALL", Tag::CurrentOf => "CURRENT OF",
         }
-    }
-
-    pub(crate) fn token(self) -> Token {
-        Token::make_word(self.words(), Some(TAG_QUOTE))
     }
 
     pub(crate) fn ident(self) -> Ident {
@@ -104,10 +109,6 @@ impl Tag {
 
     fn is(self, node: &Ident) -> bool {
         node.quote_style == Some(TAG_QUOTE) && node.value == self.words()
-    }
-
-    pub(crate) fn is_token(self, token: &Token) -> bool {
-        matches!(token, Token::Word(word) if word.quote_style == Some(TAG_QUOTE) && word.value == self.words())
     }
 
     fn is_expr(self, node: &Expr) -> bool {
@@ -182,6 +183,16 @@ pub fn variadic(argument: &Expr) -> Option<&Expr> {
     }
 }
 
+pub(crate) fn using_list(mut columns: Vec<Ident>, alias: Option<Ident>) -> ast::JoinConstraint {
+    columns.extend(alias.into_iter().flat_map(|alias| [Tag::UsingAlias.ident(), alias]));
+    ast::JoinConstraint::Using(columns.into_iter().map(ObjectName::from).collect())
+}
+
+pub(crate) fn asof_join(is_left: bool, constraint: ast::JoinConstraint) -> ast::JoinOperator {
+    let tag = if is_left { Tag::LeftAsOf } else { Tag::InnerAsOf };
+    ast::JoinOperator::AsOf { match_condition: tag.expr(), constraint }
+}
+
 /// Splits the list of a `JOIN … USING` clause into its columns and its optional alias.
 pub fn using(list: &[ObjectName]) -> (&[ObjectName], Option<&ObjectName>) {
     match list {
@@ -204,6 +215,19 @@ pub enum LockStrength {
     NoKeyUpdate,
     Share,
     KeyShare,
+}
+
+pub(crate) fn lock_clause(strength: LockStrength, tables: Vec<Ident>, nonblock: Option<ast::NonBlock>) -> LockClause {
+    let (lock_type, is_of_key) = match strength {
+        LockStrength::Update => (LockType::Update, false),
+        LockStrength::NoKeyUpdate => (LockType::Update, true),
+        LockStrength::Share => (LockType::Share, false),
+        LockStrength::KeyShare => (LockType::Share, true),
+    };
+    let tag = is_of_key.then(|| Tag::KeyLock.ident());
+    let names: Vec<Ident> = tag.into_iter().chain(tables).collect();
+    let of = (!names.is_empty()).then(|| names.into());
+    LockClause { lock_type, of, nonblock }
 }
 
 /// Returns the strength of a locking clause such as `FOR UPDATE`, and the tables in its `OF` list.

@@ -3,6 +3,7 @@
 //! A *phrase* is a string of lower-case words and the symbols `( ) , = . *`, separated by blanks: `"if not exists"`.
 
 use nodedb_types::{Failure, SqlState, budget};
+use sqlparser::ast::helpers::attached_token::AttachedToken;
 use sqlparser::ast::{Expr, Ident, ObjectName};
 use sqlparser::parser::{Parser, ParserError};
 use sqlparser::tokenizer::Token;
@@ -56,7 +57,10 @@ pub(crate) fn is(token: &Token, wanted: &str) -> bool {
 
 /// Whether a token matches any entry in the space-separated list `words`.
 pub(crate) fn is_any(token: &Token, words: &str) -> bool {
-    words.split(' ').any(|word| is(token, word))
+    // Most tokens are no words, and the lists can be long.
+    let is_plain = matches!(token, Token::Word(word) if word.quote_style.is_none())
+        || matches!(token, Token::LParen | Token::RParen | Token::Comma | Token::Eq | Token::Period | Token::Mul);
+    is_plain && words.split(' ').any(|word| is(token, word))
 }
 
 /// The basic parsing operations over the tokens of one statement. The tokens contain no white space.
@@ -134,13 +138,15 @@ pub(crate) trait Grammar: Sized {
         Ok((name, self.qualified_name()?))
     }
 
-    /// Parses `[ONLY] name [*]`, and returns the name and whether `ONLY` was given. Also accepts the marker [`ONLY`] after
-    /// the name, where an earlier pass over the tokens may have put it.
+    /// Parses `[ONLY] name [*]` or `ONLY (name)`, and returns the name and whether `ONLY` was given.
     fn table_name(&mut self) -> ParseResult<(ObjectName, bool)> {
         let is_only = self.eat("only");
+        if is_only && self.sees("(") {
+            return Ok((self.in_parentheses(Self::qualified_name)?, true));
+        }
         let name = self.qualified_name()?;
         self.eat("*");
-        Ok((name, self.eat(ONLY) || is_only))
+        Ok((name, is_only))
     }
 
     fn string(&mut self) -> ParseResult<String> {
@@ -214,6 +220,20 @@ pub(crate) trait Grammar: Sized {
     }
 }
 
+/// The steps that need the positions of tokens.
+pub(crate) trait Keywords {
+    /// Consumes the word or symbol `word` and returns its token, as sqlparser's nodes keep their keywords.
+    fn keyword(&mut self, word: &str) -> ParseResult<AttachedToken>;
+}
+
+impl Keywords for Parser<'_> {
+    fn keyword(&mut self, word: &str) -> ParseResult<AttachedToken> {
+        let token = self.peek_token();
+        self.need(word)?;
+        Ok(token.into())
+    }
+}
+
 impl Grammar for Parser<'_> {
     fn ahead(&self, skipped: usize) -> &Token {
         &self.token_at(self.index() + skipped).token
@@ -239,6 +259,15 @@ impl Grammar for Parser<'_> {
     }
 }
 
-/// The keywords that replace `ONLY` before parsing, because sqlparser cannot parse `ONLY`. A token rewrite puts them after
-/// the table name.
-pub(crate) const ONLY: &str = "WITH ORDINALITY";
+/// Converts a result of our grammar for a hook of sqlparser. A hook can return only syntax errors, so a refusal ends the
+/// whole parse.
+pub(crate) fn for_hook<T>(result: ParseResult<T>) -> Result<T, ParserError> {
+    result.map_err(|error| match error {
+        ParseError::Grammar(error) => error,
+        ParseError::Refused(failure) => {
+            let message = failure.message().to_owned();
+            budget::fail(failure);
+            ParserError::ParserError(message)
+        }
+    })
+}

@@ -3,8 +3,8 @@
 //! 1. [`tokens`] cuts a text into tokens by PostgreSQL's rules, and [`limits`] caps their depth and number.
 //! 2. [`parse`] splits them into statements. The leading words select a row of [`statement::STATEMENTS`], which has the
 //!    statement's parser. That grammar is ours.
-//! 3. Queries and expressions are parsed by sqlparser. `dialect` adds operators and operands, `rewrite` adds clauses,
-//!    and [`extension`] holds what its tree has no field for.
+//! 3. `select` has the grammar of queries. Expressions are parsed by sqlparser, to which `dialect` adds operators and
+//!    operands. The trees are sqlparser's, and [`extension`] holds what they have no field for.
 //! 4. [`print`] is the only way from a tree to text, and [`build`] the only way to an internal statement (law Q2).
 //!
 //! This crate knows no catalog. Names and types are resolved by `nodedb-query`.
@@ -23,9 +23,12 @@ pub mod plpgsql;
 pub mod print;
 pub mod query;
 mod rewrite;
+mod select;
 pub mod statement;
 pub mod stored;
+mod subquery;
 mod tokens;
+mod unicode;
 mod unsupported;
 
 pub use statement::{build, parse};

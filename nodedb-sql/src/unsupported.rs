@@ -9,13 +9,6 @@ use crate::grammar::is;
 
 /// The tokens of a construct, and its name in the message. `_` is any word, and `'` any string.
 const CONSTRUCTS: &[(&str, &str)] = &[
-    ("rows from (", "ROWS FROM"),
-    (") search depth first", "SEARCH in a recursive query"),
-    (") search breadth first", "SEARCH in a recursive query"),
-    (") cycle _", "CYCLE in a recursive query"),
-    ("where current of _", "WHERE CURRENT OF"),
-    ("_ . * ::", "a cast of a whole row"),
-    (") as ( _ _", "a column definition list"),
     ("xmlelement (", "XML"),
     ("xmlexists (", "XML"),
     ("xmlforest (", "XML"),
@@ -25,14 +18,7 @@ const CONSTRUCTS: &[(&str, &str)] = &[
     ("xmlserialize (", "XML"),
     ("is document", "XML"),
     ("is not document", "XML"),
-    ("uescape '", "UESCAPE"),
-    ("u & _", "a name with Unicode escapes"),
-    ("group by all _ (", "GROUP BY ALL"),
-    ("group by distinct _", "GROUP BY DISTINCT"),
-    ("grouping sets (", "this form of GROUPING SETS"),
     (") overlaps (", "OVERLAPS"),
-    ("with ties offset", "OFFSET after FETCH"),
-    ("only offset", "OFFSET after FETCH"),
     ("xmlelement (", "an XML function"),
     ("xmlexists (", "an XML function"),
     ("xmlforest (", "an XML function"),

@@ -1,8 +1,7 @@
 //! The clauses of SQL:2011 that follow the name of a table: `FOR SYSTEM_TIME` and `FOR PORTION OF`, and `DELETE HISTORY`.
 //!
 //! sqlparser has a field for `FOR SYSTEM_TIME AS OF expression`. Each clause is carried there, as a tuple that begins with
-//! a tag (see [`crate::extension`]). A token rewrite puts `AS OF` and the tag before every form, and a hook of the dialect
-//! reads the rest.
+//! a tag (see [`crate::extension`]). 
 
 use sqlparser::ast::{Expr, TableFactor, TableVersion, Value};
 use sqlparser::dialect::{Dialect, PostgreSqlDialect, Precedence};
@@ -95,22 +94,15 @@ impl Temporal {
     }
 }
 
-/// Parses the clause after `FOR SYSTEM_TIME`. Returns `None` unless the next token is the marker that the token rewrite
-/// puts before such a clause.
-pub(crate) fn system_time(parser: &mut Parser) -> Option<Result<Expr, ParserError>> {
-    if !Tag::Temporal.is_token(parser.ahead(0)) {
-        return None;
-    }
-    parser.skip();
-    let range = |parser: &mut Parser, separator: &str| {
+/// Parses the clause after `FOR SYSTEM_TIME`.
+pub(crate) fn system_time(parser: &mut Parser) -> ParseResult<Temporal> {
+    let range = |parser: &mut Parser, separator: &str| -> ParseResult<(Expr, Expr)> {
         let from = moment(parser)?;
-        match parser.eat(separator) {
-            true => Ok((from, moment(parser)?)),
-            false => parser.expected_ref(separator, parser.peek_token_ref()),
-        }
+        parser.need(separator)?;
+        Ok((from, moment(parser)?))
     };
-    let temporal = if parser.eat("as of") {
-        moment(parser).map(Temporal::AsOf)
+    if parser.eat("as of") {
+        Ok(Temporal::AsOf(moment(parser)?))
     } else if parser.eat("between") {
         range(parser, "and").map(|(from, to)| Temporal::Between(from, to))
     } else if parser.eat("from") {
@@ -118,9 +110,8 @@ pub(crate) fn system_time(parser: &mut Parser) -> Option<Result<Expr, ParserErro
     } else if parser.eat("all") {
         Ok(Temporal::All)
     } else {
-        parser.expected_ref("AS OF, BETWEEN, FROM or ALL", parser.peek_token_ref())
-    };
-    Some(temporal.map(Temporal::carrier))
+        parser.unexpected("AS OF, BETWEEN, FROM or ALL")
+    }
 }
 
 /// Parses a point in time: a timestamp or a commit timestamp. As in MariaDB, it may be prefixed with `TIMESTAMP` or

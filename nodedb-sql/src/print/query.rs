@@ -8,6 +8,7 @@ use sqlparser::ast::{
 
 use super::expression::starred;
 use super::{Print, Printer, Spaced, Words, clause, items, when};
+use crate::extension::clauses::{Cycle, DISTINCT_SETS, RowsFrom, Sample, Search, TableCall};
 use crate::extension::{self, LockStrength};
 use crate::name::ident;
 use crate::temporal::Temporal;
@@ -64,6 +65,14 @@ impl Print for ast::Cte {
     fn print(&self, out: &mut Printer<'_>) {
         let materialized = self.materialized.as_ref().map(|words| (Words(words), " "));
         out.put((&self.alias, " AS ", materialized, "(", &self.query, ")"));
+        if let Some(search) = Search::of(&self.query) {
+            let order = if search.is_depth_first { "DEPTH" } else { "BREADTH" };
+            out.put((" SEARCH ", order, " FIRST BY ", &search.columns, " SET ", &search.sequence));
+        }
+        if let Some(cycle) = Cycle::of(&self.query) {
+            let values = cycle.values.as_ref().map(|[found, other]| (" TO ", found, " DEFAULT ", other));
+            out.put((" CYCLE ", &cycle.columns, " SET ", &cycle.mark, values, " USING ", &cycle.path));
+        }
     }
 }
 
@@ -125,7 +134,8 @@ impl Print for ast::Select {
             clause(" WHERE ", &self.selection),
         ));
         match &self.group_by {
-            GroupByExpr::Expressions(keys, _) => out.put(items(" GROUP BY ", keys, "")),
+            GroupByExpr::Expressions(keys, modifiers) if modifiers.contains(&DISTINCT_SETS) => out.put((" GROUP BY DISTINCT ", keys)),
+GroupByExpr::Expressions(keys, _) => out.put(items(" GROUP BY ", keys, "")),
             GroupByExpr::All(_) => out.put(" GROUP BY ALL"),
         }
         out.put(clause(" HAVING ", &self.having));
@@ -237,53 +247,24 @@ impl Print for TableFactor {
     fn print(&self, out: &mut Printer<'_>) {
         let ordinality = |is_said: &bool| when(*is_said, " WITH ORDINALITY");
         let alias = match self {
-            TableFactor::Table {
-                name,
-                alias,
-                args,
-                with_ordinality,
-                sample: None,
-                ..
-            } => {
-                let arguments = args.as_ref().map(|list| ("(", &list.args, ")"));
-                let is_only = crate::extension::is_only(self);
-                out.put((
-                    when(is_only, "ONLY "),
-                    name,
-                    Temporal::of(self),
-                    arguments,
-                    ordinality(&(*with_ordinality && !is_only)),
-                ));
+            _ if let Some(rows) = RowsFrom::of(self) => {
+                let calls = rows.calls.iter().map(|call| {
+                    let listed = call.alias.map(|alias| (" AS (", &alias.columns, ")"));
+                    (call, listed)
+                });
+                out.put(("ROWS FROM (", calls.collect::<Vec<_>>(), ")", ordinality(&rows.with_ordinality)));
+                rows.alias
+            }
+            _ if let Some(call) = TableCall::of(self) => {
+                let is_lateral = matches!(self, TableFactor::Function { lateral: true, .. });
+                out.put((when(is_lateral, "LATERAL "), &call, ordinality(&call.with_ordinality)));
+                call.alias
+            }
+            TableFactor::Table { name, alias, .. } => {
+                out.put((when(extension::is_only(self), "ONLY "), name, Temporal::of(self)));
                 let last = name.0.last().and_then(ast::ObjectNamePart::as_ident);
                 let edited = last.and_then(|last| out.edits.aliases.get(&last.span.start));
-                edited.unwrap_or(alias)
-            }
-            TableFactor::Function {
-                lateral,
-                name,
-                args,
-                with_ordinality,
-                alias,
-            } => {
-                out.put((
-                    when(*lateral, "LATERAL "),
-                    name,
-                    "(",
-                    args,
-                    ")",
-                    ordinality(with_ordinality),
-                ));
-                alias
-            }
-            TableFactor::UNNEST {
-                alias,
-                array_exprs,
-                with_offset: false,
-                with_ordinality,
-                ..
-            } => {
-                out.put(("UNNEST(", array_exprs, ")", ordinality(with_ordinality)));
-                alias
+                edited.unwrap_or(alias).as_ref()
             }
             TableFactor::Derived {
                 lateral,
@@ -291,20 +272,30 @@ impl Print for TableFactor {
                 alias,
                 sample: None,
             } => {
-                out.put((when(*lateral, "LATERAL "), "(", subquery, ")"));
-                alias
-            }
+                out.put((when(*lateral, "LATERAL "), "(", subquery, ")")); alias.as_ref() }
             TableFactor::NestedJoin {
                 table_with_joins,
                 alias,
             } => {
-                out.put(("(", table_with_joins, ")"));
-                alias
-            }
+                out.put(("(", table_with_joins, ")")); alias.as_ref() }
             foreign => return out.put(Words(foreign)),
         };
         if let Some(alias) = alias {
-            out.put((if alias.explicit { " AS " } else { " " }, alias));
+            out.put((if alias.explicit { " AS " } else { " " }, alias)); }
+        if let Some(sample) = Sample::of(self) {
+            let method = if sample.is_system { "SYSTEM" } else { "BERNOULLI" };
+            let seed = sample.seed.as_ref().map(|seed| (" REPEATABLE (", seed, ")"));
+            out.put((" TABLESAMPLE ", method, " (", &sample.percent, ")", seed));
+        }
+    }
+}
+
+/// Prints the call without its `WITH ORDINALITY` and its alias.
+impl Print for TableCall<'_> {
+    fn print(&self, out: &mut Printer<'_>) {
+        match self.special() {
+            Some(call) => out.put(call),
+            None => out.put((self.name, "(", self.arguments, ")")),
         }
     }
 }

@@ -5,14 +5,13 @@
 //!
 //! Prefer a hook or the statement grammar to a new rewrite: `cargo xtask tidy` limits their number.
 
-mod join;
-mod lock;
+
 mod window;
 
 use nodedb_types::budget;
 use sqlparser::tokenizer::{Span, Token, TokenWithSpan};
 
-use crate::extension::Tag;
+
 use crate::grammar::{is, is_any};
 
 /// Changes the tokens around a word, which is the next of the input.
@@ -20,13 +19,8 @@ type Rewrite = fn(&mut Tokens);
 
 /// Each rewrite with the words that start it.
 const REWRITES: &[(&str, Rewrite)] = &[
-    ("table", whole_table),
-    ("only", only),
-    ("using", join::using),
-    ("join", join::nested),
-    ("asof", join::asof),
-    ("for", after_for),
-    ("latest", window::latest),
+    ("using", sort_operator),
+("latest", window::latest),
     ("exclude", window::exclusion),
     ("rows range groups", window::quoted_offsets),
 ];
@@ -142,64 +136,21 @@ fn phrase(words: &str, span: Span) -> Vec<TokenWithSpan> {
         .collect()
 }
 
-/// `TABLE t` is `SELECT * FROM t`. sqlparser would discard what follows the name.
-fn whole_table(tokens: &mut Tokens) {
-    let before = tokens.behind(0);
-    // `INSERT INTO t TABLE u`: there the name of the target comes before.
-    let is_inserted =
-        (1..6).any(|at| is(tokens.behind(at), "into") && is(tokens.behind(at + 1), "insert"));
-    let may_begin = is_inserted
-        || *before == Token::EOF
-        || is_any(
-            before,
-            "( ) as union intersect except all distinct explain analyze verbose for value",
-        );
-    let mut end = 1 + usize::from(tokens.sees(1, "only"));
-    let is_subscribed = is(tokens.behind(4), "subscription") && is(tokens.behind(2), "connection");
-    let is_reindexed = tokens
-        .done
-        .first()
-        .is_some_and(|first| is(&first.token, "reindex"));
-    if !may_begin || is_subscribed || is_reindexed || !matches!(tokens.ahead(end), Token::Word(_)) {
-        return;
-    }
-    end += if tokens.sees(end + 1, ".") { 3 } else { 1 };
-    let after = tokens.ahead(end);
-    // After AS it can be the name of a column, which no name follows.
-    if *after == Token::EOF
-        || is_any(
-            after,
-            ") union intersect except order limit offset fetch for on returning with",
-        )
-    {
-        let span = tokens.take(0, 1)[0].span;
-        tokens.insert(0, phrase("SELECT * FROM", span));
-    }
-}
-
-/// `FROM ONLY t`, which sqlparser would read as a table with an alias.
-fn only(tokens: &mut Tokens) {
-    if is_any(tokens.behind(0), "from join using ,") && matches!(tokens.ahead(1), Token::Word(_)) {
-        let span = tokens.span(0);
-        tokens.take(0, 1);
-        let mut end = 1;
-        while tokens.sees(end, ".") {
-            end += 2;
-        }
-        tokens.insert(
-            end.min(tokens.input.len()),
-            phrase(crate::grammar::ONLY, span),
-        );
-    }
-}
-
-/// `FOR SYSTEM_TIME …` becomes the one form that sqlparser knows (see [`crate::temporal`]). Anything else may be a lock.
-fn after_for(tokens: &mut Tokens) {
-    if !tokens.sees(1, "system_time") || !is_any(tokens.ahead(2), "as all between from") {
-        return lock::row_lock(tokens);
-    }
-    let span = tokens.span(1);
-    let mut words = phrase("AS OF", span);
-    words.push(TokenWithSpan::new(Tag::Temporal.token(), span));
-    tokens.insert(2, words);
+/// Rewrites `ORDER BY a USING <` to `ASC`. The operator may also be `~<~`, or be written as `OPERATOR(pg_catalog.<)`.
+fn sort_operator(tokens: &mut Tokens) {
+    let (at, length) = match tokens.sees(1, "operator (") {
+        true if tokens.sees(3, "pg_catalog .") && tokens.sees(6, ")") => (5, 7),
+        true if tokens.sees(4, ")") => (3, 5),
+        _ => (1, 2),
+    };
+    let order = match tokens.ahead(at) {
+        Token::Lt => "ASC",
+        Token::Gt => "DESC",
+        Token::CustomBinaryOperator(symbol) if symbol == "~<~" => "COLLATE ucs_basic ASC",
+        Token::CustomBinaryOperator(symbol) if symbol == "~>~" => "COLLATE ucs_basic DESC",
+        _ => return,
+    };
+    let span = tokens.span(0);
+    tokens.take(0, length);
+    tokens.insert(0, phrase(order, span));
 }

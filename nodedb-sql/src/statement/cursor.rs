@@ -83,7 +83,7 @@ pub(super) fn declare(parser: &mut Parser) -> ParseResult<Statement> {
     let is_held = parser.eat("with hold");
     parser.eat("without hold");
     parser.need("for")?;
-    let query = Box::new(ast::Statement::Query(parser.parse_query()?));
+    let query = Box::new(ast::Statement::Query(super::data::query(parser)?));
     Ok(Statement::Cursor(Box::new(CursorStatement::Declare {
         name,
         scrolls,

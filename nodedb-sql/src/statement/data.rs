@@ -8,7 +8,6 @@ use sqlparser::ast::helpers::attached_token::AttachedToken;
 use sqlparser::ast::{
     self, Assignment, AssignmentTarget, ConflictTarget, Expr, Ident, MergeAction, MergeClauseKind,
     MergeInsertKind, ObjectName, OnConflictAction, SetExpr, TableAlias, TableFactor,
-    TableWithJoins,
 };
 use sqlparser::parser::Parser;
 use sqlparser::tokenizer::Token;
@@ -20,7 +19,9 @@ use super::table::{CreateTable, options};
 use super::view::CreateMaterializedView;
 use super::{Statement, setting, source, stream};
 use crate::extension::{self, Overriding, Tag};
-use crate::grammar::{Grammar, ParseResult, invalid, is_any, unsupported};
+use crate::select::from::{self, without_joins};
+use crate::select;
+use crate::grammar::{Grammar, Keywords, ParseResult, invalid, is_any, unsupported};
 use crate::object::object;
 use crate::query::{of_body, parenthesized};
 use crate::temporal::{self, Temporal};
@@ -53,7 +54,8 @@ fn take_into(mut body: &mut SetExpr) -> Option<ast::SelectInto> {
     loop {
         match body {
             SetExpr::SetOperation { left, .. } => body = left,
-            SetExpr::Select(select) => return select.into.take(),
+            SetExpr::Query(query) => body = &mut query.body,
+SetExpr::Select(select) => return select.into.take(),
             _ => return None,
         }
     }
@@ -62,7 +64,7 @@ fn take_into(mut body: &mut SetExpr) -> Option<ast::SelectInto> {
 /// Parses a query or a write, including its `WITH` clause.
 pub(super) fn data(parser: &mut Parser) -> ParseResult<ast::Statement> {
     if parser.sees("with") {
-        let with = with(parser)?;
+        let with = select::with(parser, |parser| data(parser).map(as_query))?;
         if parser.sees("with") {
             return parser.unexpected("a query");
         }
@@ -89,50 +91,12 @@ fn as_query(statement: ast::Statement) -> Box<ast::Query> {
     })
 }
 
-/// The next token, as sqlparser's nodes keep their keywords.
-fn keyword(parser: &mut Parser, word: &str) -> ParseResult<AttachedToken> {
-    let token = parser.peek_token();
-    parser.need(word)?;
-    Ok(token.into())
-}
-
-fn with(parser: &mut Parser) -> ParseResult<ast::With> {
-    let with_token = keyword(parser, "with")?;
-    let recursive = parser.eat("recursive");
-    let cte_tables = parser.list(|parser| {
-        let name = parser.name()?;
-        let columns = parser.optional_names()?.into_iter();
-        let columns = columns.map(|name| ast::TableAliasColumnDef {
-            name,
-            data_type: None,
-        });
-        let alias = TableAlias {
-            explicit: false,
-            name,
-            columns: columns.collect(),
-            at: None,
-        };
-        parser.need("as")?;
-        let materialized = parser.choose(&[
-            ("materialized", ast::CteAsMaterialized::Materialized),
-            ("not materialized", ast::CteAsMaterialized::NotMaterialized),
-        ]);
-        parser.need("(")?;
-        let query = as_query(data(parser)?);
-        let closing_paren_token = keyword(parser, ")")?;
-        Ok(ast::Cte {
-            alias,
-            query,
-            from: None,
-            materialized,
-            closing_paren_token,
-        })
-    })?;
-    Ok(ast::With {
-        with_token,
-        recursive,
-        cte_tables,
-    })
+/// Parses a query whose `WITH` clause may write.
+pub(super) fn query(parser: &mut Parser) -> ParseResult<Box<ast::Query>> {
+    match parser.sees("with") {
+        true => data(parser).map(as_query),
+        false => select::query(parser),
+    }
 }
 
 /// The table that is written, and its alias. `ends`: the words that can follow.
@@ -173,15 +137,12 @@ fn target_with(
     })
 }
 
-fn without_joins(relation: TableFactor) -> TableWithJoins {
-    TableWithJoins {
-        relation,
-        joins: Vec::new(),
+/// The `WHERE` of an `UPDATE` or a `DELETE`, which may name a cursor.
+fn positioned_condition(parser: &mut Parser) -> ParseResult<Option<Expr>> {
+    match parser.after("where current of", Grammar::name)? {
+        Some(cursor) => Ok(Some(extension::clauses::current_of_node(cursor))),
+        None => condition(parser),
     }
-}
-
-fn tables(parser: &mut Parser) -> ParseResult<Vec<TableWithJoins>> {
-    parser.list(|parser| Ok(parser.parse_table_and_joins()?))
 }
 
 fn condition(parser: &mut Parser) -> ParseResult<Option<Expr>> {
@@ -192,13 +153,13 @@ fn condition(parser: &mut Parser) -> ParseResult<Option<Expr>> {
 
 fn returning(parser: &mut Parser) -> ParseResult<Option<Vec<ast::SelectItem>>> {
     parser.after("returning", |parser| {
-        parser.list(|parser| Ok(parser.parse_select_item()?))
+        parser.list(select::item)
     })
 }
 
 /// The columns of an `INSERT`, with its `OVERRIDING` clause.
 fn columns(parser: &mut Parser) -> ParseResult<Vec<ObjectName>> {
-    let is_query = is_any(parser.ahead(1), "( select with") || parser.sees("( values (");
+    let is_query = is_any(parser.ahead(1), "( select with table") || parser.sees("( values (");
     let mut columns = Vec::new();
     if parser.sees("(") && !is_query {
         columns = parser.in_parentheses(|parser| parser.list(field))?;
@@ -211,7 +172,7 @@ fn columns(parser: &mut Parser) -> ParseResult<Vec<ObjectName>> {
 }
 
 fn insert(parser: &mut Parser) -> ParseResult<ast::Statement> {
-    let insert_token = keyword(parser, "insert")?;
+    let insert_token = parser.keyword("insert")?;
     parser.need("into")?;
     let table = ast::TableObject::TableName(parser.qualified_name()?);
     let alias = parser.after("as", Grammar::name)?;
@@ -292,12 +253,6 @@ fn conflict(parser: &mut Parser) -> ParseResult<ast::OnInsert> {
 
 fn arbiter(parser: &mut Parser) -> ParseResult<ConflictTarget> {
     let elements = parser.in_parentheses(|parser| parser.list(super::index::element))?;
-    if elements
-        .iter()
-        .any(|element| element.operator_class.is_some())
-    {
-        return unsupported("an operator class in ON CONFLICT");
-    }
     if elements
         .iter()
         .any(|e| e.is_descending.is_some() || e.are_nulls_first.is_some())
@@ -386,7 +341,7 @@ fn subscript(parser: &mut Parser) -> ParseResult<ast::ObjectNamePart> {
 }
 
 fn update(parser: &mut Parser) -> ParseResult<ast::Statement> {
-    let update_token = keyword(parser, "update")?;
+    let update_token = parser.keyword("update")?;
     // An alias may be called `unset`.
     let is_alias =
         (2..5).any(|at| is_any(parser.ahead(at - 1), "unset") && is_any(parser.ahead(at), "set"));
@@ -395,10 +350,10 @@ fn update(parser: &mut Parser) -> ParseResult<ast::Statement> {
         table: without_joins(target(parser, if is_alias { "set" } else { "set unset" })?),
         assignments: assignments(parser)?,
         from: parser
-            .after("from", tables)?
+            .after("from", from::list)?
             .map(ast::UpdateTableFromKind::AfterSet),
-        selection: condition(parser)?,
-        returning: returning(parser)?,
+        selection: positioned_condition(parser)?,
+returning: returning(parser)?,
         optimizer_hints: Vec::new(),
         output: None,
         or: None,
@@ -408,7 +363,7 @@ fn update(parser: &mut Parser) -> ParseResult<ast::Statement> {
 }
 
 fn delete(parser: &mut Parser) -> ParseResult<ast::Statement> {
-    let delete_token = keyword(parser, "delete")?;
+    let delete_token = parser.keyword("delete")?;
     let versions: fn(&mut Parser) -> ParseResult<Option<Temporal>> = match parser.eat("history") {
         true => |parser| {
             let before = parser.after("before", |parser| {
@@ -428,9 +383,9 @@ fn delete(parser: &mut Parser) -> ParseResult<ast::Statement> {
     Ok(ast::Statement::Delete(ast::Delete {
         delete_token,
         from: ast::FromTable::WithFromKeyword(vec![table]),
-        using: parser.after("using", tables)?,
-        selection: condition(parser)?,
-        returning: returning(parser)?,
+        using: parser.after("using", from::list)?,
+        selection: positioned_condition(parser)?,
+returning: returning(parser)?,
         optimizer_hints: Vec::new(),
         tables: Vec::new(),
         output: None,
@@ -440,18 +395,12 @@ fn delete(parser: &mut Parser) -> ParseResult<ast::Statement> {
 }
 
 fn merge(parser: &mut Parser) -> ParseResult<ast::Statement> {
-    let merge_token = keyword(parser, "merge")?;
+    let merge_token = parser.keyword("merge")?;
     parser.need("into")?;
     let table = target_with(parser, "using", |_| Ok(None))?;
     parser.need("using")?;
-    let source = match parser.parse_table_and_joins()? {
-        single if single.joins.is_empty() => single.relation,
-        joined => TableFactor::NestedJoin {
-            table_with_joins: Box::new(joined),
-            alias: None,
-        },
-    };
-    parser.need("on")?;
+    let source = from::as_factor(from::item(parser)?);
+parser.need("on")?;
     let on = Box::new(parser.expr()?);
     let mut clauses = vec![merge_clause(parser)?];
     while parser.sees("when") {
@@ -471,7 +420,7 @@ fn merge(parser: &mut Parser) -> ParseResult<ast::Statement> {
 
 /// `DO NOTHING` is an update without assignments, and `INSERT DEFAULT VALUES` an insert without values.
 fn merge_clause(parser: &mut Parser) -> ParseResult<ast::MergeClause> {
-    let when_token = keyword(parser, "when")?;
+    let when_token = parser.keyword("when")?;
     let is_matched = !parser.eat("not");
     parser.need("matched")?;
     parser.refuse(&["by source", "by target"], " in MERGE")?;
@@ -492,7 +441,7 @@ fn merge_clause(parser: &mut Parser) -> ParseResult<ast::MergeClause> {
         update(assignments(parser)?)
     } else if is_matched {
         MergeAction::Delete {
-            delete_token: keyword(parser, "delete")?,
+            delete_token: parser.keyword("delete")?,
         }
     } else {
         parser.need("insert")?;

@@ -474,7 +474,7 @@ pub fn names(text: &str) -> Result<Vec<ast::Ident>> {
 
 /// Parses a text that consists of one query, such as a view's definition.
 pub fn query(text: &str) -> Result<ast::Query> {
-    part(text, |parser| Ok(*parser.parse_query()?))
+    part(text, |parser| Ok(*crate::select::query(parser)?))
 }
 
 pub(crate) fn part<T>(text: &str, rule: impl FnOnce(&mut Parser) -> ParseResult<T>) -> Result<T> {

@@ -12,7 +12,7 @@
 
 use nodedb_types::Failure;
 use nodedb_types::quote::quoted;
-use sqlparser::ast::helpers::attached_token::AttachedToken;
+
 use sqlparser::ast::{self, Expr, Ident, ObjectName, TableFactor, TableWithJoins};
 use sqlparser::parser::Parser;
 use sqlparser::tokenizer::Token;
@@ -20,6 +20,7 @@ use sqlparser::tokenizer::Token;
 use crate::grammar::{Grammar, ParseResult, is, is_any};
 use crate::name::{fold, ident};
 use crate::query::of_body;
+use crate::select::from;
 
 /// Words that begin a clause after a relation.
 const CLAUSES: &str = "where order group limit offset fetch join left right full inner cross natural as having \
@@ -64,48 +65,18 @@ pub(super) fn query(parser: &mut Parser) -> ParseResult<Box<ast::Query>> {
     });
     match is_ours {
         true => select(parser),
-        false => Ok(parser.parse_query()?),
+        false => crate::select::query(parser),
     }
 }
 
 fn select(parser: &mut Parser) -> ParseResult<Box<ast::Query>> {
-    let select_token = AttachedToken::from(parser.next_token());
-    let distinct = parser.parse_all_or_distinct()?;
-    let projection = parser.parse_projection()?;
+    let mut select = crate::select::head(parser)?;
     parser.need("from")?;
     let (first, is_consuming) = relation(parser)?;
-    let mut from = vec![first];
-    while parser.eat(",") {
-        from.push(parser.parse_table_and_joins()?);
-    }
-    let selection = parser.after("where", Grammar::expr)?;
-    let group_by = parser.parse_optional_group_by()?;
-    let mut query = of_body(ast::SetExpr::Select(Box::new(ast::Select {
-        select_token,
-        distinct,
-        projection,
-        from,
-        selection,
-        group_by: group_by.unwrap_or(ast::GroupByExpr::Expressions(Vec::new(), Vec::new())),
-        having: parser.after("having", Grammar::expr)?,
-        optimizer_hints: Vec::new(),
-        select_modifiers: None,
-        top: None,
-        top_before_distinct: false,
-        exclude: None,
-        into: None,
-        lateral_views: Vec::new(),
-        prewhere: None,
-        connect_by: Vec::new(),
-        cluster_by: Vec::new(),
-        distribute_by: Vec::new(),
-        sort_by: Vec::new(),
-        named_window: Vec::new(),
-        qualify: None,
-        window_before_qualify: false,
-        value_table_mode: None,
-        flavor: ast::SelectFlavor::Standard,
-    })));
+    select.from.push(first);
+    select.from.extend(parser.after(",", from::list)?.unwrap_or_default());
+    crate::select::conditions(parser, &mut select)?;
+    let mut query = of_body(ast::SetExpr::Select(select));
     query.order_by = parser.parse_optional_order_by()?;
     if is_consuming && is_any(parser.ahead(0), "limit offset") {
         let failure =
@@ -173,17 +144,11 @@ fn relation(parser: &mut Parser) -> ParseResult<(TableWithJoins, bool)> {
         let since = parser.after("since", Grammar::expr)?;
         Some(("ndb_stream", [source].into_iter().chain(since).collect()))
     };
-    // sqlparser reads the alias as the name of a table, and the joins after it.
+    
     let has_alias = parser.eat("as") || is_name(parser.ahead(0));
     let (alias, joins) = if has_alias {
-        let alias = parser.name()?;
-        let mut joins = Vec::new();
-        if is_any(parser.ahead(0), JOINS) {
-            parser.prev_token();
-            joins = parser.parse_table_and_joins()?.joins;
-        }
-        (alias, joins)
-    } else if is_any(parser.ahead(0), JOINS) {
+        (parser.name()?, from::joins(parser, 0)?)
+} else if is_any(parser.ahead(0), JOINS) {
         return parser.unexpected("AS and an alias before a join");
     } else {
         (ident(folded.last().map_or("", String::as_str)), Vec::new())
@@ -205,24 +170,7 @@ fn built_in(name: &str) -> ObjectName {
 
 fn table(name: ObjectName, arguments: Option<Vec<Expr>>, alias: Option<Ident>) -> TableFactor {
     let argument = |value| ast::FunctionArg::Unnamed(ast::FunctionArgExpr::Expr(value));
-    TableFactor::Table {
-        name,
-        alias: alias.map(|name| ast::TableAlias {
-            explicit: true,
-            name,
-            columns: Vec::new(),
-            at: None,
-        }),
-        args: arguments.map(|all| ast::TableFunctionArgs {
-            args: all.into_iter().map(argument).collect(),
-            settings: None,
-        }),
-        with_hints: Vec::new(),
-        version: None,
-        with_ordinality: false,
-        partitions: Vec::new(),
-        json_path: None,
-        sample: None,
-        index_hints: Vec::new(),
-    }
+    let alias = alias.map(|name| ast::TableAlias { explicit: true, name, columns: Vec::new(), at: None });
+    let arguments = arguments.map(|all| all.into_iter().map(argument).collect());
+    from::table(name, arguments, false, alias)
 }

@@ -321,7 +321,7 @@ pub(super) fn create(parser: &mut Parser) -> ParseResult<Statement> {
     parser.refuse(&["as execute"], " in CREATE TABLE")?;
     if !has_list && (parser.sees("as") || !is_collection) {
         parser.need("as")?;
-        table.query = Some(parser.parse_query()?);
+        table.query = Some(super::data::query(parser)?);
         table.with_data = super::view::with_data(parser);
     }
     Ok(SchemaStatement::CreateTable(table).into())

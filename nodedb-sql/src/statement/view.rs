@@ -63,7 +63,7 @@ pub(super) fn create(parser: &mut Parser) -> ParseResult<Statement> {
     let (name, columns) = (parser.qualified_name()?, parser.optional_names()?);
     let mut options = parser.after("with", options)?.unwrap_or_default();
     parser.need("as")?;
-    let mut query = parser.parse_query()?;
+    let mut query = super::data::query(parser)?;
     if is_recursive {
         query = recursive(&name, &columns, query)?;
     }
@@ -126,7 +126,7 @@ pub(super) fn create_materialized(parser: &mut Parser) -> ParseResult<Statement>
     let options = parser.after("with", options)?.unwrap_or_default();
     parser.after("tablespace", tablespace)?;
     parser.need("as")?;
-    let query = parser.parse_query()?;
+    let query = super::data::query(parser)?;
     Ok(
         SchemaStatement::CreateMaterializedView(CreateMaterializedView {
             name,

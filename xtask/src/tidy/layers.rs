@@ -81,7 +81,7 @@ const ORDERS: &[(&str, &str)] = &[
     (
         "nodedb-sql",
         "backtracking grammar limits name normalize data_type extension unsupported print rewrite \
-         query object dialect tokens literals statement plpgsql stored",
+         query object select subquery dialect unicode tokens literals statement plpgsql stored",
     ),
     ("nodedb-sync", "digest ledger merge message replica"),
     (

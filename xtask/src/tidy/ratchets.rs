@@ -52,7 +52,7 @@ const RATCHETS: &[Ratchet] = &[
 
 /// The file with the table of token rewrites, which has one entry per line.
 const REWRITES_PATH: &str = "nodedb-sql/src/rewrite/mod.rs";
-const REWRITES_MAX: usize = 9;
+const REWRITES_MAX: usize = 4;
 
 /// The largest types, each with the number of files that have an `impl` block of it.
 const IMPL_FILES_MAX: &[(&str, &str, usize)] = &[

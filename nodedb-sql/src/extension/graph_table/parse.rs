@@ -3,7 +3,7 @@
 //! The tokenizer knows no arrows of patterns: it cuts `<-` into two tokens and keeps `->*` as one. So the characters of
 //! neighbouring operators are joined again and compared as text.
 
-use nodedb_types::budget;
+
 use sqlparser::ast::{Expr, SelectItem, SelectItemQualifiedWildcardKind, Value};
 use sqlparser::parser::{Parser, ParserError};
 use sqlparser::tokenizer::Token;
@@ -12,8 +12,8 @@ use super::{
     Direction, EdgePattern, ElementPattern, GraphTable, PathMode, PathPattern, Quantifier, Selector,
 };
 use crate::extension;
-use crate::grammar::{Grammar, ParseError, ParseResult, is, is_any, unsupported};
-use crate::temporal::Temporal;
+use crate::grammar::{Grammar, ParseResult, for_hook, is, is_any, unsupported};
+
 
 /// Parses the argument of `GRAPH_TABLE`. Returns `None` if the parser is not at the start of such an argument.
 pub(crate) fn argument(parser: &mut Parser) -> Option<Result<Expr, ParserError>> {
@@ -28,25 +28,13 @@ pub(crate) fn argument(parser: &mut Parser) -> Option<Result<Expr, ParserError>>
     if !is_any(parser.ahead(end), "match for") {
         return None;
     }
-    Some(match graph_table(parser) {
-        Ok(table) => Ok(extension::graph_table_argument(table)),
-        Err(ParseError::Grammar(error)) => Err(error),
-        Err(ParseError::Refused(failure)) => {
-            // A hook can return only syntax errors.
-            let message = failure.message().to_owned();
-            budget::fail(failure);
-            Err(ParserError::ParserError(message))
-        }
-    })
+    Some(for_hook(graph_table(parser)).map(extension::graph_table_argument))
 }
 
 fn graph_table(parser: &mut Parser) -> ParseResult<GraphTable> {
     let graph = parser.qualified_name()?;
-    let system_time = match parser.eat("for system_time as of") {
-        true => crate::temporal::system_time(parser).transpose()?,
-        false => None,
-    };
-    parser.need("match")?;
+    let system_time = parser.after("for system_time", crate::temporal::system_time)?;
+parser.need("match")?;
     parser.refuse(&["different edges", "repeatable elements"], " in MATCH")?;
     let paths = parser.list(path)?;
     parser.refuse(&["keep"], " in MATCH")?;
@@ -56,7 +44,7 @@ fn graph_table(parser: &mut Parser) -> ParseResult<GraphTable> {
     parser.need("columns")?;
     Ok(GraphTable {
         graph,
-        system_time: system_time.as_ref().and_then(Temporal::read),
+        system_time,
         paths,
         condition,
         columns: parser.in_parentheses(|parser| parser.list(column))?,
