@@ -34,9 +34,9 @@ use sqlparser::tokenizer::{Token, TokenWithSpan};
 use crate::backtracking::Backtracking;
 use crate::data_type::{cast_call, national_cast};
 use crate::grammar::{Grammar, ParseResult, for_hook, is};
+use crate::object::object;
 use crate::query::call;
 use crate::{extension, select, subquery};
-use crate::object::object;
 
 const POSTGRES: PostgreSqlDialect = PostgreSqlDialect {};
 
@@ -49,12 +49,12 @@ pub(crate) struct NodeDialect {
     backtracking: Option<Box<Backtracking>>,
     /// The operands that fill the holes of a template.
     trees: Vec<Expr>,
-    }
+}
 
 /// A shared instance of the dialect, for tokenizing.
 pub(crate) const DIALECT: &NodeDialect = &NodeDialect {
     backtracking: None,
-    
+
     trees: Vec::new(),
 };
 
@@ -199,7 +199,9 @@ impl Dialect for NodeDialect {
         if let Some(argument) = crate::graph_table::argument(parser) {
             return Some(argument);
         }
-        if parser.sees("(") && let Some(row) = expanded_row(parser) {
+        if parser.sees("(")
+            && let Some(row) = expanded_row(parser)
+        {
             return Some(row);
         }
         if let Some(operand) = subquery::operand(parser) {
@@ -214,7 +216,12 @@ impl Dialect for NodeDialect {
             Token::PGSquareRoot => (UnaryOperator::PGSquareRoot, other),
             Token::PGCubeRoot => (UnaryOperator::PGCubeRoot, other),
             // These words are keywords only before a parenthesis.
-            Token::Word(word) if matches!(word.keyword, Keyword::EXISTS | Keyword::TRIM | Keyword::STRUCT) && !is(parser.ahead(1), "(") => {
+            Token::Word(word)
+                if matches!(
+                    word.keyword,
+                    Keyword::EXISTS | Keyword::TRIM | Keyword::STRUCT
+                ) && !is(parser.ahead(1), "(") =>
+            {
                 return Some(parser.parse_identifier().map(Expr::Identifier));
             }
             Token::LBrace => return Some(object(parser)),
@@ -229,7 +236,7 @@ impl Dialect for NodeDialect {
             token if is(token, "substring") => return similar_substring(parser),
             token if is(token, "grouping") && parser.sees("grouping sets (") => {
                 parser.eat("grouping sets (");
-return Some(for_hook(select::grouping_sets(parser)).map(Expr::GroupingSets));
+                return Some(for_hook(select::grouping_sets(parser)).map(Expr::GroupingSets));
             }
             token if is(token, "collation") && parser.sees("collation for (") => {
                 parser.eat("collation for");
@@ -303,8 +310,7 @@ return Some(for_hook(select::grouping_sets(parser)).map(Expr::GroupingSets));
 /// in parentheses is an [`Expr::Nested`] and has none.
 fn level(e: &Expr) -> Option<u8> {
     let precedence = match e {
-        Expr::IsDistinctFrom(..)
-        | Expr::IsNotDistinctFrom(..) => Precedence::Is,
+        Expr::IsDistinctFrom(..) | Expr::IsNotDistinctFrom(..) => Precedence::Is,
         Expr::BinaryOp {
             op:
                 BinaryOperator::Eq
@@ -315,11 +321,9 @@ fn level(e: &Expr) -> Option<u8> {
                 | BinaryOperator::GtEq,
             ..
         } => Precedence::Eq,
-        Expr::Between { .. }
-        
-        | Expr::Like { .. }
-        | Expr::ILike { .. }
-        | Expr::SimilarTo { .. } => Precedence::Between,
+        Expr::Between { .. } | Expr::Like { .. } | Expr::ILike { .. } | Expr::SimilarTo { .. } => {
+            Precedence::Between
+        }
         _ => return None,
     };
     Some(POSTGRES.prec_value(precedence))
@@ -329,7 +333,14 @@ fn level(e: &Expr) -> Option<u8> {
 fn pattern_test(parser: &mut Parser, left: &Expr, precedence: u8) -> Option<ParseResult<Expr>> {
     let negated = parser.sees("not");
     let keyword = match parser.ahead(usize::from(negated)) {
-        Token::Word(word) if matches!(word.keyword, Keyword::LIKE | Keyword::ILIKE | Keyword::SIMILAR) => word.keyword,
+        Token::Word(word)
+            if matches!(
+                word.keyword,
+                Keyword::LIKE | Keyword::ILIKE | Keyword::SIMILAR
+            ) =>
+        {
+            word.keyword
+        }
         _ => return None,
     };
     let span = parser.peek_token_ref().span;
@@ -340,25 +351,66 @@ fn pattern_test(parser: &mut Parser, left: &Expr, precedence: u8) -> Option<Pars
             Keyword::SIMILAR => parser.need("to").map(|()| false)?,
             _ => parser.eat("any"),
         };
-        let (expr, mut pattern) = (Box::new(left.clone()), Box::new(parser.parse_subexpr(precedence)?));
-        let escape_char = match parser.after("escape", |parser| Ok(parser.parse_subexpr(precedence)?))? {
-            None => None,
-            Some(Expr::Value(value)) if matches!(value.value, ast::Value::SingleQuotedString(_)) => Some(value),
-            // As in PostgreSQL, a function translates the pattern.
-            Some(escape) if keyword == Keyword::SIMILAR => {
-                let right = Box::new(call("similar_to_escape", span, [*pattern, escape].into_iter()));
-                let op = if negated { BinaryOperator::PGRegexNotMatch } else { BinaryOperator::PGRegexMatch };
-                return Ok(Expr::Nested(Box::new(Expr::BinaryOp { left: expr, op, right })));
-            }
-            Some(escape) => {
-                *pattern = call("like_escape", span, [(*pattern).clone(), escape].into_iter());
-                None
-            }
-        };
+        let (expr, mut pattern) = (
+            Box::new(left.clone()),
+            Box::new(parser.parse_subexpr(precedence)?),
+        );
+        let escape_char =
+            match parser.after("escape", |parser| Ok(parser.parse_subexpr(precedence)?))? {
+                None => None,
+                Some(Expr::Value(value))
+                    if matches!(value.value, ast::Value::SingleQuotedString(_)) =>
+                {
+                    Some(value)
+                }
+                // As in PostgreSQL, a function translates the pattern.
+                Some(escape) if keyword == Keyword::SIMILAR => {
+                    let right = Box::new(call(
+                        "similar_to_escape",
+                        span,
+                        [*pattern, escape].into_iter(),
+                    ));
+                    let op = if negated {
+                        BinaryOperator::PGRegexNotMatch
+                    } else {
+                        BinaryOperator::PGRegexMatch
+                    };
+                    return Ok(Expr::Nested(Box::new(Expr::BinaryOp {
+                        left: expr,
+                        op,
+                        right,
+                    })));
+                }
+                Some(escape) => {
+                    *pattern = call(
+                        "like_escape",
+                        span,
+                        [(*pattern).clone(), escape].into_iter(),
+                    );
+                    None
+                }
+            };
         Ok(match keyword {
-            Keyword::LIKE => Expr::Like { negated, any, expr, pattern, escape_char },
-            Keyword::ILIKE => Expr::ILike { negated, any, expr, pattern, escape_char },
-            _ => Expr::SimilarTo { negated, expr, pattern, escape_char },
+            Keyword::LIKE => Expr::Like {
+                negated,
+                any,
+                expr,
+                pattern,
+                escape_char,
+            },
+            Keyword::ILIKE => Expr::ILike {
+                negated,
+                any,
+                expr,
+                pattern,
+                escape_char,
+            },
+            _ => Expr::SimilarTo {
+                negated,
+                expr,
+                pattern,
+                escape_char,
+            },
         })
     };
     Some(parse())
@@ -416,7 +468,9 @@ fn expanded_row(parser: &mut Parser) -> Option<Result<Expr, ParserError>> {
     let mut parse = || {
         let mut row = for_hook(match select::is_subquery(parser, 0) {
             true => select::enclosed(parser).map(Expr::Subquery),
-            false => parser.in_parentheses(Grammar::expr).map(|row| Expr::Nested(Box::new(row))),
+            false => parser
+                .in_parentheses(Grammar::expr)
+                .map(|row| Expr::Nested(Box::new(row))),
         })?;
         loop {
             parser.expect_token(&Token::Period)?;
@@ -489,7 +543,9 @@ fn similar_substring(parser: &mut Parser) -> Option<Result<Expr, ParserError>> {
 /// `type 'text'` for a type that is no keyword of sqlparser.
 fn typed_literal(parser: &mut Parser) -> Option<Result<Expr, ParserError>> {
     let length = if is(parser.ahead(1), ".") { 3 } else { 1 };
-    if !matches!(parser.ahead(length), Token::SingleQuotedString(_)) || is(parser.ahead(length - 1), "*") {
+    if !matches!(parser.ahead(length), Token::SingleQuotedString(_))
+        || is(parser.ahead(length - 1), "*")
+    {
         return None;
     }
     Some(parser.parse_object_name(false).and_then(|name| {

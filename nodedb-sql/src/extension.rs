@@ -70,12 +70,12 @@ pub(crate) enum Tag {
     GraphTable,
     Subscript,
     Why,
- Temporal,
- Search,
- Cycle,
- RowsFrom,
- SpecialCall,
- CurrentOf,
+    Temporal,
+    Search,
+    Cycle,
+    RowsFrom,
+    SpecialCall,
+    CurrentOf,
 }
 
 impl Tag {
@@ -95,7 +95,12 @@ impl Tag {
             Tag::GraphTable => "MATCH",
             Tag::Subscript => "[]",
             Tag::Why => "WHY",
-            Tag::Temporal => "SYSTEM_TIME",Tag::Search => "SEARCH", Tag::Cycle => "CYCLE", Tag::RowsFrom => "ROWS FROM", Tag::SpecialCall => "CALL", Tag::CurrentOf => "CURRENT OF",
+            Tag::Temporal => "SYSTEM_TIME",
+            Tag::Search => "SEARCH",
+            Tag::Cycle => "CYCLE",
+            Tag::RowsFrom => "ROWS FROM",
+            Tag::SpecialCall => "CALL",
+            Tag::CurrentOf => "CURRENT OF",
         }
     }
 
@@ -184,13 +189,24 @@ pub fn variadic(argument: &Expr) -> Option<&Expr> {
 }
 
 pub(crate) fn using_list(mut columns: Vec<Ident>, alias: Option<Ident>) -> ast::JoinConstraint {
-    columns.extend(alias.into_iter().flat_map(|alias| [Tag::UsingAlias.ident(), alias]));
+    columns.extend(
+        alias
+            .into_iter()
+            .flat_map(|alias| [Tag::UsingAlias.ident(), alias]),
+    );
     ast::JoinConstraint::Using(columns.into_iter().map(ObjectName::from).collect())
 }
 
 pub(crate) fn asof_join(is_left: bool, constraint: ast::JoinConstraint) -> ast::JoinOperator {
-    let tag = if is_left { Tag::LeftAsOf } else { Tag::InnerAsOf };
-    ast::JoinOperator::AsOf { match_condition: tag.expr(), constraint }
+    let tag = if is_left {
+        Tag::LeftAsOf
+    } else {
+        Tag::InnerAsOf
+    };
+    ast::JoinOperator::AsOf {
+        match_condition: tag.expr(),
+        constraint,
+    }
 }
 
 /// Splits the list of a `JOIN … USING` clause into its columns and its optional alias.
@@ -217,7 +233,11 @@ pub enum LockStrength {
     KeyShare,
 }
 
-pub(crate) fn lock_clause(strength: LockStrength, tables: Vec<Ident>, nonblock: Option<ast::NonBlock>) -> LockClause {
+pub(crate) fn lock_clause(
+    strength: LockStrength,
+    tables: Vec<Ident>,
+    nonblock: Option<ast::NonBlock>,
+) -> LockClause {
     let (lock_type, is_of_key) = match strength {
         LockStrength::Update => (LockType::Update, false),
         LockStrength::NoKeyUpdate => (LockType::Update, true),
@@ -227,7 +247,11 @@ pub(crate) fn lock_clause(strength: LockStrength, tables: Vec<Ident>, nonblock: 
     let tag = is_of_key.then(|| Tag::KeyLock.ident());
     let names: Vec<Ident> = tag.into_iter().chain(tables).collect();
     let of = (!names.is_empty()).then(|| names.into());
-    LockClause { lock_type, of, nonblock }
+    LockClause {
+        lock_type,
+        of,
+        nonblock,
+    }
 }
 
 /// Returns the strength of a locking clause such as `FOR UPDATE`, and the tables in its `OF` list.

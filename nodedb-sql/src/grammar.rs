@@ -59,7 +59,10 @@ pub(crate) fn is(token: &Token, wanted: &str) -> bool {
 pub(crate) fn is_any(token: &Token, words: &str) -> bool {
     // Most tokens are no words, and the lists can be long.
     let is_plain = matches!(token, Token::Word(word) if word.quote_style.is_none())
-        || matches!(token, Token::LParen | Token::RParen | Token::Comma | Token::Eq | Token::Period | Token::Mul);
+        || matches!(
+            token,
+            Token::LParen | Token::RParen | Token::Comma | Token::Eq | Token::Period | Token::Mul
+        );
     is_plain && words.split(' ').any(|word| is(token, word))
 }
 

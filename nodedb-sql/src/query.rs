@@ -58,7 +58,7 @@ pub(crate) fn parenthesized(content: Vec<Expr>) -> ast::Parens<Vec<Expr>> {
 }
 
 /// Builds the syntax tree of a function call with positional arguments and no clauses.
-pub(crate) fn call(function: &str, span: Span, arguments: impl Iterator<Item = Expr>) -> Expr {
+pub fn call(function: &str, span: Span, arguments: impl Iterator<Item = Expr>) -> Expr {
     let arguments = arguments.map(|e| ast::FunctionArg::Unnamed(ast::FunctionArgExpr::Expr(e)));
     Expr::Function(ast::Function {
         name: ast::Ident::with_span(span, function).into(),

@@ -13,7 +13,9 @@ use crate::select::{enclosed, is_enclosed, is_subquery};
 pub(crate) fn operand(parser: &mut Parser) -> Option<ParseResult<Expr>> {
     let span = parser.peek_token_ref().span;
     let keyword = match parser.ahead(0) {
-        Token::LParen if is_subquery(parser, 0) => return Some(enclosed(parser).map(Expr::Subquery)),
+        Token::LParen if is_subquery(parser, 0) => {
+            return Some(enclosed(parser).map(Expr::Subquery));
+        }
         Token::Word(word) => word.keyword,
         _ => return None,
     };
@@ -59,10 +61,18 @@ pub(crate) fn membership(parser: &mut Parser, left: &Expr) -> Option<ParseResult
     (0..open).for_each(|_| parser.skip());
     let expr = Box::new(left.clone());
     Some(match is_query {
-        true => enclosed(parser).map(|subquery| Expr::InSubquery { expr, subquery, negated }),
+        true => enclosed(parser).map(|subquery| Expr::InSubquery {
+            expr,
+            subquery,
+            negated,
+        }),
         false => {
             let list = parser.in_parentheses(|parser| parser.list(Grammar::expr));
-            list.map(|list| Expr::InList { expr, list, negated })
+            list.map(|list| Expr::InList {
+                expr,
+                list,
+                negated,
+            })
         }
     })
 }
@@ -91,7 +101,16 @@ pub(crate) fn quantified(parser: &mut Parser, left: &Expr) -> Option<ParseResult
     };
     let left = Box::new(left.clone());
     Some(right.map(Box::new).map(|right| match is_all {
-        true => Expr::AllOp { left, compare_op, right },
-        false => Expr::AnyOp { left, compare_op, right, is_some },
+        true => Expr::AllOp {
+            left,
+            compare_op,
+            right,
+        },
+        false => Expr::AnyOp {
+            left,
+            compare_op,
+            right,
+            is_some,
+        },
     }))
 }

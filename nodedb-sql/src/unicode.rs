@@ -6,7 +6,12 @@ use crate::grammar::is;
 
 /// Replaces each such name or string by one token with its decoded text. `tokens` still have their white space.
 pub(crate) fn decode_all(tokens: Vec<TokenWithSpan>) -> Result<Vec<TokenWithSpan>, TokenizerError> {
-    let is_candidate = |token: &TokenWithSpan| matches!(token.token, Token::Ampersand | Token::UnicodeStringLiteral(_));
+    let is_candidate = |token: &TokenWithSpan| {
+        matches!(
+            token.token,
+            Token::Ampersand | Token::UnicodeStringLiteral(_)
+        )
+    };
     if !tokens.iter().any(is_candidate) {
         return Ok(tokens);
     }
@@ -14,8 +19,19 @@ pub(crate) fn decode_all(tokens: Vec<TokenWithSpan>) -> Result<Vec<TokenWithSpan
     while let [first, after @ ..] = rest {
         let (text, is_name, after) = match (&first.token, after) {
             (Token::UnicodeStringLiteral(text), _) => (text, false, after),
-            (prefix, [and, TokenWithSpan { token: Token::Word(name), .. }, after @ ..])
-                if is(prefix, "u") && and.token == Token::Ampersand && name.quote_style == Some('"') =>
+            (
+                prefix,
+                [
+                    and,
+                    TokenWithSpan {
+                        token: Token::Word(name),
+                        ..
+                    },
+                    after @ ..,
+                ],
+            ) if is(prefix, "u")
+                && and.token == Token::Ampersand
+                && name.quote_style == Some('"') =>
             {
                 (&name.value, true, after)
             }
@@ -34,14 +50,20 @@ pub(crate) fn decode_all(tokens: Vec<TokenWithSpan>) -> Result<Vec<TokenWithSpan
         };
         let Some(decoded) = decoded else {
             let message = "invalid Unicode escape".to_owned();
-            return Err(TokenizerError { message, location: first.span.start });
+            return Err(TokenizerError {
+                message,
+                location: first.span.start,
+            });
         };
         let token = match is_name {
             true => Token::make_word(&decoded, Some('"')),
             false => Token::SingleQuotedString(decoded),
         };
         let last = &tokens[tokens.len() - rest.len() - 1];
-        done.push(TokenWithSpan::new(token, Span::new(first.span.start, last.span.end)));
+        done.push(TokenWithSpan::new(
+            token,
+            Span::new(first.span.start, last.span.end),
+        ));
     }
     Ok(done)
 }
@@ -51,7 +73,9 @@ fn escape_clause(tokens: &[TokenWithSpan]) -> Option<(&str, usize)> {
     let tokens = tokens.iter().map(|token| &token.token).zip(1..);
     let mut tokens = tokens.filter(|(token, _)| !matches!(token, Token::Whitespace(_)));
     match (tokens.next()?, tokens.next()?) {
-        ((word, _), (Token::SingleQuotedString(escape), length)) if is(word, "uescape") => Some((escape, length)),
+        ((word, _), (Token::SingleQuotedString(escape), length)) if is(word, "uescape") => {
+            Some((escape, length))
+        }
         _ => None,
     }
 }

@@ -79,12 +79,15 @@ states! {
     InvalidBinaryRepresentation = "22P03", "bytes that are not a value of the type";
     BadCopyFormat = "22P04", "COPY data that does not follow the format";
     ArraySubscriptError = "2202E", "a subscript, or a byte or bit position, is out of range";
+    InvalidTablesampleRepeat = "2202G", "the seed of `TABLESAMPLE` is NULL";
+    InvalidTablesampleArgument = "2202H", "the percentage of `TABLESAMPLE` is NULL or out of range";
     UntranslatableCharacter = "22P05", "a character that text cannot hold";
     NotNullViolation = "23502", "a NULL in a NOT NULL column";
     ForeignKeyViolation = "23503", "a foreign key refers to a missing row, or a deleted or changed key is still referenced";
     UniqueViolation = "23505", "the key exists already";
     CheckViolation = "23514", "a CHECK constraint forbids the row";
     ExclusionViolation = "23P01", "two rows conflict under an exclusion constraint";
+    InvalidCursorState = "24000", "the cursor is not on a row of the table";
     ActiveTransaction = "25001", "not allowed in this state of the session";
     ReadOnly = "25006", "the transaction is read-only, or the node after a failed write";
     NoActiveTransaction = "25P01", "there is no transaction in progress";

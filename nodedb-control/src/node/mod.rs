@@ -440,6 +440,7 @@ impl Worker {
             sequences: None,
             written: Vec::new(),
             trigger_depth: 0,
+            cursors: Vec::new(),
         }
     }
 }

@@ -11,13 +11,17 @@ use std::sync::Arc;
 use arrow::array::RecordBatch;
 use nodedb_bridge::account::{Charge, MemoryAccount};
 use nodedb_bridge::plan::CommandNumber;
+use nodedb_expr::batch::arrow_failure;
 use nodedb_expr::catalog::ResultColumn;
+use nodedb_expr::catalog::environment::{CursorPosition, CursorRow};
 use nodedb_query::plans::Prepared;
+use nodedb_sql::extension::clauses;
 use nodedb_sql::name::fold;
 use nodedb_sql::parse::{self, Parsed, Statement};
 use nodedb_sql::statement::cursor::{CursorStatement, Direction};
+use nodedb_types::arrow_map::value_at;
 use nodedb_types::limits::PREPARED_PER_SESSION_MAX;
-use nodedb_types::{Failure, Result, SqlState, Value};
+use nodedb_types::{DataType, Failure, Result, SqlState, Value};
 
 use super::Session;
 use super::execution::{Execution, Tag};
@@ -33,6 +37,10 @@ struct Batch {
 
 pub(super) struct Cursor {
     execution: Execution,
+    /// The columns that clients get. Those of `execution` end with the hidden ones that identify the rows.
+    columns: Arc<[ResultColumn]>,
+    /// The rows of tables that it is on, for `WHERE CURRENT OF`.
+    current: Arc<CursorPosition>,
     /// Rows that come before those of `execution`. A portal had not sent them yet when it became this cursor.
     unread: Option<RecordBatch>,
     /// For its rows, unless it is held.
@@ -179,6 +187,44 @@ impl Cursor {
         found
     }
 
+    /// Records which rows of tables it is on now.
+    fn note_position(&mut self) -> Result<()> {
+        if self.current.rows.is_empty() {
+            return Ok(());
+        }
+        let row = self
+            .stands_on_row()
+            .then(|| self.rows(self.position, self.position).pop())
+            .flatten();
+        let value = |at: usize, of: DataType| {
+            row.as_ref()
+                .map_or(Ok(Value::Null), |row| value_at(row.column(at), 0, &of))
+        };
+        let rows = self
+            .current
+            .rows
+            .iter()
+            .zip((self.columns.len()..).step_by(2));
+        let rows = rows.map(|(before, at)| {
+            Ok(CursorRow {
+                table: before.table,
+                key: value(at, DataType::Bytea)?,
+                stored_in: value(at + 1, DataType::Int8)?,
+            })
+        });
+        let (name, rows) = (self.current.name.clone(), rows.collect::<Result<_>>()?);
+        self.current = Arc::new(CursorPosition { name, rows });
+        Ok(())
+    }
+
+    /// Removes the hidden columns from its rows.
+    fn shown(&self, rows: Vec<RecordBatch>) -> Result<Vec<RecordBatch>> {
+        let columns: Vec<usize> = (0..self.columns.len()).collect();
+        rows.iter()
+            .map(|batch| batch.project(&columns).map_err(arrow_failure))
+            .collect()
+    }
+
     /// Lets go of what it cannot come back to.
     fn forget(&mut self) {
         while !self.scrolls
@@ -218,6 +264,14 @@ impl Named {
             .retain(|_, cursor| cursor.declared_in.is_none_or(|at| at < from));
     }
 
+    /// Returns the rows that the cursors are on.
+    pub fn positions(&self) -> Vec<Arc<CursorPosition>> {
+        self.cursors
+            .values()
+            .map(|cursor| cursor.current.clone())
+            .collect()
+    }
+
     pub fn forget_all(&mut self) {
         self.cursors.clear();
         self.statements.clear();
@@ -243,7 +297,7 @@ impl Session {
     /// Returns the result columns of the named cursor. Fails with 34000 if there is no such cursor.
     pub fn cursor_columns(&self, name: &str) -> Result<Arc<[ResultColumn]>> {
         let cursor = self.named.cursors.get(name);
-        let columns = cursor.and_then(|cursor| cursor.execution.columns.clone());
+        let columns = cursor.map(|cursor| cursor.columns.clone());
         let of_portal = || self.named.portals.get(name)?.statement()?.columns.clone();
         columns.or_else(of_portal).ok_or_else(|| no_cursor(name))
     }
@@ -297,6 +351,11 @@ impl Session {
             scrolls: false,
         };
         let cursor = Cursor {
+            columns: execution.columns.clone().unwrap_or_else(|| [].into()),
+            current: Arc::new(CursorPosition {
+                name: name.into(),
+                rows: Vec::new(),
+            }),
             execution,
             unread,
             account: Arc::new(self.worker.node.account_in(&self.kept.cursors)),
@@ -395,6 +454,23 @@ impl Session {
         Ok(())
     }
 
+    /// Returns a cursor's query with the hidden columns that `WHERE CURRENT OF` needs, if it can have them.
+    async fn with_row_keys(&self, query: &Rc<Prepared>) -> Result<Rc<Prepared>> {
+        let keyed = match &query.parsed.statement {
+            Statement::Sql(statement) => clauses::with_row_keys(statement),
+            _ => None,
+        };
+        let Some(keyed) = keyed else {
+            return Ok(query.clone());
+        };
+        // No client can send a NUL, so the plan cache keeps it apart from the plain query.
+        let parsed = Parsed::new(
+            &format!("{}\0cursor", query.parsed.text),
+            Statement::Sql(Box::new(keyed)),
+        );
+        self.prepare_part(&Arc::new(parsed), query).await
+    }
+
     /// Runs `DECLARE`, which opens a cursor over `query`. `text` is the statement that `pg_cursors` shows.
     pub(super) async fn declare(
         &mut self,
@@ -421,6 +497,10 @@ impl Session {
             return Err(Failure::new(SqlState::DuplicateCursor, message));
         }
         self.named.check_room()?;
+        let query = &match is_held {
+            true => query.clone(),
+            false => self.with_row_keys(query).await?,
+        };
         let paused = (!is_held).then(|| self.pause()).transpose()?;
         // The time for a statement is that of each FETCH.
         let own = Deadline {
@@ -437,8 +517,22 @@ impl Session {
         );
         let run = Box::pin(self.run_counted(query, parameters, own));
         let execution = deadline.guard(run).await??;
+        let all = execution.columns.as_deref().unwrap_or_default();
+        let tables = nodedb_query::cursor_tables(all);
+        let columns: Arc<[ResultColumn]> = all[..all.len() - 2 * tables.len()].into();
+        let rows = tables.into_iter().map(|table| CursorRow {
+            table,
+            key: Value::Null,
+            stored_in: Value::Null,
+        });
+        let current = Arc::new(CursorPosition {
+            name: name.as_str().into(),
+            rows: rows.collect(),
+        });
         let mut cursor = Cursor {
             execution,
+            columns,
+            current,
             unread: None,
             account,
             _memory: memory,
@@ -484,7 +578,8 @@ impl Session {
             .remove(name)
             .ok_or_else(|| no_cursor(name))?;
         let gone = deadline.guard(cursor.go(direction, self)).await.flatten();
-        let answer = gone.map(|span| {
+        let answer = gone.and_then(|span| {
+            cursor.note_position()?;
             let (count, rows) = match span {
                 Span::None => (0, Vec::new()),
                 Span::Up(from, to) => (to - from + 1, cursor.rows(from, to)),
@@ -493,14 +588,14 @@ impl Session {
                     (from - to + 1, rows.collect())
                 }
             };
-            match moves {
+            Ok(match moves {
                 true => Execution::done(Tag::Changed("MOVE", count)),
-                false => {
-                    let columns = cursor.execution.columns.clone();
-                    let columns = columns.unwrap_or_else(|| [].into());
-                    Execution::ready(columns, Tag::Rows("FETCH"), rows)
-                }
-            }
+                false => Execution::ready(
+                    cursor.columns.clone(),
+                    Tag::Rows("FETCH"),
+                    cursor.shown(rows)?,
+                ),
+            })
         });
         cursor.forget();
         self.named.cursors.insert(name.to_owned(), cursor);

@@ -610,7 +610,7 @@ impl Session {
                     ))
                     .await
                 }
-                Kind::Bound(bound) if bound.calls_routines() => {
+                Kind::Bound(bound) if bound.calls_routines() || bound.takes_locks_in_parts() => {
                     let columns = prepared.columns.clone();
                     Box::pin(calling::run_calling(
                         self, bound, columns, parameters, &deadline,
@@ -846,6 +846,7 @@ impl Session {
             environment.random_seed = seed;
             self.inner.random_seed.set(Some(seed.wrapping_add(1)));
         }
+        environment.cursors = self.named.positions();
         if let Some(transaction) = self.transaction() {
             environment.now_us = transaction.now_us;
             environment.trigger_depth = self.inner.trigger_depth();

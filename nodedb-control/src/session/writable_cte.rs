@@ -7,7 +7,7 @@ use nodedb_expr::catalog::environment::Environment;
 use nodedb_expr::catalog::{ResultColumn, VirtualTable};
 use nodedb_planner::plan::{Command, Plan};
 use nodedb_query::Bound;
-use nodedb_types::{CollectionId, Failure, Result, Value};
+use nodedb_types::{CollectionId, Result, Value};
 
 use super::compute::Planner;
 use super::execution::{Execution, Tag};
@@ -38,6 +38,10 @@ impl Parts for Planned<'_> {
         self.before
     }
 
+    fn is_counted(&self, at: usize) -> bool {
+        self.planner.bound.is_counted(at)
+    }
+
     fn collections(&self) -> Vec<CollectionId> {
         self.planner.bound.written_collections()
     }
@@ -61,17 +65,11 @@ impl Parts for Planned<'_> {
 }
 
 /// Checks that a statement with a data-modifying `WITH` clause or row-locking subqueries is allowed. Fails if the
-/// transaction is read-only, or if the statement takes advisory locks.
+/// transaction is read-only.
 pub(super) fn check_parts(session: &Session, bound: &Bound, writes: &[Command]) -> Result<()> {
     let mut commands = std::iter::once(bound.command()).chain(writes.iter().copied());
     let write = commands.find(|command| *command != Command::Select);
-    session.check_writable(write.map_or("SELECT FOR UPDATE", word))?;
-    if bound.takes_locks() {
-        let what =
-            "an advisory lock in a statement whose WITH clause writes or whose subquery locks rows";
-        return Err(Failure::unsupported(what));
-    }
-    Ok(())
+    session.check_writable(write.map_or("SELECT FOR UPDATE", word))
 }
 
 /// Runs a statement with a data-modifying `WITH` clause or row-locking subqueries. `writes` gives the kind of each

@@ -45,13 +45,16 @@ pub(super) async fn staged(
     command: Command,
     rows: &[StagedRow],
 ) -> Result<()> {
-    // An UPDATE that changes a key stages a row that does not exist yet.
-    let kind_of = |row: &StagedRow| match (command, row.expected) {
+    // A change of a key stages a row that does not exist yet. In an upsert, it follows the deletion of the old key.
+    let kind_of = |at: usize| match (command, rows[at].expected) {
         (Command::Update, _) | (_, Expected::Version { .. }) => Checked::Updated,
+        (Command::Insert, _) if at > 0 && rows[at - 1].row.is_none() => Checked::Updated,
         (_, Expected::Absent) => Checked::Inserted,
     };
     for kind in [Checked::Inserted, Checked::Updated] {
-        let own = rows.iter().filter(|row| kind_of(row) == kind);
+        let own = (0..rows.len())
+            .filter(|at| kind_of(*at) == kind)
+            .map(|at| &rows[at]);
         encoded(context, checks, kind, own.filter_map(|r| r.row.as_deref())).await?;
     }
     Ok(())

@@ -12,7 +12,7 @@ use futures::StreamExt;
 use nodedb_bridge::account::Charge;
 use nodedb_bridge::plan::{Lock, LockRows, LockWaiting, Locked};
 use nodedb_bridge::request::Op;
-use nodedb_planner::plan::{GetPlan, LockPlan};
+use nodedb_planner::plan::{GetPlan, LockPlan, LockTarget};
 use nodedb_sql::statement::transaction::Isolation;
 use nodedb_types::{Failure, Result};
 
@@ -55,6 +55,9 @@ async fn rows(context: &StatementContext, command: Command, plan: &LockPlan) -> 
             Attempt::Changed => {}
         }
         Counters::add(&context.worker.node.counters.retries, 1);
+        if let Some(calls) = &context.sequences {
+            calls.locks.take_again(0);
+        }
         command = command.again();
         context.command = Some(command.clone());
     }
@@ -68,8 +71,11 @@ async fn by_key(
     plan: &LockPlan,
 ) -> Result<Option<Done>> {
     let by = &command.transaction_ref;
+    let [LockTarget { lock, .. }] = plan.targets[..] else {
+        return Ok(None);
+    };
     // `FOR KEY SHARE` would not notice an update that is committed and not applied yet.
-    let applies = plan.lock >= Lock::Share
+    let applies = lock >= Lock::Share
         && !by.keeps_snapshot
         && by.command == command.transaction.last_command()
         && plan.offset == 0
@@ -85,7 +91,7 @@ async fn by_key(
     };
     let (dispatcher, statement) = (&context.worker.dispatcher, context.within_statement());
     command.transaction.enter(shard);
-    let op = Op::GetLocked(get.clone(), plan.lock);
+    let op = Op::GetLocked(get.clone(), lock);
     let reader = dispatcher.send_to(shard, &statement, op).await;
     let Some(row) = context
         .deadline
@@ -111,11 +117,18 @@ pub(super) async fn part(
     plan: &LockPlan,
 ) -> Result<Done> {
     let mut most = begin(context, plan).await?;
+    let advisory = context
+        .sequences
+        .as_ref()
+        .map(|calls| (&calls.locks, calls.locks.taken()));
     loop {
         match attempt(context, command, plan, most).await? {
             Attempt::Done(done) => return Ok(done),
             Attempt::TooFew => most = more_than(most),
             Attempt::Changed => return Err(changed_meanwhile().retryable()),
+        }
+        if let Some((locks, before)) = advisory {
+            locks.take_again(before);
         }
     }
 }
@@ -204,7 +217,7 @@ async fn hold(
     changed: &mut Vec<LockRows>,
 ) -> Result<Option<Vec<bool>>> {
     let mut held = vec![false; batch.num_rows()];
-    let skips_changed = plan.waiting == LockWaiting::Skip && plan.lock >= Lock::Share;
+
     let mut from = 0;
     while from < batch.num_rows() && *left > 0 {
         let count = (batch.num_rows() - from).min((*left).min(CHUNK) as usize);
@@ -216,12 +229,13 @@ async fn hold(
                 .map(move |group| (target, group))
         });
         for (target, (collection, positions)) in groups {
+            let skips_changed = target.waiting == LockWaiting::Skip && target.lock >= Lock::Share;
             let rows = target.rows(batch, &positions)?;
             let request = |rows| LockRows {
                 collection,
                 rows,
-                lock: plan.lock,
-                waiting: plan.waiting,
+                lock: target.lock,
+                waiting: target.waiting,
             };
             let outcomes = lock_rows(context, command, request(rows)).await?;
             for (at, outcome) in positions.into_iter().zip(outcomes) {

@@ -11,6 +11,7 @@ use nodedb_bridge::plan::{
     RowAction, RowWrite,
 };
 use nodedb_planner::plan::trigger::Triggers;
+use nodedb_planner::plan::upsert::{Conflict, QueriedUpdate};
 use nodedb_planner::plan::{
     self, Arbiters, Change, CheckQueries, Staged, Taken, WritePlan, WriteSource,
 };
@@ -23,6 +24,7 @@ use super::{
     Done, Drained, Target, check_queries, check_size, done_of, drain, existing, write_bytes,
 };
 use crate::execute::read;
+use crate::node::activity::now_us;
 use crate::transaction::{self, Command, StatementContext};
 
 /// The changes that one write has made to one table. They are the input of the later stages of the write pipeline.
@@ -244,7 +246,38 @@ pub(super) async fn decided(
         Box::pin(check_queries::conflicting(context, checks, &existing)).await?;
     }
     let arbiters = taken.map(|(arbiters, taken)| (arbiters.clone(), taken));
+    if let Some((all, taken)) = &arbiters
+        && let Some(update) = &all.queried
+    {
+        let staging = plan::Staging {
+            collection: &target.collection,
+            now_us: now_us(&context.worker.node.clock),
+            returning: None,
+            watched,
+            arbiters: Some((all, taken.clone())),
+        };
+        Box::pin(compute_updates(
+            context,
+            update,
+            staging.conflicts(&writes, &existing)?,
+        ))
+        .await?;
+    }
     super::stage(context, target, watched, arbiters, writes, existing).await
+}
+
+/// Runs the query that gives `ON CONFLICT DO UPDATE` its new values.
+async fn compute_updates(
+    context: &StatementContext,
+    update: &QueriedUpdate,
+    conflicts: Vec<Conflict>,
+) -> Result<()> {
+    if conflicts.is_empty() {
+        return Ok(());
+    }
+    let result = read::collect(context.clone(), update.plan(&conflicts)?).await?;
+    context.wait_for_sequences().await?;
+    update.store(&conflicts, &result)
 }
 
 /// The keys of the rows that have these entries in a unique index.

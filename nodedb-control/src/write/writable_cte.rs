@@ -25,6 +25,9 @@ pub trait Parts {
     /// Returns how many sub-statements run before the main statement.
     fn before(&self) -> usize;
 
+    /// Whether the rows that the sub-statement at position `at` changes count for the command tag.
+    fn is_counted(&self, at: usize) -> bool;
+
     /// Returns the tables that a data-modifying `WITH` query writes, over all of its sub-statements.
     fn collections(&self) -> Vec<CollectionId>;
 
@@ -141,10 +144,18 @@ async fn attempt(
             }
         };
         if at < parts.before() {
+            last.affected += if parts.is_counted(at) {
+                done.affected
+            } else {
+                0
+            };
             written.push(parts.written(at, done.returning)?);
             memory.extend(done.memory);
         } else {
-            last = done;
+            last = Done {
+                affected: last.affected + done.affected,
+                ..done
+            };
         }
     }
     pipeline.finish(context, command).await?;

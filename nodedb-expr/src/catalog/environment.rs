@@ -2,6 +2,8 @@
 
 use std::sync::Arc;
 
+use nodedb_types::Value;
+
 use super::{Sequences, SessionInfo, Sessions, VirtualTable};
 
 /// The context that a statement's expressions may depend on besides its parameters, such as the time and the session.
@@ -29,6 +31,25 @@ pub struct Environment {
     pub written: Vec<Arc<dyn VirtualTable>>,
     /// The trigger nesting depth: the number of trigger function calls that enclose the statement.
     pub trigger_depth: usize,
+    /// The positions of the session's cursors, for `WHERE CURRENT OF`.
+    pub cursors: Vec<Arc<CursorPosition>>,
+}
+
+/// The rows of tables that a cursor is on.
+pub struct CursorPosition {
+    pub name: Arc<str>,
+    /// One for each table of the cursor's query. Empty if the query's rows are not rows of tables.
+    pub rows: Vec<CursorRow>,
+}
+
+/// The row of one table that a cursor is on.
+pub struct CursorRow {
+    /// The OID of the table.
+    pub table: i64,
+    /// The row's encoded key. NULL if the cursor is not on a row.
+    pub key: Value,
+    /// The OID of the table or partition that stores the row.
+    pub stored_in: Value,
 }
 
 /// A function that generates the hidden keys for rows of tables that have no primary key. Called with `n`, it reserves

@@ -16,6 +16,7 @@ mod bytes;
 pub mod cast;
 pub mod catalog;
 mod citext;
+pub mod clause;
 pub mod collation;
 pub mod compare;
 mod convert;

@@ -4,11 +4,12 @@ use std::sync::Arc;
 
 use nodedb_expr::expr::Expr;
 use nodedb_expr::expr::fold::Given;
-use nodedb_expr::rel::{Query, Rel, VirtualRef};
+use nodedb_expr::rel::{ColumnId, Query, Rel, VirtualRef};
 use nodedb_types::{Collection, DataType, Result, Value, budget};
 
 use crate::access::{self, SourceQuery};
 use crate::plan::relational::RelationalPlan;
+use crate::plan::upsert::{Conflict, QueriedUpdate};
 use crate::plan::{
     CheckQueries, Checked, CheckedRows, LockPlan, Plan, RowsTable, WriteSource, put_rows, trigger,
 };
@@ -42,9 +43,17 @@ impl LockPlan {
 
     fn limited(&self, limit: Option<Expr>) -> Query {
         let mut query = (*self.query).clone();
+        let has_calls = |(_, e): &(ColumnId, Expr)| e.sequence_calls() > 0 || e.calls_routine();
+        // Calls in the select list are made only for the rows that are read.
+        let limited = match matches!(&query.rel, Rel::Project { expressions, .. } if expressions.iter().any(has_calls))
+        {
+            true => query.rel.inputs_mut().swap_remove(0),
+            false => &mut query.rel,
+        };
         if limit.is_some() {
-            query.rel = Rel::Limit {
-                input: Box::new(query.rel),
+            let input = Box::new(limited.clone());
+            *limited = Rel::Limit {
+                input,
                 limit,
                 offset: None,
             };
@@ -91,6 +100,14 @@ pub fn plan_over_rows(
         put_rows(&mut query.rel, table);
         access::plan_query(query, given)
     })
+}
+
+impl QueriedUpdate {
+    /// Plans the query that computes the new values for `conflicts`. Pass its result to [`QueriedUpdate::store`].
+    pub fn plan(&self, conflicts: &[Conflict]) -> Result<Plan> {
+        let given = Given::new(&self.parameters, &self.environment);
+        budget::scope(|| access::plan_query(self.query(conflicts)?, &given))
+    }
 }
 
 impl Plan {

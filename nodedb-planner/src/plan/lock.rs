@@ -26,6 +26,8 @@ pub struct LockTarget {
     /// The position of the first output column that identifies this table's row. A locking query returns such extra columns
     /// for each table whose rows it locks.
     pub first: usize,
+    pub lock: Lock,
+    pub waiting: LockWaiting,
 }
 
 /// The plan of a locking query such as `SELECT … FOR UPDATE`. It reads rows, locks them in order, and returns the locked
@@ -42,8 +44,7 @@ pub struct LockPlan {
     pub offset: u64,
     pub shown: usize,
     pub targets: Vec<LockTarget>,
-    pub lock: Lock,
-    pub waiting: LockWaiting,
+
     /// For `SKIP LOCKED`: how many rows this execution reads beyond its limit, and the source of that number.
     pub read_ahead: Option<(u64, Arc<ReadAhead>)>,
 }

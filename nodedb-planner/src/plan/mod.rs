@@ -19,6 +19,7 @@ pub mod small;
 mod stage;
 pub(crate) mod stamp;
 pub mod trigger;
+pub mod upsert;
 mod write;
 
 use std::sync::Arc;

@@ -105,6 +105,18 @@ impl Projection {
         })
     }
 
+    /// Returns a copy in which `value` stands for the input column at `position`.
+    pub fn with_value(&self, position: u32, value: &Expr) -> Projection {
+        let replaced = |e: &Expr| {
+            matches!(e, Expr::Column { id, .. } if id.0 == position).then(|| value.clone())
+        };
+        let expressions = self
+            .expressions
+            .iter()
+            .map(|e| e.clone().replace(&replaced));
+        Projection::new(self.columns.clone(), expressions.collect())
+    }
+
     pub fn columns(&self) -> &[ResultColumn] {
         &self.columns
     }

@@ -10,12 +10,14 @@ use nodedb_bridge::expression::Rewrite;
 use nodedb_bridge::plan::{
     Expected, LockRow, OnConflict, OutputColumn, RowAction, RowWrite, StagedRow,
 };
+use nodedb_expr::catalog::environment::Environment;
 use nodedb_types::arrow_map::{BatchBuilder, value_at};
 use nodedb_types::row::{self, RowView};
 use nodedb_types::{Collection, DataType, Index, Result, ShardId, Value, key};
 
 use super::Returning;
-use super::write::{Staged, affected_twice, check_stays, expected, types};
+use super::upsert::{Conflict, QueriedUpdate};
+use super::write::{Staged, affected_twice, changed_key, expected, shard_of, types};
 
 /// The old and new values of one changed row, for checking unique and foreign keys. It holds only the columns that
 /// these keys need.
@@ -58,11 +60,16 @@ impl Watched {
     }
 }
 
-/// The unique indexes, other than the primary key, in which `ON CONFLICT` looks for conflicting rows.
+/// How control resolves the conflicts of an `ON CONFLICT` clause. A write without this leaves them to the cores.
 #[derive(Clone)]
 pub struct Arbiters {
+    /// The unique indexes, other than the primary key, in which conflicting rows are looked for.
     pub indexes: Arc<[Arc<Index>]>,
     pub on_conflict: OnConflict,
+    /// Set if `on_conflict` gets its new values from a query.
+    pub queried: Option<Arc<QueriedUpdate>>,
+    /// Set if `DO UPDATE` can give a row another key. It tells where that key belongs.
+    pub moving: Option<Arc<Environment>>,
 }
 
 /// Maps the entries of one unique index to the primary keys of the rows that hold them.
@@ -82,6 +89,15 @@ fn entry_of(row: &[u8], index: &Index, types: &[DataType]) -> Result<Option<Box<
 }
 
 impl Arbiters {
+    /// Returns the arbiters for writing the outcome of a conflict that is resolved already.
+    pub fn resolved(&self) -> Arbiters {
+        Arbiters {
+            indexes: [].into(),
+            queried: None,
+            ..self.clone()
+        }
+    }
+
     /// Returns the index keys of the rows that `writes` inserts, for looking up conflicts. There is one list for each
     /// unique index that `ON CONFLICT` checks.
     pub fn entries(
@@ -175,6 +191,32 @@ pub struct Staging<'a> {
 }
 
 impl Staging<'_> {
+    /// Returns the rows of `existing` that `writes` conflict with and may update, each with its proposed row.
+    pub fn conflicts(
+        &self,
+        writes: &[RowWrite],
+        existing: &[RecordBatch],
+    ) -> Result<Vec<Conflict>> {
+        let existing = read_existing(self.collection, existing, self.now_us)?;
+        let (types, mut conflicts) = (types(self.collection), Vec::new());
+        for write in writes {
+            let RowAction::Insert { row, on_conflict } = &write.action else {
+                continue;
+            };
+            let old = match self.in_the_way(row, &types)? {
+                Some((key, _)) => existing.get(&key),
+                None => existing
+                    .get(&write.key)
+                    .filter(|_| matches!(on_conflict, OnConflict::Rewrite(_))),
+            };
+            conflicts.extend(old.map(|old| Conflict {
+                existing: old.values.clone(),
+                proposed: row.clone(),
+            }));
+        }
+        Ok(conflicts)
+    }
+
     /// Computes the new row versions that result from applying `writes` to the table's current rows. `existing` must hold
     /// every current row that a write matches, by primary key or in a unique index that `ON CONFLICT` checks. Its batches
     /// must have the columns that [`existing_output`] returns.
@@ -185,6 +227,8 @@ impl Staging<'_> {
         let mut staged = Staged::default();
         let mut shown: Vec<Vec<Value>> = Vec::new();
         let mut written: HashSet<Box<[u8]>> = HashSet::new();
+        // The keys that rows have given up for others.
+        let mut vacated: HashSet<Box<[u8]>> = HashSet::new();
         for write in writes {
             let (mut key, mut shard, mut action) = (write.key, write.shard, write.action);
             if let RowAction::Insert { row, .. } = &action
@@ -209,7 +253,7 @@ impl Staging<'_> {
                     OnConflict::Rewrite(_) => return Err(affected_twice()),
                 }
             }
-            let old = existing.get(&key);
+            let old = existing.get(&key).filter(|_| !vacated.contains(&key));
             let is_upsert = matches!(
                 action,
                 RowAction::Insert {
@@ -217,7 +261,7 @@ impl Staging<'_> {
                     ..
                 }
             );
-            let Some((row, expected)) = decide(collection, &key, action, old, &types)? else {
+            let Some((row, mut expected)) = decide(collection, &key, action, old, &types)? else {
                 if let Some(Expected::Version { surrogate, version }) = old.map(|old| old.expected)
                     && is_upsert
                 {
@@ -228,21 +272,32 @@ impl Staging<'_> {
             };
             staged.affected += 1;
             if self.returning.is_some() {
-                shown.push(match (&row, old) {
-                    (Some(row), _) => RowView::new(row)?.to_values(&types)?,
-                    (None, Some(old)) => old.values.clone(),
-                    (None, None) => Vec::new(),
+                shown.push(shown_row(row.as_deref(), old, &types)?);
+            }
+            let before = old
+                .filter(|_| !self.watched.is_empty())
+                .map(|old| self.watched_of(&key, &old.values));
+            if let Some((new_shard, new_key)) =
+                self.destination(&key, old, row.as_deref(), &types)?
+            {
+                if written.contains(&new_key) {
+                    return Err(collection.duplicate_key(&new_key));
+                }
+                vacated.insert(key.clone());
+                staged.rows.push(StagedRow {
+                    shard,
+                    key,
+                    expected,
+                    row: None,
                 });
+                (shard, key, expected) = (new_shard, new_key, Expected::Absent);
             }
             if !self.watched.is_empty() {
-                let before = old.map(|old| self.watched_of(&key, &old.values));
-                let after = match &row {
-                    Some(row) => {
-                        let values = RowView::new(row)?.to_values(&types)?;
-                        Some(self.watched_of(&key, &values))
-                    }
-                    None => None,
-                };
+                let values = row
+                    .as_deref()
+                    .map(|row| RowView::new(row)?.to_values(&types))
+                    .transpose()?;
+                let after = values.map(|values| self.watched_of(&key, &values));
                 staged.changes.push(Change { before, after });
             }
             if self.arbiters.is_some() {
@@ -263,6 +318,26 @@ impl Staging<'_> {
             staged.returning = Some(returned(collection, returning, &shown)?);
         }
         Ok(staged)
+    }
+
+    /// The new shard and key of the row `old`, if an upsert moves it.
+    fn destination(
+        &self,
+        key: &[u8],
+        old: Option<&Existing>,
+        new: Option<&[u8]>,
+        types: &[DataType],
+    ) -> Result<Option<Place>> {
+        let moving = self
+            .arbiters
+            .as_ref()
+            .and_then(|(arbiters, _)| arbiters.moving.as_deref());
+        let (Some(environment), Some(old), Some(new)) = (moving, old, new) else {
+            return Ok(None);
+        };
+        let new = RowView::new(new)?.to_values(types)?;
+        let key = changed_key(self.collection, key, &old.values, &new, environment)?;
+        Ok(key.map(|key| (shard_of(self.collection, &key, environment), key)))
     }
 
     fn watched_of(&self, key: &[u8], values: &[Value]) -> Watched {
@@ -319,6 +394,18 @@ impl Staging<'_> {
     }
 }
 
+type Place = (ShardId, Box<[u8]>);
+
+/// The input of `RETURNING` for a written row: its columns, then 1 if the row existed and 0 if it is new.
+fn shown_row(new: Option<&[u8]>, old: Option<&Existing>, types: &[DataType]) -> Result<Vec<Value>> {
+    let mut values = match new {
+        Some(row) => RowView::new(row)?.to_values(types)?,
+        None => old.map_or_else(Vec::new, |old| old.values.clone()),
+    };
+    values.push(Value::Int8(old.is_some().into()));
+    Ok(values)
+}
+
 /// What becomes of a row, and what must be there for it; `None` when it stays as it is.
 type Decided = Option<(Option<Box<[u8]>>, Expected)>;
 
@@ -339,15 +426,7 @@ fn decide(
             OnConflict::Nothing => None,
             OnConflict::Rewrite(rewrite) => {
                 let current = row::encode(&old.values, types)?;
-                let new = rewrite.rewrite(&current, Some(&row))?;
-                if let (Rewrite::Replace(new), [_, ..]) = (&new, collection.shard_columns()) {
-                    check_stays(
-                        collection,
-                        &old.values,
-                        &RowView::new(new)?.to_values(types)?,
-                    )?;
-                }
-                replaced(new, old.expected)
+                replaced(rewrite.rewrite(&current, Some(&row))?, old.expected)
             }
         },
         (RowAction::Rewrite(_), None) => None,
@@ -381,9 +460,9 @@ fn returned(
         .collect();
     let fields: Vec<(String, DataType)> = positions
         .iter()
-        .map(|c| {
-            let column = &collection.columns[*c];
-            (column.name.clone(), column.data_type)
+        .map(|c| match collection.columns.get(*c) {
+            Some(column) => (column.name.clone(), column.data_type),
+            None => (String::new(), DataType::Int8),
         })
         .collect();
     let mut builder = BatchBuilder::new(&fields);

@@ -12,10 +12,10 @@ use nodedb_expr::expr::{Expr, call, eval};
 use nodedb_expr::routine::{Callee, Routines};
 use nodedb_types::arrow_map::{BatchBuilder, value_at};
 use nodedb_types::trigger::{Event, Timing, Trigger};
-use nodedb_types::{Collection, DataType, Failure, Result, Value, budget};
+use nodedb_types::{Collection, DataType, Result, Value, budget};
 
 use super::row_checks::Checks;
-use super::write::{Identity, encode, key_of};
+use super::write::{Identity, encode};
 use super::{Command, Cost, Plan, Sink, SinkKind, shard_of};
 
 /// The enabled triggers that one write can fire.
@@ -279,11 +279,11 @@ impl RowSink {
     }
 
     /// Builds the write with which `ON CONFLICT DO UPDATE` replaces the row `old` by `new`. It first computes the generated
-    /// columns of `new` and checks its constraints. `key` is the primary key of `old`; changing it fails with 0A000.
+    /// columns of `new` and checks its constraints. `key` is the primary key of `old`.
     pub fn upserted(&self, key: &[u8], old: &[Value], mut new: Vec<Value>) -> Result<RowWrite> {
         let checks = self.upsert_checks.as_ref().unwrap_or(&self.sink.checks);
         budget::scope(|| checks.complete_update(&mut new, |at| Ok(old[at].clone())))?;
-        self.replacement(key, old, new)
+        self.replacement(key, &new)
     }
 
     /// Works like [`RowSink::upserted`] for a table whose rules call routines.
@@ -298,22 +298,16 @@ impl RowSink {
         checks
             .complete_update_calling(&mut new, old, routines)
             .await?;
-        budget::scope(|| self.replacement(key, old, new))
+        budget::scope(|| self.replacement(key, &new))
     }
 
-    fn replacement(&self, key: &[u8], old: &[Value], new: Vec<Value>) -> Result<RowWrite> {
+    fn replacement(&self, key: &[u8], new: &[Value]) -> Result<RowWrite> {
         let table = &self.sink.collection;
-        if key_of(table, &new)?.is_some_and(|new| *new != *key) {
-            return Err(Failure::unsupported(
-                "changing the primary key in ON CONFLICT DO UPDATE",
-            ));
-        }
-        super::write::check_stays(table, old, &new)?;
         Ok(RowWrite {
             shard: shard_of(table, key, &self.sink.environment),
             key: key.into(),
             action: RowAction::Put {
-                row: encode(table, &new)?.into(),
+                row: encode(table, new)?.into(),
             },
         })
     }

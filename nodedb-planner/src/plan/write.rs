@@ -21,6 +21,7 @@ use nodedb_bridge::plan::{
 };
 use nodedb_expr::batch::arrow_failure;
 use nodedb_expr::catalog::environment::Environment;
+pub use nodedb_expr::function::clause::merged_twice;
 use nodedb_types::arrow_map::value_at;
 use nodedb_types::failure::Object;
 use nodedb_types::{
@@ -68,6 +69,7 @@ impl WritePlan {
     /// routines, and to write to a partitioned table.
     pub fn is_tracked(&self) -> bool {
         !self.watched.is_empty()
+            || self.arbiters.is_some()
             || self.check_queries.is_some()
             || self.collection.is_partitioned()
             || matches!(
@@ -586,13 +588,18 @@ fn hidden_key(table: &Collection, row: &[Value], environment: &Environment) -> R
         .into())
 }
 
-/// Fails with 0A000 if `ON CONFLICT DO UPDATE` changes a `shard_by` column, so that the row would have to move.
-pub(super) fn check_stays(table: &Collection, old: &[Value], new: &[Value]) -> Result<()> {
-    match table.shard_prefix(old)? == table.shard_prefix(new)? {
-        true => Ok(()),
-        false => Err(Failure::unsupported(
-            "changing a shard_by column in ON CONFLICT DO UPDATE",
-        )),
+/// Returns the key of a row that changes from the values `old` to `new`, if that is not `key` any more.
+pub(super) fn changed_key(
+    table: &Collection,
+    key: &[u8],
+    old: &[Value],
+    new: &[Value],
+    environment: &Environment,
+) -> Result<Option<Box<[u8]>>> {
+    match key_of(table, new)? {
+        Some(new) => Ok((*new != *key).then_some(new)),
+        None if table.shard_prefix(old)? == table.shard_prefix(new)? => Ok(None),
+        None => hidden_key(table, new, environment).map(Some),
     }
 }
 
@@ -669,15 +676,6 @@ pub fn insert_row(
         },
         key,
     })
-}
-
-/// Creates the 21000 error for a `MERGE` in which several source rows change the same row.
-pub fn merged_twice() -> Failure {
-    Failure::new(
-        SqlState::CardinalityViolation,
-        "MERGE command cannot affect row a second time",
-    )
-    .with_hint("Ensure that not more than one source row matches any one target row.")
 }
 
 /// Creates the 21000 error for an `ON CONFLICT DO UPDATE` that affects the same row twice.

@@ -17,7 +17,7 @@ use nodedb_expr::expr::Expr;
 use nodedb_expr::function::compare::require_equality;
 use nodedb_expr::function::resolve::undefined;
 use nodedb_expr::name::schema_and_name;
-use nodedb_expr::rel::{AggregateCall, AggregateKind, ColumnId, Rel, Scan, SetCall};
+use nodedb_expr::rel::{AggregateCall, AggregateKind, ColumnId, Rel, Scan};
 use nodedb_types::limits::GROUPING_SETS_MAX;
 use nodedb_types::{DataType, Failure, Result, SqlState, Value, budget};
 use sqlparser::ast::{self, Spanned};
@@ -207,16 +207,9 @@ impl Binder<'_> {
         &mut self,
         group_by: &ast::GroupByExpr,
         select_list: &mut [(String, Expr)],
-        set_calls: &[(ColumnId, SetCall)],
     ) -> Result<Option<Keys>> {
-        let items = match group_by {
-            ast::GroupByExpr::All(_) => return Err(Failure::unsupported("GROUP BY ALL")),
-            ast::GroupByExpr::Expressions(items, modifiers) => {
-                if !modifiers.is_empty() {
-                    return Err(Failure::unsupported("this form of GROUP BY"));
-                }
-                items
-            }
+        let ast::GroupByExpr::Expressions(items, modifiers) = group_by else {
+            return Err(Failure::unsupported("GROUP BY ALL"));
         };
         if items.is_empty() {
             return Ok(None);
@@ -251,7 +244,7 @@ impl Binder<'_> {
             for choice in choices {
                 let positions = choice
                     .into_iter()
-                    .map(|e| self.group_key(e, select_list, set_calls, &mut keys))
+                    .map(|e| self.group_key(e, select_list, &mut keys))
                     .collect::<Result<Vec<_>>>()?;
                 for set in &sets {
                     budget::spend(set.len() + positions.len());
@@ -263,6 +256,10 @@ impl Binder<'_> {
                 }
             }
             sets = crossed;
+        }
+        if modifiers.contains(&nodedb_sql::extension::clauses::DISTINCT_SETS) {
+            let mut seen = std::collections::BTreeSet::new();
+            sets.retain(|set| seen.insert(set.clone()));
         }
         if !plain_group {
             keys.sets = Some(sets);

@@ -109,6 +109,18 @@ impl Bound {
         self.calls.locks
     }
 
+    /// Whether the statement uses advisory locks and has substatements. It then needs a transaction, so that it can be
+    /// undone before it waits for a lock.
+    pub fn takes_locks_in_parts(&self) -> bool {
+        self.calls.locks && matches!(self.template, Template::Parts(..))
+    }
+
+    /// Whether the rows that substatement `at` changes count for the command tag. They do if the substatement is the
+    /// statement's own write, and not one in `WITH`.
+    pub fn is_counted(&self, at: usize) -> bool {
+        matches!(&self.template, Template::Parts(parts, _) if parts[at].is_counted)
+    }
+
     /// Whether the statement calls `pg_notify`.
     pub fn notifies(&self) -> bool {
         self.notifies

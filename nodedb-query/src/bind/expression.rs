@@ -10,6 +10,7 @@ use nodedb_types::{DataType, Failure, Result, SqlState, Value};
 use sqlparser::ast::{self, BinaryOperator, Spanned, UnaryOperator};
 
 use super::graph_table::path;
+use super::notation;
 use super::row::{is_row_call, row_of};
 use super::start::Start;
 use super::state::Clause;
@@ -91,7 +92,9 @@ impl Binder<'_> {
                 Err(Failure::unsupported("VARIADIC here"))
             }
             E::Identifier(ident) => self.column(std::slice::from_ref(ident)),
-            E::CompoundIdentifier(parts) => self.column(parts),
+            E::CompoundIdentifier(parts) => self
+                .column(parts)
+                .or_else(|failure| notation::call_by_field(self, parts, failure)),
             E::Nested(inner) => self.expr(inner),
             E::Value(value) => self.literal(value),
             // Before a literal, `bit` has no length.
@@ -254,7 +257,9 @@ impl Binder<'_> {
                 Ok(value)
             }
             E::Function(function) if is_row_call(function) => self.row_constructor(e),
-            E::Function(function) => self.function(function),
+            E::Function(function) => self
+                .function(function)
+                .or_else(|failure| notation::field_by_call(self, function, failure)),
             E::Case {
                 operand,
                 conditions,
@@ -307,6 +312,9 @@ impl Binder<'_> {
     }
 
     fn placeholder(&mut self, name: &str) -> Result<Expr> {
+        if let Some(value) = self.statement.substitutes.value_of(name) {
+            return self.copy(&value);
+        }
         if let Some(variable) = variable::numbered(self, name)? {
             return Ok(variable);
         }

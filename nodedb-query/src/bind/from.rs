@@ -9,13 +9,17 @@ use nodedb_expr::function::compare::CompareOp;
 use nodedb_expr::name::schema_and_name;
 use nodedb_expr::rel::{ColumnId, JoinKind, Query, Rel, Scan, SetKind, SortKey};
 use nodedb_sql::extension;
+use nodedb_sql::extension::clauses::{RowsFrom, Sample, TableCall};
 use nodedb_sql::temporal::Temporal;
 use nodedb_types::{DataType, Failure, Result, SqlState};
 use sqlparser::ast;
 
 use super::name::{MergedColumn, NamedColumn, NamedRelation, Scope, fold_case};
 use super::state::Nesting;
-use super::{Binder, asof, collation, document, history, lock, resolution, resolve};
+use super::{
+    Binder, asof, collation, document, history, lock, recursive, resolution, resolve, rows_from,
+    sample,
+};
 
 /// A common table expression (CTE). It is bound again at each reference.
 #[derive(Clone)]
@@ -298,43 +302,21 @@ impl Binder<'_> {
             } if let Some(temporal) = Temporal::of(factor) => {
                 history::table_at(self, name, alias.as_ref(), &temporal)?
             }
+            _ if let Some(call) = TableCall::of(factor) => rows_from::call(self, &call)?,
+            _ if let Some(rows) = RowsFrom::of(factor) => rows_from::bind(self, &rows)?,
             F::Table {
                 name,
                 alias,
-                args: None,
-                with_hints,
                 version: None,
-                with_ordinality: _,
-                partitions,
-                json_path: None,
-                sample: None,
-                index_hints,
-            } if with_hints.is_empty() && partitions.is_empty() && index_hints.is_empty() => {
-                self.table_or_only(name, alias.as_ref(), extension::is_only(factor))?
+                ..
+            } => {
+                let (rel, relation) =
+                    self.table_or_only(name, alias.as_ref(), extension::is_only(factor))?;
+                match Sample::of(factor) {
+                    Some(clause) => (sample::of(self, rel, &relation, &clause)?, relation),
+                    None => (rel, relation),
+                }
             }
-            F::Table {
-                name,
-                alias,
-                args: Some(args),
-                version: None,
-                with_ordinality,
-                sample: None,
-                ..
-            } => self.table_function(name, &args.args, *with_ordinality, alias.as_ref())?,
-            F::Function {
-                name,
-                args,
-                alias,
-                with_ordinality,
-                ..
-            } => self.table_function(name, args, *with_ordinality, alias.as_ref())?,
-            F::UNNEST {
-                alias,
-                array_exprs,
-                with_offset: false,
-                with_ordinality,
-                ..
-            } => self.unnest(array_exprs, *with_ordinality, alias.as_ref())?,
             F::Derived {
                 lateral,
                 subquery,
@@ -361,6 +343,10 @@ impl Binder<'_> {
                 table_with_joins,
                 alias: None,
             } => return self.joined(table_with_joins),
+            F::NestedJoin {
+                table_with_joins,
+                alias: Some(alias),
+            } => self.aliased_join(table_with_joins, alias)?,
             other => {
                 return Err(Failure::unsupported(format!("\"{other}\" in FROM")));
             }
@@ -371,6 +357,35 @@ impl Binder<'_> {
             merged: Vec::new(),
         };
         Ok((rel, scope))
+    }
+
+    /// Binds a join with an alias. It is one relation, which hides the names of those in it.
+    fn aliased_join(
+        &mut self,
+        joined: &ast::TableWithJoins,
+        alias: &ast::TableAlias,
+    ) -> Result<(Rel, NamedRelation)> {
+        let (mut rel, scope) = self.joined(joined)?;
+        self.levels.scopes.push(Scope::default());
+        let has_distinct_names = self.extend_scope(scope.clone());
+        self.levels.scopes.pop();
+        has_distinct_names?;
+        resolve::note_hidden(&mut self.definition, &scope);
+        self.merge_relations(&mut rel, &scope);
+        let items = scope
+            .star()
+            .into_iter()
+            .map(|column| (column.name.clone(), self.value_of(&column, false)));
+        let query = self.finish_select(rel, items.collect(), Vec::new(), false, None)?;
+        let columns = query.columns.into_iter().map(|(id, column)| NamedColumn {
+            name: column.name,
+            id,
+            data_type: column.data_type,
+        });
+        Ok((
+            query.rel,
+            named(String::new(), columns.collect(), Some(alias))?,
+        ))
     }
 
     /// Runs `f` with only the enclosing queries in scope. The other items of the current `FROM` clause are hidden.
@@ -490,6 +505,11 @@ impl Binder<'_> {
     }
 
     fn recursive(&mut self, cte: &Cte, query: &ast::Query) -> Result<Query> {
+        if let Some(plain) = recursive::unwrapped(query) {
+            return self.under_with(query.with.as_ref(), false, |binder| {
+                binder.recursive(cte, &plain)
+            });
+        }
         let ast::SetExpr::SetOperation {
             op: ast::SetOperator::Union,
             set_quantifier,
@@ -499,14 +519,13 @@ impl Binder<'_> {
         else {
             return self.query(query);
         };
-        if query.order_by.is_some()
-            || query.limit_clause.is_some()
-            || query.fetch.is_some()
-            || query.with.is_some()
-        {
-            return Err(Failure::unsupported(
-                "ORDER BY, LIMIT or WITH inside a recursive query",
-            ));
+        if query.order_by.is_some() || query.limit_clause.is_some() || query.fetch.is_some() {
+            return self.query(query).map_err(|failure| match failure.code() {
+                SqlState::InvalidRecursion => {
+                    Failure::unsupported("ORDER BY or LIMIT in a recursive query")
+                }
+                _ => failure,
+            });
         }
         let mut start = self.set_expr(left, &[])?;
         self.single_columns(&mut start);
@@ -558,6 +577,7 @@ impl Binder<'_> {
             nodedb_expr::function::compare::require_equality(types.iter().copied())?;
         }
         self.cast_output(&mut step, &types)?;
+        recursive::add_columns(self, query, &working, [&mut start, &mut step], &mut names)?;
         let columns: Vec<(ColumnId, DataType)> = start
             .columns
             .iter()

@@ -12,7 +12,7 @@ use nodedb_expr::catalog::ResultColumn;
 use nodedb_expr::expr::Expr;
 use nodedb_expr::expr::fold::Given;
 use nodedb_expr::name::denied;
-use nodedb_expr::rel::{JoinKind, Query, Rel, Scan, row_count};
+use nodedb_expr::rel::{ColumnId, JoinKind, Query, Rel, Scan, row_count};
 use nodedb_planner::access::{KeyRead, SourceQuery};
 use nodedb_planner::plan::{LockPlan, LockTarget, Plan, ReadAhead};
 use nodedb_sql::extension::{self, LockStrength};
@@ -35,8 +35,6 @@ pub(super) struct LockTemplate {
     offset: Option<Expr>,
     shown: usize,
     targets: Vec<LockTarget>,
-    lock: Lock,
-    waiting: LockWaiting,
 }
 
 /// Binds a top-level query that has a locking clause such as `FOR UPDATE`.
@@ -44,8 +42,8 @@ pub(super) fn locking(
     binder: &mut Binder<'_>,
     query: &ast::Query,
 ) -> Result<(Template, Vec<ResultColumn>)> {
-    let (bound, clause) = without_clause(binder, query)?;
-    lock_template(binder, bound, clause, true)
+    let bound = without_clauses(binder, query)?;
+    lock_template(binder, bound, query, true)
 }
 
 /// Binds a subquery or `WITH` query that has a locking clause. The result reads the rows that were locked.
@@ -53,9 +51,9 @@ pub(super) fn locking_subquery(binder: &mut Binder<'_>, query: &ast::Query) -> R
     if !binder.statement.effects.is_statement {
         return Err(Failure::unsupported("locking rows in a definition"));
     }
-    let (bound, clause) = without_clause(binder, query)?;
+    let bound = without_clauses(binder, query)?;
     binder.computed_first("locked rows", bound, |binder, bound| {
-        Ok(lock_template(binder, bound, clause, false)?.0)
+        Ok(lock_template(binder, bound, query, false)?.0)
     })
 }
 
@@ -105,26 +103,42 @@ pub(super) fn note_name(statement: &mut Statement, rel: &mut Rel, name: Option<&
     }
 }
 
-fn without_clause<'q>(
-    binder: &mut Binder<'_>,
-    query: &'q ast::Query,
-) -> Result<(Query, &'q ast::LockClause)> {
-    let [clause] = &query.locks[..] else {
-        return Err(Failure::unsupported("several locking clauses"));
-    };
-    let mut plain = query.clone();
-    plain.locks.clear();
+fn without_clauses(binder: &mut Binder<'_>, query: &ast::Query) -> Result<Query> {
     let around = std::mem::replace(&mut binder.statement.effects.locks_rows, true);
-    let bound = binder.query(&plain);
+    let bound = binder.query_without_locks(query);
     binder.statement.effects.locks_rows = around;
-    Ok((bound?, clause))
+    bound
+}
+
+/// Removes the limit and the offset from a query, and returns them. Calls with effects may stand above them.
+fn take_limit(rel: &mut Rel) -> (Option<Expr>, Option<Expr>) {
+    let has_calls = |(_, e): &(ColumnId, Expr)| e.sequence_calls() > 0 || e.calls_routine();
+    let top = match matches!(&*rel, Rel::Project { expressions, .. } if expressions.iter().any(has_calls))
+    {
+        true => rel.inputs_mut().swap_remove(0),
+        false => rel,
+    };
+    match std::mem::replace(top, super::set::no_columns()) {
+        Rel::Limit {
+            input,
+            limit,
+            offset,
+        } => {
+            *top = *input;
+            (limit, offset)
+        }
+        other => {
+            *top = other;
+            (None, None)
+        }
+    }
 }
 
 /// `is_result`: the client gets its rows.
 fn lock_template(
     binder: &mut Binder<'_>,
     mut query: Query,
-    clause: &ast::LockClause,
+    written: &ast::Query,
     is_result: bool,
 ) -> Result<(Template, Vec<ResultColumn>)> {
     // The select list is also computed for rows that are skipped.
@@ -136,23 +150,24 @@ fn lock_template(
         let hint = "Lock the rows in a subquery, and call the function outside of it.";
         return Err(Failure::unsupported(what).with_hint(hint));
     }
-    let (strength, names) = extension::row_lock(clause);
-    let names: Vec<String> = names.into_iter().map(fold_case).collect();
-    let (mut limit, mut offset) = (None, None);
-    if let Rel::Limit {
-        input,
-        limit: l,
-        offset: o,
-    } = query.rel
+    let lists = written
+        .locks
+        .iter()
+        .map(|clause| extension::row_lock(clause).1);
+    let names: Vec<String> = lists.clone().flatten().map(fold_case).collect();
+    let locks_all = lists.clone().any(|list| list.is_empty());
+    let (limit, offset) = match written.limit_clause.is_some()
+        || written.fetch.is_some()
+        || matches!(query.rel, Rel::Limit { .. })
     {
-        (limit, offset) = (l, o);
-        query.rel = *input;
-    }
+        true => take_limit(&mut query.rel),
+        false => (None, None),
+    };
     if is_result {
         query = registry::show_names(binder, query)?;
     }
     let mut carried = Carried {
-        names: &names,
+        names: if locks_all { &[] } else { &names },
         items: &binder.statement.effects.lock_names,
         scans: Vec::new(),
     };
@@ -173,6 +188,14 @@ fn lock_template(
         if let Some(allowed) = lockable? {
             policy::guard(&mut query.rel, &scan, &allowed);
         }
+        let name = binder
+            .statement
+            .effects
+            .lock_names
+            .get(&scan.id)
+            .cloned()
+            .flatten();
+        let (lock, waiting) = lock_mode(&written.locks, name.as_deref());
         targets.push(LockTarget {
             collection: scan.collection.clone(),
             partitions: scan
@@ -187,6 +210,8 @@ fn lock_template(
                 })
                 .collect(),
             first: query.columns.len(),
+            lock,
+            waiting,
         });
         for (id, data_type) in scan.row_identity() {
             let column = ResultColumn {
@@ -199,12 +224,14 @@ fn lock_template(
         }
     }
     binder.statement.attach_extras(&mut query.rel);
-    let (lock, waiting) = lock_mode(strength, clause);
+    let skips = targets
+        .iter()
+        .any(|target| target.waiting == LockWaiting::Skip);
     let identities = query.columns.split_off(shown);
     let by_key = KeyRead::of(&query).filter(|_| is_result && shown > 0 && targets.len() == 1);
     query.columns.extend(identities);
     let template = LockTemplate {
-        read_ahead: (waiting == LockWaiting::Skip && !query.rel.is_volatile()).then(Arc::default),
+        read_ahead: (skips && !query.rel.is_volatile()).then(Arc::default),
         query: Arc::new(query),
         by_key,
         source: SourceQuery::default(),
@@ -212,24 +239,31 @@ fn lock_template(
         offset,
         shown,
         targets,
-        lock,
-        waiting,
     };
     Ok((Template::Lock(Box::new(template)), columns))
 }
 
-fn lock_mode(strength: LockStrength, clause: &ast::LockClause) -> (Lock, LockWaiting) {
-    let lock = match strength {
-        LockStrength::Update => Lock::Update,
-        LockStrength::NoKeyUpdate => Lock::NoKeyUpdate,
-        LockStrength::Share => Lock::Share,
-        LockStrength::KeyShare => Lock::KeyShare,
-    };
-    let waiting = match clause.nonblock {
-        None => LockWaiting::Wait,
-        Some(ast::NonBlock::Nowait) => LockWaiting::Fail,
-        Some(ast::NonBlock::SkipLocked) => LockWaiting::Skip,
-    };
+/// The strongest lock that the clauses ask for on the `FROM` item `name`. `NOWAIT` goes before `SKIP LOCKED`.
+fn lock_mode(clauses: &[ast::LockClause], name: Option<&str>) -> (Lock, LockWaiting) {
+    let (mut lock, mut waiting) = (Lock::KeyShare, LockWaiting::Wait);
+    for clause in clauses {
+        let (strength, names) = extension::row_lock(clause);
+        if !names.is_empty() && !names.into_iter().any(|own| Some(&*fold_case(own)) == name) {
+            continue;
+        }
+        let own = match strength {
+            LockStrength::Update => Lock::Update,
+            LockStrength::NoKeyUpdate => Lock::NoKeyUpdate,
+            LockStrength::Share => Lock::Share,
+            LockStrength::KeyShare => Lock::KeyShare,
+        };
+        lock = if own > lock { own } else { lock };
+        waiting = match clause.nonblock {
+            Some(ast::NonBlock::Nowait) => LockWaiting::Fail,
+            Some(ast::NonBlock::SkipLocked) if waiting == LockWaiting::Wait => LockWaiting::Skip,
+            _ => waiting,
+        };
+    }
     (lock, waiting)
 }
 
@@ -237,7 +271,10 @@ impl LockTemplate {
     pub(super) fn instantiate(&self, given: &Given<'_>) -> Result<Plan> {
         let count = |e: &Option<Expr>, what| match e {
             None => Ok(None),
-            Some(e) => row_count(&given.fold(e.clone())?, what),
+            Some(e) => row_count(
+                &given.fold(super::with::value_of_part(e, given.environment)?)?,
+                what,
+            ),
         };
         let by_key = self.by_key.as_ref().map(|read| read.instantiate(given));
         let plan = Box::new(LockPlan {
@@ -251,8 +288,6 @@ impl LockTemplate {
             offset: count(&self.offset, "OFFSET")?.unwrap_or(0),
             shown: self.shown,
             targets: self.targets.clone(),
-            lock: self.lock,
-            waiting: self.waiting,
         });
         if plan.by_key.is_none() {
             plan.plan_first(&self.source, given)?;

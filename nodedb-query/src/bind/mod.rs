@@ -34,6 +34,7 @@ mod catalog;
 mod cells;
 mod citext;
 mod collation;
+mod cursor;
 mod define;
 mod definitions;
 mod derived;
@@ -54,6 +55,7 @@ pub(crate) mod literals;
 mod lock;
 mod name;
 mod named;
+mod notation;
 mod operator;
 mod operator_function;
 pub(crate) mod partial_index;
@@ -64,12 +66,16 @@ mod populate;
 mod property_graph;
 mod quantified;
 mod record;
+mod recursive;
 mod registry;
 mod relation;
 mod resolution;
 mod resolve;
 mod routine;
 mod row;
+mod row_subquery;
+mod rows_from;
+mod sample;
 mod select;
 mod sequence;
 mod set;
@@ -124,6 +130,7 @@ use routine::statement;
 use select::why;
 use state::{Calls, Levels, OptionalDefinition, Source, Statement};
 
+pub use cursor::cursor_tables;
 pub use define::{
     Reads, check_definitions, check_policy, check_transform, is_default_volatile, literal_types,
     policy_condition, reads_in, reads_of, type_over,

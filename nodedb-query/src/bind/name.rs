@@ -324,6 +324,11 @@ impl Binder<'_> {
                 None => failure,
             };
         }
+        if let Some(failure) =
+            system_column::unsupported(name).filter(|_| relations().any(|r| r.scan.is_some()))
+        {
+            return failure;
+        }
         let shown = match relation {
             Some(relation) => format!("column {relation}.{name} does not exist"),
             None => format!("column \"{name}\" does not exist"),

@@ -15,6 +15,7 @@ use sqlparser::ast::{self, BinaryOperator};
 use sqlparser::tokenizer::Span;
 
 use super::row::is_constructor;
+use super::row_subquery;
 use super::start::Start;
 use super::{
     Binder, catalog, citext, collation, document, extension, quantified, registry, setting, time,
@@ -86,6 +87,11 @@ impl Binder<'_> {
     ) -> Result<Expr> {
         if is_constructor(left) && is_constructor(right) {
             return self.compare_rows(op, left, right);
+        }
+        if let Some(query) = row_subquery::query_in(right).filter(|_| is_constructor(left)) {
+            return row_subquery::compare(self, left, query, None, |binder, l, r| {
+                binder.compare_rows(op, l, r)
+            });
         }
         let span = left.start();
         let (l, r) = (self.expr(left)?, self.expr(right)?);
@@ -380,8 +386,11 @@ impl Binder<'_> {
             other => other,
         };
         if let ast::Expr::Subquery(query) = right {
-            let op = comparison(op)
-                .ok_or_else(|| Failure::unsupported(format!("{op} ANY over a subquery")))?;
+            let Some(op) = comparison(op) else {
+                return row_subquery::compare(self, left, query, Some(any), |binder, l, r| {
+                    binder.operator(l, op, r)
+                });
+            };
             return self.subquery_compare(
                 left,
                 query,

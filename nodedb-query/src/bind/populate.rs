@@ -3,7 +3,7 @@
 use nodedb_expr::expr::Expr;
 use nodedb_expr::function::populate::POPULATE;
 use nodedb_expr::function::resolve::undefined;
-use nodedb_expr::rel::Rel;
+use nodedb_expr::rel::{Rel, SetCall};
 use nodedb_types::datatype::RowType;
 use nodedb_types::datatype::table::json::JSON;
 use nodedb_types::value::Element;
@@ -11,7 +11,7 @@ use nodedb_types::{DataType, Failure, Result, SqlState, Value};
 use sqlparser::ast;
 
 use super::from::named;
-use super::name::{NamedRelation, fold_case};
+use super::name::{NamedColumn, NamedRelation, fold_case};
 use super::record::call;
 use super::set::no_columns;
 use super::{Binder, style, type_of};
@@ -120,6 +120,7 @@ pub(super) fn relation(
     binder: &mut Binder<'_>,
     function: Populate<'_>,
     arguments: Vec<Expr>,
+    ordinality: Option<NamedColumn>,
     alias: Option<&ast::TableAlias>,
 ) -> Result<(Rel, NamedRelation)> {
     let mut listed = Vec::new();
@@ -144,16 +145,27 @@ pub(super) fn relation(
         bind_call(binder, function, arguments, listed)?,
     );
     let row = value.data_type().element_or_self();
-    let rel = match function.is_set {
-        true => Rel::Expand {
+    let rel = if function.is_set {
+        let mut calls = vec![(id, binder.unnested(value)?.0)];
+        calls.extend(ordinality.iter().map(|own| (own.id, SetCall::ordinality())));
+        Rel::Expand {
             input: Box::new(no_columns()),
-            calls: vec![(id, binder.unnested(value)?.0)],
-        },
-        false => Rel::Values {
-            columns: vec![(id, row)],
-            rows: vec![vec![value]],
-        },
+            calls,
+        }
+    } else {
+        let one = ordinality.iter().map(|own| {
+            (
+                (own.id, own.data_type),
+                Expr::Constant(Value::Int8(1), own.data_type),
+            )
+        });
+        let (columns, values) = [((id, row), value)].into_iter().chain(one).unzip();
+        Rel::Values {
+            columns,
+            rows: vec![values],
+        }
     };
-    let (rel, columns) = binder.spread_row(rel, Expr::column(id, row))?;
+    let (rel, mut columns) = binder.spread_row(rel, Expr::column(id, row))?;
+    columns.extend(ordinality);
     Ok((rel, named(function.name.to_owned(), columns, alias)?))
 }

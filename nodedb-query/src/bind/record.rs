@@ -508,6 +508,14 @@ impl Binder<'_> {
             .extend(first.map(|column| column.id));
     }
 
+    /// Prepares `rel`, a join of the relations in `scope`, for becoming one relation, whose row is never missing.
+    pub(super) fn merge_relations(&mut self, rel: &mut Rel, scope: &Scope) {
+        self.add_markers(rel);
+        for column in scope.relations.iter().filter_map(|own| own.columns.first()) {
+            self.statement.rows.nullable.remove(&column.id);
+        }
+    }
+
     /// A column that is NULL exactly where an outer join found no row of the relation. `None` if that cannot happen.
     fn match_marker(&mut self, relation: &NamedRelation) -> Option<(ColumnId, DataType)> {
         let first = relation.columns.first()?.id;

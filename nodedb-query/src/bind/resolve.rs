@@ -606,6 +606,16 @@ pub(super) fn note_join(
         .insert(join.relation.span().start, columns);
 }
 
+/// Records that the alias of a join hides the relations of `scope`. Their columns must keep their names in the join.
+pub(super) fn note_hidden(definition: &mut OptionalDefinition, scope: &Scope) {
+    if let Some(resolver) = definition.resolver_mut() {
+        resolver.is_name_needed |= scope
+            .relations
+            .iter()
+            .any(|own| own.renamed.column.is_some());
+    }
+}
+
 /// Records that a `GROUP BY` key refers to the select list item at the zero-based `position`.
 pub(super) fn note_group_key(definition: &mut OptionalDefinition, key: &Expr, position: usize) {
     if let (Some(resolver), Expr::Identifier(name)) = (definition.resolver_mut(), key) {

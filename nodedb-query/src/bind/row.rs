@@ -10,9 +10,9 @@ use nodedb_sql::extension::lower_bound;
 use nodedb_types::{DataType, Failure, Result, SqlState, Value, budget};
 use sqlparser::ast;
 
-use super::Binder;
 use super::record::expanded_row;
 use super::select::exact;
+use super::{Binder, row_subquery};
 
 /// Whether a call is `ROW(…)`.
 pub(super) fn is_row_call(call: &ast::Function) -> bool {
@@ -108,24 +108,54 @@ impl Binder<'_> {
         Ok(Expr::all(terms))
     }
 
+    /// Binds `(a, b) IN (query)`, or a comparison with `ANY` or `ALL` of its rows.
+    pub(super) fn row_with_subquery(
+        &mut self,
+        row: &ast::Expr,
+        query: &ast::Query,
+        kind: SubqueryKind,
+    ) -> Result<Expr> {
+        let (op, is_any) = match kind {
+            SubqueryKind::All(op) => (op, false),
+            SubqueryKind::Any(op) => (op, true),
+            _ => (CompareOp::Eq, true),
+        };
+        match (op, is_any) {
+            (CompareOp::Eq, true) => self.row_in_subquery(row, query),
+            (CompareOp::NotEq, false) => Ok(self.row_in_subquery(row, query)?.negate()),
+            _ => row_subquery::compare(self, row, query, Some(is_any), |binder, l, r| {
+                binder.compare_rows(op, l, r)
+            }),
+        }
+    }
+
     /// Binds `(a, b) IN (query)`. The result is true if any row of the query is equal, NULL if none is equal but a
     /// comparison is NULL, and false otherwise.
-    pub(super) fn row_in_subquery(
-        &mut self,
-        items: &[&ast::Expr],
-        query: &ast::Query,
-    ) -> Result<Expr> {
-        let mut operands = Vec::new();
-        for item in items {
-            operands.push(self.expr(item)?);
+    fn row_in_subquery(&mut self, row: &ast::Expr, query: &ast::Query) -> Result<Expr> {
+        let operands: Vec<Expr> = match row_of(row) {
+            Some(items) => items
+                .into_iter()
+                .map(|item| self.expr(item))
+                .collect::<Result<_>>()?,
+            None => self.constructor_fields(row)?,
+        };
+        let width = operands.len();
+        if operands.iter().any(Expr::has_subquery) {
+            let fields = operands
+                .into_iter()
+                .map(|e| self.statement.substitutes.syntax_of(e));
+            let row = ast::Expr::Tuple(fields.collect());
+            return row_subquery::compare(self, &row, query, Some(true), |binder, l, r| {
+                binder.compare_rows(CompareOp::Eq, l, r)
+            });
         }
         let (expressions, bytes) = (self.statement.expressions, budget::held());
         let query = exact(self.inner(query)?);
         // It is copied twice below, and nested copies multiply.
         self.count_expressions(self.statement.expressions - expressions)?;
         budget::reserve(2 * budget::held().saturating_sub(bytes));
-        if query.columns.len() != items.len() {
-            let what = match query.columns.len() > items.len() {
+        if query.columns.len() != width {
+            let what = match query.columns.len() > width {
                 true => "subquery has too many columns",
                 false => "subquery has too few columns",
             };
@@ -135,19 +165,7 @@ impl Binder<'_> {
         for (operand, (id, column)) in operands.into_iter().zip(&query.columns) {
             let inner = Expr::column(*id, column.data_type);
             let (operand, inner) = self.unify_operands(CompareOp::Eq, operand, inner)?;
-            if operand.has_subquery() {
-                return Err(Failure::unsupported(
-                    "a subquery in a row that is compared with a subquery",
-                ));
-            }
-            let operand = operand.replace(&|part| match part {
-                Expr::Column { id, data_type, .. } => Some(Expr::Column {
-                    id: *id,
-                    data_type: *data_type,
-                    outer: true,
-                }),
-                _ => None,
-            });
+            let operand = row_subquery::as_outer(operand);
             terms.push(Expr::Compare(
                 CompareOp::Eq,
                 Box::new(operand),

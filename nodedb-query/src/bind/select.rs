@@ -18,6 +18,7 @@ use nodedb_expr::name::schema_and_name;
 use nodedb_expr::rel::{
     AggregateCall, AggregateKind, ColumnId, Query, Rel, SetKind, SortKey, Subquery, SubqueryKind,
 };
+use nodedb_sql::extension::clauses::has_row_keys;
 use nodedb_types::limits::SELECT_LIST_MAX;
 use nodedb_types::value::Array;
 use nodedb_types::{DataType, Failure, Result, SqlState, Value};
@@ -26,7 +27,7 @@ use sqlparser::tokenizer::Span;
 
 use self::limit::Limits;
 use super::aggregate::Grouping;
-use super::name::{Scope, fold_case};
+use super::name::{NamedColumn, Scope, fold_case};
 use super::sequence::called_last;
 use super::set::{expanded, no_columns};
 use super::state::Nesting;
@@ -49,6 +50,11 @@ impl Binder<'_> {
         if !query.locks.is_empty() {
             return lock::locking_subquery(self, query);
         }
+        self.query_without_locks(query)
+    }
+
+    /// Binds a query, except for its locking clauses.
+    pub(super) fn query_without_locks(&mut self, query: &ast::Query) -> Result<Query> {
         refuse_clauses(query)?;
         let into = self.levels.current.into.take();
         self.under_with(query.with.as_ref(), false, |binder| {
@@ -77,7 +83,11 @@ impl Binder<'_> {
             body => {
                 let mut bound = self.set_expr(body, &[])?;
                 if !order.is_empty() {
-                    let keys = self.order_of_columns(order, &bound)?;
+                    let keys = self.order_of_columns(
+                        order,
+                        &bound,
+                        matches!(body, ast::SetExpr::Values(_)),
+                    )?;
                     bound.rel = Rel::Sort {
                         input: Box::new(bound.rel),
                         keys,
@@ -390,11 +400,12 @@ impl Binder<'_> {
         self.levels.current.windows = Some(Vec::new());
 
         self.levels.current.into = into;
-        let around = self.levels.current.sets.replace(Vec::new());
-        let items = self.select_list(&select.projection);
-        let sets = std::mem::replace(&mut self.levels.current.sets, around).unwrap_or_default();
-        let mut items = items?;
-        let grouped = self.group_by(&select.group_by, &mut items, &sets)?;
+        let mut sets = Vec::new();
+        let mut items =
+            self.with_sets(&mut sets, |binder| binder.select_list(&select.projection))?;
+        let grouped = self.with_sets(&mut sets, |binder| {
+            binder.group_by(&select.group_by, &mut items)
+        })?;
         let having = match &select.having {
             Some(e) => {
                 let windows = self.levels.current.windows.take();
@@ -409,18 +420,20 @@ impl Binder<'_> {
             None => None,
         };
         let mut on = match &select.distinct {
-            Some(ast::Distinct::On(list)) => Some(
+            Some(ast::Distinct::On(list)) => Some(self.with_sets(&mut sets, |binder| {
                 list.iter()
-                    .map(|e| self.order_expr(e, &items).map(|(e, _)| e))
-                    .collect::<Result<Vec<_>>>()?,
-            ),
+                    .map(|e| Ok(binder.order_expr(e, &items)?.0))
+                    .collect::<Result<Vec<_>>>()
+            })?),
             _ => None,
         };
-        let mut sets = sets;
-        let is_distinct = matches!(select.distinct, Some(ast::Distinct::Distinct)) || on.is_some();
-        let mut keys = self.order_keys(tail.order, &items)?;
 
+        let is_distinct = matches!(select.distinct, Some(ast::Distinct::Distinct)) || on.is_some();
+        let mut keys = self.with_sets(&mut sets, |binder| binder.order_keys(tail.order, &items))?;
         self.add_markers(&mut rel);
+        if let Some(grouped) = grouped.as_ref().filter(|_| !sets.is_empty()) {
+            rel = expanded(rel, super::set::take_calls_of(&mut sets, &grouped.keys));
+        }
         let mut windows = self.levels.current.windows.take().unwrap_or_default();
         let aggregates = self.levels.current.grouping.take().unwrap_or_default();
         let is_grouped = grouped.is_some()
@@ -464,6 +477,9 @@ impl Binder<'_> {
             is_plain: !is_grouped && !is_distinct && qualify.is_none() && sets.is_empty(),
             limits: tail.limits,
         };
+        if has_row_keys(select) && shape.is_plain && windows.is_empty() {
+            items.extend(super::cursor::row_keys(&self.levels, &rel));
+        }
         rel = search::bind(self, rel, &mut windows, &mut keys, &shape)?;
         if !windows.is_empty() {
             rel = Rel::Window {
@@ -674,11 +690,12 @@ impl Binder<'_> {
         Ok((bound, false))
     }
 
-    /// ORDER BY above a set operation or VALUES: output columns only.
+    /// ORDER BY above a set operation or VALUES. Only that of VALUES may compute with the output columns.
     fn order_of_columns(
         &mut self,
         order: &[ast::OrderByExpr],
         query: &Query,
+        is_values: bool,
     ) -> Result<Vec<SortKey>> {
         let items: Vec<(String, Expr)> = query
             .columns
@@ -687,11 +704,22 @@ impl Binder<'_> {
             .collect();
         let mut keys = Vec::new();
         for item in order {
-            self.levels.scopes.push(Scope::default());
+            let mut scope = Scope::default();
+            if is_values {
+                let columns = query.columns.iter().map(|(id, c)| NamedColumn {
+                    name: c.name.clone(),
+                    id: *id,
+                    data_type: c.data_type,
+                });
+                scope
+                    .relations
+                    .push(super::from::named(String::new(), columns.collect(), None)?);
+            }
+            self.levels.scopes.push(scope);
             let bound = self.order_expr(&item.expr, &items);
             self.levels.scopes.pop();
             let (expr, found) = bound?;
-            if !found {
+            if !found && !is_values {
                 return Err(Failure::unsupported(
                     "ORDER BY an expression above UNION, INTERSECT or EXCEPT",
                 )
@@ -821,8 +849,11 @@ fn order_items(order: Option<&ast::OrderBy>) -> Result<&[ast::OrderByExpr]> {
 }
 
 fn refuse_clauses(query: &ast::Query) -> Result<()> {
+    if query.settings.is_some() {
+        let message = "a query with SEARCH or CYCLE must be recursive";
+        return Err(Failure::new(SqlState::SyntaxError, message));
+    }
     if query.for_clause.is_some()
-        || query.settings.is_some()
         || query.format_clause.is_some()
         || !query.pipe_operators.is_empty()
     {

@@ -15,7 +15,7 @@ use nodedb_expr::function::set::{
 };
 use nodedb_expr::function::text_search::rows::UNNEST;
 use nodedb_expr::name::{PG_CATALOG, schema_and_name};
-use nodedb_expr::rel::{ColumnId, JoinKind, Rel, SetCall, SetCallKind};
+use nodedb_expr::rel::{ColumnId, JoinKind, Rel, SetCall, SetCallKind, Subquery, SubqueryKind};
 use nodedb_types::datatype::RowType;
 use nodedb_types::datatype::table::range::Kind;
 use nodedb_types::datatype::table::tsvector::TSVECTOR;
@@ -33,6 +33,82 @@ use super::state::Nesting;
 use super::{
     Binder, cells, citext, collation, graph_table, history, registry, setting, type_of, zone,
 };
+
+/// The longest series that is always expanded row by row.
+const SHORT_SERIES_MAX: i32 = 1024;
+
+/// Whether the numbers of a series must follow each row of `rel`. A join with the series does not keep that order.
+fn needs_row_order(rel: &Rel, series: &SetCall) -> bool {
+    fn has_order(rel: &Rel) -> bool {
+        match rel {
+            Rel::Values { rows, .. } => rows.len() > 1,
+            Rel::Sort { .. } | Rel::Expand { .. } | Rel::Series { .. } => true,
+            _ => rel.inputs().into_iter().any(has_order),
+        }
+    }
+    let is_small = |e: &Expr| matches!(e.constant(), Some(Value::Int4(n)) if (-SHORT_SERIES_MAX..=SHORT_SERIES_MAX).contains(n));
+    has_order(rel) || !matches!(rel, Rel::Values { .. }) && series.arguments.iter().all(is_small)
+}
+
+/// Removes the calls that `expressions` depend on from `calls`, and returns them.
+pub(super) fn take_calls_of(
+    calls: &mut Vec<(ColumnId, SetCall)>,
+    expressions: &[Expr],
+) -> Vec<(ColumnId, SetCall)> {
+    let mut needed: Vec<ColumnId> = expressions
+        .iter()
+        .flat_map(Expr::columns)
+        .map(|(id, _)| id)
+        .collect();
+    // Inner calls come first in the list.
+    for (id, call) in calls.iter().rev() {
+        if needed.contains(id) {
+            needed.extend(
+                call.arguments
+                    .iter()
+                    .flat_map(Expr::columns)
+                    .map(|(id, _)| id),
+            );
+        }
+    }
+    calls
+        .extract_if(.., |(id, _)| needed.contains(id))
+        .collect()
+}
+
+/// Returns a scalar subquery of `value` if that is volatile, so that it is evaluated once and not for each row.
+pub(super) fn evaluated_once(binder: &mut Binder<'_>, value: Expr) -> Expr {
+    match value.is_volatile() {
+        true => scalar_of(binder, no_columns(), value),
+        false => value,
+    }
+}
+
+/// Builds the scalar subquery that computes `value` for the row of `input`.
+pub(super) fn scalar_of(binder: &mut Binder<'_>, input: Rel, value: Expr) -> Expr {
+    let id = binder.column_id();
+    Expr::Subquery(Box::new(Subquery {
+        kind: SubqueryKind::Scalar,
+        columns: vec![(id, value.data_type())],
+        rel: Rel::Project {
+            input: Box::new(input),
+            expressions: vec![(id, value)],
+        },
+        operand: None,
+    }))
+}
+
+/// Whether two calls give the same values.
+fn is_same_call(one: &SetCall, other: &SetCall) -> bool {
+    let is_same_function = match (&one.kind, &other.kind) {
+        (SetCallKind::Series, SetCallKind::Series) => true,
+        (SetCallKind::Function(one), SetCallKind::Function(other)) => std::ptr::eq(*one, *other),
+        _ => false,
+    };
+    is_same_function
+        && one.arguments == other.arguments
+        && !one.arguments.iter().any(Expr::is_volatile)
+}
 
 /// Applies set-returning calls to a relation, repeating each input row for every value that the calls produce.
 pub(super) fn expanded(rel: Rel, mut calls: Vec<(ColumnId, SetCall)>) -> Rel {
@@ -58,6 +134,7 @@ pub(super) fn expanded(rel: Rel, mut calls: Vec<(ColumnId, SetCall)>) -> Rel {
     if let [(column, call)] = &mut calls[..]
         && matches!(call.kind, SetCallKind::Series)
         && call.arguments.iter().all(is_fixed)
+        && !needs_row_order(&rel, call)
     {
         // The same numbers beside every row: they need not be in memory.
         let series = Rel::Series {
@@ -84,6 +161,18 @@ impl Binder<'_> {
         let sets = self.levels.current.sets.take();
         let bound = f(self);
         self.levels.current.sets = sets;
+        bound
+    }
+
+    /// Binds a clause in which set-returning functions are allowed, and adds their calls to `calls`.
+    pub(super) fn with_sets<T>(
+        &mut self,
+        calls: &mut Vec<(ColumnId, SetCall)>,
+        f: impl FnOnce(&mut Self) -> Result<T>,
+    ) -> Result<T> {
+        let around = self.levels.current.sets.replace(std::mem::take(calls));
+        let bound = f(self);
+        *calls = std::mem::replace(&mut self.levels.current.sets, around).unwrap_or_default();
         bound
     }
 
@@ -118,13 +207,24 @@ impl Binder<'_> {
             return self.record_call(name, UNNEST, call);
         };
         let returns = bound.returns;
-        let id = self.column_id();
-        collation::inherit(&mut self.statement, id, &bound.arguments);
-        self.levels
+        // A call in `GROUP BY` or `ORDER BY` must be found equal to that of the select list.
+        let known = self
+            .levels
             .current
             .sets
-            .get_or_insert_with(Vec::new)
-            .push((id, bound));
+            .iter()
+            .flatten()
+            .find(|(_, known)| is_same_call(known, &bound));
+        let id = known.map(|(id, _)| *id).unwrap_or_else(|| {
+            let id = self.column_id();
+            collation::inherit(&mut self.statement, id, &bound.arguments);
+            self.levels
+                .current
+                .sets
+                .get_or_insert_default()
+                .push((id, bound));
+            id
+        });
         let value = Expr::column(id, returns);
         match name {
             "unnest" => self.convert(value, element, true),
@@ -295,6 +395,13 @@ impl Binder<'_> {
         if is_absent(&function) && record(&function).is_none() {
             return Err(self.at(Failure::unsupported(format!("{function}()")), span));
         }
+        if is_built_in && function == "unnest" && !arguments.is_empty() {
+            let arrays = arguments.iter().map(|argument| match argument {
+                ast::FunctionArg::Unnamed(ast::FunctionArgExpr::Expr(array)) => Ok(array.clone()),
+                _ => Err(undefined(&function, &[])),
+            });
+            return self.unnest(&arrays.collect::<Result<Vec<_>>>()?, with_ordinality, alias);
+        }
         if let Some(found) = Algorithm::named(&function).filter(|_| is_built_in && !with_ordinality)
         {
             let relation = algorithm::relation(self, found, name, arguments, alias);
@@ -303,9 +410,7 @@ impl Binder<'_> {
         if is_built_in && function == super::history::DIFF && !with_ordinality {
             return history::diff(self, arguments, alias).map_err(|f| self.at(f, span));
         }
-        if with_ordinality
-            && (function == super::cells::ARRAY_CELLS || Populate::named(&function).is_some())
-        {
+        if with_ordinality && function == super::cells::ARRAY_CELLS {
             let what = format!("{function}(…) WITH ORDINALITY");
             return Err(self.at(Failure::unsupported(what), span));
         }
@@ -338,7 +443,8 @@ impl Binder<'_> {
             bound.push(self.beside(e)?);
         }
         if let Some(function) = Populate::named(&function) {
-            let relation = populate::relation(self, function, bound, alias);
+            let ordinality = with_ordinality.then(|| self.ordinality());
+            let relation = populate::relation(self, function, bound, ordinality, alias);
             return relation.map_err(|f| self.at(f, span));
         }
         if let Some(parts) = record(&function) {

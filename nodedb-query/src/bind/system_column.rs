@@ -18,7 +18,18 @@ pub(super) const CTID: &str = "ctid";
 pub(super) const TABLEOID: &str = "tableoid";
 /// The name by which internal statements refer to `ctid`. It contains a NUL character, so no user column can shadow it.
 pub const INTERNAL_CTID: &str = "\0ctid";
-pub(super) const NAMES: [&str; 3] = [CTID, TABLEOID, INTERNAL_CTID];
+/// Only the target of a write has it, in `RETURNING`.
+pub(super) const XMAX: &str = "xmax";
+pub(super) const NAMES: [&str; 4] = [CTID, TABLEOID, INTERNAL_CTID, XMAX];
+
+/// Returns the 0A000 error if `name` is one of PostgreSQL's system columns with transaction ids, which rows do not store.
+pub(super) fn unsupported(name: &str) -> Option<Failure> {
+    matches!(name, "xmin" | XMAX | "cmin" | "cmax").then(|| {
+        Failure::unsupported(format!("the system column {name}")).with_hint(
+            "Keep a version in a column of the table. An upsert can use xmax in RETURNING.",
+        )
+    })
+}
 
 /// Resolves the system column `name` in whichever of `relations` has it. `depth` is the depth of their scope.
 pub(super) fn find(
@@ -32,7 +43,7 @@ pub(super) fn find(
         |relation: &NamedRelation| relation.system.iter().find(|c| c.name == name).cloned();
     let mut owners = relations
         .iter()
-        .filter(|r| r.scan.is_some() || listed(r).is_some());
+        .filter(|r| r.scan.is_some() && name != XMAX || listed(r).is_some());
     let Some(relation) = owners.next() else {
         return Ok(None);
     };

@@ -10,15 +10,16 @@ use std::sync::{Arc, OnceLock};
 use arrow::array::RecordBatch;
 use arrow::compute::concat_batches;
 use nodedb_expr::batch::arrow_failure;
+use nodedb_expr::catalog::environment::Environment;
 use nodedb_expr::catalog::{ResultColumn, VirtualTable};
 use nodedb_expr::expr::Expr;
 use nodedb_expr::rel::recursion::is_in_recursion;
-use nodedb_expr::rel::{Query, Rel, VirtualRef};
+use nodedb_expr::rel::{Query, Rel, Subquery, SubqueryKind, VirtualRef};
 use nodedb_planner::access::PlannedQuery;
 use nodedb_planner::plan::Command;
 use nodedb_sql::query::written_in;
-use nodedb_types::arrow_map::BatchBuilder;
-use nodedb_types::{DataType, Failure, Result, SqlState, budget};
+use nodedb_types::arrow_map::{BatchBuilder, value_at};
+use nodedb_types::{DataType, Failure, Result, SqlState, Value, budget};
 use sqlparser::ast;
 
 use super::from::{Cte, CteBody, Evaluation};
@@ -52,6 +53,8 @@ pub(super) struct Effects {
     /// Whether the statement calls `pg_notify`.
     pub notifies: bool,
     pub parts: Vec<Part>,
+    /// The `RETURNING` list of the write being bound, if a query must compute it after the write.
+    pub returned_later: Option<super::write::LateReturning>,
     /// The indexes that the definition being bound depends on, such as a full-text index that a view searches. An index
     /// id of `None` stands for the table's primary key.
     pub needed_indexes:
@@ -70,6 +73,8 @@ pub(super) struct Effects {
 pub(super) struct Part {
     pub command: Command,
     pub template: Template,
+    /// Whether the rows that it changes count for the command tag.
+    pub is_counted: bool,
     /// Stands for its rows in the later parts.
     placeholder: Arc<PartRows>,
 }
@@ -123,6 +128,29 @@ impl VirtualTable for PartRows {
 }
 
 type BoundStatement = (Command, Template, Vec<ResultColumn>);
+
+/// Returns the value of a subquery from [`Binder::value_computed_first`], and any other expression unchanged.
+pub(super) fn value_of_part(e: &Expr, environment: &Environment) -> Result<Expr> {
+    let Expr::Subquery(subquery) = e else {
+        return Ok(e.clone());
+    };
+    let part = match &subquery.rel {
+        Rel::Virtual { table, .. } => table
+            .table
+            .written_by()
+            .and_then(|at| environment.written.get(at)),
+        _ => None,
+    };
+    let rows = part
+        .ok_or_else(|| Failure::internal("a value of a part that has not run"))?
+        .rows()?;
+    // `EXPLAIN` runs no part.
+    let value = match rows.num_rows() {
+        0 => Value::Null,
+        _ => value_at(rows.column(0), 0, &e.data_type())?,
+    };
+    Ok(Expr::Constant(value, e.data_type()))
+}
 
 /// Whether a query reads neither columns of an outer query nor the working table of an enclosing recursion.
 fn stands_alone(rel: &mut Rel) -> bool {
@@ -178,6 +206,12 @@ impl Binder<'_> {
             // Unlike locking queries, writes would run although nothing reads them.
             if may_write {
                 self.statement.effects.parts.truncate(parts);
+            } else {
+                // Enclosing CTEs may refer to the parts by position. As a query, a part is dropped when it is not read.
+                let added = &mut self.statement.effects.parts[parts..];
+                added
+                    .iter_mut()
+                    .for_each(|part| part.command = Command::Select);
             }
         }
     }
@@ -234,9 +268,36 @@ impl Binder<'_> {
         self.statement.effects.parts.push(Part {
             command,
             template,
+            is_counted: false,
             placeholder,
         });
         self.statement.effects.parts.len() - 1
+    }
+
+    /// Adds the statement's own write, or a step of it, as a part. Returns its index.
+    pub(super) fn add_counted_part(&mut self, write: BoundStatement) -> usize {
+        let index = self.add_part(write);
+        self.statement.effects.parts[index].is_counted = true;
+        index
+    }
+
+    /// Arranges for `value` to be computed before the main statement. Returns the subquery that reads it, for
+    /// [`value_of_part`].
+    pub(super) fn value_computed_first(&mut self, value: Expr) -> Result<Expr> {
+        let rel = Rel::Project {
+            input: Box::new(super::set::no_columns()),
+            expressions: vec![(self.column_id(), value)],
+        };
+        let rel = self
+            .computed_first("count", Query::of(rel), Self::plain_read)?
+            .rel;
+        let (kind, columns) = (SubqueryKind::Scalar, rel.columns());
+        Ok(Expr::Subquery(Box::new(Subquery {
+            kind,
+            rel,
+            columns,
+            operand: None,
+        })))
     }
 
     /// Combines the main statement with the parts that run before it. Locking queries whose result is never read are
@@ -260,12 +321,16 @@ impl Binder<'_> {
     }
 
     pub(super) fn write(&mut self, statement: &ast::Statement) -> Result<BoundStatement> {
-        match statement {
+        let write = match statement {
             ast::Statement::Insert(insert) => self.insert(insert),
             ast::Statement::Update(update) => self.update(update),
             ast::Statement::Delete(delete) => self.delete(delete),
             ast::Statement::Merge(merge) => self.merge(merge),
             _ => Err(Failure::unsupported("this kind of statement")),
+        }?;
+        match self.statement.effects.returned_later.take() {
+            Some(list) => list.after(self, write),
+            None => Ok(write),
         }
     }
 
@@ -336,6 +401,8 @@ impl Binder<'_> {
         }
         let bound =
             self.under_with(query.with.as_ref(), false, |binder| binder.write(statement))?;
+        let parts = self.statement.effects.parts.iter_mut();
+        parts.for_each(|part| part.is_counted = false);
         Ok(self.add_part(bound))
     }
 
@@ -427,7 +494,7 @@ impl Binder<'_> {
         Ok(())
     }
 
-    fn plain_read(&mut self, mut query: Query) -> Result<Template> {
+    pub(super) fn plain_read(&mut self, mut query: Query) -> Result<Template> {
         self.statement.attach_extras(&mut query.rel);
         Ok(Template::Query(PlannedQuery::new(query)))
     }

@@ -14,6 +14,7 @@ mod inline_trigger;
 mod instantiate;
 mod maker;
 mod merge;
+mod merge_steps;
 mod part;
 mod partition;
 mod returning;
@@ -52,6 +53,7 @@ use sqlparser::ast;
 use super::name::{Scope, fold_case};
 use super::select::exact;
 use super::sequence::{self, is_default};
+use super::set::{expanded, no_columns};
 use super::{Binder, Template, define, policy, registry, type_of};
 use assignment::{single_assignments, with_generated};
 use check_query::Conditions;
@@ -60,6 +62,7 @@ use document::Fields;
 use target::Target;
 
 pub use maker::{NewRow, RowFilter, RowMaker};
+pub(super) use returning::LateReturning;
 pub use target::updatable_columns;
 pub use trigger::{async_trigger, trigger_condition, truncate_triggers};
 
@@ -153,7 +156,7 @@ impl Binder<'_> {
             Some(_) => self.insert_columns(&target.inserted_names(columns)?, &collection)?,
         };
         let source = match &insert.source {
-            _ if let Some((_, rows)) = parts => Source::Rows(rows),
+            _ if let Some((_, source)) = parts => source,
             // DEFAULT VALUES.
             None => {
                 targets.clear();
@@ -177,6 +180,7 @@ impl Binder<'_> {
         let mut queried = Conditions::default();
         let conflict = self.conflict(insert.on.as_ref(), &target, &mut queried)?;
         let conflict_assigned = conflict.assigned();
+        let is_upsert = !conflict_assigned.is_empty();
         if !conflict_assigned.is_empty() {
             self.may_write_target(&target, Privilege::Update, &conflict_assigned)?;
         }
@@ -194,7 +198,7 @@ impl Binder<'_> {
         )?;
         let watched = self.watched(&collection, assigned, Command::Insert, triggers.as_deref());
         let returned = insert.returning.as_deref();
-        let (returning, shown) = self.returning(returned, target.scope(), scan)?;
+        let (returning, shown) = self.returning(returned, target.scope(), scan, is_upsert)?;
         self.read_through_views(&target);
         let is_read = self.statement.permissions.has_named(&scan.columns);
         let policies = self.as_writer_of(&target, |binder| {
@@ -456,6 +460,11 @@ impl Binder<'_> {
             return Ok(Source::Query(Box::new(query)));
         }
         self.levels.scopes.push(Scope::default());
+        // A single row is like a select list: it may call set-returning functions.
+        let around = std::mem::replace(
+            &mut self.levels.current.sets,
+            (values.rows.len() == 1).then(Vec::new),
+        );
         let rows = values
             .rows
             .iter()
@@ -475,7 +484,15 @@ impl Binder<'_> {
             })
             .collect::<Result<Vec<Vec<Expr>>>>();
         self.levels.scopes.pop();
-        let rows = rows?;
+        let sets = std::mem::replace(&mut self.levels.current.sets, around).unwrap_or_default();
+        let mut rows = rows?;
+        if !sets.is_empty() {
+            let (input, types) = (
+                expanded(no_columns(), sets),
+                document::types_into(collection, targets, fields),
+            );
+            return part::computed_row(self, input, rows.swap_remove(0), &types);
+        }
         if rows.iter().any(|row| row.len() != rows[0].len()) {
             return Err(Failure::new(
                 SqlState::SyntaxError,
@@ -703,7 +720,8 @@ impl Binder<'_> {
         let collection = &*scan.collection;
         let mut assignments: Vec<(usize, Expr)> = Vec::new();
         let (mut paths, mut parts) = (Vec::new(), Vec::new());
-        for (name, value) in single_assignments(list)? {
+        for (name, value) in single_assignments(self, list)? {
+            let value = &*value;
             if let Some(part) = part::assign(self, scan, (name, value), &mut parts)? {
                 parts.push(part);
                 continue;

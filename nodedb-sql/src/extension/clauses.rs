@@ -1,6 +1,8 @@
 //! The carriers of `SEARCH`, `CYCLE`, `TABLESAMPLE`, `ROWS FROM`, `GROUP BY DISTINCT` and `WHERE CURRENT OF`.
 
-use sqlparser::ast::{self, Expr, FunctionArg, FunctionArgExpr, Ident, ObjectName, TableAlias, TableFactor};
+use sqlparser::ast::{
+    self, Expr, FunctionArg, FunctionArgExpr, Ident, ObjectName, TableAlias, TableFactor,
+};
 
 use super::Tag;
 
@@ -23,16 +25,28 @@ pub struct Cycle {
     pub path: Ident,
 }
 
-fn add_clause(query: &mut ast::Query, tag: Tag, names: impl Iterator<Item = Ident>, values: Vec<Expr>) {
+fn add_clause(
+    query: &mut ast::Query,
+    tag: Tag,
+    names: impl Iterator<Item = Ident>,
+    values: Vec<Expr>,
+) {
     let names = Expr::Tuple(names.map(Expr::Identifier).collect());
     let value = Expr::Tuple([vec![names], values].concat());
-    let setting = ast::Setting { key: tag.ident(), value };
+    let setting = ast::Setting {
+        key: tag.ident(),
+        value,
+    };
     query.settings.get_or_insert_default().push(setting);
 }
 
 /// Returns the names and the values that [`add_clause`] has stored.
 fn clause(query: &ast::Query, tag: Tag) -> Option<(Vec<Ident>, &[Expr])> {
-    let setting = query.settings.iter().flatten().find(|own| tag.is(&own.key))?;
+    let setting = query
+        .settings
+        .iter()
+        .flatten()
+        .find(|own| tag.is(&own.key))?;
     let Expr::Tuple(parts) = &setting.value else {
         return None;
     };
@@ -49,27 +63,46 @@ fn clause(query: &ast::Query, tag: Tag) -> Option<(Vec<Ident>, &[Expr])> {
 impl Search {
     pub(crate) fn add_to(self, query: &mut ast::Query) {
         let values = Vec::from_iter(self.is_depth_first.then(|| Tag::Search.expr()));
-        add_clause(query, Tag::Search, self.columns.into_iter().chain([self.sequence]), values);
+        add_clause(
+            query,
+            Tag::Search,
+            self.columns.into_iter().chain([self.sequence]),
+            values,
+        );
     }
 
     /// Returns the `SEARCH` clause of a `WITH` query.
     pub fn of(query: &ast::Query) -> Option<Search> {
         let (mut columns, values) = clause(query, Tag::Search)?;
-        Some(Search { is_depth_first: !values.is_empty(), sequence: columns.pop()?, columns })
+        Some(Search {
+            is_depth_first: !values.is_empty(),
+            sequence: columns.pop()?,
+            columns,
+        })
     }
 }
 
 impl Cycle {
     pub(crate) fn add_to(self, query: &mut ast::Query) {
         let names = self.columns.into_iter().chain([self.mark, self.path]);
-        add_clause(query, Tag::Cycle, names, self.values.into_iter().flatten().collect());
+        add_clause(
+            query,
+            Tag::Cycle,
+            names,
+            self.values.into_iter().flatten().collect(),
+        );
     }
 
     /// Returns the `CYCLE` clause of a `WITH` query.
     pub fn of(query: &ast::Query) -> Option<Cycle> {
         let (mut columns, values) = clause(query, Tag::Cycle)?;
         let (path, mark) = (columns.pop()?, columns.pop()?);
-        Some(Cycle { columns, mark, values: values.to_vec().try_into().ok(), path })
+        Some(Cycle {
+            columns,
+            mark,
+            values: values.to_vec().try_into().ok(),
+            path,
+        })
     }
 }
 
@@ -86,7 +119,11 @@ impl Sample {
         ast::TableSampleKind::AfterTableAlias(Box::new(ast::TableSample {
             modifier: ast::TableSampleModifier::TableSample,
             name: self.is_system.then_some(ast::TableSampleMethod::System),
-            quantity: Some(ast::TableSampleQuantity { parenthesized: true, value: self.percent, unit: None }),
+            quantity: Some(ast::TableSampleQuantity {
+                parenthesized: true,
+                value: self.percent,
+                unit: None,
+            }),
             seed: None,
             bucket: None,
             offset: self.seed,
@@ -95,7 +132,11 @@ impl Sample {
 
     /// Returns the `TABLESAMPLE` clause of a table in `FROM`.
     pub fn of(factor: &TableFactor) -> Option<Sample> {
-        let TableFactor::Table { sample: Some(ast::TableSampleKind::AfterTableAlias(node)), .. } = factor else {
+        let TableFactor::Table {
+            sample: Some(ast::TableSampleKind::AfterTableAlias(node)),
+            ..
+        } = factor
+        else {
             return None;
         };
         Some(Sample {
@@ -118,10 +159,25 @@ impl TableCall<'_> {
     /// Returns the parts of an item of `FROM` if it is a call, with or without `LATERAL`.
     pub fn of(factor: &TableFactor) -> Option<TableCall<'_>> {
         match factor {
-            TableFactor::Function { name, args, with_ordinality, alias, .. }
-            | TableFactor::Table { name, args: Some(ast::TableFunctionArgs { args, .. }), with_ordinality, alias, .. } => {
-                Some(TableCall { name, arguments: args, with_ordinality: *with_ordinality, alias: alias.as_ref() })
+            TableFactor::Function {
+                name,
+                args,
+                with_ordinality,
+                alias,
+                ..
             }
+            | TableFactor::Table {
+                name,
+                args: Some(ast::TableFunctionArgs { args, .. }),
+                with_ordinality,
+                alias,
+                ..
+            } => Some(TableCall {
+                name,
+                arguments: args,
+                with_ordinality: *with_ordinality,
+                alias: alias.as_ref(),
+            }),
             _ => None,
         }
     }
@@ -129,14 +185,21 @@ impl TableCall<'_> {
     /// Returns the expression if the call has a syntax of its own, as `CAST(…)` and `current_date` do.
     pub fn special(&self) -> Option<&Expr> {
         match self.arguments {
-            [FunctionArg::Unnamed(FunctionArgExpr::Expr(e))] if Tag::SpecialCall.is_name(self.name) => Some(e),
+            [FunctionArg::Unnamed(FunctionArgExpr::Expr(e))]
+                if Tag::SpecialCall.is_name(self.name) =>
+            {
+                Some(e)
+            }
             _ => None,
         }
     }
 }
 
 pub(crate) fn special_call_node(e: Expr) -> (ObjectName, Vec<FunctionArg>) {
-    (Tag::SpecialCall.ident().into(), vec![FunctionArg::Unnamed(FunctionArgExpr::Expr(e))])
+    (
+        Tag::SpecialCall.ident().into(),
+        vec![FunctionArg::Unnamed(FunctionArgExpr::Expr(e))],
+    )
 }
 
 /// `ROWS FROM (calls) [WITH ORDINALITY] [alias]`.
@@ -148,7 +211,11 @@ pub struct RowsFrom<'a> {
 }
 
 /// `ROWS FROM` is carried as a join of a tag with its functions.
-pub(crate) fn rows_from_node(functions: Vec<TableFactor>, with_ordinality: bool, alias: Option<TableAlias>) -> TableFactor {
+pub(crate) fn rows_from_node(
+    functions: Vec<TableFactor>,
+    with_ordinality: bool,
+    alias: Option<TableAlias>,
+) -> TableFactor {
     let relation = TableFactor::Function {
         lateral: false,
         name: Tag::RowsFrom.ident().into(),
@@ -161,19 +228,37 @@ pub(crate) fn rows_from_node(functions: Vec<TableFactor>, with_ordinality: bool,
         global: false,
         join_operator: ast::JoinOperator::CrossJoin(ast::JoinConstraint::None),
     });
-    let table_with_joins = Box::new(ast::TableWithJoins { relation, joins: joins.collect() });
-    TableFactor::NestedJoin { table_with_joins, alias }
+    let table_with_joins = Box::new(ast::TableWithJoins {
+        relation,
+        joins: joins.collect(),
+    });
+    TableFactor::NestedJoin {
+        table_with_joins,
+        alias,
+    }
 }
 
 impl RowsFrom<'_> {
     /// Returns the parts of an item of `FROM` if it is `ROWS FROM`.
     pub fn of(factor: &TableFactor) -> Option<RowsFrom<'_>> {
-        let TableFactor::NestedJoin { table_with_joins: joined, alias } = factor else {
+        let TableFactor::NestedJoin {
+            table_with_joins: joined,
+            alias,
+        } = factor
+        else {
             return None;
         };
-        let tag = TableCall::of(&joined.relation).filter(|call| Tag::RowsFrom.is_name(call.name))?;
-        let calls = joined.joins.iter().filter_map(|join| TableCall::of(&join.relation));
-        Some(RowsFrom { calls: calls.collect(), with_ordinality: tag.with_ordinality, alias: alias.as_ref() })
+        let tag =
+            TableCall::of(&joined.relation).filter(|call| Tag::RowsFrom.is_name(call.name))?;
+        let calls = joined
+            .joins
+            .iter()
+            .filter_map(|join| TableCall::of(&join.relation));
+        Some(RowsFrom {
+            calls: calls.collect(),
+            with_ordinality: tag.with_ordinality,
+            alias: alias.as_ref(),
+        })
     }
 }
 

@@ -1,7 +1,7 @@
 //! The clauses of SQL:2011 that follow the name of a table: `FOR SYSTEM_TIME` and `FOR PORTION OF`, and `DELETE HISTORY`.
 //!
 //! sqlparser has a field for `FOR SYSTEM_TIME AS OF expression`. Each clause is carried there, as a tuple that begins with
-//! a tag (see [`crate::extension`]). 
+//! a tag (see [`crate::extension`]).
 
 use sqlparser::ast::{Expr, TableFactor, TableVersion, Value};
 use sqlparser::dialect::{Dialect, PostgreSqlDialect, Precedence};

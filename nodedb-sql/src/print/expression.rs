@@ -48,8 +48,10 @@ fn node(e: &Expr, out: &mut Printer<'_>) {
         Expr::Interval(interval) => out.put(interval),
         Expr::Nested(inner) => out.put(("(", inner, ")")),
         Expr::Tuple(_) if let Some(table) = extension::graph_table(e) => out.put(table),
-        Expr::Tuple(_) if let Some(cursor) = extension::clauses::current_of(e) => out.put(("CURRENT OF ", cursor)),
-Expr::Tuple(values) => match extension::variadic(e) {
+        Expr::Tuple(_) if let Some(cursor) = extension::clauses::current_of(e) => {
+            out.put(("CURRENT OF ", cursor))
+        }
+        Expr::Tuple(values) => match extension::variadic(e) {
             Some(operand) => out.put(("VARIADIC ", operand)),
             None => out.put(("(", values, ")")),
         },

@@ -66,12 +66,34 @@ impl Print for ast::Cte {
         let materialized = self.materialized.as_ref().map(|words| (Words(words), " "));
         out.put((&self.alias, " AS ", materialized, "(", &self.query, ")"));
         if let Some(search) = Search::of(&self.query) {
-            let order = if search.is_depth_first { "DEPTH" } else { "BREADTH" };
-            out.put((" SEARCH ", order, " FIRST BY ", &search.columns, " SET ", &search.sequence));
+            let order = if search.is_depth_first {
+                "DEPTH"
+            } else {
+                "BREADTH"
+            };
+            out.put((
+                " SEARCH ",
+                order,
+                " FIRST BY ",
+                &search.columns,
+                " SET ",
+                &search.sequence,
+            ));
         }
         if let Some(cycle) = Cycle::of(&self.query) {
-            let values = cycle.values.as_ref().map(|[found, other]| (" TO ", found, " DEFAULT ", other));
-            out.put((" CYCLE ", &cycle.columns, " SET ", &cycle.mark, values, " USING ", &cycle.path));
+            let values = cycle
+                .values
+                .as_ref()
+                .map(|[found, other]| (" TO ", found, " DEFAULT ", other));
+            out.put((
+                " CYCLE ",
+                &cycle.columns,
+                " SET ",
+                &cycle.mark,
+                values,
+                " USING ",
+                &cycle.path,
+            ));
         }
     }
 }
@@ -134,8 +156,10 @@ impl Print for ast::Select {
             clause(" WHERE ", &self.selection),
         ));
         match &self.group_by {
-            GroupByExpr::Expressions(keys, modifiers) if modifiers.contains(&DISTINCT_SETS) => out.put((" GROUP BY DISTINCT ", keys)),
-GroupByExpr::Expressions(keys, _) => out.put(items(" GROUP BY ", keys, "")),
+            GroupByExpr::Expressions(keys, modifiers) if modifiers.contains(&DISTINCT_SETS) => {
+                out.put((" GROUP BY DISTINCT ", keys))
+            }
+            GroupByExpr::Expressions(keys, _) => out.put(items(" GROUP BY ", keys, "")),
             GroupByExpr::All(_) => out.put(" GROUP BY ALL"),
         }
         out.put(clause(" HAVING ", &self.having));
@@ -252,16 +276,29 @@ impl Print for TableFactor {
                     let listed = call.alias.map(|alias| (" AS (", &alias.columns, ")"));
                     (call, listed)
                 });
-                out.put(("ROWS FROM (", calls.collect::<Vec<_>>(), ")", ordinality(&rows.with_ordinality)));
+                out.put((
+                    "ROWS FROM (",
+                    calls.collect::<Vec<_>>(),
+                    ")",
+                    ordinality(&rows.with_ordinality),
+                ));
                 rows.alias
             }
             _ if let Some(call) = TableCall::of(self) => {
                 let is_lateral = matches!(self, TableFactor::Function { lateral: true, .. });
-                out.put((when(is_lateral, "LATERAL "), &call, ordinality(&call.with_ordinality)));
+                out.put((
+                    when(is_lateral, "LATERAL "),
+                    &call,
+                    ordinality(&call.with_ordinality),
+                ));
                 call.alias
             }
             TableFactor::Table { name, alias, .. } => {
-                out.put((when(extension::is_only(self), "ONLY "), name, Temporal::of(self)));
+                out.put((
+                    when(extension::is_only(self), "ONLY "),
+                    name,
+                    Temporal::of(self),
+                ));
                 let last = name.0.last().and_then(ast::ObjectNamePart::as_ident);
                 let edited = last.and_then(|last| out.edits.aliases.get(&last.span.start));
                 edited.unwrap_or(alias).as_ref()
@@ -272,19 +309,31 @@ impl Print for TableFactor {
                 alias,
                 sample: None,
             } => {
-                out.put((when(*lateral, "LATERAL "), "(", subquery, ")")); alias.as_ref() }
+                out.put((when(*lateral, "LATERAL "), "(", subquery, ")"));
+                alias.as_ref()
+            }
             TableFactor::NestedJoin {
                 table_with_joins,
                 alias,
             } => {
-                out.put(("(", table_with_joins, ")")); alias.as_ref() }
+                out.put(("(", table_with_joins, ")"));
+                alias.as_ref()
+            }
             foreign => return out.put(Words(foreign)),
         };
         if let Some(alias) = alias {
-            out.put((if alias.explicit { " AS " } else { " " }, alias)); }
+            out.put((if alias.explicit { " AS " } else { " " }, alias));
+        }
         if let Some(sample) = Sample::of(self) {
-            let method = if sample.is_system { "SYSTEM" } else { "BERNOULLI" };
-            let seed = sample.seed.as_ref().map(|seed| (" REPEATABLE (", seed, ")"));
+            let method = if sample.is_system {
+                "SYSTEM"
+            } else {
+                "BERNOULLI"
+            };
+            let seed = sample
+                .seed
+                .as_ref()
+                .map(|seed| (" REPEATABLE (", seed, ")"));
             out.put((" TABLESAMPLE ", method, " (", &sample.percent, ")", seed));
         }
     }

@@ -5,12 +5,10 @@
 //!
 //! Prefer a hook or the statement grammar to a new rewrite: `cargo xtask tidy` limits their number.
 
-
 mod window;
 
 use nodedb_types::budget;
 use sqlparser::tokenizer::{Span, Token, TokenWithSpan};
-
 
 use crate::grammar::{is, is_any};
 
@@ -20,7 +18,7 @@ type Rewrite = fn(&mut Tokens);
 /// Each rewrite with the words that start it.
 const REWRITES: &[(&str, Rewrite)] = &[
     ("using", sort_operator),
-("latest", window::latest),
+    ("latest", window::latest),
     ("exclude", window::exclusion),
     ("rows range groups", window::quoted_offsets),
 ];

@@ -1,7 +1,9 @@
 //! The items of `FROM`: tables, functions, subqueries and joins.
 
 use nodedb_types::{Failure, SqlState};
-use sqlparser::ast::{self, JoinConstraint, JoinOperator, ObjectName, TableAlias, TableFactor, TableWithJoins};
+use sqlparser::ast::{
+    self, JoinConstraint, JoinOperator, ObjectName, TableAlias, TableFactor, TableWithJoins,
+};
 use sqlparser::parser::{Parser, ParserError};
 use sqlparser::tokenizer::Token;
 
@@ -17,7 +19,8 @@ const RESERVED: &str = "where on join left inner order group limit for union and
     is isnull lateral like natural not notnull null offset only or outer qualify returning right select similar some \
     table tablesample then to using when window with";
 /// Calls with a syntax or a typing of their own, which can also stand in `FROM`.
-const SPECIAL_CALLS: &str = "cast coalesce nullif greatest least extract overlay position substring trim";
+const SPECIAL_CALLS: &str =
+    "cast coalesce nullif greatest least extract overlay position substring trim";
 const SPECIAL_VALUES: &str = "current_date current_time current_timestamp localtime localtimestamp current_user \
     current_role session_user user current_catalog current_schema";
 /// Most joins that may wait for their conditions at once, as two do in `a JOIN b JOIN c ON x ON y`. Each takes a level of
@@ -49,18 +52,27 @@ pub(crate) fn list(parser: &mut Parser) -> ParseResult<Vec<TableWithJoins>> {
 /// Parses one item of `FROM` with its joins.
 pub(crate) fn item(parser: &mut Parser) -> ParseResult<TableWithJoins> {
     let relation = factor(parser)?;
-    Ok(TableWithJoins { relation, joins: joins(parser, 0)? })
+    Ok(TableWithJoins {
+        relation,
+        joins: joins(parser, 0)?,
+    })
 }
 
 pub(crate) fn without_joins(relation: TableFactor) -> TableWithJoins {
-    TableWithJoins { relation, joins: Vec::new() }
+    TableWithJoins {
+        relation,
+        joins: Vec::new(),
+    }
 }
 
 /// Returns a relation with its joins as one operand of a join.
 pub(crate) fn as_factor(joined: TableWithJoins) -> TableFactor {
     match joined.joins.is_empty() {
         true => joined.relation,
-        false => TableFactor::NestedJoin { table_with_joins: Box::new(joined), alias: None },
+        false => TableFactor::NestedJoin {
+            table_with_joins: Box::new(joined),
+            alias: None,
+        },
     }
 }
 
@@ -72,7 +84,10 @@ pub(crate) fn joins(parser: &mut Parser, open: usize) -> ParseResult<Vec<ast::Jo
     let mut all = Vec::new();
     loop {
         let (relation, join_operator) = if parser.eat("cross join") {
-            (factor(parser)?, JoinOperator::CrossJoin(JoinConstraint::None))
+            (
+                factor(parser)?,
+                JoinOperator::CrossJoin(JoinConstraint::None),
+            )
         } else if parser.eat("natural") {
             let Some(kind) = parser.choose(&JOINS) else {
                 return parser.unexpected("JOIN");
@@ -82,11 +97,18 @@ pub(crate) fn joins(parser: &mut Parser, open: usize) -> ParseResult<Vec<ast::Jo
             let relation = factor(parser)?;
             parser.refuse(&["match_condition"], "")?;
             let joins = joins(parser, open + 1)?;
-            (as_factor(TableWithJoins { relation, joins }), kind(constraint(parser)?))
+            (
+                as_factor(TableWithJoins { relation, joins }),
+                kind(constraint(parser)?),
+            )
         } else {
             return Ok(all);
         };
-        all.push(ast::Join { relation, global: false, join_operator });
+        all.push(ast::Join {
+            relation,
+            global: false,
+            join_operator,
+        });
     }
 }
 
@@ -96,14 +118,22 @@ fn constraint(parser: &mut Parser) -> ParseResult<JoinConstraint> {
         return Ok(JoinConstraint::On(parser.expr()?));
     }
     let columns = parser.names()?;
-    Ok(extension::using_list(columns, parser.after("as", Grammar::name)?))
+    Ok(extension::using_list(
+        columns,
+        parser.after("as", Grammar::name)?,
+    ))
 }
 
 fn factor(parser: &mut Parser) -> ParseResult<TableFactor> {
     let lateral = parser.eat("lateral");
     if super::is_enclosed(parser, 0) || lateral && parser.sees("(") {
         let subquery = super::enclosed(parser)?;
-        return Ok(TableFactor::Derived { lateral, subquery, alias: alias(parser)?, sample: None });
+        return Ok(TableFactor::Derived {
+            lateral,
+            subquery,
+            alias: alias(parser)?,
+            sample: None,
+        });
     }
     if parser.eat("(") {
         let joined = item(parser)?;
@@ -111,19 +141,35 @@ fn factor(parser: &mut Parser) -> ParseResult<TableFactor> {
             return parser.unexpected("JOIN");
         }
         parser.need(")")?;
-        return Ok(TableFactor::NestedJoin { table_with_joins: Box::new(joined), alias: alias(parser)? });
+        return Ok(TableFactor::NestedJoin {
+            table_with_joins: Box::new(joined),
+            alias: alias(parser)?,
+        });
     }
     if parser.eat("rows from") {
-        let functions = parser.in_parentheses(|parser| parser.list(|parser| function(parser, false, true)))?;
+        let functions =
+            parser.in_parentheses(|parser| parser.list(|parser| function(parser, false, true)))?;
         let with_ordinality = parser.eat("with ordinality");
-        return Ok(clauses::rows_from_node(functions, with_ordinality, alias(parser)?));
+        return Ok(clauses::rows_from_node(
+            functions,
+            with_ordinality,
+            alias(parser)?,
+        ));
     }
     if lateral || is_call(parser) {
         return function(parser, lateral, false);
     }
     let mut table = relation(parser)?;
-    if let TableFactor::Table { version, alias: own, sample, .. } = &mut table {
-        *version = parser.after("for system_time", temporal::system_time)?.map(temporal::Temporal::version);
+    if let TableFactor::Table {
+        version,
+        alias: own,
+        sample,
+        ..
+    } = &mut table
+    {
+        *version = parser
+            .after("for system_time", temporal::system_time)?
+            .map(temporal::Temporal::version);
         *own = alias(parser)?;
         *sample = parser.after("tablesample", table_sample)?.map(Sample::node);
     }
@@ -143,7 +189,10 @@ fn is_call(parser: &Parser) -> bool {
 pub(super) fn relation(parser: &mut Parser) -> ParseResult<TableFactor> {
     let (name, is_only) = if matches!(parser.ahead(0), Token::SingleQuotedString(_)) {
         let span = parser.peek_token_ref().span;
-        (ast::Ident::with_quote_and_span('\'', span, parser.string()?).into(), false)
+        (
+            ast::Ident::with_quote_and_span('\'', span, parser.string()?).into(),
+            false,
+        )
     } else if is_any(parser.ahead(0), RESERVED) && !parser.sees("only") {
         return parser.unexpected("a table");
     } else {
@@ -162,7 +211,10 @@ pub(crate) fn table(
     TableFactor::Table {
         name,
         alias,
-        args: arguments.map(|args| ast::TableFunctionArgs { args, settings: None }),
+        args: arguments.map(|args| ast::TableFunctionArgs {
+            args,
+            settings: None,
+        }),
         with_hints: Vec::new(),
         version: None,
         with_ordinality,
@@ -176,7 +228,8 @@ pub(crate) fn table(
 /// Parses a call with its `WITH ORDINALITY` and its alias. In `ROWS FROM` it has only a column definition list.
 fn function(parser: &mut Parser, lateral: bool, is_in_rows_from: bool) -> ParseResult<TableFactor> {
     let first = parser.ahead(0);
-    let is_special = !is(parser.ahead(1), ".") && (is_any(first, SPECIAL_CALLS) || is_any(first, SPECIAL_VALUES));
+    let is_special = !is(parser.ahead(1), ".")
+        && (is_any(first, SPECIAL_CALLS) || is_any(first, SPECIAL_VALUES));
     let (name, args) = match is_special {
         true => clauses::special_call_node(parser.parse_prefix()?),
         false => {
@@ -192,13 +245,24 @@ fn function(parser: &mut Parser, lateral: bool, is_in_rows_from: bool) -> ParseR
         Some(own) => {
             parser.skip();
             let (name, columns) = (crate::name::ident(&lowered(own)), columns(parser)?);
-            Some(TableAlias { explicit: true, name, columns, at: None })
+            Some(TableAlias {
+                explicit: true,
+                name,
+                columns,
+                at: None,
+            })
         }
         None if is_in_rows_from => None,
         None => alias(parser)?,
     };
     Ok(match lateral {
-        true => TableFactor::Function { lateral, name, args, with_ordinality, alias },
+        true => TableFactor::Function {
+            lateral,
+            name,
+            args,
+            with_ordinality,
+            alias,
+        },
         false => table(name, Some(args), with_ordinality, alias),
     })
 }
@@ -206,7 +270,9 @@ fn function(parser: &mut Parser, lateral: bool, is_in_rows_from: bool) -> ParseR
 fn alias(parser: &mut Parser) -> ParseResult<Option<TableAlias>> {
     let explicit = parser.eat("as");
     let is_clause = |parser: &Parser| {
-        is_any(parser.ahead(0), RESERVED) || parser.sees("asof") && is_any(parser.ahead(1), "join left") || parser.sees("match_condition (")
+        is_any(parser.ahead(0), RESERVED)
+            || parser.sees("asof") && is_any(parser.ahead(1), "join left")
+            || parser.sees("match_condition (")
     };
     if !explicit && (!matches!(parser.ahead(0), Token::Word(_)) || is_clause(parser)) {
         return Ok(None);
@@ -216,7 +282,12 @@ fn alias(parser: &mut Parser) -> ParseResult<Option<TableAlias>> {
         true => columns(parser)?,
         false => Vec::new(),
     };
-    Ok(Some(TableAlias { explicit, name, columns, at: None }))
+    Ok(Some(TableAlias {
+        explicit,
+        name,
+        columns,
+        at: None,
+    }))
 }
 
 /// Parses a list of column aliases, or a column definition list.

@@ -15,7 +15,7 @@ use sqlparser::parser::Parser;
 use sqlparser::tokenizer::Token;
 
 use crate::extension::clauses::DISTINCT_SETS;
-use crate::grammar::{Grammar, Keywords,  ParseResult, is, is_any};
+use crate::grammar::{Grammar, Keywords, ParseResult, is, is_any};
 use crate::query::{of_body, parenthesized};
 
 pub(crate) use with::with;
@@ -82,7 +82,9 @@ pub(crate) fn enclosed(parser: &mut Parser) -> ParseResult<Box<ast::Query>> {
 /// Parses a query that does not write.
 pub(crate) fn query(parser: &mut Parser) -> ParseResult<Box<ast::Query>> {
     let has_with = parser.sees("with");
-    let with = has_with.then(|| with(parser, with::read_only)).transpose()?;
+    let with = has_with
+        .then(|| with(parser, with::read_only))
+        .transpose()?;
     let mut query = of_body(*set_operations(parser)?);
     query.with = with;
     tail::parse(parser, &mut query)?;
@@ -90,12 +92,20 @@ pub(crate) fn query(parser: &mut Parser) -> ParseResult<Box<ast::Query>> {
 }
 
 fn set_operations(parser: &mut Parser) -> ParseResult<Box<SetExpr>> {
-    let operators = [("union", SetOperator::Union), ("except", SetOperator::Except)];
+    let operators = [
+        ("union", SetOperator::Union),
+        ("except", SetOperator::Except),
+    ];
     let mut left = intersections(parser)?;
     while let Some(op) = parser.choose(&operators) {
         let set_quantifier = quantifier(parser);
         let right = intersections(parser)?;
-        left = Box::new(SetExpr::SetOperation { op, set_quantifier, left, right });
+        left = Box::new(SetExpr::SetOperation {
+            op,
+            set_quantifier,
+            left,
+            right,
+        });
     }
     Ok(left)
 }
@@ -105,13 +115,21 @@ fn intersections(parser: &mut Parser) -> ParseResult<Box<SetExpr>> {
     while parser.eat("intersect") {
         let (op, set_quantifier) = (SetOperator::Intersect, quantifier(parser));
         let right = operand(parser)?;
-        left = Box::new(SetExpr::SetOperation { op, set_quantifier, left, right });
+        left = Box::new(SetExpr::SetOperation {
+            op,
+            set_quantifier,
+            left,
+            right,
+        });
     }
     Ok(left)
 }
 
 fn quantifier(parser: &mut Parser) -> SetQuantifier {
-    let words = [("all", SetQuantifier::All), ("distinct", SetQuantifier::Distinct)];
+    let words = [
+        ("all", SetQuantifier::All),
+        ("distinct", SetQuantifier::Distinct),
+    ];
     parser.choose(&words).unwrap_or(SetQuantifier::None)
 }
 
@@ -136,9 +154,17 @@ fn values(parser: &mut Parser) -> ParseResult<ast::Values> {
         let opening_token = parser.keyword("(")?;
         let row = parenthesized(parser.list(Grammar::expr)?);
         let closing_token = parser.keyword(")")?;
-        Ok(ast::Parens { opening_token, closing_token, ..row })
+        Ok(ast::Parens {
+            opening_token,
+            closing_token,
+            ..row
+        })
     })?;
-    Ok(ast::Values { explicit_row: false, value_keyword: false, rows })
+    Ok(ast::Values {
+        explicit_row: false,
+        value_keyword: false,
+        rows,
+    })
 }
 
 /// `TABLE t`, which is `SELECT * FROM t`.
@@ -151,7 +177,10 @@ fn whole_table(parser: &mut Parser) -> ParseResult<Box<ast::Select>> {
 }
 
 fn star(wildcard_token: AttachedToken) -> ast::WildcardAdditionalOptions {
-    ast::WildcardAdditionalOptions { wildcard_token, ..Default::default() }
+    ast::WildcardAdditionalOptions {
+        wildcard_token,
+        ..Default::default()
+    }
 }
 
 /// A `SELECT` without a select list and without clauses.
@@ -205,7 +234,9 @@ fn select(parser: &mut Parser) -> ParseResult<Box<ast::Select>> {
 pub(crate) fn head(parser: &mut Parser) -> ParseResult<Box<ast::Select>> {
     let mut select = empty(parser.keyword("select")?);
     select.distinct = if parser.eat("distinct on") {
-        Some(ast::Distinct::On(parser.in_parentheses(|parser| parser.list(Grammar::expr))?))
+        Some(ast::Distinct::On(
+            parser.in_parentheses(|parser| parser.list(Grammar::expr))?,
+        ))
     } else if parser.eat("distinct") {
         Some(ast::Distinct::Distinct)
     } else {
@@ -229,7 +260,8 @@ pub(crate) fn conditions(parser: &mut Parser, select: &mut ast::Select) -> Parse
 }
 
 fn ends_list(token: &Token) -> bool {
-    matches!(token, Token::EOF | Token::RParen | Token::SemiColon) || is_any(token, AFTER_SELECT_LIST)
+    matches!(token, Token::EOF | Token::RParen | Token::SemiColon)
+        || is_any(token, AFTER_SELECT_LIST)
 }
 
 /// Parses an item of a select list or of `RETURNING`.
@@ -241,7 +273,8 @@ pub(crate) fn item(parser: &mut Parser) -> ParseResult<SelectItem> {
         return Ok(SelectItem::Wildcard(star(parser.keyword("*")?)));
     }
     let expr = parser.expr()?;
-    let is_labelled = parser.eat("as") || matches!(parser.ahead(0), Token::Word(_)) && !ends_list(parser.ahead(0));
+    let is_labelled = parser.eat("as")
+        || matches!(parser.ahead(0), Token::Word(_)) && !ends_list(parser.ahead(0));
     let alias = is_labelled.then(|| parser.name()).transpose()?;
     Ok(match (expr, alias) {
         // As in PostgreSQL, the label of `t.*` has no effect.
@@ -257,7 +290,9 @@ pub(crate) fn item(parser: &mut Parser) -> ParseResult<SelectItem> {
 fn into(parser: &mut Parser) -> ParseResult<ast::SelectInto> {
     // These words are names unless the name of the table follows.
     let is_prefix = |parser: &Parser, words: &str| {
-        is_any(parser.ahead(0), words) && matches!(parser.ahead(1), Token::Word(_)) && !ends_list(parser.ahead(1))
+        is_any(parser.ahead(0), words)
+            && matches!(parser.ahead(1), Token::Word(_))
+            && !ends_list(parser.ahead(1))
     };
     let mut prefix = |words: &str| is_prefix(parser, words).then(|| parser.skip()).is_some();
     prefix("local global");
@@ -269,6 +304,8 @@ fn into(parser: &mut Parser) -> ParseResult<ast::SelectInto> {
     })
 }
 
+type SetsKind = fn(Vec<Vec<Expr>>) -> Expr;
+
 fn group_by(parser: &mut Parser) -> ParseResult<ast::GroupByExpr> {
     let is_distinct = parser.eat("distinct");
     if !is_distinct && parser.eat("all") && ends_list(parser.ahead(0)) {
@@ -278,7 +315,7 @@ fn group_by(parser: &mut Parser) -> ParseResult<ast::GroupByExpr> {
         if parser.eat("( )") {
             return Ok(Expr::Tuple(Vec::new()));
         }
-        let kinds: [(&str, fn(_) -> Expr); 3] = [
+        let kinds: [(&str, SetsKind); 3] = [
             ("grouping sets (", Expr::GroupingSets),
             ("rollup (", Expr::Rollup),
             ("cube (", Expr::Cube),

@@ -30,7 +30,10 @@ pub(super) fn parse(parser: &mut Parser, query: &mut ast::Query) -> ParseResult<
         } else if offset.is_none() && parser.eat("offset") {
             let value = parser.expr()?;
             let rows = parser.choose(&[("row", OffsetRows::Row), ("rows", OffsetRows::Rows)]);
-            offset = Some(ast::Offset { value, rows: rows.unwrap_or(OffsetRows::None) });
+            offset = Some(ast::Offset {
+                value,
+                rows: rows.unwrap_or(OffsetRows::None),
+            });
         } else if let Some(strength) = parser.choose(&STRENGTHS) {
             query.locks.push(lock(parser, strength)?);
         } else if !parser.eat("for read only") {
@@ -39,7 +42,11 @@ pub(super) fn parse(parser: &mut Parser, query: &mut ast::Query) -> ParseResult<
     }
     if limit.is_some() || offset.is_some() {
         let limit_by = Vec::new();
-        query.limit_clause = Some(ast::LimitClause::LimitOffset { limit, offset, limit_by });
+        query.limit_clause = Some(ast::LimitClause::LimitOffset {
+            limit,
+            offset,
+            limit_by,
+        });
     }
     Ok(())
 }
@@ -58,7 +65,11 @@ fn fetch(parser: &mut Parser) -> ParseResult<ast::Fetch> {
     if !with_ties {
         parser.need("only")?;
     }
-    Ok(ast::Fetch { with_ties, percent, quantity })
+    Ok(ast::Fetch {
+        with_ties,
+        percent,
+        quantity,
+    })
 }
 
 fn lock(parser: &mut Parser, strength: LockStrength) -> ParseResult<ast::LockClause> {
@@ -66,6 +77,13 @@ fn lock(parser: &mut Parser, strength: LockStrength) -> ParseResult<ast::LockCla
     if parser.sees(".") {
         return invalid("FOR UPDATE must specify unqualified relation names");
     }
-    let waiting = parser.choose(&[("nowait", NonBlock::Nowait), ("skip locked", NonBlock::SkipLocked)]);
-    Ok(extension::lock_clause(strength, tables.unwrap_or_default(), waiting))
+    let waiting = parser.choose(&[
+        ("nowait", NonBlock::Nowait),
+        ("skip locked", NonBlock::SkipLocked),
+    ]);
+    Ok(extension::lock_clause(
+        strength,
+        tables.unwrap_or_default(),
+        waiting,
+    ))
 }

@@ -5,7 +5,7 @@ use sqlparser::ast;
 use sqlparser::parser::Parser;
 
 use crate::extension::clauses::{Cycle, Search};
-use crate::grammar::{Grammar, Keywords,  ParseResult, invalid, is_any};
+use crate::grammar::{Grammar, Keywords, ParseResult, invalid, is_any};
 
 /// Parses a `WITH` clause. `body` parses what stands in the parentheses of each of its queries.
 pub(crate) fn with(
@@ -17,8 +17,16 @@ pub(crate) fn with(
     let cte_tables = parser.list(|parser| {
         let name = parser.name()?;
         let columns = parser.optional_names()?.into_iter();
-        let columns = columns.map(|name| ast::TableAliasColumnDef { name, data_type: None });
-        let alias = ast::TableAlias { explicit: false, name, columns: columns.collect(), at: None };
+        let columns = columns.map(|name| ast::TableAliasColumnDef {
+            name,
+            data_type: None,
+        });
+        let alias = ast::TableAlias {
+            explicit: false,
+            name,
+            columns: columns.collect(),
+            at: None,
+        };
         parser.need("as")?;
         let materialized = parser.choose(&[
             ("materialized", ast::CteAsMaterialized::Materialized),
@@ -36,9 +44,19 @@ pub(crate) fn with(
         if query.settings.is_some() && !recursive {
             return invalid("WITH query is not recursive");
         }
-        Ok(ast::Cte { alias, query, from: None, materialized, closing_paren_token })
+        Ok(ast::Cte {
+            alias,
+            query,
+            from: None,
+            materialized,
+            closing_paren_token,
+        })
     })?;
-    Ok(ast::With { with_token, recursive, cte_tables })
+    Ok(ast::With {
+        with_token,
+        recursive,
+        cte_tables,
+    })
 }
 
 /// Parses a query of a `WITH` clause that is not at the top of its statement.
@@ -52,10 +70,18 @@ pub(super) fn read_only(parser: &mut Parser) -> ParseResult<Box<ast::Query>> {
 
 fn search(parser: &mut Parser) -> ParseResult<Search> {
     let is_depth_first = parser.eat("depth");
-    parser.need(if is_depth_first { "first by" } else { "breadth first by" })?;
+    parser.need(if is_depth_first {
+        "first by"
+    } else {
+        "breadth first by"
+    })?;
     let columns = parser.list(Grammar::name)?;
     parser.need("set")?;
-    Ok(Search { is_depth_first, columns, sequence: parser.name()? })
+    Ok(Search {
+        is_depth_first,
+        columns,
+        sequence: parser.name()?,
+    })
 }
 
 fn cycle(parser: &mut Parser) -> ParseResult<Cycle> {
@@ -68,5 +94,10 @@ fn cycle(parser: &mut Parser) -> ParseResult<Cycle> {
         Ok([found, parser.expr()?])
     })?;
     parser.need("using")?;
-    Ok(Cycle { columns, mark, values, path: parser.name()? })
+    Ok(Cycle {
+        columns,
+        mark,
+        values,
+        path: parser.name()?,
+    })
 }

@@ -19,11 +19,11 @@ use super::table::{CreateTable, options};
 use super::view::CreateMaterializedView;
 use super::{Statement, setting, source, stream};
 use crate::extension::{self, Overriding, Tag};
-use crate::select::from::{self, without_joins};
-use crate::select;
 use crate::grammar::{Grammar, Keywords, ParseResult, invalid, is_any, unsupported};
 use crate::object::object;
 use crate::query::{of_body, parenthesized};
+use crate::select;
+use crate::select::from::{self, without_joins};
 use crate::temporal::{self, Temporal};
 
 /// Parses a statement that starts like a query or a write. This includes stream reads, `SELECT … INTO` and `SELECT
@@ -55,7 +55,7 @@ fn take_into(mut body: &mut SetExpr) -> Option<ast::SelectInto> {
         match body {
             SetExpr::SetOperation { left, .. } => body = left,
             SetExpr::Query(query) => body = &mut query.body,
-SetExpr::Select(select) => return select.into.take(),
+            SetExpr::Select(select) => return select.into.take(),
             _ => return None,
         }
     }
@@ -152,9 +152,7 @@ fn condition(parser: &mut Parser) -> ParseResult<Option<Expr>> {
 }
 
 fn returning(parser: &mut Parser) -> ParseResult<Option<Vec<ast::SelectItem>>> {
-    parser.after("returning", |parser| {
-        parser.list(select::item)
-    })
+    parser.after("returning", |parser| parser.list(select::item))
 }
 
 /// The columns of an `INSERT`, with its `OVERRIDING` clause.
@@ -353,7 +351,7 @@ fn update(parser: &mut Parser) -> ParseResult<ast::Statement> {
             .after("from", from::list)?
             .map(ast::UpdateTableFromKind::AfterSet),
         selection: positioned_condition(parser)?,
-returning: returning(parser)?,
+        returning: returning(parser)?,
         optimizer_hints: Vec::new(),
         output: None,
         or: None,
@@ -385,7 +383,7 @@ fn delete(parser: &mut Parser) -> ParseResult<ast::Statement> {
         from: ast::FromTable::WithFromKeyword(vec![table]),
         using: parser.after("using", from::list)?,
         selection: positioned_condition(parser)?,
-returning: returning(parser)?,
+        returning: returning(parser)?,
         optimizer_hints: Vec::new(),
         tables: Vec::new(),
         output: None,
@@ -400,7 +398,7 @@ fn merge(parser: &mut Parser) -> ParseResult<ast::Statement> {
     let table = target_with(parser, "using", |_| Ok(None))?;
     parser.need("using")?;
     let source = from::as_factor(from::item(parser)?);
-parser.need("on")?;
+    parser.need("on")?;
     let on = Box::new(parser.expr()?);
     let mut clauses = vec![merge_clause(parser)?];
     while parser.sees("when") {

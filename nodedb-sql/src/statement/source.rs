@@ -74,7 +74,9 @@ fn select(parser: &mut Parser) -> ParseResult<Box<ast::Query>> {
     parser.need("from")?;
     let (first, is_consuming) = relation(parser)?;
     select.from.push(first);
-    select.from.extend(parser.after(",", from::list)?.unwrap_or_default());
+    select
+        .from
+        .extend(parser.after(",", from::list)?.unwrap_or_default());
     crate::select::conditions(parser, &mut select)?;
     let mut query = of_body(ast::SetExpr::Select(select));
     query.order_by = parser.parse_optional_order_by()?;
@@ -144,11 +146,11 @@ fn relation(parser: &mut Parser) -> ParseResult<(TableWithJoins, bool)> {
         let since = parser.after("since", Grammar::expr)?;
         Some(("ndb_stream", [source].into_iter().chain(since).collect()))
     };
-    
+
     let has_alias = parser.eat("as") || is_name(parser.ahead(0));
     let (alias, joins) = if has_alias {
         (parser.name()?, from::joins(parser, 0)?)
-} else if is_any(parser.ahead(0), JOINS) {
+    } else if is_any(parser.ahead(0), JOINS) {
         return parser.unexpected("AS and an alias before a join");
     } else {
         (ident(folded.last().map_or("", String::as_str)), Vec::new())
@@ -170,7 +172,12 @@ fn built_in(name: &str) -> ObjectName {
 
 fn table(name: ObjectName, arguments: Option<Vec<Expr>>, alias: Option<Ident>) -> TableFactor {
     let argument = |value| ast::FunctionArg::Unnamed(ast::FunctionArgExpr::Expr(value));
-    let alias = alias.map(|name| ast::TableAlias { explicit: true, name, columns: Vec::new(), at: None });
+    let alias = alias.map(|name| ast::TableAlias {
+        explicit: true,
+        name,
+        columns: Vec::new(),
+        at: None,
+    });
     let arguments = arguments.map(|all| all.into_iter().map(argument).collect());
     from::table(name, arguments, false, alias)
 }

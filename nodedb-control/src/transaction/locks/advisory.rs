@@ -106,6 +106,20 @@ impl StatementLocks {
         done.returned.append(&mut done.returning);
     }
 
+    /// Returns how many advisory locks this attempt of the statement has taken so far.
+    pub fn taken(&self) -> usize {
+        self.done().taken.len()
+    }
+
+    /// Call this before a query of the statement runs again, so that it does not take its advisory locks a second time.
+    /// `before` is what [`StatementLocks::taken`] returned before the query ran first.
+    pub fn take_again(&self, before: usize) {
+        let mut done = self.done();
+        let before = before.min(done.taken.len());
+        let repeated = done.taken.split_off(before);
+        done.kept.extend(repeated.into_iter().map(|(held, _)| held));
+    }
+
     /// Waits for the advisory lock that the statement's last attempt could not get. Returns true if the statement must now
     /// run again, and false if the attempt failed for another reason.
     pub async fn wait(&self, context: &StatementContext) -> Result<bool> {

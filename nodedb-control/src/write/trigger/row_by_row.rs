@@ -366,7 +366,7 @@ impl Writer<'_> {
         writes: Vec<RowWrite>,
     ) -> Result<()> {
         let (target, watched) = (&self.plan.target, self.plan.watched);
-        let (writes, writer) = match (staged.changes.pop(), staged.rows.pop()) {
+        let (writes, writer) = match (staged.changes.pop(), staged.rows.into_iter().next()) {
             (
                 Some(Change {
                     before: Some(old),
@@ -403,7 +403,8 @@ impl Writer<'_> {
             (None, _) => return Ok(()),
         };
         // The same command reads the same versions again.
-        let staged = decided(context, target, watched, None, None, writes).await?;
+        let arbiters = self.plan.arbiters.as_ref().map(Arbiters::resolved);
+        let staged = decided(context, target, watched, arbiters, None, writes).await?;
         self.stage(writer, staged).await
     }
 

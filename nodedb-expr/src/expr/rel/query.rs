@@ -80,3 +80,23 @@ impl Rel {
         }
     }
 }
+
+impl Rel {
+    /// Adds columns that are computed once for each row. Their expressions refer to the row by outer references, as a
+    /// `LATERAL` subquery does.
+    pub fn with_lateral(self, expressions: Vec<(ColumnId, Expr)>) -> Rel {
+        if expressions.is_empty() {
+            return self;
+        }
+        let input = Box::new(Rel::Values {
+            columns: Vec::new(),
+            rows: vec![Vec::new()],
+        });
+        Rel::Join {
+            kind: super::JoinKind::Inner,
+            left: Box::new(self),
+            right: Box::new(Rel::Project { input, expressions }),
+            on: Expr::bool(true),
+        }
+    }
+}

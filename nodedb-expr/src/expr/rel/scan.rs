@@ -7,6 +7,7 @@ use nodedb_types::{Collection, DataType, Index, Value};
 
 use super::hints::ScanHints;
 use crate::expr::{ColumnId, Expr};
+use crate::function::compare::CompareOp;
 
 /// A read of one collection.
 #[derive(Clone, Debug)]
@@ -104,10 +105,15 @@ impl Scan {
         own.chain(identity).chain(extras).collect()
     }
 
-    /// If `condition` has the form `key IN (constants)`, returns the constants. Here `key` is the scan's system column that
+    /// If `condition` has the form `key IN (constants)` or `key = constant`, returns the constants. Here `key` is the scan's system column that
     /// holds each row's encoded key.
     pub fn key_set<'e>(&self, condition: &'e Expr) -> Option<&'e [Value]> {
         match condition {
+            Expr::Compare(CompareOp::Eq, key, value)
+                if key.as_column() == Some(self.identity[3]) =>
+            {
+                value.constant().map(std::slice::from_ref)
+            }
             Expr::InSet(key, set) if key.as_column() == Some(self.identity[3]) => {
                 Some(set.values())
             }

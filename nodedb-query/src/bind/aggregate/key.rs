@@ -16,7 +16,6 @@ impl Binder<'_> {
         &mut self,
         e: &ast::Expr,
         select_list: &[(String, Expr)],
-        set_calls: &[(ColumnId, SetCall)],
         keys: &mut Keys,
     ) -> Result<usize> {
         let (key, item) = match self.named_item(e, select_list)? {
@@ -30,7 +29,7 @@ impl Binder<'_> {
                 (key, item)
             }
         };
-        self.check_key(&key, set_calls)
+        self.check_key(&key)
             .and_then(|()| require_equality([key.data_type()]))
             .map_err(|f| self.at(f, e.span()))?;
         let mut known = keys.keys.iter().zip(&keys.items);
@@ -78,12 +77,12 @@ impl Binder<'_> {
             .last()
             .map_or(&[][..], |s| &s.relations[..]);
         let has_fields = relations.iter().any(|r| r.document.is_some());
-        let is_field = has_fields && self.check_key(&select_list[first].1, &[]).is_err();
+        let is_field = has_fields && self.check_key(&select_list[first].1).is_err();
         Ok((!is_field).then_some(first))
     }
 
     /// Refuses a key that is computed after the grouping.
-    fn check_key(&self, key: &Expr, set_calls: &[(ColumnId, SetCall)]) -> Result<()> {
+    fn check_key(&self, key: &Expr) -> Result<()> {
         let used = level::named_columns(std::iter::once(key));
         let is_used = |id: &ColumnId| used.contains(id);
         let mut grouping = self.levels.current.grouping.iter();
@@ -111,10 +110,6 @@ impl Binder<'_> {
         {
             let message = "window functions are not allowed in GROUP BY";
             return Err(Failure::new(SqlState::WindowingError, message));
-        }
-        if set_calls.iter().any(|(id, _)| is_used(id)) {
-            let failure = Failure::unsupported("a set-returning function in GROUP BY");
-            return Err(failure.with_hint("Call it in FROM."));
         }
         Ok(())
     }

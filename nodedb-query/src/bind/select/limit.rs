@@ -18,6 +18,8 @@ pub(super) struct Limits {
     pub limit: Option<Expr>,
     pub offset: Option<Expr>,
     pub with_ties: bool,
+    /// Whether the limit counts locked rows. A count that is a subquery then reads an earlier part of the statement.
+    pub counts_locked: bool,
 }
 
 impl Limits {
@@ -25,12 +27,15 @@ impl Limits {
         self.limit.is_some() || self.offset.is_some()
     }
 
-    /// Whether the limit or the offset is known only at run time, because it has a subquery or calls a routine.
+    /// Whether the limit or the offset is known only at run time, because it has a subquery, a routine or an outer column.
     pub(super) fn is_computed(&self) -> bool {
         let counts = [&self.limit, &self.offset];
-        let is_late = |e: &Expr| e.has_subquery() || e.calls_routine();
-        counts.into_iter().flatten().any(is_late)
+        counts.into_iter().flatten().any(is_computed)
     }
+}
+
+fn is_computed(count: &Expr) -> bool {
+    count.has_subquery() || count.calls_routine() || !count.columns().is_empty()
 }
 
 /// Returns a copy of a query with `LIMIT rows` added. Returns `None` if the query already has a limit, or if it writes.
@@ -105,10 +110,20 @@ impl Binder<'_> {
             }
             limit = Some(fetch.quantity.as_ref().unwrap_or(&one));
         }
+        let counts_locked = !query.locks.is_empty() && !with_ties;
+        let mut count = |e: Option<&ast::Expr>, what| -> Result<Option<Expr>> {
+            match e.map(|e| self.limit_value(e, what)).transpose()? {
+                Some(count) if counts_locked && is_computed(&count) => {
+                    self.value_computed_first(count).map(Some)
+                }
+                count => Ok(count),
+            }
+        };
         Ok(Limits {
-            limit: limit.map(|e| self.limit_value(e, "LIMIT")).transpose()?,
-            offset: offset.map(|e| self.limit_value(e, "OFFSET")).transpose()?,
+            limit: count(limit, "LIMIT")?,
+            offset: count(offset, "OFFSET")?,
             with_ties,
+            counts_locked,
         })
     }
 
@@ -123,15 +138,6 @@ impl Binder<'_> {
         let bound = self.expr(e);
         self.levels.scopes.pop();
         let bound = bound?;
-        if bound.any(|e| matches!(e, Expr::Column { .. })) {
-            let what = format!("a column of an outer query as the argument of {what}");
-            return Err(Failure::unsupported(what));
-        }
-        if bound.any(|e| matches!(e, Expr::Volatile { .. })) {
-            return Err(Failure::unsupported(format!(
-                "a volatile function as the argument of {what}"
-            )));
-        }
         if let Some(data_type) = type_of(&bound)
             && !casts_on_assignment(data_type, DataType::Int8)
         {
@@ -143,7 +149,8 @@ impl Binder<'_> {
                 ),
             ));
         }
-        self.coerce(bound, DataType::Int8)
+        let count = self.coerce(bound, DataType::Int8)?;
+        Ok(crate::bind::set::evaluated_once(self, count))
     }
 
     /// Applies `LIMIT`, `OFFSET` and `FETCH` to a query.
@@ -151,7 +158,7 @@ impl Binder<'_> {
         if !limits.is_some() {
             return Ok(query);
         }
-        if limits.with_ties || limits.is_computed() {
+        if limits.with_ties || limits.is_computed() && !limits.counts_locked {
             query.rel = self.numbered_limit(query.rel, limits)?;
         } else {
             query.rel = Rel::Limit {

@@ -38,7 +38,7 @@ impl Binder<'_> {
     }
 
     /// Adds the final operators of a `SELECT`: the projection, `DISTINCT` and `ORDER BY`.
-    pub(super) fn finish_select(
+    pub(in crate::bind) fn finish_select(
         &mut self,
         mut rel: Rel,
         items: Vec<(String, Expr)>,

@@ -3,7 +3,7 @@
 use nodedb_expr::rel::SortKey;
 use nodedb_expr::type_name::array_type;
 
-use super::super::row::row_of;
+use super::super::row::is_constructor;
 use super::*;
 use crate::bind::{collation, document};
 
@@ -88,11 +88,8 @@ impl Binder<'_> {
         query: &ast::Query,
         kind: SubqueryKind,
     ) -> Result<Expr> {
-        if let Some(items) = row_of(left) {
-            return match kind {
-                SubqueryKind::In => self.row_in_subquery(&items, query),
-                _ => Err(Failure::unsupported("a row constructor beside a subquery")),
-            };
+        if is_constructor(left) {
+            return self.row_with_subquery(left, query, kind);
         }
         let span = left.span();
         let operand = self.expr(left)?;

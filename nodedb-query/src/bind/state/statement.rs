@@ -6,6 +6,7 @@ use nodedb_expr::expr::Expr;
 use nodedb_expr::rel::{ColumnId, Extra, Rel};
 use nodedb_sql::extension::Overriding;
 use nodedb_types::{CollectionId, Failure, Result, SchemaVersion, SqlState, budget};
+use sqlparser::ast;
 
 use super::columns::ColumnFacts;
 use super::parameters::Parameters;
@@ -28,6 +29,32 @@ pub(in crate::bind) struct Calls {
     pub routines: bool,
 }
 
+/// Bound expressions that stand in for parts of the statement.
+#[derive(Default)]
+pub(in crate::bind) struct Substitutes {
+    /// The expressions behind the placeholders of [`Substitutes::syntax_of`].
+    values: Vec<Expr>,
+    /// The subqueries of `SET (a, b) = (SELECT …)` in the `SET` list being bound, each with the column for its row.
+    pub row_values: Vec<(ColumnId, Expr)>,
+}
+
+impl Substitutes {
+    /// Returns a syntax node that binds to `value`, for code that takes syntax. No text gives such a node.
+    pub fn syntax_of(&mut self, value: Expr) -> ast::Expr {
+        self.values.push(value);
+        ast::Expr::value(ast::Value::Placeholder(format!(
+            "\0{}",
+            self.values.len() - 1
+        )))
+    }
+
+    /// Returns the expression behind a placeholder, if [`Substitutes::syntax_of`] has made it.
+    pub fn value_of(&self, placeholder: &str) -> Option<Expr> {
+        let at: usize = placeholder.strip_prefix('\0')?.parse().ok()?;
+        self.values.get(at).cloned()
+    }
+}
+
 /// What the binder has learned about the statement so far, across all of its queries.
 #[derive(Default)]
 pub(in crate::bind) struct Statement {
@@ -39,6 +66,7 @@ pub(in crate::bind) struct Statement {
     pub effects: Effects,
     pub calls: Calls,
     pub routines: RoutineState,
+    pub substitutes: Substitutes,
     /// The last `ColumnId` that the binder has allocated in this statement. The next column gets this number plus one.
     pub last_column: u32,
     /// The id of the newest scan.
@@ -87,6 +115,17 @@ impl Statement {
             ));
         }
         Ok(self.last_scan)
+    }
+
+    /// Like [`Statement::attach_extras`], for the subqueries of an expression.
+    pub fn attach_extras_in(&self, e: &mut Expr) {
+        let rows = vec![vec![std::mem::replace(e, Expr::bool(true))]];
+        let mut holder = Rel::Values {
+            columns: Vec::new(),
+            rows,
+        };
+        self.attach_extras(&mut holder);
+        std::mem::swap(e, holder.expressions_mut().swap_remove(0));
     }
 
     /// Adds to each scan in `rel` the per-row values that an index must supply for it, such as `bm25_score`.

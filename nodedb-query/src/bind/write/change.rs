@@ -66,7 +66,8 @@ impl Binder<'_> {
         }
         let watched = self.watched(collection, assigned, Command::Update, triggers.as_deref());
         let checks = define::checks_of(self, collection, &target.table)?;
-        let (returning, columns) = self.returning(update.returning.as_deref(), scope, scan)?;
+        let (returning, columns) =
+            self.returning(update.returning.as_deref(), scope, scan, false)?;
         let command = PolicyCommand::Update;
         self.read_through_views(&target);
         let policies = self.as_writer_of(&target, |binder| {
@@ -153,7 +154,8 @@ impl Binder<'_> {
             Command::Delete,
             triggers.as_deref(),
         );
-        let (returning, columns) = self.returning(delete.returning.as_deref(), scope, scan)?;
+        let (returning, columns) =
+            self.returning(delete.returning.as_deref(), scope, scan, false)?;
 
         self.read_through_views(&target);
         self.as_writer_of(&target, |binder| {
@@ -206,7 +208,13 @@ impl Binder<'_> {
             };
         }
         if let Some(e) = selection {
-            let predicate = self.clause_condition(e, "WHERE", "WHERE")?;
+            let predicate = match extension::clauses::current_of(e) {
+                Some(_) if target.relation.scan.is_none() => {
+                    return Err(Failure::unsupported("WHERE CURRENT OF on a view"));
+                }
+                Some(name) => crate::bind::cursor::condition(self, name, &target.scan)?,
+                None => self.clause_condition(e, "WHERE", "WHERE")?,
+            };
             rel = Rel::Filter {
                 input: Box::new(rel),
                 predicate,
@@ -216,6 +224,7 @@ impl Binder<'_> {
             Some(list) => Some(self.target_assignments(list, target)?),
             None => None,
         };
+        let rel = rel.with_lateral(std::mem::take(&mut self.statement.substitutes.row_values));
         // What RETURNING may name: the target, then what it is joined with.
         let scope = self.levels.scopes.last().cloned().unwrap_or_default();
         Ok((rel, assignments, scope))

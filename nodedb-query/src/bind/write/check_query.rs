@@ -46,9 +46,14 @@ impl Conditions {
         if !needs_query(&allowed) {
             return Some(allowed);
         }
-        let check = (Checked::Conflicting, Violation::Hidden, allowed);
-        self.0.push(check);
+        self.add_allowed(allowed);
         None
+    }
+
+    /// Makes a query check `allowed`, the row policy condition for the existing rows that an upsert changes.
+    pub fn add_allowed(&mut self, allowed: Expr) {
+        self.0
+            .push((Checked::Conflicting, Violation::Hidden, allowed));
     }
 
     /// Returns a copy of an `UPDATE`'s row checks for the rows that it moves to another partition. A move is an insert

@@ -7,6 +7,7 @@ use nodedb_expr::name::schema_and_name;
 use nodedb_expr::rel::{ColumnId, Scan};
 use nodedb_planner::plan::Checked;
 use nodedb_planner::plan::row_checks::RowCheck;
+use nodedb_planner::plan::upsert::ConflictUpdate;
 use nodedb_sql::extension::{self, Arbiter};
 use nodedb_types::access::PolicyCommand;
 use nodedb_types::schema::IndexState;
@@ -36,10 +37,7 @@ pub(super) enum Action {
     Fail,
     Nothing,
     Update {
-        condition: Option<Expr>,
-        assignments: Vec<(usize, Expr)>,
-        /// The column ids of the existing row, followed by those of the proposed row.
-        columns: Vec<ColumnId>,
+        update: ConflictUpdate,
         /// The row policy condition that the existing row must satisfy. `policies` has the checks for the updated row.
         allowed: Option<Expr>,
         policies: Vec<RowCheck>,
@@ -59,14 +57,14 @@ impl Conflict {
 
     /// Whether the clause is `ON CONFLICT … DO UPDATE … WHERE …`, so that it updates only some of the conflicting rows.
     pub fn is_conditional(&self) -> bool {
-        matches!(&self.action, Action::Update { condition, .. } if condition.is_some())
+        matches!(&self.action, Action::Update { update, .. } if update.condition.is_some())
     }
 
     /// Returns the columns that `DO UPDATE` assigns in the existing row. Empty for other actions.
     pub fn assigned(&self) -> Vec<usize> {
         match &self.action {
             Action::Fail | Action::Nothing => Vec::new(),
-            Action::Update { assignments, .. } => assignments.iter().map(|(c, _)| *c).collect(),
+            Action::Update { update, .. } => update.assignments.iter().map(|(c, _)| *c).collect(),
         }
     }
 }
@@ -190,38 +188,32 @@ impl Binder<'_> {
                 self.statement.permissions.names(own);
             }
         }
-        if assignments.iter().any(|(c, _)| collection.is_key(*c)) {
-            return Err(Failure::unsupported(
-                "changing the primary key in ON CONFLICT DO UPDATE",
-            ));
-        }
-        if assignments
-            .iter()
-            .map(|(_, e)| e)
-            .chain(&condition)
-            .any(Expr::has_subquery)
-        {
-            return Err(Failure::unsupported("a subquery in ON CONFLICT DO UPDATE"));
-        }
-        let mut changes = assignments.iter().map(|(_, e)| e).chain(&condition);
-        changes
-            .clone()
-            .try_for_each(|e| e.refuse_calls("in ON CONFLICT DO UPDATE"))?;
-        if changes.any(|e| e.sequence_calls() > 0) {
-            // It is computed by a core, which waits for nothing.
-            return Err(Failure::unsupported(
-                "a sequence function in ON CONFLICT DO UPDATE",
-            ));
-        }
-        let (allowed, policies) =
-            self.as_writer_of(written, |binder| binder.conflict_policies(scan, queried))?;
-        queried.add_check_options(Checked::Updated, written);
-        Ok(Action::Update {
-            allowed,
-            policies,
+        let row_values = std::mem::take(&mut self.statement.substitutes.row_values);
+        let mut update = ConflictUpdate {
             condition,
             assignments,
+            row_values,
             columns,
+        };
+        let values = update.assignments.iter_mut().map(|(_, e)| e);
+        let values = values.chain(update.row_values.iter_mut().map(|(_, e)| e));
+        for e in values
+            .chain(&mut update.condition)
+            .filter(|e| e.has_subquery())
+        {
+            self.statement.attach_extras_in(e);
+        }
+        let (mut allowed, policies) =
+            self.as_writer_of(written, |binder| binder.conflict_policies(scan, queried))?;
+        // The query must not see a row that policies hide.
+        if let Some(allowed) = allowed.take_if(|_| update.needs_query()) {
+            queried.add_allowed(allowed);
+        }
+        queried.add_check_options(Checked::Updated, written);
+        Ok(Action::Update {
+            update,
+            allowed,
+            policies,
         })
     }
 

@@ -1,8 +1,10 @@
 //! Turns a bound write and its parameters into a plan: encodes rows, assigns keys to shards and plans
 //! nested reads.
 
+use nodedb_bridge::plan::OutputColumn;
 use nodedb_bridge::schedule;
 use nodedb_planner::plan::trigger::{Input, RowByRow, RowSink, batch_of};
+use nodedb_planner::plan::upsert::{ConflictUpdate, QueriedUpdate};
 use nodedb_planner::plan::{Arbiters, CheckQueries};
 use nodedb_types::Value;
 use nodedb_types::trigger::Timing;
@@ -323,45 +325,94 @@ impl WriteTemplate {
         checks: &Arc<Checks>,
         given: &Given<'_>,
     ) -> Result<(OnConflict, Option<Arbiters>)> {
+        let (mut queried, mut moving, mut is_for_control) =
+            (None, None, !conflict.indexes.is_empty());
         let on_conflict = match &conflict.action {
             Action::Fail => OnConflict::Fail,
             Action::Nothing => OnConflict::Nothing,
             Action::Update {
-                condition,
-                assignments,
-                columns,
+                update,
                 allowed,
                 policies,
             } => {
-                let condition = condition.clone().map(|e| given.fold(e)).transpose()?;
-                let allowed = allowed.clone().map(|e| given.fold(e)).transpose()?;
                 let checks = match policies.is_empty() {
                     _ if self.postpones_upsert_checks() => Checks::postponed(&self.collection)?,
                     true => checks.clone(),
                     false => self.checks_with(policies, given)?,
                 };
-                let assignments = fold_all(assignments, given)?;
-                let position = |id: ColumnId| columns.iter().position(|c| *c == id);
-                let change = Change::new(
-                    &self.collection,
-                    condition,
-                    Some(assignments),
-                    checks,
-                    &position,
-                )?;
-                let change = change.only_where(allowed, &position)?;
-                OnConflict::Rewrite(Arc::new(change))
+                moving = self
+                    .may_move(update, conflict)
+                    .then(|| Arc::new(given.environment.clone()));
+                is_for_control |= moving.is_some() || update.needs_query() || self.returns_xmax();
+                if update.needs_query() {
+                    let update = Arc::new(QueriedUpdate::new(
+                        self.collection.clone(),
+                        update.clone(),
+                        checks,
+                        given,
+                    ));
+                    queried = Some(update.clone());
+                    OnConflict::Rewrite(update)
+                } else {
+                    let condition = update
+                        .condition
+                        .clone()
+                        .map(|e| given.fold(e))
+                        .transpose()?;
+                    let allowed = allowed.clone().map(|e| given.fold(e)).transpose()?;
+                    let assignments = Some(fold_all(&update.assignments, given)?);
+                    let position = |id: ColumnId| update.columns.iter().position(|c| *c == id);
+                    let change =
+                        Change::new(&self.collection, condition, assignments, checks, &position)?;
+                    OnConflict::Rewrite(Arc::new(change.only_where(allowed, &position)?))
+                }
             }
         };
-        let arbiters = (!conflict.indexes.is_empty()).then(|| Arbiters {
+        let arbiters = is_for_control.then(|| Arbiters {
             indexes: conflict.indexes.clone(),
             on_conflict: on_conflict.clone(),
+            queried,
+            moving,
         });
         let by_key = match conflict.by_key {
             true => on_conflict,
             false => OnConflict::Fail,
         };
         Ok((by_key, arbiters))
+    }
+
+    /// Whether `ON CONFLICT DO UPDATE` can give a row another key.
+    fn may_move(&self, update: &ConflictUpdate, conflict: &Conflict) -> bool {
+        let table = &self.collection;
+        let places = |at: &usize| table.is_key(*at) || table.shard_columns().contains(at);
+        // If only the primary key can conflict, the proposed row has the key of the existing one.
+        let keeps = |at: usize, e: &Expr| match e {
+            Expr::Column { id, .. } => {
+                *id == update.columns[at]
+                    || conflict.indexes.is_empty()
+                        && *id == update.columns[table.columns.len() + at]
+            }
+            _ => false,
+        };
+        update
+            .assignments
+            .iter()
+            .any(|(at, e)| places(at) && !keeps(*at, e))
+            || self
+                .generated
+                .iter()
+                .any(|(at, _)| places(at) && !table.columns[*at].is_hidden)
+            || self.postpones_upsert_checks()
+    }
+
+    /// Whether the `RETURNING` of an `INSERT` tells new rows from updated ones, which only control can.
+    fn returns_xmax(&self) -> bool {
+        let mut outputs = self
+            .returning
+            .iter()
+            .flat_map(|returning| returning.output.iter());
+        outputs
+            .any(|output| matches!(output, OutputColumn::Column(at) if *at >= self.columns.len()))
     }
 
     fn change(

@@ -11,17 +11,18 @@ use nodedb_expr::name::schema_and_name;
 use nodedb_expr::rel::{ColumnId, JoinKind, Rel, Scan};
 use nodedb_planner::plan::Command;
 use nodedb_sql::extension;
-use nodedb_types::access::Privilege;
+use nodedb_types::access::{PolicyCommand, Privilege};
 use nodedb_types::trigger::Event;
 use nodedb_types::{Collection, DataType, Failure, Result, SqlState, Value};
 use sqlparser::ast;
 
 use super::target::Target;
 use super::{
-    BoundWrite, NEW_VALUES, OLD_VALUES, Query, WriteKind, WriteTemplate, check_width, trigger,
-    with_generated,
+    BoundWrite, NEW_VALUES, OLD_VALUES, Query, Source, WriteKind, WriteTemplate, check_width,
+    merge_steps, part, trigger, with_generated,
 };
 use crate::bind::name::{NamedRelation, Scope};
+use crate::bind::row_subquery::as_outer;
 use crate::bind::{Binder, define, policy, sequence};
 
 /// What a clause does to a row.
@@ -37,16 +38,14 @@ struct Clause {
     is_matched: bool,
     condition: Option<Expr>,
     action: Action,
+    /// The subqueries of `SET (a, b) = (SELECT …)`.
+    row_values: Vec<(ColumnId, Expr)>,
 }
 
 impl Binder<'_> {
     pub(in crate::bind) fn merge(&mut self, merge: &ast::Merge) -> Result<BoundWrite> {
         self.statement.overriding = None;
         let Target { scan, relation, .. } = self.target_factor(&merge.table, Command::Merge)?;
-        scan.collection.refuse_partitioned("MERGE")?;
-        if policy::is_guarded(self, &scan.collection) {
-            return Err(Failure::unsupported("MERGE into a table with row policies"));
-        }
         let source = ast::TableWithJoins {
             relation: merge.source.clone(),
             joins: Vec::new(),
@@ -147,6 +146,7 @@ impl Binder<'_> {
             is_matched,
             condition,
             action,
+            row_values: std::mem::take(&mut self.statement.substitutes.row_values),
         })
     }
 
@@ -159,8 +159,19 @@ impl Binder<'_> {
         let (columns, overriding) = extension::insert_columns(columns);
         self.statement.overriding = overriding;
         if columns.iter().any(|name| name.0.len() > 1) {
+            let rows = nodedb_sql::query::of_body(ast::SetExpr::Values(values.clone()));
+            if let Some((targets, Source::Rows(mut rows))) =
+                part::inserted_parts(self, columns, Some(&rows), collection)?
+            {
+                self.may_write(collection, Privilege::Insert, &targets)?;
+                return Ok(Action::Insert(self.full_row(
+                    collection,
+                    (&targets, &[]),
+                    rows.swap_remove(0),
+                )?));
+            }
             return Err(Failure::unsupported(
-                "a field or an element in the columns of MERGE",
+                "a qualified name in the columns of MERGE",
             ));
         }
         let names = columns
@@ -210,11 +221,7 @@ impl Binder<'_> {
         clauses: &[Clause],
     ) -> Result<BoundWrite> {
         let collection = scan.collection.clone();
-        let mut target = Rel::Scan(scan.clone());
-        let alive = policy::alive(self, &scan)?;
-        if !alive.is_empty() {
-            policy::guard(&mut target, &scan, &Expr::all(alive));
-        }
+        let target = policy::seen(self, Rel::Scan(scan.clone()), PolicyCommand::Select)?;
         let inserts = clauses.iter().any(|clause| !clause.is_matched);
         let mut joined = Rel::Join {
             kind: match inserts {
@@ -247,16 +254,9 @@ impl Binder<'_> {
         });
         let branches = branches.collect();
         let chosen = self.column_id();
-        let identity_types = [
-            DataType::Int8,
-            DataType::Int8,
-            DataType::Int4,
-            DataType::Bytea,
-        ];
-        let identity = scan.identity.into_iter().zip(identity_types);
-        let identity: Vec<(ColumnId, DataType)> = identity.collect();
+        let identity: Vec<(ColumnId, DataType)> = scan.row_identity().collect();
         let mut known = joined.columns();
-        known.retain(|(id, _)| !scan.identity.contains(id));
+        known.retain(|column| !identity.contains(column));
         known.extend(identity.iter().copied());
         let searches = nodedb_planner::relational::visible(&joined).into_iter();
         let is_search = |id: ColumnId| {
@@ -289,6 +289,7 @@ impl Binder<'_> {
             }),
             predicate: is_chosen,
         };
+        let rows = rows.with_lateral(row_values(clauses, &choice));
         let mut shown: Vec<(ColumnId, Expr)> = identity
             .iter()
             .map(|(id, data_type)| (*id, Expr::column(*id, *data_type)))
@@ -323,6 +324,17 @@ impl Binder<'_> {
             _ => Vec::new(),
         });
         let updated: Vec<usize> = updated.collect();
+        if scan.partitions.is_some() || policy::is_guarded(self, &collection) {
+            let values = shown.split_off(identity.len());
+            let decided = merge_steps::Decided {
+                rows,
+                values,
+                choice: chosen,
+                commands,
+                updated,
+            };
+            return merge_steps::bind(self, &scan, &relation, decided);
+        }
         let generated = define::generated_of(self, &collection, &relation)?;
         let updated = with_generated(updated, &generated, &scan);
         let events = [
@@ -393,6 +405,31 @@ impl Binder<'_> {
     }
 }
 
-fn number(at: usize) -> Expr {
+/// The subqueries of all `SET (a, b) = (SELECT …)`. Each runs only for the rows for which `choice` is its clause.
+fn row_values(clauses: &[Clause], choice: &Expr) -> Vec<(ColumnId, Expr)> {
+    let mut all = Vec::new();
+    for (at, clause) in clauses.iter().enumerate() {
+        for (id, row) in &clause.row_values {
+            let is_chosen = Expr::Compare(
+                CompareOp::Eq,
+                Box::new(as_outer(choice.clone())),
+                Box::new(number(at)),
+            );
+            let data_type = row.data_type();
+            let otherwise = Box::new(Expr::Constant(Value::Null, data_type));
+            all.push((
+                *id,
+                Expr::Case {
+                    branches: vec![(is_chosen, row.clone())],
+                    otherwise,
+                    data_type,
+                },
+            ));
+        }
+    }
+    all
+}
+
+pub(super) fn number(at: usize) -> Expr {
     Expr::Constant(Value::Int4(at as i32), DataType::Int4)
 }

@@ -3,23 +3,24 @@
 //! They become an assignment of the whole column. Several of them to one column are applied in their order.
 
 use nodedb_expr::coercion::{casts_implicitly, casts_on_assignment};
-use nodedb_expr::expr::Expr;
+use nodedb_expr::expr::{Expr, Unknown};
 use nodedb_expr::function::json_part::WITH_JSON_PART;
 use nodedb_expr::function::record::{OPEN_BOUND, WITH_PART};
-use nodedb_expr::rel::Scan;
+use nodedb_expr::rel::{Query, Rel, Scan};
 use nodedb_sql::extension::{slice_of, subscript_of};
 use nodedb_types::value::{Dimension, Element};
 use nodedb_types::{Collection, DataType, Failure, Result, SqlState, Value};
 use sqlparser::ast;
 
-use super::is_default;
+use super::{Source, is_default};
 use crate::bind::expression::number;
 use crate::bind::name::fold_case;
 use crate::bind::record::call;
+use crate::bind::select::literal_text;
 use crate::bind::{Binder, document, sequence, type_of};
 
 /// Positions of columns, and rows with a value for each of them.
-type InsertedRows = (Vec<usize>, Vec<Vec<Expr>>);
+type InsertedRows = (Vec<usize>, Source);
 
 /// Binds an assignment to an array element or a row field. Returns the column's position and its whole new value, or
 /// `None` if the target is neither. `earlier` holds the preceding assignments of this kind.
@@ -84,13 +85,27 @@ pub(super) fn inserted_parts(
             && query.limit_clause.is_none()
             && query.fetch.is_none()
     };
-    let (Some(ast::SetExpr::Values(values)), None) = (
-        source.filter(is_plain).map(|query| &*query.body),
-        collection.document(),
-    ) else {
+    let (Some(source), None) = (source, collection.document()) else {
         return Err(Failure::unsupported(
-            "a field or an element in the columns of an INSERT without VALUES",
+            "a field or an element in the columns of an INSERT into a document table",
         ));
+    };
+    let (written, input): (Vec<Vec<ast::Expr>>, _) = match &*source.body {
+        ast::SetExpr::Values(values) if is_plain(&source) => (
+            values.rows.iter().map(|row| row.content.clone()).collect(),
+            None,
+        ),
+        _ => {
+            let query = binder.query(source)?;
+            let values = query.columns.iter().map(|(id, column)| {
+                let value = match literal_text(&query.rel, *id) {
+                    Some(text) => Expr::Unknown(Unknown::Text(text, 0)),
+                    None => Expr::column(*id, column.data_type),
+                };
+                binder.statement.substitutes.syntax_of(value)
+            });
+            (vec![values.collect()], Some(query.rel))
+        }
     };
     let (mut targets, mut places) = (Vec::new(), Vec::new());
     for (at, name) in names.iter().enumerate() {
@@ -109,8 +124,8 @@ pub(super) fn inserted_parts(
         targets.extend(first.is_none().then_some(own));
     }
     let mut rows = Vec::new();
-    for written in &values.rows {
-        if written.content.len() != names.len() {
+    for written in &written {
+        if written.len() != names.len() {
             return Err(Failure::new(
                 SqlState::SyntaxError,
                 "INSERT must have as many expressions as target columns",
@@ -119,7 +134,7 @@ pub(super) fn inserted_parts(
         let null =
             |at: &usize| Expr::Constant(Value::Null, collection.columns[*at].data_type.unrounded());
         let mut row: Vec<Expr> = targets.iter().map(null).collect();
-        for ((name, value), place) in names.iter().zip(&written.content).zip(&places) {
+        for ((name, value), place) in names.iter().zip(written).zip(&places) {
             let column = targets[*place];
             row[*place] = match &name.0[1..] {
                 [] => sequence::inserted_value(binder, value, collection, column)?,
@@ -134,7 +149,37 @@ pub(super) fn inserted_parts(
         }
         rows.push(row);
     }
-    Ok(Some((targets, rows)))
+    let types: Vec<DataType> = targets
+        .iter()
+        .map(|at| collection.columns[*at].data_type)
+        .collect();
+    let source = match input {
+        Some(input) => computed_row(binder, input, rows.swap_remove(0), &types)?,
+        None => Source::Rows(rows),
+    };
+    Ok(Some((targets, source)))
+}
+
+/// The source of an `INSERT` that computes `row` for each row of `input`. Literals take the types of their columns.
+pub(super) fn computed_row(
+    binder: &mut Binder<'_>,
+    input: Rel,
+    row: Vec<Expr>,
+    types: &[DataType],
+) -> Result<Source> {
+    let mut expressions = Vec::with_capacity(row.len());
+    for (at, e) in row.into_iter().enumerate() {
+        let e = match types.get(at).filter(|_| e.is_unknown()) {
+            Some(to) => binder.coerce(e, *to)?,
+            None => binder.resolve_unknown(e)?,
+        };
+        expressions.push((binder.column_id(), e));
+    }
+    let input = Box::new(input);
+    Ok(Source::Query(Box::new(Query::of(Rel::Project {
+        input,
+        expressions,
+    }))))
 }
 
 /// The value of a column in which the part that `steps` name is `value`.

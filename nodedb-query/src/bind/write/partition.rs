@@ -30,6 +30,7 @@ use nodedb_types::{Collection, CollectionId, DataType, Failure, Result, Value};
 
 use super::check_query::{self, Conditions};
 use super::conflict::{Action, Conflict};
+use super::returning::PARTITION_OID;
 use super::{WriteKind, WriteTemplate, instantiate, trigger, with_generated};
 use crate::bind::partition::{self, relation_over};
 use crate::bind::state::Statement;
@@ -103,9 +104,13 @@ impl Destination<'_> {
                 .map_or_else(|| self.position(*at), |at| Ok(self.scan.columns.len() + at))
                 .map(OutputColumn::Column)
         };
+        let oid = Expr::Constant(
+            nodedb_expr::oid::table_oid(&self.scan.collection).into(),
+            DataType::Int8,
+        );
         Ok(Arc::new(Returning {
             output: of_root.output.iter().map(column).collect::<Result<_>>()?,
-            projection: of_root.projection.clone(),
+            projection: Arc::new(of_root.projection.with_value(PARTITION_OID, &oid)),
             calls: of_root.calls.clone(),
         }))
     }
@@ -172,7 +177,7 @@ impl Destination<'_> {
 
 impl WriteKind {
     /// The columns that it sets in existing rows.
-    fn assigned(&self) -> Vec<usize> {
+    pub(super) fn assigned(&self) -> Vec<usize> {
         match self {
             WriteKind::Rows { conflict, .. } | WriteKind::Query { conflict, .. } => {
                 conflict.assigned()
@@ -425,20 +430,10 @@ fn leaf_conflict(
         });
         own.indexes = same.collect::<Result<_>>()?;
     }
-    if let Action::Update {
-        assignments,
-        columns,
-        ..
-    } = &mut own.action
-    {
-        *assignments = to.assignments(assignments)?;
-        if assignments.iter().any(|(at, _)| table.is_key(*at)) {
-            return Err(Failure::unsupported(
-                "changing the primary key in ON CONFLICT DO UPDATE",
-            ));
-        }
-        let proposed = shared_ids(statement, to.leaf, &columns[to.root.columns.len()..]);
-        *columns = [&to.scan.columns[..], &proposed].concat();
+    if let Action::Update { update, .. } = &mut own.action {
+        update.assignments = to.assignments(&update.assignments)?;
+        let proposed = shared_ids(statement, to.leaf, &update.columns[to.root.columns.len()..]);
+        update.columns = [&to.scan.columns[..], &proposed].concat();
     }
     Ok(own)
 }

@@ -1,94 +1,163 @@
 //! RETURNING: columns of the written row, and of what it was joined with.
+//!
+//! The write itself computes most lists. For one with a subquery or a volatile call, the write is a part of its statement
+//! that returns the columns, and a query computes the list from them ([`LateReturning`]).
 
 use std::sync::Arc;
 
 use nodedb_bridge::plan::OutputColumn;
 use nodedb_expr::catalog::ResultColumn;
+use nodedb_expr::expr::Expr;
 use nodedb_expr::expr::compiled::positioned;
-use nodedb_expr::rel::{ColumnId, Scan};
+use nodedb_expr::rel::{ColumnId, Rel, Scan, SortKey};
 use nodedb_planner::plan::{Projection, Returning};
-use nodedb_types::{DataType, Failure, Result};
+use nodedb_planner::relational::row_number;
+use nodedb_types::{DataType, Failure, Result, Value};
 use sqlparser::ast;
 
-use crate::bind::name::Scope;
+use super::BoundWrite;
+use crate::bind::name::{NamedColumn, Scope};
+use crate::bind::system_column::XMAX;
 use crate::bind::{Binder, registry};
 
+/// The input position that stands for `tableoid` in the list of a partitioned table. Each leaf puts its OID there.
+pub(super) const PARTITION_OID: u32 = u32::MAX;
+
+type Columns = Vec<(ColumnId, DataType)>;
+
+/// A `RETURNING` list that a query computes after the write.
+pub(in crate::bind) struct LateReturning {
+    /// The columns that the write returns.
+    read: Vec<ColumnId>,
+    list: Vec<(String, Expr)>,
+}
+
+impl LateReturning {
+    /// Makes `write` a part of the statement, and returns the query that computes the list in the order of its rows.
+    pub fn after(self, binder: &mut Binder<'_>, write: BoundWrite) -> Result<BoundWrite> {
+        let command = write.0;
+        let index = binder.add_counted_part(write);
+        let mut input = binder.rows_of_part("written rows", index)?.rel;
+        if let Rel::Virtual { columns, .. } = &mut input {
+            columns.splice(..self.read.len(), self.read);
+        }
+        let number = binder.column_id();
+        let numbered = Rel::Window {
+            input: Box::new(input),
+            calls: vec![(number, row_number(Vec::new(), Vec::new()))],
+        };
+        let order = SortKey {
+            expr: Expr::column(number, DataType::Int8),
+            descending: false,
+            nulls_first: false,
+        };
+        let query = binder.finish_select(numbered, self.list, vec![order], false, None)?;
+        let (template, columns) = binder.read_template(query)?;
+        Ok((command, template, columns))
+    }
+}
+
 impl Binder<'_> {
+    /// Binds a `RETURNING` list. `is_upsert` says that the statement has `ON CONFLICT DO UPDATE`.
     #[allow(clippy::type_complexity)]
     pub(super) fn returning(
         &mut self,
         items: Option<&[ast::SelectItem]>,
-        scope: Scope,
+        mut scope: Scope,
         scan: &Scan,
+        is_upsert: bool,
     ) -> Result<(Option<Arc<Returning>>, Vec<ResultColumn>)> {
         let Some(items) = items else {
             return Ok((None, Vec::new()));
         };
-        let joined = self.joined_columns(&scope);
-        self.levels.scopes.push(scope);
-        let list = self.select_list(items);
-        self.levels.scopes.pop();
-        let mut output: Vec<usize> = Vec::new();
-        let mut columns = Vec::new();
-        let mut expressions = Vec::new();
-        let list = list?;
-        let has_calls = list.iter().any(|(_, e)| e.calls_routine());
-        let mut read = Vec::new();
-        for (name, e) in list {
-            let e = registry::as_name(self, e)?;
-            let new = e
-                .columns()
-                .into_iter()
-                .filter(|column| !read.contains(column));
-            read.extend(new.collect::<Vec<_>>());
-            if e.has_subquery() || e.is_volatile() && !has_calls {
-                return Err(Failure::unsupported(
-                    "a subquery or volatile function in RETURNING",
-                ));
-            }
-            if read
-                .iter()
-                .any(|(id, _)| scan.row_identity().any(|(own, _)| own == *id))
-            {
-                return Err(Failure::unsupported("ctid or tableoid in RETURNING"));
-            }
-            let mut searches = self.statement.extras.values().flatten();
-            if let Some(search) = searches.find(|x| read.iter().any(|(id, _)| *id == x.column)) {
-                let name = search.function.name;
-                return Err(Failure::unsupported(format!("{name} in RETURNING")));
-            }
-            columns.push(ResultColumn {
-                name,
-                data_type: e.data_type(),
-                shown_as: None,
-                source: Default::default(),
-            });
-            expressions.push(positioned(e, &mut |id| {
-                // Columns of what it is joined with are read behind the row.
-                let column = scan.position(id).or_else(|| {
-                    let at = joined.iter().position(|(other, _)| *other == id)?;
-                    Some(scan.columns.len() + at)
-                })?;
-                Some(output.iter().position(|c| *c == column).unwrap_or_else(|| {
-                    output.push(column);
-                    output.len() - 1
-                }))
-            })?);
+        let mut joined = self.joined_columns(&scope);
+        if let Some(target) = scope
+            .relations
+            .first_mut()
+            .filter(|own| own.scan.is_some() && own.document.is_none())
+        {
+            let existed = self.column_id();
+            joined.extend(is_upsert.then_some((existed, DataType::Int8)));
+            target.system.push(self.xmax(is_upsert.then_some(existed))?);
         }
-        let projection = Projection::new(columns.clone(), expressions);
-        let (projection, calls) = match has_calls {
-            true => (
-                Projection::of_input(read.iter().map(|(_, t)| *t)),
-                Some(projection),
-            ),
-            false => (projection, None),
+        self.levels.scopes.push(scope);
+        let written = self.select_list(items);
+        self.levels.scopes.pop();
+        let mut list = Vec::new();
+        for (name, e) in written? {
+            list.push((
+                name,
+                registry::as_name(self, e)?.replace(&|part| has_no_row(part, scan)),
+            ));
+        }
+        let read = self.returned_columns(&list, scan)?;
+        let has_calls = list.iter().any(|(_, e)| e.calls_routine());
+        let reads_partition = read.iter().any(|(id, _)| is_partition_oid(*id, scan));
+        let is_late = |(_, e): &(String, Expr)| {
+            e.has_subquery()
+                || if has_calls {
+                    reads_partition
+                } else {
+                    e.is_volatile()
+                }
         };
-        let returning = Returning {
-            output: output.into_iter().map(OutputColumn::Column).collect(),
-            projection: Arc::new(projection),
-            calls,
-        };
-        Ok((Some(Arc::new(returning)), columns))
+        if !list.iter().any(is_late) {
+            return projected(list, has_calls.then_some(&read), scan, &joined);
+        }
+        let columns = read
+            .iter()
+            .map(|(id, data_type)| Expr::column(*id, *data_type));
+        // A part returns at least one column.
+        let columns = columns
+            .chain([Expr::bool(true)])
+            .map(|e| (String::new(), e))
+            .collect();
+        let read = read.into_iter().map(|(id, _)| id).collect();
+        self.statement.effects.returned_later = Some(LateReturning { read, list });
+        projected(columns, None, scan, &joined)
+    }
+
+    /// The system column `xmax` of a written row. It is 0, unless the column `existed` says that an upsert has updated the row.
+    fn xmax(&mut self, existed: Option<ColumnId>) -> Result<NamedColumn> {
+        let value = existed.map_or(Expr::Constant(Value::Int8(0), DataType::Int8), |id| {
+            Expr::column(id, DataType::Int8)
+        });
+        let (id, data_type) = (self.column_id(), value.data_type());
+        self.statement.columns.merged_values.insert(id, value);
+        Ok(NamedColumn {
+            name: XMAX.to_owned(),
+            id,
+            data_type,
+        })
+    }
+
+    /// The columns that a list reads, in the order of their first use. Fails with 0A000 for those that a write lacks.
+    fn returned_columns(&self, list: &[(String, Expr)], scan: &Scan) -> Result<Columns> {
+        let mut read = Columns::new();
+        for (_, e) in list {
+            let mut own = e.columns();
+            e.visit(&mut |part| {
+                if let Expr::Subquery(subquery) = part {
+                    own.extend(subquery.rel.outer_columns());
+                }
+            });
+            for column in own {
+                if !read.iter().any(|(id, _)| *id == column.0) {
+                    read.push(column);
+                }
+            }
+        }
+        if read.iter().any(|(id, _)| scan.identity.contains(id)) {
+            return Err(Failure::unsupported("ctid in RETURNING"));
+        }
+        let mut searches = self.statement.extras.values().flatten();
+        match searches.find(|x| read.iter().any(|(id, _)| *id == x.column)) {
+            Some(search) => Err(Failure::unsupported(format!(
+                "{} in RETURNING",
+                search.function.name
+            ))),
+            None => Ok(read),
+        }
     }
 
     /// Returns the columns of the relations that a write's target is joined with. The target is the first relation in
@@ -98,4 +167,65 @@ impl Binder<'_> {
         let columns = columns.filter(|c| !self.statement.columns.merged_values.contains_key(&c.id));
         columns.map(|c| (c.id, c.data_type)).collect()
     }
+}
+
+fn is_partition_oid(id: ColumnId, scan: &Scan) -> bool {
+    scan.partitions.as_ref().is_some_and(|tree| tree.oid == id)
+}
+
+/// Answers the test by which `tableoid` finds out whether an outer join has found a row. A written row is always there.
+fn has_no_row(test: &Expr, scan: &Scan) -> Option<Expr> {
+    let Expr::IsNull(position) = test else {
+        return None;
+    };
+    let is_ctid = matches!(&**position, Expr::Call { function, arguments, .. }
+        if std::ptr::eq(*function, &nodedb_expr::function::registry::TID_OF_ROW) && arguments[0].as_column() == Some(scan.identity[0]));
+    is_ctid.then(|| Expr::bool(false))
+}
+
+/// Plans a list that the write computes. If it calls routines, `called_with` has the columns that it reads.
+#[allow(clippy::type_complexity)]
+fn projected(
+    list: Vec<(String, Expr)>,
+    called_with: Option<&Columns>,
+    scan: &Scan,
+    joined: &Columns,
+) -> Result<(Option<Arc<Returning>>, Vec<ResultColumn>)> {
+    let (mut output, mut columns, mut expressions) = (Vec::<usize>::new(), Vec::new(), Vec::new());
+    for (name, e) in list {
+        columns.push(ResultColumn {
+            name,
+            data_type: e.data_type(),
+            shown_as: None,
+            source: Default::default(),
+        });
+        expressions.push(positioned(e, &mut |id| {
+            if is_partition_oid(id, scan) {
+                return Some(PARTITION_OID as usize);
+            }
+            // Columns of what it is joined with are read behind the row.
+            let column = scan.position(id).or_else(|| {
+                let at = joined.iter().position(|(other, _)| *other == id)?;
+                Some(scan.columns.len() + at)
+            })?;
+            Some(output.iter().position(|c| *c == column).unwrap_or_else(|| {
+                output.push(column);
+                output.len() - 1
+            }))
+        })?);
+    }
+    let projection = Projection::new(columns.clone(), expressions);
+    let (projection, calls) = match called_with {
+        Some(read) => (
+            Projection::of_input(read.iter().map(|(_, t)| *t)),
+            Some(projection),
+        ),
+        None => (projection, None),
+    };
+    let returning = Returning {
+        output: output.into_iter().map(OutputColumn::Column).collect(),
+        projection: Arc::new(projection),
+        calls,
+    };
+    Ok((Some(Arc::new(returning)), columns))
 }

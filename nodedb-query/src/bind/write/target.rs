@@ -693,6 +693,7 @@ fn single_table(select: &ast::Select) -> Option<(&ast::ObjectName, Option<&ast::
                         alias,
                         args: None,
                         version: None,
+                        sample: None,
                         ..
                     },
                 joins,

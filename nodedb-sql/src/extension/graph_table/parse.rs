@@ -3,7 +3,6 @@
 //! The tokenizer knows no arrows of patterns: it cuts `<-` into two tokens and keeps `->*` as one. So the characters of
 //! neighbouring operators are joined again and compared as text.
 
-
 use sqlparser::ast::{Expr, SelectItem, SelectItemQualifiedWildcardKind, Value};
 use sqlparser::parser::{Parser, ParserError};
 use sqlparser::tokenizer::Token;
@@ -13,7 +12,6 @@ use super::{
 };
 use crate::extension;
 use crate::grammar::{Grammar, ParseResult, for_hook, is, is_any, unsupported};
-
 
 /// Parses the argument of `GRAPH_TABLE`. Returns `None` if the parser is not at the start of such an argument.
 pub(crate) fn argument(parser: &mut Parser) -> Option<Result<Expr, ParserError>> {
@@ -34,7 +32,7 @@ pub(crate) fn argument(parser: &mut Parser) -> Option<Result<Expr, ParserError>>
 fn graph_table(parser: &mut Parser) -> ParseResult<GraphTable> {
     let graph = parser.qualified_name()?;
     let system_time = parser.after("for system_time", crate::temporal::system_time)?;
-parser.need("match")?;
+    parser.need("match")?;
     parser.refuse(&["different edges", "repeatable elements"], " in MATCH")?;
     let paths = parser.list(path)?;
     parser.refuse(&["keep"], " in MATCH")?;

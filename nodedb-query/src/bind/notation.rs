@@ -1,0 +1,73 @@
+//! `f(t)` and `t.f` are interchangeable: a field can be written as a call, and a call on a whole row as a field.
+//!
+//! The other meaning is tried only after the usual one has failed. A stored definition must use the usual notation,
+//! because a new column or function could change its meaning.
+
+use nodedb_expr::expr::Expr;
+use nodedb_expr::name::schema_and_name;
+use nodedb_types::{Failure, Result, SqlState};
+use sqlparser::ast::helpers::attached_token::AttachedToken;
+use sqlparser::ast::{self, Ident};
+
+use super::Binder;
+use super::name::fold_case;
+
+fn is_allowed(binder: &Binder<'_>) -> bool {
+    !binder.definition.is_resolving() && !binder.definition.is_row_expression()
+}
+
+/// Binds `f(t)` as the field `f` of the row `t`. Returns `failure`, the error of the call, if there is no such field.
+pub(super) fn field_by_call(
+    binder: &mut Binder<'_>,
+    call: &ast::Function,
+    failure: Failure,
+) -> Result<Expr> {
+    let is_plain = call.over.is_none() && call.filter.is_none() && is_allowed(binder);
+    if failure.code() == SqlState::UndefinedFunction
+        && is_plain
+        && let Ok((None, name, _)) = schema_and_name(&call.name)
+        && let Ok(arguments) = binder.plain_arguments(call)
+        && let [
+            row @ (ast::Expr::Identifier(_)
+            | ast::Expr::CompoundIdentifier(_)
+            | ast::Expr::QualifiedWildcard(..)),
+        ] = arguments[..]
+        && let Ok(field) = binder
+            .expr(row)
+            .and_then(|row| binder.row_field(row, &name))
+    {
+        return Ok(field);
+    }
+    Err(failure)
+}
+
+/// Binds `t.f` as the call `f(t.*)`. Returns `failure`, the error of the column, if no such function takes the row.
+pub(super) fn call_by_field(
+    binder: &mut Binder<'_>,
+    parts: &[Ident],
+    failure: Failure,
+) -> Result<Expr> {
+    let [relation @ .., name] = parts else {
+        return Err(failure);
+    };
+    if failure.code() != SqlState::UndefinedColumn || relation.is_empty() || !is_allowed(binder) {
+        return Err(failure);
+    }
+    // Most built-in functions are left out, so that a misspelt column such as `t.count` or `t.name` stays an error.
+    let makes_json = matches!(
+        fold_case(name).as_str(),
+        "row_to_json" | "to_json" | "to_jsonb"
+    );
+    if !makes_json && binder.routines_called(&name.clone().into())?.is_empty() {
+        return Err(failure);
+    }
+    let row = ast::Expr::QualifiedWildcard(relation.to_vec().into(), AttachedToken::empty());
+    let mut call = nodedb_sql::query::call(&name.value, name.span, std::iter::once(row));
+    if let ast::Expr::Function(function) = &mut call {
+        function.name = name.clone().into();
+    }
+    binder.expr(&call).map_err(|own| match own.code() {
+        SqlState::UndefinedFunction => failure,
+        _ => own,
+    })
+}

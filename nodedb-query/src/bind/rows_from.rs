@@ -1,0 +1,130 @@
+//! `ROWS FROM`, and the calls in `FROM` that have a syntax of their own.
+
+use nodedb_expr::expr::Expr;
+use nodedb_expr::function::compare::CompareOp;
+use nodedb_expr::rel::{JoinKind, Rel, SortKey};
+use nodedb_sql::extension::clauses::{RowsFrom, TableCall};
+use nodedb_types::{DataType, Failure, Result, Value};
+use sqlparser::ast;
+
+use super::Binder;
+use super::from::named;
+use super::name::{NamedColumn, NamedRelation, fold_case};
+use super::select::output_name;
+use super::set::no_columns;
+
+/// Binds a call in `FROM`.
+pub(super) fn call(binder: &mut Binder<'_>, call: &TableCall<'_>) -> Result<(Rel, NamedRelation)> {
+    match call.special() {
+        Some(value) => single_value(binder, value, call),
+        None => binder.table_function(call.name, call.arguments, call.with_ordinality, call.alias),
+    }
+}
+
+/// The one row of an expression such as `CAST(…)` or `current_date`.
+fn single_value(
+    binder: &mut Binder<'_>,
+    written: &ast::Expr,
+    call: &TableCall<'_>,
+) -> Result<(Rel, NamedRelation)> {
+    let value = binder.beside(written)?;
+    let name = call
+        .alias
+        .map_or_else(|| output_name(written), |alias| fold_case(&alias.name));
+    let mut values = vec![(name.clone(), binder.resolve_unknown(value)?)];
+    if call.with_ordinality {
+        values.push((
+            "ordinality".to_owned(),
+            Expr::Constant(Value::Int8(1), DataType::Int8),
+        ));
+    }
+    let (mut columns, mut expressions) = (Vec::new(), Vec::new());
+    for (name, e) in values {
+        let (id, data_type) = (binder.column_id(), e.data_type());
+        columns.push(NamedColumn {
+            name,
+            id,
+            data_type,
+        });
+        expressions.push((id, e));
+    }
+    let input = Box::new(no_columns());
+    Ok((
+        Rel::Project { input, expressions },
+        named(name, columns, call.alias)?,
+    ))
+}
+
+/// Binds `ROWS FROM` as a full join of its calls on the numbers of their rows.
+pub(super) fn bind(binder: &mut Binder<'_>, rows: &RowsFrom<'_>) -> Result<(Rel, NamedRelation)> {
+    if let [only @ TableCall { alias: None, .. }] = &rows.calls[..] {
+        return call(
+            binder,
+            &TableCall {
+                with_ordinality: rows.with_ordinality,
+                alias: rows.alias,
+                ..*only
+            },
+        );
+    }
+    let mut all: Option<(Rel, Expr)> = None;
+    let (mut columns, mut name) = (Vec::new(), None);
+    for own in &rows.calls {
+        let (right, mut relation) = call(
+            binder,
+            &TableCall {
+                with_ordinality: true,
+                ..*own
+            },
+        )?;
+        let number = relation
+            .columns
+            .pop()
+            .ok_or_else(|| Failure::internal("rows without numbers"))?;
+        let number = Expr::column(number.id, number.data_type);
+        columns.append(&mut relation.columns);
+        name.get_or_insert(relation.name);
+        all = Some(match all {
+            None => (right, number),
+            Some((left, before)) => {
+                let on = Expr::Compare(
+                    CompareOp::Eq,
+                    Box::new(before.clone()),
+                    Box::new(number.clone()),
+                );
+                let joined = Rel::Join {
+                    kind: JoinKind::Full,
+                    left: Box::new(left),
+                    right: Box::new(right),
+                    on,
+                };
+                (joined, Expr::Coalesce(vec![before, number], DataType::Int8))
+            }
+        });
+    }
+    let (joined, number) = all.ok_or_else(|| Failure::internal("ROWS FROM without a call"))?;
+    let (id, data_type) = (binder.column_id(), DataType::Int8);
+    let kept = columns
+        .iter()
+        .map(|own| (own.id, Expr::column(own.id, own.data_type)));
+    let expressions = kept.chain([(id, number)]).collect();
+    let rel = Rel::Sort {
+        input: Box::new(Rel::Project {
+            input: Box::new(joined),
+            expressions,
+        }),
+        keys: vec![SortKey {
+            expr: Expr::column(id, data_type),
+            descending: false,
+            nulls_first: false,
+        }],
+    };
+    if rows.with_ordinality {
+        columns.push(NamedColumn {
+            name: "ordinality".to_owned(),
+            id,
+            data_type,
+        });
+    }
+    Ok((rel, named(name.unwrap_or_default(), columns, rows.alias)?))
+}
