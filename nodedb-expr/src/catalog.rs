@@ -28,10 +28,10 @@ use crate::extension::Extension;
 use crate::property_graph::PropertyGraph;
 use crate::routine::Routine;
 use crate::statistics::ScanStatistics;
-use crate::user_type::UserType;
+use crate::user_type::{Declared, UserType};
 
 pub use cache::CatalogCache;
-pub use nodedb_types::datatype::{CatalogType, Registry};
+pub use nodedb_types::datatype::Registry;
 pub use nodedb_types::name::similar;
 
 /// A snapshot of the catalog.
@@ -473,10 +473,41 @@ pub trait VirtualTable: Send + Sync {
 pub struct ResultColumn {
     pub name: String,
     pub data_type: DataType,
-    /// The type to report to PostgreSQL clients instead of `data_type`, if any. For example, an `oid` column is computed as
-    /// a `bigint` but reported as `oid`.
-    pub shown_as: Option<CatalogType>,
+    /// The declared type, if that is not `data_type`. It can be a domain, and it can have another modifier: `1.5` is computed
+    /// as a `numeric(2,1)`, and a column of `timestamp(3)` as a `timestamp`.
+    pub shown_as: Option<Declared>,
     pub source: ColumnSource,
+}
+
+impl ResultColumn {
+    /// Creates a column whose values are computed as `data_type`.
+    pub fn new(name: String, data_type: DataType, declared: Declared) -> ResultColumn {
+        ResultColumn {
+            name,
+            data_type,
+            shown_as: Some(declared).filter(|own| *own != data_type.into()),
+            source: ColumnSource::default(),
+        }
+    }
+
+    /// The type of the column with its modifier and its domain, as SQL sees it.
+    pub fn declared(&self) -> Declared {
+        self.shown_as.unwrap_or(self.data_type.into())
+    }
+
+    /// The type that a table or a view gets for this column. It keeps the length of a `char(n)`, which its blanks depend
+    /// on, and the dimensions of a vector.
+    pub fn stored_type(&self) -> Declared {
+        let declared = self.declared().stored();
+        let own = self.data_type.element_or_self();
+        match matches!(own, DataType::Char(_)) || own.is_dense_vector() {
+            true => Declared {
+                data_type: self.data_type,
+                ..declared
+            },
+            false => declared,
+        }
+    }
 }
 
 /// The table column that a result column comes from: the table's OID and the column's number, or zeros if there is none.
@@ -549,7 +580,6 @@ pub fn is_ordering_class(name: &str) -> bool {
         .find_map(|variant| name.strip_suffix(variant))
         .unwrap_or(name);
     ["array", "enum", "record", "range", "multirange"].contains(&of)
-        || CatalogType::named(of).is_some()
         || nodedb_types::datatype::TYPES
             .iter()
             .any(|known| known.catalog_name == of)

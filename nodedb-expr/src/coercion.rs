@@ -5,13 +5,16 @@
 //! print the digits that PostgreSQL prints.
 
 use nodedb_types::datatype::table::bit::{BIT, VARBIT, is_bit_string};
+use nodedb_types::datatype::table::identifier::{OID, REGCLASS, is_identifier};
 use nodedb_types::datatype::table::json::JSON;
+use nodedb_types::datatype::table::numbers;
 use nodedb_types::datatype::table::sparsevec::SPARSEVEC;
+use nodedb_types::datatype::table::string::{NAME, VARCHAR};
 use nodedb_types::datatype::{Cast, RowType};
 use nodedb_types::value::Element;
 use nodedb_types::{DataType, Failure, Result, SqlState};
 
-/// Returns the type without its modifiers: length, precision, dimension or subtype.
+/// Returns the type that decides which casts and overloads apply. It has no modifier, and it is `text` for all string types.
 pub fn plain(data_type: DataType) -> DataType {
     match data_type {
         DataType::Numeric(_) => DataType::Numeric(None),
@@ -30,6 +33,15 @@ pub fn plain(data_type: DataType) -> DataType {
             other => other,
         }),
         other => other.unrounded(),
+    }
+}
+
+/// Returns the type that values have as the elements of a new array. Only `char(n)` keeps its modifier, because its blanks
+/// depend on it.
+pub fn in_array(data_type: DataType) -> DataType {
+    match data_type.element_or_self() {
+        DataType::Char(_) => data_type,
+        _ => data_type.without_modifier(),
     }
 }
 
@@ -75,8 +87,15 @@ pub fn casts_implicitly(from: DataType, to: DataType) -> bool {
     if let (Some(a), Some(b)) = (time_rank(from), time_rank(to)) {
         return a <= b;
     }
-    if let (DataType::Array(from), DataType::Array(to)) = (from, to) {
+    if let (DataType::Array(from), DataType::Array(to)) = (as_array(from), to) {
         return casts_implicitly(from.into(), to.into());
+    }
+    // Functions of the catalog take an OID as a bigint.
+    if is_identifier(from) && (is_identifier(to) || to == DataType::Int8)
+        || is_integer(from) && is_identifier(to)
+        || (from, to) == (DataType::Text(None), REGCLASS)
+    {
+        return true;
     }
     if let (DataType::Record(from), DataType::Record(to)) = (from, to) {
         // A table's row type has another version after ALTER TABLE.
@@ -86,12 +105,17 @@ pub fn casts_implicitly(from: DataType, to: DataType) -> bool {
         || Cast::find(from, to).is_some_and(|cast| cast.is_implicit)
 }
 
+/// Returns the array type that an `int2vector` or an `oidvector` stands for. Other types are unchanged.
+fn as_array(data_type: DataType) -> DataType {
+    numbers::array_type(data_type).unwrap_or(data_type)
+}
+
 /// Whether a cast between integer, numeric or text types preserves every value. Such a cast is cheap and cannot fail.
-pub(crate) fn is_lossless(from: DataType, to: DataType) -> bool {
+pub fn is_lossless(from: DataType, to: DataType) -> bool {
     use DataType::{Char, Int2, Int4, Int8, Text};
     matches!(
         (from, to),
-        (Int2, Int4) | (Int2 | Int4, Int8) | (Text(_) | Char(_), Text(None))
+        (Int2, Int4) | (Int2 | Int4, Int8) | (Text(_) | Char(_), Text(None) | VARCHAR)
     ) || is_widening(from, to)
 }
 
@@ -139,6 +163,12 @@ pub fn comparison_type(left: DataType, right: DataType) -> Option<DataType> {
     }
     if let (Some(a), Some(b)) = (time_rank(left), time_rank(right)) {
         return Some(if a > b { left } else { right });
+    }
+    match (is_identifier(left), is_identifier(right)) {
+        (true, true) => return Some(OID),
+        (true, false) if is_integer(right) => return Some(left),
+        (false, true) if is_integer(left) => return Some(right),
+        _ => {}
     }
     if is_bit_string(left) && is_bit_string(right) && plain(left) != plain(right) {
         return Some(VARBIT);
@@ -190,7 +220,8 @@ pub fn common_type(
         common = Some(match common {
             None => data_type,
             Some(have) if have == data_type => have,
-            Some(have) if plain(have) == plain(data_type) => plain(have),
+            Some(have) if plain(have) == plain(data_type) => common_kind(have, data_type),
+            Some(have) if is_integer(have) && is_identifier(data_type) => data_type,
             Some(have)
                 if let Some(any) = any_rows(have, data_type)
                     && unifies(data_type, have) =>
@@ -215,6 +246,21 @@ pub fn common_type(
     Ok(common.unwrap_or(DataType::Text(None)))
 }
 
+/// Returns the common type of two types that differ only in their modifiers, or that are both string types. As in
+/// PostgreSQL, the first one wins, unless only the second can be converted to it implicitly.
+fn common_kind(first: DataType, second: DataType) -> DataType {
+    let second = second.element_or_self().without_modifier();
+    first
+        .without_modifier()
+        .map_element(|first| match (first, second) {
+            _ if first == second => first,
+            (VARCHAR, NAME) => NAME,
+            (VARCHAR | NAME, _) => first,
+            // A `bpchar` would lose the trailing blanks of the other type's values.
+            _ => plain(first),
+        })
+}
+
 /// Whether an explicit `CAST` can convert a value of the type `from` to the type `to`.
 pub fn casts_explicitly(from: DataType, to: DataType) -> bool {
     let (from, to) = (plain(from), plain(to));
@@ -222,7 +268,7 @@ pub fn casts_explicitly(from: DataType, to: DataType) -> bool {
     if from == to || from == text || casts_on_assignment(from, to) {
         return true;
     }
-    if let (DataType::Array(from), DataType::Array(to)) = (from, to) {
+    if let (DataType::Array(from), DataType::Array(to)) = (as_array(from), to) {
         return casts_explicitly(from.into(), to.into());
     }
     matches!(
@@ -239,7 +285,7 @@ pub fn casts_explicitly(from: DataType, to: DataType) -> bool {
 /// Whether a value of the type `from` is cast automatically when it is assigned to a column of the type `to`.
 pub fn casts_on_assignment(from: DataType, to: DataType) -> bool {
     let (from, to) = (plain(from), plain(to));
-    if let (DataType::Array(from), DataType::Array(to)) = (from, to) {
+    if let (DataType::Array(from), DataType::Array(to)) = (as_array(from), to) {
         return casts_on_assignment(from.into(), to.into());
     }
     match (from, to) {
@@ -252,6 +298,7 @@ pub fn casts_on_assignment(from: DataType, to: DataType) -> bool {
         || (time_rank(from).is_some() && time_rank(to).is_some())
         || is_spatial_conversion(from, to)
         || to == DataType::Text(None)
+        || (is_identifier(from) && to == DataType::Int4)
         || Cast::find(from, to).is_some()
 }
 

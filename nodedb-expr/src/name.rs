@@ -1,7 +1,6 @@
 //! The names of objects as text: how they are read from a string and written in SQL.
 
 use nodedb_sql::name::lowered as fold_case;
-use nodedb_types::datatype::{CatalogType, TYPES};
 use nodedb_types::quote::quoted;
 use nodedb_types::{Failure, RelationName, Result, SqlState};
 use sqlparser::ast::{Ident, ObjectName, ObjectNamePart};
@@ -58,49 +57,35 @@ pub fn no_relation(text: &str) -> Failure {
     )
 }
 
-/// Parses a text such as `public."T"` into an optional schema and a name. Fails if the text is not a valid name.
+/// Parses a text such as `public."T"` into an optional schema and a name. A database qualifier is dropped, see
+/// [`check_database`]. Fails if the text is not a valid name.
 pub fn relation_name(text: &str) -> Result<(Option<String>, String)> {
     let mut parts = names_in(text, '.')
         .ok_or_else(|| Failure::new(SqlState::InvalidName, "invalid name syntax"))?;
     let name = parts.pop().unwrap_or_default();
     match parts.len() {
-        0 | 1 => Ok((parts.pop(), name)),
+        0..=2 => Ok((parts.pop(), name)),
         _ => Err(Failure::new(
+            SqlState::SyntaxError,
+            format!("improper relation name (too many dotted names): {text}"),
+        )),
+    }
+}
+
+/// Fails with 0A000 if a text such as `shop.public.t` begins with the name of another database than `own`.
+pub fn check_database(text: &str, own: &str) -> Result<()> {
+    match names_in(text, '.').as_deref() {
+        Some([database, _, _]) if database != own => Err(Failure::new(
             SqlState::FeatureNotSupported,
             format!("cross-database references are not implemented: \"{text}\""),
         )),
+        _ => Ok(()),
     }
 }
 
 /// A relation's name with its schema, as it has to be written in SQL.
 pub fn qualified(name: &RelationName) -> String {
     format!("{}.{}", quoted(name.schema()), quoted(name))
-}
-
-/// Returns all names of the built-in types, aliases included, each with the type's OID.
-pub fn type_names() -> Vec<(i64, String)> {
-    let spellings = |own: CatalogType| {
-        [own.name(), own.catalog_name()].map(|name| (own.oid().into(), name.to_owned()))
-    };
-    let own =
-        CatalogType::all().filter(|own| !matches!(own, CatalogType::Char | CatalogType::Chars));
-    let mut names: Vec<(i64, String)> = own.flat_map(spellings).collect();
-    for known in TYPES {
-        names.extend(
-            known
-                .names()
-                .map(|name| (known.oid.into(), name.to_owned())),
-        );
-        if let Some(array) = known.array {
-            names.push((array.oid.into(), array.catalog_name.to_owned()));
-            names.extend(
-                known
-                    .names()
-                    .map(|name| (array.oid.into(), format!("{name}[]"))),
-            );
-        }
-    }
-    names
 }
 
 /// Returns the identifiers of a dotted name such as `schema.table`.

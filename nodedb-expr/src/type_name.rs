@@ -1,14 +1,18 @@
 //! The built-in types that declarations and casts name.
 
+pub mod absent;
+
 use nodedb_sql::name::ident;
+use nodedb_types::datatype::table::identifier::REGCLASS;
+use nodedb_types::datatype::table::string::VARCHAR;
 use nodedb_types::datatype::table::{bit, json, time, timetz, tsquery, tsvector};
-use nodedb_types::datatype::{CatalogType, PRECISION_MAX, Registry};
+use nodedb_types::datatype::{Declared, PRECISION_MAX};
 use nodedb_types::geo::{SRID_MAX, SRID_WGS84, Subtype};
 use nodedb_types::value::Element;
 use nodedb_types::{DataType, Failure, Result, SqlState, limits};
 use sqlparser::ast;
 
-use crate::name::schema_and_name;
+use crate::name::{INFORMATION_SCHEMA, schema_and_name};
 
 /// Returns the array type for an element type. An array type is returned unchanged. Fails with 0A000 if arrays of the type
 /// are not supported.
@@ -49,7 +53,7 @@ pub fn data_type(declared: &ast::DataType) -> Result<DataType> {
         T::Numeric(size) | T::Decimal(size) | T::Dec(size) => numeric(size)?,
         T::Text => DataType::Text(None),
         T::Varchar(length) | T::CharacterVarying(length) | T::CharVarying(length) => {
-            DataType::Text(characters(length.as_ref())?)
+            characters(length.as_ref())?.map_or(VARCHAR, |n| DataType::Text(Some(n)))
         }
         T::Char(length) | T::Character(length) => {
             DataType::Char(characters(length.as_ref())?.unwrap_or(1))
@@ -76,7 +80,7 @@ pub fn data_type(declared: &ast::DataType) -> Result<DataType> {
         T::JSONB => DataType::Jsonb,
         T::TsVector => tsvector::TSVECTOR,
         T::TsQuery => tsquery::TSQUERY,
-        T::Regclass => DataType::Int8,
+        T::Regclass => REGCLASS,
         T::Trigger => nodedb_types::datatype::table::pseudo::TRIGGER,
         T::Array(ast::ArrayElemTypeDef::SquareBracket(element, _)) => {
             crate::type_name::array_type(match data_type(element)? {
@@ -87,6 +91,7 @@ pub fn data_type(declared: &ast::DataType) -> Result<DataType> {
                 element => element,
             })?
         }
+        _ if let Some(domain) = standard_domain(declared) => domain.data_type,
         T::Custom(name, modifiers) => return custom(name, modifiers),
         other => return Err(Failure::unsupported(format!("the type {other}"))),
     })
@@ -135,7 +140,17 @@ fn custom(name: &ast::ObjectName, modifiers: &[String]) -> Result<DataType> {
         }
         ("geometry", modifiers) => shape(modifiers, false)?,
         ("geography", modifiers) => shape(modifiers, true)?,
-        (name, []) if let Some(shown) = CatalogType::named(name) => shown.computed_as(),
+        ("varchar", [length]) => {
+            let length = length.parse().map_err(|_| bad_modifier("varchar"))?;
+            let length = ast::CharacterLength::IntegerLength { length, unit: None };
+            DataType::Text(characters(Some(&length))?)
+        }
+        ("numeric", [precision, scale @ ..]) if scale.len() <= 1 => {
+            let precision = precision.parse().map_err(|_| bad_modifier("numeric"))?;
+            let scale = scale.first().map_or(Ok(0), |scale| scale.parse());
+            let scale = scale.map_err(|_| bad_modifier("numeric"))?;
+            numeric(&ast::ExactNumberInfo::PrecisionAndScale(precision, scale))?
+        }
         ("nchar", []) => DataType::Char(1),
         ("nchar" | "bpchar", [length]) => {
             let length = length.parse().map_err(|_| bad_modifier("character"))?;
@@ -147,7 +162,7 @@ fn custom(name: &ast::ObjectName, modifiers: &[String]) -> Result<DataType> {
             let of = DataType::from_spelling(name).ok_or_else(|| bad_modifier(name))?;
             with_precision(of, Some(digits))
         }
-        ("money" | "xml" | "point" | "hstore", _) => {
+        (name, _) if name == "hstore" || absent::named(name).is_some() => {
             return Err(Failure::unsupported(format!("the type {name}")));
         }
         (name, [])
@@ -227,22 +242,13 @@ fn shape(modifiers: &[String], geography: bool) -> Result<DataType> {
     }
 }
 
-/// Recognizes PostgreSQL types that NodeDB stores as another type. Examples are `name`, `oid`, and `varchar`
-/// without a length. Returns `None` for all other types.
-pub fn catalog_type(declared: &ast::DataType) -> Option<CatalogType> {
-    use ast::DataType as T;
-    match declared {
-        T::Varchar(None) | T::CharacterVarying(None) | T::CharVarying(None) => {
-            Some(CatalogType::Varchar)
-        }
-        T::Regclass => Some(CatalogType::Registered(Registry::Relation)),
-        T::Array(ast::ArrayElemTypeDef::SquareBracket(element, _)) => {
-            catalog_type(element)?.array()
-        }
-        T::Custom(name, modifiers) if modifiers.is_empty() => {
-            let (schema, name, _) = schema_and_name(name).ok()?;
-            CatalogType::named(&name).filter(|_| schema.is_none_or(|schema| schema == "pg_catalog"))
-        }
+/// Returns the domain of `information_schema` that a type name means, if it means one.
+pub fn standard_domain(declared: &ast::DataType) -> Option<Declared> {
+    let ast::DataType::Custom(name, _) = declared else {
+        return None;
+    };
+    match schema_and_name(name).ok()? {
+        (Some(schema), name, _) if schema == INFORMATION_SCHEMA => Declared::standard(&name),
         _ => None,
     }
 }

@@ -14,6 +14,8 @@ use sqlparser::ast;
 
 use crate::type_name::{array_type, data_type};
 
+pub use nodedb_types::datatype::Declared;
+
 #[derive(Clone, PartialEq, Debug)]
 pub struct UserType {
     /// The id of the type. Types and collections use the same kind of id.
@@ -49,42 +51,6 @@ pub struct Domain {
     pub default: Option<String>,
     /// The domain's named CHECK constraints, which are conditions on `VALUE`.
     pub checks: Vec<Check>,
-}
-
-/// The result of resolving a type name: a data type, plus the domain's id if the name refers to a domain.
-#[derive(Clone, Copy, PartialEq, Debug)]
-pub struct Declared {
-    pub data_type: DataType,
-    /// The id of the domain, if the declaration names one. `data_type` is then the domain's base type.
-    pub domain: Option<CollectionId>,
-}
-
-impl From<DataType> for Declared {
-    fn from(data_type: DataType) -> Declared {
-        Declared {
-            data_type,
-            domain: None,
-        }
-    }
-}
-
-impl Declared {
-    /// Returns the data type, or fails with 0A000 if it is a domain. Use it where a domain's constraints would not be
-    /// checked. `place` names that use in the error message, such as "an array".
-    pub fn without_domain(self, place: &str) -> Result<DataType> {
-        match self.domain {
-            Some(_) => Err(Failure::unsupported(format!(
-                "a domain as the type of {place}"
-            ))),
-            None => Ok(self.data_type),
-        }
-    }
-
-    /// Returns the id of the user-defined type that the declaration names, directly or as the element type of an array.
-    pub fn object(self) -> Option<CollectionId> {
-        self.domain
-            .or_else(|| oid::object_of(self.data_type.user_oid()?))
-    }
 }
 
 impl Composite {
@@ -194,8 +160,17 @@ pub fn declared(
     let built_in = data_type(written);
     match written {
         ast::DataType::Array(ast::ArrayElemTypeDef::SquareBracket(element, _)) => {
-            match declared(element, find)?.without_domain("an array's elements")? {
-                element if element.needs_definition() => array_type(element).map(Declared::from),
+            match declared(element, find)? {
+                own if own.is_domain_array => Ok(own),
+                own if own.domain.is_some() => own.array().ok_or_else(|| {
+                    Failure::unsupported(format!(
+                        "an array of a domain over {}",
+                        own.data_type.name()
+                    ))
+                }),
+                own if own.data_type.needs_definition() => {
+                    array_type(own.data_type).map(Declared::from)
+                }
                 _ => built_in.map(Declared::from),
             }
         }
@@ -217,5 +192,7 @@ pub fn declared(
 pub fn is_built_in(name: &str) -> bool {
     let mut known = nodedb_types::datatype::TYPES.iter();
     let written = ast::DataType::Custom(nodedb_sql::name::ident(name).into(), Vec::new());
-    known.any(|known| known.names().any(|own| own == name)) || data_type(&written).is_ok()
+    known.any(|known| known.names().any(|own| own == name))
+        || crate::type_name::absent::named(name).is_some()
+        || data_type(&written).is_ok()
 }

@@ -44,6 +44,7 @@ use nodedb_expr::expr::fold::Given;
 use nodedb_expr::rel::{
     AggregateKind, ColumnId, Extra, Query, Rel, Scan, SortKey, hints, row_count,
 };
+use nodedb_types::datatype::table::string::VARCHAR;
 use nodedb_types::{DataType, Failure, Result, Value, key, vector};
 
 use crate::plan::relational::RelationalPlan;
@@ -567,7 +568,9 @@ pub(crate) fn bare_column(e: &Expr) -> Option<ColumnId> {
         Expr::Cast { operand, to, .. } => {
             let from = operand.data_type();
             // A length or a scale cuts or rounds, unless the values have it already.
-            let keeps = from == *to || nodedb_expr::coercion::plain(*to) == *to;
+            let keeps = from == *to
+                || nodedb_expr::coercion::plain(*to) == *to
+                || to.element_or_self() == VARCHAR;
             let widening = nodedb_expr::coercion::is_integer(from)
                 && (nodedb_expr::coercion::is_integer(*to)
                     || keeps && matches!(to, DataType::Numeric(_)))

@@ -23,7 +23,6 @@ mod tests;
 pub use bind::exclusion_index::{add_group_columns, sorted_range};
 pub use bind::partial_index::add_condition_columns;
 pub use bind::plpgsql;
-pub use bind::varchar::VARCHAR_PARAMETER;
 pub use bind::{
     Bound, NewRow, Reads, RowFilter, RowMaker, Trial, bind, check_definitions, check_policy,
     check_transform, is_default_volatile, literal_types, policy_condition, reads_of, rows_seen,

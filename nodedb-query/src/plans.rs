@@ -14,7 +14,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use nodedb_bridge::account::Charge;
-use nodedb_expr::catalog::{CatalogType, ResultColumn, SessionInfo};
+use nodedb_expr::catalog::{ResultColumn, SessionInfo};
 use nodedb_sql::parse::{Parsed, Statement};
 use nodedb_sql::statement::ExplainOptions;
 use nodedb_types::limits::{
@@ -219,15 +219,15 @@ impl Prepared {
         )
     }
 
-    /// Returns the type to report to clients for the statement parameter at index `at`, if it is a catalog type such as
-    /// `oid`. `None` means that the parameter's internal type is reported.
-    pub fn parameter_shown(&self, at: usize) -> Option<CatalogType> {
-        match &self.kind {
-            Kind::Bound(bound) | Kind::Explain { bound, .. } => {
-                bound.parameters_shown().get(at).copied().flatten()
-            }
+    /// Returns the OID of each parameter's type, as it is reported to clients.
+    pub fn parameter_oids(&self) -> Vec<u32> {
+        let domain = |at| match &self.kind {
+            Kind::Bound(bound) | Kind::Explain { bound, .. } => bound.parameter_domain(at),
             Kind::Utility => None,
-        }
+        };
+        let all = self.parameters.iter().enumerate();
+        all.map(|(at, of)| domain(at).unwrap_or_else(|| of.oid()))
+            .collect()
     }
 }
 

@@ -12,7 +12,7 @@ use std::sync::Arc;
 use crate::access::{Access, Policies};
 use crate::comment::Comments;
 use crate::datatype::row_type::{RowType, in_order};
-use crate::datatype::{CatalogType, oid};
+use crate::datatype::{Declared, oid};
 use crate::failure::{Failure, Object, Result};
 use crate::id::{CollectionId, IndexId, NamespaceId, SchemaVersion, StreamId};
 use crate::limits::COLUMNS_MAX;
@@ -99,9 +99,8 @@ pub struct Column {
     pub data_type: DataType,
     /// The domain that the column was declared with, if any. In that case `data_type` is the domain's base type.
     pub domain: Option<CollectionId>,
-    /// The type that clients see for this column, if it differs from the `data_type` that stores its values. For example,
-    /// `varchar` without a length is stored as `text`.
-    pub shown_as: Option<CatalogType>,
+    /// Whether the column is an array whose elements have the type `domain`.
+    pub is_domain_array: bool,
     pub not_null: bool,
     /// The column's default expression, as SQL. It is not sent to the data plane.
     pub default: Option<String>,
@@ -119,13 +118,38 @@ pub struct Column {
 }
 
 impl Column {
+    /// Creates a nullable column without a default, whose type may be a domain.
+    pub fn of_declared(name: impl Into<String>, declared: Declared) -> Column {
+        Column {
+            domain: declared.domain,
+            is_domain_array: declared.is_domain_array,
+            ..Column::new(name, declared.data_type)
+        }
+    }
+
+    /// The type of the column with its domain.
+    pub fn declared(&self) -> Declared {
+        Declared {
+            data_type: self.data_type,
+            domain: self.domain,
+            is_domain_array: self.is_domain_array,
+        }
+    }
+
+    /// Gives the column another type.
+    pub fn set_type(&mut self, declared: Declared) {
+        self.data_type = declared.data_type;
+        self.domain = declared.domain;
+        self.is_domain_array = declared.is_domain_array;
+    }
+
     /// Creates a nullable column without a default.
     pub fn new(name: impl Into<String>, data_type: DataType) -> Column {
         Column {
             name: name.into(),
             data_type,
             domain: None,
-            shown_as: None,
+            is_domain_array: false,
             not_null: false,
             default: None,
             identity: None,
@@ -444,13 +468,7 @@ impl Collection {
     /// Whether any visible column has an OID alias type such as `regclass`. Values of these types are stored as OIDs, but
     /// are written and read as object names.
     pub fn has_object_names(&self) -> bool {
-        let mut types = self.shown().filter_map(|(_, column)| column.shown_as);
-        types.any(|of| {
-            matches!(
-                of,
-                CatalogType::Registered(_) | CatalogType::AllRegistered(_)
-            )
-        })
+        self.shown().any(|(_, own)| own.data_type.needs_names())
     }
 
     /// Returns the position of the `expires_at TIMESTAMPTZ` column, which holds each row's expiry time in a key-value
@@ -741,6 +759,8 @@ pub struct View {
     /// The view's defining query, as SQL. Unqualified relation names in it refer to the schema `public`.
     pub query: String,
     pub columns: Vec<(String, DataType)>,
+    /// The columns whose type is a domain or an array of one.
+    pub domains: Vec<view::ColumnDomain>,
     /// The tables and views that the query reads, each with its column count at the time the view was defined. The counts
     /// keep `*` from including columns that were added later.
     pub reads: Vec<(RelationName, usize)>,

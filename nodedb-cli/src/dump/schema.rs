@@ -143,7 +143,7 @@ const COMMENTS: &str = "SELECT coalesce(i.indrelid, c.oid), CASE \
      WHEN 'v' THEN 'VIEW' WHEN 'm' THEN 'MATERIALIZED VIEW' \
      WHEN 'i' THEN 'INDEX' ELSE 'SEQUENCE' END \
      || ' ' || quote_ident(n.nspname) || '.' || quote_ident(c.relname) END AS what, d.description, \
-     c.relkind, c.oid, quote_ident(n.nspname) || '.' || quote_ident(c.relname) \
+     c.relkind::text, c.oid, quote_ident(n.nspname) || '.' || quote_ident(c.relname) \
      FROM pg_description d JOIN pg_class c ON c.oid = d.objoid \
      JOIN pg_namespace n ON n.oid = c.relnamespace AND c.relpersistence <> 't' \
      LEFT JOIN pg_attribute a ON a.attrelid = c.oid AND a.attnum = d.objsubid \

@@ -132,7 +132,10 @@ impl Snapshot {
         };
         let before_brackets = || literal.text.split(['(', '[']).next().and_then(stored_name);
         match literal.registry {
-            Registry::Role => None,
+            Registry::Role
+            | Registry::Operator
+            | Registry::OperatorSignature
+            | Registry::Collation => None,
             Registry::Relation => self.address_of_relation(stored_name(&literal.text)?),
             Registry::Type => {
                 let name = stored_name(&literal.text).filter(|name| self.user_type(name).is_some());

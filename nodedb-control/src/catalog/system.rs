@@ -29,7 +29,6 @@
 use std::sync::Arc;
 
 use nodedb_types::DatabaseId;
-use nodedb_types::datatype::CatalogType;
 use nodedb_types::schema::{
     Check, ColumnOrder, Identity, IndexState, Reference, ReferenceAction, ReferenceTiming, Stream,
     Unique,
@@ -296,8 +295,8 @@ pub fn collection_row(c: &Collection, database: DatabaseId) -> Result<Vec<Value>
             if let Some(domain) = column.domain {
                 json["domain"] = json!(domain.0);
             }
-            if let Some(shown) = column.shown_as {
-                json["shown_as"] = json!(shown.oid());
+            if column.is_domain_array {
+                json["domain_array"] = json!(true);
             }
             if column.is_generated {
                 json["generated"] = json!(true);
@@ -443,9 +442,7 @@ pub fn read_collection(row: &[Value]) -> Result<Collection> {
                     .get("domain")
                     .and_then(Json::as_u64)
                     .map(|id| CollectionId(id as u32)),
-                shown_as: column["shown_as"]
-                    .as_u64()
-                    .and_then(|oid| CatalogType::from_oid(oid as u32)),
+                is_domain_array: column["domain_array"] == true,
                 not_null: column
                     .get("not_null")
                     .and_then(Json::as_bool)

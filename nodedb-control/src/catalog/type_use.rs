@@ -100,8 +100,7 @@ pub fn named(catalog: &Snapshot, text: &str, is_query: bool) -> Vec<CollectionId
 }
 
 fn type_of(column: &Column) -> Option<CollectionId> {
-    let (data_type, domain) = (column.data_type, column.domain);
-    Declared { data_type, domain }.object()
+    column.declared().object()
 }
 
 /// A dependency on a type: the address of the dependent catalog object, and the id of the type.

@@ -363,12 +363,17 @@ fn deeper(depth: u8) -> Result<u8> {
     )
 }
 
-/// Wraps the expression `value` in an internal query so that it yields the value as `column` stores it. Without this, a
-/// `regclass` would be returned as its name.
+/// Wraps the expression `value` in an internal query so that its result has the encoding of `column`. Without this, a
+/// `regclass` would be returned with its name.
 pub(crate) fn as_stored(value: Sql, column: &nodedb_types::Column) -> Sql {
-    match column.shown_as {
-        Some(_) => nodedb_sql::sql!("CAST({} AS {})", value, Sql::data_type(&column.data_type)),
-        None => value,
+    match column.data_type.needs_names() {
+        true => {
+            let oids = column
+                .data_type
+                .map_element(|_| nodedb_types::datatype::table::identifier::OID);
+            nodedb_sql::sql!("CAST({} AS {})", value, Sql::data_type(&oids))
+        }
+        false => value,
     }
 }
 

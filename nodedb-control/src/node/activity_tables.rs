@@ -6,10 +6,14 @@
 use std::sync::Arc;
 
 use arrow::array::RecordBatch;
-use nodedb_expr::catalog::{CatalogType, Counted, Fields, ResultColumn, StateView, VirtualTable};
+use nodedb_expr::catalog::{Counted, Fields, ResultColumn, StateView, VirtualTable};
 use nodedb_expr::statistics::{ScanStatistics, TableStatistics};
 use nodedb_types::access::Authority;
 use nodedb_types::arrow_map::BatchBuilder;
+use nodedb_types::datatype::table::counter::XID;
+use nodedb_types::datatype::table::identifier::OID;
+use nodedb_types::datatype::table::network::INET;
+use nodedb_types::datatype::table::string::NAME;
 use nodedb_types::{Collection, DataType, Engine, Result, SessionId, Value};
 
 use super::activity::{Activity, Encryption, cut, now_us};
@@ -22,47 +26,45 @@ use crate::catalog::snapshot::{SessionCatalog, SessionTables};
 
 const TEXT: DataType = DataType::Text(None);
 const MOMENT: DataType = DataType::TimestampTz;
-const OID: (DataType, Option<CatalogType>) = (DataType::Int8, Some(CatalogType::Oid));
-const NAME: (DataType, Option<CatalogType>) = (TEXT, Some(CatalogType::Name));
 
-type Column = (&'static str, (DataType, Option<CatalogType>));
+type Column = (&'static str, DataType);
 
 /// Of `pg_stat_activity`, in PostgreSQL's order.
 const COLUMNS: [Column; 22] = [
     ("datid", OID),
     ("datname", NAME),
-    ("pid", (DataType::Int4, None)),
-    ("leader_pid", (DataType::Int4, None)),
+    ("pid", DataType::Int4),
+    ("leader_pid", DataType::Int4),
     ("usesysid", OID),
     ("usename", NAME),
-    ("application_name", (TEXT, None)),
-    ("client_addr", (TEXT, None)),
-    ("client_hostname", (TEXT, None)),
-    ("client_port", (DataType::Int4, None)),
-    ("backend_start", (MOMENT, None)),
-    ("xact_start", (MOMENT, None)),
-    ("query_start", (MOMENT, None)),
-    ("state_change", (MOMENT, None)),
-    ("wait_event_type", (TEXT, None)),
-    ("wait_event", (TEXT, None)),
-    ("state", (TEXT, None)),
-    ("backend_xid", (DataType::Int8, None)),
-    ("backend_xmin", (DataType::Int8, None)),
-    ("query_id", (DataType::Int8, None)),
-    ("query", (TEXT, None)),
-    ("backend_type", (TEXT, None)),
+    ("application_name", TEXT),
+    ("client_addr", INET),
+    ("client_hostname", TEXT),
+    ("client_port", DataType::Int4),
+    ("backend_start", MOMENT),
+    ("xact_start", MOMENT),
+    ("query_start", MOMENT),
+    ("state_change", MOMENT),
+    ("wait_event_type", TEXT),
+    ("wait_event", TEXT),
+    ("state", TEXT),
+    ("backend_xid", XID),
+    ("backend_xmin", XID),
+    ("query_id", DataType::Int8),
+    ("query", TEXT),
+    ("backend_type", TEXT),
 ];
 
 /// Of `pg_stat_ssl`, in PostgreSQL's order.
 const ENCRYPTION_COLUMNS: [Column; 8] = [
-    ("pid", (DataType::Int4, None)),
-    ("ssl", (DataType::Bool, None)),
-    ("version", (TEXT, None)),
-    ("cipher", (TEXT, None)),
-    ("bits", (DataType::Int4, None)),
-    ("client_dn", (TEXT, None)),
-    ("client_serial", (DataType::Numeric(None), None)),
-    ("issuer_dn", (TEXT, None)),
+    ("pid", DataType::Int4),
+    ("ssl", DataType::Bool),
+    ("version", TEXT),
+    ("cipher", TEXT),
+    ("bits", DataType::Int4),
+    ("client_dn", TEXT),
+    ("client_serial", DataType::Numeric(None)),
+    ("issuer_dn", TEXT),
 ];
 
 impl SessionTables for Registry {
@@ -223,10 +225,10 @@ impl VirtualTable for EncryptionTable {
 }
 
 fn columns(columns: &[Column]) -> Vec<ResultColumn> {
-    let column = |(name, (data_type, shown_as)): &Column| ResultColumn {
+    let column = |(name, data_type): &Column| ResultColumn {
         name: (*name).to_owned(),
         data_type: *data_type,
-        shown_as: *shown_as,
+        shown_as: None,
         source: Default::default(),
     };
     columns.iter().map(column).collect()
@@ -238,11 +240,15 @@ fn rows<const N: usize>(
     columns: &[Column; N],
     row: impl Fn(&Activity) -> [Value; N],
 ) -> Result<RecordBatch> {
-    let fields = columns.map(|(name, (data_type, _))| (name.to_owned(), data_type));
+    let fields = columns.map(|(name, data_type)| (name.to_owned(), data_type));
     let mut builder = BatchBuilder::new(&fields);
     for activity in sessions.activities() {
-        for (at, value) in row(&activity).iter().enumerate() {
-            builder.push_value(at, value)?;
+        for (at, value) in row(&activity).into_iter().enumerate() {
+            let value = match (value, columns[at].1) {
+                (Value::Text(address), INET) => nodedb_types::text::parse(&address, &INET)?,
+                (value, to) => value.coerce(&to)?,
+            };
+            builder.push_value(at, &value)?;
         }
         builder.end_row();
     }

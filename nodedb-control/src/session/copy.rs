@@ -17,7 +17,7 @@ use nodedb_bridge::account::{Charge, MemoryAccount};
 use nodedb_bridge::plan::{LoadRow, OnConflict, RowAction, RowList, RowWrite, at_line};
 use nodedb_expr::catalog::{SessionInfo, Setting};
 use nodedb_planner::plan::{Command, WritePlan, WriteSource};
-use nodedb_query::copy::columns::{Columns, Input, named_type};
+use nodedb_query::copy::columns::{Columns, Input};
 use nodedb_query::copy::options::{Options, position};
 use nodedb_query::plans::{Kind, Prepared};
 use nodedb_query::{BindContext, Bound, NewRow, RowFilter, RowMaker, RowRules};
@@ -338,20 +338,13 @@ fn bind_insert(
     let columns = positions
         .iter()
         .map(|at| Sql::name(&collection.columns[*at].name));
-    let value = |(number, at): (usize, &usize)| match named_type(&collection.columns[*at]) {
-        Some(of) => sql!(
-            "CAST({}::text AS {})",
-            Sql::parameter(number),
-            Sql::catalog_type(of)
-        ),
-        None => Sql::parameter(number),
-    };
+
     let rows = match positions.len() {
         0 => sql!("DEFAULT VALUES"),
         _ => sql!(
             "({}) OVERRIDING SYSTEM VALUE VALUES ({})",
             Sql::list(columns),
-            Sql::list((1..).zip(positions).map(value)),
+            Sql::list((1..=positions.len()).map(Sql::parameter)),
         ),
     };
     let (table, on_conflict) = (

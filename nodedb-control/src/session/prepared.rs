@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use arrow::array::RecordBatch;
 use nodedb_bridge::account::Charge;
-use nodedb_expr::catalog::{CatalogType, ResultColumn};
+use nodedb_expr::catalog::ResultColumn;
 use nodedb_query::plans::{Kind, Prepared};
 use nodedb_sql::build::Sql;
 use nodedb_sql::name::fold;
@@ -16,7 +16,7 @@ use nodedb_sql::parse::{self, Parsed, Statement};
 use nodedb_sql::sql;
 use nodedb_sql::statement::cursor::PreparedStatement;
 use nodedb_types::arrow_map::value_at;
-use nodedb_types::{DataType, Failure, Result, SqlState, Value};
+use nodedb_types::{Failure, Result, SqlState, Value};
 use sqlparser::ast::{self, Ident};
 
 use super::Session;
@@ -40,17 +40,6 @@ pub struct NamedStatement {
 fn no_statement(name: &str) -> Failure {
     let message = format!("prepared statement \"{name}\" does not exist");
     Failure::new(SqlState::InvalidStatementName, message)
-}
-
-/// PostgreSQL ignores the length and the precision in the type of a parameter.
-fn unbounded(declared: DataType, shown: Option<CatalogType>) -> DataType {
-    match declared {
-        DataType::Text(length) if length.is_some() || shown == Some(CatalogType::Varchar) => {
-            nodedb_query::VARCHAR_PARAMETER
-        }
-        DataType::Numeric(_) => DataType::Numeric(None),
-        other => other,
-    }
 }
 
 impl Session {
@@ -150,7 +139,8 @@ impl Session {
                 let hint = |t| {
                     declared(t, &catalog)?
                         .without_domain("a parameter")
-                        .map(|of| Some(unbounded(of, nodedb_expr::type_name::catalog_type(t))))
+                        // PostgreSQL ignores the length and the precision in the type of a parameter.
+                        .map(|of| Some(of.without_modifier().named_form()))
                 };
                 let hints = types.iter().map(hint);
                 let hints = hints.collect::<Result<Vec<_>>>()?;
@@ -161,13 +151,9 @@ impl Session {
                 if !matches!(prepared.kind, Kind::Bound(_)) {
                     return Err(Failure::unsupported("PREPARE of this kind of statement"));
                 }
-                let oid = |(at, of): (usize, &DataType)| {
-                    prepared
-                        .parameter_shown(at)
-                        .map_or(of.oid(), |shown| shown.oid())
-                };
+
                 let details = Details::Statement {
-                    parameters: prepared.parameters.iter().enumerate().map(oid).collect(),
+                    parameters: prepared.parameter_oids(),
                     head: Some(head.to_owned()),
                 };
                 self.name_statement(name, text, Some(prepared), Vec::new(), details)?;

@@ -1,12 +1,13 @@
 //! Argument and result types of aggregates.
 
 use nodedb_types::datatype::table::bit::{BIT, is_bit_string};
+use nodedb_types::datatype::table::identifier::{OID, is_identifier};
 use nodedb_types::datatype::table::json::JSON;
 use nodedb_types::datatype::table::network::{CIDR, INET};
 use nodedb_types::datatype::table::range::Kind;
 use nodedb_types::{DataType, Failure, Result};
 
-use crate::coercion::{casts_implicitly, is_integer, is_number, plain};
+use crate::coercion::{casts_implicitly, in_array, is_integer, is_number, plain};
 use crate::function::compare::{has_equality, is_ordered};
 use crate::function::resolve::{ambiguous, undefined};
 
@@ -123,6 +124,8 @@ pub(super) fn min_max(given: &Given) -> Result<Signature> {
         DataType::Geometry(_) | DataType::Geography(_) => Err(given.undefined()),
         t if Kind::of_either(t).is_some() => Err(given.undefined()),
         CIDR => unary(INET, INET),
+        DataType::Text(_) => unary(TEXT, TEXT),
+        t if is_identifier(t) => unary(OID, OID),
         t if is_ordered(t) => unary(t, t),
         _ => Err(given.undefined()),
     }
@@ -138,7 +141,7 @@ pub(super) fn string_agg(given: &Given) -> Result<Signature> {
 }
 
 pub(super) fn array_agg(given: &Given) -> Result<Signature> {
-    let element = plain(given.single_or_text()?);
+    let element = in_array(given.single_or_text()?);
     unary(element, crate::type_name::array_type(element)?)
 }
 

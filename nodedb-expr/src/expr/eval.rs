@@ -15,6 +15,8 @@ use arrow::compute;
 use arrow::compute::kernels::boolean;
 use arrow::datatypes::{Field, Fields, Schema};
 use nodedb_types::arrow_map::{arrow_type, value_at};
+use nodedb_types::datatype::table::identifier::{OID, is_identifier};
+use nodedb_types::datatype::table::string::VARCHAR;
 use nodedb_types::{DataType, Failure, Result, Value, budget};
 
 use super::Expr;
@@ -22,6 +24,7 @@ use super::fold::may_be_long;
 use super::list::ConstantSet;
 use crate::batch::{Evaluated, array_of, arrow_failure, batch_of};
 use crate::function::compare::{CompareOp, with_one_nan};
+use crate::function::user_type::{EACH_ELEMENT, each_element};
 use crate::function::{Kernel, cast, decimal};
 use crate::routine::not_callable;
 use crate::size::{check_length, heap_bytes};
@@ -80,6 +83,11 @@ pub fn eval(expr: &Expr, batch: &RecordBatch) -> Result<Evaluated> {
             eval(body, &batch_of(Arc::new(schema), columns, rows)?)?
         }
         Expr::Shared(_) => Evaluated::per_row(batch.column(batch.num_columns() - 1).clone()),
+        Expr::Call {
+            function,
+            arguments,
+            ..
+        } if std::ptr::eq(*function, &EACH_ELEMENT) => each_element(arguments, batch)?,
         Expr::Call {
             function,
             arguments,
@@ -657,7 +665,10 @@ fn quick_cast(array: &ArrayRef, from: &DataType, to: &DataType) -> Option<ArrayR
             Arc::new(wide)
         }
         (_, DataType::Numeric(Some(_))) => decimal::cast(array, from, to)?,
-        (DataType::Text(_) | DataType::Char(_), DataType::Text(None)) => array.clone(),
+        (DataType::Text(_) | DataType::Char(_), DataType::Text(None) | &VARCHAR) => array.clone(),
+        (from, DataType::Int8 | &OID) if is_identifier(*from) && !from.is_named_form() => {
+            array.clone()
+        }
         (DataType::Geometry(_), DataType::Geometry(None))
         | (DataType::Geography(_), DataType::Geography(None)) => array.clone(),
         _ => return None,

@@ -270,15 +270,8 @@ pub fn positions(parent: &Collection, partition: &Collection) -> Result<Vec<Opti
         let own = own.ok_or_else(|| {
             mismatch(format!("child table is missing column \"{}\"", column.name))
         })?;
-        let kind = |of: &nodedb_types::Column| {
-            (
-                of.data_type,
-                of.domain,
-                of.shown_as,
-                of.collation.clone(),
-                of.is_generated,
-            )
-        };
+        let kind =
+            |of: &nodedb_types::Column| (of.declared(), of.collation.clone(), of.is_generated);
         if kind(&partition.columns[own]) != kind(column) {
             return Err(mismatch(format!(
                 "child table \"{name}\" has different type for column \"{}\"",

@@ -2,6 +2,7 @@
 
 use nodedb_types::datatype::table::bit::{BIT, Bits, VARBIT, is_bit_string};
 use nodedb_types::datatype::table::json::{JSON, from_written};
+use nodedb_types::datatype::table::string::{CHAR, text_of_byte};
 use nodedb_types::geo::{Geometry, geojson};
 use nodedb_types::numeric::Numeric;
 use nodedb_types::vector::elements;
@@ -13,11 +14,11 @@ use crate::function::{bit, vector};
 /// Converts a value to the type `to`. An explicit cast truncates text and bit strings that are too long, whereas an
 /// assignment cast fails. Otherwise the two are the same.
 pub fn cast(value: Value, to: &DataType, explicit: bool) -> Result<Value> {
-    if explicit && let DataType::Text(Some(limit)) = to {
+    if explicit && let (DataType::Text(_), Some(limit)) = (to, to.characters()) {
         let Value::Text(mut text) = value.coerce(&DataType::Text(None))? else {
             return Ok(Value::Null);
         };
-        if let Some((end, _)) = text.char_indices().nth(*limit as usize) {
+        if let Some((end, _)) = text.char_indices().nth(limit as usize) {
             text.truncate(end);
         }
         return Ok(Value::Text(text));
@@ -58,6 +59,10 @@ pub fn cast(value: Value, to: &DataType, explicit: bool) -> Result<Value> {
         {
             vector::cast_to_array(&elements(&value)?)?.coerce(to)
         }
+        (Value::Int4(number), &CHAR) if explicit => match i8::try_from(number) {
+            Ok(byte) => Ok(Value::Text(text_of_byte(byte.cast_unsigned()))),
+            Err(_) => Err(super::arithmetic::out_of_range("\"char\"")),
+        },
         (Value::Bool(b), DataType::Int4) => Ok(Value::Int4(i32::from(b))),
         (Value::Int4(i), DataType::Bool) => Ok(Value::Bool(i != 0)),
         // Text of a bool is a word here, unlike in its output form.

@@ -3,12 +3,13 @@
 use nodedb_types::access::{Access, ObjectKind};
 use nodedb_types::acl::AclItem;
 use nodedb_types::datatype::table::bit::BIT;
-use nodedb_types::value::{Array, Element};
+use nodedb_types::datatype::table::identifier::{OID, REGCLASS};
+use nodedb_types::datatype::table::string::NAME;
 use nodedb_types::{DataType, Failure, Result, RoleId, SqlState, Value};
 
-use super::registry::{LOOKUP, NAME, OIDS, OIDS_TYPE, missing};
+use super::registry::OIDS_TYPE;
 use super::{
-    Argument, BOOL, Function, INT4, INT8, Kernel, Returns, TEXT, TEXT_TYPE, TEXTS, arguments,
+    Argument, BOOL, Function, INT4, INT8, Kernel, Returns, TEXT, TEXT_TYPE, arguments,
     wrong_arguments,
 };
 use crate::catalog::Registry;
@@ -141,8 +142,8 @@ pub(super) static FUNCTIONS: &[Function] = &[
     ),
     lookup(
         "pg_partition_root",
-        &[INT8],
-        DataType::Int8,
+        &[Argument::Is(REGCLASS)],
+        REGCLASS,
         |v, l| arguments!(v, Value::Int8(oid) => Ok(l.ancestors(*oid).last().copied().into())),
         "the OID of the table at the top of a tree of partitions",
     ),
@@ -170,7 +171,7 @@ pub(super) static FUNCTIONS: &[Function] = &[
     lookup(
         "pg_get_userbyid",
         &[INT8],
-        TEXT_TYPE,
+        NAME,
         |v, l| arguments!(v, Value::Int8(oid) => Ok(l.role_name(*oid).unwrap_or_else(|| format!("unknown (OID={oid})")).into())),
         "name of a role",
     ),
@@ -182,49 +183,9 @@ pub(super) static FUNCTIONS: &[Function] = &[
         "the privileges of a new object of a kind and an owner",
     ),
     lookup(
-        LOOKUP,
-        &[TEXT, TEXT, BOOL],
-        DataType::Int8,
-        |v, l| arguments!(v, Value::Text(kind), Value::Text(name), Value::Bool(must_exist) => Ok(l.oid_of(registry(kind)?, name, *must_exist)?.into())),
-        "the OID of an object by its name",
-    ),
-    lookup(
-        NAME,
-        &[TEXT, INT8],
-        TEXT_TYPE,
-        |v, l| arguments!(v, Value::Text(kind), Value::Int8(oid) => Ok(l.name_of(registry(kind)?, *oid).into())),
-        "the name of an object by its OID",
-    ),
-    lookup(
-        LOOKUP,
-        &[TEXT, TEXTS, BOOL],
-        OIDS_TYPE,
-        |v, l| {
-            each(
-                v,
-                Element::Int8,
-                |kind, name| arguments!(name, Value::Text(name) => Ok(l.oid_of(kind, name, true)?.into())),
-            )
-        },
-        "the OIDs of objects by their names",
-    ),
-    lookup(
-        NAME,
-        &[TEXT, OIDS],
-        super::array::TEXTS,
-        |v, l| {
-            each(
-                v,
-                Element::Text(None),
-                |kind, oid| arguments!(oid, Value::Int8(oid) => Ok(l.name_of(kind, *oid).into())),
-            )
-        },
-        "the names of objects by their OIDs",
-    ),
-    lookup(
         "pg_my_temp_schema",
         &[],
-        DataType::Int8,
+        OID,
         |_, l| Ok(l.temporary_schema().into()),
         "the OID of the session's temporary schema, or 0",
     ),
@@ -237,10 +198,6 @@ pub(super) static FUNCTIONS: &[Function] = &[
         "whether a schema is the temporary one of another session",
     ),
 ];
-
-fn registry(kind: &str) -> Result<Registry> {
-    Registry::named(kind).ok_or_else(|| missing(Registry::Type, kind))
-}
 
 /// The arguments are the OID, and at the end whether the text is for people.
 fn definition(what: Definition, values: &[Value], lookup: &dyn CatalogLookup) -> Result<Value> {
@@ -353,24 +310,4 @@ fn default_acl(values: &[Value], lookup: &dyn CatalogLookup) -> Result<Value> {
         .map(item)
         .collect::<Vec<String>>()
         .into())
-}
-
-/// Maps the elements of an array that are not NULL. The arguments are the kind of the objects and the array.
-fn each(
-    values: &[Value],
-    to: Element,
-    map: impl Fn(Registry, &[Value]) -> Result<Value>,
-) -> Result<Value> {
-    let [Value::Text(kind), Value::Array(all), ..] = values else {
-        return Err(wrong_arguments(values));
-    };
-    let kind = registry(kind)?;
-    let mapped = all.items()?.into_iter().map(|item| {
-        if item.is_null() {
-            Ok(item)
-        } else {
-            map(kind, &[item])
-        }
-    });
-    Array::new(to, &mapped.collect::<Result<Vec<_>>>()?).map(Value::Array)
 }

@@ -85,6 +85,7 @@ use std::collections::HashMap;
 use std::sync::LazyLock;
 
 use arrow::array::ArrayRef;
+use nodedb_types::datatype::table::{counter, identifier};
 use nodedb_types::{DataType, Failure, Result, RoleId, Value};
 
 use crate::batch::Evaluated;
@@ -248,6 +249,20 @@ impl Function {
         matches!(self.kernel, Kernel::Notify(_))
     }
 
+    /// Returns the type in which the implementation takes or returns a value of the declared type `of`. It computes with
+    /// bigints in place of `oid`, `regclass`, `xid` and their like.
+    pub fn kernel_type(of: DataType) -> DataType {
+        of.map_element(|own| {
+            match own == identifier::OID
+                || identifier::Registry::of(own).is_some()
+                || counter::is_counter(own)
+            {
+                true => DataType::Int8,
+                false => own,
+            }
+        })
+    }
+
     /// Whether this is an operator, whose name is a symbol.
     pub fn is_operator(&self) -> bool {
         !self
@@ -398,7 +413,6 @@ static TABLES: &[&[Function]] = &[
     history::FUNCTIONS,
     record::FUNCTIONS,
     system::FUNCTIONS,
-    registry::FUNCTIONS,
     catalog::FUNCTIONS,
     privilege::FUNCTIONS,
     sequence::FUNCTIONS,

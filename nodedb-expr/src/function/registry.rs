@@ -1,155 +1,108 @@
-//! Functions behind `regclass`, the other object identifier types, `name` and `"char"`.
+//! Functions behind `regclass` and the other object identifier types.
 //!
-//! A value of such a type is an OID. A call of the function that has the type's name marks it, so that the
-//! binder can show it as a name (`bind/registry.rs`).
+//! Their values are OIDs. The binder inserts [`NAMED`] where one is written out, and [`RESOLVED`] where one is read from a
+//! name (`bind/registry.rs`).
 
+use nodedb_types::datatype::table::identifier::{oid_in, unresolved_name};
 use nodedb_types::datatype::table::tid;
-use nodedb_types::limits::NAME_BYTES_MAX;
 use nodedb_types::quote::quoted;
+use nodedb_types::value::Record;
 use nodedb_types::{DataType, Failure, Result, SqlState, Value};
 
-use super::{Function, INT8, TEXT, TEXT_TYPE, arguments, row};
+use super::{Argument, BOOL, Function, INT8, Kernel, Returns, arguments, row};
 use crate::catalog::Registry;
-use crate::name::{names_in, no_relation, relation_name, type_names};
-
-/// The name of the function that looks up an object's OID by its name, for `regclass` and similar types.
-pub const LOOKUP: &str = "registered_oid";
-/// The name of the function that looks up an object's name by its OID, for `regclass` and similar types.
-pub const NAME: &str = "registered_name";
+use crate::catalog::lookup::CatalogLookup;
+use crate::name::{names_in, no_relation, relation_name};
 
 pub(super) const OIDS_TYPE: DataType = DataType::Array(nodedb_types::value::Element::Int8);
-pub(super) const OIDS: super::Argument = super::Argument::Is(OIDS_TYPE);
 
-/// Normalizes the case and quoting of an object name that is cast to `regclass` or a similar type. For example,
-/// `Public."t"` becomes `public.t`. `registry` is the kind of object, such as a relation or a role.
+/// Normalizes the case and quoting of an object's name. For example, `Public."t"` becomes `public.t`.
 pub fn canonical(registry: Registry, text: &str) -> Result<String> {
-    let invalid = || Failure::new(SqlState::InvalidName, "invalid name syntax");
     Ok(match registry {
-        Registry::Relation | Registry::Routine => match relation_name(text)? {
+        Registry::Schema | Registry::Role => match names_in(text, '.').as_deref() {
+            Some([name]) => quoted(name),
+            _ => return Err(Failure::new(SqlState::InvalidName, "invalid name syntax")),
+        },
+        _ => match relation_name(text)? {
             (Some(schema), name) => [quoted(&schema), quoted(&name)].join("."),
             (None, name) => quoted(&name),
         },
-        Registry::Schema | Registry::Role => match names_in(text, '.').as_deref() {
-            Some([name]) => quoted(name),
-            _ => return Err(invalid()),
-        },
-        Registry::Signature => {
-            let parts = text.trim_end().strip_suffix(')');
-            let (name, types) = parts.and_then(|text| text.split_once('(')).ok_or_else(|| {
-                let state = SqlState::InvalidTextRepresentation;
-                Failure::new(state, "expected a left parenthesis")
-            })?;
-            let types = types.split(',').filter(|one| !one.trim().is_empty());
-            let types = types.map(parameter_type).collect::<Result<Vec<_>>>()?;
-            let name = canonical(Registry::Routine, name)?;
-            format!("{name}({})", types.join(","))
-        }
-        // Modifiers such as `(10, 2)` do not change the type.
-        Registry::Type => {
-            let (before, modifiers) = text.split_once('(').unwrap_or((text, ")"));
-            let (_, after) = modifiers.split_once(')').ok_or_else(invalid)?;
-            let words = before.split_whitespace().chain(after.split_whitespace());
-            let name = words.collect::<Vec<_>>().join(" ").to_lowercase();
-            let name = name.strip_prefix("pg_catalog.").unwrap_or(&name);
-            name.replace(" [", "[").replace('"', "")
-        }
     })
 }
 
-/// The type of a parameter as a signature shows it.
-fn parameter_type(text: &str) -> Result<String> {
-    let name = canonical(Registry::Type, text)?;
-    let found = type_names().into_iter().find(|(_, known)| *known == name);
-    let known = found.and_then(|(oid, _)| DataType::from_oid(u32::try_from(oid).ok()?));
-    Ok(match known {
-        Some(DataType::Char(_)) => TEXT_TYPE.name(),
-        Some(known) => known.name(),
-        None => name.strip_prefix("public.").unwrap_or(&name).to_owned(),
-    })
-}
-
+/// Creates the error for a name that no object of a kind has.
 pub fn missing(registry: Registry, text: &str) -> Failure {
     let (state, what) = match registry {
         Registry::Relation => return no_relation(text),
         Registry::Type => (SqlState::UndefinedObject, "type"),
         Registry::Schema => (SqlState::InvalidSchemaName, "schema"),
         Registry::Role => (SqlState::UndefinedObject, "role"),
+        Registry::Collation => (SqlState::UndefinedObject, "collation"),
         Registry::Routine | Registry::Signature => (SqlState::UndefinedFunction, "function"),
+        Registry::Operator | Registry::OperatorSignature => {
+            let message = format!("operator does not exist: {text}");
+            return Failure::new(SqlState::UndefinedFunction, message);
+        }
     };
     Failure::new(state, format!("{what} \"{text}\" does not exist"))
 }
 
-/// A negative integer stands for the OID that has the same bits.
-fn checked_oid(n: i64) -> Result<Value> {
-    let oid = u32::try_from(n).or_else(|_| i32::try_from(n).map(i32::cast_unsigned));
-    let oid = oid.map_err(|_| super::arithmetic::out_of_range("OID"))?;
-    Ok(Value::Int8(oid.into()))
-}
+/// The function that converts the object identifiers in a value to their [named form](DataType::named_form).
+pub static NAMED: Function = Function::new(
+    "object_name",
+    &[Argument::Any],
+    Returns::Same,
+    Kernel::Access(|v, lookup| arguments!(v, value => named(value.clone(), lookup))),
+    "",
+);
 
-/// The first byte of a text, or the byte that `\ooo` stands for. Bytes beyond ASCII are shown in that form.
-fn one_byte(text: &str) -> String {
-    let octal = text.strip_prefix('\\').filter(|digits| digits.len() == 3);
-    let octal = octal.and_then(|digits| u8::from_str_radix(digits, 8).ok());
-    match octal.or(text.bytes().next()) {
-        None | Some(0) => String::new(),
-        Some(byte @ 128..) => format!("\\{byte:o}"),
-        Some(byte) => char::from(byte).to_string(),
+/// The function that converts a named form, or an array of one, to OIDs. If its second argument is false, an unknown name
+/// gives NULL instead of an error.
+pub static RESOLVED: Function = Function::new(
+    "object_oid",
+    &[Argument::Any, BOOL],
+    Returns::Same,
+    Kernel::Access(
+        |v, lookup| arguments!(v, value, Value::Bool(must_exist) => resolved(value, *must_exist, lookup)),
+    ),
+    "",
+);
+
+fn named(value: Value, lookup: &dyn CatalogLookup) -> Result<Value> {
+    let Some(of) = value.data_type_hint().filter(|of| of.needs_names()) else {
+        return Ok(value);
+    };
+    match (&value, of.named_form()) {
+        (Value::Array(array), DataType::Array(element)) => array
+            .map(element, |item| named(item, lookup))
+            .map(Value::Array),
+        (Value::Record(row), DataType::Record(to)) => {
+            let fields = row.values()?.into_iter().map(|field| named(field, lookup));
+            Record::new(to, &fields.collect::<Result<Vec<_>>>()?).map(Value::Record)
+        }
+        _ => Ok(match Registry::of(of).zip(oid_in(&value)) {
+            Some((registry, oid)) => registry.named_value(oid, &lookup.name_of(registry, oid)),
+            None => value,
+        }),
     }
 }
 
-const fn marker(registry: Registry) -> Function {
-    row(
-        registry.type_name(),
-        &[INT8],
-        DataType::Int8,
-        |v| arguments!(v, oid => Ok(oid.clone())),
-        "an OID that is shown as the name of its object",
-    )
+fn resolved(value: &Value, must_exist: bool, lookup: &dyn CatalogLookup) -> Result<Value> {
+    let Some(of) = value.data_type_hint().map(DataType::numbered_form) else {
+        return Ok(Value::Null);
+    };
+    if let (Value::Array(array), DataType::Array(element)) = (value, of) {
+        let all = array.map(element, |item| resolved(&item, must_exist, lookup));
+        return all.map(Value::Array);
+    }
+    match Registry::of(of).zip(unresolved_name(value)) {
+        Some((registry, name)) => {
+            let oid = lookup.oid_of(registry, name, must_exist)?;
+            Ok(oid.map_or(Value::Null, |oid| registry.value(oid)))
+        }
+        None => value.clone().coerce(&of),
+    }
 }
-
-pub(super) static FUNCTIONS: &[Function] = &[
-    marker(Registry::Relation),
-    marker(Registry::Type),
-    marker(Registry::Schema),
-    marker(Registry::Role),
-    marker(Registry::Routine),
-    marker(Registry::Signature),
-    row(
-        "_regclass",
-        &[OIDS],
-        OIDS_TYPE,
-        |v| arguments!(v, oids => Ok(oids.clone())),
-        "OIDs that are shown as the names of their relations",
-    ),
-    row(
-        "_regtype",
-        &[OIDS],
-        OIDS_TYPE,
-        |v| arguments!(v, oids => Ok(oids.clone())),
-        "OIDs that are shown as the names of their types",
-    ),
-    row(
-        "oid",
-        &[INT8],
-        DataType::Int8,
-        |v| arguments!(v, Value::Int8(n) => checked_oid(*n)),
-        "the cast to oid",
-    ),
-    row(
-        "char",
-        &[TEXT],
-        TEXT_TYPE,
-        |v| arguments!(v, Value::Text(text) => Ok(Value::Text(one_byte(text)))),
-        "the cast to \"char\": one byte",
-    ),
-    row(
-        "name",
-        &[TEXT],
-        TEXT_TYPE,
-        |v| arguments!(v, Value::Text(text) => Ok(text[..text.floor_char_boundary(NAME_BYTES_MAX)].into())),
-        "the cast to name: cut to the length of an identifier",
-    ),
-];
 
 /// The function that computes the key by which a row is assigned to a partition ([`nodedb_types::partition::key`]). Its
 /// arguments are the modulus and any number of values.

@@ -12,7 +12,8 @@ use nodedb_types::{DataType, Failure, Result, SqlState};
 use super::{Argument, Function, GEOGRAPHY, GEOMETRY, Returns, names, overloads};
 use crate::catalog::similar;
 use crate::coercion::{
-    casts_implicitly, category, common_type, digits, is_preferred, is_spatial_conversion, plain,
+    casts_implicitly, category, common_type, digits, in_array, is_preferred, is_spatial_conversion,
+    plain,
 };
 use crate::extension::Package;
 use crate::routine::{Declared, Parameter, Routine};
@@ -96,7 +97,12 @@ fn element_type(function: &Function, types: &[Option<DataType>]) -> Result<Optio
     if elements.is_empty() {
         return Ok(None);
     }
-    let common = plain(common_type(function.name, elements)?);
+    let has_unknown = elements.contains(&None);
+    let common = match common_type(function.name, elements)? {
+        // A literal must not be padded or refused for its length.
+        DataType::Char(_) if has_unknown => DataType::BPCHAR,
+        common => in_array(common),
+    };
     match Element::of(common) {
         Some(_) => Ok(Some(common)),
         None => Err(Failure::unsupported(format!(

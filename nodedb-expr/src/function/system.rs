@@ -1,5 +1,7 @@
 //! System information functions, and helpers of catalog queries.
 
+use nodedb_types::datatype::table::identifier::REGTYPE;
+use nodedb_types::datatype::table::string::NAME;
 use nodedb_types::{DataType, Failure, Result, RoleId, SqlState, Value};
 
 use super::{
@@ -22,16 +24,6 @@ fn process(values: &[Value]) -> Result<i32> {
 
 fn text(s: impl Into<String>) -> Result<Value> {
     Ok(Value::Text(s.into()))
-}
-
-/// Checks a list of integers, and leaves one space between them.
-fn numbers(list: &str, of: DataType) -> Result<Value> {
-    let mut out = String::new();
-    for word in list.split_ascii_whitespace() {
-        out.extend((!out.is_empty()).then_some(' '));
-        nodedb_types::text::format(&nodedb_types::text::parse(word, &of)?, &mut out);
-    }
-    text(out)
 }
 
 fn current_setting(values: &[Value]) -> Result<Value> {
@@ -64,44 +56,32 @@ pub(super) static FUNCTIONS: &[Function] = &[
         "the server's version",
     ),
     stable(
-        "current_database",
-        &[],
-        T,
+        "current_database", &[], NAME,
         |_, e| text(e.session.database.clone()),
         "the database",
     ),
     stable(
-        "current_catalog",
-        &[],
-        T,
+        "current_catalog", &[], NAME,
         |_, e| text(e.session.database.clone()),
         "the database",
     ),
     stable(
-        "current_user",
-        &[],
-        T,
+        "current_user", &[], NAME,
         |_, e| text(e.session.user.clone()),
         "the user",
     ),
     stable(
-        "session_user",
-        &[],
-        T,
+        "session_user", &[], NAME,
         |_, e| text(e.session.session_user.clone()),
         "the role that has logged in",
     ),
     stable(
-        "user",
-        &[],
-        T,
+        "user", &[], NAME,
         |_, e| text(e.session.user.clone()),
         "the user",
     ),
     stable(
-        "current_role",
-        &[],
-        T,
+        "current_role", &[], NAME,
         |_, e| text(e.session.user.clone()),
         "the user",
     ),
@@ -133,9 +113,7 @@ pub(super) static FUNCTIONS: &[Function] = &[
         "ends a session, 57P01 there",
     ),
     row(
-        "current_schema",
-        &[],
-        T,
+        "current_schema", &[], NAME,
         |_| text("public"),
         "the schema that names are looked up in",
     ),
@@ -146,18 +124,12 @@ pub(super) static FUNCTIONS: &[Function] = &[
         |v| arguments!(v, Value::Bool(implicit) => Ok(Value::from(if *implicit { vec!["pg_catalog", "public"] } else { vec!["public"] }))),
         "the schemas that names are looked up in",
     ),
-    row(
-        "pg_typeof",
-        &[Argument::Any],
-        T,
-        |v| arguments!(v, value => text(value.type_name())),
+    row("pg_typeof", &[Argument::Any], REGTYPE, |v| arguments!(v, value => Ok(Value::Int8(value.data_type_hint().map_or(705, |of| of.oid().into())))),
         "the type of a value",
     )
     .sees_null(),
     row(
-        "pg_encoding_to_char",
-        &[INT4],
-        T,
+        "pg_encoding_to_char", &[INT4], NAME,
         |v| arguments!(v, Value::Int4(n) => text(if *n == 6 { "UTF8" } else { "" })),
         "name of an encoding",
     ),
@@ -177,23 +149,7 @@ pub(super) static FUNCTIONS: &[Function] = &[
         "number of an encoding",
     ),
     row(
-        "int2vector",
-        &[TEXT],
-        T,
-        |v| arguments!(v, Value::Text(list) => numbers(list, DataType::Int2)),
-        "the cast to int2vector",
-    ),
-    row(
-        "oidvector",
-        &[TEXT],
-        T,
-        |v| arguments!(v, Value::Text(list) => numbers(list, DataType::Int8)),
-        "the cast to oidvector",
-    ),
-    row(
-        "getdatabaseencoding",
-        &[],
-        T,
+        "getdatabaseencoding", &[], NAME,
         |_| text("UTF8"),
         "the encoding of the database",
     ),

@@ -108,7 +108,6 @@ impl KeyRead {
             positions.push(scan.position(*id).filter(|position| {
                 let data_type = &scan.collection.columns[*position].data_type.unrounded();
                 *data_type == shown.data_type
-                    && shown.shown_as.is_none()
                     && (is_same_in_arrow(data_type)
                         || matches!(data_type, DataType::Char(..=PADDED_LENGTH_MAX)))
             }));

@@ -15,6 +15,7 @@ use nodedb_control::session::execution::Execution;
 use nodedb_control::session::notices::Notices;
 use nodedb_expr::catalog::ResultColumn;
 use nodedb_services::json_value;
+use nodedb_types::datatype::table::identifier::OID;
 use nodedb_types::text::Style;
 use nodedb_types::{DataType, Failure, Result, SqlState, arrow_map, budget};
 use serde_json::{Value as Json, json};
@@ -359,7 +360,7 @@ fn cell_json(array: &dyn Array, row: usize, data_type: &DataType, out: &mut Stri
         return Ok(());
     }
     let integer = match array.data_type() {
-        _ if matches!(data_type, DataType::Logical(_)) => None,
+        _ if matches!(data_type, DataType::Logical(_)) && *data_type != OID => None,
         Arrow::Int16 => Some(i64::from(array.as_primitive::<Int16Type>().value(row))),
         Arrow::Int32 => Some(i64::from(array.as_primitive::<Int32Type>().value(row))),
         Arrow::Int64 => Some(array.as_primitive::<Int64Type>().value(row)),

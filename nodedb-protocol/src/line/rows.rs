@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use nodedb_types::datatype::table::string::VARCHAR;
 use nodedb_types::datetime::check_timestamp;
 use nodedb_types::name::RelationName;
 use nodedb_types::numeric::Numeric;
@@ -476,7 +477,7 @@ impl Writer {
 /// put into `number`.
 fn cell_of<'a>(value: Plain<'a>, column: &DataType, number: &'a mut [u8; 8]) -> Option<&'a [u8]> {
     *number = match (value, column) {
-        (Plain::Text(text), DataType::Text(None)) => return Some(text),
+        (Plain::Text(text), DataType::Text(None) | &VARCHAR) => return Some(text),
         (Plain::Bool(true), DataType::Bool) => return Some(&[1]),
         (Plain::Bool(false), DataType::Bool) => return Some(&[0]),
         (Plain::Float(value), DataType::Float8) => value.to_le_bytes(),

@@ -6,6 +6,7 @@ use arrow::array::{ArrayRef, RecordBatch, RecordBatchOptions};
 use arrow::datatypes::{Field, Schema, SchemaRef};
 use arrow_ipc::writer::StreamWriter;
 use nodedb_expr::catalog::ResultColumn;
+use nodedb_types::DataType;
 use nodedb_types::{Failure, Result, arrow_map};
 
 /// The maximum number of bytes of an Arrow stream that are sent in one frame.
@@ -45,8 +46,10 @@ impl RowWriter {
             .iter()
             .zip(self.columns.iter().zip(self.schema.fields()))
             .map(|(array, (column, field))| {
-                match array.data_type() == field.data_type() && !column.data_type.needs_definition()
-                {
+                let of = column.data_type;
+                let is_ready =
+                    matches!(of, DataType::Text(_)) || arrow_map::portable_type(of) == of;
+                match array.data_type() == field.data_type() && is_ready {
                     true => Ok(array.clone()),
                     false => arrow_map::portable(array, column.data_type),
                 }

@@ -7,6 +7,7 @@ use std::borrow::Cow;
 
 use bytes::{BufMut, BytesMut};
 use nodedb_expr::catalog::ResultColumn;
+use nodedb_types::datatype::table::string::CHAR;
 use nodedb_types::limits::ROW_DEPTH_MAX;
 use nodedb_types::text::encoding::Encoding;
 use nodedb_types::{DataType, Failure, Result, SqlState};
@@ -64,6 +65,7 @@ impl Conversion {
                 }
                 out.extend(*rest);
             }
+            CHAR => out.extend(*rest),
             DataType::Text(_) | DataType::Char(_) | DataType::Jsonb => return self.text(rest),
             DataType::Logical(_) if of.is_enum() => return self.text(rest),
             DataType::Logical(_) => match of.definition().catalog_name {
@@ -93,14 +95,9 @@ pub(super) fn convert_row(
     let start = start + size_of::<u16>();
     let mut rest = &out[start..];
     for (at, column) in columns.iter().enumerate() {
-        let is_numbers = matches!(
-            column.shown_as,
-            Some(nodedb_expr::catalog::CatalogType::Numbers(_))
-        );
         field(&mut rest, &mut converted, |own| {
             match format_of(formats, at) {
                 Format::Text => conversion.text(own),
-                Format::Binary if is_numbers => Ok(own.to_vec()),
                 Format::Binary => conversion.binary(own, column.data_type, 0),
             }
         })?;

@@ -1,6 +1,5 @@
 //! The parameters of a Bind as values.
 
-use nodedb_expr::catalog::CatalogType;
 use nodedb_types::text::Style;
 use nodedb_types::text::encoding::Encoding;
 use nodedb_types::{DataType, Result, Value, budget};
@@ -14,8 +13,7 @@ const SAME_BYTES_MIN: usize = 256;
 /// Decodes the parameters of a Bind message. It holds copies of what it needs from the statement and the session, so that
 /// decoding can run on another thread.
 pub(super) struct Decoder {
-    /// The types of each parameter, as `(internal, reported to the client)`. The second is `None` if both are the same.
-    pub types: Vec<(DataType, Option<CatalogType>)>,
+    pub types: Vec<DataType>,
     pub style: Style,
     pub encoding: Encoding,
 }
@@ -24,8 +22,7 @@ impl Decoder {
     pub(super) fn decode(&self, bind: &Bind) -> Result<Vec<Value>> {
         let format = |at| reply::format_of(&bind.parameter_formats, at);
         let mut values: Vec<Value> = Vec::with_capacity(self.types.len());
-        for (at, (bytes, (data_type, shown))) in bind.parameters.iter().zip(&self.types).enumerate()
-        {
+        for (at, (bytes, data_type)) in bind.parameters.iter().zip(&self.types).enumerate() {
             let length = bytes.as_ref().map_or(0, |bytes| bytes.len());
             budget::scan(length);
             budget::reserve(length);
@@ -38,11 +35,10 @@ impl Decoder {
             });
             values.push(match same {
                 Some(before) => values[before].clone(),
-                None => value::decode_shown(
+                None => value::decode_parameter(
                     bytes.as_deref(),
                     format(at),
                     data_type,
-                    *shown,
                     (&self.style, self.encoding),
                 )?,
             });

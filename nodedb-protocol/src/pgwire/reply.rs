@@ -157,16 +157,10 @@ pub fn row_description(
             encoded(out, &column.name, encoding);
             out.put_u32(column.source.table);
             out.put_u16(column.source.number);
-            let (oid, length, modifier) = match column.shown_as {
-                Some(shown) => (shown.oid(), shown.typlen(), -1),
-                None => {
-                    let own = &column.data_type;
-                    (own.oid(), own.typlen(), own.type_modifier())
-                }
-            };
-            out.put_u32(oid);
-            out.put_i16(length);
-            out.put_i32(modifier);
+            let described = column.declared().described();
+            out.put_u32(described.oid());
+            out.put_i16(described.data_type.typlen());
+            out.put_i32(described.type_modifier());
             out.put_u16(format_code(format_of(formats, i)));
         }
     });

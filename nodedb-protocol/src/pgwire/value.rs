@@ -5,7 +5,8 @@
 //! | bool | 1 byte |
 //! | int2/4/8, float4/8 | the number |
 //! | numeric | u16 digits, i16 weight, u16 sign, u16 display scale, base-10000 digits |
-//! | text, varchar | UTF-8 |
+//! | text, varchar, name | UTF-8 |
+//! | "char" | 1 byte |
 //! | bytea, uuid | the bytes |
 //! | date, timestamp, timestamptz | i32 days, i64 microseconds since 2000-01-01; the least and the greatest number are the infinities |
 //! | interval | i64 microseconds, i32 days, i32 months |
@@ -22,7 +23,8 @@ use arrow::array::{Array, AsArray, RecordBatch};
 use arrow::datatypes::{DataType as Arrow, Decimal128Type, Int16Type, Int32Type, Int64Type};
 use bytes::{BufMut, BytesMut};
 use nodedb_control::session::Session;
-use nodedb_expr::catalog::{CatalogType, ResultColumn};
+use nodedb_expr::catalog::ResultColumn;
+use nodedb_types::datatype::table::string::{CHAR, byte_of, text_of_byte};
 use nodedb_types::datetime::{
     DATE_MAX, DATE_MIN, Interval, check_timestamp, is_finite, is_finite_date,
 };
@@ -40,8 +42,6 @@ use super::reply::{format_of, message};
 /// 2000-01-01 in days and microseconds since 1970-01-01.
 const EPOCH_DAYS: i32 = 10_957;
 const EPOCH_US: i64 = EPOCH_DAYS as i64 * 86_400_000_000;
-/// The type `oid`.
-const OID_OF_OIDS: u32 = 26;
 
 /// The settings for encoding result rows: the column formats, the text style and the client encoding.
 #[derive(Clone, Copy)]
@@ -84,35 +84,16 @@ pub fn decode_encoded(bytes: &[u8], data_type: &DataType, encoding: Encoding) ->
 }
 
 /// Decodes a statement parameter from a pgwire Bind message into a value of `data_type`. `bytes` is `None` for NULL.
-/// `shown` is the type that was reported to the client, if that differs. For example, the client sends an `oid` in four
-/// bytes, but NodeDB holds it as `int8`.
-pub fn decode_shown(
+pub fn decode_parameter(
     bytes: Option<&[u8]>,
     format: Format,
     data_type: &DataType,
-    shown: Option<CatalogType>,
     (style, encoding): (&Style, Encoding),
 ) -> Result<Value> {
-    match (shown, format, bytes) {
-        (Some(CatalogType::Oid | CatalogType::Registered(_)), Format::Binary, Some(bytes)) => {
-            let n = u32::from_be_bytes(fixed(bytes, data_type)?);
-            Value::Int8(i64::from(n)).coerce(data_type)
-        }
-        (Some(CatalogType::Oids), Format::Binary, Some(bytes)) => {
-            let oid = |bytes: &[u8]| {
-                let n = u32::from_be_bytes(fixed(bytes, data_type)?);
-                Ok(Value::Int8(i64::from(n)))
-            };
-            Value::Array(decode_array(bytes, Element::Int8, oid)?).coerce(data_type)
-        }
-        (Some(CatalogType::Numbers(_)), Format::Binary, Some(_)) => {
-            Err(Failure::unsupported("a binary parameter of this type"))
-        }
-        (_, Format::Text, Some(bytes)) => {
-            text::parse_in(&encoding.decode(bytes)?, data_type, style)
-        }
-        (_, Format::Binary, Some(bytes)) => decode_encoded(bytes, data_type, encoding),
-        (_, _, None) => Ok(Value::Null),
+    match (format, bytes) {
+        (Format::Text, Some(bytes)) => text::parse_in(&encoding.decode(bytes)?, data_type, style),
+        (Format::Binary, Some(bytes)) => decode_encoded(bytes, data_type, encoding),
+        (_, None) => Ok(Value::Null),
     }
 }
 
@@ -236,6 +217,7 @@ fn decode_bytes(bytes: &[u8], data_type: &DataType) -> Result<Value> {
     Ok(match data_type {
         DataType::Uuid => Value::Uuid(fixed(bytes, data_type)?),
         DataType::Bytea => Value::Bytea(bytes.to_vec()),
+        &CHAR => Value::Text(text_of_byte(fixed::<1>(bytes, data_type)?[0])),
         _ => {
             let string = utf8(bytes)?;
             text::check_text(string)?;
@@ -326,16 +308,15 @@ fn fields(
     for (i, column) in columns.iter().enumerate() {
         let array = batch.column(i).as_ref();
         let format = format_of(form.formats, i);
-        match (column.shown_as, format) {
-            (Some(CatalogType::Oid), Format::Binary) => oid(out, array, row)?,
-            (Some(CatalogType::Oids), Format::Binary) => oids(out, array, row)?,
-            (Some(CatalogType::Numbers(element)), Format::Binary) => {
-                numbers(out, array, row, element)?;
-            }
-            (_, Format::Text) if form.style.changes_output(column.data_type) => {
+        let at = out.len();
+        match format {
+            Format::Text if form.style.changes_output(column.data_type) => {
                 styled(out, array, row, &column.data_type, form.style, scratch)?;
             }
             _ => cell(out, array, row, &column.data_type, format, scratch)?,
+        }
+        if format == Format::Binary {
+            name_domain(&mut out[at..], column);
         }
     }
     form.encode(out, start, columns)
@@ -357,57 +338,22 @@ pub fn copy_row(
     fields(out, batch, columns, form, row, &mut String::new())
 }
 
-/// An `oid` in its binary form, with its length in front.
-fn oid(out: &mut BytesMut, array: &dyn Array, row: usize) -> Result<()> {
-    match arrow_map::value_at(array, row, &DataType::Int8)? {
-        Value::Int8(n) => {
-            let n = u32::try_from(n)
-                .map_err(|_| Failure::new(SqlState::NumericOutOfRange, "OID out of range"))?;
-            out.put_u32(4);
-            out.put_u32(n);
-        }
-        _ => out.put_i32(-1),
+/// If a column is an array of a domain, writes the domain's OID into the header of its binary value. `cell` is that value with
+/// its length in front.
+fn name_domain(cell: &mut [u8], column: &ResultColumn) {
+    if let Some(declared) = column.shown_as.filter(|own| own.is_domain_array)
+        && let Some(element) = cell.get_mut(12..16)
+    {
+        element.copy_from_slice(&declared.element().oid().to_be_bytes());
     }
-    Ok(())
 }
 
-/// An `oid[]` in its binary form, with its length in front.
-fn oids(out: &mut BytesMut, array: &dyn Array, row: usize) -> Result<()> {
-    match arrow_map::value_at(array, row, &CatalogType::Oids.computed_as())? {
-        Value::Array(oids) => integers(out, &oids.items()?, DataType::Int8, 1),
-        _ => out.put_i32(-1),
+/// Encodes a value of the type `of`. Only a `"char"` needs its type for that.
+fn encode_as(out: &mut BytesMut, value: &Value, of: DataType) {
+    match (value, of) {
+        (Value::Text(text), CHAR) => out.put_u8(byte_of(text)),
+        _ => encode_value(out, value),
     }
-    Ok(())
-}
-
-/// An `int2vector` or `oidvector` in its binary form, with its length in front.
-fn numbers(out: &mut BytesMut, array: &dyn Array, row: usize, element: DataType) -> Result<()> {
-    let Value::Text(text) = arrow_map::value_at(array, row, &DataType::Text(None))? else {
-        out.put_i32(-1);
-        return Ok(());
-    };
-    let items = text.split_whitespace();
-    let items = items.map(|n| text::parse(n, &element));
-    integers(out, &items.collect::<Result<Vec<Value>>>()?, element, 0);
-    Ok(())
-}
-
-/// An array of a catalog table, with its length in front. Bigints are OIDs. `first`: the place of the first item.
-fn integers(out: &mut BytesMut, items: &[Value], element: DataType, first: i32) {
-    let is_oid = element == DataType::Int8;
-    let of = if is_oid { OID_OF_OIDS } else { element.oid() };
-    let at = out.len();
-    out.put_u32(0);
-    let shape = (!items.is_empty()).then(|| Dimension {
-        lower: first,
-        ..Dimension::of_length(items.len())
-    });
-    encode_items(out, items, of, shape.as_slice(), |out, item| match item {
-        Value::Int8(n) if is_oid => out.put_u32(*n as u32),
-        item => encode_value(out, item),
-    });
-    let length = (out.len() - at - 4) as u32;
-    out[at..at + 4].copy_from_slice(&length.to_be_bytes());
 }
 
 /// `of`: the OID of the elements' type.
@@ -463,8 +409,18 @@ pub fn data_row(
                             out.put_slice(text.as_bytes());
                             out.put_bytes(b' ', blanks);
                         }
+                        (ValueRef::Text(text), CHAR)
+                            if format_of(form.formats, i) == Format::Binary =>
+                        {
+                            out.put_u32(1);
+                            out.put_u8(byte_of(text));
+                        }
                         (value, _) => {
-                            row_cell(out, value, format_of(form.formats, i), form, scratch)
+                            let at = out.len();
+                            row_cell(out, value, format_of(form.formats, i), form, scratch);
+                            if format_of(form.formats, i) == Format::Binary {
+                                name_domain(&mut out[at..], column);
+                            }
                         }
                     });
             if written.is_err() {
@@ -560,7 +516,9 @@ fn cell(
         out.put_i32(-1);
         return Ok(());
     }
-    if matches!(data_type, DataType::Text(_) | DataType::Char(_)) {
+    if matches!(data_type, DataType::Text(_) | DataType::Char(_))
+        && (format == Format::Text || *data_type != CHAR)
+    {
         let bytes = arrow_map::text(array, row)?.as_bytes();
         out.put_u32(bytes.len() as u32);
         out.put_slice(bytes);
@@ -634,7 +592,11 @@ fn encode_binary(
         Arrow::Int64 if *data_type == DataType::Int8 => {
             out.put_i64(array.as_primitive::<Int64Type>().value(row));
         }
-        _ => encode_value(out, &arrow_map::value_at(array, row, data_type)?),
+        _ => encode_as(
+            out,
+            &arrow_map::value_at(array, row, data_type)?,
+            *data_type,
+        ),
     }
     Ok(())
 }
@@ -675,9 +637,11 @@ fn encode_value(out: &mut BytesMut, value: &Value) {
             }
         }
         Value::Array(v) => {
-            let of = DataType::from(v.element()).oid();
+            let of = DataType::from(v.element());
             let items: Vec<Value> = (0..v.len()).map(|at| v.shown(at)).collect();
-            encode_items(out, &items, of, &v.dimensions(), encode_value);
+            encode_items(out, &items, of.oid(), &v.dimensions(), |out, item| {
+                encode_as(out, item, of)
+            });
         }
         Value::Record(v) => record::encode(out, v),
     }

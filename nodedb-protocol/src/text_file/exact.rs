@@ -33,7 +33,8 @@ pub fn may_change(to: &DataType) -> bool {
     use DataType::{Array, Float4, Float8, Jsonb, Numeric, Text, WideNumeric};
     match to {
         Array(element) => may_change(&(*element).into()),
-        Float4 | Float8 | Jsonb | Numeric(Some(_)) | Text(Some(_)) | WideNumeric(..) => true,
+        Float4 | Float8 | Jsonb | Numeric(Some(_)) | WideNumeric(..) => true,
+        Text(_) => to.characters().is_some(),
         other => is_temporal(other) || bound_of(other).is_some(),
     }
 }

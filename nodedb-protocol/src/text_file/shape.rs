@@ -1,7 +1,7 @@
 //! What [`exact`] cannot tell from the type of a column (W4): that it is a `name` or a `"char"`, which cut a text, and the
 //! fields of a composite type, which a client gets as text.
 
-use nodedb_types::datatype::CatalogType;
+use nodedb_types::datatype::table::string::{CHAR, NAME};
 use nodedb_types::limits::NAME_BYTES_MAX;
 use nodedb_types::value::Element;
 use nodedb_types::{Column, DataType, Result, Value, text};
@@ -11,8 +11,8 @@ use super::exact;
 const TEXT: DataType = DataType::Text(None);
 const TEXTS: DataType = DataType::Array(Element::Text(None));
 
-/// A column's type, in enough detail for an import to detect lossy casts. Unlike a `DataType`, it distinguishes `name` and
-/// `"char"` from text, and includes the fields of a composite type.
+/// A column's type, in enough detail for an import to detect lossy casts. It sets `name` and `"char"` apart from
+/// text, and includes the fields of a composite type.
 #[derive(Clone)]
 pub enum Shape {
     /// A column type that its `DataType` describes fully, such as `integer` or `numeric(5,2)`.
@@ -25,36 +25,37 @@ pub enum Shape {
 
 impl Shape {
     pub fn of_column(column: &Column) -> Shape {
-        let cutting = column.shown_as.and_then(Shape::cutting);
-        cutting.unwrap_or_else(|| Shape::of_type(column.data_type))
+        Shape::of_type(column.data_type)
     }
 
     /// Describes a built-in column type for an import's check against rounding and truncation. `oid` and `modifier` are the
     /// column's `atttypid` and `atttypmod`. Returns `None` if `oid` is not a known built-in type.
     pub fn of_oid(oid: u32, modifier: i32) -> Option<Shape> {
-        let plain = || Some(nodedb_query::sized(DataType::from_oid(oid)?, modifier));
-        let cutting = CatalogType::from_oid(oid).and_then(Shape::cutting);
-        cutting.or_else(|| plain().map(Shape::Plain))
-    }
-
-    fn cutting(of: CatalogType) -> Option<Shape> {
-        match of {
-            CatalogType::Name => Some(Shape::Name),
-            CatalogType::Char => Some(Shape::Char),
-            _ => Some(Shape::Array(Shape::cutting(of.element()?)?.into())),
-        }
+        Some(Shape::of_type(nodedb_query::sized(
+            DataType::from_oid(oid)?,
+            modifier,
+        )))
     }
 
     fn of_type(of: DataType) -> Shape {
-        let DataType::Record(row) = of.element_or_self() else {
-            return Shape::Plain(of);
+        let element = match of.element_or_self() {
+            NAME => Shape::Name,
+            CHAR => Shape::Char,
+            DataType::Record(row) => {
+                let fields = row.fields().unwrap_or_default();
+                Shape::Row(
+                    fields
+                        .iter()
+                        .map(|own| Shape::of_type(own.data_type))
+                        .collect(),
+                )
+            }
+            _ if of.needs_names() => return Shape::Plain(of.map_element(|_| TEXT)),
+            _ => return Shape::Plain(of),
         };
-        let fields = row.fields().unwrap_or_default();
-        let fields = fields.iter().map(|own| Shape::of_type(own.data_type));
-        let row = Shape::Row(fields.collect());
         match of {
-            DataType::Array(_) => Shape::Array(row.into()),
-            _ => row,
+            DataType::Array(_) => Shape::Array(element.into()),
+            _ => element,
         }
     }
 

@@ -11,7 +11,6 @@ pub(super) mod within_group;
 use std::convert::Infallible;
 
 use nodedb_expr::aggregate::{Aggregate, Distinct, GEOMETRIES, Given};
-use nodedb_expr::catalog::CatalogType;
 use nodedb_expr::coercion::plain;
 use nodedb_expr::expr::Expr;
 use nodedb_expr::function::compare::require_equality;
@@ -97,6 +96,7 @@ fn is_written_as(argument: &Expr, e: &Expr, kind: AggregateKind) -> bool {
             } if kind.is_json() => {
                 matches!(function.name, "rpad" | "session_json") && arguments[0] == *e
             }
+            Expr::Access { arguments, .. } if kind.is_json() => arguments.first() == Some(e),
             _ => false,
         }
 }
@@ -339,13 +339,8 @@ impl Binder<'_> {
             .arguments
             .first()
             .is_some_and(super::collation::is_key);
-        if let (AggregateKind::ArrayAgg, [value]) = (&bound.kind, &bound.arguments[..])
-            && self.statement.columns.shown_as(value) == Some(CatalogType::Oid)
-        {
-            self.statement
-                .columns
-                .catalog_types
-                .insert(id, CatalogType::Oids);
+        if bound.kind == AggregateKind::ArrayAgg {
+            self.pass_domain(&Expr::column(id, returns), bound.arguments.first());
         }
         let owner = level::outer_owner(&self.levels, bound.expressions());
         let outer = owner.is_some();
@@ -426,7 +421,6 @@ impl Binder<'_> {
                 ast::FunctionArg::Unnamed(ast::FunctionArgExpr::Expr(e)) => {
                     let bound = self.expr(e)?;
                     arguments.push(match kind {
-                        AggregateKind::ArrayAgg => registry::as_name(self, bound)?,
                         _ if kind.is_json() => self.json_argument(bound)?,
                         _ => bound,
                     });
@@ -495,7 +489,7 @@ impl Binder<'_> {
 
     /// An argument of an aggregate that writes JSON, in the form in which it is shown.
     fn json_argument(&mut self, e: Expr) -> Result<Expr> {
-        let e = registry::as_name(self, e)?;
+        let e = registry::with_names(self, e);
         let e = self.padded(e)?;
         zone::json_moment(self, e)
     }

@@ -2,19 +2,21 @@
 
 use std::borrow::Cow;
 
-use nodedb_expr::catalog::CatalogType;
-use nodedb_expr::coercion::{casts_on_assignment, common_type, plain};
+use nodedb_expr::catalog::Registry;
+use nodedb_expr::coercion::{casts_on_assignment, common_type, in_array, plain};
 use nodedb_expr::expr::Expr;
 use nodedb_expr::function::array::{MADE, STACKED};
-use nodedb_expr::function::overloads;
-use nodedb_expr::type_name::{array_type, catalog_type};
+use nodedb_expr::function::{Argument, overloads};
+use nodedb_expr::type_name::{array_type, data_type};
+use nodedb_types::datatype::table::numbers;
+use nodedb_types::datatype::table::string::{CHAR, NAME};
 use nodedb_types::value::{Array, Dimension, Element};
 use nodedb_types::{DataType, Failure, Result, SqlState, Value};
 use sqlparser::ast::{self, Spanned};
 
 use super::name::fold_case;
 use super::record::call;
-use super::{Binder, document, registry, type_of, variable};
+use super::{Binder, document, type_of, variable};
 
 /// Returns the elements of an `ARRAY[…]` constructor, or `None` for any other expression.
 pub(super) fn items_of(e: &ast::Expr) -> Option<&[ast::Expr]> {
@@ -36,7 +38,7 @@ pub(super) fn written_elements(e: &ast::Expr) -> Option<Cow<'_, [ast::Expr]>> {
         return items_of(e).map(Cow::Borrowed);
     };
     // In parentheses, a name does not count as a literal whose cast the text of a definition has.
-    let is_name = matches!(catalog_type(element), Some(CatalogType::Registered(_)));
+    let is_name = data_type(element).is_ok_and(|of| Registry::of(of).is_some());
     let operand = |item: &ast::Expr| match item {
         ast::Expr::Value(_) if is_name => ast::Expr::Nested(Box::new(item.clone())),
         _ => item.clone(),
@@ -72,7 +74,16 @@ impl Binder<'_> {
             ));
         }
         let items = items.iter().map(|item| self.expr(item));
-        let mut items = items.collect::<Result<Vec<_>>>()?;
+        let items = items.collect::<Result<Vec<_>>>()?;
+        self.array_of_values(items, span)
+    }
+
+    /// Builds `ARRAY[…]` of one or more bound items.
+    pub(super) fn array_of_values(
+        &mut self,
+        mut items: Vec<Expr>,
+        span: sqlparser::tokenizer::Span,
+    ) -> Result<Expr> {
         if items
             .iter()
             .all(|item| document::is_field(&self.statement, item))
@@ -83,13 +94,12 @@ impl Binder<'_> {
         }
         let items = document::unified_fields(self, items)?;
         let common = common_type("ARRAY", items.iter().map(type_of));
-        let common = common.map(plain).map_err(|f| self.at(f, span))?;
+        let common = common.map(in_array).map_err(|f| self.at(f, span))?;
         let returns = array_type(common).map_err(|f| self.at(f, span))?;
         if returns == common {
             let parts = items.into_iter().map(|item| self.coerce(item, returns));
             return Ok(call(&STACKED, parts.collect::<Result<_>>()?, returns));
         }
-        registry::check_array_items(self, &items)?;
         self.call(MADE, items, span)
     }
 
@@ -144,26 +154,50 @@ impl Binder<'_> {
         })
     }
 
-    /// Binds an operand that is used as an array, and returns it with the subscript of its first element. An `int2vector`
-    /// is converted to an array of integers whose subscripts start at 0.
+    /// Binds an operand that is used as an array, and returns it with the subscript that stands for its position 1.
     pub(super) fn array_operand(&mut self, e: &ast::Expr) -> Result<(Expr, i32)> {
         let bound = self.expr(e)?;
-        if self.statement.columns.shown_as(&bound) == Some(CatalogType::Name) {
+        if bound.data_type() == NAME {
             // A name is an array of its characters.
             let characters = self.call(
                 "string_to_array",
                 vec![bound, Expr::Unknown(nodedb_expr::expr::Unknown::Null)],
                 e.span(),
             )?;
-            return Ok((characters, 0));
+            return Ok((self.coerce(characters, array_type(CHAR)?)?, 0));
         }
-        let Some(CatalogType::Numbers(element)) = self.statement.columns.shown_as(&bound) else {
-            let first = i32::from(!variable::starts_at_zero(&self.statement, &bound));
-            return Ok((bound, first));
+        let first = i32::from(!variable::starts_at_zero(&self.statement, &bound));
+        Ok((self.list_as_array(bound)?, first))
+    }
+
+    /// Converts an `int2vector` or an `oidvector` to an array. Returns other expressions unchanged.
+    pub(super) fn list_as_array(&mut self, e: Expr) -> Result<Expr> {
+        match numbers::array_type(e.data_type()) {
+            Some(array) => self.coerce(e, array),
+            None => Ok(e),
+        }
+    }
+
+    /// Applies [`Binder::list_as_array`] to the arguments of a function that takes arrays.
+    pub(super) fn lists_as_arrays(
+        &mut self,
+        name: &str,
+        arguments: Vec<Expr>,
+    ) -> Result<Vec<Expr>> {
+        let is_list = |e: &Expr| numbers::array_type(e.data_type()).is_some();
+        let is_string = |e: &Expr| name == "||" && matches!(e.data_type(), DataType::Text(_));
+        let takes_arrays = || {
+            overloads(name)
+                .iter()
+                .any(|own| own.arguments.contains(&Argument::Array))
         };
-        let space = Expr::Constant(Value::Text(" ".to_owned()), DataType::Text(None));
-        let texts = self.call("string_to_array", vec![bound, space], e.span())?;
-        Ok((self.convert(texts, array_type(element)?, true)?, 0))
+        if !arguments.iter().any(is_list) || arguments.iter().any(is_string) || !takes_arrays() {
+            return Ok(arguments);
+        }
+        arguments
+            .into_iter()
+            .map(|e| self.list_as_array(e))
+            .collect()
     }
 
     /// A subscript of jsonb as a step of a path: the value decides whether it is a key or a position.

@@ -17,10 +17,9 @@ impl Bound {
         &self.parameters
     }
 
-    /// For each statement parameter, returns the catalog type, such as `oid`, that clients are told in place of its
-    /// internal type. An entry is `None` if clients are told the internal type.
-    pub fn parameters_shown(&self) -> &[Option<CatalogType>] {
-        &self.parameters_shown
+    /// Returns the OID of the domain that a parameter has got as its type, if it has one. Parameters are counted from 0.
+    pub fn parameter_domain(&self, at: usize) -> Option<u32> {
+        *self.parameter_domains.get(at)?
     }
 
     /// For a statement in a function or procedure, returns the variable behind each statement parameter. [`bind_with`]

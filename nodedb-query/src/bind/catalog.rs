@@ -6,11 +6,14 @@ use std::sync::Arc;
 
 use nodedb_expr::catalog::Registry;
 use nodedb_expr::catalog::lookup::SharedLookup;
+use nodedb_expr::coercion::casts_implicitly;
 use nodedb_expr::expr::{Expr, Unknown};
 use nodedb_expr::function::resolve::undefined;
 use nodedb_expr::function::{Function, Kernel, array};
-use nodedb_expr::name::{PG_CATALOG, no_relation, qualified, relation_name};
+use nodedb_expr::name::{PG_CATALOG, check_database, no_relation, qualified, relation_name};
+use nodedb_types::datatype::table::string::NAME;
 use nodedb_types::name::{OWN_TEMPORARY, PUBLIC};
+use nodedb_types::value::Element;
 use nodedb_types::{DataType, Failure, RelationName, Result, SqlState, Value};
 use sqlparser::ast;
 use sqlparser::tokenizer::Span;
@@ -72,7 +75,7 @@ fn looked_up(
         | "has_schema_privilege"
         | "has_database_privilege" => privilege_call(binder, name, arguments).map(Some),
         "to_regclass" | "to_regtype" | "to_regnamespace" | "to_regrole" | "to_regproc"
-        | "to_regprocedure" => {
+        | "to_regprocedure" | "to_regoper" | "to_regoperator" | "to_regcollation" => {
             let (Some(registry), [e]) = (Registry::named(&name[3..]), arguments) else {
                 return Ok(None);
             };
@@ -137,7 +140,7 @@ fn privilege_call(binder: &mut Binder<'_>, name: &str, arguments: &[&ast::Expr])
     let named = bound.into_iter().zip(&types).map(|(e, data_type)| {
         let to = match data_type {
             None | Some(DataType::Text(_)) => TEXT,
-            Some(DataType::Int2 | DataType::Int4 | DataType::Int8) => DataType::Int8,
+            Some(of) if casts_implicitly(*of, DataType::Int8) => DataType::Int8,
             Some(_) => return Err(undefined(name, &types)),
         };
         binder.coerce(e, to)
@@ -151,8 +154,13 @@ pub(super) fn access_lookup(binder: &mut Binder<'_>, function: &Function) -> Opt
     let Kernel::Access(_) = function.kernel else {
         return None;
     };
+    Some(shared_lookup(binder))
+}
+
+/// Returns the catalog lookup for a call, and notes that the statement reads the catalog.
+pub(super) fn shared_lookup(binder: &mut Binder<'_>) -> SharedLookup {
     binder.statement.reads_catalog = true;
-    Some(Arc::new(Box::new(binder.context.lookup())))
+    Arc::new(Box::new(binder.context.lookup()))
 }
 
 /// Resolves a literal, either a relation name or a number, to the relation's OID. `position` is the literal's position
@@ -182,6 +190,9 @@ pub(super) fn named_relation(
     }
     let find = || {
         let (schema, name) = relation_name(text)?;
+        if !binder.source.path.is_of_definitions() {
+            check_database(text, &binder.context.session.database)?;
+        }
         check_schema(binder.context, schema.as_deref())?;
         let oid_of = |name: &RelationName| tables::relation_oid(&binder.context.catalog, name);
         let exists = |name: &RelationName| oid_of(name).is_some();
@@ -243,7 +254,7 @@ fn searched_schemas(binder: &Binder<'_>, implicit: bool) -> Vec<String> {
 pub(super) fn current_schema(binder: &mut Binder<'_>) -> Expr {
     binder.statement.has_passing_constants = true;
     let first = searched_schemas(binder, false).into_iter().next();
-    Expr::Constant(first.map_or(Value::Null, Value::Text), TEXT)
+    Expr::Constant(first.map_or(Value::Null, Value::Text), NAME)
 }
 
 fn current_schemas(binder: &mut Binder<'_>, arguments: &[&ast::Expr]) -> Result<Option<Expr>> {
@@ -252,12 +263,15 @@ fn current_schemas(binder: &mut Binder<'_>, arguments: &[&ast::Expr]) -> Result<
     };
     let implicit = binder.expr(implicit)?;
     let implicit = binder.coerce(implicit, DataType::Bool)?;
-    let schemas =
-        |implicit| Expr::Constant(searched_schemas(binder, implicit).into(), array::TEXTS);
+    let data_type = Element::of(NAME).map_or(array::TEXTS, DataType::Array);
+    let schemas = |implicit| {
+        let names = Value::from(searched_schemas(binder, implicit)).coerce(&data_type);
+        names.map(|names| Expr::Constant(names, data_type))
+    };
     Ok(Some(Expr::Case {
-        branches: vec![(implicit, schemas(true))],
-        otherwise: Box::new(schemas(false)),
-        data_type: array::TEXTS,
+        branches: vec![(implicit, schemas(true)?)],
+        otherwise: Box::new(schemas(false)?),
+        data_type,
     }))
 }
 

@@ -356,7 +356,10 @@ pub(super) fn default_of(
     target: usize,
 ) -> Result<Expr> {
     let column = &collection.columns[target];
-    let inherited = domain::default_value(binder.context, column.domain)?;
+    let inherited = domain::default_value(
+        binder.context,
+        column.domain.filter(|_| !column.is_domain_array),
+    )?;
     let given = column.default.as_ref().or(inherited.as_ref());
     // A generated one is computed when the rest of the row is known.
     let Some(text) = given.filter(|_| !column.is_generated) else {

@@ -7,9 +7,9 @@ use std::sync::Arc;
 
 use nodedb_expr::coercion::casts_on_assignment;
 use nodedb_expr::expr::Expr;
-use nodedb_expr::function::user_type::DOMAIN_CHECK;
+use nodedb_expr::function::user_type::{DOMAIN_CHECK, EACH_ELEMENT};
 use nodedb_expr::rel::ColumnId;
-use nodedb_expr::user_type::{Domain, UserType};
+use nodedb_expr::user_type::{Declared, Domain, UserType};
 use nodedb_sql::parse;
 use nodedb_types::{Collection, CollectionId, DataType, Failure, Result, SqlState, Value};
 
@@ -114,6 +114,33 @@ pub(super) fn condition(
     bound
 }
 
+/// Wraps a value in the checks of its declared type, if that is a domain or an array of one.
+pub(super) fn in_declared(
+    binder: &mut Binder<'_>,
+    value: Expr,
+    declared: Declared,
+) -> Result<Expr> {
+    let Some(domain) = declared.domain else {
+        return Ok(value);
+    };
+    if !declared.is_domain_array {
+        return in_domain(binder, value, domain);
+    }
+    let of = value.data_type();
+    let element = Expr::Shared(of.element_or_self());
+    let check = in_domain(binder, element.clone(), domain)?;
+    if matches!(check, Expr::Shared(_)) {
+        return Ok(value);
+    }
+    if check.calls_routine() || check.any(|part| matches!(part, Expr::With(..))) {
+        return Err(Failure::unsupported(
+            "an array of a domain with this constraint",
+        ));
+    }
+    let check = Expr::With(Box::new(element), Box::new(check));
+    Ok(call(&EACH_ELEMENT, vec![value, check], of))
+}
+
 /// Wraps a value of a domain's base type in a check that fails if the value violates the domain's constraints.
 pub(super) fn in_domain(
     binder: &mut Binder<'_>,
@@ -173,10 +200,8 @@ pub(super) fn checks(
 ) -> Result<Vec<(String, Expr)>> {
     let mut conditions = Vec::new();
     for ((_, column), named) in collection.shown().zip(&relation.columns) {
-        let Some(domain) = column.domain else {
-            continue;
-        };
-        let checked = in_domain(binder, Expr::column(named.id, named.data_type), domain)?;
+        let value = Expr::column(named.id, named.data_type);
+        let checked = in_declared(binder, value, column.declared())?;
         if !matches!(checked, Expr::Column { .. }) {
             let is_null = Expr::IsNull(Box::new(checked));
             let is_known = Expr::IsNull(Box::new(is_null)).negate();

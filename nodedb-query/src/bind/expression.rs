@@ -6,6 +6,7 @@ use nodedb_expr::function::compare::{CompareOp, has_equality};
 use nodedb_expr::function::resolve::undefined;
 use nodedb_expr::rel::SubqueryKind;
 use nodedb_types::datatype::table::bit::BIT;
+use nodedb_types::datatype::table::string::VARCHAR;
 use nodedb_types::{DataType, Failure, Result, SqlState, Value};
 use sqlparser::ast::{self, BinaryOperator, Spanned, UnaryOperator};
 
@@ -74,7 +75,7 @@ impl Binder<'_> {
             _ => self.nested(|binder| binder.expr_node(e))?,
         };
         self.pin_type(bound.data_type());
-        Ok(bound)
+        Ok(registry::without_names(self, bound))
     }
 
     fn expr_node(&mut self, e: &ast::Expr) -> Result<Expr> {
@@ -382,8 +383,7 @@ impl Binder<'_> {
             return self.same_rows(&l, &r);
         }
         let span = l.start();
-        let bound = [self.expr(l)?, self.expr(r)?];
-        let (l, r) = super::varchar::operands(self, [l, r], bound)?;
+        let (l, r) = (self.expr(l)?, self.expr(r)?);
         let (l, r) = self
             .unify_operands(CompareOp::Eq, l, r)
             .map_err(|f| self.at(f, span))?;
@@ -442,14 +442,23 @@ impl Binder<'_> {
         }
         let span = e.start();
         let operand = self.expr(e)?;
-        let items = list
-            .iter()
-            .map(|written| {
-                let item = self.expr(written)?;
-                let item = super::varchar::beside_char(self, written, item, &operand)?;
-                registry::beside_registered(self, item, &operand)
-            })
-            .collect::<Result<Vec<_>>>()?;
+        let mut items = self.exprs(list)?;
+        // The items are the rows of one array then.
+        if is_array
+            && items
+                .iter()
+                .any(|e| matches!(type_of(e), Some(DataType::Array(_))))
+        {
+            let array = self.array_of_values(items, span)?;
+            return self.in_array(operand, array, span);
+        }
+        if matches!(type_of(&operand), Some(DataType::Char(_))) {
+            let item = |item| match self.is_varchar(&item) {
+                true => self.coerce(item, DataType::BPCHAR),
+                false => Ok(item),
+            };
+            items = items.into_iter().map(item).collect::<Result<_>>()?;
+        }
         if document::is_field(&self.statement, &operand)
             && let Some(list) = document::field_in(self, &operand, &items)?
         {
@@ -467,6 +476,11 @@ impl Binder<'_> {
             Ok(data_type)
                 if has_equality(data_type) && !matches!(data_type, DataType::Record(_)) =>
             {
+                let of_unknown = match data_type.without_modifier() {
+                    VARCHAR if items.len() == 1 => None,
+                    own @ DataType::Text(_) => Some(own),
+                    _ => None,
+                };
                 let data_type = match data_type {
                     number if is_number(number) => number,
                     other => plain(other),
@@ -474,7 +488,13 @@ impl Binder<'_> {
                 let operand = self.coerce_exactly(operand, data_type)?;
                 let items = items
                     .into_iter()
-                    .map(|item| self.coerce_exactly(item, data_type))
+                    .map(|item| {
+                        let item = match of_unknown.filter(|_| item.is_unknown()) {
+                            Some(own) => self.coerce(item, own)?,
+                            None => item,
+                        };
+                        self.coerce_exactly(item, data_type)
+                    })
                     .collect::<Result<Vec<_>>>()?;
                 Ok(Expr::InList(Box::new(operand), items))
             }

@@ -14,6 +14,7 @@ use nodedb_sql::temporal::Temporal;
 use nodedb_types::{DataType, Failure, Result, SqlState};
 use sqlparser::ast;
 
+use super::declared::{in_common, or_plain};
 use super::name::{MergedColumn, NamedColumn, NamedRelation, Scope, fold_case};
 use super::state::Nesting;
 use super::{
@@ -460,12 +461,8 @@ impl Binder<'_> {
                 let columns: Vec<(ColumnId, ResultColumn)> = columns
                     .iter()
                     .map(|(name, data_type)| {
-                        let column = ResultColumn {
-                            name: name.clone(),
-                            data_type: *data_type,
-                            shown_as: None,
-                            source: Default::default(),
-                        };
+                        let column =
+                            ResultColumn::new(name.clone(), *data_type, or_plain(None, *data_type));
                         (self.column_id(), column)
                     })
                     .collect();
@@ -484,6 +481,9 @@ impl Binder<'_> {
             query = self.reference(at, query, was_named)?;
         }
         lock::note_name(&mut self.statement, &mut query.rel, None);
+        for (id, column) in &query.columns {
+            self.statement.columns.note_result(*id, column);
+        }
         let columns = query
             .columns
             .iter()
@@ -590,19 +590,8 @@ impl Binder<'_> {
             .map(
                 |(((id, data_type), (name, _)), ((of_first, first), (of_later, later)))| {
                     collation::unite(&mut self.statement, *id, [*of_first, *of_later]);
-                    let shown_as = first
-                        .shown_as
-                        .filter(|shown| later.shown_as == Some(*shown));
-                    self.statement
-                        .columns
-                        .catalog_types
-                        .extend(shown_as.map(|shown| (*id, shown)));
-                    let column = ResultColumn {
-                        name,
-                        data_type: *data_type,
-                        shown_as,
-                        source: Default::default(),
-                    };
+                    let common = in_common([first.declared(), later.declared()]);
+                    let column = ResultColumn::new(name, *data_type, or_plain(common, *data_type));
                     (*id, column)
                 },
             )

@@ -34,11 +34,9 @@ pub(super) struct Conversion {
 }
 
 impl Literals {
-    /// Strings have other rules than parameters beside the fields of documents and beside object identifiers.
+    /// Strings have other rules than parameters beside the fields of documents.
     pub(super) fn note_table(&mut self, table: &Collection) {
-        let is_special = table.document().is_some()
-            || table.columns.iter().any(|column| column.shown_as.is_some());
-        self.is_refused |= is_special && self.types.contains(&None);
+        self.is_refused |= table.document().is_some() && self.types.contains(&None);
     }
 }
 
@@ -141,7 +139,6 @@ pub(super) fn finish(statement: &mut Statement) -> Result<Vec<Conversion>> {
             .copied()
             .chain(converted)
             .eq(parameters.types.iter().copied())
-        && parameters.shown.is_empty()
         && parameters.open.is_empty()
         && parameters.untyped.is_empty();
     if !is_exact {

@@ -164,7 +164,7 @@ fn lock_template(
         false => (None, None),
     };
     if is_result {
-        query = registry::show_names(binder, query)?;
+        query = registry::show_names(binder, query);
     }
     let mut carried = Carried {
         names: if locks_all { &[] } else { &names },

@@ -35,6 +35,7 @@ mod cells;
 mod citext;
 mod collation;
 mod cursor;
+mod declared;
 mod define;
 mod definitions;
 mod derived;
@@ -91,7 +92,6 @@ mod system_column;
 mod time;
 mod trial;
 mod type_name;
-pub(crate) mod varchar;
 mod variable;
 mod variadic;
 mod view;
@@ -107,8 +107,8 @@ use std::sync::Arc;
 use arrow::array::RecordBatch;
 use nodedb_bridge::plan::GetRow;
 use nodedb_expr::catalog::environment::Environment;
-use nodedb_expr::catalog::{CatalogType, ResultColumn, VirtualTable};
-use nodedb_expr::coercion::plain;
+use nodedb_expr::catalog::{ResultColumn, VirtualTable};
+use nodedb_expr::coercion::is_lossless;
 use nodedb_expr::expr::fold::{Given, Preparation};
 use nodedb_expr::expr::simple::SimpleExpression;
 use nodedb_expr::expr::{Expr, Unknown};
@@ -117,6 +117,7 @@ use nodedb_expr::routine::ProcedureCall;
 use nodedb_planner::access::{self, PlannedQuery};
 use nodedb_planner::plan::{Command, Plan};
 use nodedb_types::datatype::table::bit::is_bit_string;
+use nodedb_types::datatype::table::string;
 use nodedb_types::{
     Collection, CollectionId, DataType, Failure, Result, SchemaVersion, SqlState, Value, budget,
     limits,
@@ -167,7 +168,7 @@ pub use write::{
 /// parameter values.
 pub struct Bound {
     parameters: Vec<DataType>,
-    parameters_shown: Vec<Option<CatalogType>>,
+    parameter_domains: Vec<Option<u32>>,
     /// How the last parameters are computed, if the first ones stand for literals.
     conversions: Vec<literals::Conversion>,
     variable_uses: Vec<VariableUse>,
@@ -278,11 +279,10 @@ fn bind_statement(statement: &ast::Statement, mut binder: Binder<'_>) -> Result<
     let mut state = binder.statement;
     let conversions = literals::finish(&mut state)?;
     let parameters = state.parameters.final_types()?;
-    state.parameters.shown.resize(parameters.len(), None);
     let permitted = state.permissions.check()?;
     Ok(Bound {
         parameters,
-        parameters_shown: state.parameters.shown,
+        parameter_domains: state.parameters.domains,
         conversions,
         variable_uses: state.variables.uses,
         columns,
@@ -336,7 +336,11 @@ impl<'a> Binder<'a> {
         // A prepared statement keeps the types that it was declared with.
         let current = |of| type_name::current_type(&*context.catalog, of);
         for declared in parameter_types {
-            binder.statement.parameters.declare(declared.map(current));
+            binder
+                .statement
+                .parameters
+                .types
+                .push(declared.map(current));
         }
         binder
     }
@@ -347,13 +351,9 @@ impl<'a> Binder<'a> {
 
     /// What a query is kept as, and the columns that it shows.
     fn read_template(&mut self, query: Query) -> Result<(Template, Vec<ResultColumn>)> {
-        let mut query = registry::show_names(self, query)?;
+        let mut query = registry::show_names(self, query);
         self.statement.attach_extras(&mut query.rel);
-        let traced = |(id, c): &(ColumnId, ResultColumn)| ResultColumn {
-            source: query.rel.source_of(*id).unwrap_or_default(),
-            ..c.clone()
-        };
-        let columns = query.columns.iter().map(traced).collect();
+        let columns = query.columns.iter().map(|(_, own)| own.clone()).collect();
         let mut preparation = Preparation::default();
         let fold = &mut |e| Ok::<_, Infallible>(preparation.fold_node(e));
         let Ok(()) = query.rel.map_expressions(fold);
@@ -433,6 +433,10 @@ impl<'a> Binder<'a> {
         if let Some(parameter) = literals::converted(&mut self.statement, &e, to, explicit) {
             return Ok(parameter);
         }
+        let e = match registry::conversion(self, e, to, explicit)? {
+            Ok(converted) => return Ok(converted),
+            Err(e) => e,
+        };
         match e {
             e if matches!(to, DataType::Rounded(..) | DataType::WideNumeric(..)) => {
                 time::round_seconds(self, e, to, explicit)
@@ -471,9 +475,9 @@ impl<'a> Binder<'a> {
                 }
             }
             Expr::Unknown(Unknown::Parameter(index)) => {
-                let wanted = match to {
-                    DataType::Char(_) => DataType::BPCHAR,
-                    other => plain(other),
+                let wanted = match to.element_or_self() {
+                    DataType::Record(_) => to,
+                    _ => to.without_modifier().named_form(),
                 };
                 let declared = *self.statement.parameters.types[index].get_or_insert(wanted);
                 self.convert(Expr::Parameter(index, declared), to, explicit)
@@ -487,14 +491,15 @@ impl<'a> Binder<'a> {
                 })
             }
             e if e.data_type() == to => Ok(e),
-            e if plain(to.element_or_self()) == DataType::Text(None)
-                && matches!(
-                    self.statement.columns.shown_as(&e),
-                    Some(CatalogType::Registered(_) | CatalogType::AllRegistered(_))
-                ) =>
-            {
-                let name = registry::as_name(self, e)?;
-                self.convert(name, to, explicit)
+            // Without a cast, a value can be the key of a lookup.
+            Expr::Parameter(at, from @ DataType::Text(_)) if is_lossless(from, to) => {
+                Ok(Expr::Parameter(at, to))
+            }
+            Expr::Constant(value, from @ DataType::Text(_)) if is_lossless(from, to) => {
+                Ok(Expr::Constant(value, to))
+            }
+            e if explicit && to == DataType::Int4 && e.data_type() == string::CHAR => {
+                self.call("ascii", vec![e], Span::empty())
             }
             e if document::is_field(&self.statement, &e) => match explicit {
                 true => document::field_into(self, e, to, true),
@@ -573,7 +578,9 @@ pub(crate) fn numeric_type(n: &nodedb_types::numeric::Numeric) -> DataType {
 /// must not be rounded or cut to fit them.
 fn unsized_type(data_type: DataType) -> DataType {
     match data_type {
-        DataType::Numeric(_) | DataType::Text(_) | DataType::Logical(_) => plain(data_type),
+        DataType::Numeric(_) | DataType::Text(_) | DataType::Logical(_) => {
+            data_type.without_modifier()
+        }
         other => other,
     }
 }

@@ -1,14 +1,17 @@
 //! Binds operators. Comparisons are expression nodes of their own; all other operators are function
 //! calls.
 
-use nodedb_expr::catalog::lookup::NameLookup;
 use nodedb_expr::coercion::{comparison_type, plain};
 use nodedb_expr::expr::{Expr, Unknown};
 use nodedb_expr::function::compare::{CompareOp, has_equality, is_ordered};
 use nodedb_expr::function::math::rounded_type;
-use nodedb_expr::function::resolve::{resolve, undefined};
+use nodedb_expr::function::resolve::{Resolved, resolve, undefined};
+use nodedb_expr::function::{Argument, Function, Returns};
 use nodedb_expr::rel::SubqueryKind;
 use nodedb_expr::volatility::Volatility;
+use nodedb_types::datatype::Registry;
+use nodedb_types::datatype::table::identifier::OID;
+use nodedb_types::datatype::table::string::{CHAR, NAME, VARCHAR};
 use nodedb_types::value::Element;
 use nodedb_types::{DataType, Failure, Result, SqlState, Value};
 use sqlparser::ast::{self, BinaryOperator};
@@ -78,6 +81,15 @@ pub(super) fn without_negation(symbol: &str) -> (&str, bool) {
     }
 }
 
+/// Returns the type that a parameter gets if it is compared with a value of the type `of`.
+fn beside_unknown(of: DataType) -> DataType {
+    match of.without_modifier() {
+        VARCHAR => DataType::Text(None),
+        own if Registry::of(own).is_some() => OID,
+        own => own,
+    }
+}
+
 impl Binder<'_> {
     pub(super) fn compare_ast(
         &mut self,
@@ -95,7 +107,6 @@ impl Binder<'_> {
         }
         let span = left.start();
         let (l, r) = (self.expr(left)?, self.expr(right)?);
-        let (l, r) = super::varchar::operands(self, [left, right], [l, r])?;
         self.compare(op, l, r).map_err(|f| self.at(f, span))
     }
 
@@ -121,16 +132,10 @@ impl Binder<'_> {
         if document::is_field(&self.statement, &l) != document::is_field(&self.statement, &r) {
             return document::beside_field(self, l, r);
         }
-        let l = registry::beside_registered(self, l, &r)?;
-        let r = registry::beside_registered(self, r, &l)?;
+        let l = self.beside_identifier(l, &r)?;
+        let r = self.beside_identifier(r, &l)?;
         let l = self.beside_row(l, &r)?;
         let r = self.beside_row(r, &l)?;
-        self.statement
-            .parameters
-            .show_as(&l, self.statement.columns.shown_as(&r));
-        self.statement
-            .parameters
-            .show_as(&r, self.statement.columns.shown_as(&l));
         // Beside a `char(n)`, the trailing blanks of a literal or a `varchar` do not count either.
         let blank_padded = DataType::BPCHAR;
         let is_char = |e: &Expr| matches!(type_of(e), Some(DataType::Char(_)));
@@ -148,6 +153,7 @@ impl Binder<'_> {
             (Some(t), None) | (None, Some(t)) => match t {
                 // A literal beside a numeric keeps its own digits.
                 DataType::Numeric(_) => DataType::Numeric(None),
+                NAME | CHAR => t,
                 DataType::Text(_) | DataType::Logical(_) => plain(t),
                 other => other,
             },
@@ -172,9 +178,17 @@ impl Binder<'_> {
     }
 
     pub(super) fn is_varchar(&self, e: &Expr) -> bool {
-        matches!(type_of(e), Some(DataType::Text(Some(_))))
-            || self.statement.columns.shown_as(e)
-                == Some(nodedb_expr::catalog::CatalogType::Varchar)
+        e.data_type().without_modifier() == VARCHAR
+    }
+
+    /// Beside a type such as `regclass`, a text is the name of an object, and a parameter is an `oid`.
+    fn beside_identifier(&mut self, e: Expr, other: &Expr) -> Result<Expr> {
+        match (&e, other.data_type()) {
+            (_, of) if Registry::of(of).is_none() => Ok(e),
+            (Expr::Unknown(Unknown::Parameter(_)), _) => self.coerce(e, OID),
+            (_, of) if matches!(e.data_type(), DataType::Text(_)) => self.coerce(e, of),
+            _ => Ok(e),
+        }
     }
 
     /// Binds a binary operator other than a comparison.
@@ -214,11 +228,6 @@ impl Binder<'_> {
 
     /// Builds a call of the best matching overload of `name`, casting the arguments to its parameter types.
     pub(super) fn call(&mut self, name: &str, arguments: Vec<Expr>, span: Span) -> Result<Expr> {
-        if let ("pg_typeof", [e]) = (name, &arguments[..])
-            && !e.is_volatile()
-        {
-            return self.type_name(e);
-        }
         if arguments
             .first()
             .is_some_and(|e| variable::starts_at_zero(&self.statement, e))
@@ -227,7 +236,7 @@ impl Binder<'_> {
             return variable::position_from_zero(self, name, arguments, span);
         }
         let (name, arguments) = citext::without_case(self, name, arguments)?;
-        let arguments = registry::named_arguments(self, name, arguments)?;
+        let arguments = self.lists_as_arrays(name, arguments)?;
         let arguments = self.padded_arguments(name, arguments)?;
         let arguments = document::field_arguments(self, name, arguments)?;
         let types: Vec<Option<DataType>> = arguments.iter().map(type_of).collect();
@@ -238,6 +247,34 @@ impl Binder<'_> {
             .zip(&resolved.arguments)
             .map(|(e, to)| self.coerce(e, *to))
             .collect::<Result<Vec<_>>>()?;
+        registry::named_arguments(self, &mut arguments, resolved.returns);
+        let declared = resolved.function.arguments.iter();
+        for (e, declared) in arguments.iter_mut().zip(declared) {
+            if let Argument::Is(of) = *declared
+                && Function::kernel_type(of) != of
+            {
+                let given = std::mem::replace(e, Expr::bool(true));
+                *e = self.coerce(given, Function::kernel_type(of))?;
+            }
+        }
+        match resolved.function.returns {
+            Returns::Is(of) if Function::kernel_type(of) != of => {
+                let returns = Function::kernel_type(of);
+                let call = self.resolved_call(
+                    Resolved {
+                        returns,
+                        ..resolved
+                    },
+                    arguments,
+                )?;
+                self.coerce(call, of)
+            }
+            _ => self.resolved_call(resolved, arguments),
+        }
+    }
+
+    /// Builds the call of an overload, whose arguments have been cast.
+    fn resolved_call(&mut self, resolved: Resolved, mut arguments: Vec<Expr>) -> Result<Expr> {
         if let Some(call) = setting::call_with_setting(self, resolved.function, &mut arguments)? {
             return Ok(call);
         }
@@ -263,7 +300,7 @@ impl Binder<'_> {
                 state: None,
             });
         }
-        let returns = match (name, &arguments[..]) {
+        let returns = match (resolved.function.name, &arguments[..]) {
             // Rounded to a constant number of digits, it shows as many.
             ("round" | "trunc", [number, Expr::Constant(Value::Int4(scale @ 0..=38), _)]) => {
                 rounded_type(number.data_type(), *scale as u8)
@@ -299,25 +336,6 @@ impl Binder<'_> {
         };
         let length = Expr::Constant(Value::Int4(length as i32), DataType::Int4);
         self.call("rpad", vec![e, length], Span::empty())
-    }
-
-    /// `pg_typeof`: a NULL has the type of its expression too.
-    fn type_name(&mut self, e: &Expr) -> Result<Expr> {
-        let name = match (self.statement.columns.shown_as(e), e) {
-            (Some(shown), _) => shown.name().into(),
-            (None, Expr::Unknown(Unknown::Null | Unknown::Text(..))) => "unknown".into(),
-            (None, e) => match self.resolve_unknown(e.clone())?.data_type() {
-                own if own.user_oid().is_some() => {
-                    self.statement.has_passing_constants = true;
-                    self.context
-                        .lookup()
-                        .format_type(own.oid().into(), -1)
-                        .into()
-                }
-                other => other.plain_name(),
-            },
-        };
-        Ok(Expr::Constant((*name).into(), DataType::Text(None)))
     }
 
     pub(super) fn like(
@@ -449,6 +467,11 @@ impl Binder<'_> {
         }
         let left = self.expr(left)?;
         let (right, _) = self.array_operand(right)?;
+        self.in_array(left, right, span)
+    }
+
+    /// Builds `left = ANY (right)`.
+    pub(super) fn in_array(&mut self, left: Expr, right: Expr, span: Span) -> Result<Expr> {
         if document::is_field(&self.statement, &right) {
             return document::in_field(self, left, right);
         }
@@ -457,11 +480,21 @@ impl Binder<'_> {
                 document::field_as(self, left, element.into())?
             }
             Some(DataType::Array(element)) if left.is_unknown() => {
-                self.coerce(left, plain(element.into()))?
+                let to = match left {
+                    Expr::Unknown(Unknown::Parameter(_)) => beside_unknown(element.into()),
+                    _ => DataType::from(element).without_modifier(),
+                };
+                self.coerce(left, to)?
             }
             _ => self.resolve_unknown(left)?,
         };
         let own = plain(left.data_type());
+        let right = match (&right, Element::of(beside_unknown(left.data_type()))) {
+            (Expr::Unknown(Unknown::Parameter(_)), Some(element)) => {
+                self.coerce(right, DataType::Array(element))?
+            }
+            _ => right,
+        };
         let element = match type_of(&right) {
             None => own,
             Some(DataType::Array(element)) => element.into(),

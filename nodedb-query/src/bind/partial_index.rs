@@ -97,7 +97,7 @@ fn fixed_column(term: &Expr, table: &Collection, with_flags: bool) -> Option<usi
     let is_flag = *data_type == DataType::Bool || !matches!(term, Expr::BinaryOp { .. });
     // Index entries have a limited length. A required text that is compared with a word is taken to be a state.
     let is_short = match data_type {
-        DataType::Text(Some(length)) | DataType::Char(length) => *length <= 255,
+        string if let Some(length) = string.characters() => length <= 255,
         _ if is_text => is_word && table.columns[at].not_null,
         _ => !data_type.can_be_out_of_line(),
     };

@@ -191,11 +191,6 @@ pub(super) fn leaf_scan(
     let mut all = Vec::new();
     for (id, column) in columns.iter().zip(&table.columns) {
         collation::declare(binder, *id, column.collation.as_ref());
-        binder
-            .statement
-            .columns
-            .catalog_types
-            .extend(column.shown_as.map(|shown| (*id, shown)));
         all.push(NamedColumn {
             name: column.name.clone(),
             id: *id,

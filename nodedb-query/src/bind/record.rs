@@ -21,7 +21,7 @@ use sqlparser::tokenizer::Span;
 
 use super::name::{NamedRelation, Scope, fold_case};
 use super::row::row_of;
-use super::{Binder, document, registry, resolution, resolve, type_of, variable};
+use super::{Binder, document, resolution, resolve, type_of, variable};
 
 /// The binder's state for row values, user-defined types and collations.
 #[derive(Default)]
@@ -98,7 +98,7 @@ const ROW_TO_JSON: [&str; 7] = [
 /// A field without the digits or length of the expression that it was made of.
 fn field_type(of: DataType) -> DataType {
     match of {
-        DataType::Numeric(_) | DataType::Text(_) => plain(of),
+        DataType::Numeric(_) | DataType::Text(_) => of.without_modifier(),
         other => other,
     }
 }
@@ -247,7 +247,7 @@ impl Binder<'_> {
                 self.statement.rows.open_parameters.insert(index);
             }
             let bound = self.resolve_unknown(bound)?;
-            fields.push(registry::as_name(self, bound)?);
+            fields.push(bound);
         }
         let named = fields.into_iter().zip(1..);
         self.anonymous_row(named.map(|(e, number)| (format!("f{number}"), e)).collect())

@@ -1,31 +1,26 @@
-//! `regclass`, `regtype`, `regnamespace` and `regrole`: OIDs that are read and shown as names.
+//! `regclass` and the other types whose values are OIDs that are read and shown as names.
 //!
-//! Such a value is computed, compared and sorted as a bigint. It becomes its name where it is cast to text,
-//! given to a function that takes any type, or sent to the client.
+//! Such a value is computed, compared and sorted as its number. It gets its [named form](DataType::named_form) where it is
+//! cast to text, given to a function that writes it out, or sent to the client. A name in a literal is looked up while the
+//! statement is bound, and any other name when it runs.
 
+use nodedb_expr::catalog::Registry;
 use nodedb_expr::catalog::lookup::NameLookup;
-use nodedb_expr::catalog::{CatalogType, Registry};
-use nodedb_expr::coercion::{casts_on_assignment, is_integer};
+use nodedb_expr::expr::fold::cast_constant;
 use nodedb_expr::expr::{Expr, Unknown};
-use nodedb_expr::function::registry::{LOOKUP, NAME};
-use nodedb_expr::function::{Argument, overloads};
+use nodedb_expr::function::Function;
+use nodedb_expr::function::registry::{NAMED, RESOLVED};
 use nodedb_expr::rel::{Query, Rel};
 use nodedb_sql::print;
+use nodedb_types::datatype::table::identifier::{REGTYPE, is_identifier, oid_in};
 use nodedb_types::name::OWN_TEMPORARY;
 use nodedb_types::{DataType, Failure, Result, SqlState, Value};
 use sqlparser::ast;
-use sqlparser::tokenizer::Span;
 
 use super::resolve::{self, string};
-use super::state::{OptionalDefinition, Statement};
-use super::{Binder, catalog, type_of};
+use super::state::OptionalDefinition;
+use super::{Binder, catalog, document, type_of};
 use crate::catalog_tables::Lookup;
-
-const TEXT: DataType = DataType::Text(None);
-
-fn text(value: impl Into<String>) -> Expr {
-    Expr::Constant(Value::Text(value.into()), TEXT)
-}
 
 /// Whether an expression is a string literal, or an array constructor with one among its elements.
 fn has_name_literal(e: &ast::Expr) -> bool {
@@ -37,136 +32,129 @@ fn has_name_literal(e: &ast::Expr) -> bool {
     }
 }
 
-/// Strips the call that marks an expression as a `regclass` or similar type, and returns the plain OID expression.
-pub(super) fn unmarked(e: Expr) -> Expr {
-    match e {
-        Expr::Call {
-            function,
-            mut arguments,
-            ..
-        } if Registry::named(function.name).is_some() => arguments.remove(0),
-        other => other,
-    }
-}
-
-pub(super) fn registry_of(statement: &Statement, e: &Expr) -> Option<Registry> {
-    match statement.columns.shown_as(e)? {
-        CatalogType::Registered(registry) => Some(registry),
-        _ => None,
-    }
-}
-
-/// Binds a cast to an object identifier type such as `regclass`, or to another system catalog type such as `oid`.
-pub(super) fn registered_cast(binder: &mut Binder<'_>, e: &ast::Expr, name: &str) -> Result<Expr> {
-    let bound = binder.expr(e)?;
-    if let Some(registry) = Registry::named(name) {
-        // The literal of a check must not depend on the writer's search path (S3). Only `pg_temp` needs the session.
-        let is_stored = binder.statement.routines.is_in_row_expression()
-            && matches!(&bound, Expr::Unknown(Unknown::Text(text, _)) if !text.contains(OWN_TEMPORARY));
-        let session_path = is_stored.then(|| std::mem::take(&mut binder.source.path));
-        let cast = match e {
-            ast::Expr::Value(_) => {
-                resolve::note_object_literal(binder, registry, e);
-                looked_up_as(binder, bound, registry, true)
-            }
-            _ => registered(binder, bound, registry),
-        };
-        if let Some(path) = session_path {
-            binder.source.path = path;
-        }
-        return cast;
-    }
-    match (name, binder.statement.columns.shown_as(&bound)) {
-        ("oid", Some(CatalogType::Oid)) | ("char", Some(CatalogType::Char)) => Ok(bound),
-        ("oid", _) => {
-            binder
-                .statement
-                .parameters
-                .show_as(&bound, Some(CatalogType::Oid));
-            let number = binder.convert(bound, DataType::Int8, true)?;
-            binder.call(name, vec![number], Span::empty())
-        }
-        ("char", _) => binder.call(name, vec![bound], Span::empty()),
-        // The domains of `information_schema`.
-        _ => binder.convert(bound, TEXT, true),
-    }
-}
-
-/// A cast to `regclass[]` or `regtype[]`.
-pub(super) fn registered_array(
-    binder: &mut Binder<'_>,
-    e: &ast::Expr,
-    registry: Registry,
-) -> Result<Expr> {
-    let (bound, _) = binder.array_operand(e)?;
-    let oids = match type_of(&bound) {
-        Some(DataType::Array(element)) if is_integer(element.into()) => bound,
-        _ => {
-            if is_defining(&binder.definition) && has_name_literal(e) {
-                let name = registry.type_name();
-                let what = format!("a literal of type {name}[] in a stored definition");
-                let hint = format!("Cast each element, as in ARRAY['a'::{name}, 'b'::{name}].");
-                return Err(Failure::unsupported(what).with_hint(hint));
-            }
-            let names = binder.convert(bound, nodedb_expr::function::array::TEXTS, true)?;
-            binder.call(
-                LOOKUP,
-                vec![text(registry.type_name()), names, Expr::bool(true)],
-                Span::empty(),
-            )?
-        }
-    };
-    binder.call(
-        CatalogType::AllRegistered(registry).catalog_name(),
-        vec![oids],
-        Span::empty(),
-    )
-}
-
-/// Fails with 0A000 if a policy, a check or a routine builds an array from computed values of a type such as `regclass`. The
-/// array holds their names, which depend on the search path of each reader.
-pub(super) fn check_array_items(binder: &Binder<'_>, items: &[Expr]) -> Result<()> {
-    if !is_defining(&binder.definition) || binder.definition.is_view() {
-        return Ok(());
-    }
-    for item in items.iter().filter(|item| !item.columns().is_empty()) {
-        if let Some(CatalogType::Registered(registry)) = binder.statement.columns.shown_as(item) {
-            let name = registry.type_name();
-            let what = format!("an array of {name} columns in this definition");
-            return Err(Failure::unsupported(what).with_hint("Cast the elements to oid."));
-        }
-    }
-    Ok(())
-}
-
-/// Converts a value for assignment to a column of a catalog type such as `oid`, `name` or `regclass`.
-pub(super) fn as_catalog_type(binder: &mut Binder<'_>, e: Expr, to: CatalogType) -> Result<Expr> {
-    binder.statement.parameters.show_as(&e, Some(to));
-    match to {
-        _ if binder.statement.columns.shown_as(&e) == Some(to) => Ok(e),
-        CatalogType::Registered(registry) => registered(binder, e, registry),
-        CatalogType::Oid | CatalogType::Char | CatalogType::Name
-            if type_of(&e).is_none_or(|from| casts_on_assignment(from, to.computed_as())) =>
-        {
-            let stored = binder.coerce(e, to.computed_as())?;
-            binder.call(to.catalog_name(), vec![stored], Span::empty())
-        }
-        _ => Ok(e),
-    }
-}
-
 /// Whether the text being bound is about to be stored as a definition.
 fn is_defining(definition: &OptionalDefinition) -> bool {
     definition.is_row_expression() || definition.is_resolving() || definition.is_trigger_condition()
 }
 
-/// Converts a name or a number to an object identifier type such as `regclass`. Use it for every conversion except an
-/// explicit cast of a literal.
+fn is_string(of: DataType) -> bool {
+    matches!(of.element_or_self(), DataType::Text(_) | DataType::Char(_))
+}
+
+/// Builds a call of a function that reads the catalog.
+fn lookup_call(
+    binder: &mut Binder<'_>,
+    function: &'static Function,
+    arguments: Vec<Expr>,
+    returns: DataType,
+) -> Expr {
+    binder.pin_type(returns);
+    Expr::Access {
+        function,
+        arguments,
+        returns,
+        lookup: catalog::shared_lookup(binder),
+    }
+}
+
+fn array_literal(registry: Registry) -> Failure {
+    let name = registry.type_name();
+    let what = format!("a literal of type {name}[] in a stored definition");
+    let hint = format!("Cast each element, as in ARRAY['a'::{name}, 'b'::{name}].");
+    Failure::unsupported(what).with_hint(hint)
+}
+
+/// Binds the cast of a literal to a type such as `regclass`. Returns `None` for other casts.
+pub(super) fn literal_cast(
+    binder: &mut Binder<'_>,
+    e: &ast::Expr,
+    to: DataType,
+) -> Result<Option<Expr>> {
+    let Some(registry) = Registry::of(to.element_or_self()) else {
+        return Ok(None);
+    };
+    if matches!(to, DataType::Array(_)) {
+        return match is_defining(&binder.definition) && has_name_literal(e) {
+            true => Err(array_literal(registry)),
+            false => Ok(None),
+        };
+    }
+    if !matches!(e, ast::Expr::Value(own) if own.clone().into_string().is_some()) {
+        return Ok(None);
+    }
+    let bound = binder.expr(e)?;
+    with_path_of_literal(binder, bound, |binder, bound| {
+        resolve::note_object_literal(binder, registry, e);
+        looked_up_as(binder, bound, registry, true).map(Some)
+    })
+}
+
+/// The literal of a check must not depend on the writer's search path (S3). Only `pg_temp` needs the session.
+fn with_path_of_literal<T>(
+    binder: &mut Binder<'_>,
+    literal: Expr,
+    bind: impl FnOnce(&mut Binder<'_>, Expr) -> T,
+) -> T {
+    let is_stored = binder.statement.routines.is_in_row_expression()
+        && matches!(&literal, Expr::Unknown(Unknown::Text(text, _)) if !text.contains(OWN_TEMPORARY));
+    let session_path = is_stored.then(|| std::mem::take(&mut binder.source.path));
+    let bound = bind(binder, literal);
+    if let Some(path) = session_path {
+        binder.source.path = path;
+    }
+    bound
+}
+
+/// Builds a conversion that needs the names of objects, or that gives an object identifier. For any other conversion, it
+/// returns the operand unchanged as the inner `Err`.
+pub(super) fn conversion(
+    binder: &mut Binder<'_>,
+    e: Expr,
+    to: DataType,
+    explicit: bool,
+) -> Result<std::result::Result<Expr, Expr>> {
+    let (from, element) = (e.data_type(), to.element_or_self());
+    let converted = match (e, Registry::of(element)) {
+        (e @ Expr::Unknown(Unknown::Null | Unknown::Parameter(_)), _) => return Ok(Err(e)),
+        (e, _) if from == to => return Ok(Err(e)),
+        (e, _) if from.element_or_self().is_named_form() && !is_string(to) => {
+            let oids = without_names(binder, e);
+            binder.convert(oids, to, explicit)?
+        }
+        (e, _) if is_string(to) && from.needs_names() => {
+            let names = with_names(binder, e);
+            binder.convert(names, to, explicit)?
+        }
+        (e, Some(_)) if element.is_named_form() => {
+            let oids = binder.convert(e, to.numbered_form(), explicit)?;
+            with_names(binder, oids)
+        }
+        (e @ Expr::Unknown(_), Some(registry)) if element == to => match explicit {
+            true => with_path_of_literal(binder, e, |binder, e| registered(binder, e, registry))?,
+            false => registered(binder, e, registry)?,
+        },
+        (Expr::Unknown(Unknown::Text(text, _)), Some(registry))
+            if is_defining(&binder.definition) && text.contains(char::is_alphabetic) =>
+        {
+            return Err(array_literal(registry));
+        }
+        (e, Some(_)) if is_string(from) || document::is_field(&binder.statement, &e) => {
+            looked_up_later(binder, e, to, true)?
+        }
+        (e @ Expr::Constant(..), _) if is_identifier(to) => {
+            cast_constant(Box::new(e), to, explicit)
+        }
+        (e, _) => return Ok(Err(e)),
+    };
+    Ok(Ok(converted))
+}
+
+/// Converts a name or a number to an object identifier type such as `regclass`.
 ///
 /// The catalog recognizes object names in a stored definition by their casts (C1). So if a name literal is part of a
 /// definition that is stored with resolved names, the cast is added to it. In any other definition, such a literal fails
 /// with 0A000.
-pub(super) fn registered(binder: &mut Binder<'_>, e: Expr, registry: Registry) -> Result<Expr> {
+fn registered(binder: &mut Binder<'_>, e: Expr, registry: Registry) -> Result<Expr> {
     let Expr::Unknown(Unknown::Text(name, position)) = &e else {
         return looked_up_as(binder, e, registry, true);
     };
@@ -185,139 +173,117 @@ pub(super) fn registered(binder: &mut Binder<'_>, e: Expr, registry: Registry) -
     Ok(oid)
 }
 
-/// Converts a name or a number to an object identifier type such as `regclass`. An unknown name becomes NULL unless
-/// `must_exist` is set. Unlike [`registered`], this does not tie a stored definition to the named object.
+/// Converts a name to an object identifier type such as `regclass`. An unknown name becomes NULL unless `must_exist` is
+/// set. Unlike a cast, this does not tie a stored definition to the named object.
 pub(super) fn looked_up_as(
     binder: &mut Binder<'_>,
     e: Expr,
     registry: Registry,
     must_exist: bool,
 ) -> Result<Expr> {
+    let to = registry.data_type();
+    let Expr::Unknown(Unknown::Text(name, position)) = e else {
+        return match type_of(&e) {
+            None | Some(DataType::Text(_) | DataType::Char(_)) => {
+                looked_up_later(binder, e, to, must_exist)
+            }
+            Some(_) => {
+                binder.check_cast(&e, to, sqlparser::tokenizer::Span::empty())?;
+                binder.convert(e, to, true)
+            }
+        };
+    };
     // The name is looked up whenever the text is bound, so no stored value may be computed from it (C1).
-    binder.statement.has_passing_constants |= matches!(e, Expr::Unknown(Unknown::Text(..)));
-    let oid = match (type_of(&e), e) {
-        (_, Expr::Unknown(Unknown::Text(name, position)))
-            if registry == Registry::Relation && name != "-" =>
-        {
-            let missing = [SqlState::UndefinedTable, SqlState::InvalidSchemaName];
-            let found = match must_exist {
-                true => catalog::relation_oid(binder, &name, position),
-                false => catalog::named_relation(binder, &name, position).map(|(oid, _)| oid),
-            };
-            let oid = match found {
-                Err(failure) if !must_exist && missing.contains(&failure.code()) => Value::Null,
-                found => Value::Int8(found?),
-            };
-            Expr::Constant(oid, DataType::Int8)
+    binder.statement.has_passing_constants = true;
+    let oid = if registry == Registry::Relation && name != "-" {
+        let missing = [SqlState::UndefinedTable, SqlState::InvalidSchemaName];
+        let found = match must_exist {
+            true => catalog::relation_oid(binder, &name, position),
+            false => catalog::named_relation(binder, &name, position).map(|(oid, _)| oid),
+        };
+        match found {
+            Err(failure) if !must_exist && missing.contains(&failure.code()) => None,
+            found => Some(found?),
         }
-        (_, Expr::Unknown(Unknown::Text(name, _))) => {
-            let oid = Lookup::new(binder.context.snapshot().along(&binder.source.path))
-                .oid_of(registry, &name, must_exist)?;
-            Expr::Constant(oid.into(), DataType::Int8)
-        }
-        // A driver sends a name as text.
-        (None | Some(DataType::Text(_) | DataType::Char(_)), name) => {
-            let (registry, must_exist) = (text(registry.type_name()), Expr::bool(must_exist));
-            let arguments = vec![registry, name, must_exist];
-            binder.call(LOOKUP, arguments, Span::empty())?
-        }
-        (Some(from), number) if is_integer(from) => number,
-        (Some(from), _) => {
-            let (from, to) = (from.plain_name(), registry.type_name());
-            let message = format!("cannot cast type {from} to {to}");
-            return Err(Failure::new(SqlState::CannotCoerce, message));
-        }
+    } else {
+        let lookup = Lookup::new(binder.context.snapshot().along(&binder.source.path));
+        lookup.oid_of(registry, &name, must_exist)?
     };
-    binder.call(registry.type_name(), vec![oid], Span::empty())
+    Ok(Expr::Constant(Value::from(oid).coerce(&to)?, to))
 }
 
-/// If `other` has an object identifier type such as `regclass`, converts the text `e` to that type so that the two can
-/// be compared.
-pub(super) fn beside_registered(binder: &mut Binder<'_>, e: Expr, other: &Expr) -> Result<Expr> {
-    let is_name = matches!(e, Expr::Unknown(Unknown::Text(..)))
-        || matches!(type_of(&e), Some(DataType::Text(_)));
-    match registry_of(&binder.statement, other) {
-        Some(registry) if is_name => registered(binder, e, registry),
-        _ => Ok(e),
-    }
-}
-
-/// Converts an object identifier such as a `regclass` to the object's name, or to its number if there is no such
-/// object. Returns other expressions unchanged.
-pub(super) fn as_name(binder: &mut Binder<'_>, e: Expr) -> Result<Expr> {
-    match binder.statement.columns.shown_as(&e) {
-        Some(CatalogType::Registered(registry) | CatalogType::AllRegistered(registry)) => {
-            name_in(binder, registry, unmarked(e))
-        }
-        _ => Ok(e),
-    }
-}
-
-fn name_in(binder: &mut Binder<'_>, registry: Registry, oid: Expr) -> Result<Expr> {
-    binder.call(NAME, vec![text(registry.type_name()), oid], Span::empty())
-}
-
-/// Converts the object identifiers among a call's arguments to their names, if the function accepts any type.
-pub(super) fn named_arguments(
+/// Builds the call that looks up a name, or an array of names, when the statement runs.
+fn looked_up_later(
     binder: &mut Binder<'_>,
-    name: &str,
-    arguments: Vec<Expr>,
-) -> Result<Vec<Expr>> {
-    let takes_any = || {
-        let mut declared = overloads(name).iter().flat_map(|f| f.arguments);
-        declared.any(|a| matches!(a, Argument::Any | Argument::Element))
+    e: Expr,
+    to: DataType,
+    must_exist: bool,
+) -> Result<Expr> {
+    let names = Expr::Cast {
+        operand: Box::new(binder.convert(e, DataType::Text(None), true)?),
+        to: to.named_form(),
+        explicit: true,
     };
-    if !arguments
-        .iter()
-        .any(|e| registry_of(&binder.statement, e).is_some())
-        || !takes_any()
-    {
-        return Ok(arguments);
-    }
-    arguments.into_iter().map(|e| as_name(binder, e)).collect()
+    Ok(lookup_call(
+        binder,
+        &RESOLVED,
+        vec![names, Expr::bool(must_exist)],
+        to,
+    ))
 }
 
-/// Restores the object identifier types, such as `regclass`, of select list items that grouping has replaced with
-/// column references.
-pub(super) fn keep_registries(
-    statement: &mut Statement,
-    items: &[(String, Expr)],
-    before: Vec<Option<Registry>>,
-) {
-    for ((_, e), registry) in items.iter().zip(before) {
-        if let (Expr::Column { id, .. }, Some(registry)) = (e, registry) {
-            statement
-                .columns
-                .catalog_types
-                .insert(*id, CatalogType::Registered(registry));
+/// Converts an expression of a named form, such as a parameter or a variable, to its OIDs. Returns other expressions
+/// unchanged.
+pub(super) fn without_names(binder: &mut Binder<'_>, e: Expr) -> Expr {
+    let of = e.data_type();
+    match of.element_or_self().is_named_form() {
+        true => lookup_call(
+            binder,
+            &RESOLVED,
+            vec![e, Expr::bool(true)],
+            of.numbered_form(),
+        ),
+        false => e,
+    }
+}
+
+/// Converts the object identifiers in an expression, also in its elements and fields, to their named form. Returns other
+/// expressions unchanged.
+pub(super) fn with_names(binder: &mut Binder<'_>, e: Expr) -> Expr {
+    let of = e.data_type();
+    if !of.needs_names() {
+        return e;
+    }
+    // The result of `pg_typeof` needs no catalog when the statement runs.
+    if let Some(oid) = e.constant().and_then(oid_in).filter(|_| of == REGTYPE) {
+        let name = binder.context.lookup().name_of(Registry::Type, oid);
+        return Expr::Constant(Registry::Type.named_value(oid, &name), of.named_form());
+    }
+    lookup_call(binder, &NAMED, vec![e], of.named_form())
+}
+
+/// Converts the object identifiers among a call's arguments to their named form, if the result can hold their text.
+pub(super) fn named_arguments(binder: &mut Binder<'_>, arguments: &mut [Expr], returns: DataType) {
+    let element = returns.element_or_self();
+    if is_string(returns) || element.is_json() || element == DataType::Bytea {
+        for e in arguments.iter_mut().filter(|e| e.data_type().needs_names()) {
+            *e = with_names(binder, std::mem::replace(e, Expr::bool(true)));
         }
     }
 }
 
-/// Replaces the object identifiers among a query's columns by their names.
-pub(super) fn show_names(binder: &mut Binder<'_>, mut query: Query) -> Result<Query> {
-    let is_registered = |shown| {
-        matches!(
-            shown,
-            Some(CatalogType::Registered(_) | CatalogType::AllRegistered(_))
-        )
-    };
-    if !query.columns.iter().any(|(_, c)| is_registered(c.shown_as)) {
-        return Ok(query);
+/// Converts the object identifiers among a query's columns to their named form.
+pub(super) fn show_names(binder: &mut Binder<'_>, mut query: Query) -> Query {
+    if !query.columns.iter().any(|(_, c)| c.data_type.needs_names()) {
+        return query;
     }
     let mut expressions = Vec::with_capacity(query.columns.len());
     for (id, column) in &mut query.columns {
-        let mut e = Expr::column(*id, column.data_type);
-        *id = binder.column_id();
-        if let Some(CatalogType::Registered(registry) | CatalogType::AllRegistered(registry)) =
-            column.shown_as
-        {
-            e = name_in(binder, registry, e)?;
-            (column.data_type, column.shown_as) = (e.data_type(), None);
-        }
+        let e = with_names(binder, Expr::column(*id, column.data_type));
+        (*id, column.data_type) = (binder.column_id(), e.data_type());
         expressions.push((*id, e));
     }
     let input = Box::new(query.rel);
     query.rel = Rel::Project { input, expressions };
-    Ok(query)
+    query
 }

@@ -9,7 +9,7 @@ use nodedb_expr::rel::{ColumnId, Rel, Scan, VirtualRef};
 use nodedb_expr::routine::is_listing;
 use nodedb_types::access::PolicyCommand;
 use nodedb_types::schema::IndexState;
-use nodedb_types::{Collection, Failure, RelationName, Result, SqlState};
+use nodedb_types::{Collection, Failure, RelationName, Result, SqlState, Value};
 use sqlparser::ast;
 
 use super::from::named;
@@ -234,9 +234,17 @@ impl Binder<'_> {
             })
             .collect();
         self.statement.relation_id()?;
-        for (own, c) in columns.iter().zip(found.table.columns()) {
-            if let Some(shown) = c.shown_as {
-                self.statement.columns.catalog_types.insert(own.id, shown);
+        let oid = found.table.oid();
+        let source = oid.or_else(|| {
+            found
+                .name
+                .strip_prefix("pg_catalog.")
+                .and_then(catalog_tables::system_oid)
+        });
+        for (at, (own, c)) in columns.iter().zip(found.table.columns()).enumerate() {
+            self.statement.columns.declare(own.id, c.declared());
+            if let Some(table) = source {
+                self.statement.columns.note_source(own.id, table, at);
             }
         }
         self.statement.reads_catalog = true;
@@ -246,7 +254,6 @@ impl Binder<'_> {
             .name
             .split_once('.')
             .map(|(schema, _)| schema.to_owned());
-        let oid = found.table.oid();
         let rel = Rel::Virtual {
             table: found,
             columns: columns.iter().map(|c| c.id).collect(),
@@ -258,11 +265,10 @@ impl Binder<'_> {
                 &mut self.statement,
                 super::system_column::TABLEOID,
             );
-            let value = self.call(
-                "oid",
-                vec![Expr::Constant(oid.into(), nodedb_types::DataType::Int8)],
-                sqlparser::tokenizer::Span::empty(),
-            )?;
+            let value = Expr::Constant(
+                Value::Int8(oid).coerce(&column.data_type)?,
+                column.data_type,
+            );
             self.statement
                 .columns
                 .merged_values
@@ -348,12 +354,11 @@ impl Binder<'_> {
 
     /// Returns the columns of a table with fresh column ids, for another reference to it in the statement.
     pub(super) fn columns_of(&mut self, collection: &Collection) -> Vec<NamedColumn> {
-        let named = |c: &nodedb_types::schema::Column| {
+        let table = nodedb_expr::oid::table_oid(collection);
+        let named = |(at, c): (usize, &nodedb_types::schema::Column)| {
             let id = self.column_id();
-            self.statement
-                .columns
-                .catalog_types
-                .extend(c.shown_as.map(|shown| (id, shown)));
+            self.statement.columns.declare(id, c.declared());
+            self.statement.columns.note_source(id, table, at);
             collation::declare(self, id, c.collation.as_ref());
             NamedColumn {
                 name: c.name.clone(),
@@ -361,7 +366,7 @@ impl Binder<'_> {
                 data_type: c.data_type.unrounded(),
             }
         };
-        collection.columns.iter().map(named).collect()
+        collection.columns.iter().enumerate().map(named).collect()
     }
 
     /// A scan of a collection under the name that the statement gives it.

@@ -18,6 +18,7 @@ use nodedb_expr::name::schema_and_name;
 use nodedb_expr::rel::{
     AggregateCall, AggregateKind, ColumnId, Query, Rel, SetKind, SortKey, Subquery, SubqueryKind,
 };
+use nodedb_expr::user_type::Declared;
 use nodedb_sql::extension::clauses::has_row_keys;
 use nodedb_types::limits::SELECT_LIST_MAX;
 use nodedb_types::value::Array;
@@ -27,16 +28,20 @@ use sqlparser::tokenizer::Span;
 
 use self::limit::Limits;
 use super::aggregate::Grouping;
+use super::declared::{in_common, or_plain};
 use super::name::{NamedColumn, Scope, fold_case};
 use super::sequence::called_last;
 use super::set::{expanded, no_columns};
 use super::state::Nesting;
 use super::{
-    Binder, array, collation, common_type_of, gaps, lock, registry, resolution, resolve, type_of,
+    Binder, array, collation, common_type_of, gaps, lock, resolution, resolve, type_of,
     unsized_type, variable,
 };
 
 pub(super) use self::limit::with_limit;
+
+/// An item of a select list: its name and its value.
+type Item = (String, Expr);
 
 /// What a query does beyond its body.
 struct Tail<'q> {
@@ -197,27 +202,17 @@ impl Binder<'_> {
         self.cast_output(&mut right, &types)?;
         let columns: Vec<(ColumnId, DataType)> =
             types.iter().map(|t| (self.column_id(), *t)).collect();
-        for ((id, _), ((of_left, l), (of_right, r))) in
+        let mut shown = Vec::with_capacity(columns.len());
+        for ((id, data_type), ((of_left, l), (of_right, r))) in
             columns.iter().zip(left.columns.iter().zip(&right.columns))
         {
             collation::unite(&mut self.statement, *id, [*of_left, *of_right]);
-            if let Some(shown) = l.shown_as.filter(|shown| r.shown_as == Some(*shown)) {
-                self.statement.columns.catalog_types.insert(*id, shown);
-            }
+            let common = in_common([l.declared(), r.declared()]);
+            let column =
+                ResultColumn::new(l.name.clone(), *data_type, or_plain(common, *data_type));
+            self.statement.columns.note_result(*id, &column);
+            shown.push((*id, column));
         }
-        let shown = columns
-            .iter()
-            .zip(&left.columns)
-            .map(|((id, data_type), (_, c))| {
-                let column = ResultColumn {
-                    name: c.name.clone(),
-                    data_type: *data_type,
-                    shown_as: self.statement.columns.catalog_types.get(id).copied(),
-                    source: Default::default(),
-                };
-                (*id, column)
-            })
-            .collect();
         Ok(Query {
             rel: Rel::SetOperation {
                 kind,
@@ -272,7 +267,7 @@ impl Binder<'_> {
                 other => other,
             };
             if column.data_type != *to {
-                column.shown_as = None;
+                column.shown_as = Some(or_plain(None, *to));
             }
             *id = self.column_id();
             column.data_type = *to;
@@ -318,19 +313,22 @@ impl Binder<'_> {
             }
         }
         self.levels.scopes.pop();
-        let mut columns = Vec::new();
+        let (mut columns, mut shown) = (Vec::new(), Vec::new());
         for i in 0..width {
             let data_type = common_type_of("VALUES", rows.iter().map(|r: &Vec<Expr>| &r[i]))?;
             let id = self.column_id();
             collation::inherit(&mut self.statement, id, rows.iter().map(|row| &row[i]));
-            let shown = self
-                .statement
-                .columns
-                .shown_in_common(&mut rows.iter().map(|row| &row[i]));
-            self.statement
-                .columns
-                .catalog_types
-                .extend(shown.map(|shown| (id, shown)));
+            let pairs = values.rows.iter().zip(&rows);
+            let common = in_common(
+                pairs.map(|(written, row)| self.declared_of(&written.content[i], &row[i])),
+            );
+            let column = ResultColumn::new(
+                format!("column{}", i + 1),
+                data_type,
+                or_plain(common, data_type),
+            );
+            self.statement.columns.note_result(id, &column);
+            shown.push((id, column));
             columns.push((id, data_type));
         }
         for row in &mut rows {
@@ -339,19 +337,6 @@ impl Binder<'_> {
                 *e = self.coerce_exactly(taken, *data_type)?;
             }
         }
-        let shown = columns
-            .iter()
-            .enumerate()
-            .map(|(i, (id, data_type))| {
-                let column = ResultColumn {
-                    name: format!("column{}", i + 1),
-                    data_type: *data_type,
-                    shown_as: self.statement.columns.catalog_types.get(id).copied(),
-                    source: Default::default(),
-                };
-                (*id, column)
-            })
-            .collect();
         Ok(Query {
             rel: Rel::Values { columns, rows },
             columns: shown,
@@ -401,8 +386,8 @@ impl Binder<'_> {
 
         self.levels.current.into = into;
         let mut sets = Vec::new();
-        let mut items =
-            self.with_sets(&mut sets, |binder| binder.select_list(&select.projection))?;
+        let (mut items, declared) =
+            self.with_sets(&mut sets, |binder| binder.declared_list(&select.projection))?;
         let grouped = self.with_sets(&mut sets, |binder| {
             binder.group_by(&select.group_by, &mut items)
         })?;
@@ -445,10 +430,6 @@ impl Binder<'_> {
             let mut known: Vec<ColumnId> = above.chain(sets.iter().map(|(id, _)| *id)).collect();
             let mut gaps = self.levels.current.gaps.take();
             known.extend(gaps.iter().flat_map(|gaps| gaps.columns()));
-            let registries: Vec<_> = items
-                .iter()
-                .map(|(_, e)| registry::registry_of(&self.statement, e))
-                .collect();
             let mut every: Vec<&mut Expr> = items.iter_mut().map(|(_, e)| e).collect();
             let mut having = having;
             every.extend(keys.iter_mut().map(|k| &mut k.expr));
@@ -461,7 +442,6 @@ impl Binder<'_> {
                 every.extend(call.expressions_mut());
             }
             rel = self.aggregate(rel, grouped.unwrap_or_default(), aggregates, every, &known)?;
-            registry::keep_registries(&mut self.statement, &items, registries);
             if let Some(gaps) = gaps {
                 rel = gaps::fill(self, rel, gaps)?;
             }
@@ -527,100 +507,126 @@ impl Binder<'_> {
         {
             keys.extend(Self::key_order(&scan, &keys));
         }
-        self.finish_select(rel, items, keys, is_distinct, on)
+        self.finish_declared(rel, items, declared, keys, is_distinct, on)
     }
 
     /// Binds a select list and returns each item's name and expression. Wildcards are expanded, and unknown types are
     /// resolved.
     pub(super) fn select_list(&mut self, items: &[ast::SelectItem]) -> Result<Vec<(String, Expr)>> {
+        Ok(self.declared_list(items)?.0)
+    }
+
+    /// Like [`Binder::select_list`], but also returns the declared type of each item.
+    pub(super) fn declared_list(
+        &mut self,
+        items: &[ast::SelectItem],
+    ) -> Result<(Vec<Item>, Vec<Declared>)> {
         let into = self.levels.current.into.take().unwrap_or_default();
-        let mut list = Vec::new();
+        let (mut list, mut declared) = (Vec::new(), Vec::new());
         for item in items {
-            match item {
-                ast::SelectItem::UnnamedExpr(e) if super::record::expanded_row(e).is_some() => {
-                    list.extend(self.expanded_item(e)?.unwrap_or_default());
-                }
-                ast::SelectItem::UnnamedExpr(e) => {
-                    let name = output_name(e);
-                    let place = into.get(list.len());
-                    list.push((
-                        name,
-                        resolve::keeping_label(self, e, |binder| binder.typed_into(e, place))?,
-                    ));
-                }
-                ast::SelectItem::ExprWithAlias { expr, alias } => {
-                    let e = self.typed_into(expr, into.get(list.len()))?;
-                    list.push((fold_case(alias), e));
-                }
-                ast::SelectItem::Wildcard(options) => {
-                    refuse_wildcard_options(options)?;
-                    let scope = self.levels.scopes.last().cloned().unwrap_or_default();
-                    if scope.relations.is_empty() {
-                        return Err(Failure::new(
-                            SqlState::SyntaxError,
-                            "SELECT * with no tables specified is not valid",
-                        ));
-                    }
-                    let columns = scope.star();
-                    resolve::note_star(self, options.wildcard_token.0.span, None, &columns);
-                    resolution::record_star(self, &columns);
-                    self.statement.permissions.names_all(&columns);
-                    for c in columns {
-                        list.push((c.name.clone(), self.value_of(&c, false)));
-                    }
-                }
-                ast::SelectItem::QualifiedWildcard(
-                    ast::SelectItemQualifiedWildcardKind::ObjectName(name),
-                    options,
-                ) => {
-                    refuse_wildcard_options(options)?;
-                    let (schema, relation, span) = schema_and_name(name)?;
-                    if let Some(fields) = variable::fields_of(self, schema.as_deref(), &relation)? {
-                        list.extend(fields);
-                        continue;
-                    }
-                    let own = self
-                        .levels
-                        .scopes
-                        .last()
-                        .map_or(&[][..], |scope| &scope.relations);
-                    let called = own
-                        .iter()
-                        .filter(|r| r.is_called(schema.as_deref(), &relation));
-                    let called = called.count();
-                    if called > 1 {
-                        let message = format!("table reference \"{relation}\" is ambiguous");
-                        let failure = Failure::new(SqlState::AmbiguousAlias, message);
-                        return Err(self.at(failure, span));
-                    }
-                    let Some(found) = self.relation_in_scope(schema.as_deref(), &relation) else {
-                        let row = self.starred_row(name)?;
-                        list.extend(self.row_fields(row)?);
-                        continue;
-                    };
-                    for c in &found.columns {
-                        list.push((c.name.clone(), self.value_of(c, called == 0)));
-                    }
-                    let found = found.clone();
-                    resolve::note_star(
-                        self,
-                        options.wildcard_token.0.span,
-                        Some(&found),
-                        &found.columns,
-                    );
-                    resolution::record_star(self, &found.columns);
-                    self.statement.permissions.names_all(&found.columns);
-                }
-                other => {
-                    return Err(Failure::unsupported(format!("the select item \"{other}\"")));
-                }
-            }
+            self.select_item(item, &into, &mut list)?;
             if list.len() > SELECT_LIST_MAX {
                 let message = format!("target lists can have at most {SELECT_LIST_MAX} entries");
                 return Err(Failure::new(SqlState::TooManyColumns, message));
             }
+            for (_, bound) in &list[declared.len()..] {
+                declared.push(match item {
+                    ast::SelectItem::UnnamedExpr(expr)
+                    | ast::SelectItem::ExprWithAlias { expr, .. } => self.declared_of(expr, bound),
+                    _ => self.declared_value(bound),
+                });
+            }
         }
-        Ok(list)
+        Ok((list, declared))
+    }
+
+    /// Appends what an item of a select list stands for. `into` has the types of the columns that the list is inserted into.
+    fn select_item(
+        &mut self,
+        item: &ast::SelectItem,
+        into: &[DataType],
+        list: &mut Vec<Item>,
+    ) -> Result<()> {
+        match item {
+            ast::SelectItem::UnnamedExpr(e) if super::record::expanded_row(e).is_some() => {
+                list.extend(self.expanded_item(e)?.unwrap_or_default());
+            }
+            ast::SelectItem::UnnamedExpr(e) => {
+                let name = output_name(e);
+                let place = into.get(list.len());
+                list.push((
+                    name,
+                    resolve::keeping_label(self, e, |binder| binder.typed_into(e, place))?,
+                ));
+            }
+            ast::SelectItem::ExprWithAlias { expr, alias } => {
+                let e = self.typed_into(expr, into.get(list.len()))?;
+                list.push((fold_case(alias), e));
+            }
+            ast::SelectItem::Wildcard(options) => {
+                refuse_wildcard_options(options)?;
+                let scope = self.levels.scopes.last().cloned().unwrap_or_default();
+                if scope.relations.is_empty() {
+                    return Err(Failure::new(
+                        SqlState::SyntaxError,
+                        "SELECT * with no tables specified is not valid",
+                    ));
+                }
+                let columns = scope.star();
+                resolve::note_star(self, options.wildcard_token.0.span, None, &columns);
+                resolution::record_star(self, &columns);
+                self.statement.permissions.names_all(&columns);
+                for c in columns {
+                    list.push((c.name.clone(), self.value_of(&c, false)));
+                }
+            }
+            ast::SelectItem::QualifiedWildcard(
+                ast::SelectItemQualifiedWildcardKind::ObjectName(name),
+                options,
+            ) => {
+                refuse_wildcard_options(options)?;
+                let (schema, relation, span) = schema_and_name(name)?;
+                if let Some(fields) = variable::fields_of(self, schema.as_deref(), &relation)? {
+                    list.extend(fields);
+                    return Ok(());
+                }
+                let own = self
+                    .levels
+                    .scopes
+                    .last()
+                    .map_or(&[][..], |scope| &scope.relations);
+                let called = own
+                    .iter()
+                    .filter(|r| r.is_called(schema.as_deref(), &relation));
+                let called = called.count();
+                if called > 1 {
+                    let message = format!("table reference \"{relation}\" is ambiguous");
+                    let failure = Failure::new(SqlState::AmbiguousAlias, message);
+                    return Err(self.at(failure, span));
+                }
+                let Some(found) = self.relation_in_scope(schema.as_deref(), &relation) else {
+                    let row = self.starred_row(name)?;
+                    list.extend(self.row_fields(row)?);
+                    return Ok(());
+                };
+                for c in &found.columns {
+                    list.push((c.name.clone(), self.value_of(c, called == 0)));
+                }
+                let found = found.clone();
+                resolve::note_star(
+                    self,
+                    options.wildcard_token.0.span,
+                    Some(&found),
+                    &found.columns,
+                );
+                resolution::record_star(self, &found.columns);
+                self.statement.permissions.names_all(&found.columns);
+            }
+            other => {
+                return Err(Failure::unsupported(format!("the select item \"{other}\"")));
+            }
+        }
+        Ok(())
     }
 
     fn order_keys(

@@ -6,13 +6,14 @@ use nodedb_expr::expr::{Expr, Unknown};
 use nodedb_expr::oid::sequence_of_oid;
 use nodedb_expr::rel::{ColumnId, Query, Rel};
 use nodedb_sql::extension::Overriding;
+use nodedb_types::datatype::table::identifier::oid_in;
 use nodedb_types::schema::Identity;
 use nodedb_types::{Collection, DataType, Failure, Result, SqlState, Value};
 use sqlparser::ast;
 use sqlparser::tokenizer::Span;
 
 use super::state::Statement;
-use super::{Binder, catalog, define, registry, resolve};
+use super::{Binder, catalog, define, resolve};
 
 pub(super) fn is_default(e: &ast::Expr) -> bool {
     matches!(e, ast::Expr::Identifier(ident)
@@ -199,14 +200,18 @@ pub(super) fn call(
     resolve::note_object_literal(binder, Registry::Relation, first);
     let sequence = match binder.expr(first)? {
         name @ Expr::Unknown(Unknown::Text(..)) if !matches!(first, ast::Expr::Value(_)) => {
-            registry::unmarked(registry::registered(binder, name, Registry::Relation)?)
+            binder.coerce(name, Registry::Relation.data_type())?
         }
         Expr::Unknown(Unknown::Text(text, position)) => {
             let oid = catalog::relation_oid(binder, &text, position)?;
             Expr::Constant(Value::Int8(oid), DataType::Int8)
         }
         Expr::Unknown(unknown) => binder.coerce(Expr::Unknown(unknown), DataType::Text(None))?,
-        other => registry::unmarked(other),
+        other => other,
+    };
+    let sequence = match sequence.constant().and_then(oid_in) {
+        Some(oid) => Expr::Constant(Value::Int8(oid), DataType::Int8),
+        None => sequence,
     };
     if let Expr::Constant(Value::Int8(oid), _) = &sequence
         && sequence_of_oid(*oid).is_none()

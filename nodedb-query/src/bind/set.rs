@@ -1,7 +1,6 @@
 //! Set-returning functions in FROM and in a select list.
 
 use nodedb_expr::algorithm::Algorithm;
-use nodedb_expr::catalog::{CatalogType, Registry};
 use nodedb_expr::expr::Expr;
 use nodedb_expr::function::absent::is_absent;
 use nodedb_expr::function::catalog::PARTITION_ANCESTORS;
@@ -17,6 +16,7 @@ use nodedb_expr::function::text_search::rows::UNNEST;
 use nodedb_expr::name::{PG_CATALOG, schema_and_name};
 use nodedb_expr::rel::{ColumnId, JoinKind, Rel, SetCall, SetCallKind, Subquery, SubqueryKind};
 use nodedb_types::datatype::RowType;
+use nodedb_types::datatype::table::identifier::REGCLASS;
 use nodedb_types::datatype::table::range::Kind;
 use nodedb_types::datatype::table::tsvector::TSVECTOR;
 use nodedb_types::value::Element;
@@ -30,9 +30,7 @@ use super::populate::{self, Populate};
 use super::property_graph::algorithm;
 use super::routine::statement;
 use super::state::Nesting;
-use super::{
-    Binder, cells, citext, collation, graph_table, history, registry, setting, type_of, zone,
-};
+use super::{Binder, cells, citext, collation, graph_table, history, setting, type_of, zone};
 
 /// The longest series that is always expanded row by row.
 const SHORT_SERIES_MAX: i32 = 1024;
@@ -207,6 +205,11 @@ impl Binder<'_> {
             return self.record_call(name, UNNEST, call);
         };
         let returns = bound.returns;
+        let array = bound
+            .arguments
+            .first()
+            .filter(|_| name == "unnest")
+            .cloned();
         // A call in `GROUP BY` or `ORDER BY` must be found equal to that of the select list.
         let known = self
             .levels
@@ -226,9 +229,9 @@ impl Binder<'_> {
             id
         });
         let value = Expr::column(id, returns);
+        self.pass_domain(&value, array.as_ref());
         match name {
             "unnest" => self.convert(value, element, true),
-            ANCESTORS => registry::registered(self, value, Registry::Relation),
             _ => Ok(value),
         }
     }
@@ -257,18 +260,13 @@ impl Binder<'_> {
         self.make_row(of, fields)
     }
 
-    /// Builds the set-returning call that unnests an array, and returns it with the element type. The elements of an
-    /// `int2vector` are produced as text.
+    /// Builds the set-returning call that unnests an array, and returns it with the element type.
     pub(super) fn unnested(&mut self, array: Expr) -> Result<(SetCall, DataType)> {
-        match self.statement.columns.shown_as(&array) {
-            Some(CatalogType::Numbers(element)) => {
-                let space = Expr::Constant(Value::Text(" ".to_owned()), DataType::Text(None));
-                let call = self.set_parts("string_to_table", vec![array, space])?;
-                Ok((call, element))
-            }
-            _ if let Some(kind) = type_of(&array)
-                .and_then(|of| Kind::of_either(of).filter(|kind| kind.multirange == of)) =>
-            {
+        let array = self.list_as_array(array)?;
+        match type_of(&array)
+            .and_then(|of| Kind::of_either(of).filter(|kind| kind.multirange == of))
+        {
+            Some(kind) => {
                 let ranges = super::record::call(
                     &range::AS_ARRAY,
                     vec![array],
@@ -276,7 +274,7 @@ impl Binder<'_> {
                 );
                 self.unnested(ranges)
             }
-            _ => {
+            None => {
                 let element = match type_of(&array) {
                     Some(DataType::Array(element)) => element,
                     None => Element::Text(None),
@@ -300,9 +298,10 @@ impl Binder<'_> {
         if name == ANCESTORS {
             let registered = arguments
                 .into_iter()
-                .map(|e| registry::registered(self, e, Registry::Relation))
+                .map(|e| self.coerce(e, REGCLASS))
                 .collect::<Result<_>>()?;
             let all = self.call(PARTITION_ANCESTORS, registered, Span::empty())?;
+            let all = self.coerce(all, nodedb_expr::type_name::array_type(REGCLASS)?)?;
             return Ok(self.unnested(all)?.0);
         }
         if let (EXPAND_POSITION, [array]) = (name, &arguments[..]) {
@@ -320,6 +319,9 @@ impl Binder<'_> {
         }
         let (name, arguments) = citext::without_case(self, name, arguments)?;
         let mut arguments = setting::set_arguments(self, name, arguments)?;
+        if name == "generate_subscripts" {
+            arguments = self.lists_as_arrays("array_lower", arguments)?;
+        }
         let types: Vec<Option<DataType>> = arguments.iter().map(type_of).collect();
         if let (
             "generate_subscripts",
@@ -484,13 +486,7 @@ impl Binder<'_> {
             | "jsonb_array_elements_text"
             | "json_array_elements"
             | "json_array_elements_text" => "value".to_owned(),
-            ANCESTORS => {
-                self.statement
-                    .columns
-                    .catalog_types
-                    .insert(column, CatalogType::Registered(Registry::Relation));
-                "relid".to_owned()
-            }
+            ANCESTORS => "relid".to_owned(),
             _ => function.clone(),
         };
         let shown = match alias {
@@ -537,6 +533,7 @@ impl Binder<'_> {
             lengths.push(self.length_of(&call)?);
             let (text, id) = (self.column_id(), self.column_id());
             let value = Expr::column(text, call.returns);
+            self.pass_domain(&Expr::column(id, element), call.arguments.first());
             shown.push((id, self.convert(value, element, true)?));
             calls.push((text, call));
             columns.push(NamedColumn {

@@ -119,9 +119,7 @@ impl Binder<'_> {
     ) -> Result<Expr> {
         match &operand.bound {
             Some(left) => {
-                let bound = [self.copy(left)?, self.expr(right)?];
-                let (left, right) =
-                    super::varchar::operands(self, [operand.written, right], bound)?;
+                let (left, right) = (self.copy(left)?, self.expr(right)?);
                 let compared = self.compare(op, left, right);
                 compared.map_err(|failure| self.at(failure, operand.written.span()))
             }

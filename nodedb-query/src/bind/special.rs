@@ -3,7 +3,6 @@
 
 use nodedb_bridge::op::text::{self, TextFunction};
 use nodedb_expr::aggregate::Aggregate;
-use nodedb_expr::catalog::CatalogType;
 use nodedb_expr::coercion::{casts_explicitly, common_type};
 use nodedb_expr::expr::Expr;
 use nodedb_expr::function::compare::{CompareOp, require_comparison};
@@ -11,9 +10,8 @@ use nodedb_expr::function::extreme::{GREATEST, LEAST};
 use nodedb_expr::function::resolve::undefined;
 use nodedb_expr::function::set::is_set_function;
 use nodedb_expr::function::{absent, highlight, overloads};
-use nodedb_expr::name::{name_parts, schema_and_name};
+use nodedb_expr::name::schema_and_name;
 use nodedb_expr::rel::Extra;
-use nodedb_expr::type_name::catalog_type;
 use nodedb_types::datatype::table::{time, timetz};
 use nodedb_types::{DataType, Failure, Result, SqlState, Value};
 use sqlparser::ast::{self, Spanned};
@@ -32,12 +30,6 @@ use super::{
 
 impl Binder<'_> {
     pub(super) fn cast(&mut self, e: &ast::Expr, to: &ast::DataType) -> Result<Expr> {
-        if let Some(CatalogType::AllRegistered(registry)) = catalog_type(to) {
-            return registry::registered_array(self, e, registry);
-        }
-        if let Some(name) = registered(to) {
-            return registry::registered_cast(self, e, &name);
-        }
         if let ast::DataType::Interval { fields, precision } = to
             && (fields.is_some() || precision.is_some())
         {
@@ -49,38 +41,19 @@ impl Binder<'_> {
             );
         }
         let span = e.start();
-        let shown = catalog_type(to);
         let declared = self.declared_type(to).map_err(|f| self.at(f, span))?;
         let to = declared.data_type;
+        if let Some(cast) = registry::literal_cast(self, e, to)? {
+            return domain::in_declared(self, cast, declared);
+        }
         let bound = match (to, super::array::items_of(e)) {
             (DataType::Array(element), Some(items)) => self.array_of(items, element)?,
             _ => self.expr(e)?,
         };
-        self.statement.parameters.show_as(&bound, shown);
+        self.statement.parameters.note_domain(&bound, declared);
         self.check_cast(&bound, to, span)?;
-        let mut cast = self.convert(bound, to, true)?;
-        if let Some(domain) = declared.domain {
-            return domain::in_domain(self, cast, domain);
-        }
-        // A cast of a catalog's type to the type that it is computed as changes what clients see.
-        if self
-            .statement
-            .columns
-            .shown_as(&cast)
-            .is_some_and(|seen| Some(seen) != shown)
-        {
-            cast = Expr::Cast {
-                operand: Box::new(cast),
-                to,
-                explicit: true,
-            };
-        }
-        if let Some(own @ (CatalogType::Name | CatalogType::Numbers(_))) = shown
-            && self.statement.columns.shown_as(&cast) != shown
-        {
-            return self.call(own.catalog_name(), vec![cast], span);
-        }
-        Ok(cast)
+        let cast = self.convert(bound, to, true)?;
+        domain::in_declared(self, cast, declared)
     }
 
     /// Fails with 42846 if the expression cannot be cast explicitly to `to`.
@@ -253,6 +226,7 @@ impl Binder<'_> {
             }
             ("pg_collation_for", [e]) => collation::name_of(self, e),
             ("nullif", [a, b]) => self.nullif(a, b),
+            ("pg_typeof", [e]) => self.type_of_call(e),
             // The form is a word of the grammar.
             ("normalize", [e, ast::Expr::Identifier(form)])
                 if ["nfc", "nfd", "nfkc", "nfkd"].contains(&&*fold_case(form)) =>
@@ -348,10 +322,16 @@ impl Binder<'_> {
     fn nullif(&mut self, a: &ast::Expr, b: &ast::Expr) -> Result<Expr> {
         let first = self.typed(a)?;
         let second = self.expr(b)?;
+        // The result has the type in which the first operand is compared.
+        let first = match second.data_type() {
+            DataType::Text(_) if self.is_varchar(&first) => {
+                self.coerce(first, DataType::Text(None))?
+            }
+            _ => first,
+        };
         let data_type = first.data_type();
         let (first, shared) = self.share(first);
         let compared = self.copy(&first)?;
-        let (compared, second) = super::varchar::operands(self, [a, b], [compared, second])?;
         let equal = self.compare(CompareOp::Eq, compared, second)?;
         let case = Expr::Case {
             branches: vec![(equal, Expr::Constant(Value::Null, data_type))],
@@ -539,33 +519,6 @@ impl Binder<'_> {
             .map(|(l, r)| common_type(what, [*l, *r]))
             .collect()
     }
-}
-
-/// The reg* types and other names of the catalog's own, which are numbers or text here.
-fn registered(declared: &ast::DataType) -> Option<String> {
-    let name = match declared {
-        ast::DataType::Regclass => return Some("regclass".to_owned()),
-        ast::DataType::Custom(name, modifiers) if modifiers.is_empty() => {
-            fold_case(name_parts(name).ok()?.last()?)
-        }
-        _ => return None,
-    };
-    matches!(
-        name.as_str(),
-        "regclass"
-            | "regtype"
-            | "regproc"
-            | "regprocedure"
-            | "regnamespace"
-            | "regrole"
-            | "oid"
-            | "cardinal_number"
-            | "sql_identifier"
-            | "character_data"
-            | "yes_or_no"
-            | "char"
-    )
-    .then_some(name)
 }
 
 /// The type whose name can be used as a function.

@@ -1,12 +1,12 @@
-//! The system columns `ctid` and `tableoid`, and the table that a result column comes from.
+//! The system columns `ctid` and `tableoid`.
 //!
 //! `ctid` is made from the row's surrogate, so it stays the same when the row is updated.
 
-use nodedb_expr::catalog::CatalogType;
 use nodedb_expr::expr::Expr;
 use nodedb_expr::function::registry::TID_OF_ROW;
 use nodedb_expr::oid::table_oid;
 use nodedb_expr::rel::Scan;
+use nodedb_types::datatype::table::identifier::OID;
 use nodedb_types::datatype::table::tid::TID;
 use nodedb_types::{DataType, Failure, Result, SqlState, Value};
 
@@ -87,7 +87,7 @@ pub(super) fn of_scan(
             data_type: DataType::Int8,
             outer,
         };
-        return binder.call("oid", vec![oid], sqlparser::tokenizer::Span::empty());
+        return binder.coerce(oid, OID);
     }
     // An outer join makes it NULL.
     let oid = Expr::Constant(Value::Int8(table_oid(&scan.collection)), DataType::Int8);
@@ -99,18 +99,15 @@ pub(super) fn of_scan(
         otherwise: Box::new(oid),
         data_type: DataType::Int8,
     };
-    binder.call("oid", vec![oid], sqlparser::tokenizer::Span::empty())
+    binder.coerce(oid, OID)
 }
 
 /// Allocates a column for `ctid` or `tableoid`, for a relation that computes the value itself.
 pub(super) fn new_system_column(statement: &mut Statement, name: &str) -> NamedColumn {
     let id = statement.column_id();
-    if name == TABLEOID {
-        statement.columns.catalog_types.insert(id, CatalogType::Oid);
-    }
     NamedColumn {
         name: name.to_owned(),
         id,
-        data_type: if name == CTID { TID } else { DataType::Int8 },
+        data_type: if name == CTID { TID } else { OID },
     }
 }

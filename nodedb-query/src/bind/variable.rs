@@ -5,7 +5,6 @@
 
 use std::sync::Arc;
 
-use nodedb_expr::catalog::Registry;
 use nodedb_expr::expr::Expr;
 use nodedb_expr::rel::Rel;
 use nodedb_sql::build::Sql;
@@ -16,10 +15,10 @@ use nodedb_types::{DataType, Failure, Result, SqlState, Value, budget};
 use sqlparser::ast::{self, Ident};
 use sqlparser::tokenizer::Span;
 
+use super::Binder;
 use super::from::named;
 use super::name::{NamedColumn, NamedRelation, fold_case};
 use super::state::Statement;
-use super::{Binder, registry};
 
 /// The variables of a routine that a statement in its body can refer to.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
@@ -55,8 +54,6 @@ pub enum Shape {
     /// The variable holds an ordinary SQL value of this type. For a `record` variable that has not been assigned yet, the
     /// type has no fields.
     Value(DataType),
-    /// The variable has an object identifier type, such as `regclass`. It stores the object's name as text, not its OID.
-    Registered(Registry),
     /// `TG_ARGV`: an array of texts whose subscripts start at 0.
     TriggerArguments,
 }
@@ -359,10 +356,6 @@ fn variable_value(
                 .iter()
                 .position(|used| used.slot == slot);
             Ok(texts)
-        }
-        (Shape::Registered(registry), None) => {
-            let name = parameter_for(binder, slot, None, DataType::Text(None));
-            registry::registered(binder, name, registry)
         }
     }
 }

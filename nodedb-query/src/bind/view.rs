@@ -4,10 +4,12 @@ use std::sync::Arc;
 
 use nodedb_expr::name::PG_CATALOG;
 use nodedb_expr::rel::{Query, Rel};
+use nodedb_expr::user_type::Declared;
 use nodedb_sql::parse;
 use nodedb_sql::stored::stored_query;
 use nodedb_types::schema::View;
-use nodedb_types::{CollectionId, DataType, Failure, RelationName, Result, SqlState};
+use nodedb_types::view::ColumnDomain;
+use nodedb_types::{CollectionId, Failure, RelationName, Result, SqlState};
 use sqlparser::ast;
 
 use super::from::named;
@@ -15,7 +17,7 @@ use super::name::{NamedColumn, NamedRelation};
 use super::resolution::{self, view_resolutions};
 use super::resolve::Resolver;
 use super::state::Source;
-use super::{Binder, registry, style};
+use super::{Binder, style};
 use crate::context::BindContext;
 
 /// Builds a view from a query, with its names resolved. The view's id is not set yet. `names` are the explicit names of its
@@ -35,7 +37,11 @@ pub fn view_of(
             id: CollectionId(0),
             name: name.clone(),
             query: binder.definition.take_edits().text(query),
-            columns,
+            domains: ColumnDomain::all(columns.iter().map(|(_, own)| *own)),
+            columns: columns
+                .into_iter()
+                .map(|(name, own)| (name, own.data_type))
+                .collect(),
             reads: binder.source.reads,
             comments: Default::default(),
             access: Default::default(),
@@ -55,10 +61,9 @@ fn columns_of(
     binder: &mut Binder<'_>,
     query: &ast::Query,
     names: &[String],
-) -> Result<Vec<(String, DataType)>> {
+) -> Result<Vec<(String, Declared)>> {
     let bound = binder.query(query)?;
     binder.check_markers()?;
-    let bound = registry::show_names(binder, bound)?;
     if !binder.statement.parameters.types.is_empty() {
         let message = "there is no parameter $1";
         return Err(Failure::new(SqlState::UndefinedParameter, message));
@@ -67,7 +72,7 @@ fn columns_of(
         let message = "CREATE VIEW specifies more column names than columns";
         return Err(Failure::new(SqlState::SyntaxError, message));
     }
-    let mut columns: Vec<(String, DataType)> = Vec::new();
+    let mut columns: Vec<(String, Declared)> = Vec::new();
     for (at, (_, column)) in bound.columns.iter().enumerate() {
         let name = names.get(at).unwrap_or(&column.name);
         if columns.iter().any(|(known, _)| known == name) {
@@ -75,18 +80,17 @@ fn columns_of(
             return Err(Failure::new(SqlState::DuplicateColumn, message));
         }
         super::check_column_type(name, column.data_type)?;
-        columns.push((name.clone(), column.data_type));
+        columns.push((name.clone(), column.stored_type()));
     }
     Ok(columns)
 }
 
 /// Binds a view's query against the current catalog, and returns the types of its columns.
-pub fn view_types(view: &Arc<View>, context: &BindContext<'_>) -> Result<Vec<DataType>> {
+pub fn view_types(view: &Arc<View>, context: &BindContext<'_>) -> Result<Vec<Declared>> {
     let mut binder = Binder::new(context, &[]);
     binder.definition.begin().is_view = true;
     let bound = query_of_view(&mut binder, view)?;
-    let bound = registry::show_names(&mut binder, bound)?;
-    Ok(bound.columns.iter().map(|(_, c)| c.data_type).collect())
+    Ok(bound.columns.iter().map(|(_, c)| c.stored_type()).collect())
 }
 
 pub(super) fn query_of_view(binder: &mut Binder<'_>, view: &Arc<View>) -> Result<Query> {
@@ -142,6 +146,10 @@ pub(super) fn bind(
         return Err(Failure::internal(format!(
             "view \"{name}\" has other columns now"
         )));
+    }
+    let oid = nodedb_expr::oid::collection_oid(view.id);
+    for (at, (id, _)) in bound.columns.iter().enumerate().rev() {
+        binder.statement.columns.note_source(*id, oid, at);
     }
     let columns = bound.columns.iter().zip(&view.columns);
     let columns = columns

@@ -156,6 +156,9 @@ impl Binder<'_> {
         let returns = bound.returns;
         let id = self.column_id();
         collation::inherit(&mut self.statement, id, &bound.arguments);
+        if !matches!(bound.kind, WindowKind::Aggregate(_)) {
+            self.pass_domain(&Expr::column(id, returns), bound.arguments.first());
+        }
         let is_key = bound
             .arguments
             .first()

@@ -418,10 +418,7 @@ impl Binder<'_> {
         let mut columns = Vec::new();
         for column in &rows.columns {
             let id = self.column_id();
-            self.statement
-                .columns
-                .catalog_types
-                .extend(column.shown_as.map(|shown| (id, shown)));
+            self.statement.columns.note_result(id, column);
             columns.push((id, column.clone()));
         }
         let rel = Rel::Virtual {

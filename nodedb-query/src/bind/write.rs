@@ -54,7 +54,7 @@ use super::name::{Scope, fold_case};
 use super::select::exact;
 use super::sequence::{self, is_default};
 use super::set::{expanded, no_columns};
-use super::{Binder, Template, define, policy, registry, type_of};
+use super::{Binder, Template, define, policy, type_of};
 use assignment::{single_assignments, with_generated};
 use check_query::Conditions;
 use conflict::Conflict;
@@ -552,15 +552,13 @@ impl Binder<'_> {
         e: Expr,
     ) -> Result<Expr> {
         let column = &collection.columns[target];
-        let e = match column.shown_as {
-            Some(shown) => registry::as_catalog_type(self, e, shown)?,
-            None => e,
-        };
+        self.statement.parameters.note_domain(&e, column.declared());
         if super::document::is_field(&self.statement, &e) {
             return super::document::field_into(self, e, column.data_type, false);
         }
         if let Some(from) = type_of(&e)
             && !casts_on_assignment(from, column.data_type)
+            && !(column.data_type.needs_names() && matches!(from, DataType::Text(_)))
         {
             return Err(Failure::new(
                 SqlState::DatatypeMismatch,

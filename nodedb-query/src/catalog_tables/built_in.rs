@@ -13,6 +13,8 @@ use nodedb_expr::volatility::Volatility;
 use nodedb_types::DataType;
 use nodedb_types::datatype::TYPES;
 use nodedb_types::datatype::table::Comparison;
+use nodedb_types::datatype::table::identifier::OID;
+use nodedb_types::datatype::table::string::VARCHAR;
 
 use super::pg_type::built_in_types;
 use super::{Row, Snapshot, Table, named, numbers};
@@ -108,20 +110,45 @@ static ROUTINES: LazyLock<Vec<Signature>> = LazyLock::new(|| {
         let of = i64::from(of.oid());
         all.push(Signature::new(&name, "f", vec![of; 2], of));
     }
-    let mut prefixes: Vec<String> = built_in_types()
-        .into_iter()
-        .map(|own| own.functions)
-        .chain(["enum_", "domain_"].map(str::to_owned))
-        .collect();
+    let types = built_in_types().into_iter();
+    let mut prefixes: Vec<(String, i64)> = types.map(|own| (own.functions, own.oid)).collect();
+    prefixes.extend(["enum_", "domain_"].map(|prefix| (prefix.to_owned(), ANY)));
     prefixes.sort_unstable();
-    prefixes.dedup();
-    for prefix in prefixes {
-        all.extend(["in", "out", "recv", "send"].map(|ending| {
-            Signature::new(&format!("{prefix}{ending}"), "f", vec![ANY], ANY_ELEMENT)
-        }));
-    }
+    prefixes.dedup_by(|a, b| a.0 == b.0);
+    all.extend(
+        prefixes
+            .iter()
+            .flat_map(|(prefix, of)| io_functions(prefix, *of)),
+    );
     all
 });
+
+/// The signatures of the four functions that read and write the text form and the binary form of a type.
+fn io_functions(prefix: &str, of: i64) -> [Signature; 4] {
+    const CSTRING: i64 = 2275;
+    const INTERNAL: i64 = 2281;
+    let [oid, int4, bytea] = [OID, DataType::Int4, DataType::Bytea].map(|own| i64::from(own.oid()));
+    let (of, more) = match prefix {
+        "array_" => (ANY_ARRAY, vec![oid, int4]),
+        "enum_" => (3500, vec![oid]),
+        "range_" => (3831, vec![oid, int4]),
+        "multirange_" => (4537, vec![oid, int4]),
+        "record_" | "domain_" | "bpchar" | "varchar" | "numeric_" | "bit_" | "varbit_"
+        | "interval_" | "time_" | "timetz_" | "timestamp_" | "timestamptz_" => {
+            (of, vec![oid, int4])
+        }
+        _ => (of, Vec::new()),
+    };
+    let new = |ending, arguments, returns| {
+        Signature::new(&format!("{prefix}{ending}"), "f", arguments, returns)
+    };
+    [
+        new("in", [&[CSTRING], &more[..]].concat(), of),
+        new("out", vec![of], CSTRING),
+        new("recv", [&[INTERNAL], &more[..]].concat(), of),
+        new("send", vec![of], bytea),
+    ]
+}
 
 pub(super) fn routines() -> impl DoubleEndedIterator<Item = (i64, &'static Signature)> {
     ROUTINES
@@ -195,6 +222,10 @@ static OPERATORS: LazyLock<Vec<Signature>> = LazyLock::new(|| {
     all
 });
 
+pub(super) fn all_operators() -> impl Iterator<Item = (i64, &'static Signature)> {
+    (OPERATOR_OIDS..).zip(OPERATORS.iter())
+}
+
 /// Returns the OID of the built-in operator `name` whose two operands have the type `of`. Returns 0 if there is no such
 /// operator.
 pub(super) fn operator_oid(name: &str, of: DataType) -> i64 {
@@ -226,6 +257,9 @@ fn casts(_: &Snapshot) -> Vec<Row> {
     let pairs = pairs.filter(|(from, to)| {
         from.oid != to.oid
             && (from.category == "S") == (to.category == "S")
+            && [from, to]
+                .iter()
+                .all(|own| own.category == "S" || !matches!(own.data_type, DataType::Text(_)))
             && casts_explicitly(from.data_type, to.data_type)
     });
     let context = |from, to| {
@@ -348,7 +382,7 @@ static CLASSES: LazyLock<Vec<Class>> = LazyLock::new(|| {
 pub(super) fn class_oid(method: &str, name: Option<&str>, of: DataType) -> i64 {
     let own = match of {
         DataType::Array(_) => ANY_ARRAY,
-        DataType::Text(_) => DataType::Text(None).oid().into(),
+        DataType::Text(_) if of.without_modifier() == VARCHAR => DataType::Text(None).oid().into(),
         other => other.oid().into(),
     };
     let find = |is_it: &dyn Fn(&Class) -> bool| {

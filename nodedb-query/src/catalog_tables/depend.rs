@@ -119,7 +119,11 @@ impl Graph<'_> {
 
     fn on_column_type(&mut self, object: Object, column: &Column) {
         match column.domain {
-            Some(domain) => self.add(object, a_type(of_type(domain)), NORMAL),
+            Some(domain) => self.add(
+                object,
+                a_type(of_type(domain) + u32::from(column.is_domain_array)),
+                NORMAL,
+            ),
             None => self.on_type(object, column.data_type),
         }
     }
@@ -157,7 +161,7 @@ impl Graph<'_> {
             let class = match registry {
                 Registry::Type => "pg_type",
                 Registry::Routine | Registry::Signature => "pg_proc",
-                Registry::Relation | Registry::Schema | Registry::Role => continue,
+                _ => continue,
             };
             if oid >= collection_oid(CollectionId::FIRST_USER) {
                 self.add(object, Object(class, oid, 0), NORMAL);
@@ -335,9 +339,9 @@ impl Graph<'_> {
             if self.snapshot.catalog.view(&view.name).is_some() {
                 self.in_schema(relation(oid), &view.name);
                 self.add(a_type(of_type(view.id)), relation(oid), INTERNAL);
-                view.columns
-                    .iter()
-                    .for_each(|(_, of)| self.on_type(relation(oid), *of));
+                for at in 0..view.columns.len() {
+                    self.on_column_type(relation(oid), &Column::of_declared("", view.declared(at)));
+                }
             }
             view.reads
                 .iter()

@@ -4,6 +4,7 @@
 //! lookup shows exactly what the whole table would.
 
 use nodedb_types::Value;
+use nodedb_types::datatype::table::identifier::oid_in;
 
 /// The objects whose rows a reader of a catalog table needs.
 pub(super) enum Keys<'a> {
@@ -23,7 +24,7 @@ impl<'a> Keys<'a> {
                 Value::Int4(oid) => oids.push(i64::from(*oid)),
                 Value::Int8(oid) => oids.push(*oid),
                 Value::Text(name) => names.push(name.as_str()),
-                _ => return None,
+                other => oids.push(oid_in(other)?),
             }
         }
         match names.is_empty() {

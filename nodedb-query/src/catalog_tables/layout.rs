@@ -3,16 +3,22 @@
 use std::collections::HashMap;
 use std::sync::LazyLock;
 
-use nodedb_expr::catalog::{CatalogType, ResultColumn};
+use nodedb_expr::catalog::ResultColumn;
+use nodedb_expr::user_type::Declared;
+use nodedb_types::datatype::table::numbers::{INT2VECTOR, OIDVECTOR};
 use nodedb_types::{DataType, Failure, RelationName, Result, Value};
 
 pub(super) struct Layout {
     pub name: RelationName,
     pub oid: i64,
     pub is_view: bool,
+    /// The OID of its row type and that of the type's arrays, if it has one.
+    pub row_type: Option<(i64, i64)>,
     pub columns: Vec<ResultColumn>,
     /// The default of each column, for rows that omit it. It is NULL, or the type's zero value if the column is never NULL.
     pub defaults: Vec<Value>,
+    /// Whether each column is declared `NOT NULL`.
+    pub required: Vec<bool>,
 }
 
 pub(super) static LAYOUTS: LazyLock<Vec<Layout>> = LazyLock::new(|| {
@@ -74,37 +80,40 @@ impl Layout {
 
     pub fn read(line: &str) -> Option<Layout> {
         let (head, list) = line.split_once(": ")?;
-        let [name, oid, kind] = head.split(' ').collect::<Vec<_>>()[..] else {
-            return None;
+        let words: Vec<&str> = head.split(' ').collect();
+        let (name, oid, kind, row_type) = match words[..] {
+            [name, oid, kind] => (name, oid, kind, None),
+            [name, oid, kind, row, array] => {
+                (name, oid, kind, row.parse().ok().zip(array.parse().ok()))
+            }
+            _ => return None,
         };
         let (schema, name) = name.split_once('.')?;
-        let (mut columns, mut defaults) = (Vec::new(), Vec::new());
+        let (mut columns, mut defaults, mut required) = (Vec::new(), Vec::new(), Vec::new());
         for column in list.split(", ") {
             let (name, declared) = column.split_once(' ')?;
             let type_name = declared.trim_end_matches('!');
-            let shown_as = CatalogType::named(type_name);
-            let data_type = shown_as
-                .map(CatalogType::computed_as)
-                .or_else(|| DataType::from_spelling(type_name))?;
+            let built_in = || DataType::from_spelling(type_name).map(Declared::from);
+            let own = Declared::standard(type_name).or_else(built_in)?;
+            let data_type = own.data_type.unrounded();
             defaults.push(match data_type {
                 _ if declared == type_name => Value::Null,
                 DataType::Bool => Value::Bool(false),
                 DataType::Text(_) => Value::from(""),
-                _ => Value::Int4(0).coerce(&data_type).unwrap_or(Value::Null),
+                INT2VECTOR | OIDVECTOR => nodedb_types::text::parse("", &data_type).ok()?,
+                _ => Value::Int8(0).coerce(&data_type).unwrap_or(Value::Null),
             });
-            columns.push(ResultColumn {
-                name: name.to_owned(),
-                data_type,
-                shown_as,
-                source: Default::default(),
-            });
+            required.push(declared != type_name);
+            columns.push(ResultColumn::new(name.to_owned(), data_type, own));
         }
         Some(Layout {
             name: RelationName::new(schema, name),
             oid: oid.parse().ok()?,
             is_view: kind == "view",
+            row_type,
             columns,
             defaults,
+            required,
         })
     }
 }

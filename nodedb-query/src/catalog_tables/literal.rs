@@ -5,10 +5,10 @@
 
 use std::sync::Arc;
 
+use nodedb_expr::catalog::Registry;
 use nodedb_expr::catalog::lookup::NameLookup;
-use nodedb_expr::catalog::{CatalogType, Registry};
 use nodedb_expr::name::{qualified, relation_name};
-use nodedb_expr::type_name::catalog_type;
+use nodedb_expr::type_name;
 use nodedb_sql::build::Sql;
 use nodedb_sql::{parse, sql};
 use nodedb_types::name::SearchPath;
@@ -56,9 +56,7 @@ impl ObjectLiteral {
             Expr::TypedString(typed) => (&typed.data_type, &typed.value),
             _ => return None,
         };
-        let CatalogType::Registered(registry) = catalog_type(data_type)? else {
-            return None;
-        };
+        let registry = Registry::of(type_name::data_type(data_type).ok()?)?;
         let text = value.value.clone().into_string()?;
         Some((value.span.start, ObjectLiteral { registry, text }))
     }
@@ -67,7 +65,7 @@ impl ObjectLiteral {
     /// The literal gets no parentheses, because [`ObjectLiteral::all_in`] would then not recognize it.
     pub fn cast(string: &Expr, registry: Registry) -> Result<Expr> {
         // A template would put the string in parentheses, where it is no longer found.
-        let to = Sql::catalog_type(CatalogType::Registered(registry));
+        let to = Sql::data_type(&registry.data_type());
         let mut cast = sql!("NULL::{}", to).expr()?;
         if let Expr::Cast { expr, .. } = &mut cast {
             **expr = string.clone();

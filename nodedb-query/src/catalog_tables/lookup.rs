@@ -7,8 +7,10 @@ use nodedb_expr::name::{INFORMATION_SCHEMA, PG_CATALOG};
 use nodedb_expr::oid::{
     INFORMATION_SCHEMA_OID, PG_CATALOG_OID, PUBLIC_OID, namespace_oid, sequence_oid, table_oid,
 };
-use nodedb_types::datatype::CatalogType;
+use nodedb_expr::type_name::absent;
+use nodedb_types::datatype::table::string::VARCHAR;
 use nodedb_types::geo::Subtype;
+use nodedb_types::limits::CHARACTERS_MAX;
 use nodedb_types::name::PUBLIC;
 use nodedb_types::quote::quoted;
 use nodedb_types::value::Element;
@@ -96,12 +98,13 @@ pub(crate) fn format_type(oid: i64, modifier: i32) -> String {
     match (oid, known) {
         (0, _) => "-".to_owned(),
 
-        (1043, _) if modifier > 4 => format!("character varying({})", modifier - 4),
-
-        (1015, _) if modifier > 4 => format!("character varying({})[]", modifier - 4),
-        _ if let Some(own) = CatalogType::from_oid(oid as u32) => own.name().to_owned(),
-        (1042, _) if modifier > 4 => format!("character({})", modifier - 4),
-        (1042, _) => "character".to_owned(),
+        (_, Some(of)) if of.element_or_self() == DataType::BPCHAR && modifier < 0 => {
+            of.plain_name().into()
+        }
+        (_, None) if let Some(own) = u32::try_from(oid).ok().and_then(absent::of_oid) => {
+            let brackets = if i64::from(own.oid) == oid { "" } else { "[]" };
+            quoted(own.name) + brackets
+        }
         (_, Some(data_type)) => sized(data_type, modifier).name(),
         (_, None) => UNKNOWN_TYPE.to_owned(),
     }
@@ -119,7 +122,7 @@ pub fn sized(data_type: DataType, modifier: i32) -> DataType {
             let scale = ((packed & 0x7FF) ^ 0x400) - 0x400;
             DataType::numeric((packed >> 16 & 0xFFFF).into(), scale.into()).unwrap_or(data_type)
         }
-        DataType::Text(_) if modifier > 4 => DataType::Text(u32::try_from(modifier - 4).ok()),
+        VARCHAR if modifier > 4 => DataType::Text(Some((modifier as u32 - 4).min(CHARACTERS_MAX))),
         DataType::Char(_) if modifier > 4 => DataType::Char((modifier - 4) as u32),
         DataType::Array(element) => {
             let element = Element::of(sized(element.into(), modifier));

@@ -43,16 +43,16 @@ mod sequence;
 mod statistics;
 mod stored;
 mod trigger;
+mod type_input;
 mod usage;
 mod user_type;
 
 use std::sync::Arc;
 
 use arrow::array::RecordBatch;
-use nodedb_expr::catalog::{
-    Catalog, CatalogType, Registry, ResultColumn, SessionInfo, VirtualTable,
-};
+use nodedb_expr::catalog::{Catalog, ResultColumn, SessionInfo, VirtualTable};
 use nodedb_types::arrow_map::BatchBuilder;
+use nodedb_types::datatype::table::identifier::REGPROC;
 use nodedb_types::name::SearchPath;
 use nodedb_types::{DataType, Failure, Result, Value};
 
@@ -185,6 +185,13 @@ impl Rows {
     }
 }
 
+/// Computes all rows of a table.
+fn rows_of(name: &str, snapshot: &Snapshot) -> Vec<Row> {
+    let mut all = TABLES.iter().copied().flatten();
+    let found = all.find(|table| table.name == name);
+    found.map_or_else(Vec::new, |table| table.rows.of(snapshot, &Keys::All))
+}
+
 fn listed(columns: &'static str, values: Values) -> Row {
     debug_assert_eq!(columns.split(',').count(), values.len(), "{columns}");
     columns.split(',').map(str::trim).zip(values).collect()
@@ -254,12 +261,7 @@ impl Bound {
                     Failure::internal(format!("{} has no column {name}", self.layout.name))
                 })?;
                 next = at + 1;
-                given[at] = Some(match (value, columns[at].shown_as) {
-                    (Value::Text(name), Some(CatalogType::Registered(Registry::Routine))) => {
-                        oid(built_in::oid_of(&name))
-                    }
-                    (value, _) => value.coerce(&columns[at].data_type)?,
-                });
+                given[at] = Some(of_column(value, columns[at].data_type)?);
             }
             for (at, value) in given.iter_mut().enumerate() {
                 builder.push_value(
@@ -271,6 +273,20 @@ impl Bound {
         }
         builder.finish()
     }
+}
+
+/// Converts the value that a row gives for a column to the column's type.
+fn of_column(value: Value, to: DataType) -> Result<Value> {
+    match (value, to) {
+        (Value::Text(name), REGPROC) => oid(built_in::oid_of(&name)).coerce(&to),
+        (Value::Text(text), DataType::Logical(_)) => nodedb_types::text::parse(&text, &to),
+        (value, _) => value.coerce(&to),
+    }
+}
+
+/// Returns the OID of a table or view of the system.
+pub(crate) fn system_oid(name: &str) -> Option<i64> {
+    Some(Layout::class(name)).filter(|oid| *oid != 0)
 }
 
 /// Returns the system catalog table with this name, if there is one. Fails with 0A000 if it exists in PostgreSQL but not

@@ -8,22 +8,25 @@ use std::sync::{Arc, OnceLock};
 use nodedb_expr::catalog::Registry;
 use nodedb_expr::catalog::lookup::{Definition, NameLookup};
 use nodedb_expr::function::registry::{canonical, missing};
-use nodedb_expr::name::{PG_CATALOG, qualified, type_names};
+use nodedb_expr::name::{INFORMATION_SCHEMA, PG_CATALOG, check_database, qualified};
 use nodedb_expr::oid::{collection_oid, rule_oid};
 use nodedb_expr::routine::{Declared, Routine};
+use nodedb_types::datatype::STANDARD_DOMAINS;
 use nodedb_types::name::{OWN_TEMPORARY, PUBLIC};
 use nodedb_types::quote::quoted;
 use nodedb_types::schema::View;
 use nodedb_types::trigger::Trigger;
-use nodedb_types::{Collection, RelationName, Result};
+use nodedb_types::{Collection, DataType, RelationName, Result, SqlState, Value};
 
 use super::constraint::{self, Constraint};
 use super::deparse::Layout;
 use super::description::descriptions;
 use super::index::{self, Listed};
+use super::layout::LAYOUTS;
 use super::lookup::{format_type, role_names};
-use super::pg_type::{EXTENSION_TYPES, POLYMORPHIC};
+use super::pg_type::EXTENSION_TYPES;
 use super::privilege::{Lookup, relations};
+use super::type_input::{signature, signature_key, type_oid};
 use super::user_type::named_types;
 use super::{RoutineName, Snapshot, built_in, namespace_names, routine_oid};
 
@@ -33,6 +36,8 @@ struct Names {
     shown: HashMap<i64, String>,
     /// Every spelling by which one is found.
     accepted: HashMap<String, i64>,
+    /// The names of array types in `pg_type`. A type of the same name takes precedence.
+    array_names: HashMap<String, i64>,
     /// The OIDs of the objects whose names must be qualified with a schema.
     hidden: HashSet<i64>,
 }
@@ -44,7 +49,7 @@ type TableTrigger = (Arc<Collection>, Arc<Trigger>);
 
 #[derive(Default)]
 pub(super) struct Maps {
-    names: [OnceLock<Names>; 6],
+    names: [OnceLock<Names>; Registry::ALL.len()],
     tables: OnceLock<HashMap<i64, Arc<Collection>>>,
     indexes: OnceLock<HashMap<i64, Listed>>,
     constraints: OnceLock<HashMap<i64, Constraint>>,
@@ -98,63 +103,99 @@ impl Names {
                     names.add_named(snapshot, oid, &name, is_visible, "");
                 }
             }
-            Registry::Type => {
-                for (oid, name) in type_names()
-                    .into_iter()
-                    .chain(POLYMORPHIC.map(|(oid, name)| (oid, name.to_owned())))
-                {
-                    names.accepted.extend(
-                        (oid >= EXTENSION_TYPES).then(|| (format!("{PUBLIC}.{name}"), oid)),
-                    );
-                    names.accepted.entry(name).or_insert(oid);
-                }
-                names
-                    .shown
-                    .extend(POLYMORPHIC.map(|(oid, name)| (oid, quoted(name))));
-                for (oid, name, is_visible) in
-                    with_visibility(snapshot, registry, named_types(catalog))
-                {
-                    let is_visible = is_visible && !nodedb_expr::user_type::is_built_in(&name);
-                    names.add_named(snapshot, oid, &name, is_visible, "");
-                    names.add_named(snapshot, oid + 1, &name, is_visible, "[]");
-                }
-            }
-            Registry::Routine | Registry::Signature => {
-                let has_types = registry == Registry::Signature;
-                for name in RoutineName::all(catalog, &snapshot.session) {
-                    let oid = routine_oid(&name.routine);
-                    names.shown.insert(oid, name.shown(has_types));
-                    names.accepted.extend(
-                        name.accepted(has_types)
-                            .into_iter()
-                            .map(|spelling| (spelling, oid)),
-                    );
-                    names.hidden.extend((!name.is_visible).then_some(oid));
-                }
-                for (oid, own) in built_in::routines() {
-                    let types = || {
-                        own.arguments
-                            .iter()
-                            .map(|of| {
-                                POLYMORPHIC
-                                    .iter()
-                                    .find(|(oid, _)| oid == of)
-                                    .map_or_else(|| format_type(*of, -1), |(_, name)| quoted(name))
-                            })
-                            .collect::<Vec<_>>()
-                            .join(",")
-                    };
-                    let name = if has_types {
-                        format!("{}({})", quoted(&own.name), types())
-                    } else {
-                        quoted(&own.name)
-                    };
-                    names.add(oid, name.clone(), [format!("{PG_CATALOG}.{name}")]);
+            Registry::Type => names.add_types(snapshot),
+            Registry::Routine => names.add_routines(snapshot, false),
+            Registry::Signature => names.add_routines(snapshot, true),
+            Registry::Operator => names.add_operators(false),
+            Registry::OperatorSignature => names.add_operators(true),
+            Registry::Collation => {
+                for row in super::rows_of("pg_collation", snapshot) {
+                    let column = |name| row.iter().find(|own| own.0 == name).map(|own| &own.1);
+                    if let (Some(Value::Int8(oid)), Some(Value::Text(name))) =
+                        (column("oid"), column("collname"))
+                    {
+                        names.add(
+                            *oid,
+                            quoted(name),
+                            [format!("{PG_CATALOG}.{}", quoted(name))],
+                        );
+                    }
                 }
             }
         }
         names
     }
+
+    /// Adds the types that are not built in: those of users, and the domains and row types of the system.
+    fn add_types(&mut self, snapshot: &Snapshot) {
+        let mut all = named_types(&snapshot.catalog);
+        let domains = STANDARD_DOMAINS.iter();
+        all.extend(domains.map(|own| (own.0.into(), RelationName::new(INFORMATION_SCHEMA, own.1))));
+        let rows = LAYOUTS
+            .iter()
+            .filter_map(|own| Some((own.row_type?, &own.name)));
+        let mut arrays: HashMap<i64, i64> = rows.clone().map(|(both, _)| both).collect();
+        arrays.extend(STANDARD_DOMAINS.map(|own| (i64::from(own.0), i64::from(own.0) - 1)));
+        all.extend(rows.map(|((oid, _), name)| (oid, name.clone())));
+        for (oid, name, is_visible) in with_visibility(snapshot, Registry::Type, all) {
+            let is_visible = is_visible && !nodedb_expr::user_type::is_built_in(&name);
+            let array = arrays.get(&oid).copied().unwrap_or(oid + 1);
+            self.add_named(snapshot, oid, &name, is_visible, "");
+            self.add_named(snapshot, array, &name, is_visible, "[]");
+            let in_catalog = name.beside(format!("_{name}"));
+            let short = is_visible.then(|| quoted(&in_catalog));
+            for spelling in short.into_iter().chain([qualified(&in_catalog)]) {
+                self.array_names.insert(spelling, array);
+            }
+        }
+    }
+
+    fn add_routines(&mut self, snapshot: &Snapshot, has_types: bool) {
+        let key = |name: String, types: &[i64]| match has_types {
+            true => signature_key(&name, types),
+            false => name,
+        };
+        for name in RoutineName::all(&snapshot.catalog, &snapshot.session) {
+            let (oid, inputs) = (routine_oid(&name.routine), name.routine.inputs());
+            let types =
+                Vec::from_iter(inputs.map(|own| super::routine::type_oid(snapshot, &own.declared)));
+            self.shown.insert(oid, name.shown(has_types));
+            let spellings = name.accepted(has_types).into_iter();
+            self.accepted
+                .extend(spellings.map(|own| (key(own, &types), oid)));
+            self.hidden.extend((!name.is_visible).then_some(oid));
+        }
+        for (oid, own) in built_in::routines() {
+            let name = quoted(&own.name);
+            let shown = match has_types {
+                true => format!("{name}({})", type_list(&own.arguments)),
+                false => name.clone(),
+            };
+            let spellings = [format!("{PG_CATALOG}.{name}"), name];
+            self.add(oid, shown, spellings.map(|name| key(name, &own.arguments)));
+        }
+    }
+
+    fn add_operators(&mut self, has_types: bool) {
+        for (oid, own) in built_in::all_operators() {
+            let (name, types) = (&own.name, &own.arguments);
+            let none = if types.len() == 1 { "NONE," } else { "" };
+            match has_types {
+                true => self.add(
+                    oid,
+                    format!("{name}({none}{})", type_list(types)),
+                    [signature_key(name, types)],
+                ),
+                false => self.add(oid, name.clone(), []),
+            }
+        }
+    }
+}
+
+/// The names of built-in types, as a signature has them.
+fn type_list(types: &[i64]) -> String {
+    let names = types.iter().map(|oid| format_type(*oid, -1));
+    names.collect::<Vec<_>>().join(",")
 }
 
 /// Each object with whether its name alone means it.
@@ -186,9 +227,39 @@ impl Lookup {
             .get_or_init(|| Names::of(&self.snapshot, registry))
     }
 
+    /// Looks up a type by any of its names.
+    fn type_named(&self, text: &str) -> Result<Option<i64>> {
+        type_oid(text, &|name| {
+            let names = self.names(Registry::Type);
+            names
+                .accepted
+                .get(name)
+                .or(names.array_names.get(name))
+                .copied()
+        })
+    }
+
+    /// Returns the text under which [`Names::accepted`] has the object that an input names.
+    fn spelling(&self, registry: Registry, text: &str) -> Result<String> {
+        let (name, types) = match registry {
+            Registry::Signature | Registry::OperatorSignature => {
+                let (name, types) = signature(text, &|name| self.type_named(name))?;
+                (name, Some(types))
+            }
+            _ => (text, None),
+        };
+        let name = match registry {
+            Registry::Operator | Registry::OperatorSignature => {
+                name.trim().trim_start_matches("pg_catalog.").to_owned()
+            }
+            _ => canonical(registry, name)?,
+        };
+        Ok(types.map_or_else(|| name.clone(), |types| signature_key(&name, &types)))
+    }
+
     /// Whether an extension that is installed has this type or its elements.
     fn is_installed(&self, oid: i64) -> bool {
-        let of = nodedb_types::DataType::from_oid(oid as u32).map(|of| of.element_or_self().oid());
+        let of = DataType::from_oid(oid as u32).map(|of| of.element_or_self().oid());
         self.snapshot
             .catalog
             .extensions()
@@ -252,6 +323,13 @@ impl Lookup {
 
 impl NameLookup for Lookup {
     fn name_of(&self, registry: Registry, oid: i64) -> String {
+        // Without a modifier, `format_type` has other names for `bit` and `character`.
+        if registry == Registry::Type
+            && (0..EXTENSION_TYPES).contains(&oid)
+            && let Some(known) = DataType::from_oid(oid as u32)
+        {
+            return known.plain_name().into_owned();
+        }
         match self.names(registry).shown.get(&oid) {
             Some(name) => name.clone(),
             None if oid == 0 => "-".to_owned(),
@@ -268,22 +346,20 @@ impl NameLookup for Lookup {
         if must_exist && let Ok(oid) = (if text == "-" { "0" } else { text }).parse::<u32>() {
             return Ok(Some(oid.into()));
         }
-        let accepted = &self.names(registry).accepted;
-        // The name of a type of the catalog is written like that of a relation.
-        let element = text.trim_end().trim_end_matches("[]");
-        let own = (registry == Registry::Type)
-            .then(|| canonical(Registry::Relation, element).ok())
-            .flatten();
-        let own = own.map(|name| name + &text.trim_end()[element.len()..]);
-        if registry == Registry::Type && text.trim() == "\"char\"" {
-            return Ok(Some(nodedb_expr::catalog::CatalogType::Char.oid().into()));
+        if !self.snapshot.session.path.is_of_definitions() {
+            let name = text.split(['(', '[']).next().unwrap_or(text);
+            check_database(name, self.snapshot.database())?;
         }
-        match own
-            .and_then(|name| accepted.get(&name))
-            .or(accepted.get(&canonical(registry, text)?))
-        {
+        let found = match registry {
+            Registry::Type => self.type_named(text)?,
+            _ => match self.spelling(registry, text) {
+                Err(failure) if !must_exist && failure.code() == SqlState::UndefinedObject => None,
+                spelling => self.names(registry).accepted.get(&spelling?).copied(),
+            },
+        };
+        match found {
             None if must_exist => Err(missing(registry, text)),
-            found => Ok(found.copied()),
+            found => Ok(found),
         }
     }
 

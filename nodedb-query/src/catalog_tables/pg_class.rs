@@ -18,7 +18,7 @@ use super::deparse::Layout;
 use super::layout::LAYOUTS;
 use super::lookup::namespace_of;
 use super::node_tree::Place;
-use super::pg_type::{alignment, storage, type_of_column};
+use super::pg_type::{alignment, identify, storage};
 use super::{Keys, Row, Snapshot, Table, built_in, index, keyed, list_or_null, named, sequence};
 
 pub(super) static TABLES: &[Table] = &[
@@ -162,6 +162,11 @@ fn classes(snapshot: &Snapshot, keys: &Keys<'_>) -> Vec<Row> {
             if layout.is_view { "v" } else { "r" },
             &of_system,
         );
+        let common = [
+            common,
+            row! { reltype: layout.row_type.map_or(0, |own| own.0) },
+        ]
+        .concat();
         let method = if layout.is_view {
             0
         } else {
@@ -287,17 +292,15 @@ fn other_classes(snapshot: &Snapshot, keys: &Keys<'_>, roles: &Roles) -> Vec<Row
 /// The OID of a column's collation; 0 for a type that has none.
 pub(super) fn collation_of(column: &Column) -> i64 {
     column.collation.as_deref().map_or_else(
-        || super::pg_type::collation(column.shown_as, column.data_type),
+        || super::pg_type::collation(column.data_type),
         nodedb_expr::collation::oid,
     )
 }
 
 /// The row of the column at a position of a relation.
 fn attribute(relation: i64, at: usize, column: &Column) -> Row {
-    let (type_oid, modifier) = type_of_column(column);
-    let length = column
-        .shown_as
-        .map_or(column.data_type.typlen(), |own| own.typlen());
+    let (type_oid, modifier) = identify(column.declared());
+    let length = column.data_type.typlen();
     row! {
         attrelid: relation,
         attname: &*column.name,
@@ -338,7 +341,7 @@ pub(super) fn has_default(column: &Column) -> bool {
         text.eq_ignore_ascii_case("null")
             && !column.is_generated
             && column.domain.is_none()
-            && type_of_column(column).1 < 0
+            && column.declared().type_modifier() < 0
     };
     column.default.as_ref().is_some_and(|text| !is_null(text)) && column.identity.is_none()
 }
@@ -346,11 +349,10 @@ pub(super) fn has_default(column: &Column) -> bool {
 fn attributes(snapshot: &Snapshot, keys: &Keys<'_>) -> Vec<Row> {
     let (catalog, roles, mut rows) = (&snapshot.catalog, Roles::of(snapshot), Vec::new());
     for layout in super::layout::listed(&**catalog).filter(|own| keys.has_oid(own.oid)) {
-        for (at, (own, default)) in layout.columns.iter().zip(&layout.defaults).enumerate() {
+        for (at, (own, required)) in layout.columns.iter().zip(&layout.required).enumerate() {
             let column = Column {
-                shown_as: own.shown_as,
-                not_null: !default.is_null(),
-                ..Column::new(&*own.name, own.data_type)
+                not_null: *required,
+                ..Column::of_declared(&*own.name, own.declared())
             };
             rows.push(attribute(layout.oid, at, &column));
         }
@@ -385,10 +387,7 @@ fn attributes(snapshot: &Snapshot, keys: &Keys<'_>) -> Vec<Row> {
                 rows.push(attribute(
                     listed.oid,
                     at,
-                    &Column {
-                        shown_as: column.shown_as,
-                        ..Column::new(name, column.data_type)
-                    },
+                    &Column::of_declared(name, column.declared()),
                 ));
             }
         }
@@ -397,11 +396,15 @@ fn attributes(snapshot: &Snapshot, keys: &Keys<'_>) -> Vec<Row> {
         if !keys.has_oid(collection_oid(view.id)) {
             continue;
         }
-        for (at, (name, of)) in view.columns.iter().enumerate() {
+        for (at, (name, _)) in view.columns.iter().enumerate() {
             let own = row! { attacl: roles.part_acl(&view.access, Part::Column(at)) };
             rows.push(
                 [
-                    attribute(collection_oid(view.id), at, &Column::new(name, *of)),
+                    attribute(
+                        collection_oid(view.id),
+                        at,
+                        &Column::of_declared(name, view.declared(at)),
+                    ),
                     own,
                 ]
                 .concat(),

@@ -1,14 +1,20 @@
 //! `pg_type` and `pg_range`.
 
-use nodedb_expr::oid::{OWNER_OID, PG_CATALOG_OID, PUBLIC_OID, collection_oid, table_oid};
+use nodedb_expr::oid::{
+    INFORMATION_SCHEMA_OID, OWNER_OID, PG_CATALOG_OID, PUBLIC_OID, collection_oid, table_oid,
+};
+use nodedb_expr::type_name::absent;
 use nodedb_expr::user_type::{Body, Declared};
 use nodedb_types::access::Access;
 use nodedb_types::datatype::oid::of_type;
-use nodedb_types::datatype::{CatalogType, TYPES};
-use nodedb_types::{CollectionId, Column, DataType, RelationName};
+use nodedb_types::datatype::table::numbers;
+use nodedb_types::datatype::table::string::{CHAR, NAME, NODE_TREE, VARCHAR};
+use nodedb_types::datatype::{STANDARD_DOMAINS, TYPES};
+use nodedb_types::{CollectionId, DataType, RelationName};
 
 use super::access::owner_oid;
 use super::deparse::Layout;
+use super::layout::LAYOUTS;
 use super::lookup::namespace_of;
 use super::node_tree::Place;
 use super::{Keys, Row, Snapshot, Table, built_in, keyed, named};
@@ -20,14 +26,6 @@ pub(super) static TABLES: &[Table] = &[
 
 /// The lowest OID for types that are extension types in PostgreSQL. Such types are listed in the schema `public`.
 pub(super) const EXTENSION_TYPES: i64 = 16_384;
-
-/// The OIDs and names of the pseudo-types that appear only in function signatures.
-pub(super) const POLYMORPHIC: [(i64, &str); 4] = [
-    (705, "unknown"),
-    (2276, "any"),
-    (2277, "anyarray"),
-    (2283, "anyelement"),
-];
 
 /// The attributes that every type has in its `pg_type` row.
 pub(super) struct Type {
@@ -56,7 +54,7 @@ impl Type {
         };
         row! {
             oid: self.oid, typname: &*self.name, typnamespace: self.namespace, typowner: OWNER_OID, typlen: self.length,
-            typbyval: (1..=8).contains(&self.length), typtype: kind, typcategory: self.category, typisdefined: true, typdelim: ",",
+            typbyval: (1..=8).contains(&self.length), typtype: kind, typcategory: self.category, typisdefined: true, typdelim: if self.name.trim_start_matches('_') == "box" && self.oid < EXTENSION_TYPES { ";" } else { "," },
             typelem: self.element, typarray: self.array,
             typinput: function("in"), typoutput: function("out"), typreceive: function("recv"), typsend: function("send"),
             typalign: alignment(self.length), typstorage: storage(self.stored_as, self.length), typtypmod: -1, typcollation: self.collation,
@@ -99,46 +97,29 @@ pub(super) fn storage(of: DataType, length: i16) -> &'static str {
 }
 
 /// The OID of a type's default collation; 0 if it has none.
-pub(super) fn collation(shown_as: Option<CatalogType>, of: DataType) -> i64 {
-    match (shown_as, of.element_or_self()) {
-        (Some(CatalogType::Name | CatalogType::Names), _) => 950,
-        (
-            None | Some(CatalogType::Varchar | CatalogType::Varchars),
-            DataType::Text(_) | DataType::Char(_),
-        ) => 100,
+pub(super) fn collation(of: DataType) -> i64 {
+    match of.element_or_self().without_modifier() {
+        NAME => 950,
+        DataType::Text(None) | VARCHAR | NODE_TREE | DataType::BPCHAR => 100,
         _ => 0,
     }
 }
 
 /// The OID of a declared type and its modifier.
-fn identify(of: Declared) -> (i64, i32) {
-    match of.domain {
-        Some(domain) => (of_type(domain).into(), -1),
-        None => (of.data_type.oid().into(), of.data_type.type_modifier()),
-    }
-}
-
-/// Returns a column's type OID and type modifier, for `atttypid` and `atttypmod`.
-pub(super) fn type_of_column(column: &Column) -> (i64, i32) {
-    match column.shown_as {
-        Some(own) => (own.oid().into(), -1),
-        None => identify(Declared {
-            data_type: column.data_type,
-            domain: column.domain,
-        }),
-    }
+pub(super) fn identify(of: Declared) -> (i64, i32) {
+    (of.oid().into(), of.type_modifier())
 }
 
 /// PostgreSQL names the functions of its oldest types without an underscore. Drivers know types by these names.
 fn function_prefix(name: &str, category: &str) -> String {
     let old = [
         "bool", "bytea", "char", "name", "int2", "int4", "int8", "float", "text", "oid", "tid",
-        "bpchar", "varchar", "reg", "ts", "citext",
+        "bpchar", "varchar", "reg", "ts", "citext", "xid", "cid", "aclitem", "unknown",
     ];
     match category {
         "R" if name.contains("multirange") => "multirange_".to_owned(),
         "R" => "range_".to_owned(),
-        _ if old.iter().any(|old| name.starts_with(old)) => name.to_owned(),
+        _ if name != "cidr" && old.iter().any(|old| name.starts_with(old)) => name.to_owned(),
         _ => format!("{name}_"),
     }
 }
@@ -156,58 +137,42 @@ pub(super) fn built_in_types() -> Vec<Type> {
         length,
         category,
         stored_as,
-        collation: collation(None, stored_as),
+        collation: collation(stored_as),
         element: 0,
         array: array.map_or(0, i64::from),
         functions: function_prefix(name, category),
     };
     let known = TYPES.iter().map(|own| {
+        let element = match numbers::array_type(own.data_type) {
+            Some(array) => array.element_or_self().oid(),
+            None if own.data_type == NAME => CHAR.oid(),
+            None => 0,
+        };
+        let array = own.array.map(|array| array.oid);
+        Type {
+            element: element.into(),
+            ..new(
+                own.oid.into(),
+                own.catalog_name,
+                own.length,
+                own.category,
+                own.data_type,
+                array,
+            )
+        }
+    });
+    let absent = absent::all().map(|own| {
         new(
             own.oid.into(),
-            own.catalog_name,
+            own.name,
             own.length,
             own.category,
-            own.data_type,
-            own.array.map(|array| array.oid),
-        )
-    });
-    let of_catalog = CatalogType::all()
-        .filter(|own| own.element().is_none() && *own != CatalogType::Varchar)
-        .map(|own| {
-            let (category, element) = match own {
-                CatalogType::Numbers(DataType::Int2) => ("A", DataType::Int2.oid()),
-                CatalogType::Numbers(_) => ("A", CatalogType::Oid.oid()),
-                CatalogType::Name => ("S", CatalogType::Char.oid()),
-                CatalogType::Char => ("Z", 0),
-                _ => ("N", 0),
-            };
-            let plain = new(
-                own.oid().into(),
-                own.catalog_name(),
-                own.typlen(),
-                category,
-                own.computed_as(),
-                own.array().map(CatalogType::oid),
-            );
-            Type {
-                collation: collation(Some(own), own.computed_as()),
-                element: element.into(),
-                ..plain
-            }
-        });
-    let pseudo = POLYMORPHIC.map(|(oid, name)| {
-        new(
-            oid,
-            name,
-            -1,
-            if name == "unknown" { "X" } else { "P" },
             DataType::Bytea,
-            None,
+            Some(own.array),
         )
     });
     known
-        .chain(of_catalog)
-        .chain(pseudo)
+        .chain(absent)
         .flat_map(|own| {
             let arrays = own.arrays();
             std::iter::once(own).chain(arrays)
@@ -215,15 +180,65 @@ pub(super) fn built_in_types() -> Vec<Type> {
         .collect()
 }
 
+/// Returns the domains of `information_schema`, the row types of the system's tables, and their array types. Each has the
+/// columns that [`Type::row`] does not fill.
+fn system_types() -> Vec<(Type, Row)> {
+    let domains = STANDARD_DOMAINS.iter().map(|&(oid, name, base)| {
+        let own = Type {
+            oid: oid.into(),
+            name: name.to_owned(),
+            namespace: INFORMATION_SCHEMA_OID,
+            length: base.typlen(),
+            category: nodedb_expr::coercion::category(base),
+            stored_as: base,
+            collation: if collation(base) == 0 { 0 } else { 950 },
+            element: 0,
+            array: i64::from(oid) - 1,
+            functions: "domain_".to_owned(),
+        };
+        let (base, modifier) = identify(base.into());
+        (
+            own,
+            row! { typtype: "d", typbasetype: base, typtypmod: modifier },
+        )
+    });
+    let rows = LAYOUTS.iter().filter_map(|layout| {
+        let (oid, array) = layout.row_type?;
+        let own = Type {
+            oid,
+            name: layout.name.to_string(),
+            namespace: match layout.name.schema() {
+                nodedb_expr::name::PG_CATALOG => PG_CATALOG_OID,
+                _ => INFORMATION_SCHEMA_OID,
+            },
+            length: -1,
+            category: "C",
+            stored_as: DataType::Bytea,
+            collation: 0,
+            element: 0,
+            array,
+            functions: "record_".to_owned(),
+        };
+        Some((own, row! { typtype: "c", typrelid: layout.oid }))
+    });
+    let with_array = |(own, more): (Type, Row)| {
+        let arrays = own.arrays().map(|arrays| (arrays, Row::new()));
+        std::iter::once((own, more)).chain(arrays)
+    };
+    domains.chain(rows).flat_map(with_array).collect()
+}
+
 fn types(snapshot: &Snapshot, keys: &Keys<'_>) -> Vec<Row> {
     let is_preferred = |own: &Type| {
-        TYPES.iter().any(|known| {
-            i64::from(known.oid) == own.oid && known.is_preferred && own.name != "varchar"
-        })
+        TYPES
+            .iter()
+            .any(|known| i64::from(known.oid) == own.oid && known.is_preferred)
     };
     let row = |own: &Type| [own.row(), row! { typispreferred: is_preferred(own) }].concat();
     let is_asked = |own: &&Type| keys.has(own.oid, &own.name);
     let mut rows: Vec<Row> = built_in_types().iter().filter(is_asked).map(row).collect();
+    let of_system = system_types().into_iter().filter(|(own, _)| is_asked(&own));
+    rows.extend(of_system.map(|(own, more)| [own.row(), more].concat()));
     let catalog = &snapshot.catalog;
     let mut add = |id: CollectionId,
                    name: &RelationName,
@@ -264,7 +279,7 @@ fn types(snapshot: &Snapshot, keys: &Keys<'_>) -> Vec<Row> {
                     length: stored_as.typlen(),
                     category: nodedb_expr::coercion::category(stored_as),
                     stored_as,
-                    collation: collation(None, stored_as),
+                    collation: collation(stored_as),
                     functions: "domain_".to_owned(),
                     ..composite
                 };

@@ -6,9 +6,8 @@
 use std::collections::HashMap;
 use std::sync::Arc;
 
-use nodedb_expr::catalog::lookup::{AccessLookup, Object, Relation};
+use nodedb_expr::catalog::lookup::{AccessLookup, NameLookup, Object, Relation};
 use nodedb_expr::catalog::{Catalog, Registry};
-use nodedb_expr::function::registry::{canonical, missing};
 use nodedb_expr::name::{denied, no_relation, relation_name};
 use nodedb_expr::oid::{collection_oid, sequence_oid, table_oid};
 use nodedb_expr::routine::Routine;
@@ -18,7 +17,7 @@ use nodedb_types::{Failure, RelationName, Result, RoleId, SqlState, Value};
 
 use super::cache::Computed;
 use super::lookup::namespace_names;
-use super::{RoutineName, Snapshot, routine_oid, table};
+use super::{Snapshot, routine_oid, table};
 
 fn system_relation(name: RelationName) -> Relation {
     let access = match super::is_secret(&name) {
@@ -212,19 +211,13 @@ impl AccessLookup for Lookup {
     }
 
     fn routine(&self, named: &Value) -> Result<Option<Arc<Routine>>> {
-        let Snapshot {
-            catalog, session, ..
-        } = &self.snapshot;
+        let catalog = &self.snapshot.catalog;
         let Value::Text(text) = named else {
             let mut all = catalog.routines().into_iter();
             return Ok(all.find(|routine| *named == Value::Int8(routine_oid(routine))));
         };
-        let wanted = canonical(Registry::Signature, text)?;
-        let mut names = RoutineName::all(catalog, session).into_iter();
-        match names.find(|name| name.accepted(true).contains(&wanted)) {
-            Some(name) => Ok(Some(name.routine)),
-            None => Err(missing(Registry::Signature, text)),
-        }
+        let oid = self.oid_of(Registry::Signature, text, true)?;
+        self.routine(&oid.into())
     }
 
     fn schema(&self, named: &Value) -> Result<Option<Access>> {

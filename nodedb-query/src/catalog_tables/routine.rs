@@ -103,13 +103,13 @@ impl RoutineName {
         self.spelled(!is_clear, has_types)
     }
 
-    /// Returns each way of writing this routine's name that resolves to the routine. If `has_types` is true, the names
-    /// include the argument types.
+    /// Returns each way of writing this routine's name that resolves to the routine. If `has_types` is true, they
+    /// resolve to it together with its argument types.
     pub(crate) fn accepted(&self, has_types: bool) -> Vec<String> {
         let schemas = [true, false].into_iter();
         let schemas = schemas.filter(|has_schema| *has_schema || self.is_visible);
         let schemas = schemas.filter(|_| has_types || self.is_unique);
-        schemas.map(|has| self.spelled(has, has_types)).collect()
+        schemas.map(|has| self.spelled(has, false)).collect()
     }
 }
 
@@ -135,11 +135,8 @@ fn actual(snapshot: &Snapshot, declared: &Declared) -> Option<DataType> {
 pub(super) fn type_oid(snapshot: &Snapshot, declared: &Declared) -> i64 {
     i64::from(match declared {
         Declared::Polymorphic(polymorphic) => polymorphic.identity().1,
-        Declared::Named {
-            name,
-            is_array: false,
-        } if let Some(own) = snapshot.catalog.user_type(name) => {
-            nodedb_types::datatype::oid::of_type(own.id)
+        Declared::Named { name, is_array } if let Some(own) = snapshot.catalog.user_type(name) => {
+            nodedb_types::datatype::oid::of_type(own.id) + u32::from(*is_array)
         }
         _ => actual(snapshot, declared).map_or(0, |data_type| data_type.oid()),
     })

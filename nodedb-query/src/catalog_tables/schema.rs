@@ -6,8 +6,9 @@ use std::sync::Arc;
 use nodedb_expr::name::PG_CATALOG;
 use nodedb_expr::user_type::Body;
 use nodedb_types::access::{Access, ObjectKind};
-use nodedb_types::datatype::CatalogType;
 use nodedb_types::datatype::table::bit::is_bit_string;
+use nodedb_types::datatype::table::numbers;
+use nodedb_types::datatype::table::string::VARCHAR;
 use nodedb_types::name::PUBLIC;
 use nodedb_types::schema::{Identity, View};
 use nodedb_types::sequence::Sequence;
@@ -64,32 +65,26 @@ fn type_name(column: &Column) -> (String, String) {
         }
         .to_owned(),
     };
-    (
-        schema,
-        column.shown_as.map_or_else(
-            || of.catalog_name().to_string(),
-            |own| own.catalog_name().to_owned(),
-        ),
-    )
+    (schema, of.catalog_name().into_owned())
 }
 
 /// `data_type` and the sizes.
 fn description(column: &Column) -> Row {
     let of = column.data_type;
-    let shown = match (of, column.shown_as) {
-        (DataType::Array(_), _) | (_, Some(CatalogType::Numbers(_))) => "ARRAY".to_owned(),
-        (_, Some(own)) => {
-            return row! { data_type: own.name(), character_octet_length: (own == CatalogType::Varchar).then_some(1 << 30) };
-        }
+    let shown = match of {
+        DataType::Array(_) => "ARRAY".to_owned(),
+        _ if numbers::array_type(of).is_some() => "ARRAY".to_owned(),
         _ if i64::from(of.oid()) >= EXTENSION_TYPES => "USER-DEFINED".to_owned(),
         _ => of.plain_name().to_string(),
     };
     let number = |precision: Option<i32>, radix: i32, scale: Option<i32>| row! { numeric_precision: precision, numeric_precision_radix: radix, numeric_scale: scale };
     let sizes = match of {
-        DataType::Text(Some(n)) | DataType::Char(n @ 1..) => {
+        _ if let Some(n) = of.characters() => {
             row! { character_maximum_length: n as i32, character_octet_length: 4 * n as i32 }
         }
-        DataType::Text(None) => row! { character_octet_length: 1 << 30 },
+        DataType::Text(None) | VARCHAR | DataType::BPCHAR => {
+            row! { character_octet_length: 1 << 30 }
+        }
         bits if is_bit_string(bits) => {
             row! { character_maximum_length: bits.length().map(|n| n as i32) }
         }
@@ -211,7 +206,10 @@ fn column_row(
                 snapshot.printed_default(&*snapshot.catalog.collection(relation)?, column, false)
             })
             .flatten(),
-        column.domain.and_then(|id| snapshot.catalog.type_by_id(id)),
+        column
+            .domain
+            .filter(|_| !column.is_domain_array)
+            .and_then(|id| snapshot.catalog.type_by_id(id)),
     );
     let is_required = column.not_null
         || domain
@@ -250,7 +248,7 @@ fn columns(snapshot: &Snapshot) -> Vec<Row> {
     let mut rows = Vec::new();
     for view in snapshot.catalog.views() {
         let updatable = updatable(snapshot, &view);
-        for (at, (name, of)) in view
+        for (at, (name, _)) in view
             .columns
             .iter()
             .enumerate()
@@ -260,7 +258,7 @@ fn columns(snapshot: &Snapshot) -> Vec<Row> {
                 snapshot,
                 &view.name,
                 at,
-                &Column::new(name, *of),
+                &Column::of_declared(name, view.declared(at)),
                 updatable.get(at) == Some(&true),
             ));
         }
@@ -309,10 +307,7 @@ fn element_types(snapshot: &Snapshot) -> Vec<Row> {
             let DataType::Array(element) = column.data_type else {
                 continue;
             };
-            let element = Column {
-                shown_as: column.shown_as.and_then(CatalogType::element),
-                ..Column::new("", element.into())
-            };
+            let element = Column::new("", element.into());
             let place = row! {
                 object_catalog: snapshot.database(), object_schema: table.name.schema(), object_name: &*table.name, object_type: "TABLE",
                 collection_type_identifier: (at + 1).to_string(), dtd_identifier: format!("a{}", at + 1),

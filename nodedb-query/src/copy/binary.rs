@@ -143,9 +143,9 @@ impl Tuples {
 }
 
 /// Decodes one binary `COPY` row, as [`Tuples`] returns it, into `values`.
-pub fn read<'a>(
+pub fn read(
     row: &[u8],
-    types: impl ExactSizeIterator<Item = &'a DataType>,
+    types: impl ExactSizeIterator<Item = DataType>,
     (read_binary, encoding): (ReadBinary, Encoding),
     values: &mut Vec<Value>,
 ) -> Result<()> {
@@ -166,7 +166,7 @@ pub fn read<'a>(
             continue;
         };
         let (field, behind) = rest.split_at_checked(length).ok_or_else(short)?;
-        values.push(read_binary(field, data_type, encoding)?);
+        values.push(read_binary(field, &data_type, encoding)?);
         rest = behind;
     }
     Ok(())
@@ -186,7 +186,7 @@ mod tests {
         };
         let mut take = |row: &[u8]| {
             let mut values = Vec::new();
-            read(row, types.iter(), (value, Encoding::Utf8), &mut values)?;
+            read(row, types.into_iter(), (value, Encoding::Utf8), &mut values)?;
             all.push(values);
             Ok::<_, nodedb_types::Failure>(())
         };

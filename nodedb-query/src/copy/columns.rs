@@ -2,11 +2,10 @@
 
 use std::sync::Arc;
 
-use nodedb_types::datatype::CatalogType;
 use nodedb_types::delimited::{Dialect, Field, Rows};
 use nodedb_types::text::Style;
 use nodedb_types::text::encoding::Encoding;
-use nodedb_types::{Collection, Column, DataType, Failure, Result, SqlState, Value, text};
+use nodedb_types::{Collection, DataType, Failure, Result, SqlState, Value, text};
 
 use super::binary::{self, ReadBinary, Tuples};
 use super::options::{Header, Options};
@@ -63,17 +62,6 @@ impl Input {
     }
 }
 
-/// Returns the column's type if it accepts object names as input, as `regclass` does. `COPY` passes such names on
-/// unresolved, and its internal `INSERT` looks them up.
-pub fn named_type(column: &Column) -> Option<CatalogType> {
-    column.shown_as.filter(|of| {
-        matches!(
-            of,
-            CatalogType::Registered(_) | CatalogType::AllRegistered(_)
-        )
-    })
-}
-
 /// Decodes the input rows of a `COPY FROM` into values. It holds the target table, the copied columns and the options.
 #[derive(Clone)]
 pub struct Columns {
@@ -92,10 +80,11 @@ impl Columns {
         &self.collection.columns[self.positions[at]].name
     }
 
-    /// The type as which the fields of a column are read.
-    fn data_type(&self, at: usize) -> &DataType {
-        let column = &self.collection.columns[self.positions[at]];
-        named_type(column).map_or(&column.data_type, |_| &DataType::Text(None))
+    /// The type as which the fields of a column are read. The internal `INSERT` looks up the names in a `regclass` column.
+    fn data_type(&self, at: usize) -> DataType {
+        self.collection.columns[self.positions[at]]
+            .data_type
+            .named_form()
     }
 
     /// Decodes an input row into `values`. Returns false for the header row, which has no values.
@@ -174,7 +163,7 @@ impl Columns {
             None => return Ok(Value::Null),
             Some(field) => field,
         };
-        let data_type = self.data_type(at);
+        let data_type = &self.data_type(at);
         text::parse_in(&Encoding::Utf8.decode(field)?, data_type, &self.style)
     }
 }

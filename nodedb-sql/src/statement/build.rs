@@ -124,10 +124,6 @@ impl Sql {
         Sql::type_name(&data_type.sql_name())
     }
 
-    pub fn catalog_type(of: nodedb_types::datatype::CatalogType) -> Sql {
-        Sql::type_name(of.name())
-    }
-
     /// Creates a type name from text that a client supplied. Fails with 42601 unless the text is exactly one type name.
     pub fn written_type(text: &str) -> Result<Sql> {
         parse::part(text, statement::table::data_type)?;

@@ -5,20 +5,31 @@
 use arrow::array::{Array as ArrowArray, ArrayRef};
 
 use super::{BatchBuilder, value_at};
+use crate::datatype::Registry;
+use crate::datatype::table::identifier::OID;
 use crate::datatype::table::json::JSON;
+use crate::datatype::table::numbers;
 use crate::failure::Result;
 use crate::value::{DataType, Element, Value};
 use crate::{json, text};
 
 /// Returns the type in which a result column is sent to a native protocol client. Enums become `text` and row types
-/// become `json`, also inside arrays, because the client lacks their definitions. Other types are unchanged.
+/// become `json`, also inside arrays, because the client lacks their definitions. An `oid` becomes `bigint`, and the other
+/// types of the catalog, such as `name` and `regclass`, become `text`. Other types are unchanged.
 pub fn portable_type(data_type: DataType) -> DataType {
     match data_type {
         DataType::Record(_) => JSON,
         DataType::Array(element) => {
             Element::of(portable_type(element.into())).map_or(data_type, DataType::Array)
         }
-        _ if data_type.is_enum() => DataType::Text(None),
+        OID => DataType::Int8,
+        DataType::Text(_) if data_type.characters().is_none() => DataType::Text(None),
+        _ if data_type.is_enum()
+            || Registry::of(data_type).is_some()
+            || numbers::array_type(data_type).is_some() =>
+        {
+            DataType::Text(None)
+        }
         _ => data_type,
     }
 }
@@ -39,7 +50,7 @@ pub fn portable(array: &dyn ArrowArray, data_type: DataType) -> Result<ArrayRef>
 /// Converts a value of `data_type` for a client that lacks the definitions of enums and row types. An enum value
 /// becomes its label, and a composite value becomes a JSON object. The result has the [`portable_type`].
 pub fn portable_value(value: Value, data_type: DataType) -> Result<Value> {
-    match data_type.needs_definition() {
+    match portable_type(data_type) != data_type {
         true => converted(value, portable_type(data_type), json::write_text),
         false => Ok(value),
     }

@@ -1,5 +1,6 @@
 //! The options of a view, and the definition of a materialized view.
 
+use crate::datatype::Declared;
 use crate::failure::{Failure, Result};
 use crate::id::CollectionId;
 use crate::name::RelationName;
@@ -90,6 +91,42 @@ impl ViewOptions {
     }
 }
 
+/// The domain of a view's column.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct ColumnDomain {
+    /// The position of the column.
+    pub at: usize,
+    pub domain: CollectionId,
+    /// Whether the column is an array of the domain.
+    pub is_array: bool,
+}
+
+impl ColumnDomain {
+    /// Lists the domains among the types of a view's columns.
+    pub fn all(types: impl Iterator<Item = Declared>) -> Vec<ColumnDomain> {
+        let domain = |(at, own): (usize, Declared)| {
+            Some(ColumnDomain {
+                at,
+                domain: own.domain?,
+                is_array: own.is_domain_array,
+            })
+        };
+        types.enumerate().filter_map(domain).collect()
+    }
+}
+
+impl View {
+    /// Returns the type of the column at a position, with its domain.
+    pub fn declared(&self, at: usize) -> Declared {
+        let own = self.domains.iter().find(|own| own.at == at);
+        Declared {
+            data_type: self.columns[at].1,
+            domain: own.map(|own| own.domain),
+            is_domain_array: own.is_some_and(|own| own.is_array),
+        }
+    }
+}
+
 /// The query and the state of a materialized view, stored in the definition of its collection.
 #[derive(Clone, PartialEq, Debug)]
 pub struct Materialized {
@@ -131,6 +168,7 @@ impl Collection {
             name: self.name.clone(),
             query: materialized.query.clone(),
             columns: columns.collect(),
+            domains: ColumnDomain::all(self.shown().map(|(_, c)| c.declared())),
             reads: materialized.reads.clone(),
             comments: Default::default(),
             access: self.access.clone(),

@@ -60,6 +60,7 @@ macro_rules! elements {
             /// Converts a type to an array element type. `None` if the type has no array type.
             pub fn of(data_type: DataType) -> Option<Element> {
                 Some(match data_type {
+                    DataType::Text(Some(_)) if data_type.definition().array.is_none() => Element::Text(None),
                     $(DataType::$name $(($size))? => Element::$name $(($size))?,)*
                     DataType::Logical(logical) if data_type.definition().array.is_some() => {
                         Element::Logical(logical)

@@ -7,6 +7,7 @@
 //! [`crate::text::parse`] instead.
 
 use crate::datatype::Cast;
+use crate::datatype::table::{identifier, numbers, string};
 use crate::datetime::{date_of_timestamp, timestamp_of_date};
 use crate::failure::{Failure, Result};
 use crate::geo::{Geometry, Subtype};
@@ -58,6 +59,12 @@ impl Value {
                 value.coerce(&DataType::Geometry(None))?.coerce(to)
             }
             (value @ Value::Logical(_), _) | (value, DataType::Logical(_)) => {
+                if let Some(converted) = identifier::cast(&value, *to) {
+                    return converted;
+                }
+                if let (Some(array), DataType::Array(_)) = (numbers::as_array(&value), to) {
+                    return array.coerce(to);
+                }
                 match value
                     .data_type_hint()
                     .and_then(|from| Cast::find(from, *to))
@@ -284,6 +291,9 @@ fn as_text(value: &Value) -> String {
 
 /// Cuts blanks beyond `limit` characters; 22001 when more than blanks would go.
 fn limited(mut string: String, limit: Option<u32>) -> Result<Value> {
+    if limit.is_some() && DataType::Text(limit).characters().is_none() {
+        return string::fitted(string, DataType::Text(limit)).map(Value::Text);
+    }
     // No string has more characters than bytes.
     if let Some(limit) = limit.filter(|limit| string.len() > *limit as usize)
         && let Some((end, _)) = string.char_indices().nth(limit as usize)

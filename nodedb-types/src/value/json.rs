@@ -19,6 +19,7 @@ pub use reader::decimal;
 use std::fmt::Write;
 
 use crate::budget;
+use crate::datatype::table::numbers;
 use crate::datetime::{self, TimeZone};
 use crate::failure::Result;
 use crate::geo::geojson;
@@ -168,6 +169,7 @@ pub fn write_value(value: &Value, out: &mut String) {
         Value::Logical(_) if let Some(elements) = crate::vector::as_elements(value) => {
             write_value(&Value::Vector(elements.into_owned()), out);
         }
+        Value::Logical(_) if let Some(array) = numbers::as_array(value) => write_value(&array, out),
         Value::Array(array) => array.write_nested(["[", ", ", "]"], out, write_value),
         Value::Record(record) => write_record(record, out, write_value),
         Value::Timestamp(us) => quote(&iso_8601(*us, ""), out),
@@ -226,6 +228,7 @@ pub fn write_text(value: &Value, out: &mut String) {
         Value::Float4(v) if v.is_finite() => text::format(value, out),
         Value::Float8(v) if v.is_finite() => text::format(value, out),
         Value::Logical(v) if v.data_type().is_json() => v.output(out),
+        Value::Logical(_) if let Some(array) = numbers::as_array(value) => write_text(&array, out),
         Value::Array(array) => array.write_nested(["[", ",", "]"], out, write_text),
         Value::Record(record) => write_fields(record, ",", out),
         Value::Geometry(ewkb) if let Ok(text) = geojson::format_cast(ewkb) => out.push_str(&text),

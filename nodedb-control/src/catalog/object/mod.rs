@@ -257,6 +257,7 @@ mod tests {
             name: RelationName::new("s", "v"),
             query: "SELECT 1 AS a".into(),
             columns: vec![("a".into(), DataType::Vector(Some(3)))],
+            domains: Vec::new(),
             reads: vec![("t".into(), 3), (RelationName::new("s", "t"), 1)],
             comments: [(Described::Object, "about".to_owned())]
                 .into_iter()

@@ -151,6 +151,7 @@ fn domain(own: &Json) -> Option<Domain> {
         base: Declared {
             data_type: DataType::from_spelling(own["type"].as_str()?)?,
             domain: own["over"].as_u64().map(|id| CollectionId(id as u32)),
+            is_domain_array: false,
         },
         not_null: own["not_null"].as_bool()?,
         default: own["default"].as_str().map(str::to_owned),

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use nodedb_types::access::ObjectKind;
 use nodedb_types::schema::View;
+use nodedb_types::view::ColumnDomain;
 use nodedb_types::view::ViewOptions;
 use nodedb_types::{DataType, RelationName};
 use serde_json::{Map, Value as Json, json};
@@ -47,6 +48,13 @@ pub(super) fn encode<'a>(view: &'a View, definition: &mut Map<String, Json>) -> 
     let columns = view.columns.iter();
     let columns = columns.map(|(name, data_type)| json!([name, data_type.spelling()]));
     definition.insert("columns".to_owned(), columns.collect());
+    if !view.domains.is_empty() {
+        let domain = |own: &ColumnDomain| json!([own.at, own.domain.0, own.is_array]);
+        definition.insert(
+            "domains".to_owned(),
+            view.domains.iter().map(domain).collect(),
+        );
+    }
     definition.insert("reads".to_owned(), access::put_reads(&view.reads));
     definition.insert("comments".to_owned(), comment::json(&view.comments));
     let options = view.options.list();
@@ -63,6 +71,14 @@ pub(super) fn decode(stored: Stored<'_>) -> Option<Object> {
         Some((pair.get(0)?.as_str()?.to_owned(), data_type))
     };
     let columns = stored.definition.get("columns")?.as_array()?;
+    let domain = |own: &Json| {
+        Some(ColumnDomain {
+            at: own[0].as_u64()? as usize,
+            domain: nodedb_types::CollectionId(own[1].as_u64()? as u32),
+            is_array: own[2].as_bool()?,
+        })
+    };
+    let domains = stored.definition.get("domains").and_then(Json::as_array);
     let mut options = ViewOptions::default();
     let stored_options = stored.definition.get("options").and_then(Json::as_array);
     for pair in stored_options.into_iter().flatten() {
@@ -74,6 +90,11 @@ pub(super) fn decode(stored: Stored<'_>) -> Option<Object> {
         name: stored.name,
         query: stored.source.to_owned(),
         columns: columns.iter().map(column).collect::<Option<_>>()?,
+        domains: domains
+            .into_iter()
+            .flatten()
+            .map(domain)
+            .collect::<Option<_>>()?,
         reads: access::reads(stored.definition)?,
         comments: comment::member(stored.definition)?,
         access: stored.access,

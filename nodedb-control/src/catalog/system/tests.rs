@@ -7,7 +7,7 @@ use super::*;
 #[test]
 fn rows_give_back_what_they_were_made_of() {
     let column = |name: &str, data_type, not_null| Column {
-        shown_as: None,
+        is_domain_array: false,
         name: name.into(),
         data_type,
         not_null,

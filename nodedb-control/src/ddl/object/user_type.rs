@@ -16,7 +16,7 @@ use nodedb_sql::statement::user_type::{
     Action, Attribute, AttributeChange, Definition, LabelChange, TypeStatement,
 };
 use nodedb_types::access::{Access, Privilege};
-use nodedb_types::datatype::{CatalogType, Enum, Field, Label, oid};
+use nodedb_types::datatype::{Enum, Field, Label, oid};
 use nodedb_types::schema::check_width;
 use nodedb_types::{DataType, Failure, RelationName, Result, SqlState};
 use sqlparser::ast::ObjectName;
@@ -291,10 +291,16 @@ fn field(
         let message = format!("column \"{name}\" specified more than once");
         return Err(Failure::new(SqlState::DuplicateColumn, message));
     }
-    refuse_object_names(&attribute.data_type, "an attribute of")?;
+
     let data_type = catalog
         .declared(&attribute.data_type)?
         .without_domain("an attribute")?;
+    // The text of a row is read without the catalog.
+    if data_type.needs_names() {
+        let what = format!("an attribute of type {}", data_type.name());
+        return Err(Failure::unsupported(what)
+            .with_hint("Use text, and cast it where the object is needed."));
+    }
     nodedb_query::check_column_type(&name, data_type)?;
     Ok(Field {
         name,
@@ -574,15 +580,4 @@ pub async fn check_cascaded(
         }
     }
     Ok(())
-}
-
-/// Fails with 0A000 for `regclass` and its like. Only a column remembers that its numbers stand for names.
-fn refuse_object_names(written: &sqlparser::ast::DataType, what: &str) -> Result<()> {
-    match nodedb_expr::type_name::catalog_type(written) {
-        Some(of @ (CatalogType::Registered(_) | CatalogType::AllRegistered(_))) => {
-            Err(Failure::unsupported(format!("{what} type {}", of.name()))
-                .with_hint("Use text, and cast it where the object is needed."))
-        }
-        _ => Ok(()),
-    }
 }

@@ -13,7 +13,7 @@ use nodedb_sql::statement::alter_table::Operation;
 use nodedb_sql::statement::view::CreateView;
 use nodedb_types::access::{Authority, ObjectKind};
 use nodedb_types::schema::View;
-use nodedb_types::{Collection, DataType, Failure, RelationName, Result, SqlState};
+use nodedb_types::{Collection, Failure, RelationName, Result, SqlState};
 
 use crate::catalog::Snapshot;
 use crate::catalog::dependency::Address;
@@ -60,7 +60,7 @@ pub async fn create(ddl: &DdlContext, statement: &CreateView, stop: &mut Stop) -
     }
     if replace && let Some(old) = lock(ddl, &name, stop).await? {
         ddl.owns(&old.access, "view", &name)?;
-        check_columns(&old, &new.columns)?;
+        check_columns(&old, &new)?;
         new.id = old.id;
         new.access.clone_from(&old.access);
         new.comments.clone_from(&old.comments);
@@ -284,18 +284,20 @@ pub async fn renamed_readers(
 }
 
 /// What others know of a view stays when it gets another query.
-fn check_columns(old: &View, new: &[(String, DataType)]) -> Result<()> {
+fn check_columns(old: &View, new: &View) -> Result<()> {
     let refused = |message: String| Err(Failure::new(SqlState::InvalidTableDefinition, message));
-    if new.len() < old.columns.len() {
+    if new.columns.len() < old.columns.len() {
         return refused("cannot drop columns from view".to_owned());
     }
-    for ((old_name, old_type), (name, data_type)) in old.columns.iter().zip(new) {
+    for (at, ((old_name, old_type), (name, data_type))) in
+        old.columns.iter().zip(&new.columns).enumerate()
+    {
         if old_name != name {
             return refused(format!(
                 "cannot change name of view column \"{old_name}\" to \"{name}\""
             ));
         }
-        if old_type != data_type {
+        if old.declared(at) != new.declared(at) {
             return refused(format!(
                 "cannot change data type of view column \"{name}\" from {} to {}",
                 old_type.name(),

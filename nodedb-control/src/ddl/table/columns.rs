@@ -14,7 +14,6 @@ use nodedb_sql::statement::table::ColumnDefinition;
 use nodedb_sql::stored::stored_expression;
 use nodedb_sql::{name, parse, sql};
 use nodedb_types::arrow_map::value_at;
-use nodedb_types::datatype::CatalogType;
 use nodedb_types::failure::Object;
 use nodedb_types::limits::{ADDED_DEFAULT_BYTES_MAX, NAME_BYTES_MAX};
 use nodedb_types::quote::quoted;
@@ -586,12 +585,12 @@ async fn set_type(
     super::sync::refuse_subscribed(collection, "changing the type of a column of")?;
     super::partition::refuse_key_column(ddl, collection, at, "alter")?;
     let declared = create::declared(to, &ddl.catalog())?;
-    let (to, shown_as) = (declared.data_type, nodedb_expr::type_name::catalog_type(to));
+    let to = declared.data_type;
     let mut changed = Collection::clone(collection);
     let column = &mut changed.columns[at];
     let (name, from) = (column.name.clone(), column.data_type);
     nodedb_query::check_column_type(&name, to)?;
-    (column.data_type, column.domain, column.shown_as) = (to, declared.domain, shown_as);
+    column.set_type(declared);
     column.collation = collation.map_or(Ok(None), |name| {
         nodedb_expr::collation::checked_collation(&name, to, |name| ddl.catalog().order_of(name))
     })?;
@@ -661,10 +660,6 @@ async fn set_type(
         && !collection.columns[at].is_generated
         && declared.domain.is_none()
         && changed.columns[at].collation == collection.columns[at].collation
-        && matches!(
-            shown_as,
-            None | Some(CatalogType::Varchar | CatalogType::Varchars)
-        )
     {
         widen(ddl, changed, at).await?;
     } else {

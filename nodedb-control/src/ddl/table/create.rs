@@ -11,7 +11,7 @@ use nodedb_sql::statement::table::{
     ColumnClause, ColumnDefinition, Constraint, ConstraintKind, CreateTable,
 };
 use nodedb_sql::stored::stored_expression;
-use nodedb_types::datatype::CatalogType;
+use nodedb_types::datatype::Registry;
 use nodedb_types::properties::TableProperties;
 use nodedb_types::schema::{AtCommit, Check, DOCUMENT, check_width};
 use nodedb_types::{
@@ -187,14 +187,7 @@ pub fn collection_as(
     refuse(is_versioned, "system versioning in CREATE TABLE AS")?;
     let mut collection = defined(&create, catalog)?;
     for (column, shown) in collection.columns.iter_mut().zip(shown) {
-        column.data_type = match shown.data_type {
-            // Sums and products know more of their digits than a column of numeric says.
-            DataType::Numeric(_) => DataType::Numeric(None),
-            other => other,
-        };
-        column.shown_as = shown
-            .shown_as
-            .filter(|own| own.computed_as() == column.data_type);
+        column.set_type(shown.stored_type());
         nodedb_query::check_column_type(&column.name, column.data_type)?;
     }
     timeseries::apply(&mut collection)?;
@@ -216,13 +209,9 @@ pub(super) fn column(
     name: String,
     catalog: &Snapshot,
 ) -> Result<Defined> {
-    let Declared { data_type, domain } = declared(&definition.data_type, catalog)?;
+    let declared = declared(&definition.data_type, catalog)?;
     let mut defined = Defined {
-        column: Column {
-            domain,
-            shown_as: nodedb_expr::type_name::catalog_type(&definition.data_type),
-            ..Column::new(name, data_type)
-        },
+        column: Column::of_declared(name, declared),
         checks: Vec::new(),
         is_key: false,
         key_name: None,
@@ -382,15 +371,16 @@ pub(super) fn set_key(key: &mut Vec<usize>, columns: Vec<usize>, table: &str) ->
 /// `None`. If the column's type is a domain, it gives the text `NULL`, so that it overrides the domain's own default.
 pub fn default_of(column: &Column, value: &Expr, catalog: &Snapshot) -> Result<Option<String>> {
     // With its cast, a name is known to be one: dumps write its schema, and put its relation first.
-    let value = &match (column.shown_as, value) {
-        (Some(CatalogType::Registered(registry)), Expr::Value(own))
-            if own.clone().into_string().is_some() =>
-        {
+    let value = &match (Registry::of(column.data_type), value) {
+        (Some(registry), Expr::Value(own)) if own.clone().into_string().is_some() => {
             ObjectLiteral::cast(value, registry)?
         }
         _ => value.clone(),
     };
-    Ok(default(value, catalog)?.or(column.domain.map(|_| "NULL".to_owned())))
+    Ok(default(value, catalog)?.or(column
+        .domain
+        .filter(|_| !column.is_domain_array)
+        .map(|_| "NULL".to_owned())))
 }
 
 /// Returns the text that the catalog stores for a default expression. `None` for NULL, which is equivalent to no default.
@@ -448,13 +438,7 @@ pub fn declared(written: &SqlType, catalog: &Snapshot) -> Result<Declared> {
         let name = written.to_string().to_lowercase();
         return Err(Failure::unsupported(format!("a column of type {name}")));
     }
-    match nodedb_expr::type_name::catalog_type(written) {
-        Some(shown) => Ok(Declared {
-            data_type: shown.computed_as(),
-            domain: None,
-        }),
-        None => catalog.declared(written),
-    }
+    catalog.declared(written)
 }
 
 #[cfg(test)]

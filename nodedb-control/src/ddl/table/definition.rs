@@ -4,6 +4,7 @@ use nodedb_expr::array::is_array;
 use nodedb_sql::name::fold;
 use nodedb_sql::statement::table::{ColumnDefinition, CreateTable};
 use nodedb_types::datatype::PRECISION_MAX;
+use nodedb_types::datatype::table::string::VARCHAR;
 use nodedb_types::schema::{DOCUMENT, Reference};
 use nodedb_types::sequence::Sequence;
 use nodedb_types::{Collection, DataType, Failure, Index, RelationName, Result};
@@ -127,11 +128,15 @@ pub fn with_options(collection: &Collection, given: options::Given) -> Result<Co
 /// Whether a column can change from the type `old` to `new` without changing its stored values.
 pub fn is_wider(old: DataType, new: DataType) -> bool {
     match (old, new) {
-        (DataType::Text(_), DataType::Text(None))
+        (DataType::Text(_), DataType::Text(None) | VARCHAR)
         | (DataType::Char(_), DataType::BPCHAR)
         | (DataType::Numeric(_), DataType::Numeric(None)) => true,
-        (DataType::Text(Some(old)), DataType::Text(Some(new)))
-        | (DataType::Char(old @ 1..), DataType::Char(new)) => old <= new,
+        (DataType::Text(_), DataType::Text(_)) | (DataType::Char(_), DataType::Char(_))
+            if let (Some(old), Some(new)) = (old.characters(), new.characters()) =>
+        {
+            old <= new
+        }
+
         (DataType::Rounded(of, old), DataType::Rounded(same, new)) => of == same && old <= new,
         (DataType::Rounded(of, _), new) | (new, DataType::Rounded(of, PRECISION_MAX)) => {
             of.data_type() == new

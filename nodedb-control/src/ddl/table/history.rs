@@ -348,7 +348,7 @@ fn as_table(table: &Collection, old_columns: usize) -> Result<Collection> {
     let mut history = history_of(table)?;
     // A version may be older than the constraints of a domain. A new column needs its domain's default.
     for column in &mut history.columns[..old_columns] {
-        column.domain = None;
+        column.set_type(column.data_type.into());
     }
     let first = history.history_columns().unwrap_or_default();
     for column in &mut history.columns[first..][..COLUMNS.len()] {

@@ -323,8 +323,8 @@ impl Copied<'_> {
 /// A column with what every `LIKE` copies: its name, its type, its collation and `NOT NULL`.
 pub(super) fn plain(column: &Column, catalog: &Snapshot) -> Result<ColumnDefinition> {
     let of = match column.domain.and_then(|id| catalog.type_by_id(id)) {
+        Some(domain) if column.is_domain_array => sql!("{}[]", Sql::relation(&domain.name)),
         Some(domain) => Sql::relation(&domain.name),
-        None if let Some(shown) = column.shown_as => Sql::catalog_type(shown),
         None => Sql::data_type(&column.data_type),
     };
     let cast = sql!("NULL::{}", of).expr()?;

@@ -90,13 +90,9 @@ fn collection_of(
     statement: &CreateMaterializedView,
     view: View,
 ) -> Result<Collection> {
-    let columns = view.columns.into_iter();
-    let columns = columns.map(|(name, data_type)| ResultColumn {
-        name,
-        data_type,
-        shown_as: None,
-        source: Default::default(),
-    });
+    let columns = view.columns.iter().enumerate();
+    let columns =
+        columns.map(|(at, (name, of))| ResultColumn::new(name.clone(), *of, view.declared(at)));
     let table = CreateTable::new(statement.name.clone());
     let table = create::collection_as(table, &columns.collect::<Vec<_>>(), &ddl.catalog())?;
     Ok(Collection {

@@ -6,10 +6,11 @@
 
 use std::sync::Arc;
 
+use nodedb_expr::user_type::Declared;
 use nodedb_query::Resolution;
 use nodedb_types::access::{Authority, Policy};
 use nodedb_types::schema::View;
-use nodedb_types::{Collection, CollectionId, DataType, RelationName};
+use nodedb_types::{Collection, CollectionId, RelationName};
 
 use crate::ddl::change::DdlContext;
 
@@ -33,7 +34,7 @@ pub struct Readers {
     new_name: Option<NewName>,
     views: Vec<(CollectionId, Vec<Resolution>)>,
     /// The types that the views gave before the operation.
-    view_types: Vec<(CollectionId, Vec<DataType>)>,
+    view_types: Vec<(CollectionId, Vec<Declared>)>,
     policies: Vec<(PolicyName, Vec<Resolution>)>,
     /// Set when a column is added: the readers that a dump would restore with the same meaning. That must stay so.
     dumpable_views: Vec<CollectionId>,
@@ -93,7 +94,9 @@ impl Readers {
         let before = self.view_types.iter().find(|(id, _)| *id == view.id);
         types_of(ddl, view).is_none_or(|types| match before {
             Some((_, before)) => types != *before,
-            None => !types.iter().eq(view.columns.iter().map(|(_, t)| t)),
+            None => !types
+                .into_iter()
+                .eq((0..view.columns.len()).map(|at| view.declared(at))),
         })
     }
 
@@ -162,7 +165,7 @@ impl Readers {
     }
 }
 
-fn types_of(ddl: &DdlContext, view: &Arc<View>) -> Option<Vec<DataType>> {
+fn types_of(ddl: &DdlContext, view: &Arc<View>) -> Option<Vec<Declared>> {
     let types = ddl.bind_as(Authority::of_node(), |context| {
         nodedb_query::view_types(view, context)
     });

@@ -124,10 +124,14 @@ pub fn domain_query(catalog: &Snapshot, table: &Collection, at: usize) -> Result
     let column = &table.columns[at];
     let domain = column.domain.and_then(|id| catalog.type_by_id(id));
     let domain = domain.ok_or_else(|| Failure::internal("a domain that is not in the catalog"))?;
+    let of = match column.is_domain_array {
+        true => sql!("{}[]", Sql::relation(&domain.name)),
+        false => Sql::relation(&domain.name),
+    };
     Ok(sql!(
         "SELECT count(CAST({} AS {})) FROM {}",
         Sql::name(&column.name),
-        Sql::relation(&domain.name),
+        of,
         Sql::relation(&table.name)
     ))
 }

@@ -60,10 +60,7 @@ impl Machine<'_> {
         let value = match &code.types[slot] {
             VariableType::Scalar(data_type) => updated(&old, *data_type, &keys, value, &style)?,
             VariableType::Cast(cast) => {
-                let value = match cast.registry {
-                    Some(_) if keys.is_empty() => value,
-                    _ => updated(&old, cast.data_type, &keys, value, &style)?,
-                };
+                let value = updated(&old, cast.data_type, &keys, value, &style)?;
                 self.cast(cast, value).await?
             }
             _ if keys.is_empty() => value,

@@ -7,7 +7,7 @@ use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 use std::sync::Arc;
 
-use nodedb_expr::catalog::{Registry, ResultColumn};
+use nodedb_expr::catalog::ResultColumn;
 use nodedb_expr::expr::simple::SimpleExpression;
 use nodedb_query::plans::Prepared;
 use nodedb_query::plpgsql::{column_type, named_type, row_type};
@@ -72,7 +72,7 @@ pub(super) enum VariableType {
 
 pub(super) struct CastType {
     pub data_type: DataType,
-    pub registry: Option<Registry>,
+
     /// The statement `SELECT CAST($1 AS type)`, which converts values for assignment to a PL/pgSQL variable of this type.
     pub statement: Arc<Parsed>,
 }
@@ -209,14 +209,11 @@ fn resolve(
         Type::Operand => VariableType::Operand,
         Type::Named(written) => match named_type(written, context)? {
             (data_type, None) => VariableType::of(data_type),
-            (data_type, Some(cast)) => {
-                let name = written.to_string().to_lowercase();
-                VariableType::Cast(Rc::new(CastType {
-                    data_type,
-                    registry: name.rsplit('.').next().and_then(Registry::named),
-                    statement: Arc::new(cast.statement()?),
-                }))
-            }
+            (data_type, Some(cast)) => VariableType::Cast(Rc::new(CastType {
+                data_type,
+
+                statement: Arc::new(cast.statement()?),
+            })),
         },
         Type::OfVariable(slot, None) => match &known[*slot] {
             VariableType::TriggerArguments => VariableType::Scalar(TEXTS),

@@ -180,9 +180,7 @@ impl<'a> Frame<'a> {
                 Shape::Value(*data_type)
             }
             (VariableType::TriggerArguments, _) => Shape::TriggerArguments,
-            (VariableType::Cast(cast), _) => cast
-                .registry
-                .map_or(Shape::Value(cast.data_type), Shape::Registered),
+            (VariableType::Cast(cast), _) => Shape::Value(cast.data_type),
             (_, Content::Row(row)) => Shape::Value(row.data_type()),
             (_, Content::Scalar(_)) => Shape::Value(RECORD),
         }

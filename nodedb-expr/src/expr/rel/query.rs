@@ -3,9 +3,8 @@
 use nodedb_types::{DataType, Failure, Result, Value};
 
 use super::Rel;
-use crate::catalog::{ColumnSource, ResultColumn};
+use crate::catalog::ResultColumn;
 use crate::expr::{ColumnId, Expr};
-use crate::oid::table_oid;
 
 /// A query after binding (name and type resolution): its tree of relational operators and its result columns.
 #[derive(Clone, Debug)]
@@ -54,29 +53,6 @@ pub fn row_count(e: &Expr, what: &str) -> Result<Option<u64>> {
                 }
                 _ => Err(Failure::internal(format!("{what} is no constant"))),
             }
-        }
-    }
-}
-
-impl Rel {
-    /// Returns the table column that the output column `id` comes from, if the relation passes it through unchanged.
-    pub fn source_of(&self, id: ColumnId) -> Option<ColumnSource> {
-        match self {
-            Rel::Scan(scan) => Some(ColumnSource {
-                number: scan.position(id)? as u16 + 1,
-                table: table_oid(&scan.collection) as u32,
-            }),
-            Rel::Project { input, expressions } => input.source_of(
-                expressions
-                    .iter()
-                    .find(|(own, _)| *own == id)?
-                    .1
-                    .as_column()?,
-            ),
-            _ => self
-                .inputs()
-                .into_iter()
-                .find_map(|input| input.source_of(id)),
         }
     }
 }

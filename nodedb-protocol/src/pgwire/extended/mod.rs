@@ -19,7 +19,7 @@ use nodedb_control::session::Session;
 use nodedb_control::session::execution::Tag;
 use nodedb_control::session::kept::{Evicted, KeptStatement};
 use nodedb_control::session::transaction::Status;
-use nodedb_expr::catalog::CatalogType;
+use nodedb_expr::type_name::absent;
 use nodedb_query::plans::{Kind, Prepared};
 use nodedb_sql::parse;
 use nodedb_sql::statement::cursor::PreparedStatement;
@@ -40,9 +40,6 @@ pub(super) use self::run::execute;
 
 /// OID that a client gives a parameter whose type it leaves open: none, or `unknown`.
 const UNKNOWN_OIDS: [u32; 2] = [0, 705];
-
-/// The OIDs of unsupported parameter types: `xml`, `money`, the geometric types, and arrays of `xml`, `money` and `point`.
-const UNSUPPORTED_OIDS: [u32; 12] = [142, 790, 600, 601, 602, 603, 604, 628, 718, 143, 791, 1017];
 
 /// Messages that wait for their Sync, at the most.
 const DEFERRED_MAX: usize = 256;
@@ -543,14 +540,9 @@ impl Extended {
             .map(|oid| {
                 match DataType::from_oid(*oid).or_else(|| session.catalog().type_of_oid(*oid)) {
                     _ if UNKNOWN_OIDS.contains(oid) => Ok(None),
-                    _ if *oid == CatalogType::Varchar.oid() => {
-                        Ok(Some(nodedb_query::VARCHAR_PARAMETER))
-                    }
-                    _ if let Some(shown) = CatalogType::from_oid(*oid) => {
-                        Ok(Some(shown.computed_as()))
-                    }
-                    Some(data_type) => Ok(Some(data_type)),
-                    None if UNSUPPORTED_OIDS.contains(oid) => {
+                    Some(data_type) if data_type.needs_definition() => Ok(Some(data_type)),
+                    Some(data_type) => Ok(Some(data_type.named_form())),
+                    None if absent::of_oid(*oid).is_some() => {
                         Err(Failure::unsupported(format!("the type with OID {oid}")))
                     }
                     None => Err(Failure::new(
@@ -663,15 +655,9 @@ impl Extended {
         check_formats(&bind.parameter_formats, types.len(), "parameter formats")?;
         let width = columns(statement).map_or(0, |c| c.len());
         check_formats(&bind.result_formats, width, "result formats")?;
-        let declared = self.declared(&bind.statement, session);
-        let typed = |(at, data_type): (usize, &DataType)| {
-            (
-                session.present_type(*data_type),
-                shown(declared, statement, at),
-            )
-        };
+
         Ok(Decoder {
-            types: types.iter().enumerate().map(typed).collect(),
+            types: types.iter().map(|of| session.present_type(*of)).collect(),
             style: session.style().clone(),
             encoding: session.settings.encoding(),
         })
@@ -743,17 +729,15 @@ impl Extended {
 
 /// The types of the parameters as the client sees them. `declared`: what it has said of them.
 fn parameter_oids(statement: &Statement, declared: &[u32]) -> Vec<u32> {
-    let types = statement.as_ref().map_or(&[][..], |s| &s.parameters);
-    let oid = |(at, of): (usize, &DataType)| {
-        shown(declared, statement, at).map_or_else(|| of.oid(), CatalogType::oid)
-    };
-    types.iter().enumerate().map(oid).collect()
-}
-
-/// What a client sees parameter `at` of a statement as, if not as its own type.
-fn shown(declared: &[u32], statement: &Statement, at: usize) -> Option<CatalogType> {
-    let declared = declared.get(at).and_then(|oid| CatalogType::from_oid(*oid));
-    declared.or_else(|| statement.as_ref()?.parameter_shown(at))
+    let mut all = statement
+        .as_ref()
+        .map_or_else(Vec::new, |s| s.parameter_oids());
+    for (own, declared) in all.iter_mut().zip(declared) {
+        if !UNKNOWN_OIDS.contains(declared) {
+            *own = *declared;
+        }
+    }
+    all
 }
 
 fn check_formats(formats: &[Format], wanted: usize, what: &str) -> Result<()> {

@@ -5,7 +5,7 @@ use nodedb_types::datatype::RowType;
 use nodedb_types::value::Record;
 use nodedb_types::{DataType, Failure, Result, SqlState, Value};
 
-use super::{bad_binary, decode_binary, encode_value};
+use super::{bad_binary, decode_binary, encode_as};
 
 pub(super) fn encode(out: &mut BytesMut, record: &Record) {
     out.put_u32(record.fields().len() as u32);
@@ -14,7 +14,7 @@ pub(super) fn encode(out: &mut BytesMut, record: &Record) {
         let at = out.len();
         out.put_i32(-1);
         if !value.is_null() {
-            encode_value(out, &value);
+            encode_as(out, &value, field.data_type);
             let length = (out.len() - at - 4) as u32;
             out[at..at + 4].copy_from_slice(&length.to_be_bytes());
         }

@@ -106,11 +106,10 @@ fn bad_parameters_are_refused() {
     );
     let utc = Style::default();
     assert_eq!(
-        decode_shown(
+        decode_parameter(
             Some(b"x"),
             Format::Text,
             &DataType::Int4,
-            None,
             (&utc, Encoding::Utf8)
         )
         .expect_err("refused")
@@ -118,11 +117,10 @@ fn bad_parameters_are_refused() {
         SqlState::InvalidTextRepresentation
     );
     assert_eq!(
-        decode_shown(
+        decode_parameter(
             None,
             Format::Binary,
             &DataType::Int4,
-            None,
             (&utc, Encoding::Utf8)
         )
         .expect("NULL"),

@@ -1,6 +1,6 @@
 //! `CREATE FUNCTION` and `CREATE PROCEDURE`: from the statement to a definition, with PostgreSQL's rules and messages.
 
-use nodedb_expr::coercion::{casts_on_assignment, plain};
+use nodedb_expr::coercion::casts_on_assignment;
 use nodedb_expr::name::{name_parts, schema_and_name};
 use nodedb_expr::routine::{
     Attributes, Declared, Form, Language, Mode, Parameter, Polymorphic, Routine, RoutineKind, Shape,
@@ -112,7 +112,7 @@ pub fn declared_type(written: &TypeName, context: &BindContext<'_>) -> Result<De
                 let name = domain.name.clone();
                 return Ok(Declared::Named {
                     name,
-                    is_array: false,
+                    is_array: found.is_domain_array,
                 });
             }
             found.data_type
@@ -124,7 +124,7 @@ pub fn declared_type(written: &TypeName, context: &BindContext<'_>) -> Result<De
             name,
             is_array: matches!(data_type, DataType::Array(_)),
         },
-        None => Declared::Is(plain(data_type)),
+        None => Declared::Is(data_type.without_modifier()),
     })
 }
 

@@ -32,9 +32,7 @@ pub(super) fn inlined(
     let attributes = &routine.attributes;
     let is_copied = |e: &Expr| {
         let is_costly = e.is_volatile() || e.has_subquery() || e.calls_routine();
-        !is_costly
-            && !document::is_field(&binder.statement, e)
-            && binder.statement.columns.shown_as(e).is_none()
+        !is_costly && !document::is_field(&binder.statement, e)
     };
     if routine.language != Language::Sql
         || attributes.is_security_definer
@@ -63,11 +61,8 @@ pub(super) fn inlined(
             data_type: callee.returns,
         };
     }
-    // The result has the declared type, and is no field or object identifier any more.
-    if body.data_type() != callee.returns
-        || document::is_field(&binder.statement, &body)
-        || binder.statement.columns.shown_as(&body).is_some()
-    {
+    // The result has the declared type, and is no field any more.
+    if body.data_type() != callee.returns || document::is_field(&binder.statement, &body) {
         body = Expr::Cast {
             operand: Box::new(body),
             to: callee.returns,

@@ -34,6 +34,7 @@ use nodedb_expr::name::{PG_CATALOG, denied, name_parts, schema_and_name};
 use nodedb_expr::rel::{SetCall, SetCallKind};
 use nodedb_expr::routine::{Callee, Compiled, Declared, Routine, RoutineKind, internal_routines};
 use nodedb_expr::type_name::array_type;
+use nodedb_expr::user_type;
 use nodedb_sql::print::Edits;
 use nodedb_sql::{extension, name, parse};
 use nodedb_types::access::{ObjectKind, Privilege};
@@ -529,17 +530,28 @@ impl Binder<'_> {
         Ok(found)
     }
 
-    fn domain_of(&self, declared: &Declared) -> Option<CollectionId> {
-        match declared {
-            Declared::Named { name, .. } => self.context.catalog.user_type(name)?.declared().domain,
-            _ => None,
-        }
+    /// The domain, or the array of a domain, that a signature names.
+    fn domain_of(&self, declared: &Declared) -> Option<user_type::Declared> {
+        let Declared::Named { name, is_array } = declared else {
+            return None;
+        };
+        let own = self.context.catalog.user_type(name)?.declared();
+        own.domain?;
+        if *is_array { own.array() } else { Some(own) }
+    }
+
+    /// The domain that all functions of this name return, if there is one.
+    pub(super) fn returned_domain(&self, name: &ast::ObjectName) -> Option<user_type::Declared> {
+        let all = self.routines_called(name).ok()?;
+        let returns = &all.first()?.1.returns;
+        self.domain_of(returns)
+            .filter(|_| all.iter().all(|(_, own)| own.returns == *returns))
     }
 
     /// An argument or a result, with the checks of its domain if it has one.
     fn as_declared(&mut self, value: Expr, declared: &Declared) -> Result<Expr> {
         match self.domain_of(declared) {
-            Some(domain) => domain::in_domain(self, value, domain),
+            Some(domain) => domain::in_declared(self, value, domain),
             None => Ok(value),
         }
     }
@@ -615,7 +627,14 @@ impl Binder<'_> {
 
     fn callee(&mut self, routine: Arc<Routine>, actual: Actual) -> Result<Callee> {
         let declared = self.wanted_by(&routine)?.into_iter();
-        let parameters: Vec<_> = declared.map(|t| actual.resolve(t)).collect::<Result<_>>()?;
+        // A value in PL/pgSQL can be read from a name and printed without a statement.
+        let held = |of: DataType| match routine.language {
+            nodedb_expr::routine::Language::PlPgSql if !of.needs_definition() => of.named_form(),
+            _ => of,
+        };
+        let parameters: Vec<_> = declared
+            .map(|t| actual.resolve(t).map(held))
+            .collect::<Result<_>>()?;
         let all = routine.parameters.iter().zip(&parameters);
         let outputs = all.filter(|(parameter, _)| parameter.mode.is_output());
         let mut columns = Vec::new();
@@ -633,7 +652,7 @@ impl Binder<'_> {
         };
         let returns = match columns.len() >= fewest {
             true => DataType::Record(RowType::anonymous(columns)?),
-            false => actual.resolve(self.wanted(&routine.returns)?)?,
+            false => held(actual.resolve(self.wanted(&routine.returns)?)?),
         };
         self.pin_type(returns);
         Ok(Callee {

@@ -145,7 +145,7 @@ impl Actual {
                 continue;
             };
             shapes.push(polymorphic);
-            let element = match (polymorphic.shape, given.map(plain)) {
+            let element = match (polymorphic.shape, given.map(DataType::without_modifier)) {
                 (Shape::Array, Some(DataType::Array(element))) => Some(element.into()),
                 (Shape::Array, Some(_)) => return None,
                 (shape @ (Shape::Range | Shape::Multirange), Some(given)) => {
@@ -163,7 +163,7 @@ impl Actual {
             }
         }
         if !compatible.is_empty() {
-            actual.compatible = Some(plain(common_type("", compatible).ok()?));
+            actual.compatible = Some(common_type("", compatible).ok()?.without_modifier());
         }
         let has_shape = |p: &Polymorphic| match (p.shape, actual.element_of(*p)) {
             (Shape::NonArray, Some(DataType::Array(_))) => false,
@@ -228,7 +228,7 @@ pub(super) fn best(mut all: Vec<Candidate>, types: &[Option<DataType>]) -> Vec<C
     all.retain(|_| hidden.next() == Some(false));
     let count = |candidate: &Candidate, test: fn(DataType, DataType) -> bool| {
         let pairs = candidate.wanted.iter().zip(types);
-        let passes = |pair: &(&Wanted, &Option<DataType>)| matches!(pair, (Wanted::Is(wanted), Some(given)) if test(*wanted, plain(*given)));
+        let passes = |pair: &(&Wanted, &Option<DataType>)| matches!(pair, (Wanted::Is(wanted), Some(given)) if test(*wanted, given.without_modifier()));
         pairs.filter(passes).count()
     };
     keep_most(&mut all, |c| count(c, |wanted, given| wanted == given));

@@ -35,7 +35,9 @@ pub fn named_type(
     written: &ast::DataType,
     context: &BindContext<'_>,
 ) -> Result<(DataType, Option<Sql>)> {
-    if let Ok(data_type) = resolve_type(written, context) {
+    if let Ok(data_type) = resolve_type(written, context)
+        && (data_type.needs_definition() || !data_type.needs_names())
+    {
         return Ok((data_type, None));
     }
     let cast = ast::Expr::Cast {

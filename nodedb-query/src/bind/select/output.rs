@@ -40,30 +40,48 @@ impl Binder<'_> {
     /// Adds the final operators of a `SELECT`: the projection, `DISTINCT` and `ORDER BY`.
     pub(in crate::bind) fn finish_select(
         &mut self,
+        rel: Rel,
+        items: Vec<(String, Expr)>,
+        keys: Vec<SortKey>,
+        is_distinct: bool,
+        on: Option<Vec<Expr>>,
+    ) -> Result<Query> {
+        let declared = items.iter().map(|(_, e)| self.declared_value(e)).collect();
+        self.finish_declared(rel, items, declared, keys, is_distinct, on)
+    }
+
+    /// Like [`Binder::finish_select`], for items whose declared types are known.
+    pub(in crate::bind) fn finish_declared(
+        &mut self,
         mut rel: Rel,
         items: Vec<(String, Expr)>,
+        declared: Vec<Declared>,
         mut keys: Vec<SortKey>,
         is_distinct: bool,
         on: Option<Vec<Expr>>,
     ) -> Result<Query> {
         let mut expressions: Vec<(ColumnId, Expr)> = Vec::new();
         let mut columns = Vec::new();
-        for (name, e) in items {
-            let data_type = e.data_type();
-            let shown_as = self.statement.columns.shown_as(&e);
-            let is_field = document::is_field(&self.statement, &e);
-            let id = self.place(&mut expressions, e, false);
-            document::note_field(&mut self.statement, id, is_field);
-            self.statement
-                .columns
-                .catalog_types
-                .extend(shown_as.map(|shown| (id, shown)));
+        for ((name, e), declared) in items.into_iter().zip(declared) {
             let column = ResultColumn {
-                name,
-                data_type,
-                shown_as,
-                source: Default::default(),
+                source: self.statement.columns.source(&e),
+                ..ResultColumn::new(name, e.data_type(), declared)
             };
+            let is_field = document::is_field(&self.statement, &e);
+            let placed = expressions.len();
+            let mut id = self.place(&mut expressions, e, false);
+            // Items with the same values share a column, unless their types differ, as those of `d` and `d::int` do.
+            if expressions.len() == placed
+                && self.statement.columns.declared(id) != Some(declared)
+                && let Some((_, same)) = expressions.iter().find(|(known, _)| *known == id)
+            {
+                let same = same.clone();
+                id = self.column_id();
+                collation::inherit(&mut self.statement, id, [&same]);
+                expressions.push((id, same));
+            }
+            document::note_field(&mut self.statement, id, is_field);
+            self.statement.columns.note_result(id, &column);
             columns.push((id, column));
         }
         let shown = expressions.len();

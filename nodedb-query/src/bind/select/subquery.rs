@@ -29,7 +29,8 @@ impl Binder<'_> {
                 "subquery must return only one column",
             ));
         };
-        let element = plain(column.data_type);
+        let element = nodedb_expr::coercion::in_array(column.data_type);
+        let declared = column.declared().array();
         let returns = array_type(element)?;
         let DataType::Array(elements) = returns else {
             return Err(Failure::internal("an array of no array type"));
@@ -44,12 +45,8 @@ impl Binder<'_> {
         };
         let result = self.column_id();
         collation::inherit(&mut self.statement, result, &call.arguments);
-        let column = ResultColumn {
-            name: "array".to_owned(),
-            data_type: returns,
-            shown_as: None,
-            source: Default::default(),
-        };
+        let column = ResultColumn::new("array".to_owned(), returns, or_plain(declared, returns));
+        self.statement.columns.note_result(result, &column);
         let query = Query {
             rel: Rel::Aggregate {
                 input: Box::new(query.rel),

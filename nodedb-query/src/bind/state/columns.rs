@@ -2,16 +2,17 @@
 
 use std::collections::{HashMap, HashSet};
 
-use nodedb_expr::catalog::CatalogType;
+use nodedb_expr::catalog::{ColumnSource, ResultColumn};
 use nodedb_expr::expr::Expr;
-use nodedb_expr::rel::{ColumnId, SubqueryKind};
-use nodedb_types::Value;
+use nodedb_expr::rel::ColumnId;
+use nodedb_expr::user_type::Declared;
 
 /// Facts about the columns of all queries in a statement, by column id.
 #[derive(Default)]
 pub(in crate::bind) struct ColumnFacts {
-    /// The columns that are reported to clients with a PostgreSQL catalog type, such as `oid` or `regclass`.
-    pub catalog_types: HashMap<ColumnId, CatalogType>,
+    /// The declared type of each column and the table column that it comes from, as far as they are known. The index is
+    /// the column's id.
+    declarations: Vec<(Option<Declared>, ColumnSource)>,
     /// Maps each column that only stands for an expression to that expression. For example, the column `id` of
     /// `a FULL JOIN b USING (id)` stands for `coalesce(a.id, b.id)`.
     pub merged_values: HashMap<ColumnId, Expr>,
@@ -20,34 +21,42 @@ pub(in crate::bind) struct ColumnFacts {
 }
 
 impl ColumnFacts {
-    /// Returns the catalog type, such as `oid` or `regclass`, that is reported to clients for an expression. The type
-    /// carries through scalar subqueries, `CASE` and `COALESCE`.
-    pub fn shown_as(&self, e: &Expr) -> Option<CatalogType> {
-        match e {
-            Expr::Column { id, .. } => self.catalog_types.get(id).copied(),
-            Expr::Subquery(query) if query.kind == SubqueryKind::Scalar => {
-                self.catalog_types.get(&query.columns.first()?.0).copied()
-            }
-            Expr::Case {
-                branches,
-                otherwise,
-                ..
-            } => {
-                let values = branches.iter().map(|(_, value)| value);
-                self.shown_in_common(&mut values.chain([&**otherwise]))
-            }
-            Expr::Coalesce(values, _) => self.shown_in_common(&mut values.iter()),
-            Expr::Call { function, .. } => CatalogType::named(function.name),
-            _ => None,
+    fn entry(&mut self, id: ColumnId) -> &mut (Option<Declared>, ColumnSource) {
+        let at = id.0 as usize;
+        if self.declarations.len() <= at {
+            self.declarations.resize(at + 1, Default::default());
         }
+        &mut self.declarations[at]
     }
 
-    /// Returns the type to report to clients for an expression that picks one of `values`, such as a `CASE`. The result is
-    /// `Some` only if all `values` have the same catalog type, such as `oid`. NULL constants are ignored.
-    pub fn shown_in_common(&self, values: &mut dyn Iterator<Item = &Expr>) -> Option<CatalogType> {
-        let values = values.filter(|value| value.constant() != Some(&Value::Null));
-        let mut shown = values.map(|value| self.shown_as(value));
-        let first = shown.next()??;
-        shown.all(|other| other == Some(first)).then_some(first)
+    /// Records the type of a column with its modifier and its domain.
+    pub fn declare(&mut self, id: ColumnId, declared: Declared) {
+        self.entry(id).0 = Some(declared);
+    }
+
+    /// Records that a column has the values of the column at position `at` of the relation with the OID `table`.
+    pub fn note_source(&mut self, id: ColumnId, table: i64, at: usize) {
+        self.entry(id).1 = ColumnSource {
+            table: table as u32,
+            number: at as u16 + 1,
+        };
+    }
+
+    /// Records the declared type and the source of a query's result column.
+    pub fn note_result(&mut self, id: ColumnId, column: &ResultColumn) {
+        *self.entry(id) = (Some(column.declared()), column.source);
+    }
+
+    pub fn declared(&self, id: ColumnId) -> Option<Declared> {
+        self.declarations.get(id.0 as usize)?.0
+    }
+
+    /// Returns the table column that an expression is, if it is one.
+    pub fn source(&self, e: &Expr) -> ColumnSource {
+        let known = match e {
+            Expr::Column { id, .. } => self.declarations.get(id.0 as usize),
+            _ => None,
+        };
+        known.map(|own| own.1).unwrap_or_default()
     }
 }

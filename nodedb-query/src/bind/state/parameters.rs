@@ -2,21 +2,20 @@
 
 use std::collections::HashSet;
 
-use nodedb_expr::catalog::CatalogType;
 use nodedb_expr::expr::{Expr, Unknown};
+use nodedb_expr::user_type::Declared;
 use nodedb_types::{DataType, Failure, Result, SqlState};
 
 use crate::bind::literals::Literals;
-use crate::bind::varchar::VARCHAR_PARAMETER;
 
 /// What is known about each parameter so far. Parameters are counted from 0.
 #[derive(Default)]
 pub(in crate::bind) struct Parameters {
     /// The type of each parameter. `None` until it is declared or inferred.
     pub types: Vec<Option<DataType>>,
-    /// For each parameter, the catalog type (such as `oid`) that is reported to clients, if any. This list may be shorter
+    /// For each parameter that has got its type from a domain, the OID that is reported to clients. This list may be shorter
     /// than `types`.
-    pub shown: Vec<Option<CatalogType>>,
+    pub domains: Vec<Option<u32>>,
     /// The parameters whose type is provisionally `text`. So far they have been used only with document fields, which
     /// imply no type.
     pub open: HashSet<usize>,
@@ -28,16 +27,6 @@ pub(in crate::bind) struct Parameters {
 }
 
 impl Parameters {
-    /// Adds the next parameter, with the type that the client has declared for it, if any.
-    pub fn declare(&mut self, mut declared: Option<DataType>) {
-        if declared == Some(VARCHAR_PARAMETER) {
-            self.shown.resize(self.types.len(), None);
-            self.shown.push(Some(CatalogType::Varchar));
-            declared = Some(DataType::Text(None));
-        }
-        self.types.push(declared);
-    }
-
     /// Returns the type of each parameter. Fails with 42P18 if a parameter has no type, and with 42P08 if one was used
     /// before its type was known.
     pub fn final_types(&self) -> Result<Vec<DataType>> {
@@ -62,18 +51,17 @@ impl Parameters {
             .collect()
     }
 
-    /// Records that the statement parameter `e`, such as `$1`, is reported to clients with the type `shown`, such as `oid`.
-    /// Does nothing if `e` is not a parameter, if it already has a type, or if `shown` is `None`.
-    pub fn show_as(&mut self, e: &Expr, shown: Option<CatalogType>) {
-        let (Expr::Unknown(Unknown::Parameter(index)), Some(shown)) = (e, shown) else {
+    /// Records that the expression `e` is converted to `to`, if `e` is a parameter without a type and `to` is a domain.
+    pub fn note_domain(&mut self, e: &Expr, to: Declared) {
+        let (Expr::Unknown(Unknown::Parameter(index)), Some(_)) = (e, to.domain) else {
             return;
         };
         if self.types.get(*index).is_some_and(Option::is_some) {
             return;
         }
-        if self.shown.len() <= *index {
-            self.shown.resize(*index + 1, None);
+        if self.domains.len() <= *index {
+            self.domains.resize(*index + 1, None);
         }
-        self.shown[*index] = Some(shown);
+        self.domains[*index] = Some(to.oid());
     }
 }

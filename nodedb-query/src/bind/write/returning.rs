@@ -10,8 +10,10 @@ use nodedb_expr::catalog::ResultColumn;
 use nodedb_expr::expr::Expr;
 use nodedb_expr::expr::compiled::positioned;
 use nodedb_expr::rel::{ColumnId, Rel, Scan, SortKey};
+use nodedb_expr::user_type::Declared;
 use nodedb_planner::plan::{Projection, Returning};
 use nodedb_planner::relational::row_number;
+use nodedb_types::datatype::table::counter::XID;
 use nodedb_types::{DataType, Failure, Result, Value};
 use sqlparser::ast;
 
@@ -30,6 +32,7 @@ pub(in crate::bind) struct LateReturning {
     /// The columns that the write returns.
     read: Vec<ColumnId>,
     list: Vec<(String, Expr)>,
+    declared: Vec<Declared>,
 }
 
 impl LateReturning {
@@ -51,7 +54,8 @@ impl LateReturning {
             descending: false,
             nulls_first: false,
         };
-        let query = binder.finish_select(numbered, self.list, vec![order], false, None)?;
+        let query =
+            binder.finish_declared(numbered, self.list, self.declared, vec![order], false, None)?;
         let (template, columns) = binder.read_template(query)?;
         Ok((command, template, columns))
     }
@@ -81,14 +85,18 @@ impl Binder<'_> {
             target.system.push(self.xmax(is_upsert.then_some(existed))?);
         }
         self.levels.scopes.push(scope);
-        let written = self.select_list(items);
+        let written = self.declared_list(items);
         self.levels.scopes.pop();
-        let mut list = Vec::new();
-        for (name, e) in written? {
-            list.push((
-                name,
-                registry::as_name(self, e)?.replace(&|part| has_no_row(part, scan)),
-            ));
+        let (written, declared) = written?;
+        let (mut list, mut described) = (Vec::new(), Vec::new());
+        for ((name, e), declared) in written.into_iter().zip(&declared) {
+            let source = self.statement.columns.source(&e);
+            let e = registry::with_names(self, e).replace(&|part| has_no_row(part, scan));
+            described.push(ResultColumn {
+                source,
+                ..ResultColumn::new(name.clone(), e.data_type(), *declared)
+            });
+            list.push((name, e));
         }
         let read = self.returned_columns(&list, scan)?;
         let has_calls = list.iter().any(|(_, e)| e.calls_routine());
@@ -102,7 +110,8 @@ impl Binder<'_> {
                 }
         };
         if !list.iter().any(is_late) {
-            return projected(list, has_calls.then_some(&read), scan, &joined);
+            let (returning, _) = projected(list, has_calls.then_some(&read), scan, &joined)?;
+            return Ok((returning, described));
         }
         let columns = read
             .iter()
@@ -113,7 +122,11 @@ impl Binder<'_> {
             .map(|e| (String::new(), e))
             .collect();
         let read = read.into_iter().map(|(id, _)| id).collect();
-        self.statement.effects.returned_later = Some(LateReturning { read, list });
+        self.statement.effects.returned_later = Some(LateReturning {
+            read,
+            list,
+            declared,
+        });
         projected(columns, None, scan, &joined)
     }
 
@@ -122,6 +135,7 @@ impl Binder<'_> {
         let value = existed.map_or(Expr::Constant(Value::Int8(0), DataType::Int8), |id| {
             Expr::column(id, DataType::Int8)
         });
+        let value = self.coerce(value, XID)?;
         let (id, data_type) = (self.column_id(), value.data_type());
         self.statement.columns.merged_values.insert(id, value);
         Ok(NamedColumn {

@@ -13,7 +13,7 @@ use sqlparser::ast;
 
 use super::super::Snapshot;
 use super::super::lookup::format_type;
-use super::super::pg_type::{built_in_types, type_of_column};
+use super::super::pg_type::{built_in_types, identify};
 
 /// The OID and the catalog name of each built-in type.
 static BUILT_IN: LazyLock<Vec<(i64, String)>> = LazyLock::new(|| {
@@ -158,7 +158,7 @@ impl Snapshot {
     }
 
     pub(super) fn type_of_column(&self, column: &Column) -> Option<Type> {
-        let (oid, modifier) = type_of_column(column);
+        let (oid, modifier) = identify(column.declared());
         self.type_of_oid(oid, modifier)
     }
 

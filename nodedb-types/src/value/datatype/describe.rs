@@ -5,7 +5,7 @@ use std::borrow::Cow;
 
 use super::table::bit::BIT;
 use super::table::{ArrayDefinition, TYPES};
-use super::{LogicalType, RowType};
+use super::{LogicalType, Registry, RowType};
 use crate::geo::Subtype;
 
 use crate::value::{DataType, Element};
@@ -64,7 +64,9 @@ impl DataType {
         match self {
             DataType::Numeric(Some((precision, scale))) => format!("numeric({precision},{scale})"),
             DataType::WideNumeric(precision, scale) => format!("numeric({precision},{scale})"),
-            DataType::Text(Some(limit)) => format!("character varying({limit})"),
+            DataType::Text(_) if let Some(limit) = self.characters() => {
+                format!("character varying({limit})")
+            }
             DataType::Char(0) => self.catalog_name().into_owned(),
             DataType::Char(length) => format!("character({length})"),
             DataType::Rounded(of, digits) => of.name(*digits),
@@ -117,19 +119,12 @@ impl DataType {
         array.map_or(self.definition().oid, |array| array.oid)
     }
 
-    /// Looks up a built-in type by its OID. An OID carries no modifiers such as a length. `varchar` is returned as
-    /// `text`, because the two are the same `DataType` without a length. This holds for their arrays too.
+    /// Looks up a built-in type by its OID. An OID carries no modifiers such as a length.
     pub fn from_oid(oid: u32) -> Option<DataType> {
-        match oid {
-            oid::VARCHAR => Some(DataType::Text(None)),
-            oid::VARCHAR_ARRAY => Some(DataType::Array(Element::Text(None))),
-            _ => TYPES.iter().find_map(|known| match known.array {
-                Some(array) if array.oid == oid => {
-                    Element::of(known.data_type).map(DataType::Array)
-                }
-                _ => (known.oid == oid).then_some(known.data_type),
-            }),
-        }
+        TYPES.iter().find_map(|known| match known.array {
+            Some(array) if array.oid == oid => Element::of(known.data_type).map(DataType::Array),
+            _ => (known.oid == oid).then_some(known.data_type),
+        })
     }
 
     /// The size in bytes of a value in PostgreSQL's memory (`pg_type.typlen`). -1 for types of variable length.
@@ -156,9 +151,7 @@ impl DataType {
                 (i32::from(*precision) << 16 | i32::from(*scale) & 0x7ff) + MODIFIER_OFFSET
             }
             DataType::Rounded(of, digits) => of.modifier(*digits),
-            DataType::Text(Some(limit)) | DataType::Char(limit @ 1..) => i32::try_from(*limit)
-                .unwrap_or(i32::MAX)
-                .saturating_add(MODIFIER_OFFSET),
+            string if let Some(limit) = string.characters() => limit as i32 + MODIFIER_OFFSET,
             sized if let Some(length) = sized.length() => length as i32,
             DataType::Geometry(Some(subtype)) | DataType::Geography(Some(subtype)) => {
                 subtype.modifier()
@@ -174,7 +167,8 @@ impl DataType {
         match self {
             DataType::Numeric(Some((precision, scale))) => format!("numeric({precision},{scale})"),
             DataType::WideNumeric(precision, scale) => format!("numeric({precision},{scale})"),
-            DataType::Text(Some(limit)) => format!("varchar({limit})"),
+            DataType::Text(_) if let Some(limit) = self.characters() => format!("varchar({limit})"),
+            named if named.is_named_form() => format!("{}(named)", named.catalog_name()),
             DataType::Char(length @ 1..) => format!("char({length})"),
             DataType::Rounded(_, digits) => format!("{}({digits})", self.catalog_name()),
             sized if let Some(length) = sized.length() => {
@@ -203,8 +197,7 @@ impl DataType {
             None => (text, None),
         };
         Some(match (name, argument) {
-            // Its spelling always has a length.
-            ("varchar", None) => return None,
+            (name, Some("named")) => Registry::named(name)?.data_type().named_form(),
             (name, None) => {
                 TYPES
                     .iter()
@@ -294,7 +287,6 @@ pub(crate) mod tests {
         for bad in [
             "",
             "int",
-            "varchar",
             "varchar(",
             "vector(0)",
             "numeric(1001,0)",

@@ -217,6 +217,9 @@ impl LogicalType {
     }
 
     fn methods(self) -> &'static Methods {
+        if DataType::Logical(self).is_named_form() {
+            return &super::table::identifier::NAMED;
+        }
         let methods = self.definition().methods;
         methods.expect("the definition of a logical type has methods")
     }

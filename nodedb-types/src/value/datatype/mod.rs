@@ -9,7 +9,7 @@
 //!
 //! Enums and row types have their definitions in a registry, where a handle in the `DataType` finds them.
 
-mod catalog_type;
+mod declared;
 mod describe;
 mod enumeration;
 mod logical;
@@ -20,7 +20,7 @@ pub(crate) mod row_type;
 pub mod table;
 mod user;
 
-pub use catalog_type::{CatalogType, Registry};
+pub use declared::{Declared, STANDARD_DOMAINS};
 pub use describe::oid;
 #[cfg(test)]
 pub(crate) use describe::tests::ALL as ALL_TYPES;
@@ -31,6 +31,7 @@ pub use registry::Pin;
 pub use rounded::{PRECISION_MAX, Temporal};
 pub(crate) use row_type::too_deep;
 pub use row_type::{Field, RowType};
+pub use table::identifier::Registry;
 pub use table::{Comparison, TYPES, TypeDefinition};
 
 use crate::value::Element;
@@ -50,7 +51,8 @@ pub enum DataType {
     /// negative scale, or a scale above its precision. It appears only in declarations and as the target of a cast. The
     /// values themselves have the type `NUMERIC` without modifiers.
     WideNumeric(u16, i16),
-    /// `TEXT`, or `VARCHAR(n)` with its limit in characters.
+    /// `TEXT`, `VARCHAR(n)` with its limit in characters, or one of the [other string types](table::string), such as `name`.
+    /// Read the limit with [`DataType::characters`].
     Text(Option<u32>),
     /// `CHAR(n)`: text whose trailing blanks are not significant. Values are stored without them, and
     /// results are padded to n characters. With n = 0 it is `bpchar`, which has no limit.

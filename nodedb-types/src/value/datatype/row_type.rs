@@ -157,6 +157,22 @@ impl RowType {
         })
     }
 
+    /// Returns a row type with the same name and fields, to whose types `map` is applied. It must not change their nesting.
+    pub(super) fn with_types(self, map: impl Fn(DataType) -> DataType) -> RowType {
+        let field = |own: &Field| Field {
+            data_type: map(own.data_type),
+            ..own.clone()
+        };
+        let fields = self
+            .fields()
+            .unwrap_or_default()
+            .iter()
+            .map(field)
+            .collect();
+        let name = DataType::Record(self).user_name();
+        RowType::registered(self.oid, name.as_ref(), fields).unwrap_or(self)
+    }
+
     /// Creates a composite type from its OID alone, without the field definitions from the catalog. This is enough for
     /// a core to store and compare its values.
     pub fn unlinked(oid: u32) -> RowType {

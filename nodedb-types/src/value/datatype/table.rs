@@ -11,18 +11,22 @@ pub mod bit;
 pub mod box2d;
 pub mod box3d;
 pub mod citext;
+pub mod counter;
 pub mod h3index;
 pub mod halfvec;
+pub mod identifier;
 pub mod json;
 pub mod jsonpath;
 pub mod macaddr;
 pub mod network;
+pub mod numbers;
 pub mod pseudo;
 pub mod range;
 pub mod refcursor;
 pub mod regconfig;
 pub mod snapshot;
 pub mod sparsevec;
+pub mod string;
 pub mod tid;
 pub mod time;
 pub mod timetz;
@@ -31,7 +35,6 @@ pub mod tsvector;
 
 use super::{DataType, Datum, Methods, oid};
 use crate::failure::{Failure, Result};
-use crate::limits::CHARACTERS_MAX;
 use crate::sqlstate::SqlState;
 
 /// The definitions of all built-in SQL types. An array type has no entry of its own: it is described in the entry
@@ -60,7 +63,7 @@ pub static TYPES: &[&TypeDefinition] = &[
     &h3index::DEFINITION,
     &tid::DEFINITION,
     &BPCHAR,
-    &VARCHAR,
+    &string::VARCHAR_DEFINITION,
     &time::DEFINITION,
     &timetz::DEFINITION,
     &json::DEFINITION,
@@ -96,6 +99,30 @@ pub static TYPES: &[&TypeDefinition] = &[
     &pseudo::VOID_DEFINITION,
     &pseudo::TRIGGER_DEFINITION,
     &refcursor::DEFINITION,
+    &string::NAME_DEFINITION,
+    &string::CHAR_DEFINITION,
+    &identifier::DEFINITIONS[0],
+    &identifier::DEFINITIONS[1],
+    &identifier::DEFINITIONS[2],
+    &identifier::DEFINITIONS[3],
+    &identifier::DEFINITIONS[4],
+    &identifier::DEFINITIONS[5],
+    &identifier::DEFINITIONS[6],
+    &identifier::DEFINITIONS[7],
+    &identifier::DEFINITIONS[8],
+    &identifier::DEFINITIONS[9],
+    &counter::DEFINITIONS[0],
+    &counter::DEFINITIONS[1],
+    &counter::DEFINITIONS[2],
+    &counter::DEFINITIONS[3],
+    &numbers::INT2_DEFINITION,
+    &numbers::OID_DEFINITION,
+    &string::ACLITEM_DEFINITION,
+    &string::ANYARRAY_DEFINITION,
+    &string::INTERNAL[0],
+    &string::INTERNAL[1],
+    &string::INTERNAL[2],
+    &string::INTERNAL[3],
 ];
 
 /// Which comparison operators a SQL type supports: none, only equality, or also ordering.
@@ -133,8 +160,7 @@ pub type NormalForm = fn(Datum<&str, &[u8]>) -> Datum;
 
 /// The definition of a type, independent of modifiers such as a length.
 pub struct TypeDefinition {
-    /// The type that this definition describes, without modifiers such as a precision. A type that cannot be
-    /// represented without a length is given with its maximum length.
+    /// The type that this definition describes, without modifiers such as a precision.
     pub data_type: DataType,
     pub oid: u32,
     /// The name that PostgreSQL prints, such as `integer`.
@@ -237,7 +263,7 @@ impl DataType {
             DataType::Geometry(_) => &GEOMETRY,
             DataType::Geography(_) => &GEOGRAPHY,
             DataType::Char(_) => &BPCHAR,
-            DataType::Text(Some(_)) => &VARCHAR,
+            DataType::Text(Some(_)) => string::definition(*self),
             DataType::Array(element) => DataType::from(*element).definition(),
             DataType::Logical(logical) => logical.definition(),
             DataType::Record(_) => &pseudo::RECORD_DEFINITION,
@@ -413,19 +439,6 @@ static BPCHAR: TypeDefinition = TypeDefinition {
     ..TypeDefinition::new(DataType::BPCHAR, oid::BPCHAR, "character")
 };
 
-static VARCHAR: TypeDefinition = TypeDefinition {
-    catalog_name: "varchar",
-    summary: "text with a maximum length",
-    array: array(oid::VARCHAR_ARRAY, "character varying[]", "_varchar"),
-    category: "S",
-    is_preferred: true,
-    ..TypeDefinition::new(
-        DataType::Text(Some(CHARACTERS_MAX)),
-        oid::VARCHAR,
-        "character varying",
-    )
-};
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -437,7 +450,8 @@ mod tests {
             let data_type = definition.data_type;
             assert!(std::ptr::eq(data_type.definition(), *definition));
             assert!(!definition.summary.is_empty());
-            assert_eq!(Element::of(data_type).is_some(), definition.array.is_some());
+            let element = Element::of(data_type).map(DataType::from);
+            assert_eq!(element == Some(data_type), definition.array.is_some());
             assert_eq!(
                 matches!(data_type, DataType::Logical(_)),
                 definition.methods.is_some()
@@ -451,7 +465,7 @@ mod tests {
                 assert!(
                     definition
                         .names()
-                        .all(|name| other.names().all(|n| n != name))
+                        .all(|name| name == "char" || other.names().all(|n| n != name))
                 );
             }
         }

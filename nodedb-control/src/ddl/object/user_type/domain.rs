@@ -23,8 +23,16 @@ pub(super) fn define(
     clauses: &[DomainClause],
 ) -> Result<Domain> {
     let catalog = ddl.catalog();
-    super::refuse_object_names(base, "a domain over")?;
+
     let base = create::declared(base, &catalog)?;
+    if base.is_domain_array {
+        return Err(Failure::unsupported("a domain over an array of a domain"));
+    }
+    if base.data_type.needs_names() {
+        let what = format!("a domain over type {}", base.data_type.name());
+        return Err(Failure::unsupported(what)
+            .with_hint("Use text, and cast it where the object is needed."));
+    }
     if base.data_type.is_pseudo() {
         let message = format!(
             "\"{}\" is not a valid base type for a domain",

@@ -1,6 +1,6 @@
 //! `refcursor`: the name of a cursor, as PL/pgSQL passes it around.
 
-use super::{Comparison, TypeDefinition};
+use super::{Comparison, TypeDefinition, array};
 use crate::datatype::{DataType, Datum, LogicalType, Methods, Storage};
 use crate::failure::{Failure, Result};
 use crate::sqlstate::SqlState;
@@ -14,6 +14,7 @@ pub const REFCURSOR: DataType = DataType::Logical(LOGICAL);
 
 pub(super) static DEFINITION: TypeDefinition = TypeDefinition {
     summary: "the name of a cursor",
+    array: array(2201, "refcursor[]", "_refcursor"),
     comparison: Comparison::None,
     methods: Some(&Methods {
         input,

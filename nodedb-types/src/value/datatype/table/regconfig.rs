@@ -77,26 +77,7 @@ macro_rules! definition {
                     Ok(Datum::Int8(u32::from_be_bytes(oid).into()))
                 },
                 send: |datum| (number(datum) as u32).to_be_bytes().to_vec(),
-                casts: &[
-                    Cast {
-                        from: DataType::Int8,
-                        to: DataType::Logical($logical),
-                        is_implicit: true,
-                        convert: |value| from_number($logical, value),
-                    },
-                    Cast {
-                        from: DataType::Int4,
-                        to: DataType::Logical($logical),
-                        is_implicit: true,
-                        convert: |value| from_number($logical, value),
-                    },
-                    Cast {
-                        from: DataType::Logical($logical),
-                        to: DataType::Int8,
-                        is_implicit: true,
-                        convert: |value| oid(value).map(Value::Int8),
-                    },
-                ],
+                casts: &[],
             }),
             ..TypeDefinition::new(DataType::Logical($logical), $logical.oid, $name)
         }
@@ -126,16 +107,8 @@ fn number(datum: Datum<&str, &[u8]>) -> i64 {
 fn oid(value: &Value) -> Result<i64> {
     match value {
         Value::Logical(own) => own.number().ok_or_else(|| Cast::wrong_value(value)),
-        Value::Int4(oid) => Ok((*oid).into()),
-        Value::Int8(oid) => Ok(*oid),
         other => Err(Cast::wrong_value(other)),
     }
-}
-
-fn from_number(of: LogicalType, value: &Value) -> Result<Value> {
-    let oid = u32::try_from(oid(value)?);
-    let oid = oid.map_err(|_| Failure::new(SqlState::NumericOutOfRange, "OID out of range"))?;
-    Ok(of.value(Datum::Int8(oid.into())))
 }
 
 /// The OID and the name of every object of a type.
