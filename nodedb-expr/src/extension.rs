@@ -96,6 +96,7 @@ pub static PACKAGES: [&Package; 12] = [
             "show_limit",
             "show_trgm",
             "similarity",
+            "similarity_dist",
             "strict_word_similarity",
             "word_similarity",
         ],

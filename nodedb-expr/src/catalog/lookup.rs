@@ -9,7 +9,7 @@ use nodedb_types::schema::View;
 use nodedb_types::sequence::Sequence;
 use nodedb_types::{Collection, RelationName, Result, RoleId, Value};
 
-use super::Registry;
+use super::{Fields, Registry};
 use crate::routine::Routine;
 
 /// The kind of definition that a function such as `pg_get_indexdef` returns.
@@ -158,10 +158,55 @@ pub trait AccessLookup {
     fn database(&self, named: &Value) -> Result<Option<Access>>;
 }
 
-/// All catalog lookups that are available to a function while a statement runs.
-pub trait CatalogLookup: NameLookup + AccessLookup + Send + Sync {}
+/// One row of a table of `pg_catalog`. A column that the row lacks reads as empty, 0 or false.
+#[derive(Clone)]
+pub struct CatalogRow(pub Arc<Fields>);
 
-impl<T: NameLookup + AccessLookup + Send + Sync> CatalogLookup for T {}
+impl CatalogRow {
+    pub fn text(&self, column: &str) -> String {
+        let found = self.0.iter().rfind(|(name, _)| *name == column);
+        found.map_or_else(String::new, |(_, value)| CatalogRow::key(value))
+    }
+
+    pub fn number(&self, column: &str) -> i64 {
+        self.text(column).parse().unwrap_or(0)
+    }
+
+    pub fn flag(&self, column: &str) -> bool {
+        self.text(column) == "t"
+    }
+
+    /// Returns the text by which rows with this value are looked up.
+    pub fn key(value: &Value) -> String {
+        let mut text = String::new();
+        if *value != Value::Null {
+            nodedb_types::text::format(value, &mut text);
+        }
+        text
+    }
+}
+
+/// Reads the tables of `pg_catalog`, so that a function agrees with what the same session selects from them.
+pub trait RowLookup {
+    /// Returns the rows of `table` in which `column` has the value `key`.
+    fn rows(&self, table: &'static str, column: &'static str, key: &Value) -> Vec<CatalogRow>;
+
+    /// Returns the row of `table` with this OID.
+    fn row(&self, table: &'static str, oid: i64) -> Option<CatalogRow> {
+        self.rows(table, "oid", &Value::Int8(oid)).pop()
+    }
+
+    /// Whether names without a schema are looked up in the schema with this OID.
+    fn searches(&self, schema: i64) -> bool;
+
+    /// For each column of a view, whether an `UPDATE` can set it without a trigger. `None` if not even `DELETE` works.
+    fn updatable_columns(&self, view: &Arc<View>) -> Option<Vec<bool>>;
+}
+
+/// All catalog lookups that are available to a function while a statement runs.
+pub trait CatalogLookup: NameLookup + AccessLookup + RowLookup + Send + Sync {}
+
+impl<T: NameLookup + AccessLookup + RowLookup + Send + Sync> CatalogLookup for T {}
 
 /// A shared [`CatalogLookup`] behind a thin pointer, which keeps expressions small.
 pub type SharedLookup = Arc<Box<dyn CatalogLookup>>;

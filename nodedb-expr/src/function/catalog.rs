@@ -1,11 +1,9 @@
 //! Functions that read the catalog: definitions, comments, and the names behind OIDs.
 
-use nodedb_types::access::{Access, ObjectKind};
-use nodedb_types::acl::AclItem;
 use nodedb_types::datatype::table::bit::BIT;
 use nodedb_types::datatype::table::identifier::{OID, REGCLASS};
 use nodedb_types::datatype::table::string::NAME;
-use nodedb_types::{DataType, Failure, Result, RoleId, SqlState, Value};
+use nodedb_types::{DataType, Result, Value};
 
 use super::registry::OIDS_TYPE;
 use super::{
@@ -176,13 +174,6 @@ pub(super) static FUNCTIONS: &[Function] = &[
         "name of a role",
     ),
     lookup(
-        "acldefault",
-        &[TEXT, INT8],
-        super::array::TEXTS,
-        default_acl,
-        "the privileges of a new object of a kind and an owner",
-    ),
-    lookup(
         "pg_my_temp_schema",
         &[],
         OID,
@@ -260,54 +251,4 @@ fn format_type(values: &[Value], lookup: &dyn CatalogLookup) -> Result<Value> {
         [Value::Int8(oid), _] => lookup.format_type(*oid, -1).into(),
         _ => Value::Null,
     })
-}
-
-fn default_acl(values: &[Value], lookup: &dyn CatalogLookup) -> Result<Value> {
-    let [Value::Text(letter), Value::Int8(owner)] = values else {
-        return Err(wrong_arguments(values));
-    };
-    let name = |role: RoleId| match role {
-        RoleId::PUBLIC => String::new(),
-        role => lookup
-            .role_name(role.0.into())
-            .unwrap_or_else(|| role.0.to_string()),
-    };
-    let owner = RoleId(*owner as u32);
-    let kind = match &**letter {
-        "r" => ObjectKind::Table,
-        "s" => ObjectKind::Sequence,
-        "n" => ObjectKind::Schema,
-        "f" => ObjectKind::Routine,
-        "d" => ObjectKind::Database,
-        "c" => return Ok(Vec::<String>::new().into()),
-        // Every role may use every type and language. There are no objects of the other kinds.
-        "T" | "l" | "F" | "S" | "L" | "t" | "p" => {
-            return Ok(vec![
-                format!("=U/{}", name(owner)),
-                format!("{0}=U/{0}", name(owner)),
-            ]
-            .into());
-        }
-        _ => {
-            return Err(Failure::new(
-                SqlState::InvalidParameterValue,
-                format!("unrecognized object type abbreviation: {letter}"),
-            ));
-        }
-    };
-    let item = |grant: nodedb_types::access::Grant| {
-        AclItem {
-            to: name(grant.to),
-            by: name(grant.by),
-            what: grant.what,
-            passable: grant.passable,
-        }
-        .to_string()
-    };
-    Ok(Access::of(owner)
-        .whole(kind)
-        .into_iter()
-        .map(item)
-        .collect::<Vec<String>>()
-        .into())
 }

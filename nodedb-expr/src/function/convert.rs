@@ -1,5 +1,6 @@
 //! Conversions of text: other encodings, Unicode escapes, qualified names, and the binary forms of numbers.
 
+use nodedb_types::datatype::table::string::NAME;
 use nodedb_types::text::encoding::Encoding;
 use nodedb_types::{DataType, Failure, Result, SqlState, Value, budget};
 
@@ -7,6 +8,22 @@ use super::{
     BOOL, BYTEA, FLOAT4, FLOAT8, Function, INT2, INT4, INT8, TEXT, TEXT_TYPE, arguments, array,
     row, wrong_arguments,
 };
+
+/// PostgreSQL's encodings, in the order of their numbers.
+const ENCODINGS: &str = "SQL_ASCII EUC_JP EUC_CN EUC_KR EUC_TW EUC_JIS_2004 UTF8 MULE_INTERNAL LATIN1 LATIN2 LATIN3 \
+    LATIN4 LATIN5 LATIN6 LATIN7 LATIN8 LATIN9 LATIN10 WIN1256 WIN1258 WIN866 WIN874 KOI8R WIN1251 WIN1252 ISO_8859_5 \
+    ISO_8859_6 ISO_8859_7 ISO_8859_8 WIN1250 WIN1253 WIN1254 WIN1255 WIN1257 KOI8U SJIS BIG5 GBK UHC GB18030 JOHAB \
+    SHIFT_JIS_2004";
+
+fn encoding_name(number: i32) -> &'static str {
+    let found = usize::try_from(number).ok().and_then(|at| ENCODINGS.split(' ').nth(at));
+    found.unwrap_or("")
+}
+
+fn encoding_number(name: &str) -> i32 {
+    let listed = || ENCODINGS.split(' ').position(|own| own.eq_ignore_ascii_case(name));
+    Encoding::from_name(name).map_or_else(|| listed().map_or(-1, |at| at as i32), Encoding::number)
+}
 
 fn encoding(name: &str, role: &str) -> Result<Encoding> {
     Encoding::from_name(name).ok_or_else(|| match Encoding::is_unsupported(name) {
@@ -131,6 +148,8 @@ const SENT: &str = "the bytes of a number, the highest first";
 
 #[rustfmt::skip]
 pub(super) static FUNCTIONS: &[Function] = &[
+    row("pg_encoding_to_char", &[super::INT4], NAME, |v| arguments!(v, Value::Int4(number) => Ok(encoding_name(*number).into())), "the name of an encoding"),
+    row("pg_char_to_encoding", &[TEXT], DataType::Int4, |v| arguments!(v, Value::Text(name) => Ok(encoding_number(name).into())), "the number of an encoding, or -1"),
     row("convert", &[BYTEA, TEXT, TEXT], BYTES, convert, "text in one encoding as text in another"),
     row("convert_from", &[BYTEA, TEXT], TEXT_TYPE, |v| arguments!(v, Value::Bytea(bytes), Value::Text(from) => Ok(encoding(from, "source")?.decode(bytes)?.into_owned().into())), "the text that bytes are in an encoding"),
     row("convert_to", &[TEXT, TEXT], BYTES, |v| arguments!(v, Value::Text(text), Value::Text(to) => Ok(encoding(to, "destination")?.encode(text)?.into_owned().into())), "the bytes of a text in an encoding"),

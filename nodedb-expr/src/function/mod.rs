@@ -30,6 +30,7 @@ mod hash;
 pub mod highlight;
 pub mod history;
 mod interval;
+pub mod introspection;
 mod json;
 mod json_edit;
 pub mod json_part;
@@ -415,6 +416,11 @@ static TABLES: &[&[Function]] = &[
     system::FUNCTIONS,
     catalog::FUNCTIONS,
     privilege::FUNCTIONS,
+    introspection::acl::FUNCTIONS,
+    introspection::address::FUNCTIONS,
+    introspection::keyword::FUNCTIONS,
+    introspection::property::FUNCTIONS,
+    introspection::standard::FUNCTIONS,
     sequence::FUNCTIONS,
     advisory::FUNCTIONS,
 ];

@@ -7,7 +7,8 @@ use nodedb_types::access::{Access, Authority, ObjectKind, Part, Privilege, Privi
 use nodedb_types::{DataType, Failure, Result, RoleId, SqlState, Value};
 
 use super::{Argument, Function, Kernel, Returns, TEXT, wrong_arguments};
-use crate::catalog::lookup::{CatalogLookup, Relation};
+use crate::catalog::Registry;
+use crate::catalog::lookup::{CatalogLookup, CatalogRow, Object, Relation};
 
 type Ask = fn(&[Value], &dyn CatalogLookup) -> Result<Value>;
 
@@ -36,6 +37,22 @@ pub(super) static FUNCTIONS: &[Function] = &[
     ask("has_schema_privilege", TWO, schema),
     ask("has_database_privilege", ONE, database),
     ask("has_database_privilege", TWO, database),
+    ask("has_type_privilege", ONE, of_type),
+    ask("has_type_privilege", TWO, of_type),
+    ask("has_language_privilege", ONE, language),
+    ask("has_language_privilege", TWO, language),
+    ask("has_tablespace_privilege", ONE, tablespace),
+    ask("has_tablespace_privilege", TWO, tablespace),
+    ask("has_server_privilege", ONE, server),
+    ask("has_server_privilege", TWO, server),
+    ask("has_foreign_data_wrapper_privilege", ONE, wrapper),
+    ask("has_foreign_data_wrapper_privilege", TWO, wrapper),
+    ask("has_parameter_privilege", &[TEXT, TEXT], parameter),
+    ask("has_parameter_privilege", &[Argument::Any, TEXT, TEXT], parameter),
+    Function {
+        summary: "whether row-level security restricts the current role on a table",
+        ..ask("row_security_active", &[Argument::Any], row_security)
+    },
     ask("pg_has_role", ONE, role),
     ask("pg_has_role", TWO, role),
 ];
@@ -48,7 +65,7 @@ struct Wanted {
     passable: Privileges,
 }
 
-fn unknown_privilege(word: &str) -> Failure {
+pub(super) fn unknown_privilege(word: &str) -> Failure {
     let message = format!("unrecognized privilege type: \"{word}\"");
     Failure::new(SqlState::InvalidParameterValue, message)
 }
@@ -142,6 +159,28 @@ fn any_column(values: &[Value], lookup: &dyn CatalogLookup) -> Result<Value> {
     }))
 }
 
+/// The columns that every table has, in the order of their numbers -1, -2 and so on.
+const SYSTEM_COLUMNS: [&str; 6] = ["ctid", "xmin", "cmin", "xmax", "cmax", "tableoid"];
+
+/// The number and the name of each column of a relation.
+fn numbered_columns(
+    relation: &Relation,
+    lookup: &dyn CatalogLookup,
+) -> Result<Vec<(i64, String)>> {
+    if !relation.has_rows() {
+        let name = crate::name::qualified(&relation.name);
+        let oid = lookup.oid_of(Registry::Relation, &name, false)?;
+        let rows = lookup.rows("pg_attribute", "attrelid", &oid.into());
+        return Ok(rows.iter().map(|own| (own.number("attnum"), own.text("attname"))).collect());
+    }
+    let own = relation.columns().into_iter();
+    let mut all: Vec<_> = own.map(|(at, name)| (at as i64 + 1, name.to_owned())).collect();
+    if matches!(relation.object, Object::Table(_)) {
+        all.extend((1i64..).zip(SYSTEM_COLUMNS).map(|(number, name)| (-number, name.to_owned())));
+    }
+    Ok(all)
+}
+
 fn column(values: &[Value], lookup: &dyn CatalogLookup) -> Result<Value> {
     let (who, [table, column], list) = question(values, lookup)?;
     let relation = lookup.relation(table)?;
@@ -149,7 +188,7 @@ fn column(values: &[Value], lookup: &dyn CatalogLookup) -> Result<Value> {
         wanted(list, ObjectKind::Column)?;
         return Ok(Value::Null);
     };
-    let columns = relation.columns();
+    let columns = numbered_columns(&relation, lookup)?;
     let found = match column {
         Value::Text(name) => {
             let found = columns.iter().find(|(_, known)| known == name);
@@ -160,13 +199,13 @@ fn column(values: &[Value], lookup: &dyn CatalogLookup) -> Result<Value> {
             };
             Some(found.ok_or_else(missing)?)
         }
-        Value::Int8(number) => columns.iter().find(|(at, _)| *at as i64 + 1 == *number),
+        Value::Int8(number) => columns.iter().find(|(known, _)| known == number),
         _ => return Err(wrong_arguments(values)),
     };
     let wanted = wanted(list, ObjectKind::Column)?;
-    Ok(found.map_or(Value::Null, |(at, _)| {
-        let part = [Part::Column(*at)];
-        wanted.is_met(&who, relation.access(), relation.kind(), &part)
+    Ok(found.map_or(Value::Null, |(number, _)| {
+        let part = usize::try_from(number - 1).ok().map(Part::Column);
+        wanted.is_met(&who, relation.access(), relation.kind(), part.as_slice())
     }))
 }
 
@@ -186,10 +225,112 @@ fn sequence(values: &[Value], lookup: &dyn CatalogLookup) -> Result<Value> {
 
 fn routine(values: &[Value], lookup: &dyn CatalogLookup) -> Result<Value> {
     let (who, [routine], list) = question(values, lookup)?;
-    let routine = lookup.routine(routine)?;
+    let oid = oid_of(Registry::Signature, routine, lookup)?;
+    let built_in = || {
+        let row = lookup.row("pg_proc", oid);
+        row.map(|_| Access::open(ObjectKind::Routine, Privilege::Execute))
+    };
+    let access = lookup.routine(&oid.into())?.map(|own| own.access.clone());
     let wanted = wanted(list, ObjectKind::Routine)?;
-    Ok(routine.map_or(Value::Null, |routine| {
-        wanted.is_met(&who, &routine.access, ObjectKind::Routine, &[])
+    Ok(access.or_else(built_in).map_or(Value::Null, |access| {
+        wanted.is_met(&who, &access, ObjectKind::Routine, &[])
+    }))
+}
+
+fn oid_of(registry: Registry, named: &Value, lookup: &dyn CatalogLookup) -> Result<i64> {
+    match named {
+        Value::Text(name) => Ok(lookup.oid_of(registry, name, true)?.unwrap_or(0)),
+        Value::Int8(oid) => Ok(*oid),
+        other => Err(wrong_arguments(std::slice::from_ref(other))),
+    }
+}
+
+/// Answers for an object whose privileges cannot be granted. `words` are its privileges. Its owner has them with the
+/// grant option, and all roles have them if `is_open`. `object` is the owner's OID and `is_open`, if the object exists.
+fn without_grants(
+    who: &Authority,
+    list: &str,
+    words: &[&str],
+    object: Option<(i64, bool)>,
+) -> Result<Value> {
+    let mut wants_plain = false;
+    for item in list.split(',').map(str::trim) {
+        let upper = item.to_ascii_uppercase();
+        let word = upper.strip_suffix(WITH_OPTION);
+        if !words.contains(&word.unwrap_or(&upper)) {
+            return Err(unknown_privilege(item));
+        }
+        wants_plain |= word.is_none();
+    }
+    let has_one = |(owner, is_open): (i64, bool)| {
+        who.is_superuser || (is_open && wants_plain) || (owner != 0 && who.has_role(RoleId(owner as u32)))
+    };
+    Ok(object.map(has_one).into())
+}
+
+/// Looks up the row of an object by its OID or by its name. Fails with 42704 for an unknown name.
+fn listed(
+    [table, column, kind]: [&'static str; 3],
+    named: &Value,
+    lookup: &dyn CatalogLookup,
+) -> Result<Option<CatalogRow>> {
+    let Value::Text(name) = named else {
+        return Ok(lookup.rows(table, "oid", named).pop());
+    };
+    let missing = || Failure::new(SqlState::UndefinedObject, format!("{kind} \"{name}\" does not exist"));
+    lookup.rows(table, column, named).pop().ok_or_else(missing).map(Some)
+}
+
+fn of_type(values: &[Value], lookup: &dyn CatalogLookup) -> Result<Value> {
+    let (who, [named], list) = question(values, lookup)?;
+    let row = lookup.row("pg_type", oid_of(Registry::Type, named, lookup)?);
+    without_grants(&who, list, &["USAGE"], row.map(|own| (own.number("typowner"), true)))
+}
+
+fn language(values: &[Value], lookup: &dyn CatalogLookup) -> Result<Value> {
+    let (who, [named], list) = question(values, lookup)?;
+    let row = listed(["pg_language", "lanname", "language"], named, lookup)?;
+    without_grants(&who, list, &["USAGE"], row.map(|own| (own.number("lanowner"), true)))
+}
+
+/// Answers for an object that only superusers may use.
+fn of_superusers(
+    table: [&'static str; 3],
+    word: &str,
+    values: &[Value],
+    lookup: &dyn CatalogLookup,
+) -> Result<Value> {
+    let (who, [named], list) = question(values, lookup)?;
+    let row = listed(table, named, lookup)?;
+    without_grants(&who, list, &[word], row.map(|_| (0, false)))
+}
+
+fn tablespace(values: &[Value], lookup: &dyn CatalogLookup) -> Result<Value> {
+    of_superusers(["pg_tablespace", "spcname", "tablespace"], "CREATE", values, lookup)
+}
+
+fn server(values: &[Value], lookup: &dyn CatalogLookup) -> Result<Value> {
+    of_superusers(["pg_foreign_server", "srvname", "server"], "USAGE", values, lookup)
+}
+
+fn wrapper(values: &[Value], lookup: &dyn CatalogLookup) -> Result<Value> {
+    let table = ["pg_foreign_data_wrapper", "fdwname", "foreign-data wrapper"];
+    of_superusers(table, "USAGE", values, lookup)
+}
+
+fn parameter(values: &[Value], lookup: &dyn CatalogLookup) -> Result<Value> {
+    let (who, [_], list) = question(values, lookup)?;
+    without_grants(&who, list, &["SET", "ALTER SYSTEM"], Some((0, false)))
+}
+
+fn row_security(values: &[Value], lookup: &dyn CatalogLookup) -> Result<Value> {
+    let [named] = values else {
+        return Err(wrong_arguments(values));
+    };
+    let who = lookup.authority(lookup.own_role());
+    Ok(Value::Bool(match lookup.relation(named)?.map(|own| own.object) {
+        Some(Object::Table(table)) => table.policies.hold_for(&table.access, &who),
+        _ => false,
     }))
 }
 

@@ -133,21 +133,6 @@ static FUNCTIONS: &[SetFunction] = &[
     }),
     set(HEADER_KEY, &[T], T, |v| armor::headers(v, 0)),
     set(HEADER_VALUE, &[T], T, |v| armor::headers(v, 1)),
-    set(KEYWORD, &[], T, |_| Ok(keywords(|word, _| word))),
-    set(KEYWORD_CODE, &[], T, |_| {
-        Ok(keywords(
-            |_, is_reserved| if is_reserved { "R" } else { "U" },
-        ))
-    }),
-    set(KEYWORD_KIND, &[], T, |_| {
-        Ok(keywords(|_, is_reserved| {
-            if is_reserved {
-                "reserved"
-            } else {
-                "unreserved"
-            }
-        }))
-    }),
     // The binder gives it the ancestors.
     set(
         ANCESTORS,
@@ -162,9 +147,6 @@ static FUNCTIONS: &[SetFunction] = &[
 
 /// Names that no call can have.
 const EACH_KEY: &str = "jsonb_each.key";
-const KEYWORD: &str = "pg_get_keywords.word";
-const KEYWORD_CODE: &str = "pg_get_keywords.catcode";
-const KEYWORD_KIND: &str = "pg_get_keywords.catdesc";
 const EACH_VALUE: &str = "jsonb_each.value";
 const EACH_TEXT: &str = "jsonb_each_text.value";
 const JSON_KEY: &str = "json_each.key";
@@ -192,11 +174,6 @@ pub fn record(name: &str) -> Option<Columns> {
             Some(&[("option_name", OPTION_NAME), ("option_value", OPTION_VALUE)])
         }
         EXPAND_ARRAY => Some(&[("x", "unnest"), ("n", EXPAND_POSITION)]),
-        "pg_get_keywords" => Some(&[
-            ("word", KEYWORD),
-            ("catcode", KEYWORD_CODE),
-            ("catdesc", KEYWORD_KIND),
-        ]),
         "pgp_armor_headers" => Some(&[("key", HEADER_KEY), ("value", HEADER_VALUE)]),
         "jsonb_fields" => Some(&[("path", FIELD_PATH), ("type", FIELD_TYPE)]),
         _ if name.starts_with("st_") => spatial::sets::record(name),
@@ -237,7 +214,7 @@ pub fn set_functions() -> impl Iterator<Item = (&'static str, &'static [DataType
 
 /// Whether `name` is a built-in set-returning function.
 pub fn is_set_function(name: &str) -> bool {
-    name == "generate_series" || all().any(|f| f.name == name)
+    name == "generate_series" || super::introspection::returns_array_of_rows(name) || all().any(|f| f.name == name)
 }
 
 pub fn set_function(name: &str, arguments: usize) -> Option<&'static SetFunction> {
@@ -302,23 +279,13 @@ fn string_to_table(values: &[Value]) -> Result<Vec<Value>> {
 }
 
 /// A part of each `name=value` in an array.
-/// A value for each word that the parser knows. `part` also gets whether a name must be quoted for it.
-fn keywords(part: fn(&str, bool) -> &str) -> Vec<Value> {
-    let words = sqlparser::keywords::ALL_KEYWORDS
-        .iter()
-        .map(|word| word.to_lowercase());
-    words
-        .map(|word| part(&word, nodedb_types::quote::quoted(&word) != word).into())
-        .collect()
-}
-
 fn options(values: &[Value], part: fn(&str, Option<&str>) -> Value) -> Result<Vec<Value>> {
     let of = |item: Value| match item {
-        Value::Text(option) => option.split_once('=').map_or_else(
+        Value::Text(option) => Ok(option.split_once('=').map_or_else(
             || part(&option, None),
             |(name, value)| part(name, Some(value)),
-        ),
-        other => other,
+        )),
+        _ => Err(Failure::new(SqlState::NullValueNotAllowed, "an option must not be null")),
     };
-    arguments!(values, Value::Array(all) => Ok(all.items()?.into_iter().map(of).collect()))
+    arguments!(values, Value::Array(all) => all.items()?.into_iter().map(of).collect())
 }

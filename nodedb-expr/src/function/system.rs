@@ -128,11 +128,6 @@ pub(super) static FUNCTIONS: &[Function] = &[
         "the type of a value",
     )
     .sees_null(),
-    row(
-        "pg_encoding_to_char", &[INT4], NAME,
-        |v| arguments!(v, Value::Int4(n) => text(if *n == 6 { "UTF8" } else { "" })),
-        "name of an encoding",
-    ),
     // The binder adds the settings, as an array of names and values.
     row(
         "current_setting",
@@ -140,13 +135,6 @@ pub(super) static FUNCTIONS: &[Function] = &[
         T,
         current_setting,
         "a setting of the session",
-    ),
-    row(
-        "pg_char_to_encoding",
-        &[TEXT],
-        DataType::Int4,
-        |v| arguments!(v, Value::Text(name) => Ok(Value::Int4(if name.eq_ignore_ascii_case("utf8") { 6 } else { -1 }))),
-        "number of an encoding",
     ),
     row(
         "getdatabaseencoding", &[], NAME,

@@ -118,6 +118,7 @@ const F4: DataType = DataType::Float4;
 #[rustfmt::skip]
 pub(super) static FUNCTIONS: &[Function] = &[
     row("similarity", &[TEXT, TEXT], F4, |v| Whole.of(v, false).map(Value::Float4), "the share of common trigrams"),
+    row("similarity_dist", &[TEXT, TEXT], F4, |v| Whole.distance(v, false), "1 minus `similarity`"),
     row("word_similarity", &[TEXT, TEXT], F4, |v| Word.of(v, false).map(Value::Float4), "the greatest similarity to a part of the second text"),
     row("strict_word_similarity", &[TEXT, TEXT], F4, |v| StrictWord.of(v, false).map(Value::Float4), "the same for parts that are whole words"),
     row("show_trgm", &[TEXT], array::TEXTS, |v| arguments!(v, Value::Text(text) => Ok(show(text))), "the trigrams"),

@@ -4,8 +4,9 @@
 
 use std::sync::{Arc, LazyLock};
 
+use nodedb_types::datatype::table::counter::XID8;
 use nodedb_types::datatype::table::pseudo::VOID;
-use nodedb_types::datatype::table::snapshot::TXID_SNAPSHOT;
+use nodedb_types::datatype::table::snapshot::{PG_SNAPSHOT, TXID_SNAPSHOT};
 use nodedb_types::{CollectionId, DataType, RelationName};
 
 use super::{Attributes, Declared, Form, Language, Mode, Parameter, Routine, RoutineKind};
@@ -33,7 +34,7 @@ pub enum Internal {
 const TEXT: DataType = DataType::Text(None);
 
 #[rustfmt::skip]
-const FUNCTIONS: [(&str, Internal, &[DataType], DataType); 12] = [
+const FUNCTIONS: [(&str, Internal, &[DataType], DataType); 16] = [
     ("pg_sleep", Internal::Sleep, &[DataType::Float8], VOID),
     ("pg_sleep_for", Internal::SleepFor, &[DataType::Interval], VOID),
     ("pg_sleep_until", Internal::SleepUntil, &[DataType::TimestampTz], VOID),
@@ -46,6 +47,10 @@ const FUNCTIONS: [(&str, Internal, &[DataType], DataType); 12] = [
     ("txid_current_if_assigned", Internal::TransactionIdIfAssigned, &[], DataType::Int8),
     ("txid_status", Internal::TransactionStatus, &[DataType::Int8], TEXT),
     ("txid_current_snapshot", Internal::CurrentSnapshot, &[], TXID_SNAPSHOT),
+    ("pg_current_xact_id", Internal::TransactionId, &[], XID8),
+    ("pg_current_xact_id_if_assigned", Internal::TransactionIdIfAssigned, &[], XID8),
+    ("pg_xact_status", Internal::TransactionStatus, &[XID8], TEXT),
+    ("pg_current_snapshot", Internal::CurrentSnapshot, &[], PG_SNAPSHOT),
 ];
 
 static ROUTINES: LazyLock<[Arc<Routine>; FUNCTIONS.len()]> = LazyLock::new(|| {

@@ -41,13 +41,6 @@ fn looked_up(
     arguments: &[&ast::Expr],
 ) -> Result<Option<Expr>> {
     match name {
-        "pg_statistics_obj_is_visible"
-        | "pg_opclass_is_visible"
-        | "pg_operator_is_visible"
-        | "pg_collation_is_visible" => {
-            constant_for(binder, arguments, Value::Bool(true), DataType::Bool)
-        }
-        "pg_tablespace_location" => constant_for(binder, arguments, Value::Null, TEXT),
         // Files hold rows of all collections, so bytes are not known of one: NULL, as of an
         // object that there is not.
         "pg_relation_size"
@@ -73,6 +66,13 @@ fn looked_up(
         | "has_sequence_privilege"
         | "has_function_privilege"
         | "has_schema_privilege"
+        | "has_type_privilege"
+        | "has_language_privilege"
+        | "has_tablespace_privilege"
+        | "has_server_privilege"
+        | "has_foreign_data_wrapper_privilege"
+        | "has_parameter_privilege"
+        | "row_security_active"
         | "has_database_privilege" => privilege_call(binder, name, arguments).map(Some),
         "to_regclass" | "to_regtype" | "to_regnamespace" | "to_regrole" | "to_regproc"
         | "to_regprocedure" | "to_regoper" | "to_regoperator" | "to_regcollation" => {
@@ -269,8 +269,8 @@ fn current_schemas(binder: &mut Binder<'_>, arguments: &[&ast::Expr]) -> Result<
         names.map(|names| Expr::Constant(names, data_type))
     };
     Ok(Some(Expr::Case {
-        branches: vec![(implicit, schemas(true)?)],
-        otherwise: Box::new(schemas(false)?),
+        branches: vec![(implicit.clone(), schemas(true)?), (implicit.negate(), schemas(false)?)],
+        otherwise: Box::new(Expr::Constant(Value::Null, data_type)),
         data_type,
     }))
 }

@@ -111,4 +111,9 @@ impl DefinitionBinder for Definitions {
     fn updatable_columns(&self, view: &Arc<View>, context: &BindContext<'_>) -> Vec<bool> {
         super::updatable_columns(view, Command::Update, context).unwrap_or_default()
     }
+
+    fn is_deletable(&self, view: &Arc<View>, context: &BindContext<'_>) -> bool {
+        !view.has_instead_of(nodedb_types::trigger::Event::Delete)
+            && super::updatable_columns(view, Command::Delete, context).is_ok()
+    }
 }

@@ -14,7 +14,7 @@ use crate::context::BindContext;
 
 /// Whether the built-in function `name` can be called as `schema.name`.
 pub(super) fn is_in_schema(context: &BindContext<'_>, schema: &str, name: &str) -> bool {
-    if name == nodedb_expr::function::set::EXPAND_ARRAY {
+    if name.starts_with("_pg_") {
         return schema == nodedb_expr::name::INFORMATION_SCHEMA;
     }
     let needed = Package::of_function(name);

@@ -207,6 +207,9 @@ impl Binder<'_> {
         if let Some(function) = setting::trigram_operator(self, &symbol, [&l, &r]) {
             return setting::trigram_call(self, function, [l, r]);
         }
+        if symbol == "@>" && type_of(&r) == Some(nodedb_types::datatype::table::string::ACLITEM) {
+            return self.call("aclcontains", vec![l, r], span);
+        }
         let (symbol, negated) = without_negation(&symbol);
         let call = self.call(symbol, vec![l, r], span)?;
         Ok(if negated { call.negate() } else { call })

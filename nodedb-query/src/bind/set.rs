@@ -9,7 +9,7 @@ use nodedb_expr::function::notification::CHANNELS;
 use nodedb_expr::function::range;
 use nodedb_expr::function::resolve::undefined;
 use nodedb_expr::function::set::{
-    ANCESTORS, EXPAND_ARRAY, EXPAND_POSITION, LISTENING_CHANNELS, is_set_function, record,
+    ANCESTORS, EXPAND_POSITION, LISTENING_CHANNELS, is_set_function, record,
     set_function,
 };
 use nodedb_expr::function::text_search::rows::UNNEST;
@@ -295,6 +295,10 @@ impl Binder<'_> {
         if name == "generate_series" {
             return self.series(arguments);
         }
+        if nodedb_expr::function::introspection::returns_array_of_rows(name) {
+            let rows = self.call(name, arguments, Span::empty())?;
+            return Ok(self.unnested(rows)?.0);
+        }
         if name == ANCESTORS {
             let registered = arguments
                 .into_iter()
@@ -303,6 +307,9 @@ impl Binder<'_> {
             let all = self.call(PARTITION_ANCESTORS, registered, Span::empty())?;
             let all = self.coerce(all, nodedb_expr::type_name::array_type(REGCLASS)?)?;
             return Ok(self.unnested(all)?.0);
+        }
+        if let ("unnest", [array]) = (name, &arguments[..]) {
+            return Ok(self.unnested(array.clone())?.0);
         }
         if let (EXPAND_POSITION, [array]) = (name, &arguments[..]) {
             let elements = self.unnested(array.clone())?.0;
@@ -420,20 +427,6 @@ impl Binder<'_> {
         if function == super::cells::ARRAY_CELLS {
             return cells::array_cells(self, arguments, alias);
         }
-        if let (
-            EXPAND_ARRAY,
-            [ast::FunctionArg::Unnamed(ast::FunctionArgExpr::Expr(array))],
-            false,
-        ) = (&*function, arguments, with_ordinality)
-        {
-            let (rel, mut relation) = self.unnest(std::slice::from_ref(array), true, None)?;
-            relation
-                .columns
-                .iter_mut()
-                .zip(["x", "n"])
-                .for_each(|(column, name)| column.name = name.to_owned());
-            return Ok((rel, named(function, relation.columns, alias)?));
-        }
         let mut bound = Vec::new();
         for argument in super::named::positional(&function, arguments)?
             .as_deref()
@@ -480,6 +473,11 @@ impl Binder<'_> {
                 data_type,
             )
         };
+        if matches!(data_type, DataType::Record(of) if of != RowType::ANY) {
+            let (rel, mut columns) = self.spread_row(rel, Expr::column(column, data_type))?;
+            columns.extend(ordinality);
+            return Ok((rel, named(function, columns, alias)?));
+        }
         // An alias of the relation names its only column too; jsonb's elements are values.
         let own = match function.as_str() {
             "jsonb_array_elements"

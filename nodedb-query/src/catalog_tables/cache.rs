@@ -16,6 +16,7 @@ use nodedb_types::text::Style;
 use super::Snapshot;
 use super::names::Maps;
 use super::privilege::Relations;
+use super::rows::Grouped;
 
 /// The oldest entry makes room for a new one.
 const READERS_MAX: usize = 8;
@@ -50,6 +51,7 @@ pub(super) struct Computed {
     lookups: Mutex<HashMap<&'static str, usize>>,
     pub relations: OnceLock<Relations>,
     pub maps: Maps,
+    pub grouped: Grouped,
 }
 
 impl Computed {

@@ -37,6 +37,7 @@ mod pg_type;
 mod postgis;
 mod privilege;
 mod routine;
+mod rows;
 mod schema;
 mod search;
 mod sequence;

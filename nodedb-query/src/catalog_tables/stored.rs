@@ -69,6 +69,9 @@ pub(crate) trait DefinitionBinder: Send + Sync {
 
     /// For each column of a view, whether an `UPDATE` can set it. Empty if the view cannot be updated.
     fn updatable_columns(&self, view: &Arc<View>, context: &BindContext<'_>) -> Vec<bool>;
+
+    /// Whether a `DELETE` on a view needs no trigger.
+    fn is_deletable(&self, view: &Arc<View>, context: &BindContext<'_>) -> bool;
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]

@@ -1,0 +1,51 @@
+//! The rows of catalog tables by the value of one column, for the functions that read the catalog.
+
+use std::collections::HashMap;
+use std::sync::{Arc, Mutex, PoisonError};
+
+use nodedb_expr::catalog::lookup::{CatalogRow, RowLookup};
+use nodedb_expr::oid::PG_CATALOG_OID;
+use nodedb_types::schema::View;
+use nodedb_types::{RelationName, Value};
+
+use super::{Lookup, namespace_names, rows_of};
+
+type ByKey = Arc<HashMap<String, Vec<CatalogRow>>>;
+
+/// The rows of each table and column that a function has asked for.
+#[derive(Default)]
+pub(super) struct Grouped(Mutex<HashMap<(&'static str, &'static str), ByKey>>);
+
+impl RowLookup for Lookup {
+    fn rows(&self, table: &'static str, column: &'static str, key: &Value) -> Vec<CatalogRow> {
+        let grouped = &self.computed.grouped.0;
+        let known = || grouped.lock().unwrap_or_else(PoisonError::into_inner);
+        let found = known().get(&(table, column)).cloned();
+        // The rows are computed without the lock, because that can bind views, which may call such functions.
+        let by_key = found.unwrap_or_else(|| {
+            let mut all: HashMap<String, Vec<CatalogRow>> = HashMap::new();
+            for row in rows_of(table, &self.snapshot) {
+                let row = CatalogRow(Arc::new(row));
+                all.entry(row.text(column)).or_default().push(row);
+            }
+            let all = Arc::new(all);
+            known().insert((table, column), all.clone());
+            all
+        });
+        let found = by_key.get(&CatalogRow::key(key));
+        found.cloned().unwrap_or_default()
+    }
+
+    fn searches(&self, schema: i64) -> bool {
+        let is_it = |(oid, name): &(i64, String)| {
+            *oid == schema && self.snapshot.is_in_path(&RelationName::new(name, ""))
+        };
+        schema == PG_CATALOG_OID || namespace_names(&self.snapshot.catalog).iter().any(is_it)
+    }
+
+    fn updatable_columns(&self, view: &Arc<View>) -> Option<Vec<bool>> {
+        let (binder, context) = (self.snapshot.binder, self.snapshot.context());
+        let columns = binder.updatable_columns(view, &context);
+        (columns.contains(&true) || binder.is_deletable(view, &context)).then_some(columns)
+    }
+}
