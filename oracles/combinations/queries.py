@@ -128,7 +128,21 @@ def grouping_sets(draw):
     return f"SELECT GROUPING({column.sql}), count(*) FROM {table.sql} GROUP BY ROLLUP ({column.sql})"
 
 
+def described(draw):
+    """The functions that describe a relation agree with PostgreSQL's, whatever was done to it."""
+    relation = draw.pick(draw.schema.tables + draw.schema.views)
+    oid = f"{literal(relation.sql)}::regclass"
+    return draw.choice(
+        [
+            f"SELECT type, identity FROM pg_identify_object('pg_class'::regclass, {oid}, 0)",
+            f"SELECT pg_relation_is_updatable({oid}, true), row_security_active({oid})",
+            f"SELECT relid::text, isleaf, level FROM pg_partition_tree({oid})",
+        ]
+    )
+
+
 QUERIES = [
+    described,
     fused,
     faceted,
     grouping_sets,

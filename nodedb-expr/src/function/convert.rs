@@ -16,12 +16,18 @@ const ENCODINGS: &str = "SQL_ASCII EUC_JP EUC_CN EUC_KR EUC_TW EUC_JIS_2004 UTF8
     SHIFT_JIS_2004";
 
 fn encoding_name(number: i32) -> &'static str {
-    let found = usize::try_from(number).ok().and_then(|at| ENCODINGS.split(' ').nth(at));
+    let found = usize::try_from(number)
+        .ok()
+        .and_then(|at| ENCODINGS.split(' ').nth(at));
     found.unwrap_or("")
 }
 
 fn encoding_number(name: &str) -> i32 {
-    let listed = || ENCODINGS.split(' ').position(|own| own.eq_ignore_ascii_case(name));
+    let listed = || {
+        ENCODINGS
+            .split(' ')
+            .position(|own| own.eq_ignore_ascii_case(name))
+    };
     Encoding::from_name(name).map_or_else(|| listed().map_or(-1, |at| at as i32), Encoding::number)
 }
 

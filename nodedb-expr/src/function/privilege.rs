@@ -48,7 +48,11 @@ pub(super) static FUNCTIONS: &[Function] = &[
     ask("has_foreign_data_wrapper_privilege", ONE, wrapper),
     ask("has_foreign_data_wrapper_privilege", TWO, wrapper),
     ask("has_parameter_privilege", &[TEXT, TEXT], parameter),
-    ask("has_parameter_privilege", &[Argument::Any, TEXT, TEXT], parameter),
+    ask(
+        "has_parameter_privilege",
+        &[Argument::Any, TEXT, TEXT],
+        parameter,
+    ),
     Function {
         summary: "whether row-level security restricts the current role on a table",
         ..ask("row_security_active", &[Argument::Any], row_security)
@@ -163,20 +167,26 @@ fn any_column(values: &[Value], lookup: &dyn CatalogLookup) -> Result<Value> {
 const SYSTEM_COLUMNS: [&str; 6] = ["ctid", "xmin", "cmin", "xmax", "cmax", "tableoid"];
 
 /// The number and the name of each column of a relation.
-fn numbered_columns(
-    relation: &Relation,
-    lookup: &dyn CatalogLookup,
-) -> Result<Vec<(i64, String)>> {
+fn numbered_columns(relation: &Relation, lookup: &dyn CatalogLookup) -> Result<Vec<(i64, String)>> {
     if !relation.has_rows() {
         let name = crate::name::qualified(&relation.name);
         let oid = lookup.oid_of(Registry::Relation, &name, false)?;
         let rows = lookup.rows("pg_attribute", "attrelid", &oid.into());
-        return Ok(rows.iter().map(|own| (own.number("attnum"), own.text("attname"))).collect());
+        return Ok(rows
+            .iter()
+            .map(|own| (own.number("attnum"), own.text("attname")))
+            .collect());
     }
     let own = relation.columns().into_iter();
-    let mut all: Vec<_> = own.map(|(at, name)| (at as i64 + 1, name.to_owned())).collect();
+    let mut all: Vec<_> = own
+        .map(|(at, name)| (at as i64 + 1, name.to_owned()))
+        .collect();
     if matches!(relation.object, Object::Table(_)) {
-        all.extend((1i64..).zip(SYSTEM_COLUMNS).map(|(number, name)| (-number, name.to_owned())));
+        all.extend(
+            (1i64..)
+                .zip(SYSTEM_COLUMNS)
+                .map(|(number, name)| (-number, name.to_owned())),
+        );
     }
     Ok(all)
 }
@@ -263,7 +273,9 @@ fn without_grants(
         wants_plain |= word.is_none();
     }
     let has_one = |(owner, is_open): (i64, bool)| {
-        who.is_superuser || (is_open && wants_plain) || (owner != 0 && who.has_role(RoleId(owner as u32)))
+        who.is_superuser
+            || (is_open && wants_plain)
+            || (owner != 0 && who.has_role(RoleId(owner as u32)))
     };
     Ok(object.map(has_one).into())
 }
@@ -277,20 +289,39 @@ fn listed(
     let Value::Text(name) = named else {
         return Ok(lookup.rows(table, "oid", named).pop());
     };
-    let missing = || Failure::new(SqlState::UndefinedObject, format!("{kind} \"{name}\" does not exist"));
-    lookup.rows(table, column, named).pop().ok_or_else(missing).map(Some)
+    let missing = || {
+        Failure::new(
+            SqlState::UndefinedObject,
+            format!("{kind} \"{name}\" does not exist"),
+        )
+    };
+    lookup
+        .rows(table, column, named)
+        .pop()
+        .ok_or_else(missing)
+        .map(Some)
 }
 
 fn of_type(values: &[Value], lookup: &dyn CatalogLookup) -> Result<Value> {
     let (who, [named], list) = question(values, lookup)?;
     let row = lookup.row("pg_type", oid_of(Registry::Type, named, lookup)?);
-    without_grants(&who, list, &["USAGE"], row.map(|own| (own.number("typowner"), true)))
+    without_grants(
+        &who,
+        list,
+        &["USAGE"],
+        row.map(|own| (own.number("typowner"), true)),
+    )
 }
 
 fn language(values: &[Value], lookup: &dyn CatalogLookup) -> Result<Value> {
     let (who, [named], list) = question(values, lookup)?;
     let row = listed(["pg_language", "lanname", "language"], named, lookup)?;
-    without_grants(&who, list, &["USAGE"], row.map(|own| (own.number("lanowner"), true)))
+    without_grants(
+        &who,
+        list,
+        &["USAGE"],
+        row.map(|own| (own.number("lanowner"), true)),
+    )
 }
 
 /// Answers for an object that only superusers may use.
@@ -306,11 +337,21 @@ fn of_superusers(
 }
 
 fn tablespace(values: &[Value], lookup: &dyn CatalogLookup) -> Result<Value> {
-    of_superusers(["pg_tablespace", "spcname", "tablespace"], "CREATE", values, lookup)
+    of_superusers(
+        ["pg_tablespace", "spcname", "tablespace"],
+        "CREATE",
+        values,
+        lookup,
+    )
 }
 
 fn server(values: &[Value], lookup: &dyn CatalogLookup) -> Result<Value> {
-    of_superusers(["pg_foreign_server", "srvname", "server"], "USAGE", values, lookup)
+    of_superusers(
+        ["pg_foreign_server", "srvname", "server"],
+        "USAGE",
+        values,
+        lookup,
+    )
 }
 
 fn wrapper(values: &[Value], lookup: &dyn CatalogLookup) -> Result<Value> {
@@ -328,10 +369,12 @@ fn row_security(values: &[Value], lookup: &dyn CatalogLookup) -> Result<Value> {
         return Err(wrong_arguments(values));
     };
     let who = lookup.authority(lookup.own_role());
-    Ok(Value::Bool(match lookup.relation(named)?.map(|own| own.object) {
-        Some(Object::Table(table)) => table.policies.hold_for(&table.access, &who),
-        _ => false,
-    }))
+    Ok(Value::Bool(
+        match lookup.relation(named)?.map(|own| own.object) {
+            Some(Object::Table(table)) => table.policies.hold_for(&table.access, &who),
+            _ => false,
+        },
+    ))
 }
 
 fn schema(values: &[Value], lookup: &dyn CatalogLookup) -> Result<Value> {

@@ -214,7 +214,9 @@ pub fn set_functions() -> impl Iterator<Item = (&'static str, &'static [DataType
 
 /// Whether `name` is a built-in set-returning function.
 pub fn is_set_function(name: &str) -> bool {
-    name == "generate_series" || super::introspection::returns_array_of_rows(name) || all().any(|f| f.name == name)
+    name == "generate_series"
+        || super::introspection::returns_array_of_rows(name)
+        || all().any(|f| f.name == name)
 }
 
 pub fn set_function(name: &str, arguments: usize) -> Option<&'static SetFunction> {
@@ -285,7 +287,10 @@ fn options(values: &[Value], part: fn(&str, Option<&str>) -> Value) -> Result<Ve
             || part(&option, None),
             |(name, value)| part(name, Some(value)),
         )),
-        _ => Err(Failure::new(SqlState::NullValueNotAllowed, "an option must not be null")),
+        _ => Err(Failure::new(
+            SqlState::NullValueNotAllowed,
+            "an option must not be null",
+        )),
     };
     arguments!(values, Value::Array(all) => all.items()?.into_iter().map(of).collect())
 }

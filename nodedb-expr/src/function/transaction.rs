@@ -46,7 +46,9 @@ fn position(bytes: &Numeric) -> Result<Value> {
         return Err(Failure::unsupported("a pg_lsn that is not finite"));
     }
     let out_of_range = |_| Failure::new(SqlState::InvalidParameterValue, "pg_lsn out of range");
-    u64::try_from(bytes.round_to_integer()).map(id).map_err(out_of_range)
+    u64::try_from(bytes.round_to_integer())
+        .map(id)
+        .map_err(out_of_range)
 }
 
 fn distance(values: &[Value]) -> Result<Value> {
@@ -82,7 +84,12 @@ pub(super) static FUNCTIONS: &[Function] = &[
 ];
 
 pub(super) static SET_FUNCTIONS: &[SetFunction] = &[
-    set("txid_snapshot_xip", &[TXID_SNAPSHOT], DataType::Int8, running),
+    set(
+        "txid_snapshot_xip",
+        &[TXID_SNAPSHOT],
+        DataType::Int8,
+        running,
+    ),
     set("pg_snapshot_xip", &[PG_SNAPSHOT], XID8, |v| {
         running(v)?.into_iter().map(|id| id.coerce(&XID8)).collect()
     }),

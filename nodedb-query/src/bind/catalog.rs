@@ -269,7 +269,10 @@ fn current_schemas(binder: &mut Binder<'_>, arguments: &[&ast::Expr]) -> Result<
         names.map(|names| Expr::Constant(names, data_type))
     };
     Ok(Some(Expr::Case {
-        branches: vec![(implicit.clone(), schemas(true)?), (implicit.negate(), schemas(false)?)],
+        branches: vec![
+            (implicit.clone(), schemas(true)?),
+            (implicit.negate(), schemas(false)?),
+        ],
         otherwise: Box::new(Expr::Constant(Value::Null, data_type)),
         data_type,
     }))

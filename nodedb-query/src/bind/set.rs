@@ -9,8 +9,7 @@ use nodedb_expr::function::notification::CHANNELS;
 use nodedb_expr::function::range;
 use nodedb_expr::function::resolve::undefined;
 use nodedb_expr::function::set::{
-    ANCESTORS, EXPAND_POSITION, LISTENING_CHANNELS, is_set_function, record,
-    set_function,
+    ANCESTORS, EXPAND_POSITION, LISTENING_CHANNELS, is_set_function, record, set_function,
 };
 use nodedb_expr::function::text_search::rows::UNNEST;
 use nodedb_expr::name::{PG_CATALOG, schema_and_name};

@@ -100,10 +100,12 @@ fn read(value: &Value) -> Result<AclItem> {
         let message = "ACL arrays must not contain null values";
         return Err(Failure::new(SqlState::NullValueNotAllowed, message));
     };
-    acl::read(text).and_then(|mut all| all.pop()).ok_or_else(|| {
-        let message = format!("invalid input syntax for type aclitem: \"{text}\"");
-        Failure::new(SqlState::InvalidTextRepresentation, message)
-    })
+    acl::read(text)
+        .and_then(|mut all| all.pop())
+        .ok_or_else(|| {
+            let message = format!("invalid input syntax for type aclitem: \"{text}\"");
+            Failure::new(SqlState::InvalidTextRepresentation, message)
+        })
 }
 
 fn items(list: &Array) -> Result<Vec<AclItem>> {

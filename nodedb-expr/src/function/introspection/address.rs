@@ -16,9 +16,18 @@ use crate::name::PG_CATALOG;
 const T: DataType = TEXT_TYPE;
 const AT: &[Argument] = &[INT8, INT8, INT4];
 
-static IDENTITY: Columns = Columns::new(&[("type", T), ("schema", T), ("name", T), ("identity", T)]);
-static NAMES: Columns = Columns::new(&[("type", T), ("object_names", array::TEXTS), ("object_args", array::TEXTS)]);
-static ADDRESS: Columns = Columns::new(&[("classid", OID), ("objid", OID), ("objsubid", DataType::Int4)]);
+static IDENTITY: Columns =
+    Columns::new(&[("type", T), ("schema", T), ("name", T), ("identity", T)]);
+static NAMES: Columns = Columns::new(&[
+    ("type", T),
+    ("object_names", array::TEXTS),
+    ("object_args", array::TEXTS),
+]);
+static ADDRESS: Columns = Columns::new(&[
+    ("classid", OID),
+    ("objid", OID),
+    ("objsubid", DataType::Int4),
+]);
 
 #[rustfmt::skip]
 pub(in crate::function) static FUNCTIONS: &[Function] = &[
@@ -42,7 +51,13 @@ struct Class {
 
 const fn class(table: &'static str, kind: &'static str, columns: [&'static str; 3]) -> Class {
     let [name, schema, relation] = columns;
-    Class { table, kind, name, schema, relation }
+    Class {
+        table,
+        kind,
+        name,
+        schema,
+        relation,
+    }
 }
 
 #[rustfmt::skip]
@@ -115,11 +130,18 @@ fn type_identity(oid: i64, lookup: &dyn CatalogLookup) -> Option<String> {
     }
     let schema = schema_name(row.number("typnamespace"), lookup)?;
     let is_of_grammar = schema == PG_CATALOG && shown != quoted(&name);
-    Some(if is_of_grammar { shown } else { dotted(&[schema, name]) })
+    Some(if is_of_grammar {
+        shown
+    } else {
+        dotted(&[schema, name])
+    })
 }
 
 /// The kind of the objects at an address, and the object if it exists.
-fn described(values: &[Value], lookup: &dyn CatalogLookup) -> Result<(&'static str, Option<Object>)> {
+fn described(
+    values: &[Value],
+    lookup: &dyn CatalogLookup,
+) -> Result<(&'static str, Option<Object>)> {
     let [Value::Int8(class), Value::Int8(oid), Value::Int4(column)] = values else {
         return Err(wrong_arguments(values));
     };
@@ -129,7 +151,8 @@ fn described(values: &[Value], lookup: &dyn CatalogLookup) -> Result<(&'static s
     }
     let table = lookup.name_of(Registry::Relation, *class);
     let class = Class::named(table.trim_start_matches("pg_catalog."));
-    let class = class.ok_or_else(|| Failure::unsupported(format!("describing an object of {table}")))?;
+    let class =
+        class.ok_or_else(|| Failure::unsupported(format!("describing an object of {table}")))?;
     Ok((class.kind, object(class, *oid, (*column).into(), lookup)))
 }
 
@@ -164,7 +187,10 @@ fn object(class: &Class, oid: i64, column: i64, lookup: &dyn CatalogLookup) -> O
             let types = [row.number("castsource"), row.number("casttarget")];
             let [from, to] = types.map(|oid| lookup.name_of(Registry::Type, oid));
             own.description = format!("cast from {from} to {to}");
-            let (from, to) = (type_identity(types[0], lookup)?, type_identity(types[1], lookup)?);
+            let (from, to) = (
+                type_identity(types[0], lookup)?,
+                type_identity(types[1], lookup)?,
+            );
             own.identity = format!("({from} AS {to})");
             (own.name, own.names, own.arguments) = (None, vec![from], vec![to]);
         }
@@ -182,7 +208,12 @@ fn object(class: &Class, oid: i64, column: i64, lookup: &dyn CatalogLookup) -> O
 }
 
 impl Object {
-    fn of_relation(&mut self, row: &CatalogRow, column: i64, lookup: &dyn CatalogLookup) -> Option<()> {
+    fn of_relation(
+        &mut self,
+        row: &CatalogRow,
+        column: i64,
+        lookup: &dyn CatalogLookup,
+    ) -> Option<()> {
         let kind = match &*row.text("relkind") {
             "i" | "I" => "index",
             "S" => "sequence",
@@ -195,8 +226,12 @@ impl Object {
         self.kind = kind.to_owned();
         self.description = format!("{kind} {}", lookup.name_of(Registry::Relation, oid));
         if column != 0 {
-            let mut columns = lookup.rows("pg_attribute", "attrelid", &oid.into()).into_iter();
-            let name = columns.find(|own| own.number("attnum") == column)?.text("attname");
+            let mut columns = lookup
+                .rows("pg_attribute", "attrelid", &oid.into())
+                .into_iter();
+            let name = columns
+                .find(|own| own.number("attnum") == column)?
+                .text("attname");
             self.kind.push_str(" column");
             self.description = format!("column {name} of {}", self.description);
             self.names.push(name);
@@ -206,7 +241,12 @@ impl Object {
     }
 
     /// Completes a routine or an operator.
-    fn of_callable(&mut self, class: &Class, row: &CatalogRow, lookup: &dyn CatalogLookup) -> Option<()> {
+    fn of_callable(
+        &mut self,
+        class: &Class,
+        row: &CatalogRow,
+        lookup: &dyn CatalogLookup,
+    ) -> Option<()> {
         let oid = row.number("oid");
         let types: Vec<i64> = if class.table == "pg_proc" {
             self.description = format!("function {}", lookup.name_of(Registry::Signature, oid));
@@ -216,21 +256,34 @@ impl Object {
                 _ => "function",
             }
             .to_owned();
-            row.text("proargtypes").split(' ').filter_map(|own| own.parse().ok()).collect()
+            row.text("proargtypes")
+                .split(' ')
+                .filter_map(|own| own.parse().ok())
+                .collect()
         } else {
-            self.description = format!("operator {}", lookup.name_of(Registry::OperatorSignature, oid));
+            self.description = format!(
+                "operator {}",
+                lookup.name_of(Registry::OperatorSignature, oid)
+            );
             self.identity = format!("{}.{}", quoted(self.schema.as_ref()?), row.text(class.name));
             vec![row.number("oprleft"), row.number("oprright")]
         };
         let types = types.into_iter().map(|oid| type_identity(oid, lookup));
-        self.arguments = types.map(|own| own.unwrap_or_else(|| "NONE".to_owned())).collect();
+        self.arguments = types
+            .map(|own| own.unwrap_or_else(|| "NONE".to_owned()))
+            .collect();
         self.identity = format!("{}({})", self.identity, self.arguments.join(","));
         self.name = None;
         Some(())
     }
 
     /// Completes an object that belongs to a relation or to a domain.
-    fn of_part(&mut self, class: &Class, row: &CatalogRow, lookup: &dyn CatalogLookup) -> Option<()> {
+    fn of_part(
+        &mut self,
+        class: &Class,
+        row: &CatalogRow,
+        lookup: &dyn CatalogLookup,
+    ) -> Option<()> {
         let (name, domain) = (self.name.take()?, row.number("contypid"));
         if domain != 0 {
             let domain = type_identity(domain, lookup)?;
@@ -261,7 +314,12 @@ impl Object {
 fn identify(values: &[Value], lookup: &dyn CatalogLookup) -> Result<Value> {
     let quote = |name: Option<String>| Value::from(name.as_deref().map(quoted));
     IDENTITY.row(match described(values, lookup)? {
-        (_, Some(own)) => [own.kind.into(), quote(own.schema), quote(own.name), own.identity.into()],
+        (_, Some(own)) => [
+            own.kind.into(),
+            quote(own.schema),
+            quote(own.name),
+            own.identity.into(),
+        ],
         (kind, None) => [kind.into(), Value::Null, Value::Null, Value::Null],
     })
 }
@@ -280,13 +338,20 @@ fn invalid(message: String) -> Failure {
 fn texts(list: &Array) -> Result<Vec<String>> {
     let text = |item: Value| match item {
         Value::Text(text) => Ok(text),
-        _ => Err(invalid("name or argument lists may not contain nulls".to_owned())),
+        _ => Err(invalid(
+            "name or argument lists may not contain nulls".to_owned(),
+        )),
     };
     list.items()?.into_iter().map(text).collect()
 }
 
 fn address(values: &[Value], lookup: &dyn CatalogLookup) -> Result<Value> {
-    let [Value::Text(kind), Value::Array(names), Value::Array(arguments)] = values else {
+    let [
+        Value::Text(kind),
+        Value::Array(names),
+        Value::Array(arguments),
+    ] = values
+    else {
         return Err(wrong_arguments(values));
     };
     let (table, oid, column) = find(kind, &texts(names)?, &texts(arguments)?, lookup)?;
@@ -312,14 +377,22 @@ fn find(
     };
     let column = || -> Result<(i64, i64)> {
         let oid = oid_of(Registry::Relation, &dotted(before))?;
-        let mut all = lookup.rows("pg_attribute", "attrelid", &oid.into()).into_iter();
+        let mut all = lookup
+            .rows("pg_attribute", "attrelid", &oid.into())
+            .into_iter();
         let found = all.find(|own| own.text("attname") == *last);
         let found = found.ok_or_else(|| missing(SqlState::UndefinedColumn, "column"))?;
         Ok((oid, found.number("attnum")))
     };
     let signature = |name: String| format!("{name}({})", arguments.join(","));
-    let among = |table: &'static str, column: &'static str, key: Value, is_it: &dyn Fn(&CatalogRow) -> bool| {
-        let found = lookup.rows(table, column, &key).into_iter().find(|own| is_it(own));
+    let among = |table: &'static str,
+                 column: &'static str,
+                 key: Value,
+                 is_it: &dyn Fn(&CatalogRow) -> bool| {
+        let found = lookup
+            .rows(table, column, &key)
+            .into_iter()
+            .find(|own| is_it(own));
         let found = found.ok_or_else(|| missing(SqlState::UndefinedObject, kind));
         found.map(|own| own.number("oid"))
     };
@@ -337,35 +410,66 @@ fn find(
             }
             ("pg_class", oid)
         }
-        "function" | "procedure" | "aggregate" | "routine" => {
-            ("pg_proc", oid_of(Registry::Signature, &signature(dotted(names)))?)
-        }
-        "operator" => ("pg_operator", oid_of(Registry::OperatorSignature, &signature(last.clone()))?),
+        "function" | "procedure" | "aggregate" | "routine" => (
+            "pg_proc",
+            oid_of(Registry::Signature, &signature(dotted(names)))?,
+        ),
+        "operator" => (
+            "pg_operator",
+            oid_of(Registry::OperatorSignature, &signature(last.clone()))?,
+        ),
         "type" => ("pg_type", oid_of(Registry::Type, last)?),
         "schema" => ("pg_namespace", oid_of(Registry::Schema, &quoted(last))?),
         "cast" => {
-            let (from, to) = (oid_of(Registry::Type, last)?, oid_of(Registry::Type, first_argument)?);
-            ("pg_cast", among("pg_cast", "castsource", from.into(), &|own| own.number("casttarget") == to)?)
+            let (from, to) = (
+                oid_of(Registry::Type, last)?,
+                oid_of(Registry::Type, first_argument)?,
+            );
+            (
+                "pg_cast",
+                among("pg_cast", "castsource", from.into(), &|own| {
+                    own.number("casttarget") == to
+                })?,
+            )
         }
         "default value" => {
             let (oid, number) = column()?;
-            ("pg_attrdef", among("pg_attrdef", "adrelid", oid.into(), &|own| own.number("adnum") == number)?)
+            (
+                "pg_attrdef",
+                among("pg_attrdef", "adrelid", oid.into(), &|own| {
+                    own.number("adnum") == number
+                })?,
+            )
         }
         "domain constraint" => {
             let domain = oid_of(Registry::Type, last)?.into();
-            ("pg_constraint", among("pg_constraint", "contypid", domain, &|own| own.text("conname") == first_argument)?)
+            (
+                "pg_constraint",
+                among("pg_constraint", "contypid", domain, &|own| {
+                    own.text("conname") == first_argument
+                })?,
+            )
         }
         _ => {
-            let class = CLASSES.iter().find(|own| own.kind == kind.trim_start_matches("table "));
-            let class = class.ok_or_else(|| invalid(format!("unrecognized object type \"{kind}\"")))?;
+            let class = CLASSES
+                .iter()
+                .find(|own| own.kind == kind.trim_start_matches("table "));
+            let class =
+                class.ok_or_else(|| invalid(format!("unrecognized object type \"{kind}\"")))?;
             let (column, key): (_, Value) = match class.relation {
                 "" => (class.name, last.as_str().into()),
-                relation => (relation, oid_of(Registry::Relation, &dotted(before))?.into()),
+                relation => (
+                    relation,
+                    oid_of(Registry::Relation, &dotted(before))?.into(),
+                ),
             };
             // The names before the last are those of the schema and of the index method, if they are given.
-            let fits = |own: Object| !class.relation.is_empty() || before.iter().all(|name| own.names.contains(name));
+            let fits = |own: Object| {
+                !class.relation.is_empty() || before.iter().all(|name| own.names.contains(name))
+            };
             let is_it = |own: &CatalogRow| {
-                own.text(class.name) == *last && object(class, own.number("oid"), 0, lookup).is_some_and(fits)
+                own.text(class.name) == *last
+                    && object(class, own.number("oid"), 0, lookup).is_some_and(fits)
             };
             (class.table, among(class.source(), column, key, &is_it)?)
         }

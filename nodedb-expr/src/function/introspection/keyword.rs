@@ -68,8 +68,16 @@ pub(in crate::function) static FUNCTIONS: &[Function] = &[look_rows(
 fn keywords() -> Result<Value> {
     let categories = [
         (RESERVED, "R", "reserved"),
-        (FUNCTION_OR_TYPE_NAMES, "T", "reserved (can be function or type name)"),
-        (COLUMN_NAMES, "C", "unreserved (cannot be function or type name)"),
+        (
+            FUNCTION_OR_TYPE_NAMES,
+            "T",
+            "reserved (can be function or type name)",
+        ),
+        (
+            COLUMN_NAMES,
+            "C",
+            "unreserved (cannot be function or type name)",
+        ),
         (UNRESERVED, "U", "unreserved"),
     ];
     let mut all = Vec::new();
@@ -80,8 +88,18 @@ fn keywords() -> Result<Value> {
     let mut rows = Vec::with_capacity(all.len());
     for (word, code, category) in all {
         let is_bare = !NEED_AS.split(' ').any(|own| own == word);
-        let label = if is_bare { "can be bare label" } else { "requires AS" };
-        rows.push(KEYWORDS.row([word.into(), code.into(), is_bare.into(), category.into(), label.into()])?);
+        let label = if is_bare {
+            "can be bare label"
+        } else {
+            "requires AS"
+        };
+        rows.push(KEYWORDS.row([
+            word.into(),
+            code.into(),
+            is_bare.into(),
+            category.into(),
+            label.into(),
+        ])?);
     }
     KEYWORDS.array(&rows)
 }

@@ -18,7 +18,12 @@ const RELATION: Argument = Argument::Is(REGCLASS);
 const VISIBLE: &str = "whether an object is found without its schema";
 const NO_WORK: &str = "0: an index is always up to date";
 
-static TREE: Columns = Columns::new(&[("relid", REGCLASS), ("parentrelid", REGCLASS), ("isleaf", B), ("level", I)]);
+static TREE: Columns = Columns::new(&[
+    ("relid", REGCLASS),
+    ("parentrelid", REGCLASS),
+    ("isleaf", B),
+    ("level", I),
+]);
 
 #[rustfmt::skip]
 pub(in crate::function) static FUNCTIONS: &[Function] = &[
@@ -46,7 +51,12 @@ pub(in crate::function) static FUNCTIONS: &[Function] = &[
     look("gin_clean_pending_list", &[RELATION], DataType::Int8, |v, l| maintain("gin", 0i64.into(), v, l), NO_WORK),
 ];
 
-fn is_visible(table: &'static str, schema: &str, values: &[Value], lookup: &dyn CatalogLookup) -> Result<Value> {
+fn is_visible(
+    table: &'static str,
+    schema: &str,
+    values: &[Value],
+    lookup: &dyn CatalogLookup,
+) -> Result<Value> {
     arguments!(values, Value::Int8(oid) => Ok(lookup.row(table, *oid).map(|own| lookup.searches(own.number(schema))).into()))
 }
 
@@ -145,7 +155,9 @@ const OF_COLUMNS: &Properties = &[
 
 /// Whether a method has a property. `None` if the property is not one of `all`.
 fn has(all: &Properties, method: &str, property: &str) -> Option<bool> {
-    let (_, methods) = all.iter().find(|own| own.0.eq_ignore_ascii_case(property))?;
+    let (_, methods) = all
+        .iter()
+        .find(|own| own.0.eq_ignore_ascii_case(property))?;
     Some(methods.split(' ').any(|own| own == method))
 }
 
@@ -158,7 +170,10 @@ fn method(oid: i64, lookup: &dyn CatalogLookup) -> Option<String> {
 /// The row of an index in `pg_index`, and the name of its method.
 fn index(oid: i64, lookup: &dyn CatalogLookup) -> Option<(CatalogRow, String)> {
     let row = lookup.rows("pg_index", "indexrelid", &oid.into()).pop()?;
-    Some((row, method(lookup.row("pg_class", oid)?.number("relam"), lookup)?))
+    Some((
+        row,
+        method(lookup.row("pg_class", oid)?.number("relam"), lookup)?,
+    ))
 }
 
 fn method_has(values: &[Value], lookup: &dyn CatalogLookup) -> Result<Value> {
@@ -177,7 +192,8 @@ fn index_column_has(values: &[Value], lookup: &dyn CatalogLookup) -> Result<Valu
     let [Value::Int8(oid), Value::Int4(number), Value::Text(property)] = values else {
         return Err(wrong_arguments(values));
     };
-    let is_column = |own: &(CatalogRow, String)| (1..=own.0.number("indnatts")).contains(&i64::from(*number));
+    let is_column =
+        |own: &(CatalogRow, String)| (1..=own.0.number("indnatts")).contains(&i64::from(*number));
     let Some((row, method)) = index(*oid, lookup).filter(is_column) else {
         return Ok(Value::Null);
     };
@@ -199,7 +215,12 @@ fn index_column_has(values: &[Value], lookup: &dyn CatalogLookup) -> Result<Valu
 }
 
 /// The functions that finish the deferred work of an index. No index has any here.
-fn maintain(wanted: &str, answer: Value, values: &[Value], lookup: &dyn CatalogLookup) -> Result<Value> {
+fn maintain(
+    wanted: &str,
+    answer: Value,
+    values: &[Value],
+    lookup: &dyn CatalogLookup,
+) -> Result<Value> {
     let [Value::Int8(oid), ..] = values else {
         return Err(wrong_arguments(values));
     };

@@ -116,7 +116,10 @@ fn time_precision(of: Family, modifier: Option<i32>) -> Option<i32> {
     match of {
         Family::Date => Some(0),
         Family::Time => given.or(Some(6)),
-        Family::Interval => given.map(|own| own & 0xFFFF).filter(|own| *own != 0xFFFF).or(Some(6)),
+        Family::Interval => given
+            .map(|own| own & 0xFFFF)
+            .filter(|own| *own != 0xFFFF)
+            .or(Some(6)),
         _ => None,
     }
 }
@@ -147,7 +150,11 @@ fn base(values: &[Value], of_column: &str, of_domain: &str, to: DataType) -> Res
     match values {
         [Value::Record(column), Value::Record(of)] => {
             let is_domain = CatalogRow::key(&field(of, "typtype")?) == "d";
-            let found = if is_domain { field(of, of_domain) } else { field(column, of_column) };
+            let found = if is_domain {
+                field(of, of_domain)
+            } else {
+                field(column, of_column)
+            };
             found?.coerce(&to)
         }
         [_, _] => Err(wrong()),
