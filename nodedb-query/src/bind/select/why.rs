@@ -199,7 +199,7 @@ fn subject(
     binder.levels.current.sets = Some(Vec::new());
     let mut items = binder.select_list(&select.projection)?;
     let sets = binder.levels.current.sets.take().unwrap_or_default();
-    let grouped = binder.group_by(&select.group_by, &mut items, &sets)?;
+    let grouped = binder.group_by(&select.group_by, &mut items)?;
     let mut keys = binder.order_keys(order, &items)?;
     let mut windows = binder.levels.current.windows.take().unwrap_or_default();
     let aggregates = binder.levels.current.grouping.take().unwrap_or_default();

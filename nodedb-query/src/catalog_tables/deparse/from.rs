@@ -188,22 +188,6 @@ impl Analyzer<'_> {
                     alias,
                 )
             }
-            TableFactor::UNNEST {
-                alias,
-                array_exprs,
-                with_offset: false,
-                with_ordinality,
-                ..
-            } => {
-                let argument =
-                    |e: &ast::Expr| FunctionArg::Unnamed(ast::FunctionArgExpr::Expr(e.clone()));
-                let list: Vec<FunctionArg> = array_exprs.iter().map(argument).collect();
-                let name = (None, "unnest".to_owned());
-                (
-                    self.rows_of(name, &list, false, *with_ordinality, alias)?,
-                    alias,
-                )
-            }
             TableFactor::Derived {
                 lateral,
                 subquery,
