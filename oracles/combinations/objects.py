@@ -69,7 +69,7 @@ def use_aggregate(draw):
 def use_collation(draw):
     table, name = draw.table(), quote(draw.numbered("collation"))
     return (
-        f"CREATE COLLATION {name} FROM \"C\"; "
+        f'CREATE COLLATION {name} FROM "C"; '
         f"ALTER TABLE {table.sql} ADD {quote(draw.new_name(table.columns))} text COLLATE {name}"
     )
 
@@ -77,7 +77,9 @@ def use_collation(draw):
 def create_statistics(draw):
     table = draw.table()
     first, second = (draw.column(table, fields=False, ordered=True) for _ in range(2))
-    return f"CREATE STATISTICS {table.beside(draw.numbered('statistics'))} ON {first.sql}, {second.sql} FROM {table.sql}"
+    return (
+        f"CREATE STATISTICS {table.beside(draw.numbered('statistics'))} ON {first.sql}, {second.sql} FROM {table.sql}"
+    )
 
 
 def create_procedure(draw):

@@ -56,6 +56,11 @@ def locked(draw):
     return f"{shown(draw, table)} WHERE {draw.condition(table)} FOR {strength} OF {quote(table.name)}"
 
 
+def sampled(draw):
+    table = draw.table()
+    return f"SELECT count(*) FROM {table.sql} TABLESAMPLE BERNOULLI (100) REPEATABLE (1) WHERE {draw.condition(table)}"
+
+
 def first_rows(draw):
     table = draw.table()
     column = draw.column(table, ordered=True)
@@ -151,6 +156,7 @@ QUERIES = [
     by_keys,
     counted,
     locked,
+    sampled,
     first_rows,
     grouped,
     text_search,

@@ -15,7 +15,8 @@ def row(draw, columns):
 
 
 def returning(draw, table):
-    return draw.maybe(f" RETURNING {draw.column(table).shown()}", 0.3)
+    shown = draw.column(table).shown()
+    return draw.maybe(f" RETURNING {draw.choice([shown, shown, f'(SELECT {shown})'])}", 0.3)
 
 
 def insert(draw):
@@ -65,6 +66,33 @@ def upsert(draw):
     return (
         f"INSERT INTO {table.sql} AS t ({listed(columns)}) VALUES {row(draw, columns)} ON CONFLICT ({listed(key)}) "
         f"DO UPDATE SET {changed.sql} = excluded.{changed.sql}{returning(draw, table)}"
+    )
+
+
+def upsert_all(draw):
+    """An upsert that sets every given column, keys too, some of them by a subquery."""
+    table = draw.table()
+    key, columns = draw.pick(table.keys()), targets(draw, table, fields=False)
+    values = [draw.choice([f"excluded.{c.sql}", f"(SELECT excluded.{c.sql})"]) for c in columns]
+    return (
+        f"INSERT INTO {table.sql} AS t ({listed(columns)}) VALUES {row(draw, columns)} ON CONFLICT ({listed(key)}) "
+        f"DO UPDATE SET ({listed(columns)}) = ROW({', '.join(values)}){returning(draw, table)}"
+    )
+
+
+def update_by_subquery(draw):
+    table = draw.table()
+    columns = draw.some(draw.columns(table, written=True, fields=False), 2)
+    values = ", ".join(f"({draw.value(c)})::{c.type}" for c in columns)
+    return f"UPDATE {table.sql} SET ({listed(columns)}) = (SELECT {values}) WHERE {draw.condition(table)}"
+
+
+def write_current(draw):
+    """Deletes the rows of a cursor, one by one, and undoes all if one of them must stay."""
+    table = draw.table()
+    return (
+        f"DO $block$ DECLARE found_rows CURSOR FOR SELECT 1 FROM {table.sql} WHERE {draw.condition(table)} FOR UPDATE; "
+        f"BEGIN FOR found_row IN found_rows LOOP DELETE FROM {table.sql} WHERE CURRENT OF found_rows; END LOOP; END $block$"
     )
 
 
