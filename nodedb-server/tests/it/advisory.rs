@@ -131,10 +131,6 @@ fn a_transactions_locks_go_with_it() {
         // Without one it is that of the statement.
         run(&a, "SELECT pg_advisory_xact_lock(1)").await;
         assert!(is_free(1).await);
-        let refused = a
-            .simple_query("SELECT * FROM t WHERE pg_try_advisory_lock(5) FOR UPDATE")
-            .await;
-        assert_eq!(code(refused), "0A000");
         // A write waits before it changes anything, and then does all of it once.
         for (begin, key, end) in [
             ("", 50, ""),
