@@ -14,6 +14,7 @@ use std::rc::Rc;
 
 use futures::future::{LocalBoxFuture, try_join};
 use futures::{StreamExt, TryStreamExt, stream};
+use nodedb_planner::plan::Watched;
 use nodedb_sql::build::Sql;
 use nodedb_sql::sql;
 use nodedb_types::arrow_map::value_at;
@@ -365,6 +366,59 @@ async fn overlapping(
     Ok(found)
 }
 
+fn compared(left: &Sql, operator: &str, right: &Sql) -> Sql {
+    match operator {
+        "=" => sql!("{} = {}", left, right),
+        "&&" => sql!("{} && {}", left, right),
+        "-|-" => sql!("{} -|- {}", left, right),
+        "~=" => sql!("{} ~= {}", left, right),
+        _ => sql!("{} <> {}", left, right),
+    }
+}
+
+/// Whether a row that is not written yet conflicts with a row of the table. The answer holds until the transaction ends,
+/// because others that write such rows wait for it.
+pub(super) async fn excludes(
+    context: &StatementContext,
+    table: &Collection,
+    index: &Index,
+    (row, watched): (&Watched, &[usize]),
+) -> Result<bool> {
+    let index = &*index.declared();
+    let known = row.known(watched, &index.entry_columns());
+    let (Some(exclusion), Some(known)) = (&index.properties.exclusion, known) else {
+        return Ok(false);
+    };
+    let values: Vec<Value> = known
+        .into_iter()
+        .take(index.columns.len())
+        .cloned()
+        .collect();
+    let command = context.require_command()?;
+    lock(
+        context,
+        command,
+        (index, exclusion),
+        std::slice::from_ref(&values),
+    )
+    .await?;
+    let mut newest = context.clone();
+    newest.command = Some(command.again().at_newest());
+    let (elements, condition) = elements_and_condition(table, index)?;
+    let pairs = elements.iter().zip(&exclusion.operators).enumerate();
+    let holds =
+        pairs.map(|(at, (element, operator))| compared(element, operator, &Sql::parameter(at + 1)));
+    let query = sql!(
+        "SELECT 1 FROM {} WHERE {} LIMIT 1",
+        Sql::relation(&table.name),
+        Sql::join(" AND ", holds.chain([condition]))
+    );
+    let found = RunAs::owner_of(table)
+        .query(&newest, &query, values)
+        .await?;
+    Ok(found.iter().any(|batch| batch.num_rows() > 0))
+}
+
 /// The keys of two rows that conflict, as text. The first is one of `among`, if that is given.
 async fn conflict(
     context: &StatementContext,
@@ -403,12 +457,8 @@ async fn conflict(
         .operators
         .iter()
         .enumerate()
-        .map(|(at, operator)| match &**operator {
-            "=" => sql!("a.{} = b.{}", label(at), label(at)),
-            "&&" => sql!("a.{} && b.{}", label(at), label(at)),
-            "-|-" => sql!("a.{} -|- b.{}", label(at), label(at)),
-            "~=" => sql!("a.{} ~= b.{}", label(at), label(at)),
-            _ => sql!("a.{} <> b.{}", label(at), label(at)),
+        .map(|(at, operator)| {
+            compared(&sql!("a.{}", label(at)), operator, &sql!("b.{}", label(at)))
         });
     let keys = |side: &str| {
         let key = |(at, column)| as_stored(sql!("{}.{}", Sql::name(side), label(at)), column);

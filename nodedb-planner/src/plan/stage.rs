@@ -65,6 +65,8 @@ impl Watched {
 pub struct Arbiters {
     /// The unique indexes, other than the primary key, in which conflicting rows are looked for.
     pub indexes: Arc<[Arc<Index>]>,
+    /// The exclusion constraints for which `DO NOTHING` skips a row. A write with any runs row by row.
+    pub exclusions: Arc<[Arc<Index>]>,
     pub on_conflict: OnConflict,
     /// Set if `on_conflict` gets its new values from a query.
     pub queried: Option<Arc<QueriedUpdate>>,

@@ -26,7 +26,7 @@ use crate::execute::read;
 use crate::transaction::routine_calls::Paced;
 use crate::transaction::{Command, StatementContext};
 use crate::write::tracked::{decided, lock_read};
-use crate::write::{Done, Target, check_queries, check_size, staged, sync, unique};
+use crate::write::{Done, Target, check_queries, check_size, exclusion, staged, sync, unique};
 
 /// The plan of a write that runs row by row, without its input rows.
 pub(in crate::write) struct Write<'a> {
@@ -324,6 +324,18 @@ impl Writer<'_> {
             context.require_command()?,
             std::mem::take(&mut staged.unchanged),
         );
+        let proposed = staged
+            .changes
+            .first()
+            .and_then(|change| change.after.as_ref());
+        if let (Some(arbiters), Some(row)) = (&self.plan.arbiters, proposed) {
+            for index in arbiters.exclusions.iter() {
+                let row = (row, self.plan.watched);
+                if Box::pin(exclusion::excludes(&context, table, index, row)).await? {
+                    return Ok(());
+                }
+            }
+        }
         let old = staged
             .changes
             .first()

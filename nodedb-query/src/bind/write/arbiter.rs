@@ -1,19 +1,20 @@
 //! Infers the arbiter indexes of an ON CONFLICT clause.
 //!
 //! The clause names columns and expressions. A unique index matches if it has exactly these, in any
-//! order. A partial index matches only if the clause has its condition.
+//! order. A partial index matches only if its condition follows from the clause's.
 
 use std::sync::Arc;
 
 use nodedb_expr::expr::Expr;
+use nodedb_expr::function::compare::CompareOp;
 use nodedb_expr::name::schema_and_name;
-use nodedb_expr::rel::Scan;
+
 use nodedb_planner::access::expression_index::partial;
 use nodedb_sql::extension::{self, Arbiter};
-use nodedb_types::{Collection, Failure, Index, Result, SqlState};
+use nodedb_types::{Collection, Failure, Index, Result, SqlState, Value};
 use sqlparser::ast;
 
-use crate::bind::name::{NamedRelation, fold_case};
+use crate::bind::name::{NamedRelation, Scope, fold_case};
 use crate::bind::{Binder, define};
 
 /// What stands behind ON CONFLICT.
@@ -39,10 +40,10 @@ pub(super) fn infer(
         }
         Arbiter::Columns(names) => {
             let names: Vec<_> = names.iter().cloned().map(ast::Expr::Identifier).collect();
-            conflict_elements(binder, names.iter().collect(), None, scan, relation)?
+            conflict_elements(binder, names.iter().collect(), None, relation)?
         }
         Arbiter::Index(elements, condition) => {
-            conflict_elements(binder, elements, condition, scan, relation)?
+            conflict_elements(binder, elements, condition, relation)?
         }
     };
     let column = |at: &usize| {
@@ -76,7 +77,10 @@ pub(super) fn infer(
             }
             None => Vec::new(),
         };
-        if condition.iter().all(|term| has(&target.condition, term)) {
+        if condition
+            .into_iter()
+            .all(|term| follows(&target.condition, &plain(term)))
+        {
             indexes.push(index);
         }
     }
@@ -93,10 +97,8 @@ fn conflict_elements(
     binder: &mut Binder<'_>,
     elements: Vec<&ast::Expr>,
     condition: Option<&ast::Expr>,
-    scan: &Scan,
     relation: &NamedRelation,
 ) -> Result<Target> {
-    let collection = &scan.collection;
     let mut target = Target {
         elements: Vec::new(),
         condition: Vec::new(),
@@ -109,13 +111,60 @@ fn conflict_elements(
             target.elements.push(binder.value_of(column, false));
             continue;
         }
-        let element = define::over_tree(binder, collection, relation, element)?;
+        let element = over(binder, relation, element)?;
         target.elements.push(binder.resolve_unknown(element)?);
     }
     if let Some(condition) = condition {
-        target.condition = define::over_tree(binder, collection, relation, condition)?.conjuncts();
+        let terms = over(binder, relation, condition)?.conjuncts();
+        target.condition = terms.into_iter().map(plain).collect();
     }
     Ok(target)
+}
+
+/// Binds an expression of the clause, in which the table goes by its alias.
+fn over(binder: &mut Binder<'_>, relation: &NamedRelation, written: &ast::Expr) -> Result<Expr> {
+    let mut own = relation.clone();
+    own.scan = None;
+    binder.levels.scopes.push(Scope {
+        relations: vec![own],
+        merged: Vec::new(),
+    });
+    let bound = binder.of_row(false, |b| b.defining(relation, |b| b.expr(written)));
+    binder.levels.scopes.pop();
+    bound
+}
+
+/// Turns `a = true` into `a`, and `a = false` into `NOT a`.
+fn plain(term: Expr) -> Expr {
+    let Expr::Compare(op @ (CompareOp::Eq | CompareOp::NotEq), value, other) = &term else {
+        return term;
+    };
+    match other.constant() {
+        Some(Value::Bool(is)) if *is == (*op == CompareOp::Eq) => (**value).clone(),
+        Some(Value::Bool(_)) => (**value).clone().negate(),
+        _ => term,
+    }
+}
+
+/// Whether `term` is true for all rows that satisfy the terms `known`.
+fn follows(known: &[Expr], term: &Expr) -> bool {
+    let implies = |given: &Expr| match (given, term) {
+        (Expr::Compare(_, value, _) | Expr::InList(value, _), Expr::Not(test)) => {
+            matches!(&**test, Expr::IsNull(tested) if tested.is_equivalent(value))
+        }
+        (Expr::Compare(CompareOp::Eq, value, item), Expr::InList(tested, list)) => {
+            tested.is_equivalent(value) && has(list, item)
+        }
+        (Expr::InList(value, items), Expr::InList(tested, list)) => {
+            tested.is_equivalent(value) && items.iter().all(|item| has(list, item))
+        }
+        _ => false,
+    };
+    match term {
+        _ if has(known, term) => true,
+        Expr::Or(terms) => terms.iter().any(|term| follows(known, term)),
+        _ => known.iter().any(implies),
+    }
 }
 
 fn has(all: &[Expr], one: &Expr) -> bool {

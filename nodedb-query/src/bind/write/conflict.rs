@@ -10,7 +10,7 @@ use nodedb_planner::plan::row_checks::RowCheck;
 use nodedb_planner::plan::upsert::ConflictUpdate;
 use nodedb_sql::extension::{self, Arbiter};
 use nodedb_types::access::PolicyCommand;
-use nodedb_types::schema::IndexState;
+use nodedb_types::schema::{IndexState, ReferenceTiming};
 use nodedb_types::{Failure, Index, Result, SqlState};
 use sqlparser::ast;
 
@@ -29,6 +29,8 @@ pub(super) struct Conflict {
     pub by_key: bool,
     /// The unique indexes that the `ON CONFLICT` clause applies to (its arbiter indexes).
     pub indexes: Arc<[Arc<Index>]>,
+    /// The exclusion constraints that `DO NOTHING` applies to.
+    pub exclusions: Arc<[Arc<Index>]>,
     pub action: Action,
 }
 
@@ -51,6 +53,7 @@ impl Conflict {
             has_target: true,
             by_key: true,
             indexes: [].into(),
+            exclusions: [].into(),
             action: Action::Fail,
         }
     }
@@ -67,6 +70,26 @@ impl Conflict {
             Action::Update { update, .. } => update.assignments.iter().map(|(c, _)| *c).collect(),
         }
     }
+}
+
+/// Returns the exclusion constraints among the indexes that `ON CONFLICT` applies to. Fails if one is deferrable.
+pub(super) fn exclusions<'a>(
+    indexes: impl Iterator<Item = &'a Arc<Index>>,
+) -> Result<Arc<[Arc<Index>]>> {
+    let mut found = Vec::new();
+    for index in indexes {
+        let Some(exclusion) = &index.properties.exclusion else {
+            continue;
+        };
+        if exclusion.timing != ReferenceTiming::Always {
+            return Err(Failure::new(
+                SqlState::ObjectNotInPrerequisiteState,
+                "ON CONFLICT does not support deferrable unique constraints/exclusion constraints as arbiters",
+            ));
+        }
+        found.push(index.clone());
+    }
+    Ok(found.into())
 }
 
 impl Binder<'_> {
@@ -97,18 +120,12 @@ impl Binder<'_> {
             }
             Some(_) => false,
         };
-        if indexes
-            .iter()
-            .any(|index| index.properties.exclusion.is_some() && is_named(index))
-        {
-            return Err(Failure::unsupported(
-                "ON CONFLICT for an exclusion constraint or a deferrable constraint",
-            ));
-        }
+        let exclusions = exclusions(indexes.iter().filter(|index| is_named(index)))?;
         let is_unique = |i: &Arc<Index>| i.unique.is_some() && i.state != IndexState::WriteOnly;
         let unique = indexes.into_iter().filter(is_unique);
         let (by_key, indexes) = match &on.conflict_target {
             None => (true, unique.collect()),
+            Some(_) if !exclusions.is_empty() => (false, Vec::new()),
             Some(target) => arbiter::infer(self, written, unique.collect(), target)?,
         };
         let indexes: Arc<[Arc<Index>]> = indexes.into();
@@ -118,6 +135,7 @@ impl Binder<'_> {
                     has_target: on.conflict_target.is_some(),
                     by_key,
                     indexes,
+                    exclusions,
                     action: Action::Nothing,
                 });
             }
@@ -130,10 +148,15 @@ impl Binder<'_> {
             )
             .with_hint("For example, ON CONFLICT (column_name)."));
         }
+        if !exclusions.is_empty() {
+            let message = "ON CONFLICT DO UPDATE not supported with exclusion constraints";
+            return Err(Failure::new(SqlState::WrongObjectType, message));
+        }
         Ok(Conflict {
             has_target: on.conflict_target.is_some(),
             by_key,
             indexes,
+            exclusions,
             action: self.update_action(update, written, queried)?,
         })
     }

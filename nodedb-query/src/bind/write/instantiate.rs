@@ -122,7 +122,14 @@ impl WriteTemplate {
     }
 
     pub(super) fn is_row_by_row(&self) -> bool {
-        self.calls.is_row_by_row
+        let has_exclusions = match &self.kind {
+            WriteKind::Rows { conflict, .. } | WriteKind::Query { conflict, .. } => {
+                !conflict.exclusions.is_empty()
+            }
+            _ => false,
+        };
+        has_exclusions
+            || self.calls.is_row_by_row
             || self
                 .triggers
                 .as_deref()
@@ -325,8 +332,11 @@ impl WriteTemplate {
         checks: &Arc<Checks>,
         given: &Given<'_>,
     ) -> Result<(OnConflict, Option<Arbiters>)> {
-        let (mut queried, mut moving, mut is_for_control) =
-            (None, None, !conflict.indexes.is_empty());
+        let (mut queried, mut moving, mut is_for_control) = (
+            None,
+            None,
+            !conflict.indexes.is_empty() || !conflict.exclusions.is_empty(),
+        );
         let on_conflict = match &conflict.action {
             Action::Fail => OnConflict::Fail,
             Action::Nothing => OnConflict::Nothing,
@@ -370,6 +380,7 @@ impl WriteTemplate {
         };
         let arbiters = is_for_control.then(|| Arbiters {
             indexes: conflict.indexes.clone(),
+            exclusions: conflict.exclusions.clone(),
             on_conflict: on_conflict.clone(),
             queried,
             moving,

@@ -29,7 +29,7 @@ use nodedb_types::trigger::{Event, Timing};
 use nodedb_types::{Collection, CollectionId, DataType, Failure, Result, Value};
 
 use super::check_query::{self, Conditions};
-use super::conflict::{Action, Conflict};
+use super::conflict::{Action, Conflict, exclusions};
 use super::returning::PARTITION_OID;
 use super::{WriteKind, WriteTemplate, instantiate, trigger, with_generated};
 use crate::bind::partition::{self, relation_over};
@@ -398,16 +398,7 @@ fn leaf_conflict(
         ))
     };
     if !own.has_target {
-        if to
-            .scan
-            .indexes
-            .iter()
-            .any(|index| index.properties.exclusion.is_some())
-        {
-            return Err(Failure::unsupported(
-                "ON CONFLICT for an exclusion constraint or a deferrable constraint",
-            ));
-        }
+        own.exclusions = exclusions(to.scan.indexes.iter())?;
         own.indexes = to
             .scan
             .indexes
