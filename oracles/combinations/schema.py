@@ -83,6 +83,9 @@ TYPES = {
     "double precision": Type(["0", "0.1", "-2.5", "1e+300", "NaN"]),
     "text": Type(TEXTS, 6, casts=("character varying(12)", "integer"), function="lower({})"),
     "character varying(12)": Type(TEXTS),
+    "character varying": Type(TEXTS, casts=("text", "name")),
+    "name": Type(TEXTS, casts=("text",)),
+    "oid": Type(["0", "1", "2", "4294967295"], casts=("bigint", "text")),
     "boolean": Type(["true", "false"], function="(NOT {})"),
     "date": Type(["2024-02-29", "2024-03-01", "1999-12-31"], function="({} + 1)"),
     "timestamp with time zone": Type(["2024-02-29 12:00:00+00", "2025-01-01 00:00:00.5+00"], casts=("date",)),
@@ -108,6 +111,7 @@ TYPES = {
     "colour[]": Type(["{}", "{red,blue}", "{NULL,green}"], is_ordered=False),
     "pair": Type(["(1,red)", "(,blue)", "(2,)"], is_ordered=False),
     "digit": Type([str(n) for n in range(-1, 9)], casts=("integer", "text")),
+    "digit[]": Type(["{}", "{1,2}", "{NULL,3}", "{-1}"], is_ordered=False),
     "vector(3)": Type(["[1,0,0]", "[0,1,0]", "[1,2,3]", "[0.5,0.5,0]"], 2, is_ordered=False, casts=()),
     "geometry": Type(
         ["POINT(0 0)", "POINT(1 2)", "POINT(5 5)", "LINESTRING(0 0,3 3)"],

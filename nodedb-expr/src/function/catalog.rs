@@ -16,6 +16,9 @@ use crate::catalog::lookup::{CatalogLookup, Definition};
 /// The name of the internal function that implements `pg_partition_ancestors`.
 pub const PARTITION_ANCESTORS: &str = "partition_ancestors";
 
+/// The OID of an object.
+const OBJECT: Argument = Argument::Is(OID);
+
 type Look = fn(&[Value], &dyn CatalogLookup) -> Result<Value>;
 
 const fn lookup(
@@ -57,7 +60,7 @@ const fn commented(name: &'static str, arguments: &'static [Argument]) -> Functi
 const fn visible(name: &'static str, kernel: Look) -> Function {
     lookup(
         name,
-        &[INT8],
+        &[OBJECT],
         DataType::Bool,
         kernel,
         "whether an object is found without its schema",
@@ -65,70 +68,70 @@ const fn visible(name: &'static str, kernel: Look) -> Function {
 }
 
 pub(super) static FUNCTIONS: &[Function] = &[
-    defined("pg_get_expr", &[TEXT, INT8], expression),
-    defined("pg_get_expr", &[TEXT, INT8, BOOL], expression),
-    defined("pg_get_function_arg_default", &[INT8, INT4], |v, l| {
+    defined("pg_get_expr", &[TEXT, OBJECT], expression),
+    defined("pg_get_expr", &[TEXT, OBJECT, BOOL], expression),
+    defined("pg_get_function_arg_default", &[OBJECT, INT4], |v, l| {
         arguments!(v, _, Value::Int4(number) => {
             definition(Definition::ArgumentDefault(usize::try_from(*number).unwrap_or(0)), v, l)
         })
     }),
-    defined("pg_get_indexdef", &[INT8], |v, l| {
+    defined("pg_get_indexdef", &[OBJECT], |v, l| {
         definition(Definition::Index, v, l)
     }),
-    defined("pg_get_indexdef", &[INT8, INT4, BOOL], |v, l| match v {
+    defined("pg_get_indexdef", &[OBJECT, INT4, BOOL], |v, l| match v {
         [_, Value::Int4(number @ 1..), _] => {
             definition(Definition::IndexColumn(*number as usize), v, l)
         }
         _ => definition(Definition::Index, v, l),
     }),
-    defined("pg_get_constraintdef", &[INT8], |v, l| {
+    defined("pg_get_constraintdef", &[OBJECT], |v, l| {
         definition(Definition::Constraint, v, l)
     }),
-    defined("pg_get_constraintdef", &[INT8, BOOL], |v, l| {
+    defined("pg_get_constraintdef", &[OBJECT, BOOL], |v, l| {
         definition(Definition::Constraint, v, l)
     }),
-    defined("pg_get_triggerdef", &[INT8], |v, l| {
+    defined("pg_get_triggerdef", &[OBJECT], |v, l| {
         definition(Definition::Trigger, v, l)
     }),
-    defined("pg_get_triggerdef", &[INT8, BOOL], |v, l| {
+    defined("pg_get_triggerdef", &[OBJECT, BOOL], |v, l| {
         definition(Definition::Trigger, v, l)
     }),
-    defined("pg_get_statisticsobjdef", &[INT8], |v, l| {
+    defined("pg_get_statisticsobjdef", &[OBJECT], |v, l| {
         definition(Definition::Statistics, v, l)
     }),
-    defined("pg_get_statisticsobjdef_columns", &[INT8], |v, l| {
+    defined("pg_get_statisticsobjdef_columns", &[OBJECT], |v, l| {
         definition(Definition::StatisticsColumns, v, l)
     }),
-    defined("pg_get_viewdef", &[INT8], view),
-    defined("pg_get_viewdef", &[INT8, BOOL], view),
-    defined("pg_get_viewdef", &[INT8, INT4], view),
+    defined("pg_get_viewdef", &[OBJECT], view),
+    defined("pg_get_viewdef", &[OBJECT, BOOL], view),
+    defined("pg_get_viewdef", &[OBJECT, INT4], view),
     defined("pg_get_viewdef", &[TEXT], view),
     defined("pg_get_viewdef", &[TEXT, BOOL], view),
-    defined("pg_get_ruledef", &[INT8], |v, l| {
+    defined("pg_get_ruledef", &[OBJECT], |v, l| {
         definition(Definition::Rule, v, l)
     }),
-    defined("pg_get_ruledef", &[INT8, BOOL], |v, l| {
+    defined("pg_get_ruledef", &[OBJECT, BOOL], |v, l| {
         definition(Definition::Rule, v, l)
     }),
-    defined("pg_get_functiondef", &[INT8], |v, l| {
+    defined("pg_get_functiondef", &[OBJECT], |v, l| {
         definition(Definition::Routine, v, l)
     }),
-    defined("pg_get_function_arguments", &[INT8], |v, l| {
+    defined("pg_get_function_arguments", &[OBJECT], |v, l| {
         definition(Definition::Arguments, v, l)
     }),
-    defined("pg_get_function_identity_arguments", &[INT8], |v, l| {
+    defined("pg_get_function_identity_arguments", &[OBJECT], |v, l| {
         definition(Definition::IdentityArguments, v, l)
     }),
-    defined("pg_get_function_result", &[INT8], |v, l| {
+    defined("pg_get_function_result", &[OBJECT], |v, l| {
         definition(Definition::Result, v, l)
     }),
-    defined("pg_get_function_sqlbody", &[INT8], |v, l| {
+    defined("pg_get_function_sqlbody", &[OBJECT], |v, l| {
         definition(Definition::Body, v, l)
     }),
-    defined("pg_get_partkeydef", &[INT8], |v, l| {
+    defined("pg_get_partkeydef", &[OBJECT], |v, l| {
         definition(Definition::PartitionKey, v, l)
     }),
-    defined("pg_get_partition_constraintdef", &[INT8], |v, l| {
+    defined("pg_get_partition_constraintdef", &[OBJECT], |v, l| {
         definition(Definition::PartitionConstraint, v, l)
     }),
     lookup(
@@ -145,10 +148,10 @@ pub(super) static FUNCTIONS: &[Function] = &[
         |v, l| arguments!(v, Value::Int8(oid) => Ok(l.ancestors(*oid).last().copied().into())),
         "the OID of the table at the top of a tree of partitions",
     ),
-    commented("obj_description", &[INT8]),
-    commented("obj_description", &[INT8, TEXT]),
-    commented("shobj_description", &[INT8, TEXT]),
-    commented("col_description", &[INT8, INT8]),
+    commented("obj_description", &[OBJECT]),
+    commented("obj_description", &[OBJECT, TEXT]),
+    commented("shobj_description", &[OBJECT, TEXT]),
+    commented("col_description", &[OBJECT, INT4]),
     visible("pg_table_is_visible", |v, l| {
         is_visible(Registry::Relation, v, l)
     }),
@@ -160,7 +163,7 @@ pub(super) static FUNCTIONS: &[Function] = &[
     }),
     lookup(
         "format_type",
-        &[INT8, INT8],
+        &[OBJECT, INT4],
         TEXT_TYPE,
         format_type,
         "a type's name",
@@ -168,7 +171,7 @@ pub(super) static FUNCTIONS: &[Function] = &[
     .sees_null(),
     lookup(
         "pg_get_userbyid",
-        &[INT8],
+        &[OBJECT],
         NAME,
         |v, l| arguments!(v, Value::Int8(oid) => Ok(l.role_name(*oid).unwrap_or_else(|| format!("unknown (OID={oid})")).into())),
         "name of a role",
@@ -183,7 +186,7 @@ pub(super) static FUNCTIONS: &[Function] = &[
     // The catalog of a session does not have those of others.
     super::row(
         "pg_is_other_temp_schema",
-        &[INT8],
+        &[OBJECT],
         DataType::Bool,
         |_| Ok(false.into()),
         "whether a schema is the temporary one of another session",
@@ -223,9 +226,7 @@ fn comment(values: &[Value], lookup: &dyn CatalogLookup) -> Result<Value> {
     Ok(match values {
         [Value::Int8(oid)] => lookup.comment(*oid, None, 0),
         [Value::Int8(oid), Value::Text(class)] => lookup.comment(*oid, Some(class), 0),
-        [Value::Int8(oid), Value::Int8(column)] => {
-            lookup.comment(*oid, Some("pg_class"), i32::try_from(*column).unwrap_or(-1))
-        }
+        [Value::Int8(oid), Value::Int4(column)] => lookup.comment(*oid, Some("pg_class"), *column),
         _ => return Err(wrong_arguments(values)),
     }
     .into())
@@ -238,16 +239,14 @@ fn is_visible(registry: Registry, values: &[Value], lookup: &dyn CatalogLookup) 
 fn format_type(values: &[Value], lookup: &dyn CatalogLookup) -> Result<Value> {
     Ok(match values {
         // `character` would be read as `character(1)`.
-        [Value::Int8(oid), Value::Int8(-1)] if *oid == i64::from(DataType::BPCHAR.oid()) => {
+        [Value::Int8(oid), Value::Int4(-1)] if *oid == i64::from(DataType::BPCHAR.oid()) => {
             DataType::BPCHAR.name().into()
         }
         // `bit` would be read as `bit(1)`, so it has quotes unless the modifier is not given.
         [Value::Int8(oid), Value::Null] if *oid == i64::from(BIT.oid()) => {
             Value::Text(BIT.plain_name().into())
         }
-        [Value::Int8(oid), Value::Int8(modifier)] => {
-            lookup.format_type(*oid, *modifier as i32).into()
-        }
+        [Value::Int8(oid), Value::Int4(modifier)] => lookup.format_type(*oid, *modifier).into(),
         [Value::Int8(oid), _] => lookup.format_type(*oid, -1).into(),
         _ => Value::Null,
     })

@@ -4,11 +4,12 @@ use std::convert::Infallible;
 use std::sync::Arc;
 
 use nodedb_expr::expr::fold::Preparation;
+use nodedb_expr::routine::Routine;
 use nodedb_planner::plan::Command;
 use nodedb_types::access::Condition;
 use nodedb_types::name::SearchPath;
 use nodedb_types::schema::View;
-use nodedb_types::{Collection, CollectionId, IndexId, Result, Value, budget};
+use nodedb_types::{Collection, CollectionId, IndexId, RelationName, Result, Value, budget};
 use sqlparser::ast;
 
 use super::{Binder, CallSite, style};
@@ -85,6 +86,22 @@ impl DefinitionBinder for Definitions {
 
     fn called_routines(&self, view: &View, context: &BindContext<'_>) -> Vec<CollectionId> {
         CallSite::View(view).routines(context)
+    }
+
+    fn columns_of_view(
+        &self,
+        view: &View,
+        context: &BindContext<'_>,
+    ) -> Vec<(RelationName, String)> {
+        CallSite::View(view).used_columns(context)
+    }
+
+    fn columns_of_body(
+        &self,
+        routine: &Arc<Routine>,
+        context: &BindContext<'_>,
+    ) -> Vec<(RelationName, String)> {
+        CallSite::Body(routine).used_columns(context)
     }
 
     fn needed_indexes(

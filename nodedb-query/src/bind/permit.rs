@@ -67,6 +67,9 @@ pub(super) struct Permissions {
     /// Whether to always record in `named` which columns the statement refers to. If false, they are recorded only when a
     /// privilege check needs them. It is set for writes to views and under row policies, for example.
     pub notes_names: bool,
+    /// The relations that the statement itself reads, each with the ids of its columns. They are recorded only if this is
+    /// not `None`, together with `notes_names`.
+    pub read: Option<Vec<(Relation, Vec<ColumnId>)>>,
 }
 
 impl Permissions {
@@ -87,6 +90,30 @@ impl Permissions {
     /// Whether the statement has referenced any of `columns`.
     pub(super) fn has_named(&self, columns: &[ColumnId]) -> bool {
         self.named.iter().flatten().any(|id| columns.contains(id))
+    }
+
+    /// Returns the relation and the name of each column that the statement refers to. See [`Permissions::read`].
+    pub(super) fn used_columns(&self) -> Vec<(RelationName, String)> {
+        let mut used = Vec::new();
+        for (relation, ids) in self.read.iter().flatten() {
+            let (own, names): (&RelationName, Vec<String>) = match relation {
+                Relation::Table(table) => {
+                    let names = table.columns.iter().map(|column| column.name.to_string());
+                    (&table.name, names.collect())
+                }
+                Relation::View(view) => {
+                    let names = view.columns.iter().map(|(name, _)| name.to_string());
+                    (&view.name, names.collect())
+                }
+            };
+            for (name, id) in names.into_iter().zip(ids) {
+                let column = (own.clone(), name);
+                if self.named.contains(&Some(*id)) && !used.contains(&column) {
+                    used.push(column);
+                }
+            }
+        }
+        used
     }
 
     /// Checks the read privileges of the bound statement. Fails with 42501 if the role lacks `SELECT` on something that it
@@ -140,6 +167,11 @@ impl Binder<'_> {
     /// Records that the statement reads a relation, for the privilege check after binding. The check ignores column
     /// references that were bound before this call.
     pub(super) fn reads(&mut self, relation: Relation, columns: &[ColumnId], is_written: bool) {
+        if let Some(read) = &mut self.statement.permissions.read
+            && self.source.view.is_none()
+        {
+            read.push((relation.clone(), columns.to_vec()));
+        }
         let who = self.who();
         if matches!(&relation, Relation::Table(table) if who.unrestricted_tables.contains(&table.name))
         {

@@ -120,7 +120,7 @@ impl Binder<'_> {
             return policy::system_table(self, found, alias).map(Some);
         }
         let found = match catalog.virtual_table(schema, name) {
-            None => catalog_tables::table(schema, name, &**catalog, || self.context.snapshot())?,
+            None => catalog_tables::table(schema, name, &**catalog, || self.context.snapshot()),
             provided => provided,
         };
         match found {

@@ -6,7 +6,7 @@ use std::sync::LazyLock;
 use nodedb_expr::catalog::ResultColumn;
 use nodedb_expr::user_type::Declared;
 use nodedb_types::datatype::table::numbers::{INT2VECTOR, OIDVECTOR};
-use nodedb_types::{DataType, Failure, RelationName, Result, Value};
+use nodedb_types::{DataType, RelationName, Value};
 
 pub(super) struct Layout {
     pub name: RelationName,
@@ -45,32 +45,11 @@ static BY_NAME: LazyLock<HashMap<&str, &Layout>> = LazyLock::new(|| {
         .collect()
 });
 
-/// Tables and views of PostgreSQL that would have rows, and are not there.
-const UNSUPPORTED: &str = "data_type_privileges pg_backend_memory_contexts pg_config \
-    pg_file_settings pg_hba_file_rules pg_ident_file_mappings \
-    pg_shdepend pg_shmem_allocations pg_stat_archiver pg_stat_bgwriter pg_stat_gssapi pg_stat_recovery_prefetch \
-    pg_stat_slru pg_stat_wal pg_stat_xact_all_tables pg_stat_xact_sys_tables pg_stat_xact_user_tables \
-    pg_timezone_abbrevs routine_column_usage routine_sequence_usage sql_features \
-    sql_implementation_info sql_parts sql_sizing view_column_usage";
-
 impl Layout {
-    /// Looks up the layout of a system table or view. Fails with 0A000 if it exists in PostgreSQL but not here.
-    pub fn find(schema: &str, name: &str) -> Result<Option<&'static Layout>> {
-        let is_in_schema = || {
-            schema
-                == if name.starts_with("pg_") {
-                    nodedb_expr::name::PG_CATALOG
-                } else {
-                    nodedb_expr::name::INFORMATION_SCHEMA
-                }
-        };
-        match BY_NAME.get(name) {
-            Some(layout) => Ok(Some(*layout).filter(|layout| layout.name.schema() == schema)),
-            None if is_in_schema() && UNSUPPORTED.split(' ').any(|known| known == name) => {
-                Err(Failure::unsupported(format!("{schema}.{name}")))
-            }
-            None => Ok(None),
-        }
+    /// Looks up the layout of a system table or view.
+    pub fn find(schema: &str, name: &str) -> Option<&'static Layout> {
+        let found = BY_NAME.get(name).copied();
+        found.filter(|layout| layout.name.schema() == schema)
     }
 
     /// Returns the OID of a `pg_catalog` table. `pg_depend` and `pg_description` use it to identify the kind of an object.

@@ -29,7 +29,7 @@ pub(crate) fn relation_oid(catalog: &Arc<dyn Catalog>, name: &RelationName) -> O
     if let Some(table) = catalog.collection(name) {
         return Some(table_oid(&table));
     }
-    if let Ok(Some(layout)) = Layout::find(name.schema(), name) {
+    if let Some(layout) = Layout::find(name.schema(), name) {
         return Some(layout.oid);
     }
     if let Some(layout) = super::postgis::layout(name.schema(), name, &**catalog) {

@@ -41,6 +41,8 @@ mod rows;
 mod schema;
 mod search;
 mod sequence;
+mod shared_depend;
+mod standard;
 mod statistics;
 mod stored;
 mod trigger;
@@ -167,6 +169,8 @@ static TABLES: &[&[Table]] = &[
     routine::TABLES,
     schema::TABLES,
     sequence::TABLES,
+    shared_depend::TABLES,
+    standard::TABLES,
     statistics::TABLES,
     trigger::TABLES,
     usage::TABLES,
@@ -290,31 +294,28 @@ pub(crate) fn system_oid(name: &str) -> Option<i64> {
     Some(Layout::class(name)).filter(|oid| *oid != 0)
 }
 
-/// Returns the system catalog table with this name, if there is one. Fails with 0A000 if it exists in PostgreSQL but not
-/// here.
+/// Returns the system catalog table with this name, if there is one.
 pub(crate) fn table(
     schema: &str,
     name: &str,
     catalog: &dyn Catalog,
     snapshot: impl FnOnce() -> Snapshot,
-) -> Result<Option<Arc<dyn VirtualTable>>> {
+) -> Option<Arc<dyn VirtualTable>> {
     let of_extension = || {
         monitoring::extension_view(schema, name, catalog)
             .or_else(|| postgis::layout(schema, name, catalog))
     };
-    let Some(layout) = Layout::find(schema, name)?.or_else(of_extension) else {
-        return Ok(None);
-    };
+    let layout = Layout::find(schema, name).or_else(of_extension)?;
     let table = TABLES
         .iter()
         .copied()
         .flatten()
         .find(|table| table.name == name);
-    Ok(Some(Arc::new(Bound {
+    Some(Arc::new(Bound {
         layout,
         rows: table.map(|table| &table.rows),
         snapshot: snapshot(),
-    })))
+    }))
 }
 
 fn text(s: impl Into<String>) -> Value {

@@ -28,6 +28,7 @@ pub(super) static TABLES: &[Table] = &[
     named("pg_stat_statements_info", |snapshot| {
         state(snapshot, StateView::StatementsInfo)
     }),
+    named("pg_timezone_abbrevs", abbreviations),
     named("pg_timezone_names", time_zones),
 ];
 
@@ -112,20 +113,31 @@ fn users(snapshot: &Snapshot) -> Vec<Row> {
         .collect()
 }
 
+fn offset(seconds: i32) -> Value {
+    Value::Interval(Interval {
+        micros: i64::from(seconds) * 1_000_000,
+        ..Interval::default()
+    })
+}
+
 fn time_zones(snapshot: &Snapshot) -> Vec<Row> {
     let now = snapshot.catalog.now_us().div_euclid(1_000_000);
     let row = |zone: TimeZone| {
         let (seconds, abbreviation) = zone.at(now);
-        let offset = Interval {
-            micros: i64::from(seconds) * 1_000_000,
-            ..Interval::default()
-        };
         row! {
             name: zone.name(),
             abbrev: &*abbreviation,
-            utc_offset: Value::Interval(offset),
+            utc_offset: offset(seconds),
             is_dst: zone.is_daylight(now),
         }
     };
     TimeZone::all().map(row).collect()
+}
+
+fn abbreviations(snapshot: &Snapshot) -> Vec<Row> {
+    let now = snapshot.catalog.now_us().div_euclid(1_000_000);
+    let row = |(word, seconds, is_daylight): (&str, i32, bool)| {
+        row! { abbrev: word, utc_offset: offset(seconds), is_dst: is_daylight }
+    };
+    TimeZone::abbreviations(now).into_iter().map(row).collect()
 }

@@ -202,7 +202,7 @@ impl AccessLookup for Lookup {
             return Ok(known.by_oid.get(found).cloned());
         }
         let schema = found.schema();
-        let is_system = table(schema, &name, &**catalog, || self.snapshot.clone())?.is_some()
+        let is_system = table(schema, &name, &**catalog, || self.snapshot.clone()).is_some()
             || catalog.virtual_table(schema, &name).is_some();
         match is_system {
             true => Ok(Some(system_relation(RelationName::new(schema, name)))),

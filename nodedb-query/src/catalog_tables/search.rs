@@ -21,10 +21,9 @@ const PROVIDED: [&str; 6] = [
     "pg_stat_ssl",
 ];
 
-/// Whether `schema.name` is a table or view of `pg_catalog` or `information_schema`. Also true for PostgreSQL's system
-/// relations that NodeDB does not implement.
+/// Whether `schema.name` is a table or view of `pg_catalog` or `information_schema`.
 pub fn is_system_relation(schema: &str, name: &str) -> bool {
-    let has_layout = || !matches!(Layout::find(schema, name), Ok(None));
+    let has_layout = || Layout::find(schema, name).is_some();
     match schema {
         PG_CATALOG => {
             has_layout()

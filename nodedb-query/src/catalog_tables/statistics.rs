@@ -21,6 +21,15 @@ pub(super) static TABLES: &[Table] = &[
     named("pg_statio_user_indexes", indexes),
     named("pg_statio_all_sequences", sequences),
     named("pg_statio_user_sequences", sequences),
+    named("pg_stat_xact_all_tables", tables),
+    named("pg_stat_xact_user_tables", tables),
+    // These views always have one row.
+    named("pg_stat_archiver", |_| {
+        vec![row! { archived_count: 0, failed_count: 0 }]
+    }),
+    named("pg_stat_bgwriter", |_| vec![Row::new()]),
+    named("pg_stat_recovery_prefetch", |_| vec![Row::new()]),
+    named("pg_stat_wal", |_| vec![Row::new()]),
     named("pg_stat_database", databases),
     named("pg_stat_database_conflicts", conflicts),
 ];

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use nodedb_expr::catalog::Registry;
 use nodedb_expr::extension::Package;
 use nodedb_expr::name::{qualified, relation_name};
+use nodedb_expr::routine::Routine;
 use nodedb_sql::name::{ident, lowered};
 use nodedb_sql::parse;
 use nodedb_sql::print::{Edits, Print};
@@ -47,6 +48,20 @@ pub(crate) trait DefinitionBinder: Send + Sync {
 
     /// The routines that a view calls.
     fn called_routines(&self, view: &View, context: &BindContext<'_>) -> Vec<CollectionId>;
+
+    /// The relation and the name of each column that a view refers to.
+    fn columns_of_view(
+        &self,
+        view: &View,
+        context: &BindContext<'_>,
+    ) -> Vec<(RelationName, String)>;
+
+    /// The same for a routine whose body is written as SQL.
+    fn columns_of_body(
+        &self,
+        routine: &Arc<Routine>,
+        context: &BindContext<'_>,
+    ) -> Vec<(RelationName, String)>;
 
     /// Returns the indexes that a view depends on: the full-text indexes that it searches, and the primary keys that let it
     /// select ungrouped columns. A primary key has the index id `None`.

@@ -93,3 +93,20 @@ pub(super) fn place(word: &str) -> Option<&'static str> {
     let found = PLACES.iter().find(|(_, all)| is_one_of(all));
     found.map(|(name, _)| *name)
 }
+
+/// The abbreviations in [`OFFSETS`] that stand for daylight saving time.
+const DAYLIGHT: &str = "ACDT ACSST ADT AEDT AESST AKDT ALMST AWSST AZOST BDST BRST BST CADT CDT CEST CETDST CHADT \
+    CLST EDT EEST EETDST EGST FJST FNST IDT KDT KGST MDT MEST MESZ METDST MSD MUST NDT NZDT PDT PKST PMDT PYST SADT \
+    ULAST UYST UZST WADT WDT WETDST WGST YEKST";
+
+/// Whether the abbreviation of a fixed offset stands for daylight saving time.
+pub(super) fn is_daylight(word: &str) -> bool {
+    DAYLIGHT.split(' ').any(|one| one == word)
+}
+
+/// Iterates over the abbreviations of offsets and of places.
+pub(super) fn all() -> impl Iterator<Item = &'static str> {
+    let lists = OFFSETS.iter().map(|(_, all)| *all);
+    let lists = lists.chain(PLACES.iter().map(|(_, all)| *all));
+    lists.flat_map(|all| all.split(' '))
+}

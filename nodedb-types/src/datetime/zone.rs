@@ -86,6 +86,20 @@ impl TimeZone {
         NAMES.iter().copied().map(TimeZone::Named)
     }
 
+    /// Lists the abbreviations that input accepts, in alphabetical order. Each has its offset in seconds at the given Unix
+    /// time, and whether it stands for daylight saving time.
+    pub fn abbreviations(unix_seconds: i64) -> Vec<(&'static str, i32, bool)> {
+        let described = |word: &'static str| {
+            let zone = TimeZone::of_operand(word).ok()?;
+            let is_daylight = abbreviation::is_daylight(word) || zone.is_daylight(unix_seconds);
+            Some((word, zone.offset_at(unix_seconds), is_daylight))
+        };
+        let words = abbreviation::all().chain(["MSK"]);
+        let mut all: Vec<_> = words.filter_map(described).collect();
+        all.sort_unstable();
+        all
+    }
+
     /// Whether daylight saving time is in effect in this zone at the given Unix time. Always false unless the zone is from
     /// the IANA database, such as `Europe/Berlin`. The result is valid only before the year 2100.
     pub fn is_daylight(&self, unix_seconds: i64) -> bool {

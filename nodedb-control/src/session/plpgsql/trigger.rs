@@ -3,6 +3,8 @@
 //! `NEW` and `OLD` have the columns that the table shows. Its hidden columns pass through a call unchanged.
 
 use nodedb_sql::plpgsql::{Slot, TRIGGER_VARIABLES};
+use nodedb_types::datatype::table::identifier::OID;
+use nodedb_types::datatype::table::string::NAME;
 use nodedb_types::value::{Array, Element};
 use nodedb_types::{DataType, Failure, Result, Value};
 
@@ -20,7 +22,10 @@ const TEXT: DataType = DataType::Text(None);
 pub(super) fn variable_types(row: DataType) -> [VariableType; TRIGGER_VARIABLES.len()] {
     TRIGGER_VARIABLES.map(|name| match name {
         "new" | "old" => VariableType::of(row),
-        "tg_relid" => VariableType::Scalar(DataType::Int8),
+        "tg_relid" => VariableType::Scalar(OID),
+        "tg_name" | "tg_relname" | "tg_table_name" | "tg_table_schema" => {
+            VariableType::Scalar(NAME)
+        }
         "tg_nargs" => VariableType::Scalar(DataType::Int4),
         "tg_argv" => VariableType::TriggerArguments,
         _ => VariableType::Scalar(TEXT),
@@ -39,7 +44,7 @@ fn value_of(name: &str, data: &TriggerData) -> Result<Value> {
             "STATEMENT"
         }),
         "tg_op" => Value::from(data.event.name()),
-        "tg_relid" => Value::Int8(nodedb_expr::oid::table_oid(&data.table)),
+        "tg_relid" => Value::Int8(nodedb_expr::oid::table_oid(&data.table)).coerce(&OID)?,
         "tg_relname" | "tg_table_name" => (*data.table.name).into(),
         "tg_table_schema" => data.table.name.schema().into(),
         "tg_nargs" => Value::Int4(trigger.arguments.len() as i32),

@@ -8,7 +8,7 @@ use nodedb_expr::routine::Routine;
 use nodedb_sql::parse;
 use nodedb_types::access::Condition;
 use nodedb_types::schema::View;
-use nodedb_types::{Collection, CollectionId, DataType, IndexId, Result, budget};
+use nodedb_types::{Collection, CollectionId, DataType, IndexId, RelationName, Result, budget};
 
 use super::RoutineState;
 use crate::bind::resolve::Resolver;
@@ -105,6 +105,15 @@ impl CallSite<'_> {
         bound.map_or(Vec::new(), |()| {
             binder.statement.effects.needed_indexes.take()
         })
+    }
+
+    /// Returns the relation and the name of each column that this definition refers to.
+    pub(crate) fn used_columns(self, context: &BindContext<'_>) -> Vec<(RelationName, String)> {
+        let mut binder = self.binder(context);
+        binder.statement.permissions.notes_names = true;
+        binder.statement.permissions.read = Some(Vec::new());
+        let bound = budget::scope(|| self.bind(&mut binder));
+        bound.map_or(Vec::new(), |()| binder.statement.permissions.used_columns())
     }
 
     fn binder<'c>(self, context: &'c BindContext<'c>) -> Binder<'c> {

@@ -253,7 +253,7 @@ impl Analyzer<'_> {
             None => snapshot.shown_name(&name),
         };
         let row = Type::of(Base::Row(name.clone()));
-        let columns = match Layout::find(name.schema(), &name).ok()? {
+        let columns = match Layout::find(name.schema(), &name) {
             Some(layout) => {
                 let typed = |column: &nodedb_expr::catalog::ResultColumn| {
                     Some((
