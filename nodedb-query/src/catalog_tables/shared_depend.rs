@@ -8,7 +8,7 @@ use nodedb_types::RoleId;
 use nodedb_types::access::{Access, Part};
 
 use super::layout::Layout;
-use super::{Row, Snapshot, Table, namespace_names, named, routine_oid};
+use super::{Row, Snapshot, Table, named, namespace_names, routine_oid};
 
 pub(super) static TABLES: &[Table] = &[named("pg_shdepend", rows)];
 

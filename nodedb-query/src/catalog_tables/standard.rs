@@ -81,13 +81,17 @@ const PARTS: [(&str, &str); 10] = [
     ("9", "Management of External Data (SQL/MED)"),
     ("10", "Object Language Bindings (SQL/OLB)"),
     ("11", "Information and Definition Schema (SQL/Schemata)"),
-    ("13", "Routines and Types Using the Java Programming Language (SQL/JRT)"),
+    (
+        "13",
+        "Routines and Types Using the Java Programming Language (SQL/JRT)",
+    ),
     ("14", "XML-Related Specifications (SQL/XML)"),
     ("15", "Multi-Dimensional Arrays (SQL/MDA)"),
 ];
 
 /// Like PostgreSQL, NodeDB claims no part in full.
 fn parts(_: &Snapshot) -> Vec<Row> {
-    let row = |(id, name): (&str, &str)| row! { feature_id: id, feature_name: name, is_supported: "NO" };
+    let row =
+        |(id, name): (&str, &str)| row! { feature_id: id, feature_name: name, is_supported: "NO" };
     PARTS.into_iter().map(row).collect()
 }
