@@ -33,7 +33,7 @@ pub use bind::{
     CallSite, check_body, declared_type, has_built_in_meaning, is_built_in, result_of, routine_of,
 };
 pub use bind::{
-    Conflict, Shape, Variable, VariableUse, Variables, bind_stored, bind_with, no_record_field,
+    Conflict, Variable, VariableUse, Variables, bind_stored, bind_with, no_record_field,
     unassigned_record,
 };
 pub use bind::{

@@ -9,6 +9,7 @@ mod executor;
 mod fixed;
 mod ineffective;
 pub mod lock_timeouts;
+pub mod plpgsql;
 mod restrictions;
 mod style;
 
@@ -145,13 +146,6 @@ const TABLE: &[Definition] = &[
     setting(TRUSTED_OWNERS, "*", false, Some(role_names), "Roles whose tables, views and routines a statement may read, write or call, beside superusers and its own role; * is all."),
     setting(VECTOR_RECALL, "0.98", false, Some(recall), "Mean recall that nearest-neighbour searches aim at; 1 is exact."),
     setting("xmloption", "content", false, Some(|v| only(v, &["content", "document"], &[])), "For XML, which is kept as text."),
-];
-
-/// Settings of PL/pgSQL, with the only value that is supported.
-const FIXED_IN_PLPGSQL: [(&str, &str); 3] = [
-    ("plpgsql.extra_errors", "none"),
-    ("plpgsql.extra_warnings", "none"),
-    ("plpgsql.variable_conflict", "error"),
 ];
 
 const FOLLOWER_READS: &str = "follower_reads";
@@ -331,11 +325,7 @@ impl Settings {
         let replaced = self.get(name).map_or(0, |old| old.len() + name.len());
         check_settings_bytes((self.bytes() + name.len() + value.len()).saturating_sub(replaced))?;
         if let Some(name) = own_name(name) {
-            let is_other =
-                |(known, only): &(&str, &str)| *known == name && !value.eq_ignore_ascii_case(only);
-            if FIXED_IN_PLPGSQL.iter().any(is_other) {
-                return Err(Failure::unsupported(format!("{name} = \"{value}\"")));
-            }
+            plpgsql::check(&name, value)?;
             if self.own.len() >= OWN_MAX && !self.own.contains_key(&name) {
                 let message = format!("a session has at most {OWN_MAX} custom settings");
                 return Err(Failure::new(SqlState::ProgramLimitExceeded, message));

@@ -16,7 +16,7 @@ use sqlparser::ast::{self, Spanned};
 
 use super::name::fold_case;
 use super::record::call;
-use super::{Binder, document, type_of, variable};
+use super::{Binder, document, type_of};
 
 /// Returns the elements of an `ARRAY[…]` constructor, or `None` for any other expression.
 pub(super) fn items_of(e: &ast::Expr) -> Option<&[ast::Expr]> {
@@ -166,8 +166,7 @@ impl Binder<'_> {
             )?;
             return Ok((self.coerce(characters, array_type(CHAR)?)?, 0));
         }
-        let first = i32::from(!variable::starts_at_zero(&self.statement, &bound));
-        Ok((self.list_as_array(bound)?, first))
+        Ok((self.list_as_array(bound)?, 1))
     }
 
     /// Converts an `int2vector` or an `oidvector` to an array. Returns other expressions unchanged.

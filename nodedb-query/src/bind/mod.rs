@@ -156,7 +156,7 @@ pub use system_column::INTERNAL_CTID;
 pub use trial::Trial;
 pub use type_name::{check_column_type, resolve_type};
 pub use variable::{
-    Conflict, Shape, Variable, VariableUse, Variables, no_record_field, unassigned_record,
+    Conflict, Variable, VariableUse, Variables, no_record_field, unassigned_record,
 };
 pub use view::{view_of, view_types};
 pub use write::{

@@ -22,7 +22,7 @@ use super::row_subquery;
 use super::start::Start;
 use super::{
     Binder, catalog, citext, collation, document, extension, quantified, registry, setting, time,
-    type_of, variable, zone,
+    type_of, zone,
 };
 
 /// Returns the `CompareOp` for a comparison operator, or `None` for any other operator.
@@ -231,13 +231,6 @@ impl Binder<'_> {
 
     /// Builds a call of the best matching overload of `name`, casting the arguments to its parameter types.
     pub(super) fn call(&mut self, name: &str, arguments: Vec<Expr>, span: Span) -> Result<Expr> {
-        if arguments
-            .first()
-            .is_some_and(|e| variable::starts_at_zero(&self.statement, e))
-            && matches!(name, "array_lower" | "array_upper" | "array_position")
-        {
-            return variable::position_from_zero(self, name, arguments, span);
-        }
         let (name, arguments) = citext::without_case(self, name, arguments)?;
         let arguments = self.lists_as_arrays(name, arguments)?;
         let arguments = self.padded_arguments(name, arguments)?;

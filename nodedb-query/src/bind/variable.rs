@@ -11,9 +11,8 @@ use nodedb_sql::build::Sql;
 use nodedb_sql::sql;
 use nodedb_types::datatype::{Field, RowType};
 use nodedb_types::value::Element;
-use nodedb_types::{DataType, Failure, Result, SqlState, Value, budget};
+use nodedb_types::{DataType, Failure, Result, SqlState, budget};
 use sqlparser::ast::{self, Ident};
-use sqlparser::tokenizer::Span;
 
 use super::Binder;
 use super::from::named;
@@ -45,17 +44,8 @@ pub struct Variable {
     pub name: Arc<str>,
     /// The number by which the routine's interpreter identifies the variable. Several names may share one slot.
     pub slot: usize,
-    pub shape: Shape,
-}
-
-/// What a variable of a function or procedure holds: an ordinary SQL value, or a special one such as `TG_ARGV`.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub enum Shape {
-    /// The variable holds an ordinary SQL value of this type. For a `record` variable that has not been assigned yet, the
-    /// type has no fields.
-    Value(DataType),
-    /// `TG_ARGV`: an array of texts whose subscripts start at 0.
-    TriggerArguments,
+    /// The type of a `record` variable that has not been assigned yet has no fields.
+    pub data_type: DataType,
 }
 
 /// How to resolve a name that matches both a variable and a column.
@@ -85,8 +75,6 @@ pub(super) struct VariableState {
     /// In a function or procedure, the binder turns each variable that a statement uses into a statement parameter. This
     /// lists the variable behind each parameter.
     pub uses: Vec<VariableUse>,
-    /// The parameter that is a [`Shape::TriggerArguments`].
-    from_zero: Option<usize>,
 }
 
 impl Variable {
@@ -97,14 +85,14 @@ impl Variable {
             label: None,
             name: table_variable(name).into(),
             slot,
-            shape: Shape::Value(DataType::Array(Element::Record(rows))),
+            data_type: DataType::Array(Element::Record(rows)),
         }
     }
 
     /// The fields of a record. Fails with 55000 if it has none yet.
     fn fields(&self) -> Result<Arc<[Field]>> {
-        let fields = match self.shape {
-            Shape::Value(DataType::Record(of)) => of.fields(),
+        let fields = match self.data_type {
+            DataType::Record(of) => of.fields(),
             _ => None,
         };
         fields.ok_or_else(|| unassigned_record(&self.name))
@@ -127,7 +115,7 @@ impl Variables {
                 label: Some(label.clone()),
                 name: name.into(),
                 slot,
-                shape: Shape::Value(data_type),
+                data_type,
             }));
         }
         Variables {
@@ -143,7 +131,7 @@ impl Variables {
         self.list.iter().rev().find_map(|variable| {
             let is_named = |name: &String| *variable.name == **name;
             let is_labeled = |label: &String| variable.label.as_deref() == Some(label);
-            let is_record = matches!(variable.shape, Shape::Value(DataType::Record(_)));
+            let is_record = matches!(variable.data_type, DataType::Record(_));
             match parts {
                 [name] if is_named(name) => Some((variable, None)),
                 [name, field] if is_record && is_named(name) => Some((variable, Some(&**field))),
@@ -270,7 +258,7 @@ pub(super) fn fields_of(
     let Some((variable, None)) = variables.find(&parts) else {
         return Ok(None);
     };
-    if !matches!(variable.shape, Shape::Value(DataType::Record(_))) {
+    if !matches!(variable.data_type, DataType::Record(_)) {
         return Ok(None);
     }
     let field = |(at, field): (usize, &Field)| {
@@ -310,54 +298,19 @@ pub(super) fn transition_table(
     Ok(Some((query.rel, relation)))
 }
 
-/// Whether an expression is an array whose subscripts start at 0.
-pub(super) fn starts_at_zero(statement: &Statement, e: &Expr) -> bool {
-    matches!(e, Expr::Parameter(index, _) if statement.variables.from_zero == Some(*index))
-}
-
-/// Binds a call that returns a subscript of a zero-based array (`TG_ARGV`), such as `array_position`. Subtracts 1 from
-/// the usual result.
-pub(super) fn position_from_zero(
-    binder: &mut Binder<'_>,
-    name: &str,
-    arguments: Vec<Expr>,
-    span: Span,
-) -> Result<Expr> {
-    if arguments.len() > 2 {
-        return Err(Failure::unsupported("a search in TG_ARGV from a position"));
-    }
-    let from_zero = binder.statement.variables.from_zero.take();
-    let from_one = binder.call(name, arguments, span);
-    binder.statement.variables.from_zero = from_zero;
-    let one = Expr::Constant(Value::Int4(1), DataType::Int4);
-    binder.call("-", vec![from_one?, one], span)
-}
-
 fn variable_value(
     binder: &mut Binder<'_>,
     variable: &Variable,
     field: Option<&str>,
 ) -> Result<Expr> {
     let slot = variable.slot;
-    match (variable.shape, field) {
-        (_, Some(field)) => {
-            let fields = variable.fields()?;
-            let at = fields.iter().position(|known| known.name == field);
-            let at = at.ok_or_else(|| no_record_field(&variable.name, field))?;
-            Ok(parameter_for(binder, slot, Some(at), fields[at].data_type))
-        }
-        (Shape::Value(data_type), None) => Ok(parameter_for(binder, slot, None, data_type)),
-        (Shape::TriggerArguments, None) => {
-            let texts = parameter_for(binder, slot, None, DataType::Array(Element::Text(None)));
-            binder.statement.variables.from_zero = binder
-                .statement
-                .variables
-                .uses
-                .iter()
-                .position(|used| used.slot == slot);
-            Ok(texts)
-        }
-    }
+    let Some(field) = field else {
+        return Ok(parameter_for(binder, slot, None, variable.data_type));
+    };
+    let fields = variable.fields()?;
+    let at = fields.iter().position(|known| known.name == field);
+    let at = at.ok_or_else(|| no_record_field(&variable.name, field))?;
+    Ok(parameter_for(binder, slot, Some(at), fields[at].data_type))
 }
 
 fn parameter_for(

@@ -276,6 +276,7 @@ impl Reader<'_> {
             );
             return Err(Failure::new(SqlState::NullValueNotAllowed, message).into());
         }
+        self.body.declared.push(self.body.names.len());
         let slot = self.declare(&name, label, data_type);
         let variable = &mut self.body.variables[slot];
         (variable.line, variable.is_constant, variable.is_not_null) =
@@ -307,6 +308,7 @@ impl Reader<'_> {
         self.need_any("for is")?;
         let query = self.query(";")?;
         self.scope = scope;
+        self.body.declared.push(self.body.names.len());
         let slot = self.declare(name, label, Type::Known(REFCURSOR));
         self.body.variables[slot].cursor = Some(BoundCursor {
             parameters,

@@ -82,6 +82,8 @@ pub struct Body {
     pub steps: Vec<Step>,
     pub sql: Vec<Embedded>,
     names: Vec<Name>,
+    /// The positions in `names` of those that follow a `DECLARE`.
+    declared: Vec<usize>,
     /// The index in `variables` of PL/pgSQL's `FOUND` variable, which says whether the last statement found a row.
     pub found: Slot,
     /// The routine's `#variable_conflict` option, if it has one. It decides what happens when a name could mean either a
@@ -345,6 +347,14 @@ impl Body {
             } if *own == id => Some(1 + u8::from(into.is_strict)),
             _ => None,
         })
+    }
+
+    /// Returns the declared names that hide a parameter or a variable of an outer block.
+    pub fn shadowing(&self) -> impl Iterator<Item = &str> {
+        let declared = self.declared.iter().map(|at| &self.names[*at]);
+        declared
+            .filter(|own| self.names_from(own.outer).any(|outer| outer.name == own.name))
+            .map(|own| &*own.name)
     }
 
     /// Returns the variable names that are in scope for an embedded SQL statement, innermost first.

@@ -3,7 +3,9 @@
 use std::sync::Arc;
 
 use nodedb_expr::expr::simple::assigned;
+use nodedb_expr::function::json_part::with_json_part;
 use nodedb_expr::function::subscript::{with_element, with_slice};
+use nodedb_query::settings::plpgsql::ExtraCheck;
 use nodedb_query::{VariableUse, Variables, no_record_field, unassigned_record};
 use nodedb_sql::plpgsql::{Access, Slot, SqlId, Target};
 use nodedb_types::text::Style;
@@ -12,6 +14,7 @@ use nodedb_types::{DataType, Failure, Result, SqlState, Value, budget};
 
 use super::compiled::{CastType, Layout, VariableType};
 use super::cursor::RowReader;
+use super::extra;
 use super::frame::{Content, Row};
 use super::machine::Machine;
 
@@ -64,9 +67,6 @@ impl Machine<'_> {
                 self.cast(cast, value).await?
             }
             _ if keys.is_empty() => value,
-            VariableType::TriggerArguments => {
-                return Err(Failure::unsupported("an assignment to a part of TG_ARGV"));
-            }
             _ => return Err(not_subscriptable("record")),
         };
         self.frame.set(slot, value, &style)
@@ -117,6 +117,21 @@ impl Machine<'_> {
                     VariableType::Row(_) | VariableType::Record
                 )
         };
+        let wanted = match targets {
+            [only] if is_row(only) => match &code.types[only.slot] {
+                VariableType::Row(layout) => Some(layout.fields.len()),
+                _ => None,
+            },
+            all => Some(all.len()),
+        };
+        if let (Some(wanted), Some(values)) = (wanted, &row.values)
+            && wanted != values.len()
+        {
+            extra::report(self.session, ExtraCheck::StrictMultiAssignment, || {
+                let message = "number of source and target fields in assignment does not match";
+                Failure::new(SqlState::DatatypeMismatch, message)
+            })?;
+        }
         match targets {
             [only] if is_row(only) => {
                 return self.frame.set_row(only.slot, row, self.session.style());
@@ -180,11 +195,25 @@ fn updated(
         (_, DataType::Array(element)) => {
             budget::scope(|| updated_array(&old()?, element, keys, new, style))
         }
-        (_, DataType::Jsonb) => Err(Failure::unsupported(
-            "an assignment to a subscript of jsonb",
-        )),
+        (_, DataType::Jsonb) => budget::scope(|| updated_json(old()?, keys, new, style)),
         _ => Err(not_subscriptable(&of.plain_name())),
     }
+}
+
+/// Replaces the part of a `jsonb` value that `keys` name.
+fn updated_json(old: Value, keys: &[Key<'_>], new: Value, style: &Style) -> Result<Value> {
+    let mut arguments = vec![old, assigned(new, &DataType::Jsonb, style)?];
+    for key in keys {
+        arguments.push(match key {
+            Key::Element(Value::Int2(at)) => Value::Int4((*at).into()),
+            Key::Element(step @ (Value::Null | Value::Int4(_) | Value::Text(_))) => step.clone(),
+            _ => {
+                let message = "a subscript of jsonb must be one integer or text";
+                return Err(Failure::new(SqlState::DatatypeMismatch, message));
+            }
+        });
+    }
+    with_json_part(&arguments)
 }
 
 /// Replaces the element or the slice that the first of `keys` name.

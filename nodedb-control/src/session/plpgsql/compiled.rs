@@ -11,16 +11,13 @@ use nodedb_expr::catalog::ResultColumn;
 use nodedb_expr::expr::simple::SimpleExpression;
 use nodedb_query::plans::Prepared;
 use nodedb_query::plpgsql::{column_type, named_type, row_type};
-use nodedb_query::{BindContext, Shape, Variable, no_record_field};
+use nodedb_query::{BindContext, Variable, no_record_field};
 use nodedb_sql::parse::Parsed;
 use nodedb_sql::plpgsql::{Body, INITIALIZATION, Slot, Type, compilation_context};
 use nodedb_types::datatype::{Field, Pin, RowType};
 use nodedb_types::{DataType, Failure, Result, SessionId};
 
 use crate::session::Session;
-
-/// The type of `TG_ARGV`.
-pub(super) const TEXTS: DataType = DataType::Array(nodedb_types::value::Element::Text(None));
 
 /// What a variable or a statement without a plan takes, about, bytes.
 const ITEM_BYTES: usize = 1 << 10;
@@ -61,8 +58,6 @@ pub(super) enum VariableType {
     /// A type whose values must be checked or looked up when they are assigned. Each assignment runs a SQL statement that
     /// casts the value.
     Cast(Rc<CastType>),
-    /// The type of the trigger variable `TG_ARGV`.
-    TriggerArguments,
     Row(Rc<Layout>),
     /// The type `record`: a row that takes its fields from the value last assigned to it.
     Record,
@@ -103,7 +98,7 @@ pub(super) struct Plan {
     pub layout: Option<Rc<Layout>>,
     /// For each PL/pgSQL variable whose type can change, such as a `record`: its slot, and its type when the statement was
     /// planned. The plan is valid only for these types.
-    pub shapes: Vec<(Slot, Shape)>,
+    pub shapes: Vec<(Slot, DataType)>,
     /// If set, only this session may reuse the cached plan. That is the case if the statement reads catalog tables, whose
     /// contents can depend on the session's settings.
     pub session: Option<SessionId>,
@@ -215,10 +210,7 @@ fn resolve(
                 statement: Arc::new(cast.statement()?),
             })),
         },
-        Type::OfVariable(slot, None) => match &known[*slot] {
-            VariableType::TriggerArguments => VariableType::Scalar(TEXTS),
-            other => other.clone(),
-        },
+        Type::OfVariable(slot, None) => known[*slot].clone(),
         Type::OfVariable(slot, Some(field)) => {
             let found = match &known[*slot] {
                 VariableType::Row(layout) => {

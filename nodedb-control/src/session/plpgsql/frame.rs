@@ -8,14 +8,14 @@ use std::sync::Arc;
 
 use nodedb_bridge::account::Charge;
 use nodedb_expr::expr::simple::{assigned, value_bytes};
-use nodedb_query::{Shape, VariableUse};
+use nodedb_query::VariableUse;
 use nodedb_sql::plpgsql::Slot;
 use nodedb_types::datatype::table::pseudo::RECORD;
 use nodedb_types::text::Style;
 use nodedb_types::value::Record;
 use nodedb_types::{DataType, Failure, Result, SqlState, Value};
 
-use super::compiled::{Compiled, Layout, TEXTS, VariableType};
+use super::compiled::{Compiled, Layout, VariableType};
 
 /// Memory is charged in steps of this size, and the first one is free.
 const CHARGE_BYTES: usize = 16 << 10;
@@ -121,7 +121,7 @@ impl<'a> Frame<'a> {
     /// Creates the variables for one call of a PL/pgSQL routine. `FOUND` starts as false, and all others as NULL.
     pub fn new(code: &'a Compiled, memory: Charge) -> Frame<'a> {
         let null = |data_type: &VariableType| match data_type {
-            VariableType::Scalar(_) | VariableType::Cast(_) | VariableType::TriggerArguments => {
+            VariableType::Scalar(_) | VariableType::Cast(_) => {
                 Content::Scalar(Value::Null)
             }
             VariableType::Operand => Content::Operand(Value::Null, DataType::Text(None)),
@@ -173,16 +173,15 @@ impl<'a> Frame<'a> {
         }
     }
 
-    /// Returns the current type of a variable, in the form that the binder uses.
-    pub fn shape(&self, slot: Slot) -> Shape {
+    /// Returns the current type of a variable.
+    pub fn type_of(&self, slot: Slot) -> DataType {
         match (&self.code.types[slot], &self.slots[slot]) {
             (VariableType::Scalar(data_type), _) | (_, Content::Operand(_, data_type)) => {
-                Shape::Value(*data_type)
+                *data_type
             }
-            (VariableType::TriggerArguments, _) => Shape::TriggerArguments,
-            (VariableType::Cast(cast), _) => Shape::Value(cast.data_type),
-            (_, Content::Row(row)) => Shape::Value(row.data_type()),
-            (_, Content::Scalar(_)) => Shape::Value(RECORD),
+            (VariableType::Cast(cast), _) => cast.data_type,
+            (_, Content::Row(row)) => row.data_type(),
+            (_, Content::Scalar(_)) => RECORD,
         }
     }
 
@@ -236,7 +235,6 @@ impl<'a> Frame<'a> {
         }
         let value = match &self.code.types[slot] {
             VariableType::Scalar(data_type) => assigned(value, data_type, style)?,
-            VariableType::TriggerArguments => assigned(value, &TEXTS, style)?,
             VariableType::Cast(_) | VariableType::Operand => value,
             VariableType::Row(layout) if !matches!(value, Value::Record(_)) => {
                 let value = assigned(value, &DataType::Record(layout.of), style)?;
@@ -252,7 +250,7 @@ impl<'a> Frame<'a> {
     /// Stores the value of `x` in a PL/pgSQL `CASE x WHEN …` statement in the hidden variable `slot`. The `WHEN` values are
     /// then compared with that variable.
     pub fn set_operand(&mut self, slot: Slot, value: Value, data_type: DataType) -> Result<()> {
-        if self.shape(slot) != Shape::Value(data_type) {
+        if self.type_of(slot) != data_type {
             self.invalidate();
         }
         self.store(slot, Content::Operand(value, data_type))

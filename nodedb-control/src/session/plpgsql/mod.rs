@@ -12,11 +12,13 @@
 //! | `sql` | expressions and statements |
 //! | `cursor` | cursors, and readers of rows |
 //! | `raise` | `RAISE`, `ASSERT` and `GET DIAGNOSTICS` |
+//! | `extra` | the checks that `plpgsql.extra_warnings` turns on |
 
 mod assign;
 pub(super) mod call;
 mod compiled;
 mod cursor;
+pub(super) mod extra;
 mod frame;
 mod machine;
 mod raise;
@@ -27,6 +29,7 @@ mod trigger;
 use std::rc::Rc;
 use std::sync::Arc;
 
+use nodedb_query::settings::plpgsql::ExtraCheck;
 use nodedb_sql::plpgsql::{self, ANONYMOUS, Signature};
 use nodedb_sql::statement::block::Do;
 use nodedb_types::{Result, budget};
@@ -51,6 +54,9 @@ pub(super) async fn run_do(
             session.prepare_aside(move || parse(&source)).await?
         }
     };
+    if session.settings.extra_check(ExtraCheck::ShadowedVariables).is_some() {
+        budget::scope(|| extra::report_shadowing(session, &body))?;
+    }
     let run = async move |session: &mut Session, may_commit| {
         let _nested = session.enter_routine(deadline, None)?;
         let code = Compiled::new(session, Arc::new(body), ANONYMOUS.to_owned(), Vec::new())?;

@@ -8,6 +8,7 @@ use nodedb_bridge::account::Charge;
 use nodedb_expr::catalog::environment::Environment;
 use nodedb_expr::expr::simple::{Inputs, assigned};
 use nodedb_query::plans::{Kind, Prepared};
+use nodedb_query::settings::plpgsql::ExtraCheck;
 use nodedb_query::{Conflict, Variable, VariableUse, Variables};
 use nodedb_sql::parse::{Parsed, Statement};
 use nodedb_sql::plpgsql::{IntoClause, Rows, SqlId, Target};
@@ -16,6 +17,7 @@ use nodedb_types::{DataType, Failure, Result, SqlState, Value, budget, text};
 
 use super::compiled::{Layout, Plan, VariableType};
 use super::cursor::RowReader;
+use super::extra;
 use super::frame::Frame;
 use super::machine::{HEAVY_WORK, Machine};
 use crate::session::Session;
@@ -66,7 +68,7 @@ impl Machine<'_> {
             && plan
                 .shapes
                 .iter()
-                .all(|(slot, shape)| self.frame.shape(*slot) == *shape);
+                .all(|(slot, shape)| self.frame.type_of(*slot) == *shape);
         if is_valid {
             plan.checked.set(self.frame.epoch);
         }
@@ -88,7 +90,7 @@ impl Machine<'_> {
             label: name.label.clone(),
             name: name.name.clone(),
             slot: name.slot,
-            shape: frame.shape(name.slot),
+            data_type: frame.type_of(name.slot),
         });
         let mut list: Vec<_> = names.collect();
         list.reverse();
@@ -124,7 +126,7 @@ impl Machine<'_> {
                 .filter(|_| is_query)
                 .and_then(|bound| bound.simple_expression()),
             layout: columns.map(Layout::of_columns).transpose()?,
-            shapes: slots.map(|slot| (slot, frame.shape(slot))).collect(),
+            shapes: slots.map(|slot| (slot, frame.type_of(slot))).collect(),
             session: bound
                 .is_some_and(|bound| bound.is_of_session())
                 .then_some(self.session.registered.id),
@@ -430,6 +432,13 @@ impl Machine<'_> {
                     count += rows.count().await.map_err(failed)?;
                 } else if into.is_strict {
                     count += u64::from(rows.next().await.map_err(failed)?.is_some());
+                } else if !is_write
+                    && self.session.settings.extra_check(ExtraCheck::TooManyRows).is_some()
+                    && rows.next().await.map_err(failed)?.is_some()
+                {
+                    extra::report(self.session, ExtraCheck::TooManyRows, || {
+                        Failure::new(SqlState::TooManyRows, "query returned more than one row")
+                    })?;
                 }
                 (Some(first), count)
             }

@@ -5,7 +5,7 @@
 use nodedb_sql::plpgsql::{Slot, TRIGGER_VARIABLES};
 use nodedb_types::datatype::table::identifier::OID;
 use nodedb_types::datatype::table::string::NAME;
-use nodedb_types::value::{Array, Element};
+use nodedb_types::value::{Array, Dimension, Element};
 use nodedb_types::{DataType, Failure, Result, Value};
 
 use super::compiled::VariableType;
@@ -27,7 +27,7 @@ pub(super) fn variable_types(row: DataType) -> [VariableType; TRIGGER_VARIABLES.
             VariableType::Scalar(NAME)
         }
         "tg_nargs" => VariableType::Scalar(DataType::Int4),
-        "tg_argv" => VariableType::TriggerArguments,
+        "tg_argv" => VariableType::Scalar(DataType::Array(Element::Text(None))),
         _ => VariableType::Scalar(TEXT),
     })
 }
@@ -50,7 +50,8 @@ fn value_of(name: &str, data: &TriggerData) -> Result<Value> {
         "tg_nargs" => Value::Int4(trigger.arguments.len() as i32),
         "tg_argv" if !trigger.arguments.is_empty() => {
             let texts: Vec<_> = trigger.arguments.iter().cloned().map(Value::Text).collect();
-            Value::Array(Array::new(Element::Text(None), &texts)?)
+            let dimension = Dimension { lower: 0, ..Dimension::of_length(texts.len()) };
+            Value::Array(Array::shaped(Element::Text(None), &[dimension], &texts)?)
         }
         _ => Value::Null,
     })

@@ -1,13 +1,17 @@
 //! `CREATE`, `ALTER` and `DROP` of routines. The session checks their `SET` clauses, and `ddl` does the rest.
 
+use nodedb_expr::routine::{Language, plpgsql};
+use nodedb_query::BindContext;
 use nodedb_query::settings::Settings;
-use nodedb_sql::statement::routine::{Alteration, RoutineOption, RoutineStatement};
-use nodedb_types::Result;
+use nodedb_query::settings::plpgsql::ExtraCheck;
+use nodedb_sql::statement::routine::{Alteration, CreateRoutine, RoutineOption, RoutineStatement};
+use nodedb_types::{Result, budget};
 use nodedb_types::name::{OWN_TEMPORARY, SearchPath};
 
 use crate::ddl::object::routine;
 use crate::node::cancel::Deadline;
 use crate::session::execution::Execution;
+use crate::session::plpgsql::extra::report_shadowing;
 use crate::session::{Session, temporary};
 
 pub(in crate::session) async fn change_routine(
@@ -30,6 +34,9 @@ pub(in crate::session) async fn change_routine(
         _ => {}
     }
     let checks_body = session.settings.get("check_function_bodies")? == "on";
+    if let (true, RoutineStatement::Create(new)) = (checks_body, &statement) {
+        budget::scope(|| check_shadowing(session, new))?;
+    }
     let path = SearchPath::of(settings.path().schemas.clone());
     let path = checks_body.then(|| {
         path.with_temporary(session.info.path.temporary.clone())
@@ -43,6 +50,27 @@ pub(in crate::session) async fn change_routine(
         true => Box::pin(session.change_schema_calling(tag, deadline, task)).await,
         false => session.change_schema(tag, deadline, task).await,
     }
+}
+
+/// Reports the variables of a new PL/pgSQL body that hide others, if the session asks for that. Other mistakes are found
+/// when the routine is created.
+fn check_shadowing(session: &Session, new: &CreateRoutine) -> Result<()> {
+    if session.settings.extra_check(ExtraCheck::ShadowedVariables).is_none() {
+        return Ok(());
+    }
+    let context = BindContext {
+        catalog: session.session_catalog(session.catalog()),
+        session: &session.info,
+        text: "",
+    };
+    let name = session.catalog().new_relation(&new.name)?;
+    if let Ok(routine) = nodedb_query::routine_of(name, new, &context)
+        && routine.language == Language::PlPgSql
+        && let Ok(body) = plpgsql::body(&routine)
+    {
+        report_shadowing(session, &body)?;
+    }
+    Ok(())
 }
 
 /// Gives `SET` clauses the canonical names and values of their settings, and applies them to `settings`.
