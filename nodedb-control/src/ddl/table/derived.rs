@@ -164,6 +164,9 @@ pub(in crate::ddl) async fn recomputing(
         }
     }
     change.await?;
+    if routine.is_immutable() && !new.is_immutable() {
+        check_predicates(ddl, &callers)?;
+    }
     if has_domains {
         Box::pin(revalidate::changed_domains(ddl, &catalog, &changed, stop)).await?;
     }
@@ -187,6 +190,21 @@ pub(in crate::ddl) async fn recomputing(
         ddl, &catalog, &callers, &changed, stop,
     ))
     .await
+}
+
+/// Fails with 42P17 if the condition of a partial index among `callers` is no longer immutable.
+fn check_predicates(ddl: &DdlContext, callers: &[Address]) -> Result<()> {
+    let catalog = ddl.catalog();
+    for caller in callers {
+        if let Address::Table(name) | Address::Part(name, ..) = caller
+            && let Some(table) = catalog.collection(name)
+        {
+            for condition in catalog.indexes_of(table.id).filter_map(|own| own.condition.as_ref()) {
+                ddl.bind(|context| nodedb_query::check_predicate(table, condition, context))?;
+            }
+        }
+    }
+    Ok(())
 }
 
 /// Computes the values of a locked table's `indexes` again if routines have computed them, and builds all of its indexes.

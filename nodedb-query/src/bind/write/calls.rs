@@ -71,9 +71,15 @@ impl WriteTemplate {
         }
     }
 
-    /// The routines that constraints, row policies and `RETURNING` call.
+    /// The routines that constraints, row policies, `ON CONFLICT` and `RETURNING` call.
     fn called_for_rows(&self) -> Vec<Arc<Routine>> {
         let mut all = Vec::from_iter(self.checks.iter().flat_map(|(_, e)| e.routines()));
+        if let WriteKind::Rows { conflict, .. } | WriteKind::Query { conflict, .. } = &self.kind
+            && let Action::Update { update, .. } = &conflict.action
+        {
+            let values = update.assignments.iter().map(|(_, e)| e);
+            all.extend(values.chain(&update.condition).flat_map(Expr::routines));
+        }
         for check in self.check_queries.iter().flat_map(|all| all.iter()) {
             all.extend(check.query.rel.routines());
         }
