@@ -431,7 +431,7 @@ fn check_clauses(subject: &Subject, new: &Definition) -> Result<()> {
         (new.is_async && !new.columns.is_empty(), unsupported, "ASYNC triggers cannot have column lists; compare OLD and NEW in WHEN"),
         (new.is_async && has_transitions, unsupported, "ASYNC triggers cannot have transition tables"),
         (new.is_async && new.constraint.is_some(), unsupported, "constraint triggers cannot be ASYNC"),
-        (has_transitions && (subject.table.is_partitioned() || new.is_per_row && subject.table.bound().is_some()), unsupported, "transition tables are not supported for partitioned tables and for the row triggers of partitions"),
+        (has_transitions && new.is_per_row && (subject.table.is_partitioned() || subject.table.bound().is_some()), unsupported, "ROW triggers with transition tables are not supported on partitioned tables and partitions"),
         (subject.table.columns.is_empty(), unsupported, "triggers on a table without columns are not supported"),
     ];
     match rules.iter().find(|(is_broken, ..)| *is_broken) {

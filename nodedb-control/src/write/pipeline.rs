@@ -23,9 +23,9 @@ use std::sync::Arc;
 use nodedb_bridge::account::Charge;
 use nodedb_bridge::plan::CommandNumber;
 use nodedb_planner::plan::trigger::Triggers;
-use nodedb_planner::plan::{self, Returning, WritePlan, WriteSource};
+use nodedb_planner::plan::{self, Change, Returning, Watched, WritePlan, WriteSource};
 use nodedb_types::trigger::{Event, Timing};
-use nodedb_types::{Collection, CollectionId, Result};
+use nodedb_types::{Collection, CollectionId, Result, Value};
 
 use super::optimistic::Completed;
 use super::tracked::{self, Written};
@@ -107,6 +107,8 @@ pub(super) struct Pipeline {
     has_nested: bool,
     /// The leaves of an `UPDATE` are being written. A deletion there moves rows to another partition.
     pub is_updating_partitions: bool,
+    /// The partitioned table whose leaves are being written, with their changes, if it has transition tables.
+    of_partitions: Option<(Arc<Collection>, Vec<Change>)>,
     /// The command of the first write. It identifies the statement in the outbox.
     outbox_statement: Option<CommandNumber>,
 }
@@ -165,6 +167,7 @@ impl Pipeline {
             }
         };
         context.count_write(counted, done.affected);
+        let of_partitions = self.collect(&collection, &changes)?;
         if !is_indexed && collection.properties.versioning.is_some() {
             Box::pin(history::record(context, command, &collection, &changes)).await?;
         }
@@ -177,12 +180,8 @@ impl Pipeline {
             unique::update_all(context, command, (&collection, &watched), &changes).await?;
             is_indexed = true;
         }
-        if let Some(memory) = self.held.last_mut().filter(|_| triggers.is_some()) {
-            let rows = changes
-                .iter()
-                .flat_map(|change| [&change.before, &change.after])
-                .flatten();
-            memory.add(rows.map(|row| trigger::row_bytes(&row.values)).sum())?;
+        if triggers.is_some() {
+            self.hold(&changes)?;
         }
         if let Some(calls) = returning
             .as_ref()
@@ -203,6 +202,7 @@ impl Pipeline {
             watched,
             changes,
             merged_at: Vec::new(),
+            of_partitions,
             is_indexed,
             has_locked_referenced: completed == Completed::References,
             is_move: self.is_updating_partitions && kind == plan::Command::Delete,
@@ -211,6 +211,48 @@ impl Pipeline {
             portion,
         });
         Ok(done)
+    }
+
+    /// Charges the memory of rows that triggers will get.
+    fn hold(&mut self, changes: &[Change]) -> Result<()> {
+        let Some(memory) = self.held.last_mut() else {
+            return Ok(());
+        };
+        let rows = changes
+            .iter()
+            .flat_map(|change| [&change.before, &change.after]);
+        memory.add(
+            rows.flatten()
+                .map(|row| trigger::row_bytes(&row.values))
+                .sum(),
+        )
+    }
+
+    /// Keeps the changes of a partition for the transition tables of the table that the statement names. Returns them all
+    /// when `table` is that table, whose write ends last.
+    fn collect(&mut self, table: &Collection, changes: &[Change]) -> Result<Vec<Change>> {
+        let Some((root, mut all)) = self.of_partitions.take() else {
+            return Ok(Vec::new());
+        };
+        if root.id == table.id {
+            return Ok(all);
+        }
+        let positions = nodedb_expr::partition::positions(&root, table)?;
+        let of_root = |row: &Watched| Watched {
+            key: row.key.clone(),
+            values: (positions.iter())
+                .map(|at| {
+                    at.and_then(|at| row.values.get(at).cloned())
+                        .unwrap_or(Value::Null)
+                })
+                .collect(),
+        };
+        all.extend(changes.iter().map(|change| Change {
+            before: change.before.as_ref().map(of_root),
+            after: change.after.as_ref().map(of_root),
+        }));
+        self.of_partitions = Some((root, all));
+        self.hold(changes).map(|()| Vec::new())
     }
 
     /// Runs stage 3 for the earlier writes of a table, so that an `ON CONFLICT` finds their unique entries.
@@ -244,6 +286,9 @@ impl Pipeline {
         triggers: &Triggers,
     ) -> Result<()> {
         self.held.push(Charge::new(context.account()));
+        if table.is_partitioned() && triggers.have_transition_tables() {
+            self.of_partitions = Some((table.clone(), Vec::new()));
+        }
         for event in &triggers.events {
             if !self.announced.contains(&(table.id, *event)) {
                 self.announced.push((table.id, *event));
@@ -273,6 +318,7 @@ impl Pipeline {
                 waiting.has_locked_referenced &= written.has_locked_referenced;
                 waiting.merged_at.push(waiting.changes.len());
                 waiting.changes.extend(written.changes);
+                waiting.of_partitions.extend(written.of_partitions);
             }
             None => self.queue.push_back(written),
         }
@@ -288,6 +334,7 @@ impl Pipeline {
             watched: [].into(),
             changes: Vec::new(),
             merged_at: Vec::new(),
+            of_partitions: Vec::new(),
             is_indexed: true,
             has_locked_referenced: true,
             is_move: false,

@@ -40,6 +40,8 @@ pub(super) struct Written {
     /// The indexes in `changes` at which the second and later writes begin, if several writes to the table were merged into
     /// this one. Writes are merged so that their triggers fire together.
     pub merged_at: Vec<usize>,
+    /// For a partitioned table with transition tables: the rows that its partitions have changed, in its own columns.
+    pub of_partitions: Vec<Change>,
     /// Whether the table's unique indexes have already been updated for this write, so the pipeline can skip that stage.
     pub is_indexed: bool,
     /// Whether the rows that this write refers to by foreign keys are already locked, so the pipeline can skip that check.

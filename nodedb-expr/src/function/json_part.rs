@@ -12,9 +12,11 @@ use crate::size::check_size;
 
 /// The function that replaces a part of a `jsonb` value. Its arguments are the document, the new part, and the subscripts
 /// as integers or texts.
-pub static WITH_JSON_PART: Function = internal("jsonb_with_part", &[Argument::Any], |values, _| with_json_part(values))
-    .variadic()
-    .sees_null();
+pub static WITH_JSON_PART: Function = internal("jsonb_with_part", &[Argument::Any], |values, _| {
+    with_json_part(values)
+})
+.variadic()
+.sees_null();
 
 /// Returns a `jsonb` value in which a part is replaced. `values` are the arguments of [`WITH_JSON_PART`].
 pub fn with_json_part(values: &[Value]) -> Result<Value> {

@@ -74,6 +74,13 @@ impl Triggers {
             .any(|trigger| trigger.definition.timing == Timing::InsteadOf)
     }
 
+    /// Whether a trigger reads the written rows as a table.
+    pub fn have_transition_tables(&self) -> bool {
+        self.all
+            .iter()
+            .any(|trigger| trigger.definition.has_transition_tables())
+    }
+
     /// Whether the write must provide whole rows to its triggers. This is so for row-level triggers, for triggers with
     /// transition tables, and whenever triggers make it write rows one at a time.
     pub fn need_rows(&self) -> bool {

@@ -18,7 +18,11 @@ pub enum ExtraCheck {
     TooManyRows,
 }
 
-const NAMES: [&str; 3] = ["shadowed_variables", "strict_multi_assignment", "too_many_rows"];
+const NAMES: [&str; 3] = [
+    "shadowed_variables",
+    "strict_multi_assignment",
+    "too_many_rows",
+];
 
 impl ExtraCheck {
     pub fn name(self) -> &'static str {
@@ -28,7 +32,8 @@ impl ExtraCheck {
 
 /// Fails if `name` is a setting of PL/pgSQL that cannot have this value.
 pub(super) fn check(name: &str, value: &str) -> Result<()> {
-    let is_among = |word: &str, all: &[&str]| all.iter().any(|own| word.trim().eq_ignore_ascii_case(own));
+    let is_among =
+        |word: &str, all: &[&str]| all.iter().any(|own| word.trim().eq_ignore_ascii_case(own));
     match name {
         "plpgsql.variable_conflict" if !is_among(value, &["error"]) => {
             Err(Failure::unsupported(format!("{name} = \"{value}\"")))
@@ -47,8 +52,16 @@ pub(super) fn check(name: &str, value: &str) -> Result<()> {
 impl Settings {
     /// Returns `None` if a check is off, and otherwise whether it gives an error instead of a warning.
     pub fn extra_check(&self, check: ExtraCheck) -> Option<bool> {
-        let names = |word: &str| ["all", check.name()].iter().any(|own| word.trim().eq_ignore_ascii_case(own));
-        let is_on = |setting: &str| self.own.get(setting).is_some_and(|list| list.split(',').any(names));
+        let names = |word: &str| {
+            ["all", check.name()]
+                .iter()
+                .any(|own| word.trim().eq_ignore_ascii_case(own))
+        };
+        let is_on = |setting: &str| {
+            self.own
+                .get(setting)
+                .is_some_and(|list| list.split(',').any(names))
+        };
         let is_error = is_on(ERRORS);
         (is_error || is_on(WARNINGS)).then_some(is_error)
     }

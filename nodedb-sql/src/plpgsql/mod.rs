@@ -353,7 +353,10 @@ impl Body {
     pub fn shadowing(&self) -> impl Iterator<Item = &str> {
         let declared = self.declared.iter().map(|at| &self.names[*at]);
         declared
-            .filter(|own| self.names_from(own.outer).any(|outer| outer.name == own.name))
+            .filter(|own| {
+                self.names_from(own.outer)
+                    .any(|outer| outer.name == own.name)
+            })
             .map(|own| &*own.name)
     }
 

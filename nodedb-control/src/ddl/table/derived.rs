@@ -199,7 +199,10 @@ fn check_predicates(ddl: &DdlContext, callers: &[Address]) -> Result<()> {
         if let Address::Table(name) | Address::Part(name, ..) = caller
             && let Some(table) = catalog.collection(name)
         {
-            for condition in catalog.indexes_of(table.id).filter_map(|own| own.condition.as_ref()) {
+            for condition in catalog
+                .indexes_of(table.id)
+                .filter_map(|own| own.condition.as_ref())
+            {
                 ddl.bind(|context| nodedb_query::check_predicate(table, condition, context))?;
             }
         }

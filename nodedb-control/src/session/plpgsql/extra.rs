@@ -8,7 +8,11 @@ use nodedb_types::{Failure, Result, SqlState};
 use crate::session::Session;
 
 /// Fails with `found`, or sends it as a warning, if `check` is on.
-pub(super) fn report(session: &Session, check: ExtraCheck, found: impl FnOnce() -> Failure) -> Result<()> {
+pub(super) fn report(
+    session: &Session,
+    check: ExtraCheck,
+    found: impl FnOnce() -> Failure,
+) -> Result<()> {
     match session.settings.extra_check(check) {
         Some(true) => return Err(found()),
         Some(false) => session.notify_client(Level::Warning, found()),

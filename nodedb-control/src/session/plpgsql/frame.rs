@@ -121,9 +121,7 @@ impl<'a> Frame<'a> {
     /// Creates the variables for one call of a PL/pgSQL routine. `FOUND` starts as false, and all others as NULL.
     pub fn new(code: &'a Compiled, memory: Charge) -> Frame<'a> {
         let null = |data_type: &VariableType| match data_type {
-            VariableType::Scalar(_) | VariableType::Cast(_) => {
-                Content::Scalar(Value::Null)
-            }
+            VariableType::Scalar(_) | VariableType::Cast(_) => Content::Scalar(Value::Null),
             VariableType::Operand => Content::Operand(Value::Null, DataType::Text(None)),
             VariableType::Record => Content::Row(Row::default()),
             VariableType::Row(layout) => Content::Row(Row {

@@ -54,7 +54,11 @@ pub(super) async fn run_do(
             session.prepare_aside(move || parse(&source)).await?
         }
     };
-    if session.settings.extra_check(ExtraCheck::ShadowedVariables).is_some() {
+    if session
+        .settings
+        .extra_check(ExtraCheck::ShadowedVariables)
+        .is_some()
+    {
         budget::scope(|| extra::report_shadowing(session, &body))?;
     }
     let run = async move |session: &mut Session, may_commit| {

@@ -433,7 +433,11 @@ impl Machine<'_> {
                 } else if into.is_strict {
                     count += u64::from(rows.next().await.map_err(failed)?.is_some());
                 } else if !is_write
-                    && self.session.settings.extra_check(ExtraCheck::TooManyRows).is_some()
+                    && self
+                        .session
+                        .settings
+                        .extra_check(ExtraCheck::TooManyRows)
+                        .is_some()
                     && rows.next().await.map_err(failed)?.is_some()
                 {
                     extra::report(self.session, ExtraCheck::TooManyRows, || {

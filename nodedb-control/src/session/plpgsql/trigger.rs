@@ -50,7 +50,10 @@ fn value_of(name: &str, data: &TriggerData) -> Result<Value> {
         "tg_nargs" => Value::Int4(trigger.arguments.len() as i32),
         "tg_argv" if !trigger.arguments.is_empty() => {
             let texts: Vec<_> = trigger.arguments.iter().cloned().map(Value::Text).collect();
-            let dimension = Dimension { lower: 0, ..Dimension::of_length(texts.len()) };
+            let dimension = Dimension {
+                lower: 0,
+                ..Dimension::of_length(texts.len())
+            };
             Value::Array(Array::shaped(Element::Text(None), &[dimension], &texts)?)
         }
         _ => Value::Null,

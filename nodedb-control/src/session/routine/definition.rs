@@ -5,8 +5,8 @@ use nodedb_query::BindContext;
 use nodedb_query::settings::Settings;
 use nodedb_query::settings::plpgsql::ExtraCheck;
 use nodedb_sql::statement::routine::{Alteration, CreateRoutine, RoutineOption, RoutineStatement};
-use nodedb_types::{Result, budget};
 use nodedb_types::name::{OWN_TEMPORARY, SearchPath};
+use nodedb_types::{Result, budget};
 
 use crate::ddl::object::routine;
 use crate::node::cancel::Deadline;
@@ -55,7 +55,11 @@ pub(in crate::session) async fn change_routine(
 /// Reports the variables of a new PL/pgSQL body that hide others, if the session asks for that. Other mistakes are found
 /// when the routine is created.
 fn check_shadowing(session: &Session, new: &CreateRoutine) -> Result<()> {
-    if session.settings.extra_check(ExtraCheck::ShadowedVariables).is_none() {
+    if session
+        .settings
+        .extra_check(ExtraCheck::ShadowedVariables)
+        .is_none()
+    {
         return Ok(());
     }
     let context = BindContext {

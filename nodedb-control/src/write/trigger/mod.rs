@@ -150,11 +150,11 @@ fn transition_tables(written: &Written, triggers: &Triggers, event: Event) -> Re
             .iter()
             .filter(move |trigger| trigger.event == event)
     };
+    // An update that moves a row to another partition is a deletion and an insertion there.
+    let is_update = written.command == nodedb_planner::plan::Command::Update;
     let changes = || {
-        written
-            .changes
-            .iter()
-            .filter(|change| event_of(change) == event)
+        let all = written.changes.iter().chain(&written.of_partitions);
+        all.filter(move |change| is_update || event_of(change) == event)
     };
     let table = |rows: Vec<&[Value]>| {
         let rows = rows.into_iter().map(<[_]>::to_vec);

@@ -106,7 +106,9 @@ pub fn declared_type(written: &TypeName, context: &BindContext<'_>) -> Result<De
         {
             return Ok(Declared::Polymorphic(polymorphic));
         }
-        TypeName::Plain(ast::DataType::Custom(name, _)) if schema_and_name(name)?.1 == "event_trigger" => {
+        TypeName::Plain(ast::DataType::Custom(name, _))
+            if schema_and_name(name)?.1 == "event_trigger" =>
+        {
             return Err(Failure::unsupported("an event trigger function"));
         }
         TypeName::Plain(written) => {

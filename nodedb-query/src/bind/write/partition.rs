@@ -339,6 +339,13 @@ fn leaf_write(
         partitions: None,
         calls: Default::default(),
     };
+    if of
+        .triggers
+        .as_deref()
+        .is_some_and(Triggers::have_transition_tables)
+    {
+        write.watched = (0..table.columns.len()).collect();
+    }
     add_partition_constraint(binder, &mut write)?;
     write.note_calls(binder, of.calls.is_paced);
     Ok(write)
