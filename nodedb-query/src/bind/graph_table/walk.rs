@@ -206,6 +206,7 @@ fn vertex_table(
     // Only in the graph's own tables is a foreign key never switched off.
     let is_own = |scan: &Scan| {
         all.graph
+            .definition
             .view
             .reads
             .iter()
