@@ -492,7 +492,7 @@ impl Snapshot {
         of_kind.into_iter().flatten().map(|(_, object)| object)
     }
 
-    pub(super) fn path(&self) -> &SearchPath {
+    pub(crate) fn path(&self) -> &SearchPath {
         &self.path
     }
 

@@ -167,6 +167,7 @@ impl Subject<'_> {
             | Operation::RenameConstraint { .. }
             | Operation::Triggers(_)
             | Operation::Temporal(_)
+            | Operation::OfType(_)
             | Operation::RowSecurity(_) => Ok(Prediction::of(Effect::Untouched)),
         }
     }

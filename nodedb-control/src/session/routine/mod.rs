@@ -81,8 +81,10 @@ impl Session {
             let called = services.call(session, function, &call, calling_command, deadline);
             return called.await;
         }
-        let _nested =
-            session.enter_routine(deadline, calling_command.filter(|_| !routine.is_volatile()))?;
+        let _nested = session.enter_routine(
+            deadline,
+            calling_command.clone().filter(|_| !routine.is_volatile()),
+        )?;
         session.pace(deadline).await?;
         if let Some(trigger) = &call.trigger {
             session.inner.mark_trigger(trigger.depth);
