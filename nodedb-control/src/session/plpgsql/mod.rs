@@ -29,7 +29,6 @@ mod trigger;
 use std::rc::Rc;
 use std::sync::Arc;
 
-use nodedb_query::settings::plpgsql::ExtraCheck;
 use nodedb_sql::plpgsql::{self, ANONYMOUS, Signature};
 use nodedb_sql::statement::block::Do;
 use nodedb_types::{Result, budget};
@@ -54,13 +53,6 @@ pub(super) async fn run_do(
             session.prepare_aside(move || parse(&source)).await?
         }
     };
-    if session
-        .settings
-        .extra_check(ExtraCheck::ShadowedVariables)
-        .is_some()
-    {
-        budget::scope(|| extra::report_shadowing(session, &body))?;
-    }
     let run = async move |session: &mut Session, may_commit| {
         let _nested = session.enter_routine(deadline, None)?;
         let code = Compiled::new(session, Arc::new(body), ANONYMOUS.to_owned(), Vec::new())?;
