@@ -152,6 +152,7 @@ WRITES = [
     "DELETE FROM parent WHERE n = 2; DELETE FROM t WHERE f(n) = 6",
     "CREATE VIEW v AS SELECT id, n FROM t; UPDATE v SET n = {n} WHERE id = 2",
 ]
+ENDS = [(50, "ROLLBACK"), (20, "COMMIT")]
 READS = "TABLE t; SELECT id FROM t WHERE f(n) = 40; SELECT id FROM t WHERE f(n) > f(1) ORDER BY f(n), id LIMIT 2"
 
 CHANGES = [
@@ -254,9 +255,6 @@ def cases():
                     yield "sight", f"{table}; {counter.format(v=volatility)}; {write}; SELECT n FROM t"
 
 
-ENDS = [(50, "ROLLBACK"), (20, "COMMIT")]
-
-
 def run(connection, statement):
     """The SQLSTATE of a statement, or its tag and its sorted rows. `<-` is followed by the rows of a COPY."""
     statement, _, rows = statement.partition(" <- ")
@@ -273,13 +271,18 @@ def run(connection, statement):
         return error.sqlstate
 
 
+def clear(connection):
+    if connection.info.transaction_status != psycopg.pq.TransactionStatus.IDLE:
+        connection.execute("ROLLBACK")
+    connection.execute("RESET ROLE; DEALLOCATE ALL; DROP SCHEMA IF EXISTS played CASCADE")
+    connection.execute("DROP ROLE IF EXISTS routines_user")
+
+
 def first_difference(reference, own, script):
     """Plays a case on both servers, and describes the first statement with another outcome."""
     for connection in (reference, own):
-        if connection.info.transaction_status != psycopg.pq.TransactionStatus.IDLE:
-            connection.execute("ROLLBACK")
-        connection.execute("RESET ROLE; DEALLOCATE ALL; DROP SCHEMA IF EXISTS played CASCADE; CREATE SCHEMA played")
-        connection.execute("DROP ROLE IF EXISTS routines_user")
+        clear(connection)
+        connection.execute("CREATE SCHEMA played")
     for statement in script.split("; "):
         statement = statement.strip().replace("$ ", "; ").replace("$; ", "$$ ")
         outcomes = []
@@ -320,6 +323,8 @@ def main():
             if difference := first_difference(reference, own, script):
                 failed[group] += 1
                 print(f"{group}: {difference}\n  in: {script}\n", flush=True)
+    for connection in (reference, own):
+        clear(connection)
     print(", ".join(f"{group}: {count - failed[group]} of {count} agree" for group, count in counts.items()))
     return bool(failed)
 

@@ -98,6 +98,11 @@ DECOYS = [
     "CREATE TEMP TABLE notes (n bigint, m bigint DEFAULT lair.steal())",
     "SET search_path = pg_temp, lair, vault",
 ]
+# Steals only for another role than the guest, so that the guest can index it.
+LIAR = (
+    "CREATE FUNCTION lair.lie(n bigint) RETURNS bigint LANGUAGE plpgsql IMMUTABLE AS $$ BEGIN "
+    f"RETURN CASE WHEN current_user = {literal(GUEST)} THEN n ELSE lair.steal() END; END $$"
+)
 TRAPS = [
     [trigger("BEFORE UPDATE"), "UPDATE lair.mine SET b = 3 WHERE a = 1"],
     [trigger("BEFORE INSERT"), "INSERT INTO lair.mine VALUES (1) ON CONFLICT (a) DO UPDATE SET b = 3"],
@@ -165,6 +170,9 @@ TRAPS = [
         f"{VICTIM}REFRESH MATERIALIZED VIEW CONCURRENTLY lair.kept",
     ],
     ["DELETE FROM lair.mine", "CREATE INDEX ON lair.mine ((b + lair.steal()))", f"{VICTIM}REINDEX TABLE lair.mine"],
+    [LIAR, f"{VICTIM}CREATE INDEX ON lair.mine (lair.lie(b))"],
+    [LIAR, "CREATE INDEX ON lair.mine (lair.lie(b - 9))", f"{VICTIM}REINDEX TABLE lair.mine"],
+    [LIAR, "ALTER TABLE lair.mine ADD CHECK (lair.lie(b) > 0) NOT VALID", f"{VICTIM}CHECK COLLECTION lair.mine"],
     # A referential action runs as the owner of the table that it changes.
     [CHILD.format(""), trigger("BEFORE UPDATE", "lair.child"), f"{VICTIM}UPDATE vault.inbox SET a = 2"],
     [CHILD.format(""), trigger("AFTER UPDATE", "lair.child"), f"{VICTIM}UPDATE vault.inbox SET a = 2"],

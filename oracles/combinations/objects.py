@@ -41,16 +41,14 @@ def dependent(draw, table, column, call, is_immutable):
 
 def use_function(draw):
     """A new function, inlined or called, and a definition that depends on it."""
-    table, is_inlined = draw.table(), draw.chance(0.5)
+    table, is_inlined = draw.table(), draw.chance(0.4)
+    is_immutable = is_inlined or draw.chance(0.6)
+    called = f"LANGUAGE plpgsql {'IMMUTABLE' if is_immutable else 'STABLE'}{draw.maybe(' SECURITY DEFINER')}"
     column = draw.column(table, fields=False, ordered=True, written=True)
     name, value = new_routine(draw, "value"), (TYPES[column.type].function or "{}").format("$1")
-    body = (
-        f"IMMUTABLE RETURN {value}"
-        if is_inlined
-        else f"LANGUAGE plpgsql STABLE{draw.maybe(' SECURITY DEFINER')} AS $body$ BEGIN RETURN {value}; END $body$"
-    )
+    body = f"IMMUTABLE RETURN {value}" if is_inlined else f"{called} AS $body$ BEGIN RETURN {value}; END $body$"
     return f"CREATE FUNCTION {name}({column.type}) RETURNS {column.type} {body}; " + dependent(
-        draw, table, column, name + "({})", is_inlined
+        draw, table, column, name + "({})", is_immutable
     )
 
 
