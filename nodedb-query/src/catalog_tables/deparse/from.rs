@@ -34,13 +34,13 @@ pub(super) fn name_list<'a>(names: impl Iterator<Item = &'a String>) -> String {
 }
 
 /// The rows that a `FROM` item reads, before it has its alias.
-struct Source {
-    pieces: Vec<Piece>,
+pub(super) struct Source {
+    pub pieces: Vec<Piece>,
     /// The name that it has without an alias.
-    name: String,
-    schema: Option<String>,
-    columns: Columns,
-    row: Type,
+    pub name: String,
+    pub schema: Option<String>,
+    pub columns: Columns,
+    pub row: Type,
     /// Whether it is a function, whose alias and columns are always printed.
     is_function: bool,
 }
@@ -59,12 +59,12 @@ impl Source {
 }
 
 impl Analyzer<'_> {
-    /// Adds the items of `FROM` to the innermost scope, and returns the clause.
-    pub fn from(&mut self, list: &[ast::TableWithJoins]) -> Option<Vec<Piece>> {
+    /// Adds the items of `FROM` to the innermost scope, and returns them after `word`.
+    pub fn from(&mut self, word: &str, list: &[ast::TableWithJoins]) -> Option<Vec<Piece>> {
         let Some((first, rest)) = list.split_first() else {
             return Some(Vec::new());
         };
-        let mut pieces = [clause(" FROM ", 2), self.joins(first)?].concat();
+        let mut pieces = [clause(word, 2), self.joins(first)?].concat();
         let items = rest.iter().map(|item| self.joins(item));
         pieces.push(Piece::Items {
             items: items.collect::<Option<_>>()?,
@@ -241,7 +241,7 @@ impl Analyzer<'_> {
     }
 
     /// Analyzes the name of a table, a view or a `WITH` query.
-    fn table(&mut self, (schema, own): (Option<String>, String), is_only: bool) -> Option<Source> {
+    pub fn table(&mut self, (schema, own): (Option<String>, String), is_only: bool) -> Option<Source> {
         let snapshot = self.snapshot;
         let cte = self.ctes.iter().rfind(|(name, _)| *name == own);
         if let (Some((_, columns)), None) = (cte, &schema) {

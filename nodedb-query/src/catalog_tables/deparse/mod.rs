@@ -26,6 +26,7 @@ mod query;
 mod signatures;
 mod tree;
 mod types;
+mod write;
 mod writer;
 
 use std::sync::Arc;
@@ -36,12 +37,11 @@ use nodedb_sql::parse;
 use nodedb_types::access::Condition;
 use nodedb_types::schema::View;
 use nodedb_types::{Collection, Column};
-use sqlparser::ast;
 
 use super::Snapshot;
 use super::stored::{bare, parenthesized};
 use analyzer::Analyzer;
-use query::{Naming, VISIBLE};
+use query::Naming;
 use tree::{Kind, Node, Piece};
 use types::{BOOL, Type};
 use writer::Writer;
@@ -83,16 +83,6 @@ impl Analyzer<'_> {
         self.printed(self.cast(node, &to, true)?.plain(), layout)
     }
 
-    fn statement(
-        &mut self,
-        query: &ast::Query,
-        naming: Naming<'_>,
-        layout: Layout,
-    ) -> Option<String> {
-        let (query, _) = self.query(query, naming)?;
-        let text = Writer::new(layout, self.names()).text(&[query]);
-        parse::query(&text).is_ok().then_some(text)
-    }
 }
 
 impl Snapshot {
@@ -243,7 +233,9 @@ impl Snapshot {
                 names: &names,
                 is_visible: true,
             };
-            analyzer.statement(&parse::query(&view.query).ok()?, naming, layout)
+            let (query, _) = analyzer.query(&parse::query(&view.query).ok()?, naming)?;
+            let text = Writer::new(layout, Vec::new()).text(&[query]);
+            parse::query(&text).is_ok().then_some(text)
         };
         print().unwrap_or_else(|| self.named_view_text(view)) + ";"
     }
@@ -294,17 +286,11 @@ impl Snapshot {
             let parse::Statement::Sql(statement) = &parsed.statement else {
                 return None;
             };
-            let ast::Statement::Query(query) = &**statement else {
-                return None;
-            };
-            let naming = Naming {
-                is_visible: false,
-                ..VISIBLE
-            };
-            body += &analyzer.statement(query, naming, Layout::of(false))?;
+            let pieces = [Piece::Indent(1), analyzer.write(statement)?];
+            body += &Writer::new(Layout::of(false), Vec::new()).text(&pieces);
             body += ";\n";
         }
-        Some(body)
+        parse::parse(&body).is_ok().then_some(body)
     }
 }
 

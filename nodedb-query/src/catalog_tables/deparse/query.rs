@@ -25,17 +25,23 @@ pub(super) const VISIBLE: Naming<'static> = Naming {
     is_visible: true,
 };
 
+/// For a query whose column names nothing refers to.
+pub(super) const HIDDEN: Naming<'static> = Naming {
+    names: &[],
+    is_visible: false,
+};
+
 /// A query whose select list is not printed yet, because a set operation may still give types to its literals.
 #[derive(Default)]
-struct Query {
-    relations: Vec<(usize, String)>,
-    before: Vec<Piece>,
-    columns: Vec<(String, Node)>,
+pub(super) struct Query {
+    pub relations: Vec<(usize, String)>,
+    pub before: Vec<Piece>,
+    pub columns: Vec<(String, Node)>,
     /// Whether the columns are printed between `before` and `after`. Otherwise only their names and types count.
-    has_select_list: bool,
-    after: Vec<Piece>,
+    pub has_select_list: bool,
+    pub after: Vec<Piece>,
     /// Whether it has a clause that needs parentheses in a set operation.
-    has_clauses: bool,
+    pub has_clauses: bool,
 }
 
 /// Prints an expression in `GROUP BY`, `ORDER BY` or `PARTITION BY`.
@@ -71,7 +77,7 @@ pub(super) fn direction(key: &ast::OrderByExpr) -> Option<Piece> {
     key.with_fill.is_none().then(|| text(words))
 }
 
-fn has_clauses(query: &ast::Query) -> bool {
+pub(super) fn has_clauses(query: &ast::Query) -> bool {
     query.with.is_some()
         || query.order_by.is_some()
         || query.limit_clause.is_some()
@@ -129,16 +135,13 @@ fn output_position(key: &Expr, columns: &[(String, Node)]) -> Option<Option<usiz
     Some(columns.iter().position(|(label, _)| *label == own))
 }
 
-const STATEMENT: [Piece; 2] = [Piece::Indent(STEP), Piece::If(Only::Indented, " ")];
+/// What comes before the first word of a statement.
+pub(super) const STATEMENT: [Piece; 2] = [Piece::Indent(STEP), Piece::If(Only::Indented, " ")];
 
 impl Analyzer<'_> {
     /// Analyzes a query inside of an expression.
     pub fn subquery(&mut self, query: &ast::Query) -> Option<(Piece, Columns)> {
-        let naming = Naming {
-            names: &[],
-            is_visible: false,
-        };
-        self.query(query, naming)
+        self.query(query, HIDDEN)
     }
 
     /// Returns the text of a query and its columns.
@@ -147,7 +150,7 @@ impl Analyzer<'_> {
         self.finished(query, naming)
     }
 
-    fn finished(&self, query: Query, naming: Naming<'_>) -> Option<(Piece, Columns)> {
+    pub fn finished(&self, query: Query, naming: Naming<'_>) -> Option<(Piece, Columns)> {
         let (mut columns, mut items) = (Columns::new(), Vec::new());
         for (at, (own, node)) in query.columns.into_iter().enumerate() {
             let (label, node) = (naming.names.get(at).unwrap_or(&own), self.resolved(node)?);
@@ -422,21 +425,25 @@ impl Analyzer<'_> {
         })
     }
 
+    /// Analyzes the items of `SELECT` or `RETURNING`. A stored definition has no `*`.
+    pub fn select_list(&mut self, items: &[SelectItem]) -> Option<Vec<(String, Node)>> {
+        let column = |item: &SelectItem| match item {
+            SelectItem::UnnamedExpr(e) => Some((self.snapshot.binder.output_name(e), self.expr(e)?)),
+            SelectItem::ExprWithAlias { expr, alias } => Some((name(alias)?, self.expr(expr)?)),
+            _ => None,
+        };
+        items.iter().map(column).collect()
+    }
+
     fn select(&mut self, select: &ast::Select, order: &[ast::OrderByExpr]) -> Option<Query> {
         self.scopes.push(Scope::default());
         let mut query = Query {
             before: [STATEMENT.to_vec(), vec![text("SELECT")]].concat(),
             has_select_list: true,
-            after: self.from(&select.from)?,
+            after: self.from(" FROM ", &select.from)?,
             ..Query::default()
         };
-        for item in &select.projection {
-            query.columns.push(match item {
-                SelectItem::UnnamedExpr(e) => (self.snapshot.binder.output_name(e), self.expr(e)?),
-                SelectItem::ExprWithAlias { expr, alias } => (name(alias)?, self.expr(expr)?),
-                _ => return None,
-            });
-        }
+        query.columns = self.select_list(&select.projection)?;
         match &select.distinct {
             None | Some(ast::Distinct::All) => {}
             Some(ast::Distinct::Distinct) => {
@@ -452,10 +459,7 @@ impl Analyzer<'_> {
                     .extend([vec![text(" DISTINCT ON (")], keys, vec![text(")")]].concat());
             }
         }
-        if let Some(condition) = &select.selection {
-            query.after.extend(clause(" WHERE ", 1));
-            query.after.push(self.typed(condition, &BOOL)?.plain());
-        }
+        query.after.extend(self.filter(select.selection.as_ref())?);
         match &select.group_by {
             GroupByExpr::Expressions(keys, modifiers) if modifiers.is_empty() => {
                 if !keys.is_empty() {
