@@ -264,6 +264,7 @@ COMMENT ON MATERIALIZED VIEW stored IS 'i'
 COMMENT ON INDEX parted_pkey IS 'j'
 COMMENT ON EXTENSION citext IS 'k'
 """
+DATABASES = ("first", "printed", "restored", "loaded")
 # What pg_dump warns that it leaves out. It also loads rows before indexes. Only `ndb dump` must keep these.
 OWN_OBJECTS = """
 INSERT INTO of_regclass VALUES (9, 'later_index')
@@ -322,8 +323,8 @@ class Run:
                 if error.sqlstate != "0A000":
                     self.problems.append(f"{sql[:200]}\n  {error}")
 
-    def tool(self, *words):
-        done = subprocess.run(words, capture_output=True, text=True)
+    def tool(self, *words, options=""):
+        done = subprocess.run(words, capture_output=True, text=True, env={**os.environ, "PGOPTIONS": options})
         if done.returncode:
             self.problems.append(f"{' '.join(words[:2])} fails:\n{done.stderr}")
         return done.stdout
@@ -351,14 +352,17 @@ def without_histories(dump):
 
 def check(run):
     with psycopg.connect(run.url("nodedb"), autocommit=True) as admin:
-        run.make(admin, ["CREATE ROLE clerk", *(f"CREATE DATABASE {name}" for name in ("first", "restored", "loaded"))])
+        run.make(admin, ["CREATE ROLE clerk", *(f"CREATE DATABASE {name}" for name in DATABASES)])
     with psycopg.connect(run.url("first"), autocommit=True, prepare_threshold=None) as first:
         run.make(first, FIRST.strip().split("\n"))
         statements, unknown = columns(first)
         run.problems += [f"type {name} has no sample" for name in unknown]
         run.make(first, statements + OBJECTS.strip().split("\n"))
-        run.tool("pg_dump", "-Fc", "-f", f"{run.folder}/archive", run.url("first"))
-        run.tool("pg_restore", "-j", "2", "-d", run.url("restored"), f"{run.folder}/archive")
+        # PostgreSQL's form of the definitions must load. Only the stored form can be compared as text afterwards.
+        for copy, is_stored in (("printed", "off"), ("restored", "on")):
+            archive, options = f"{run.folder}/{copy}.archive", f"-c stored_definitions={is_stored}"
+            run.tool("pg_dump", "-Fc", "-f", archive, run.url("first"), options=options)
+            run.tool("pg_restore", "-j", "2", "-d", run.url(copy), archive)
         run.compare("pg_restore changes", *(without_histories(run.by_ndb(name)) for name in ("first", "restored")))
         run.make(first, OWN_OBJECTS.strip().split("\n"))
     dump, path = run.by_ndb("first"), f"{run.folder}/dump.sql"

@@ -1,5 +1,6 @@
 # Sourced by every script. Usage of each: NAME.sh HOST PORT USER DB, on an empty database.
 # APPS_CACHE is where packages are installed; APPS_INSTALL_ONLY=1 stops after that.
+# With APPS_KEEP=1 a script does not undo its migrations at the end.
 set -euo pipefail
 [ $# -eq 4 ] || { echo "usage: $0 HOST PORT USER DB" >&2; exit 2; }
 export PGHOST=$1 PGPORT=$2 PGUSER=$3 PGDATABASE=$4 PGSSLMODE=disable

@@ -191,6 +191,8 @@ def comparable(dump):
 
     An index with an expression or a condition rewrites its table. That changes the order of rows if the table has no key,
     as the guide on databases says, so such rows are sorted.
+
+    As in PostgreSQL, a restored `BETWEEN` or `IN` is printed with other parentheses and casts, so these are removed.
     """
 
     def ordered(copy):
@@ -204,7 +206,8 @@ def comparable(dump):
     dump = re.sub(
         r"^(?P<head>COPY (?P<table>.*?) \(.*\) FROM stdin;\n)(?P<rows>(?:(?!\\\.$).*\n)*)", ordered, dump, flags=re.M
     )
-    return [line for line in dump.split("\n") if not line.startswith(("\\restrict", "\\unrestrict"))]
+    lines = [line for line in dump.split("\n") if not line.startswith(("\\restrict", "\\unrestrict"))]
+    return [line if "\t" in line else re.sub(r"[()]|::text(\[\])?", "", line) for line in lines]
 
 
 def same_after_pg_dump(round_):
