@@ -30,6 +30,13 @@ use super::{
 
 impl Binder<'_> {
     pub(super) fn cast(&mut self, e: &ast::Expr, to: &ast::DataType) -> Result<Expr> {
+        // A definition prints a NULL that has no type as `NULL::unknown`.
+        if let (ast::Expr::Value(_), ast::DataType::Custom(name, _)) = (e, to)
+            && schema_and_name(name).is_ok_and(|(_, name, _)| name == "unknown")
+            && let literal @ Expr::Unknown(_) = self.expr(e)?
+        {
+            return Ok(literal);
+        }
         if let ast::DataType::Interval { fields, precision } = to
             && (fields.is_some() || precision.is_some())
         {

@@ -270,7 +270,10 @@ impl<'a> Analyzer<'a> {
         }
         if let Some(view) = snapshot.catalog.view(&name) {
             let columns = view.columns.iter().take(self.width(&name));
-            return columns.map(|(name, of)| typed(name, *of)).collect();
+            let column = |(at, (name, _)): (usize, &(String, _))| {
+                Some((name.clone(), snapshot.type_of_declared(view.declared(at))?))
+            };
+            return columns.enumerate().map(column).collect();
         }
         match &snapshot.catalog.user_type(&name)?.body {
             nodedb_expr::user_type::Body::Composite(own) => {

@@ -1,6 +1,6 @@
 //! Analyzes expressions. Operators and calls have files of their own.
 
-use nodedb_expr::name::PG_CATALOG;
+use nodedb_expr::name::qualified;
 use nodedb_types::quote::quoted;
 use sqlparser::ast::{self, AccessExpr, CastKind, Expr, Subscript};
 
@@ -57,11 +57,11 @@ impl Analyzer<'_> {
                 format: None,
             } => self.written_cast(e, expr, data_type),
             Expr::Collate { expr, collation } => {
-                let collation = match schema_and_name(collation)? {
-                    (Some(schema), own) if schema != PG_CATALOG => {
-                        format!("{}.{}", quoted(&schema), quoted(&own))
-                    }
-                    (_, own) => quoted(&own),
+                let (_, own) = schema_and_name(collation)?;
+                let mut created = self.snapshot.catalog.collations().into_iter();
+                let collation = match created.find(|known| *known.name == *own) {
+                    Some(known) if !self.snapshot.is_in_path(&known.name) => qualified(&known.name),
+                    _ => quoted(&own),
                 };
                 let operand = self.expr(expr)?;
                 let of = operand.of.clone();

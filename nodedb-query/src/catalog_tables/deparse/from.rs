@@ -2,6 +2,7 @@
 
 use nodedb_expr::name::qualified;
 use nodedb_sql::extension;
+use nodedb_sql::extension::clauses::{RowsFrom, Sample};
 use nodedb_types::quote::quoted;
 use sqlparser::ast::{self, FunctionArg, JoinConstraint, JoinOperator, TableFactor};
 
@@ -103,7 +104,8 @@ impl Analyzer<'_> {
         };
         let middle = self.visible_count();
         let mut pieces = clause(&format!("{kind} JOIN "), HALF_STEP);
-        let is_nested = matches!(join.relation, TableFactor::NestedJoin { .. });
+        let is_nested = matches!(join.relation, TableFactor::NestedJoin { .. })
+            && RowsFrom::of(&join.relation).is_none();
         pieces.extend(is_nested.then_some(Piece::If(Only::Pretty, "(")));
         pieces.extend(self.factor(&join.relation)?);
         pieces.extend(is_nested.then_some(Piece::If(Only::Pretty, ")")));
@@ -155,6 +157,10 @@ impl Analyzer<'_> {
 
     fn factor(&mut self, factor: &TableFactor) -> Option<Vec<Piece>> {
         let (source, alias) = match factor {
+            _ if let Some(rows) = RowsFrom::of(factor) => {
+                let source = self.rows_from(&rows)?;
+                return self.aliased(source, rows.alias);
+            }
             TableFactor::Table {
                 name,
                 alias,
@@ -164,7 +170,7 @@ impl Analyzer<'_> {
                 with_ordinality,
                 partitions,
                 json_path: None,
-                sample: None,
+                sample: _,
                 index_hints,
             } if with_hints.is_empty() && partitions.is_empty() && index_hints.is_empty() => {
                 let name = schema_and_name(name)?;
@@ -210,7 +216,53 @@ impl Analyzer<'_> {
             } => return self.joins(table_with_joins),
             _ => return None,
         };
-        self.aliased(source, alias.as_ref())
+        let mut pieces = self.aliased(source, alias.as_ref())?;
+        if let Some(sample) = Sample::of(factor) {
+            let method = if sample.is_system {
+                "system"
+            } else {
+                "bernoulli"
+            };
+            let percent = self.typed(&sample.percent, &Type::named("float4"))?;
+            pieces.extend([
+                text(format!(" TABLESAMPLE {method} (")),
+                percent.plain(),
+                text(")"),
+            ]);
+            if let Some(seed) = &sample.seed {
+                let seed = self.typed(seed, &Type::named("float8"))?;
+                pieces.extend([text(" REPEATABLE ("), seed.plain(), text(")")]);
+            }
+        }
+        Some(pieces)
+    }
+
+    /// Analyzes `ROWS FROM` with several calls, none of which has a list of column definitions.
+    fn rows_from(&mut self, rows: &RowsFrom<'_>) -> Option<Source> {
+        let (before, mut calls, mut columns) = (self.uses(), Vec::new(), Columns::new());
+        for call in &rows.calls {
+            let function = schema_and_name(call.name).filter(|_| call.alias.is_none())?;
+            let (node, outputs) = self.table_call(&function, call.arguments)?;
+            columns.extend(if node.of.underlying().is_row() {
+                self.fields_of(&node.of)?
+            } else if outputs.is_empty() {
+                vec![(function.1, node.of.clone())]
+            } else {
+                outputs
+            });
+            calls.push(node);
+        }
+        let lateral = if self.uses() > before { "LATERAL " } else { "" };
+        let mut pieces = listed(&[lateral, "ROWS FROM("].concat(), &calls, ")");
+        if rows.with_ordinality {
+            pieces.push(text(" WITH ORDINALITY"));
+            columns.push(("ordinality".to_owned(), INT8));
+        }
+        let (_, first) = schema_and_name(rows.calls.first()?.name)?;
+        (calls.len() > 1).then(|| Source {
+            is_function: true,
+            ..Source::new(pieces, first, columns)
+        })
     }
 
     /// Brings a `FROM` item into scope, and prints it with its alias.
@@ -241,7 +293,11 @@ impl Analyzer<'_> {
     }
 
     /// Analyzes the name of a table, a view or a `WITH` query.
-    pub fn table(&mut self, (schema, own): (Option<String>, String), is_only: bool) -> Option<Source> {
+    pub fn table(
+        &mut self,
+        (schema, own): (Option<String>, String),
+        is_only: bool,
+    ) -> Option<Source> {
         let snapshot = self.snapshot;
         let cte = self.ctes.iter().rfind(|(name, _)| *name == own);
         if let (Some((_, columns)), None) = (cte, &schema) {
@@ -258,7 +314,7 @@ impl Analyzer<'_> {
                 let typed = |column: &nodedb_expr::catalog::ResultColumn| {
                     Some((
                         column.name.clone(),
-                        snapshot.type_of_data(column.data_type)?,
+                        snapshot.type_of_declared(column.declared())?,
                     ))
                 };
                 layout.columns.iter().map(typed).collect::<Option<_>>()?

@@ -82,7 +82,6 @@ impl Analyzer<'_> {
         };
         self.printed(self.cast(node, &to, true)?.plain(), layout)
     }
-
 }
 
 impl Snapshot {
@@ -166,14 +165,6 @@ impl Snapshot {
         })
     }
 
-    fn base_of(&self, domain: &Domain) -> Option<Type> {
-        let column = Column {
-            domain: domain.base.domain,
-            ..Column::new("", domain.base.data_type)
-        };
-        self.type_of_column(&column)
-    }
-
     pub(super) fn printed_domain_check(
         &self,
         domain: &Domain,
@@ -182,7 +173,7 @@ impl Snapshot {
     ) -> String {
         let print = || {
             let mut analyzer = self.analyzer(text)?;
-            analyzer.value = Some(self.base_of(domain)?);
+            analyzer.value = Some(self.type_of_declared(domain.base)?);
             analyzer.condition(text, is_pretty)
         };
         print().unwrap_or_else(|| enclosed(&self.expression(text), is_pretty))
@@ -192,7 +183,7 @@ impl Snapshot {
         let text = domain.default.as_ref()?;
         let print = || {
             self.analyzer(text)?
-                .assignment(text, &self.base_of(domain)?, layout)
+                .assignment(text, &self.type_of_declared(domain.base)?, layout)
         };
         print().or_else(|| Some(self.expression(text)))
     }

@@ -296,8 +296,6 @@ impl Analyzer<'_> {
         let has_arrays = |of: &Type| !of.is_array && of.name() != "record";
         let mut terms = Vec::new();
         if let Some(of) = common.filter(|of| fixed.len() > 1 && has_arrays(of)) {
-            // There are no arrays of domains, so such a list could not be loaded.
-            let of = of.underlying();
             let elements = fixed.into_iter().map(|item| self.coerce(item, &of));
             let array = array_of(&elements.collect::<Option<Vec<_>>>()?, &of);
             terms.push(self.over_array(operand.clone(), symbol, array, !is_negated)?);

@@ -1,5 +1,6 @@
 //! Analyzes queries, and lays out their clauses.
 
+use nodedb_sql::extension::{self, LockStrength};
 use nodedb_types::quote::quoted;
 use sqlparser::ast::{self, Expr, GroupByExpr, SelectItem, SetExpr, SetQuantifier};
 
@@ -175,8 +176,7 @@ impl Analyzer<'_> {
     }
 
     fn open_query(&mut self, written: &ast::Query, naming: Naming<'_>) -> Option<Query> {
-        let is_standard = written.locks.is_empty()
-            && written.for_clause.is_none()
+        let is_standard = written.for_clause.is_none()
             && written.settings.is_none()
             && written.format_clause.is_none()
             && written.pipe_operators.is_empty();
@@ -200,6 +200,8 @@ impl Analyzer<'_> {
             let mut query = own.body(bare_body(&written.body), order, naming)?;
             query.before.splice(..0, with);
             query.after.extend(own.limits(written)?);
+            let locks = own.locks(written, &query.relations)?;
+            query.after.extend(locks);
             query.has_clauses = has_clauses(written);
             own.ctes.truncate(known);
             Some(query)
@@ -308,6 +310,43 @@ impl Analyzer<'_> {
             _ if is_all => clause(" LIMIT ALL", 0),
             _ => [clause(" LIMIT ", 0), vec![count]].concat(),
         });
+        Some(pieces)
+    }
+
+    /// Prints `FOR UPDATE` or its like once for each table that it locks. `relations` are the items of `FROM`.
+    fn locks(&self, query: &ast::Query, relations: &[(usize, String)]) -> Option<Vec<Piece>> {
+        let (lock, select) = match (&query.locks[..], &*query.body) {
+            ([], _) => return Some(Vec::new()),
+            ([lock], SetExpr::Select(select)) => (lock, select),
+            _ => return None,
+        };
+        let (strength, named) = extension::row_lock(lock);
+        let named = named
+            .into_iter()
+            .map(name)
+            .collect::<Option<Vec<String>>>()?;
+        let is_table =
+            |own: &ast::TableFactor| matches!(own, ast::TableFactor::Table { args: None, .. });
+        let has_only_tables = select.from.iter().all(|item| {
+            is_table(&item.relation) && item.joins.iter().all(|join| is_table(&join.relation))
+        });
+        if named.is_empty() && !(has_only_tables && self.ctes.is_empty()) {
+            return None;
+        }
+        let words = match strength {
+            LockStrength::Update => " FOR UPDATE OF",
+            LockStrength::NoKeyUpdate => " FOR NO KEY UPDATE OF",
+            LockStrength::Share => " FOR SHARE OF",
+            LockStrength::KeyShare => " FOR KEY SHARE OF",
+        };
+        let mut pieces = Vec::new();
+        for (id, own) in relations {
+            if named.is_empty() || named.contains(own) {
+                pieces.extend(clause(words, 0));
+                pieces.push(Piece::Alias(*id, None));
+                pieces.extend(lock.nonblock.map(|wait| text(format!(" {wait}"))));
+            }
+        }
         Some(pieces)
     }
 
@@ -428,7 +467,9 @@ impl Analyzer<'_> {
     /// Analyzes the items of `SELECT` or `RETURNING`. A stored definition has no `*`.
     pub fn select_list(&mut self, items: &[SelectItem]) -> Option<Vec<(String, Node)>> {
         let column = |item: &SelectItem| match item {
-            SelectItem::UnnamedExpr(e) => Some((self.snapshot.binder.output_name(e), self.expr(e)?)),
+            SelectItem::UnnamedExpr(e) => {
+                Some((self.snapshot.binder.output_name(e), self.expr(e)?))
+            }
             SelectItem::ExprWithAlias { expr, alias } => Some((name(alias)?, self.expr(expr)?)),
             _ => None,
         };

@@ -158,7 +158,14 @@ impl Snapshot {
     }
 
     pub(super) fn type_of_column(&self, column: &Column) -> Option<Type> {
-        let (oid, modifier) = identify(column.declared());
+        self.type_of_declared(column.declared())
+    }
+
+    pub(super) fn type_of_declared(
+        &self,
+        declared: nodedb_expr::user_type::Declared,
+    ) -> Option<Type> {
+        let (oid, modifier) = identify(declared);
         self.type_of_oid(oid, modifier)
     }
 

@@ -63,9 +63,16 @@ impl Analyzer<'_> {
         let mut source = self.table(schema_and_name(table)?, is_only)?;
         if let Some(alias) = alias {
             (source.name, source.schema) = (name(alias)?, None);
-            source.pieces.push(text(format!(" AS {}", quoted(&source.name))));
+            source
+                .pieces
+                .push(text(format!(" AS {}", quoted(&source.name))));
         }
-        self.add_relation(source.name, source.schema, source.columns.clone(), source.row)?;
+        self.add_relation(
+            source.name,
+            source.schema,
+            source.columns.clone(),
+            source.row,
+        )?;
         Some((source.pieces, source.columns))
     }
 
@@ -113,7 +120,10 @@ impl Analyzer<'_> {
                 return None;
             };
             let (own, of) = target(columns, written)?;
-            printed.push(vec![text(quoted(&own) + " = "), self.assigned(&assignment.value, &of)?]);
+            printed.push(vec![
+                text(quoted(&own) + " = "),
+                self.assigned(&assignment.value, &of)?,
+            ]);
         }
         let filter = self.filter(condition)?;
         Some([vec![text(" SET ")], joined(printed, ", "), between, filter].concat())
@@ -124,7 +134,13 @@ impl Analyzer<'_> {
         let Some(condition) = condition else {
             return Some(Vec::new());
         };
-        Some([clause(" WHERE ", 1), vec![self.typed(condition, &BOOL)?.plain()]].concat())
+        Some(
+            [
+                clause(" WHERE ", 1),
+                vec![self.typed(condition, &BOOL)?.plain()],
+            ]
+            .concat(),
+        )
     }
 
     fn update(&mut self, update: &ast::Update) -> Option<Vec<Piece>> {
@@ -197,11 +213,25 @@ impl Analyzer<'_> {
         for row in &values.rows {
             let pairs = row.content.iter().zip(targets);
             let items = pairs.map(|(value, (_, of))| Some(vec![self.assigned(value, of)?]));
-            let items = joined(items.collect::<Option<Vec<_>>>()?, if is_single { ", " } else { "," });
+            let items = joined(
+                items.collect::<Option<Vec<_>>>()?,
+                if is_single { ", " } else { "," },
+            );
             rows.push([vec![text("(")], items, vec![text(")")]].concat());
         }
-        let word = if is_single { clause("VALUES ", 2) } else { vec![text("VALUES ")] };
-        Some([vec![list(values.rows.first()?.content.len())], word, joined(rows, ", ")].concat())
+        let word = if is_single {
+            clause("VALUES ", 2)
+        } else {
+            vec![text("VALUES ")]
+        };
+        Some(
+            [
+                vec![list(values.rows.first()?.content.len())],
+                word,
+                joined(rows, ", "),
+            ]
+            .concat(),
+        )
     }
 
     fn on_conflict(&mut self, conflict: &ast::OnConflict, columns: &Columns) -> Option<Vec<Piece>> {
