@@ -80,6 +80,7 @@ impl Binder<'_> {
 
     fn expr_node(&mut self, e: &ast::Expr) -> Result<Expr> {
         self.count_expression()?;
+        let is_null = |e| Expr::IsNull(Box::new(e));
         use ast::Expr as E;
         match e {
             // A word of the language, which names no column unless it is quoted.
@@ -113,14 +114,8 @@ impl Binder<'_> {
             E::IsNotTrue(e) => Ok(self.is_bool(e, "IS NOT TRUE", true)?.negate()),
             E::IsFalse(e) => self.is_bool(e, "IS FALSE", false),
             E::IsNotFalse(e) => Ok(self.is_bool(e, "IS NOT FALSE", false)?.negate()),
-            E::IsUnknown(e) => {
-                let e = self.condition(e, "IS UNKNOWN")?;
-                Ok(Expr::IsNull(Box::new(e)))
-            }
-            E::IsNotUnknown(e) => {
-                let e = self.condition(e, "IS NOT UNKNOWN")?;
-                Ok(Expr::IsNull(Box::new(e)).negate())
-            }
+            E::IsUnknown(e) => Ok(is_null(self.condition(e, "IS UNKNOWN")?)),
+            E::IsNotUnknown(e) => Ok(is_null(self.condition(e, "IS NOT UNKNOWN")?).negate()),
             E::IsNormalized {
                 expr,
                 form,

@@ -529,12 +529,7 @@ impl Binder<'_> {
         }
         let mut start = self.set_expr(left, &[])?;
         self.single_columns(&mut start);
-        // The digits of the first rows must not round those of later rounds.
-        let widened = start.columns.iter().map(|(_, c)| match c.data_type {
-            DataType::Numeric(_) => DataType::Numeric(None),
-            other => other,
-        });
-        let types: Vec<DataType> = widened.collect();
+        let types = widened_types(&start);
         self.cast_output(&mut start, &types)?;
         let mut names: Vec<(String, DataType)> = start
             .columns
@@ -705,6 +700,15 @@ pub(super) fn named(
         renamed: Default::default(),
         system: Vec::new(),
     })
+}
+
+/// The column types of a recursion. The digits of its first rows must not round those of later rounds.
+fn widened_types(start: &Query) -> Vec<DataType> {
+    let widened = start.columns.iter().map(|(_, c)| match c.data_type {
+        DataType::Numeric(_) => DataType::Numeric(None),
+        other => other,
+    });
+    widened.collect()
 }
 
 /// Fails with 42804 unless the columns of a recursive step can take the types of the first rows.

@@ -141,15 +141,7 @@ fn lock_template(
     written: &ast::Query,
     is_result: bool,
 ) -> Result<(Template, Vec<ResultColumn>)> {
-    // The select list is also computed for rows that are skipped.
-    if query.rel.notifies() || query.rel.has_session_locks() {
-        let what = match query.rel.notifies() {
-            true => "pg_notify() in a query that locks rows",
-            false => "an advisory lock of the session in a query that locks rows",
-        };
-        let hint = "Lock the rows in a subquery, and call the function outside of it.";
-        return Err(Failure::unsupported(what).with_hint(hint));
-    }
+    refuse_effects(&query.rel)?;
     let lists = written
         .locks
         .iter()
@@ -241,6 +233,17 @@ fn lock_template(
         targets,
     };
     Ok((Template::Lock(Box::new(template)), columns))
+}
+
+/// Refuses calls that must not run for rows that are skipped, for which the select list is also computed.
+fn refuse_effects(rel: &Rel) -> Result<()> {
+    let what = match (rel.notifies(), rel.has_session_locks()) {
+        (true, _) => "pg_notify() in a query that locks rows",
+        (_, true) => "an advisory lock of the session in a query that locks rows",
+        _ => return Ok(()),
+    };
+    let hint = "Lock the rows in a subquery, and call the function outside of it.";
+    Err(Failure::unsupported(what).with_hint(hint))
 }
 
 /// The strongest lock that the clauses ask for on the `FROM` item `name`. `NOWAIT` goes before `SKIP LOCKED`.

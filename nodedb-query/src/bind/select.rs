@@ -1,6 +1,7 @@
 //! SELECT, VALUES, set operations, ORDER BY, LIMIT, and queries used as values.
 
 mod facet;
+mod foreign;
 mod fusion;
 mod label;
 mod limit;
@@ -12,7 +13,7 @@ pub(super) mod why;
 pub use label::output_name;
 
 use nodedb_expr::catalog::ResultColumn;
-use nodedb_expr::coercion::plain;
+
 use nodedb_expr::expr::{Expr, Unknown};
 use nodedb_expr::name::schema_and_name;
 use nodedb_expr::rel::{
@@ -26,6 +27,7 @@ use nodedb_types::{DataType, Failure, Result, SqlState, Value};
 use sqlparser::ast::{self, Spanned};
 use sqlparser::tokenizer::Span;
 
+use self::foreign::{refuse_clauses, refuse_select_clauses, refuse_wildcard_options};
 use self::limit::Limits;
 use super::aggregate::Grouping;
 use super::declared::{in_common, or_plain};
@@ -852,52 +854,4 @@ fn order_items(order: Option<&ast::OrderBy>) -> Result<&[ast::OrderByExpr]> {
         }) => Ok(items),
         Some(_) => Err(Failure::unsupported("ORDER BY ALL")),
     }
-}
-
-fn refuse_clauses(query: &ast::Query) -> Result<()> {
-    if query.settings.is_some() {
-        let message = "a query with SEARCH or CYCLE must be recursive";
-        return Err(Failure::new(SqlState::SyntaxError, message));
-    }
-    if query.for_clause.is_some()
-        || query.format_clause.is_some()
-        || !query.pipe_operators.is_empty()
-    {
-        return Err(Failure::unsupported("a clause of another SQL dialect"));
-    }
-    Ok(())
-}
-
-fn refuse_select_clauses(select: &ast::Select) -> Result<()> {
-    if select.into.is_some() {
-        return Err(Failure::unsupported("SELECT INTO"));
-    }
-    let foreign = select.top.is_some()
-        || select.exclude.is_some()
-        || !select.lateral_views.is_empty()
-        || select.prewhere.is_some()
-        || !select.connect_by.is_empty()
-        || !select.cluster_by.is_empty()
-        || !select.distribute_by.is_empty()
-        || !select.sort_by.is_empty()
-        || select.value_table_mode.is_some()
-        || select.select_modifiers.is_some()
-        || select.flavor != ast::SelectFlavor::Standard;
-    if foreign {
-        return Err(Failure::unsupported("a clause of another SQL dialect"));
-    }
-    Ok(())
-}
-
-fn refuse_wildcard_options(options: &ast::WildcardAdditionalOptions) -> Result<()> {
-    if options.opt_ilike.is_some()
-        || options.opt_exclude.is_some()
-        || options.opt_except.is_some()
-        || options.opt_replace.is_some()
-        || options.opt_rename.is_some()
-        || options.opt_alias.is_some()
-    {
-        return Err(Failure::unsupported("an option of *"));
-    }
-    Ok(())
 }
