@@ -150,7 +150,7 @@ impl Definition {
             | "sunion" | "sunionstore" | "watch" => [1, -1, 1],
             "bitop" => [2, -1, 1],
             "msetnx" => [1, -1, 2],
-            "object" | "xgroup" | "xinfo" => [2, 2, 1],
+            "memory" | "object" | "xgroup" | "xinfo" => [2, 2, 1],
             name if self.key_count_position().is_some() && !name.ends_with("store") => NO_KEYS,
             _ => self.keys,
         }

@@ -1,14 +1,17 @@
 //! Commands on a key, whatever it holds.
 
+use arrow::array::AsArray;
 use bytes::Bytes;
+use nodedb_types::Value;
 
 use super::connection::Client;
 use super::keys::{Answer, Entry, Halt, Keys, Kind, fail};
+use super::query::Query;
 use super::reply::Reply;
 use super::server::check_subcommand;
 use super::strings::moment;
 use super::together::ask_all;
-use super::words::{Call, exact_integer, is};
+use super::words::{Call, exact_integer, integer, is, syntax};
 
 pub fn delete(keys: &mut Keys<'_>, call: &Call) -> Answer {
     let was_there = keys.find(call.word(1))?.is_some();
@@ -181,4 +184,52 @@ pub async fn object(client: &mut Client, words: &[Bytes]) -> Answer {
             }
         },
     ))
+}
+
+/// Implements `MEMORY USAGE`: estimates the bytes of a key's rows from the size of its first items.
+pub async fn memory(client: &mut Client, words: &[Bytes]) -> Answer {
+    /// The bytes of a row besides its key, name and value.
+    const ROW_BYTES: i64 = 48;
+    check_subcommand(words, &[("usage", -3)]).map_err(Halt::Error)?;
+    let (key, samples) = match &words[3..] {
+        [] => (&words[2], 5),
+        [word, count] if is(word, "samples") && integer(count)? >= 0 => (&words[2], integer(count)?),
+        _ => return syntax(),
+    };
+    let Some(entry) = client.entry(key).await?.map_err(Halt::Error)? else {
+        return Ok(Reply::Null);
+    };
+    let samples = if samples == 0 { entry.length } else { samples.min(entry.length) };
+    let number = |n: i64| Bytes::from(n.to_string());
+    let sampled: usize = match entry.kind {
+        Kind::String => {
+            let length = ask_all(client, "strlen", key, []).await?.concat();
+            exact_integer(&length).unwrap_or(0) as usize
+        }
+        Kind::Sorted => {
+            let first = ask_all(client, "zrange", key, [number(0), number(samples - 1)]).await?;
+            first.iter().map(Bytes::len).sum()
+        }
+        Kind::Stream => {
+            let range = ["-", "+", "count"].map(Bytes::from).into_iter().chain([number(samples)]);
+            let first = ask_all(client, "xrange", key, range).await?;
+            first.iter().map(Bytes::len).sum()
+        }
+        Kind::Hash | Kind::List | Kind::Set => {
+            let parameters = vec![
+                Value::Bytea(key.to_vec()),
+                Value::Int8(entry.id),
+                Value::Bytea(Vec::new()),
+                Value::Bytea(vec![u8::MAX; 300]),
+                Value::Int8(samples),
+            ];
+            let (database, query) = (client.database, Query::Items { descends: false });
+            let batches = client.query(database, query, parameters).await?;
+            let columns = batches.iter().flat_map(|batch| batch.columns());
+            let cells = columns.flat_map(|column| column.as_binary::<i32>().iter().flatten());
+            cells.map(<[u8]>::len).sum()
+        }
+    };
+    let rows = (entry.length + 1) * (ROW_BYTES + key.len() as i64);
+    Ok(Reply::Integer(rows + sampled as i64 / samples.max(1) * entry.length.max(1)))
 }

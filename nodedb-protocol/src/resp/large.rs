@@ -15,7 +15,7 @@ use super::command::{Run, named};
 use super::connection::Client;
 use super::items::Item;
 use super::keys::{Halt, Kind};
-use super::lists::{Search, take_out};
+use super::lists::Search;
 use super::multi_key::{Answer, ask_for};
 use super::parts::ITEMS_MAX;
 use super::query::Query;
@@ -149,47 +149,84 @@ async fn of_list(client: &mut Client, words: &[Bytes]) -> Result<Reply> {
             let popped = pop(client, &name, key, first.min(length)).await?;
             Ok(joined(&popped))
         }
-        b"lpos" => {
-            let (mut search, mut examined) = match Search::parse(&words[3..]) {
-                Ok(search) => (search, 0),
-                Err(halt) => return halt.into_reply(),
-            };
-            while let Some(places) = search.window(length, examined, ITEMS_MAX as i64) {
-                examined += places.end - places.start;
-                let ends = [places.start, places.end - 1].map(|at| Bytes::from(at.to_string()));
-                let part = client
-                    .alone([["lrange".into(), key.clone()], ends].concat())
-                    .await?;
-                let values = Answer::read(part).texts().unwrap_or_default();
-                search.examine(places.start, &values, &words[2]);
-            }
-            Ok(search.reply())
-        }
+        b"lpos" => match Search::parse(&words[3..]) {
+            Ok(search) => Ok(find(client, key, length, search, &words[2]).await?.reply()),
+            Err(halt) => halt.into_reply(),
+        },
         b"ltrim" => {
             let kept = range(first, second, length as usize);
             discard(client, &LEFT, key, kept.start as i64).await?;
             discard(client, &RIGHT, key, length - kept.end as i64).await?;
             Ok(OK)
         }
-        name => {
-            let parts = read(client, key, 0..length as usize).await?;
-            let parts = parts.into_iter().map(|part| Answer::read(part).texts());
-            let old: Vec<Bytes> = parts.flat_map(Result::unwrap_or_default).collect();
-            let mut new = old.clone();
-            let reply = if name == b"lrem" {
-                take_out(&mut new, first, &words[3]);
-                old.len() - new.len()
-            } else {
-                let Some(at) = new.iter().position(|value| *value == words[3]) else {
-                    return Ok(Reply::Integer(-1));
-                };
-                new.insert(at + usize::from(is(&words[2], "after")), words[4].clone());
-                new.len()
+        b"lrem" => {
+            let search = find(client, key, length, Search::of_count(first), &words[3]).await?;
+            remove(client, key, length, search.found).await
+        }
+        _ => {
+            let search = find(client, key, length, Search::of_count(1), &words[3]).await?;
+            let Some(pivot) = search.found.first() else {
+                return Ok(Reply::Integer(-1));
             };
-            rewrite(client, key, &old, &new).await?;
-            Ok(Reply::Integer(reply as i64))
+            let at = pivot + i64::from(is(&words[2], "after"));
+            insert(client, key, length, at, &words[4]).await
         }
     }
+}
+
+/// Runs a search on a list of `length` elements.
+async fn find(
+    client: &mut Client,
+    key: &Bytes,
+    length: i64,
+    mut search: Search,
+    element: &[u8],
+) -> Result<Search> {
+    let mut examined = 0;
+    while let Some(places) = search.window(length, examined, (8 + examined).min(ITEMS_MAX as i64)) {
+        examined += places.end - places.start;
+        let ends = [places.start, places.end - 1].map(|at| Bytes::from(at.to_string()));
+        let part = client.alone([["lrange".into(), key.clone()], ends].concat()).await?;
+        let values = Answer::read(part).texts().unwrap_or_default();
+        search.examine(places.start, &values, element);
+    }
+    Ok(search)
+}
+
+async fn elements(client: &mut Client, key: &Bytes, places: &Range<i64>) -> Result<Vec<Bytes>> {
+    let parts = read(client, key, places.start as usize..places.end as usize).await?;
+    let parts = parts.into_iter().map(|part| Answer::read(part).texts());
+    Ok(parts.flat_map(Result::unwrap_or_default).collect())
+}
+
+/// Removes the elements at `places`. The elements between them and the nearer end of the list close the gaps.
+async fn remove(client: &mut Client, key: &Bytes, length: i64, mut places: Vec<i64>) -> Result<Reply> {
+    places.sort_unstable();
+    let (Some(&first), Some(&last)) = (places.first(), places.last()) else {
+        return Ok(Reply::Integer(0));
+    };
+    let count = places.len() as i64;
+    let (moved, start, end) = match last < length - first {
+        true => (0..last + 1, count, LEFT),
+        false => (first..length, first, RIGHT),
+    };
+    let values = elements(client, key, &moved).await?;
+    let kept = moved.zip(values).filter(|(at, _)| places.binary_search(at).is_err());
+    overwrite(client, key, start, kept.map(|(_, value)| value).collect()).await?;
+    discard(client, &end, key, count).await?;
+    Ok(Reply::Integer(count))
+}
+
+/// Inserts an element before the place `at`. The elements between it and the nearer end of the list make room.
+async fn insert(client: &mut Client, key: &Bytes, length: i64, at: i64, element: &Bytes) -> Result<Reply> {
+    let is_left = at < length - at;
+    let moved = if is_left { 0..at } else { at..length };
+    let mut values = elements(client, key, &moved).await?;
+    values.insert(if is_left { values.len() } else { 0 }, element.clone());
+    let push = Bytes::from(if is_left { "lpush" } else { "rpush" });
+    client.all(vec![vec![push, key.clone(), Bytes::new()]]).await?;
+    overwrite(client, key, moved.start, values).await?;
+    Ok(Reply::Integer(length + 1))
 }
 
 const LEFT: Bytes = Bytes::from_static(b"lpop");
@@ -232,23 +269,12 @@ async fn discard(client: &mut Client, name: &Bytes, key: &Bytes, count: i64) -> 
     Ok(())
 }
 
-/// Makes a list of `old` one of `new`, which differs by some elements.
-async fn rewrite(client: &mut Client, key: &Bytes, old: &[Bytes], new: &[Bytes]) -> Result<()> {
-    let mut commands = Vec::new();
-    for (at, value) in new.iter().enumerate() {
-        let (key, value) = (key.clone(), value.clone());
-        match old.get(at) {
-            Some(old) if *old == value => continue,
-            Some(_) => commands.push(vec!["lset".into(), key, at.to_string().into(), value]),
-            None => commands.push(vec!["rpush".into(), key, value]),
-        }
-        if commands.len() == ITEMS_MAX {
-            client.all(std::mem::take(&mut commands)).await?;
-        }
+/// Replaces the elements from the place `start` on with `values`.
+async fn overwrite(client: &mut Client, key: &Bytes, start: i64, values: Vec<Bytes>) -> Result<()> {
+    let set = |(at, value): (i64, Bytes)| vec!["lset".into(), key.clone(), at.to_string().into(), value];
+    let mut commands = (start..).zip(values).map(set).peekable();
+    while commands.peek().is_some() {
+        client.all(commands.by_ref().take(ITEMS_MAX).collect()).await?;
     }
-    if !commands.is_empty() {
-        client.all(commands).await?;
-    }
-    let gone = old.len().saturating_sub(new.len());
-    discard(client, &RIGHT, key, gone as i64).await
+    Ok(())
 }

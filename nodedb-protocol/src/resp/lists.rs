@@ -240,7 +240,7 @@ fn rewrite(keys: &mut Keys<'_>, name: &[u8], mut list: Entry, values: &[Vec<u8>]
 
 /// Implements Redis `LREM` on `values`: removes the first `count` elements that equal `value`. A negative `count`
 /// removes the last ones instead, and 0 removes all of them.
-pub fn take_out<T: AsRef<[u8]>>(values: &mut Vec<T>, count: i64, value: &[u8]) {
+fn take_out<T: AsRef<[u8]>>(values: &mut Vec<T>, count: i64, value: &[u8]) {
     let mut left = match count {
         0 => u64::MAX,
         count => count.unsigned_abs(),
@@ -293,7 +293,7 @@ pub fn insert(keys: &mut Keys<'_>, call: &Call) -> Answer {
     Ok(Reply::Integer(values.len() as i64))
 }
 
-/// The options and the progress of an `LPOS`.
+/// The options and the progress of a search for an element, as by `LPOS`.
 pub struct Search {
     is_backward: bool,
     /// The matches that are still to be skipped.
@@ -302,10 +302,22 @@ pub struct Search {
     count: Option<usize>,
     /// The most elements to look at.
     examined_max: i64,
-    found: Vec<Reply>,
+    /// The places of the matches, in the order of the search.
+    pub found: Vec<i64>,
 }
 
 impl Search {
+    /// Searches for the first `count` matches, for the last ones if `count` is negative, or for all if it is 0.
+    pub fn of_count(count: i64) -> Search {
+        Search {
+            is_backward: count < 0,
+            skipped: 0,
+            count: Some(if count == 0 { usize::MAX } else { count.unsigned_abs() as usize }),
+            examined_max: i64::MAX,
+            found: Vec::new(),
+        }
+    }
+
     /// Reads the options of `LPOS`, which follow the element.
     pub fn parse(options: &[Bytes]) -> Answer<Search> {
         let (mut rank, mut count, mut examined_max) = (1, None, i64::MAX);
@@ -366,16 +378,15 @@ impl Search {
         self.found.extend(
             places
                 .into_iter()
-                .skip(skipped as usize)
-                .map(Reply::Integer),
+                .skip(skipped as usize),
         );
         self.found.truncate(self.count.unwrap_or(1));
     }
 
     pub fn reply(mut self) -> Reply {
         match self.count {
-            Some(_) => Reply::Array(self.found),
-            None => self.found.pop().unwrap_or(Reply::Null),
+            Some(_) => Reply::Array(self.found.into_iter().map(Reply::Integer).collect()),
+            None => self.found.pop().map_or(Reply::Null, Reply::Integer),
         }
     }
 }

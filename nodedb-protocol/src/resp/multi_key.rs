@@ -30,6 +30,7 @@ pub static COMMANDS: &[MultiKeyCommand] = &[
     ("geosearch", -7, false, |c, w| steps(geo::search(c, w))),
     ("geosearchstore", -8, true, |c, w| steps(geo::search(c, w))),
     ("lmove", 5, true, |c, w| move_element(c, w).boxed_local()),
+    ("memory", -2, false, |c, w| steps(generic::memory(c, w))),
     ("move", 3, true, |c, w| steps(copy::move_key(c, w))),
     ("msetnx", -3, true, |c, w| set_all_new(c, w).boxed_local()),
     ("object", -2, false, |c, w| steps(generic::object(c, w))),

@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 use nodedb_control::node::activity::now_us;
+use nodedb_types::limits::KEY_BYTES_MAX;
 use nodedb_types::{Failure, Result};
 
 use super::Client;
@@ -102,10 +103,12 @@ impl Client {
 
     /// Wakes the clients that are blocked on `keys`. Inside a transaction that happens after the commit.
     pub fn signal_keys<'a>(&mut self, database: usize, keys: impl IntoIterator<Item = &'a Bytes>) {
+        // A longer key cannot exist.
+        let keys = keys.into_iter().filter(|key| key.len() <= KEY_BYTES_MAX);
         match self.is_in_transaction() {
             true => self
                 .unsignalled
-                .extend(keys.into_iter().map(|key| (database, detached(key)))),
+                .extend(keys.map(|key| (database, detached(key)))),
             false => Shared::of(&self.worker.node).waiters.signal(database, keys),
         }
     }
