@@ -3,10 +3,10 @@
 
     redis_commands.py --ndb PATH [--commands 20000] [--seed 1] [--redis redis-server] [--cores 2]
 
-Both get the same commands, some alone, some in pipelines, some between MULTI and EXEC, over RESP2 or RESP3. Answers
-without an order are sorted, and times may differ a little. Scripts with subscribers and blocked clients follow.
-Prints each difference with the last commands on the same
-keys, and ends with status 1 when there was one. The last line says "commands: N passed N failed".
+Both get the same commands, some alone, some in pipelines, some between MULTI and EXEC or in a script, over RESP2 or RESP3. Answers
+without an order are sorted, and times may differ a little. Stories with subscribers and blocked clients follow, and a
+comparison of the two tables of commands. Prints each difference with the last commands on the same keys,
+and ends with status 1 when there was one. The last line says "commands: N passed N failed".
 """
 
 import argparse
@@ -23,6 +23,16 @@ from server import Redis, Server
 
 UNORDERED = {"SMEMBERS", "SINTER", "SUNION", "SDIFF", "HKEYS", "HVALS", "KEYS"}
 SHOWN = 12
+# Fields of XINFO that are times, or that describe how Redis stores a stream.
+UNCOMPARED = {b"idle", b"seen-time", b"radix-tree-keys", b"radix-tree-nodes"}
+# The commands of Redis that are left out. They administer Redis, or use its own formats.
+LEFT_OUT = set(
+    """asking bgrewriteaof bgsave debug dump failover fcall fcall_ro function latency lcs lolwut migrate module
+    monitor pfdebug pfselftest psync replconf replicaof restore restore-asking save shutdown slaveof slowlog swapdb
+    sync""".split()
+)
+# Runs its arguments as a command, in the protocol of its first argument.
+RELAY = "redis.setresp(tonumber(ARGV[1])) return redis.pcall(unpack(ARGV, 2))"
 
 
 class Error(str):
@@ -63,9 +73,11 @@ class Connection:
             return int(rest)
         if kind == b",":
             return float(rest)
+        if kind in b"#(":
+            return kind + rest
         if kind == b"_":
             return None
-        if kind == b"$":
+        if kind in b"$=":
             if rest == b"-1":
                 return None
             return self.file.read(int(rest) + 2)[:-2]
@@ -236,6 +248,12 @@ class Commands:
                 lambda: ["LTRIM", k, r.choice([0, 0, 1, -5]), r.choice([-1, -1, 3, 5, -2])],
                 lambda: ["LSET", k, number(), value()],
                 lambda: ["LREM", k, r.choice([0, 1, -1, 2]), member()],
+                lambda: [
+                    "LPOS",
+                    k,
+                    member(),
+                    *(w for o in ("RANK", "COUNT", "MAXLEN") for w in self.maybe(o, number())),
+                ],
                 lambda: ["LINSERT", k, r.choice(["BEFORE", "AFTER", "x"]), member(), value()],
             ]
         )()
@@ -343,6 +361,103 @@ class Commands:
             ]
         )()
 
+    def on_groups(self, r, of, value, member, number, score):
+        k, entry = of("x"), self.entry_id
+        group, consumer = r.choice(["g", "g", "g", "h" * 300]), lambda: r.choice(["a", "b", "", "c" * 300])
+        start, read = r.choice(["$", 0, 0, entry()]), self.maybe("ENTRIESREAD", r.choice([0, 2, -1, -2]))
+        keys = list(dict.fromkeys(self.several(lambda: of("x"), 2)))
+        # Every entry is idle for less than an hour, unless XCLAIM has said otherwise.
+        idle, count = r.choice([0, 0, 0, 3600000, "x"]), self.maybe("COUNT", r.choice([0, 1, 2, 5]))
+        claim = r.choice([[], [], ["JUSTID"], ["FORCE"], ["IDLE", 7200000], ["RETRYCOUNT", 7], ["LASTID", entry()]])
+        deliver = lambda: [
+            *["XREADGROUP", "GROUP", group, consumer(), *count, *self.maybe("NOACK"), *self.maybe("BLOCK", 1)],
+            *["STREAMS", *keys, *(r.choice([">"] * 6 + [0, 0, entry("$")]) for _ in keys)],
+        ]
+        create = lambda: ["XGROUP", "CREATE", k, group, start, *self.maybe("MKSTREAM"), *read]
+        return r.choice(
+            [
+                *[create, deliver, lambda: ["XADD", k, f"{self.clock}-*", member(), value()]] * 3,
+                lambda: ["XGROUP", *r.choice([["SETID", k, group, start, *read], ["DESTROY", k, group], ["NO", k]])],
+                lambda: ["XGROUP", r.choice(["CREATECONSUMER", "DELCONSUMER"]), k, group, consumer()],
+                lambda: ["XACK", k, group, *self.several(entry)],
+                lambda: ["XPENDING", k, group],
+                lambda: [
+                    *["XPENDING", k, group, *self.maybe("IDLE", idle)],
+                    *[entry("-", "-"), entry("+", "+"), number(), *self.maybe(consumer())],
+                ],
+                lambda: ["XCLAIM", k, group, consumer(), idle, *self.several(entry), *claim],
+                lambda: ["XAUTOCLAIM", k, group, consumer(), idle, entry("-", "(0"), *count, *self.maybe("JUSTID")],
+                lambda: ["XINFO", *r.choice([["GROUPS", k], ["CONSUMERS", k, group]])],
+                lambda: ["XINFO", "STREAM", k, *self.maybe("FULL", *count)],
+                lambda: ["XSETID", k, entry(), *self.maybe("ENTRIESADDED", 500), *self.maybe("MAXDELETEDID", entry())],
+            ]
+        )()
+
+    def on_unions(self, r, of, value, member, number, score):
+        keys = self.several(lambda: of(r.choice("zzt")))
+        name = r.choice(["ZUNION", "ZINTER", "ZDIFF"])
+        options = [
+            *self.maybe("WEIGHTS", *(r.choice([1, 2, -1, 0.5]) for _ in keys)),
+            *self.maybe("AGGREGATE", r.choice(["SUM", "MIN", "MAX", "x"])),
+        ]
+        limit = self.maybe("LIMIT", number())
+        order = [*self.maybe("DESC"), *self.maybe("LIMIT", number(), number()), *self.maybe("GET", "#", "GET", "s*")]
+        return r.choice(
+            [
+                lambda: [name, len(keys), *keys, *options, *self.maybe("WITHSCORES")],
+                lambda: [name + "STORE", of("z"), len(keys), *keys, *options],
+                lambda: [r.choice(["ZINTERCARD", "SINTERCARD"]), len(keys), *keys, *limit],
+                lambda: ["ZRANGESTORE", of("z"), of("z"), *r.choice([[0, number()], [score(), score(), "BYSCORE"]])],
+                lambda: [r.choice(["SINTER", "SUNION", "SDIFF"]), *self.several(lambda: of("t"))],
+                lambda: ["RPUSH", "numbers", *self.several(lambda: r.choice([0, 1, 2, 1.5, -7]))],
+                lambda: [r.choice(["SORT", "SORT_RO"]), r.choice(["numbers", "numbers", of("l")]), *order],
+                lambda: ["SORT", "numbers", "BY", r.choice(["s*", "h*->a", "nosort"]), *order, "STORE", of("l")],
+                lambda: ["MOVE", self.key(), r.choice([0, 1, 1, 99])],
+                lambda: ["COPY", self.key(), "copy", "DB", 1, *self.maybe("REPLACE")],
+            ]
+        )()
+
+    def on_bits(self, r, of, value, member, number, score):
+        k, sketch = of("s"), lambda: "p" + str(r.randrange(3))
+        ends = r.choice([[], [number()], [number(), number()], [number(), number(), r.choice(["BIT", "BYTE", "x"])]])
+        field = lambda: [r.choice(["u1", "u4", "i5", "i16", "u63", "i64", "u64"]), r.choice([0, 3, 13, "#2", -1])]
+        change = lambda: [r.choice(["SET", "INCRBY"]), *field(), r.choice([1, -1, 9, 300, -300, 2**63 - 1])]
+        overflow = self.maybe("OVERFLOW", r.choice(["WRAP", "SAT", "FAIL"]))
+        return r.choice(
+            [
+                lambda: ["BITCOUNT", k, *ends],
+                lambda: ["BITPOS", k, r.choice([0, 1, 1, 0, 2]), *ends],
+                lambda: ["BITOP", r.choice(["AND", "OR", "XOR", "NOT"]), k, *self.several(lambda: of("s"))],
+                lambda: ["BITFIELD", k, *overflow, *change(), *self.maybe(*change()), "GET", *field()],
+                lambda: ["BITFIELD_RO", k, *r.choice([["GET", *field()], change()])],
+                lambda: ["PFADD", sketch(), *(r.randrange(10**6) for _ in range(r.choice([0, 1, 5, 5, 5, 400])))],
+                lambda: ["PFCOUNT", *self.several(sketch), *self.maybe(of("h"))],
+                lambda: r.choice([["PFMERGE", *self.several(sketch)], ["DEL", sketch()]]),
+            ]
+        )()
+
+    def on_places(self, r, of, value, member, number, score):
+        k, name = "g" + str(r.randrange(2)), lambda: r.randrange(30)
+        spread = r.choice([0.01, 1, 8])
+        # Some places lie on both sides of the date line.
+        point = lambda: [round((r.choice([13, 180]) + r.gauss(0, spread) + 180) % 360 - 180, 5), r.gauss(52, spread)]
+        size, unit = lambda: r.choice([1, 50, 300, 2000, -1]), r.choice(["km", "km", "mi", "m", "ft", "x"])
+        centre = r.choice([["FROMMEMBER", name()], ["FROMLONLAT", *point()]])
+        shape = r.choice([["BYRADIUS", size(), unit], ["BYBOX", size(), size(), unit]])
+        options = [r.choice(["ASC", "DESC"]), *self.maybe("COUNT", number())]
+        shown = [word for word in ("WITHDIST", "WITHHASH", "WITHCOORD") if r.random() < 0.3]
+        return r.choice(
+            [
+                *[lambda: ["GEOADD", k, *self.maybe(r.choice(["NX", "XX", "CH"])), *point(), name()]] * 3,
+                lambda: [r.choice(["GEOPOS", "GEOHASH"]), k, *self.several(name)],
+                lambda: ["GEODIST", k, name(), name(), *self.maybe(unit)],
+                lambda: ["GEOSEARCH", k, *shape, *centre, *options, *shown],
+                lambda: ["GEOSEARCHSTORE", "found", k, *shape, *centre, *options],
+                lambda: ["GEORADIUS", k, *point(), size(), unit, *options, *shown],
+                lambda: ["GEORADIUSBYMEMBER_RO", k, name(), 300, "km", *options, *shown],
+            ]
+        )()
+
     def on_names(self, r, of, value, member, number, score):
         # Ranges of names are defined where all scores are the same. No other command writes these keys.
         k = "n" + str(r.randrange(2))
@@ -362,11 +477,28 @@ class Commands:
 # ---- comparison ---------------------------------------------------------------------------------
 
 
+def relayed(command):
+    """The command that a script runs for `command`, or `command` itself."""
+    return command[4:] if command[:2] == ["EVAL", RELAY] else command
+
+
+def without_times(answer):
+    """The answer of XINFO without what differs from run to run."""
+    if not isinstance(answer, list):
+        return 0 if isinstance(answer, int) and answer > 10**12 else answer
+    is_kept = lambda before: not isinstance(before, bytes) or before not in UNCOMPARED
+    return [without_times(item) if is_kept(before) else 0 for before, item in zip([None, *answer], answer)]
+
+
 def comparable(command, answer):
     """The answer, without an order where it has none."""
     name = str(command[0]).upper()
     if name in UNORDERED and isinstance(answer, list):
         return sorted(answer, key=repr)
+    if name == "XINFO":
+        return without_times(answer)
+    if name == "XPENDING" and len(command) > 3 and isinstance(answer, list):
+        return [[entry, owner, idle >= 3600000, count] for entry, owner, idle, count in answer]
     if name == "HGETALL" and isinstance(answer, list) and answer and not isinstance(answer[0], list):
         return sorted(zip(answer[::2], answer[1::2]), key=repr)
     return answer
@@ -413,6 +545,22 @@ def servers(arguments):
         own.stop()
 
 
+def long_commands(commands):
+    r = commands.random
+    rank, score = lambda: r.randrange(-1100, 1100), lambda: r.randrange(5)
+    start = rank()
+    return [
+        [r.choice(["ZRANGE", "ZREVRANGE"]), "long", start, start + r.randrange(5)],
+        ["ZRANGE", "long", score(), score(), "BYSCORE", *commands.maybe("REV"), "LIMIT", r.randrange(200), 3],
+        [r.choice(["ZPOPMIN", "ZPOPMAX"]), "long", r.randrange(4)],
+        ["SORT", "long", "BY", "nosort", "STORE", "long"],
+        ["LPOS", "long", r.randrange(0, 1100, 2), "RANK", r.choice([1, -1]), *commands.maybe("MAXLEN", 700)],
+        *(["LINSERT", "long", r.choice(["BEFORE", "AFTER"]), r.randrange(0, 1100, 2), "new"] for _ in range(2)),
+        ["LREM", "long", r.choice([0, 1, -1]), "new"],
+        ["LRANGE", "long", 0, -1],
+    ]
+
+
 def drawn(commands):
     """Commands that are sent together."""
     choice = commands.random.random()
@@ -420,27 +568,35 @@ def drawn(commands):
         # A stream that is too long for a key operation.
         key = commands.of("x")
         return [["XADD", key, f"{commands.clock}-*", "n", n] for n in range(70)]
+    if choice < 0.006:
+        # A sorted set and a list that are too long for a key operation. Some members share a long beginning.
+        members = [word for n in range(1100) for word in (n % 5, f"{'y' * 300 * (n % 2)}{n}")]
+        return [["ZADD", "long", *members], *long_commands(commands), ["DEL", "long"]]
+    if choice < 0.1:
+        return [["EVAL", RELAY, 0, commands.random.choice([2, 3]), *commands.draw()]]
     if choice < 0.75:
         return [commands.draw()]
     if choice < 0.9:
         return [commands.draw() for _ in range(commands.random.randint(2, 8))]
     inner = [commands.draw() for _ in range(commands.random.randint(0, 5))]
+    inner += commands.maybe(["EVAL", RELAY, 0, 2, *commands.draw()])
     watch = [["WATCH", commands.key()]] if choice < 0.93 else []
     return [*watch, ["MULTI"], *inner, [commands.random.choice(["EXEC", "EXEC", "EXEC", "DISCARD"])]]
 
 
 def messages(port, version, seed, steps):
-    """What a publisher and three subscribers receive in a random script."""
+    """What a publisher and three subscribers receive in a random story."""
     r, seen = random.Random(seed), []
     publisher, *subscribers = (Connection(port, version) for _ in range(4))
     channel, pattern = lambda: r.choice(["a", "ab", "b", b"\0\r\n"]), lambda: r.choice(["*", "a*", "?", "[ab]", "a"])
-    publish = lambda: ["PUBLISH", channel(), r.randrange(1000)]
+    publish = lambda: [r.choice(["PUBLISH", "PUBLISH", "SPUBLISH"]), channel(), r.randrange(1000)]
     for step in range(steps):
         seen.append(
             publisher.ask(
                 r.choice(
                     [
                         [publish()],
+                        [["EVAL", RELAY, 0, 2, *publish()], ["PUBSUB", "SHARDNUMSUB", channel()]],
                         [["MULTI"], publish(), ["SET", "published", 1], publish(), [r.choice(["EXEC", "DISCARD"])]],
                         [["PUBSUB", "NUMSUB", channel(), channel()], ["PUBSUB", "NUMPAT"]],
                     ]
@@ -453,6 +609,7 @@ def messages(port, version, seed, steps):
             [
                 ["SUBSCRIBE", channel(), channel()],
                 ["PSUBSCRIBE", pattern()],
+                [r.choice(["SSUBSCRIBE", "SUNSUBSCRIBE"]), channel()],
                 ["UNSUBSCRIBE", channel()],
                 ["PUNSUBSCRIBE", pattern()],
                 ["PING"],
@@ -492,6 +649,7 @@ def waits(port, version):
     clients = [blocked(["BLPOP", "v", "w", 0], ["ECHO", n]) for n in range(3)]
     writer.ask([["RPUSH", "w", "a", "b", "c", "d"]])
     seen += [[client.read(), client.read()] for client in clients] + writer.ask([["LRANGE", "w", 0, -1], ["DEL", "w"]])
+    read_group = ["XREADGROUP", "GROUP", "g", "c", "BLOCK", 0, "STREAMS", "v", ">"]
     for waiting, writes in [
         ([["BLMOVE", "v", "w", "LEFT", "LEFT", 0], ["BRPOP", "w", 0]], [["LPUSH", "v", "moved"]]),
         (
@@ -504,7 +662,17 @@ def waits(port, version):
         ),
         ([["BLPOP", "v", 0]], [["RPUSH", "w", 1], ["RENAME", "w", "v"]]),
         ([["XREAD", "BLOCK", 0, "STREAMS", "w", "v", "$", "$"]] * 2, [["XADD", "v", "5-1", "a", 1]]),
-        ([["XREAD", "BLOCK", 0, "STREAMS", "v", "$"]], [["XADD", "v", "6-1", "a", 2]]),
+        (
+            [["XREAD", "BLOCK", 0, "STREAMS", "v", "$"]],
+            [["XADD", "v", "6-1", "a", 2], ["XGROUP", "CREATE", "v", "g", "$"]],
+        ),
+        ([read_group], [["XADD", "v", "7-1", "a", 3]]),
+        ([read_group], [["EVAL", RELAY, 0, 2, "XADD", "v", "8-1", "a", 4]]),
+        ([read_group], [["XGROUP", "DESTROY", "v", "g"]]),
+        ([], [["XGROUP", "CREATE", "v", "g", "$"]]),
+        ([read_group], [["DEL", "v", "w"]]),
+        ([["BLPOP", "v", 0]], [["MULTI"], ["EVAL", RELAY, 0, 2, "RPUSH", "v", 1], ["EXEC"]]),
+        ([["BZPOPMIN", "v", 0]], [["ZADD", "w", 1, "a"], ["ZUNIONSTORE", "v", 1, "w"]]),
     ]:
         clients = [blocked(command) for command in waiting]
         writer.ask(writes)
@@ -513,9 +681,20 @@ def waits(port, version):
     return seen
 
 
+def definitions(port):
+    """For each command that is not left out: its number of words, whether it writes, and where its keys are."""
+    [table] = Connection(port, 2).ask([["COMMAND"]])
+    shown = {row[0].decode(): (row[1], "write" in row[2], row[3:6]) for row in table}
+    # Redis gives these the keys of their subcommands, or calls their channels keys.
+    for name in ("memory", "object", "xgroup", "xinfo", "spublish", "ssubscribe", "sunsubscribe"):
+        shown[name] = shown[name][0]
+    return {name: shown[name] for name in shown if name not in LEFT_OUT}
+
+
 def between_clients(ports, seed, steps):
-    """Compares publishing and blocking. Returns the numbers of comparisons and of differences."""
-    pairs = []
+    """Compares the tables of commands, publishing and blocking. Returns the numbers of comparisons and of differences."""
+    own, other = map(definitions, ports)
+    pairs = [((name, own.get(name)), (name, other.get(name))) for name in sorted(own | other)]
     for version in (2, 3):
         pairs += zip(*(messages(port, version, seed + version, steps) + waits(port, version) for port in ports))
     different = [pair for pair in pairs if pair[0] != pair[1]]
@@ -556,6 +735,7 @@ def main():
                 if command[0] == "EXEC" and isinstance(a, list) and isinstance(b, list) and len(a) == len(b):
                     pairs = list(zip(queued, a, b))
                 for command, a, b in pairs:
+                    command = relayed(command)
                     if is_rounded(command, a, b):
                         for client in clients[version]:
                             client.ask([["DEL", command[1]]])
@@ -566,7 +746,7 @@ def main():
                         before = [past for past in history if words & {str(word) for word in past[1:2]}]
                         for past in before[-SHOWN:]:
                             print("    before:", past)
-                history.append(command)
+                history.append(relayed(command))
         more, more_different = between_clients(ports, arguments.seed, arguments.commands // 200)
         compared, different = compared + more, different + more_different
     print(f"commands: {compared - different} passed {different} failed")
