@@ -193,13 +193,19 @@ pub async fn memory(client: &mut Client, words: &[Bytes]) -> Answer {
     check_subcommand(words, &[("usage", -3)]).map_err(Halt::Error)?;
     let (key, samples) = match &words[3..] {
         [] => (&words[2], 5),
-        [word, count] if is(word, "samples") && integer(count)? >= 0 => (&words[2], integer(count)?),
+        [word, count] if is(word, "samples") && integer(count)? >= 0 => {
+            (&words[2], integer(count)?)
+        }
         _ => return syntax(),
     };
     let Some(entry) = client.entry(key).await?.map_err(Halt::Error)? else {
         return Ok(Reply::Null);
     };
-    let samples = if samples == 0 { entry.length } else { samples.min(entry.length) };
+    let samples = if samples == 0 {
+        entry.length
+    } else {
+        samples.min(entry.length)
+    };
     let number = |n: i64| Bytes::from(n.to_string());
     let sampled: usize = match entry.kind {
         Kind::String => {
@@ -211,7 +217,10 @@ pub async fn memory(client: &mut Client, words: &[Bytes]) -> Answer {
             first.iter().map(Bytes::len).sum()
         }
         Kind::Stream => {
-            let range = ["-", "+", "count"].map(Bytes::from).into_iter().chain([number(samples)]);
+            let range = ["-", "+", "count"]
+                .map(Bytes::from)
+                .into_iter()
+                .chain([number(samples)]);
             let first = ask_all(client, "xrange", key, range).await?;
             first.iter().map(Bytes::len).sum()
         }
@@ -231,5 +240,7 @@ pub async fn memory(client: &mut Client, words: &[Bytes]) -> Answer {
         }
     };
     let rows = (entry.length + 1) * (ROW_BYTES + key.len() as i64);
-    Ok(Reply::Integer(rows + sampled as i64 / samples.max(1) * entry.length.max(1)))
+    Ok(Reply::Integer(
+        rows + sampled as i64 / samples.max(1) * entry.length.max(1),
+    ))
 }

@@ -186,7 +186,9 @@ async fn find(
     while let Some(places) = search.window(length, examined, (8 + examined).min(ITEMS_MAX as i64)) {
         examined += places.end - places.start;
         let ends = [places.start, places.end - 1].map(|at| Bytes::from(at.to_string()));
-        let part = client.alone([["lrange".into(), key.clone()], ends].concat()).await?;
+        let part = client
+            .alone([["lrange".into(), key.clone()], ends].concat())
+            .await?;
         let values = Answer::read(part).texts().unwrap_or_default();
         search.examine(places.start, &values, element);
     }
@@ -200,7 +202,12 @@ async fn elements(client: &mut Client, key: &Bytes, places: &Range<i64>) -> Resu
 }
 
 /// Removes the elements at `places`. The elements between them and the nearer end of the list close the gaps.
-async fn remove(client: &mut Client, key: &Bytes, length: i64, mut places: Vec<i64>) -> Result<Reply> {
+async fn remove(
+    client: &mut Client,
+    key: &Bytes,
+    length: i64,
+    mut places: Vec<i64>,
+) -> Result<Reply> {
     places.sort_unstable();
     let (Some(&first), Some(&last)) = (places.first(), places.last()) else {
         return Ok(Reply::Integer(0));
@@ -211,20 +218,30 @@ async fn remove(client: &mut Client, key: &Bytes, length: i64, mut places: Vec<i
         false => (first..length, first, RIGHT),
     };
     let values = elements(client, key, &moved).await?;
-    let kept = moved.zip(values).filter(|(at, _)| places.binary_search(at).is_err());
+    let kept = moved
+        .zip(values)
+        .filter(|(at, _)| places.binary_search(at).is_err());
     overwrite(client, key, start, kept.map(|(_, value)| value).collect()).await?;
     discard(client, &end, key, count).await?;
     Ok(Reply::Integer(count))
 }
 
 /// Inserts an element before the place `at`. The elements between it and the nearer end of the list make room.
-async fn insert(client: &mut Client, key: &Bytes, length: i64, at: i64, element: &Bytes) -> Result<Reply> {
+async fn insert(
+    client: &mut Client,
+    key: &Bytes,
+    length: i64,
+    at: i64,
+    element: &Bytes,
+) -> Result<Reply> {
     let is_left = at < length - at;
     let moved = if is_left { 0..at } else { at..length };
     let mut values = elements(client, key, &moved).await?;
     values.insert(if is_left { values.len() } else { 0 }, element.clone());
     let push = Bytes::from(if is_left { "lpush" } else { "rpush" });
-    client.all(vec![vec![push, key.clone(), Bytes::new()]]).await?;
+    client
+        .all(vec![vec![push, key.clone(), Bytes::new()]])
+        .await?;
     overwrite(client, key, moved.start, values).await?;
     Ok(Reply::Integer(length + 1))
 }
@@ -271,10 +288,13 @@ async fn discard(client: &mut Client, name: &Bytes, key: &Bytes, count: i64) -> 
 
 /// Replaces the elements from the place `start` on with `values`.
 async fn overwrite(client: &mut Client, key: &Bytes, start: i64, values: Vec<Bytes>) -> Result<()> {
-    let set = |(at, value): (i64, Bytes)| vec!["lset".into(), key.clone(), at.to_string().into(), value];
+    let set =
+        |(at, value): (i64, Bytes)| vec!["lset".into(), key.clone(), at.to_string().into(), value];
     let mut commands = (start..).zip(values).map(set).peekable();
     while commands.peek().is_some() {
-        client.all(commands.by_ref().take(ITEMS_MAX).collect()).await?;
+        client
+            .all(commands.by_ref().take(ITEMS_MAX).collect())
+            .await?;
     }
     Ok(())
 }

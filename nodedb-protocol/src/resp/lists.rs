@@ -312,7 +312,11 @@ impl Search {
         Search {
             is_backward: count < 0,
             skipped: 0,
-            count: Some(if count == 0 { usize::MAX } else { count.unsigned_abs() as usize }),
+            count: Some(if count == 0 {
+                usize::MAX
+            } else {
+                count.unsigned_abs() as usize
+            }),
             examined_max: i64::MAX,
             found: Vec::new(),
         }
@@ -375,11 +379,7 @@ impl Search {
         }
         let skipped = self.skipped.min(places.len() as u64);
         self.skipped -= skipped;
-        self.found.extend(
-            places
-                .into_iter()
-                .skip(skipped as usize),
-        );
+        self.found.extend(places.into_iter().skip(skipped as usize));
         self.found.truncate(self.count.unwrap_or(1));
     }
 
