@@ -50,7 +50,13 @@ impl Snapshot {
 
     /// Resolves a type name in a declaration. Returns the data type, and also the domain if the name refers to one.
     pub fn declared(&self, written: &ast::DataType) -> Result<Declared> {
-        declared(written, &mut |name| self.named_type(&self.type_name(name)?))
+        declared(written, &mut |name| {
+            // Users cannot create types there, so such a name is that of a built-in type.
+            match nodedb_expr::name::schema_and_name(name)?.0.as_deref() {
+                Some(nodedb_expr::name::PG_CATALOG) => Ok(None),
+                _ => self.named_type(&self.type_name(name)?),
+            }
+        })
     }
 
     pub fn named_type(&self, name: &RelationName) -> Result<Option<Declared>> {
