@@ -388,7 +388,7 @@ impl Binder<'_> {
 
         self.levels.current.into = into;
         let mut sets = Vec::new();
-        let (mut items, declared) =
+        let (mut items, mut declared) =
             self.with_sets(&mut sets, |binder| binder.declared_list(&select.projection))?;
         let grouped = self.with_sets(&mut sets, |binder| {
             binder.group_by(&select.group_by, &mut items)
@@ -460,7 +460,9 @@ impl Binder<'_> {
             limits: tail.limits,
         };
         if has_row_keys(select) && shape.is_plain && windows.is_empty() {
-            items.extend(super::cursor::row_keys(&self.levels, &rel));
+            let hidden = super::cursor::row_keys(&self.levels, &rel);
+            declared.extend(hidden.iter().map(|(_, e)| self.declared_value(e)));
+            items.extend(hidden);
         }
         rel = search::bind(self, rel, &mut windows, &mut keys, &shape)?;
         if !windows.is_empty() {

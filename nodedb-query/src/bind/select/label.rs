@@ -60,16 +60,24 @@ fn strong_name(e: &ast::Expr) -> Option<String> {
             ..
         } => "overlaps".to_owned(),
         E::Array(_) => "array".to_owned(),
-        E::Subquery(query) => match &*query.body {
-            ast::SetExpr::Select(select) => match select.projection.first()? {
-                ast::SelectItem::UnnamedExpr(e) => return Some(output_name(e)),
-                ast::SelectItem::ExprWithAlias { alias, .. } => fold_case(alias),
-                _ => return None,
-            },
-            _ => return None,
-        },
+        E::Subquery(query) => return first_name(&query.body),
         _ => return None,
     })
+}
+
+/// Returns the name of the first column of a query.
+fn first_name(body: &ast::SetExpr) -> Option<String> {
+    match body {
+        ast::SetExpr::Select(select) => match select.projection.first()? {
+            ast::SelectItem::UnnamedExpr(e) => Some(output_name(e)),
+            ast::SelectItem::ExprWithAlias { alias, .. } => Some(fold_case(alias)),
+            _ => None,
+        },
+        ast::SetExpr::Query(query) => first_name(&query.body),
+        ast::SetExpr::SetOperation { left, .. } => first_name(left),
+        ast::SetExpr::Values(_) => Some("column1".to_owned()),
+        _ => None,
+    }
 }
 
 fn type_label(declared: &ast::DataType) -> String {
