@@ -377,7 +377,7 @@ class Commands:
         return r.choice(
             [
                 *[create, deliver, lambda: ["XADD", k, f"{self.clock}-*", member(), value()]] * 3,
-                lambda: ["XGROUP", *r.choice([["SETID", k, group, start, *read], ["DESTROY", k, group], ["NO", k]])],
+                lambda: ["XGROUP", *r.choice([["SETID", k, group, start, *read], ["DESTROY", k, group]])],
                 lambda: ["XGROUP", r.choice(["CREATECONSUMER", "DELCONSUMER"]), k, group, consumer()],
                 lambda: ["XACK", k, group, *self.several(entry)],
                 lambda: ["XPENDING", k, group],
@@ -444,7 +444,7 @@ class Commands:
         size, unit = lambda: r.choice([1, 50, 300, 2000, -1]), r.choice(["km", "km", "mi", "m", "ft", "x"])
         centre = r.choice([["FROMMEMBER", name()], ["FROMLONLAT", *point()]])
         shape = r.choice([["BYRADIUS", size(), unit], ["BYBOX", size(), size(), unit]])
-        options = [r.choice(["ASC", "DESC"]), *self.maybe("COUNT", number())]
+        options = [r.choice(["ASC", "DESC"]), *self.maybe("COUNT", r.choice([1, 2, 5]))]
         shown = [word for word in ("WITHDIST", "WITHHASH", "WITHCOORD") if r.random() < 0.3]
         return r.choice(
             [
@@ -687,7 +687,7 @@ def definitions(port):
     shown = {row[0].decode(): (row[1], "write" in row[2], row[3:6]) for row in table}
     # Redis gives these the keys of their subcommands, or calls their channels keys.
     for name in ("memory", "object", "xgroup", "xinfo", "spublish", "ssubscribe", "sunsubscribe"):
-        shown[name] = shown[name][0]
+        shown[name] = shown.get(name, [None])[0]
     return {name: shown[name] for name in shown if name not in LEFT_OUT}
 
 

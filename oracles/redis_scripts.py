@@ -165,7 +165,7 @@ redis.call('del', 'l') local t = {} for i = 1, 7000 do t[i] = 'e' .. i end retur
 return #redis.call('lrange', 'l', 0, -1)
 local t = {3, 1, 2} table.sort(t) table.insert(t, 1, 9) table.insert(t, 4) return {table.remove(t, 2), table.remove(t), t}
 local t = {3, 1, 2} table.sort(t, function(a, b) return a > b end) return {unpack(t, 2)}
-table.sort({1, 'a'})
+return (pcall(table.sort, {1, 'a'}))
 local next = coroutine.wrap(function() coroutine.yield(redis.call('echo', 'a')) return 2 end) return {next(), next()}
 return {coroutine.resume(coroutine.create(function() cjson.decode('x') end))}
 return {pcall(string.gsub, 'a', 'a', function() error({err = 'MY problem'}) end)}

@@ -14,7 +14,7 @@ use super::{blocking, multi_key, pubsub};
 pub enum Effect {
     Reads,
     Writes,
-    /// It pops an element, and may wait for one.
+    /// It pops an element, and may wait for one. As in Redis 7.0, a script may not run it.
     Waits,
     Publishes,
     /// It uses no keys, and a script may run it.
@@ -100,12 +100,12 @@ fn others() -> impl Iterator<Item = Definition> {
     let several = multi_key::COMMANDS.iter();
     let several =
         several.map(|(name, arity, writes, _)| (*name, *arity, effect_of(*writes), [1; 3]));
-    let waiting = blocking::COMMANDS
-        .iter()
-        .map(|&(name, arity)| match name.starts_with('b') {
+    let waiting = blocking::COMMANDS.iter().map(|&(name, arity)| {
+        match name.starts_with('b') && !name.ends_with("mpop") {
             true => (name, arity, Effect::Waits, [1, -2, 1]),
             false => (name, arity, effect_of(name != "xread"), NO_KEYS),
-        });
+        }
+    });
     let channels = pubsub::COMMANDS.iter().map(|&(name, arity)| match name {
         "publish" | "spublish" => (name, arity, Effect::Publishes, NO_KEYS),
         "pubsub" => (name, arity, Effect::Informs, NO_KEYS),

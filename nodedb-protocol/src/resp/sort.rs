@@ -102,6 +102,13 @@ async fn sorted(
             Some(pattern) => look_up(client, pattern, &element).await?,
             None => Some(element.clone()),
         };
+        // Redis reads a number up to the first zero byte.
+        let number = |text: Bytes| text.slice(..memchr::memchr(0, &text).unwrap_or(text.len()));
+        let text = if options.is_alphabetic {
+            text
+        } else {
+            text.map(number)
+        };
         weighted.push(match text {
             _ if options.is_alphabetic => (0.0, text, element),
             Some(text) if !text.is_empty() => match float(text.trim_ascii_start()) {

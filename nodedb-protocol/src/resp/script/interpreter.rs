@@ -81,6 +81,8 @@ pub fn ask(vm: Vm<'_>, event: Event) -> Result<Vec<u8>> {
 
 /// Runs a script, and sends its outcome to the connection. `seed` starts `math.random`. `version` is the client's protocol.
 pub fn run(invocation: Arc<Invocation>, host: Host, meter: Meter, seed: u64, version: Version) {
+    // A script waits for each of its commands while it holds locks. A short time slice lets it continue sooner.
+    nodedb_bridge::schedule::prompt();
     let state = Rc::new(State {
         meter,
         host,

@@ -347,6 +347,7 @@ fn refusal(words: &[Bytes], is_read_only: bool) -> Option<String> {
             "ERR Write commands are not allowed from read-only scripts."
         }
         _ if name.starts_with("xread") && options.any(|word| is(word, "block")) => {
+            let name = String::from_utf8_lossy(&words[0]);
             return Some(format!(
                 "ERR {name} command is not allowed with BLOCK option from scripts"
             ));

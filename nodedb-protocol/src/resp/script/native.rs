@@ -210,7 +210,12 @@ impl Arguments<'_> {
 
     /// Creates the error for a wrong argument at position `at`, counted from 0.
     pub fn bad(&self, at: usize, why: &str) -> Error {
-        let (number, name) = (at + 1, self.name);
+        // In `text:find(…)` the text is not counted.
+        let is_method = self
+            .vm
+            .lua
+            .inspect_stack(0, |frame| frame.names().name_what == Some("method"));
+        let (number, name) = (at + usize::from(is_method != Some(true)), self.name);
         Error::runtime(format!("bad argument #{number} to '{name}' ({why})"))
     }
 
