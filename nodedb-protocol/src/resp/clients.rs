@@ -45,6 +45,8 @@ struct Details {
     /// The numbers of channels, patterns and shard channels.
     subscriptions: [usize; 3],
     is_blocked: bool,
+    /// The number of commands since `MULTI`.
+    queued: Option<usize>,
 }
 
 /// A connection's entry in [`Clients`]. Dropping it removes the entry.
@@ -102,6 +104,7 @@ pub fn show(client: &Client) {
     let subscriber = client.subscriber.as_ref();
     details.subscriptions = subscriber.map(|own| own.counts()).unwrap_or_default();
     details.is_blocked = client.blocked.is_some();
+    details.queued = client.queued.as_ref().map(Vec::len);
     (details.database, details.version) = (client.database, client.version);
 }
 
@@ -168,11 +171,14 @@ impl Listed {
             details.database,
             2 + u8::from(details.version == Version::Resp3),
         );
+        let queued = details.queued.map_or(-1, |count| count as i64);
         // A role's name can have any character.
         let user = user.replace(char::is_whitespace, "_");
+        // Buffers are not measured for each connection, but libraries expect their fields.
         format!(
             "id={id} addr={address} name={name} age={age} idle={idle} flags={flags} db={database} \
-             sub={channels} psub={patterns} ssub={shard_channels} user={user} resp={protocol} \
+             sub={channels} psub={patterns} ssub={shard_channels} multi={queued} qbuf=0 qbuf-free=0 \
+             argv-mem=0 obl=0 oll=0 omem=0 tot-mem=0 user={user} resp={protocol} \
              lib-name={library} lib-ver={release}\n"
         )
     }

@@ -43,7 +43,7 @@ pub struct Client {
     pub(super) version: Version,
     pub(super) listing: Listing,
     /// Commands since `MULTI`.
-    queued: Option<Vec<Vec<Bytes>>>,
+    pub(super) queued: Option<Vec<Vec<Bytes>>>,
     /// One of them was refused.
     has_refused: bool,
     watched: Vec<Watched>,

@@ -205,6 +205,8 @@ impl Definition {
             Reply::Set(flags.map(Reply::Status).collect()),
         ];
         parts.extend(self.fixed_keys().map(Reply::Integer));
+        // Categories of access control, tips, key specifications and subcommands, none of which are described here.
+        parts.extend(std::iter::repeat_n(Reply::Array(Vec::new()), 4));
         Reply::Array(parts)
     }
 }
