@@ -75,6 +75,8 @@ def proposed(draw):
 def statement(draw, table):
     change, condition, returned = draw.choice(CHANGES), draw.choice(CONDITIONS), draw.choice(RETURNED)
     returning = returned and f" RETURNING {returned}"
+    # PostgreSQL cannot return xmax from a partitioned table.
+    is_new = "true" if table == "parted" else "xmax = 0"
     source = f"(VALUES {proposed(draw)}) e (id, code, n, list)"
     arbiter = draw.choice(["id", "code"] if table in ("coded", "watched") else ["id"])
     action = f"SET {change} WHERE {condition}".replace(" e.", " excluded.").replace("(e.", "(excluded.")
@@ -82,7 +84,7 @@ def statement(draw, table):
         [
             f"INSERT INTO {table} AS t VALUES {proposed(draw)} ON CONFLICT ({arbiter}) DO UPDATE {action}{returning}",
             f"INSERT INTO {table} AS t SELECT * FROM {source} ON CONFLICT ({arbiter}) DO UPDATE {action} "
-            "RETURNING id, xmax = 0",
+            f"RETURNING id, {is_new}",
             f"UPDATE {table} t SET {change} FROM {source} WHERE t.id = e.id AND {condition}{returning}",
             f"DELETE FROM {table} t USING {source} WHERE t.id = e.id AND {condition}{returning}",
             f"MERGE INTO {table} t USING {source} ON t.id = e.id WHEN MATCHED AND {condition} THEN UPDATE SET {change} "
