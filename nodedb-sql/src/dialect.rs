@@ -204,6 +204,10 @@ impl Dialect for NodeDialect {
         {
             return Some(row);
         }
+        if is_qualified_keyword_call(parser) {
+            let name = parser.parse_object_name(false);
+            return Some(name.and_then(|name| parser.parse_function(name)));
+        }
         if let Some(operand) = subquery::operand(parser) {
             return Some(for_hook(operand));
         }
@@ -538,6 +542,15 @@ fn similar_substring(parser: &mut Parser) -> Option<Result<Expr, ParserError>> {
         })
     };
     Some(parse())
+}
+
+/// Whether a call such as `pg_catalog.floor(…)` follows. sqlparser would read the name as a keyword with its own syntax.
+fn is_qualified_keyword_call(parser: &Parser) -> bool {
+    let names = ["ceil", "floor", "substr", "substring"];
+    matches!(parser.ahead(0), Token::Word(_))
+        && is(parser.ahead(1), ".")
+        && names.iter().any(|name| is(parser.ahead(2), name))
+        && is(parser.ahead(3), "(")
 }
 
 /// `type 'text'` for a type that is no keyword of sqlparser.
