@@ -7,11 +7,11 @@ use std::sync::Arc;
 
 use nodedb_expr::coercion::casts_on_assignment;
 use nodedb_expr::expr::{ColumnId, Expr};
-use nodedb_expr::routine::{Callee, Form, Language};
+use nodedb_expr::routine::{Callee, Form, Language, Routine};
 use nodedb_sql::parse::Statement;
 use nodedb_sql::query::is_bare_select;
 use nodedb_types::name::{PUBLIC, SearchPath};
-use nodedb_types::{DataType, Result, Value};
+use nodedb_types::{DataType, Failure, Result, SqlState, Value};
 use sqlparser::ast::{self, SelectItem, SetExpr};
 
 use crate::bind::from::named;
@@ -44,8 +44,21 @@ pub(super) fn inlined(
     {
         return Ok(None);
     }
-    let Some(body) = body_expression(binder, callee) else {
-        return Ok(None);
+    let mut failure = None;
+    let Some(body) = body_expression(binder, callee, &mut failure) else {
+        let state = &binder.statement.routines;
+        // A schema change finds out by this error that it would break the rules of a table (C1).
+        return match failure.filter(|own| state.is_of_row && is_broken(routine, own)) {
+            Some(failure) if state.inlining.is_empty() => {
+                let what = format!(
+                    "a rule of a table that calls the invalid function {}",
+                    routine.name
+                );
+                Err(Failure::unsupported(what).with_detail(failure.message()))
+            }
+            Some(failure) => Err(failure),
+            None => Ok(None),
+        };
     };
     let mut body = body.transform(&mut |part| match part {
         Expr::Parameter(at, _) => binder.copy(&arguments[at]),
@@ -72,10 +85,27 @@ pub(super) fn inlined(
     Ok(Some(body))
 }
 
+/// Whether `failure` shows that a body names a type, a label or an attribute that does not exist. A body with a subquery
+/// is never inlined, and may name a table that changes later.
+fn is_broken(routine: &Routine, failure: &Failure) -> bool {
+    let is_missing = matches!(
+        failure.code(),
+        SqlState::UndefinedObject
+            | SqlState::UndefinedColumn
+            | SqlState::InvalidSchemaName
+            | SqlState::InvalidTextRepresentation
+    );
+    is_missing && routine.source.to_lowercase().matches("select").count() <= 1
+}
+
 /// The only expression of a body. Parameters and columns in it stand for the arguments at their positions.
 ///
-/// A body that does not bind gives `None` too: the call then reports the error, with its context.
-fn body_expression(binder: &mut Binder<'_>, callee: &Callee) -> Option<Expr> {
+/// A body that does not bind gives `None` too, and sets `failure`.
+fn body_expression(
+    binder: &mut Binder<'_>,
+    callee: &Callee,
+    failure: &mut Option<Failure>,
+) -> Option<Expr> {
     let routine = &callee.routine;
     let statements = routine.statements().ok()?;
     let written = match &statements[..] {
@@ -117,6 +147,7 @@ fn body_expression(binder: &mut Binder<'_>, callee: &Callee) -> Option<Expr> {
     });
     let body = inner.typed(written);
     binder.statement.expressions = inner.statement.expressions;
+    let body = body.map_err(|own| *failure = Some(own));
     let body = body.ok().filter(|body| {
         inner.statement.parameters.types.len() == types.len()
             && !body.has_subquery()

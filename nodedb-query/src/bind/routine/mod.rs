@@ -67,6 +67,8 @@ pub(super) struct RoutineState {
     /// If true, inlined function bodies look up names in the function's own schema and in `public`, not in the session's
     /// search path.
     pub ignores_session_path: bool,
+    /// The expression over a row is part of a client's statement, so its calls are looked up in the search path.
+    pub is_of_statement: bool,
     /// Each routine that was called, and whether the text that is being resolved names it.
     called: Vec<(CollectionId, bool)>,
 }
@@ -247,6 +249,7 @@ impl Binder<'_> {
         let is_resolved = is_internal || self.is_in_resolved_body();
         let schemas: Vec<&str> = match self.statement.routines.is_of_row
             && self.statement.routines.inlining.is_empty()
+            && !self.statement.routines.is_of_statement
         {
             _ if is_resolved => Vec::new(),
             true => vec![PUBLIC],

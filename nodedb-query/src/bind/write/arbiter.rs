@@ -129,7 +129,9 @@ fn over(binder: &mut Binder<'_>, relation: &NamedRelation, written: &ast::Expr) 
         relations: vec![own],
         merged: Vec::new(),
     });
+    binder.statement.routines.is_of_statement = true;
     let bound = binder.of_row(false, |b| b.defining(relation, |b| b.expr(written)));
+    binder.statement.routines.is_of_statement = false;
     binder.levels.scopes.pop();
     bound
 }
