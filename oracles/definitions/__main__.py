@@ -110,6 +110,8 @@ class Database:
             head, _, body = part.partition("\n")
             body = "\n".join(line for line in body.split("\n") if line not in ("", "--"))
             found[head] = found.get(head, "") + body
+        # In PostgreSQL this schema belongs to the role `pg_database_owner`, which pg_dump leaves out.
+        found.pop("public; Type: SCHEMA; Schema: -; Owner: owner", None)
         return found
 
 

@@ -19,7 +19,7 @@ ABSENT = re.compile(
 )
 # Support functions of types, operators, indexes and aggregates, and those that administer a server.
 SUPPORTING = re.compile(
-    r"implementation of|deprecated|aggregate |I/O|hash$|less-equal-greater|statistics|for use by|window RANGE"
+    r"implementation of|deprecated|aggregate (transition|final|combine|serial|deserial|inverse)|I/O|hash$|less-equal-greater|statistics|for use by|window RANGE"
     r"|(larger|smaller) of two|\(internal\)"
 )
 ADMINISTERING = re.compile(

@@ -11,6 +11,7 @@ use super::rel::{
     AggregateCall, Extra, Frame, FrameBound, Rel, SetCall, SetCallKind, SortKey, Subquery,
     WindowCall,
 };
+use crate::coercion::is_lossless;
 use crate::expr::{ColumnId, Expr};
 
 /// Columns made inside the two relations, in pairs.
@@ -199,7 +200,7 @@ impl Pairs {
                     to: t,
                     explicit: f,
                 },
-            ) => s == t && e == f && self.expr(a, b),
+            ) => s == t && (e == f || is_lossless(a.data_type(), *s)) && self.expr(a, b),
             (Expr::Subquery(a), Expr::Subquery(b)) => self.subquery(a, b),
             _ => false,
         }

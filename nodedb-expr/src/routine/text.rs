@@ -6,7 +6,7 @@ use nodedb_types::name::PUBLIC;
 use nodedb_types::quote::quoted;
 
 use super::{Declared, Form, Mode, Parallel, Parameter, Routine, RoutineKind};
-use crate::name::qualified;
+use crate::name::{names_in, qualified};
 use crate::volatility::Volatility;
 
 impl fmt::Display for Declared {
@@ -97,10 +97,12 @@ impl Routine {
         lines.push(format!(" LANGUAGE {}", self.language.name()));
         lines.extend(Some(self.attributes_text()).filter(|text| !text.is_empty()));
         for (name, value) in &self.attributes.settings {
-            let value = match &**name {
-                // Its names are quoted already.
-                "search_path" if !value.is_empty() => value.clone(),
-                _ => format!("'{}'", value.replace('\'', "''")),
+            let string = |item: &String| format!("'{}'", item.replace('\'', "''"));
+            let value = match (&**name, names_in(value, ',')) {
+                ("search_path", Some(all)) => Vec::from_iter(all.iter().map(string)).join(", "),
+                // The empty name is kept in quotes.
+                ("search_path", None) if !value.is_empty() => value.replace("\"\"", "''"),
+                _ => string(value),
             };
             lines.push([" SET ", &quoted(name), " TO ", &value].concat());
         }

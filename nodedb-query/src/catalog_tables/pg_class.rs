@@ -271,19 +271,27 @@ fn other_classes(snapshot: &Snapshot, keys: &Keys<'_>, roles: &Roles) -> Vec<Row
             );
         }
     }
+    let unlogged = catalog.collections().into_iter();
+    let unlogged = unlogged.filter(|table| table.properties.is_unlogged);
+    let unlogged: HashSet<_> = unlogged.map(|table| table.id).collect();
     for sequence in catalog
         .sequences()
         .into_iter()
         .map(|state| state.definition)
         .filter(|own| keys.has(sequence_oid(own), &own.name))
     {
-        let common = relation(
+        let mut common = relation(
             snapshot,
             sequence_oid(&sequence),
             &sequence.name,
             "S",
             &sequence.access,
         );
+        // `pg_dump` expects the sequence of a column to be like its table.
+        let owner = sequence.owner.map(|owner| owner.collection);
+        if owner.is_some_and(|table| unlogged.contains(&table)) {
+            common.extend(row! { relpersistence: "u" });
+        }
         rows.push([common, row! { relnatts: sequence::COLUMNS.len() as i16, relacl: roles.acl(&sequence.access) }].concat());
     }
     rows
@@ -335,15 +343,8 @@ fn dropped(relation: i64, at: usize) -> Row {
     .concat()
 }
 
-/// Whether a column has a row in `pg_attrdef`. As in PostgreSQL, `DEFAULT NULL` counts only if that NULL needs a cast.
 pub(super) fn has_default(column: &Column) -> bool {
-    let is_null = |text: &String| {
-        text.eq_ignore_ascii_case("null")
-            && !column.is_generated
-            && column.domain.is_none()
-            && column.declared().type_modifier() < 0
-    };
-    column.default.as_ref().is_some_and(|text| !is_null(text)) && column.identity.is_none()
+    column.default.is_some() && column.identity.is_none()
 }
 
 fn attributes(snapshot: &Snapshot, keys: &Keys<'_>) -> Vec<Row> {

@@ -369,12 +369,14 @@ fn field(expression: &str) -> Option<String> {
 /// `table_column_idx`, with a number when that is taken.
 fn free_name(collection: &Collection, columns: &[usize], catalog: &Snapshot) -> RelationName {
     let label = |text: &str| {
-        let label = nodedb_query::output_name(&nodedb_sql::parse::expression(text).ok()?);
-        (label != "?column?").then_some(label)
+        let expression = nodedb_sql::parse::expression(text).ok()?;
+        let label = nodedb_query::output_name(&expression);
+        (label != "?column?" && !matches!(bare(&expression), Expr::Value(_))).then_some(label)
     };
     let mut names: Vec<String> = Vec::new();
     for column in columns.iter().map(|at| &collection.columns[*at]) {
         let own = match column.is_hidden {
+            true if collection.document().is_none() => label(&column.name),
             true => field(&column.name).or_else(|| label(&column.name)),
             false => Some(column.name.clone()),
         };

@@ -368,7 +368,8 @@ pub(super) fn set_key(key: &mut Vec<usize>, columns: Vec<usize>, table: &str) ->
 }
 
 /// Converts the `DEFAULT` expression of a column to the SQL text that the catalog stores. `DEFAULT NULL` normally gives
-/// `None`. If the column's type is a domain, it gives the text `NULL`, so that it overrides the domain's own default.
+/// `None`. If the column's type is a domain, it gives the text `NULL`, so that it overrides the domain's own default. As in
+/// PostgreSQL, it also does for a type with a length or a precision.
 pub fn default_of(column: &Column, value: &Expr, catalog: &Snapshot) -> Result<Option<String>> {
     // With its cast, a name is known to be one: dumps write its schema, and put its relation first.
     let value = &match (Registry::of(column.data_type), value) {
@@ -377,10 +378,9 @@ pub fn default_of(column: &Column, value: &Expr, catalog: &Snapshot) -> Result<O
         }
         _ => value.clone(),
     };
-    Ok(default(value, catalog)?.or(column
-        .domain
-        .filter(|_| !column.is_domain_array)
-        .map(|_| "NULL".to_owned())))
+    let has_domain = column.domain.is_some() && !column.is_domain_array;
+    let keeps_null = has_domain || column.declared().type_modifier() >= 0;
+    Ok(default(value, catalog)?.or(keeps_null.then(|| "NULL".to_owned())))
 }
 
 /// Returns the text that the catalog stores for a default expression. `None` for NULL, which is equivalent to no default.

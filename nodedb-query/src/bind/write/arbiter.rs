@@ -3,15 +3,17 @@
 //! The clause names columns and expressions. A unique index matches if it has exactly these, in any
 //! order. A partial index matches only if its condition follows from the clause's.
 
+use std::convert::Infallible;
 use std::sync::Arc;
 
+use nodedb_expr::coercion::{is_integer, is_lossless};
 use nodedb_expr::expr::Expr;
 use nodedb_expr::function::compare::CompareOp;
 use nodedb_expr::name::schema_and_name;
 
 use nodedb_planner::access::expression_index::partial;
 use nodedb_sql::extension::{self, Arbiter};
-use nodedb_types::{Collection, Failure, Index, Result, SqlState, Value};
+use nodedb_types::{Collection, DataType, Failure, Index, Result, SqlState, Value};
 use sqlparser::ast;
 
 use crate::bind::name::{NamedRelation, Scope, fold_case};
@@ -136,8 +138,39 @@ fn over(binder: &mut Binder<'_>, relation: &NamedRelation, written: &ast::Expr) 
     bound
 }
 
-/// Turns `a = true` into `a`, and `a = false` into `NOT a`.
+/// Removes the casts between exact numbers that only widen them, and the trailing zeros of constants. A restored index has
+/// the condition `price > (0)::numeric`, where a statement says `price > 0`. The result is only compared, never evaluated.
+fn without_precision(e: Expr) -> Expr {
+    let is_exact = |of: DataType| is_integer(of) || matches!(of, DataType::Numeric(_));
+    let simplify = &mut |part: Expr| {
+        Ok::<_, Infallible>(match part {
+            Expr::Cast {
+                operand,
+                to: to @ DataType::Numeric(size),
+                ..
+            } if is_exact(operand.data_type())
+                && (size.is_none() || is_lossless(operand.data_type(), to)) =>
+            {
+                *operand
+            }
+            Expr::Constant(value, of) if is_exact(of) && !value.is_null() => {
+                let mut digits = String::new();
+                nodedb_types::text::format(&value, &mut digits);
+                if digits.contains('.') {
+                    digits.truncate(digits.trim_end_matches('0').trim_end_matches('.').len());
+                }
+                Expr::Constant(Value::Text(digits), DataType::Numeric(None))
+            }
+            other => other,
+        })
+    };
+    let Ok(simplified) = e.transform(simplify);
+    simplified
+}
+
+/// Brings a term into the form in which terms are compared. `a = true` becomes `a`, and `a = false` becomes `NOT a`.
 fn plain(term: Expr) -> Expr {
+    let term = without_precision(term);
     let Expr::Compare(op @ (CompareOp::Eq | CompareOp::NotEq), value, other) = &term else {
         return term;
     };

@@ -164,6 +164,10 @@ impl Analyzer<'_> {
 
     /// Resolves a function or an operator that PostgreSQL does not have, by the table of the binder.
     fn of_binder(&self, name: &str, arguments: Vec<Node>) -> Option<Call> {
+        // The index of an array's tiles is recognized by its text.
+        if name == nodedb_expr::array::TILE_FUNCTION {
+            return None;
+        }
         let snapshot = self.snapshot;
         let given = arguments.iter().map(|node| match node.of.is_unknown() {
             true => Some(None),

@@ -229,6 +229,17 @@ impl Analyzer<'_> {
     /// Converts an expression to a type with its modifier, as a cast or an assignment does.
     pub fn cast(&self, node: Node, to: &Type, is_implicit: bool) -> Option<Node> {
         let is_converted = !node.of.is_like(to);
+        // A constant loses the fields of its interval without a cast.
+        if let (Kind::Constant { text, .. }, false) = (&*node.kind, is_converted)
+            && *to == Type::named("interval")
+        {
+            let kind = Kind::Constant {
+                text: text.clone(),
+                type_name: "interval".to_owned(),
+                is_bare: false,
+            };
+            return Some(Node::new(kind, to.clone()));
+        }
         let needs_length = to.has_modifier() && (is_converted || node.of.modifier != to.modifier);
         if needs_length || !is_converted && node.of.modifier != to.modifier {
             let method = match needs_length && !to.is_array {
