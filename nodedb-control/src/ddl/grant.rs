@@ -399,10 +399,16 @@ async fn on_objects(
     }
     let catalog = ddl.catalog();
     let relations = |names: &[sqlparser::ast::ObjectName]| {
-        let names = names
-            .iter()
-            .map(|name| relation(ddl, catalog.relation(name)?));
-        names.collect::<Result<Vec<_>>>()
+        let mut found = Vec::new();
+        for name in names {
+            let name = catalog.relation(name)?;
+            match relation(ddl, name.clone()) {
+                // Everybody may read the relations of an extension, and nobody can change them.
+                Err(_) if passing.is_grant && catalog.is_extension_relation(&name) => {}
+                object => found.push(object?),
+            }
+        }
+        Ok::<_, Failure>(found)
     };
     let objects = match on {
         Objects::Tables(names) | Objects::Sequences(names) => relations(names)?,

@@ -2,6 +2,11 @@
 //! refused as unsupported (0A000) and not as unknown (42883), so that a user does not look for a
 //! typing mistake.
 
+use std::collections::BTreeSet;
+use std::sync::LazyLock;
+
+use nodedb_types::DataType;
+
 /// Ascending.
 static ABSENT: &[&str] = &[
     "array_to_halfvec",
@@ -84,18 +89,18 @@ static FAMILIES: &[&str] = &[
 
 /// What only PostGIS has: the names of functions, and `name/n` for overloads with `n` arguments. `oracles/postgis.py`
 /// writes the file.
-static OF_POSTGIS: std::sync::LazyLock<std::collections::BTreeSet<&str>> =
-    std::sync::LazyLock::new(|| {
+static OF_POSTGIS: LazyLock<BTreeSet<&str>> =
+    LazyLock::new(|| {
         include_str!("absent_postgis.txt")
             .split_whitespace()
             .collect()
     });
 
 /// Whether PostGIS has an overload of this function or operator with so many arguments that NodeDB lacks.
-pub(crate) fn is_absent_overload(name: &str, types: &[Option<nodedb_types::DataType>]) -> bool {
+pub(crate) fn is_absent_overload(name: &str, types: &[Option<DataType>]) -> bool {
     let has_geometry = types
         .iter()
-        .any(|of| matches!(of, Some(nodedb_types::DataType::Geometry(_))));
+        .any(|of| matches!(of, Some(DataType::Geometry(_) | DataType::Geography(_))));
     (has_geometry || name.starts_with("st_"))
         && OF_POSTGIS.contains(format!("{name}/{}", types.len()).as_str())
 }

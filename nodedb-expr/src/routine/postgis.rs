@@ -91,7 +91,7 @@ DECLARE
 BEGIN
     IF own_schema = '' AND pg_catalog.strpos(table_name, '.') > 0 THEN
         own_schema := pg_catalog.split_part(table_name, '.', 1);
-        own_table := pg_catalog.substr(table_name, pg_catalog.length(own_schema) + 2);
+        own_table := pg_catalog.regexp_replace(table_name, '^[^.]*[.]', '');
     END IF;
     SELECT g.srid INTO result FROM pg_catalog.geometry_columns g
     WHERE (g.f_table_schema = own_schema OR own_schema = '') AND g.f_table_name = own_table AND g.f_geometry_column = column_name;

@@ -118,7 +118,7 @@ pub(crate) fn segmentized(
         return Err(invalid("the length of a segment must be positive"));
     }
     let mut added = 0.0;
-    with_paths(geometry, |path, _| {
+    with_paths(geometry, |path, kind| {
         let mut dense = vec![path[0]];
         for pair in path.windows(2) {
             let (a, b) = (&pair[0], &pair[1]);
@@ -138,6 +138,10 @@ pub(crate) fn segmentized(
             );
             dense.push(*b);
         }
+        dense.dedup();
+        if dense.len() < if kind == Kind::Polygon { 4 } else { 2 } {
+ return Ok(path.to_vec());
+ }
         Ok(dense)
     })
 }
@@ -189,12 +193,12 @@ fn distinct_points(tree: &mut Tree, tolerance: f64) {
     }
     let mut points: Path = tree.vertices().collect();
     budget::spend(points.len() * 8);
-    points.sort_by(|a, b| a.y.total_cmp(&b.y).then(a.x.total_cmp(&b.x)));
+    points.sort_by(|a, b| a.x.total_cmp(&b.x).then(a.y.total_cmp(&b.y)));
     let mut kept = Path::new();
     for point in points {
         let earlier = budget::ticking(kept.iter().rev());
         let is_new = earlier
-            .take_while(|other| point.y - other.y <= tolerance)
+            .take_while(|other| point.x - other.x <= tolerance)
             .all(|other| other.distance(&point) > tolerance);
         kept.extend(is_new.then_some(point));
     }

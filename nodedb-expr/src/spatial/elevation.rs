@@ -30,7 +30,7 @@ fn mean(values: impl Iterator<Item = f64>) -> Option<f64> {
 /// Returns `result` with Z if one of the `operands` has Z. An operand that was returned unchanged stays as it is.
 pub(crate) fn restored(result: Geometry, operands: &[&Geometry]) -> Result<Geometry> {
     let with_z = || operands.iter().filter(|one| one.dimensions().has_z);
-    if result.dimensions() != Dimensions::XY || with_z().next().is_none() {
+    if result.is_empty() || result.dimensions() != Dimensions::XY || with_z().next().is_none() {
         return Ok(result);
     }
     let area = bounds::around(operands.iter().flat_map(|one| vertices(one.shape())));

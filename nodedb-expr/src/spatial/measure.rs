@@ -36,7 +36,7 @@ pub(crate) fn perimeter(geometry: &Geometry) -> Result<f64> {
 pub(crate) fn centroid(geometry: &Geometry) -> Result<Geometry> {
     match Parts::measurable(geometry)?.into_shape(1).centroid() {
         Some(c) => Geometry::point(c.x() + 0.0, c.y() + 0.0, geometry.srid()),
-        None => Ok(Geometry::empty(Kind::Point, geometry.srid())),
+        None => Tree::empty(Kind::Point).like(geometry),
     }
 }
 

@@ -54,8 +54,14 @@ pub(crate) struct System {
     /// 0 for a system that was given as a PROJ string.
     srid: i32,
     proj: Proj,
-    /// The name of the datum, if the definition does not relate it to WGS 84.
-    lone_datum: Option<&'static str>,
+    /// The same without Helmert parameters. Two systems of one datum may have different ones.
+    unshifted: Option<Proj>,
+    /// The name of the datum, if the system has an SRID.
+    datum: Option<&'static str>,
+    /// Whether the definition relates the datum to WGS 84.
+    is_anchored: bool,
+    /// The size in degrees of the unit of longitudes and latitudes.
+    degrees: f64,
 }
 
 thread_local! {
@@ -85,10 +91,14 @@ impl System {
             .split("DATUM[\"")
             .nth(1)
             .and_then(|rest| rest.split('"').next());
+        let unshifted: Vec<&str> = text.split(' ').filter(|own| !own.starts_with("+towgs84=")).collect();
         let system = Rc::new(System {
             srid,
             proj: parse(&text)?,
-            lone_datum: datum.filter(|_| !ties.iter().any(|tie| text.contains(tie))),
+            unshifted: Some(parse(&unshifted.join(" "))?),
+            datum,
+            is_anchored: ties.iter().any(|tie| text.contains(tie)),
+            degrees: if definition.wkt.contains("UNIT[\"grad\"") { 0.9 } else { 1.0 },
         });
         CACHED.with_borrow_mut(|all| {
             all.truncate(CACHED_MAX - 1);
@@ -117,7 +127,10 @@ impl System {
         Ok(Rc::new(System {
             srid: 0,
             proj: parse(text)?,
-            lone_datum: None,
+            unshifted: None,
+            datum: None,
+            is_anchored: true,
+            degrees: 1.0,
         }))
     }
 
@@ -138,20 +151,24 @@ impl System {
         to: &System,
         srid: i32,
     ) -> Result<Geometry> {
-        if self.lone_datum != to.lone_datum {
+        let keeps_datum = self.datum.is_some() && self.datum == to.datum;
+        if !(keeps_datum || self.is_anchored && to.is_anchored) {
             let what = format!("a transformation from SRID {} to {}", self.srid, to.srid);
             return Err(Failure::unsupported(what).with_detail(
                 "The change of datum needs a grid file, or parameters that the definition lacks.",
             ));
         }
-        let (from, to) = (&self.proj, &to.proj);
+        let (from_unit, to_unit) = (self.degrees, to.degrees);
+        let unshifted = to.unshifted.as_ref().filter(|_| keeps_datum);
+        let (from, to) = (&self.proj, unshifted.unwrap_or(&to.proj));
         let uses_z = from.is_geocent() || to.is_geocent();
         let mut tree = Tree::of(geometry);
         tree.edit_vertices(|v| {
             budget::spend(VERTEX_UNITS);
             let mut point = (v.x, v.y, if uses_z { v.z } else { 0.0 });
             if from.is_latlong() {
-                if v.y.abs() > 90.0 {
+                let (x, y) = (v.x * from_unit, v.y * from_unit);
+                if y.abs() > 90.0 {
                     return Err(invalid("the longitude or latitude is out of range"));
                 }
                 let limit = if to.projname() == "merc" {
@@ -159,13 +176,13 @@ impl System {
                 } else {
                     90.0
                 };
-                (point.0, point.1) = (v.x.to_radians(), v.y.clamp(-limit, limit).to_radians());
+                (point.0, point.1) = (x.to_radians(), y.clamp(-limit, limit).to_radians());
             }
             proj4rs::transform::transform(from, to, &mut point).map_err(|error| {
                 invalid(format!("could not transform ({}, {}): {error}", v.x, v.y))
             })?;
             let (x, y) = match to.is_latlong() {
-                true => (point.0.to_degrees(), point.1.to_degrees()),
+                true => (point.0.to_degrees() / to_unit, point.1.to_degrees() / to_unit),
                 false => (point.0, point.1),
             };
             let z = if uses_z { point.2 } else { v.z };

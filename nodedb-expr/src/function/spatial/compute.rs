@@ -116,6 +116,12 @@ fn projected(from: &Geometry, metres: f64, azimuth: f64) -> Result<Option<Geogra
     Ok(Some(Geography(Geometry::point(to.x, to.y, SRID_WGS84)?)))
 }
 
+/// A buffer of width 0 is a common way to repair polygons. It has their vertices, and so keeps their Z.
+fn buffered(g: &Geometry, width: f64, style: Style) -> Result<Geometry> {
+ let flat = buffer(g, width, style)?;
+ if width == 0.0 { restored(flat, &[g]) } else { Ok(flat) }
+}
+
 fn buffer_on_globe(g: &Geometry, metres: f64, style: Style) -> Result<Geography> {
     let local = Local::around(&[g], metres)?;
     let flat = buffer(&local.flat(g)?, metres, style)?;
@@ -143,7 +149,8 @@ fn merged(g: &Geometry) -> Result<Geometry> {
     if g.is_empty() {
         return Ok(g.clone());
     }
-    let lines = linear::merged(Tree::of(g).all_paths().cloned().collect());
+    let lines = Tree::of(g).leaves_of(Kind::LineString).into_iter();
+ let lines = linear::merged(lines.flat_map(|line| line.paths).collect());
     let dimensions = Dimensions {
         has_m: false,
         ..g.dimensions()
@@ -262,9 +269,9 @@ pub(super) static FUNCTIONS: &[Entry] = &[
         |a: Geometry, b: Geometry| -> Option<Geometry> { distance::farthest(&a, &b)?.map(|(p, q)| like(&a, line(p, q))).transpose()? }),
 
     function!("st_buffer", "all points within a distance, with so many segments for a quarter of a circle",
-        |g: Geometry, d: f64| [quarter: i32 = 8] -> Geometry { buffer(&g, d, Style::round(quarter))? }),
+        |g: Geometry, d: f64| [quarter: i32 = 8] -> Geometry { buffered(&g, d, Style::round(quarter))? }),
     function!("st_buffer", "the same with a style: quad_segs, endcap, join, mitre_limit",
-        |g: Geometry, d: f64, style: String| -> Geometry { buffer(&g, d, Style::parse(&style)?)? }),
+        |g: Geometry, d: f64, style: String| -> Geometry { buffered(&g, d, Style::parse(&style)?)? }),
     function!("st_buffer", "all points within so many metres, with so many segments for a quarter of a circle",
         |g: Geography, d: f64| [quarter: i32 = 8] -> Geography { buffer_on_globe(&g.0, d, Style::round(quarter))? }),
     function!("st_buffer", "the same with a style: quad_segs, endcap, join, mitre_limit",
