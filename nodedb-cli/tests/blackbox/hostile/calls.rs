@@ -6,7 +6,7 @@
 use nodedb_server::functions::{self, Argument};
 use nodedb_types::DataType;
 use nodedb_types::datatype::table::{
-    bit, halfvec, jsonpath, regconfig, sparsevec, tsquery, tsvector,
+    bit, box2d, box3d, halfvec, jsonpath, regconfig, sparsevec, tsquery, tsvector,
 };
 use nodedb_types::value::Element;
 
@@ -129,6 +129,7 @@ pub fn tables() -> String {
     SIZES.map(sized).concat()
         + "CREATE EXTENSION pgcrypto;
            CREATE EXTENSION pg_trgm;
+           CREATE EXTENSION postgis;
            CREATE EXTENSION unaccent;
            CREATE EXTENSION fuzzystrmatch;
            CREATE EXTENSION \"uuid-ossp\";
@@ -180,6 +181,8 @@ fn value(data_type: DataType, random: &mut Random) -> String {
             "('$' || repeat('[0,0]', least(#, 1000)))",
         ],
         regconfig::REGCONFIG | regconfig::REGDICTIONARY => &["left('simple', #)"],
+        box2d::BOX2D => &["left('BOX(1 1,5 5)', #)", "left('BOX(0 0,1e-300 1e300)', #)"],
+        box3d::BOX3D => &["left('BOX3D(1 1 1,5 5 5)', #)"],
         DataType::Logical(_) => &["left('24:00:00', #)", "left('00:00:00.000001', #)"],
         DataType::Vector(_) => &["('[' || repeat('1,', least(#, 15999)) || '1]')"],
         DataType::Geometry(_) | DataType::Geography(_) => SHAPES,
