@@ -81,7 +81,12 @@ SAMPLES = {
     "sparsevec": ["{1:1.5}/3", "{}/2"],
     "box2d": ["BOX(0.1 30.000000000000004,1 32)"],
     "box3d": ["BOX3D(0.1 2 3,4 5 30.000000000000004)"],
-    "geometry": ["SRID=3857;POINT(0.30000000000000004 1)", "POINT EMPTY", "GEOMETRYCOLLECTION(POLYGON EMPTY)", "MULTIPOINT ZM (1 2 0.1 NaN,EMPTY)"],
+    "geometry": [
+        "SRID=3857;POINT(0.30000000000000004 1)",
+        "POINT EMPTY",
+        "GEOMETRYCOLLECTION(POLYGON EMPTY)",
+        "MULTIPOINT ZM (1 2 0.1 NaN,EMPTY)",
+    ],
     "geography": ["LINESTRING(0 0,1 1)"],
     "h3index": ["8928308280fffff"],
 }

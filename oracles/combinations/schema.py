@@ -114,7 +114,14 @@ TYPES = {
     "digit[]": Type(["{}", "{1,2}", "{NULL,3}", "{-1}"], is_ordered=False),
     "vector(3)": Type(["[1,0,0]", "[0,1,0]", "[1,2,3]", "[0.5,0.5,0]"], 2, is_ordered=False, casts=()),
     "geometry": Type(
-        ["POINT(0 0)", "POINT(1 2)", "POINT(5 5)", "POINT Z (1 2 3)", "LINESTRING(0 0,3 3)", "LINESTRING M (0 1 7,2 2 8)"],
+        [
+            "POINT(0 0)",
+            "POINT(1 2)",
+            "POINT(5 5)",
+            "POINT Z (1 2 3)",
+            "LINESTRING(0 0,3 3)",
+            "LINESTRING M (0 1 7,2 2 8)",
+        ],
         2,
         is_ordered=False,
         casts=(),

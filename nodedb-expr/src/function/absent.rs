@@ -89,12 +89,11 @@ static FAMILIES: &[&str] = &[
 
 /// What only PostGIS has: the names of functions, and `name/n` for overloads with `n` arguments. `oracles/postgis.py`
 /// writes the file.
-static OF_POSTGIS: LazyLock<BTreeSet<&str>> =
-    LazyLock::new(|| {
-        include_str!("absent_postgis.txt")
-            .split_whitespace()
-            .collect()
-    });
+static OF_POSTGIS: LazyLock<BTreeSet<&str>> = LazyLock::new(|| {
+    include_str!("absent_postgis.txt")
+        .split_whitespace()
+        .collect()
+});
 
 /// Whether PostGIS has an overload of this function or operator with so many arguments that NodeDB lacks.
 pub(crate) fn is_absent_overload(name: &str, types: &[Option<DataType>]) -> bool {

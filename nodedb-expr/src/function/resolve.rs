@@ -76,7 +76,9 @@ fn fits(function: &Function, types: &[Option<DataType>]) -> bool {
 
 /// Whether the call is of a function of PostGIS, or has a geometry among its arguments.
 fn is_spatial(function: &Function, types: &[Option<DataType>]) -> bool {
-    ["st_", "geometry", "geography"].iter().any(|start| function.name.starts_with(start))
+    ["st_", "geometry", "geography"]
+        .iter()
+        .any(|start| function.name.starts_with(start))
         || types
             .iter()
             .any(|of| matches!(of, Some(DataType::Geometry(_))))

@@ -140,8 +140,8 @@ pub(crate) fn segmentized(
         }
         dense.dedup();
         if dense.len() < if kind == Kind::Polygon { 4 } else { 2 } {
- return Ok(path.to_vec());
- }
+            return Ok(path.to_vec());
+        }
         Ok(dense)
     })
 }

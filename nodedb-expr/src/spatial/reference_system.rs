@@ -91,14 +91,21 @@ impl System {
             .split("DATUM[\"")
             .nth(1)
             .and_then(|rest| rest.split('"').next());
-        let unshifted: Vec<&str> = text.split(' ').filter(|own| !own.starts_with("+towgs84=")).collect();
+        let unshifted: Vec<&str> = text
+            .split(' ')
+            .filter(|own| !own.starts_with("+towgs84="))
+            .collect();
         let system = Rc::new(System {
             srid,
             proj: parse(&text)?,
             unshifted: Some(parse(&unshifted.join(" "))?),
             datum,
             is_anchored: ties.iter().any(|tie| text.contains(tie)),
-            degrees: if definition.wkt.contains("UNIT[\"grad\"") { 0.9 } else { 1.0 },
+            degrees: if definition.wkt.contains("UNIT[\"grad\"") {
+                0.9
+            } else {
+                1.0
+            },
         });
         CACHED.with_borrow_mut(|all| {
             all.truncate(CACHED_MAX - 1);
@@ -182,7 +189,10 @@ impl System {
                 invalid(format!("could not transform ({}, {}): {error}", v.x, v.y))
             })?;
             let (x, y) = match to.is_latlong() {
-                true => (point.0.to_degrees() / to_unit, point.1.to_degrees() / to_unit),
+                true => (
+                    point.0.to_degrees() / to_unit,
+                    point.1.to_degrees() / to_unit,
+                ),
                 false => (point.0, point.1),
             };
             let z = if uses_z { point.2 } else { v.z };

@@ -181,7 +181,10 @@ fn value(data_type: DataType, random: &mut Random) -> String {
             "('$' || repeat('[0,0]', least(#, 1000)))",
         ],
         regconfig::REGCONFIG | regconfig::REGDICTIONARY => &["left('simple', #)"],
-        box2d::BOX2D => &["left('BOX(1 1,5 5)', #)", "left('BOX(0 0,1e-300 1e300)', #)"],
+        box2d::BOX2D => &[
+            "left('BOX(1 1,5 5)', #)",
+            "left('BOX(0 0,1e-300 1e300)', #)",
+        ],
         box3d::BOX3D => &["left('BOX3D(1 1 1,5 5 5)', #)"],
         DataType::Logical(_) => &["left('24:00:00', #)", "left('00:00:00.000001', #)"],
         DataType::Vector(_) => &["('[' || repeat('1,', least(#, 15999)) || '1]')"],

@@ -118,8 +118,12 @@ fn projected(from: &Geometry, metres: f64, azimuth: f64) -> Result<Option<Geogra
 
 /// A buffer of width 0 is a common way to repair polygons. It has their vertices, and so keeps their Z.
 fn buffered(g: &Geometry, width: f64, style: Style) -> Result<Geometry> {
- let flat = buffer(g, width, style)?;
- if width == 0.0 { restored(flat, &[g]) } else { Ok(flat) }
+    let flat = buffer(g, width, style)?;
+    if width == 0.0 {
+        restored(flat, &[g])
+    } else {
+        Ok(flat)
+    }
 }
 
 fn buffer_on_globe(g: &Geometry, metres: f64, style: Style) -> Result<Geography> {
@@ -150,7 +154,7 @@ fn merged(g: &Geometry) -> Result<Geometry> {
         return Ok(g.clone());
     }
     let lines = Tree::of(g).leaves_of(Kind::LineString).into_iter();
- let lines = linear::merged(lines.flat_map(|line| line.paths).collect());
+    let lines = linear::merged(lines.flat_map(|line| line.paths).collect());
     let dimensions = Dimensions {
         has_m: false,
         ..g.dimensions()
