@@ -23,8 +23,9 @@ import re
 import sys
 
 import psycopg
-import signature_samples as samples
 from psycopg import pq
+
+import signature_samples as samples
 
 OVERLOADS = """
 SELECT p.oid::regproc::text ~ '^information_schema', proname::text, prokind::text, coalesce(aggkind, ' ')::text,
@@ -256,7 +257,9 @@ class Comparison:
             self.counts["overloads", "for later"] += 1
             return
         if overload.is_left_out():
-            self.compare(overload.select([literal(None, name) for name in overload.type_lists()[0]]), False, Answer("0A000"))
+            self.compare(
+                overload.select([literal(None, name) for name in overload.type_lists()[0]]), False, Answer("0A000")
+            )
             self.conclude("overloads", str(overload), "left out")
             return
         rng = random.Random(f"{self.arguments.seed} {overload}")
@@ -285,7 +288,9 @@ class Comparison:
     def conclude(self, what, title, outcome):
         """Counts and prints the problems since the last call."""
         problems, self.problems = self.problems, []
-        unknown = [one for one in problems if not any(known.search(f"{one[0]} {title} {one[1]}") for known in self.known)]
+        unknown = [
+            one for one in problems if not any(known.search(f"{one[0]} {title} {one[1]}") for known in self.known)
+        ]
         self.counts[what, "differ" if unknown else "differ as documented" if problems else outcome] += 1
         for kind, statement, *answers in sorted(unknown, key=lambda one: one[0] == "type")[: self.arguments.show]:
             shown = [f"{one.state} {one.message}" if one.state else f"{one.rows} {one.types}" for one in answers]
@@ -316,7 +321,9 @@ def main():
         if is_chosen(text):
             comparison.check_example(page, text)
     counts = comparison.counts
-    print(f"signatures, seed {arguments.seed}: {counts.pop('calls', 0)} calls in {comparison.own.statements} statements")
+    print(
+        f"signatures, seed {arguments.seed}: {counts.pop('calls', 0)} calls in {comparison.own.statements} statements"
+    )
     for what in ("overloads", "examples"):
         print(f"{what}: " + ", ".join(f"{count} {key[1]}" for key, count in sorted(counts.items()) if key[0] == what))
     for session in (comparison.reference, comparison.own):

@@ -30,6 +30,7 @@ static ABSENT: &[&str] = &[
     "pg_drop_replication_slot",
     "pg_filenode_relation",
     "pg_get_catalog_foreign_keys",
+    "pg_get_multixact_members",
     "pg_import_system_collations",
     "pg_is_wal_replay_paused",
     "pg_last_committed_xact",

@@ -19,6 +19,9 @@ pub const PARTITION_ANCESTORS: &str = "partition_ancestors";
 /// The OID of an object.
 const OBJECT: Argument = Argument::Is(OID);
 
+/// The catalog tables of the objects that belong to no database.
+const SHARED_CATALOGS: [&str; 3] = ["pg_authid", "pg_database", "pg_tablespace"];
+
 type Look = fn(&[Value], &dyn CatalogLookup) -> Result<Value>;
 
 const fn lookup(
@@ -150,7 +153,16 @@ pub(super) static FUNCTIONS: &[Function] = &[
     ),
     commented("obj_description", &[OBJECT]),
     commented("obj_description", &[OBJECT, TEXT]),
-    commented("shobj_description", &[OBJECT, TEXT]),
+    lookup(
+        "shobj_description",
+        &[OBJECT, TEXT],
+        TEXT_TYPE,
+        |v, l| match v {
+            [_, Value::Text(class)] if SHARED_CATALOGS.contains(&class.as_str()) => comment(v, l),
+            _ => Ok(Value::Null),
+        },
+        "the comment of a role or a database",
+    ),
     commented("col_description", &[OBJECT, INT4]),
     visible("pg_table_is_visible", |v, l| {
         is_visible(Registry::Relation, v, l)

@@ -169,6 +169,18 @@ pub(super) fn unknown_unit(unit: &str, of: &str) -> Failure {
         let message = format!("unit \"{unit}\" not supported for type {of}");
         return Failure::new(SqlState::FeatureNotSupported, message);
     }
+    unrecognized_unit(unit, of)
+}
+
+/// The error for a unit that `date_trunc` cannot use. Fields such as `dow` are not units at all.
+pub(super) fn unknown_truncation(unit: &str, of: &str) -> Failure {
+    match unit_name(unit) {
+        "epoch" | "dow" | "doy" | "isodow" | "isoyear" | "julian" => unrecognized_unit(unit, of),
+        _ => unknown_unit(unit, of),
+    }
+}
+
+fn unrecognized_unit(unit: &str, of: &str) -> Failure {
     Failure::new(
         SqlState::InvalidParameterValue,
         format!("unit \"{unit}\" not recognized for type {of}"),
@@ -382,7 +394,7 @@ fn truncate_date(unit: &str, days: i64) -> Result<i64> {
         "decade" => start(year.div_euclid(10) * 10, 1),
         "century" => start((year - 1).div_euclid(100) * 100 + 1, 1),
         "millennium" => start((year - 1).div_euclid(1000) * 1000 + 1, 1),
-        other => return Err(unknown_unit(other, "timestamp without time zone")),
+        other => return Err(unknown_truncation(other, "timestamp without time zone")),
     })
 }
 

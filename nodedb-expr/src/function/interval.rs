@@ -6,7 +6,7 @@ use nodedb_types::datetime::{
 };
 use nodedb_types::{DataType, Failure, Result, SqlState, Value};
 
-use super::datetime::{timestamp_at, unit_name, unknown_unit};
+use super::datetime::{timestamp_at, unit_name, unknown_truncation};
 use super::{DATE, FLOAT8, Function, INT4, INTERVAL, TEXT, TIMESTAMP, TIMESTAMPTZ, arguments, row};
 
 const DAY_US: i64 = 86_400_000_000;
@@ -89,7 +89,7 @@ fn truncate(unit: &str, i: Interval) -> Result<Interval> {
         "second" => micros(1_000_000),
         "millisecond" => micros(1_000),
         "microsecond" => Ok(i),
-        _ => Err(unknown_unit(unit, "interval")),
+        _ => Err(unknown_truncation(unit, "interval")),
     }
 }
 

@@ -282,7 +282,8 @@ pub(crate) fn equality_key(canonical: &str) -> String {
 
 fn keys(j: &str, keys: &Array, all: bool) -> Result<Value> {
     let j = Json::parse(j)?;
-    let keys = listed_keys(keys)?;
+    // The keys may have any shape here.
+    let keys: Vec<String> = path_steps(keys)?.into_iter().flatten().collect();
     let mut found = keys.iter().map(|key| has_key(&j, key));
     Ok(Value::Bool(if all {
         found.all(|f| f)

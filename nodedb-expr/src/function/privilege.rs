@@ -163,25 +163,24 @@ fn any_column(values: &[Value], lookup: &dyn CatalogLookup) -> Result<Value> {
     }))
 }
 
-/// The columns that every table has, in the order of their numbers -1, -2 and so on.
+/// The columns that every table and sequence has, in the order of their numbers -1, -2 and so on.
 const SYSTEM_COLUMNS: [&str; 6] = ["ctid", "xmin", "cmin", "xmax", "cmax", "tableoid"];
 
 /// The number and the name of each column of a relation.
 fn numbered_columns(relation: &Relation, lookup: &dyn CatalogLookup) -> Result<Vec<(i64, String)>> {
-    if !relation.has_rows() {
+    let mut all: Vec<(i64, String)> = if relation.has_rows() {
+        let own = relation.columns().into_iter();
+        own.map(|(at, name)| (at as i64 + 1, name.to_owned()))
+            .collect()
+    } else {
         let name = crate::name::qualified(&relation.name);
         let oid = lookup.oid_of(Registry::Relation, &name, false)?;
         let rows = lookup.rows("pg_attribute", "attrelid", &oid.into());
-        return Ok(rows
-            .iter()
+        rows.iter()
             .map(|own| (own.number("attnum"), own.text("attname")))
-            .collect());
-    }
-    let own = relation.columns().into_iter();
-    let mut all: Vec<_> = own
-        .map(|(at, name)| (at as i64 + 1, name.to_owned()))
-        .collect();
-    if matches!(relation.object, Object::Table(_)) {
+            .collect()
+    };
+    if matches!(relation.object, Object::Table(_) | Object::Sequence(_)) {
         all.extend(
             (1i64..)
                 .zip(SYSTEM_COLUMNS)

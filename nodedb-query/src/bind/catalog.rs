@@ -55,7 +55,8 @@ fn looked_up(
         "pg_client_encoding" if arguments.is_empty() => {
             let name =
                 ast::Expr::value(ast::Value::SingleQuotedString("client_encoding".to_owned()));
-            current_setting(binder, &[&name])
+            let encoding = current_setting(binder, &[&name])?;
+            encoding.map(|e| binder.coerce(e, NAME)).transpose()
         }
         "nextval" | "currval" | "setval" => sequence::call(binder, name, arguments),
 

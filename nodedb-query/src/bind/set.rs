@@ -343,8 +343,11 @@ impl Binder<'_> {
             let is_reversed = self.coerce(is_reversed, DataType::Bool)?;
             let [down, up] = [-1, 1].map(|step| Expr::Constant(Value::Int4(step), DataType::Int4));
             let either = |(reversed, forward)| Expr::Case {
-                branches: vec![(is_reversed.clone(), reversed)],
-                otherwise: Box::new(forward),
+                branches: vec![
+                    (is_reversed.clone(), reversed),
+                    (is_reversed.clone().negate(), forward),
+                ],
+                otherwise: Box::new(Expr::Constant(Value::Null, DataType::Int4)),
                 data_type: DataType::Int4,
             };
             return self.series(

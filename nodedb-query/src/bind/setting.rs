@@ -6,6 +6,7 @@
 use nodedb_expr::coercion::casts_implicitly;
 use nodedb_expr::expr::Expr;
 use nodedb_expr::extension::Package;
+use nodedb_expr::function::compare::CompareOp;
 use nodedb_expr::function::text_search::{self, CURRENT_CONFIGURATION};
 use nodedb_expr::function::{Function, Returns, trigram};
 use nodedb_expr::volatility::Volatility;
@@ -67,8 +68,27 @@ pub(super) fn set_arguments(
     match (name, arguments.len()) {
         ("jsonb_path_query_tz", 2..=4) => Ok(with_path_zone(binder.context, arguments)),
         (_, 1) if name.starts_with("ts_debug.") => with_configuration(binder, arguments),
+        (_, 1..) if name.starts_with("ts_parse.") || name.starts_with("ts_token_type.") => {
+            with_parser_name(binder, arguments)
+        }
         _ => Ok(arguments),
     }
+}
+
+/// Replaces the OID of a text search parser in the first argument with the parser's name.
+fn with_parser_name(binder: &mut Binder<'_>, mut arguments: Vec<Expr>) -> Result<Vec<Expr>> {
+    const DEFAULT_PARSER: i64 = 3722;
+    if type_of(&arguments[0]).is_some_and(|of| casts_implicitly(of, DataType::Int8)) {
+        let oid = binder.coerce(arguments[0].clone(), DataType::Int8)?;
+        let known = Expr::Constant(Value::Int8(DEFAULT_PARSER), DataType::Int8);
+        let is_known = Expr::Compare(CompareOp::Eq, Box::new(oid.clone()), Box::new(known));
+        arguments[0] = Expr::Case {
+            branches: vec![(is_known, Expr::Constant("default".into(), TEXT))],
+            otherwise: Box::new(binder.convert(oid, TEXT, true)?),
+            data_type: TEXT,
+        };
+    }
+    Ok(arguments)
 }
 
 fn with_configuration(binder: &mut Binder<'_>, mut arguments: Vec<Expr>) -> Result<Vec<Expr>> {

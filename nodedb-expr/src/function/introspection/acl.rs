@@ -34,23 +34,17 @@ pub(in crate::function) static FUNCTIONS: &[Function] = &[
     row("aclcontains", &[TEXTS, Argument::Is(ACLITEM)], DataType::Bool, contains, "whether a list has the privileges of an entry; also written `@>`"),
 ];
 
-fn role_name(oid: i64, lookup: &dyn CatalogLookup) -> String {
-    match oid {
-        0 => String::new(),
-        _ => lookup.role_name(oid).unwrap_or_else(|| oid.to_string()),
-    }
-}
-
 /// Writes an entry from the letters of its privileges, which may be some that no object has here.
 fn entry(to: i64, by: i64, letters: &str, lookup: &dyn CatalogLookup) -> String {
-    let name = |oid| {
-        let name = role_name(oid, lookup);
+    let name = |oid: i64| {
+        let name = lookup.role_name(oid).unwrap_or_else(|| oid.to_string());
         match name.chars().all(|c| c.is_ascii_alphanumeric() || c == '_') {
             true => name,
             false => format!("\"{}\"", name.replace('"', "\"\"")),
         }
     };
-    format!("{}={letters}/{}", name(to), name(by))
+    let grantee = if to == 0 { String::new() } else { name(to) };
+    format!("{grantee}={letters}/{}", name(by))
 }
 
 fn default(values: &[Value], lookup: &dyn CatalogLookup) -> Result<Value> {

@@ -396,6 +396,9 @@ fn find(
         let found = found.ok_or_else(|| missing(SqlState::UndefinedObject, kind));
         found.map(|own| own.number("oid"))
     };
+    if !before.is_empty() && matches!(kind, "type" | "schema" | "cast" | "domain constraint") {
+        return Err(invalid("name list length must be exactly 1".to_owned()));
+    }
     let first_argument = arguments.first().map_or("", String::as_str);
     let (table, oid) = match kind {
         "table column" | "foreign table column" => {
@@ -450,29 +453,47 @@ fn find(
                 })?,
             )
         }
-        _ => {
-            let class = CLASSES
-                .iter()
-                .find(|own| own.kind == kind.trim_start_matches("table "));
-            let class =
-                class.ok_or_else(|| invalid(format!("unrecognized object type \"{kind}\"")))?;
-            let (column, key): (_, Value) = match class.relation {
-                "" => (class.name, last.as_str().into()),
-                relation => (
-                    relation,
-                    oid_of(Registry::Relation, &dotted(before))?.into(),
-                ),
-            };
-            // The names before the last are those of the schema and of the index method, if they are given.
-            let fits = |own: Object| {
-                !class.relation.is_empty() || before.iter().all(|name| own.names.contains(name))
-            };
-            let is_it = |own: &CatalogRow| {
-                own.text(class.name) == *last
-                    && object(class, own.number("oid"), 0, lookup).is_some_and(fits)
-            };
-            (class.table, among(class.source(), column, key, &is_it)?)
-        }
+        _ => find_listed(kind, before, last, lookup)?,
     };
     Ok((table, oid, 0))
+}
+
+/// Finds an object by the name in its catalog table. `before` names its relation, or its schema and its index method.
+fn find_listed(
+    kind: &str,
+    before: &[String],
+    name: &str,
+    lookup: &dyn CatalogLookup,
+) -> Result<(&'static str, i64)> {
+    let class = CLASSES
+        .iter()
+        .find(|own| own.kind == kind.trim_start_matches("table "));
+    let class = class.ok_or_else(|| invalid(format!("unrecognized object type \"{kind}\"")))?;
+    let (column, key): (_, Value) = match class.relation {
+        "" => (class.name, name.into()),
+        relation => (
+            relation,
+            lookup
+                .oid_of(Registry::Relation, &dotted(before), true)?
+                .into(),
+        ),
+    };
+    let fits = |own: Object| {
+        !class.relation.is_empty() || before.iter().all(|name| own.names.contains(name))
+    };
+    let is_it = |own: &CatalogRow| {
+        own.text(class.name) == name
+            && object(class, own.number("oid"), 0, lookup).is_some_and(fits)
+    };
+    let found = lookup
+        .rows(class.source(), column, &key)
+        .into_iter()
+        .find(is_it);
+    let missing = || {
+        Failure::new(
+            SqlState::UndefinedObject,
+            format!("{kind} \"{name}\" does not exist"),
+        )
+    };
+    Ok((class.table, found.ok_or_else(missing)?.number("oid")))
 }
