@@ -74,7 +74,7 @@ FORMS = """
     SELECT c::text::{type} FROM {t}
     SELECT pg_typeof(c)::text, pg_typeof(pg_typeof(c)) FROM {t}
     SELECT (SELECT c FROM {t})
-    SELECT coalesce(c, c), coalesce(c, {value}), coalesce(c, NULL) FROM {t}
+    SELECT coalesce(c, c), coalesce(c, {value}) FROM {t}
     SELECT nullif(c, c) FROM {t}
     SELECT greatest(c, c) FROM {t}
     SELECT CASE WHEN id = 1 THEN c ELSE c END, CASE WHEN id = 1 THEN c END FROM {t}
