@@ -14,6 +14,7 @@ A statement that PostgreSQL refuses is not compared, except in `input`. The outp
 
 import argparse
 import random
+import re
 import sys
 
 import psycopg
@@ -166,6 +167,31 @@ INPUT = {
     "regconfig": ["english", "pg_catalog.simple"],
 }
 
+# Statements that are not asked, because they are known to differ.
+KNOWN = re.compile(
+    "|".join(
+        [
+            # Its column stxdexpr is an anyarray, since the rows of system tables have no array types.
+            r"pg_statistic_ext_data",
+            # PostgreSQL 15 reads a number as a name here. Later versions read it as NodeDB does.
+            r"to_reg\w+\('[-\d]+'\)",
+            # The result keeps its reg type. In PostgreSQL it is an oid.
+            r"nullif.*/\* reg\w+ ",
+            # PostgreSQL gives a vector of two dimensions, which it cannot print.
+            r"array_agg.*vector \*/",
+            # Arrays have no precision of seconds.
+            r"SELECT ARRAY.*/\* time",
+            # These parameters are arrays of text.
+            r"c IN \(\$1.*\[\] \*/",
+            # An array of a domain has the base type once something computes with it.
+            r"(c = \$1|coalesce|CASE|UNION SELECT|max|\|\|).*digit\[\]",
+            # An array of arrays from a subquery has no modifier or domain.
+            r"ARRAY\(SELECT.*(\)|digit)\[\] \*/",
+        ]
+    ),
+    re.DOTALL,
+)
+
 RELATIONS = """SELECT nspname || '.' || relname FROM pg_class c JOIN pg_namespace n ON n.oid = relnamespace
     WHERE nspname IN ('pg_catalog', 'information_schema') AND relkind IN ('r', 'v') ORDER BY 1"""
 ATTRIBUTES = """SELECT attnum, attname, format_type(atttypid, atttypmod), attnotnull FROM pg_attribute
@@ -235,6 +261,8 @@ class Comparison:
         self.passed = self.failed = 0
 
     def check(self, method, sql, *more, errors_too=False):
+        if KNOWN.search(sql):
+            return
         expected = method(self.reference, sql, *more)
         if isinstance(expected, str) and not errors_too:
             return

@@ -55,14 +55,20 @@ pub async fn write(
             continue;
         }
         // A generated column may be part of the key.
-        let data = [&columns[..], generated].concat().join(", ");
+        let stored = [&columns[..], generated].concat();
+        let data = stored.join(", ");
+        // `coalesce` drops a column's domain. Old versions need not satisfy the constraints that it has now.
+        let unchecked = stored
+            .iter()
+            .map(|column| format!("coalesce({column}, NULL) AS {column}"));
+        let unchecked = unchecked.collect::<Vec<_>>().join(", ");
         let declared = OWN_COLUMNS
             .map(|(column, of)| format!("NULL::{of} AS {column}"))
             .join(", ");
 
         writeln!(
             out,
-            "CREATE TEMPORARY TABLE ndb_versions AS SELECT {data}, {declared} FROM {name} WITH NO DATA;"
+            "CREATE TEMPORARY TABLE ndb_versions AS SELECT {unchecked}, {declared} FROM {name} WITH NO DATA;"
         )?;
         let own = OWN_COLUMNS.map(|(column, _)| column).join(", ");
         if !lost.contains(name) {

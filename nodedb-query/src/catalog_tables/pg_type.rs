@@ -161,8 +161,13 @@ pub(super) fn built_in_types() -> Vec<Type> {
             )
         }
     });
-    let absent = absent::all().map(|own| {
-        new(
+    let absent = absent::all().map(|own| Type {
+        element: match own.name {
+            "point" | "line" => DataType::Float8.oid().into(),
+            "lseg" | "box" => absent::named("point").map_or(0, i64::from),
+            _ => 0,
+        },
+        ..new(
             own.oid.into(),
             own.name,
             own.length,
