@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use nodedb_expr::catalog::{VirtualTable, similar};
 use nodedb_expr::expr::Expr;
+use nodedb_expr::extension::POSTGIS;
 use nodedb_expr::name::{PG_CATALOG, name_parts, schema_and_name};
 use nodedb_expr::rel::{ColumnId, Rel, Scan, VirtualRef};
 use nodedb_expr::routine::is_listing;
@@ -139,6 +140,10 @@ impl Binder<'_> {
         table: Arc<dyn VirtualTable>,
         (written, alias): (&ast::ObjectName, Option<&ast::TableAlias>),
     ) -> Result<(Rel, NamedRelation)> {
+        // A definition that reads a relation of PostGIS depends on the extension.
+        if POSTGIS.relations.contains(&&**name) {
+            self.note_called(POSTGIS.id);
+        }
         let found = VirtualRef {
             name: format!("{}.{name}", name.schema()),
             table,

@@ -83,12 +83,14 @@ impl Snapshot {
     }
 }
 
-/// The definitions that call a function of an extension, have one of its types, or are written in its language.
+/// The definitions that call a function of an extension, read one of its relations, have one of its types, or are
+/// written in its language.
 fn dependents(catalog: &Snapshot, name: &str) -> Vec<Address> {
     let Some(package) = Package::named(name) else {
         return Vec::new();
     };
-    let mut all = crate::catalog::routines::callers(catalog, package.id, package.functions);
+    let names = [package.functions, package.relations].concat();
+    let mut all = crate::catalog::routines::callers(catalog, package.id, &names);
     let has_type =
         |declared: &Declared| matches!(declared, Declared::Is(of) if package.has_type(*of));
     let routines = catalog.all_routines().filter(|routine| {
@@ -115,13 +117,7 @@ fn dependents(catalog: &Snapshot, name: &str) -> Vec<Address> {
         all.extend(indexes.map(|index| Address::part(&table.name, Part::Index, &index.name)));
     }
     let views = catalog.stored_queries();
-    let is_its = |name: &RelationName| {
-        package.relations.contains(&&**name) && catalog.is_extension_relation(name)
-    };
-    let views = views.filter(|view| {
-        view.columns.iter().any(|(_, of)| package.has_type(*of))
-            || view.reads.iter().any(|(name, _)| is_its(name))
-    });
+    let views = views.filter(|view| view.columns.iter().any(|(_, of)| package.has_type(*of)));
     all.extend(views.map(|view| catalog.address_of_query(view)));
     all
 }
