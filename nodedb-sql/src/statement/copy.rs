@@ -51,9 +51,9 @@ pub(super) fn copy(parser: &mut Parser) -> ParseResult<Statement> {
             return unsupported("COPY of a statement that writes");
         }
         parser.need("to")?;
-        return copy_to(parser, None, query);
+        return copy_to(parser, None, query, None);
     }
-    parser.refuse(&["binary"], " before the table of COPY")?;
+    let binary = parser.eat("binary").then(|| ("format".to_owned(), CopyValue::Text("binary".to_owned())));
     let (relation, columns) = (parser.qualified_name()?, parser.optional_names()?);
     if parser.eat("to") {
         let list = match columns.is_empty() {
@@ -65,13 +65,13 @@ pub(super) fn copy(parser: &mut Parser) -> ParseResult<Statement> {
             ),
         };
         let query = sql!("SELECT {} FROM {}", list, Sql::written(&relation)).tree()?;
-        return copy_to(parser, columns.is_empty().then_some(relation), query);
+        return copy_to(parser, columns.is_empty().then_some(relation), query, binary);
     }
     parser.need("from")?;
     if !parser.eat("stdin") {
         return unsupported("COPY from anything but STDIN");
     }
-    let options = options(parser)?;
+    let options = binary.into_iter().chain(options(parser)?).collect();
     let condition = parser.eat("where").then(|| parser.expr()).transpose()?;
     Ok(Statement::Copy(Box::new(CopyFrom {
         relation,
@@ -85,6 +85,7 @@ fn copy_to(
     parser: &mut Parser,
     table: Option<ast::ObjectName>,
     query: ast::Statement,
+    binary: Option<(String, CopyValue)>,
 ) -> ParseResult<Statement> {
     let file = match parser.eat("stdout") {
         true => None,
@@ -93,7 +94,7 @@ fn copy_to(
         }
         false => Some(parser.string()?),
     };
-    let options = options(parser)?;
+    let options = binary.into_iter().chain(options(parser)?).collect();
     Ok(Statement::CopyTo(Box::new(CopyTo {
         table,
         query,
