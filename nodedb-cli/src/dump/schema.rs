@@ -249,10 +249,7 @@ impl Schema {
         after.append(&search_path::with_public(client, dump, refreshes).await?)?;
         after.append(&types.owners)?;
         after.append(&collation_owners)?;
-        for graph in all.views.iter().filter(|v| is_graph(v) && !dump.no_owner) {
-            let (name, owner) = (graph.text(0), graph.text(1));
-            writeln!(after, "\nALTER PROPERTY GRAPH {name} OWNER TO {owner};")?;
-        }
+        all.write_graph_owners(dump, &mut after)?;
         after.append(&async_triggers)?;
         Ok(Schema {
             before,
@@ -266,6 +263,14 @@ impl Schema {
 }
 
 impl Definitions {
+    fn write_graph_owners(&self, dump: &Dump, out: &mut Script) -> Result<()> {
+        for graph in self.views.iter().filter(|v| is_graph(v) && !dump.no_owner) {
+            let (name, owner) = (graph.text(0), graph.text(1));
+            writeln!(out, "\nALTER PROPERTY GRAPH {name} OWNER TO {owner};")?;
+        }
+        Ok(())
+    }
+
     async fn read(client: &Client, dump: &Dump) -> Result<Definitions> {
         let mut all = Definitions {
             sequences: ask(client, SEQUENCES).await?,

@@ -52,36 +52,7 @@ pub(crate) fn descriptions(catalog: &Arc<dyn Catalog>) -> Vec<Description> {
         }
     };
     for collection in catalog.collections() {
-        let own = table_oid(&collection);
-        add(&collection.comments, &|what| match what {
-            Described::Object => Some((own, RELATION, 0)),
-            Described::Column(at) => Some((own, RELATION, *at as i32 + 1)),
-            Described::Key => Some((constraint_oid(&collection), CONSTRAINT, 0)),
-            Described::KeyIndex => Some((key_index_oid(&collection), RELATION, 0)),
-            Described::Policy(name) => {
-                let at = collection
-                    .policies
-                    .all
-                    .iter()
-                    .position(|own| own.name == *name)?;
-                Some((
-                    nodedb_expr::oid::policy_oid(&collection, at),
-                    "pg_policy",
-                    0,
-                ))
-            }
-            Described::Constraint(name) => {
-                let mut checks = collection.checks.iter();
-                let mut references = collection.references.iter();
-                let check = checks.position(|check| check.name == *name);
-                let check = check.map(|at| check_oid(&collection, at));
-                let id = check.or_else(|| {
-                    let at = references.position(|reference| reference.name == *name)?;
-                    Some(reference_oid(&collection, at))
-                });
-                Some((id?, CONSTRAINT, 0))
-            }
-        });
+        add(&collection.comments, &|what| place_in(&collection, what));
         for index in catalog.indexes(collection.id) {
             add(&index.comments, &|what| match what {
                 Described::Key => Some((unique_oid(&index), CONSTRAINT, 0)),
@@ -140,6 +111,36 @@ pub(crate) fn descriptions(catalog: &Arc<dyn Catalog>) -> Vec<Description> {
     all.extend(outside_of_schemas(catalog));
     all.extend(single_comments(catalog));
     all
+}
+
+/// Finds the part of a table that a comment describes.
+fn place_in(collection: &nodedb_types::Collection, what: &Described) -> Option<Place> {
+    let own = table_oid(collection);
+    match what {
+        Described::Object => Some((own, RELATION, 0)),
+        Described::Column(at) => Some((own, RELATION, *at as i32 + 1)),
+        Described::Key => Some((constraint_oid(collection), CONSTRAINT, 0)),
+        Described::KeyIndex => Some((key_index_oid(collection), RELATION, 0)),
+        Described::Policy(name) => {
+            let at = collection
+                .policies
+                .all
+                .iter()
+                .position(|own| own.name == *name)?;
+            Some((nodedb_expr::oid::policy_oid(collection, at), "pg_policy", 0))
+        }
+        Described::Constraint(name) => {
+            let mut checks = collection.checks.iter();
+            let mut references = collection.references.iter();
+            let check = checks.position(|check| check.name == *name);
+            let check = check.map(|at| check_oid(collection, at));
+            let id = check.or_else(|| {
+                let at = references.position(|reference| reference.name == *name)?;
+                Some(reference_oid(collection, at))
+            });
+            Some((id?, CONSTRAINT, 0))
+        }
+    }
 }
 
 /// The comments of roles, collations and statistics objects.

@@ -53,7 +53,9 @@ pub(super) fn copy(parser: &mut Parser) -> ParseResult<Statement> {
         parser.need("to")?;
         return copy_to(parser, None, query, None);
     }
-    let binary = parser.eat("binary").then(|| ("format".to_owned(), CopyValue::Text("binary".to_owned())));
+    let binary = parser
+        .eat("binary")
+        .then(|| ("format".to_owned(), CopyValue::Text("binary".to_owned())));
     let (relation, columns) = (parser.qualified_name()?, parser.optional_names()?);
     if parser.eat("to") {
         let list = match columns.is_empty() {
@@ -65,7 +67,12 @@ pub(super) fn copy(parser: &mut Parser) -> ParseResult<Statement> {
             ),
         };
         let query = sql!("SELECT {} FROM {}", list, Sql::written(&relation)).tree()?;
-        return copy_to(parser, columns.is_empty().then_some(relation), query, binary);
+        return copy_to(
+            parser,
+            columns.is_empty().then_some(relation),
+            query,
+            binary,
+        );
     }
     parser.need("from")?;
     if !parser.eat("stdin") {

@@ -30,7 +30,7 @@ impl Inputs for Arguments {
 }
 
 /// What the calls of one aggregation share.
-struct Caller<'a> {
+struct Aggregation<'a> {
     session: &'a mut Session,
     deadline: &'a Deadline,
     command: Option<Command>,
@@ -47,7 +47,7 @@ pub(super) async fn fold(
     let folding = call.callee.compiled.get_or_try::<Folding>(unbound)?;
     let mut memory = Charge::new(session.inner.account()?);
     let environment = session.environment();
-    let mut caller = Caller {
+    let mut aggregation = Aggregation {
         session,
         deadline,
         command,
@@ -61,7 +61,7 @@ pub(super) async fn fold(
             // A strict function without a first state begins with the first value that is not NULL.
             let mut is_waiting = transition.is_strict && state.is_null();
             for item in all.items()? {
-                caller.session.pace(deadline).await?;
+                aggregation.session.pace(deadline).await?;
                 let mut values = match item {
                     Value::Record(row) if folding.has_rows => row.values()?,
                     only => vec![only],
@@ -75,7 +75,7 @@ pub(super) async fn fold(
                     continue;
                 }
                 values.insert(0, state);
-                state = caller.run(transition, values).await?;
+                state = aggregation.run(transition, values).await?;
             }
         }
         _ => {}
@@ -85,10 +85,10 @@ pub(super) async fn fold(
     };
     let mut values = vec![state];
     values.resize(1 + folding.extra, Value::Null);
-    caller.run(finish, values).await
+    aggregation.run(finish, values).await
 }
 
-impl Caller<'_> {
+impl Aggregation<'_> {
     async fn run(&mut self, step: &Step, values: Vec<Value>) -> Result<Value> {
         if step.is_strict && values.iter().any(Value::is_null) {
             return Ok(Value::Null);
