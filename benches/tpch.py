@@ -31,21 +31,32 @@ def statements(path):
     return [part.strip().rstrip(";") for part in re.split(r"^(?:statement|query) .*$", text, flags=re.M)[1:]]
 
 
-def load(own, peer, suite, scale, folder):
+def generate(scale, folder):
     generator = os.path.join(sysconfig.get_path("scripts"), "tpchgen-cli")
     subprocess.run([generator, "csv", "--quiet", "-s", str(scale), "-o", folder], check=True)
+
+
+def tables(suite, folder):
+    """The definition, the name and the generated file of each table."""
     for create in statements(os.path.join(suite, "tpch", "_create.slt")):
         table = create.split()[2].lower()
-        path = os.path.join(folder, f"{table}.csv")
+        yield create, table, os.path.join(folder, f"{table}.csv")
+
+
+def load(own, suite, folder):
+    for create, table, path in tables(suite, folder):
         own.connection.execute(f"{create} WITH (engine = 'columnar')")
         command = f"COPY {table} FROM STDIN (FORMAT csv, HEADER true)"
         with open(path, "rb") as file, own.connection.cursor().copy(command) as copy:
             while piece := file.read(1 << 20):
                 copy.write(piece)
+
+
+def load_peer(peer, suite, folder):
+    for create, table, path in tables(suite, folder):
         peer.connection.execute(create)
         peer.connection.execute(f"COPY {table} FROM '{path}' (FORMAT csv, HEADER true)")
     peer.connection.execute("CHECKPOINT")
-    wait_until_idle(own)
 
 
 def is_same(value, other):
@@ -112,7 +123,10 @@ def main():
     try:
         with tempfile.TemporaryDirectory() as folder:
             own, peer = Client(server), Duck(folder)
-            load(own, peer, args.suite, args.scale, folder)
+            generate(args.scale, folder)
+            load(own, args.suite, folder)
+            load_peer(peer, args.suite, folder)
+            wait_until_idle(own)
             compare(own, peer, args.suite, args.queries, args.rounds)
     finally:
         server.close()
