@@ -12,7 +12,7 @@ const TYPES: &str = "SELECT t.oid, quote_ident(n.nspname) || '.' || quote_ident(
      format_type(t.typbasetype, t.typtypmod), t.typnotnull, t.typdefault, quote_ident(pg_get_userbyid(t.typowner)), \
      d.description, t.typbasetype FROM pg_type t JOIN pg_namespace n ON n.oid = t.typnamespace \
      LEFT JOIN pg_class c ON c.oid = t.typrelid LEFT JOIN pg_description d ON d.objoid = t.oid AND d.classoid = 1247 \
-     WHERE t.typtype IN ('e', 'd') OR c.relkind = 'c' ORDER BY t.oid";
+     WHERE (t.typtype IN ('e', 'd') OR c.relkind = 'c') AND n.nspname <> 'information_schema' ORDER BY t.oid";
 const LABELS: &str = "SELECT enumtypid, enumlabel FROM pg_enum ORDER BY enumtypid, enumsortorder";
 /// The type, the attribute as SQL, the OID of its type or of that type's elements, and its type's name.
 const ATTRIBUTES: &str = "SELECT c.reltype, quote_ident(a.attname) || ' ' || format_type(a.atttypid, a.atttypmod), \
