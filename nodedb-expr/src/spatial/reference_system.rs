@@ -54,7 +54,7 @@ pub(crate) struct System {
     /// 0 for a system that was given as a PROJ string.
     srid: i32,
     proj: Proj,
-    /// The same without Helmert parameters. Two systems of one datum may have different ones.
+    /// The system without its Helmert parameters. Two systems of one datum may have different ones.
     unshifted: Option<Proj>,
     /// The name of the datum, if the system has an SRID.
     datum: Option<&'static str>,
