@@ -120,9 +120,9 @@ fn a_concurrent_overload_does_not_capture_a_new_view() {
         );
         let dropped = clients[0].batch_execute("DROP VIEW v").await;
         dropped.expect("no view");
-        // The view fails, unless it was bound after the commit. It then names the overload with its schema.
+        // The view fails, unless it was bound after the commit. It then calls the overload.
         if race(&clients, overload, view).await.is_ok() {
-            let named = "SELECT count(*) FROM pg_views WHERE definition LIKE '%public.exp(%'";
+            let named = "SELECT count(*) FROM v WHERE exp = 0";
             assert_eq!(number(&clients[0], named).await, 1);
         }
     });
