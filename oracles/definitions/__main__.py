@@ -173,6 +173,10 @@ class Run:
                 for kind, query in queries.items():
                     both = (texts(connection, query.format(pretty=pretty)) for connection in (first, second))
                     self.compare(f"{kind} (pretty {pretty}; {settings})", *both)
+        if not self.arguments.quick:
+            self.check_copies(ref, dut)
+
+    def check_copies(self, ref, dut):
         copies = [Database(own.server, f"{own.name}_copy") for own in (ref, dut)]
         errors = [copy.load(own.dump()) for own, copy in zip((ref, dut), copies, strict=True)]
         for error in errors[1] if len(errors[1]) > len(errors[0]) else []:
@@ -216,6 +220,7 @@ def main():
     parser.add_argument("--application", nargs="*", default=[], help="names of scripts in applications/")
     parser.add_argument("--show", type=int, default=30)
     parser.add_argument("--refused", action="store_true", help="print the statements that only NodeDB refuses")
+    parser.add_argument("--quick", action="store_true", help="do not load the dumps")
     parser.add_argument("--keep", action="store_true", help="keep the last databases")
     arguments = parser.parse_args()
     run = Run(arguments)
