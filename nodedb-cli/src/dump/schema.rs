@@ -201,15 +201,7 @@ impl Schema {
         let mut after: Script = Script::default();
         all.write_owners(&mut before)?;
         all.write_late_defaults(&mut before)?;
-        let of_domains = types
-            .constraints
-            .iter()
-            .map(|(expression, _)| &**expression);
-        if all
-            .row_expressions()
-            .chain(of_domains)
-            .any(|own| routines.are_called_by(own))
-        {
+        if all.rules_call(&routines, &types.constraints) {
             access::write_early(client, dump, |name| all.has(name), &mut before).await?;
         }
         // Foreign keys and `ON CONFLICT` may refer to what only an index keeps unique.
@@ -554,6 +546,15 @@ impl Definitions {
                 constraint.0[6] = Some("t".to_owned());
             }
         }
+    }
+
+    /// Whether loading rows may call one of `routines`. `of_domains` has the expressions and statements of domains' checks.
+    fn rules_call(&self, routines: &Routines, of_domains: &[(String, String)]) -> bool {
+        self.row_expressions()
+            .any(|own| routines.are_called_by(own))
+            || of_domains
+                .iter()
+                .any(|(own, _)| routines.are_called_by(own))
     }
 
     /// The generated columns, constraints, indexes and partition keys of all tables.

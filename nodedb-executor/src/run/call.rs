@@ -9,8 +9,9 @@ use datafusion_execution::TaskContext;
 use futures::future::{BoxFuture, ready};
 use futures::{FutureExt, StreamExt, TryStreamExt};
 use nodedb_expr::batch::batch_of;
+use nodedb_expr::expr::call::Routines;
 use nodedb_expr::expr::{Expr, call};
-use nodedb_expr::routine::{Callee, Pieces, Routines};
+use nodedb_expr::routine::{Callee, Pieces};
 use nodedb_types::{Failure, Value};
 
 use super::cell::Computed;

@@ -9,9 +9,9 @@ use arrow::datatypes::{Field, Schema, SchemaRef};
 use datafusion_common::{DataFusionError, Result};
 use futures::{StreamExt, TryStreamExt, stream};
 use nodedb_expr::batch::array_of;
+use nodedb_expr::expr::call::Routines;
 use nodedb_expr::expr::{Expr, eval};
 use nodedb_expr::rel::SetCallKind;
-use nodedb_expr::routine::Routines;
 use nodedb_types::arrow_map::{arrow_type, value_at};
 use nodedb_types::{DataType, Value, budget};
 

@@ -61,7 +61,7 @@ use futures::future::BoxFuture;
 use futures::stream::BoxStream;
 use nodedb_bridge::account::MemoryAccount;
 use nodedb_bridge::plan::{Get, ScanReport, SetQuery};
-use nodedb_expr::routine::Routines;
+use nodedb_expr::expr::call::Routines;
 use nodedb_expr::statistics::ScanStatistics;
 use nodedb_planner::plan::relational::RelationalPlan;
 use nodedb_planner::plan::small::Mode;

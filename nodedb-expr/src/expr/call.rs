@@ -22,8 +22,40 @@ use super::eval::true_only;
 use super::fold::may_be_long;
 use super::{ColumnId, Expr};
 use crate::batch::{array_of, arrow_failure, batch_of};
-use crate::routine::{Callee, Routines};
+use crate::routine::{Callee, Pieces};
 use crate::size::{check_length, heap_bytes};
+
+/// The interface through which a running statement calls user-defined functions. The session implements it.
+pub trait Routines: Send + Sync {
+    /// Calls a function once for each list of arguments, in order. Returns one result per call or, for a set-returning
+    /// function, the rows of all calls.
+    fn call(
+        &self,
+        callee: &Arc<Callee>,
+        arguments: Vec<Vec<Value>>,
+    ) -> BoxFuture<'static, Result<Vec<Value>>>;
+
+    /// Starts one call of a set-returning function. Returns a stream that produces its rows in chunks, on demand.
+    fn open(
+        &self,
+        callee: &Arc<Callee>,
+        arguments: Vec<Value>,
+    ) -> BoxFuture<'static, Result<Pieces>> {
+        let rows = self.call(callee, vec![arguments]);
+        Box::pin(async move { Ok(Box::pin(futures::stream::once(rows)) as Pieces) })
+    }
+
+    /// Evaluates a part of an expression that calls no routine, such as an argument. An implementation for a thread that
+    /// must not be held up moves long work to another one.
+    fn compute(&self, e: &Expr, batch: &RecordBatch) -> BoxFuture<'static, Result<ArrayRef>> {
+        Box::pin(futures::future::ready(super::eval::evaluate(e, batch)))
+    }
+
+    /// Whether the query must deliver each row before it makes the calls for the next one.
+    fn is_row_by_row(&self) -> bool {
+        false
+    }
+}
 
 /// Calls that are sent to the session at once.
 const CALLS_PER_REQUEST: usize = 64;

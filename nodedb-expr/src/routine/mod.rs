@@ -1,7 +1,7 @@
 //! Functions and procedures that users define, and the port through which a query calls them.
 //!
 //! A [`Routine`] is a definition of the catalog. The binder picks one for a call and resolves its types, which gives a
-//! [`Callee`]. A simple function in SQL is then inlined. Any other call is sent to the session through [`Routines`],
+//! [`Callee`]. A simple function in SQL is then inlined. Any other call is sent to the session through `expr::call::Routines`,
 //! because its body may run statements.
 
 pub mod aggregate;
@@ -18,15 +18,12 @@ use std::any::Any;
 use std::fmt;
 use std::sync::{Arc, OnceLock};
 
-use arrow::array::{ArrayRef, RecordBatch};
-use futures::future::{BoxFuture, ready};
 use nodedb_sql::parse::{self, Parsed};
 use nodedb_types::access::Access;
 use nodedb_types::comment::Comments;
 use nodedb_types::datatype::table::pseudo::{TRIGGER, VOID};
 use nodedb_types::{CollectionId, DataType, Failure, RelationName, Result, Value};
 
-use crate::expr::{Expr, eval};
 use crate::volatility::Volatility;
 
 pub use event::EventFunction;
@@ -404,38 +401,6 @@ pub struct ProcedureCall {
 
 /// A stream of the rows that one call of a set-returning function produces, in chunks.
 pub type Pieces = futures::stream::BoxStream<'static, Result<Vec<Value>>>;
-
-/// The interface through which a running statement calls user-defined functions. The session implements it.
-pub trait Routines: Send + Sync {
-    /// Calls a function once for each list of arguments, in order. Returns one result per call or, for a set-returning
-    /// function, the rows of all calls.
-    fn call(
-        &self,
-        callee: &Arc<Callee>,
-        arguments: Vec<Vec<Value>>,
-    ) -> BoxFuture<'static, Result<Vec<Value>>>;
-
-    /// Starts one call of a set-returning function. Returns a stream that produces its rows in chunks, on demand.
-    fn open(
-        &self,
-        callee: &Arc<Callee>,
-        arguments: Vec<Value>,
-    ) -> BoxFuture<'static, Result<Pieces>> {
-        let rows = self.call(callee, vec![arguments]);
-        Box::pin(async move { Ok(Box::pin(futures::stream::once(rows)) as Pieces) })
-    }
-
-    /// Evaluates a part of an expression that calls no routine, such as an argument. An implementation for a thread that
-    /// must not be held up moves long work to another one.
-    fn compute(&self, e: &Expr, batch: &RecordBatch) -> BoxFuture<'static, Result<ArrayRef>> {
-        Box::pin(ready(eval::evaluate(e, batch)))
-    }
-
-    /// Whether the query must deliver each row before it makes the calls for the next one.
-    fn is_row_by_row(&self) -> bool {
-        false
-    }
-}
 
 /// Creates the 0A000 error for calling a routine in a place that cannot wait for the session to run it, such as the
 /// filter of a change stream. The message contains "calling function", the routine's signature, and then `place`.

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use arrow::array::types::Int32Type;
 use arrow::array::{AsArray, BooleanArray, RecordBatch};
 use nodedb_expr::batch::arrow_failure;
-use nodedb_expr::routine::Routines;
+use nodedb_expr::expr::call::Routines;
 use nodedb_types::{Result, budget};
 
 use super::{Command, ROW_IDENTITY, Sink, SinkKind};

@@ -7,9 +7,9 @@ use arrow::compute::concat_batches;
 use arrow::datatypes::SchemaRef;
 use nodedb_expr::batch::{arrow_failure, batch_of, result_schema};
 use nodedb_expr::catalog::ResultColumn;
+use nodedb_expr::expr::call::Routines;
 use nodedb_expr::expr::fold::Given;
 use nodedb_expr::expr::{ColumnId, Expr, call, eval};
-use nodedb_expr::routine::Routines;
 use nodedb_types::{Result, SqlState, budget};
 
 /// The cost class of a list of expressions. It decides on which thread they are evaluated.

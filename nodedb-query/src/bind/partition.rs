@@ -3,13 +3,13 @@
 use std::sync::Arc;
 
 use arrow::array::{AsArray, RecordBatch};
+use nodedb_expr::expr::call::Routines;
 use nodedb_expr::expr::compiled::positioned;
 use nodedb_expr::expr::{ColumnId, Expr, call};
 use nodedb_expr::function::compare::CompareOp;
 use nodedb_expr::function::registry::PARTITION_KEY;
 use nodedb_expr::partition::{Child, Leaf, Level, Partitions, positions, same_indexes};
 use nodedb_expr::rel::Scan;
-use nodedb_expr::routine::Routines;
 use nodedb_types::partition::{Bound, remainder_key};
 use nodedb_types::{Collection, DataType, Failure, Result, Value};
 

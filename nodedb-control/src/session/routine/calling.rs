@@ -260,25 +260,6 @@ async fn call_procedure(
     Ok(Execution::ready(columns, Tag::Plain("CALL"), rows))
 }
 
-impl Session {
-    /// Runs `work`, a statement that the server has built, with a new context in the session's transaction. The routines that
-    /// it calls run as `role` and can only read (S3).
-    pub async fn run_restricted<T>(
-        &mut self,
-        role: RoleId,
-        deadline: &Deadline,
-        work: impl AsyncFnOnce(StatementContext) -> T,
-    ) -> T {
-        let mut context = self.statement_context([].into(), deadline);
-        if !self.catalog().has_routines() {
-            return work(context).await;
-        }
-        let requests = context.open_channel();
-        requests.shared.restricted_to.set(Some(role));
-        Box::pin(serving(self, requests, deadline, work(context))).await
-    }
-}
-
 impl StatementContext {
     /// Opens the channel through which a statement in a transaction calls routines. Returns the receiving end, whose
     /// requests the session must execute.

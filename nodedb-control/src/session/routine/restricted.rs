@@ -9,7 +9,10 @@ use nodedb_types::name::PUBLIC;
 use nodedb_types::{Failure, RelationName, Result, RoleId, SqlState};
 
 use super::Definer;
+use super::calling::serving;
+use crate::node::cancel::Deadline;
 use crate::session::Session;
+use crate::transaction::StatementContext;
 
 /// A guard that restricts the session's routines to reading while a schema change fills a table from a query. Dropping the
 /// guard lifts the restriction, even if the call is abandoned.
@@ -69,6 +72,23 @@ impl Drop for Restricted<'_> {
 }
 
 impl Session {
+    /// Runs `work`, a statement that the server has built, with a new context in the session's transaction. The routines that
+    /// it calls run as `role` and can only read (S3).
+    pub async fn run_restricted<T>(
+        &mut self,
+        role: RoleId,
+        deadline: &Deadline,
+        work: impl AsyncFnOnce(StatementContext) -> T,
+    ) -> T {
+        let mut context = self.statement_context([].into(), deadline);
+        if !self.catalog().has_routines() {
+            return work(context).await;
+        }
+        let requests = context.open_channel();
+        requests.shared.restricted_to.set(Some(role));
+        Box::pin(serving(self, requests, deadline, work(context))).await
+    }
+
     /// Fails with 0A000 inside a function that a schema change calls to fill a table, as in `REFRESH MATERIALIZED VIEW`.
     /// Such a function may only read. `what` names the refused statement or function in the error message.
     pub fn check_unrestricted(&self, what: &str) -> Result<()> {
