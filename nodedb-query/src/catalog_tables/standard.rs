@@ -1,4 +1,4 @@
-//! The tables of `information_schema` that describe the implementation: its limits, its behaviour and the parts of the
+//! The views of `information_schema` that describe the implementation: its limits, its behaviour and the parts of the
 //! SQL standard. `sql_features` has no rows.
 
 use nodedb_types::Value;
