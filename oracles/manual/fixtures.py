@@ -50,6 +50,9 @@ def remedies(statement, code, message):
             yield [f"DROP ROUTINE {name} CASCADE"]
     if code == "42501":
         yield ["RESET ROLE"]
+    if code == "42P01" and statement.upper().startswith("ALTER INDEX"):
+        # PostgreSQL would also rename a table.
+        yield from (own for own in DEFINITIONS.get(name, []) if "CREATE INDEX" in own[-1])
     missing = re.match(r'(.*?) "([^"]+)" (?:for encoding "\w+" )?does not exist', message)
     if missing and missing[1] in PLAIN and missing[2] not in DEFINITIONS:
         yield [PLAIN[missing[1]].format(f'"{missing[2]}"')]

@@ -4,6 +4,8 @@ import re
 
 OBJECT = r"^(create( or replace| default| trusted| procedural)*|alter|drop|comment on) "
 GEOMETRIC = "(point|line|lseg|box|path|polygon|circle)"
+# Sizes are NULL instead, so that tools which ask for them work.
+SIZES = "sizes and reloading"
 FEATURES = {
     "inheritance": r"\binherits\b|^alter table .*(?<!no) inherit \w|^alter table \w+ no inherit",
     "rules": OBJECT + "rule",
@@ -27,7 +29,7 @@ FEATURES = {
     "security labels": r"^security label",
     "server files, WAL, backups and replication": r"\bpg_(ls_|read_|stat_file|\w*wal|\w*backup|\w*replication)"
     r"|^copy .* (from|to) (program )?'",
-    "sizes and reloading": r"\bpg_\w*_size\b|\bpg_reload_conf|^alter system",
+    SIZES: r"\bpg_\w*_size\b|\bpg_reload_conf|^alter system",
 }
 
 

@@ -197,7 +197,7 @@ def replay(steps, url):
                 yield "fixture fails", step, got
         elif is_same:
             yield "agrees", step, got
-        elif follows or (is_left_out and got.code == "0A000"):
+        elif follows or is_left_out == left_out.SIZES or (is_left_out and got.code == "0A000"):
             yield "left out", step, got
         else:
             yield "left out without 0A000" if is_left_out else "differs", step, got
