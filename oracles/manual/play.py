@@ -193,7 +193,8 @@ def replay(steps, url):
         elif not got.code and step.statement.upper().startswith("CREATE"):
             absent -= left_out.subjects(step.statement)
         if not step.is_example:
-            if got.code and not (is_left_out or follows or step.statement.startswith("DROP")):
+            # A refusal counts against the example that needs the fixture.
+            if got.code not in ("", "0A000") and not (is_left_out or follows or step.statement.startswith("DROP")):
                 yield "fixture fails", step, got
         elif is_same:
             yield "agrees", step, got

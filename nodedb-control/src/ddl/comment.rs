@@ -141,7 +141,14 @@ pub async fn comment(ddl: &DdlContext, comment: Comment, stop: &mut Stop) -> Res
                 database.comment.clone_from(&text);
                 ddl.owns(&database.access, "database", &database.name)
             };
-            super::database::redefine(ddl, &fold(name)?, describe, stop).await?;
+            let result = super::database::redefine(ddl, &fold(name)?, describe, stop).await;
+            match result {
+                // As in PostgreSQL, so that a dump loads into a database with another name.
+                Err(missing) if missing.sqlstate() == "3D000" => {
+                    return Ok(Outcome::noted(vec![missing]));
+                }
+                other => other?,
+            };
         }
         Subject::Sequence(name) => {
             sequence::describe(ddl, &relation(name)?, text, stop).await?;

@@ -196,6 +196,8 @@ impl Session {
         let acts_at_commit =
             matches!(&statement, SchemaStatement::CreateTable(table) if table.at_commit.is_some());
         let tag = match &statement {
+            // `ALTER GROUP … ADD USER` grants a role too.
+            _ if tag == "ALTER ROLE" => tag,
             SchemaStatement::Grant(GrantStatement::Roles { change, .. }) if change.is_grant => {
                 "GRANT ROLE"
             }
