@@ -30,6 +30,6 @@ worker.stop()
 result = huey_add.schedule((2, 3), delay=0.5)
 queue.execute(queue.dequeue())
 time.sleep(1)
-queue.execute(*queue.read_schedule())
+for task in queue.read_schedule(): queue.execute(task)
 assert result() == 5
 PY
