@@ -161,10 +161,11 @@ fn combined(operation: Operation, inputs: &[Scored], options: &Options) -> Score
 /// Implements `ZUNION`, `ZINTER` and `ZDIFF`, their forms with `STORE`, and `ZINTERCARD`.
 pub async fn combine(client: &mut Client, words: &[Bytes]) -> Answer {
     let name = String::from_utf8_lossy(&words[0]).to_lowercase();
-    let (stores, operation) = match &name[..2] {
-        "zu" => (name.ends_with("store"), Operation::Union),
-        "zi" => (name.ends_with("store"), Operation::Intersection),
-        _ => (name.ends_with("store"), Operation::Difference),
+    let stores = name.ends_with("store");
+    let operation = match &name[..2] {
+        "zu" => Operation::Union,
+        "zi" => Operation::Intersection,
+        _ => Operation::Difference,
     };
     let first = 2 + usize::from(stores);
     let count @ 1.. = integer(&words[first - 1])? else {

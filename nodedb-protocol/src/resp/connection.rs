@@ -3,7 +3,6 @@
 mod multi;
 mod steps;
 
-use std::collections::BTreeSet;
 use std::rc::Rc;
 use std::sync::Arc;
 
@@ -21,7 +20,7 @@ use super::command::{LARGE, Unit, fits, named};
 use super::database::{DATABASES, Databases, Group, Watched, error_of};
 use super::keys::{Entry, Halt};
 use super::memory::{Held, Memory, footprint};
-use super::pubsub::{self, Delivery, Subscriber};
+use super::pubsub::{self, Subscriber};
 use super::query::Query;
 use super::reply::{OK, Reply, Version};
 use super::request::Words;
@@ -53,10 +52,7 @@ pub struct Client {
     shown: Arc<str>,
     /// The client's pub/sub subscriptions, while it has any.
     pub(super) subscriber: Option<Subscriber>,
-    /// The messages that the client's open transaction has published. They are delivered after the commit.
-    pub(super) unsent: Vec<Delivery>,
-    /// The keys, with their databases, whose blocked clients are woken after the open transaction has committed.
-    pub(super) unsignalled: BTreeSet<(usize, Bytes)>,
+    pub(super) deferred: together::Deferred,
     /// The time that commands see while a script runs, in microseconds since 1970.
     pub(super) frozen_us: Option<i64>,
     /// The blocking Redis command that the client is waiting in, if any.
@@ -126,8 +122,7 @@ impl Client {
             seeds: Seeds::default(),
             shown: "RESP".into(),
             subscriber: None,
-            unsent: Vec::new(),
-            unsignalled: BTreeSet::new(),
+            deferred: together::Deferred::default(),
             frozen_us: None,
             blocked: None,
         };

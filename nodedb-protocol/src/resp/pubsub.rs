@@ -330,13 +330,13 @@ pub async fn answer(client: &mut Client, name: &[u8], words: &[Bytes]) -> Result
             let deliveries = broker.address(kind, &words[1], &words[2]).await;
             let count = deliveries.len();
             match client.is_in_transaction() {
-                true if client.unsent.len() + count > UNSENT_MAX => {
+                true if client.deferred.messages.len() + count > UNSENT_MAX => {
                     return Ok(Reply::error("ERR too many messages in one transaction"));
                 }
                 true => {
                     // A script can publish much more than it has sent.
                     client.hold_more(Held::Transaction, count.min(1) * words[2].len())?;
-                    client.unsent.extend(deliveries);
+                    client.deferred.messages.extend(deliveries);
                 }
                 false => broker.deliver(deliveries),
             }

@@ -1,5 +1,7 @@
 //! Runs a command of several steps as a transaction, unless the client is in one already.
 
+use std::collections::BTreeSet;
+
 use bytes::Bytes;
 use futures::FutureExt;
 use futures::future::LocalBoxFuture;
@@ -8,6 +10,7 @@ use nodedb_types::{Failure, Result, SqlState};
 use super::command::named;
 use super::connection::Client;
 use super::keys::{Answer, Halt};
+use super::pubsub::Delivery;
 use super::reply::{Reply, Version, flattened};
 use super::shared::Shared;
 use nodedb_sql::statement::transaction::{Isolation, Modes};
@@ -17,6 +20,15 @@ pub const TRIES_MAX: u32 = 100;
 
 /// A function that implements a Redis command inside a transaction. It takes the client and the request's arguments.
 pub type Steps = for<'a> fn(&'a mut Client, &'a [Bytes]) -> LocalBoxFuture<'a, Result<Reply>>;
+
+/// What a client's open transaction does after its commit.
+#[derive(Default)]
+pub struct Deferred {
+    /// The messages that it has published.
+    pub messages: Vec<Delivery>,
+    /// The keys, with their databases, whose blocked clients it wakes.
+    pub keys: BTreeSet<(usize, Bytes)>,
+}
 
 /// Whether a failure is a serialization failure or a deadlock, so that the transaction can be retried.
 pub fn is_in_the_way(failure: &Failure) -> bool {
@@ -75,10 +87,7 @@ pub async fn begin(client: &mut Client, isolation: Isolation) -> Result<()> {
 
 /// Commits or rolls back a client's transaction. After a commit, its messages are sent and blocked clients are woken.
 pub async fn end(client: &mut Client, commits: bool) -> Result<()> {
-    let (messages, keys) = (
-        std::mem::take(&mut client.unsent),
-        std::mem::take(&mut client.unsignalled),
-    );
+    let Deferred { messages, keys } = std::mem::take(&mut client.deferred);
     if !commits {
         client.session()?.roll_back_block().await;
         return Ok(());

@@ -265,8 +265,8 @@ impl<'a> Stream<'a> {
 
     /// Writes the records that were noted.
     pub async fn save(&mut self) -> Answer<()> {
-        let mut changes = std::mem::take(&mut self.changes).into_iter();
-        while changes.len() > 0 {
+        let mut changes = std::mem::take(&mut self.changes).into_iter().peekable();
+        while changes.peek().is_some() {
             let part = changes.by_ref().take(ITEMS_MAX);
             let words = part.flat_map(|(name, value)| [name, value]);
             self.client

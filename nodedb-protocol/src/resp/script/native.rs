@@ -148,7 +148,7 @@ impl Vm<'_> {
 /// Returns the error that a function written in Rust has returned, without what mlua has wrapped around it.
 pub fn cause(mut error: &Error) -> &Error {
     while let Error::CallbackError { cause, .. } = error {
-        error = &**cause;
+        error = cause.as_ref();
     }
     error
 }

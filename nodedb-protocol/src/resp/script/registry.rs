@@ -25,12 +25,15 @@ const IDLE_THREADS_MAX: usize = 8;
 /// Scripts that wait for a command without occupying a place. Each has a thread.
 const WAITING_MAX: usize = 512;
 
+/// The role of a running script, the flag that stops its interpreter, and the flag of its session.
+type Handle = (RoleId, Stop, Arc<Cancel>);
+
 /// The cached and the running Lua scripts of a node.
 #[derive(Default)]
 pub struct Scripts {
     caches: Mutex<HashMap<RoleId, Cache>>,
     /// In the order of their start.
-    running: Mutex<BTreeMap<u64, (RoleId, Stop, Arc<Cancel>)>>,
+    running: Mutex<BTreeMap<u64, Handle>>,
     last_number: AtomicU64,
     /// Started for the first script.
     threads: Mutex<Option<Threads<()>>>,
