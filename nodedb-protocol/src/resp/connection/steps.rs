@@ -107,7 +107,8 @@ impl Client {
         let keys = keys.into_iter().filter(|key| key.len() <= KEY_BYTES_MAX);
         match self.is_in_transaction() {
             true => self
-                .deferred.keys
+                .deferred
+                .keys
                 .extend(keys.map(|key| (database, detached(key)))),
             false => Shared::of(&self.worker.node).waiters.signal(database, keys),
         }
