@@ -9,7 +9,7 @@ use nodedb_expr::function::array::{MADE, STACKED};
 use nodedb_expr::function::{Argument, overloads};
 use nodedb_expr::type_name::{array_type, data_type};
 use nodedb_types::datatype::table::numbers;
-use nodedb_types::datatype::table::string::{CHAR, NAME};
+use nodedb_types::datatype::table::string::{ANYARRAY, CHAR, NAME};
 use nodedb_types::value::{Array, Dimension, Element};
 use nodedb_types::{DataType, Failure, Result, SqlState, Value};
 use sqlparser::ast::{self, Spanned};
@@ -169,10 +169,13 @@ impl Binder<'_> {
         Ok((self.list_as_array(bound)?, 1))
     }
 
-    /// Converts an `int2vector` or an `oidvector` to an array. Returns other expressions unchanged.
+    /// Converts an `int2vector`, an `oidvector` or an `anyarray` to an array. Returns other expressions unchanged.
     pub(super) fn list_as_array(&mut self, e: Expr) -> Result<Expr> {
         match numbers::array_type(e.data_type()) {
             Some(array) => self.coerce(e, array),
+            None if e.data_type() == ANYARRAY => {
+                self.convert(e, DataType::Array(Element::Text(None)), true)
+            }
             None => Ok(e),
         }
     }
@@ -183,7 +186,8 @@ impl Binder<'_> {
         name: &str,
         arguments: Vec<Expr>,
     ) -> Result<Vec<Expr>> {
-        let is_list = |e: &Expr| numbers::array_type(e.data_type()).is_some();
+        let is_list =
+            |e: &Expr| e.data_type() == ANYARRAY || numbers::array_type(e.data_type()).is_some();
         let is_string = |e: &Expr| name == "||" && matches!(e.data_type(), DataType::Text(_));
         let takes_arrays = || {
             overloads(name)
