@@ -229,7 +229,7 @@ CREATE FUNCTION versions() RETURNS bigint BEGIN ATOMIC SELECT count(*) FROM sear
 CREATE VIEW guarded WITH (security_barrier, security_invoker) AS SELECT id AS "a b" FROM base WHERE id > 0 WITH LOCAL CHECK OPTION
 ALTER VIEW guarded ALTER "a b" SET DEFAULT 7
 CREATE VIEW no_columns AS SELECT FROM base
-CREATE RECURSIVE VIEW upwards (n) AS VALUES (1) UNION SELECT n + 1 FROM upwards WHERE n < 3
+CREATE RECURSIVE VIEW upwards (n) AS VALUES (1) UNION SELECT upwards.n + 1 FROM upwards WHERE upwards.n < 3
 CREATE MATERIALIZED VIEW stored AS SELECT id, counted() FROM base
 CREATE UNIQUE INDEX ON stored (id)
 CREATE MATERIALIZED VIEW unfilled AS TABLE stored WITH NO DATA

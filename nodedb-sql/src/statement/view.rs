@@ -111,7 +111,10 @@ fn recursive(
         (own.alias.name, own.alias.columns, own.query) =
             (name.clone(), columns.iter().map(column).collect(), inner);
         *from = name.clone().into();
-        let item = |name: &Ident| ast::SelectItem::UnnamedExpr(ast::Expr::Identifier(name.clone()));
+        let item = |column: &Ident| {
+            let parts = vec![name.clone(), column.clone()];
+            ast::SelectItem::UnnamedExpr(ast::Expr::CompoundIdentifier(parts))
+        };
         select.projection = columns.iter().map(item).collect();
         return Ok(query);
     }

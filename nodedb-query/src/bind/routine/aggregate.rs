@@ -12,13 +12,14 @@ use nodedb_expr::expr::folding::{Code, Folding, Step};
 use nodedb_expr::expr::simple::SimpleExpression;
 use nodedb_expr::function::extreme;
 use nodedb_expr::function::resolve::undefined;
-use nodedb_expr::name::{PG_CATALOG, name_parts, schema_and_name};
+use nodedb_expr::name::{PG_CATALOG, denied, name_parts, schema_and_name};
 use nodedb_expr::routine::aggregate::{Support, UserAggregate, operator_functions};
 use nodedb_expr::routine::{Callee, Declared, Mode, Polymorphic, Routine, RoutineKind, Shape};
 use nodedb_expr::volatility::Volatility;
 use nodedb_sql::build::Sql;
 use nodedb_sql::statement::aggregate::Clauses;
 use nodedb_sql::{name, sql};
+use nodedb_types::access::{ObjectKind, Privilege};
 use nodedb_types::value::Element;
 use nodedb_types::{DataType, Failure, RelationName, Result, SqlState, Value, text};
 use sqlparser::ast::{self, FunctionArg, FunctionArgExpr};
@@ -265,7 +266,9 @@ fn step(binder: &mut Binder<'_>, support: &Support, types: &[DataType]) -> Resul
         let (value, is_strict) = built_in_call(binder, &support.name, types)?;
         return Ok(Step {
             is_strict,
-            code: simple(&value).ok_or_else(broken)?,
+            code: simple(&value).ok_or_else(|| {
+                Failure::unsupported(format!("{} as a function of an aggregate", support.name))
+            })?,
         });
     };
     let routine = binder.context.catalog.routine(id).ok_or_else(broken)?;
@@ -308,6 +311,7 @@ pub(super) fn call(
         return Err(Failure::new(SqlState::WrongObjectType, message));
     }
     binder.note_routine(&call.name, &routine)?;
+    check_owner(binder, &routine)?;
     let callee = binder.callee(routine, actual)?;
     let has_rows = !matches!(callee.parameters[..], [only] if Element::of(only).is_some());
     let collected = binder.function(&collecting(call, list, (&given, &callee), has_rows)?)?;
@@ -420,6 +424,26 @@ fn collecting(
         }),
         ..call.clone()
     })
+}
+
+/// Fails with 42501 unless the owner of an aggregate may still call its functions.
+fn check_owner(binder: &Binder<'_>, aggregate: &Routine) -> Result<()> {
+    if binder.statement.routines.is_unchecked
+        || binder.definition.is_view()
+        || binder.definition.is_resolving()
+    {
+        return Ok(());
+    }
+    let catalog = &binder.context.catalog;
+    let owner = catalog.authority(aggregate.access.owner);
+    let functions = aggregate.requires.routines.iter();
+    for function in functions.filter_map(|id| catalog.routine(*id)) {
+        let allowed = function.access.allows(ObjectKind::Routine, &owner);
+        if !allowed.has(Privilege::Execute) {
+            return Err(denied(function.kind.name(), &function.name));
+        }
+    }
+    Ok(())
 }
 
 fn folding(
