@@ -74,6 +74,7 @@ struct Failed {
 }
 
 /// The authentication that is required of a client: none, or a password.
+#[expect(clippy::large_enum_variant, reason = "there is one for each login")]
 pub enum Demand {
     Nothing(Arc<Role>),
     Password(Asked),

@@ -35,6 +35,7 @@ pub(super) struct Conflict {
 }
 
 #[derive(Clone)]
+#[expect(clippy::large_enum_variant, reason = "there is one for each statement")]
 pub(super) enum Action {
     Fail,
     Nothing,

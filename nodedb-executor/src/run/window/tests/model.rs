@@ -257,6 +257,7 @@ impl Part<'_> {
         let first = peers.clone().next().expect("itself");
         let frame = self.frame(row, call.frame.as_ref());
         match call.kind {
+            WindowKind::Cluster(_) => unreachable!("the tests generate no clustering"),
             WindowKind::RowNumber => Value::Int8(row as i64 + 1),
             WindowKind::Rank => Value::Int8(first as i64 + 1),
             WindowKind::DenseRank => Value::Int8(self.group(row) + 1),
