@@ -76,6 +76,16 @@ SAMPLES = {
     "regrole": ["clerk"],
     "regproc": ["twice"],
     "regprocedure": ["twice(integer)", "counted()"],
+    "regoper": ["0"],
+    "regoperator": ["+(integer,integer)"],
+    "regcollation": ['"C"'],
+    "aclitem": ["clerk=r*w/clerk"],
+    "xid": ["4294967295"],
+    "cid": ["4294967295"],
+    "xid8": ["9223372036854775807"],
+    "pg_lsn": ["16/B374D848"],
+    "pg_snapshot": ["10:20:10,14"],
+    "txid_snapshot": ["10:20:"],
     "vector": ["[1e-45,-0]"],
     "halfvec": ["[65504,6e-8]"],
     "sparsevec": ["{1:1.5}/3", "{}/2"],
@@ -90,6 +100,10 @@ SAMPLES = {
     "geography": ["LINESTRING(0 0,1 1)"],
     "h3index": ["8928308280fffff"],
 }
+# These are in pg_type, but they are left out or only the catalog has their values.
+WITHOUT_COLUMNS = {"box", "circle", "line", "lseg", "path", "point", "polygon", "money", "xml", "gtsvector"}
+WITHOUT_COLUMNS |= {"pg_brin_bloom_summary", "pg_brin_minmax_multi_summary"}
+WITHOUT_COLUMNS |= {"pg_dependencies", "pg_mcv_list", "pg_ndistinct", "pg_node_tree"}
 DECLARED = {
     "numeric(5,-2)": "1200",
     "numeric(60,50)": "1.5",
@@ -311,7 +325,7 @@ def columns(connection):
         statements.append(
             f"CREATE TABLE declared_{at} (v {name} DEFAULT {literal(sample)}); INSERT INTO declared_{at} DEFAULT VALUES"
         )
-    return statements, sorted(set(known) - set(SAMPLES))
+    return statements, sorted(set(known) - set(SAMPLES) - WITHOUT_COLUMNS)
 
 
 class Run:
