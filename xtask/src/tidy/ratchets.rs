@@ -34,7 +34,7 @@ const RATCHETS: &[Ratchet] = &[
         keyword: "fn",
         unit: "lines",
         measure: <[Line]>::len,
-        size_max: 203,
+        size_max: 202,
         large: 100,
         large_count_max: 24,
         fix: "split the function into steps with names",
