@@ -44,16 +44,14 @@ pub struct NewIndex {
 /// A callback that infers the type of a SQL expression over a collection's columns.
 pub type Typed<'a> = &'a dyn Fn(&Collection, &str) -> Result<DataType>;
 
-/// Builds an index definition from a `CREATE INDEX`, and checks that the index method (such as `btree`) supports its
-/// columns and options. `exclusion` is set if the index enforces an exclusion constraint. `typed` infers the types of
-/// indexed expressions.
-pub fn index(
-    create: &CreateIndex,
+/// Removes from a `CREATE INDEX` what the catalog only reports, such as `gist` over geometries, and returns it.
+fn take_properties(
+    create: &mut CreateIndex,
     exclusion: Option<&Exclusion>,
     catalog: &Snapshot,
     typed: Typed<'_>,
-) -> Result<NewIndex> {
-    let (table, create) = (create.table.clone(), &mut create.clone());
+) -> Result<nodedb_types::properties::IndexProperties> {
+    let table = create.table.clone();
     let shape = spatial::take(create, |element| {
         let table = catalog.require(&catalog.relation(&table).ok()?).ok()?;
         let element = stored_expression(&catalog.with_routine_schemas(element).ok()?).ok()?;
@@ -64,6 +62,20 @@ pub fn index(
         (properties.method, properties.classes) =
             (Some(method), class.map(Some).into_iter().collect());
     }
+    Ok(properties)
+}
+
+/// Builds an index definition from a `CREATE INDEX`, and checks that the index method (such as `btree`) supports its
+/// columns and options. `exclusion` is set if the index enforces an exclusion constraint. `typed` infers the types of
+/// indexed expressions.
+pub fn index(
+    create: &CreateIndex,
+    exclusion: Option<&Exclusion>,
+    catalog: &Snapshot,
+    typed: Typed<'_>,
+) -> Result<NewIndex> {
+    let create = &mut create.clone();
+    let mut properties = take_properties(create, exclusion, catalog, typed)?;
     let elements = create.elements.iter_mut().map(|element| &mut element.value);
     for expression in elements.chain(&mut create.condition) {
         *expression = catalog.with_routine_schemas(expression)?;
