@@ -249,45 +249,6 @@ impl Session {
         }
     }
 
-    /// Updates the session state that is derived from settings, such as the current role. Call it after a setting has
-    /// changed.
-    pub(crate) fn settings_changed(&mut self) {
-        self.settings_version += 1;
-        self.take_role();
-        let row_security = self.settings.has_row_security();
-        if self.info.row_security != row_security {
-            Arc::make_mut(&mut self.info).row_security = row_security;
-        }
-        let shows_stored = self.settings.shows_stored_definitions();
-        if self.info.shows_stored_definitions != shows_stored {
-            Arc::make_mut(&mut self.info).shows_stored_definitions = shows_stored;
-        }
-        let is_replica = self.settings.is_replica();
-        if self.info.is_replica != is_replica {
-            Arc::make_mut(&mut self.info).is_replica = is_replica;
-        }
-        let trusted = self.settings.trusted_owners();
-        if self.info.trusted_owners != trusted {
-            Arc::make_mut(&mut self.info).trusted_owners = trusted;
-        }
-        let moment = self.settings.system_time();
-        if self.info.system_time.as_deref() != moment {
-            Arc::make_mut(&mut self.info).system_time = moment.map(Arc::from);
-        }
-        if self.info.style != *self.settings.style() {
-            Arc::make_mut(&mut self.info).style = self.settings.style().clone();
-        }
-        if self.info.text != *self.settings.text() {
-            Arc::make_mut(&mut self.info).text = self.settings.text().clone();
-        }
-        if self.info.path.schemas != self.settings.path().schemas {
-            self.look_up_in(self.info.path.temporary.clone());
-        }
-        let application = self.settings.get("application_name").unwrap_or_default();
-        self.registered.activity.set_application(&application);
-        self.shared_settings = shown(&self.settings);
-    }
-
     /// Looks names up where the settings say, and before that among these temporary tables.
     fn look_up_in(&mut self, temporary: Option<Arc<str>>) {
         let schemas = self.settings.path().schemas.clone();

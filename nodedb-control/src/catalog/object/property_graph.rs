@@ -106,6 +106,12 @@ impl Snapshot {
         self.objects_of(Kind::Graph).filter_map(Object::as_graph)
     }
 
+    /// Whether a property graph reads this table.
+    pub(crate) fn is_in_graph(&self, table: &RelationName) -> bool {
+        self.objects_of(Kind::Graph)
+            .any(|graph| graph.requires(table))
+    }
+
     /// Iterates over the stored queries of all views and property graphs. Both store their query as a `View`.
     pub fn stored_queries(&self) -> impl Iterator<Item = &Arc<View>> {
         self.all_objects().filter_map(Object::stored_query)

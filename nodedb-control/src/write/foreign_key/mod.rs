@@ -71,8 +71,7 @@ pub(super) fn are_ignored(context: &StatementContext, table: &Collection) -> boo
 fn refuse_graph(catalog: &Snapshot, table: &Collection) -> Result<()> {
     let has_keys =
         || !table.references.is_empty() || catalog.references_to(table.id).next().is_some();
-    let mut graphs = catalog.objects_of(crate::catalog::object::Kind::Graph);
-    match graphs.any(|graph| graph.requires(&table.name)) && has_keys() {
+    match catalog.is_in_graph(&table.name) && has_keys() {
         true => Err(Failure::unsupported(
             "writing to a table of a property graph while foreign keys are off",
         )),
