@@ -24,7 +24,7 @@ use super::fold::may_be_long;
 use super::list::ConstantSet;
 use crate::batch::{Evaluated, array_of, arrow_failure, batch_of};
 use crate::function::compare::{CompareOp, with_one_nan};
-use crate::function::user_type::{EACH_ELEMENT, each_element};
+use crate::function::user_type::EACH_ELEMENT;
 use crate::function::{Kernel, cast, decimal};
 use crate::routine::not_callable;
 use crate::size::{check_length, heap_bytes};
@@ -673,4 +673,20 @@ fn quick_cast(array: &ArrayRef, from: &DataType, to: &DataType) -> Option<ArrayR
         | (DataType::Geography(_), DataType::Geography(None)) => array.clone(),
         _ => return None,
     })
+}
+
+/// Evaluates a call of [`EACH_ELEMENT`].
+fn each_element(arguments: &[Expr], batch: &RecordBatch) -> Result<Evaluated> {
+    let [arrays, check] = arguments else {
+        return Err(Failure::internal("each_element needs two arguments"));
+    };
+    let (of, arrays) = (arrays.data_type(), eval(arrays, batch)?);
+    for row in 0..batch.num_rows().min(arrays.array.len()) {
+        if let Value::Array(array) = arrays.value(row, &of)? {
+            let elements = array_of(&of.element_or_self(), &array.items()?)?;
+            let elements = RecordBatch::try_from_iter_with_nullable([("", elements, true)]);
+            evaluate(check, &elements.map_err(arrow_failure)?)?;
+        }
+    }
+    Ok(arrays)
 }

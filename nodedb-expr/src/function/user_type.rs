@@ -2,9 +2,6 @@
 
 use super::record::internal;
 use super::{Argument, Function, wrong_arguments};
-use crate::batch::{Evaluated, array_of, arrow_failure};
-use crate::expr::{Expr, eval};
-use arrow::array::RecordBatch;
 use nodedb_types::datatype::{Enum, Label};
 use nodedb_types::failure::Object;
 use nodedb_types::{DataType, Failure, Result, SqlState, Value};
@@ -85,25 +82,9 @@ fn check(values: &[Value], _: &DataType) -> Result<Value> {
 }
 
 /// The function that checks an array of a domain. It returns its first argument, the array. The second one is the check of
-/// an element: an [`Expr::With`] whose value is an [`Expr::Shared`] that stands for the element.
+/// an element: an `Expr::With` whose value is an `Expr::Shared` that stands for the element.
 pub static EACH_ELEMENT: Function = internal("each_element", &[Argument::Any], |values, _| {
     Err(wrong_arguments(values))
 })
 .variadic()
 .sees_null();
-
-/// Evaluates a call of [`EACH_ELEMENT`].
-pub(crate) fn each_element(arguments: &[Expr], batch: &RecordBatch) -> Result<Evaluated> {
-    let [arrays, check] = arguments else {
-        return Err(wrong_arguments(&[]));
-    };
-    let (of, arrays) = (arrays.data_type(), eval::eval(arrays, batch)?);
-    for row in 0..batch.num_rows().min(arrays.array.len()) {
-        if let Value::Array(array) = arrays.value(row, &of)? {
-            let elements = array_of(&of.element_or_self(), &array.items()?)?;
-            let elements = RecordBatch::try_from_iter_with_nullable([("", elements, true)]);
-            eval::evaluate(check, &elements.map_err(arrow_failure)?)?;
-        }
-    }
-    Ok(arrays)
-}

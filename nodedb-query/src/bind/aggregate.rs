@@ -340,7 +340,7 @@ impl Binder<'_> {
             .first()
             .is_some_and(super::collation::is_key);
         if bound.kind == AggregateKind::ArrayAgg {
-            self.pass_domain(&Expr::column(id, returns), bound.arguments.first());
+            super::declared::pass_domain(self, &Expr::column(id, returns), bound.arguments.first());
         }
         let owner = level::outer_owner(&self.levels, bound.expressions());
         let outer = owner.is_some();

@@ -37,166 +37,163 @@ pub(super) fn in_common(all: impl IntoIterator<Item = Declared>) -> Option<Decla
     all.all(|other| other == first).then_some(first)
 }
 
-impl Binder<'_> {
-    /// Returns the type of an expression with its modifier and its domain. `bound` must be bound from `written`.
-    pub(super) fn declared_of(&mut self, written: &ast::Expr, bound: &Expr) -> Declared {
-        or_plain(self.declaration(written, bound), bound.data_type())
-    }
+/// Returns the type of an expression with its modifier and its domain. `bound` must be bound from `written`.
+pub(super) fn declared_of(binder: &mut Binder<'_>, written: &ast::Expr, bound: &Expr) -> Declared {
+    or_plain(declaration(binder, written, bound), bound.data_type())
+}
 
-    /// Like [`Binder::declared_of`], for an expression that was not written, such as a column that `*` stands for.
-    pub(super) fn declared_value(&self, bound: &Expr) -> Declared {
-        let first = |list: &[Expr]| list.first().map(|own| self.declared_value(uncast(own)));
-        let found = match bound {
-            Expr::Column { id, .. } => self.statement.columns.declared(*id),
-            Expr::Subquery(query) if query.kind == SubqueryKind::Scalar => {
-                let column = query.columns.first();
-                column.and_then(|(id, _)| self.statement.columns.declared(*id))
-            }
-            Expr::Coalesce(values, _) => in_common(values.iter().map(|e| self.declared_value(e))),
-            Expr::Cast {
-                to: to @ DataType::Rounded(..),
-                ..
-            } => Some((*to).into()),
+/// Like [`declared_of`], for an expression that was not written, such as a column that `*` stands for.
+pub(super) fn declared_value(binder: &Binder<'_>, bound: &Expr) -> Declared {
+    let first = |list: &[Expr]| list.first().map(|own| declared_value(binder, uncast(own)));
+    let found = match bound {
+        Expr::Column { id, .. } => binder.statement.columns.declared(*id),
+        Expr::Subquery(query) if query.kind == SubqueryKind::Scalar => {
+            let column = query.columns.first();
+            column.and_then(|(id, _)| binder.statement.columns.declared(*id))
+        }
+        Expr::Coalesce(values, _) => in_common(values.iter().map(|e| declared_value(binder, e))),
+        Expr::Cast {
+            to: to @ DataType::Rounded(..),
+            ..
+        } => Some((*to).into()),
+        Expr::Call {
+            function,
+            arguments,
+            returns,
+        } => match function.name {
+            "array_element" => first(arguments).map(Declared::element),
+            "array_slice" => first(arguments).map(Declared::described),
+            name if name == FIELD_AT.name => Some((*returns).into()),
+            _ => None,
+        },
+        _ => None,
+    };
+    or_plain(found, bound.data_type())
+}
+
+/// The type that all of these expressions have, if they agree.
+fn declared_in_common<'e>(
+    binder: &mut Binder<'_>,
+    written: impl IntoIterator<Item = &'e ast::Expr>,
+    bound: impl IntoIterator<Item = &'e Expr>,
+) -> Option<Declared> {
+    let pairs = written.into_iter().zip(bound);
+    in_common(pairs.map(|(written, bound)| declared_of(binder, written, bound)))
+}
+
+fn declaration(binder: &mut Binder<'_>, written: &ast::Expr, bound: &Expr) -> Option<Declared> {
+    use ast::Expr as E;
+    match (written, bound) {
+        (E::Nested(inner), _) => declaration(binder, inner, bound),
+        (
+            E::Collate { expr, .. },
             Expr::Call {
                 function,
                 arguments,
-                returns,
-            } => match function.name {
-                "array_element" => first(arguments).map(Declared::element),
-                "array_slice" => first(arguments).map(Declared::described),
-                name if name == FIELD_AT.name => Some((*returns).into()),
-                _ => None,
+                ..
             },
-            _ => None,
-        };
-        or_plain(found, bound.data_type())
-    }
-
-    /// The type that all of these expressions have, if they agree.
-    fn declared_in_common<'e>(
-        &mut self,
-        written: impl IntoIterator<Item = &'e ast::Expr>,
-        bound: impl IntoIterator<Item = &'e Expr>,
-    ) -> Option<Declared> {
-        let pairs = written.into_iter().zip(bound);
-        in_common(pairs.map(|(written, bound)| self.declared_of(written, bound)))
-    }
-
-    fn declaration(&mut self, written: &ast::Expr, bound: &Expr) -> Option<Declared> {
-        use ast::Expr as E;
-        match (written, bound) {
-            (E::Nested(inner), _) => self.declaration(inner, bound),
-            (
-                E::Collate { expr, .. },
-                Expr::Call {
-                    function,
-                    arguments,
-                    ..
-                },
-            ) if function.name == COLLATE.name => self.declaration(expr, arguments.first()?),
-            (E::Collate { expr, .. }, _) => self.declaration(expr, bound),
-            (E::Cast { data_type, .. } | E::TypedString(ast::TypedString { data_type, .. }), _) => {
-                standard_domain(data_type).or_else(|| self.declared_type(data_type).ok())
-            }
-            (E::Case { .. }, Expr::With(_, body)) => self.declaration(written, body),
-            (
-                E::Case {
-                    conditions,
-                    else_result,
-                    ..
-                },
-                Expr::Case {
-                    branches,
-                    otherwise,
-                    ..
-                },
-            ) => {
-                let written = conditions.iter().map(|when| &when.result);
-                let bound = branches.iter().map(|(_, result)| result);
-                let written = written.chain([else_result.as_deref()?]);
-                self.declared_in_common(written, bound.chain([&**otherwise]))
-            }
-            (E::Array(array), Expr::Call { arguments, .. }) => {
-                let items = arguments.iter().map(uncast);
-                let item = self.declared_in_common(&array.elem, items)?;
-                item.array().or(Some(item))
-            }
-            (E::Function(call), _) => self.declared_call(call, bound),
-            (
-                E::Identifier(_)
-                | E::CompoundIdentifier(_)
-                | E::Subquery(_)
-                | E::CompoundFieldAccess { .. },
-                _,
-            ) => Some(self.declared_value(bound)),
-            _ => None,
+        ) if function.name == COLLATE.name => declaration(binder, expr, arguments.first()?),
+        (E::Collate { expr, .. }, _) => declaration(binder, expr, bound),
+        (E::Cast { data_type, .. } | E::TypedString(ast::TypedString { data_type, .. }), _) => {
+            standard_domain(data_type).or_else(|| binder.declared_type(data_type).ok())
         }
-    }
-
-    fn declared_call(&mut self, call: &ast::Function, bound: &Expr) -> Option<Declared> {
-        let (_, name, _) = schema_and_name(&call.name).ok()?;
-        match (name.as_str(), bound) {
-            ("coalesce" | "greatest" | "least", _) => {
-                let written = self.plain_arguments(call).ok()?;
-                self.declared_in_common(written, bound.children())
-            }
-            ("nullif", Expr::Case { otherwise, .. }) => {
-                let first = *self.plain_arguments(call).ok()?.first()?;
-                Some(self.declared_of(first, otherwise).described())
-            }
-            ("array", Expr::Coalesce(values, _)) => Some(self.declared_value(values.first()?)),
-            _ if let Some(domain) = self.returned_domain(&call.name) => Some(domain),
-            (
-                _,
-                Expr::Column { .. }
-                | Expr::Cast {
-                    to: DataType::Rounded(..),
-                    ..
-                },
-            ) => Some(self.declared_value(bound)),
-            _ => None,
+        (E::Case { .. }, Expr::With(_, body)) => declaration(binder, written, body),
+        (
+            E::Case {
+                conditions,
+                else_result,
+                ..
+            },
+            Expr::Case {
+                branches,
+                otherwise,
+                ..
+            },
+        ) => {
+            let written = conditions.iter().map(|when| &when.result);
+            let bound = branches.iter().map(|(_, result)| result);
+            let written = written.chain([else_result.as_deref()?]);
+            declared_in_common(binder, written, bound.chain([&**otherwise]))
         }
-    }
-
-    /// Records the domain of a new column whose values are those of `argument`, or arrays of them. The column has no
-    /// modifier of its own.
-    pub(super) fn pass_domain(&mut self, column: &Expr, argument: Option<&Expr>) {
-        let (Expr::Column { id, data_type, .. }, Some(argument)) = (column, argument) else {
-            return;
-        };
-        let own = self.declared_value(uncast(argument));
-        let fits =
-            |own: &Declared| own.domain.is_some() && or_plain(Some(*own), *data_type) == *own;
-        let forms = [Some(own), own.array(), Some(own.element())];
-        if let Some(found) = forms.into_iter().flatten().find(fits) {
-            self.statement.columns.declare(*id, found);
+        (E::Array(array), Expr::Call { arguments, .. }) => {
+            let items = arguments.iter().map(uncast);
+            let item = declared_in_common(binder, &array.elem, items)?;
+            item.array().or(Some(item))
         }
+        (E::Function(call), _) => declared_call(binder, call, bound),
+        (
+            E::Identifier(_)
+            | E::CompoundIdentifier(_)
+            | E::Subquery(_)
+            | E::CompoundFieldAccess { .. },
+            _,
+        ) => Some(declared_value(binder, bound)),
+        _ => None,
     }
+}
 
-    /// Binds `pg_typeof(written)`.
-    pub(super) fn type_of_call(&mut self, written: &ast::Expr) -> Result<Expr> {
-        let bound = self.expr(written)?;
-        let (oid, bound) = match bound {
-            Expr::Unknown(Unknown::Null | Unknown::Text(..)) => (UNKNOWN, bound),
-            other => {
-                let typed = self.resolve_unknown(other)?;
-                (self.declared_of(written, &typed).oid(), typed)
-            }
-        };
-        self.statement.has_passing_constants |= DataType::from_oid(oid).is_none() && oid != UNKNOWN;
-        let data_type = Registry::Type.data_type();
-        let constant = Expr::Constant(Registry::Type.value(oid.into()), data_type);
-        if !bound.is_volatile() {
-            return Ok(constant);
+fn declared_call(binder: &mut Binder<'_>, call: &ast::Function, bound: &Expr) -> Option<Declared> {
+    let (_, name, _) = schema_and_name(&call.name).ok()?;
+    match (name.as_str(), bound) {
+        ("coalesce" | "greatest" | "least", _) => {
+            let written = binder.plain_arguments(call).ok()?;
+            declared_in_common(binder, written, bound.children())
         }
-        // The argument is evaluated for its effects.
-        let never = Expr::IsNull(Box::new(Expr::IsNull(Box::new(bound))));
-        Ok(Expr::Case {
-            branches: vec![(never, Expr::Constant(Value::Null, data_type))],
-            otherwise: Box::new(constant),
-            data_type,
-        })
+        ("nullif", Expr::Case { otherwise, .. }) => {
+            let first = *binder.plain_arguments(call).ok()?.first()?;
+            Some(declared_of(binder, first, otherwise).described())
+        }
+        ("array", Expr::Coalesce(values, _)) => Some(declared_value(binder, values.first()?)),
+        _ if let Some(domain) = binder.returned_domain(&call.name) => Some(domain),
+        (
+            _,
+            Expr::Column { .. }
+            | Expr::Cast {
+                to: DataType::Rounded(..),
+                ..
+            },
+        ) => Some(declared_value(binder, bound)),
+        _ => None,
     }
+}
+
+/// Records the domain of a new column whose values are those of `argument`, or arrays of them. The column has no
+/// modifier of its own.
+pub(super) fn pass_domain(binder: &mut Binder<'_>, column: &Expr, argument: Option<&Expr>) {
+    let (Expr::Column { id, data_type, .. }, Some(argument)) = (column, argument) else {
+        return;
+    };
+    let own = declared_value(binder, uncast(argument));
+    let fits = |own: &Declared| own.domain.is_some() && or_plain(Some(*own), *data_type) == *own;
+    let forms = [Some(own), own.array(), Some(own.element())];
+    if let Some(found) = forms.into_iter().flatten().find(fits) {
+        binder.statement.columns.declare(*id, found);
+    }
+}
+
+/// Binds `pg_typeof(written)`.
+pub(super) fn type_of_call(binder: &mut Binder<'_>, written: &ast::Expr) -> Result<Expr> {
+    let bound = binder.expr(written)?;
+    let (oid, bound) = match bound {
+        Expr::Unknown(Unknown::Null | Unknown::Text(..)) => (UNKNOWN, bound),
+        other => {
+            let typed = binder.resolve_unknown(other)?;
+            (declared_of(binder, written, &typed).oid(), typed)
+        }
+    };
+    binder.statement.has_passing_constants |= DataType::from_oid(oid).is_none() && oid != UNKNOWN;
+    let data_type = Registry::Type.data_type();
+    let constant = Expr::Constant(Registry::Type.value(oid.into()), data_type);
+    if !bound.is_volatile() {
+        return Ok(constant);
+    }
+    // The argument is evaluated for its effects.
+    let never = Expr::IsNull(Box::new(Expr::IsNull(Box::new(bound))));
+    Ok(Expr::Case {
+        branches: vec![(never, Expr::Constant(Value::Null, data_type))],
+        otherwise: Box::new(constant),
+        data_type,
+    })
 }
 
 /// Returns an expression without the cast that it has got as an argument.

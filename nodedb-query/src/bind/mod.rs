@@ -450,29 +450,7 @@ impl<'a> Binder<'a> {
             }
             Expr::Unknown(Unknown::Null) => Ok(Expr::Constant(Value::Null, to)),
             Expr::Unknown(Unknown::Text(text, position)) => {
-                if self.definition.is_row_expression() {
-                    define::check_lasts(&text, to)?;
-                }
-                if let Some(moment) = time::named_moment(self, &text, to)? {
-                    return Ok(moment);
-                }
-                let is_cut =
-                    matches!(to, DataType::Text(_) | DataType::Char(_)) || is_bit_string(to);
-                let value = if explicit && is_cut {
-                    nodedb_expr::function::cast::cast(Value::Text(text), &to, true)
-                } else {
-                    style::read_literal(self, &text, position, to)
-                };
-                match value {
-                    Ok(value) => {
-                        stored::note_literal(self, position, &value, to);
-                        Ok(sized_constant(value, to))
-                    }
-                    Err(failure) if position > 0 && failure.position().is_none() => {
-                        Err(failure.at(position))
-                    }
-                    Err(failure) => Err(failure),
-                }
+                self.convert_literal(text, position, to, explicit)
             }
             Expr::Unknown(Unknown::Parameter(index)) => {
                 let wanted = match to.element_or_self() {
@@ -530,6 +508,38 @@ impl<'a> Binder<'a> {
                     explicit,
                 }),
             },
+        }
+    }
+
+    /// Reads a string literal as a value of a type.
+    fn convert_literal(
+        &mut self,
+        text: String,
+        position: u32,
+        to: DataType,
+        explicit: bool,
+    ) -> Result<Expr> {
+        if self.definition.is_row_expression() {
+            define::check_lasts(&text, to)?;
+        }
+        if let Some(moment) = time::named_moment(self, &text, to)? {
+            return Ok(moment);
+        }
+        let is_cut = matches!(to, DataType::Text(_) | DataType::Char(_)) || is_bit_string(to);
+        let value = if explicit && is_cut {
+            nodedb_expr::function::cast::cast(Value::Text(text), &to, true)
+        } else {
+            style::read_literal(self, &text, position, to)
+        };
+        match value {
+            Ok(value) => {
+                stored::note_literal(self, position, &value, to);
+                Ok(sized_constant(value, to))
+            }
+            Err(failure) if position > 0 && failure.position().is_none() => {
+                Err(failure.at(position))
+            }
+            Err(failure) => Err(failure),
         }
     }
 

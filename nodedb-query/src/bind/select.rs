@@ -30,7 +30,7 @@ use sqlparser::tokenizer::Span;
 use self::foreign::{refuse_clauses, refuse_select_clauses, refuse_wildcard_options};
 use self::limit::Limits;
 use super::aggregate::Grouping;
-use super::declared::{in_common, or_plain};
+use super::declared::{declared_of, declared_value, in_common, or_plain};
 use super::name::{NamedColumn, Scope, fold_case};
 use super::sequence::called_last;
 use super::set::{expanded, no_columns};
@@ -322,7 +322,7 @@ impl Binder<'_> {
             collation::inherit(&mut self.statement, id, rows.iter().map(|row| &row[i]));
             let pairs = values.rows.iter().zip(&rows);
             let common = in_common(
-                pairs.map(|(written, row)| self.declared_of(&written.content[i], &row[i])),
+                pairs.map(|(written, row)| declared_of(self, &written.content[i], &row[i])),
             );
             let column = ResultColumn::new(
                 format!("column{}", i + 1),
@@ -461,7 +461,7 @@ impl Binder<'_> {
         };
         if has_row_keys(select) && shape.is_plain && windows.is_empty() {
             let hidden = super::cursor::row_keys(&self.levels, &rel);
-            declared.extend(hidden.iter().map(|(_, e)| self.declared_value(e)));
+            declared.extend(hidden.iter().map(|(_, e)| declared_value(self, e)));
             items.extend(hidden);
         }
         rel = search::bind(self, rel, &mut windows, &mut keys, &shape)?;
@@ -536,8 +536,8 @@ impl Binder<'_> {
             for (_, bound) in &list[declared.len()..] {
                 declared.push(match item {
                     ast::SelectItem::UnnamedExpr(expr)
-                    | ast::SelectItem::ExprWithAlias { expr, .. } => self.declared_of(expr, bound),
-                    _ => self.declared_value(bound),
+                    | ast::SelectItem::ExprWithAlias { expr, .. } => declared_of(self, expr, bound),
+                    _ => declared_value(self, bound),
                 });
             }
         }

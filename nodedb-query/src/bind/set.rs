@@ -228,7 +228,7 @@ impl Binder<'_> {
             id
         });
         let value = Expr::column(id, returns);
-        self.pass_domain(&value, array.as_ref());
+        super::declared::pass_domain(self, &value, array.as_ref());
         match name {
             "unnest" => self.convert(value, element, true),
             _ => Ok(value),
@@ -533,7 +533,7 @@ impl Binder<'_> {
             lengths.push(self.length_of(&call)?);
             let (text, id) = (self.column_id(), self.column_id());
             let value = Expr::column(text, call.returns);
-            self.pass_domain(&Expr::column(id, element), call.arguments.first());
+            super::declared::pass_domain(self, &Expr::column(id, element), call.arguments.first());
             shown.push((id, self.convert(value, element, true)?));
             calls.push((text, call));
             columns.push(NamedColumn {

@@ -233,7 +233,7 @@ impl Binder<'_> {
             }
             ("pg_collation_for", [e]) => collation::name_of(self, e),
             ("nullif", [a, b]) => self.nullif(a, b),
-            ("pg_typeof", [e]) => self.type_of_call(e),
+            ("pg_typeof", [e]) => super::declared::type_of_call(self, e),
             // The form is a word of the grammar.
             ("normalize", [e, ast::Expr::Identifier(form)])
                 if ["nfc", "nfd", "nfkc", "nfkd"].contains(&&*fold_case(form)) =>

@@ -157,7 +157,7 @@ impl Binder<'_> {
         let id = self.column_id();
         collation::inherit(&mut self.statement, id, &bound.arguments);
         if !matches!(bound.kind, WindowKind::Aggregate(_)) {
-            self.pass_domain(&Expr::column(id, returns), bound.arguments.first());
+            super::declared::pass_domain(self, &Expr::column(id, returns), bound.arguments.first());
         }
         let is_key = bound
             .arguments

@@ -56,7 +56,7 @@ pub(crate) trait DefinitionBinder: Send + Sync {
         context: &BindContext<'_>,
     ) -> Vec<(RelationName, String)>;
 
-    /// The same for a routine whose body is written as SQL.
+    /// The relation and the name of each column that the unquoted body of a routine refers to.
     fn columns_of_body(
         &self,
         routine: &Arc<Routine>,

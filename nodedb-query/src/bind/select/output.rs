@@ -46,7 +46,10 @@ impl Binder<'_> {
         is_distinct: bool,
         on: Option<Vec<Expr>>,
     ) -> Result<Query> {
-        let declared = items.iter().map(|(_, e)| self.declared_value(e)).collect();
+        let declared = items
+            .iter()
+            .map(|(_, e)| crate::bind::declared::declared_value(self, e))
+            .collect();
         self.finish_declared(rel, items, declared, keys, is_distinct, on)
     }
 
