@@ -61,31 +61,29 @@ impl Portals {
     }
 }
 
-impl Session {
-    /// Lets `FETCH`, `MOVE` and `CLOSE` find a portal by its name, for as long as the portal lives.
-    pub fn name_portal(&mut self, name: String, portal: Weak<dyn Portal>) {
-        let portals = &mut self.named.portals.0;
-        // The entries of dropped portals are removed before the map grows.
-        if portals.len() == portals.capacity() {
-            portals.retain(|_, portal| portal.strong_count() > 0);
-        }
-        portals.insert(name, portal);
+/// Lets `FETCH`, `MOVE` and `CLOSE` find a portal by its name, for as long as the portal lives.
+pub fn register(session: &mut Session, name: String, portal: Weak<dyn Portal>) {
+    let portals = &mut session.named.portals.0;
+    // The entries of dropped portals are removed before the map grows.
+    if portals.len() == portals.capacity() {
+        portals.retain(|_, portal| portal.strong_count() > 0);
     }
+    portals.insert(name, portal);
+}
 
-    /// Reads the next `rows_max` rows of a cursor for an Execute message, or all rows if that is 0. Fails with 34000 if there
-    /// is no such cursor.
-    pub async fn execute_cursor(&mut self, name: &str, rows_max: u32) -> Result<Execution> {
-        let fetch = match rows_max {
-            0 => sql!("FETCH ALL FROM {}", Sql::name(name)),
-            rows => sql!(
-                "FETCH FORWARD {} FROM {}",
-                Sql::integer(rows),
-                Sql::name(name)
-            ),
-        };
-        let fetch = self.prepare(&Arc::new(fetch.statement()?), &[]).await?;
-        let mut execution = self.run(&fetch, &Arc::default()).await?;
-        execution.tag = Tag::Rows("SELECT");
-        Ok(execution)
-    }
+/// Reads the next `rows_max` rows of a cursor for an Execute message, or all rows if that is 0. Fails with 34000 if there
+/// is no such cursor.
+pub async fn read_cursor(session: &mut Session, name: &str, rows_max: u32) -> Result<Execution> {
+    let fetch = match rows_max {
+        0 => sql!("FETCH ALL FROM {}", Sql::name(name)),
+        rows => sql!(
+            "FETCH FORWARD {} FROM {}",
+            Sql::integer(rows),
+            Sql::name(name)
+        ),
+    };
+    let fetch = session.prepare(&Arc::new(fetch.statement()?), &[]).await?;
+    let mut execution = session.run(&fetch, &Arc::default()).await?;
+    execution.tag = Tag::Rows("SELECT");
+    Ok(execution)
 }

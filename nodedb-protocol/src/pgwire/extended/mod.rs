@@ -680,7 +680,7 @@ impl Extended {
         let portal = Rc::new(Portal::new(&mut bind, statement, parameters, session)?);
         if !bind.portal.is_empty() {
             let weak = Rc::downgrade(&portal);
-            session.name_portal(bind.portal.clone(), weak);
+            nodedb_control::session::portal::register(session, bind.portal.clone(), weak);
         }
         self.portals.insert(bind.portal, portal);
         self.answer(socket, |out| reply::empty(out, reply::BIND_COMPLETE));

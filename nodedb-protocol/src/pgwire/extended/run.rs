@@ -6,6 +6,7 @@ use std::rc::Rc;
 use arrow::array::RecordBatch;
 use nodedb_control::session::Session;
 use nodedb_control::session::execution::Execution;
+use nodedb_control::session::portal::read_cursor;
 use nodedb_sql::parse::Statement;
 use nodedb_types::{Failure, Result, SqlState};
 
@@ -104,7 +105,7 @@ async fn execute_cursor(
     socket: &mut Socket,
     session: &mut Session,
 ) -> Result<(), Stop> {
-    let mut execution = watched(socket, pin!(session.execute_cursor(name, rows_max))).await??;
+    let mut execution = watched(socket, pin!(read_cursor(session, name, rows_max))).await??;
     let form = Form::of(session, &portal.formats);
     let (sent, _) = rows(form, &mut execution, None, u64::MAX, socket).await?;
     count_rows(session, sent);
