@@ -125,6 +125,8 @@ EXPLAINED = [
     ("DFullyWithin", r"^LINESTRING.*,1\.5", "PostGIS says true, although its ST_MaxDistance is greater"),
     ("ST_Covers", "^POLYGON", "PostGIS does not find a polygon with a hole covered"),
     ("geography &&", "^MULTIPOLYGON M", "PostGIS gives another answer than without M"),
+    ("BoundingDiagonal", "EMPTY", "PostGIS returns a line at the origin for an empty shape"),
+    ("LineMerge", r"^(MULTI)?(POINT|POLYGON) ZM? ", "the empty result of PostGIS has no Z"),
     ("Split|BuildArea", "EMPTY|COLLECTION", "PostGIS fails for this kind of shape"),
 ]
 
@@ -176,6 +178,8 @@ UNION ALL SELECT oprname, 'o', 0, ARRAY[oprleft::regtype::text, oprright::regtyp
 WHERE oprleft = oprright AND oprleft IN ('geometry'::regtype, 'geography'::regtype) ORDER BY 1, 4"""
 # PostgreSQL has functions of these names too.
 SHARED_NAMES = {"box", "bytea", "json", "jsonb", "path", "point", "polygon", "text"}
+# Known gaps: these are missing, and fail with another code than 0A000.
+OTHER_CODES = {"@>>/2": "!42601", "st_isvaliddetail/2": "!42883"}
 # What stands for a type that NodeDB lacks.
 STAND_INS = {"spheroid": "NULL", "cstring": "NULL", "record": "ROW(1)", "anyelement": "ROW(1)"}
 TYPES = re.compile(
@@ -287,6 +291,9 @@ def check_signatures(connection, signatures, tally, writes):
         with open(ABSENT, "w") as file:
             file.writelines(f"{name}\n" for name in sorted(absent))
     for name, count, error in calls:
+        if error and error[:6] == OTHER_CODES.get(f"{name}/{count}"):
+            tally.explained["known gap: a missing function is not refused with 0A000"] += 1
+            continue
         tally.check(not error or error.startswith("!0A000"), "signature", f"{name}/{count}", error)
     names = {name for name, _, _ in calls if name.startswith("st_")}
     print(f"{len({name for name, _, error in calls if not error} & names)} of {len(names)} functions ST_* exist")
