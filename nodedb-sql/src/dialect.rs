@@ -658,13 +658,14 @@ mod tests {
             "a = b = c",
             "a < b < c",
             "a LIKE b LIKE c",
-            "a IS NULL IS NULL",
-            "a IN (1) IN (true)",
+            "a IS DISTINCT FROM b IS DISTINCT FROM c",
         ] {
             let tokens = crate::tokens::tokenize(text).expect(text);
             let mut parser = Parser::new(DIALECT).with_tokens_with_locations(tokens);
             assert!(parser.parse_expr().is_err(), "{text}");
         }
         assert_eq!(grouped("(a = b) = c"), "((a = b) = c)");
+        // An operator without a right operand can be repeated.
+        assert_eq!(grouped("a IS NULL IS NULL"), "((a IS NULL) IS NULL)");
     }
 }
