@@ -222,8 +222,9 @@ RELATIONS = """
             ELSE obj_description(c.oid, 'pg_class') END,
         array(SELECT json_build_array(attname, btrim(format_type(atttypid, atttypmod), '"'),
                   col_description(c.oid, attnum) IS NOT DISTINCT FROM 'field', attnotnull, attgenerated <> '',
-                  col_description(c.oid, attnum) IS NOT DISTINCT FROM 'volatile')
-              FROM pg_attribute WHERE attrelid = c.oid AND attnum > 0 AND NOT attisdropped ORDER BY attnum),
+                  EXISTS (SELECT FROM pg_attribute r WHERE r.attrelid IN (c.oid, pg_partition_root(c.oid))
+                      AND r.attname = a.attname AND col_description(r.attrelid, r.attnum) = 'volatile'))
+              FROM pg_attribute a WHERE attrelid = c.oid AND attnum > 0 AND NOT attisdropped ORDER BY attnum),
         array(SELECT json_build_array(conname, contype,
                   array(SELECT attname FROM pg_attribute WHERE attrelid = c.oid AND attnum = ANY (conkey) ORDER BY attnum))
               FROM pg_constraint WHERE conrelid = c.oid AND contype <> 't' ORDER BY conname),
