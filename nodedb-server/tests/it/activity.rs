@@ -35,7 +35,7 @@ fn sessions_are_shown_and_ended() {
         let number = process(&worker).await;
         let name = "SET application_name = 'report'";
         worker.batch_execute(name).await.expect("a setting");
-        let sql = "SELECT usename, application_name, client_addr, client_port > 0, state, \
+        let sql = "SELECT usename, application_name, host(client_addr), client_port > 0, state, \
                    wait_event, query, backend_start <= state_change, xact_start IS NULL, \
                    datname, backend_type FROM pg_stat_activity WHERE pid = $1";
         let row = watcher
