@@ -316,7 +316,10 @@ fn loaded_rows_are_checked_against_an_index_that_came_before_the_commit() {
             loader.batch_execute("BEGIN").await.expect("begins");
             let sink = loader.copy_in(COPY).await.expect("begins");
             pin_mut!(sink);
-            let too_long = format!("0\t0\t{}\n", "x".repeat(2 * TEXT_BYTES));
+            let too_long = format!(
+                "0\t0\t{}\n",
+                "x".repeat(2 * nodedb_types::limits::KEY_BYTES_MAX)
+            );
             sink.send(Bytes::from(too_long)).await.expect("is taken");
             sink.send(lines(1..1500)).await.expect("is taken");
             sink.finish().await.expect("a load");
