@@ -169,6 +169,13 @@ impl Counters {
     }
 }
 
+/// Hashes a timestamp with a secret of this process, so that `random()` cannot be computed from the time.
+fn unpredictable(timestamp: u64) -> u64 {
+    use std::hash::{BuildHasher, RandomState};
+    static KEY: OnceLock<RandomState> = OnceLock::new();
+    KEY.get_or_init(RandomState::new).hash_one(timestamp)
+}
+
 impl Node {
     pub fn new(
         config: NodeConfig,
@@ -431,7 +438,7 @@ impl Worker {
         Environment {
             now_us,
             statement_us: now_us,
-            random_seed: self.node.clock.next().0,
+            random_seed: unpredictable(self.node.clock.next().0),
             key_seed: self.node.config.key_seed,
             shards: self.node.config.shards,
             row_ids: self.node.row_ids.clone(),

@@ -530,7 +530,8 @@ impl LeafRouter {
     }
 
     fn plan(&self, write: &WriteTemplate, batches: Vec<RecordBatch>) -> Result<WritePlan> {
-        let random_seed = (self.environment.row_ids)(1);
+        let step = (self.environment.row_ids)(1);
+        let random_seed = self.environment.random_seed.wrapping_add(step);
         let environment = Environment {
             random_seed,
             ..Environment::clone(&self.environment)
