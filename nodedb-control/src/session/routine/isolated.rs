@@ -31,6 +31,7 @@ struct Around {
     local: Vec<(String, String)>,
     temporary: Option<Arc<str>>,
     named: Named,
+    random_seed: Option<u64>,
     was_isolated: bool,
 }
 
@@ -63,6 +64,7 @@ impl<'s> Isolated<'s> {
             local: session.replace_local(Vec::new()),
             temporary: temporary.clone(),
             named: std::mem::take(&mut session.named),
+            random_seed: session.inner.random_seed.take(),
             was_isolated: session.inner.is_isolated.replace(true),
         }));
         let homes = table.into_iter().chain(routine);
@@ -93,6 +95,7 @@ impl Drop for Isolated<'_> {
         session.settings.go_back_to(around.settings);
         session.replace_local(around.local);
         session.named = around.named;
+        session.inner.random_seed.set(around.random_seed);
         session.inner.is_isolated.set(around.was_isolated);
         session.look_up_in(around.temporary);
         session.settings_changed();

@@ -12,6 +12,7 @@ use super::Definer;
 use super::calling::serving;
 use crate::node::cancel::Deadline;
 use crate::session::Session;
+use crate::session::cursor::Named;
 use crate::transaction::StatementContext;
 
 /// A guard that restricts the session's routines to reading while a schema change fills a table from a query. Dropping the
@@ -22,6 +23,8 @@ pub(super) struct Restricted<'s> {
     around: Option<Definer>,
     /// The session's empty search path, if it was replaced.
     path: Option<String>,
+    /// The session's cursors and prepared statements, if they are hidden from another role.
+    named: Option<Box<Named>>,
 }
 
 impl<'s> Restricted<'s> {
@@ -38,12 +41,16 @@ impl<'s> Restricted<'s> {
             session,
             around: None,
             path: None,
+            named: None,
         };
         let (Some(id), session) = (role, &mut *scope.session) else {
             return Ok(scope);
         };
         let role = session.catalog().role_by_id(id);
         let role = role.ok_or_else(|| Failure::internal("a query without its role"))?;
+        if id != session.info.role {
+            scope.named = Some(Box::new(std::mem::take(&mut session.named)));
+        }
         scope.around = Some(session.definer.replace((role.id, role.name.clone())));
         session.inner.is_restricted.set(true);
         let path = session.settings.get("search_path")?;
@@ -61,6 +68,9 @@ impl Drop for Restricted<'_> {
     fn drop(&mut self) {
         if let Some(definer) = self.around.take() {
             self.session.definer = definer;
+            if let Some(named) = self.named.take() {
+                self.session.named = *named;
+            }
             if let Some(path) = self.path.take() {
                 self.session.settings.restore("search_path", &path);
             }
