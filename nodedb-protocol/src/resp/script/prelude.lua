@@ -42,7 +42,14 @@ function coroutine.wrap(body) check() return raw_wrap(body) end
 
 -- These loop in C, where the limits are not checked.
 function table.insert(list, ...)
-  if select('#', ...) > 1 then check() end
+  if select('#', ...) > 1 then
+    -- Lua moves every entry from the position to the end, and cuts the position to 32 bits.
+    local position = tonumber((...))
+    if position and not (position > -2 ^ 16 and position < 2 ^ 31) then
+      error("bad argument #2 to 'insert' (position out of bounds)", 2)
+    end
+    check()
+  end
   raw_insert(list, ...)
 end
 
