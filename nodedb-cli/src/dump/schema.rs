@@ -123,11 +123,12 @@ const SHADOWED: &str = "SELECT s.kind, quote_ident(s.name), quote_ident(n.nspnam
      FROM pg_catalog.ndb_shadowed_definitions s JOIN pg_class c ON c.oid = s.relid \
      JOIN pg_namespace n ON n.oid = c.relnamespace ORDER BY 1, 3, 2";
 const STREAMS: &str = "SELECT name, relid, retention_bytes, columns, filter, snapshot, format FROM pg_catalog.ndb_streams";
-/// The last column says whether it is added after the rows. A check with a `regclass` may name any relation.
+/// The last two columns say whether it is added after the rows, and whether it is not inherited. A check with a `regclass`
+/// may name any relation.
 const CONSTRAINTS: &str = "SELECT conrelid, contype, quote_ident(conname), \
      pg_get_constraintdef(oid), conindid, confrelid, contype = 'f' OR NOT convalidated \
-     OR contype = 'c' AND pg_get_constraintdef(oid) ~* 'reg(class|proc|type)' FROM pg_constraint \
-     ORDER BY conrelid, contype DESC, conname";
+     OR contype = 'c' AND pg_get_constraintdef(oid) ~* 'reg(class|proc|type)', conparentid = 0 \
+     FROM pg_constraint ORDER BY conrelid, contype DESC, conname";
 /// An index that has become invalid is still a part of the schema. One that some partitions lack is left out.
 const INDEXES: &str = "SELECT indrelid, indexrelid, pg_get_indexdef(indexrelid), c.relname FROM pg_index \
      JOIN pg_class c ON c.oid = indexrelid \
@@ -224,8 +225,11 @@ impl Schema {
         }
         write_indexes(late, &mut after)?;
         let derived = std::mem::take(&mut after);
-        all.write_references(&mut after)?;
+        all.write_references(|key| !all.refers_to_partitioned(key), &mut after)?;
         all.write_partitions(&mut after)?;
+        // A partitioned table has no rows until here. Its partitions now inherit a new foreign key.
+        let is_late = |key: &Row| all.refers_to_partitioned(key) && key.text(7) == "t";
+        all.write_references(is_late, &mut after)?;
         super::storage::write(client, dump, |name| all.has(name), &mut after).await?;
         super::extras::write(client, |name| all.has(name), &mut after).await?;
         all.write_comments(&mut after)?;
@@ -632,8 +636,14 @@ impl Definitions {
         self.indexes.iter().filter(is_left)
     }
 
-    fn write_references(&self, out: &mut Script) -> Result<()> {
-        for key in self.constraints.iter().filter(|c| c.text(6) == "t") {
+    fn refers_to_partitioned(&self, key: &Row) -> bool {
+        let is_target = |table: &Row| table.text(0) == key.text(5) && table.field(4).is_some();
+        key.text(1) == "f" && self.tables.iter().any(is_target)
+    }
+
+    fn write_references(&self, is_due: impl Fn(&Row) -> bool, out: &mut Script) -> Result<()> {
+        let postponed = self.constraints.iter().filter(|c| c.text(6) == "t");
+        for key in postponed.filter(|&key| is_due(key)) {
             if let Some(table) = self.tables.iter().find(|t| t.text(0) == key.text(0)) {
                 let (of, name, text) = (table.text(2), key.text(2), key.text(3));
                 writeln!(out, "\nALTER TABLE {of} ADD CONSTRAINT {name} {text};")?;
