@@ -234,11 +234,13 @@ async fn default_value(ddl: &DdlContext, collection: &Collection, at: usize) -> 
     };
     // A cast would cut a value that is too long. An assignment refuses it, as when a row is written (C1).
     let unlimited = nodedb_expr::coercion::plain(column.data_type);
-    let query = sql!(
-        "SELECT CAST({} AS {})",
+    let value = sql!(
+        "CAST({} AS {})",
         Sql::stored(default)?,
         Sql::data_type(&unlimited)
     );
+    let value = crate::execute::nested::as_stored(value, column);
+    let query = sql!("SELECT {}", value);
     match ddl.first_row(&collection.name, &query).await? {
         Some(row) => {
             value_at(RecordBatch::column(&row, 0), 0, &unlimited)?.coerce(&column.data_type)

@@ -25,6 +25,11 @@ pub(super) async fn evaluate(
     check_form(parent, written)?;
     let (types, mut casts) = (key_types(parent), Vec::new());
     let positions = written.try_map(|at, e| {
+        // The bound would hold an OID, which a dump does not keep.
+        if types[at].needs_names() {
+            let what = format!("a partition bound of type {}", types[at].name());
+            return Err(Failure::unsupported(what));
+        }
         // A text that is too long is refused below, where a cast would cut it.
         let uncut = if matches!(types[at], nodedb_types::DataType::Text(_)) {
             nodedb_types::DataType::Text(None)
