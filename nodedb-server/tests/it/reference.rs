@@ -254,7 +254,7 @@ fn settings_page(node: &Node) -> Page {
             };
             let cell = |at: usize| row.get(at).unwrap_or_default();
             let default = match cell(0) {
-                "is_superuser" | "session_authorization" => "set at login".to_owned(),
+                "is_superuser" | "port" | "session_authorization" => "set at login".to_owned(),
                 _ => code(cell(1)),
             };
             Some([code(cell(0)), default, cell(2).to_owned()])

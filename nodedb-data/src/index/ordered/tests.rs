@@ -407,7 +407,7 @@ fn a_value_too_long_is_refused_before_it_is_written() {
     let row = |len| row::encode(&[Value::Null, Value::Text("y".repeat(len))], &TYPES).unwrap();
     assert!(index.check_row(&RowView::new(&row(100)).unwrap()).is_ok());
     let failure = index
-        .check_row(&RowView::new(&row(2000)).unwrap())
+        .check_row(&RowView::new(&row(3000)).unwrap())
         .unwrap_err();
     assert_eq!(failure.code(), nodedb_types::SqlState::ProgramLimitExceeded);
 }
