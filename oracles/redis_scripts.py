@@ -111,6 +111,7 @@ return {pcall(cjson.decode,'x')}
 return {cjson.encode_sparse_array()}
 return cmsgpack.pack()
 return cmsgpack.pack({},1.5,0.1,-1,-200,2^40,1/0,type,2^63)
+return {pcall(string.byte, string.rep('a', 30), 1, 30)}
 return cmsgpack.unpack('\146\1')
 return cmsgpack.unpack('\193')
 return cmsgpack.unpack('\196\1a')

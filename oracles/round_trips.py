@@ -203,6 +203,11 @@ CREATE TABLE parted (k int, at date, t text DEFAULT 'a', PRIMARY KEY (k, at)) PA
 CREATE TABLE parted_old PARTITION OF parted FOR VALUES FROM (MINVALUE) TO ('2020-01-01') PARTITION BY HASH (k)
 CREATE TABLE parted_old_0 PARTITION OF parted_old FOR VALUES WITH (MODULUS 1, REMAINDER 0)
 CREATE TABLE "Odd one".parted_rest PARTITION OF parted DEFAULT
+CREATE TABLE parted_keys (id int PRIMARY KEY) PARTITION BY RANGE (id)
+CREATE TABLE parted_keys_all PARTITION OF parted_keys DEFAULT
+INSERT INTO parted_keys VALUES (1)
+CREATE TABLE parted_users (id int REFERENCES parted_keys)
+INSERT INTO parted_users VALUES (1)
 CREATE INDEX ON parted (lower(t))
 CREATE INDEX parted_only ON ONLY parted (t)
 ALTER TABLE parted ADD FOREIGN KEY (k) REFERENCES base
