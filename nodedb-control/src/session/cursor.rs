@@ -204,12 +204,13 @@ impl Cursor {
             .current
             .rows
             .iter()
-            .zip((self.columns.len()..).step_by(2));
+            .zip((self.columns.len()..).step_by(3));
         let rows = rows.map(|(before, at)| {
             Ok(CursorRow {
                 table: before.table,
                 key: value(at, DataType::Bytea)?,
                 stored_in: value(at + 1, DataType::Int8)?,
+                version: value(at + 2, DataType::Int8)?,
             })
         });
         let (name, rows) = (self.current.name.clone(), rows.collect::<Result<_>>()?);
@@ -519,11 +520,12 @@ impl Session {
         let execution = deadline.guard(run).await??;
         let all = execution.columns.as_deref().unwrap_or_default();
         let tables = nodedb_query::cursor_tables(all);
-        let columns: Arc<[ResultColumn]> = all[..all.len() - 2 * tables.len()].into();
+        let columns: Arc<[ResultColumn]> = all[..all.len() - 3 * tables.len()].into();
         let rows = tables.into_iter().map(|table| CursorRow {
             table,
             key: Value::Null,
             stored_in: Value::Null,
+            version: Value::Null,
         });
         let current = Arc::new(CursorPosition {
             name: name.as_str().into(),

@@ -50,6 +50,8 @@ pub struct CursorRow {
     pub key: Value,
     /// The OID of the table or partition that stores the row.
     pub stored_in: Value,
+    /// The version of the row that the cursor has read.
+    pub version: Value,
 }
 
 /// A function that generates the hidden keys for rows of tables that have no primary key. Called with `n`, it reserves

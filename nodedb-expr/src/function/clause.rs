@@ -45,6 +45,25 @@ pub static CURSOR_PARTITION: Function = stable(
     "the partition of a cursor's row",
 );
 
+/// Like [`CURSOR_KEY`], but returns the version of the row that the cursor has read.
+pub static CURSOR_VERSION: Function = stable(
+    "cursor_version",
+    &[TEXT, INT8],
+    DataType::Int8,
+    |values, environment| Ok(current_row(values, environment)?.version.clone()),
+    "the version of a cursor's row",
+);
+
+/// Returns true unless a row has the key of a cursor's row and another version. It could then be another row. The
+/// arguments say whether the key and the version are the same.
+pub static CURSOR_CHECK: Function = row(
+    "cursor_check",
+    &[BOOL, BOOL],
+    DataType::Bool,
+    cursor_check,
+    "whether a cursor's row is unchanged",
+);
+
 /// Returns true unless `MERGE` must fail for a row. The arguments say whether another source row changes the row too,
 /// whether row policies forbid the change, and what the table is called.
 pub static MERGE_CHECK: Function = row(
@@ -112,6 +131,15 @@ fn current_row<'a>(values: &[Value], environment: &'a Environment) -> Result<&'a
         SqlState::InvalidCursorState,
         format!("cursor \"{name}\" {problem}"),
     ))
+}
+
+fn cursor_check(values: &[Value]) -> Result<Value> {
+    match values {
+        [Value::Bool(true), Value::Bool(false)] => Err(Failure::unsupported(
+            "WHERE CURRENT OF for a row that has changed since the cursor read it",
+        )),
+        _ => Ok(Value::Bool(true)),
+    }
 }
 
 fn merge_check(values: &[Value]) -> Result<Value> {

@@ -1,12 +1,12 @@
 //! `WHERE CURRENT OF`.
 //!
-//! The query of a cursor returns two hidden columns for each of its tables: the key of the row, and the OID of the table
+//! The query of a cursor returns three hidden columns for each of its tables: the row's key and version, and the OID of the table
 //! or partition that stores it. The session keeps their values for the cursor's position, and the condition compares the
 //! rows of its target with them.
 
 use nodedb_expr::catalog::ResultColumn;
 use nodedb_expr::expr::Expr;
-use nodedb_expr::function::clause::{CURSOR_KEY, CURSOR_PARTITION};
+use nodedb_expr::function::clause::{CURSOR_CHECK, CURSOR_KEY, CURSOR_PARTITION, CURSOR_VERSION};
 use nodedb_expr::function::compare::CompareOp;
 use nodedb_expr::oid::table_oid;
 use nodedb_expr::rel::{Rel, Scan};
@@ -21,13 +21,13 @@ use super::{Binder, variable};
 /// The name of a hidden column is this prefix and the OID of its table. No other name has a NUL.
 const HIDDEN: &str = "\0table ";
 
-/// Returns the OIDs of the tables whose rows a cursor's query identifies. Each table has two columns at the end of
-/// `columns`, which clients must not get: the key of the row, and the OID of the table or partition that stores it.
+/// Returns the OIDs of the tables whose rows a cursor's query identifies. Each table has three columns at the end of
+/// `columns`, which clients must not get: the row's key, the OID of the table or partition that stores it, and its version.
 pub fn cursor_tables(columns: &[ResultColumn]) -> Vec<i64> {
     let oids = columns
         .iter()
         .filter_map(|column| column.name.strip_prefix(HIDDEN)?.parse().ok());
-    oids.step_by(2).collect()
+    oids.step_by(3).collect()
 }
 
 /// Returns the hidden columns for the tables of the innermost query, whose rows are those of `rel`.
@@ -43,7 +43,11 @@ pub(super) fn row_keys(levels: &Levels, rel: &Rel) -> Vec<(String, Expr)> {
         if visible.iter().any(|(id, _)| *id == scan.identity[3]) {
             let name = format!("{HIDDEN}{}", table_oid(&scan.collection));
             columns.push((name.clone(), key_of(scan)));
-            columns.push((name, partition_of(scan).unwrap_or_else(|| oid_of(scan))));
+            columns.push((
+                name.clone(),
+                partition_of(scan).unwrap_or_else(|| oid_of(scan)),
+            ));
+            columns.push((name, version_of(scan)));
         }
     }
     columns
@@ -51,6 +55,10 @@ pub(super) fn row_keys(levels: &Levels, rel: &Rel) -> Vec<(String, Expr)> {
 
 fn key_of(scan: &Scan) -> Expr {
     Expr::column(scan.identity[3], DataType::Bytea)
+}
+
+fn version_of(scan: &Scan) -> Expr {
+    Expr::column(scan.identity[1], DataType::Int8)
 }
 
 fn partition_of(scan: &Scan) -> Option<Expr> {
@@ -84,5 +92,14 @@ pub(super) fn condition(binder: &mut Binder<'_>, cursor: &Ident, scan: &Scan) ->
             Box::new(current),
         ))
     });
-    Ok(Expr::all(terms.collect()))
+    let mut terms: Vec<Expr> = terms.collect();
+    let read = call(
+        &CURSOR_VERSION,
+        vec![name.clone(), oid_of(scan)],
+        DataType::Int8,
+    );
+    let is_unchanged = Expr::Compare(CompareOp::Eq, Box::new(version_of(scan)), Box::new(read));
+    let arguments = vec![Expr::all(terms.clone()), is_unchanged];
+    terms.push(call(&CURSOR_CHECK, arguments, DataType::Bool));
+    Ok(Expr::all(terms))
 }
