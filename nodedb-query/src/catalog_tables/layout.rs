@@ -15,8 +15,6 @@ pub(super) struct Layout {
     /// The OID of its row type and that of the type's arrays, if it has one.
     pub row_type: Option<(i64, i64)>,
     pub columns: Vec<ResultColumn>,
-    /// The default of each column, for rows that omit it. It is NULL, or the type's zero value if the column is never NULL.
-    pub defaults: Vec<Value>,
     /// Whether each column is declared `NOT NULL`.
     pub required: Vec<bool>,
 }
@@ -57,6 +55,25 @@ impl Layout {
         BY_NAME.get(name).map_or(0, |layout| layout.oid)
     }
 
+    /// Returns the default of each column, for rows that omit it. It is NULL, or the type's zero value if the column is
+    /// never NULL. A layout does not keep them: making a value can be interrupted, which would poison [`LAYOUTS`].
+    pub fn defaults(&self) -> Vec<Value> {
+        let default = |(column, is_required): (&ResultColumn, &bool)| match column.data_type {
+            _ if !*is_required => Value::Null,
+            DataType::Bool => Value::Bool(false),
+            DataType::Text(_) => Value::from(""),
+            of @ (INT2VECTOR | OIDVECTOR) => {
+                nodedb_types::text::parse("", &of).unwrap_or(Value::Null)
+            }
+            of => Value::Int8(0).coerce(&of).unwrap_or(Value::Null),
+        };
+        self.columns
+            .iter()
+            .zip(&self.required)
+            .map(default)
+            .collect()
+    }
+
     pub fn read(line: &str) -> Option<Layout> {
         let (head, list) = line.split_once(": ")?;
         let words: Vec<&str> = head.split(' ').collect();
@@ -68,20 +85,13 @@ impl Layout {
             _ => return None,
         };
         let (schema, name) = name.split_once('.')?;
-        let (mut columns, mut defaults, mut required) = (Vec::new(), Vec::new(), Vec::new());
+        let (mut columns, mut required) = (Vec::new(), Vec::new());
         for column in list.split(", ") {
             let (name, declared) = column.split_once(' ')?;
             let type_name = declared.trim_end_matches('!');
             let built_in = || DataType::from_spelling(type_name).map(Declared::from);
             let own = Declared::standard(type_name).or_else(built_in)?;
             let data_type = own.data_type.unrounded();
-            defaults.push(match data_type {
-                _ if declared == type_name => Value::Null,
-                DataType::Bool => Value::Bool(false),
-                DataType::Text(_) => Value::from(""),
-                INT2VECTOR | OIDVECTOR => nodedb_types::text::parse("", &data_type).ok()?,
-                _ => Value::Int8(0).coerce(&data_type).unwrap_or(Value::Null),
-            });
             required.push(declared != type_name);
             columns.push(ResultColumn::new(name.to_owned(), data_type, own));
         }
@@ -91,7 +101,6 @@ impl Layout {
             is_view: kind == "view",
             row_type,
             columns,
-            defaults,
             required,
         })
     }

@@ -251,6 +251,7 @@ impl Bound {
             .map(|c| (c.name.clone(), c.data_type))
             .collect();
         let mut builder = BatchBuilder::new(&fields);
+        let defaults = self.layout.defaults();
         let mut given: Vec<Option<Value>> = vec![None; columns.len()];
         for row in self
             .rows
@@ -269,10 +270,7 @@ impl Bound {
                 given[at] = Some(of_column(value, columns[at].data_type)?);
             }
             for (at, value) in given.iter_mut().enumerate() {
-                builder.push_value(
-                    at,
-                    value.take().as_ref().unwrap_or(&self.layout.defaults[at]),
-                )?;
+                builder.push_value(at, value.take().as_ref().unwrap_or(&defaults[at]))?;
             }
             builder.end_row();
         }
