@@ -4,11 +4,43 @@
 //! check looks at the bound statement, and at the routines that a new definition has locked.
 
 use nodedb_expr::catalog::SessionInfo;
+use nodedb_types::access::{ObjectKind, Privilege};
 use nodedb_types::{Failure, RelationName, Result, RoleId, SqlState};
 
 use super::Snapshot;
 
 impl Snapshot {
+    /// Whether only superusers and the `trusted` roles own objects in a schema or can create some. No other role can
+    /// then capture a name that is looked up there.
+    pub fn is_schema_trusted(&self, name: &str, trusted: &[RoleId]) -> bool {
+        let Some(schema) = self.schema(name) else {
+            return false;
+        };
+        let mut roles = vec![schema.access.owner];
+        let mut add = |role: RoleId| {
+            if !roles.contains(&role) {
+                roles.push(role);
+            }
+        };
+        for grant in schema.access.whole(ObjectKind::Schema) {
+            if grant.what.has(Privilege::Create) {
+                add(grant.to);
+            }
+        }
+        for object in self.all_objects() {
+            let header = object.header();
+            if header.name.schema() == name {
+                add(header.access.owner);
+            }
+        }
+        for table in self.all_collections() {
+            if table.name.schema() == name {
+                add(table.access.owner);
+            }
+        }
+        (roles.iter()).all(|role| trusted.contains(role) || self.authority(*role).is_superuser)
+    }
+
     /// Checks that the session may use these tables, views or routines under the setting `trusted_owners`. Each object is
     /// given as (owner, name). Fails with 42501 if an owner is not listed in the setting, unless it is a superuser or the
     /// session's own role.

@@ -211,7 +211,7 @@ async fn serve(
     let scope = Restricted::enter(
         session,
         role,
-        calls.first().map(|call| &call.callee.routine.name),
+        calls.first().map(|call| &*call.callee.routine),
     )?;
     let mut results = Vec::with_capacity(calls.len());
     // A call is charged for its own result only while it runs.

@@ -4,9 +4,10 @@
 //! temporary table, prepared statement or deferred check in the session of a more privileged role (S2). So they
 //! can only read. That also keeps them from changing the definitions on which the schema change is working.
 
+use nodedb_expr::routine::Routine;
 use nodedb_sql::name::ident;
 use nodedb_types::name::PUBLIC;
-use nodedb_types::{Failure, RelationName, Result, RoleId, SqlState};
+use nodedb_types::{Failure, Result, RoleId, SqlState};
 
 use super::Definer;
 use super::calling::serving;
@@ -31,11 +32,12 @@ impl<'s> Restricted<'s> {
     /// Switches the session to `role` and restricts it to reading. Does nothing if `role` is `None`.
     ///
     /// Tools and jobs have an empty search path, with which few bodies work. It is replaced by the schema of `routine` and
-    /// `public`, where an inlined body finds its names too (C1).
+    /// `public`, where an inlined body finds its names too (C1). A schema in which a third role could capture a name is
+    /// left out (S3).
     pub fn enter(
         session: &'s mut Session,
         role: Option<RoleId>,
-        routine: Option<&RelationName>,
+        routine: Option<&Routine>,
     ) -> Result<Restricted<'s>> {
         let mut scope = Restricted {
             session,
@@ -55,9 +57,17 @@ impl<'s> Restricted<'s> {
         session.inner.is_restricted.set(true);
         let path = session.settings.get("search_path")?;
         if let Some(routine) = routine.filter(|_| path.trim_matches('"').is_empty()) {
-            scope.path = Some(path);
-            let schemas = [routine.schema(), PUBLIC].map(|own| ident(own).to_string());
-            session.settings.set("search_path", &schemas.join(", "))?;
+            let (catalog, trusted) = (session.catalog(), [id, routine.access.owner]);
+            let mut schemas = Vec::new();
+            for schema in [routine.name.schema(), PUBLIC] {
+                if catalog.is_schema_trusted(schema, &trusted) {
+                    schemas.push(ident(schema).to_string());
+                }
+            }
+            if !schemas.is_empty() {
+                scope.path = Some(path);
+                session.settings.set("search_path", &schemas.join(", "))?;
+            }
         }
         session.settings_changed();
         Ok(scope)
