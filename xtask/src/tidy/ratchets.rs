@@ -36,7 +36,7 @@ const RATCHETS: &[Ratchet] = &[
         measure: <[Line]>::len,
         size_max: 202,
         large: 100,
-        large_count_max: 24,
+        large_count_max: 23,
         fix: "split the function into steps with names",
     },
     Ratchet {
