@@ -19,8 +19,8 @@ def filtered(draw):
 def by_index(draw):
     """Equality on the first items of an ordered index, then a range or the order of the next one."""
     table, index = draw.pick((t, index) for t in draw.schema.tables for index in t.indexes if index.method == "btree")
-    # The type of an expression has no precision.
-    names = {re.sub(r"\(.*\)", "", name): name for name in TYPES} | {name: name for name in TYPES}
+    # The type of an expression has no precision, and PostgreSQL indexes a name as a cstring.
+    names = {re.sub(r"\(.*\)", "", name): name for name in TYPES} | {name: name for name in TYPES} | {"cstring": "name"}
     items = [(sql, Column(sql, names[type_.strip('"')])) for sql, type_ in index.items]
     *fixed, (last, column) = items[: draw.randint(1, len(items))]
     terms = [f"{sql} = {draw.value(item, 0)}" for sql, item in fixed] + [index.condition or "true"]
