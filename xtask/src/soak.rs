@@ -13,6 +13,7 @@ const LOOPS: &[(&str, &str, &str)] = &[
     ("sim", "NODEDB_TEST_CRASHES", "2000"),
     ("sim", "NODEDB_TEST_ROUNDS", "200"),
     ("sim", "NODEDB_TEST_SEEDS", "2000"),
+    ("slt", "NODEDB_TEST_ALL_CASES", "1"),
     ("slt", "NODEDB_TEST_FOLLOWER", "1"),
     ("blackbox", "NODEDB_TEST_KILLS", "300"),
     ("blackbox", "NODEDB_TEST_FULL_DISKS", "50"),

@@ -1,11 +1,12 @@
 //! SQL tests as text: statements and the rows or errors that they must give.
 //!
-//! Every file of `sql/` runs through pgwire and through HTTP, each at 1, 2 and 4 cores, and must
-//! give the same answers in all of these ways. Those of `session/` set what only a session keeps, so they
-//! run through pgwire alone. The public suite of risinglight, where it is at
-//! hand, runs too, with a list of the statements that are known to be refused or to be answered as
-//! PostgreSQL does and risinglight does not (`risinglight.known`); a listed statement that gives
-//! the expected answer fails the test, so that the list can only shrink.
+//! Every file of `sql/` runs through pgwire at 1 and 2 cores and through HTTP at 4, and must give the same
+//! answers in all of these ways. With `NODEDB_TEST_ALL_CASES` it runs through both at each number of cores.
+//! The files of `session/` set what only a session keeps, so they run through pgwire alone.
+//!
+//! The public suite of risinglight runs too, where it is at hand. `risinglight.known` lists the statements that are
+//! refused, or answered as PostgreSQL does and risinglight does not. A listed statement that gives the expected answer
+//! fails the test, so that the list can only shrink.
 //!
 //! The quick level runs every file through pgwire at two cores, and a sample of the files in the other
 //! ways. `NODEDB_TEST_FILE` selects files by a part of their name, and runs them in all ways.
@@ -59,38 +60,68 @@ fn run_files(files: &[PathBuf], cores: u16, protocol: Protocol, known: &Known) -
 }
 
 #[test]
-fn own_files_at_one_core() {
-    own_files(1);
+fn sql_files_at_one_core() {
+    sql_files(1, Protocol::Pgwire);
 }
 
 #[test]
-fn own_files_at_two_cores() {
-    own_files(2);
+fn sql_files_at_two_cores() {
+    sql_files(2, Protocol::Pgwire);
 }
 
 #[test]
-fn own_files_at_four_cores() {
-    own_files(4);
+fn sql_files_at_four_cores() {
+    sql_files(4, Protocol::Http);
 }
 
-fn own_files(cores: u16) {
-    for (folder, protocols) in [
-        ("sql", &[Protocol::Pgwire, Protocol::Http][..]),
-        ("session", &[Protocol::Pgwire]),
-    ] {
-        let own = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/slt");
-        let files = files(&own.join(folder));
-        for (at, protocol) in protocols.iter().enumerate() {
-            let files = match (cores, protocol) {
-                (2, Protocol::Pgwire) => files.clone(),
-                _ => sample(&files, usize::from(cores) + 4 * at),
-            };
-            // These files leave roles, schemas and types behind, so each gets a new node.
-            let per_node = if folder == "session" { 1 } else { usize::MAX };
-            for files in files.chunks(per_node) {
-                run_files(files, cores, *protocol, &Known::none()).assert_clean();
-            }
+#[test]
+fn session_files_at_one_core() {
+    session_files(1);
+}
+
+#[test]
+fn session_files_at_two_cores() {
+    session_files(2);
+}
+
+#[test]
+fn session_files_at_four_cores() {
+    session_files(4);
+}
+
+/// Runs the files of `sql/` on one node. Selected files and the long form use both protocols.
+fn sql_files(cores: u16, protocol: Protocol) {
+    let wants_all = ["NODEDB_TEST_FILE", "NODEDB_TEST_ALL_CASES"]
+        .iter()
+        .any(|name| std::env::var_os(name).is_some());
+    let protocols = if wants_all {
+        vec![Protocol::Pgwire, Protocol::Http]
+    } else {
+        vec![protocol]
+    };
+    let files = own_files("sql", cores);
+    for protocol in protocols {
+        if !files.is_empty() {
+            run_files(&files, cores, protocol, &Known::none()).assert_clean();
         }
+    }
+}
+
+/// The files of `session/` leave roles, schemas and types behind, so each gets a new node.
+fn session_files(cores: u16) {
+    for file in own_files("session", cores) {
+        run_files(&[file], cores, Protocol::Pgwire, &Known::none()).assert_clean();
+    }
+}
+
+/// The files of a folder that run with this number of cores.
+fn own_files(folder: &str, cores: u16) -> Vec<PathBuf> {
+    let own = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/slt");
+    let files = files(&own.join(folder));
+    if cores == 2 {
+        files
+    } else {
+        sample(&files, usize::from(cores))
     }
 }
 
