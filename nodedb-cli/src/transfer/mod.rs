@@ -213,7 +213,7 @@ async fn copy<S: Source>(mut source: S, target: &Target) -> Result<Exit> {
         "{complete} of {} tables are complete, with {all_rows} rows in all",
         tables.len()
     )?;
-    for (heading, lines) in [("Notes", &report.notes), ("Not imported", &report.missing)] {
+    for (heading, lines) in [("Notes", &report.notes), ("Not taken over", &report.missing)] {
         if !lines.is_empty() {
             writeln!(out, "{heading}:\n  {}", lines.join("\n  "))?;
         }
@@ -238,6 +238,7 @@ async fn has_same_rows(
 }
 
 /// Loads a table. If the target does not compute a generated column as the source does, its values are copied instead.
+/// If keys that differ in the source are equal in the target, the table loses its primary key and keeps its rows.
 async fn fill(
     source: &impl Source,
     (at, mut table): (usize, Table),
@@ -245,7 +246,16 @@ async fn fill(
     target: &Target,
     report: &mut Report,
 ) -> Result<()> {
-    let loaded = load(source, at, &table, rows, target).await;
+    let mut loaded = load(source, at, &table, rows, target).await;
+    if let Err(error) = &loaded
+        && let why = format!("{error:#}")
+        && why.contains("(23505)")
+        && table.key.take().is_some()
+    {
+        report.missing.push(format!("the primary key of {}: {why}", table.name));
+        target.replace(&table).await?;
+        loaded = load(source, at, &table, rows, target).await;
+    }
     let mut lost = Vec::new();
     for (place, column) in table.columns.iter_mut().enumerate() {
         if column.generated.is_none() {

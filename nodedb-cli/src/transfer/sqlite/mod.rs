@@ -154,6 +154,9 @@ impl Sqlite {
         }
         for column in &mut columns {
             column.is_mixed &= matches!(column.kind(), Kind::Text | Kind::Bytea);
+            if column.kind() == Kind::Boolean {
+                names.add_boolean(&column.own_name);
+            }
         }
         Ok(SourceTable {
             own_name: own_name.to_owned(),

@@ -3,7 +3,7 @@
 //! Only spellings are translated. The target refuses what it does not know, such as SQLite's own functions.
 //! [`difference`] finds what it accepts with another meaning.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 
 use nodedb_types::quote::quoted;
 
@@ -181,7 +181,11 @@ pub(super) fn difference(tokens: &[Token]) -> Option<String> {
 
 /// Maps the lowercase names of SQLite objects to their names in the target. SQLite ignores case even within quotes.
 #[derive(Clone, Default)]
-pub(super) struct Names(HashMap<String, String>);
+pub(super) struct Names {
+    spelled: HashMap<String, String>,
+    /// The columns that are booleans in the target.
+    booleans: HashSet<String>,
+}
 
 impl Names {
     /// Adds a SQLite name to the map, and returns the quoted name to use in the target database. As in PostgreSQL, the name
@@ -198,18 +202,37 @@ impl Names {
         } else {
             &lower
         });
-        self.0.insert(lower, spelled.clone());
+        self.spelled.insert(lower, spelled.clone());
         spelled
     }
 
     pub fn get(&self, name: &str) -> Option<&String> {
-        self.0.get(&name.to_lowercase())
+        self.spelled.get(&name.to_lowercase())
+    }
+
+    /// Notes that a column is a boolean in the target. SQLite's expressions compare it with 0 and 1.
+    pub fn add_boolean(&mut self, name: &str) {
+        self.booleans.insert(name.to_lowercase());
+    }
+
+    /// Whether the token after `before` is compared with a boolean column, by an operator or in a list of `IN`.
+    fn meets_boolean(&self, before: &[Token]) -> bool {
+        let is_listed = |token: &&Token| ["0", "1", ","].iter().any(|own| token.is(own));
+        let listed = before.iter().rev().take_while(is_listed).count();
+        let column = match &before[..before.len() - listed] {
+            [.., column, operator] if ["=", "<>", "!="].iter().any(|own| operator.is(own)) && listed == 0 => column,
+            [.., column, not, word, open] if not.is("not") && word.is("in") && open.is("(") => column,
+            [.., column, word, open] if word.is("in") && open.is("(") => column,
+            _ => return false,
+        };
+        matches!(column, Token::Word(name) | Token::Quoted(name) if self.booleans.contains(&name.to_lowercase()))
     }
 
     /// Adds the names from `others` that are missing in this map.
     pub fn complete(&mut self, others: &Names) {
-        for (lower, spelled) in &others.0 {
-            self.0
+        self.booleans.extend(others.booleans.iter().cloned());
+        for (lower, spelled) in &others.spelled {
+            self.spelled
                 .entry(lower.clone())
                 .or_insert_with(|| spelled.clone());
         }
@@ -259,6 +282,8 @@ impl Names {
                 literal(&text.replace('\\', "\\\\"))
             }
             Token::String(text) => literal(text),
+            // In quotes, it is right for a number of the same name in another table too.
+            Token::Other(text) if matches!(&**text, "0" | "1") && self.meets_boolean(&tokens[..at]) => literal(text),
             Token::Other(text) => text.clone(),
         };
         tokens
@@ -281,6 +306,11 @@ mod tests {
         for name in ["Full Name", "Age", "Town"] {
             names.add(name, &definition);
         }
+        names.add_boolean("Town");
+        assert_eq!(
+            names.translate(&tokens("town IN (0, 1) AND town = 1 AND age = 1")),
+            "\"Town\" IN ( '0' , '1' ) AND \"Town\" = '1' AND age = 1"
+        );
         let sql = "ifnull([AGE], 0x10) == 1.5e-3 /* x */ AND town LIKE 'it''s' || x'00' AND \"full name\" -- y";
         assert_eq!(
             names.translate(&tokens(sql)),
