@@ -213,7 +213,10 @@ async fn copy<S: Source>(mut source: S, target: &Target) -> Result<Exit> {
         "{complete} of {} tables are complete, with {all_rows} rows in all",
         tables.len()
     )?;
-    for (heading, lines) in [("Notes", &report.notes), ("Not taken over", &report.missing)] {
+    for (heading, lines) in [
+        ("Notes", &report.notes),
+        ("Not taken over", &report.missing),
+    ] {
         if !lines.is_empty() {
             writeln!(out, "{heading}:\n  {}", lines.join("\n  "))?;
         }
@@ -252,7 +255,9 @@ async fn fill(
         && why.contains("(23505)")
         && table.key.take().is_some()
     {
-        report.missing.push(format!("the primary key of {}: {why}", table.name));
+        report
+            .missing
+            .push(format!("the primary key of {}: {why}", table.name));
         target.replace(&table).await?;
         loaded = load(source, at, &table, rows, target).await;
     }

@@ -220,8 +220,14 @@ impl Names {
         let is_listed = |token: &&Token| ["0", "1", ","].iter().any(|own| token.is(own));
         let listed = before.iter().rev().take_while(is_listed).count();
         let column = match &before[..before.len() - listed] {
-            [.., column, operator] if ["=", "<>", "!="].iter().any(|own| operator.is(own)) && listed == 0 => column,
-            [.., column, not, word, open] if not.is("not") && word.is("in") && open.is("(") => column,
+            [.., column, operator]
+                if ["=", "<>", "!="].iter().any(|own| operator.is(own)) && listed == 0 =>
+            {
+                column
+            }
+            [.., column, not, word, open] if not.is("not") && word.is("in") && open.is("(") => {
+                column
+            }
             [.., column, word, open] if word.is("in") && open.is("(") => column,
             _ => return false,
         };
@@ -283,7 +289,11 @@ impl Names {
             }
             Token::String(text) => literal(text),
             // In quotes, it is right for a number of the same name in another table too.
-            Token::Other(text) if matches!(&**text, "0" | "1") && self.meets_boolean(&tokens[..at]) => literal(text),
+            Token::Other(text)
+                if matches!(&**text, "0" | "1") && self.meets_boolean(&tokens[..at]) =>
+            {
+                literal(text)
+            }
             Token::Other(text) => text.clone(),
         };
         tokens

@@ -1,10 +1,11 @@
 //! `CREATE`, `ALTER` and `DROP` of enums, composite types and domains.
 //!
-//! No change of a type touches a stored value. A statement that changes one locks it exclusively, and a statement that
+//! Few changes of a type touch stored values ([`values`]). A statement that changes a type locks it exclusively, and a statement that
 //! makes something use it takes the shared lock ([`hold_used`]).
 
 mod definitions;
 pub(in crate::ddl) mod domain;
+mod values;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -367,12 +368,18 @@ async fn change_label(
             }
         }
     }
+    let changed = own.changed(old.name.clone(), labels);
     let new = UserType {
-        body: Body::Enum(own.changed(old.name.clone(), labels)),
+        body: Body::Enum(changed.clone()),
         ..old.clone()
     };
     match change {
-        LabelChange::Add { .. } => replace(ddl, new).await?,
+        LabelChange::Add { .. } => {
+            replace(ddl, new).await?;
+            if !changed.renumbered().is_empty() {
+                Box::pin(values::renumber(ddl, old, &changed, stop)).await?;
+            }
+        }
         LabelChange::Rename(..) => {
             definitions::replace_with_literals(ddl, new, None, stop).await?;
             Box::pin(revalidate::after_type_change(ddl, old, stop)).await?;

@@ -78,15 +78,26 @@ pub async fn as_owner(
     new: Collection,
     stop: &mut Stop,
 ) -> Result<()> {
-    let owner = ddl.with_info(|info| {
-        let role = ddl.catalog().role_by_id(old.access.owner);
+    replace(
+        &owner_of(ddl, old),
+        old,
+        new,
+        Some(&same(old, old.kept())),
+        stop,
+    )
+    .await
+}
+
+/// Returns a copy of the context that acts as the owner of `table`.
+pub fn owner_of(ddl: &DdlContext, table: &Collection) -> DdlContext {
+    ddl.with_info(|info| {
+        let role = ddl.catalog().role_by_id(table.access.owner);
         if let Some(role) = role.filter(|role| role.id != info.role) {
             let before = std::mem::replace(&mut info.user, role.name.to_string());
             info.role = role.id;
             info.acts_for.get_or_insert(before);
         }
-    });
-    replace(&owner, old, new, Some(&same(old, old.kept())), stop).await
+    })
 }
 
 /// The source of the rows that fill the new collection in a table rewrite.

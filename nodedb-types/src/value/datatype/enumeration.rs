@@ -1,7 +1,8 @@
 //! Enums: logical types whose values are numbers with a label each.
 //!
 //! The numbers ascend in the order of the labels and have wide gaps. A new label takes a number in a gap, so stored
-//! values and indexes never change, and a core sorts them as any `int8`.
+//! values and indexes do not change, and a core sorts them as any `int8`. When a gap is used up, the labels around it
+//! get new numbers, and the tables that have the type are rewritten.
 
 use std::hash::{Hash, Hasher};
 use std::sync::{Arc, PoisonError, RwLock};
@@ -19,6 +20,8 @@ const GAP: i64 = 1 << 48;
 /// A label between two others is at most so far from the first. Labels are mostly added one after the other, and this
 /// leaves room for thousands of them.
 const INNER_GAP: i64 = 1 << 36;
+/// The least distance between labels that have been renumbered.
+const RENUMBERED_GAP: i64 = 1 << 32;
 
 /// A handle to one version of an enum's labels. All handles compare equal, so an enum stays the same type when its
 /// labels change.
@@ -51,6 +54,8 @@ pub(super) struct Labels {
     /// The labels of the newest version of the enum. They are needed because a statement can read a row that was written
     /// after it was bound.
     newest: Arc<RwLock<Arc<[Label]>>>,
+    /// The numbers that renumbered labels had in the previous version, sorted. The rewrite of a table reads them.
+    former: Vec<Label>,
 }
 
 impl Labels {
@@ -67,7 +72,7 @@ impl Enum {
     /// Creates the definition of a new enum type, and adds it to the process-wide type registry. `labels` must be
     /// sorted by `Label::number`.
     pub fn new(oid: u32, name: RelationName, labels: Vec<Label>) -> Enum {
-        Enum::registered(oid, name, labels.into(), Arc::default())
+        Enum::registered(oid, name, labels.into(), Arc::default(), Vec::new())
     }
 
     fn registered(
@@ -75,6 +80,7 @@ impl Enum {
         name: RelationName,
         all: Arc<[Label]>,
         newest: Arc<RwLock<Arc<[Label]>>>,
+        former: Vec<Label>,
     ) -> Enum {
         let mut by_text: Vec<usize> = (0..all.len()).collect();
         by_text.sort_by_key(|at| &all[*at].text);
@@ -83,6 +89,7 @@ impl Enum {
             all,
             by_text,
             newest,
+            former,
         };
         Enum(registry::register(oid, Some(name), Body::Enum(labels)))
     }
@@ -92,7 +99,17 @@ impl Enum {
     #[must_use]
     pub fn changed(&self, name: RelationName, labels: Vec<Label>) -> Enum {
         let newest = self.own().newest.clone();
-        Enum::registered(self.0.0.oid, name, labels.into(), newest)
+        let is_gone = |old: &&Label| {
+            let found = labels.binary_search_by_key(&old.number, |label| label.number);
+            found.is_err()
+        };
+        let former = self.labels().iter().filter(is_gone).cloned().collect();
+        Enum::registered(self.0.0.oid, name, labels.into(), newest, former)
+    }
+
+    /// The labels that the change which made this version has renumbered, with their old numbers.
+    pub fn renumbered(&self) -> &[Label] {
+        &self.own().former
     }
 
     /// Returns the definition of an enum type. `None` for other types, and for an enum known only by its OID.
@@ -154,7 +171,9 @@ impl Enum {
             at.ok().map(|at| labels[at].text.clone())
         };
         let newest = &self.own().newest;
-        find(self.labels()).or_else(|| find(&newest.read().unwrap_or_else(PoisonError::into_inner)))
+        find(self.labels())
+            .or_else(|| find(self.renumbered()))
+            .or_else(|| find(&newest.read().unwrap_or_else(PoisonError::into_inner)))
     }
 }
 
@@ -169,8 +188,8 @@ impl Label {
         Err(Failure::new(SqlState::InvalidName, message).with_detail(detail))
     }
 
-    /// Inserts an enum label at position `at`, with a stored number between those of its neighbours. Fails with 54000 if
-    /// there are too many labels, or if no such number is free.
+    /// Inserts an enum label at position `at`, with a stored number between those of its neighbours. If no such number
+    /// is free, the labels around it get new numbers. Fails with 54000 if there are too many labels.
     pub fn insert(labels: &mut Vec<Label>, at: usize, text: &str) -> Result<()> {
         Label::check(text)?;
         if labels.len() >= ENUM_LABELS_MAX {
@@ -184,14 +203,35 @@ impl Label {
             (None, Some(first)) => first - GAP,
             (Some(low), Some(high)) if high - low > 1 => low + INNER_GAP.min((high - low) / 2),
             _ => {
-                let message = "too many enum labels were added at this position";
-                return Err(Failure::new(SqlState::ProgramLimitExceeded, message)
-                    .with_hint("Create a new type with all labels, and convert the columns."));
+                renumber_around(labels, at);
+                labels[at - 1].number.midpoint(labels[at].number)
             }
         };
         let text = text.into();
         labels.insert(at, Label { number, text });
         Ok(())
+    }
+}
+
+/// Spreads the labels around the gap before position `at` evenly. It moves as few as possible. No label gets a number
+/// that one had before, so an old stored value keeps its meaning.
+fn renumber_around(labels: &mut [Label], at: usize) {
+    let taken = Vec::from_iter(labels.iter().map(|label| label.number));
+    let (mut start, mut end) = (at, at);
+    let (low, step) = loop {
+        (start, end) = (start.saturating_sub(1), taken.len().min(end + 1));
+        let low = start.checked_sub(1).map_or(taken[0] - GAP, |at| taken[at]);
+        let high = taken.get(end).copied().unwrap_or(taken[end - 1] + GAP);
+        let step = (high - low) / (end - start + 1) as i64;
+        if step >= RENUMBERED_GAP {
+            break (low, step);
+        }
+    };
+    for (place, label) in (1..).zip(&mut labels[start..end]) {
+        label.number = low + place * step;
+        while taken.binary_search(&label.number).is_ok() {
+            label.number += 1;
+        }
     }
 }
 
@@ -206,4 +246,5 @@ impl LogicalType {
     }
 }
 
-const _: () = assert!((ENUM_LABELS_MAX as i64) < i64::MAX / GAP);
+const _: () = assert!((ENUM_LABELS_MAX as i64) < i64::MAX / GAP / 4);
+const _: () = assert!((ENUM_LABELS_MAX as i64 + 1) * RENUMBERED_GAP <= GAP);
