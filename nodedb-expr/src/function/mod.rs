@@ -43,6 +43,7 @@ mod normal;
 pub mod notification;
 mod null;
 mod number_template;
+pub mod operator_function;
 mod patch;
 pub mod path;
 mod pattern;

@@ -106,9 +106,9 @@ static ROUTINES: LazyLock<Vec<Signature>> = LazyLock::new(|| {
             ..Signature::new(name, "f", arguments, ANY_ELEMENT)
         });
     }
-    for (name, of, _) in nodedb_expr::routine::aggregate::operator_functions() {
-        let of = i64::from(of.oid());
-        all.push(Signature::new(&name, "f", vec![of; 2], of));
+    for (name, own) in nodedb_expr::function::operator_function::BY_NAME.iter() {
+        let operands = own.operands.iter().map(|of| of.oid().into()).collect();
+        all.push(Signature::new(name, "f", operands, own.returns.oid().into()));
     }
     let types = built_in_types().into_iter();
     let mut prefixes: Vec<(String, i64)> = types.map(|own| (own.functions, own.oid)).collect();

@@ -10,10 +10,9 @@ use nodedb_expr::coercion::plain;
 use nodedb_expr::expr::Expr;
 use nodedb_expr::expr::folding::{Code, Folding, Step};
 use nodedb_expr::expr::simple::SimpleExpression;
-use nodedb_expr::function::extreme;
 use nodedb_expr::function::resolve::undefined;
 use nodedb_expr::name::{PG_CATALOG, denied, name_parts, schema_and_name};
-use nodedb_expr::routine::aggregate::{Support, UserAggregate, operator_functions};
+use nodedb_expr::routine::aggregate::{Support, UserAggregate};
 use nodedb_expr::routine::{Callee, Declared, Mode, Polymorphic, Routine, RoutineKind, Shape};
 use nodedb_expr::volatility::Volatility;
 use nodedb_sql::build::Sql;
@@ -28,7 +27,7 @@ use sqlparser::tokenizer::Span;
 use super::define::{check_types, declared_type, invalid};
 use super::overload::{self, Actual, Candidate, Given, Wanted};
 use super::{built_in, has_built_in_meaning, inline};
-use crate::bind::{Binder, record};
+use crate::bind::{Binder, operator_function};
 use crate::context::BindContext;
 
 /// The type that stands for `anyelement` while a polymorphic definition is checked.
@@ -233,15 +232,17 @@ fn parameters(types: &[DataType]) -> Vec<Expr> {
 
 /// A call of a built-in function with parameters of these types, and whether the function is strict.
 fn built_in_call(binder: &mut Binder<'_>, name: &str, types: &[DataType]) -> Result<(Expr, bool)> {
-    let operator = operator_functions().find(|(own, of, _)| own == name && types == [*of, *of]);
-    let called = operator.as_ref().map_or(name, |(_, _, operator)| *operator);
     // The parameters are not those of the statement.
     let known = Vec::from_iter(types.iter().copied().map(Some));
-    let value = match called {
-        "greatest" | "least" if operator.is_none() => return Err(undefined(name, &known)),
-        "greatest" => record::call(&extreme::GREATEST, parameters(types), types[0]),
-        "least" => record::call(&extreme::LEAST, parameters(types), types[0]),
-        _ => Binder::new(binder.context, &known).call(called, parameters(types), Span::empty())?,
+    if ["greatest", "least"].contains(&name) {
+        return Err(undefined(name, &known));
+    }
+    let binder = &mut Binder::new(binder.context, &known);
+    let operator = operator_function::call(binder, name, &parameters(types))?;
+    let is_operator = operator.is_some();
+    let value = match operator {
+        Some(value) => value,
+        None => binder.call(name, parameters(types), Span::empty())?,
     };
     if value.is_volatile() || value.has_effects() || value.has_subquery() {
         return Err(Failure::unsupported(format!(
@@ -249,7 +250,7 @@ fn built_in_call(binder: &mut Binder<'_>, name: &str, types: &[DataType]) -> Res
         )));
     }
     let is_strict =
-        operator.is_some() || !matches!(&value, Expr::Call { function, .. } if !function.strict);
+        is_operator || !matches!(&value, Expr::Call { function, .. } if !function.strict);
     Ok((value, is_strict))
 }
 
