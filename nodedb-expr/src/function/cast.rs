@@ -2,14 +2,22 @@
 
 use nodedb_types::datatype::table::bit::{BIT, Bits, VARBIT, is_bit_string};
 use nodedb_types::datatype::table::json::{JSON, from_written};
-use nodedb_types::datatype::table::string::{CHAR, text_of_byte};
+use nodedb_types::datatype::table::string::{CHAR, byte_of, text_of_byte};
 use nodedb_types::geo::{Geometry, geojson};
 use nodedb_types::numeric::Numeric;
 use nodedb_types::vector::elements;
 use nodedb_types::{DataType, Failure, Result, SqlState, Value};
 
 use crate::coercion::{is_vector, plain};
-use crate::function::{bit, vector};
+use crate::function::record::internal;
+use crate::function::{Argument, Function, bit, vector};
+
+/// The cast from `"char"` to `integer`, which gives the byte as a signed number. [`cast`] cannot do this, because the value
+/// looks like any text.
+pub static CHAR_TO_INTEGER: Function = internal("int4", &[Argument::Is(CHAR)], |values, _| match values {
+    [Value::Text(text)] => Ok(Value::Int4(i32::from(byte_of(text) as i8))),
+    _ => Err(super::wrong_arguments(values)),
+});
 
 /// Converts a value to the type `to`. An explicit cast truncates text and bit strings that are too long, whereas an
 /// assignment cast fails. Otherwise the two are the same.

@@ -477,7 +477,7 @@ impl<'a> Binder<'a> {
                 Ok(Expr::Constant(value, to))
             }
             e if explicit && to == DataType::Int4 && e.data_type() == string::CHAR => {
-                self.call("ascii", vec![e], Span::empty())
+                Ok(record::call(&nodedb_expr::function::cast::CHAR_TO_INTEGER, vec![e], to))
             }
             e if document::is_field(&self.statement, &e) => match explicit {
                 true => document::field_into(self, e, to, true),
