@@ -20,8 +20,8 @@ use crate::transaction::StatementContext;
 /// guard lifts the restriction, even if the call is abandoned.
 pub(super) struct Restricted<'s> {
     pub session: &'s mut Session,
-    /// The definer before, if there is a restriction.
-    around: Option<Definer>,
+    /// The session's previous definer, and whether it was already restricted. `None` if the guard does nothing.
+    around: Option<(Definer, bool)>,
     /// The session's empty search path, if it was replaced.
     path: Option<String>,
     /// The session's cursors and prepared statements, if they are hidden from another role.
@@ -53,8 +53,8 @@ impl<'s> Restricted<'s> {
         if id != session.info.role {
             scope.named = Some(Box::new(std::mem::take(&mut session.named)));
         }
-        scope.around = Some(session.definer.replace((role.id, role.name.clone())));
-        session.inner.is_restricted.set(true);
+        let definer = session.definer.replace((role.id, role.name.clone()));
+        scope.around = Some((definer, session.inner.is_restricted.replace(true)));
         let path = session.settings.get("search_path")?;
         if let Some(routine) = routine.filter(|_| path.trim_matches('"').is_empty()) {
             let (catalog, trusted) = (session.catalog(), [id, routine.access.owner]);
@@ -76,7 +76,7 @@ impl<'s> Restricted<'s> {
 
 impl Drop for Restricted<'_> {
     fn drop(&mut self) {
-        if let Some(definer) = self.around.take() {
+        if let Some((definer, was_restricted)) = self.around.take() {
             self.session.definer = definer;
             if let Some(named) = self.named.take() {
                 self.session.named = *named;
@@ -84,8 +84,7 @@ impl Drop for Restricted<'_> {
             if let Some(path) = self.path.take() {
                 self.session.settings.restore("search_path", &path);
             }
-            // A restricted routine cannot begin another schema change.
-            self.session.inner.is_restricted.set(false);
+            self.session.inner.is_restricted.set(was_restricted);
             self.session.settings_changed();
         }
     }
