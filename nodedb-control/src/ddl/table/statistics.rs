@@ -198,6 +198,14 @@ async fn create(ddl: &DdlContext, new: &CreateStatistics, stop: &mut Stop) -> Re
             "duplicate column name in statistics definition",
         ));
     }
+    let texts = &own.expressions;
+    if (0..texts.len()).any(|at| texts[..at].contains(&texts[at])) {
+        return Err(Failure::new(SqlState::DuplicateColumn, "duplicate expression in statistics definition"));
+    }
+    if own.columns.is_empty() && texts.len() == 1 && !own.kinds.is_empty() {
+        let message = "when building statistics on a single expression, statistics kinds may not be specified";
+        return Err(Failure::new(SqlState::FeatureNotSupported, message));
+    }
     if own.columns.len() == 1 && own.expressions.is_empty() {
         return Err(Failure::new(
             SqlState::InvalidObjectDefinition,

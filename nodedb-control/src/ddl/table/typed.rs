@@ -39,8 +39,13 @@ pub fn with_columns(table: &CreateTable, of: &OfType, catalog: &Snapshot) -> Res
     for column in composite(catalog, &of.name)?.1 {
         table.columns.push(super::like::plain(&column, catalog)?);
     }
+    let mut seen = std::collections::HashSet::new();
     for (name, clauses) in &of.columns {
         let name = fold(name)?;
+        if !seen.insert(name.clone()) {
+            let message = format!("column \"{name}\" specified more than once");
+            return Err(Failure::new(SqlState::DuplicateColumn, message));
+        }
         let column = table
             .columns
             .iter_mut()
