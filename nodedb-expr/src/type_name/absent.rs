@@ -2,8 +2,6 @@
 //!
 //! They are in `pg_type`, and their names are valid `regtype` values. A column or a cast of such a type fails with 0A000.
 
-use nodedb_types::DataType;
-
 /// A type that exists only in the catalog.
 #[derive(Clone, Copy)]
 pub struct Absent {
@@ -37,7 +35,6 @@ const ALL: &[(u32, &str, u32, i16, &str)] = &[
     (2281, "internal", 0, 8, "P"),
     (2283, "anyelement", 0, 4, "P"),
     (2776, "anynonarray", 0, 4, "P"),
-    (2970, "txid_snapshot", 2949, -1, "U"),
     (3115, "fdw_handler", 0, 4, "P"),
     (3310, "tsm_handler", 0, 4, "P"),
     (3500, "anyenum", 0, 4, "P"),
@@ -48,7 +45,6 @@ const ALL: &[(u32, &str, u32, i16, &str)] = &[
     (4538, "anycompatiblemultirange", 0, -1, "P"),
     (4600, "pg_brin_bloom_summary", 0, -1, "Z"),
     (4601, "pg_brin_minmax_multi_summary", 0, -1, "Z"),
-    (5038, "pg_snapshot", 5039, -1, "U"),
     (5077, "anycompatible", 0, 4, "P"),
     (5078, "anycompatiblearray", 0, -1, "P"),
     (5079, "anycompatiblenonarray", 0, 4, "P"),
@@ -57,10 +53,6 @@ const ALL: &[(u32, &str, u32, i16, &str)] = &[
 
 /// Iterates over the types that exist only in the catalog.
 pub fn all() -> impl Iterator<Item = Absent> {
-    listed().filter(is_absent)
-}
-
-fn listed() -> impl Iterator<Item = Absent> {
     ALL.iter()
         .map(|&(oid, name, array, length, category)| Absent {
             oid,
@@ -71,16 +63,11 @@ fn listed() -> impl Iterator<Item = Absent> {
         })
 }
 
-fn is_absent(own: &Absent) -> bool {
-    DataType::from_oid(own.oid).is_none()
-}
-
 /// Returns the OID of such a type, or of its array type, by the name in `pg_type`.
 pub fn named(name: &str) -> Option<u32> {
     let element = name.strip_prefix('_');
-    let own = listed()
-        .find(|own| own.name == element.unwrap_or(name))
-        .filter(is_absent)?;
+    let own = all()
+        .find(|own| own.name == element.unwrap_or(name))?;
     Some(if element.is_some() {
         own.array
     } else {
@@ -91,7 +78,6 @@ pub fn named(name: &str) -> Option<u32> {
 
 /// Finds such a type by its OID or by that of its array type.
 pub fn of_oid(oid: u32) -> Option<Absent> {
-    listed()
+    all()
         .find(|own| oid != 0 && [own.oid, own.array].contains(&oid))
-        .filter(is_absent)
 }
