@@ -3,9 +3,11 @@
 use sqlparser::tokenizer::{Span, Token, TokenWithSpan, TokenizerError};
 
 use crate::grammar::is;
+use crate::tokens::LineStarts;
 
-/// Replaces each such name or string by one token with its decoded text. `tokens` still have their white space.
-pub(crate) fn decode_all(tokens: Vec<TokenWithSpan>) -> Result<Vec<TokenWithSpan>, TokenizerError> {
+/// Replaces each such name or string by one token with its decoded text. `tokens` are those of `source`,
+/// and still have their white space.
+pub(crate) fn decode_all(source: &str, tokens: Vec<TokenWithSpan>) -> Result<Vec<TokenWithSpan>, TokenizerError> {
     let is_candidate = |token: &TokenWithSpan| {
         matches!(
             token.token,
@@ -16,6 +18,7 @@ pub(crate) fn decode_all(tokens: Vec<TokenWithSpan>) -> Result<Vec<TokenWithSpan
         return Ok(tokens);
     }
     let (mut done, mut rest) = (Vec::with_capacity(tokens.len()), &tokens[..]);
+    let mut lines = LineStarts::new(source);
     while let [first, after @ ..] = rest {
         let (text, is_name, after) = match (&first.token, after) {
             (Token::UnicodeStringLiteral(text), _) => (text, false, after),
@@ -43,10 +46,15 @@ pub(crate) fn decode_all(tokens: Vec<TokenWithSpan>) -> Result<Vec<TokenWithSpan
         };
         let (escape, length) = escape_clause(after).unwrap_or(("\\", 0));
         rest = &after[length..];
-        // The tokenizer has decoded the backslashes of a string.
+        // The tokenizer has decoded the backslashes of a string. With another escape, that must be undone.
         let decoded = match (escape, is_name) {
             ("\\", false) => Some(text.clone()),
-            _ => decode(text, escape),
+            (_, false) => {
+                let written = source.get(lines.byte(first.span.start)..lines.byte(first.span.end));
+                let inside = written.and_then(|own| own.get("U&'".len()..)?.strip_suffix('\''));
+                inside.and_then(|own| decode(&own.replace("''", "'"), escape))
+            }
+            (_, true) => decode(text, escape),
         };
         let Some(decoded) = decoded else {
             let message = "invalid Unicode escape".to_owned();
