@@ -88,6 +88,7 @@ pub(crate) fn query(parser: &mut Parser) -> ParseResult<Box<ast::Query>> {
     let mut query = of_body(*set_operations(parser)?);
     query.with = with;
     tail::parse(parser, &mut query)?;
+    tail::merge(&mut query);
     Ok(query)
 }
 

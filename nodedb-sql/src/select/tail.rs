@@ -51,6 +51,48 @@ pub(super) fn parse(parser: &mut Parser, query: &mut ast::Query) -> ParseResult<
     Ok(())
 }
 
+/// Makes the clauses after `(SELECT …)` clauses of that `SELECT`, as PostgreSQL does. So `(… LIMIT 1) OFFSET 1` skips a row
+/// before it applies the limit. Nothing is merged if both have the same clause.
+pub(super) fn merge(query: &mut ast::Query) {
+    fn counts(query: &ast::Query) -> [bool; 2] {
+        match &query.limit_clause {
+            Some(ast::LimitClause::LimitOffset { limit, offset, .. }) => [limit.is_some(), offset.is_some()],
+            _ => [false; 2],
+        }
+    }
+    fn clauses(query: &ast::Query) -> [bool; 4] {
+        let [has_limit, has_offset] = counts(query);
+        [query.with.is_some(), query.order_by.is_some(), has_limit || query.fetch.is_some(), has_offset]
+    }
+    while let ast::SetExpr::Query(inner) = &*query.body {
+        let (outside, inside) = (clauses(query), clauses(inner));
+        if !outside[1..].contains(&true) || outside.into_iter().zip(inside).any(|(a, b)| a && b) {
+            return;
+        }
+        let empty = ast::SetExpr::Values(ast::Values { explicit_row: false, value_keyword: false, rows: Vec::new() });
+        let ast::SetExpr::Query(inner) = std::mem::replace(&mut *query.body, empty) else {
+            return;
+        };
+        let inner = *inner;
+        query.body = inner.body;
+        query.with = query.with.take().or(inner.with);
+        query.order_by = query.order_by.take().or(inner.order_by);
+        query.fetch = query.fetch.take().or(inner.fetch);
+        query.locks.extend(inner.locks);
+        match (&mut query.limit_clause, inner.limit_clause) {
+            (
+                Some(ast::LimitClause::LimitOffset { limit, offset, .. }),
+                Some(ast::LimitClause::LimitOffset { limit: inner_limit, offset: inner_offset, .. }),
+            ) => {
+                *limit = limit.take().or(inner_limit);
+                *offset = offset.take().or(inner_offset);
+            }
+            (own @ None, other) => *own = other,
+            _ => {}
+        }
+    }
+}
+
 fn fetch(parser: &mut Parser) -> ParseResult<ast::Fetch> {
     if !parser.eat("first") {
         parser.need("next")?;
