@@ -79,10 +79,17 @@ pub(crate) fn membership(parser: &mut Parser, left: &Expr) -> Option<ParseResult
 
 /// Parses `operator ANY (…)` or `operator ALL (…)` after `left`.
 pub(crate) fn quantified(parser: &mut Parser, left: &Expr) -> Option<ParseResult<Expr>> {
-    if !is(parser.ahead(2), "(") || !is_any(parser.ahead(1), "any all some") {
+    // The position of the operator's symbol, and the number of the operator's tokens. It may be written `OPERATOR(schema.=)`.
+    let (at, length) = match is(parser.ahead(0), "operator") && is(parser.ahead(1), "(") {
+        true if is(parser.ahead(3), ".") && is(parser.ahead(5), ")") => (4, 6),
+        true if is(parser.ahead(3), ")") => (2, 4),
+        _ => (0, 1),
+    };
+    let word = parser.ahead(length);
+    if !is(parser.ahead(length + 1), "(") || !is_any(word, "any all some") {
         return None;
     }
-    let compare_op = match parser.ahead(0) {
+    let compare_op = match parser.ahead(at) {
         Token::Word(_) => return None,
         Token::Eq => BinaryOperator::Eq,
         Token::Neq => BinaryOperator::NotEq,
@@ -92,9 +99,10 @@ pub(crate) fn quantified(parser: &mut Parser, left: &Expr) -> Option<ParseResult
         Token::GtEq => BinaryOperator::GtEq,
         other => BinaryOperator::Custom(other.to_string()),
     };
-    let (is_all, is_some) = (is(parser.ahead(1), "all"), is(parser.ahead(1), "some"));
-    parser.skip();
-    parser.skip();
+    let (is_all, is_some) = (is(word, "all"), is(word, "some"));
+    for _ in 0..=length {
+        parser.skip();
+    }
     let right = match is_subquery(parser, 0) {
         true => enclosed(parser).map(Expr::Subquery),
         false => parser.in_parentheses(Grammar::expr),
