@@ -7,7 +7,10 @@ use crate::tokens::LineStarts;
 
 /// Replaces each such name or string by one token with its decoded text. `tokens` are those of `source`,
 /// and still have their white space.
-pub(crate) fn decode_all(source: &str, tokens: Vec<TokenWithSpan>) -> Result<Vec<TokenWithSpan>, TokenizerError> {
+pub(crate) fn decode_all(
+    source: &str,
+    tokens: Vec<TokenWithSpan>,
+) -> Result<Vec<TokenWithSpan>, TokenizerError> {
     let is_candidate = |token: &TokenWithSpan| {
         matches!(
             token.token,

@@ -14,10 +14,11 @@ use crate::function::{Argument, Function, bit, vector};
 
 /// The cast from `"char"` to `integer`, which gives the byte as a signed number. [`cast`] cannot do this, because the value
 /// looks like any text.
-pub static CHAR_TO_INTEGER: Function = internal("int4", &[Argument::Is(CHAR)], |values, _| match values {
-    [Value::Text(text)] => Ok(Value::Int4(i32::from(byte_of(text) as i8))),
-    _ => Err(super::wrong_arguments(values)),
-});
+pub static CHAR_TO_INTEGER: Function =
+    internal("int4", &[Argument::Is(CHAR)], |values, _| match values {
+        [Value::Text(text)] => Ok(Value::Int4(i32::from(byte_of(text) as i8))),
+        _ => Err(super::wrong_arguments(values)),
+    });
 
 /// Converts a value to the type `to`. An explicit cast truncates text and bit strings that are too long, whereas an
 /// assignment cast fails. Otherwise the two are the same.

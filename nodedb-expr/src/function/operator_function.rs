@@ -6,7 +6,8 @@ use std::collections::BTreeMap;
 use std::sync::LazyLock;
 
 use nodedb_types::DataType::{
-    self, Bool, Bytea, Date, Float4, Float8, Int2, Int4, Int8, Interval, Jsonb, Timestamp, TimestampTz, Uuid,
+    self, Bool, Bytea, Date, Float4, Float8, Int2, Int4, Int8, Interval, Jsonb, Timestamp,
+    TimestampTz, Uuid,
 };
 use nodedb_types::datatype::table::identifier::OID;
 use nodedb_types::datatype::table::network::INET;
@@ -51,14 +52,35 @@ const COMPARISONS: Endings = &[
     ("ge", Compare(CompareOp::GtEq)),
 ];
 const EXTREMES: Endings = &[("larger", Larger), ("smaller", Smaller)];
-const ARITHMETIC: Endings = &[("pl", Call("+")), ("mi", Call("-")), ("mul", Call("*")), ("div", Call("/"))];
-const OF_INTEGERS: Endings = &[("mod", Call("%")), ("and", Call("&")), ("or", Call("|")), ("xor", Call("#"))];
+const ARITHMETIC: Endings = &[
+    ("pl", Call("+")),
+    ("mi", Call("-")),
+    ("mul", Call("*")),
+    ("div", Call("/")),
+];
+const OF_INTEGERS: Endings = &[
+    ("mod", Call("%")),
+    ("and", Call("&")),
+    ("or", Call("|")),
+    ("xor", Call("#")),
+];
 const SHIFTS: Endings = &[("shl", Call("<<")), ("shr", Call(">>"))];
 const SIGNS: Endings = &[("um", Call("-")), ("up", Call("+")), ("abs", Call("abs"))];
 const COMPLEMENT: Endings = &[("not", Call("~"))];
-const OF_NUMERICS: Endings =
-    &[("add", Call("+")), ("sub", Call("-")), ("mul", Call("*")), ("div", Call("/")), ("mod", Call("%")), ("power", Call("^"))];
-const OF_NUMERIC: Endings = &[("uminus", Call("-")), ("uplus", Call("+")), ("abs", Call("abs")), ("inc", Add(1))];
+const OF_NUMERICS: Endings = &[
+    ("add", Call("+")),
+    ("sub", Call("-")),
+    ("mul", Call("*")),
+    ("div", Call("/")),
+    ("mod", Call("%")),
+    ("power", Call("^")),
+];
+const OF_NUMERIC: Endings = &[
+    ("uminus", Call("-")),
+    ("uplus", Call("+")),
+    ("abs", Call("abs")),
+    ("inc", Add(1)),
+];
 const LIKE: Endings = &[("like", Call("~~")), ("nlike", Call("!~~"))];
 const MATCHES: Endings = &[
     ("iclike", Call("~~*")),
@@ -107,7 +129,12 @@ const ORDERED: &[(&str, &[DataType])] = &[
 ];
 
 /// The beginning of the names, the types of the operands, the type of the result, and the endings.
-type Family = (&'static str, &'static [DataType], DataType, &'static [Endings]);
+type Family = (
+    &'static str,
+    &'static [DataType],
+    DataType,
+    &'static [Endings],
+);
 
 #[rustfmt::skip]
 const OTHERS: &[Family] = &[
@@ -159,11 +186,19 @@ const OTHERS: &[Family] = &[
 /// All of these functions by their names, except those that are ordinary built-in functions.
 pub static BY_NAME: LazyLock<BTreeMap<String, OperatorFunction>> = LazyLock::new(|| {
     let mut all = BTreeMap::new();
-    let mut add = |start: &str, operands: &'static [DataType], returns: DataType, endings: Endings| {
-        for &(ending, operation) in endings {
-            all.insert([start, ending].concat(), OperatorFunction { operands, returns, operation });
-        }
-    };
+    let mut add =
+        |start: &str, operands: &'static [DataType], returns: DataType, endings: Endings| {
+            for &(ending, operation) in endings {
+                all.insert(
+                    [start, ending].concat(),
+                    OperatorFunction {
+                        operands,
+                        returns,
+                        operation,
+                    },
+                );
+            }
+        };
     for &(start, operands) in COMPARED.iter().chain(ORDERED) {
         add(start, operands, Bool, COMPARISONS);
     }

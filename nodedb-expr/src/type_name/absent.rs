@@ -66,8 +66,7 @@ pub fn all() -> impl Iterator<Item = Absent> {
 /// Returns the OID of such a type, or of its array type, by the name in `pg_type`.
 pub fn named(name: &str) -> Option<u32> {
     let element = name.strip_prefix('_');
-    let own = all()
-        .find(|own| own.name == element.unwrap_or(name))?;
+    let own = all().find(|own| own.name == element.unwrap_or(name))?;
     Some(if element.is_some() {
         own.array
     } else {
@@ -78,6 +77,5 @@ pub fn named(name: &str) -> Option<u32> {
 
 /// Finds such a type by its OID or by that of its array type.
 pub fn of_oid(oid: u32) -> Option<Absent> {
-    all()
-        .find(|own| oid != 0 && [own.oid, own.array].contains(&oid))
+    all().find(|own| oid != 0 && [own.oid, own.array].contains(&oid))
 }

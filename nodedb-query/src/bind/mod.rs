@@ -476,9 +476,9 @@ impl<'a> Binder<'a> {
             Expr::Constant(value, from @ DataType::Text(_)) if is_lossless(from, to) => {
                 Ok(Expr::Constant(value, to))
             }
-            e if explicit && to == DataType::Int4 && e.data_type() == string::CHAR => {
-                Ok(record::call(&nodedb_expr::function::cast::CHAR_TO_INTEGER, vec![e], to))
-            }
+            e if explicit && to == DataType::Int4 && e.data_type() == string::CHAR => Ok(
+                record::call(&nodedb_expr::function::cast::CHAR_TO_INTEGER, vec![e], to),
+            ),
             e if document::is_field(&self.statement, &e) => match explicit {
                 true => document::field_into(self, e, to, true),
                 false => document::field_as(self, e, to),

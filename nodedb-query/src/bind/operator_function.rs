@@ -28,7 +28,10 @@ pub(super) fn call(binder: &mut Binder<'_>, name: &str, given: &[Expr]) -> Resul
         ("notlike", 2) => return apply(binder, "!~~", given.to_vec()).map(Some),
         _ => {}
     }
-    let Some(function) = BY_NAME.get(name).filter(|own| own.operands.len() == given.len()) else {
+    let Some(function) = BY_NAME
+        .get(name)
+        .filter(|own| own.operands.len() == given.len())
+    else {
         return Ok(None);
     };
     let mut operands = Vec::new();

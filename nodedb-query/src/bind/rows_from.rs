@@ -31,28 +31,32 @@ fn single_value(
     let name = call
         .alias
         .map_or_else(|| output_name(written), |alias| fold_case(&alias.name));
-    let mut values = vec![(name.clone(), binder.resolve_unknown(value)?)];
-    if call.with_ordinality {
-        values.push((
-            "ordinality".to_owned(),
-            Expr::Constant(Value::Int8(1), DataType::Int8),
-        ));
-    }
-    let (mut columns, mut expressions) = (Vec::new(), Vec::new());
-    for (name, e) in values {
-        let (id, data_type) = (binder.column_id(), e.data_type());
-        columns.push(NamedColumn {
-            name,
-            id,
-            data_type,
-        });
-        expressions.push((id, e));
+    let value = binder.resolve_unknown(value)?;
+    let (id, data_type) = (binder.column_id(), value.data_type());
+    let mut expressions = vec![(id, value)];
+    let ordinality = call.with_ordinality.then(|| NamedColumn {
+        name: "ordinality".to_owned(),
+        id: binder.column_id(),
+        data_type: DataType::Int8,
+    });
+    if let Some(own) = &ordinality {
+        expressions.push((own.id, Expr::Constant(Value::Int8(1), DataType::Int8)));
     }
     let input = Box::new(no_columns());
-    Ok((
-        Rel::Project { input, expressions },
-        named(name, columns, call.alias)?,
-    ))
+    let rel = Rel::Project { input, expressions };
+    let (rel, mut columns) = match data_type {
+        DataType::Record(_) => binder.spread_row(rel, Expr::column(id, data_type))?,
+        _ => (
+            rel,
+            vec![NamedColumn {
+                name: name.clone(),
+                id,
+                data_type,
+            }],
+        ),
+    };
+    columns.extend(ordinality);
+    Ok((rel, named(name, columns, call.alias)?))
 }
 
 /// Binds `ROWS FROM` as a full join of its calls on the numbers of their rows.

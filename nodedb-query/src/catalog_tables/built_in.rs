@@ -108,7 +108,12 @@ static ROUTINES: LazyLock<Vec<Signature>> = LazyLock::new(|| {
     }
     for (name, own) in nodedb_expr::function::operator_function::BY_NAME.iter() {
         let operands = own.operands.iter().map(|of| of.oid().into()).collect();
-        all.push(Signature::new(name, "f", operands, own.returns.oid().into()));
+        all.push(Signature::new(
+            name,
+            "f",
+            operands,
+            own.returns.oid().into(),
+        ));
     }
     let types = built_in_types().into_iter();
     let mut prefixes: Vec<(String, i64)> = types.map(|own| (own.functions, own.oid)).collect();

@@ -56,20 +56,31 @@ pub(super) fn parse(parser: &mut Parser, query: &mut ast::Query) -> ParseResult<
 pub(super) fn merge(query: &mut ast::Query) {
     fn counts(query: &ast::Query) -> [bool; 2] {
         match &query.limit_clause {
-            Some(ast::LimitClause::LimitOffset { limit, offset, .. }) => [limit.is_some(), offset.is_some()],
+            Some(ast::LimitClause::LimitOffset { limit, offset, .. }) => {
+                [limit.is_some(), offset.is_some()]
+            }
             _ => [false; 2],
         }
     }
     fn clauses(query: &ast::Query) -> [bool; 4] {
         let [has_limit, has_offset] = counts(query);
-        [query.with.is_some(), query.order_by.is_some(), has_limit || query.fetch.is_some(), has_offset]
+        [
+            query.with.is_some(),
+            query.order_by.is_some(),
+            has_limit || query.fetch.is_some(),
+            has_offset,
+        ]
     }
     while let ast::SetExpr::Query(inner) = &*query.body {
         let (outside, inside) = (clauses(query), clauses(inner));
         if !outside[1..].contains(&true) || outside.into_iter().zip(inside).any(|(a, b)| a && b) {
             return;
         }
-        let empty = ast::SetExpr::Values(ast::Values { explicit_row: false, value_keyword: false, rows: Vec::new() });
+        let empty = ast::SetExpr::Values(ast::Values {
+            explicit_row: false,
+            value_keyword: false,
+            rows: Vec::new(),
+        });
         let ast::SetExpr::Query(inner) = std::mem::replace(&mut *query.body, empty) else {
             return;
         };
@@ -82,7 +93,11 @@ pub(super) fn merge(query: &mut ast::Query) {
         match (&mut query.limit_clause, inner.limit_clause) {
             (
                 Some(ast::LimitClause::LimitOffset { limit, offset, .. }),
-                Some(ast::LimitClause::LimitOffset { limit: inner_limit, offset: inner_offset, .. }),
+                Some(ast::LimitClause::LimitOffset {
+                    limit: inner_limit,
+                    offset: inner_offset,
+                    ..
+                }),
             ) => {
                 *limit = limit.take().or(inner_limit);
                 *offset = offset.take().or(inner_offset);

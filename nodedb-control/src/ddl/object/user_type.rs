@@ -69,7 +69,8 @@ pub fn grant(
     let catalog = ddl.catalog();
     for name in names {
         let (schema, own) = nodedb_sql::name::relation(name)?;
-        let is_built_in = schema.is_none_or(|schema| schema == nodedb_expr::name::PG_CATALOG) && nodedb_expr::user_type::is_built_in(&own);
+        let is_built_in = schema.is_none_or(|schema| schema == nodedb_expr::name::PG_CATALOG)
+            && nodedb_expr::user_type::is_built_in(&own);
         if !is_built_in && catalog.named_type(&catalog.type_name(name)?)?.is_none() {
             return Err(undefined(name));
         }

@@ -200,7 +200,10 @@ async fn create(ddl: &DdlContext, new: &CreateStatistics, stop: &mut Stop) -> Re
     }
     let texts = &own.expressions;
     if (0..texts.len()).any(|at| texts[..at].contains(&texts[at])) {
-        return Err(Failure::new(SqlState::DuplicateColumn, "duplicate expression in statistics definition"));
+        return Err(Failure::new(
+            SqlState::DuplicateColumn,
+            "duplicate expression in statistics definition",
+        ));
     }
     if own.columns.is_empty() && texts.len() == 1 && !own.kinds.is_empty() {
         let message = "when building statistics on a single expression, statistics kinds may not be specified";
