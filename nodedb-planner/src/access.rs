@@ -359,7 +359,7 @@ impl Chain {
 
 /// Not to be evaluated by a core.
 fn is_outside(e: &Expr) -> bool {
-    use nodedb_expr::function::{clause::CURSOR_CHECK, registry::TID_OF_ROW};
+    use nodedb_expr::function::registry::TID_OF_ROW;
     e.any(|e| {
         matches!(
             e,
@@ -368,7 +368,7 @@ fn is_outside(e: &Expr) -> bool {
                 | Expr::Access { .. }
                 | Expr::Routine { .. }
                 | Expr::Column { outer: true, .. }
-        ) || matches!(e, Expr::Call { function, .. } if std::ptr::eq(*function, &TID_OF_ROW) || std::ptr::eq(*function, &CURSOR_CHECK))
+        ) || matches!(e, Expr::Call { function, .. } if std::ptr::eq(*function, &TID_OF_ROW))
     })
 }
 

@@ -13,7 +13,7 @@ use nodedb_bridge::account::{Charge, MemoryAccount};
 use nodedb_bridge::plan::CommandNumber;
 use nodedb_expr::batch::arrow_failure;
 use nodedb_expr::catalog::ResultColumn;
-use nodedb_expr::catalog::environment::{CursorPosition, CursorRow};
+use nodedb_expr::catalog::environment::{CursorPosition, CursorRow, RowState};
 use nodedb_query::plans::Prepared;
 use nodedb_sql::extension::clauses;
 use nodedb_sql::name::fold;
@@ -29,6 +29,8 @@ use super::kept::Paused;
 use super::portal::{Portals, Remaining};
 use crate::node::cancel::Deadline;
 use crate::node::listed::{Details, Listing};
+use crate::transaction::Transaction;
+use crate::transaction::moved_rows::Followed;
 
 struct Batch {
     rows: RecordBatch,
@@ -41,6 +43,8 @@ pub(super) struct Cursor {
     columns: Arc<[ResultColumn]>,
     /// The rows of tables that it is on, for `WHERE CURRENT OF`.
     current: Arc<CursorPosition>,
+    /// Makes the transaction record what becomes of the rows of these tables.
+    followed: Option<Rc<Followed>>,
     /// Rows that come before those of `execution`. A portal had not sent them yet when it became this cursor.
     unread: Option<RecordBatch>,
     /// For its rows, unless it is held.
@@ -210,7 +214,10 @@ impl Cursor {
                 table: before.table,
                 key: value(at, DataType::Bytea)?,
                 stored_in: value(at + 1, DataType::Int8)?,
-                version: value(at + 2, DataType::Int8)?,
+                state: match value(at + 2, DataType::Int8)? {
+                    Value::Int8(id) => RowState::Read(id),
+                    _ => RowState::Deleted,
+                },
             })
         });
         let (name, rows) = (self.current.name.clone(), rows.collect::<Result<_>>()?);
@@ -265,12 +272,20 @@ impl Named {
             .retain(|_, cursor| cursor.declared_in.is_none_or(|at| at < from));
     }
 
-    /// Returns the rows that the cursors are on.
-    pub fn positions(&self) -> Vec<Arc<CursorPosition>> {
-        self.cursors
-            .values()
-            .map(|cursor| cursor.current.clone())
-            .collect()
+    /// Returns the rows that the cursors are on, as `transaction` has left them.
+    pub fn positions(&self, transaction: Option<&Rc<Transaction>>) -> Vec<Arc<CursorPosition>> {
+        let position = |cursor: &Cursor| match (transaction, &cursor.followed) {
+            (Some(transaction), Some(followed)) if transaction.moved_rows.count() > 0 => {
+                let rows = cursor.current.rows.iter().cloned();
+                let rows = rows.map(|row| transaction.moved_rows.locate(followed, row));
+                Arc::new(CursorPosition {
+                    name: cursor.current.name.clone(),
+                    rows: rows.collect(),
+                })
+            }
+            _ => cursor.current.clone(),
+        };
+        self.cursors.values().map(position).collect()
     }
 
     pub fn forget_all(&mut self) {
@@ -357,6 +372,7 @@ impl Session {
                 name: name.into(),
                 rows: Vec::new(),
             }),
+            followed: None,
             execution,
             unread,
             account: Arc::new(self.worker.node.account_in(&self.kept.cursors)),
@@ -450,7 +466,12 @@ impl Session {
         let cursor = self.named.cursors.remove(name);
         let mut cursor = cursor.ok_or_else(|| no_cursor(name))?;
         deadline.guard(cursor.read_to(None, self)).await??;
-        (cursor.is_held, cursor.declared_in) = (true, None);
+        (cursor.is_held, cursor.declared_in, cursor.followed) = (true, None, None);
+        // Its rows cannot be followed beyond the transaction.
+        cursor.current = Arc::new(CursorPosition {
+            name: name.into(),
+            rows: Vec::new(),
+        });
         self.named.cursors.insert(name.to_owned(), cursor);
         Ok(())
     }
@@ -521,11 +542,13 @@ impl Session {
         let all = execution.columns.as_deref().unwrap_or_default();
         let tables = nodedb_query::cursor_tables(all);
         let columns: Arc<[ResultColumn]> = all[..all.len() - 3 * tables.len()].into();
+        let transaction = self.transaction().filter(|_| !tables.is_empty());
+        let followed = transaction.map(|own| own.moved_rows.follow(tables.clone()));
         let rows = tables.into_iter().map(|table| CursorRow {
             table,
             key: Value::Null,
             stored_in: Value::Null,
-            version: Value::Null,
+            state: RowState::Deleted,
         });
         let current = Arc::new(CursorPosition {
             name: name.as_str().into(),
@@ -535,6 +558,7 @@ impl Session {
             execution,
             columns,
             current,
+            followed,
             unread: None,
             account,
             _memory: memory,

@@ -807,7 +807,7 @@ impl Session {
             environment.random_seed = seed;
             self.inner.random_seed.set(Some(seed.wrapping_add(1)));
         }
-        environment.cursors = self.named.positions();
+        environment.cursors = self.named.positions(self.transaction());
         if let Some(transaction) = self.transaction() {
             environment.now_us = transaction.now_us;
             environment.trigger_depth = self.inner.trigger_depth();

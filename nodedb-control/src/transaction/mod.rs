@@ -13,6 +13,7 @@ pub mod deferred;
 mod identity;
 pub mod locks;
 pub mod messages;
+pub(crate) mod moved_rows;
 pub mod notifications;
 pub(crate) mod pinned;
 pub mod read_set;
@@ -92,6 +93,7 @@ pub struct Transaction {
     /// The tables of statements that are waiting for a routine.
     in_use: RefCell<Vec<Weak<[CollectionId]>>>,
     pub outbox: Outbox,
+    pub(crate) moved_rows: moved_rows::MovedRows,
     reads: Reads,
     /// Its table locks, by the statement that has taken them.
     relations: RefCell<Vec<(CommandNumber, Held)>>,
@@ -170,6 +172,7 @@ impl Transaction {
             deferred: Deferred::default(),
             in_use: RefCell::default(),
             outbox: Outbox::default(),
+            moved_rows: Default::default(),
             reads: Reads::default(),
             relations: RefCell::default(),
             advisory: RefCell::default(),
@@ -495,6 +498,7 @@ impl Transaction {
         self.undo_rows(from, keeps_locks).await?;
         self.deferred.undo(from);
         self.outbox.undo(from);
+        self.moved_rows.undo(from);
         let kept = self.advisory.borrow().partition_point(|(at, _)| *at < from);
         self.advisory.borrow_mut().truncate(kept);
         let leftovers = self.schema.undo(from);
@@ -839,6 +843,17 @@ impl Command {
             transaction_ref: self.again().transaction_ref,
             ..self.clone()
         }
+    }
+
+    /// Records the deleted and moved rows of a write, for the cursors on its table.
+    pub(crate) fn record_moves(
+        &self,
+        table: &nodedb_types::Collection,
+        kind: nodedb_planner::plan::Command,
+        rows: &[StagedRow],
+    ) {
+        let number = self.transaction_ref.command;
+        self.transaction.moved_rows.record(number, table, kind, rows);
     }
 
     /// Returns a command with a new number in the same transaction, for example to retry this statement.

@@ -12,7 +12,7 @@ use nodedb_bridge::account::Charge;
 use nodedb_expr::batch::arrow_failure;
 use nodedb_expr::expr::call;
 use nodedb_planner::plan::partition::{PartitionedWrite, Router};
-use nodedb_planner::plan::{Cost, WritePlan};
+use nodedb_planner::plan::{self, Cost, WritePlan};
 use nodedb_types::{Collection, Failure, Result};
 
 use super::Done;
@@ -73,7 +73,12 @@ pub(super) async fn write(
         moved.extend(leaving);
         writer.pipeline.is_updating_partitions = true;
         for plan in plans {
+            let moved_rows = &command.transaction.moved_rows;
+            let (leaves, first) = (plan.command == plan::Command::Delete, moved_rows.count());
             let returned = writer.leaf(plan).await?;
+            if leaves {
+                moved_rows.lose(command.transaction_ref.command, first);
+            }
             writer.done.returning.extend(returned);
         }
         writer.pipeline.is_updating_partitions = false;

@@ -43,6 +43,13 @@ pub(super) fn is_needed(plan: &WritePlan) -> bool {
         || calling_returning(plan).is_some()
 }
 
+/// Whether a write deletes by key from a table that has an open cursor. Control must then see which rows exist.
+fn deletes_followed(command: &Command, plan: &WritePlan) -> bool {
+    plan.command == plan::Command::Delete
+        && matches!(plan.source, WriteSource::Keyed(_))
+        && command.transaction.moved_rows.follows(&plan.collection)
+}
+
 /// The `RETURNING` clause of a write, if it calls routines.
 fn calling_returning(plan: &WritePlan) -> Option<&Arc<Returning>> {
     plan.returning
@@ -57,7 +64,7 @@ pub(super) async fn run(
     plan: WritePlan,
 ) -> Result<Done> {
     context.wait_for_sequences().await?;
-    if !is_needed(&plan) {
+    if !is_needed(&plan) && !deletes_followed(command, &plan) {
         command
             .transaction
             .deferred
@@ -145,7 +152,8 @@ impl Pipeline {
         let number = command.transaction_ref.command;
         let statement = *self.outbox_statement.get_or_insert(number);
         let mut is_indexed = is_row_by_row;
-        let form = if is_indexed { Form::Tracked } else { form };
+        let is_tracked = is_indexed || deletes_followed(command, &plan);
+        let form = if is_tracked { Form::Tracked } else { form };
         let (mut done, changes, completed) = match (&plan.source, form) {
             (WriteSource::Partitions(_), _) | (_, Form::InPlace) => {
                 let done = match plan.source {
@@ -308,6 +316,9 @@ impl Pipeline {
 
     /// Writes that fire the same triggers become one, so that these see all rows in their transition tables.
     fn enqueue(&mut self, written: Written) {
+        if written.triggers.is_none() {
+            return self.queue.push_back(written);
+        }
         match self.queue.iter_mut().find(|waiting| {
             trigger::fire_alike(waiting, &written)
                 && (waiting.role, &waiting.portion, waiting.is_move)

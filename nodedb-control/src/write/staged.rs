@@ -150,6 +150,7 @@ pub(super) async fn write_in_place(
         WriteSource::Read { read, sink } => match Box::pin(drain(context, *read, &sink)).await? {
             Drained::Writes(rows) => rows,
             Drained::Staged { rows, done, .. } => {
+                command.record_moves(&target.collection, plan.command, &rows);
                 Box::pin(stage(context, command, &target, rows)).await?;
                 return Ok(done);
             }

@@ -167,6 +167,7 @@ pub(super) async fn write(
         .await?;
     }
     command.check_seen(&staged)?;
+    command.record_moves(&target.collection, plan.command, &staged);
     let mut completed = Completed::Nothing;
     if is_optimistic && !changes.is_empty() {
         let table = (&*target.collection, &*watched);

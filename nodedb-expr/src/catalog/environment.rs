@@ -43,6 +43,7 @@ pub struct CursorPosition {
 }
 
 /// The row of one table that a cursor is on.
+#[derive(Clone)]
 pub struct CursorRow {
     /// The OID of the table.
     pub table: i64,
@@ -50,8 +51,19 @@ pub struct CursorRow {
     pub key: Value,
     /// The OID of the table or partition that stores the row.
     pub stored_in: Value,
-    /// The version of the row that the cursor has read.
-    pub version: Value,
+    pub state: RowState,
+}
+
+/// What the cursor's transaction has done with the row that a cursor is on.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum RowState {
+    /// It has kept the key under which the cursor has read it. The value is its row id.
+    Read(i64),
+    /// It has got another key. The transaction has locked that key, so the key alone identifies the row.
+    Moved,
+    Deleted,
+    /// It has left its key, and its new one is not known.
+    Lost,
 }
 
 /// A function that generates the hidden keys for rows of tables that have no primary key. Called with `n`, it reserves

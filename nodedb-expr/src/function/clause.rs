@@ -5,7 +5,7 @@ use std::hash::{DefaultHasher, Hasher};
 use nodedb_types::{DataType, Failure, Result, SqlState, Value, key};
 
 use super::{BOOL, FLOAT8, Function, INT8, TEXT, row, stable, wrong_arguments};
-use crate::catalog::environment::{CursorRow, Environment};
+use crate::catalog::environment::{CursorRow, Environment, RowState};
 
 /// Converts the percentage of `TABLESAMPLE` to a fraction. Fails with 2202H if it is NULL or out of range.
 pub static SAMPLE_FRACTION: Function = row(
@@ -45,23 +45,13 @@ pub static CURSOR_PARTITION: Function = stable(
     "the partition of a cursor's row",
 );
 
-/// Like [`CURSOR_KEY`], but returns the version of the row that the cursor has read.
-pub static CURSOR_VERSION: Function = stable(
-    "cursor_version",
+/// Like [`CURSOR_KEY`], but returns the id that the row must have. It is NULL if any id fits, and 0 if the row is deleted.
+pub static CURSOR_ROW_ID: Function = stable(
+    "cursor_row_id",
     &[TEXT, INT8],
     DataType::Int8,
-    |values, environment| Ok(current_row(values, environment)?.version.clone()),
-    "the version of a cursor's row",
-);
-
-/// Returns true unless a row has the key of a cursor's row and another version. It could then be another row. The
-/// arguments say whether the key and the version are the same.
-pub static CURSOR_CHECK: Function = row(
-    "cursor_check",
-    &[BOOL, BOOL],
-    DataType::Bool,
-    cursor_check,
-    "whether a cursor's row is unchanged",
+    cursor_row_id,
+    "the id of a cursor's row",
 );
 
 /// Returns true unless `MERGE` must fail for a row. The arguments say whether another source row changes the row too,
@@ -133,12 +123,14 @@ fn current_row<'a>(values: &[Value], environment: &'a Environment) -> Result<&'a
     ))
 }
 
-fn cursor_check(values: &[Value]) -> Result<Value> {
-    match values {
-        [Value::Bool(true), Value::Bool(false)] => Err(Failure::unsupported(
-            "WHERE CURRENT OF for a row that has changed since the cursor read it",
+fn cursor_row_id(values: &[Value], environment: &Environment) -> Result<Value> {
+    match current_row(values, environment)?.state {
+        RowState::Read(id) => Ok(Value::Int8(id)),
+        RowState::Moved => Ok(Value::Null),
+        RowState::Deleted => Ok(Value::Int8(0)),
+        RowState::Lost => Err(Failure::unsupported(
+            "WHERE CURRENT OF for a row that has left its partition, or has lost its key in a MERGE",
         )),
-        _ => Ok(Value::Bool(true)),
     }
 }
 

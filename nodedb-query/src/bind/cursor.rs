@@ -1,15 +1,17 @@
 //! `WHERE CURRENT OF`.
 //!
-//! The query of a cursor returns three hidden columns for each of its tables: the row's key and version, and the OID of the table
-//! or partition that stores it. The session keeps their values for the cursor's position, and the condition compares the
-//! rows of its target with them.
+//! The query of a cursor returns three hidden columns for each of its tables: the row's key and id, and the OID of the table
+//! or partition that stores it. The session keeps their values for the cursor's position, and follows the row if its
+//! transaction changes the key. The condition compares the rows of its target with them.
 
 use nodedb_expr::catalog::ResultColumn;
 use nodedb_expr::expr::Expr;
-use nodedb_expr::function::clause::{CURSOR_CHECK, CURSOR_KEY, CURSOR_PARTITION, CURSOR_VERSION};
+use nodedb_expr::function::clause::{CURSOR_KEY, CURSOR_PARTITION, CURSOR_ROW_ID};
 use nodedb_expr::function::compare::CompareOp;
+use nodedb_expr::function::registry::TID_OF_ROW;
 use nodedb_expr::oid::table_oid;
 use nodedb_expr::rel::{Rel, Scan};
+use nodedb_types::datatype::table::tid::TID;
 use nodedb_types::{DataType, Result, Value};
 use sqlparser::ast::Ident;
 
@@ -22,7 +24,7 @@ use super::{Binder, variable};
 const HIDDEN: &str = "\0table ";
 
 /// Returns the OIDs of the tables whose rows a cursor's query identifies. Each table has three columns at the end of
-/// `columns`, which clients must not get: the row's key, the OID of the table or partition that stores it, and its version.
+/// `columns`, which clients must not get: the row's key, the OID of the table or partition that stores it, and its id.
 pub fn cursor_tables(columns: &[ResultColumn]) -> Vec<i64> {
     let oids = columns
         .iter()
@@ -47,7 +49,7 @@ pub(super) fn row_keys(levels: &Levels, rel: &Rel) -> Vec<(String, Expr)> {
                 name.clone(),
                 partition_of(scan).unwrap_or_else(|| oid_of(scan)),
             ));
-            columns.push((name, version_of(scan)));
+            columns.push((name, row_id_of(scan)));
         }
     }
     columns
@@ -57,8 +59,8 @@ fn key_of(scan: &Scan) -> Expr {
     Expr::column(scan.identity[3], DataType::Bytea)
 }
 
-fn version_of(scan: &Scan) -> Expr {
-    Expr::column(scan.identity[1], DataType::Int8)
+fn row_id_of(scan: &Scan) -> Expr {
+    Expr::column(scan.identity[0], DataType::Int8)
 }
 
 fn partition_of(scan: &Scan) -> Option<Expr> {
@@ -93,13 +95,14 @@ pub(super) fn condition(binder: &mut Binder<'_>, cursor: &Ident, scan: &Scan) ->
         ))
     });
     let mut terms: Vec<Expr> = terms.collect();
-    let read = call(
-        &CURSOR_VERSION,
-        vec![name.clone(), oid_of(scan)],
-        DataType::Int8,
-    );
-    let is_unchanged = Expr::Compare(CompareOp::Eq, Box::new(version_of(scan)), Box::new(read));
-    let arguments = vec![Expr::all(terms.clone()), is_unchanged];
-    terms.push(call(&CURSOR_CHECK, arguments, DataType::Bool));
+    // Another transaction may have deleted the row and given its key to a new one.
+    let wanted = call(&CURSOR_ROW_ID, vec![name, oid_of(scan)], DataType::Int8);
+    let ctid = |id: Expr| call(&TID_OF_ROW, vec![id], TID);
+    let wanted = Expr::Coalesce(vec![wanted, row_id_of(scan)], DataType::Int8);
+    terms.push(Expr::Compare(
+        CompareOp::Eq,
+        Box::new(ctid(row_id_of(scan))),
+        Box::new(ctid(wanted)),
+    ));
     Ok(Expr::all(terms))
 }

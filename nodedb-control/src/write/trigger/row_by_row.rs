@@ -427,6 +427,8 @@ impl Writer<'_> {
             check_queries::staged(context, checks, self.plan.kind, &staged.rows).await?;
         }
         command.check_seen(&staged.rows)?;
+        let table = &self.plan.target.collection;
+        self.command.record_moves(table, self.plan.kind, &staged.rows);
         let keys = staged.rows.iter().map(|row| row.key.clone());
         self.written.extend(keys);
         staged::stage(context, command, &self.plan.target, staged.rows).await?;
