@@ -252,9 +252,6 @@ def cases():
         for volatility in ("STABLE", "VOLATILE"):
             for table in SEEN_TABLES:
                 for write in SIGHT:
-                    # This difference is listed in docs/reference/differences.md.
-                    if volatility == "VOLATILE" and "PARTITION" in table and "MERGE" in write:
-                        continue
                     yield "sight", f"{table}; {counter.format(v=volatility)}; {write}; SELECT n FROM t"
 
 

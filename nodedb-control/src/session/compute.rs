@@ -366,6 +366,22 @@ impl<'a> Planner<'a> {
         }
     }
 
+    /// Plans the part `at`, a correlated subquery that locks rows, for the outer row with the values `outer`.
+    pub async fn plan_correlated(
+        &self,
+        at: usize,
+        outer: Vec<Value>,
+        environment: &Environment,
+    ) -> Result<Plan> {
+        let part = move |bound: &Bound, parameters: &[Value], environment: &Environment| {
+            bound.instantiate_correlated(at, &outer, parameters, environment)
+        };
+        match self.sequences {
+            Some(_) => Box::pin(self.plan_aside(environment, part)).await,
+            None => self.plan_by(environment, part).await,
+        }
+    }
+
     pub fn give_back(&self) {
         if let Some(calls) = self.sequences {
             calls.give_back();

@@ -6,7 +6,7 @@ use arrow::array::RecordBatch;
 use nodedb_expr::catalog::environment::Environment;
 use nodedb_expr::catalog::{ResultColumn, VirtualTable};
 use nodedb_planner::plan::{Command, Plan};
-use nodedb_query::Bound;
+use nodedb_query::{Bound, PartKind};
 use nodedb_types::{CollectionId, Result, Value};
 
 use super::compute::Planner;
@@ -38,8 +38,8 @@ impl Parts for Planned<'_> {
         self.before
     }
 
-    fn is_counted(&self, at: usize) -> bool {
-        self.planner.bound.is_counted(at)
+    fn kind(&self, at: usize) -> PartKind {
+        self.planner.bound.part_kind(at)
     }
 
     fn collections(&self) -> Vec<CollectionId> {
@@ -50,6 +50,21 @@ impl Parts for Planned<'_> {
         let mut environment = self.environment.clone();
         environment.written = written.to_vec();
         self.planner.plan_part(at, &environment).await
+    }
+
+    async fn plan_correlated(
+        &self,
+        at: usize,
+        outer: Vec<Value>,
+        written: &[Arc<dyn VirtualTable>],
+    ) -> Result<Plan> {
+        let mut environment = self.environment.clone();
+        environment.written = written.to_vec();
+        // Each outer row gets other random numbers.
+        environment.random_seed = environment
+            .random_seed
+            .wrapping_add((environment.row_ids)(1));
+        self.planner.plan_correlated(at, outer, &environment).await
     }
 
     fn written(&self, at: usize, rows: Vec<RecordBatch>) -> Result<Arc<dyn VirtualTable>> {

@@ -853,7 +853,9 @@ impl Command {
         rows: &[StagedRow],
     ) {
         let number = self.transaction_ref.command;
-        self.transaction.moved_rows.record(number, table, kind, rows);
+        self.transaction
+            .moved_rows
+            .record(number, table, kind, rows);
     }
 
     /// Returns a command with a new number in the same transaction, for example to retry this statement.

@@ -140,14 +140,16 @@ impl MovedRows {
         let log = self.log.borrow();
         let (mut first, mut moved_by) = (cursor.first, None);
         while let (Value::Int8(table), Value::Bytea(key)) = (&row.stored_in, &row.key) {
-            let positions = log.by_key.get(&(*table, Arc::from(&key[..])));
+            let positions = log.by_key.get(&(*table, Arc::<[u8]>::from(&key[..])));
             // The rows of one statement move at once, so they can exchange their keys.
-            let is_later = |at: &usize| *at >= first && Some(log.departures[*at].command) != moved_by;
+            let is_later =
+                |at: &usize| *at >= first && Some(log.departures[*at].command) != moved_by;
             let Some(at) = positions.into_iter().flatten().copied().find(is_later) else {
                 break;
             };
             let departure = &log.departures[at];
-            let is_other = matches!(row.state, RowState::Read(id) if id != i64::from(departure.row_id));
+            let is_other =
+                matches!(row.state, RowState::Read(id) if id != i64::from(departure.row_id));
             row.state = match &departure.to {
                 Destination::Key(key) if !is_other => {
                     row.key = Value::Bytea(key.to_vec());

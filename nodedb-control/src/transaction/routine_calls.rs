@@ -339,6 +339,22 @@ impl RoutineCalls {
         }
     }
 
+    /// Returns a handle whose requests come to the caller first. It must answer each, or pass it to [`RoutineCalls::forward`].
+    pub(crate) fn intercepted(&self) -> (RoutineCalls, mpsc::Receiver<Request>) {
+        let (sender, queue) = mpsc::channel(0);
+        let port = Arc::new(Port {
+            sender,
+            ..Port::clone(&self.port)
+        });
+        let shared = self.shared.clone();
+        (RoutineCalls { port, shared }, queue)
+    }
+
+    /// Sends an intercepted request to the session. If that has gone, the caller learns it from its dropped request.
+    pub(crate) async fn forward(&self, request: Request) {
+        let _ = self.port.sender.clone().feed(request).await;
+    }
+
     /// Sets the command, and thus the snapshot, with which the statement reads from now on. Non-volatile functions that the
     /// statement calls use the same command.
     pub(crate) fn read_as(&self, command: Command) {

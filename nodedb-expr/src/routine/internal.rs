@@ -2,14 +2,18 @@
 //!
 //! They are called like routines, so no kernel blocks a thread.
 
-use std::sync::{Arc, LazyLock};
+use std::any::Any;
+use std::sync::{Arc, LazyLock, OnceLock};
 
 use nodedb_types::datatype::table::counter::XID8;
 use nodedb_types::datatype::table::pseudo::VOID;
 use nodedb_types::datatype::table::snapshot::{PG_SNAPSHOT, TXID_SNAPSHOT};
 use nodedb_types::{CollectionId, DataType, RelationName};
 
-use super::{Attributes, Declared, Form, Language, Mode, Parameter, Routine, RoutineKind};
+use super::{
+    Attributes, Callee, Compiled, Declared, Form, Language, Mode, Parameter, Routine, RoutineKind,
+};
+use crate::catalog::VirtualTable;
 use crate::name::PG_CATALOG;
 use crate::volatility::Volatility;
 
@@ -29,6 +33,8 @@ pub enum Internal {
     ExportSnapshot,
     Embed,
     Event(super::EventFunction),
+    /// Runs a subquery that locks rows for one outer row. The statement serves this call itself, not its session.
+    LockRows,
 }
 
 const TEXT: DataType = DataType::Text(None);
@@ -97,4 +103,45 @@ pub fn internal_routines(name: &str) -> impl Iterator<Item = Arc<Routine>> {
         .chain(super::event::routines())
         .chain(super::library());
     all.filter(move |r| *r.name == *name).cloned()
+}
+
+impl Callee {
+    /// Creates the call that runs a correlated subquery with a locking clause, and returns its rows. `part` stands for the
+    /// subquery among the parts of its statement, and `number` tells it from the statement's other subqueries.
+    pub fn of_locking_subquery(
+        part: Arc<dyn VirtualTable>,
+        number: usize,
+        returns: DataType,
+    ) -> Callee {
+        let routine = Routine {
+            id: CollectionId(u32::MAX - number as u32),
+            name: RelationName::new(PG_CATALOG, "lock_rows"),
+            kind: RoutineKind::Function,
+            language: Language::Internal(Internal::LockRows),
+            source: String::new(),
+            form: Form::Quoted,
+            parameters: Vec::new(),
+            returns: Declared::Is(returns),
+            returns_set: true,
+            attributes: Attributes::default(),
+            requires: Default::default(),
+            access: Default::default(),
+            comments: Default::default(),
+            compiled: Default::default(),
+        };
+        let part: Arc<dyn Any + Send + Sync> = Arc::new(part);
+        Callee {
+            routine: Arc::new(routine),
+            parameters: Vec::new(),
+            returns,
+            columns: Vec::new(),
+            compiled: Compiled(OnceLock::from(part)),
+        }
+    }
+
+    /// For a call from [`Callee::of_locking_subquery`], returns the position of its part in the statement.
+    pub fn locking_part(&self) -> Option<usize> {
+        let kept: &(dyn Any + Send + Sync) = &**self.compiled.0.get()?;
+        kept.downcast_ref::<Arc<dyn VirtualTable>>()?.written_by()
+    }
 }

@@ -114,10 +114,12 @@ impl Bound {
         self.calls.locks && matches!(self.template, Template::Parts(..))
     }
 
-    /// Whether the rows that substatement `at` changes count for the command tag. They do if the substatement is the
-    /// statement's own write, and not one in `WITH`.
-    pub fn is_counted(&self, at: usize) -> bool {
-        matches!(&self.template, Template::Parts(parts, _) if parts[at].is_counted)
+    /// Tells how substatement `at` runs. The main statement, which follows the last one, is `Plain`.
+    pub fn part_kind(&self, at: usize) -> PartKind {
+        match &self.template {
+            Template::Parts(parts, _) if at < parts.len() => parts[at].kind,
+            _ => PartKind::Plain,
+        }
     }
 
     /// Whether the statement calls `pg_notify`.
@@ -218,6 +220,25 @@ impl Bound {
                 None => main.instantiate(&given),
             },
             whole => whole.instantiate(&given),
+        }
+    }
+
+    /// Plans substatement `at`, a correlated subquery that locks rows, for the outer row with the values `outer`.
+    pub fn instantiate_correlated(
+        &self,
+        at: usize,
+        outer: &[Value],
+        parameters: &[Value],
+        environment: &Environment,
+    ) -> Result<Plan> {
+        let given = Given::new(parameters, environment);
+        match &self.template {
+            Template::Parts(parts, _)
+                if let Some(Template::Lock(lock)) = parts.get(at).map(|part| &part.template) =>
+            {
+                budget::scope(|| lock.for_outer_row(outer).instantiate(&given))
+            }
+            _ => Err(Failure::internal("a call of a part that locks no rows")),
         }
     }
 

@@ -475,7 +475,7 @@ impl Binder<'_> {
                 }
             }
         };
-        if self.statement.effects.parts.len() > parts {
+        if self.statement.effects.parts.len() > parts && super::with::stands_alone(&mut query.rel) {
             query = self.computed_once(at, query)?;
         } else {
             query = self.reference(at, query, was_named)?;

@@ -2,7 +2,10 @@
 //!
 //! The query is bound as without the clause, with extra columns that identify each row to be locked.
 //! LIMIT counts locked rows, so it is removed from the query and applied by the caller that runs the plan
-//! ([`LockPlan`]). A subquery with the clause is a part of its statement that runs first ([`super::with`]).
+//! ([`LockPlan`]). A subquery with the clause is a part of its statement that runs first ([`super::with`]). If it refers to
+//! an outer query, it is instead called for each outer row, like a set-returning function ([`subquery`]).
+
+mod subquery;
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -25,6 +28,8 @@ use super::name::fold_case;
 use super::state::Statement;
 use super::{Binder, Template, policy, registry};
 
+pub(super) use subquery::{is_correlated, locking_subquery, narrow};
+
 /// A bound query with a locking clause.
 pub(super) struct LockTemplate {
     query: Arc<Query>,
@@ -35,6 +40,8 @@ pub(super) struct LockTemplate {
     offset: Option<Expr>,
     shown: usize,
     targets: Vec<LockTarget>,
+    /// The columns of outer queries that the query, the limit and the offset refer to.
+    outer: Vec<ColumnId>,
 }
 
 /// Binds a top-level query that has a locking clause such as `FOR UPDATE`.
@@ -43,18 +50,8 @@ pub(super) fn locking(
     query: &ast::Query,
 ) -> Result<(Template, Vec<ResultColumn>)> {
     let bound = without_clauses(binder, query)?;
-    lock_template(binder, bound, query, true)
-}
-
-/// Binds a subquery or `WITH` query that has a locking clause. The result reads the rows that were locked.
-pub(super) fn locking_subquery(binder: &mut Binder<'_>, query: &ast::Query) -> Result<Query> {
-    if !binder.statement.effects.is_statement {
-        return Err(Failure::unsupported("locking rows in a definition"));
-    }
-    let bound = without_clauses(binder, query)?;
-    binder.computed_first("locked rows", bound, |binder, bound| {
-        Ok(lock_template(binder, bound, query, false)?.0)
-    })
+    let (template, columns) = lock_template(binder, bound, query, true)?;
+    Ok((Template::Lock(template), columns))
 }
 
 /// Records which rows of a scanned table the role may lock, in case a locking clause applies to the scan. This must happen
@@ -140,7 +137,7 @@ fn lock_template(
     mut query: Query,
     written: &ast::Query,
     is_result: bool,
-) -> Result<(Template, Vec<ResultColumn>)> {
+) -> Result<(Box<LockTemplate>, Vec<ResultColumn>)> {
     refuse_effects(&query.rel)?;
     let lists = written
         .locks
@@ -231,8 +228,9 @@ fn lock_template(
         offset,
         shown,
         targets,
+        outer: Vec::new(),
     };
-    Ok((Template::Lock(Box::new(template)), columns))
+    Ok((Box::new(template), columns))
 }
 
 /// Refuses calls that must not run for rows that are skipped, for which the select list is also computed.
@@ -272,6 +270,10 @@ fn lock_mode(clauses: &[ast::LockClause], name: Option<&str>) -> (Lock, LockWait
 
 impl LockTemplate {
     pub(super) fn instantiate(&self, given: &Given<'_>) -> Result<Plan> {
+        if !self.outer.is_empty() {
+            // `EXPLAIN` has no outer row.
+            return self.for_outer_row(&[]).instantiate(given);
+        }
         let count = |e: &Option<Expr>, what| match e {
             None => Ok(None),
             Some(e) => row_count(
@@ -365,6 +367,8 @@ impl Carried<'_> {
                 self.carry(right, of_right)
             }
             Rel::Values { .. } | Rel::Virtual { .. } | Rel::Series { .. } => Ok(()),
+            // A function in FROM has no rows to lock.
+            Rel::Expand { input, .. } if has_no_table(input) => Ok(()),
             Rel::Distinct { .. } => Err(refused("DISTINCT")),
             Rel::Aggregate { .. } => Err(refused("GROUP BY or an aggregate function")),
             Rel::Window { .. } => Err(refused("a window function")),
@@ -373,6 +377,10 @@ impl Carried<'_> {
             )),
         }
     }
+}
+
+fn has_no_table(rel: &Rel) -> bool {
+    !matches!(rel, Rel::Scan(_)) && rel.inputs().into_iter().all(has_no_table)
 }
 
 fn refused(what: &str) -> Failure {

@@ -159,6 +159,7 @@ pub use variable::{
     Conflict, Variable, VariableUse, Variables, no_record_field, unassigned_record,
 };
 pub use view::{view_of, view_types};
+pub use with::PartKind;
 pub use write::{
     NewRow, RowFilter, RowMaker, async_trigger, trigger_condition, truncate_triggers,
     updatable_columns,

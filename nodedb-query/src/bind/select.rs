@@ -104,6 +104,9 @@ impl Binder<'_> {
             }
         };
         let bound = self.limited(bound, limits)?;
+        if !self.statement.effects.parts.is_empty() {
+            lock::narrow(&mut self.statement, &bound.rel);
+        }
         Ok(
             match self.statement.calls.sequences || self.statement.calls.routines {
                 true => called_last(bound),

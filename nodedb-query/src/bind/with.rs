@@ -73,13 +73,34 @@ pub(super) struct Effects {
 pub(super) struct Part {
     pub command: Command,
     pub template: Template,
-    /// Whether the rows that it changes count for the command tag.
-    pub is_counted: bool,
+    pub kind: PartKind,
     /// Stands for its rows in the later parts.
     placeholder: Arc<PartRows>,
 }
 
+/// When a part of a statement runs, and what its rows are for.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum PartKind {
+    /// It runs once, in its turn.
+    Plain,
+    /// A subquery that locks rows. It runs once, and has a single reader.
+    Locking,
+    /// The statement's own write, or a step of it. The rows that it changes count for the command tag.
+    Counted,
+    /// A correlated subquery that locks rows. A later part calls it for each outer row.
+    Correlated,
+    /// The query that decides about the rows of a `MERGE`, if it calls a routine that must see the earlier ones. Each row is
+    /// written before the next is computed. Its last columns are the key of the target row (NULL for an insertion), the OID
+    /// of that row's partition, and the number of the step that writes it, among the counted parts.
+    Paced,
+}
+
 impl Part {
+    /// Returns the table that stands for the part's rows until it has run.
+    pub fn placeholder(&self) -> Arc<dyn VirtualTable> {
+        self.placeholder.clone()
+    }
+
     /// Wraps `rows`, the result of this substatement (such as a write in `WITH`), in a virtual table. The rest of the
     /// statement reads the result from that table.
     pub fn with_rows(&self, rows: Vec<RecordBatch>) -> Arc<dyn VirtualTable> {
@@ -153,7 +174,7 @@ pub(super) fn value_of_part(e: &Expr, environment: &Environment) -> Result<Expr>
 }
 
 /// Whether a query reads neither columns of an outer query nor the working table of an enclosing recursion.
-fn stands_alone(rel: &mut Rel) -> bool {
+pub(super) fn stands_alone(rel: &mut Rel) -> bool {
     rel.outer_columns().is_empty() && !is_in_recursion(rel, &mut Vec::new())
 }
 
@@ -268,7 +289,7 @@ impl Binder<'_> {
         self.statement.effects.parts.push(Part {
             command,
             template,
-            is_counted: false,
+            kind: PartKind::Plain,
             placeholder,
         });
         self.statement.effects.parts.len() - 1
@@ -277,7 +298,7 @@ impl Binder<'_> {
     /// Adds the statement's own write, or a step of it, as a part. Returns its index.
     pub(super) fn add_counted_part(&mut self, write: BoundStatement) -> usize {
         let index = self.add_part(write);
-        self.statement.effects.parts[index].is_counted = true;
+        self.statement.effects.parts[index].kind = PartKind::Counted;
         index
     }
 
@@ -402,7 +423,8 @@ impl Binder<'_> {
         let bound =
             self.under_with(query.with.as_ref(), false, |binder| binder.write(statement))?;
         let parts = self.statement.effects.parts.iter_mut();
-        parts.for_each(|part| part.is_counted = false);
+        let counted = parts.filter(|part| part.kind == PartKind::Counted);
+        counted.for_each(|part| part.kind = PartKind::Plain);
         Ok(self.add_part(bound))
     }
 
@@ -440,7 +462,7 @@ impl Binder<'_> {
         template: impl FnOnce(&mut Self, Query) -> Result<Template>,
     ) -> Result<Query> {
         if !stands_alone(&mut query.rel) {
-            let what = "locking rows in a subquery that refers to an outer query";
+            let what = "locking rows in a subquery that reads the rows of a recursion";
             return Err(Failure::unsupported(what));
         }
         let (ids, columns): (Vec<_>, _) = query.columns.iter().cloned().unzip();
@@ -513,7 +535,9 @@ impl Binder<'_> {
                 self.computed_first(&self.levels.ctes[at].name.clone(), query, Self::plain_read)?
             }
         };
-        self.levels.ctes[at].body = CteBody::Part(self.statement.effects.parts.len() - 1);
+        let index = self.statement.effects.parts.len() - 1;
+        self.statement.effects.parts[index].kind = PartKind::Plain;
+        self.levels.ctes[at].body = CteBody::Part(index);
         Ok(rows)
     }
 }

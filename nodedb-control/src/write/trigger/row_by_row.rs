@@ -428,7 +428,8 @@ impl Writer<'_> {
         }
         command.check_seen(&staged.rows)?;
         let table = &self.plan.target.collection;
-        self.command.record_moves(table, self.plan.kind, &staged.rows);
+        self.command
+            .record_moves(table, self.plan.kind, &staged.rows);
         let keys = staged.rows.iter().map(|row| row.key.clone());
         self.written.extend(keys);
         staged::stage(context, command, &self.plan.target, staged.rows).await?;

@@ -113,7 +113,9 @@ impl Binder<'_> {
         let counts_locked = !query.locks.is_empty() && !with_ties;
         let mut count = |e: Option<&ast::Expr>, what| -> Result<Option<Expr>> {
             match e.map(|e| self.limit_value(e, what)).transpose()? {
-                Some(count) if counts_locked && is_computed(&count) => {
+                Some(count)
+                    if counts_locked && is_computed(&count) && !lock::is_correlated(&count) =>
+                {
                     self.value_computed_first(count).map(Some)
                 }
                 count => Ok(count),

@@ -2,6 +2,8 @@
 //!
 //! A first part of the statement decides what happens to each row. A `DELETE`, an `UPDATE` and an `INSERT` then read its
 //! result, so they route, move and check their rows as they do by themselves. All parts have one snapshot.
+//!
+//! If the first part calls a routine that must see the earlier rows, it is paced: the steps run for each of its rows.
 
 use nodedb_expr::expr::Expr;
 use nodedb_expr::function::clause::MERGE_CHECK;
@@ -19,7 +21,8 @@ use super::merge::number;
 use super::{BoundWrite, WriteKind, WriteTemplate, trigger, with_generated};
 use crate::bind::name::NamedRelation;
 use crate::bind::record::call;
-use crate::bind::{Binder, define, policy};
+use crate::bind::routine::reach::may_see;
+use crate::bind::{Binder, PartKind, define, policy};
 
 /// The pairs of source and target rows for which a clause is chosen.
 pub(super) struct Decided {
@@ -87,7 +90,16 @@ pub(super) fn bind(
             .chain([&choice])
             .map(|e| (binder.column_id(), e.clone())),
     );
-    let input = Box::new(checked(binder, scan, &decided, &key)?);
+    let steps = [Command::Delete, Command::Update, Command::Insert].into_iter();
+    let steps = Vec::from_iter(steps.filter(|own| decided.commands.contains(own)));
+    let called = decided.values.iter().flat_map(|(_, e)| e.routines());
+    let called = called.chain(decided.rows.routines()).collect();
+    let is_paced = may_see(binder.context, called, &scan.collection);
+    if is_paced {
+        let last = pacing_columns(scan, &decided, &steps);
+        expressions.extend(last.map(|e| (binder.column_id(), e)));
+    }
+    let input = Box::new(checked(binder, scan, &decided, &key, is_paced)?);
     let query = Query::of(Rel::Project { input, expressions });
     let columns = query
         .columns
@@ -96,11 +108,11 @@ pub(super) fn bind(
         .collect();
     let template = binder.plain_read(query)?;
     let index = binder.add_part((Command::Merge, template, columns));
+    if is_paced {
+        binder.statement.effects.parts[index].kind = PartKind::Paced;
+    }
     let width = decided.values.len();
-    for command in [Command::Delete, Command::Update, Command::Insert] {
-        if !decided.commands.contains(&command) {
-            continue;
-        }
+    for command in steps {
         let rows = binder.rows_of_part("merged rows", index)?;
         let own: Vec<Expr> = rows
             .columns
@@ -155,8 +167,36 @@ pub(super) fn bind(
     Ok((Command::Merge, binder.plain_read(nothing)?, Vec::new()))
 }
 
-/// The decided rows, behind a filter that fails for a row that is changed twice or that row policies protect.
-fn checked(binder: &mut Binder<'_>, scan: &Scan, decided: &Decided, key: &[Expr]) -> Result<Rel> {
+/// The last columns of a paced part. See [`PartKind::Paced`].
+fn pacing_columns(scan: &Scan, decided: &Decided, steps: &[Command]) -> [Expr; 3] {
+    let choice = Expr::column(decided.choice, DataType::Int4);
+    let branches = steps.iter().enumerate();
+    let branches = branches.map(|(at, command)| (decided.is_for(&choice, *command), number(at)));
+    let partition = match &scan.partitions {
+        Some(tree) => Expr::column(tree.oid, DataType::Int8),
+        None => Expr::Constant(Value::Int8(0), DataType::Int8),
+    };
+    let step = Expr::Case {
+        branches: branches.collect(),
+        otherwise: Box::new(number(0)),
+        data_type: DataType::Int4,
+    };
+    [
+        Expr::column(scan.identity[3], DataType::Bytea),
+        partition,
+        step,
+    ]
+}
+
+/// The decided rows, behind a filter that fails for a row that is changed twice or that row policies protect. A paced
+/// write finds the former itself, because a window would read all rows first.
+fn checked(
+    binder: &mut Binder<'_>,
+    scan: &Scan,
+    decided: &Decided,
+    key: &[Expr],
+    is_paced: bool,
+) -> Result<Rel> {
     let (table, choice) = (
         &scan.collection,
         Expr::column(decided.choice, DataType::Int4),
@@ -175,6 +215,14 @@ fn checked(binder: &mut Binder<'_>, scan: &Scan, decided: &Decided, key: &[Expr]
             ]));
         }
     }
+    let name = Expr::Constant(Value::Text(table.name.to_string()), DataType::Text(None));
+    if is_paced {
+        let arguments = vec![Expr::bool(false), Expr::Or(forbidden), name];
+        return Ok(Rel::Filter {
+            input: Box::new(decided.rows.clone().barrier()),
+            predicate: call(&MERGE_CHECK, arguments, DataType::Bool),
+        });
+    }
     let turn = binder.column_id();
     let (own, first) = (
         Expr::column(turn, DataType::Int8),
@@ -184,7 +232,6 @@ fn checked(binder: &mut Binder<'_>, scan: &Scan, decided: &Decided, key: &[Expr]
         decided.is_for(&choice, Command::Insert).negate(),
         Expr::Compare(CompareOp::Gt, Box::new(own), Box::new(first)),
     ]);
-    let name = Expr::Constant(Value::Text(table.name.to_string()), DataType::Text(None));
     let calls = vec![(turn, row_number(key.to_vec(), Vec::new()))];
     // It reads the window's column, so it is not moved down to rows that the statement leaves alone.
     let predicate = call(

@@ -1,0 +1,209 @@
+//! Locking clauses in subqueries, `WITH` queries and views.
+
+use std::convert::Infallible;
+use std::sync::Arc;
+
+use nodedb_expr::expr::Expr;
+use nodedb_expr::function::record::FIELD_AT;
+use nodedb_expr::rel::recursion::is_in_recursion;
+use nodedb_expr::rel::{ColumnId, Query, Rel, SetCall, SetCallKind};
+use nodedb_expr::routine::Callee;
+use nodedb_planner::access::SourceQuery;
+use nodedb_planner::plan::Command;
+use nodedb_types::datatype::RowType;
+use nodedb_types::{DataType, Failure, Result, Value};
+use sqlparser::ast;
+
+use super::{LockTemplate, lock_template, without_clauses};
+use crate::bind::record::call;
+use crate::bind::set::no_columns;
+use crate::bind::state::Statement;
+use crate::bind::{Binder, PartKind, Template, collation, document};
+
+/// Binds a subquery or `WITH` query that has a locking clause. The result reads the rows that were locked.
+pub(in crate::bind) fn locking_subquery(
+    binder: &mut Binder<'_>,
+    query: &ast::Query,
+) -> Result<Query> {
+    let is_checked = binder.definition.is_view() || binder.definition.is_resolving();
+    if !binder.statement.effects.is_statement && !is_checked {
+        return Err(Failure::unsupported("locking rows in this definition"));
+    }
+    let mut bound = without_clauses(binder, query)?;
+    if !binder.statement.effects.is_statement {
+        return Ok(bound);
+    }
+    if !bound.rel.outer_columns().is_empty() && !is_in_recursion(&mut bound.rel, &mut Vec::new()) {
+        return for_each_outer_row(binder, bound, query);
+    }
+    let rows = binder.computed_first("locked rows", bound, |binder, bound| {
+        Ok(Template::Lock(
+            lock_template(binder, bound, query, false)?.0,
+        ))
+    })?;
+    if let Some(part) = binder.statement.effects.parts.last_mut() {
+        part.kind = PartKind::Locking;
+    }
+    Ok(rows)
+}
+
+/// Whether the count of a `LIMIT` or an `OFFSET` refers to an outer query.
+pub(in crate::bind) fn is_correlated(count: &Expr) -> bool {
+    !count.columns().is_empty()
+        || count.any(|e| matches!(e, Expr::Subquery(own) if !own.rel.outer_columns().is_empty()))
+}
+
+/// Makes a correlated subquery a part that runs on demand. Returns the call of that part, with the fields of its rows.
+fn for_each_outer_row(
+    binder: &mut Binder<'_>,
+    bound: Query,
+    written: &ast::Query,
+) -> Result<Query> {
+    let inner = bound.columns.clone();
+    let (mut template, columns) = lock_template(binder, bound, written, false)?;
+    let mut values = Vec::new();
+    for (id, data_type) in template.query.rel.outer_columns() {
+        if !template.outer.contains(&id) {
+            template.outer.push(id);
+            let outer = true;
+            values.push(Expr::Column {
+                id,
+                data_type,
+                outer,
+            });
+        }
+    }
+    let counts = template.limit.iter_mut().chain(&mut template.offset);
+    for count in counts.filter(|count| is_correlated(count)) {
+        let id = binder.column_id();
+        template.outer.push(id);
+        values.push(std::mem::replace(count, Expr::column(id, DataType::Int8)));
+    }
+    let fields = columns.iter().map(|own| (own.name.clone(), own.data_type));
+    let returns = DataType::Record(RowType::anonymous(fields)?);
+    binder.pin_type(returns);
+    binder.statement.calls.routines = true;
+    let index = binder.add_part((Command::Select, Template::Lock(template), columns));
+    let part = &mut binder.statement.effects.parts[index];
+    part.kind = PartKind::Correlated;
+    let callee = Callee::of_locking_subquery(part.placeholder(), index, returns);
+
+    let expressions = Vec::from_iter(values.into_iter().map(|e| (binder.column_id(), e)));
+    let arguments = expressions.iter();
+    let arguments = arguments.map(|(id, e)| Expr::column(*id, e.data_type()));
+    let locked = SetCall {
+        kind: SetCallKind::Routine(Arc::new(callee)),
+        arguments: arguments.collect(),
+        returns,
+    };
+    let (row, input) = (binder.column_id(), Box::new(no_columns()));
+    let input = Box::new(Rel::Expand {
+        input: Box::new(Rel::Project { input, expressions }),
+        calls: vec![(row, locked)],
+    });
+    let (mut expressions, mut columns) = (Vec::new(), Vec::new());
+    for (at, (old, column)) in inner.into_iter().enumerate() {
+        let (id, statement) = (binder.column_id(), &mut binder.statement);
+        statement.columns.note_result(id, &column);
+        collation::inherit(statement, id, [&Expr::column(old, column.data_type)]);
+        let is_field = statement.columns.fields.contains(&old);
+        document::note_field(statement, id, is_field);
+        let position = Expr::Constant(Value::Int4(at as i32), DataType::Int4);
+        let arguments = vec![Expr::column(row, returns), position];
+        expressions.push((id, call(&FIELD_AT, arguments, column.data_type)));
+        columns.push((id, column));
+    }
+    let rel = Rel::Project { input, expressions };
+    Ok(Query { rel, columns })
+}
+
+impl LockTemplate {
+    /// Returns the query with `values` in place of the columns of outer queries. Missing values are NULL.
+    pub(in crate::bind) fn for_outer_row(&self, values: &[Value]) -> LockTemplate {
+        let known = |e: &Expr| match e {
+            Expr::Column { id, data_type, .. } => {
+                let at = self.outer.iter().position(|own| own == id)?;
+                let value = values.get(at).cloned().unwrap_or(Value::Null);
+                Some(Expr::Constant(value, *data_type))
+            }
+            _ => None,
+        };
+        let mut query = Query::clone(&self.query);
+        let Ok(()) = query
+            .rel
+            .map_expressions::<Infallible>(&mut |e| Ok(known(&e).unwrap_or(e)));
+        LockTemplate {
+            query: Arc::new(query),
+            by_key: None,
+            source: SourceQuery::default(),
+            read_ahead: self.read_ahead.clone(),
+            limit: self.limit.clone().map(|e| e.replace(&known)),
+            offset: self.offset.clone().map(|e| e.replace(&known)),
+            shown: self.shown,
+            targets: self.targets.clone(),
+            outer: Vec::new(),
+        }
+    }
+}
+
+/// If `rel` reads only a subquery or a view that locks rows, gives that its conditions and its limit. So it does not lock
+/// rows that `rel` discards.
+pub(in crate::bind) fn narrow(statement: &mut Statement, rel: &Rel) {
+    let (mut limit, mut rel) = match rel {
+        Rel::Limit {
+            input,
+            limit,
+            offset: None,
+        } => (limit.clone(), &**input),
+        other => (None, other),
+    };
+    let mut terms = Vec::new();
+    let (table, ids) = loop {
+        rel = match rel {
+            Rel::Virtual { table, columns } => break (&table.table, columns),
+            Rel::Project { input, .. } => &**input,
+            Rel::Filter { input, predicate } if matches!(**input, Rel::Virtual { .. }) => {
+                terms = predicate.clone().conjuncts();
+                &**input
+            }
+            Rel::Sort { input, .. } | Rel::Aggregate { input, .. } => {
+                limit = None;
+                &**input
+            }
+            _ => return,
+        };
+    };
+    let mut parts = statement.effects.parts.iter_mut();
+    let part = parts
+        .find(|part| part.kind == PartKind::Locking && Arc::ptr_eq(&part.placeholder(), table));
+    let Some(Template::Lock(template)) = part.map(|part| &mut part.template) else {
+        return;
+    };
+    let has_calls = template.query.rel.is_volatile() || template.query.rel.calls_routine();
+    if template.limit.is_some() || template.offset.is_some() || has_calls {
+        return;
+    }
+    let reads_only = |e: &Expr, ids: &[ColumnId]| {
+        e.runs_on_cores() && e.columns().iter().all(|(id, _)| ids.contains(id))
+    };
+    let count = terms.len();
+    terms.retain(|term| reads_only(term, ids));
+    template.limit = limit.filter(|limit| terms.len() == count && reads_only(limit, &[]));
+    if terms.is_empty() {
+        return;
+    }
+    let Query { rel, columns } = Arc::make_mut(&mut template.query);
+    let predicate = Expr::all(terms).replace(&|e| match e {
+        Expr::Column { id, data_type, .. } => {
+            let at = ids.iter().position(|own| own == id)?;
+            Some(Expr::column(columns[at].0, *data_type))
+        }
+        _ => None,
+    });
+    let unsorted = match matches!(rel, Rel::Sort { .. }) {
+        true => rel.inputs_mut().swap_remove(0),
+        false => rel,
+    };
+    let input = Box::new(std::mem::replace(unsorted, no_columns()));
+    *unsorted = Rel::Filter { input, predicate };
+}
