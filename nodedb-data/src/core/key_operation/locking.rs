@@ -147,7 +147,7 @@ impl Source for Planning<'_> {
         let rows = self.plan.rows.iter();
         let own = rows.filter(|row| !row.is_held && Rc::ptr_eq(&row.table, table));
         let own = own.map(|row| (row.key.clone(), row.after.clone()));
-        listed(table, prefix, own.collect(), now_us).await
+        listed(self.state, table, prefix, own.collect(), now_us).await
     }
 
     async fn write(&mut self, at: usize, after: Option<Arc<[u8]>>) -> Result<()> {
@@ -204,7 +204,7 @@ impl Source for InTransaction<'_> {
         applied_by_now(self.state, table).await;
         let own = self.writer.transaction().own_rows(table);
         let own = own.map(|rows| rows.borrow().changed_from(prefix));
-        listed(table, prefix, own.unwrap_or_default(), now_us).await
+        listed(self.state, table, prefix, own.unwrap_or_default(), now_us).await
     }
 
     async fn write(&mut self, (table, key): Self::Handle, row: Option<Arc<[u8]>>) -> Result<()> {

@@ -105,7 +105,7 @@ impl Source for Snapshot<'_> {
         state
             .wait_applied(tables, self.statement, self.reply)
             .await?;
-        let rows = listed_at(table, prefix, self.statement.snapshot).await?;
+        let rows = listed_at(state, table, prefix, self.statement.snapshot).await?;
         checked(table, rows.into_iter(), now_us)
     }
 
