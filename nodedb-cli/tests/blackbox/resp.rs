@@ -432,6 +432,62 @@ async fn large_requests_are_answered_and_others_refused() {
     assert_eq!(client.ask("PING").await, text("PONG"));
 }
 
+/// Runs commands between `MULTI` and `EXEC`, and returns their replies.
+async fn together(client: &mut Client, commands: &[&str]) -> Vec<Reply> {
+    client.ask("MULTI").await;
+    for command in commands {
+        client.ask(command).await;
+    }
+    match client.ask("EXEC").await {
+        Reply::Array(replies) => replies,
+        other => panic!("{other:?}"),
+    }
+}
+
+#[tokio::test]
+async fn a_transaction_reads_all_that_it_has_left_of_a_large_value() {
+    let folder = Folder::new("resp_shrunk");
+    let server = start(&folder, 1);
+    let mut client = Client::connect(&server).await;
+    let members = (1000..3100).flat_map(|n: i32| [n.to_string(), n.to_string()]);
+    client.ask_long("ZADD z", members).await;
+    let commands = ["ZREMRANGEBYSCORE z 1001 3098", "ZRANGE z 0 -1"];
+    assert_eq!(
+        together(&mut client, &commands).await[1],
+        Reply::Array(vec![text("1000"), text("3099")])
+    );
+}
+
+#[tokio::test]
+async fn a_command_that_fails_midway_changes_nothing() {
+    let folder = Folder::new("resp_midway");
+    let server = start(&folder, 1);
+    let mut client = Client::connect(&server).await;
+    // It can hold a string, but no items.
+    let key = "k".repeat(nodedb_types::limits::KEY_BYTES_MAX - 8);
+    for command in [format!("SET {key} kept").as_str(), "SADD s 1", "RPUSH l 1"] {
+        client.ask(command).await;
+    }
+    let other = key.to_uppercase();
+    let odd: Vec<String> = (0..1025).map(|n| n.to_string()).collect();
+    for command in [
+        format!("RENAME l {key}"),
+        format!("SORT l STORE {key}"),
+        format!("SUNIONSTORE {key} s"),
+        format!("ZUNIONSTORE {key} 1 s"),
+        format!("SMOVE s {other} 1"),
+        format!("ZADD z {} one two three", odd.join(" ")),
+    ] {
+        assert!(matches!(client.ask(&command).await, Reply::Error(_)));
+        let read = format!("GET {key}");
+        let commands = ["INCR n", &command, &read, "EXISTS s l z"];
+        let replies = together(&mut client, &commands).await;
+        assert!(matches!(replies[1], Reply::Error(_)));
+        assert_eq!(replies[2..], [text("kept"), Reply::Number(2)]);
+    }
+    assert_eq!(client.ask("GET n").await, text("6"));
+}
+
 #[tokio::test]
 async fn messages_that_wait_for_exec_are_limited() {
     let folder = Folder::new("resp_unsent");

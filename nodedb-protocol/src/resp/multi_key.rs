@@ -65,9 +65,6 @@ pub static COMMANDS: &[MultiKeyCommand] = &[
     ("zunionstore", -4, true, |c, w| steps(algebra::combine(c, w))),
 ];
 
-/// Words of one command that copies items.
-const WORDS_MAX: usize = 500;
-
 fn combine<'a>(client: &'a mut Client, words: &'a [Bytes]) -> LocalBoxFuture<'a, Result<Reply>> {
     combined(client, words).boxed_local()
 }
@@ -170,18 +167,16 @@ async fn combined(client: &mut Client, words: &[Bytes]) -> Result<Reply> {
             .map(|member| Reply::Bulk(member.to_vec()));
         return Ok(Reply::Set(members.collect()));
     }
-    ask_for(client, "del", &[&words[1]]).await?;
-    add(client, "sadd", &words[1], &members).await?;
-    Ok(Reply::Integer(members.len() as i64))
-}
-
-/// Adds items to a key, some at a time.
-async fn add(client: &mut Client, name: &'static str, key: &Bytes, items: &[Bytes]) -> Result<()> {
-    for part in items.chunks(WORDS_MAX) {
-        let words: Vec<&Bytes> = std::iter::once(key).chain(part).collect();
-        ask_for(client, name, &words).await?;
+    let all: Vec<&Bytes> = std::iter::once(&words[1]).chain(&members).collect();
+    if let Answer::Error(error) = ask_for(client, "del", &all[..1]).await? {
+        return Ok(error);
     }
-    Ok(())
+    if !members.is_empty()
+        && let Answer::Error(error) = ask_for(client, "sadd", &all).await?
+    {
+        return Ok(error);
+    }
+    Ok(Reply::Integer(members.len() as i64))
 }
 
 async fn move_member(client: &mut Client, words: &[Bytes]) -> Result<Reply> {
@@ -191,12 +186,14 @@ async fn move_member(client: &mut Client, words: &[Bytes]) -> Result<Reply> {
     if let Answer::Error(error) = ask_for(client, "scard", &[to]).await? {
         return Ok(error);
     }
-    match ask_for(client, "srem", &[from, member]).await? {
+    // A set that loses its last member for a moment would lose its expiry.
+    let removal = if from == to { "sismember" } else { "srem" };
+    match ask_for(client, removal, &[from, member]).await? {
         Answer::Error(error) => Ok(error),
-        Answer::Number(1) => {
-            ask_for(client, "sadd", &[to, member]).await?;
-            Ok(Reply::Integer(1))
-        }
+        Answer::Number(1) => match ask_for(client, "sadd", &[to, member]).await? {
+            Answer::Error(error) => Ok(error),
+            _ => Ok(Reply::Integer(1)),
+        },
         _ => Ok(Reply::Integer(0)),
     }
 }

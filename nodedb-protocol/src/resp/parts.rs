@@ -3,7 +3,7 @@
 
 use bytes::Bytes;
 use futures::FutureExt;
-use nodedb_types::{Failure, Result, SqlState};
+use nodedb_types::{Failure, Result};
 
 use super::command::number;
 use super::connection::Client;
@@ -83,7 +83,7 @@ async fn within(client: &mut Client, words: &[Bytes]) -> Result<Reply> {
         let part = words[..first].iter().chain(&words[from..to]);
         let answer = client.part(part.cloned().collect()).await?;
         if answer.first() == Some(&b'-') {
-            return refused(answer, !answers.is_empty());
+            return Ok(Reply::Raw(answer.into()));
         }
         answers.push(answer);
         from = to;
@@ -93,19 +93,6 @@ async fn within(client: &mut Client, words: &[Bytes]) -> Result<Reply> {
         Whole::Last => Reply::Raw(answers.pop().unwrap_or_default().into()),
         Whole::Array => joined(&answers),
     })
-}
-
-/// The reply when a part answers with an error. What other parts have written must not stay.
-fn refused(error: Vec<u8>, has_written: bool) -> Result<Reply> {
-    if !has_written {
-        return Ok(Reply::Raw(error.into()));
-    }
-    let text = String::from_utf8_lossy(&error);
-    let text = text.trim_end().trim_start_matches("-ERR ");
-    Err(Failure::new(
-        SqlState::ProgramLimitExceeded,
-        text.to_owned(),
-    ))
 }
 
 /// Runs the Redis command `words` in a transaction of its own. This is the fallback for a command that has failed with

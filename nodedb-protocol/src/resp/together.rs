@@ -36,7 +36,7 @@ pub fn is_in_the_way(failure: &Failure) -> bool {
 }
 
 /// Runs a multi-step Redis command as a transaction. An error reply rolls back its writes, and a conflict causes a
-/// retry. If the client is already in a transaction, the steps run once in it, and this function rolls nothing back.
+/// retry. If the client is already in a transaction, the steps run once in it, after a savepoint.
 pub async fn run(
     client: &mut Client,
     words: &[Bytes],
@@ -56,7 +56,10 @@ pub async fn run(
 
 async fn once(client: &mut Client, words: &[Bytes], writes: bool, steps: Steps) -> Result<Reply> {
     if client.is_in_transaction() {
-        return steps(client, words).await;
+        return match writes {
+            true => after_savepoint(client, words, steps).await,
+            false => steps(client, words).await,
+        };
     }
     if writes {
         client.make_tables_of(client.database).await?;
@@ -71,6 +74,19 @@ async fn once(client: &mut Client, words: &[Bytes], writes: bool, steps: Steps) 
     let done = steps(client, words).await;
     end(client, done.as_ref().is_ok_and(|reply| !reply.is_error())).await?;
     done
+}
+
+/// Runs a command of a script or an `EXEC`. These go on after an error reply, so the writes of the command are undone here.
+async fn after_savepoint(client: &mut Client, words: &[Bytes], steps: Steps) -> Result<Reply> {
+    const NAME: &str = "command";
+    client.session()?.savepoint(NAME)?;
+    let reply = steps(client, words).await?;
+    let session = client.session()?;
+    if reply.is_error() {
+        session.roll_back_to(NAME).await?;
+    }
+    session.release_savepoint(NAME)?;
+    Ok(reply)
 }
 
 /// Begins a transaction for a client. First it creates the tables that an earlier attempt has missed.

@@ -66,7 +66,9 @@ async fn keys_with(state: &State, table: &Table, prefix: &[u8]) -> Result<Vec<Ke
     let mut keys: Vec<KeyEntry> = Vec::new();
     loop {
         let (known, last) = (keys.len(), keys.last().map(|(key, _)| key.clone()));
-        let from = last.as_deref().map_or(Bound::Included(prefix), Bound::Excluded);
+        let from = last
+            .as_deref()
+            .map_or(Bound::Included(prefix), Bound::Excluded);
         table
             .paged(|table| {
                 keys.truncate(known);
