@@ -281,6 +281,8 @@ COUNTS = {
     "INDEX_COLUMNS_MAX": lambda n: [f"CREATE TABLE t ({listed('c# int DEFAULT 1', n)}, PRIMARY KEY ({listed('c#', n)}))",
                                     f"CREATE INDEX ON t ({listed('(c# + 1)', n)})", "INSERT INTO t DEFAULT VALUES"],
     "ROW_DEPTH_MAX": nested_types,
+    "TOKEN_DICTIONARIES_MAX": lambda n: ["CREATE TEXT SEARCH CONFIGURATION c (COPY = simple)",
+        f"ALTER TEXT SEARCH CONFIGURATION c ALTER MAPPING FOR word WITH {listed('simple', n)}", "SELECT to_tsvector('c', 'Été')"],
     "ENUM_LABELS_MAX": lambda n: [f"CREATE TYPE e AS ENUM ({listed(repr('#' + 'l' * 58), n - 1)})", "ALTER TYPE e ADD VALUE 'last'",
                                   "CREATE TABLE t (v e PRIMARY KEY)", "INSERT INTO t VALUES ('last')"],
     "SELECT_LIST_MAX": lambda n: [f"SELECT {listed('#', n)}", f"CREATE VIEW w AS SELECT {listed('# AS c#', n)}"],

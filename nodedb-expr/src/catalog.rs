@@ -165,6 +165,11 @@ pub trait Catalog: Send + Sync {
         Vec::new()
     }
 
+    /// Returns the text search configurations that users have created.
+    fn configurations(&self) -> Vec<Arc<crate::text_search::configuration::UserConfiguration>> {
+        Vec::new()
+    }
+
     /// The installed extensions.
     fn extensions(&self) -> Vec<Arc<Extension>> {
         Vec::new()

@@ -336,7 +336,7 @@ impl Settings {
         let definition = definition(name)?;
         let Some(check) = definition.check else {
             return Err(Failure::new(
-                SqlState::ObjectNotInPrerequisiteState,
+                SqlState::CantChangeRuntimeParam,
                 format!("parameter \"{}\" cannot be changed", definition.name),
             ));
         };
@@ -371,7 +371,7 @@ impl Settings {
         let definition = definition(name)?;
         if definition.check.is_none() {
             return Err(Failure::new(
-                SqlState::ObjectNotInPrerequisiteState,
+                SqlState::CantChangeRuntimeParam,
                 format!("parameter \"{}\" cannot be changed", definition.name),
             ));
         }
@@ -770,6 +770,8 @@ fn text_configuration(value: &str) -> Checked {
     match found {
         Ok(Dictionary::Stem(language)) => Ok(format!("pg_catalog.{language}")),
         Ok(_) => Ok("pg_catalog.simple".to_owned()),
+        // `SET` looks the name up in the catalog. A stored setting may name what is created later.
+        Err(_) if nodedb_expr::name::relation_name(value).is_ok() => Ok(value.to_owned()),
         Err(_) => Err(Refusal::Invalid),
     }
 }

@@ -102,6 +102,8 @@ pub const VECTOR_WALK_VISITS_MAX: u64 = 100_000;
 pub const VECTOR_RECALL_KINDS_MAX: usize = 1024;
 /// The maximum nesting depth of geometry collections. It bounds the recursion of the code that reads them.
 pub const GEOMETRY_DEPTH_MAX: usize = 64;
+/// The maximum number of dictionaries for one kind of token in a text search configuration, as in PostgreSQL.
+pub const TOKEN_DICTIONARIES_MAX: usize = 100;
 /// The maximum length of a text search lexeme, in bytes, as in PostgreSQL.
 pub const LEXEME_BYTES_MAX: usize = 2046;
 /// The maximum total bytes of the lexemes in a `tsvector` or a `tsquery`, as in PostgreSQL.

@@ -466,9 +466,14 @@ impl Collection {
     }
 
     /// Whether any visible column has an OID alias type such as `regclass`. Values of these types are stored as OIDs, but
-    /// are written and read as object names.
+    /// are written and read as object names. `regconfig` does not count: a dump creates its objects before all tables.
     pub fn has_object_names(&self) -> bool {
-        self.shown().any(|(_, own)| own.data_type.needs_names())
+        let is_text_search = |of: DataType| {
+            crate::datatype::Registry::of(of.element_or_self())
+                .is_some_and(|own| own.is_of_text_search())
+        };
+        self.shown()
+            .any(|(_, own)| own.data_type.needs_names() && !is_text_search(own.data_type))
     }
 
     /// Returns the position of the `expires_at TIMESTAMPTZ` column, which holds each row's expiry time in a key-value

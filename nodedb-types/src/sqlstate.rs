@@ -159,6 +159,7 @@ states! {
     DependentObjectsStillExist = "2BP01", "other objects depend on the object";
     ObjectNotInPrerequisiteState = "55000", "not possible in the object's present state";
     ObjectInUse = "55006", "the object is in use";
+    CantChangeRuntimeParam = "55P02", "the setting cannot be changed in a session";
     LockNotAvailable = "55P03", "another transaction holds the lock of a row";
     FormatVersion = "55N01", "files of another format version, which another release has written";
     SchemaMismatch = "55N02", "the schema no longer fits the one that the client was generated for";

@@ -1,4 +1,4 @@
-//! Collations, statistics objects, the types of typed tables, and the comments of domain constraints.
+//! Collations, text search configurations, statistics objects, the types of typed tables, and the comments of domain constraints.
 
 use anyhow::Result;
 use nodedb_types::role::OWNER;
@@ -10,6 +10,14 @@ use super::{Dump, Script, ask, literal};
 const COLLATIONS: &str = "SELECT quote_ident(n.nspname) || '.' || quote_ident(c.collname), c.colliculocale, \
      quote_ident(pg_get_userbyid(c.collowner)), obj_description(c.oid, 'pg_collation') \
      FROM pg_collation c JOIN pg_namespace n ON n.oid = c.collnamespace WHERE n.nspname <> 'pg_catalog' ORDER BY 1";
+/// The OID, the name, the owner and the comment.
+const CONFIGURATIONS: &str = "SELECT c.oid, quote_ident(n.nspname) || '.' || quote_ident(c.cfgname), \
+     quote_ident(pg_get_userbyid(c.cfgowner)), obj_description(c.oid, 'pg_ts_config') \
+     FROM pg_ts_config c JOIN pg_namespace n ON n.oid = c.cfgnamespace WHERE n.nspname <> 'pg_catalog' ORDER BY 2";
+/// The configuration, a kind of token and its dictionaries.
+const MAPPINGS: &str = "SELECT m.mapcfg, quote_ident(t.alias), string_agg(m.mapdict::regdictionary::text, ', ' ORDER BY m.mapseqno) \
+     FROM pg_ts_config_map m JOIN ts_token_type('default') t ON t.tokid = m.maptokentype \
+     WHERE m.mapcfg >= 16384 GROUP BY 1, 2 ORDER BY 1, 2";
 /// The table, the name, the definition, the target and the comment.
 const STATISTICS: &str = "SELECT quote_ident(n.nspname) || '.' || quote_ident(c.relname), \
      quote_ident(n.nspname) || '.' || quote_ident(s.stxname), pg_get_statisticsobjdef(s.oid), s.stxstattarget, \
@@ -46,6 +54,39 @@ pub async fn write_collations(client: &Client, dump: &Dump, out: &mut Script) ->
         }
     }
     Ok(owners)
+}
+
+/// Writes the text search configurations to `out`, and the statements that give them their owners to `owners`.
+pub async fn write_configurations(
+    client: &Client,
+    dump: &Dump,
+    out: &mut Script,
+    owners: &mut Script,
+) -> Result<()> {
+    let all = ask(client, CONFIGURATIONS).await?;
+    if all.is_empty() {
+        return Ok(());
+    }
+    let mappings = ask(client, MAPPINGS).await?;
+    for row in all {
+        let what = format!("TEXT SEARCH CONFIGURATION {}", row.text(1));
+        writeln!(out, "CREATE {what} (PARSER = pg_catalog.\"default\");\n")?;
+        for own in mappings.iter().filter(|own| own.text(0) == row.text(0)) {
+            writeln!(
+                out,
+                "ALTER {what} ADD MAPPING FOR {} WITH {};\n",
+                own.text(1),
+                own.text(2)
+            )?;
+        }
+        if let Some(comment) = row.field(3) {
+            writeln!(out, "COMMENT ON {what} IS {};\n", literal(comment))?;
+        }
+        if !dump.no_owner && row.text(2) != OWNER {
+            writeln!(owners, "\nALTER {what} OWNER TO {};", row.text(2))?;
+        }
+    }
+    Ok(())
 }
 
 /// Writes what follows the tables and the constraints of domains. `is_dumped` tells whether the dump contains a table.

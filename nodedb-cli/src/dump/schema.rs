@@ -182,7 +182,8 @@ impl Schema {
             writeln!(before, "CREATE SCHEMA {};\n", schema.text(0))?;
         }
         super::extension::write(client, dump, &mut before).await?;
-        let collation_owners = super::extras::write_collations(client, dump, &mut before).await?;
+        let mut owners = super::extras::write_collations(client, dump, &mut before).await?;
+        super::extras::write_configurations(client, dump, &mut before, &mut owners).await?;
         let types = super::types::read(client, dump).await?;
         before.append(&types.definitions)?;
         all.write_sequences(&mut before)?;
@@ -244,7 +245,7 @@ impl Schema {
         let refreshes = all.refreshes(&dependencies)?;
         after.append(&search_path::with_public(client, dump, refreshes).await?)?;
         after.append(&types.owners)?;
-        after.append(&collation_owners)?;
+        after.append(&owners)?;
         all.write_graph_owners(dump, &mut after)?;
         after.append(&async_triggers)?;
         Ok(Schema {

@@ -3,7 +3,8 @@
 use std::sync::Arc;
 
 use nodedb_expr::catalog::Registry;
-use nodedb_expr::name::{names_in, relation_name};
+use nodedb_expr::function::text_search::takes_configuration;
+use nodedb_expr::name::{names_in, qualified, relation_name};
 use nodedb_expr::user_type::is_built_in;
 use nodedb_query::ObjectLiteral;
 use nodedb_sql::parse;
@@ -11,7 +12,7 @@ use nodedb_sql::print::Edits;
 use nodedb_types::name::{PUBLIC, SearchPath};
 use nodedb_types::trigger::Triggers;
 use nodedb_types::{Collection, RelationName, Result};
-use sqlparser::ast::Expr;
+use sqlparser::ast::{self, Expr};
 
 use super::dependency::{Address, Part};
 use super::object::Kind;
@@ -40,10 +41,22 @@ impl References {
 
     fn add_table(&mut self, catalog: &Snapshot, table: &Collection) {
         let part = |part, name: &str| Address::part(&table.name, part, name);
-        for column in &table.columns {
+        for (at, column) in table.columns.iter().enumerate() {
             // The sequence of a serial column has edges of its own, and follows a rename.
-            if let Some(text) = column.default.as_ref().filter(|text| !is_serial(text)) {
+            let Some(text) = column.default.as_ref().filter(|text| !is_serial(text)) else {
+                continue;
+            };
+            if !column.is_generated {
                 self.add(text, || part(Part::Default, &column.name));
+            } else if table.partition_key().contains(&at) {
+                self.add(text, || Address::Table(table.name.clone()));
+            } else if !column.is_hidden {
+                self.add(text, || part(Part::Column, &column.name));
+            } else {
+                let indexes = catalog.indexes_of(table.id);
+                for index in indexes.filter(|own| own.entry_columns().contains(&at)) {
+                    self.add(text, || part(Part::Index, &index.name));
+                }
             }
         }
         for check in &table.checks {
@@ -71,6 +84,25 @@ impl References {
                 self.add(text, || Address::part(table, Part::Trigger, &trigger.name));
             }
         }
+    }
+}
+
+/// The first argument of a call, if it is a literal that stands for a text search configuration.
+fn configuration_argument(e: &Expr) -> Option<&ast::ValueWithSpan> {
+    let Expr::Function(call) = e else {
+        return None;
+    };
+    let ast::FunctionArguments::List(list) = &call.args else {
+        return None;
+    };
+    let (_, name) = nodedb_sql::name::relation(&call.name).ok()?;
+    match list.args.first()? {
+        ast::FunctionArg::Unnamed(ast::FunctionArgExpr::Expr(Expr::Value(literal)))
+            if takes_configuration(&name, list.args.len()) =>
+        {
+            Some(literal)
+        }
+        _ => None,
     }
 }
 
@@ -135,7 +167,14 @@ impl Snapshot {
             Registry::Role
             | Registry::Operator
             | Registry::OperatorSignature
+            | Registry::Dictionary
             | Registry::Collation => None,
+            Registry::Configuration => {
+                let name = stored_name(&literal.text)?;
+                let is_created = self.object(Kind::Configuration, &name).is_some()
+                    && literal.registry.built_in_oid(&literal.text).is_none();
+                is_created.then_some(Address::Object(Kind::Configuration, name))
+            }
             Registry::Relation => self.address_of_relation(stored_name(&literal.text)?),
             Registry::Type => {
                 let name = stored_name(&literal.text).filter(|name| self.user_type(name).is_some());
@@ -185,7 +224,30 @@ impl Snapshot {
     /// Prepares a user's expression for storage in a definition. Literals such as `'t'::regclass` are rewritten so that
     /// they still name the same objects without the user's search path.
     pub(super) fn with_stored_literals(&self, expression: Expr) -> Result<Expr> {
+        let expression = self.with_configuration_casts(expression)?;
         self.respell(expression, &Arc::new(self.path().clone()), &Arc::default())
+    }
+
+    /// Adds the schema and the cast to the name of a text search configuration in a call such as `to_tsvector('mine', body)`.
+    fn with_configuration_casts(&self, expression: Expr) -> Result<Expr> {
+        if self.configurations().next().is_none() {
+            return Ok(expression);
+        }
+        let mut edits = Edits::default();
+        Edits::default().text_with(&expression, &mut |part| {
+            let literal = configuration_argument(part)?;
+            let own = self.configuration_named(&literal.value.clone().into_string()?)?;
+            let name = Expr::value(ast::Value::SingleQuotedString(qualified(&own.name)));
+            edits.operands.insert(
+                literal.span.start,
+                ObjectLiteral::cast(&name, Registry::Configuration).ok()?,
+            );
+            None
+        });
+        match edits.operands.is_empty() {
+            true => Ok(expression),
+            false => parse::expression(&edits.text(&expression)),
+        }
     }
 
     /// Parses a stored expression. Literals such as `'t'::regclass` are rewritten so that they still name the same objects

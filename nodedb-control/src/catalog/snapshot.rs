@@ -20,6 +20,7 @@ use nodedb_expr::name::denied;
 use nodedb_expr::property_graph::PropertyGraph;
 use nodedb_expr::routine::Routine;
 use nodedb_expr::statistics::ScanStatistics;
+use nodedb_expr::text_search::configuration::UserConfiguration;
 use nodedb_expr::user_type::UserType;
 use nodedb_sql::name;
 use nodedb_types::access::{Access, Authority, ObjectKind, Privilege};
@@ -821,6 +822,10 @@ impl Catalog for SessionCatalog {
 
     fn user_types(&self) -> Vec<Arc<UserType>> {
         self.snapshot.all_types().cloned().collect()
+    }
+
+    fn configurations(&self) -> Vec<Arc<UserConfiguration>> {
+        self.snapshot.configurations().cloned().collect()
     }
 
     fn collations(&self) -> Vec<Arc<nodedb_expr::collation::UserCollation>> {

@@ -113,6 +113,9 @@ pub async fn comment(ddl: &DdlContext, comment: Comment, stop: &mut Stop) -> Res
         Subject::Collation(name) => {
             super::object::collation::describe(ddl, name, text, stop).await?
         }
+        Subject::Configuration(name) => {
+            super::object::configuration::describe(ddl, name, text, stop).await?
+        }
         Subject::Statistics(name) => {
             super::table::statistics::describe(ddl, name, text, stop).await?
         }
@@ -206,6 +209,7 @@ fn check_may(ddl: &DdlContext, catalog: &Snapshot, subject: &Subject) -> Result<
         | Subject::Database(_)
         | Subject::Routine(_)
         | Subject::Collation(_)
+        | Subject::Configuration(_)
         | Subject::Statistics(_)
         | Subject::Role(_)
         | Subject::DomainConstraint { .. }

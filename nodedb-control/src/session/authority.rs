@@ -295,6 +295,11 @@ impl Session {
             self.settings.set("role", "none")?;
         }
         self.charge_settings(name.len() + value.len())?;
+        if name.eq_ignore_ascii_case(nodedb_expr::text_search::TextSettings::CONFIGURATION) {
+            return self
+                .settings
+                .set(name, &self.catalog().default_configuration(value)?);
+        }
         self.settings.set(name, value)
     }
 

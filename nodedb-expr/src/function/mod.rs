@@ -256,7 +256,7 @@ impl Function {
     pub fn kernel_type(of: DataType) -> DataType {
         of.map_element(|own| {
             match own == identifier::OID
-                || identifier::Registry::of(own).is_some()
+                || identifier::Registry::of(own).is_some_and(|own| !own.is_of_text_search())
                 || counter::is_counter(own)
             {
                 true => DataType::Int8,

@@ -38,6 +38,8 @@ pub fn missing(registry: Registry, text: &str) -> Failure {
         Registry::Schema => (SqlState::InvalidSchemaName, "schema"),
         Registry::Role => (SqlState::UndefinedObject, "role"),
         Registry::Collation => (SqlState::UndefinedObject, "collation"),
+        Registry::Configuration => (SqlState::UndefinedObject, "text search configuration"),
+        Registry::Dictionary => (SqlState::UndefinedObject, "text search dictionary"),
         Registry::Routine | Registry::Signature => (SqlState::UndefinedFunction, "function"),
         Registry::Operator | Registry::OperatorSignature => {
             let message = format!("operator does not exist: {text}");

@@ -5,6 +5,7 @@
 
 pub mod rows;
 
+use nodedb_types::datatype::table::identifier::oid_in;
 use nodedb_types::datatype::table::json::{Fragment, JSON, from_written};
 use nodedb_types::datatype::table::regconfig::{Dictionary, REGCONFIG, REGDICTIONARY};
 use nodedb_types::datatype::table::tsquery::{self, Node, Operator, TSQUERY, Term};
@@ -16,6 +17,7 @@ use super::{
     Argument, Function, INT4, JSONB, TEXT, TEXT_TYPE, TEXTS, arguments, array, row, stable,
     wrong_arguments,
 };
+use crate::text_search::configuration::{Configuration, find_in_list};
 use crate::text_search::headline::{self, Options};
 use crate::text_search::rank::{DEFAULT_WEIGHTS, Ranker};
 use crate::text_search::{self as search, build, dictionary, matching, rewrite, unaccent};
@@ -31,6 +33,39 @@ const F4: DataType = DataType::Float4;
 
 pub const CURRENT_CONFIGURATION: &str = "get_current_ts_config";
 
+/// The internal function that gives the text of `default_text_search_config`.
+pub static CONFIGURATION_NAME: Function = stable(
+    "configuration_name",
+    &[],
+    TEXT_TYPE,
+    |_, e| e.session.text.configuration.clone().coerce(&TEXT_TYPE),
+    "",
+);
+
+/// The internal function that finds the encoded form of a configuration in a list. See [`search::configuration`].
+pub static ENCODED_CONFIGURATION: Function = super::record::internal(
+    "encoded_configuration",
+    &[Argument::Any; 2],
+    |values, _| arguments!(values, own, Value::Bytea(list) => Ok(Value::Bytea(find_in_list(oid_in(own).unwrap_or(0), list)))),
+);
+
+/// Whether the function `name` has a form with `count` arguments, of which the first is a configuration.
+pub fn takes_configuration(name: &str, count: usize) -> bool {
+    FUNCTIONS.iter().any(|own| {
+        own.name == name
+            && own.arguments.len() == count
+            && matches!(own.arguments, [Argument::Is(REGCONFIG), ..])
+    })
+}
+
+/// The value of `default_text_search_config`. Fails with 42704 unless that is a built-in configuration.
+fn built_in_default(setting: &Value) -> Result<Value> {
+    match setting {
+        Value::Text(name) => nodedb_types::text::parse(name, &REGCONFIG),
+        known => Ok(known.clone()),
+    }
+}
+
 fn invalid(message: impl Into<String>) -> Failure {
     Failure::new(SqlState::InvalidParameterValue, message)
 }
@@ -44,7 +79,7 @@ fn json_text(value: &Value) -> Result<&str> {
 }
 
 fn to_tsvector(values: &[Value]) -> Result<Value> {
-    let configuration = Dictionary::of(&values[0])?;
+    let configuration = Configuration::of(&values[0])?;
     match &values[1..] {
         [Value::Text(text)] => build::document(configuration, [text]),
         [document, filter @ ..] => {
@@ -60,13 +95,13 @@ fn to_tsvector(values: &[Value]) -> Result<Value> {
 
 fn to_tsquery(values: &[Value], parse: fn(&str) -> Result<Option<Node>>) -> Result<Value> {
     arguments!(values, configuration, Value::Text(text) => {
-        tsquery::from_node(build::normalized(Dictionary::of(configuration)?, parse(text)?)?.as_ref())
+        tsquery::from_node(build::normalized(Configuration::of(configuration)?, parse(text)?)?.as_ref())
     })
 }
 
 fn of_words(values: &[Value], is_phrase: bool) -> Result<Value> {
     arguments!(values, configuration, Value::Text(text) => {
-        let query = build::words(Dictionary::of(configuration)?, &Term::new(text.clone()), is_phrase)?;
+        let query = build::words(Configuration::of(configuration)?, &Term::new(text.clone()), is_phrase)?;
         tsquery::from_node(query.as_ref())
     })
 }
@@ -283,7 +318,7 @@ fn rank(mut values: &[Value], is_of_covers: bool) -> Result<Value> {
 }
 
 fn headline(values: &[Value]) -> Result<Value> {
-    let (configuration, query) = (Dictionary::of(&values[0])?, Node::of(&values[2])?);
+    let (configuration, query) = (Configuration::of(&values[0])?, Node::of(&values[2])?);
     let options = Options::parse(if let [_, _, _, Value::Text(options)] = values {
         options
     } else {
@@ -301,11 +336,7 @@ fn headline(values: &[Value]) -> Result<Value> {
 
 fn lexize(values: &[Value]) -> Result<Value> {
     arguments!(values, own, Value::Text(token) => {
-        let own = Dictionary::of(own)?;
-        Ok(match dictionary::lexeme(own, token) {
-            lexeme if own == Dictionary::Unaccent && lexeme.as_ref().is_none_or(|same| same == token) => Value::Null,
-            lexeme => Vec::from_iter(lexeme).into(),
-        })
+        Ok(dictionary::lexemes(Dictionary::of(own)?, token).into())
     })
 }
 
@@ -357,7 +388,7 @@ const MATCHES: &str = "a document satisfies a query";
 
 #[rustfmt::skip]
 pub static FUNCTIONS: &[Function] = &[
-    stable(CURRENT_CONFIGURATION, &[], REGCONFIG, |_, e| Ok(e.session.text.configuration.clone()), "`default_text_search_config`"),
+    stable(CURRENT_CONFIGURATION, &[], REGCONFIG, |_, e| built_in_default(&e.session.text.configuration), "`default_text_search_config`"),
     row("to_tsvector", &[CONFIG, TEXT], TSVECTOR, to_tsvector, "the lexemes of a text, with their positions"),
     row("to_tsvector", &[CONFIG, JSONB], TSVECTOR, to_tsvector, "the lexemes of the strings of a document"),
     row("to_tsvector", &[CONFIG, JSON_TEXT], TSVECTOR, to_tsvector, "the lexemes of the strings of a document"),

@@ -2,18 +2,18 @@
 
 use std::collections::BTreeMap;
 
-use nodedb_types::datatype::table::regconfig::Dictionary;
 use nodedb_types::datatype::table::tsquery::{Node, Operator, Term};
 use nodedb_types::datatype::table::tsvector::{self, Position};
 use nodedb_types::limits::{LEXEME_POSITION_MAX, LEXEME_POSITIONS_MAX};
 use nodedb_types::{Result, Value, budget};
 
+use super::configuration::Configuration;
 use super::dictionary::Lexer;
 use super::parser::{is_alphanumeric, tokens};
 
 /// Builds one `tsvector` from several texts. One position is skipped between texts, so that no phrase spans two of them.
-pub fn document<T: AsRef<str>>(
-    configuration: Dictionary,
+pub(crate) fn document<T: AsRef<str>>(
+    configuration: Configuration<'_>,
     texts: impl IntoIterator<Item = T>,
 ) -> Result<Value> {
     let mut lexer = Lexer::new(configuration);
@@ -36,7 +36,7 @@ pub fn document<T: AsRef<str>>(
 /// Converts the text of a `tsquery` term into lexemes. If `is_phrase` is set, the lexemes form a phrase; otherwise they are
 /// joined by `&`. Each lexeme gets the term's weights.
 pub(crate) fn words(
-    configuration: Dictionary,
+    configuration: Configuration<'_>,
     written: &Term,
     is_phrase: bool,
 ) -> Result<Option<Node>> {
@@ -62,11 +62,14 @@ fn phrase(distance: usize) -> Operator {
 type Reduced = (Option<Node>, [usize; 2]);
 
 /// Replaces the terms of a query by their lexemes.
-pub(crate) fn normalized(configuration: Dictionary, written: Option<Node>) -> Result<Option<Node>> {
+pub(crate) fn normalized(
+    configuration: Configuration<'_>,
+    written: Option<Node>,
+) -> Result<Option<Node>> {
     written.map_or(Ok(None), |root| Ok(reduce(configuration, &root)?.0))
 }
 
-fn reduce(configuration: Dictionary, node: &Node) -> Result<Reduced> {
+fn reduce(configuration: Configuration<'_>, node: &Node) -> Result<Reduced> {
     let (operator, operands) = match node {
         Node::Term(term) => return Ok((words(configuration, term, true)?, [0, 0])),
         Node::Not(operand, _) => {

@@ -1,4 +1,4 @@
-//! Dictionaries, and the configurations that choose one for each kind of token.
+//! Dictionaries, which turn tokens into lexemes.
 //!
 //! The stems are those of Snowball 2, which PostgreSQL 15 has. `rust-stemmers` computes them for the languages whose
 //! algorithm has changed since, and `frostem` for the others.
@@ -11,6 +11,7 @@ use nodedb_types::datatype::table::regconfig::Dictionary;
 use nodedb_types::limits::LEXEME_BYTES_MAX;
 use rust_stemmers::Algorithm;
 
+use super::configuration::Configuration;
 use super::parser::Kind;
 use super::unaccent::unaccent;
 
@@ -117,29 +118,24 @@ pub(crate) fn lexeme(dictionary: Dictionary, token: &str) -> Option<String> {
     }
 }
 
-/// Returns the dictionary that a text search configuration uses for a kind of token, or `None` if it ignores such tokens.
-pub(crate) fn for_kind(configuration: Dictionary, kind: Kind) -> Option<Dictionary> {
-    Some(match kind {
-        Kind::Blank | Kind::Tag | Kind::Protocol | Kind::Entity => return None,
-        Kind::AsciiWord | Kind::AsciiHyphenated | Kind::AsciiPart => match configuration {
-            Dictionary::Stem("hindi" | "russian") => Dictionary::Stem("english"),
-            own => own,
-        },
-        Kind::Word | Kind::Hyphenated | Kind::Part => configuration,
-        _ => Dictionary::Simple,
-    })
+/// Returns what `ts_lexize` gives: the lexemes of a token, or `None` if the dictionary does not recognize it.
+pub(crate) fn lexemes(dictionary: Dictionary, token: &str) -> Option<Vec<String>> {
+    let lexeme = lexeme(dictionary, token);
+    let is_unknown =
+        dictionary == Dictionary::Unaccent && lexeme.as_ref().is_none_or(|same| same == token);
+    (!is_unknown).then(|| Vec::from_iter(lexeme))
 }
 
 /// Turns the tokens of a text into lexemes, and counts their positions.
-pub(super) struct Lexer {
-    configuration: Dictionary,
+pub(super) struct Lexer<'a> {
+    configuration: Configuration<'a>,
     /// The number of words of the text that have been read so far, including stop words. It is the `tsvector` position of
     /// the latest word.
     pub position: usize,
 }
 
-impl Lexer {
-    pub(super) fn new(configuration: Dictionary) -> Lexer {
+impl<'a> Lexer<'a> {
+    pub(super) fn new(configuration: Configuration<'a>) -> Lexer<'a> {
         Lexer {
             configuration,
             position: 0,
@@ -147,10 +143,20 @@ impl Lexer {
     }
 
     pub(super) fn read(&mut self, (kind, token): (Kind, &str)) -> Option<(String, usize)> {
-        let dictionary =
-            for_kind(self.configuration, kind).filter(|_| token.len() <= LEXEME_BYTES_MAX)?;
-        self.position += 1;
-        Some((lexeme(dictionary, token)?, self.position))
+        if token.len() > LEXEME_BYTES_MAX {
+            return None;
+        }
+        let mut filtered = None;
+        for dictionary in self.configuration.dictionaries(kind) {
+            let word = filtered.as_deref().unwrap_or(token);
+            // `unaccent` passes its result on. Every other dictionary recognizes all words.
+            if dictionary != Dictionary::Unaccent {
+                self.position += 1;
+                return Some((lexeme(dictionary, word)?, self.position));
+            }
+            filtered = Some(unaccent(word));
+        }
+        None
     }
 }
 

@@ -5,11 +5,11 @@
 
 use std::cmp::Reverse;
 
-use nodedb_types::datatype::table::regconfig::Dictionary;
 use nodedb_types::datatype::table::tsquery::{Node, Term};
 use nodedb_types::limits::LEXEME_POSITION_MAX;
 use nodedb_types::{DataType, Failure, Result, SqlState, Value, budget, text};
 
+use super::configuration::Configuration;
 use super::dictionary::Lexer;
 use super::matching::Hits;
 use super::parser::{Kind, tokens};
@@ -152,7 +152,7 @@ struct Text<'a> {
 
 /// Computes `ts_headline` for one text. An empty query matches nothing.
 pub(crate) fn headline(
-    configuration: Dictionary,
+    configuration: Configuration<'_>,
     text: &str,
     query: Option<&Node>,
     options: &Options,

@@ -4,6 +4,7 @@
 //! and queries of them. The other modules work on these values. `function/text_search.rs` lists the SQL functions.
 
 pub(crate) mod build;
+pub mod configuration;
 pub(crate) mod dictionary;
 pub(crate) mod headline;
 pub(crate) mod json;
@@ -20,7 +21,7 @@ use nodedb_types::datatype::table::regconfig::REGCONFIG;
 #[derive(Clone, PartialEq, Debug)]
 pub struct TextSettings {
     /// The session's setting `default_text_search_config`, as a value of type `regconfig`. Full-text functions use it when
-    /// a call names no configuration.
+    /// a call names no configuration. It is a text if it names a configuration that a user has created.
     pub configuration: Value,
     /// The session's values of the `pg_trgm` settings `similarity_threshold`, `word_similarity_threshold` and
     /// `strict_word_similarity_threshold`, in this order.
@@ -40,7 +41,7 @@ impl TextSettings {
     pub fn note(&mut self, name: &str, value: &str) {
         if name == Self::CONFIGURATION {
             self.configuration =
-                nodedb_types::text::parse(value, &REGCONFIG).unwrap_or(Value::Null);
+                nodedb_types::text::parse(value, &REGCONFIG).unwrap_or_else(|_| value.into());
         } else if let Some(at) = Self::THRESHOLDS.iter().position(|own| *own == name) {
             self.thresholds[at] = value.parse().unwrap_or_default();
         }

@@ -14,6 +14,10 @@ macro_rules! kinds {
         #[derive(Clone, Copy, PartialEq, Eq, Debug)]
         pub(crate) enum Kind { $($kind,)* }
 
+        impl Kind {
+            pub(crate) const ALL: &[Kind] = &[$(Kind::$kind,)*];
+        }
+
         /// The alias and the description of each [`Kind`], in the order of their numbers.
         pub(crate) const KINDS: &[(&str, &str)] = &[$(($alias, $description),)*];
     };

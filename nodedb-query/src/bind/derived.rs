@@ -9,8 +9,11 @@ use std::sync::Arc;
 
 use nodedb_expr::expr::{ColumnId, Expr};
 use nodedb_expr::function::record::{FIELD_AT, FIELDS_ARE_NULL};
+use nodedb_expr::function::text_search::ENCODED_CONFIGURATION;
 use nodedb_expr::function::user_type::DOMAIN_CHECK;
+use nodedb_expr::text_search::configuration::UserConfiguration;
 use nodedb_expr::volatility::Volatility;
+use nodedb_types::datatype::Registry;
 use nodedb_types::{Collection, CollectionId, DataType, Failure, Result, SqlState, Value, text};
 
 use super::{Binder, define, partition};
@@ -38,6 +41,22 @@ impl Derived {
     pub fn changed_since(&self, before: &Derived) -> Vec<usize> {
         let changed = self.0.iter().filter(|own| !before.0.contains(own));
         changed.map(|(at, _)| *at).collect()
+    }
+
+    /// Returns the positions of the generated columns that name a text search configuration, and of those that take their
+    /// configuration from the row.
+    pub fn using_configuration(&self, own: &UserConfiguration) -> [Vec<usize>; 2] {
+        let forms = [
+            Value::Bytea(own.encoded()),
+            Registry::Configuration.value(own.oid()),
+        ];
+        let names_it = |e: &Expr| e.constant().is_some_and(|value| forms.contains(value));
+        let looks_up = |e: &Expr| matches!(e, Expr::Call { function, .. } if function.name == ENCODED_CONFIGURATION.name);
+        let having = |test: &dyn Fn(&Expr) -> bool| {
+            let found = self.0.iter().filter(|(_, e)| e.any(test));
+            found.map(|(at, _)| *at).collect()
+        };
+        [having(&names_it), having(&looks_up)]
     }
 
     /// Returns the positions of the generated columns that apply `IS [NOT] NULL` to a value of the composite type

@@ -160,7 +160,9 @@ fn registered(binder: &mut Binder<'_>, e: Expr, registry: Registry) -> Result<Ex
     };
     let (name, position) = (name.clone(), *position);
     let oid = looked_up_as(binder, e, registry, true)?;
-    let is_name = name != "-" && name.trim().parse::<u32>().is_err();
+    let is_name = name != "-"
+        && name.trim().parse::<u32>().is_err()
+        && registry.built_in_oid(&name).is_none();
     if is_name
         && is_defining(&binder.definition)
         && !resolve::note_inferred_cast(binder, registry, &name, position)?
@@ -193,8 +195,12 @@ pub(super) fn looked_up_as(
             }
         };
     };
-    // The name is looked up whenever the text is bound, so no stored value may be computed from it (C1).
-    binder.statement.has_passing_constants = true;
+    if let Some(oid) = registry.built_in_oid(&name) {
+        return Ok(Expr::Constant(registry.value(oid), to));
+    }
+    // The name is looked up whenever the text is bound, so no stored value may be computed from it (C1). The statements
+    // that change a text search configuration compute such values again.
+    binder.statement.has_passing_constants |= registry != Registry::Configuration;
     let oid = if registry == Registry::Relation && name != "-" {
         let missing = [SqlState::UndefinedTable, SqlState::InvalidSchemaName];
         let found = match must_exist {
@@ -213,7 +219,7 @@ pub(super) fn looked_up_as(
 }
 
 /// Builds the call that looks up a name, or an array of names, when the statement runs.
-fn looked_up_later(
+pub(super) fn looked_up_later(
     binder: &mut Binder<'_>,
     e: Expr,
     to: DataType,

@@ -364,11 +364,12 @@ impl Binder<'_> {
         if !fits {
             return Err(undefined(name, &types));
         }
-        let arguments = arguments
+        let mut arguments = arguments
             .into_iter()
             .zip(function.arguments)
             .map(|(e, to)| self.coerce(e, *to))
             .collect::<Result<Vec<_>>>()?;
+        setting::encode_configuration(self, &mut arguments);
         Ok(SetCall {
             kind: SetCallKind::Function(function),
             arguments,

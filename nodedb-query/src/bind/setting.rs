@@ -8,13 +8,16 @@ use nodedb_expr::expr::Expr;
 use nodedb_expr::extension::Package;
 use nodedb_expr::function::compare::CompareOp;
 use nodedb_expr::function::text_search::{self, CURRENT_CONFIGURATION};
-use nodedb_expr::function::{Function, Returns, trigram};
+use nodedb_expr::function::{Argument, Function, Returns, trigram};
+use nodedb_expr::text_search::configuration::DEFAULT_PARSER;
 use nodedb_expr::volatility::Volatility;
+use nodedb_types::datatype::table::identifier::oid_in;
+use nodedb_types::datatype::table::regconfig::REGCONFIG;
 use nodedb_types::{DataType, Result, Value};
 use sqlparser::tokenizer::Span;
 
 use super::record::call;
-use super::{Binder, document, type_of};
+use super::{Binder, document, registry, type_of};
 use crate::context::BindContext;
 
 const TEXT: DataType = DataType::Text(None);
@@ -27,6 +30,13 @@ pub(super) fn call_with_setting(
     arguments: &mut Vec<Expr>,
 ) -> Result<Option<Expr>> {
     let (name, span) = (function.name, Span::empty());
+    if matches!(function.arguments, [Argument::Is(REGCONFIG), ..]) {
+        encode_configuration(binder, arguments);
+    }
+    if name == CURRENT_CONFIGURATION && !binder.context.catalog.configurations().is_empty() {
+        let setting = call(&text_search::CONFIGURATION_NAME, Vec::new(), TEXT);
+        return registry::looked_up_later(binder, setting, REGCONFIG, true).map(Some);
+    }
     if function.volatility != Volatility::Stable || arguments.is_empty() {
         return Ok(None);
     }
@@ -58,6 +68,27 @@ pub(super) fn call_with_setting(
     binder.call(name, given, span).map(Some)
 }
 
+/// Replaces the `regconfig` that is the first argument of a text search function by its encoded form, if it may be one that
+/// a user has created. See [`nodedb_expr::text_search::configuration`].
+pub(super) fn encode_configuration(binder: &Binder<'_>, arguments: &mut [Expr]) {
+    let Some(e) = arguments.first_mut().filter(|e| e.data_type() == REGCONFIG) else {
+        return;
+    };
+    let all = binder.context.catalog.configurations();
+    let bytes = |bytes| Expr::Constant(Value::Bytea(bytes), DataType::Bytea);
+    if let Some(value) = e.constant() {
+        let oid = oid_in(value);
+        if let Some(own) = all.iter().find(|own| Some(own.oid()) == oid) {
+            *e = bytes(own.encoded());
+        }
+    } else if !all.is_empty() {
+        let mut list = Vec::new();
+        all.iter().for_each(|own| own.add_to_list(&mut list));
+        let given = vec![std::mem::replace(e, Expr::bool(true)), bytes(list)];
+        *e = call(&text_search::ENCODED_CONFIGURATION, given, DataType::Bytea);
+    }
+}
+
 /// Adds the session's time zone or text search configuration to the arguments of a set-returning function that depends
 /// on it.
 pub(super) fn set_arguments(
@@ -77,7 +108,6 @@ pub(super) fn set_arguments(
 
 /// Replaces the OID of a text search parser in the first argument with the parser's name.
 fn with_parser_name(binder: &mut Binder<'_>, mut arguments: Vec<Expr>) -> Result<Vec<Expr>> {
-    const DEFAULT_PARSER: i64 = 3722;
     if type_of(&arguments[0]).is_some_and(|of| casts_implicitly(of, DataType::Int8)) {
         let oid = binder.coerce(arguments[0].clone(), DataType::Int8)?;
         let known = Expr::Constant(Value::Int8(DEFAULT_PARSER), DataType::Int8);

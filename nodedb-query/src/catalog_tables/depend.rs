@@ -12,6 +12,7 @@ use nodedb_expr::user_type::Body;
 use nodedb_sql::parse;
 use nodedb_sql::print::Print;
 use nodedb_types::datatype::oid::of_type;
+use nodedb_types::datatype::table::regconfig::Dictionary;
 use nodedb_types::schema::View;
 use nodedb_types::{Collection, CollectionId, Column, DataType, RelationName};
 
@@ -80,6 +81,7 @@ pub(super) fn edges(snapshot: &Snapshot) -> Vec<Edge> {
     graph.types();
     graph.routines();
     graph.extensions();
+    graph.text_search();
     graph.edges
 }
 
@@ -155,11 +157,12 @@ impl Graph<'_> {
         self.on_literals(object, text);
     }
 
-    /// On the types and routines that the literals of a definition name.
+    /// On the types, routines and text search configurations that the literals of a definition name.
     fn on_literals(&mut self, object: Object, text: &str) {
         for (registry, oid) in self.snapshot.literal_targets(text) {
             let class = match registry {
                 Registry::Type => "pg_type",
+                Registry::Configuration => "pg_ts_config",
                 Registry::Routine | Registry::Signature => "pg_proc",
                 _ => continue,
             };
@@ -459,6 +462,21 @@ impl Graph<'_> {
                     self.add(own, Object("pg_type", oid, 0), NORMAL);
                 }
             }
+        }
+    }
+
+    fn text_search(&mut self) {
+        for own in self.snapshot.catalog.configurations() {
+            self.in_schema(Object("pg_ts_config", own.oid(), 0), &own.name);
+        }
+        let installed = self.snapshot.catalog.extensions();
+        if let Some(own) = installed.iter().find(|own| own.package.name == "unaccent") {
+            let dictionary = Object("pg_ts_dict", Dictionary::Unaccent.oid(), 0);
+            self.add(
+                dictionary,
+                Object("pg_extension", extension_oid(own.package), 0),
+                MEMBER,
+            );
         }
     }
 

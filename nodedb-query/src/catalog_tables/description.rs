@@ -143,7 +143,7 @@ fn place_in(collection: &nodedb_types::Collection, what: &Described) -> Option<P
     }
 }
 
-/// The comments of roles, collations and statistics objects.
+/// The comments of roles, collations, statistics objects and text search configurations.
 fn single_comments(catalog: &Arc<dyn Catalog>) -> impl Iterator<Item = Description> {
     let roles = catalog.roles().into_iter();
     let roles = roles.map(|own| (i64::from(own.id.0), ROLE, own.comment.clone()));
@@ -158,7 +158,12 @@ fn single_comments(catalog: &Arc<dyn Catalog>) -> impl Iterator<Item = Descripti
     let statistics = super::extended_statistics::all(catalog).into_iter();
     let statistics =
         statistics.map(|(_, own)| (collection_oid(own.id), "pg_statistic_ext", own.comment));
-    let all = roles.chain(collations).chain(statistics);
+    let configurations = catalog.configurations().into_iter();
+    let configurations = configurations.map(|own| (own.oid(), "pg_ts_config", own.comment.clone()));
+    let all = roles
+        .chain(collations)
+        .chain(statistics)
+        .chain(configurations);
     all.filter_map(|(object, class, text)| {
         Some(Description {
             object,

@@ -19,7 +19,14 @@ use sqlparser::tokenizer::Location;
 use super::{Lookup, Snapshot, find_relation};
 
 /// How the names of the object identifier types begin.
-const TYPE_NAMES: [&str; 5] = ["regclass", "regtype", "regproc", "regnamespace", "regrole"];
+const TYPE_NAMES: [&str; 6] = [
+    "regclass",
+    "regconfig",
+    "regtype",
+    "regproc",
+    "regnamespace",
+    "regrole",
+];
 
 /// A string literal that names a database object through a cast, such as `'t'::regclass`.
 #[derive(Clone, PartialEq, Eq, Debug)]

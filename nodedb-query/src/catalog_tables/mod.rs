@@ -45,6 +45,7 @@ mod shared_depend;
 mod standard;
 mod statistics;
 mod stored;
+mod text_search;
 mod trigger;
 mod type_input;
 mod usage;
@@ -172,6 +173,7 @@ static TABLES: &[&[Table]] = &[
     shared_depend::TABLES,
     standard::TABLES,
     statistics::TABLES,
+    text_search::TABLES,
     trigger::TABLES,
     usage::TABLES,
     user_type::TABLES,

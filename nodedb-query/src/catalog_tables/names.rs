@@ -108,6 +108,15 @@ impl Names {
             Registry::Signature => names.add_routines(snapshot, true),
             Registry::Operator => names.add_operators(false),
             Registry::OperatorSignature => names.add_operators(true),
+            Registry::Configuration | Registry::Dictionary => {
+                let all = super::text_search::names(catalog, registry);
+                let built_in = |name: &RelationName| registry.built_in_oid(&quoted(name));
+                for (oid, name, is_visible) in with_visibility(snapshot, registry, all) {
+                    let is_visible = built_in(&name).is_none_or(|first| first == oid)
+                        && (is_visible || name.schema() == PG_CATALOG);
+                    names.add_named(snapshot, oid, &name, is_visible, "");
+                }
+            }
             Registry::Collation => {
                 for row in super::rows_of("pg_collation", snapshot) {
                     let column = |name| row.iter().find(|own| own.0 == name).map(|own| &own.1);
@@ -345,6 +354,9 @@ impl NameLookup for Lookup {
     fn oid_of(&self, registry: Registry, text: &str, must_exist: bool) -> Result<Option<i64>> {
         if must_exist && let Ok(oid) = (if text == "-" { "0" } else { text }).parse::<u32>() {
             return Ok(Some(oid.into()));
+        }
+        if let Some(oid) = registry.built_in_oid(text) {
+            return Ok(Some(oid));
         }
         if !self.snapshot.session.path.is_of_definitions() {
             let name = text.split(['(', '[']).next().unwrap_or(text);

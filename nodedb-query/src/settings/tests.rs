@@ -28,7 +28,7 @@ fn values_are_checked_and_made_canonical() {
     );
     assert_eq!(
         code(s.set("server_version", "1")),
-        SqlState::ObjectNotInPrerequisiteState
+        SqlState::CantChangeRuntimeParam
     );
     s.set("search_path", "a , \"$user\",\"B \"\"c\"")
         .expect("a path");

@@ -35,6 +35,8 @@ pub enum Subject {
     },
     Routine(Signature),
     Collation(ObjectName),
+    /// A text search configuration.
+    Configuration(ObjectName),
     Statistics(ObjectName),
     Role(Ident),
     Policy {
@@ -80,6 +82,9 @@ pub(super) fn comment(parser: &mut Parser) -> ParseResult<Statement> {
         "extension" => Subject::Extension(parser.name()?),
         "column" => Subject::Column(parser.qualified_name()?),
         "collation" => Subject::Collation(parser.qualified_name()?),
+        "text" if parser.eat("search configuration") => {
+            Subject::Configuration(parser.qualified_name()?)
+        }
         "statistics" => Subject::Statistics(parser.qualified_name()?),
         "role" => Subject::Role(parser.name()?),
         "policy" => {
@@ -130,6 +135,7 @@ impl Print for Comment {
             Subject::Domain(name) => out.put(("DOMAIN ", name)),
             Subject::Trigger { name, table } => out.put(("TRIGGER ", name, " ON ", table)),
             Subject::Collation(name) => out.put(("COLLATION ", name)),
+            Subject::Configuration(name) => out.put(("TEXT SEARCH CONFIGURATION ", name)),
             Subject::Statistics(name) => out.put(("STATISTICS ", name)),
             Subject::Role(name) => out.put(("ROLE ", name)),
             Subject::Policy { name, table } => out.put(("POLICY ", name, " ON ", table)),

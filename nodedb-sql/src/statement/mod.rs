@@ -40,6 +40,7 @@ pub mod stream;
 pub mod subscription;
 mod syntax;
 pub mod table;
+pub mod text_search;
 pub mod topic;
 pub mod transaction;
 pub mod trigger;

@@ -10,7 +10,7 @@ use crate::grammar::{Grammar, ParseResult};
 use crate::print::{Print, Printer};
 
 /// A statement that creates or alters a consumer group, a webhook, a model, a schedule, a property graph, a collation, a
-/// statistics object or an extension.
+/// text search configuration, a statistics object or an extension.
 #[derive(Debug, Clone, PartialEq)]
 pub enum ObjectStatement {
     Group(super::topic::GroupStatement),
@@ -19,6 +19,7 @@ pub enum ObjectStatement {
     Schedule(super::schedule::ScheduleStatement),
     Graph(super::property_graph::GraphStatement),
     Collation(super::collation::CollationStatement),
+    Configuration(super::text_search::ConfigurationStatement),
     Statistics(super::statistics::StatisticsStatement),
     UpdateExtension(super::create_extension::UpdateExtension),
 }
@@ -46,6 +47,7 @@ impl Print for ObjectStatement {
             ObjectStatement::Schedule(statement) => out.put(statement),
             ObjectStatement::Graph(statement) => out.put(statement),
             ObjectStatement::Collation(statement) => out.put(statement),
+            ObjectStatement::Configuration(statement) => out.put(statement),
             ObjectStatement::Statistics(statement) => out.put(statement),
             ObjectStatement::UpdateExtension(statement) => out.put(statement),
         }

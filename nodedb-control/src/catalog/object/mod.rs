@@ -12,6 +12,7 @@
 //! | `definition` | `kind`, `database`, the owner and privileges, and what the kind adds |
 
 mod collation;
+mod configuration;
 mod entry;
 mod extension;
 mod group;
@@ -141,6 +142,8 @@ kinds! {
     /// An embedding model.
     Model(Model) = model::ENTRY,
     Collation(nodedb_expr::collation::UserCollation) = collation::ENTRY,
+    /// A text search configuration.
+    Configuration(nodedb_expr::text_search::configuration::UserConfiguration) = configuration::ENTRY,
 }
 
 impl Kind {

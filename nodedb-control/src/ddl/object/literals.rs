@@ -10,6 +10,7 @@ use nodedb_types::{CollectionId, Failure, Result};
 use crate::catalog::Snapshot;
 use crate::catalog::dependency::{Address, Part};
 use crate::catalog::literals::{Reference, references};
+use crate::catalog::object::Kind;
 use crate::ddl::change::DdlContext;
 use crate::ddl::locks;
 use crate::ddl::stop::Stop;
@@ -33,7 +34,10 @@ pub(super) async fn hold(ddl: &DdlContext, before: &Snapshot, stop: &mut Stop) -
             check_new(reference, named.as_ref())?;
             if let Some(lock) = named.as_ref().and_then(|named| lock_of(&now, named)) {
                 ddl.share(lock, stop).await?;
-                if ddl.catalog().named_by(&reference.literal) != named {
+                // Stored values may have been computed with a configuration's old dictionaries.
+                let is_changed = matches!(&named, Some(Address::Object(kind @ Kind::Configuration, name))
+                    if ddl.has_catalog_changed() && before.object(*kind, name) != ddl.catalog().object(*kind, name));
+                if is_changed || ddl.catalog().named_by(&reference.literal) != named {
                     return Err(ddl.outdated());
                 }
             }

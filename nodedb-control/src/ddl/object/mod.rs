@@ -2,6 +2,7 @@
 
 mod called;
 pub mod collation;
+pub mod configuration;
 pub mod extension;
 pub mod group;
 mod inlined;
@@ -41,6 +42,7 @@ pub(super) async fn run(
         ObjectStatement::Schedule(own) => Box::pin(schedule::run(ddl, own, stop)).await,
         ObjectStatement::Graph(own) => Box::pin(property_graph::run(ddl, own, stop)).await,
         ObjectStatement::Collation(own) => Box::pin(collation::run(ddl, own, stop)).await,
+        ObjectStatement::Configuration(own) => Box::pin(configuration::run(ddl, own, stop)).await,
         ObjectStatement::Statistics(own) => {
             Box::pin(super::table::statistics::run(ddl, own, stop)).await
         }

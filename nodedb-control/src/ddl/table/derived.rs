@@ -2,6 +2,7 @@
 //!
 //! * [`check`] sees each changed definition of a table before it is stored, whatever the statement.
 //! * [`recomputing`] surrounds a change of a function. It computes the stored values again, or fails.
+//! * [`after_configuration_change`] does the same for a text search configuration.
 //! * [`refuse_other_fields`] guards the attributes of a composite type.
 //!
 //! The binder refuses expressions that depend on anything else.
@@ -9,13 +10,18 @@
 use std::sync::Arc;
 
 use nodedb_expr::routine::{Attributes, Routine, Words};
+use nodedb_expr::text_search::configuration::UserConfiguration;
 use nodedb_expr::user_type::UserType;
 use nodedb_query::{Derived, RowRule};
+use nodedb_sql::build::Sql;
+use nodedb_sql::sql;
+use nodedb_types::datatype::table::regconfig::REGCONFIG;
 use nodedb_types::{Collection, CollectionId, Failure, Index, Result, SqlState};
 
 use super::{revalidate, rewrite};
 use crate::catalog::Snapshot;
-use crate::catalog::dependency::Address;
+use crate::catalog::dependency::{Address, edges_to};
+use crate::catalog::object::Kind;
 use crate::catalog::routines::callers_of_routine;
 use crate::ddl::change::DdlContext;
 use crate::ddl::index;
@@ -190,6 +196,63 @@ pub(in crate::ddl) async fn recomputing(
         ddl, &catalog, &callers, &changed, stop,
     ))
     .await
+}
+
+/// Computes the stored values again that depend on the mapping of a locked text search configuration, and tests the checks
+/// that name it. `before` is the catalog with `old`, its former definition. The role must own the affected tables.
+pub(in crate::ddl) async fn after_configuration_change(
+    ddl: &DdlContext,
+    before: &Arc<Snapshot>,
+    old: &UserConfiguration,
+    stop: &mut Stop,
+) -> Result<()> {
+    for found in before.all_collections().filter(|table| has_derived(table)) {
+        let values = ddl.bind_in(before, |context| Derived::of(found, context))?;
+        let [mut columns, by_row] = values.using_configuration(old);
+        if columns.is_empty() && by_row.is_empty() {
+            continue;
+        }
+        let table = ddl.table(&found.name, |_| Ok(()), stop).await?;
+        if !columns.is_empty() || has_value(ddl, &table, old).await? {
+            columns.extend(by_row);
+        }
+        if !columns.is_empty() {
+            ddl.owns(&table.access, "table", &table.name)?;
+            Box::pin(recompute(ddl, &table, &columns, stop)).await?;
+        }
+    }
+    let edges = edges_to(
+        before,
+        &Address::Object(Kind::Configuration, old.name.clone()),
+    );
+    let users = Vec::from_iter(edges.into_iter().map(|edge| edge.dependent));
+    if users.iter().any(|user| matches!(user, Address::OfType(..))) {
+        revalidate::after_domain_change(ddl, before, stop).await?;
+    }
+    revalidate::after_function_change(ddl, before, &users, &[], stop).await
+}
+
+/// Whether a row of a locked table has a text search configuration in a column.
+async fn has_value(ddl: &DdlContext, table: &Collection, own: &UserConfiguration) -> Result<bool> {
+    for (_, column) in table
+        .shown()
+        .filter(|(_, column)| column.data_type == REGCONFIG)
+    {
+        let (from, oid) = (
+            super::history::all_versions(table),
+            Sql::string(&own.oid().to_string()),
+        );
+        let query = sql!(
+            "SELECT 1 FROM {} WHERE {} = {} LIMIT 1",
+            from,
+            Sql::name(&column.name),
+            oid
+        );
+        if ddl.first_row(&table.name, &query).await?.is_some() {
+            return Ok(true);
+        }
+    }
+    Ok(false)
 }
 
 /// Fails with 42P17 if the condition of a partial index among `callers` is no longer immutable.

@@ -368,6 +368,10 @@ pub async fn move_object(
             )
             .await
         }
+        Address::Object(Kind::Configuration, name) => {
+            crate::ddl::object::configuration::rename(ddl, name, moved(ddl, name, schema)?, stop)
+                .await
+        }
         Address::Object(Kind::Collation, name) => {
             crate::ddl::object::collation::rename(ddl, name, moved(ddl, name, schema)?, stop).await
         }

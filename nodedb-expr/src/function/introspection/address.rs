@@ -67,6 +67,8 @@ static CLASSES: &[Class] = &[
     class("pg_type", "type", ["typname", "typnamespace", ""]),
     class("pg_operator", "operator", ["oprname", "oprnamespace", ""]),
     class("pg_collation", "collation", ["collname", "collnamespace", ""]),
+    class("pg_ts_config", "text search configuration", ["cfgname", "cfgnamespace", ""]),
+    class("pg_ts_dict", "text search dictionary", ["dictname", "dictnamespace", ""]),
     class("pg_statistic_ext", "statistics object", ["stxname", "stxnamespace", ""]),
     class("pg_opclass", "operator class", ["opcname", "opcnamespace", ""]),
     class("pg_opfamily", "operator family", ["opfname", "opfnamespace", ""]),

@@ -8,7 +8,8 @@ use nodedb_types::{DataType, Failure, Result, SqlState, Value};
 use crate::function::array::TEXTS;
 use crate::function::set::{self, SetFunction, set};
 use crate::function::{TEXT_TYPE as T, arguments, wrong_arguments};
-use crate::text_search::dictionary::{for_kind, lexeme};
+use crate::text_search::configuration::Configuration;
+use crate::text_search::dictionary::lexemes;
 use crate::text_search::parser::{KINDS, Kind, tokens};
 
 const INT4: DataType = DataType::Int4;
@@ -32,8 +33,8 @@ pub(in crate::function) static FUNCTIONS: &[SetFunction] = &[
     set("ts_debug.description", DEBUG, T, |v| debug(v, |(kind, _), _| Ok(KINDS[kind as usize].1.into()))),
     set("ts_debug.token", DEBUG, T, |v| debug(v, |(_, token), _| Ok(token.into()))),
     set("ts_debug.dictionaries", DEBUG, DICTIONARIES, |v| debug(v, |_, own| dictionaries(own))),
-    set("ts_debug.dictionary", DEBUG, REGDICTIONARY, |v| debug(v, |_, own| Ok(own.map(Dictionary::to_value).into()))),
-    set("ts_debug.lexemes", DEBUG, TEXTS, |v| debug(v, |(_, token), own| Ok(own.map(|own| Vec::from_iter(lexeme(own, token))).into()))),
+    set("ts_debug.dictionary", DEBUG, REGDICTIONARY, |v| debug(v, |(_, token), all| Ok(recognized(all, token).map(|own| own.0.to_value()).into()))),
+    set("ts_debug.lexemes", DEBUG, TEXTS, |v| debug(v, |(_, token), all| Ok(recognized(all, token).map(|own| own.1).into()))),
 ];
 
 /// The columns of `unnest(tsvector)`.
@@ -94,16 +95,26 @@ fn parsed(values: &[Value], column: fn((Kind, &str)) -> Value) -> Result<Vec<Val
     arguments!(values, _, Value::Text(text) => Ok(tokens(text).map(column).collect()))
 }
 
-type DebugColumn = fn((Kind, &str), Option<Dictionary>) -> Result<Value>;
+type DebugColumn = fn((Kind, &str), &[Dictionary]) -> Result<Value>;
 
 fn debug(values: &[Value], column: DebugColumn) -> Result<Vec<Value>> {
     arguments!(values, configuration, Value::Text(text) => {
-        let configuration = Dictionary::of(configuration)?;
-        tokens(text).map(|token| column(token, for_kind(configuration, token.0))).collect()
+        let configuration = Configuration::of(configuration)?;
+        tokens(text).map(|token| column(token, &Vec::from_iter(configuration.dictionaries(token.0)))).collect()
     })
 }
 
-fn dictionaries(own: Option<Dictionary>) -> Result<Value> {
+/// The first of the dictionaries that recognizes a token, with its lexemes.
+fn recognized(all: &[Dictionary], token: &str) -> Option<(Dictionary, Vec<String>)> {
+    all.iter()
+        .find_map(|own| Some((*own, lexemes(*own, token)?)))
+}
+
+fn dictionaries(all: &[Dictionary]) -> Result<Value> {
     let element = Element::of(REGDICTIONARY).ok_or_else(|| wrong_arguments(&[]))?;
-    Array::new(element, &own.map(Dictionary::to_value)).map(Value::Array)
+    Array::new(
+        element,
+        &Vec::from_iter(all.iter().map(|own| own.to_value())),
+    )
+    .map(Value::Array)
 }

@@ -5,7 +5,6 @@
 //! converts a value to that form wherever it is written out. Input from a client has that form too, without a number, until
 //! the binder's call has looked the name up. No column stores the named form.
 
-use super::regconfig::{REGCONFIG, REGDICTIONARY};
 use super::{TypeDefinition, array, bad_binary};
 use crate::datatype::{DataType, Datum, LogicalType, Methods, Storage};
 use crate::failure::{Failure, Result};
@@ -51,10 +50,14 @@ pub enum Registry {
     /// `regoperator`: an operator that is identified by its symbol and operand types.
     OperatorSignature,
     Collation,
+    /// `regconfig`: a text search configuration.
+    Configuration,
+    /// `regdictionary`: a text search dictionary.
+    Dictionary,
 }
 
 impl Registry {
-    pub const ALL: [Registry; 9] = [
+    pub const ALL: [Registry; 11] = [
         Registry::Relation,
         Registry::Type,
         Registry::Schema,
@@ -64,6 +67,8 @@ impl Registry {
         Registry::Operator,
         Registry::OperatorSignature,
         Registry::Collation,
+        Registry::Configuration,
+        Registry::Dictionary,
     ];
 
     const fn oid(self) -> u32 {
@@ -77,6 +82,8 @@ impl Registry {
             Registry::Operator => 2203,
             Registry::OperatorSignature => 2204,
             Registry::Collation => 4191,
+            Registry::Configuration => 3734,
+            Registry::Dictionary => 3769,
         }
     }
 
@@ -103,6 +110,17 @@ impl Registry {
         };
         let mut all = Registry::ALL.into_iter();
         all.find(|own| own.oid() == logical.oid)
+    }
+
+    /// Whether the objects are text search configurations or dictionaries.
+    pub fn is_of_text_search(self) -> bool {
+        matches!(self, Registry::Configuration | Registry::Dictionary)
+    }
+
+    /// Returns the OID of a built-in text search configuration or dictionary, whose name needs no catalog.
+    pub fn built_in_oid(self, name: &str) -> Option<i64> {
+        let of = self.is_of_text_search().then(|| numbered(self.oid()))?;
+        super::regconfig::oid_of(of, name).ok()
     }
 
     /// Creates the value for an OID.
@@ -157,7 +175,7 @@ pub fn unresolved_name(value: &Value) -> Option<&str> {
 /// Whether a type is `oid` or one of the `reg*` types.
 #[inline]
 pub fn is_identifier(of: DataType) -> bool {
-    matches!(of, OID | REGCONFIG | REGDICTIONARY) || Registry::of(of).is_some()
+    of == OID || Registry::of(of).is_some()
 }
 
 /// A negative integer stands for the OID that has the same bits.

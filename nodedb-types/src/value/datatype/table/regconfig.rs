@@ -1,6 +1,7 @@
 //! `regconfig` and `regdictionary`: the OID of a configuration or a dictionary of text search, shown as its name.
 //!
-//! Both sets are fixed. Each language has a configuration and a dictionary, whose name ends with `_stem`.
+//! Each language has a configuration and a dictionary, whose name ends with `_stem`. This module reads and prints the names
+//! of these built-in objects. The binder looks up all other names in the catalog, as for `regclass` ([`super::identifier`]).
 
 use super::{TypeDefinition, array, bad_binary};
 use crate::datatype::{Cast, DataType, Datum, LogicalType, Methods, Storage};
@@ -154,7 +155,7 @@ fn undefined(of: LogicalType, name: &str) -> Failure {
     Failure::new(SqlState::UndefinedObject, message)
 }
 
-fn oid_of(of: LogicalType, text: &str) -> Result<i64> {
+pub(super) fn oid_of(of: LogicalType, text: &str) -> Result<i64> {
     if let Ok(oid) = text.parse::<u32>() {
         return Ok(oid.into());
     }
@@ -203,13 +204,26 @@ impl Dictionary {
 
     /// Converts the dictionary to a `regdictionary` value.
     pub fn to_value(self) -> Value {
-        DICTIONARY.value(Datum::Int8(match self {
+        DICTIONARY.value(Datum::Int8(self.oid()))
+    }
+
+    pub fn name(self) -> String {
+        name_of(DICTIONARY, self.oid()).unwrap_or_default()
+    }
+
+    /// Looks up a dictionary by its name. Fails with 42704 if there is none.
+    pub fn named(name: &str) -> Result<Dictionary> {
+        Dictionary::of(&DICTIONARY.value(Datum::Int8(oid_of(DICTIONARY, name)?)))
+    }
+
+    pub fn oid(self) -> i64 {
+        match self {
             Dictionary::Simple => SIMPLE_DICTIONARY,
             Dictionary::Unaccent => UNACCENT,
             Dictionary::Stem(language) => {
                 let before = LANGUAGES.iter().take_while(|own| **own != language);
                 FIRST_DICTIONARY + 2 * before.count() as i64
             }
-        }))
+        }
     }
 }
