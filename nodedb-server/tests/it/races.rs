@@ -42,10 +42,14 @@ async fn until(client: &Client, sql: &str, word: &str) {
 const OBJECTS: &str = "CREATE SCHEMA own; CREATE SCHEMA other; CREATE ROLE r; CREATE ROLE q; \
     CREATE DOMAIN d AS int; CREATE TYPE mood AS ENUM ('a'); CREATE SEQUENCE s; \
     CREATE FUNCTION f(v int) RETURNS int IMMUTABLE RETURN v; CREATE FUNCTION h(v int) RETURNS int IMMUTABLE RETURN -v; \
+    CREATE FUNCTION leaf(v int) RETURNS int IMMUTABLE LANGUAGE plpgsql AS 'BEGIN RETURN v; END'; \
+    CREATE FUNCTION root(v int) RETURNS int IMMUTABLE LANGUAGE plpgsql AS 'BEGIN RETURN leaf (v); END'; \
     CREATE TABLE e (id int); CREATE INDEX ON e (f(id)); INSERT INTO e VALUES (1); \
     CREATE TABLE t (id int PRIMARY KEY, a int, u int UNIQUE); INSERT INTO t VALUES (1, 2, 3); CREATE INDEX i ON t (u); \
     CREATE TABLE p (u int UNIQUE); INSERT INTO p VALUES (1); CREATE TABLE to_p (u int REFERENCES p (u)); \
     CREATE TABLE c (t int REFERENCES t, n int); INSERT INTO c VALUES (1, 1)";
+
+const NEW_LEAF: &str = "CREATE OR REPLACE FUNCTION leaf(v int) RETURNS int IMMUTABLE LANGUAGE plpgsql AS 'BEGIN RETURN 7; END'";
 
 /// The open transaction, the statement that waits with its SQLSTATE, and a query with its answer.
 #[rustfmt::skip]
@@ -56,6 +60,9 @@ const RACES: &[[&str; 5]] = &[
     ["CREATE OR REPLACE FUNCTION f(v int) RETURNS int IMMUTABLE LANGUAGE sql AS 'SELECT h(v)'", "DROP FUNCTION h", "2BP01", "SELECT id FROM e WHERE f(id) = -1", "1"],
     ["CREATE OR REPLACE FUNCTION f(v int) RETURNS int IMMUTABLE LANGUAGE sql AS 'SELECT h(v)'", "CREATE OR REPLACE FUNCTION h(v int) RETURNS int IMMUTABLE RETURN 7", "", "SELECT id FROM e WHERE f(id) = 7", "1"],
     ["CREATE OR REPLACE FUNCTION f(v int) RETURNS int IMMUTABLE LANGUAGE sql AS 'SELECT v::d'", "DROP DOMAIN d", "2BP01", "TABLE e", "1"],
+    [NEW_LEAF, "CREATE INDEX ON t (leaf(a))", "", "SELECT id FROM t WHERE leaf(a) = 7", "1"],
+    [NEW_LEAF, "CREATE INDEX ON t (root(a))", "", "SELECT id FROM t WHERE root(a) = 7", "1"],
+    ["CREATE INDEX ON t (root(a))", NEW_LEAF, "", "SELECT id FROM t WHERE root(a) = 7", "1"],
     ["DROP TYPE mood", "CREATE CHANGE STREAM x ON t WHERE ('a'::mood IS NOT NULL)", "42704", "DROP CHANGE STREAM x", "42704"],
     ["ALTER TYPE mood RENAME VALUE 'a' TO 'b'", "CREATE CHANGE STREAM x ON t WHERE ('a'::mood IS NOT NULL)", "22P02", "DROP CHANGE STREAM x", "42704"],
     ["INSERT INTO to_p VALUES (1)", "REINDEX TABLE p; DELETE FROM p", "23503", "TABLE p", "1"],

@@ -23,7 +23,7 @@ use crate::ddl::stop::Stop;
 /// What the new definitions of a statement refer to.
 #[derive(Default)]
 struct Uses {
-    /// Their SQL, in lower case and without the quotes of names.
+    /// Their SQL, in lower case, without the quotes of names and without space before a parenthesis.
     text: String,
     ids: Vec<CollectionId>,
     types: Vec<DataType>,
@@ -100,8 +100,13 @@ impl Uses {
         self.text.contains(&(plain(name) + "("))
     }
 
-    /// The routines that may be called, and those that may be inlined into them.
-    fn routines<'a>(&mut self, ddl: &DdlContext, catalog: &'a Snapshot) -> Vec<&'a Routine> {
+    /// The routines that may be called. The search goes on in the bodies of those for which `is_followed` is true.
+    fn routines<'a>(
+        &mut self,
+        ddl: &DdlContext,
+        catalog: &'a Snapshot,
+        is_followed: fn(&Routine) -> bool,
+    ) -> Vec<&'a Routine> {
         let info = &ddl.context.info;
         let seen = ddl.catalog().along(&info.path, info.role);
         let is_in_reach = |name: &RelationName| match name.is_temporary() {
@@ -118,12 +123,12 @@ impl Uses {
             if found.is_empty() {
                 return all;
             }
-            let inlined = found.iter().filter(|own| own.language == Language::Sql);
+            let followed = found.iter().filter(|own| is_followed(own));
             // An unquoted body was resolved with the rights of its own author.
-            let resolved = inlined.clone().filter(|own| own.form != Form::Quoted);
+            let resolved = followed.clone().filter(|own| own.form != Form::Quoted);
             self.ids
                 .extend(resolved.flat_map(|own| &own.requires.routines));
-            self.add_texts(inlined.map(|own| &own.source));
+            self.add_texts(followed.map(|own| &own.source));
             all.extend(found);
         }
     }
@@ -147,7 +152,17 @@ impl Uses {
 }
 
 fn plain(text: &str) -> String {
-    text.to_lowercase().replace('"', "")
+    let text = text.to_lowercase().replace('"', "");
+    Vec::from_iter(text.split('(').map(str::trim_end)).join("(")
+}
+
+fn may_be_inlined(routine: &Routine) -> bool {
+    routine.language == Language::Sql
+}
+
+/// Whether a definition can depend on the body of a routine: by inlining it, or by storing its results.
+fn body_matters(routine: &Routine) -> bool {
+    may_be_inlined(routine) || routine.is_immutable()
 }
 
 /// Locks the routines and extensions that a statement's new definitions use, so that they are not dropped or replaced
@@ -169,17 +184,18 @@ pub async fn hold(ddl: &DdlContext, before: &Snapshot, stop: &mut Stop) -> Resul
         .own
         .iter()
         .filter_map(|id| before.routine_by_id(*id).and(after.routine_by_id(*id)));
-    let replaced = Vec::from_iter(
-        replaced
-            .map(|own| &**own)
-            .filter(|own| own.language == Language::Sql),
-    );
-    uses.add_texts(replaced.iter().map(|own| &own.source));
-    let mut routines = uses.routines(ddl, before);
-    super::inlined::hold_types(ddl, before, &[&routines[..], &replaced].concat(), stop).await?;
-    routines.retain(|own| !uses.own.contains(&own.id));
-    let owners = routines.iter().map(|own| (own.access.owner, &own.name));
+    let replaced = replaced.map(|own| &**own).filter(|own| body_matters(own));
+    let (inlined, stored): (Vec<&Routine>, Vec<&Routine>) =
+        replaced.partition(|own| may_be_inlined(own));
+    uses.add_texts(inlined.iter().map(|own| &own.source));
+    let mut bound = uses.routines(ddl, before, may_be_inlined);
+    super::inlined::hold_types(ddl, before, &[&bound[..], &inlined].concat(), stop).await?;
+    bound.retain(|own| !uses.own.contains(&own.id));
+    let owners = bound.iter().map(|own| (own.access.owner, &own.name));
     before.check_trusted(&ddl.context.info, owners)?;
+    uses.add_texts(stored.iter().map(|own| &own.source));
+    let mut routines = uses.routines(ddl, before, body_matters);
+    routines.retain(|own| !uses.own.contains(&own.id));
     let mut extensions = before.extensions();
     extensions.retain(|own| uses.has_package(own.package) && !uses.own.contains(&own.package.id));
 
@@ -196,15 +212,14 @@ pub async fn hold(ddl: &DdlContext, before: &Snapshot, stop: &mut Stop) -> Resul
     let (now, installed) = (ddl.catalog(), ddl.catalog().extensions());
     let is_kept = |old: &Routine| {
         let new = now.routine(&old.key());
-        // Whether the cores can evaluate a function in SQL depends on its body.
         let is_same =
             |new: &Routine| (&new.source, &new.attributes) == (&old.source, &old.attributes);
-        new.is_some_and(|new| new.id == old.id && (old.language != Language::Sql || is_same(new)))
+        new.is_some_and(|new| new.id == old.id && (!body_matters(old) || is_same(new)))
     };
     let is_installed = |id| installed.iter().any(|extension| extension.package.id == id);
     // A routine that another transaction has created during the attempt is not locked.
     let has_new = ddl.has_catalog_changed() && {
-        let (used, own) = (uses.routines(ddl, &now), &uses.own);
+        let (used, own) = (uses.routines(ddl, &now, body_matters), &uses.own);
         let is_new =
             |new: &&Routine| !own.contains(&new.id) && before.routine_by_id(new.id).is_none();
         used.iter().any(is_new)
