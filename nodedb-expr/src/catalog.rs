@@ -299,6 +299,11 @@ pub trait Sessions: Send + Sync {
         None
     }
 
+    /// Returns the low 32 bits of the id of the transaction that has committed at this timestamp, if the node knows one.
+    fn writer_of(&self, _commit_ts: u64) -> Option<u32> {
+        None
+    }
+
     /// When the node began to serve, in microseconds since 1970.
     fn started_us(&self) -> i64 {
         0

@@ -102,14 +102,14 @@ const COLUMNS: &str = "SELECT a.attrelid, a.attnum, quote_ident(a.attname), \
      FROM pg_attribute a JOIN pg_class c ON c.oid = a.attrelid \
      LEFT JOIN pg_collation l ON l.oid = a.attcollation AND l.collname <> 'default' \
      LEFT JOIN pg_attrdef d ON d.adrelid = a.attrelid AND d.adnum = a.attnum \
-     WHERE c.relkind IN ('r', 'p') AND NOT a.attisdropped ORDER BY a.attrelid, a.attnum";
+     WHERE c.relkind IN ('r', 'p') AND a.attnum > 0 AND NOT a.attisdropped ORDER BY a.attrelid, a.attnum";
 /// One row for each column. Only the first row of a view has its query, which is costly to print.
 const VIEWS: &str = "SELECT quote_ident(n.nspname) || '.' || quote_ident(c.relname), \
      quote_ident(a.attname), \
      CASE WHEN a.attnum > min(a.attnum) OVER (PARTITION BY c.oid) THEN '' ELSE pg_get_viewdef(c.oid) END, c.relname, c.oid, \
      c.relkind, c.relispopulated, array_to_string(c.reloptions, ', '), \
      format_type(a.atttypid, a.atttypmod) || coalesce(' COLLATE ' || quote_ident(l.collname), '') \
-     FROM pg_class c LEFT JOIN pg_attribute a ON a.attrelid = c.oid \
+     FROM pg_class c LEFT JOIN pg_attribute a ON a.attrelid = c.oid AND a.attnum > 0 \
      LEFT JOIN pg_collation l ON l.oid = a.attcollation AND l.collname <> 'default' \
      JOIN pg_namespace n ON n.oid = c.relnamespace \
      WHERE c.relkind IN ('v', 'm') AND n.nspname NOT IN ('pg_catalog', 'information_schema') \

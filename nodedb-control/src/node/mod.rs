@@ -231,6 +231,10 @@ impl Node {
 }
 
 impl Sessions for Node {
+    fn writer_of(&self, commit_ts: u64) -> Option<u32> {
+        self.transactions.writer_of(commit_ts)
+    }
+
     fn now_us(&self) -> i64 {
         self.clock.time().unix_us()
     }
@@ -447,6 +451,7 @@ impl Worker {
             sequences: None,
             written: Vec::new(),
             trigger_depth: 0,
+            transaction_id: 0,
             cursors: Vec::new(),
         }
     }

@@ -3,8 +3,11 @@
 //! MVCC needs no transaction ids, so a transaction gets one only when it asks. An id is a value of the commit clock, and so
 //! is the moment at which its transaction is noted as ended. That moment lies after the commit. So if a [`Snapshot`] says
 //! that a transaction has ended, the MVCC snapshot of the same moment shows its rows.
+//!
+//! A row stores its commit timestamp, and no transaction id. A client that reads the `xmin` of its own row before the
+//! commit must find the same value afterwards. So the node remembers which commits were those of transactions with an id.
 
-use std::collections::{BTreeSet, HashMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use futures::channel::oneshot;
@@ -12,6 +15,10 @@ use nodedb_bridge::clock::Clock;
 use nodedb_types::datatype::table::snapshot::Snapshot;
 use nodedb_types::limits::ENDED_TRANSACTIONS_MAX;
 use nodedb_types::{CommitTs, DatabaseId, Failure, Result, SqlState};
+
+/// Most commits whose transaction ids a node remembers for `xmin` (B1). Each takes about 20 bytes. The `xmin` of an older
+/// row is taken from its commit timestamp, so it changes once without an update.
+const WRITERS_MAX: usize = 1 << 20;
 
 /// The transactions of a node that have an id or have exported a snapshot.
 #[derive(Default)]
@@ -25,6 +32,8 @@ struct State {
     /// The end of the last transaction that was removed from `ended`.
     forgotten_until: u64,
     exported: HashMap<String, Arc<Exported>>,
+    /// The low 32 bits of the ids of committed transactions, by their commit timestamps.
+    writers: BTreeMap<u64, u32>,
 }
 
 struct Ended {
@@ -76,6 +85,20 @@ impl Transactions {
         }
         let at = clock.next().0;
         state.ended.push_back(Ended { id, at, outcome });
+    }
+
+    /// Records that the transaction with this id has written the row versions with this commit timestamp.
+    pub(crate) fn note_commit(&self, id: u64, commit_ts: CommitTs) {
+        let writers = &mut self.state().writers;
+        writers.insert(commit_ts.0, id as u32);
+        if writers.len() > WRITERS_MAX {
+            writers.pop_first();
+        }
+    }
+
+    /// Returns the id that [`Transactions::note_commit`] has recorded for a commit timestamp.
+    pub(crate) fn writer_of(&self, commit_ts: u64) -> Option<u32> {
+        self.state().writers.get(&commit_ts).copied()
     }
 
     /// Returns the result of `pg_xact_status`. It is `None` if the id is too old or was never assigned.

@@ -257,6 +257,15 @@ impl Session {
         Planner::new(&self.worker, bound, parameters, deadline, sequences)
     }
 
+    /// Gives the transaction an id if the statement may read the `xmin` of a row that the transaction has written.
+    pub(super) fn assign_id_for(&self, bound: &Bound) {
+        if bound.reads_xmin()
+            && let Some(transaction) = self.transaction().filter(|own| own.has_row_locks())
+        {
+            transaction.public_id();
+        }
+    }
+
     /// Returns the session's view of a catalog snapshot, against which its statements are bound.
     pub fn session_catalog(&self, snapshot: Arc<Snapshot>) -> Arc<SessionCatalog> {
         Arc::new(SessionCatalog {

@@ -68,6 +68,10 @@ impl Session {
 struct Watched(Arc<Node>);
 
 impl Sessions for Watched {
+    fn writer_of(&self, commit_ts: u64) -> Option<u32> {
+        self.0.writer_of(commit_ts)
+    }
+
     fn signal(&self, _: RoleId, _: i32, signal: Signal) -> Result<bool> {
         Err(Mode::Confined.refusal(match signal {
             Signal::Cancel => "pg_cancel_backend()",

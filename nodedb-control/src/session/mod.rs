@@ -680,6 +680,7 @@ impl Session {
             return Box::pin(self.run_notifying(run, calls, deadline)).await;
         }
         self.check_filled(bound)?;
+        self.assign_id_for(bound);
         if bound
             .schema_versions()
             .iter()
@@ -810,6 +811,7 @@ impl Session {
         environment.cursors = self.named.positions(self.transaction());
         if let Some(transaction) = self.transaction() {
             environment.now_us = transaction.now_us;
+            environment.transaction_id = transaction.assigned_id().unwrap_or(0);
             environment.trigger_depth = self.inner.trigger_depth();
             environment.statement_us = self.inner.statement_us(environment.statement_us);
             if environment.trigger_depth > 0 {

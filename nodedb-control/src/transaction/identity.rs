@@ -8,7 +8,7 @@ use futures::channel::oneshot;
 use nodedb_bridge::clock::SnapshotGuard;
 use nodedb_sql::statement::transaction::Isolation;
 use nodedb_types::limits::EXPORTED_SNAPSHOTS_MAX;
-use nodedb_types::{Failure, Result, SqlState};
+use nodedb_types::{CommitTs, Failure, Result, SqlState};
 
 use super::Transaction;
 use crate::node::Node;
@@ -47,7 +47,21 @@ pub(super) fn end(identity: Option<Box<Identity>>, failure: Option<&Failure>) {
     }
 }
 
+/// Records the commit timestamp of a transaction that has an id, so that its rows keep that id as their `xmin`.
+pub(super) fn note_commit(identity: Option<&Identity>, commit_ts: CommitTs) {
+    if let Some(identity) = identity
+        && let Some(id) = identity.id
+    {
+        identity.node.transactions.note_commit(id, commit_ts);
+    }
+}
+
 impl Transaction {
+    /// Returns the id that `pg_current_xact_id` shows, if it has been assigned.
+    pub(crate) fn assigned_id(&self) -> Option<u64> {
+        self.identity.borrow().as_ref()?.id
+    }
+
     fn with_identity<T>(&self, change: impl FnOnce(&mut Identity) -> T) -> T {
         let new = || {
             Box::new(Identity {
@@ -73,12 +87,7 @@ impl Transaction {
 
     /// Whether the transaction would have an id in PostgreSQL: it has asked for one, or has written or locked a row.
     pub(crate) fn has_public_id(&self) -> bool {
-        self.has_row_locks()
-            || self
-                .identity
-                .borrow()
-                .as_ref()
-                .is_some_and(|own| own.id.is_some())
+        self.has_row_locks() || self.assigned_id().is_some()
     }
 
     /// Lets other transactions import `snapshot` until this one ends. Returns the name under which they find it.

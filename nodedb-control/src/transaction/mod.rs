@@ -584,6 +584,9 @@ impl Transaction {
                 (by.session, transaction.worker.database()),
             );
             let committed = two_phase::end(by, transaction.id, shards, check, is_small).await;
+            if let Ok(commit_ts) = &committed {
+                identity::note_commit(identity.as_deref(), *commit_ts);
+            }
             identity::end(identity, committed.as_ref().err());
             let steps = match &committed {
                 Ok(commit_ts) => transaction.publish(*commit_ts),

@@ -31,6 +31,8 @@ pub struct Environment {
     pub written: Vec<Arc<dyn VirtualTable>>,
     /// The trigger nesting depth: the number of trigger function calls that enclose the statement.
     pub trigger_depth: usize,
+    /// The id of the statement's transaction, or 0 if it has none.
+    pub transaction_id: u64,
     /// The positions of the session's cursors, for `WHERE CURRENT OF`.
     pub cursors: Vec<Arc<CursorPosition>>,
 }

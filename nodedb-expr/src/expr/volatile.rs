@@ -10,6 +10,7 @@ use nodedb_types::{Failure, Result};
 use super::Expr;
 use super::rel::{Rel, SetCallKind};
 use crate::routine::{Callee, Routine, not_callable};
+use crate::volatility::Volatility;
 
 /// Which calls are looked for.
 #[derive(Clone, Copy, PartialEq)]
@@ -100,7 +101,7 @@ impl Expr {
     fn calls(&self, sought: Sought) -> bool {
         let is_sought = match self {
             Expr::Volatile { function, .. } => match sought {
-                Sought::Volatile => true,
+                Sought::Volatile => function.volatility == Volatility::Volatile,
                 Sought::Effects => function.has_effects(),
                 Sought::Notifications => function.notifies(),
                 Sought::SessionLocks => function.takes_locks() && !function.name.contains("_xact_"),

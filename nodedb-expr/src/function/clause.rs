@@ -1,11 +1,13 @@
-//! The functions behind `TABLESAMPLE`, `WHERE CURRENT OF` and `MERGE`. Only the binder calls them.
+//! The functions behind `TABLESAMPLE`, `WHERE CURRENT OF`, `MERGE` and `xmin`. Only the binder calls them.
 
 use std::hash::{DefaultHasher, Hasher};
 
 use nodedb_types::{DataType, Failure, Result, SqlState, Value, key};
 
-use super::{BOOL, FLOAT8, Function, INT8, TEXT, row, stable, wrong_arguments};
+use super::{BOOL, FLOAT8, Function, INT8, Kernel, Returns, TEXT, row, stable, wrong_arguments};
+use crate::catalog::Sessions;
 use crate::catalog::environment::{CursorRow, Environment, RowState};
+use crate::volatility::Volatility;
 
 /// Converts the percentage of `TABLESAMPLE` to a fraction. Fails with 2202H if it is NULL or out of range.
 pub static SAMPLE_FRACTION: Function = row(
@@ -63,6 +65,40 @@ pub static MERGE_CHECK: Function = row(
     merge_check,
     "whether MERGE may change a row",
 );
+
+/// Returns the id of the statement's transaction, or 0 if it has none.
+pub static OWN_XID: Function = stable(
+    "own_xid",
+    &[],
+    DataType::Int8,
+    |_, environment| Ok(Value::Int8(environment.transaction_id.cast_signed())),
+    "the id of the statement's transaction",
+);
+
+/// Returns the `xmin` of a row. The arguments are the row's commit timestamp, which is 0 before the commit, and
+/// [`OWN_XID`]. It needs the node's state like a volatile function, but the planner may copy and move it.
+pub static XMIN_OF_VERSION: Function = Function {
+    volatility: Volatility::Stable,
+    ..Function::new(
+        "xmin",
+        &[INT8, INT8],
+        Returns::Is(DataType::Int8),
+        Kernel::PerRow(xmin),
+        "the transaction that has written a row",
+    )
+};
+
+fn xmin(values: &[Value], node: &dyn Sessions) -> Result<Value> {
+    let id = match values {
+        [Value::Int8(0), Value::Int8(own)] => *own as u32,
+        [Value::Int8(version), _] => {
+            let known = node.writer_of(version.cast_unsigned());
+            known.unwrap_or(*version as u32)
+        }
+        other => return Err(wrong_arguments(other)),
+    };
+    Ok(Value::Int8(id.into()))
+}
 
 fn fraction(values: &[Value]) -> Result<Value> {
     let message = match values {

@@ -35,6 +35,8 @@ pub enum Internal {
     Event(super::EventFunction),
     /// Runs a subquery that locks rows for one outer row. The statement serves this call itself, not its session.
     LockRows,
+    /// Returns the id of the row with a key, for `ctid` in `RETURNING`. The arguments are the OID of a table and the key.
+    RowId,
 }
 
 const TEXT: DataType = DataType::Text(None);
@@ -105,7 +107,39 @@ pub fn internal_routines(name: &str) -> impl Iterator<Item = Arc<Routine>> {
     all.filter(move |r| *r.name == *name).cloned()
 }
 
+/// Defines a volatile function that only the binder calls.
+fn unlisted(id: u32, function: Internal, name: &str, returns: DataType) -> Routine {
+    Routine {
+        id: CollectionId(id),
+        name: RelationName::new(PG_CATALOG, name),
+        kind: RoutineKind::Function,
+        language: Language::Internal(function),
+        source: String::new(),
+        form: Form::Quoted,
+        parameters: Vec::new(),
+        returns: Declared::Is(returns),
+        returns_set: function == Internal::LockRows,
+        attributes: Attributes::default(),
+        requires: Default::default(),
+        access: Default::default(),
+        comments: Default::default(),
+        compiled: Default::default(),
+    }
+}
+
 impl Callee {
+    /// Creates a call of a built-in function that returns a `bigint`, for a system column in `RETURNING`.
+    pub fn of_internal(function: Internal, name: &str) -> Callee {
+        let id = FUNCTIONS.len() as u32 + u32::from(function == Internal::RowId);
+        Callee {
+            routine: Arc::new(unlisted(id, function, name, DataType::Int8)),
+            parameters: Vec::new(),
+            returns: DataType::Int8,
+            columns: Vec::new(),
+            compiled: Compiled::default(),
+        }
+    }
+
     /// Creates the call that runs a correlated subquery with a locking clause, and returns its rows. `part` stands for the
     /// subquery among the parts of its statement, and `number` tells it from the statement's other subqueries.
     pub fn of_locking_subquery(
@@ -113,25 +147,10 @@ impl Callee {
         number: usize,
         returns: DataType,
     ) -> Callee {
-        let routine = Routine {
-            id: CollectionId(u32::MAX - number as u32),
-            name: RelationName::new(PG_CATALOG, "lock_rows"),
-            kind: RoutineKind::Function,
-            language: Language::Internal(Internal::LockRows),
-            source: String::new(),
-            form: Form::Quoted,
-            parameters: Vec::new(),
-            returns: Declared::Is(returns),
-            returns_set: true,
-            attributes: Attributes::default(),
-            requires: Default::default(),
-            access: Default::default(),
-            comments: Default::default(),
-            compiled: Default::default(),
-        };
+        let id = u32::MAX - number as u32;
         let part: Arc<dyn Any + Send + Sync> = Arc::new(part);
         Callee {
-            routine: Arc::new(routine),
+            routine: Arc::new(unlisted(id, Internal::LockRows, "lock_rows", returns)),
             parameters: Vec::new(),
             returns,
             columns: Vec::new(),

@@ -302,6 +302,9 @@ impl Staging<'_> {
                 let after = values.map(|values| self.watched_of(&key, &values));
                 staged.changes.push(Change { before, after });
             }
+            if let Some(values) = shown.last_mut() {
+                values.push(Value::Bytea(key.to_vec()));
+            }
             if self.arbiters.is_some() {
                 let old = old
                     .map(|old| row::encode(&old.values, &types))
@@ -398,7 +401,7 @@ impl Staging<'_> {
 
 type Place = (ShardId, Box<[u8]>);
 
-/// The input of `RETURNING` for a written row: its columns, then 1 if the row existed and 0 if it is new.
+/// The input of `RETURNING` for a written row: its columns, then 1 if the row existed and 0 if it is new. Its key follows.
 fn shown_row(new: Option<&[u8]>, old: Option<&Existing>, types: &[DataType]) -> Result<Vec<Value>> {
     let mut values = match new {
         Some(row) => RowView::new(row)?.to_values(types)?,
@@ -457,6 +460,7 @@ fn returned(
         .iter()
         .filter_map(|output| match output {
             OutputColumn::Column(c) => Some(*c),
+            OutputColumn::Key => Some(collection.columns.len() + 1),
             _ => None,
         })
         .collect();
@@ -464,7 +468,8 @@ fn returned(
         .iter()
         .map(|c| match collection.columns.get(*c) {
             Some(column) => (column.name.clone(), column.data_type),
-            None => (String::new(), DataType::Int8),
+            None if *c == collection.columns.len() => (String::new(), DataType::Int8),
+            None => (String::new(), DataType::Bytea),
         })
         .collect();
     let mut builder = BatchBuilder::new(&fields);

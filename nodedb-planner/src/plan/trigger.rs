@@ -276,6 +276,7 @@ impl RowSink {
             self.sink.returned(
                 &self.with_values(batch, row, new)?,
                 self.sink.first_column(),
+                &[],
             )
         })
     }

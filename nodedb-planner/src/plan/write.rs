@@ -15,7 +15,8 @@ use std::collections::HashSet;
 use std::sync::Arc;
 
 use arrow::array::types::{Int32Type, Int64Type};
-use arrow::array::{Array, AsArray, RecordBatch};
+use arrow::array::{Array, ArrayRef, AsArray, BinaryArray, RecordBatch, RecordBatchOptions};
+use arrow::datatypes::{Field, Schema};
 use nodedb_bridge::plan::{
     Expected, LockRow, OnConflict, OutputColumn, RowAction, RowWrite, StagedRow,
 };
@@ -482,25 +483,35 @@ impl Sink {
         })
     }
 
-    /// Computes `RETURNING` for a batch in which the table's columns begin at position `first`.
+    /// Computes `RETURNING` for a batch in which the table's columns begin at position `first`. `written` has the
+    /// new versions of its rows.
     pub(super) fn returned(
         &self,
         batch: &RecordBatch,
         first: usize,
+        written: &[StagedRow],
     ) -> Result<Option<RecordBatch>> {
         let Some(returning) = &self.returning else {
             return Ok(None);
         };
-        let position = |output: &OutputColumn| match output {
-            OutputColumn::Column(c) => Ok(first + c),
+        let column = |output: &OutputColumn| match output {
+            OutputColumn::Column(c) => Ok(batch.column(first + c).clone()),
+            OutputColumn::Surrogate => Ok(batch.column(0).clone()),
+            OutputColumn::Version => Ok(batch.column(1).clone()),
+            OutputColumn::Key => {
+                let new = written.iter().filter(|row| row.row.is_some());
+                let keys: Vec<&[u8]> = new.map(|row| &*row.key).collect();
+                Ok(Arc::new(BinaryArray::from(keys)) as ArrayRef)
+            }
             other => Err(Failure::internal(format!("RETURNING {other:?}"))),
         };
-        let columns: Vec<usize> = returning
-            .output
-            .iter()
-            .map(position)
-            .collect::<Result<_>>()?;
-        let input = batch.project(&columns).map_err(arrow_failure)?;
+        let columns: Vec<ArrayRef> = returning.output.iter().map(column).collect::<Result<_>>()?;
+        let fields = columns.iter();
+        let fields = fields.map(|own| Field::new("", own.data_type().clone(), true));
+        let schema = Arc::new(Schema::new(Vec::from_iter(fields)));
+        let options = RecordBatchOptions::new().with_row_count(Some(batch.num_rows()));
+        let input = RecordBatch::try_new_with_options(schema, columns, &options);
+        let input = input.map_err(arrow_failure)?;
         returning.projection.apply(&input).map(Some)
     }
 
@@ -510,7 +521,7 @@ impl Sink {
         changes: Vec<Change>,
         batch: &RecordBatch,
     ) -> Result<Staged> {
-        let returning = self.returned(batch, ROW_IDENTITY.len())?;
+        let returning = self.returned(batch, ROW_IDENTITY.len(), &rows)?;
         Ok(Staged {
             rows,
             affected: batch.num_rows() as u64,

@@ -103,6 +103,11 @@ impl Bound {
         self.calls.sequences
     }
 
+    /// Whether the statement reads the system column `xmin`, and so needs [`Environment::transaction_id`].
+    pub fn reads_xmin(&self) -> bool {
+        self.calls.reads_xmin
+    }
+
     /// Whether the statement acquires or releases advisory locks.
     pub fn takes_locks(&self) -> bool {
         self.calls.locks

@@ -88,7 +88,7 @@ mod state;
 mod statistics;
 mod stored;
 mod style;
-mod system_column;
+pub(crate) mod system_column;
 mod time;
 mod trial;
 mod type_name;

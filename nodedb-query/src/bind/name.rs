@@ -219,9 +219,9 @@ impl Binder<'_> {
                 return Err(self.at(Failure::new(SqlState::AmbiguousAlias, message), span));
             }
             let is_system_time = nodedb_types::history::column_named(&name).is_some();
-            if (is_system_time || system_column::NAMES.contains(&&*name))
-                && scope.find(wanted, &name).is_empty()
-            {
+            let is_system = system_column::is_name(&name)
+                && (wanted.is_some() || !system_column::yields_to_outer(self, &name));
+            if (is_system_time || is_system) && scope.find(wanted, &name).is_empty() {
                 let owners = scope
                     .relations
                     .iter()
@@ -323,11 +323,6 @@ impl Binder<'_> {
                 Some(near) => failure.with_hint(format!("Perhaps you meant \"{near}\".")),
                 None => failure,
             };
-        }
-        if let Some(failure) =
-            system_column::unsupported(name).filter(|_| relations().any(|r| r.scan.is_some()))
-        {
-            return failure;
         }
         let shown = match relation {
             Some(relation) => format!("column {relation}.{name} does not exist"),

@@ -3,14 +3,13 @@
 use std::sync::Arc;
 
 use nodedb_expr::catalog::{VirtualTable, similar};
-use nodedb_expr::expr::Expr;
 use nodedb_expr::extension::POSTGIS;
 use nodedb_expr::name::{PG_CATALOG, name_parts, schema_and_name};
 use nodedb_expr::rel::{ColumnId, Rel, Scan, VirtualRef};
 use nodedb_expr::routine::is_listing;
 use nodedb_types::access::PolicyCommand;
 use nodedb_types::schema::IndexState;
-use nodedb_types::{Collection, Failure, RelationName, Result, SqlState, Value};
+use nodedb_types::{Collection, Failure, RelationName, Result, SqlState};
 use sqlparser::ast;
 
 use super::from::named;
@@ -266,19 +265,7 @@ impl Binder<'_> {
         let mut relation = named(name, columns, alias)?;
         relation.schema = schema.filter(|_| alias.is_none());
         if let Some(oid) = oid {
-            let column = system_column::new_system_column(
-                &mut self.statement,
-                super::system_column::TABLEOID,
-            );
-            let value = Expr::Constant(
-                Value::Int8(oid).coerce(&column.data_type)?,
-                column.data_type,
-            );
-            self.statement
-                .columns
-                .merged_values
-                .insert(column.id, value);
-            relation.system.push(column);
+            relation.system = system_column::of_catalog(&mut self.statement, oid)?;
         }
         Ok((rel, relation))
     }

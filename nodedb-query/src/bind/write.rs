@@ -198,7 +198,8 @@ impl Binder<'_> {
         )?;
         let watched = self.watched(&collection, assigned, Command::Insert, triggers.as_deref());
         let returned = insert.returning.as_deref();
-        let (returning, shown) = self.returning(returned, target.scope(), scan, is_upsert)?;
+        let (returning, shown) =
+            self.returning(returned, target.scope(), scan, Command::Insert, is_upsert)?;
         self.read_through_views(&target);
         let is_read = self.statement.permissions.has_named(&scan.columns);
         let policies = self.as_writer_of(&target, |binder| {

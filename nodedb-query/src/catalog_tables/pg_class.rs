@@ -343,6 +343,19 @@ fn dropped(relation: i64, at: usize) -> Row {
     .concat()
 }
 
+/// The rows of the system columns of a table, except those whose names `is_taken` by its own columns.
+fn system_attributes(relation: i64, is_taken: impl Fn(&str) -> bool) -> Vec<Row> {
+    let all = crate::bind::system_column::COLUMNS.into_iter().zip(1i16..);
+    let row = |((name, data_type), number): ((&str, DataType), i16)| {
+        let mut row = attribute(relation, 0, &Column::new(name, data_type));
+        row.extend(row! { attnum: -number, attstattarget: 0, attnotnull: true });
+        row
+    };
+    all.filter(|((name, _), _)| !is_taken(name))
+        .map(row)
+        .collect()
+}
+
 pub(super) fn has_default(column: &Column) -> bool {
     column.default.is_some() && column.identity.is_none()
 }
@@ -356,6 +369,9 @@ fn attributes(snapshot: &Snapshot, keys: &Keys<'_>) -> Vec<Row> {
                 ..Column::of_declared(&*own.name, own.declared())
             };
             rows.push(attribute(layout.oid, at, &column));
+        }
+        if !layout.is_view {
+            rows.extend(system_attributes(layout.oid, |_| false));
         }
     }
     for table in catalog.collections() {
@@ -378,6 +394,7 @@ fn attributes(snapshot: &Snapshot, keys: &Keys<'_>) -> Vec<Row> {
             }
             rows.push(row);
         }
+        rows.extend(system_attributes(oid, |name| table.column(name).is_some()));
         for listed in index::of_table(catalog, &table) {
             for (at, column) in listed.columns().map(|at| &table.columns[at]).enumerate() {
                 let name = if column.is_hidden {

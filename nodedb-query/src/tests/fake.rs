@@ -286,6 +286,7 @@ impl Db {
             sequences: None,
             written: Vec::new(),
             trigger_depth: 0,
+            transaction_id: 0,
             cursors: Vec::new(),
             key_seed: 9,
             shards: 4,

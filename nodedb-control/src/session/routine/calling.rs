@@ -73,6 +73,7 @@ async fn run_to_end(
     let transaction =
         transaction.ok_or_else(|| Failure::internal("a call outside of a transaction"))?;
     session.check_filled(bound)?;
+    session.assign_id_for(bound);
     let _tables = transaction.use_tables(bound.schema_versions().iter().map(|(id, _)| *id));
     let sequences = session.sequence_calls(bound, false);
     let locking = sequences.as_ref().filter(|_| bound.takes_locks());

@@ -1,11 +1,15 @@
 //! The built-in functions that wait, change the session or need its transaction.
 
+use nodedb_bridge::plan::{Get, OutputColumn};
 use nodedb_expr::catalog::Signal;
+use nodedb_expr::oid::table_oid;
 use nodedb_expr::routine::Internal;
+use nodedb_types::arrow_map::value_at;
 use nodedb_types::datatype::table::pseudo;
 use nodedb_types::{DataType, Failure, Result, SqlState, Value};
 
 use super::embed;
+use crate::execute::read;
 use crate::node::activity::now_us;
 use crate::node::cancel::Deadline;
 use crate::session::Session;
@@ -35,6 +39,11 @@ pub(super) async fn run_internal(
             session.check_unrestricted("set_config()")?;
             return configure(session, name, value, is_local);
         }
+        (Internal::RowId, [Value::Int8(table), Value::Bytea(key)]) => {
+            return deadline
+                .guard(row_id(session, *table, key, deadline))
+                .await?;
+        }
         (Internal::SetSeed, [Value::Float8(seed)]) => return set_seed(session, *seed),
         (Internal::Terminate, [Value::Int4(process_id), Value::Int8(wait_ms)]) => {
             return deadline
@@ -50,6 +59,26 @@ pub(super) async fn run_internal(
         .guard(runtime.sleep_until(runtime.now_ns() + duration_ns))
         .await?;
     Ok(pseudo::void())
+}
+
+/// Returns the id of the row that has `key` now, in the table with the OID `oid`. It is NULL if a trigger has deleted the row.
+async fn row_id(session: &Session, oid: i64, key: &[u8], deadline: &Deadline) -> Result<Value> {
+    let catalog = session.catalog();
+    let table = catalog.all_collections().find(|own| table_oid(own) == oid);
+    let table = table.ok_or_else(|| Failure::internal("a written row without its table"))?;
+    let context = session.statement_context([].into(), deadline);
+    let get = Get {
+        collection: table.id,
+        keys: vec![(context.shard_of(table, key), key.into())],
+        filter: None,
+        output: [OutputColumn::Surrogate].into(),
+    };
+    let (statement, _snapshot) = context.snapshot();
+    let batches = read::fetch(&context, &statement, get).await?;
+    match batches.iter().find(|batch| batch.num_rows() > 0) {
+        Some(row) => value_at(row.column(0), 0, &DataType::Int8),
+        None => Ok(Value::Null),
+    }
 }
 
 /// Makes the results of `random()` in the session's next statements depend only on `seed`.

@@ -27,6 +27,8 @@ pub(in crate::bind) struct Calls {
     pub locks: bool,
     /// Whether the statement calls a user-defined function that is not inlined, so that the session must run its body.
     pub routines: bool,
+    /// Whether the statement reads `xmin`, for which a transaction that has written needs an id.
+    pub reads_xmin: bool,
 }
 
 /// Bound expressions that stand in for parts of the statement.

@@ -66,8 +66,13 @@ impl Binder<'_> {
         }
         let watched = self.watched(collection, assigned, Command::Update, triggers.as_deref());
         let checks = define::checks_of(self, collection, &target.table)?;
-        let (returning, columns) =
-            self.returning(update.returning.as_deref(), scope, scan, false)?;
+        let (returning, columns) = self.returning(
+            update.returning.as_deref(),
+            scope,
+            scan,
+            Command::Update,
+            false,
+        )?;
         let command = PolicyCommand::Update;
         self.read_through_views(&target);
         let policies = self.as_writer_of(&target, |binder| {
@@ -154,8 +159,13 @@ impl Binder<'_> {
             Command::Delete,
             triggers.as_deref(),
         );
-        let (returning, columns) =
-            self.returning(delete.returning.as_deref(), scope, scan, false)?;
+        let (returning, columns) = self.returning(
+            delete.returning.as_deref(),
+            scope,
+            scan,
+            Command::Delete,
+            false,
+        )?;
 
         self.read_through_views(&target);
         self.as_writer_of(&target, |binder| {

@@ -105,7 +105,11 @@ impl WriteTemplate {
                 key,
             } => {
                 let key = key.as_ref().map(|key| key.bytes(given.parameters));
-                match key.transpose()?.flatten() {
+                match key
+                    .transpose()?
+                    .flatten()
+                    .filter(|_| !self.returns_identity())
+                {
                     Some(key) => {
                         let change =
                             self.rewrite(scan, None, assignments.as_deref(), checks, given)?;
@@ -426,6 +430,12 @@ impl WriteTemplate {
             .any(|output| matches!(output, OutputColumn::Column(at) if *at >= self.columns.len()))
     }
 
+    /// Whether the `RETURNING` of a `DELETE` has the id or the version of a row. A write by key does not tell them.
+    fn returns_identity(&self) -> bool {
+        let mut outputs = self.returning.iter().flat_map(|own| own.output.iter());
+        outputs.any(|output| matches!(output, OutputColumn::Surrogate | OutputColumn::Version))
+    }
+
     fn change(
         &self,
         rel: &Rel,
@@ -434,6 +444,7 @@ impl WriteTemplate {
         given: &Given<'_>,
     ) -> Result<WriteSource> {
         if others.is_none()
+            && !self.returns_identity()
             && let Some(writes) = self.by_key(rel, scan, assignments, checks, given)?
         {
             return Ok(WriteSource::Keyed(writes));

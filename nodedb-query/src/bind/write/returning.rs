@@ -11,7 +11,7 @@ use nodedb_expr::expr::Expr;
 use nodedb_expr::expr::compiled::positioned;
 use nodedb_expr::rel::{ColumnId, Rel, Scan, SortKey};
 use nodedb_expr::user_type::Declared;
-use nodedb_planner::plan::{Projection, Returning};
+use nodedb_planner::plan::{Command, Projection, ROW_IDENTITY, Returning};
 use nodedb_planner::relational::row_number;
 use nodedb_types::datatype::table::counter::XID;
 use nodedb_types::{DataType, Failure, Result, Value};
@@ -19,7 +19,7 @@ use sqlparser::ast;
 
 use super::BoundWrite;
 use crate::bind::name::{NamedColumn, Scope};
-use crate::bind::system_column::XMAX;
+use crate::bind::system_column::{self, CTID, XMAX, XMIN};
 use crate::bind::{Binder, registry};
 
 /// The input position that stands for `tableoid` in the list of a partitioned table. Each leaf puts its OID there.
@@ -69,20 +69,18 @@ impl Binder<'_> {
         items: Option<&[ast::SelectItem]>,
         mut scope: Scope,
         scan: &Scan,
+        command: Command,
         is_upsert: bool,
     ) -> Result<(Option<Arc<Returning>>, Vec<ResultColumn>)> {
         let Some(items) = items else {
             return Ok((None, Vec::new()));
         };
         let mut joined = self.joined_columns(&scope);
-        if let Some(target) = scope
-            .relations
-            .first_mut()
-            .filter(|own| own.scan.is_some() && own.document.is_none())
-        {
+        if let Some(target) = scope.relations.first_mut().filter(|own| own.scan.is_some()) {
             let existed = self.column_id();
             joined.extend(is_upsert.then_some((existed, DataType::Int8)));
-            target.system.push(self.xmax(is_upsert.then_some(existed))?);
+            let existed = is_upsert.then_some(existed);
+            target.system = self.written_system_columns(scan, command, existed)?;
         }
         self.levels.scopes.push(scope);
         let written = self.declared_list(items);
@@ -98,8 +96,9 @@ impl Binder<'_> {
             });
             list.push((name, e));
         }
-        let read = self.returned_columns(&list, scan)?;
+        let read = self.returned_columns(&list, scan, &joined, command)?;
         let has_calls = list.iter().any(|(_, e)| e.calls_routine());
+        self.statement.calls.routines |= has_calls;
         let reads_partition = read.iter().any(|(id, _)| is_partition_oid(*id, scan));
         let is_late = |(_, e): &(String, Expr)| {
             e.has_subquery()
@@ -130,23 +129,36 @@ impl Binder<'_> {
         projected(columns, None, scan, &joined)
     }
 
-    /// The system column `xmax` of a written row. It is 0, unless the column `existed` says that an upsert has updated the row.
-    fn xmax(&mut self, existed: Option<ColumnId>) -> Result<NamedColumn> {
-        let value = existed.map_or(Expr::Constant(Value::Int8(0), DataType::Int8), |id| {
-            Expr::column(id, DataType::Int8)
-        });
-        let value = self.coerce(value, XID)?;
-        let (id, data_type) = (self.column_id(), value.data_type());
-        self.statement.columns.merged_values.insert(id, value);
-        Ok(NamedColumn {
-            name: XMAX.to_owned(),
-            id,
-            data_type,
-        })
+    /// The system columns that differ between a written row and the row that was read. `xmax` of a new version is 0, unless
+    /// the column `existed` says that an upsert has updated the row.
+    fn written_system_columns(
+        &mut self,
+        scan: &Scan,
+        command: Command,
+        existed: Option<ColumnId>,
+    ) -> Result<Vec<NamedColumn>> {
+        let own = system_column::own_xid(self)?;
+        let values = if command == Command::Delete {
+            vec![(XMAX, own)]
+        } else {
+            let xmax = existed.map_or(Expr::Constant(Value::Int8(0), DataType::Int8), |id| {
+                Expr::column(id, DataType::Int8)
+            });
+            let ctid = system_column::ctid_of_written(scan, scan.identity[3]);
+            vec![(XMIN, own), (XMAX, self.coerce(xmax, XID)?), (CTID, ctid)]
+        };
+        let column = |(name, value)| system_column::computed(&mut self.statement, name, value);
+        Ok(values.into_iter().map(column).collect())
     }
 
     /// The columns that a list reads, in the order of their first use. Fails with 0A000 for those that a write lacks.
-    fn returned_columns(&self, list: &[(String, Expr)], scan: &Scan) -> Result<Columns> {
+    fn returned_columns(
+        &self,
+        list: &[(String, Expr)],
+        scan: &Scan,
+        joined: &Columns,
+        command: Command,
+    ) -> Result<Columns> {
         let mut read = Columns::new();
         for (_, e) in list {
             let mut own = e.columns();
@@ -161,16 +173,21 @@ impl Binder<'_> {
                 }
             }
         }
-        if read.iter().any(|(id, _)| scan.identity.contains(id)) {
-            return Err(Failure::unsupported("ctid in RETURNING"));
-        }
+        let is_known = |(id, _): &(ColumnId, DataType)| {
+            scan.position(*id).is_some()
+                || joined.iter().any(|(own, _)| own == id)
+                || is_partition_oid(*id, scan)
+                || *id == scan.identity[3]
+                || command == Command::Delete && scan.identity.contains(id)
+        };
         let mut searches = self.statement.extras.values().flatten();
         match searches.find(|x| read.iter().any(|(id, _)| *id == x.column)) {
             Some(search) => Err(Failure::unsupported(format!(
                 "{} in RETURNING",
                 search.function.name
             ))),
-            None => Ok(read),
+            None if read.iter().all(is_known) => Ok(read),
+            None => Err(Failure::unsupported("this system column in RETURNING")),
         }
     }
 
@@ -205,7 +222,7 @@ fn projected(
     scan: &Scan,
     joined: &Columns,
 ) -> Result<(Option<Arc<Returning>>, Vec<ResultColumn>)> {
-    let (mut output, mut columns, mut expressions) = (Vec::<usize>::new(), Vec::new(), Vec::new());
+    let (mut output, mut columns, mut expressions) = (Vec::new(), Vec::new(), Vec::new());
     for (name, e) in list {
         columns.push(ResultColumn {
             name,
@@ -221,8 +238,13 @@ fn projected(
             let column = scan.position(id).or_else(|| {
                 let at = joined.iter().position(|(other, _)| *other == id)?;
                 Some(scan.columns.len() + at)
+            });
+            let column = column.map(OutputColumn::Column).or_else(|| {
+                let at = scan.identity.iter().position(|own| *own == id)?;
+                Some(ROW_IDENTITY[at].clone())
             })?;
-            Some(output.iter().position(|c| *c == column).unwrap_or_else(|| {
+            let known = output.iter().position(|own: &OutputColumn| *own == column);
+            Some(known.unwrap_or_else(|| {
                 output.push(column);
                 output.len() - 1
             }))
@@ -237,7 +259,7 @@ fn projected(
         None => (projection, None),
     };
     let returning = Returning {
-        output: output.into_iter().map(OutputColumn::Column).collect(),
+        output: output.into(),
         projection: Arc::new(projection),
         calls,
     };
