@@ -40,7 +40,9 @@ pub use bind::{
     Derived, INTERNAL_CTID, RowRule, RowRules, calling_rules, check_predicate, seeks_in_document,
 };
 pub use bind::{PartitionCheck, is_same_condition, output_name};
-pub use bind::{Place, check_column_type, check_domain, rebound, resolve_type};
+pub use bind::{
+    Place, check_column_type, check_domain, rebound, resolve_type, with_fixed_literals,
+};
 pub use bind::{Rename, reads_in, renamed_condition, renamed_expression, renamed_view};
 pub use bind::{Resolution, policy_resolutions, updatable_columns, view_resolutions};
 pub use bind::{async_trigger, trigger_condition, truncate_triggers};

@@ -10,6 +10,7 @@ pub mod database;
 pub mod drop;
 pub mod grant;
 pub mod index;
+mod literals;
 pub mod locks;
 pub mod namespace;
 pub mod object;

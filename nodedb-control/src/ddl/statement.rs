@@ -214,6 +214,7 @@ async fn create_table(ddl: &DdlContext, table: &CreateTable, stop: &mut Stop) ->
     if let Some(by) = &table.partition_by {
         partition::set_key(ddl, &mut collection, by)?;
     }
+    super::literals::fix_table(ddl, &mut collection)?;
     ddl.check_definitions(&collection)?;
     if collection.has_primary_key() && collection.key_name.is_none() {
         collection.key_name = free_key_name(&collection.name, &catalog);

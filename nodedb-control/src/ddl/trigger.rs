@@ -222,7 +222,9 @@ async fn create(
     }
     let condition = definition.condition.as_ref().map(|written| {
         let catalog = ddl.catalog();
-        let written = type_use::with_schemas(&catalog, catalog.with_routine_schemas(written)?)?;
+        let mut written = type_use::with_schemas(&catalog, catalog.with_routine_schemas(written)?)?;
+        let place = nodedb_query::Place::When(&subject.table);
+        super::literals::fix_expression(ddl, place, &mut written)?;
         ddl.bind(|context| {
             nodedb_query::trigger_condition(&subject.table, definition, &written, context)
         })

@@ -310,6 +310,7 @@ impl Session {
             columns: Columns {
                 header: options.header,
                 style: self.info.style.clone(),
+                now_us: self.now_us(),
                 read_binary,
                 collection,
                 positions,

@@ -270,6 +270,12 @@ impl Session {
         &self.info.style
     }
 
+    /// Returns the time at which the open transaction began, or else the current time, in microseconds since 1970.
+    pub fn now_us(&self) -> i64 {
+        let current = || self.worker.node.clock.time().unix_us();
+        self.transaction().map_or_else(current, |open| open.now_us)
+    }
+
     /// Returns the number that stands in for PostgreSQL's backend process id. A cancel request names the session by it.
     pub fn process(&self) -> u32 {
         self.registered.id.0 as u32

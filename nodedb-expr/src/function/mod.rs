@@ -56,6 +56,7 @@ pub mod range;
 pub mod record;
 mod regexp;
 pub mod registry;
+pub mod relative_time;
 pub mod resolve;
 
 pub mod search;
@@ -396,6 +397,7 @@ static TABLES: &[&[Function]] = &[
     convert::FUNCTIONS,
     number_template::input::FUNCTIONS,
     null::FUNCTIONS,
+    relative_time::FUNCTIONS,
     monitoring::FUNCTIONS,
     server::FUNCTIONS,
     transaction::FUNCTIONS,

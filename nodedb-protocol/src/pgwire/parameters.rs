@@ -15,6 +15,8 @@ const SAME_BYTES_MIN: usize = 256;
 pub(super) struct Decoder {
     pub types: Vec<DataType>,
     pub style: Style,
+    /// The time that parameters such as `now` and `today` refer to, in microseconds since 1970.
+    pub now_us: i64,
     pub encoding: Encoding,
 }
 
@@ -39,7 +41,7 @@ impl Decoder {
                     bytes.as_deref(),
                     format(at),
                     data_type,
-                    (&self.style, self.encoding),
+                    (&self.style, self.encoding, self.now_us),
                 )?,
             });
         }

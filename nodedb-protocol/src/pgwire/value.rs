@@ -24,6 +24,7 @@ use arrow::datatypes::{DataType as Arrow, Decimal128Type, Int16Type, Int32Type, 
 use bytes::{BufMut, BytesMut};
 use nodedb_control::session::Session;
 use nodedb_expr::catalog::ResultColumn;
+use nodedb_expr::function::relative_time::parse_at;
 use nodedb_types::datatype::table::string::{CHAR, byte_of, text_of_byte};
 use nodedb_types::datetime::{
     DATE_MAX, DATE_MIN, Interval, check_timestamp, is_finite, is_finite_date,
@@ -88,10 +89,10 @@ pub fn decode_parameter(
     bytes: Option<&[u8]>,
     format: Format,
     data_type: &DataType,
-    (style, encoding): (&Style, Encoding),
+    (style, encoding, now_us): (&Style, Encoding, i64),
 ) -> Result<Value> {
     match (format, bytes) {
-        (Format::Text, Some(bytes)) => text::parse_in(&encoding.decode(bytes)?, data_type, style),
+        (Format::Text, Some(bytes)) => parse_at(&encoding.decode(bytes)?, data_type, style, now_us),
         (Format::Binary, Some(bytes)) => decode_encoded(bytes, data_type, encoding),
         (_, None) => Ok(Value::Null),
     }

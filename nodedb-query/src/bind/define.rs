@@ -6,11 +6,11 @@ use std::sync::Arc;
 
 use nodedb_expr::catalog::SessionInfo;
 use nodedb_expr::expr::Expr;
+use nodedb_expr::function::relative_time::is_relative;
 use nodedb_expr::rel::{ColumnId, Rel, Scan};
 use nodedb_sql::parse;
 use nodedb_sql::stored::stored_expression;
 use nodedb_types::access::Condition;
-use nodedb_types::datatype::table::time::TIME;
 use nodedb_types::datatype::table::timetz::TIMETZ;
 use nodedb_types::datetime::TimeZone;
 use nodedb_types::text::{Style, parse_in};
@@ -145,7 +145,7 @@ pub fn reads_of(collection: &Arc<Collection>, context: &BindContext<'_>) -> Resu
     let mut binder = Binder::new(context, &[]);
     let (scan, relation) = scan_of(&mut binder, collection)?;
     let checks = checks_of(&mut binder, collection, &relation)?.into_iter();
-    let generated = generated_of(&mut binder, collection, &relation)?.into_iter();
+    let generated = generated_as_written(&mut binder, collection, &relation)?.into_iter();
     Ok(Reads {
         checks: checks.map(|(_, e)| read_by(&e, &scan)).collect(),
         generated: generated.map(|(at, e)| (at, read_by(&e, &scan))).collect(),
@@ -175,7 +175,7 @@ pub fn literal_types(
     let mut binder = Binder::new(context, &[]);
     let (_, relation) = scan_of(&mut binder, collection)?;
     let checks = types(checks_of(&mut binder, collection, &relation)?);
-    let mut indexed = generated_of(&mut binder, collection, &relation)?;
+    let mut indexed = generated_as_written(&mut binder, collection, &relation)?;
     for condition in conditions {
         indexed.push((0, over(&mut binder, collection, &relation, condition)?));
     }
@@ -272,16 +272,11 @@ pub(super) fn check_generated(
         }
         let reads = read_by(e, &scan).into_iter();
         let mut generated = reads.filter(|read| collection.columns[*read].is_generated);
-        if let Some(read) = generated.next() {
+        if let Some(read) = generated.next().filter(|_| !column.is_hidden) {
             let name = &collection.columns[read].name;
-            return match column.is_hidden {
-                true => Err(Failure::unsupported(
-                    "an index over a generated column's value",
-                )),
-                false => refused(format!(
-                    "cannot use generated column \"{name}\" in column generation expression"
-                )),
-            };
+            return refused(format!(
+                "cannot use generated column \"{name}\" in column generation expression"
+            ));
         }
     }
     Ok(())
@@ -315,14 +310,10 @@ pub fn is_default_volatile(
     Ok(default.is_volatile() || default.calls_routine())
 }
 
-/// Refuses a literal whose value would differ in another session or on another day, such as `'now'`.
+/// Refuses a literal whose value would differ in another session or on another day, such as `'now'`. Most of them have been
+/// replaced before ([`super::fixed`]).
 pub(super) fn check_lasts(text: &str, data_type: DataType) -> Result<()> {
-    let is_moment = matches!(
-        data_type,
-        DataType::Date | DataType::Timestamp | DataType::TimestampTz | TIME | TIMETZ
-    );
-    let lower = text.trim().to_lowercase();
-    if is_moment && (lower == "now" || super::time::named_day(&lower).is_some()) {
+    if is_relative(text, data_type) {
         return Err(
             Failure::unsupported(format!("'{text}' in the definition of a table"))
                 .with_hint("Use now() or current_date, which are computed for each row."),
@@ -432,8 +423,36 @@ pub(super) fn over_tree(
 }
 
 /// Binds the expressions of a collection's generated columns over the columns of `relation`. Returns each with its
-/// column's position.
+/// column's position. None of them reads a generated column: the expression of an index computes that column again.
 pub(super) fn generated_of(
+    binder: &mut Binder<'_>,
+    collection: &Collection,
+    relation: &NamedRelation,
+) -> Result<Vec<(usize, Expr)>> {
+    let generated = generated_as_written(binder, collection, relation)?;
+    let is_hidden = |at: usize| collection.columns[at].is_hidden;
+    if generated.iter().all(|(at, _)| !is_hidden(*at)) {
+        return Ok(generated);
+    }
+    let mut shown = BTreeMap::new();
+    for (at, e) in generated.iter().filter(|(at, _)| !is_hidden(*at)) {
+        let name = &collection.columns[*at].name;
+        let own = relation.columns.iter().find(|own| own.name == *name);
+        shown.extend(own.map(|own| (own.id, e.clone())));
+    }
+    let computed = |part: &Expr| match part {
+        Expr::Column { id, .. } => shown.get(id).cloned(),
+        _ => None,
+    };
+    let inlined = |(at, e): (usize, Expr)| match is_hidden(at) && !shown.is_empty() {
+        true => (at, e.replace(&computed)),
+        false => (at, e),
+    };
+    Ok(generated.into_iter().map(inlined).collect())
+}
+
+/// Like [`generated_of`], but the expression of an index may read a generated column.
+fn generated_as_written(
     binder: &mut Binder<'_>,
     collection: &Collection,
     relation: &NamedRelation,
@@ -483,7 +502,7 @@ pub(super) fn computed_of(
     let mut own = named(collection.name.to_string(), own.collect(), None)?;
     own.document = collection.document().map(|at| all[at].id);
     let generated = binder
-        .of_row(true, |b| generated_of(b, collection, &own))?
+        .of_row(true, |b| generated_as_written(b, collection, &own))?
         .into_iter();
     let computed = generated.filter(|(at, _)| is_computed(at));
     Ok(computed.map(|(at, e)| (all[at].id, e)).collect())

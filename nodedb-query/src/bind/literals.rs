@@ -8,13 +8,14 @@
 use nodedb_expr::coercion::is_number;
 use nodedb_expr::expr::{Expr, Unknown};
 use nodedb_expr::function::cast::cast;
+use nodedb_expr::function::relative_time::is_temporal;
 use nodedb_sql::literals::Literal;
 use nodedb_types::text::{Style, parse_in};
 use nodedb_types::{Collection, DataType, Failure, RelationName, Result, Value, budget};
 use sqlparser::ast;
 
 use super::state::Statement;
-use super::{Binder, Bound, bind_statement, expression, time};
+use super::{Binder, Bound, bind_statement, expression};
 use crate::context::BindContext;
 
 /// The state of binding a statement whose first parameters stand for literals.
@@ -92,6 +93,11 @@ pub(super) fn converted(
             literals.is_refused = true;
             return None;
         }
+        // The text may be `now`, which only the binder can read.
+        (Expr::Parameter(_, DataType::Text(_)), _) if is_temporal(to) => {
+            literals.is_refused = true;
+            return None;
+        }
         (_, DataType::Rounded(..)) => return None,
         (Expr::Parameter(at, of), _) if *of != to && is_number(*of) && is_number(to) => *at,
         (Expr::Unknown(Unknown::Parameter(at)), _) => {
@@ -160,16 +166,10 @@ impl Bound {
     ) -> Option<Vec<Value>> {
         for Conversion { from, to, explicit } in &self.conversions {
             values.push(match values.get(*from)? {
-                Value::Text(text) if has_date(*to) && is_relative(text) => return None,
                 Value::Text(text) => parse_in(text, to, style).ok()?,
                 number => cast(number.clone(), to, *explicit).ok()?,
             });
         }
         Some(values)
     }
-}
-
-fn is_relative(moment: &str) -> bool {
-    let lower = moment.trim().to_lowercase();
-    lower == "now" || time::named_day(&lower).is_some()
 }

@@ -45,6 +45,7 @@ mod duration;
 pub(crate) mod exclusion_index;
 mod expression;
 mod extension;
+mod fixed;
 mod frame;
 mod from;
 mod gaps;
@@ -138,6 +139,7 @@ pub use define::{
 };
 pub use derived::{Derived, RowRule, RowRules, calling_rules, check_predicate, seeks_in_document};
 pub use domain::check_domain;
+pub use fixed::with_fixed_literals;
 pub use incremental::{Bucket, Incremental};
 pub use partition::{PartitionCheck, is_same_condition};
 pub use policy::{rows_seen, stream_filter};
@@ -470,6 +472,7 @@ impl<'a> Binder<'a> {
                 })
             }
             e if e.data_type() == to => Ok(e),
+            e if time::is_relative_text(&e, to) => time::relative_cast(self, e, to),
             // Without a cast, a value can be the key of a lookup.
             Expr::Parameter(at, from @ DataType::Text(_)) if is_lossless(from, to) => {
                 Ok(Expr::Parameter(at, to))
@@ -520,6 +523,9 @@ impl<'a> Binder<'a> {
         to: DataType,
         explicit: bool,
     ) -> Result<Expr> {
+        if let Some(value) = fixed::read_literal(self, &text, position, to) {
+            return Ok(sized_constant(value, to));
+        }
         if self.definition.is_row_expression() {
             define::check_lasts(&text, to)?;
         }

@@ -4,6 +4,7 @@
 
 use std::sync::Arc;
 
+use nodedb_expr::rel::Scan;
 use nodedb_sql::parse;
 use nodedb_sql::print::{Edits, Print};
 use nodedb_types::access::Condition;
@@ -12,6 +13,7 @@ use nodedb_types::{Collection, DataType, Failure, Result, Value, text};
 use sqlparser::ast;
 
 use super::expression::string_value;
+use super::name::NamedRelation;
 use super::resolve::Resolver;
 use super::write::trigger;
 use super::{Binder, define, domain, policy};
@@ -53,12 +55,7 @@ pub fn rebound(
     let mut binder = Binder::new(&context, &[]);
     binder.source.path = Arc::default();
     binder.definition.begin().is_view = true;
-    let scan = match place {
-        Place::Row(table, _) | Place::Policy(table, _) => {
-            Some(define::scan_of(&mut binder, table)?)
-        }
-        _ => None,
-    };
+    let scan = scan_for(&mut binder, place)?;
     binder.definition.begin().resolver = Some(Resolver::qualifying(None));
     if let Place::View(view) = place {
         let query = parse::query(definition)?;
@@ -68,33 +65,67 @@ pub fn rebound(
         return Ok((types, relabeled(&binder, &query, link)));
     }
     let written = parse::expression(definition)?;
+    let own = bind_expression(&mut binder, place, scan, &written)?;
+    Ok((vec![own], relabeled(&binder, &written, link)))
+}
+
+/// Binds the table whose columns an expression at `place` may name, if it has one.
+pub(super) fn scan_for(
+    binder: &mut Binder<'_>,
+    place: Place<'_>,
+) -> Result<Option<(Scan, NamedRelation)>> {
+    match place {
+        Place::Row(table, _) | Place::Policy(table, _) => define::scan_of(binder, table).map(Some),
+        _ => Ok(None),
+    }
+}
+
+/// Binds a stored expression, whose text is that of the binder's context, and returns its type.
+pub(super) fn bind_expression(
+    binder: &mut Binder<'_>,
+    place: Place<'_>,
+    scan: Option<(Scan, NamedRelation)>,
+    written: &ast::Expr,
+) -> Result<DataType> {
+    let definition = binder.context.text;
     let (bound, to) = match (place, scan) {
-        (Place::Row(table, to), Some((_, relation))) => (
-            define::over_tree(&mut binder, table, &relation, &written)?,
-            to,
-        ),
+        (Place::Row(table, to), Some((_, relation))) => {
+            (define::over_tree(binder, table, &relation, written)?, to)
+        }
         (Place::Policy(table, condition), Some((scan, _))) => {
             binder.source.policy_reads = Some(condition.reads.clone());
             (
-                policy::new_policy(&mut binder, table, &scan.columns, &written)?,
+                policy::new_policy(binder, table, &scan.columns, written)?,
                 None,
             )
         }
-        (Place::Default(to), _) => (define::stored_default(&mut binder, definition)?, Some(to)),
+        (Place::Default(to), _) => (define::stored_default(binder, definition)?, Some(to)),
         (Place::When(table), _) => {
             let (_, scope) = trigger::versions(&mut binder.statement, table)?;
             binder.levels.scopes.push(scope);
-            (binder.expr(&written)?, Some(DataType::Bool))
+            (binder.expr(written)?, Some(DataType::Bool))
         }
         (Place::Constraint(of), _) => {
             let id = binder.column_id();
-            (domain::condition(&mut binder, definition, id, of)?, None)
+            (domain::condition(binder, definition, id, of)?, None)
         }
         _ => return Err(Failure::internal("a definition without its table")),
     };
     let own = to.unwrap_or(bound.data_type());
     binder.coerce(bound, own)?;
-    Ok((vec![own], relabeled(&binder, &written, link)))
+    Ok(own)
+}
+
+/// Returns a string literal with another text. One that has a type, such as `date '…'`, keeps it.
+pub(super) fn with_string(literal: &ast::Expr, text: &str) -> ast::Expr {
+    let value = ast::Value::SingleQuotedString(text.to_owned()).with_empty_span();
+    match literal {
+        ast::Expr::TypedString(typed) => ast::Expr::TypedString(ast::TypedString {
+            value,
+            ..typed.clone()
+        }),
+        _ => ast::Expr::Value(value),
+    }
 }
 
 /// Records an enum or row literal in the definition being resolved. `position` is its position in the text, or 0 if
@@ -172,14 +203,7 @@ fn relabeled(
             .filter(|_| string_value(&literal.value).is_ok())?;
         let (_, new) = changed.iter().find(|(at, _)| *at == position)?;
         written.push(position);
-        let value = ast::Value::SingleQuotedString(new.clone()).with_empty_span();
-        Some(match part {
-            ast::Expr::TypedString(typed) => ast::Expr::TypedString(ast::TypedString {
-                value,
-                ..typed.clone()
-            }),
-            _ => ast::Expr::Value(value),
-        })
+        Some(with_string(part, new))
     });
     match changed
         .iter()

@@ -1,9 +1,9 @@
 //! Precisions of date and time types, `OVERLAPS`, and literals that depend on when a statement runs.
 
 use nodedb_expr::expr::Expr;
+use nodedb_expr::function::relative_time;
 use nodedb_expr::type_name::with_precision;
 use nodedb_types::datatype::PRECISION_MAX;
-use nodedb_types::datatype::table::time::TIME;
 use nodedb_types::datatype::table::timetz::TIMETZ;
 use nodedb_types::datetime::parse_time;
 use nodedb_types::{DataType, Failure, Result, SqlState, Value};
@@ -71,54 +71,27 @@ pub(super) fn named_moment(
     text: &str,
     to: DataType,
 ) -> Result<Option<Expr>> {
-    let has_date = match to {
-        DataType::Date | DataType::Timestamp | DataType::TimestampTz => true,
-        TIME | TIMETZ => false,
-        _ => return Ok(None),
-    };
-    let span = Span::empty();
-    let lower = text.trim().to_lowercase();
-    if let Some((days, time)) = named_day(&lower).filter(|_| has_date) {
-        return on_day(binder, days, time, to).map(Some);
+    let constant = || Expr::Constant(text.into(), DataType::Text(None));
+    if relative_time::is_relative(text, to) {
+        return relative_cast(binder, constant(), to).map(Some);
     }
-    match lower.as_str() {
-        "now" => {
-            let now = binder.call("now", Vec::new(), span)?;
-            binder.convert(now, to, true).map(Some)
-        }
-        _ if to == TIMETZ
-            && zone::of_session(binder.context).is_some()
-            && parse_time("", text).is_ok_and(|time| time.offset.is_none()) =>
-        {
-            let text = Expr::Constant(text.into(), DataType::Text(None));
-            binder.convert(text, to, true).map(Some)
-        }
-        _ => Ok(None),
+    let needs_offset = to == TIMETZ
+        && zone::of_session(binder.context).is_some()
+        && parse_time("", text).is_ok_and(|time| time.offset.is_none());
+    match needs_offset {
+        true => binder.convert(constant(), to, true).map(Some),
+        false => Ok(None),
     }
 }
 
-/// So many days from today. `time`: the rest of the literal, such as a time of day and a zone.
-fn on_day(binder: &mut Binder<'_>, days: i32, time: String, to: DataType) -> Result<Expr> {
-    let (span, text) = (Span::empty(), DataType::Text(None));
-    let today = binder.call("current_date", Vec::new(), span)?;
-    let days = Expr::Constant(Value::Int4(days), DataType::Int4);
-    let mut day = binder.call("+", vec![today, days], span)?;
-    if !time.is_empty() {
-        let date = binder.call(
-            "to_char",
-            vec![day, Expr::Constant("YYYY-MM-DD ".into(), text)],
-            span,
-        )?;
-        day = binder.call("||", vec![date, Expr::Constant(time.into(), text)], span)?;
-    }
-    binder.convert(day, to, true)
+/// Binds the cast of a text constant such as `'now'::text` to a date or a time. It has a new value in each transaction, also
+/// in a default.
+pub(super) fn relative_cast(binder: &mut Binder<'_>, text: Expr, to: DataType) -> Result<Expr> {
+    let absolute = binder.call(relative_time::ABSOLUTE, vec![text], Span::empty())?;
+    binder.convert(absolute, to, true)
 }
 
-/// Finds `yesterday`, `today` or `tomorrow` in a lower-case literal. Returns its offset from today in days, and the rest of
-/// the literal.
-pub(super) fn named_day(literal: &str) -> Option<(i32, String)> {
-    let mut names = (-1..).zip(["yesterday", "today", "tomorrow"]);
-    let (days, name) =
-        names.find(|(_, name)| literal.split_whitespace().any(|word| word == *name))?;
-    Some((days, literal.replacen(name, "", 1).trim().to_owned()))
+/// Whether an expression is a text constant whose value as type `to` depends on the current time.
+pub(super) fn is_relative_text(e: &Expr, to: DataType) -> bool {
+    matches!(e, Expr::Constant(Value::Text(text), _) if relative_time::is_relative(text, to))
 }

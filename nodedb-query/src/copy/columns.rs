@@ -2,10 +2,11 @@
 
 use std::sync::Arc;
 
+use nodedb_expr::function::relative_time::parse_at;
 use nodedb_types::delimited::{Dialect, Field, Rows};
 use nodedb_types::text::Style;
 use nodedb_types::text::encoding::Encoding;
-use nodedb_types::{Collection, DataType, Failure, Result, SqlState, Value, text};
+use nodedb_types::{Collection, DataType, Failure, Result, SqlState, Value};
 
 use super::binary::{self, ReadBinary, Tuples};
 use super::options::{Header, Options};
@@ -70,6 +71,8 @@ pub struct Columns {
     pub positions: Vec<usize>,
     pub options: Options,
     pub style: Style,
+    /// The time that fields such as `now` and `today` refer to, in microseconds since 1970.
+    pub now_us: i64,
     pub read_binary: ReadBinary,
     /// How to treat the header row. It becomes `Header::None` once that row has been read.
     pub header: Header,
@@ -164,7 +167,12 @@ impl Columns {
             Some(field) => field,
         };
         let data_type = &self.data_type(at);
-        text::parse_in(&Encoding::Utf8.decode(field)?, data_type, &self.style)
+        parse_at(
+            &Encoding::Utf8.decode(field)?,
+            data_type,
+            &self.style,
+            self.now_us,
+        )
     }
 }
 

@@ -32,6 +32,7 @@ pub(super) static TABLE: &[Definition] = &[
     fact("block_size", "8192", SIZE),
     fact("data_checksums", "on", "All files have checksums."),
     fact("debug_assertions", "off", "PostgreSQL's assertions do not exist."),
+    single("default_with_oids", "off", off),
     single("exit_on_error", "off", off),
     fact("fsync", "on", "Commits are written to the disk."),
     fact("full_page_writes", "on", "A torn write loses no data."),

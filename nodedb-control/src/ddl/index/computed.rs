@@ -81,7 +81,8 @@ async fn build(
         ddl.bind(|context| nodedb_query::type_over(&collection, text, context))
     };
     let skip = create.if_not_exists;
-    let mut new = index(create, exclusion, &ddl.catalog(), &typed)?;
+    let fixed = crate::ddl::literals::fixed_index(ddl, create)?;
+    let mut new = index(&fixed, exclusion, &ddl.catalog(), &typed)?;
     if let (Some(condition), Some(table)) = (
         &new.index.condition,
         ddl.catalog().collection_by_id(new.index.collection),

@@ -84,7 +84,9 @@ pub fn index(
     let collection = catalog.require(&catalog.relation(&create.table)?)?;
     let written = create.method.as_ref();
     let mut method = written.map_or(Ok("btree".to_owned()), fold)?;
-    if matches!(&*method, "gist" | "spgist") && is_over_ranges(create, collection, typed) {
+    if method == "spgist" && !create.is_unique
+        || method == "gist" && is_over_ranges(create, collection, typed)
+    {
         properties.method = Some(std::mem::replace(&mut method, "btree".to_owned()));
     }
     let contract = op::contract(&method).ok_or_else(|| {

@@ -525,10 +525,11 @@ async fn add(
             }
             let mut check = create::check_of(&collection, added.name.as_ref(), condition, catalog)?;
             check.is_valid = !added.attributes.is_not_valid;
-            changed.checks.push(check.clone());
+            changed.checks.push(check);
+            crate::ddl::literals::fix_table(ddl, &mut changed)?;
             ddl.check_definitions(&changed)?;
-            if check.is_valid {
-                holds(ddl, &collection, &check).await?;
+            if let Some(check) = changed.checks.last().filter(|check| check.is_valid) {
+                holds(ddl, &collection, check).await?;
             }
             ddl.replace(changed).await?;
         }

@@ -123,6 +123,7 @@ pub async fn add(
         check_index_conditions(ddl, &changed)?;
     }
     sequence::make_owned(ddl, &changed, added.sequences, stop).await?;
+    crate::ddl::literals::fix_table(ddl, &mut changed)?;
     ddl.check_definitions(&changed)?;
     let of_rows = ddl.bind(|context| nodedb_query::is_default_volatile(&changed, at, context));
     let is_volatile = has_sequence || of_rows?;
@@ -472,6 +473,7 @@ pub async fn alter(
             return set_type(ddl, collection, at, (&to, collation), using, stop).await;
         }
     }
+    crate::ddl::literals::fix_table(ddl, &mut changed)?;
     ddl.check_definitions(&changed)?;
     ddl.replace(changed).await?;
     Ok(Outcome::Done)

@@ -196,6 +196,10 @@ fn bind(
 pub(super) fn is_wanted(options: &[(String, String)]) -> Result<bool> {
     let mut is_wanted = false;
     for (name, value) in options {
+        // Storage parameters such as `fillfactor` cannot change a result (Q1).
+        if super::property::is_of_tables(name) {
+            continue;
+        }
         if name != OPTION {
             let what = format!("the option \"{name}\" of a materialized view");
             return Err(Failure::unsupported(what));

@@ -253,6 +253,7 @@ impl Subject<'_> {
                 )?;
                 let mut changed = Collection::clone(collection);
                 changed.checks.push(check.clone());
+                crate::ddl::literals::fix_table(self.ddl, &mut changed)?;
                 self.ddl.check_definitions(&changed)?;
                 self.violations(&check).await?
             }
@@ -290,7 +291,9 @@ impl Subject<'_> {
         let Some(added) = definition::with_column(collection, definition, &ddl.catalog())? else {
             return Ok(Prediction::of(Effect::Untouched));
         };
-        let changed = Arc::new(added.collection);
+        let mut changed = added.collection;
+        crate::ddl::literals::fix_table(ddl, &mut changed)?;
+        let changed = Arc::new(changed);
         ddl.check_definitions(&changed)?;
         let at = collection.columns.len();
         let is_volatile =

@@ -659,6 +659,7 @@ impl Extended {
         Ok(Decoder {
             types: types.iter().map(|of| session.present_type(*of)).collect(),
             style: session.style().clone(),
+            now_us: session.now_us(),
             encoding: session.settings.encoding(),
         })
     }

@@ -110,7 +110,7 @@ fn bad_parameters_are_refused() {
             Some(b"x"),
             Format::Text,
             &DataType::Int4,
-            (&utc, Encoding::Utf8)
+            (&utc, Encoding::Utf8, 0)
         )
         .expect_err("refused")
         .code(),
@@ -121,7 +121,7 @@ fn bad_parameters_are_refused() {
             None,
             Format::Binary,
             &DataType::Int4,
-            (&utc, Encoding::Utf8)
+            (&utc, Encoding::Utf8, 0)
         )
         .expect("NULL"),
         Value::Null

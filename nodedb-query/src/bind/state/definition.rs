@@ -2,6 +2,7 @@
 
 use nodedb_sql::print::Edits;
 
+use crate::bind::fixed::Fixing;
 use crate::bind::resolution::Resolution;
 use crate::bind::resolve::Resolver;
 
@@ -20,6 +21,8 @@ pub(in crate::bind) struct Definition {
     pub resolver: Option<Box<Resolver>>,
     /// What each name in the definition has resolved to. `None` unless the caller has asked to record this.
     pub resolutions: Option<Vec<Resolution>>,
+    /// Collects the dates and times that depend on the session or on the clock. `None` unless the caller replaces them.
+    pub fixing: Option<Fixing>,
 }
 
 /// The definition, such as a view, that is being bound, if any. For an ordinary statement, all getters return `false` or
@@ -81,6 +84,10 @@ impl OptionalDefinition {
         if let Some(own) = &mut self.0 {
             own.resolver = resolver;
         }
+    }
+
+    pub fn fixing_mut(&mut self) -> Option<&mut Fixing> {
+        self.0.as_mut()?.fixing.as_mut()
     }
 
     pub fn resolutions_mut(&mut self) -> Option<&mut Vec<Resolution>> {

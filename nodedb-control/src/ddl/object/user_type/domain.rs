@@ -64,6 +64,7 @@ pub(super) fn define(
         }
         apply(&mut domain, name, clause, &catalog)?;
     }
+    crate::ddl::literals::fix_domain(ddl, &mut domain)?;
     ddl.bind(|context| nodedb_query::check_domain(name, &domain, context))?;
     Ok(domain)
 }
@@ -162,6 +163,7 @@ pub(super) async fn alter(
             None => return absent(&fold(&constraint)?, false),
         },
     }
+    crate::ddl::literals::fix_domain(ddl, &mut domain)?;
     ddl.bind(|context| nodedb_query::check_domain(name, &domain, context))?;
     let is_stricter =
         domain.not_null && !before.not_null || domain.checks.len() > before.checks.len();
