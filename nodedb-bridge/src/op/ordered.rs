@@ -208,6 +208,8 @@ fn is_own_class(class: &str, data_type: DataType) -> bool {
             matches!(name, Some("text" | "varchar" | "bpchar"))
         }
         network::INET | network::CIDR => matches!(name, Some("inet" | "cidr")),
+        DataType::Geometry(_) => name == Some("btree_geometry"),
+        DataType::Geography(_) => name == Some("btree_geography"),
         citext::CITEXT => matches!(name, Some("citext" | "citext_pattern")),
         other if let Some(kind) = range::Kind::of_either(other) => {
             name == Some(if other == kind.range {
@@ -237,7 +239,7 @@ fn check_index(collection: &Collection, index: &Index) -> Result<IndexOptions> {
                     data_type.name()
                 ),
             )
-            .with_hint("Specify USING hnsw for vectors or USING gist for spatial data."));
+            .with_hint("Specify USING hnsw for vectors."));
         }
     }
     for (at, column) in index.columns.iter().enumerate() {

@@ -173,6 +173,7 @@ pub trait DynIndexMethod {
     );
     fn check_row(&self, row: &RowView<'_>) -> Result<()>;
     fn takes_unread(&self, value: &OutOfLine) -> bool;
+    fn unread(&self) -> Option<(usize, Option<&RowSet>)>;
     fn poll_ready(&mut self, turn: &Turn<'_>) -> Poll<()>;
     fn source(&self, op: &IndexOp) -> Result<Source>;
     fn estimate(&self, source: &Source) -> Estimate;
@@ -322,6 +323,10 @@ impl<E: IndexMethod> DynIndexMethod for Erased<E> {
     fn takes_unread(&self, value: &OutOfLine) -> bool {
         let method = self.method.as_ref().ok();
         method.is_none_or(|method| method.takes_unread(value))
+    }
+
+    fn unread(&self) -> Option<(usize, Option<&RowSet>)> {
+        self.method.as_ref().ok()?.unread()
     }
 
     fn poll_ready(&mut self, turn: &Turn<'_>) -> Poll<()> {

@@ -215,6 +215,12 @@ pub trait IndexMethod: 'static {
         false
     }
 
+    /// For an index whose exact answers and rankings leave out the rows with an out-of-line value: the indexed column,
+    /// and those rows. A query evaluates them itself.
+    fn unread(&self) -> Option<(usize, Option<&RowSet>)> {
+        None
+    }
+
     /// Waits until the index can accept another row (backpressure). An index with a backlog does some of its background
     /// work in this call, because a busy core has no time for [`IndexMethod::work`].
     fn poll_ready(&mut self, turn: &Turn<'_>) -> Poll<()> {

@@ -214,13 +214,27 @@ impl Part {
         let (all, from_ns) = (self.rows.rows_alive(), cx.metered_ns());
         let truth = match leaf.form() {
             Form::Index { method, source } if !is_cheaper_by_row(leaf, wanted, all) => {
-                cx.drive(|turn| {
-                    let source = &mut source.borrow_mut();
-                    method
-                        .borrow()
-                        .poll_block(source, scope.block, wanted, turn)
-                })
-                .await?
+                let mut truth = cx
+                    .drive(|turn| {
+                        let source = &mut source.borrow_mut();
+                        method
+                            .borrow()
+                            .poll_block(source, scope.block, wanted, turn)
+                    })
+                    .await?;
+                let unread = leaf.exact.as_ref().and_then(|_| {
+                    let method = method.borrow();
+                    method.unread()?.1?.block(scope.block).cloned()
+                });
+                if let Some(mut rows) = unread {
+                    if let Some(wanted) = wanted {
+                        rows.intersect(wanted);
+                    }
+                    rows.subtract(&self.rows.changed_since(cx.snapshot(), scope.block)?);
+                    let rest = Box::pin(self.row_wise(cx, leaf, scope.block, &rows)).await?;
+                    truth.yes.union(&rest.yes);
+                }
+                truth
             }
             Form::Keys(keys) if !is_cheaper_by_row(leaf, wanted, all) => {
                 cx.drive(|turn| {

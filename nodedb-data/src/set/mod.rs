@@ -27,6 +27,7 @@ mod sorter;
 mod statistics;
 #[cfg(test)]
 mod tests;
+mod unread;
 mod walk;
 
 pub use context::{Context, Sink};

@@ -10,7 +10,7 @@ use std::task::{Poll, ready};
 
 use arrow::array::{Array, ArrayRef, AsArray, BooleanArray, RecordBatch};
 use nodedb_bridge::expression::{BatchExpression, Input};
-use nodedb_bridge::op::IndexOp;
+use nodedb_bridge::op::{IndexOp, spatial};
 use nodedb_bridge::plan::{Hints, Order, SetExpr, SetQuery, Source as SourcePlan, SourceReport};
 use nodedb_types::arrow_map::BatchBuilder;
 use nodedb_types::limits::{EXPRESSION_ROWS_MAX, STATEMENT_DEPTH_MAX};
@@ -61,6 +61,8 @@ pub(super) struct Leaf {
     form: Form,
     /// Whether it is answered by an index that does not count the entries that it examines. Its matches count instead.
     pub(super) counts_matches: bool,
+    /// Its condition, if its index answers that for all rows but those with an out-of-line shape.
+    pub(super) exact: Option<spatial::Op>,
     /// Rows found true, and blocks answered.
     tally: Cell<(u64, u64)>,
     /// In a metered query: rows found true that were out of question already, and CPU time in nanoseconds.
@@ -185,6 +187,13 @@ impl Part {
             Ok(Leaf {
                 form,
                 counts_matches: matches!(source, SourcePlan::Index { op, .. } if !matches!(op, IndexOp::Ordered(_))),
+                exact: match source {
+                    SourcePlan::Index {
+                        op: IndexOp::Spatial(op),
+                        ..
+                    } if !matches!(op, spatial::Op::Candidates { .. }) => Some(op.clone()),
+                    _ => None,
+                },
                 tally: Cell::default(),
                 unwanted: Cell::default(),
                 cpu_ns: Cell::default(),
@@ -400,13 +409,27 @@ impl Part {
         match &leaf.form {
             Form::Index { method, source } => {
                 let units = leaf.estimate(0).row;
+                let column = method.borrow().unread().map(|(column, _)| column);
+                let (exact, mut unread) = (column.zip(leaf.exact.as_ref()), Vec::new());
                 let see = |version: Version<'_>, row: &RowView<'_>| {
+                    if exact.is_some() && row.has_out_of_line(column) {
+                        unread.push(version.surrogate.get());
+                        return Ok(());
+                    }
                     let value = method.borrow().matches(&source.borrow(), row)?;
                     found.add(version.surrogate.get() as u16, value);
                     Ok(())
                 };
                 self.read_each(cx, rows.surrogates(block), units, see)
                     .await?;
+                if let Some((column, op)) = exact {
+                    for row in unread {
+                        if Box::pin(self.test_unread(cx, row, column, op)).await? {
+                            let at = found.yes.partition_point(|low| *low < row as u16);
+                            found.yes.insert(at, row as u16);
+                        }
+                    }
+                }
             }
             Form::Keys(keys) => {
                 let see = |version: Version<'_>, _: &RowView<'_>| {

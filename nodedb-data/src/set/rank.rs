@@ -321,8 +321,10 @@ async fn rank_part(
         part: at,
         row,
     };
+    let mut unread_column = None;
     let scorer = match ranker {
         Some((method, ranking)) => {
+            unread_column = set.put_unread_aside(&method);
             let k = limit.map_or(usize::MAX, |k| usize::try_from(k).unwrap_or(usize::MAX));
             let wanted = RankRequest {
                 k,
@@ -353,18 +355,27 @@ async fn rank_part(
         }
     };
     part.examined.set(part.examined.get() + set.changed.len());
-    let mut unscored = set.steady;
+    let (mut unscored, mut unread) = (set.steady, Vec::new());
+    let mut take = |id: u32, score: Option<f64>| match score {
+        Some(score) => found.add(cx, scored(score, id)),
+        None => {
+            unscored.insert(id);
+            Ok(())
+        }
+    };
     part.read_each(cx, set.changed.iter(), scorer.units(), |version, row| {
         let id = version.surrogate.get();
-        match scorer.score(row)? {
-            Some(score) => found.add(cx, scored(score, id)),
-            None => {
-                unscored.insert(id);
-                Ok(())
-            }
+        match unread_column.filter(|column| row.has_out_of_line([*column])) {
+            Some(column) => unread.push((id, column)),
+            None => take(id, scorer.score(row)?)?,
         }
+        Ok(())
     })
     .await?;
+    for (id, column) in unread {
+        let score = Box::pin(part.score_unread(cx, id, column, &spec.rank)).await?;
+        take(id, score)?;
+    }
     found.unscored.push(unscored);
     Ok(rows)
 }
@@ -387,6 +398,19 @@ struct RankRequest {
 }
 
 impl MatchingRows {
+    /// Moves the rows whose value `method` has not read to those that are scored one by one. Returns the indexed column, if
+    /// the index can have such rows.
+    fn put_unread_aside(&mut self, method: &SharedIndex) -> Option<usize> {
+        let method = method.borrow();
+        let (column, rows) = method.unread()?;
+        if let Some(mut rows) = rows.cloned() {
+            rows.intersect(&self.steady);
+            self.steady.subtract(&rows);
+            self.changed.union(&rows);
+        }
+        Some(column)
+    }
+
     /// For after a ranking that tested a condition itself. Forgets the steady rows, which may not match, and
     /// tests those that changed during the ranking.
     async fn keep_matching_changed(&mut self, cx: &Context, part: &Part) -> Result<()> {

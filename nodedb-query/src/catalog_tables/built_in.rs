@@ -339,6 +339,12 @@ static CLASSES: LazyLock<Vec<Class>> = LazyLock::new(|| {
         let of = spatial[usize::from(own.is_geodetic)].oid().into();
         add(own.method, own.name.to_owned(), of, own.is_default);
     }
+    for of in spatial {
+        for method in ["btree", "hash"] {
+            let name = format!("{method}_{}_ops", of.catalog_name());
+            add(method, name, of.oid().into(), true);
+        }
+    }
     for known in TYPES
         .iter()
         .filter(|known| known.comparison != Comparison::None && !spatial.contains(&known.data_type))

@@ -17,7 +17,7 @@
 //! | interval | its span in microseconds (30-day months) as 16 bytes like an integer |
 //! | float4, float8 | big-endian bits; the sign bit flipped for positive, all bits for negative; -0 as 0, one NaN, above infinity |
 //! | numeric | `40` negative, `80` zero, `C0` positive; then exponent + 64 and pairs of digits + 1, ended by `00`; complemented for negative. `20` -Infinity, `E0` Infinity, `F0` NaN |
-//! | text, bytea | the bytes, `00` as `00 FF`, ended by `00 01`; text thus sorts by code point |
+//! | text, bytea, geometry, geography | the bytes, `00` as `00 FF`, ended by `00 01`; text thus sorts by code point |
 //! | uuid | its 16 bytes |
 //! | array, row | the keys of its elements or fields, ended by `00`; an array with other bounds than `[1:n]` ends with `03` and its shape instead |
 //! | jsonb | see [`crate::json::order`] |
@@ -25,7 +25,7 @@
 //! One exception from the order: an array that ends with `03` sorts behind the longer arrays that it begins. [`sortable`]
 //! has no exception.
 //!
-//! Vectors and spatial types have a key form only inside of arrays and rows. Such keys are not stored or decoded.
+//! Vectors have a key form only inside of arrays and rows. Such keys are not stored or decoded.
 
 mod decimal;
 
@@ -52,17 +52,14 @@ pub fn is_key_type(data_type: &DataType) -> bool {
     data_type.definition().comparison == Comparison::Order
         && !matches!(
             data_type.element_or_self(),
-            DataType::Vector(_)
-                | DataType::Record(_)
-                | DataType::Geometry(_)
-                | DataType::Geography(_)
+            DataType::Vector(_) | DataType::Record(_)
         )
 }
 
 /// Encodes a value as an order-preserving key, and appends the key to `out`. Fails with 0A000, and appends nothing,
 /// if the type cannot be a key. Call [`check_length`] to see whether the key is short enough for an index.
 pub fn encode(value: &Value, out: &mut Vec<u8>) -> Result<()> {
-    if let Value::Vector(_) | Value::Geometry(_) | Value::Geography(_) = value {
+    if let Value::Vector(_) = value {
         let name = value.type_name();
         return Err(Failure::unsupported(format_args!("a key of type {name}")));
     }
@@ -296,10 +293,9 @@ impl Rest<'_> {
                 document.write(&mut text);
                 Value::Jsonb(text)
             }
-            Physical::Vector(_)
-            | Physical::Geometry
-            | Physical::Geography
-            | Physical::Record(_) => {
+            Physical::Geometry => Value::Geometry(self.unescape()?),
+            Physical::Geography => Value::Geography(self.unescape()?),
+            Physical::Vector(_) | Physical::Record(_) => {
                 let name = data_type.plain_name();
                 return Err(Failure::unsupported(format_args!("a key of type {name}")));
             }

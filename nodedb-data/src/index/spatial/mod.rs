@@ -8,6 +8,9 @@
 //! Rows with NULL are unknown to every predicate. If the test fails for a wanted row (another
 //! reference system, a shape that cannot be measured), the predicate fails as it would without an
 //! index.
+//!
+//! Of a shape that is stored out of line the index knows only that it exists. Its row is a candidate of every search. Exact
+//! answers and rankings leave it out, and the query calls [`holds`] or [`distance`] for it.
 
 mod bounds;
 mod hash_scan;
@@ -28,8 +31,10 @@ mod tree;
 
 use std::task::Poll;
 
+use nodedb_bridge::op::spatial::{Op, Rank};
 use nodedb_bridge::op::{IndexOp, IndexRank};
 use nodedb_types::row::RowView;
+use nodedb_types::row::stub::OutOfLine;
 use nodedb_types::{Collection, DataType, Failure, Index, Result, Surrogate, threshold};
 
 use self::bounds::World;
@@ -51,6 +56,17 @@ pub use self::source::SpatialSource;
 const VERSION: u16 = 2;
 /// With more runs, writers help to merge them.
 const RUNS_MAX: usize = 32;
+
+/// Tests one shape against a predicate, without an index. The time grows with the shape, so a core must offload it.
+pub fn holds(op: &Op, is_geodetic: bool, ewkb: &[u8]) -> Result<bool> {
+    let predicate = Predicate::new(op, is_geodetic)?;
+    Ok(predicate.holds(&SpatialValue::read(ewkb)?)?.0)
+}
+
+/// Computes the distance by which `rank` orders one shape. The time grows with the shape, so a core must offload it.
+pub fn distance(rank: &Rank, is_geodetic: bool, ewkb: &[u8]) -> Result<Option<f64>> {
+    SpatialRanking::new(rank, is_geodetic)?.score(&SpatialValue::read(ewkb)?)
+}
 
 /// The spatial index (`rtree`) of one column of one table on one shard.
 pub struct SpatialIndex {
@@ -97,6 +113,14 @@ impl SpatialIndex {
     }
 
     fn spatial_value<'a>(&self, row: &RowView<'a>) -> Result<Option<SpatialValue<'a>>> {
+        match row.has_out_of_line([self.column]) {
+            true => Ok(Some(SpatialValue::Unread)),
+            false => self.inline_value(row),
+        }
+    }
+
+    /// Fails with 54000 for a shape that is stored out of line.
+    fn inline_value<'a>(&self, row: &RowView<'a>) -> Result<Option<SpatialValue<'a>>> {
         let ewkb = row.column_bytes(self.column)?;
         ewkb.map(SpatialValue::read).transpose()
     }
@@ -155,6 +179,14 @@ impl IndexMethod for SpatialIndex {
         self.spatial_value(row).map(|_| ())
     }
 
+    fn takes_unread(&self, _: &OutOfLine) -> bool {
+        true
+    }
+
+    fn unread(&self) -> Option<(usize, Option<&RowSet>)> {
+        Some((self.column, self.store.unread()))
+    }
+
     fn source(&self, op: &IndexOp) -> Result<SpatialSource> {
         let IndexOp::Spatial(op) = op else {
             return Err(Failure::internal(
@@ -189,7 +221,11 @@ impl IndexMethod for SpatialIndex {
     }
 
     fn matches(&self, source: &SpatialSource, row: &RowView<'_>) -> Result<Option<bool>> {
-        let Some(spatial_value) = self.spatial_value(row)? else {
+        let found = match source.predicate.is_exact() {
+            true => self.inline_value(row)?,
+            false => self.spatial_value(row)?,
+        };
+        let Some(spatial_value) = found else {
             return Ok(None);
         };
         Ok(Some(source.predicate.holds(&spatial_value)?.0))
@@ -219,7 +255,7 @@ impl IndexMethod for SpatialIndex {
     }
 
     fn score(&self, ranking: &SpatialRanking, row: &RowView<'_>) -> Result<Option<f64>> {
-        let spatial_value = self.spatial_value(row)?;
+        let spatial_value = self.inline_value(row)?;
         spatial_value.map_or(Ok(None), |spatial_value| ranking.score(&spatial_value))
     }
 

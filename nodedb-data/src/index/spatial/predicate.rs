@@ -141,7 +141,7 @@ impl Predicate {
 
     fn is_candidate(&self, row: &SpatialValue<'_>) -> (bool, u32) {
         let bytes = match row {
-            SpatialValue::Point { .. } => 0,
+            SpatialValue::Point { .. } | SpatialValue::Unread => 0,
             SpatialValue::Shape(ewkb) => ewkb.len(),
         };
         let may_meet = |own: [f64; 4]| {
@@ -153,6 +153,11 @@ impl Predicate {
         let holds = row.srid() != self.srid() || row.exact_bounds().is_some_and(may_meet);
         let units = (bytes / POINT_BYTES / POINTS_PER_UNIT) as u32;
         (holds, SINGLE + units * STEPS_PER_UNIT)
+    }
+
+    /// Whether it answers a condition, and does not only select candidates for one.
+    pub(super) fn is_exact(&self) -> bool {
+        !matches!(self.relation, Relation::Candidate)
     }
 
     pub(super) fn boxes(&self) -> &[[f64; 4]] {
@@ -226,6 +231,7 @@ impl Predicate {
                 let point = Geometry::point(*x, *y, *srid)?;
                 Ok((self.compare(&point)?, self.units * STEPS_PER_UNIT))
             }
+            (SpatialValue::Unread, _) => Ok((false, SINGLE)),
             (SpatialValue::Shape(ewkb), _) => {
                 let units = self.units + (ewkb.len() / POINT_BYTES) as u32;
                 let shape = Geometry::from_ewkb(ewkb)?;

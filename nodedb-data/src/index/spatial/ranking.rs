@@ -110,6 +110,7 @@ impl Measure {
                 return Ok((Some(distance), GEODESIC));
             }
             (SpatialValue::Point { x, y, srid }, _) => (Geometry::point(*x, *y, *srid)?, 1),
+            (SpatialValue::Unread, _) => return Ok((None, 1)),
             (SpatialValue::Shape(ewkb), _) => {
                 let units = ewkb.len() / BYTES_PER_UNIT;
                 (Geometry::from_ewkb(ewkb)?, units as u32)

@@ -24,6 +24,9 @@ use crate::row_set::{BlockSet, RowSet};
 /// Coordinates above this value may be too large for planar distances. Rows with such coordinates are tested one by one.
 pub(super) const LARGE: f64 = 1e100;
 
+/// Stands for the SRID of a shape that is stored out of line. It differs from every real one, so every search meets the row.
+const UNREAD_SYSTEM: i32 = -1;
+
 /// A value of the indexed column.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum SpatialValue<'a> {
@@ -31,6 +34,8 @@ pub(super) enum SpatialValue<'a> {
     Point { x: f64, y: f64, srid: i32 },
     /// The EWKB of any geometry other than a non-empty point.
     Shape(&'a [u8]),
+    /// A shape that is stored out of line. The store keeps it as an empty string of bytes.
+    Unread,
 }
 
 impl<'a> SpatialValue<'a> {
@@ -49,6 +54,7 @@ impl<'a> SpatialValue<'a> {
         match self {
             SpatialValue::Point { srid, .. } => *srid,
             SpatialValue::Shape(ewkb) => kind_of(ewkb).map_or(0, |(_, srid)| srid),
+            SpatialValue::Unread => UNREAD_SYSTEM,
         }
     }
 
@@ -56,6 +62,7 @@ impl<'a> SpatialValue<'a> {
         match self {
             SpatialValue::Point { x, y, .. } => Some([*x, *y, *x, *y]),
             SpatialValue::Shape(ewkb) => bbox(ewkb),
+            SpatialValue::Unread => None,
         }
     }
 
@@ -76,6 +83,7 @@ impl<'a> SpatialValue<'a> {
                 xxh3_64_with_seed(&bytes, seed)
             }
             SpatialValue::Shape(ewkb) => xxh3_64_with_seed(ewkb, seed),
+            SpatialValue::Unread => xxh3_64_with_seed(&[0], seed),
         }
     }
 }
@@ -95,6 +103,7 @@ impl StoredValue {
     pub(super) fn spatial_value(&self) -> SpatialValue<'_> {
         match self {
             &StoredValue::Point([x, y], srid) => SpatialValue::Point { x, y, srid },
+            StoredValue::Shape(ewkb) if ewkb.is_empty() => SpatialValue::Unread,
             StoredValue::Shape(ewkb) => SpatialValue::Shape(ewkb),
         }
     }
@@ -191,6 +200,7 @@ impl Store {
         let (point, shape) = match spatial_value {
             Some(SpatialValue::Point { x, y, .. }) => (Some([*x, *y]), None),
             Some(SpatialValue::Shape(ewkb)) => (None, Some(*ewkb)),
+            Some(SpatialValue::Unread) => (None, Some(&[][..])),
             None => (None, None),
         };
         self.set_point(surrogate, point)?;
@@ -259,7 +269,7 @@ impl Store {
 
     fn is_odd(&self, spatial_value: &SpatialValue<'_>) -> bool {
         let is_mixed = match spatial_value {
-            SpatialValue::Point { .. } => false,
+            SpatialValue::Point { .. } | SpatialValue::Unread => false,
             SpatialValue::Shape(_) if self.is_geodetic => true,
             SpatialValue::Shape(ewkb) => {
                 kind_of(ewkb).is_some_and(|(k, _)| k == Kind::GeometryCollection)
@@ -294,6 +304,11 @@ impl Store {
     /// The number of rows that have a geometry.
     pub(super) fn len(&self) -> u64 {
         self.systems.values().map(RowSet::len).sum()
+    }
+
+    /// The rows whose shape is stored out of line, if there are any.
+    pub(super) fn unread(&self) -> Option<&RowSet> {
+        self.systems.get(&UNREAD_SYSTEM)
     }
 
     pub(super) fn nulls(&self) -> &RowSet {

@@ -72,9 +72,14 @@ impl DataType {
 
     /// Whether values of this type can be stored out of line when their row is too large.
     pub fn can_be_out_of_line(&self) -> bool {
-        matches!(
-            self.physical(),
-            Physical::Text | Physical::Jsonb | Physical::Bytea | Physical::Array(_)
-        )
+        match self {
+            DataType::Geometry(of) | DataType::Geography(of) => {
+                of.and_then(|of| of.kind()) != Some(crate::geo::Kind::Point)
+            }
+            _ => matches!(
+                self.physical(),
+                Physical::Text | Physical::Jsonb | Physical::Bytea | Physical::Array(_)
+            ),
+        }
     }
 }

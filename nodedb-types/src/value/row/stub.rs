@@ -85,7 +85,7 @@ pub fn split<'a>(
     }
     if left > ROW_BYTES_MAX || moved.is_empty() {
         return Err(too_big(left, ROW_BYTES_MAX).with_detail(
-            "Only texts, byte strings, JSON and arrays are stored outside of their row.",
+            "Only texts, byte strings, JSON, arrays and shapes are stored outside of their row.",
         ));
     }
     moved.sort_unstable_by_key(|(column, _)| *column);
