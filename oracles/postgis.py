@@ -86,6 +86,8 @@ ST_DWithin(g::geography, 'POINT(7 2)', 2e5, false); ST_NRings(a::bytea); ST_Angl
 (SELECT concat(sum(ST_Area(p)), ' ', sum(ST_Length(p)), ' ', max(ST_NPoints(p)) <= 6) FROM ST_Subdivide(a, 6) p)
 (SELECT string_agg(concat(i, ' ', j, ST_AsText(geom)), ' ' ORDER BY i, j) FROM ST_HexagonGrid(2.5, a))
 (SELECT string_agg(concat(i, ' ', j, ST_AsText(geom)), ' ' ORDER BY i, j) FROM ST_SquareGrid(4.5, a))
+a <#> b; _ST_Intersects(a, b); ST_IsValid(a, 0); ST_NumGeometries(ST_GeneratePoints(a, 9, 1))
+(SELECT cardinality(ST_ClusterWithin(geom, 1.5)) FROM ST_DumpPoints(a))
 (SELECT ST_3DExtent(x) FROM (VALUES (a), (b)) v (x))
 (SELECT ST_AsMVT(f, 'l', 64, 'a', 'id') FROM (SELECT id, ST_SnapToGrid(a, 1) a, -id n, 0.5::float8 x, 'é' s, '{{"k": true}}'::jsonb j
 WHERE ST_NDims(a) = 2 AND GeometryType(a) <> 'GEOMETRYCOLLECTION' AND NOT ST_IsEmpty(a)) f)""".replace(
@@ -106,12 +108,17 @@ ST_AddPoint(a, 'POINT(9 9 9)', 1); ST_SetPoint(a, -1, 'POINT(9 9)'); ST_RemovePo
 ST_Segmentize(a, 2); ST_Segmentize(g::geography, 3e5)::geometry; ST_Simplify(a, 0.6); ST_SimplifyVW(a, 1); ST_ChaikinSmoothing(a)
 ST_LineInterpolatePoint(a, 0.4); ST_LineInterpolatePoints(a, 0.3); ST_LineSubstring(a, 0.2, 0.7); ST_AddMeasure(a, 1, 5)
 ST_LocateAlong(ST_AddMeasure(a, 0, 9), 4, 0.5); ST_LineFromEncodedPolyline(ST_AsEncodedPolyline(g)); ST_MakeValid(a)
-ST_TileEnvelope(id % 4 + 2, 1, 3, margin => 0.25)"""
+ST_TileEnvelope(id % 4 + 2, 1, 3, margin => 0.25); ST_Normalize(ST_Force2D(a)); ST_Scroll(ST_Force2D(a), 'POINT(4 0)')
+ST_Snap(ST_Force2D(a), 'LINESTRING(0.1 0.1,2.5 0.2,4 5.2)', 0.4); ST_LocateBetween(ST_AddMeasure(a, 0, 9), 2, 7)
+ST_GeomFromKML(ST_AsKML(g)); ST_GeomFromGML(ST_AsGML(g)); ST_GeomFromGML(ST_AsGML(3, g, 9, 17))
+ST_SnapToGrid(ST_GeometricMedian(ST_Points(ST_Force2D(a))), 0.001)"""
 SIMILAR_SHAPES = f"""ST_Boundary(a); ST_Buffer(a, 0); ST_Intersection(a, {BOX}); ST_Difference(a, {BOX}); ST_UnaryUnion(a)
 ST_Union(a, ST_Translate(a, 0.3, 9)); ST_LineMerge(a); ST_Node(a); ST_BuildArea(ST_Node(ST_Boundary(a)))
 ST_Polygonize(ARRAY[ST_Node(a)]); ST_Split(a, 'LINESTRING(-1 1.4,9 1.7)'); ST_ClipByBox2D(a, {BOX}); ST_ReducePrecision(a, 0.5)
 ST_SimplifyPreserveTopology(a, 0.6); ST_AsMVTGeom(ST_Force2D(a), ST_MakeEnvelope(-1, -1, 9, 9), 100)
-ST_AsMVTGeom(ST_Force2D(a), ST_MakeEnvelope(0, 0, 2, 2), 20, 0)"""
+ST_AsMVTGeom(ST_Force2D(a), ST_MakeEnvelope(0, 0, 2, 2), 20, 0); ST_OrientedEnvelope(ST_Force2D(a))
+ST_DelaunayTriangles(a, 0, 1); ST_VoronoiLines(a); ST_CollectionExtract(ST_VoronoiPolygons(a, 0, NULL), 3)
+ST_ConcaveHull(ST_Points(ST_Force2D(a)), 0.3); ST_OffsetCurve(ST_Force2D(ST_GeometryN(a, 1)), 0.2)"""
 
 # Calls that may differ for some kinds of shapes, with the reason. A pattern is matched against the shape's text.
 EXPLAINED = [
@@ -120,7 +127,6 @@ EXPLAINED = [
     ("ClipByBox|AsMVTGeom.*20", r"^LINESTRING.*,4 4", "PostGIS drops a segment that lies on the edge of the box"),
     ("AsMVTGeom.*20", "^POLYGON", "a crossing is rounded to the other of two equally near cells"),
     ("ForcePolygonCCW", "LINESTRING", "PostGIS also reverses lines"),
-    ("Polyline", "^LINESTRING", "PostGIS drops a repeated vertex"),
     ("MaxDistance", r"^(POLYGON|MULTIPOINT)\D*\(", "PostGIS finds no greatest distance to these points"),
     ("DFullyWithin", r"^LINESTRING.*,1\.5", "PostGIS says true, although its ST_MaxDistance is greater"),
     ("ST_Covers", "^POLYGON", "PostGIS does not find a polygon with a hole covered"),
@@ -178,8 +184,6 @@ UNION ALL SELECT oprname, 'o', 0, ARRAY[oprleft::regtype::text, oprright::regtyp
 WHERE oprleft = oprright AND oprleft IN ('geometry'::regtype, 'geography'::regtype) ORDER BY 1, 4"""
 # PostgreSQL has functions of these names too.
 SHARED_NAMES = {"box", "bytea", "json", "jsonb", "path", "point", "polygon", "text"}
-# Known gaps: these are missing, and fail with another code than 0A000.
-OTHER_CODES = {"@>>/2": "!42601", "st_isvaliddetail/2": "!42883"}
 # What stands for a type that NodeDB lacks.
 STAND_INS = {"spheroid": "NULL", "cstring": "NULL", "record": "ROW(1)", "anyelement": "ROW(1)"}
 TYPES = re.compile(
@@ -233,6 +237,8 @@ def answers(connection):
         found[name] = ask(connection, "shapes", question, 0, len(shapes))
     repaired = "SELECT ST_GeometryType(r), ST_Area(r), ST_Length(r), ST_IsValid(r) FROM ST_MakeValid('{}'::geometry) r"
     found["repairs"] = [attempt(connection, repaired.format(shape)) for shape in INVALID]
+    rebuilt = repaired.replace("::geometry", "::geometry, 'method=structure'")
+    found["rebuilds"] = [attempt(connection, rebuilt.format(shape)) for shape in INVALID]
     connection.execute("DROP SCHEMA tools CASCADE")
     return found
 
@@ -291,16 +297,13 @@ def check_signatures(connection, signatures, tally, writes):
         with open(ABSENT, "w") as file:
             file.writelines(f"{name}\n" for name in sorted(absent))
     for name, count, error in calls:
-        if error and error[:6] == OTHER_CODES.get(f"{name}/{count}"):
-            tally.explained["known gap: a missing function is not refused with 0A000"] += 1
-            continue
         tally.check(not error or error.startswith("!0A000"), "signature", f"{name}/{count}", error)
     names = {name for name, _, _ in calls if name.startswith("st_")}
     print(f"{len({name for name, _, error in calls if not error} & names)} of {len(names)} functions ST_* exist")
 
 
 def compare(ours, theirs, tally):
-    for name, cases in [("statements", STATEMENTS), ("repairs", INVALID)]:
+    for name, cases in [("statements", STATEMENTS), ("repairs", INVALID), ("rebuilds", INVALID)]:
         for case, own, other in zip(cases, ours[name], theirs[name], strict=True):
             tally.check(agree(own, other, 1e-9), name, case, f"ours    {own}", f"PostGIS {other}")
     for name, _ in questions():

@@ -83,6 +83,13 @@ pub(crate) fn tokenize(text: &str) -> Result<Vec<TokenWithSpan>, TokenizerError>
                 last.token = operator("@@@");
                 continue;
             }
+            // PostGIS's `@>>` comes as two tokens.
+            (Token::Gt, [.., last])
+                if last.token == Token::AtArrow && last.span.end == span.start =>
+            {
+                last.token = operator("@>>");
+                continue;
+            }
             // sqlparser has no negative type modifiers. GeoAlchemy writes an unknown SRID as in `geometry(Point, -1)`.
             (Token::Number(digits, _), [.., name, open, _, comma, minus])
                 if minus.token == Token::Minus

@@ -35,7 +35,9 @@ impl Part {
         rank: &IndexRank,
     ) -> Result<Option<f64>> {
         let IndexRank::Spatial(rank) = rank.clone() else {
-            return Err(Failure::internal("only a spatial index ranks unread values"));
+            return Err(Failure::internal(
+                "only a spatial index ranks unread values",
+            ));
         };
         let work = move |ewkb: &[u8], is_geodetic| spatial::distance(&rank, is_geodetic, ewkb);
         self.with_shape(cx, row, column, work).await

@@ -288,7 +288,10 @@ impl Collected {
                     &returns,
                 )
             }
-            (AggregateKind::Shapes(how), _) => how.of(rows.iter().map(|row| &row[0])),
+            (AggregateKind::Shapes(how), _) => {
+                let arguments = self.how.types.len() - self.how.order.len();
+                how.of(rows.iter().flat_map(|row| &row[..arguments]))
+            }
             (AggregateKind::BitStrings(how), _) => how.of(rows.iter().map(|row| &row[0])),
             (AggregateKind::VectorTile, _) => nodedb_expr::spatial::vector_tile::layer(
                 &rows,

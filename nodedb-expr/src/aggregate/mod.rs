@@ -140,6 +140,10 @@ pub static AGGREGATES: &[Aggregate] = &[
     .summary("the union of the geometries"),
     Aggregate::new("st_polygonize", AggregateKind::Shapes(Combination::Polygons), spatial::combination)
         .summary("the polygons that the lines enclose"),
+    Aggregate::new("st_clusterintersecting", AggregateKind::Shapes(Combination::Touching), spatial::touching_clusters)
+        .summary("an array with a collection for each group of geometries that are connected"),
+    Aggregate::new("st_clusterwithin", AggregateKind::Shapes(Combination::Near), spatial::near_clusters)
+        .summary("an array with a collection for each group of geometries that are connected within a distance"),
     Aggregate::new("st_asmvt", AggregateKind::VectorTile, spatial::vector_tile)
         .without_window()
         .summary("the rows as a layer of a vector tile; its name, its extent, and the columns of geometry and id"),

@@ -128,3 +128,19 @@ pub(super) fn combination(given: &Given) -> Result<Signature> {
         _ => extent(given).map(|(arguments, _)| (arguments, GEOMETRY)),
     }
 }
+
+/// Returns the signature of `ST_ClusterIntersecting`.
+pub(super) fn touching_clusters(given: &Given) -> Result<Signature> {
+    combination(given).map(|(arguments, _)| (arguments, GEOMETRIES))
+}
+
+/// Returns the signature of `ST_ClusterWithin`.
+pub(super) fn near_clusters(given: &Given) -> Result<Signature> {
+    let fits = |own: Option<DataType>, wanted| own.is_none_or(|own| casts_implicitly(own, wanted));
+    match given.exactly()? {
+        [shape, reach] if fits(shape, GEOMETRY) && fits(reach, DataType::Float8) => {
+            Ok((vec![GEOMETRY, DataType::Float8], GEOMETRIES))
+        }
+        _ => Err(given.undefined()),
+    }
+}

@@ -7,18 +7,21 @@
 use std::f64::consts::{FRAC_PI_2, PI, TAU};
 
 use geo::{Coord, CoordsIter, LineString, Polygon};
-use nodedb_types::geo::prepared::{Role, Segment, check_range, distance, side};
-use nodedb_types::geo::{Geometry, Kind, bounds};
+use nodedb_types::geo::prepared::{Prepared, Role, Segment, check_range, distance, side};
+use nodedb_types::geo::{Dimensions, Geometry, Kind, Shape, bounds};
 use nodedb_types::limits::GEOMETRY_SEGMENTS_MAX;
 use nodedb_types::{Failure, Result, budget};
 
 use super::clip::{self, FillRule, OverlayRule};
-use super::{Parts, bounds_of, invalid, overlay};
+use super::tree::{Path, Tree, Vertex};
+use super::{Parts, bounds_of, invalid, linear, overlay};
 
 /// Dents of less than this share of the distance are left out before offsetting, as in PostGIS.
 const DENT_SHARE: f64 = 0.01;
 /// The ends of an arc are one vertex if they are closer than this share of the distance.
 const ARC_SHARE_MIN: f64 = 1e-3;
+/// An edge of a buffer belongs to an offset curve if it is nearer to it than this share of the distance.
+const MATCH_SHARE: f64 = 1e-4;
 
 #[derive(Clone, Copy, PartialEq)]
 enum Cap {
@@ -41,6 +44,8 @@ pub struct Style {
     cap: Cap,
     join: Join,
     mitre_limit: f64,
+    /// For a buffer on one side of a line: whether that is the left one.
+    is_left: Option<bool>,
 }
 
 impl Style {
@@ -50,6 +55,7 @@ impl Style {
             cap: Cap::Round,
             join: Join::Round,
             mitre_limit: 5.0,
+            is_left: None,
         }
     }
 
@@ -59,7 +65,7 @@ impl Style {
         for setting in budget::ticking(text.split_whitespace()) {
             let bad = || {
                 invalid("invalid buffer parameter").with_hint(
-                    "The parameters are quad_segs=n, endcap=round|flat|square, join=round|mitre|bevel and mitre_limit=x.",
+                    "The parameters are quad_segs=n, endcap=round|flat|square, join=round|mitre|bevel, mitre_limit=x and side=both|left|right.",
                 )
             };
             match setting.split_once('=').ok_or_else(bad)? {
@@ -74,10 +80,8 @@ impl Style {
                     let limit = x.parse().ok().filter(|x: &f64| x.is_finite());
                     style.mitre_limit = limit.ok_or_else(bad)?;
                 }
-                ("side", "both") => {}
-                ("side", "left" | "right") => {
-                    return Err(Failure::unsupported("a buffer on one side"));
-                }
+                ("side", "both") => style.is_left = None,
+                ("side", side @ ("left" | "right")) => style.is_left = Some(side == "left"),
                 _ => return Err(bad()),
             }
         }
@@ -179,6 +183,32 @@ impl Curve {
         }
         self.points.push(to + ahead);
         Ok(())
+    }
+
+    /// The whole curve beside an open path of at least two distinct points. It may cross itself.
+    fn offset(&mut self, path: &[Coord]) -> Result<Vec<Coord>> {
+        let path = without_dents(path, self.distance);
+        let (before, end) = (path[path.len() - 2], path[path.len() - 1]);
+        self.points = vec![self.beside(path[0], direction(path[0], path[1]))];
+        for three in path.windows(3) {
+            self.corner(three[0], three[1], three[2])?;
+        }
+        self.points.push(self.beside(end, direction(before, end)));
+        Ok(std::mem::take(&mut self.points))
+    }
+
+    /// The area between a path and the curve on one of its sides.
+    fn one_side(&mut self, mut path: Vec<Coord>, is_left: bool) -> Result<Vec<Polygon>> {
+        path.dedup();
+        if path.len() < 2 {
+            return Ok(Vec::new());
+        }
+        if is_left {
+            path.reverse();
+        }
+        self.points = self.offset(&path)?;
+        self.points.extend(path.iter().rev());
+        filled(vec![self.finish()])
     }
 
     /// Around a closed path without repeated points.
@@ -318,6 +348,16 @@ pub(crate) fn buffer(geometry: &Geometry, distance: f64, style: Style) -> Result
         points: Vec::new(),
     };
     let mut polygons = Vec::new();
+    if let Some(is_left) = style.is_left {
+        if !parts.points.is_empty() || !parts.polygons.is_empty() {
+            return Err(Failure::unsupported(
+                "a buffer on one side of a point or a polygon",
+            ));
+        }
+        for line in std::mem::take(&mut parts.lines) {
+            polygons.extend(curve.one_side(line.0, is_left == (distance > 0.0))?);
+        }
+    }
     if distance > 0.0 {
         for point in parts.points {
             polygons.extend(curve.point(point.0)?);
@@ -334,4 +374,57 @@ pub(crate) fn buffer(geometry: &Geometry, distance: f64, style: Style) -> Result
         ..Parts::default()
     };
     Geometry::of_shape(parts.into_shape(2), geometry.srid())
+}
+
+/// Computes `ST_OffsetCurve`: those edges of each line's buffer that lie on its left, or for a negative distance on its
+/// right. They have the direction of the line.
+pub(crate) fn offset_curve(geometry: &Geometry, distance: f64, style: Style) -> Result<Geometry> {
+    let parts = Parts::measurable(geometry)?;
+    if !parts.points.is_empty() || !parts.polygons.is_empty() || !distance.is_finite() {
+        return Err(invalid("ST_OffsetCurve takes lines and a finite distance"));
+    }
+    let mut curve = Curve {
+        style: Style {
+            cap: Cap::Round,
+            ..style
+        },
+        distance: distance.abs(),
+        points: Vec::new(),
+    };
+    let mut found: Vec<Path> = Vec::new();
+    for LineString(mut path) in parts.lines {
+        path.dedup();
+        if distance == 0.0 || path.len() < 2 {
+            found.extend(
+                (path.len() > 1).then(|| path.into_iter().map(Vertex::flat).collect::<Path>()),
+            );
+            continue;
+        }
+        if distance > 0.0 {
+            path.reverse();
+        }
+        let whole = Prepared::of_shape(&Shape::LineString(curve.offset(&path)?.into()), 0)?;
+        let reach = curve.distance * MATCH_SHARE;
+        let is_on_curve = |a: Coord, b: Coord| {
+            [a, b, (a + b) / 2.0].into_iter().all(|c| {
+                let area = bounds::widened(bounds::between(c, c), reach);
+                whole.near(&area, |_, s| s.nearest(c).0 < reach)
+            })
+        };
+        // The rings have the buffer on their left, so on the right of a path they have its direction.
+        let rings = clip::oriented(&curve.line(path)?);
+        let edges = budget::ticking(rings.iter().flat_map(LineString::lines));
+        let edges = edges.filter(|edge| is_on_curve(edge.start, edge.end));
+        let edges = edges.map(|edge| match distance > 0.0 {
+            true => [edge.end, edge.start],
+            false => [edge.start, edge.end],
+        });
+        let edges: Vec<Path> = edges.map(|ends| ends.map(Vertex::flat).into()).collect();
+        found.extend(linear::merged(edges));
+    }
+    let lines = match found.is_empty() {
+        true => Tree::empty(Kind::LineString),
+        false => Tree::simplest(found.into_iter().map(Tree::line).collect()),
+    };
+    lines.geometry(geometry.srid(), Dimensions::XY)
 }

@@ -4,7 +4,8 @@
 
 use geo::{LineString, MultiLineString};
 use nodedb_types::geo::prepared::Prepared;
-use nodedb_types::geo::{Geometry, Kind, Shape, bounds, planar};
+use nodedb_types::geo::{Dimensions, Geometry, Kind, Shape, bounds, planar};
+use nodedb_types::value::{Array, Element};
 use nodedb_types::{DataType, Result, Value, budget};
 
 use super::tree::{Tree, Vertex};
@@ -77,6 +78,33 @@ impl Clustering {
         }
         Ok(clusters)
     }
+}
+
+/// `ST_ClusterWithin`: an array with a collection for each group of shapes that are connected by distances of at most `reach`.
+/// The shapes must have one SRID.
+pub(super) fn collections(all: &[Geometry], reach: f64) -> Result<Value> {
+    if reach.is_nan() || reach < 0.0 {
+        return Err(invalid("the distance must not be negative"));
+    }
+    let shapes: Vec<&Geometry> = all.iter().filter(|one| !one.is_empty()).collect();
+    let mut labels = by_density(&shapes, reach, 1)?.into_iter().flatten();
+    let mut groups = std::collections::BTreeMap::<usize, Vec<Tree>>::new();
+    let (mut srid, mut dimensions) = (0, Dimensions::XY);
+    for (at, one) in budget::ticking(all.iter().enumerate()) {
+        let label = (!one.is_empty()).then(|| labels.next()).flatten();
+        let group = groups.entry(label.unwrap_or(all.len() + at)).or_default();
+        group.push(Tree::of(one));
+        (srid, dimensions.has_z) = (one.srid(), dimensions.has_z || one.dimensions().has_z);
+    }
+    let collection = |members| {
+        let tree = Tree::collection(Kind::GeometryCollection, members);
+        Ok(Value::Geometry(tree.geometry(srid, dimensions)?.to_ewkb()))
+    };
+    let items: Vec<Value> = groups
+        .into_values()
+        .map(collection)
+        .collect::<Result<_>>()?;
+    Array::new(Element::Geometry(None), &items).map(Value::Array)
 }
 
 /// DBSCAN: a shape with `least` shapes within `reach`, itself included, takes them all into its cluster.

@@ -6,7 +6,7 @@ use nodedb_types::{Result, Value, budget};
 
 use super::faces::Graph;
 use super::tree::{Path, Tree};
-use super::{Parts, dimension, elevation, invalid, overlay, repair};
+use super::{Parts, cluster, dimension, elevation, invalid, overlay, repair};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Combination {
@@ -14,14 +14,21 @@ pub enum Combination {
     Union,
     Line,
     Polygons,
+    /// An array with a collection for each group of shapes that are connected.
+    Touching,
+    /// The same for shapes that are connected within a distance, which is the first number among the values.
+    Near,
 }
 
 impl Combination {
     /// Combines geometries, or arrays of them, into one, as `ST_Collect`, `ST_Union` or `ST_MakeLine` does. NULLs are
     /// skipped. The result is NULL if there is nothing to combine.
     pub fn of<'a>(self, values: impl IntoIterator<Item = &'a Value>) -> Result<Value> {
-        let mut all = Vec::new();
+        let (mut all, mut reach) = (Vec::new(), None);
         for value in values {
+            if let Value::Float8(distance) = value {
+                reach = reach.or(Some(*distance));
+            }
             gather(value, &mut all)?;
         }
         let Some(first) = all.first() else {
@@ -51,6 +58,11 @@ impl Combination {
                     &all.iter().collect::<Vec<_>>(),
                 )?,
             },
+            Combination::Touching => return cluster::collections(&all, 0.0),
+            Combination::Near => {
+                let reach = reach.ok_or_else(|| invalid("the distance must not be NULL"))?;
+                return cluster::collections(&all, reach);
+            }
             Combination::Line => match line(&shapes) {
                 Some(line) => Tree::line(line).geometry(srid, dimensions)?,
                 None => return Ok(Value::Null),

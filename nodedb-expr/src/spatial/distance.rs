@@ -9,7 +9,8 @@ use nodedb_types::{Failure, Result, budget};
 use super::tree::{Path, Tree, Vertex};
 use super::{outline, repair, vertices};
 
-fn hull(geometry: &Geometry) -> Result<Vec<Coord>> {
+/// The vertices of the convex hull, clockwise. The first is repeated if the hull is a polygon.
+pub(super) fn hull(geometry: &Geometry) -> Result<Vec<Coord>> {
     Ok(vertices(outline::convex_hull(geometry)?.shape()).collect())
 }
 
@@ -159,7 +160,8 @@ pub(crate) fn bounding_circle(geometry: &Geometry) -> Result<Option<(Coord, f64)
     Ok(Some(circle))
 }
 
-fn circle_through(a: Coord, b: Coord, c: Coord) -> Option<(Coord, f64)> {
+/// The centre and the radius of the circle through three points. `None` if they lie on a straight line.
+pub(super) fn circle_through(a: Coord, b: Coord, c: Coord) -> Option<(Coord, f64)> {
     let (u, v) = (b - a, c - a);
     let (uu, vv) = (u.x * u.x + u.y * u.y, v.x * v.x + v.y * v.y);
     let offset =

@@ -1,6 +1,7 @@
 //! Changes to the vertices of a geometry that keep its structure, its Z and its M.
 
 use geo::Winding;
+use nodedb_types::geo::prepared::{Role, Segment};
 use nodedb_types::geo::sphere;
 use nodedb_types::geo::{Dimensions, Geometry, Kind};
 use nodedb_types::limits::GEOMETRY_SEGMENTS_MAX;
@@ -9,7 +10,7 @@ use nodedb_types::{Result, budget};
 use super::clip::too_complex;
 use super::geodesic::RADIUS;
 use super::invalid;
-use super::tree::{Path, Tree, Vertex, flat_line};
+use super::tree::{Path, Tree, Vertex, flat_line, is_closed};
 
 /// Returns a copy of the geometry with `to` applied to every vertex.
 pub(crate) fn moved(geometry: &Geometry, to: impl Fn(Vertex) -> Vertex) -> Result<Geometry> {
@@ -236,4 +237,70 @@ pub(crate) fn homogenized(geometry: &Geometry) -> Result<Geometry> {
     let groups = Kind::ALL[..3].iter().map(|kind| tree.leaves_of(*kind));
     let groups = groups.filter(|group| !group.is_empty()).map(Tree::simplest);
     Tree::simplest(groups.collect()).like(geometry)
+}
+
+/// `ST_Snap`: for each vertex of `to`, moves the nearest vertex of a path onto it. If none is within `tolerance`, the
+/// vertex is inserted into the nearest segment that is.
+pub(crate) fn snapped_to(geometry: &Geometry, to: &Geometry, tolerance: f64) -> Result<Geometry> {
+    geometry.check_srid(to)?;
+    let targets: Vec<Vertex> = Tree::of(to).vertices().collect();
+    let nearest = |distances: &mut dyn Iterator<Item = f64>| {
+        let near = budget::ticking(distances).enumerate();
+        let near = near.filter(|(_, distance)| *distance < tolerance);
+        near.min_by(|a, b| a.1.total_cmp(&b.1)).map(|(at, _)| at)
+    };
+    let mut tree = Tree::of(geometry);
+    tree.edit(&mut |leaf| {
+        for path in &mut leaf.paths {
+            let is_ring = path.len() > 1 && is_closed(path);
+            let last = path.len() - 1;
+            for target in &targets {
+                let own = &path[..path.len() - usize::from(is_ring)];
+                if let Some(at) = nearest(&mut own.iter().map(|vertex| vertex.distance(target))) {
+                    path[at] = *target;
+                    if is_ring && at == 0 {
+                        path[last] = *target;
+                    }
+                }
+            }
+            for target in &targets {
+                let to_segment = |pair: &[Vertex]| {
+                    let segment = Segment {
+                        a: pair[0].xy(),
+                        b: pair[1].xy(),
+                        role: Role::Line,
+                        chain: 0,
+                        polygon: 0,
+                    };
+                    segment.nearest(target.xy()).0
+                };
+                if let Some(at) = nearest(&mut path.windows(2).map(to_segment))
+                    && path.iter().all(|vertex| vertex.xy() != target.xy())
+                {
+                    path.insert(at + 1, *target);
+                }
+            }
+        }
+        Ok(())
+    })?;
+    let dimensions = Dimensions {
+        has_m: false,
+        ..geometry.dimensions().union(to.dimensions())
+    };
+    tree.geometry(geometry.srid(), dimensions)
+}
+
+/// `ST_Scroll`: a closed line that begins at its vertex `start`.
+pub(crate) fn scrolled(line: &Geometry, start: &Geometry) -> Result<Geometry> {
+    let mut path = super::linear::path_of(line, "ST_Scroll")?;
+    if path.is_empty() || !is_closed(&path) {
+        return Err(invalid("the first argument of ST_Scroll must be closed"));
+    }
+    let start = start.x()?.zip(start.y()?);
+    let found = path.iter().position(|v| Some((v.x, v.y)) == start);
+    let at = found.ok_or_else(|| invalid("the point is not a vertex of the line"))?;
+    path.pop();
+    path.rotate_left(at);
+    path.push(path[0]);
+    Tree::line(path).like(line)
 }

@@ -7,7 +7,7 @@ use nodedb_types::geo::prepared::{Prepared, Role, by_position};
 use nodedb_types::geo::split::{Meeting, meeting};
 use nodedb_types::geo::{Dimensions, Geometry, Kind, Shape};
 use nodedb_types::limits::GEOMETRY_SEGMENTS_MAX;
-use nodedb_types::{Result, budget};
+use nodedb_types::{Failure, Result, budget};
 
 use super::clip::too_complex;
 use super::elevation::key;
@@ -200,6 +200,58 @@ pub(crate) fn located_along(geometry: &Geometry, measure: f64, offset: f64) -> R
         found.extend(own.into_iter().map(Tree::point));
     }
     Tree::collection(Kind::MultiPoint, found).like(geometry)
+}
+
+/// `ST_LocateBetween`: the parts of points and lines whose M, or with `uses_z` whose Z, is in a range.
+pub(crate) fn located_between(
+    geometry: &Geometry,
+    ends: [f64; 2],
+    uses_z: bool,
+) -> Result<Geometry> {
+    match uses_z {
+        true if geometry.dimensions().has_z => {}
+        true => return Err(invalid("the geometry has no Z coordinate")),
+        false => require_measures(geometry)?,
+    }
+    let (low, high) = (ends[0].min(ends[1]), ends[0].max(ends[1]));
+    let level = |v: &Vertex| if uses_z { v.z } else { v.m };
+    let is_inside = |v: &Vertex| (low..=high).contains(&level(v));
+    let (tree, mut pieces) = (Tree::of(geometry), Vec::<Path>::new());
+    for leaf in tree.leaves() {
+        if leaf.kind == Kind::Polygon {
+            return Err(Failure::unsupported("the part of a polygon in a range"));
+        }
+        let path = &leaf.paths[0];
+        pieces.extend(is_inside(&path[0]).then(|| vec![path[0]]));
+        for pair in budget::ticking(path.windows(2)) {
+            let (a, b) = (&pair[0], &pair[1]);
+            if !(level(a).max(level(b)) >= low && level(a).min(level(b)) <= high) {
+                continue;
+            }
+            let cut = |v: &Vertex| match level(v).max(low).min(high) {
+                _ if is_inside(v) => *v,
+                own => a.towards(b, (own - level(a)) / (level(b) - level(a))),
+            };
+            pieces.extend((!is_inside(a)).then(|| vec![cut(a)]));
+            if let Some(piece) = pieces.last_mut()
+                && piece.last() != Some(&cut(b))
+            {
+                piece.push(cut(b));
+            }
+        }
+    }
+    let part = |piece: Path| match piece[..] {
+        [only] => Tree::point(only),
+        _ => Tree::line(piece),
+    };
+    let parts: Vec<Tree> = pieces.into_iter().map(part).collect();
+    let all = |kind: Kind| parts.iter().all(|part| part.kind == kind);
+    let kind = match tree.kind {
+        Kind::Point | Kind::MultiPoint => Kind::MultiPoint,
+        Kind::LineString | Kind::MultiLineString if all(Kind::LineString) => Kind::MultiLineString,
+        _ => Kind::GeometryCollection,
+    };
+    Tree::collection(kind, parts).like(geometry)
 }
 
 /// `ST_InterpolatePoint`: the M of a line at the fraction `fraction` of its length.

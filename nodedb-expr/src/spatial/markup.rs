@@ -270,5 +270,9 @@ pub(crate) fn from_polyline(text: &str, digits: i32) -> Result<Geometry> {
         (x, y) = (x + f64::from(*east), y + f64::from(*north));
         Vertex::flat((x / scale, y / scale).into())
     });
-    Tree::line(path.collect()).geometry(SRID_WGS84, Dimensions::XY)
+    let mut path: Vec<Vertex> = path.collect();
+    if path.iter().any(|vertex| *vertex != path[0]) {
+        path.dedup();
+    }
+    Tree::line(path).geometry(SRID_WGS84, Dimensions::XY)
 }

@@ -1,7 +1,7 @@
 //! Shapes that are derived from the vertices of one shape: its hull and its boundary.
 
 use geo::{Coord, Point, Polygon};
-use nodedb_types::geo::prepared::{by_position, check_range, side};
+use nodedb_types::geo::prepared::{by_position, check_range, distance, side};
 use nodedb_types::geo::{Geometry, Kind, Shape, bounds};
 use nodedb_types::{Result, budget};
 
@@ -74,4 +74,38 @@ pub(crate) fn boundary(tree: &Tree) -> Tree {
             }
         }
     }
+}
+
+/// `ST_OrientedEnvelope`: the narrowest rectangle around a shape. One of its sides lies along an edge of the convex hull, so
+/// it is found with rotating calipers.
+pub(crate) fn narrowest_rectangle(geometry: &Geometry) -> Result<Geometry> {
+    let hull = super::distance::hull(geometry)?;
+    match hull.len() {
+        0 => return Ok(Geometry::empty(Kind::Polygon, geometry.srid())),
+        1..4 => return convex_hull(geometry),
+        _ => {}
+    }
+    let dot = |a: Coord, b: Coord| a.x * b.x + a.y * b.y;
+    let (count, mut far) = (hull.len() - 1, 1);
+    let mut best = (f64::INFINITY, hull[0], Coord::zero());
+    for (at, edge) in budget::ticking(hull.windows(2).enumerate()) {
+        let along = (edge[1] - edge[0]) / distance(edge[0], edge[1]);
+        let inward = Coord::from((along.y, -along.x));
+        let width = |at: usize| dot(hull[at % count] - edge[0], inward);
+        far = far.max(at + 1);
+        while far < at + count && width(far + 1) >= width(far) {
+            far += 1;
+        }
+        if width(far) < best.0 {
+            best = (width(far), edge[0], along);
+        }
+    }
+    let (width, origin, along) = best;
+    let reaches = || hull.iter().map(|c| dot(*c - origin, along));
+    let ends = [reaches().fold(0.0, f64::min), reaches().fold(0.0, f64::max)];
+    let [from, to] = ends.map(|reach| origin + along * reach);
+    let across = Coord::from((along.y, -along.x)) * width;
+    let ring = vec![from, to, to + across, from + across, from];
+    let shape = Shape::Polygon(Polygon::new(ring.into(), Vec::new()));
+    Geometry::of_shape(shape, geometry.srid())
 }

@@ -41,6 +41,85 @@ pub(crate) fn made_valid(geometry: &Geometry) -> Result<Geometry> {
     }
 }
 
+/// `ST_MakeValid` with options. The method `structure` unites what the outer rings enclose, and subtracts the holes.
+pub(crate) fn made_valid_with(geometry: &Geometry, options: &str) -> Result<Geometry> {
+    let (mut by_structure, mut keeps_collapsed) = (false, true);
+    for option in options.to_ascii_lowercase().split_whitespace() {
+        match option.split_once('=') {
+            Some(("method", method @ ("linework" | "structure"))) => {
+                by_structure = method == "structure"
+            }
+            Some(("keepcollapsed", keeps @ ("true" | "false"))) => {
+                keeps_collapsed = keeps == "true"
+            }
+            _ => {
+                return Err(invalid(
+                    "the options are method=linework|structure and keepcollapsed=true|false",
+                ));
+            }
+        }
+    }
+    if !by_structure || defect(geometry.shape())?.is_none() {
+        return made_valid(geometry);
+    }
+    Parts::measurable(geometry)?;
+    let repaired = structured(&Tree::of_shape(geometry.shape()), keeps_collapsed)?;
+    elevated(&repaired, geometry)
+}
+
+fn structured(tree: &Tree, keeps_collapsed: bool) -> Result<Tree> {
+    if tree.kind == Kind::GeometryCollection {
+        let members = tree.members.iter();
+        let members = members.map(|member| structured(member, keeps_collapsed));
+        return Ok(Tree::collection(tree.kind, members.collect::<Result<_>>()?));
+    }
+    let inside = |ring: &Path| {
+        let rings = vec![flat_line(ring)];
+        clip::overlay(rings, Vec::new(), OverlayRule::Subject, FillRule::NonZero)
+    };
+    let of = |rule, a: &[Polygon], b: &[Polygon]| {
+        clip::overlay(
+            clip::oriented(a),
+            clip::oriented(b),
+            rule,
+            FillRule::NonZero,
+        )
+    };
+    let (mut polygons, mut others) = (Vec::new(), Vec::new());
+    for leaf in tree.leaves() {
+        let shell = match leaf.kind {
+            Kind::Polygon => inside(&leaf.paths[0])?,
+            _ => Vec::new(),
+        };
+        if shell.is_empty() {
+            let mut path = leaf.paths[0].clone();
+            path.dedup();
+            let rest = match path[..] {
+                [only] => Tree::point(only),
+                _ => Tree::line(path),
+            };
+            others.extend((keeps_collapsed || rest.kind == leaf.kind).then_some(rest));
+            continue;
+        }
+        let mut holes = Vec::new();
+        for ring in &leaf.paths[1..] {
+            let hole = inside(ring)?;
+            // A hole that lies outside is a polygon of its own.
+            match of(OverlayRule::Intersect, &shell, &hole)?.is_empty() {
+                true => polygons.extend(hole),
+                false => holes.extend(hole),
+            }
+        }
+        polygons.extend(of(OverlayRule::Difference, &shell, &holes)?);
+    }
+    let parts = [polygon_trees(overlay::merged(polygons)?), others].concat();
+    Ok(match parts.is_empty() {
+        true => Tree::empty(tree.kind),
+        false if tree.is_single() => Tree::simplest(parts),
+        false => Tree::collected(parts),
+    })
+}
+
 fn valid(tree: Tree) -> Result<Tree> {
     if defect(&tree.shape())?.is_none() {
         return Ok(tree);

@@ -11,6 +11,16 @@ pub(crate) type Defect = (&'static str, Coord);
 
 const SELF_INTERSECTION: &str = "Self-intersection";
 
+/// Fails with 0A000 unless the flags of `ST_IsValid` ask for the rules of the OGC.
+pub(crate) fn check_flags(flags: i32) -> Result<()> {
+    match flags {
+        0 => Ok(()),
+        _ => Err(nodedb_types::Failure::unsupported(
+            "validity by the rules of ESRI",
+        )),
+    }
+}
+
 /// Returns the first reason why a shape is invalid, or `None` if it is valid. The members of a geometry collection are
 /// checked separately.
 pub(crate) fn defect(shape: &Shape) -> Result<Option<Defect>> {

@@ -73,7 +73,10 @@ impl Sampler {
         let is_indexed = |at: &usize| table.is_key(*at) || indexed.contains(at);
         let is_wanted = |at: &usize| {
             let column = &table.columns[*at];
-            let is_bulky = matches!(column.data_type, DataType::Jsonb | DataType::Bytea | DataType::Geometry(_) | DataType::Geography(_));
+            let is_bulky = matches!(
+                column.data_type,
+                DataType::Jsonb | DataType::Bytea | DataType::Geometry(_) | DataType::Geography(_)
+            );
             key::is_key_type(&column.data_type)
                 && (is_indexed(at) || !column.is_hidden && !is_bulky)
         };

@@ -186,7 +186,12 @@ impl<'a> Wanted<'a> {
         let data_type = self.scan.collection.columns[column].data_type;
         let may_be_long = matches!(
             data_type.physical(),
-            Physical::Text | Physical::Bytea | Physical::Jsonb | Physical::Numeric(None) | Physical::Geometry | Physical::Geography
+            Physical::Text
+                | Physical::Bytea
+                | Physical::Jsonb
+                | Physical::Numeric(None)
+                | Physical::Geometry
+                | Physical::Geography
         );
         key::is_key_type(&data_type)
             && (!may_be_long || Tree::all(self.scan).any(|tree| tree.columns.contains(&column)))

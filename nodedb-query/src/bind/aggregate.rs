@@ -111,7 +111,7 @@ pub(super) fn is_plain_call(aggregate: &Aggregate, call: &ast::Function) -> bool
         return false;
     };
     let [ast::FunctionArg::Unnamed(ast::FunctionArgExpr::Expr(only))] = &list.args[..] else {
-        return list.args.len() > 1;
+        return list.args.len() > 1 && aggregate.name != "st_clusterwithin";
     };
     match only {
         ast::Expr::Array(_) => true,

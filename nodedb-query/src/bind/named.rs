@@ -34,6 +34,11 @@ fn parameters(function: &str) -> Option<&'static str> {
         }
         "st_clusterdbscan" => "geom eps minpoints",
         "st_clusterkmeans" => "geom k",
+        "st_concavehull" => "param_geom param_pctconvex param_allow_holes",
+        "st_delaunaytriangles" => "g1 tolerance=0 flags",
+        "st_voronoipolygons" | "st_voronoilines" => "g1 tolerance=0 extend_to",
+        "st_offsetcurve" => "line distance params",
+        "st_makevalid" => "geom params",
         "st_subdivide" => "geom maxvertices",
         "parse_ident" => "str strict",
         _ if function.starts_with("jsonb_path_") => "target path vars={} silent",

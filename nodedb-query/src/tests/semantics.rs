@@ -119,7 +119,7 @@ fn failures_have_their_code() {
             "0A000",
         ),
         ("SELECT 1 WHERE generate_series(1, 3) = 2", "0A000"),
-        ("SELECT st_voronoipolygons(1)", "0A000"),
+        ("SELECT st_asx3d(1)", "0A000"),
         ("SELECT rank() FROM packages", "42809"),
         ("SELECT no_such_function(1)", "42883"),
         ("SELECT 1 UNION SELECT 'x'", "22P02"),

@@ -69,6 +69,15 @@ fn compare(a: &Geometry, b: &Geometry, holds: fn(Bounds, Bounds) -> bool) -> boo
     a.zip(b).is_some_and(|(a, b)| holds(a, b))
 }
 
+/// `<#>`: the distance between two boxes in single precision. An empty geometry is as far away as such a number can be.
+fn box_distance(a: &Geometry, b: &Geometry) -> f64 {
+    let [a, b] = [a, b].map(|one| bounds_of(one).map(bounds::single_precision));
+    a.zip(b).map_or(f64::from(f32::MAX), |(a, b)| {
+        let gap = |axis: usize| (a[axis] - b[axis + 2]).max(b[axis] - a[axis + 2]).max(0.0);
+        gap(0).hypot(gap(1))
+    })
+}
+
 /// `&&&`: whether two boxes meet on all axes that both have.
 fn meet_on_all_axes(a: &Geometry, b: &Geometry) -> bool {
     let ranges = |one: &Geometry| {
@@ -165,6 +174,7 @@ pub(super) static FUNCTIONS: &[Entry] = &[
         |a: Geometry, b: Geometry| -> bool { compare(&a, &b, |a, b| a[3] <= b[3]) }),
     function!("|&>", "the first's box does not extend below the second's",
         |a: Geometry, b: Geometry| -> bool { compare(&a, &b, |a, b| a[1] >= b[1]) }),
+    function!("<#>", "the distance between their boxes", |a: Geometry, b: Geometry| -> f64 { box_distance(&a, &b) }),
     function!("&&&", "their boxes meet, also in Z and M", |a: Geometry, b: Geometry| -> bool { meet_on_all_axes(&a, &b) }),
     function!("&&&", "the boxes meet, also in Z", |a: Geometry, b: Box3d| -> bool { meet_on_all_axes(&a, &diagonal(b)?) }),
 ];

@@ -303,6 +303,8 @@ pub(super) static FUNCTIONS: &[Entry] = &[
     function!("st_split", "a collection of the pieces into which the second cuts the first",
         |g: Geometry, blade: Geometry| -> Geometry { repair::split(&g, &blade)? }),
     function!("st_makevalid", "a valid shape with all its vertices", |g: Geometry| -> Geometry { repair::made_valid(&g)? }),
+    function!("st_makevalid", "a valid shape, with options: method=linework|structure, keepcollapsed=true|false",
+        |g: Geometry, options: String| -> Geometry { repair::made_valid_with(&g, &options)? }),
     function!("st_reduceprecision", "a valid shape on a grid of a size", |g: Geometry, size: f64| -> Geometry { repair::on_grid(&g, size)? }),
     function!("st_linemerge", "its lines, joined where two of them end", |g: Geometry| -> Geometry { merged(&g)? }),
     function!("st_node", "its lines, cut where they meet", |g: Geometry| -> Geometry { noded(&g)? }),

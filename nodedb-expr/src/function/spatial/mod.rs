@@ -7,6 +7,7 @@ mod access;
 mod boxes;
 pub(super) mod cell;
 mod compute;
+mod construct;
 mod convert;
 mod edit;
 mod library;
@@ -36,6 +37,7 @@ pub(super) static FUNCTIONS: LazyLock<Vec<Function>> = LazyLock::new(|| {
         boxes::FUNCTIONS,
         relation::FUNCTIONS,
         compute::FUNCTIONS,
+        construct::FUNCTIONS,
         edit::FUNCTIONS,
         cell::FUNCTIONS,
         library::FUNCTIONS,

@@ -16,7 +16,7 @@ use crate::batch::Evaluated;
 use crate::function::{FLOAT8, GEOGRAPHY, GEOMETRY, row, wrong_arguments};
 use crate::spatial::distance::in_space;
 use crate::spatial::predicate::{Operand, Predicate};
-use crate::spatial::validity::defect;
+use crate::spatial::validity::{check_flags, defect};
 
 fn of_row(name: &str, values: &[Value]) -> Result<Value> {
     let (a, b, is_geodetic, rest) = match values {
@@ -69,6 +69,14 @@ macro_rules! predicate {
     };
 }
 
+/// The older name of a predicate, with which a query asks that no index be used.
+macro_rules! unindexed {
+    ($name:literal $(, $more:ident)?) => {
+        Entry::of(row(concat!("_", $name), &[GEOMETRY, GEOMETRY $(, $more)?], DataType::Bool, |values| of_row($name, values),
+            concat!($name, " without an index")))
+    };
+}
+
 fn matrix(a: &Geometry, b: &Geometry) -> Result<String> {
     let (a, b) = planar::prepared(a, b)?;
     Ok(Matrix::of(&a, &b)?.to_string())
@@ -111,6 +119,11 @@ pub(super) static FUNCTIONS: &[Entry] = &[
     predicate!("st_dwithin", [GEOGRAPHY, GEOGRAPHY, FLOAT8], "within so many metres on the ellipsoid"),
     function!("st_dwithin", "within so many metres on the ellipsoid (true) or a sphere (false)",
         |a: Geography, b: Geography, d: f64, is_ellipsoid: bool| -> bool { is_within(on_globe(&a.0, &b.0, is_ellipsoid)?, d)? }),
+    unindexed!("st_intersects"), unindexed!("st_contains"), unindexed!("st_within"), unindexed!("st_containsproperly"),
+    unindexed!("st_covers"), unindexed!("st_coveredby"), unindexed!("st_equals"), unindexed!("st_touches"),
+    unindexed!("st_crosses"), unindexed!("st_overlaps"), unindexed!("st_dwithin", FLOAT8),
+    function!("st_pointinsidecircle", "whether a point is inside of the circle with a centre x and y and a radius",
+        |g: Geometry, x: f64, y: f64, radius: f64| -> Option<bool> { g.x()?.zip(g.y()?).map(|own| (own.0 - x).hypot(own.1 - y) < radius) }),
     function!("st_dfullywithin", "all their points are within a distance",
         |a: Geometry, b: Geometry, d: f64| -> bool { is_within(greatest_distance(&a, &b)?, d)? }),
     function!("st_3ddwithin", "points and lines within a distance in space", |a: Geometry, b: Geometry, d: f64| -> bool { is_within(in_space(&a, &b)?, d)? }),
@@ -122,6 +135,12 @@ pub(super) static FUNCTIONS: &[Entry] = &[
         |matrix: String, pattern: String| -> bool { relate::matches(&matrix, &pattern)? }),
     function!("st_orderingequals", "they have the same vertices in the same order",
         |a: Geometry, b: Geometry| -> bool { a.to_ewkb() == b.to_ewkb() }),
-    function!("st_isvalid", "whether it keeps the rules of the OGC", |g: Geometry| -> bool { defect(g.shape())?.is_none() }),
-    function!("st_isvalidreason", "why it is not valid, and where", |g: Geometry| -> String { reason(&g)? }),
+    function!("st_isvalid", "whether it keeps the rules of the OGC", |g: Geometry| [flags: i32 = 0] -> bool {
+        check_flags(flags)?;
+        defect(g.shape())?.is_none()
+    }),
+    function!("st_isvalidreason", "why it is not valid, and where", |g: Geometry| [flags: i32 = 0] -> String {
+        check_flags(flags)?;
+        reason(&g)?
+    }),
 ];

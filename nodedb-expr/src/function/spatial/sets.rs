@@ -9,8 +9,8 @@ use super::{FromSql, ToSql, like};
 use crate::function::set::{Columns, SetFunction, set};
 use crate::function::wrong_arguments;
 use crate::spatial::tree::Tree;
-use crate::spatial::validity::defect;
-use crate::spatial::{bounds_of, distance, invalid, repair};
+use crate::spatial::validity::{check_flags, defect};
+use crate::spatial::{bounds_of, distance, invalid, placement, repair};
 
 const G: DataType = DataType::Geometry(None);
 const I: DataType = DataType::Int4;
@@ -41,6 +41,12 @@ pub(in crate::function) static FUNCTIONS: &[SetFunction] = &[
     one_row(set("st_isvaliddetail.valid", &[G], DataType::Bool, |v| validity(v, 0))),
     one_row(set("st_isvaliddetail.reason", &[G], DataType::Text(None), |v| validity(v, 1))),
     one_row(set("st_isvaliddetail.location", &[G], G, |v| validity(v, 2))),
+    one_row(set("st_isvaliddetail.valid", &[G, I], DataType::Bool, |v| validity(v, 0))),
+    one_row(set("st_isvaliddetail.reason", &[G, I], DataType::Text(None), |v| validity(v, 1))),
+    one_row(set("st_isvaliddetail.location", &[G, I], G, |v| validity(v, 2))),
+    one_row(set("st_maximuminscribedcircle.center", &[G], G, |v| inner_circle(v, 0))),
+    one_row(set("st_maximuminscribedcircle.nearest", &[G], G, |v| inner_circle(v, 1))),
+    one_row(set("st_maximuminscribedcircle.radius", &[G], F, |v| inner_circle(v, 2))),
     one_row(set("st_minimumboundingradius.center", &[G], G, |v| circle(v, 0))),
     one_row(set("st_minimumboundingradius.radius", &[G], F, |v| circle(v, 1))),
 ];
@@ -69,6 +75,7 @@ pub(in crate::function) fn record(name: &str) -> Option<Columns> {
         "st_squaregrid": "geom", "i", "j";
         "st_hexagongrid": "geom", "i", "j";
         "st_isvaliddetail": "valid", "reason", "location";
+        "st_maximuminscribedcircle": "center", "nearest", "radius";
         "st_minimumboundingradius": "center", "radius";
     }
 }
@@ -215,8 +222,11 @@ fn grid(values: &[Value], is_hexagon: bool, column: usize) -> Result<Vec<Value>>
 
 /// Computes one column of `ST_IsValidDetail`.
 fn validity(values: &[Value], column: usize) -> Result<Vec<Value>> {
-    if let [Value::Null] = values {
+    if values.iter().any(Value::is_null) {
         return Ok(vec![Value::Null]);
+    }
+    if let [_, Value::Int4(flags)] = values {
+        check_flags(*flags)?;
     }
     Ok(vec![
         match (column, defect(argument::<Geometry>(values, 0)?.shape())?) {
@@ -224,6 +234,23 @@ fn validity(values: &[Value], column: usize) -> Result<Vec<Value>> {
             (_, None) => Value::Null,
             (1, Some((reason, _))) => reason.into(),
             (_, Some((_, at))) => Geometry::point(at.x, at.y, 0)?.value(),
+        },
+    ])
+}
+
+/// Computes one column of `ST_MaximumInscribedCircle`.
+fn inner_circle(values: &[Value], column: usize) -> Result<Vec<Value>> {
+    if let [Value::Null] = values {
+        return Ok(vec![Value::Null]);
+    }
+    let geometry = argument::<Geometry>(values, 0)?;
+    let point = |c: geo::Coord| like(&geometry, Shape::Point(c.into()));
+    Ok(vec![
+        match (column, placement::inscribed_circle(&geometry)?) {
+            (2, found) => Value::Float8(found.map_or(0.0, |(.., radius)| radius)),
+            (_, None) => Geometry::empty(Kind::Point, geometry.srid()).value(),
+            (0, Some((centre, ..))) => point(centre)?.value(),
+            (_, Some((_, nearest, _))) => point(nearest)?.value(),
         },
     ])
 }
