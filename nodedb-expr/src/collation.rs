@@ -9,12 +9,15 @@
 //! a schema, so it is unique in its database.
 
 use std::cell::RefCell;
+use std::sync::Arc;
 
 use icu_collator::options::{AlternateHandling, CollatorOptions, Strength};
 use icu_collator::{Collator, CollatorBorrowed};
 use icu_locale_core::Locale;
 use nodedb_types::datatype::table::citext::CITEXT;
 use nodedb_types::{CollectionId, DataType, Failure, RelationName, Result, SqlState, budget};
+
+use crate::name::{PG_CATALOG, schema_and_name};
 
 /// A collation that a user has created.
 #[derive(Clone, PartialEq, Debug)]
@@ -76,6 +79,43 @@ pub fn is_collatable(of: DataType) -> bool {
     matches!(of, DataType::Text(_) | DataType::Char(_) | CITEXT)
 }
 
+/// Whether `name` is that of a built-in collation with the order `order`. A user's collation of this kind changes nothing,
+/// so no definition depends on it.
+pub fn is_alias_of_itself(name: &str, order: &str) -> bool {
+    locale(name).is_some_and(|own| Some(own) == locale(order))
+}
+
+fn undefined(name: &str) -> Failure {
+    let message = format!("collation \"{name}\" for encoding \"UTF8\" does not exist");
+    Failure::new(SqlState::UndefinedObject, message)
+}
+
+/// Checks the name of a collation as a role has written it. `created` are the collations of users, and `may_use` checks
+/// the role's `USAGE` on a schema. Fails with 42704 if the collation is in another schema than the written one, or if no
+/// schema is written and the role may not use the collation's.
+pub fn check_written<'a>(
+    written: &sqlparser::ast::ObjectName,
+    created: impl IntoIterator<Item = &'a Arc<UserCollation>>,
+    may_use: impl Fn(&str) -> Result<()>,
+) -> Result<()> {
+    let (schema, name, _) = schema_and_name(written)?;
+    if let Some(schema) = &schema {
+        may_use(schema)?;
+    }
+    let own = created.into_iter().find(|own| *own.name == *name);
+    let is_built_in = is_by_code_point(&name) || locale(&name).is_some();
+    let is_found = match (schema.as_deref(), own) {
+        (None | Some(PG_CATALOG), _) if is_built_in => true,
+        (None, Some(own)) => may_use(own.name.schema()).is_ok(),
+        (Some(schema), Some(own)) => schema == own.name.schema(),
+        (_, None) => false,
+    };
+    match is_found {
+        true => Ok(()),
+        false => Err(undefined(&name)),
+    }
+}
+
 /// Validates a collation for a column or expression of the type `of`. Returns its name, or `None` for the default
 /// collation. `order_of` gives the [`UserCollation::order`] of a name that a user has created.
 ///
@@ -93,8 +133,7 @@ pub fn checked_collation(
         .unwrap_or_default();
     let order = order_of(&name).unwrap_or_else(|| name.clone());
     if !is_by_code_point(&order) && locale(&order).is_none() {
-        let message = format!("collation \"{name}\" for encoding \"UTF8\" does not exist");
-        return Err(Failure::new(SqlState::UndefinedObject, message));
+        return Err(undefined(&name));
     }
     if !is_collatable(of.element_or_self()) {
         let message = format!("collations are not supported by type {}", of.plain_name());

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use nodedb_expr::catalog::{SessionInfo, VirtualTable};
 use nodedb_expr::extension::Package;
+use nodedb_expr::function::registry::written_schema;
 use nodedb_expr::routine::{Form, Language, Routine};
 use nodedb_expr::user_type::UserType;
 use nodedb_query::BindContext;
@@ -76,15 +77,27 @@ impl Snapshot {
             .collect())
     }
 
-    /// Fails with 42501 if an expression names a routine or a type in a schema that the role may not use.
+    /// Fails with 42501 if an expression names a routine, a type, a collation or the object of a literal such as
+    /// `'s.t'::regclass` in a schema that the role may not use.
     pub fn check_schemas_in(&self, expression: &Expr) -> Result<()> {
-        let mut names = Vec::new();
+        let (mut names, mut collations, mut schemas) = (Vec::new(), Vec::new(), Vec::new());
         Edits::default().text_with(expression, &mut |part| {
-            if let Expr::Function(call) = part {
-                names.push(call.name.clone());
+            match part {
+                Expr::Function(call) => names.push(call.name.clone()),
+                Expr::Collate { collation, .. } => collations.push(collation.clone()),
+                _ => {}
+            }
+            if let Some((_, literal)) = nodedb_query::ObjectLiteral::of(part) {
+                schemas.extend(written_schema(literal.registry, &literal.text));
             }
             None
         });
+        for collation in &collations {
+            self.check_collation(collation)?;
+        }
+        for schema in &schemas {
+            self.check_uses(Some(schema.as_str()))?;
+        }
         print::with_type_names(expression, &mut |name| {
             names.push(name.clone());
             None

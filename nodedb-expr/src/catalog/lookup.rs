@@ -101,7 +101,7 @@ pub trait NameLookup {
     fn name_of(&self, registry: Registry, oid: i64) -> String;
 
     /// Looks up the OID of an object by its name. If there is no such object, it fails if `must_exist` is set and returns
-    /// `None` otherwise.
+    /// `None` otherwise. Fails with 42501 if the name has a schema that the role may not use.
     fn oid_of(&self, registry: Registry, text: &str, must_exist: bool) -> Result<Option<i64>>;
 
     /// Whether an object's name finds it without a schema. `None` if there is no such object.

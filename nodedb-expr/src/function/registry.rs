@@ -30,6 +30,20 @@ pub fn canonical(registry: Registry, text: &str) -> Result<String> {
     })
 }
 
+/// Returns the schema in the input of a type such as `regclass`, if it names one.
+pub fn written_schema(registry: Registry, text: &str) -> Option<String> {
+    if matches!(registry, Registry::Schema | Registry::Role) {
+        return None;
+    }
+    // A signature, a modifier or the brackets of an array can follow the name.
+    let mut is_quoted = false;
+    let end = text.find(|c: char| {
+        is_quoted ^= c == '"';
+        !is_quoted && registry != Registry::Relation && matches!(c, '(' | '[')
+    });
+    relation_name(&text[..end.unwrap_or(text.len())]).ok()?.0
+}
+
 /// Creates the error for a name that no object of a kind has.
 pub fn missing(registry: Registry, text: &str) -> Failure {
     let (state, what) = match registry {

@@ -196,7 +196,12 @@ pub(super) fn named_relation(
         }
         check_schema(binder.context, schema.as_deref())?;
         let oid_of = |name: &RelationName| tables::relation_oid(&binder.context.catalog, name);
-        let exists = |name: &RelationName| oid_of(name).is_some();
+        let may_use = |schema: &str| match binder.has_checked_names() {
+            true => Ok(()),
+            false => binder.may_use(schema),
+        };
+        schema.as_deref().map(may_use).transpose()?;
+        let exists = |name: &RelationName| oid_of(name).is_some() && may_use(name.schema()).is_ok();
         let mut wanted =
             tables::find_relation(&binder.source.path, schema.as_deref(), &name, exists);
         if schema.is_none() && !exists(&wanted) {
@@ -210,6 +215,7 @@ pub(super) fn named_relation(
             );
         }
         oid_of(&wanted)
+            .filter(|_| may_use(wanted.schema()).is_ok())
             .map(|oid| (oid, Some(wanted)))
             .ok_or_else(|| no_relation(text))
     };

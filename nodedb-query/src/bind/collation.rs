@@ -76,6 +76,10 @@ pub(super) fn collate(
 ) -> Result<Expr> {
     let bound = binder.typed(e)?;
     let of = bound.data_type();
+    if !binder.has_checked_names() {
+        let all = binder.context.catalog.collations();
+        nodedb_expr::collation::check_written(name, &all, |schema| binder.may_use(schema))?;
+    }
     let created = |name: &str| order_of(binder, name);
     let name = checked_collation(name, of, created)?.unwrap_or(DEFAULT.to_owned());
     let name = created(&name).unwrap_or(name);

@@ -266,6 +266,14 @@ impl Binder<'_> {
         }
     }
 
+    /// Whether the text being bound is a stored definition. Its names were checked with the privileges of its author.
+    pub(super) fn has_checked_names(&self) -> bool {
+        self.source.path.is_of_definitions()
+            || self.statement.rows.is_in_definition
+            || self.statement.routines.is_in_row_expression()
+            || self.is_in_resolved_body()
+    }
+
     /// Fails with 42501 for a name in a schema that the role may not use.
     pub(super) fn may_use(&self, schema: &str) -> Result<()> {
         match self.uses(schema) {

@@ -213,7 +213,10 @@ pub(super) fn looked_up_as(
         }
     } else {
         let lookup = Lookup::new(binder.context.snapshot().along(&binder.source.path));
-        lookup.oid_of(registry, &name, must_exist)?
+        match binder.has_checked_names() {
+            true => lookup.find_oid(registry, &name, must_exist)?,
+            false => lookup.oid_of(registry, &name, must_exist)?,
+        }
     };
     Ok(Expr::Constant(Value::from(oid).coerce(&to)?, to))
 }

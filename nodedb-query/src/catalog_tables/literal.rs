@@ -82,7 +82,7 @@ impl ObjectLiteral {
 
     /// Looks up the object that this literal names along `path`, and returns its OID if it exists.
     pub(crate) fn oid(&self, snapshot: &Snapshot, path: &Arc<SearchPath>) -> Option<i64> {
-        let found = Lookup::new(snapshot.along(path)).oid_of(self.registry, &self.text, false);
+        let found = Lookup::new(snapshot.along(path)).find_oid(self.registry, &self.text, false);
         found.ok().flatten()
     }
 

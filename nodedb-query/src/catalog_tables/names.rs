@@ -7,8 +7,8 @@ use std::sync::{Arc, OnceLock};
 
 use nodedb_expr::catalog::Registry;
 use nodedb_expr::catalog::lookup::{Definition, NameLookup};
-use nodedb_expr::function::registry::{canonical, missing};
-use nodedb_expr::name::{INFORMATION_SCHEMA, PG_CATALOG, check_database, qualified};
+use nodedb_expr::function::registry::{canonical, missing, written_schema};
+use nodedb_expr::name::{INFORMATION_SCHEMA, PG_CATALOG, check_database, denied, qualified};
 use nodedb_expr::oid::{collection_oid, rule_oid};
 use nodedb_expr::routine::{Declared, Routine};
 use nodedb_types::datatype::STANDARD_DOMAINS;
@@ -236,6 +236,31 @@ impl Lookup {
             .get_or_init(|| Names::of(&self.snapshot, registry))
     }
 
+    /// Works like [`NameLookup::oid_of`], but needs no `USAGE` on the schema. It is for the names in stored definitions.
+    pub(crate) fn find_oid(&self, registry: Registry, text: &str, must_exist: bool) -> Result<Option<i64>> {
+        if must_exist && let Ok(oid) = (if text == "-" { "0" } else { text }).parse::<u32>() {
+            return Ok(Some(oid.into()));
+        }
+        if let Some(oid) = registry.built_in_oid(text) {
+            return Ok(Some(oid));
+        }
+        if !self.snapshot.session.path.is_of_definitions() {
+            let name = text.split(['(', '[']).next().unwrap_or(text);
+            check_database(name, self.snapshot.database())?;
+        }
+        let found = match registry {
+            Registry::Type => self.type_named(text)?,
+            _ => match self.spelling(registry, text) {
+                Err(failure) if !must_exist && failure.code() == SqlState::UndefinedObject => None,
+                spelling => self.names(registry).accepted.get(&spelling?).copied(),
+            },
+        };
+        match found {
+            None if must_exist => Err(missing(registry, text)),
+            found => Ok(found),
+        }
+    }
+
     /// Looks up a type by any of its names.
     fn type_named(&self, text: &str) -> Result<Option<i64>> {
         type_oid(text, &|name| {
@@ -352,26 +377,9 @@ impl NameLookup for Lookup {
     }
 
     fn oid_of(&self, registry: Registry, text: &str, must_exist: bool) -> Result<Option<i64>> {
-        if must_exist && let Ok(oid) = (if text == "-" { "0" } else { text }).parse::<u32>() {
-            return Ok(Some(oid.into()));
-        }
-        if let Some(oid) = registry.built_in_oid(text) {
-            return Ok(Some(oid));
-        }
-        if !self.snapshot.session.path.is_of_definitions() {
-            let name = text.split(['(', '[']).next().unwrap_or(text);
-            check_database(name, self.snapshot.database())?;
-        }
-        let found = match registry {
-            Registry::Type => self.type_named(text)?,
-            _ => match self.spelling(registry, text) {
-                Err(failure) if !must_exist && failure.code() == SqlState::UndefinedObject => None,
-                spelling => self.names(registry).accepted.get(&spelling?).copied(),
-            },
-        };
-        match found {
-            None if must_exist => Err(missing(registry, text)),
-            found => Ok(found),
+        match written_schema(registry, text) {
+            Some(schema) if schema != OWN_TEMPORARY && !self.uses(&schema) => Err(denied("schema", &schema)),
+            _ => self.find_oid(registry, text, must_exist),
         }
     }
 

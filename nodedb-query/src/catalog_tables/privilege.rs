@@ -121,7 +121,7 @@ impl Lookup {
         })
     }
 
-    fn uses(&self, schema: &str) -> bool {
+    pub(super) fn uses(&self, schema: &str) -> bool {
         let who = self.snapshot.catalog.who();
         let own = self.snapshot.session.path.temporary.as_deref();
         let access = self.snapshot.schema_access(schema);

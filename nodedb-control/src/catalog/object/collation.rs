@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use nodedb_expr::collation::UserCollation;
-use nodedb_types::{Collection, RelationName};
+use nodedb_expr::collation::{UserCollation, check_written, is_alias_of_itself};
+use nodedb_types::{Collection, RelationName, Result};
 use serde_json::{Map, Value as Json, json};
 
 use super::entry::{Entry, Namespace, OnDrop, Ownership, Rules};
@@ -62,6 +62,11 @@ impl Snapshot {
             })
     }
 
+    /// Fails with 42501 or 42704 unless the role can name a collation in this way. See [`check_written`].
+    pub fn check_collation(&self, written: &sqlparser::ast::ObjectName) -> Result<()> {
+        check_written(written, self.collations(), |schema| self.check_uses(Some(schema)))
+    }
+
     /// Returns the built-in collation that stands behind `name`, if a user has created that name in any schema.
     pub fn order_of(&self, name: &str) -> Option<String> {
         self.collations()
@@ -71,6 +76,9 @@ impl Snapshot {
 }
 
 fn dependents(catalog: &Snapshot, name: &RelationName) -> Vec<Address> {
+    if catalog.order_of(name).is_some_and(|order| is_alias_of_itself(name, &order)) {
+        return Vec::new();
+    }
     let uses = |text: &str| nodedb_sql::statement::collation::is_named_in(text, name);
     let views = catalog.stored_queries().filter(|view| uses(&view.query));
     let mut all = Vec::from_iter(views.map(|view| catalog.address_of_query(view)));

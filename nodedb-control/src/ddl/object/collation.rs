@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use nodedb_expr::collation::{UserCollation, is_by_code_point, locale, options};
+use nodedb_expr::collation::{UserCollation, is_alias_of_itself, is_by_code_point, locale, options};
 use nodedb_sql::name::{fold, relation};
 use nodedb_sql::statement::collation::{Action, CollationStatement, Source};
 use nodedb_types::access::Access;
@@ -50,6 +50,7 @@ pub(super) async fn run(
                 );
             }
             let order = order(&catalog, &source)?;
+            check_not_captured(ddl, &name, &order)?;
             reserve(ddl, &name, None, stop).await?;
             let role = ddl.context.info.role;
             ddl.keep_role(role, stop).await?;
@@ -83,6 +84,7 @@ fn order(catalog: &Snapshot, source: &Source) -> Result<String> {
     let given = match source {
         Source::Options(given) => given,
         Source::Copy(other) => {
+            catalog.check_collation(other)?;
             let (_, other) = relation(other)?;
             let is_built_in = is_by_code_point(&other) || locale(&other).is_some();
             return catalog
@@ -148,6 +150,16 @@ fn users(catalog: &Snapshot, name: &RelationName) -> Vec<Address> {
     (KIND.rules().dependents)(catalog, name)
 }
 
+/// Fails with 42501 if a role that is no superuser gives the name of a built-in collation another order. The name would
+/// have that order for all roles (S3).
+fn check_not_captured(ddl: &DdlContext, name: &str, order: &str) -> Result<()> {
+    if locale(name).is_none() || is_alias_of_itself(name, order) || ddl.who().is_superuser {
+        return Ok(());
+    }
+    let message = format!("must be superuser to redefine the built-in collation \"{name}\"");
+    Err(Failure::new(SqlState::InsufficientPrivilege, message).with_hint("Choose another name."))
+}
+
 /// Reserves a name for a new collation, or for the one that is called `old` so far.
 async fn reserve(
     ddl: &DdlContext,
@@ -206,6 +218,7 @@ pub(in crate::ddl) async fn rename(
                 .with_detail(format!("It is used by {user}.")),
         );
     }
+    check_not_captured(ddl, &to, &old.order)?;
     reserve(ddl, &to, Some(name), stop).await?;
     ddl.delete(system::NAMES, owned::name_key(ddl, KIND, name))
         .await?;

@@ -596,6 +596,7 @@ async fn set_type(
     nodedb_query::check_column_type(&name, to)?;
     column.set_type(declared);
     column.collation = collation.map_or(Ok(None), |name| {
+        ddl.catalog().check_collation(&name)?;
         nodedb_expr::collation::checked_collation(&name, to, |name| ddl.catalog().order_of(name))
     })?;
     pin_default_type(column, from)?;

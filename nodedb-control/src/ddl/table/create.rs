@@ -222,6 +222,7 @@ pub(super) fn column(
         match clause {
             ColumnClause::NotNull => column.not_null = true,
             ColumnClause::Collate(name) => {
+                catalog.check_collation(name)?;
                 column.collation =
                     nodedb_expr::collation::checked_collation(name, column.data_type, |name| {
                         catalog.order_of(name)

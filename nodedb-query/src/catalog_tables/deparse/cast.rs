@@ -155,7 +155,7 @@ impl Analyzer<'_> {
         let snapshot = self.snapshot;
         if registry != Registry::Relation {
             let stored = Lookup::new(snapshot.along(&Arc::default()));
-            let oid = stored.oid_of(registry, text, true).ok()??;
+            let oid = stored.find_oid(registry, text, true).ok()??;
             return Some(Lookup::new(snapshot.clone()).name_of(registry, oid));
         }
         let (schema, name) = relation_name(text).ok()?;
