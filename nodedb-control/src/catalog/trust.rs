@@ -5,11 +5,32 @@
 
 use nodedb_expr::catalog::SessionInfo;
 use nodedb_types::access::{ObjectKind, Privilege};
-use nodedb_types::{Failure, RelationName, Result, RoleId, SqlState};
+use nodedb_types::{Collection, Failure, RelationName, Result, RoleId, SqlState};
 
 use super::Snapshot;
 
 impl Snapshot {
+    /// Returns the role as which the rules of `table` run while `actor` changes or checks it (S3).
+    ///
+    /// That is normally the table's owner. But a partition also has the rules of the tables above it, which may have other
+    /// owners. So the result is the least privileged of these owners, and an actor who is one of them gains nothing.
+    pub fn role_of_rules(&self, actor: RoleId, table: &Collection) -> RoleId {
+        let above = std::iter::successors(self.parent(table), |own| self.parent(own));
+        let tables = std::iter::once(table).chain(above.map(|own| &**own));
+        let tables: Vec<&Collection> = tables.collect();
+        let owns = |role: RoleId, of: &Collection| role == of.access.owner || of.access.is_owned_by(&self.authority(role));
+        let mut role = match tables.iter().any(|of| owns(actor, of)) {
+            true => actor,
+            false => table.access.owner,
+        };
+        for of in tables {
+            if owns(role, of) {
+                role = of.access.owner;
+            }
+        }
+        role
+    }
+
     /// Whether only superusers and the `trusted` roles own objects in a schema or can create some. No other role can
     /// then capture a name that is looked up there.
     pub fn is_schema_trusted(&self, name: &str, trusted: &[RoleId]) -> bool {

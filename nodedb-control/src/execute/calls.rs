@@ -21,6 +21,7 @@ use nodedb_types::{Collection, Failure, Result, RoleId, SqlState, Value, budget}
 
 use super::compute::{cost_if, is_large};
 use crate::transaction::StatementContext;
+use crate::transaction::routine_calls::RoutineCalls;
 
 /// Sends calls to the session, and keeps the rest of an expression from stalling the worker (P5).
 pub(crate) struct Evaluator {
@@ -65,16 +66,24 @@ impl Routines for Evaluator {
 impl StatementContext {
     /// Returns the evaluator for the constraints, generated columns and partition keys of `table`.
     pub(crate) fn rules_of(&self, table: &Collection) -> Evaluator {
-        let calls = self.routines.as_ref().map(|calls| calls.of_table(table));
+        let calls = self.calls_of(table);
         self.evaluator(calls.map(|calls| calls.port(self.nested_role())))
     }
 
-    /// Returns a copy of this context for a query that tests the rows of `table` against its rules.
+    /// Returns a copy of this context in which every call belongs to a rule of `table`.
     pub(crate) fn testing(&self, table: &Collection) -> StatementContext {
         StatementContext {
-            routines: self.routines.as_ref().map(|calls| calls.of_table(table)),
+            routines: self.calls_of(table),
             ..self.clone()
         }
+    }
+
+    fn calls_of(&self, table: &Collection) -> Option<RoutineCalls> {
+        let owner = || match &self.command {
+            Some(command) => command.transaction.catalog().role_of_rules(self.info.role, table),
+            None => table.access.owner,
+        };
+        self.routines.as_ref().map(|calls| calls.of_table(owner))
     }
 
     fn evaluator(&self, port: Option<Arc<dyn Routines>>) -> Evaluator {

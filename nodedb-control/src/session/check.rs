@@ -167,7 +167,7 @@ async fn problems_of(
     problems.extend(match catalog.has_routines() {
         // The statements of routines need a transaction of the session.
         true => {
-            let owner = collection.access.owner;
+            let owner = catalog.role_of_rules(context.info.role, collection);
             let run = async |session: &mut Session, _| {
                 session.run_restricted(owner, deadline, violated).await
             };
@@ -248,9 +248,10 @@ async fn violated_constraints(
     if table.is_partitioned() {
         return Ok(problems);
     }
+    let owner = RunAs::role_with(catalog.role_of_rules(reader.info.role, table), &table.name);
     for check in table.checks.iter().filter(|check| check.is_valid) {
         let query = alter::first_violation(table, check)?;
-        if RunAs::owner_of(table)
+        if owner
             .first_row(reader, &query)
             .await?
             .is_some()
@@ -260,7 +261,7 @@ async fn violated_constraints(
     }
     for (at, column) in table.shown().filter(|(_, own)| own.domain.is_some()) {
         let query = revalidate::domain_query(catalog, table, at)?;
-        match RunAs::owner_of(table).first_row(reader, &query).await {
+        match owner.first_row(reader, &query).await {
             Err(failure) if revalidate::is_violation(&failure) => {
                 problems.push(problem(&column.name, failure.message().to_owned()));
             }

@@ -300,9 +300,12 @@ impl Session {
             }
             (Statement::SetConfig(_), _) => return self.check_unrestricted("set_config()"),
             (Statement::ReadStream(_), _) => return self.check_unrestricted("reading a stream"),
-            (Statement::Sql(tree), Kind::Bound(_)) => match &**tree {
-                ast::Statement::Query(_) if !parsed.acts() => return Ok(()),
-                ast::Statement::Query(_) if !parsed.writes() => "SELECT FOR UPDATE",
+            (Statement::Sql(tree), Kind::Bound(bound)) => match &**tree {
+                ast::Statement::Query(_) if parsed.writes() => parsed.syntax.tag,
+                ast::Statement::Query(_) if bound.locks_rows() => "SELECT FOR UPDATE",
+                ast::Statement::Query(_) if bound.notifies() => return self.check_unrestricted("pg_notify()"),
+                ast::Statement::Query(_) if bound.takes_locks() => return self.check_unrestricted("an advisory lock"),
+                ast::Statement::Query(_) => return Ok(()),
                 _ => parsed.syntax.tag,
             },
             _ => parsed.syntax.tag,

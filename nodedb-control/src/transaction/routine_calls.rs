@@ -312,9 +312,10 @@ impl RoutineCalls {
         })
     }
 
-    /// Returns a handle for the calls that the constraints, generated columns and indexes of `table` make.
-    pub(crate) fn of_table(&self, table: &Collection) -> RoutineCalls {
-        let table_owner = Some(table.access.owner);
+    /// Returns a handle for the calls that the constraints, generated columns and indexes of a table make. `owner` gives
+    /// [`Request::table_owner`], unless this handle already has one.
+    pub(crate) fn of_table(&self, owner: impl FnOnce() -> RoleId) -> RoutineCalls {
+        let table_owner = Some(self.port.table_owner.unwrap_or_else(owner));
         RoutineCalls {
             port: Arc::new(Port {
                 table_owner,

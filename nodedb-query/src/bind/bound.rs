@@ -108,6 +108,11 @@ impl Bound {
         self.calls.reads_xmin
     }
 
+    /// Whether the statement or one of its subqueries has a clause such as `FOR UPDATE`.
+    pub fn locks_rows(&self) -> bool {
+        self.calls.row_locks
+    }
+
     /// Whether the statement acquires or releases advisory locks.
     pub fn takes_locks(&self) -> bool {
         self.calls.locks

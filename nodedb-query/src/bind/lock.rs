@@ -139,6 +139,7 @@ fn lock_template(
     is_result: bool,
 ) -> Result<(Box<LockTemplate>, Vec<ResultColumn>)> {
     refuse_effects(&query.rel)?;
+    binder.statement.calls.row_locks = true;
     let lists = written
         .locks
         .iter()

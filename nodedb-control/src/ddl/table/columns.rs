@@ -242,7 +242,7 @@ async fn default_value(ddl: &DdlContext, collection: &Collection, at: usize) -> 
     );
     let value = crate::execute::nested::as_stored(value, column);
     let query = sql!("SELECT {}", value);
-    match ddl.first_row(&collection.name, &query).await? {
+    match ddl.evaluate(&collection.name, &query).await? {
         Some(row) => {
             value_at(RecordBatch::column(&row, 0), 0, &unlimited)?.coerce(&column.data_type)
         }

@@ -92,7 +92,8 @@ async fn test_as_author(
                 .and_then(|id| catalog.type_by_id(id)),
             _ => None,
         };
-        let author = domain.map_or(table.access.owner, |domain| domain.access.owner);
+        let owner = catalog.role_of_rules(ddl.context.info.role, &table);
+        let author = domain.map_or(owner, |domain| domain.access.owner);
         test(ddl, &table, rule, RunAs::role_with(author, &table.name)).await?;
     }
     Ok(())
@@ -109,7 +110,8 @@ pub(in crate::ddl) async fn after_type_change(
         let rules = ddl.bind(|context| RowRules::of(table, context));
         for rule in rules.unwrap_or_default().depending_on(changed.oid()) {
             let table = ddl.table(&table.name, |_| Ok(()), stop).await?;
-            let tested = test(ddl, &table, rule, RunAs::owner_of(&table)).await;
+            let owner = ddl.catalog().role_of_rules(ddl.context.info.role, &table);
+            let tested = test(ddl, &table, rule, RunAs::role_with(owner, &table.name)).await;
             tested.map_err(|failure| match failure.code().code().starts_with("22") {
                 true => violated(&table, rule, SqlState::CheckViolation),
                 false => failure,
@@ -172,7 +174,7 @@ async fn test(ddl: &DdlContext, table: &Collection, rule: RowRule, run: RunAs) -
             sql!("SELECT count({}) FROM {}", value, rows)
         }
     };
-    match run.first_row(&ddl.reader().testing(table), &query).await {
+    match run.first_row(&ddl.reader(), &query).await {
         Ok(Some(_)) if matches!(rule, RowRule::Check(_)) => {
             Err(violated(table, rule, SqlState::CheckViolation))
         }

@@ -91,7 +91,8 @@ pub async fn as_owner(
 /// Returns a copy of the context that acts as the owner of `table`.
 pub fn owner_of(ddl: &DdlContext, table: &Collection) -> DdlContext {
     ddl.with_info(|info| {
-        let role = ddl.catalog().role_by_id(table.access.owner);
+        let catalog = ddl.catalog();
+        let role = catalog.role_by_id(catalog.role_of_rules(info.role, table));
         if let Some(role) = role.filter(|role| role.id != info.role) {
             let before = std::mem::replace(&mut info.user, role.name.to_string());
             info.role = role.id;
@@ -320,10 +321,12 @@ pub(super) async fn copy(
         },
         _ => return Err(Failure::internal("a copy of a table that is no plain one")),
     };
+    // The sink's table is a stand-in that the current role owns.
+    let rules = context.testing(new);
     let mut done = 0;
     let mut batches = read::start(context.clone(), *read).await?;
     while let Some(batch) = batches.next().await {
-        let folded = context.fold(&sink, batch?).await?;
+        let folded = rules.fold(&sink, batch?).await?;
         let Folded::Writes(rows) = folded else {
             return Err(Failure::internal("a copy that changes rows"));
         };

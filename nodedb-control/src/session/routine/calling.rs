@@ -203,12 +203,13 @@ async fn serve(
     requests: &Requests,
     deadline: &Deadline,
 ) -> Result<Vec<Returned>> {
-    // The superuser who loads a dump has not chosen to run the functions of its tables (S3).
-    let owner = table_owner.filter(|_| session.is_loading());
+    // A role that changes a table or loads a dump has not chosen to run the functions of the table's rules (S3).
+    let restricted_to = requests.shared.restricted_to.get();
+    let owner = table_owner.filter(|_| restricted_to.is_some() || session.is_loading());
     if owner.is_some() {
         calls.iter_mut().for_each(|call| call.role = None);
     }
-    let role = owner.or(requests.shared.restricted_to.get());
+    let role = owner.or(restricted_to);
     let scope = Restricted::enter(
         session,
         role,

@@ -29,6 +29,8 @@ pub(in crate::bind) struct Calls {
     pub routines: bool,
     /// Whether the statement reads `xmin`, for which a transaction that has written needs an id.
     pub reads_xmin: bool,
+    /// Whether the statement or one of its subqueries has a clause such as `FOR UPDATE`.
+    pub row_locks: bool,
 }
 
 /// Bound expressions that stand in for parts of the statement.
