@@ -40,6 +40,8 @@ pub enum Violation {
     Hidden,
     /// The row violates the `WITH CHECK OPTION` of this view.
     View(RelationName),
+    /// An upsert conflicts with a row that this view with `security_barrier` hides.
+    Barrier(RelationName),
 }
 
 impl Violation {
@@ -48,6 +50,10 @@ impl Violation {
             Violation::Policy(None) => String::new(),
             Violation::Policy(Some(name)) => format!(" \"{name}\""),
             Violation::Hidden => " (USING expression)".to_owned(),
+            Violation::Barrier(view) => {
+                let message = format!("conflicting row is not visible through view \"{view}\"");
+                return Failure::new(SqlState::ObjectNotInPrerequisiteState, message);
+            }
             Violation::View(view) => {
                 let message = format!("new row violates check option for view \"{view}\"");
                 // With the table's name, the session removes the detail for a role that may not read the table.

@@ -17,7 +17,7 @@ use nodedb_types::{Collection, DataType, Failure, Index, Result, SqlState, Value
 use sqlparser::ast;
 
 use crate::bind::name::{NamedRelation, Scope, fold_case};
-use crate::bind::{Binder, define};
+use crate::bind::{Binder, define, variable};
 
 /// What stands behind ON CONFLICT.
 struct Target {
@@ -132,7 +132,7 @@ fn over(binder: &mut Binder<'_>, relation: &NamedRelation, written: &ast::Expr) 
         merged: Vec::new(),
     });
     binder.statement.routines.is_of_statement = true;
-    let bound = binder.of_row(false, |b| b.defining(relation, |b| b.expr(written)));
+    let bound = binder.of_row(false, |b| variable::without_variables(b, |b| b.expr(written)));
     binder.statement.routines.is_of_statement = false;
     binder.levels.scopes.pop();
     bound

@@ -56,6 +56,21 @@ impl Conditions {
             .push((Checked::Conflicting, Violation::Hidden, allowed));
     }
 
+    /// Makes a query check the conditions of barrier views on the existing rows that an upsert changes. Call it after
+    /// [`Conditions::add_allowed`], because each condition may only see the rows that have passed the earlier ones.
+    pub fn add_barriers(&mut self, barriers: Vec<(Violation, Expr)>) -> Result<()> {
+        for (violation, e) in barriers {
+            // A subquery can be evaluated for rows that do not reach it.
+            if e.has_subquery() && self.0.iter().any(|(rows, ..)| *rows == Checked::Conflicting) {
+                return Err(Failure::unsupported(
+                    "ON CONFLICT DO UPDATE through a security barrier with a subquery over rows that are hidden already",
+                ));
+            }
+            self.0.push((Checked::Conflicting, violation, e));
+        }
+        Ok(())
+    }
+
     /// Returns a copy of an `UPDATE`'s row checks for the rows that it moves to another partition. A move is an insert
     /// there, so each check in the copy applies to inserted rows.
     pub fn of_moved_rows(&self) -> Conditions {

@@ -230,9 +230,11 @@ impl Binder<'_> {
         let (mut allowed, policies) =
             self.as_writer_of(written, |binder| binder.conflict_policies(scan, queried))?;
         // The query must not see a row that policies hide.
-        if let Some(allowed) = allowed.take_if(|_| update.needs_query()) {
+        let barriers = written.barrier_conditions();
+        if let Some(allowed) = allowed.take_if(|_| update.needs_query() || !barriers.is_empty()) {
             queried.add_allowed(allowed);
         }
+        queried.add_barriers(barriers)?;
         queried.add_check_options(Checked::Updated, written);
         Ok(Action::Update {
             update,
