@@ -219,6 +219,7 @@ impl Request {
                     if let Some(entry) = entry.filter(|_| last > after) {
                         let range = streams::Range::after(after, *count);
                         let items = large_streams::read(client, key, &entry, &range).await?;
+                        client.hold_entries(&items)?;
                         if !items.is_empty() {
                             found.push((Reply::Bulk(key.to_vec()), streams::shown(&items)));
                         }

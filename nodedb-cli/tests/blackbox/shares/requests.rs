@@ -138,7 +138,7 @@ fn is_out_of_memory(reply: &Reply) -> bool {
 async fn what_a_redis_client_holds_is_counted() {
     let node = Node::start("requests-redis").await;
     let mut client = resp::Client::connect(&node.server).await;
-    for write in ["SET k", "HSET h f", "SADD s"] {
+    for write in ["SET k", "HSET h f", "SADD s", "XADD x 1 f"] {
         client
             .ask_long(write, repeat_n("x".repeat(100_000), 1))
             .await;
@@ -153,6 +153,18 @@ async fn what_a_redis_client_holds_is_counted() {
             .ask_long(read, repeat_n(word.to_owned(), times))
             .await;
         assert!(is_out_of_memory(&reply), "{read}");
+    }
+    // One stream is named many times, and a long name is repeated for each pending entry.
+    for _ in 0..200 {
+        client.ask("XADD p * f v").await;
+    }
+    client.ask("XGROUP CREATE p g 0").await;
+    let name = "c".repeat(1 << 20);
+    client.ask(&format!("XREADGROUP GROUP g {name} STREAMS p >")).await;
+    let many = format!("XREAD STREAMS{}{}", " x".repeat(4000), " 0".repeat(4000));
+    for read in [many.as_str(), "XPENDING p g - + 200", "XINFO STREAM p FULL COUNT 0"] {
+        let mut client = resp::Client::connect(&node.server).await;
+        assert!(is_out_of_memory(&client.ask(read).await), "{read:.20}");
     }
     // The server disconnects the client, which may still be sending then.
     let mut client = resp::Client::connect(&node.server).await;

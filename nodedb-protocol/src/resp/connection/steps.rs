@@ -8,6 +8,7 @@ use nodedb_types::{Failure, Result};
 use super::Client;
 use crate::resp::command::{Function, Step, Steps, Unit};
 use crate::resp::generic;
+use crate::resp::items::Item;
 use crate::resp::keys::Answer;
 use crate::resp::memory::{Held, detached};
 use crate::resp::parts::ITEMS_MAX;
@@ -28,6 +29,11 @@ impl Client {
     /// Counts one more element of a reply that is being built, with `bytes` bytes. Fails with 53200 at the memory limit.
     pub fn hold_part(&mut self, bytes: usize) -> Result<()> {
         self.hold_more(Held::Parts, size_of::<Bytes>() + bytes)
+    }
+
+    /// Counts the entries of a stream as elements of a reply that is being built. Fails with 53200 at the memory limit.
+    pub fn hold_entries(&mut self, items: &[Item]) -> Result<()> {
+        items.iter().try_for_each(|item| self.hold_part(size_of::<Item>() + item.value.len()))
     }
 
     /// Whether the client's role may read the keys of its database, or write them if `writes` is set.

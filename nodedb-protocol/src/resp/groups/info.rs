@@ -1,5 +1,7 @@
 //! `XINFO`: describes a stream, its groups and their consumers.
 
+use std::collections::HashMap;
+
 use bytes::Bytes;
 
 use super::no_group;
@@ -134,24 +136,32 @@ async fn describe(stream: &mut Stream<'_>, count: Option<usize>) -> Answer {
     Ok(map(fields))
 }
 
+/// Shows pending entries, each with the name that `names` has for its consumer.
+fn listed(stream: &mut Stream<'_>, all: Vec<Pending>, names: &HashMap<u64, &[u8]>) -> Answer {
+    let mut each = Vec::new();
+    for pending in all {
+        let name = names.get(&pending.consumer).copied();
+        stream.hold_shown(name.unwrap_or_default())?;
+        let mut parts = vec![id(pending.id)];
+        parts.extend(name.map(Reply::bulk));
+        parts.extend([pending.delivered_ms, pending.deliveries].map(Reply::Integer));
+        each.push(Reply::Array(parts));
+    }
+    Ok(Reply::Array(each))
+}
+
 async fn full_group(stream: &mut Stream<'_>, group: &Group, count: usize) -> Answer {
     let consumers = stream.consumers(group).await?;
-    let listed = |all: Vec<Pending>, with_names: bool| {
-        let each = all.into_iter().map(|pending| {
-            let mut owners = consumers.iter().filter(|_| with_names);
-            let owner = owners.find(|consumer| consumer.number == pending.consumer);
-            let mut parts = vec![id(pending.id)];
-            parts.extend(owner.map(|consumer| Reply::bulk(&consumer.name)));
-            parts.extend([pending.delivered_ms, pending.deliveries].map(Reply::Integer));
-            Reply::Array(parts)
-        });
-        Reply::Array(each.collect())
-    };
+    let names: HashMap<u64, &[u8]> = consumers.iter().map(|own| (own.number, &own.name[..])).collect();
+    let all = stream.pending(group, None, &ALL, count).await?;
+    let of_group = listed(stream, all, &names)?;
     let mut each = Vec::new();
     for consumer in &consumers {
         let pending = stream
             .pending(group, Some(consumer.number), &ALL, count)
             .await?;
+        let pending = listed(stream, pending, &HashMap::new())?;
+        stream.hold_shown(&consumer.name)?;
         each.push(map(vec![
             ("name", Reply::bulk(&consumer.name)),
             ("seen-time", Reply::Integer(consumer.seen_ms)),
@@ -159,7 +169,7 @@ async fn full_group(stream: &mut Stream<'_>, group: &Group, count: usize) -> Ans
                 "pel-count",
                 pending_count(stream, group, Some(consumer)).await?,
             ),
-            ("pending", listed(pending, false)),
+            ("pending", pending),
         ]));
     }
     Ok(map(vec![
@@ -170,7 +180,7 @@ async fn full_group(stream: &mut Stream<'_>, group: &Group, count: usize) -> Ans
         ("pel-count", pending_count(stream, group, None).await?),
         (
             "pending",
-            listed(stream.pending(group, None, &ALL, count).await?, true),
+            of_group,
         ),
         ("consumers", Reply::Array(each)),
     ]))

@@ -234,6 +234,7 @@ async fn deliver(
     if items.is_empty() {
         return Ok(None);
     }
+    stream.client.hold_entries(&items)?;
     let (consumer, delivered_ms) = (
         stream.visit(&group, consumer).await?,
         stream.client.now_ms(),

@@ -63,13 +63,13 @@ pub async fn list(client: &mut Client, words: &[Bytes]) -> Answer {
         let wanted = idle
             .filter(|(_, idle)| *idle >= idle_min)
             .take(count - shown.len());
-        shown.extend(wanted.map(|(pending, idle)| {
-            let name = names
-                .get(&pending.consumer)
-                .map_or(Reply::Null, |name| Reply::bulk(name));
-            let numbers = [idle, pending.deliveries].map(Reply::Integer);
-            Reply::Array([[id_reply(pending.id), name], numbers].concat())
-        }));
+        for (pending, idle) in wanted {
+            let name = names.get(&pending.consumer).map(|name| &name[..]);
+            stream.hold_shown(name.unwrap_or_default())?;
+            let name = name.map_or(Reply::Null, Reply::bulk);
+            let [idle, deliveries] = [idle, pending.deliveries].map(Reply::Integer);
+            shown.push(Reply::Array(vec![id_reply(pending.id), name, idle, deliveries]));
+        }
         match page.last().and_then(|last| last.id.checked_add(1)) {
             Some(next) if page.len() == most => ids = next..=*ids.end(),
             _ => break,

@@ -22,6 +22,9 @@ use crate::resp::streams::{self, Id, Range, State, decode_id};
 /// All ids of entries.
 pub const ALL: RangeInclusive<Id> = 0..=Id::MAX;
 
+/// The memory of a pending entry or a consumer in a reply, besides the name.
+const SHOWN_BYTES: usize = 192;
+
 /// A stream whose key the client's transaction has locked.
 pub struct Stream<'a> {
     pub client: &'a mut Client,
@@ -240,6 +243,12 @@ impl<'a> Stream<'a> {
             Pending::decode,
         )
         .await
+    }
+
+    /// Counts a pending entry or a consumer that a reply shows with the consumer's `name`. A reply can repeat a long name
+    /// for each entry. Fails with 53200 at the client's memory limit.
+    pub fn hold_shown(&mut self, name: &[u8]) -> Answer<()> {
+        Ok(self.client.hold_part(SHOWN_BYTES + name.len())?)
     }
 
     /// Notes a record for [`Stream::save`]. An empty value deletes it.
