@@ -18,7 +18,9 @@ impl Snapshot {
         let above = std::iter::successors(self.parent(table), |own| self.parent(own));
         let tables = std::iter::once(table).chain(above.map(|own| &**own));
         let tables: Vec<&Collection> = tables.collect();
-        let owns = |role: RoleId, of: &Collection| role == of.access.owner || of.access.is_owned_by(&self.authority(role));
+        let owns = |role: RoleId, of: &Collection| {
+            role == of.access.owner || of.access.is_owned_by(&self.authority(role))
+        };
         let mut role = match tables.iter().any(|of| owns(actor, of)) {
             true => actor,
             false => table.access.owner,

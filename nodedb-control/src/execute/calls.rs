@@ -80,7 +80,10 @@ impl StatementContext {
 
     fn calls_of(&self, table: &Collection) -> Option<RoutineCalls> {
         let owner = || match &self.command {
-            Some(command) => command.transaction.catalog().role_of_rules(self.info.role, table),
+            Some(command) => command
+                .transaction
+                .catalog()
+                .role_of_rules(self.info.role, table),
             None => table.access.owner,
         };
         self.routines.as_ref().map(|calls| calls.of_table(owner))

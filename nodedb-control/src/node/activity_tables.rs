@@ -78,7 +78,10 @@ impl SessionTables for Registry {
                 sessions: self,
                 reader: reader.who.clone(),
             })),
-            "pg_stat_ssl" => Some(Arc::new(EncryptionTable(self))),
+            "pg_stat_ssl" => Some(Arc::new(EncryptionTable {
+                sessions: self,
+                reader: reader.who.clone(),
+            })),
             "ndb_nodes" => Some(Arc::new(super::cluster::NodeTable(
                 self.cluster.get().cloned(),
             ))),
@@ -212,7 +215,11 @@ impl VirtualTable for ActivityTable {
     }
 }
 
-struct EncryptionTable(Arc<Registry>);
+struct EncryptionTable {
+    sessions: Arc<Registry>,
+    /// It sees only the process id of the sessions of other roles.
+    reader: Arc<Authority>,
+}
 
 impl VirtualTable for EncryptionTable {
     fn columns(&self) -> Vec<ResultColumn> {
@@ -220,7 +227,13 @@ impl VirtualTable for EncryptionTable {
     }
 
     fn rows(&self) -> Result<RecordBatch> {
-        rows(&self.0, &ENCRYPTION_COLUMNS, encryption_row)
+        rows(&self.sessions, &ENCRYPTION_COLUMNS, |activity| {
+            let mut row = encryption_row(activity);
+            if !self.reader.is_superuser && !self.reader.has_role(activity.role) {
+                row[1..].fill(Value::Null);
+            }
+            row
+        })
     }
 }
 

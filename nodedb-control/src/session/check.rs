@@ -251,11 +251,7 @@ async fn violated_constraints(
     let owner = RunAs::role_with(catalog.role_of_rules(reader.info.role, table), &table.name);
     for check in table.checks.iter().filter(|check| check.is_valid) {
         let query = alter::first_violation(table, check)?;
-        if owner
-            .first_row(reader, &query)
-            .await?
-            .is_some()
-        {
+        if owner.first_row(reader, &query).await?.is_some() {
             problems.push(problem(&check.name, "a row violates it".to_owned()));
         }
     }

@@ -303,8 +303,12 @@ impl Session {
             (Statement::Sql(tree), Kind::Bound(bound)) => match &**tree {
                 ast::Statement::Query(_) if parsed.writes() => parsed.syntax.tag,
                 ast::Statement::Query(_) if bound.locks_rows() => "SELECT FOR UPDATE",
-                ast::Statement::Query(_) if bound.notifies() => return self.check_unrestricted("pg_notify()"),
-                ast::Statement::Query(_) if bound.takes_locks() => return self.check_unrestricted("an advisory lock"),
+                ast::Statement::Query(_) if bound.notifies() => {
+                    return self.check_unrestricted("pg_notify()");
+                }
+                ast::Statement::Query(_) if bound.takes_locks() => {
+                    return self.check_unrestricted("an advisory lock");
+                }
                 ast::Statement::Query(_) => return Ok(()),
                 _ => parsed.syntax.tag,
             },

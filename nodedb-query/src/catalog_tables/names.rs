@@ -237,7 +237,12 @@ impl Lookup {
     }
 
     /// Works like [`NameLookup::oid_of`], but needs no `USAGE` on the schema. It is for the names in stored definitions.
-    pub(crate) fn find_oid(&self, registry: Registry, text: &str, must_exist: bool) -> Result<Option<i64>> {
+    pub(crate) fn find_oid(
+        &self,
+        registry: Registry,
+        text: &str,
+        must_exist: bool,
+    ) -> Result<Option<i64>> {
         if must_exist && let Ok(oid) = (if text == "-" { "0" } else { text }).parse::<u32>() {
             return Ok(Some(oid.into()));
         }
@@ -378,7 +383,9 @@ impl NameLookup for Lookup {
 
     fn oid_of(&self, registry: Registry, text: &str, must_exist: bool) -> Result<Option<i64>> {
         match written_schema(registry, text) {
-            Some(schema) if schema != OWN_TEMPORARY && !self.uses(&schema) => Err(denied("schema", &schema)),
+            Some(schema) if schema != OWN_TEMPORARY && !self.uses(&schema) => {
+                Err(denied("schema", &schema))
+            }
             _ => self.find_oid(registry, text, must_exist),
         }
     }

@@ -160,9 +160,15 @@ async fn what_a_redis_client_holds_is_counted() {
     }
     client.ask("XGROUP CREATE p g 0").await;
     let name = "c".repeat(1 << 20);
-    client.ask(&format!("XREADGROUP GROUP g {name} STREAMS p >")).await;
+    client
+        .ask(&format!("XREADGROUP GROUP g {name} STREAMS p >"))
+        .await;
     let many = format!("XREAD STREAMS{}{}", " x".repeat(4000), " 0".repeat(4000));
-    for read in [many.as_str(), "XPENDING p g - + 200", "XINFO STREAM p FULL COUNT 0"] {
+    for read in [
+        many.as_str(),
+        "XPENDING p g - + 200",
+        "XINFO STREAM p FULL COUNT 0",
+    ] {
         let mut client = resp::Client::connect(&node.server).await;
         assert!(is_out_of_memory(&client.ask(read).await), "{read:.20}");
     }

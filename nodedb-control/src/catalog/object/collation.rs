@@ -64,7 +64,9 @@ impl Snapshot {
 
     /// Fails with 42501 or 42704 unless the role can name a collation in this way. See [`check_written`].
     pub fn check_collation(&self, written: &sqlparser::ast::ObjectName) -> Result<()> {
-        check_written(written, self.collations(), |schema| self.check_uses(Some(schema)))
+        check_written(written, self.collations(), |schema| {
+            self.check_uses(Some(schema))
+        })
     }
 
     /// Returns the built-in collation that stands behind `name`, if a user has created that name in any schema.
@@ -76,7 +78,10 @@ impl Snapshot {
 }
 
 fn dependents(catalog: &Snapshot, name: &RelationName) -> Vec<Address> {
-    if catalog.order_of(name).is_some_and(|order| is_alias_of_itself(name, &order)) {
+    if catalog
+        .order_of(name)
+        .is_some_and(|order| is_alias_of_itself(name, &order))
+    {
         return Vec::new();
     }
     let uses = |text: &str| nodedb_sql::statement::collation::is_named_in(text, name);

@@ -2,7 +2,9 @@
 
 use std::sync::Arc;
 
-use nodedb_expr::collation::{UserCollation, is_alias_of_itself, is_by_code_point, locale, options};
+use nodedb_expr::collation::{
+    UserCollation, is_alias_of_itself, is_by_code_point, locale, options,
+};
 use nodedb_sql::name::{fold, relation};
 use nodedb_sql::statement::collation::{Action, CollationStatement, Source};
 use nodedb_types::access::Access;

@@ -33,7 +33,9 @@ impl Client {
 
     /// Counts the entries of a stream as elements of a reply that is being built. Fails with 53200 at the memory limit.
     pub fn hold_entries(&mut self, items: &[Item]) -> Result<()> {
-        items.iter().try_for_each(|item| self.hold_part(size_of::<Item>() + item.value.len()))
+        items
+            .iter()
+            .try_for_each(|item| self.hold_part(size_of::<Item>() + item.value.len()))
     }
 
     /// Whether the client's role may read the keys of its database, or write them if `writes` is set.

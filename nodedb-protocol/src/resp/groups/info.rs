@@ -152,7 +152,10 @@ fn listed(stream: &mut Stream<'_>, all: Vec<Pending>, names: &HashMap<u64, &[u8]
 
 async fn full_group(stream: &mut Stream<'_>, group: &Group, count: usize) -> Answer {
     let consumers = stream.consumers(group).await?;
-    let names: HashMap<u64, &[u8]> = consumers.iter().map(|own| (own.number, &own.name[..])).collect();
+    let names: HashMap<u64, &[u8]> = consumers
+        .iter()
+        .map(|own| (own.number, &own.name[..]))
+        .collect();
     let all = stream.pending(group, None, &ALL, count).await?;
     let of_group = listed(stream, all, &names)?;
     let mut each = Vec::new();
@@ -178,10 +181,7 @@ async fn full_group(stream: &mut Stream<'_>, group: &Group, count: usize) -> Ans
         ("entries-read", optional(group.read)),
         ("lag", optional(stream.lag(group).await?)),
         ("pel-count", pending_count(stream, group, None).await?),
-        (
-            "pending",
-            of_group,
-        ),
+        ("pending", of_group),
         ("consumers", Reply::Array(each)),
     ]))
 }

@@ -68,7 +68,12 @@ pub async fn list(client: &mut Client, words: &[Bytes]) -> Answer {
             stream.hold_shown(name.unwrap_or_default())?;
             let name = name.map_or(Reply::Null, Reply::bulk);
             let [idle, deliveries] = [idle, pending.deliveries].map(Reply::Integer);
-            shown.push(Reply::Array(vec![id_reply(pending.id), name, idle, deliveries]));
+            shown.push(Reply::Array(vec![
+                id_reply(pending.id),
+                name,
+                idle,
+                deliveries,
+            ]));
         }
         match page.last().and_then(|last| last.id.checked_add(1)) {
             Some(next) if page.len() == most => ids = next..=*ids.end(),

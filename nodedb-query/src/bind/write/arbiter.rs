@@ -132,7 +132,9 @@ fn over(binder: &mut Binder<'_>, relation: &NamedRelation, written: &ast::Expr) 
         merged: Vec::new(),
     });
     binder.statement.routines.is_of_statement = true;
-    let bound = binder.of_row(false, |b| variable::without_variables(b, |b| b.expr(written)));
+    let bound = binder.of_row(false, |b| {
+        variable::without_variables(b, |b| b.expr(written))
+    });
     binder.statement.routines.is_of_statement = false;
     binder.levels.scopes.pop();
     bound

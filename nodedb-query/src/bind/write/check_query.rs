@@ -61,7 +61,12 @@ impl Conditions {
     pub fn add_barriers(&mut self, barriers: Vec<(Violation, Expr)>) -> Result<()> {
         for (violation, e) in barriers {
             // A subquery can be evaluated for rows that do not reach it.
-            if e.has_subquery() && self.0.iter().any(|(rows, ..)| *rows == Checked::Conflicting) {
+            if e.has_subquery()
+                && self
+                    .0
+                    .iter()
+                    .any(|(rows, ..)| *rows == Checked::Conflicting)
+            {
                 return Err(Failure::unsupported(
                     "ON CONFLICT DO UPDATE through a security barrier with a subquery over rows that are hidden already",
                 ));

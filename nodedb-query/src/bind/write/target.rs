@@ -115,8 +115,16 @@ impl Target {
     /// Returns the conditions of the views that have `security_barrier` or lie below such a view, starting with the
     /// innermost. The expressions of an upsert must not see a row that fails one of them.
     pub fn barrier_conditions(&self) -> Vec<(Violation, Expr)> {
-        let guarded = self.views.iter().skip_while(|level| !level.view.options.is_barrier());
-        let condition = |level: &Level| Some((Violation::Barrier(level.view.name.clone()), level.condition.clone()?));
+        let guarded = self
+            .views
+            .iter()
+            .skip_while(|level| !level.view.options.is_barrier());
+        let condition = |level: &Level| {
+            Some((
+                Violation::Barrier(level.view.name.clone()),
+                level.condition.clone()?,
+            ))
+        };
         let mut all: Vec<_> = guarded.filter_map(condition).collect();
         all.reverse();
         all
