@@ -214,6 +214,7 @@ pub(super) fn put_of_index(definition: &mut Map<String, Json>, own: &IndexProper
             "operators": exclusion.operators,
             "deferred": (exclusion.timing != ReferenceTiming::Always).then_some(exclusion.timing == ReferenceTiming::Deferred),
             "unique": exclusion.is_unique,
+            "primary": exclusion.is_primary,
             "guard": exclusion.guard,
         })
     });
@@ -241,6 +242,7 @@ pub(super) fn of_index(definition: &Json) -> Option<IndexProperties> {
                 Some(true) => ReferenceTiming::Deferred,
             },
             is_unique: exclusion["unique"] == true,
+            is_primary: exclusion["primary"] == true,
             guard: exclusion["guard"].as_u64().map(|at| at as usize),
         }),
     };

@@ -170,7 +170,7 @@ impl Constraint {
     /// `contype`, and the kind's name in SQL.
     fn kind_names(&self) -> (&'static str, &'static str) {
         match &self.kind {
-            Kind::Indexed(listed) if listed.is_primary => ("p", "PRIMARY KEY"),
+            Kind::Indexed(listed) if listed.is_declared_primary() => ("p", "PRIMARY KEY"),
             Kind::Indexed(listed) if listed.is_unique() => ("u", "UNIQUE"),
             Kind::Indexed(_) => ("x", "EXCLUDE"),
             Kind::Check(..) | Kind::OfDomain(..) => ("c", "CHECK"),

@@ -91,6 +91,12 @@ fn key_index(table: &Collection) -> Index {
 }
 
 impl Listed {
+    /// Whether it is the index of a `PRIMARY KEY`. A deferrable one is an index like any other, and not `is_primary`.
+    pub fn is_declared_primary(&self) -> bool {
+        let exclusion = self.index.properties.exclusion.as_ref();
+        self.is_primary || exclusion.is_some_and(|own| own.is_primary)
+    }
+
     pub fn is_unique(&self) -> bool {
         self.index.unique.is_some()
             || self
@@ -268,7 +274,7 @@ fn indexes(snapshot: &Snapshot, asked: &Keys<'_>) -> Vec<Row> {
             indnkeyatts: index.columns.len() as i16,
             indisunique: listed.is_unique(),
             indnullsnotdistinct: index.unique.is_some_and(|unique| unique.nulls_are_equal),
-            indisprimary: listed.is_primary,
+            indisprimary: listed.is_declared_primary(),
             indisexclusion: index.properties.exclusion.as_ref().is_some_and(|own| !own.is_unique),
             indimmediate: listed.timing() == ReferenceTiming::Always,
             indisclustered: table.properties.clustered_on.as_deref() == Some(&*index.name),

@@ -125,6 +125,8 @@ pub struct Attributes {
     pub nulls_are_equal: bool,
     /// Whether the key's last column, a period or a range, is marked `WITHOUT OVERLAPS`.
     pub is_without_overlaps: bool,
+    /// Whether a unique constraint was written as a deferrable `PRIMARY KEY`.
+    pub is_primary: bool,
     pub included: Vec<Ident>,
     /// The storage parameters of the constraint's index.
     pub options: Options,
@@ -583,11 +585,12 @@ fn constraint_body(
         }
     }
     let is_deferrable = attributes.timing != ReferenceTiming::Always;
+    if is_deferrable && let ConstraintKind::PrimaryKey(columns) = &kind {
+        (kind, attributes.is_primary) = (ConstraintKind::Unique(columns.clone()), true);
+    }
     match kind {
         ConstraintKind::Check(_) if is_deferrable => unsupported("a deferrable check constraint"),
-        ConstraintKind::PrimaryKey(_) | ConstraintKind::UsingIndex { .. } if is_deferrable => {
-            unsupported("a deferrable primary key or USING INDEX")
-        }
+        ConstraintKind::UsingIndex { .. } if is_deferrable => unsupported("DEFERRABLE with USING INDEX"),
         _ if has_index && attributes.is_not_valid => {
             unsupported("NOT VALID for a constraint with an index")
         }
@@ -795,7 +798,7 @@ impl Constraint {
             ConstraintKind::PrimaryKey(columns) => out.put(("PRIMARY KEY", list(columns))),
             ConstraintKind::Unique(columns) => {
                 out.put((
-                    "UNIQUE",
+                    if attributes.is_primary { "PRIMARY KEY" } else { "UNIQUE" },
                     when(attributes.nulls_are_equal, " NULLS NOT DISTINCT"),
                     list(columns),
                 ));

@@ -160,6 +160,9 @@ pub struct Exclusion {
     /// Whether the user declared this as a deferrable `UNIQUE` constraint. The server implements that as an exclusion
     /// constraint whose operators are all `=`.
     pub is_unique: bool,
+    /// Whether that unique constraint is a deferrable `PRIMARY KEY`. Rows can share its values for a while, so the table
+    /// stores them under hidden keys.
+    pub is_primary: bool,
     /// For an `EXCLUDE` constraint with a `WHERE` clause, the position of a hidden table column that holds the clause's
     /// result. That column is true for rows that satisfy the clause, and NULL for all others.
     pub guard: Option<usize>,

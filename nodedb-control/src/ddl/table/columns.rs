@@ -441,7 +441,11 @@ pub async fn alter(
                 return Err(has_nulls(collection, &name));
             }
         }
-        ColumnChange::DropNotNull if collection.is_key(at) => {
+        ColumnChange::DropNotNull
+            if collection.is_key(at)
+                || super::exclusion::deferrable_key(&ddl.catalog(), collection)
+                    .is_some_and(|key| key.contains(&at)) =>
+        {
             return Err(Failure::new(
                 SqlState::InvalidTableDefinition,
                 format!("column \"{name}\" is in a primary key"),

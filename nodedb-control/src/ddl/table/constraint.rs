@@ -267,6 +267,11 @@ fn reference(
     let to_columns = match constraint.to_columns.is_empty() {
         false => positions(to, &constraint.to_columns, "foreign key constraint")?,
         true if to.has_primary_key() => to.key.clone(),
+        true if super::exclusion::deferrable_key(catalog, to).is_some() => {
+            let message =
+                format!("cannot use a deferrable primary key for referenced table \"{table}\"");
+            return Err(Failure::new(SqlState::ObjectNotInPrerequisiteState, message));
+        }
         true => {
             return Err(Failure::new(
                 SqlState::UndefinedObject,

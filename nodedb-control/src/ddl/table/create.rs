@@ -361,10 +361,7 @@ pub fn check_of(
 pub(super) fn set_key(key: &mut Vec<usize>, columns: Vec<usize>, table: &str) -> Result<()> {
     match std::mem::replace(key, columns).is_empty() {
         true => Ok(()),
-        false => Err(Failure::new(
-            SqlState::InvalidTableDefinition,
-            format!("multiple primary keys for table \"{table}\" are not allowed"),
-        )),
+        false => Err(super::exclusion::second_key(table)),
     }
 }
 

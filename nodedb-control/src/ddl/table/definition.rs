@@ -86,6 +86,9 @@ pub fn with_key(
 ) -> Result<Collection> {
     let mut changed = collection.clone();
     refuse_key_of_points(collection)?;
+    if super::exclusion::deferrable_key(catalog, collection).is_some() {
+        return Err(super::exclusion::second_key(&collection.name));
+    }
     let positions = key_columns(columns, &collection.columns)?;
     set_key(&mut changed.key, positions, &collection.name)?;
     changed.key_name = match name.map(fold).transpose()? {

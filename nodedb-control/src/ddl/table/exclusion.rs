@@ -1,21 +1,60 @@
-//! Creates `EXCLUDE` constraints and deferrable `UNIQUE` constraints. Both are an ordered index with operators, and
-//! [`crate::write::exclusion`] checks them.
+//! Creates `EXCLUDE` constraints and deferrable `UNIQUE` and `PRIMARY KEY` constraints. All are an ordered index with
+//! operators, and [`crate::write::exclusion`] checks them.
 
 use nodedb_sql::name::{fold, ident, written};
+use nodedb_sql::statement::alter_table::ColumnChange;
 use nodedb_sql::statement::index::{CreateIndex, Element};
 use nodedb_sql::statement::table::{Constraint, ConstraintKind, Exclude};
 use nodedb_types::properties::Exclusion;
 use nodedb_types::schema::ReferenceTiming;
-use nodedb_types::{Failure, RelationName, Result, SqlState};
-use sqlparser::ast::Expr;
+use nodedb_types::{Collection, Failure, RelationName, Result, SqlState};
+use sqlparser::ast::{Expr, Ident};
 
-use super::constraint;
+use super::{columns, constraint};
+use crate::catalog::Snapshot;
 use crate::ddl::change::DdlContext;
 use crate::ddl::index::computed;
 use crate::ddl::stop::Stop;
 
 /// Operators for which the order of the two rows does not matter.
 const COMMUTATIVE: [&str; 6] = ["=", "<>", "!=", "&&", "-|-", "~="];
+
+/// Returns the columns of the deferrable primary key of `table`, if it has one.
+pub fn deferrable_key<'a>(catalog: &'a Snapshot, table: &Collection) -> Option<&'a [usize]> {
+    let mut indexes = catalog.indexes_of(table.id);
+    let key = indexes.find(|index| {
+        let exclusion = index.properties.exclusion.as_ref();
+        exclusion.is_some_and(|own| own.is_primary)
+    });
+    key.map(|index| &index.columns[..])
+}
+
+/// Creates the 42P16 error for a second primary key.
+pub fn second_key(table: &str) -> Failure {
+    let message = format!("multiple primary keys for table \"{table}\" are not allowed");
+    Failure::new(SqlState::InvalidTableDefinition, message)
+}
+
+/// Checks that a table can get a deferrable primary key, and makes the key's columns `NOT NULL`.
+async fn prepare_primary(
+    ddl: &DdlContext,
+    name: &RelationName,
+    key: &[Ident],
+    stop: &mut Stop,
+) -> Result<()> {
+    for column in key {
+        let catalog = ddl.catalog();
+        let table = catalog.require(name)?;
+        if table.has_primary_key() || deferrable_key(&catalog, table).is_some() {
+            return Err(second_key(name));
+        }
+        let at = columns::require(table, &fold(column)?)?;
+        if !table.columns[at].not_null {
+            Box::pin(columns::alter(ddl, table, at, ColumnChange::SetNotNull, stop)).await?;
+        }
+    }
+    Ok(())
+}
 
 /// Adds an `EXCLUDE` or a deferrable `UNIQUE` constraint to a table, and checks the existing rows. It does nothing for
 /// other constraints.
@@ -29,7 +68,7 @@ pub async fn add(
     let (exclude, is_unique) = match &constraint.kind {
         ConstraintKind::Exclude(exclude) => (exclude.clone(), false),
         ConstraintKind::Unique(columns) if attributes.timing != ReferenceTiming::Always => {
-            let equal = |column: &sqlparser::ast::Ident| {
+            let equal = |column: &Ident| {
                 (
                     Element::of(Expr::Identifier(column.clone())),
                     "=".to_owned(),
@@ -46,6 +85,9 @@ pub async fn add(
         }
         _ => return Ok(()),
     };
+    if let (ConstraintKind::Unique(columns), true) = (&constraint.kind, attributes.is_primary) {
+        prepare_primary(ddl, table, columns, stop).await?;
+    }
     let catalog = ddl.catalog();
     let of = catalog.require(table)?;
     if of.document().is_some() || attributes.nulls_are_equal {
@@ -66,6 +108,10 @@ pub async fn add(
     }
     let name = match &constraint.name {
         Some(name) => fold(name)?,
+        None if attributes.is_primary => {
+            let is_taken = |name: &str| catalog.has_relation(&table.beside(name));
+            constraint::free_name(table, "", "pkey", is_taken)
+        }
         None => {
             let label = |element: &Element| match &element.value {
                 Expr::Identifier(column) => fold(column),
@@ -102,6 +148,7 @@ pub async fn add(
         operators,
         timing: attributes.timing,
         is_unique,
+        is_primary: attributes.is_primary,
         guard: None,
     };
     computed::create(ddl, &index, Some(&exclusion), &Default::default(), stop).await?;
