@@ -135,6 +135,8 @@ impl Pipeline {
         let is_row_by_row = matches!(plan.source, WriteSource::RowByRow(_));
         let returning = calling_returning(&plan).filter(|_| !is_row_by_row).cloned();
         let portion = plan.portion.clone();
+        let is_move = self.is_updating_partitions && kind == plan::Command::Delete;
+        let moved_to = is_move.then(|| tracked::moved_to(&plan)).transpose()?;
         if context.routines.is_some() {
             let entry = self.in_use.entry(collection.id);
             entry.or_insert_with(|| command.transaction.use_tables([collection.id]));
@@ -213,7 +215,7 @@ impl Pipeline {
             of_partitions,
             is_indexed,
             has_locked_referenced: completed == Completed::References,
-            is_move: self.is_updating_partitions && kind == plan::Command::Delete,
+            moved_to,
             triggers,
             role: context.nested_role(),
             portion,
@@ -321,8 +323,8 @@ impl Pipeline {
         }
         match self.queue.iter_mut().find(|waiting| {
             trigger::fire_alike(waiting, &written)
-                && (waiting.role, &waiting.portion, waiting.is_move)
-                    == (written.role, &written.portion, written.is_move)
+                && (waiting.role, &waiting.portion, waiting.moved_to.is_some())
+                    == (written.role, &written.portion, written.moved_to.is_some())
         }) {
             Some(waiting) => {
                 waiting.affected += written.affected;
@@ -330,6 +332,9 @@ impl Pipeline {
                 waiting.merged_at.push(waiting.changes.len());
                 waiting.changes.extend(written.changes);
                 waiting.of_partitions.extend(written.of_partitions);
+                if let Some(all) = &mut waiting.moved_to {
+                    all.extend(written.moved_to.into_iter().flatten());
+                }
             }
             None => self.queue.push_back(written),
         }
@@ -348,7 +353,7 @@ impl Pipeline {
             of_partitions: Vec::new(),
             is_indexed: true,
             has_locked_referenced: true,
-            is_move: false,
+            moved_to: None,
             triggers: None,
             role: None,
             portion: None,

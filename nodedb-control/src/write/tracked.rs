@@ -3,6 +3,7 @@
 //! Control reads the existing rows, computes the new ones and stages them on their cores. So it knows each row's values
 //! before and after the write, in the columns that the plan tracks.
 
+use std::collections::HashMap;
 use std::sync::Arc;
 
 use arrow::array::{AsArray, RecordBatch};
@@ -10,11 +11,12 @@ use nodedb_bridge::plan::{
     CommandNumber, Get, Lock, LockRow, LockRows, LockWaiting, Locked, OnConflict, OutputColumn,
     RowAction, RowWrite,
 };
-use nodedb_planner::plan::trigger::Triggers;
+use nodedb_planner::plan::trigger::{Input, Triggers};
 use nodedb_planner::plan::upsert::{Conflict, QueriedUpdate};
 use nodedb_planner::plan::{
-    self, Arbiters, Change, CheckQueries, Staged, Taken, WritePlan, WriteSource,
+    self, Arbiters, Change, CheckQueries, ROW_IDENTITY, Staged, Taken, WritePlan, WriteSource,
 };
+use nodedb_types::arrow_map::value_at;
 use nodedb_types::{Collection, Failure, Index, Result, Value};
 
 use super::optimistic::{self, Completed};
@@ -46,8 +48,9 @@ pub(super) struct Written {
     pub is_indexed: bool,
     /// Whether the rows that this write refers to by foreign keys are already locked, so the pipeline can skip that check.
     pub has_locked_referenced: bool,
-    /// Whether this write deletes rows that an `UPDATE` moves to another partition.
-    pub is_move: bool,
+    /// Set if this write deletes rows that an `UPDATE` moves to another partition: their new values in the columns that
+    /// `watched` lists, by their old keys.
+    pub moved_to: Option<HashMap<Box<[u8]>, Vec<Value>>>,
     /// The triggers to fire for this write, if any.
     pub triggers: Option<Arc<Triggers>>,
     /// The role as which this write's triggers run. It is set if the write comes from a nested statement, such as the
@@ -67,6 +70,28 @@ impl Written {
             .zip(ends)
             .map(|(start, end)| &self.changes[start..end])
     }
+}
+
+/// Returns [`Written::moved_to`] for the deletion of rows that leave their partition. Its input has their new values.
+pub(super) fn moved_to(plan: &WritePlan) -> Result<HashMap<Box<[u8]>, Vec<Value>>> {
+    let batches = match &plan.source {
+        WriteSource::Ready { batches, .. } => batches,
+        WriteSource::RowByRow(rows) if let Input::Ready(batches) = &rows.input => batches,
+        _ => return Err(Failure::internal("moved rows without their new values")),
+    };
+    let mut all = HashMap::new();
+    for batch in batches.iter().filter(|_| !plan.watched.is_empty()) {
+        for row in 0..batch.num_rows() {
+            let value = |at: &usize| {
+                let column = batch.column(ROW_IDENTITY.len() + at);
+                value_at(column, row, &plan.collection.columns[*at].data_type)
+            };
+            let values = plan.watched.iter().map(value).collect::<Result<Vec<_>>>()?;
+            let key = batch.column(3).as_binary::<i32>().value(row);
+            all.insert(Box::<[u8]>::from(key), values);
+        }
+    }
+    Ok(all)
 }
 
 /// Whether two values are identical, not only equal. For example, 1.00 differs from 1.0, and 30 days differ from a month.

@@ -585,12 +585,14 @@ fn constraint_body(
         }
     }
     let is_deferrable = attributes.timing != ReferenceTiming::Always;
-    if is_deferrable && let ConstraintKind::PrimaryKey(columns) = &kind {
+    if is_deferrable && !attributes.is_without_overlaps && let ConstraintKind::PrimaryKey(columns) = &kind {
         (kind, attributes.is_primary) = (ConstraintKind::Unique(columns.clone()), true);
     }
     match kind {
         ConstraintKind::Check(_) if is_deferrable => unsupported("a deferrable check constraint"),
-        ConstraintKind::UsingIndex { .. } if is_deferrable => unsupported("DEFERRABLE with USING INDEX"),
+        ConstraintKind::PrimaryKey(_) | ConstraintKind::UsingIndex { .. } if is_deferrable => {
+            unsupported("DEFERRABLE with USING INDEX, or for a primary key WITHOUT OVERLAPS")
+        }
         _ if has_index && attributes.is_not_valid => {
             unsupported("NOT VALID for a constraint with an index")
         }

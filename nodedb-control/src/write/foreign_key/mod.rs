@@ -142,6 +142,7 @@ pub(super) async fn enforce(
                 _ => {
                     if removed[0].after.is_some() {
                         actions.note(of, reference, &removed)?;
+                        actions.note_moves(of, reference, &removed, written.moved_to.is_some())?;
                     }
                     // The default may be the removed key itself, and a new key may be rounded to it.
                     let to = &written.collection;
@@ -228,22 +229,14 @@ async fn referring(
                 continue;
             }
             let is_inherited = reference.to != written.collection.id;
-            let mut reference = catalog.narrowed(reference, &written.collection);
-            let removed = removed(written, changes, &reference)?;
+            let reference = catalog.narrowed(reference, &written.collection);
+            let removed = match is_inherited && written.moved_to.is_some() {
+                true => removed(written, &partitions::as_updates(written, changes), &reference)?,
+                false => removed(written, changes, &reference)?,
+            };
             if !removed.is_empty() {
                 for table in std::iter::once(of).chain(catalog.descendants(of)) {
                     Box::pin(table::share(context, table.id)).await?;
-                }
-                if is_inherited && written.is_move {
-                    let leaf = &written.collection;
-                    Box::pin(partitions::prepare_move(
-                        context,
-                        command,
-                        (of, leaf),
-                        &mut reference,
-                        &removed,
-                    ))
-                    .await?;
                 }
                 all.push((of.clone(), reference, removed));
             }
@@ -411,9 +404,37 @@ fn chunks(mut rest: &[RemovedKey], is_unique: bool) -> impl Iterator<Item = &[Re
 pub(super) struct Actions {
     /// By table, column and foreign key: whether a key has moved to another row.
     written: BTreeMap<(CollectionId, usize), BTreeMap<String, bool>>,
+    /// By table and foreign key: the new keys of the referenced rows that have moved to another partition.
+    arrived: BTreeMap<(CollectionId, String), BTreeSet<Vec<u8>>>,
 }
 
 impl Actions {
+    /// Notes an action for the rows of one partition. Fails with 0A000 if one of them has given up a key that a row of an
+    /// earlier partition has taken, because the referencing rows of both have that key by now.
+    fn note_moves(
+        &mut self,
+        of: &Collection,
+        reference: &Reference,
+        removed: &[RemovedKey],
+        is_move: bool,
+    ) -> Result<()> {
+        if !is_move && self.arrived.is_empty() {
+            return Ok(());
+        }
+        let arrived = self.arrived.entry((of.id, reference.name.clone())).or_default();
+        for own in removed {
+            if arrived.contains(&key::of_all(&own.before)?) {
+                let what = "shifting or exchanging keys across partitions under an ON UPDATE action";
+                return Err(Failure::unsupported(what).with_hint("Change the keys to unused values first."));
+            }
+        }
+        let new = removed.iter().filter_map(|own| own.after.as_ref().filter(|_| is_move));
+        for after in new.filter(|after| !after.iter().any(Value::is_null)) {
+            arrived.insert(key::of_all(after)?);
+        }
+        Ok(())
+    }
+
     /// Notes an action. Fails with 0A000 if two foreign keys act on one column, and keys move to other rows. The second
     /// action would take the new values for old ones, and move the referencing rows again.
     fn note(

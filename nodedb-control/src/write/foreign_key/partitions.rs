@@ -6,13 +6,15 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use nodedb_planner::plan::{Change, Watched};
 use nodedb_types::partition::{self, Bound};
-use nodedb_types::schema::{Reference, ReferenceAction};
-use nodedb_types::{Collection, Failure, Result, SqlState, Value};
+use nodedb_types::schema::Reference;
+use nodedb_types::{Collection, Result, Value};
 
 use super::keys::as_referenced;
-use super::{RemovedKey, target, unused};
+use super::target;
 use crate::transaction::{Command, StatementContext};
+use crate::write::tracked::Written;
 
 /// The partitions of one table, arranged to find that of a key.
 struct Bounds {
@@ -105,27 +107,16 @@ pub(super) async fn lock_keys(
     Ok(None)
 }
 
-/// Makes the deletion of rows that an `UPDATE` moves to another partition cause the `ON UPDATE` action of `reference`.
-/// The deletion does not know the new keys, so a cascade fails with 0A000 if a row refers to a moved one.
-pub(super) async fn prepare_move(
-    context: &StatementContext,
-    command: &Command,
-    (of, leaf): (&Collection, &Collection),
-    reference: &mut Reference,
-    removed: &[RemovedKey],
-) -> Result<()> {
-    reference.set_columns.clear();
-    reference.on_delete = reference.on_update;
-    if reference.on_update != ReferenceAction::Cascade {
-        return Ok(());
-    }
-    reference.on_delete = ReferenceAction::NoAction;
-    let keys = removed.iter().map(|key| key.before.clone()).collect();
-    match unused(context, command, leaf, of, reference, keys).await {
-        Err(failure) if failure.code() == SqlState::ForeignKeyViolation => Err(Failure::unsupported(
-            "ON UPDATE CASCADE for a row that moves to another partition",
-        )
-        .with_hint("Insert the new row, change the rows that refer to the old one, and delete that.")),
-        checked => checked,
-    }
+/// Returns the deletions of rows that an `UPDATE` moves to other partitions as the updates that they are.
+pub(super) fn as_updates(written: &Written, changes: &[Change]) -> Vec<Change> {
+    let update = |change: &Change| Change {
+        before: change.before.clone(),
+        after: change.before.as_ref().and_then(|row| {
+            Some(Watched {
+                key: row.key.clone(),
+                values: written.moved_to.as_ref()?.get(&row.key)?.clone(),
+            })
+        }),
+    };
+    changes.iter().map(update).collect()
 }
