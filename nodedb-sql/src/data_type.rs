@@ -43,6 +43,12 @@ fn national(parser: &mut Parser, is_varying: bool) -> Result<DataType, ParserErr
     })
 }
 
+/// Whether the word `ARRAY` follows the next type name. The longest name is `timestamp(6) without time zone`. It may also
+/// say yes for a word that does not belong to the type, which [`data_type`] then leaves alone.
+fn sees_array_word(parser: &Parser) -> bool {
+    (1..=7).any(|at| matches!(parser.ahead(at), Token::Word(word) if word.keyword == Keyword::ARRAY))
+}
+
 fn cast(kind: CastKind, operand: Expr, data_type: DataType) -> Expr {
     Expr::Cast {
         kind,
@@ -63,9 +69,9 @@ pub(crate) fn cast_call(parser: &mut Parser) -> Result<Expr, ParserError> {
     Ok(cast(CastKind::Cast, operand, to))
 }
 
-/// Parses a cast such as `::national character`. Returns `None` for casts to other types. Those are left to sqlparser,
+/// Parses a cast such as `::national character` or `::int ARRAY[4]`. Returns `None` for casts to other types. Those are left to sqlparser,
 /// which avoids copying the operand.
-pub(crate) fn national_cast(
+pub(crate) fn uncommon_cast(
     parser: &mut Parser,
     operand: &Expr,
 ) -> Option<Result<Expr, ParserError>> {
@@ -73,7 +79,7 @@ pub(crate) fn national_cast(
         return None;
     }
     parser.advance_token();
-    if !NATIONAL.iter().any(|(phrase, _)| parser.sees(phrase)) {
+    if !NATIONAL.iter().any(|(phrase, _)| parser.sees(phrase)) && !sees_array_word(parser) {
         parser.prev_token();
         return None;
     }

@@ -32,7 +32,7 @@ use sqlparser::parser::{Parser, ParserError};
 use sqlparser::tokenizer::{Token, TokenWithSpan};
 
 use crate::backtracking::Backtracking;
-use crate::data_type::{cast_call, national_cast};
+use crate::data_type::{cast_call, uncommon_cast};
 use crate::grammar::{Grammar, ParseResult, for_hook, is};
 use crate::object::object;
 use crate::query::call;
@@ -215,10 +215,8 @@ impl Dialect for NodeDialect {
         let (op, precedence) = match &parser.peek_token_ref().token {
             Token::Plus => (UnaryOperator::Plus, SIGN_PRECEDENCE),
             Token::Minus => (UnaryOperator::Minus, SIGN_PRECEDENCE),
-            Token::Tilde => (UnaryOperator::BitwiseNot, other),
-            Token::AtSign => (UnaryOperator::PGAbs, other),
-            Token::PGSquareRoot => (UnaryOperator::PGSquareRoot, other),
-            Token::PGCubeRoot => (UnaryOperator::PGCubeRoot, other),
+            token if let Some(op) = prefix_operator(token) => (op, other),
+            token if is(token, "operator") => (named_prefix_operator(parser)?, other),
             // These words are keywords only before a parenthesis.
             Token::Word(word)
                 if matches!(
@@ -253,7 +251,11 @@ impl Dialect for NodeDialect {
             _ => return None,
         };
         parser.advance_token();
-        let operand = parser.parse_subexpr(precedence);
+        let mut operand = parser.parse_subexpr(precedence);
+        // `OPERATOR(-)` is printed as a sign, which binds more tightly.
+        if precedence == other && matches!(op, UnaryOperator::Plus | UnaryOperator::Minus) {
+            operand = operand.map(|operand| Expr::Nested(Box::new(operand)));
+        }
         Some(operand.map(|operand| Expr::UnaryOp {
             op,
             expr: Box::new(operand),
@@ -287,7 +289,7 @@ impl Dialect for NodeDialect {
         if let Some(test) = test {
             return Some(for_hook(test));
         }
-        if let Some(cast) = national_cast(parser, left) {
+        if let Some(cast) = uncommon_cast(parser, left) {
             return Some(cast);
         }
         if let Some(range) = symmetric_range(parser, left, precedence) {
@@ -308,6 +310,30 @@ impl Dialect for NodeDialect {
         let right = parser.parse_subexpr(precedence);
         Some(right.map(|right| same(Box::new(left.clone()), Box::new(right))))
     }
+}
+
+fn prefix_operator(token: &Token) -> Option<UnaryOperator> {
+    Some(match token {
+        Token::Plus => UnaryOperator::Plus,
+        Token::Minus => UnaryOperator::Minus,
+        Token::Tilde => UnaryOperator::BitwiseNot,
+        Token::AtSign => UnaryOperator::PGAbs,
+        Token::PGSquareRoot => UnaryOperator::PGSquareRoot,
+        Token::PGCubeRoot => UnaryOperator::PGCubeRoot,
+        _ => return None,
+    })
+}
+
+/// Reads `OPERATOR([pg_catalog.]symbol)` in front of an operand, up to its closing parenthesis.
+fn named_prefix_operator(parser: &mut Parser) -> Option<UnaryOperator> {
+    let at = match parser.sees("operator ( pg_catalog .") {
+        true => 4,
+        false => 2,
+    };
+    let is_enclosed = is(parser.ahead(1), "(") && is(parser.ahead(at + 1), ")");
+    let op = prefix_operator(parser.ahead(at)).filter(|_| is_enclosed)?;
+    (0..=at).for_each(|_| parser.advance_token());
+    Some(op)
 }
 
 /// The precedence of an expression's outermost operator when that does not associate. An expression

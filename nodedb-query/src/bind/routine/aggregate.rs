@@ -47,10 +47,8 @@ pub(super) fn define(
         };
         return invalid(format!("aggregate {missing} must be specified"));
     };
-    if routine.parameters.iter().any(|own| own.mode != Mode::In) {
-        return Err(Failure::unsupported(
-            "a VARIADIC or OUT parameter of an aggregate",
-        ));
+    if routine.parameters.iter().any(|own| own.mode.is_output()) {
+        return invalid("aggregates cannot have output arguments");
     }
     let state = declared_type(state, context)?;
     routine.returns = state.clone();
@@ -388,9 +386,18 @@ fn collecting(
     has_rows: bool,
 ) -> Result<ast::Function> {
     let mut values = Vec::new();
-    for ((argument, from), to) in list.args.iter().zip(&given.types).zip(&callee.parameters) {
+    // The arguments from this position on form the array of a `VARIADIC` parameter.
+    let mut modes = callee.routine.parameters.iter();
+    let packed = modes.position(|own| own.mode == Mode::Variadic && !given.is_variadic);
+    for (at, (argument, from)) in list.args.iter().zip(&given.types).enumerate() {
+        let to = &match packed.filter(|first| at >= *first) {
+            Some(first) => callee.parameters[first].element_or_self(),
+            None => callee.parameters[at],
+        };
         let value = match argument {
-            FunctionArg::Unnamed(FunctionArgExpr::Expr(value)) => Sql::expression(value),
+            FunctionArg::Unnamed(FunctionArgExpr::Expr(value)) => {
+                Sql::expression(nodedb_sql::extension::variadic(value).unwrap_or(value))
+            }
             FunctionArg::Unnamed(FunctionArgExpr::QualifiedWildcard(relation)) => {
                 let parts = name_parts(relation)?.into_iter().cloned();
                 Sql::expression(&ast::Expr::CompoundIdentifier(parts.collect()))
@@ -403,6 +410,10 @@ fn collecting(
                 false => sql!("CAST({} AS {})", value, Sql::data_type(to)),
             },
         );
+    }
+    if let Some(first) = packed {
+        let elements = values.split_off(first);
+        values.push(sql!("ARRAY[{}]", Sql::list(elements)));
     }
     let element = match (values.is_empty(), has_rows) {
         (true, _) => sql!("ROW(true)"),
