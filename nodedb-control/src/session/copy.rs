@@ -140,27 +140,28 @@ impl Session {
             let message = "there is no parameter $1";
             return Err(Failure::new(SqlState::UndefinedParameter, message));
         }
+        // Before it runs, because it may write.
+        let columns = prepared.columns.clone().unwrap_or_else(|| [].into());
+        let options = OutOptions::new(&copy.options, &columns, self.settings.encoding())?;
         // The flag would also reach the statements of routines.
         self.preparing.is_export =
             !matches!(&prepared.kind, Kind::Bound(bound) if bound.calls_routines());
         let execution = self.run(&prepared, &Arc::default()).await;
         self.preparing.is_export = false;
         let execution = execution?;
-        let columns = execution.columns.clone().ok_or_else(|| {
-            let message = "COPY query must have a RETURNING clause";
-            Failure::new(SqlState::FeatureNotSupported, message)
-        })?;
-        Ok(Some(CopyOut {
-            options: OutOptions::new(&copy.options, &columns, self.settings.encoding())?,
-            execution,
-        }))
+        Ok(Some(CopyOut { options, execution }))
     }
 
     /// Prepares the query of a `COPY … TO`. `text`: the whole statement.
     async fn prepare_copy_query(&self, copy: &CopyTo, text: &str) -> Result<Rc<Prepared>> {
         // The NUL keeps the query apart from the COPY itself in the plan cache.
-        self.prepare_tree(format!("{text}\0"), self.query_of(copy)?, &[])
-            .await
+        let prepared = self.prepare_tree(format!("{text}\0"), self.query_of(copy)?, &[]);
+        let prepared = prepared.await?;
+        if prepared.columns.is_none() {
+            let message = "COPY query must have a RETURNING clause";
+            return Err(Failure::new(SqlState::FeatureNotSupported, message));
+        }
+        Ok(prepared)
     }
 
     /// What a COPY sends: of a whole table, the columns that a COPY can bring back.

@@ -47,9 +47,6 @@ pub(super) fn copy(parser: &mut Parser) -> ParseResult<Statement> {
     parser.need("copy")?;
     if parser.sees("(") {
         let query = parser.in_parentheses(super::data::data)?;
-        if !matches!(&query, ast::Statement::Query(query) if !crate::query::writes(query)) {
-            return unsupported("COPY of a statement that writes");
-        }
         parser.need("to")?;
         return copy_to(parser, None, query, None);
     }

@@ -84,6 +84,7 @@ impl Parsed {
         match &self.statement {
             Statement::Sql(statement) => writes(statement),
             Statement::Explain { options, statement } => options.analyze && writes(statement),
+            Statement::CopyTo(copy) => writes(&copy.query),
             Statement::Copy(_) | Statement::Publish(_) => true,
             _ => self.syntax.class == Class::Schema,
         }

@@ -34,10 +34,7 @@ pub(in crate::session) async fn copy_to_file(
     let parameters = Arc::default();
     let run = Box::pin(session.run_counted(&prepared, &parameters, deadline.clone()));
     let mut execution = run.await?;
-    let columns = execution.columns.clone().ok_or_else(|| {
-        let message = "COPY query must have a RETURNING clause";
-        Failure::new(SqlState::FeatureNotSupported, message)
-    })?;
+    let columns = execution.columns.clone().unwrap_or_else(|| [].into());
     let (path, made) = (path.to_owned(), columns.clone());
     let file = File::write(move || files.create(&path, &made))?;
     match file.write_all(&mut execution).await {
