@@ -73,6 +73,16 @@ impl Explained {
         self.nodes.extend(rest.nodes);
     }
 
+    /// Appends the lines with the rows and the time of a whole statement.
+    pub fn add_totals(&mut self, run: &Analyzed) {
+        self.lines.push(format!("Rows: {}", run.rows));
+        let examined = run.examined.map(|rows| format!("Rows Examined: {rows}"));
+        self.lines.extend(examined);
+        let elapsed_ms = run.elapsed_ns as f64 / 1e6;
+        self.lines
+            .push(format!("Execution Time: {elapsed_ms:.3} ms"));
+    }
+
     fn add_node(&mut self, depth: usize, kind: &str, title: &str) {
         let members = [
             ("Node Type", kind.into()),
@@ -119,13 +129,7 @@ pub fn explain(
     };
     lines.plan(plan, 0)?;
     if let Some(run) = analyzed {
-        lines.shown.lines.push(format!("Rows: {}", run.rows));
-        let examined = run.examined.map(|rows| format!("Rows Examined: {rows}"));
-        lines.shown.lines.extend(examined);
-        lines.shown.lines.push(format!(
-            "Execution Time: {:.3} ms",
-            run.elapsed_ns as f64 / 1e6
-        ));
+        lines.shown.add_totals(run);
     }
     Ok(lines.shown)
 }

@@ -46,7 +46,8 @@ fn national(parser: &mut Parser, is_varying: bool) -> Result<DataType, ParserErr
 /// Whether the word `ARRAY` follows the next type name. The longest name is `timestamp(6) without time zone`. It may also
 /// say yes for a word that does not belong to the type, which [`data_type`] then leaves alone.
 fn sees_array_word(parser: &Parser) -> bool {
-    (1..=7).any(|at| matches!(parser.ahead(at), Token::Word(word) if word.keyword == Keyword::ARRAY))
+    (1..=7)
+        .any(|at| matches!(parser.ahead(at), Token::Word(word) if word.keyword == Keyword::ARRAY))
 }
 
 fn cast(kind: CastKind, operand: Expr, data_type: DataType) -> Expr {

@@ -101,6 +101,7 @@ STATEMENTS = [
     Kind(writes.update, 8, BOTH),
     Kind(writes.delete, 3, BOTH),
     Kind(writes.delete_locked, 0.7, BOTH),
+    Kind(writes.delete_locked_lateral, 0.4, BOTH),
     Kind(writes.block, 1.5, BOTH),
     Kind(writes.write_view, 3, BOTH),
     Kind(writes.merge, 1.5, BOTH),

@@ -150,6 +150,14 @@ def delete_locked(draw):
     return f"DELETE FROM {table.sql} WHERE {key.sql} IN ({locked}){returning(draw, table)}"
 
 
+def delete_locked_lateral(draw):
+    table = draw.table()
+    key = draw.column(table, fields=False, ordered=True)
+    locked = f"SELECT {key.sql} AS k FROM {table.sql} WHERE ({draw.condition(table)}) AND outer_row.n = 1 FOR UPDATE"
+    keys = f"SELECT locked.k FROM (VALUES (1), (2)) outer_row (n), LATERAL ({locked}) locked"
+    return f"DELETE FROM {table.sql} WHERE {key.sql} IN ({keys}){returning(draw, table)}"
+
+
 def merge(draw):
     table = draw.table()
     key, changed = (

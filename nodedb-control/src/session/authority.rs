@@ -341,13 +341,20 @@ impl Session {
         }
     }
 
-    /// Fails with 42501 unless the role may lock a table in this mode.
-    pub(super) fn may_lock(&self, name: &RelationName, mode: LockMode) -> Result<()> {
-        let (catalog, who) = (self.catalog(), self.who());
-        let table = catalog.require(name)?;
-        // pg_dump reads a topic as a table.
-        if !(table.is_topic() && mode == LockMode::AccessShare) {
-            table.require_table()?;
+    /// Returns the tables that `LOCK` locks for a table or a view. Fails with 42501 unless the role may lock it in this mode.
+    /// The relations of a view need the privileges of its owner, unless it is `security_invoker`.
+    pub(super) fn tables_to_lock(
+        &self,
+        name: &RelationName,
+        mode: LockMode,
+    ) -> Result<Vec<RelationName>> {
+        let catalog = self.catalog();
+        if catalog.view(name).is_none() {
+            let table = catalog.require(name)?;
+            // pg_dump reads a topic as a table.
+            if !(table.is_topic() && mode == LockMode::AccessShare) {
+                table.require_table()?;
+            }
         }
         let writes = [Privilege::Update, Privilege::Delete, Privilege::Truncate];
         let writes = writes.into_iter().map(Privileges::of);
@@ -357,11 +364,43 @@ impl Session {
             LockMode::RowExclusive => writes.with(Privilege::Insert),
             _ => writes,
         };
-        let may = table.access.allows(ObjectKind::Table, &who);
-        match may.common(enough).is_empty() {
-            false => Ok(()),
-            true => Err(denied("table", name)),
+        let (mut all, mut at, mut tables) = (vec![(name.clone(), self.info.role)], 0, Vec::new());
+        while let Some((name, role)) = all.get(at).cloned() {
+            at += 1;
+            let (view, table) = (catalog.view(&name), catalog.collection(&name));
+            let (kind, access) = match (view, table) {
+                (Some(view), _) => ("view", &view.access),
+                (_, Some(table)) if at == 1 || table.require_table().is_ok() => {
+                    ("table", &table.access)
+                }
+                _ => continue,
+            };
+            let who = match role == self.info.role {
+                true => self.who(),
+                false => Arc::new(catalog.authority(role)),
+            };
+            if access
+                .allows(ObjectKind::Table, &who)
+                .common(enough)
+                .is_empty()
+            {
+                return Err(denied(kind, &name));
+            }
+            let Some(view) = view else {
+                tables.push(name);
+                continue;
+            };
+            let reader = match view.options.is_invoker() {
+                true => self.info.role,
+                false => view.access.owner,
+            };
+            for (read, _) in &view.reads {
+                if !all.contains(&(read.clone(), reader)) {
+                    all.push((read.clone(), reader));
+                }
+            }
         }
+        Ok(tables)
     }
 }
 

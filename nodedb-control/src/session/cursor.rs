@@ -328,11 +328,9 @@ impl Session {
         let Some(portal) = self.named.portals.get(name) else {
             return Ok(());
         };
-        let query = portal
-            .statement()
-            .filter(|query| query.columns.is_some() && !query.writes());
+        let query = portal.statement().filter(|query| query.columns.is_some());
         let (Some(query), Some(transaction)) = (query, self.transaction()) else {
-            let what = "FETCH or MOVE on a portal that is not a query inside a transaction block";
+            let what = "FETCH or MOVE on a portal without rows, or outside of a transaction block";
             return Err(Failure::unsupported(what));
         };
         // The query would be bound again with the privileges and policies of the routine's owner (S2).
@@ -414,6 +412,11 @@ impl Session {
             } => {
                 let parsed = Session::declared(&prepared.parsed.text, query)?;
                 let query = self.prepare_part(&parsed, prepared).await?;
+                if query.writes() {
+                    let message =
+                        "DECLARE CURSOR must not contain data-modifying statements in WITH";
+                    return Err(Failure::new(SqlState::FeatureNotSupported, message));
+                }
                 self.declare(
                     (fold(name)?, prepared.parsed.text.clone()),
                     (*scrolls, *is_held),
@@ -508,18 +511,12 @@ impl Session {
                 "DECLARE CURSOR can only be used in transaction blocks",
             ));
         }
-        if query.writes() {
-            return Err(Failure::new(
-                SqlState::FeatureNotSupported,
-                "DECLARE CURSOR must not contain data-modifying statements in WITH",
-            ));
-        }
         if self.has_cursor(&name) {
             let message = format!("cursor \"{name}\" already exists");
             return Err(Failure::new(SqlState::DuplicateCursor, message));
         }
         self.named.check_room()?;
-        let query = &match is_held {
+        let query = &match is_held || query.writes() {
             true => query.clone(),
             false => self.with_row_keys(query).await?,
         };

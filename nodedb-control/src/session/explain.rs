@@ -41,7 +41,7 @@ pub(super) async fn explain(
     deadline: &Deadline,
 ) -> Result<Execution> {
     if !bound.writes_before().is_empty() {
-        return explain_parts(session, bound, options, parameters, deadline).await;
+        return Box::pin(explain_parts(session, bound, options, parameters, deadline)).await;
     }
     let (environment, catalog) = on_trial(session, bound);
     let planner = session.planner(bound, parameters, deadline, None);
@@ -81,6 +81,62 @@ fn shows_estimates(bound: &Bound, options: ExplainOptions) -> bool {
     !options.hides_estimates && !bound.hides_rows()
 }
 
+/// Returns a counter of the rows that a statement examines, and the deadline under which it must run for that.
+fn examining(session: &Session, bound: &Bound, outer: &Deadline) -> (Arc<Examined>, Deadline) {
+    let who = session.who();
+    let examined = Arc::new(Examined::new(who.role));
+    let hides_rows = bound.hides_rows() || is_restricted(&who, &session.catalog());
+    examined.note_reader(who.role, hides_rows);
+    let deadline = Deadline {
+        examined: Some(examined.clone()),
+        ..outer.clone()
+    };
+    (examined, deadline)
+}
+
+/// Adds the examined rows to those of the `EXPLAIN` itself. Returns their number if the role may see it.
+fn examined_rows(session: &Session, examined: &Examined, outer: &Deadline) -> Option<u64> {
+    let who = session.who();
+    if let Some(outer) = &outer.examined {
+        outer.add(examined.rows());
+        outer.note_reader(who.role, examined.is_secret());
+    }
+    (who.is_superuser || !examined.is_secret()).then(|| examined.rows())
+}
+
+/// Runs a statement with several parts, and measures it as a whole.
+async fn analyze_parts(
+    session: &mut Session,
+    bound: &Arc<Bound>,
+    parameters: &Arc<[Value]>,
+    outer: &Deadline,
+) -> Result<Analyzed> {
+    let (examined, deadline) = &examining(session, bound, outer);
+    let (from, columns) = (
+        session.worker.runtime.now_ns(),
+        Some(bound.columns().into()),
+    );
+    let mut execution = if bound.calls_routines() || bound.takes_locks_in_parts() {
+        Box::pin(calling::run_calling(
+            session, bound, columns, parameters, deadline,
+        ))
+        .await?
+    } else {
+        let sequences = session.sequence_calls(bound, false);
+        Box::pin(session.run_bound(bound, columns, parameters, deadline, sequences)).await?
+    };
+    let batches = execution.collect().await?;
+    Ok(Analyzed {
+        rows: match execution.tag {
+            Tag::Changed(_, rows) => rows,
+            _ => batches.iter().map(|batch| batch.num_rows() as u64).sum(),
+        },
+        examined: examined_rows(session, examined, outer),
+        elapsed_ns: session.worker.runtime.now_ns() - from,
+        runs: Vec::new(),
+    })
+}
+
 /// Runs a statement to measure it.
 async fn analyze(
     session: &mut Session,
@@ -89,14 +145,7 @@ async fn analyze(
     planned: Option<Reports>,
     outer: &Deadline,
 ) -> Result<Analyzed> {
-    let who = session.who();
-    let examined = Arc::new(Examined::new(who.role));
-    let hides_rows = bound.hides_rows() || is_restricted(&who, &session.catalog());
-    examined.note_reader(who.role, hides_rows);
-    let deadline = &Deadline {
-        examined: Some(examined.clone()),
-        ..outer.clone()
-    };
+    let (examined, deadline) = &examining(session, bound, outer);
     let (worker, mut environment) = (session.worker.clone(), session.environment());
     let sequences = session.sequence_calls(bound, false);
     let mut context =
@@ -124,11 +173,7 @@ async fn analyze(
         // Which scans have run, and what they have looked at, depends on the hidden rows.
         analyzed.runs.clear();
     }
-    analyzed.examined = (who.is_superuser || !examined.is_secret()).then(|| examined.rows());
-    if let Some(outer) = &outer.examined {
-        outer.add(examined.rows());
-        outer.note_reader(who.role, examined.is_secret());
-    }
+    analyzed.examined = examined_rows(session, examined, outer);
     analyzed.elapsed_ns = worker.runtime.now_ns() - from;
     Ok(analyzed)
 }
@@ -167,17 +212,32 @@ fn on_trial(session: &Session, bound: &Arc<Bound>) -> (Environment, SessionCatal
 
 /// The plans of the writes in a WITH clause, then that of the statement.
 async fn explain_parts(
-    session: &Session,
+    session: &mut Session,
     bound: &Arc<Bound>,
     options: ExplainOptions,
     parameters: &Arc<[Value]>,
     deadline: &Deadline,
 ) -> Result<Execution> {
-    if options.analyze {
-        let what =
-            "EXPLAIN ANALYZE of a statement whose WITH clause writes or whose subquery locks rows";
-        return Err(Failure::unsupported(what));
+    let analyzed = match options.analyze {
+        true => Some(analyze_parts(session, bound, parameters, deadline).await?),
+        false => None,
+    };
+    // It has run, so it must not run again.
+    let explained = plans_of_parts(session, bound, options, parameters, deadline).await;
+    let mut explained = explained.map_err(Failure::without_retry)?;
+    if let Some(analyzed) = &analyzed {
+        explained.add_totals(analyzed);
     }
+    formatted(explained, options, analyzed.as_ref())
+}
+
+async fn plans_of_parts(
+    session: &Session,
+    bound: &Arc<Bound>,
+    options: ExplainOptions,
+    parameters: &Arc<[Value]>,
+    deadline: &Deadline,
+) -> Result<Explained> {
     let (mut environment, catalog) = on_trial(session, bound);
     let (mut all, writes) = (Explained::default(), bound.writes_before().len());
     let planner = session.planner(bound, parameters, deadline, None);
@@ -210,7 +270,7 @@ async fn explain_parts(
         all.add_part("InitPlan", title, part);
         environment.written.push(bound.written(at, Vec::new())?);
     }
-    formatted(all, options, None)
+    Ok(all)
 }
 
 /// Runs `EXPLAIN ALTER TABLE`.

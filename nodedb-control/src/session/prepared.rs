@@ -187,16 +187,7 @@ impl Session {
                         Arc::new(Parsed::new(text, Statement::Explain { options, statement }));
                     prepared = self.prepare(&parsed, &prepared.hints).await?;
                 }
-                let (wanted, given) = (prepared.parameters.len(), arguments.len());
-                if wanted != given {
-                    let message = format!(
-                        "wrong number of parameters for prepared statement \"{}\"",
-                        fold(name)?
-                    );
-                    return Err(Failure::new(SqlState::SyntaxError, message)
-                        .with_detail(format!("Expected {wanted} parameters but got {given}.")));
-                }
-                let values = self.arguments(&prepared, arguments, deadline).await?;
+                let values = self.arguments(name, &prepared, arguments, deadline).await?;
                 let run = self.run_counted(&prepared, &values, deadline.clone());
                 Box::pin(run).await
             }
@@ -204,12 +195,20 @@ impl Session {
     }
 
     /// The values of an EXECUTE, as the statement takes them.
-    async fn arguments(
+    pub(super) async fn arguments(
         &mut self,
+        name: &Ident,
         prepared: &Prepared,
         arguments: &[ast::Expr],
         deadline: &Deadline,
     ) -> Result<Arc<[Value]>> {
+        let (wanted, given) = (prepared.parameters.len(), arguments.len());
+        if wanted != given {
+            let name = fold(name)?;
+            let message = format!("wrong number of parameters for prepared statement \"{name}\"");
+            return Err(Failure::new(SqlState::SyntaxError, message)
+                .with_detail(format!("Expected {wanted} parameters but got {given}.")));
+        }
         if arguments.is_empty() {
             return Ok(Arc::default());
         }

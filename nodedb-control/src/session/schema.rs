@@ -215,6 +215,9 @@ impl Session {
             {
                 Box::pin(self.create_or_drop_database(of, tag, deadline)).await?
             }
+            SchemaStatement::CreateTable(table) if table.execute.is_some() => {
+                Box::pin(self.create_table_of_prepared(table, deadline)).await?
+            }
             SchemaStatement::CreateTable(table) if !parameters.is_empty() => {
                 Box::pin(self.create_table_of_variables(table, prepared, parameters)).await?
             }
@@ -297,7 +300,35 @@ impl Session {
         Ok(done)
     }
 
-    /// `CREATE TABLE … AS` in a routine whose variables it names: an empty table, then an inner `INSERT`.
+    /// `CREATE TABLE … AS EXECUTE`.
+    async fn create_table_of_prepared(
+        &mut self,
+        mut plain: CreateTable,
+        deadline: &Deadline,
+    ) -> Result<Execution> {
+        let (name, arguments) =
+            (plain.execute.take()).ok_or_else(|| Failure::internal("a table of no statement"))?;
+        let prepared = self.restore(self.executable(&name)?).await?;
+        plain.query = match &prepared.parsed.statement {
+            Statement::Sql(statement) if let ast::Statement::Query(query) = &**statement => {
+                Some(query.clone())
+            }
+            _ => {
+                let message = "prepared statement is not a SELECT";
+                return Err(Failure::new(SqlState::WrongObjectType, message));
+            }
+        };
+        let values = self
+            .arguments(&name, &prepared, &arguments, deadline)
+            .await?;
+        let create = async |session: &mut Session, _| {
+            let created = session.create_table_of_variables(plain, &prepared, &values);
+            Box::pin(created).await
+        };
+        self.in_transaction(deadline, create).await
+    }
+
+    /// `CREATE TABLE … AS` whose query has parameters, such as the variables of a routine: an empty table, then an inner `INSERT`.
     async fn create_table_of_variables(
         &mut self,
         mut plain: CreateTable,
@@ -330,7 +361,11 @@ impl Session {
             .await?;
         if done.notices.is_empty() && with_data {
             let insert = self.prepare_part(&insert, of).await?;
-            if let Tag::Changed(_, rows) = self.run_inner(&insert, parameters).await?.tag {
+            let inserted = match self.inner.deadline() {
+                Some(_) => self.run_inner(&insert, parameters).await?,
+                None => Box::pin(self.run_counted(&insert, parameters, deadline)).await?,
+            };
+            if let Tag::Changed(_, rows) = inserted.tag {
                 done.tag = Tag::Changed("SELECT", rows);
             }
         }
@@ -377,12 +412,14 @@ impl Session {
         for (table, is_only) in &lock.tables {
             let catalog = self.catalog();
             let name = catalog.relation(table)?;
-            self.may_lock(&name, lock.mode)?;
-            let partitions = catalog
-                .descendants(catalog.require(&name)?)
-                .into_iter()
-                .filter(|_| !is_only);
-            names.extend(std::iter::once(name).chain(partitions.map(|own| own.name.clone())));
+            let is_only = *is_only && catalog.view(&name).is_none();
+            for name in self.tables_to_lock(&name, lock.mode)? {
+                let partitions = catalog.descendants(catalog.require(&name)?).into_iter();
+                let partitions = partitions.filter(|_| !is_only).map(|own| own.name.clone());
+                let partitions = Vec::from_iter(partitions);
+                names.push(name);
+                names.extend(partitions);
+            }
         }
         for name in names {
             let find = || Ok::<_, Failure>(self.catalog().require(&name)?.id);

@@ -161,7 +161,10 @@ fn lock_template(
         items: &binder.statement.effects.lock_names,
         scans: Vec::new(),
     };
-    carried.carry(&mut query.rel, None)?;
+    match written.fetch.as_ref().is_some_and(|fetch| fetch.with_ties) {
+        true => carried.carry(below_ties(&mut query.rel, written)?, None)?,
+        false => carried.carry(&mut query.rel, None)?,
+    }
     let is_found = |name| carried.scans.iter().any(|s| carried.name(s) == Some(name));
     if let Some(name) = names.iter().find(|name| !is_found(name)) {
         return Err(Failure::new(
@@ -232,6 +235,22 @@ fn lock_template(
         outer: Vec::new(),
     };
     Ok((Box::new(template), columns))
+}
+
+/// Returns the query below the operators that apply `FETCH … WITH TIES`, which pass on all of its columns.
+fn below_ties<'r>(mut rel: &'r mut Rel, written: &ast::Query) -> Result<&'r mut Rel> {
+    let skips = |clause: &ast::LockClause| clause.nonblock == Some(ast::NonBlock::SkipLocked);
+    if written.locks.iter().any(skips) {
+        let message = "SKIP LOCKED and WITH TIES options cannot be used together";
+        return Err(Failure::new(SqlState::SyntaxError, message));
+    }
+    while matches!(
+        rel,
+        Rel::Sort { .. } | Rel::Filter { .. } | Rel::Window { .. }
+    ) {
+        rel = rel.inputs_mut().swap_remove(0);
+    }
+    Ok(rel)
 }
 
 /// Refuses calls that must not run for rows that are skipped, for which the select list is also computed.

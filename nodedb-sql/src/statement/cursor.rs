@@ -204,9 +204,14 @@ pub(super) fn prepare(parser: &mut Parser) -> ParseResult<Statement> {
     .into())
 }
 
-pub(super) fn execute(parser: &mut Parser) -> ParseResult<Statement> {
+/// Parses `EXECUTE name [(arguments)]`.
+pub(super) fn execute_call(parser: &mut Parser) -> ParseResult<(Ident, Vec<ast::Expr>)> {
     parser.need("execute")?;
-    let (name, arguments) = (parser.name()?, optional_list(parser, Grammar::expr)?);
+    Ok((parser.name()?, optional_list(parser, Grammar::expr)?))
+}
+
+pub(super) fn execute(parser: &mut Parser) -> ParseResult<Statement> {
+    let (name, arguments) = execute_call(parser)?;
     Ok(PreparedStatement::Execute {
         name,
         arguments,

@@ -31,6 +31,8 @@ pub struct CreateTable {
     pub at_commit: Option<AtCommit>,
     /// The query of `CREATE TABLE … AS`. If it is set, the statement has no column definitions.
     pub query: Option<Box<ast::Query>>,
+    /// The prepared statement and the arguments of `CREATE TABLE … AS EXECUTE`, which take the place of `query`.
+    pub execute: Option<(Ident, Vec<Expr>)>,
     /// The column names in `CREATE TABLE name (a, b, …) AS query`. They rename the first columns of the query.
     pub names: Vec<Ident>,
     /// Whether `CREATE TABLE … AS` fills the table. It is false for `WITH NO DATA`.
@@ -203,6 +205,7 @@ impl CreateTable {
             is_temporary: false,
             is_unlogged: false,
             with_data: true,
+            execute: None,
             partition_by: None,
             partition_of: None,
             of_type: None,
@@ -320,10 +323,12 @@ pub(super) fn create(parser: &mut Parser) -> ParseResult<Statement> {
     parser.eat("without oids");
     table.at_commit = parser.choose(&AT_COMMIT);
     parser.after("tablespace", tablespace)?;
-    parser.refuse(&["as execute"], " in CREATE TABLE")?;
     if !has_list && (parser.sees("as") || !is_collection) {
         parser.need("as")?;
-        table.query = Some(super::data::query(parser)?);
+        match parser.sees("execute") {
+            true => table.execute = Some(super::cursor::execute_call(parser)?),
+            false => table.query = Some(super::data::query(parser)?),
+        }
         table.with_data = super::view::with_data(parser);
     }
     Ok(SchemaStatement::CreateTable(table).into())
@@ -585,7 +590,10 @@ fn constraint_body(
         }
     }
     let is_deferrable = attributes.timing != ReferenceTiming::Always;
-    if is_deferrable && !attributes.is_without_overlaps && let ConstraintKind::PrimaryKey(columns) = &kind {
+    if is_deferrable
+        && !attributes.is_without_overlaps
+        && let ConstraintKind::PrimaryKey(columns) = &kind
+    {
         (kind, attributes.is_primary) = (ConstraintKind::Unique(columns.clone()), true);
     }
     match kind {
@@ -710,7 +718,7 @@ impl Print for CreateTable {
         } else if let Some(of) = &self.of_type {
             out.put((" OF ", &of.name));
             partition::put_elements(&of.columns, &self.constraints, out);
-        } else if self.query.is_none() {
+        } else if self.query.is_none() && self.execute.is_none() {
             let mut elements: Vec<&dyn Print> = self.columns.iter().map(|c| c as _).collect();
             for like in self.likes.iter().rev() {
                 elements.insert(like.position, like);
@@ -726,6 +734,9 @@ impl Print for CreateTable {
             self.at_commit
                 .map(|action| (" ", phrase_of(&AT_COMMIT, &action))),
         );
+        if let Some((name, arguments)) = &self.execute {
+            out.put((" AS EXECUTE ", name, items(" (", arguments, ")")));
+        }
         out.put((
             clause(" AS ", &self.query),
             when(!self.with_data, " WITH NO DATA"),
@@ -800,7 +811,11 @@ impl Constraint {
             ConstraintKind::PrimaryKey(columns) => out.put(("PRIMARY KEY", list(columns))),
             ConstraintKind::Unique(columns) => {
                 out.put((
-                    if attributes.is_primary { "PRIMARY KEY" } else { "UNIQUE" },
+                    if attributes.is_primary {
+                        "PRIMARY KEY"
+                    } else {
+                        "UNIQUE"
+                    },
                     when(attributes.nulls_are_equal, " NULLS NOT DISTINCT"),
                     list(columns),
                 ));

@@ -270,7 +270,10 @@ fn reference(
         true if super::exclusion::deferrable_key(catalog, to).is_some() => {
             let message =
                 format!("cannot use a deferrable primary key for referenced table \"{table}\"");
-            return Err(Failure::new(SqlState::ObjectNotInPrerequisiteState, message));
+            return Err(Failure::new(
+                SqlState::ObjectNotInPrerequisiteState,
+                message,
+            ));
         }
         true => {
             return Err(Failure::new(

@@ -50,7 +50,14 @@ async fn prepare_primary(
         }
         let at = columns::require(table, &fold(column)?)?;
         if !table.columns[at].not_null {
-            Box::pin(columns::alter(ddl, table, at, ColumnChange::SetNotNull, stop)).await?;
+            Box::pin(columns::alter(
+                ddl,
+                table,
+                at,
+                ColumnChange::SetNotNull,
+                stop,
+            ))
+            .await?;
         }
     }
     Ok(())

@@ -232,10 +232,9 @@ impl Machine<'_> {
         }
         let ready = self.query(query).await?;
         self.session.admit_inner(&ready.prepared)?;
-        if ready.prepared.writes() {
-            return Err(Failure::unsupported(
-                "a cursor over a statement that writes",
-            ));
+        if ready.prepared.columns.is_none() {
+            let message = "cannot open a statement without rows as cursor";
+            return Err(Failure::new(SqlState::InvalidCursorDefinition, message));
         }
         let name = given.unwrap_or_else(|| self.session.unused_cursor_name());
         // Only a cursor that scrolls keeps the rows behind its position.

@@ -231,7 +231,11 @@ async fn referring(
             let is_inherited = reference.to != written.collection.id;
             let reference = catalog.narrowed(reference, &written.collection);
             let removed = match is_inherited && written.moved_to.is_some() {
-                true => removed(written, &partitions::as_updates(written, changes), &reference)?,
+                true => removed(
+                    written,
+                    &partitions::as_updates(written, changes),
+                    &reference,
+                )?,
                 false => removed(written, changes, &reference)?,
             };
             if !removed.is_empty() {
@@ -421,14 +425,22 @@ impl Actions {
         if !is_move && self.arrived.is_empty() {
             return Ok(());
         }
-        let arrived = self.arrived.entry((of.id, reference.name.clone())).or_default();
+        let arrived = self
+            .arrived
+            .entry((of.id, reference.name.clone()))
+            .or_default();
         for own in removed {
             if arrived.contains(&key::of_all(&own.before)?) {
-                let what = "shifting or exchanging keys across partitions under an ON UPDATE action";
-                return Err(Failure::unsupported(what).with_hint("Change the keys to unused values first."));
+                let what =
+                    "shifting or exchanging keys across partitions under an ON UPDATE action";
+                return Err(
+                    Failure::unsupported(what).with_hint("Change the keys to unused values first.")
+                );
             }
         }
-        let new = removed.iter().filter_map(|own| own.after.as_ref().filter(|_| is_move));
+        let new = removed
+            .iter()
+            .filter_map(|own| own.after.as_ref().filter(|_| is_move));
         for after in new.filter(|after| !after.iter().any(Value::is_null)) {
             arrived.insert(key::of_all(after)?);
         }
