@@ -15,6 +15,7 @@ use nodedb_types::{Collection, RelationName, Result};
 use sqlparser::ast::{self, Expr};
 
 use super::dependency::{Address, Part};
+use super::mentions::Mentions;
 use super::object::Kind;
 use super::{Snapshot, serial};
 
@@ -35,8 +36,7 @@ impl References {
             definition: definition(),
             literal,
         };
-        self.0
-            .extend(ObjectLiteral::all_in(text).into_iter().map(reference));
+        self.0.extend(Mentions::of(text).literals.iter().cloned().map(reference));
     }
 
     fn add_table(&mut self, catalog: &Snapshot, table: &Collection) {

@@ -12,6 +12,7 @@
 //! | [`object`] | the rows of `sys.objects`: views, and any other kind that is only a definition |
 //! | [`routines`] | looking up functions and procedures, and what calls them |
 //! | [`footprint`] | the memory that definitions take |
+//! | `mentions` | the collations and object literals in the text of a definition |
 //! | [`dependency`] | what depends on an object |
 //! | [`database`], [`role`], [`namespace`], [`sequence`], `access`, `comment` | the rows of other objects, and their parts |
 //! | [`serial`], [`key_value`] | defaults that call sequences, and the options of key-value tables |
@@ -29,6 +30,7 @@ pub mod group;
 pub mod key_value;
 pub mod literals;
 mod materialized;
+pub(crate) mod mentions;
 pub mod model;
 pub mod namespace;
 pub mod object;

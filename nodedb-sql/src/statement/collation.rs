@@ -1,5 +1,7 @@
 //! `CREATE COLLATION` and `ALTER COLLATION`.
 
+use std::collections::BTreeSet;
+
 use sqlparser::ast::{Ident, ObjectName};
 use sqlparser::parser::Parser;
 use sqlparser::tokenizer::{Token, TokenWithSpan};
@@ -62,23 +64,22 @@ pub(super) fn alter(parser: &mut Parser) -> ParseResult<Statement> {
     Ok(ObjectStatement::Collation(CollationStatement { name, action }).into())
 }
 
-/// Whether stored SQL has a `COLLATE` clause with this name, in any schema.
-pub fn is_named_in(text: &str, name: &str) -> bool {
+/// Returns the names in the `COLLATE` clauses of stored SQL, without their schemas.
+pub fn names_in(text: &str) -> BTreeSet<String> {
     if !text.contains("COLLATE") {
-        return false;
+        return BTreeSet::new();
     }
-    let tokens = nodedb_types::budget::scope(|| crate::parse::tokens(text)).unwrap_or_default();
-    let names_it = |rest: &[TokenWithSpan]| {
-        let at = if rest.get(1).is_some_and(|own| is(&own.token, ".")) {
-            2
-        } else {
-            0
-        };
-        rest.get(at).is_some_and(|own| {
-            matches!(&own.token, Token::Word(word) if crate::name::lowered(&word.to_ident(own.span)) == name)
-        })
+    let tokens = crate::parse::tokens(text).unwrap_or_default();
+    let name_in = |rest: &[TokenWithSpan]| {
+        let has_schema = rest.get(1).is_some_and(|own| is(&own.token, "."));
+        let last = rest.get(if has_schema { 2 } else { 0 })?;
+        match &last.token {
+            Token::Word(word) => Some(crate::name::lowered(&word.to_ident(last.span))),
+            _ => None,
+        }
     };
-    (0..tokens.len()).any(|at| is(&tokens[at].token, "collate") && names_it(&tokens[at + 1..]))
+    let clauses = (0..tokens.len()).filter(|at| is(&tokens[*at].token, "collate"));
+    clauses.filter_map(|at| name_in(&tokens[at + 1..])).collect()
 }
 
 impl Print for CollationStatement {

@@ -10,6 +10,7 @@ use super::entry::{Entry, Namespace, OnDrop, Ownership, Rules};
 use super::{Header, Kind, Object, Stored};
 use crate::catalog::Snapshot;
 use crate::catalog::dependency::{Address, Part};
+use crate::catalog::mentions::Mentions;
 
 pub(super) static ENTRY: Entry<UserCollation> = Entry {
     rules: Rules {
@@ -84,7 +85,7 @@ fn dependents(catalog: &Snapshot, name: &RelationName) -> Vec<Address> {
     {
         return Vec::new();
     }
-    let uses = |text: &str| nodedb_sql::statement::collation::is_named_in(text, name);
+    let uses = |text: &str| Mentions::of(text).collations.contains(&**name);
     let views = catalog.stored_queries().filter(|view| uses(&view.query));
     let mut all = Vec::from_iter(views.map(|view| catalog.address_of_query(view)));
     let routines = catalog

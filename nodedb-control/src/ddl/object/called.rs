@@ -14,6 +14,7 @@ use nodedb_types::trigger::Triggers;
 use nodedb_types::{Collection, CollectionId, DataType, Failure, RelationName, Result};
 
 use crate::catalog::Snapshot;
+use crate::catalog::mentions::Mentions;
 use crate::catalog::object::Object;
 use crate::catalog::pending::Change;
 use crate::ddl::change::DdlContext;
@@ -27,6 +28,7 @@ struct Uses {
     text: String,
     ids: Vec<CollectionId>,
     types: Vec<DataType>,
+    collations: BTreeSet<String>,
     /// The objects that the statement itself has changed.
     own: Vec<CollectionId>,
 }
@@ -58,8 +60,14 @@ impl Uses {
     }
 
     fn add_texts<T: AsRef<str>>(&mut self, texts: impl IntoIterator<Item = T>) {
-        self.text
-            .extend(texts.into_iter().map(|text| plain(text.as_ref())));
+        for text in texts {
+            self.add_collations(text.as_ref());
+            self.text += &plain(text.as_ref());
+        }
+    }
+
+    fn add_collations(&mut self, text: &str) {
+        self.collations.extend(Mentions::of(text).collations.iter().cloned());
     }
 
     fn add_table(&mut self, table: &Collection) {
@@ -70,6 +78,7 @@ impl Uses {
         self.add_texts(conditions.map(|condition| &condition.text));
         self.add_texts(table.defining_view().iter().map(|view| &view.query));
         self.add_triggers(&table.triggers);
+        self.collations.extend(table.columns.iter().filter_map(|column| column.collation.clone()));
         self.types
             .extend(table.columns.iter().map(|column| column.data_type));
     }
@@ -82,6 +91,9 @@ impl Uses {
 
     fn add_routine(&mut self, routine: &Routine) {
         self.ids.extend(&routine.requires.routines);
+        for text in routine.bound_texts() {
+            self.add_collations(text);
+        }
         if routine.language == Language::PlPgSql {
             self.ids.push(PLPGSQL.id);
         }
@@ -165,7 +177,7 @@ fn body_matters(routine: &Routine) -> bool {
     may_be_inlined(routine) || routine.is_immutable()
 }
 
-/// Locks the routines and extensions that a statement's new definitions use, so that they are not dropped or replaced
+/// Locks the routines, collations and extensions that a statement's new definitions use, so that they are not dropped or replaced
 /// before the commit. The statement starts over if one of them has changed since `before`, the catalog at the start of the
 /// statement.
 pub async fn hold(ddl: &DdlContext, before: &Snapshot, stop: &mut Stop) -> Result<()> {
@@ -177,6 +189,11 @@ pub async fn hold(ddl: &DdlContext, before: &Snapshot, stop: &mut Stop) -> Resul
         .since(ddl.command.transaction_ref.command)
     {
         uses.add(&change);
+    }
+    for own in before.collations() {
+        if uses.collations.contains(&*own.name) && !uses.own.contains(&own.id) {
+            super::collation::hold(ddl, own, stop).await?;
+        }
     }
     // A table may inline the new body of a function that the statement has replaced.
     let after = ddl.catalog();

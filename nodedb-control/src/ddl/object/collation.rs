@@ -245,25 +245,13 @@ pub(in crate::ddl) async fn describe(
     super::replace(ddl, Object::Collation(Arc::new(changed))).await
 }
 
-/// Locks the collations that a statement's new definitions use. `before` is the catalog at the start of the statement.
-pub(super) async fn hold_used(ddl: &DdlContext, before: &Snapshot, stop: &mut Stop) -> Result<()> {
-    for own in before.collations() {
-        let now = users(&ddl.catalog(), &own.name);
-        let known = if now.is_empty() {
-            Vec::new()
-        } else {
-            users(before, &own.name)
-        };
-        if now.iter().any(|user| !known.contains(user)) {
-            ddl.share(locks::relation(own.id), stop).await?;
-            if !ddl
-                .catalog()
-                .collations()
-                .any(|other| other.id == own.id && *other.name == *own.name)
-            {
-                return Err(ddl.outdated());
-            }
-        }
+/// Locks a collation that a new definition uses. The statement starts over if it was dropped or renamed meanwhile.
+pub(super) async fn hold(ddl: &DdlContext, own: &UserCollation, stop: &mut Stop) -> Result<()> {
+    ddl.share(locks::relation(own.id), stop).await?;
+    let catalog = ddl.catalog();
+    let is_kept = catalog.collations().any(|other| other.id == own.id && *other.name == *own.name);
+    match is_kept {
+        true => Ok(()),
+        false => Err(ddl.outdated()),
     }
-    Ok(())
 }

@@ -69,7 +69,6 @@ pub async fn hold_used(ddl: &DdlContext, before: &Snapshot, stop: &mut Stop) -> 
     inlined::refuse_broken(ddl, before)?;
     literals::hold(ddl, before, stop).await?;
     user_type::hold_used(ddl, before, stop).await?;
-    collation::hold_used(ddl, before, stop).await?;
     called::hold(ddl, before, stop).await
 }
 
