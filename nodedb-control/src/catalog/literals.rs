@@ -36,7 +36,8 @@ impl References {
             definition: definition(),
             literal,
         };
-        self.0.extend(Mentions::of(text).literals.iter().cloned().map(reference));
+        self.0
+            .extend(Mentions::of(text).literals.iter().cloned().map(reference));
     }
 
     fn add_table(&mut self, catalog: &Snapshot, table: &Collection) {

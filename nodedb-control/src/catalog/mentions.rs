@@ -72,7 +72,11 @@ impl Mentions {
     }
 
     fn bytes(&self) -> usize {
-        let names = self.literals.iter().map(|own| &own.text).chain(&self.collations);
+        let names = self
+            .literals
+            .iter()
+            .map(|own| &own.text)
+            .chain(&self.collations);
         ENTRY_BYTES + names.map(|name| ENTRY_BYTES + name.len()).sum::<usize>()
     }
 }

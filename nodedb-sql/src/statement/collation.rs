@@ -79,7 +79,9 @@ pub fn names_in(text: &str) -> BTreeSet<String> {
         }
     };
     let clauses = (0..tokens.len()).filter(|at| is(&tokens[*at].token, "collate"));
-    clauses.filter_map(|at| name_in(&tokens[at + 1..])).collect()
+    clauses
+        .filter_map(|at| name_in(&tokens[at + 1..]))
+        .collect()
 }
 
 impl Print for CollationStatement {

@@ -67,7 +67,8 @@ impl Uses {
     }
 
     fn add_collations(&mut self, text: &str) {
-        self.collations.extend(Mentions::of(text).collations.iter().cloned());
+        self.collations
+            .extend(Mentions::of(text).collations.iter().cloned());
     }
 
     fn add_table(&mut self, table: &Collection) {
@@ -78,7 +79,12 @@ impl Uses {
         self.add_texts(conditions.map(|condition| &condition.text));
         self.add_texts(table.defining_view().iter().map(|view| &view.query));
         self.add_triggers(&table.triggers);
-        self.collations.extend(table.columns.iter().filter_map(|column| column.collation.clone()));
+        self.collations.extend(
+            table
+                .columns
+                .iter()
+                .filter_map(|column| column.collation.clone()),
+        );
         self.types
             .extend(table.columns.iter().map(|column| column.data_type));
     }

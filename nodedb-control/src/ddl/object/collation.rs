@@ -249,7 +249,9 @@ pub(in crate::ddl) async fn describe(
 pub(super) async fn hold(ddl: &DdlContext, own: &UserCollation, stop: &mut Stop) -> Result<()> {
     ddl.share(locks::relation(own.id), stop).await?;
     let catalog = ddl.catalog();
-    let is_kept = catalog.collations().any(|other| other.id == own.id && *other.name == *own.name);
+    let is_kept = catalog
+        .collations()
+        .any(|other| other.id == own.id && *other.name == *own.name);
     match is_kept {
         true => Ok(()),
         false => Err(ddl.outdated()),

@@ -159,6 +159,14 @@ fn support(
             && own.name.schema() != PG_CATALOG
             && own.inputs().count() == types.len()
     });
+    // Another role's function does not take the place of a built-in one (S3).
+    let role = binder.context.session.role;
+    if schema.is_none()
+        && routines.iter().any(|(_, own)| own.access.owner != role)
+        && built_in_call(binder, &name, &samples).is_ok()
+    {
+        routines.retain(|(_, own)| own.access.owner == role);
+    }
     let is_exact = |routine: &Routine| routine.inputs().map(|own| &own.declared).eq(types);
     routines.sort_by_key(|(rank, own)| (!is_exact(own), *rank));
     for (_, routine) in routines {
