@@ -25,12 +25,13 @@ UNORDERED = {"SMEMBERS", "SINTER", "SUNION", "SDIFF", "HKEYS", "HVALS", "KEYS"}
 SHOWN = 12
 # Fields of XINFO that are times, or that describe how Redis stores a stream.
 UNCOMPARED = {b"idle", b"seen-time", b"radix-tree-keys", b"radix-tree-nodes"}
-# The commands of Redis that are left out. They administer Redis, or use its own formats.
+# The commands of Redis that are left out. They administer Redis.
 LEFT_OUT = set(
-    """asking bgrewriteaof bgsave debug dump failover fcall fcall_ro function latency lcs lolwut migrate module
-    monitor pfdebug pfselftest psync replconf replicaof restore restore-asking save shutdown slaveof slowlog swapdb
-    sync""".split()
+    """asking bgrewriteaof bgsave debug failover latency lolwut migrate module monitor pfdebug pfselftest psync
+    replconf replicaof restore-asking save shutdown slaveof slowlog swapdb sync""".split()
 )
+# Commands whose effects are random, or whose events are not those of Redis: consumers appear without an event.
+UNNOTIFIED = {"SPOP", "XREADGROUP", "XCLAIM", "XAUTOCLAIM"}
 # Runs its arguments as a command, in the protocol of its first argument.
 RELAY = "redis.setresp(tonumber(ARGV[1])) return redis.pcall(unpack(ARGV, 2))"
 
@@ -681,6 +682,49 @@ def waits(port, version):
     return seen
 
 
+def events(port, seed, steps):
+    """The keyspace notifications of random commands. Keys that expire by themselves are left out."""
+    commands, writer, listener, seen = Commands(seed), Connection(port, 2), Connection(port, 2), []
+    writer.ask([["FLUSHALL"], ["CONFIG", "SET", "notify-keyspace-events", "Eg$lshztn"]])
+    listener.ask([["PSUBSCRIBE", "__key*"]])
+    for _ in range(steps):
+        command = commands.draw()
+        if command[0] in UNNOTIFIED:
+            continue
+        writer.ask([command])
+        listener.send([["PING"]])
+        seen.append((command, sorted(message[2:] for message in iter(listener.read, [b"pong", b""]))))
+    writer.ask([["CONFIG", "SET", "notify-keyspace-events", "Kx"], ["SET", "brief", 1, "PX", 1]])
+    while (message := listener.read())[2] != b"__keyspace@0__:brief":
+        pass
+    writer.ask([["CONFIG", "SET", "notify-keyspace-events", ""], ["FLUSHALL"]])
+    return [*seen, message]
+
+
+def payloads(source, target):
+    """What one server has after it has restored values of all encodings from the other."""
+    numbers = [sign * 2**bits for bits in (0, 6, 12, 14, 22, 30, 62) for sign in (1, -1)]
+    seen, source, target = [], Connection(source, 3), Connection(target, 3)
+    for items in (numbers[:6], numbers, ["", "a" * 60, b"\0\xff"], ["ab" * 60, "c" * 5000, "d" * 20000]):
+        scored = [word for n, item in enumerate(items) for word in (n / 4, item)]
+        for write, read in [
+            *((["SET", item], ["GET"]) for item in items[-2:]),
+            (["RPUSH", *items], ["LRANGE", 0, -1]),
+            (["SADD", *items], ["SMEMBERS"]),
+            (["HSET", *scored], ["HGETALL"]),
+            (["ZADD", *scored], ["ZRANGE", 0, -1, "WITHSCORES"]),
+        ]:
+            *_, payload = source.ask([["DEL", "v"], [write[0], "v", *write[1:]], ["DUMP", "v"]])
+            restores = [["v", 0, payload, "REPLACE"], ["v", 0, payload], ["w", 0, payload[1:]]]
+            seen += target.ask([*(["RESTORE", *own] for own in restores), [read[0], "v", *read[1:]]])
+    options = [[], ["LEN"], ["IDX"], ["IDX", "MINMATCHLEN", 2, "WITHMATCHLEN"]]
+    target.ask([["MSET", "v", "a shared beginning, then more", "w", "we share an ending or more"]])
+    seen += target.ask([["LCS", "v", "w", *own] for own in options])
+    for server in (source, target):
+        server.ask([["DEL", "v", "w"]])
+    return seen
+
+
 def definitions(port):
     """For each command that is not left out: its number of words, whether it writes, and where its keys are."""
     [table] = Connection(port, 2).ask([["COMMAND"]])
@@ -692,11 +736,13 @@ def definitions(port):
 
 
 def between_clients(ports, seed, steps):
-    """Compares the tables of commands, publishing and blocking. Returns the numbers of comparisons and of differences."""
+    """Compares the tables of commands, messages, blocking and payloads. Returns the numbers of comparisons and differences."""
     own, other = map(definitions, ports)
     pairs = [((name, own.get(name)), (name, other.get(name))) for name in sorted(own | other)]
     for version in (2, 3):
         pairs += zip(*(messages(port, version, seed + version, steps) + waits(port, version) for port in ports))
+    pairs += zip(*(events(port, seed, 4 * steps) for port in ports))
+    pairs += zip(payloads(*reversed(ports)), payloads(*ports))
     different = [pair for pair in pairs if pair[0] != pair[1]]
     for own, other in different[:SHOWN]:
         print(f"between clients\n  own   {own!r}\n  Redis {other!r}")

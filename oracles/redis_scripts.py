@@ -267,6 +267,38 @@ def comparisons(ports, seed, count):
             yield shown, (isinstance(a, Error), a), (isinstance(b, Error), b)
 
 
+LIBRARY = """#!lua name=shop
+local function add(keys, arguments) return redis.call('incrby', keys[1], arguments[1]) end
+redis.register_function('Add', add)
+"""
+READER = """#!lua name=reader
+redis.register_function{function_name='peek', flags={'no-writes'}, description='reads', callback=function(keys, arguments)
+  return redis.call(arguments[1], keys[1]) end}
+"""
+FUNCTIONS = [
+    ["FCALL", "add", 0],
+    ["FUNCTION", "LIST"],
+    *(["FUNCTION", "LOAD", code] for code in (LIBRARY, LIBRARY, READER, LIBRARY.replace("shop", "other"), "return 1")),
+    *(["FUNCTION", "LOAD", f"#!lua name=empty\n{code}"] for code in ("local a", "(")),
+    *(["FCALL", "add", 1, "n", amount] for amount in (2, "x")),
+    ["FCALL_RO", "add", 1, "n", 1],
+    *(["FCALL_RO", "peek", 1, "n", command] for command in ("get", "del")),
+    ["FUNCTION", "LIST", "LIBRARYNAME", "re*", "WITHCODE"],
+    ["FUNCTION", "LOAD", "REPLACE", LIBRARY.replace("incrby", "decrby")],
+    ["MULTI"],
+    ["FCALL", "add", 1, "n", 5],
+    ["EXEC"],
+    *(["FUNCTION", "DELETE", "shop"] for _ in range(2)),
+    ["FCALL", "add", 1, "n", 2],
+    ["FUNCTION", "FLUSH"],
+    ["FUNCTION", "LIST"],
+]
+
+
+def functions(ports):
+    return zip(FUNCTIONS, *(Connection(port, 2).ask(FUNCTIONS) for port in ports))
+
+
 # ---- what only this server promises ---------------------------------------------------------------
 
 # Moves 1 between two keys, which it does not declare, and counts the move in a stream.
@@ -380,12 +412,18 @@ def privileges(server):
         ["EVALSHA_RO", digest, 0],
         ["SCRIPT", "LOAD", "return 1"],
         ["SCRIPT", "KILL"],
+        ["FCALL", "add", 0],
+        ["FUNCTION", "LOAD", LIBRARY],
     ]:
         yield f"{words} without the privilege", code(worker(*words)), "NOPERM"
     sql(server, "GRANT pg_run_redis_scripts TO worker")
     yield "the cache of another role", code(worker("EVALSHA", digest, 0)), "NOSCRIPT"
     yield "a member reads", worker("EVAL", "return redis.call('exists', 'a')", 1, "a"), 1
     yield "a member writes without the privilege", code(worker("EVAL", "redis.pcall('del', 'a')", 0)), "NOPERM"
+    yield "a member changes the notifications", code(worker("CONFIG", "SET", "notify-keyspace-events", "KA")), "NOPERM"
+    owner("FUNCTION", "LOAD", LIBRARY)
+    sql(server, "CREATE USER planter; ALTER TABLE redis.libraries OWNER TO planter")
+    yield "code whose owner may not run scripts", code(owner("FCALL", "add", 1, "n", 1)), "NOPERM"
     yield "the clients of another role", worker("CLIENT", "LIST").count(b"\n"), 1
     yield "ending the clients of another role", worker("CLIENT", "KILL", "USER", "default"), 0
     sql(server, "GRANT ALL ON ALL TABLES IN SCHEMA redis TO worker")
@@ -427,6 +465,7 @@ def main():
             with Redis([], arguments.redis) as redis:
                 ports = server.address("resp")[1], int(redis.port)
                 results += comparisons(ports, arguments.seed, arguments.scripts)
+                results += functions(ports)
         elif skips := os.environ.get("NODEDB_TEST_SKIPS"):
             with open(skips, "a", encoding="utf-8") as file:
                 file.write("redis_scripts\tthere is no redis-server\n")

@@ -12,14 +12,15 @@ use nodedb_control::catalog::Snapshot;
 use nodedb_control::node::activity::{Origin, Protocol};
 use nodedb_control::session::Session;
 use nodedb_services::retention::expiry::KeyTables;
-use nodedb_types::{Collection, CollectionId, DataType, Result, SqlState, Value, key};
+use nodedb_types::{Collection, CollectionId, DataType, DatabaseId, Result, SqlState, Value, key};
 
 use super::command::Step;
 use super::database::{DATABASES, shapes};
-use super::generic;
 use super::query::{Query, Table};
-use super::reply::Version;
+use super::reply::{Version, flattened};
+use super::shared::Shared;
 use super::words::Call;
+use super::{generic, notify};
 
 /// Keys whose items are deleted in one go.
 const KEYS_MAX: i64 = 256;
@@ -34,6 +35,30 @@ impl KeyTables for RespTables {
 
     fn deletion(&self, key: &[u8]) -> Result<Arc<dyn KeyOperation>> {
         operation(key)
+    }
+
+    fn deleted<'a>(
+        &self,
+        context: &'a JobContext,
+        collection: &'a Collection,
+        answers: Vec<Box<[u8]>>,
+    ) -> LocalBoxFuture<'a, ()> {
+        Box::pin(async move {
+            let node = &context.worker.node;
+            // Redis clients use the tables of the default database.
+            let is_served = context.worker.catalog.database == DatabaseId::DEFAULT;
+            let database = (0..DATABASES).find(|at| Table::Keys.name(*at) == collection.name);
+            if let Some(database) =
+                database.filter(|_| is_served && Shared::of(node).notifications.is_on())
+            {
+                let keys = answers
+                    .into_iter()
+                    .flat_map(|answer| flattened(answer.into()));
+                for key in keys.flatten() {
+                    notify::expired(node, database, &key).await;
+                }
+            }
+        })
     }
 
     fn delete_items<'a>(

@@ -7,6 +7,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use futures::FutureExt;
 use nodedb_control::node::Worker;
 use nodedb_control::node::activity::Origin;
 use nodedb_control::session::Session;
@@ -26,7 +27,7 @@ use super::reply::{OK, Reply, Version};
 use super::request::Words;
 use super::server::{self, REDIS_VERSION};
 use super::words::{Call, Seeds, exact_integer, is};
-use super::{definition, large, multi_key, parts, scan, script, together};
+use super::{definition, large, multi_key, notify, parts, scan, script, together};
 use crate::admission::Admission;
 use crate::login::{self, Demand};
 use crate::shared::Listening;
@@ -53,6 +54,8 @@ pub struct Client {
     /// The client's pub/sub subscriptions, while it has any.
     pub(super) subscriber: Option<Subscriber>,
     pub(super) deferred: together::Deferred,
+    /// Whether a command runs that publishes its own keyspace notifications, so that its steps must not.
+    pub(super) is_observed: bool,
     /// The time that commands see while a script runs, in microseconds since 1970.
     pub(super) frozen_us: Option<i64>,
     /// The blocking Redis command that the client is waiting in, if any.
@@ -123,6 +126,7 @@ impl Client {
             shown: "RESP".into(),
             subscriber: None,
             deferred: together::Deferred::default(),
+            is_observed: false,
             frozen_us: None,
             blocked: None,
         };
@@ -284,6 +288,9 @@ impl Client {
     pub(super) async fn alone(&mut self, words: Vec<Bytes>) -> Result<Vec<u8>, Failure> {
         // Without tables nothing here waits, and a caller can have very many keys.
         tokio::task::coop::consume_budget().await;
+        if notify::is_wanted(self, &words) {
+            return Box::pin(notify::single(self, &words)).await;
+        }
         let mut out = Vec::new();
         let Some(unit) = self.unit(&words[..], false) else {
             let reply = Box::pin(parts::answer(self, &words)).await?;
@@ -372,7 +379,7 @@ impl Client {
         let mut requests = requests.into_iter();
         while let Some(words) = requests.next() {
             let is_plain = self.is_known() && self.queued.is_none() && !self.is_only_subscriber();
-            let unit = match is_plain {
+            let unit = match is_plain && !notify::is_wanted(self, &words) {
                 true => self.unit(words.clone(), false),
                 false => None,
             };
@@ -606,12 +613,20 @@ impl Client {
             _ if script::is_command(&name) => Box::pin(script::answer(self, &name, words)).await?,
             _ if is_in(blocking::COMMANDS) => blocking::answer(self, &name, words).await?,
             _ if is_in(pubsub::COMMANDS) => pubsub::answer(self, &name, words).await?,
-            _ if named(&name).is_some() => match parts::is_long(words, bytes_of(words)) {
-                true => parts::answer(self, words).await?,
-                // A value is missing.
-                false => wrong_number(&name),
-            },
+            _ if named(&name).is_some() => {
+                match parts::is_long(words, bytes_of(words)) || self.unit(words, false).is_some() {
+                    true => Reply::Raw(self.alone(words.to_vec()).await?.into()),
+                    // A value is missing.
+                    false => wrong_number(&name),
+                }
+            }
             _ => match several(&name) {
+                Some((_, _, true, _)) if notify::is_on(self) => {
+                    together::run(self, words, true, |client, words| {
+                        notify::several(client, words).boxed_local()
+                    })
+                    .await?
+                }
                 Some((_, _, writes, steps)) => together::run(self, words, *writes, *steps).await?,
                 None => match server::answer(self, &name, words).await? {
                     Some(reply) => reply,

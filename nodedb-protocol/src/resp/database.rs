@@ -101,20 +101,25 @@ pub fn shapes(database: usize) -> [Shape; 4] {
     })
 }
 
+/// The statement that creates a table unless it exists.
+pub fn table_definition(shape: &Shape) -> Sql {
+    let key = &shape.columns[..shape.key_columns];
+    let columns = shape.columns.iter();
+    let columns =
+        columns.map(|(name, data_type)| sql!("{} {}", Sql::name(name), Sql::data_type(data_type)));
+    sql!(
+        "CREATE TABLE IF NOT EXISTS {} ({}, PRIMARY KEY ({})) WITH (engine = 'kv')",
+        Sql::relation(&shape.name),
+        Sql::list(columns),
+        Sql::list(key.iter().map(|(name, _)| Sql::name(name))),
+    )
+}
+
 /// The statements that create the tables of a database.
 fn definitions(database: usize) -> Vec<Sql> {
     let mut all = vec![sql!("CREATE SCHEMA IF NOT EXISTS {}", Sql::name(SCHEMA))];
     for shape in &shapes(database) {
-        let key = &shape.columns[..shape.key_columns];
-        let columns = shape.columns.iter();
-        let columns = columns
-            .map(|(name, data_type)| sql!("{} {}", Sql::name(name), Sql::data_type(data_type)));
-        all.push(sql!(
-            "CREATE TABLE IF NOT EXISTS {} ({}, PRIMARY KEY ({})) WITH (engine = 'kv')",
-            Sql::relation(&shape.name),
-            Sql::list(columns),
-            Sql::list(key.iter().map(|(name, _)| Sql::name(name))),
-        ));
+        all.push(table_definition(shape));
     }
     all.push(sql!(
         r#"CREATE INDEX IF NOT EXISTS {} ON {} ("key", "id", "score", "item")"#,

@@ -50,8 +50,11 @@ const OTHERS: &[(&str, i32, Effect)] = &[
     ("evalsha", -3, Effect::Connection),
     ("evalsha_ro", -3, Effect::Connection),
     ("exec", 1, Effect::Connection),
+    ("fcall", -3, Effect::Connection),
+    ("fcall_ro", -3, Effect::Connection),
     ("flushall", -1, Effect::Writes),
     ("flushdb", -1, Effect::Writes),
+    ("function", -2, Effect::Connection),
     ("hello", -1, Effect::Connection),
     ("info", -1, Effect::Informs),
     ("keys", 2, Effect::Reads),
@@ -130,6 +133,10 @@ pub fn find(name: &[u8]) -> Option<Definition> {
 }
 
 impl Definition {
+    fn runs_script(&self) -> bool {
+        self.name.starts_with("eval") || self.name.starts_with("fcall")
+    }
+
     /// The position of the word that gives the number of keys behind it.
     fn key_count_position(&self) -> Option<usize> {
         match self.name {
@@ -137,14 +144,14 @@ impl Definition {
                 Some(1)
             }
             "blmpop" | "bzmpop" | "zdiffstore" | "zinterstore" | "zunionstore" => Some(2),
-            name => name.starts_with("eval").then_some(2),
+            _ => self.runs_script().then_some(2),
         }
     }
 
     /// The keys at fixed positions: the first, the last, and the distance between them.
     fn fixed_keys(&self) -> [i64; 3] {
         match self.name {
-            "blmove" | "brpoplpush" | "copy" | "geosearchstore" | "lmove" | "rename"
+            "blmove" | "brpoplpush" | "copy" | "geosearchstore" | "lcs" | "lmove" | "rename"
             | "renamenx" | "rpoplpush" | "smove" | "zrangestore" => [1, 2, 1],
             "pfcount" | "pfmerge" | "sdiff" | "sdiffstore" | "sinter" | "sinterstore"
             | "sunion" | "sunionstore" | "watch" => [1, -1, 1],
@@ -246,7 +253,7 @@ pub fn answer(words: &[Bytes]) -> Reply {
             }
             Some(found) => match found.keys_of(request) {
                 None => Reply::error("ERR Invalid arguments specified for command"),
-                Some(keys) if keys.is_empty() && !found.name.starts_with("eval") => {
+                Some(keys) if keys.is_empty() && !found.runs_script() => {
                     Reply::error("ERR The command has no key arguments")
                 }
                 Some(keys) => Reply::Array(keys.into_iter().map(|key| Reply::bulk(key)).collect()),

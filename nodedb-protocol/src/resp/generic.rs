@@ -33,9 +33,13 @@ pub fn kind(keys: &mut Keys<'_>, call: &Call) -> Answer {
     ))
 }
 
-/// The internal command that deletes a key if it has expired. Clients cannot send it.
+/// The internal command that deletes a key if it has expired. It replies with the key then, and otherwise with null.
+/// Clients cannot send it.
 pub fn collect(keys: &mut Keys<'_>, call: &Call) -> Answer {
-    keys.collect(call.word(1)).map(|()| super::reply::OK)
+    Ok(match keys.collect(call.word(1))? {
+        true => Reply::bulk(call.word(1)),
+        false => Reply::Null,
+    })
 }
 
 /// Returns the current version of one key, for `WATCH`.

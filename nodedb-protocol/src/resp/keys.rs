@@ -373,14 +373,15 @@ impl<'a> Keys<'a> {
         }
     }
 
-    /// Deletes the Redis key `name` if it has expired. Otherwise does nothing.
-    pub fn collect(&mut self, name: &[u8]) -> Answer<()> {
-        if self.find(name)?.is_none() {
-            let place = self.place(name)?;
+    /// Deletes the Redis key `name` if it has expired, and returns whether it did.
+    pub fn collect(&mut self, name: &[u8]) -> Answer<bool> {
+        let place = self.place(name)?;
+        let is_expired = self.row(&place)?.is_some_and(|found| found.is_expired);
+        if is_expired {
             self.drop_expired(name, &place)?;
             self.rows.put(KEYS, &place, None)?;
         }
-        Ok(())
+        Ok(is_expired)
     }
 
     /// Stores the string `entry` under the Redis key `name`. If the previous value `old` had items, such as hash fields,

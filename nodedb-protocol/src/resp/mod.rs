@@ -20,6 +20,8 @@
 //! | [`script`] | Lua scripts |
 //! | `blocking`, [`waiters`] | commands that wait for a key |
 //! | [`pubsub`] | publish and subscribe |
+//! | `notify` | keyspace notifications |
+//! | `payload`, `subsequence` | `DUMP` and `RESTORE`; `LCS` |
 //! | `parts` | commands with many words |
 //! | `multi_key`, `together`, `copy`, `algebra`, `sort` | commands on several keys that depend on one another |
 //! | [`database`] | running them: tables, groups, `MULTI` |
@@ -50,7 +52,9 @@ mod large_streams;
 mod lists;
 mod memory;
 pub mod multi_key;
+mod notify;
 mod parts;
+mod payload;
 pub mod pubsub;
 mod query;
 mod ranks;
@@ -65,6 +69,7 @@ mod sort;
 mod sorted;
 mod streams;
 mod strings;
+mod subsequence;
 mod together;
 pub mod waiters;
 pub mod watch;

@@ -10,7 +10,9 @@ use super::connection::Client;
 use super::reply::{Reply, header};
 use super::together::{Steps, steps};
 use super::words::is;
-use super::{algebra, bitmaps, copy, generic, geo, groups, hyperloglog, sort};
+use super::{
+    algebra, bitmaps, copy, generic, geo, groups, hyperloglog, payload, sort, subsequence,
+};
 
 /// The definition of a multi-key command: its name, its arity, whether it writes, and its implementation.
 pub type MultiKeyCommand = (&'static str, i32, bool, Steps);
@@ -19,6 +21,7 @@ pub type MultiKeyCommand = (&'static str, i32, bool, Steps);
 pub static COMMANDS: &[MultiKeyCommand] = &[
     ("bitop", -4, true, |c, w| steps(bitmaps::combine(c, w))),
     ("copy", -3, true, |c, w| steps(copy::copy(c, w))),
+    ("dump", 2, false, |c, w| steps(payload::dump(c, w))),
     ("geoadd", -5, true, |c, w| steps(geo::add(c, w))),
     ("geodist", -4, false, |c, w| steps(geo::distance(c, w))),
     ("geohash", -2, false, |c, w| steps(geo::describe(c, w))),
@@ -29,6 +32,7 @@ pub static COMMANDS: &[MultiKeyCommand] = &[
     ("georadiusbymember_ro", -5, false, |c, w| steps(geo::search(c, w))),
     ("geosearch", -7, false, |c, w| steps(geo::search(c, w))),
     ("geosearchstore", -8, true, |c, w| steps(geo::search(c, w))),
+    ("lcs", -3, false, |c, w| steps(subsequence::answer(c, w))),
     ("lmove", 5, true, |c, w| move_element(c, w).boxed_local()),
     ("memory", -2, false, |c, w| steps(generic::memory(c, w))),
     ("move", 3, true, |c, w| steps(copy::move_key(c, w))),
@@ -38,6 +42,7 @@ pub static COMMANDS: &[MultiKeyCommand] = &[
     ("pfmerge", -2, true, |c, w| steps(hyperloglog::merge(c, w))),
     ("rename", 3, true, |c, w| steps(copy::rename(c, w))),
     ("renamenx", 3, true, |c, w| steps(copy::rename(c, w))),
+    ("restore", -4, true, |c, w| steps(payload::restore(c, w))),
     ("rpoplpush", 3, true, |c, w| move_element(c, w).boxed_local()),
     ("sdiff", -2, false, combine),
     ("sdiffstore", -3, true, combine),

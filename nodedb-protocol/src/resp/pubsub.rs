@@ -72,6 +72,8 @@ struct Message {
     pattern: Option<Bytes>,
     channel: Bytes,
     payload: Bytes,
+    /// For a keyspace notification, the database that the subscriber must be allowed to read.
+    database: Option<usize>,
 }
 
 #[derive(Default)]
@@ -138,6 +140,20 @@ impl Broker {
         locked(&self.subscribers)[kind].clone()
     }
 
+    /// Addresses a keyspace notification about a key of `database`.
+    pub async fn address_event(
+        &self,
+        database: usize,
+        channel: &[u8],
+        payload: &[u8],
+    ) -> Vec<Delivery> {
+        let mut all = self.address(CHANNELS, channel, payload).await;
+        for Delivery(_, message) in &mut all {
+            message.database = Some(database);
+        }
+        all
+    }
+
     async fn address(&self, kind: usize, channel: &[u8], payload: &[u8]) -> Vec<Delivery> {
         // A slice would keep the whole buffer of the request alive.
         let [channel, payload] = [channel, payload].map(Bytes::copy_from_slice);
@@ -147,6 +163,7 @@ impl Broker {
                 pattern: pattern.cloned(),
                 channel: channel.clone(),
                 payload: payload.clone(),
+                database: None,
             };
             Delivery(mailbox.clone(), message)
         };
@@ -232,7 +249,14 @@ impl Subscriber {
     }
 
     /// Encodes messages until `out` has `bytes_max`. Returns false if the subscriber has fallen too far behind.
-    fn take(&self, version: Version, out: &mut Vec<u8>, bytes_max: usize) -> bool {
+    /// `may_read` tells whether it may see the keys of a database.
+    fn take(
+        &self,
+        version: Version,
+        out: &mut Vec<u8>,
+        bytes_max: usize,
+        mut may_read: impl FnMut(usize) -> bool,
+    ) -> bool {
         let mut backlog = locked(&self.mailbox.backlog);
         while out.len() < bytes_max
             && let Some(message) = backlog.messages.pop_front()
@@ -242,7 +266,8 @@ impl Subscriber {
             total.fetch_sub(message.bytes(), Ordering::Relaxed);
             let name = message.pattern.as_ref().unwrap_or(&message.channel);
             let label = ["message", "pmessage", "smessage"][message.kind];
-            if self.names[message.kind].contains(name) {
+            if self.names[message.kind].contains(name) && message.database.is_none_or(&mut may_read)
+            {
                 let parts = message.pattern.iter();
                 let parts = parts.chain([&message.channel, &message.payload]);
                 let parts = parts.map(|part| Reply::Bulk(part.to_vec()));
@@ -275,7 +300,12 @@ pub fn receive(client: &mut Client, out: &mut Vec<u8>, bytes_max: usize) {
         return;
     }
     let is_allowed = matches!(client.channel_privilege(false), Ok(true));
-    let take = |own: &Subscriber| own.take(client.version(), out, bytes_max);
+    let (session, databases, version) = (&client.session, &mut client.databases, client.version);
+    let may_read = |database: usize| {
+        let tables = session.as_ref().map(|own| databases.tables(own, database));
+        matches!(tables, Some(Ok(Some(tables))) if tables.check(false).is_ok())
+    };
+    let take = |own: &Subscriber| own.take(version, out, bytes_max, may_read);
     if !is_allowed || !client.subscriber.as_ref().is_some_and(take) {
         client.close();
     }

@@ -82,6 +82,8 @@ pub enum Query {
     /// internal id, which distinguishes it from a newer key of the same name.
     DeleteKey(Table),
     DeleteAll(Table),
+    /// A statement on the libraries of functions, which belong to no database.
+    Library(super::script::library::Statement),
 }
 
 /// The result that a query on the members of a sorted set returns: a count, a score, or the ordered members.
@@ -185,6 +187,7 @@ impl Query {
                     direction
                 )
             }
+            Query::Library(statement) => statement.sql(),
             Query::CountItems => sql!("SELECT count(*) {}", items()),
             Query::DeleteItems => sql!("DELETE {}", items()),
             Query::CountKeys => sql!("SELECT count(*), count(expires_at) FROM {}", keys),

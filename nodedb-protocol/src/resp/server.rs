@@ -10,6 +10,7 @@ use super::clients::user_of;
 use super::command::fits;
 use super::connection::Client;
 use super::database::DATABASES;
+use super::notify::Setting;
 use super::reply::{OK, Reply};
 use super::scan;
 use super::shared::Shared;
@@ -48,8 +49,11 @@ pub async fn answer(client: &mut Client, name: &[u8], words: &[Bytes]) -> Result
             Err(error) => error,
         },
         b"config" => {
-            let words = words.to_vec();
-            client.compute(move || Ok(config(&words))).await?
+            let (words, node) = (words.to_vec(), client.worker.node.clone());
+            let may_set = client.session()?.who().is_superuser;
+            client
+                .compute(move || Ok(config(&words, &Shared::of(&node).notifications, may_set)))
+                .await?
         }
         b"info" => info(client, words).await?,
         _ => return Ok(None),
@@ -186,13 +190,15 @@ const SETTINGS: &[(&str, &str)] = &[
     ("databases", "16"),
     ("maxmemory", "0"),
     ("maxmemory-policy", "noeviction"),
-    ("notify-keyspace-events", ""),
     ("proto-max-bulk-len", "67108864"),
     ("save", ""),
     ("timeout", "0"),
 ];
 
-fn config(words: &[Bytes]) -> Reply {
+/// The only setting that a client can change.
+const NOTIFICATIONS: &str = "notify-keyspace-events";
+
+fn config(words: &[Bytes], notifications: &Setting, may_set: bool) -> Reply {
     if let Err(error) = check_subcommand(words, &[("get", -3), ("set", -4)]) {
         return error;
     }
@@ -201,9 +207,32 @@ fn config(words: &[Bytes]) -> Reply {
             let mut patterns = words[2..].iter();
             patterns.any(|pattern| matches(&pattern.to_ascii_lowercase(), name.as_bytes()))
         };
-        let found = SETTINGS.iter().filter(|(name, _)| fits(name));
-        let found = found.map(|(name, value)| (Reply::text(*name), Reply::text(*value)));
+        let events = notifications.shown();
+        let all = SETTINGS
+            .iter()
+            .copied()
+            .chain([(NOTIFICATIONS, &events[..])]);
+        let found = all.filter(|(name, _)| fits(name));
+        let found = found.map(|(name, value)| (Reply::text(name), Reply::text(value)));
         return Reply::Map(found.collect());
+    }
+    if let [_, _, name, value] = words
+        && is(name, NOTIFICATIONS)
+    {
+        match Setting::parse(value) {
+            None => {
+                return Reply::error(
+                    "ERR CONFIG SET failed (possibly related to argument 'notify-keyspace-events') - Invalid event class character. Use 'Ag$lshzxeKEtdn'.",
+                );
+            }
+            // Applications set it at each start.
+            bits if bits == Setting::parse(notifications.shown().as_bytes()) => {}
+            Some(bits) if may_set => notifications.set(bits),
+            Some(_) => {
+                return Reply::error("NOPERM only a superuser can change notify-keyspace-events");
+            }
+        }
+        return OK;
     }
     let is_present = |pair: &[Bytes]| {
         let mut all = SETTINGS.iter();

@@ -22,6 +22,8 @@ pub(super) struct Shared {
     pub waiters: Arc<Waiters>,
     /// The Redis pub/sub subscriptions of all clients on this node.
     pub broker: Arc<Broker>,
+    /// Which keyspace notifications are published.
+    pub notifications: super::notify::Setting,
     /// The cached and the running Lua scripts.
     pub scripts: Arc<Scripts>,
     /// The connections that `CLIENT LIST` shows.

@@ -86,6 +86,14 @@ pub trait KeyTables: Sync {
     /// Builds the operation that deletes an expired key. `key` is the encoded primary key of its row.
     fn deletion(&self, key: &[u8]) -> Result<Arc<dyn KeyOperation>>;
 
+    /// Is called after deletions from `collection` have been committed, with the answers of their operations.
+    fn deleted<'a>(
+        &self,
+        context: &'a JobContext,
+        collection: &'a Collection,
+        answers: Vec<Box<[u8]>>,
+    ) -> LocalBoxFuture<'a, ()>;
+
     /// Deletes the items, such as Redis hash fields, whose key no longer exists.
     fn delete_items<'a>(
         &self,
@@ -179,11 +187,13 @@ async fn collect(
             let mut parts: Vec<_> = own.chunks(ROWS_MAX).collect();
             while let Some(part) = parts.pop() {
                 let operations = part.iter().map(&operation).collect::<Result<_>>()?;
+                let mut answers = Vec::new();
                 match (run_on(worker, core, &collections, operations).await, part) {
                     (Err(failure), [row]) if asks_for_transaction(&failure) => {
-                        if !run_in_transaction(context, catalog, &collections, operation(row)?)
-                            .await?
-                        {
+                        answers =
+                            run_in_transaction(context, catalog, &collections, operation(row)?)
+                                .await?;
+                        if answers.is_empty() {
                             locked.insert(row.1.clone());
                         }
                     }
@@ -193,7 +203,10 @@ async fn collect(
                     (Err(failure), _) if failure.retry() => {
                         parts.extend(part.chunks(part.len().div_ceil(2)));
                     }
-                    (done, _) => done?,
+                    (done, _) => answers = done?,
+                }
+                if others.is_some() {
+                    keys.deleted(context, collection, answers).await;
                 }
             }
         }
@@ -210,7 +223,7 @@ async fn run_on(
     core: CoreId,
     collections: &Arc<[CollectionId]>,
     operations: Vec<PlacedOperation>,
-) -> Result<()> {
+) -> Result<Vec<Box<[u8]>>> {
     let statement = worker.system_statement(worker.node.clock.now());
     let run = Op::Run(Run {
         collections: collections.clone(),
@@ -219,16 +232,16 @@ async fn run_on(
         is_batch: false,
     });
     let reader = worker.dispatcher.send(core, &statement, run).await;
-    worker.dispatcher.answers(reader).await.map(drop)
+    worker.dispatcher.answers(reader).await
 }
 
-/// Deletes a large row. False when it is locked.
+/// Deletes a large row. Returns the answer of the operation, or none if the row is locked.
 async fn run_in_transaction(
     context: &JobContext,
     catalog: &Snapshot,
     collections: &Arc<[CollectionId]>,
     operation: PlacedOperation,
-) -> Result<bool> {
+) -> Result<Vec<Box<[u8]>>> {
     let session = Session::of_node(&context.worker, Origin::default())?;
     let tables = collections
         .iter()
@@ -241,9 +254,9 @@ async fn run_in_transaction(
     };
     match key_operation::run(&statement_context, &on, &[operation]).await {
         Err(failure) if failure.retry() || failure.code() == SqlState::LockNotAvailable => {
-            Ok(false)
+            Ok(Vec::new())
         }
-        answers => answers.map(|_| true),
+        answers => answers,
     }
 }
 

@@ -8,6 +8,7 @@ use super::Client;
 use crate::resp::command::Unit;
 use crate::resp::database::{Watched, error_of};
 use crate::resp::memory::{Held, detached, footprint};
+use crate::resp::notify;
 use crate::resp::reply::{OK, Reply};
 use crate::resp::together::{self, TRIES_MAX, is_in_the_way};
 
@@ -72,7 +73,7 @@ impl Client {
         let units = queued.iter().map(|words| self.unit(&words[..], true));
         let units: Option<Vec<Unit>> = units.collect();
         let is_here = |watched: &Watched| watched.database == self.database;
-        if let (Some(units), true) = (units, watched.iter().all(is_here)) {
+        if let (Some(units), true) = (units, watched.iter().all(is_here) && !notify::is_on(self)) {
             let Some(session) = self.session.as_mut() else {
                 return Reply::Null;
             };

@@ -1,10 +1,11 @@
 //! The table `redis` of a script.
 
 use bytes::Bytes;
-use mlua::{Result, Table, Value};
+use mlua::{Function, Result, Table, Value};
 
 use super::convert;
 use super::interpreter::{Event, ask};
+use super::library::{Registered, is_name};
 use super::native::{Arguments, Native, Returned, Vm, general, number_of};
 use crate::resp::definition;
 use crate::resp::reply::Version;
@@ -20,6 +21,7 @@ const FUNCTIONS: &[(&str, Native)] = &[
     ("pcall", |call| command(call, false)),
     ("error_reply", error_reply),
     ("status_reply", status_reply),
+    ("register_function", register),
     ("sha1hex", sha1_hex),
     ("log", log),
     ("setresp", set_protocol),
@@ -97,6 +99,9 @@ fn words(call: &Arguments<'_>) -> Result<std::result::Result<Vec<Bytes>, &'stati
 /// `redis.call`, which raises an error reply, and `redis.pcall`, which returns it.
 fn command(call: &Arguments<'_>, raises: bool) -> Returned {
     let vm = call.vm;
+    if vm.state.registered.borrow().is_some() {
+        return raise(call, "commands cannot be called while a library is loaded");
+    }
     let (value, is_error) = match words(call)? {
         Ok(words) => {
             let reply = ask(vm, Event::Call(words, vm.state.version.get()))?;
@@ -108,6 +113,96 @@ fn command(call: &Arguments<'_>, raises: bool) -> Returned {
         true => Err(vm.throw(value)),
         false => Ok(vec![value]),
     }
+}
+
+/// The entry of Lua's registry that holds a registered function.
+fn slot_of(name: &str) -> String {
+    format!("function {}", name.to_ascii_lowercase())
+}
+
+/// Returns the function that the library has registered under `name`.
+pub fn callback(vm: Vm<'_>, name: &str) -> Result<Option<Function>> {
+    vm.lua.named_registry_value(&slot_of(name))
+}
+
+/// `redis.register_function`, with a name and a function, or with a table of named arguments.
+fn register(call: &Arguments<'_>) -> Returned {
+    let vm = call.vm;
+    let [name, function, description, flags] = match &call.values[..] {
+        [name, function] => [name.clone(), function.clone(), Value::Nil, Value::Nil],
+        [Value::Table(named)] => [
+            named.raw_get::<Value>("function_name")?,
+            named.raw_get::<Value>("callback")?,
+            named.raw_get::<Value>("description")?,
+            named.raw_get::<Value>("flags")?,
+        ],
+        _ => return raise(call, "wrong arguments given to redis.register_function"),
+    };
+    let (Value::String(name), Value::Function(function)) = (name, function) else {
+        return raise(
+            call,
+            "redis.register_function must get a function name and a callback",
+        );
+    };
+    if !is_name(&name.as_bytes()) {
+        return raise(
+            call,
+            "Function names can only contain letters, numbers, or underscores(_) and must be at least one character long",
+        );
+    }
+    let name = name.to_string_lossy();
+    let given: Vec<String> = match flags {
+        Value::Nil => Vec::new(),
+        Value::Table(all) => all
+            .sequence_values::<String>()
+            .take(64)
+            .collect::<Result<_>>()?,
+        _ => return raise(call, "the flags of redis.register_function must be a table"),
+    };
+    if !given
+        .iter()
+        .all(|flag| super::FLAGS.contains(&flag.as_str()))
+    {
+        return raise(call, "unknown flag given");
+    }
+    let description = match description {
+        Value::Nil => None,
+        Value::String(text) => Some(text.as_bytes().to_vec()),
+        _ => {
+            return raise(
+                call,
+                "the description of redis.register_function must be a string",
+            );
+        }
+    };
+    if callback(vm, &name)?.is_some() {
+        return raise(call, "Function already exists in the library");
+    }
+    let size = |own: &Registered| {
+        size_of::<Registered>() + own.name.len() + own.description.as_ref().map_or(0, Vec::len)
+    };
+    let Some(bytes) =
+        (vm.state.registered.borrow().as_ref()).map(|all| all.iter().map(size).sum::<usize>())
+    else {
+        return raise(
+            call,
+            "redis.register_function can only be called on FUNCTION LOAD command",
+        );
+    };
+    vm.check(bytes)?;
+    vm.lua.set_named_registry_value(&slot_of(&name), function)?;
+    let flags = super::FLAGS
+        .into_iter()
+        .filter(|flag| given.iter().any(|own| own == flag));
+    let flags = flags.collect::<Vec<_>>().join(" ");
+    if let Some(all) = &mut *vm.state.registered.borrow_mut() {
+        all.push(Registered {
+            name,
+            description,
+            flags,
+        });
+    }
+    Ok(Vec::new())
 }
 
 fn may_run(call: &Arguments<'_>) -> Returned {

@@ -2,7 +2,7 @@
 //!
 //! The state has no library that reaches files or the system. `prelude.lua` builds the rest of the sandbox.
 
-use std::cell::Cell;
+use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 use std::sync::{Arc, mpsc};
 
@@ -13,6 +13,7 @@ use nodedb_bridge::threads::Place;
 use nodedb_types::Failure;
 use tokio::sync::mpsc::UnboundedSender;
 
+use super::library::Registered;
 use super::meter::{Meter, out_of_memory};
 use super::native::{Arguments, Native, PCALL, Returned, State, Vm, cause, type_of};
 use super::registry::Scripts;
@@ -26,21 +27,48 @@ pub const SOURCE_BYTES_MAX: usize = 1 << 20;
 const INSTRUCTIONS_PER_CHECK: u32 = 500;
 /// The name of a script in its error messages.
 const SCRIPT_NAME: &str = "@user_script";
+const LIBRARY_NAME: &str = "@user_function";
 /// Frames that are searched for the line of an error.
 const FRAMES_MAX: usize = 16;
 
 /// A script with its arguments.
 pub struct Invocation {
     pub source: Bytes,
-    /// The SHA-1 digest of `source`, in hexadecimal digits.
+    /// The SHA-1 digest of a script in hexadecimal digits, or the name of a function or a library.
     pub digest: String,
     /// The position in `source` behind a first line that begins with `#!`.
     pub code_start: usize,
     pub keys: Vec<Bytes>,
     pub arguments: Vec<Bytes>,
     pub is_read_only: bool,
-    /// Whether the script is only checked, as by `SCRIPT LOAD`. The reply is then its digest.
-    pub only_compiles: bool,
+    pub purpose: Purpose,
+}
+
+/// What the interpreter does with the source of an [`Invocation`].
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Purpose {
+    /// Runs a script.
+    Script,
+    /// Only compiles a script, as `SCRIPT LOAD` does. The reply is its digest.
+    Check,
+    /// Runs a library, which registers its functions.
+    Library,
+    /// Runs a library, and then calls one of its functions.
+    Function,
+}
+
+impl Purpose {
+    fn is_script(self) -> bool {
+        matches!(self, Purpose::Script | Purpose::Check)
+    }
+
+    fn chunk_name(self) -> &'static str {
+        if self.is_script() {
+            SCRIPT_NAME
+        } else {
+            LIBRARY_NAME
+        }
+    }
 }
 
 /// The result of a script that the server has not stopped.
@@ -48,6 +76,8 @@ pub struct Outcome {
     pub reply: Reply,
     /// Whether the script has no syntax error.
     pub is_compiled: bool,
+    /// The functions that a library has registered.
+    pub functions: Vec<Registered>,
 }
 
 /// A message from the interpreter to the connection. The interpreter waits for the reply to each, so at most one is queued.
@@ -89,6 +119,7 @@ pub fn run(invocation: Arc<Invocation>, host: Host, meter: Meter, seed: u64, ver
         version: Cell::new(Version::Resp2),
         random: Cell::new(xxhash_rust::xxh3::xxh3_64(&seed.to_le_bytes())),
         json: Cell::default(),
+        registered: RefCell::new((!invocation.purpose.is_script()).then(Vec::new)),
     });
     let libraries = StdLib::TABLE | StdLib::STRING | StdLib::MATH;
     let created = Lua::new_with(libraries, LuaOptions::new());
@@ -109,44 +140,87 @@ pub fn run(invocation: Arc<Invocation>, host: Host, meter: Meter, seed: u64, ver
 
 fn evaluate(vm: Vm<'_>, invocation: &Invocation, version: Version) -> Result<Outcome> {
     vm.check(0)?;
-    let script = match compile(vm, &invocation.source[invocation.code_start..], SCRIPT_NAME)? {
-        Ok(script) => script,
-        Err(text) => {
-            return Ok(Outcome {
-                reply: Reply::error(format!("ERR Error compiling script (new function): {text}")),
-                is_compiled: false,
-            });
+    let (purpose, mut functions) = (invocation.purpose, Vec::new());
+    let compiled = compile(
+        vm,
+        &invocation.source[invocation.code_start..],
+        purpose.chunk_name(),
+    )?;
+    let is_compiled = compiled.is_ok();
+    let reply = match compiled {
+        Err(text) if purpose.is_script() => {
+            Reply::error(format!("ERR Error compiling script (new function): {text}"))
         }
-    };
-    let reply = match invocation.only_compiles {
-        true => Reply::text(invocation.digest.clone()),
-        false => call(vm, script, invocation, version)?,
+        Err(text) => Reply::error(format!("ERR Error compiling function: {text}")),
+        Ok(_) if purpose == Purpose::Check => Reply::text(invocation.digest.clone()),
+        Ok(code) => {
+            let xpcall: Function = vm.lua.globals().raw_get("xpcall")?;
+            let natives = confine(vm, invocation)?;
+            let run = |code: Function| call(vm, (&xpcall, &natives), code, invocation);
+            let mut result = run(code)?;
+            if let Some(registered) = vm.state.registered.take() {
+                functions = registered;
+                result = match result {
+                    Err(text) => Err(format!("ERR Error registering functions: {text}")),
+                    Ok(_) if purpose == Purpose::Library => Ok(Value::Nil),
+                    Ok(_) => match api::callback(vm, &invocation.digest)? {
+                        Some(function) => {
+                            let arguments = (
+                                list(vm, &invocation.keys)?,
+                                list(vm, &invocation.arguments)?,
+                            );
+                            let bind: Function = natives.raw_get("bind")?;
+                            run(bind.call((function, arguments.0, arguments.1))?)?
+                        }
+                        None => Err("ERR Function not found".to_owned()),
+                    },
+                };
+            }
+            match result {
+                Ok(value) => convert::to_reply(vm, &value, version)?,
+                Err(text) => Reply::error(text),
+            }
+        }
     };
     Ok(Outcome {
         reply,
-        is_compiled: true,
+        is_compiled,
+        functions,
     })
 }
 
-fn call(vm: Vm<'_>, script: Function, invocation: &Invocation, version: Version) -> Result<Reply> {
-    let xpcall: Function = vm.lua.globals().raw_get("xpcall")?;
-    let natives = confine(vm, invocation)?;
+/// Calls a function without arguments. The inner error is the text of an error reply.
+fn call(
+    vm: Vm<'_>,
+    (xpcall, natives): (&Function, &Table),
+    code: Function,
+    invocation: &Invocation,
+) -> Result<std::result::Result<Value, String>> {
     let handler: Function = natives.raw_get("describe")?;
-    let text = match xpcall.call::<(bool, Value)>((script, handler))? {
-        (true, value) => return convert::to_reply(vm, &value, version),
+    let text = match xpcall.call::<(bool, Value)>((code, handler))? {
+        (true, value) => return Ok(Ok(value)),
         (false, Value::Table(described)) => {
             let text: mlua::LuaString = described.raw_get("err")?;
             let line: Option<usize> = described.raw_get("line")?;
             let place = line.map(|line| {
-                let digest = &invocation.digest;
-                format!(" script: {digest}, on {SCRIPT_NAME}:{line}.")
+                let (digest, name) = (&invocation.digest, invocation.purpose.chunk_name());
+                format!(" script: {digest}, on {name}:{line}.")
             });
             text.to_string_lossy() + &place.unwrap_or_default()
         }
         // Lua calls no handler when it lacks memory, or when the handler itself has failed.
         (false, other) => format!("ERR {}", text_of(vm, vm.caught(other)?)?),
     };
-    Ok(Reply::error(text))
+    Ok(Err(text))
+}
+
+fn list(vm: Vm<'_>, words: &[Bytes]) -> Result<Table> {
+    let table = vm.lua.create_table_with_capacity(words.len(), 0)?;
+    for (at, word) in words.iter().enumerate() {
+        vm.scan(word.len())?;
+        table.raw_seti(at + 1, vm.string(word)?)?;
+    }
+    Ok(table)
 }
 
 /// Compiles Lua source text. The inner error is a syntax error. Bytecode is refused, because Lua does not verify it.
@@ -186,13 +260,9 @@ const NATIVES: &[(&str, Native)] = &[
 fn confine(vm: Vm<'_>, invocation: &Invocation) -> Result<Table> {
     let (lua, globals) = (vm.lua, vm.lua.globals());
     lua.set_named_registry_value(PCALL, globals.raw_get::<Function>("pcall")?)?;
-    for (name, words) in [("KEYS", &invocation.keys), ("ARGV", &invocation.arguments)] {
-        let table = lua.create_table_with_capacity(words.len(), 0)?;
-        for (at, word) in words.iter().enumerate() {
-            vm.scan(word.len())?;
-            table.raw_seti(at + 1, vm.string(word)?)?;
-        }
-        globals.raw_set(name, table)?;
+    if invocation.purpose.is_script() {
+        globals.raw_set("KEYS", list(vm, &invocation.keys)?)?;
+        globals.raw_set("ARGV", list(vm, &invocation.arguments)?)?;
     }
     let natives = vm.library(NATIVES)?;
     let prelude = compile(vm, include_bytes!("prelude.lua"), "=library")?;
@@ -234,7 +304,10 @@ fn describe(call: &Arguments<'_>) -> Returned {
     let vm = call.vm;
     let line = (1..FRAMES_MAX).find_map(|level| {
         let found = vm.lua.inspect_stack(level, |frame| {
-            let is_script = frame.source().source.as_deref() == Some(SCRIPT_NAME);
+            let is_script = matches!(
+                frame.source().source.as_deref(),
+                Some(SCRIPT_NAME | LIBRARY_NAME)
+            );
             frame.current_line().filter(|_| is_script)
         });
         found.flatten()

@@ -1,4 +1,4 @@
-//! Lua scripts: `EVAL`, `EVALSHA`, their read-only forms, and `SCRIPT`.
+//! Lua scripts: `EVAL`, `EVALSHA`, their read-only forms, and `SCRIPT`; `FCALL` and `FUNCTION`.
 //!
 //! 1. The connection begins a transaction, and locks the declared keys in a fixed order.
 //! 2. A thread of its own runs the script in a new Lua state ([`interpreter`]). So a script blocks no worker, and leaves
@@ -11,6 +11,7 @@
 //! | file | holds |
 //! |---|---|
 //! | [`registry`] | the cached scripts, the running ones, and their threads |
+//! | [`library`] | the stored libraries of functions |
 //! | [`interpreter`], `prelude.lua` | the Lua state and its sandbox |
 //! | [`meter`] | the limits of time and memory (P5) |
 //! | [`native`] | what the functions written in Rust share |
@@ -23,6 +24,7 @@ mod bits;
 mod convert;
 mod interpreter;
 mod json;
+pub mod library;
 mod meter;
 mod msgpack;
 mod native;
@@ -41,7 +43,7 @@ use nodedb_sql::statement::transaction::Isolation;
 use nodedb_types::{Failure, Result, SqlState};
 use sha1::{Digest, Sha1};
 
-use self::interpreter::{Event, Host, Invocation, Outcome, SOURCE_BYTES_MAX};
+use self::interpreter::{Event, Host, Invocation, Outcome, Purpose, SOURCE_BYTES_MAX};
 use self::meter::Meter;
 use self::registry::{Running, Scripts};
 use super::connection::Client;
@@ -58,21 +60,59 @@ const ELAPSED_NS_MAX: u64 = 60_000_000_000;
 /// The CPU time that the interpreter may use for a script, unless the session has a `statement_timeout`.
 const CPU_NS_MAX: u64 = 5_000_000_000;
 
+/// The flags of scripts and functions. All but the first are about eviction, replicas and Redis Cluster, and have no effect.
+const FLAGS: [&str; 5] = [
+    "no-writes",
+    "allow-oom",
+    "allow-stale",
+    "no-cluster",
+    "allow-cross-slot-keys",
+];
+
 /// Whether `name`, in lower case, is a command that this module answers.
 pub fn is_command(name: &[u8]) -> bool {
-    name.starts_with(b"eval") || name == b"script"
+    name.starts_with(b"eval")
+        || name.starts_with(b"fcall")
+        || name == b"script"
+        || name == b"function"
 }
 
-/// Runs `EVAL`, `EVALSHA`, `EVAL_RO`, `EVALSHA_RO` or `SCRIPT`. `name` is the command name in lower case.
+fn may_run(who: &nodedb_types::access::Authority) -> bool {
+    who.is_superuser || who.has_role(RUN_REDIS_SCRIPTS)
+}
+
+/// Runs a command for which [`is_command`] is true. `name` is the command name in lower case.
 pub async fn answer(client: &mut Client, name: &[u8], words: &[Bytes]) -> Result<Reply> {
     let who = client.session()?.who();
-    if !who.is_superuser && !who.has_role(RUN_REDIS_SCRIPTS) {
+    if !may_run(&who) {
         return Ok(Reply::error(
             "NOPERM scripts can be run only by superusers and members of the role pg_run_redis_scripts",
         ));
     }
     let scripts = Shared::of(&client.worker.node).scripts.clone();
     let role = who.role;
+    if name == b"function" {
+        let known = [
+            ("delete", 3),
+            ("flush", -2),
+            ("kill", 2),
+            ("list", -2),
+            ("load", -3),
+        ];
+        return match check_subcommand(words, &known) {
+            Err(error) => Ok(error),
+            Ok(()) if is(&words[1], "kill") => Ok(manage(&scripts, &who, words)),
+            Ok(()) => library::answer(client, words).await,
+        };
+    }
+    if name.starts_with(b"fcall") {
+        return match library::invocation(client, words).await {
+            Ok(invocation) => Ok(limited(client, &scripts, &Arc::new(invocation))
+                .await?
+                .reply),
+            Err(halt) => halt.into_reply(),
+        };
+    }
     if name == b"script" {
         let known = [("exists", -3), ("flush", -2), ("kill", 2), ("load", 3)];
         if let Err(error) = check_subcommand(words, &known) {
@@ -122,6 +162,17 @@ fn digest_of(bytes: &[u8]) -> String {
     digits.concat()
 }
 
+/// Returns the keys and the other arguments of a request that runs a script or a function.
+fn split_keys(words: &[Bytes]) -> Answer<(&[Bytes], &[Bytes])> {
+    let Ok(count) = usize::try_from(integer(&words[2])?) else {
+        return fail("ERR Number of keys can't be negative");
+    };
+    match words[3..].split_at_checked(count) {
+        Some(both) => Ok(both),
+        None => fail("ERR Number of keys can't be greater than number of args"),
+    }
+}
+
 /// `source` turns the word that stands for the script into its text.
 fn parse(
     name: &[u8],
@@ -132,12 +183,7 @@ fn parse(
     let (script, keys, arguments) = match only_compiles {
         true => (&words[2], &words[..0], &words[..0]),
         false => {
-            let Ok(count) = usize::try_from(integer(&words[2])?) else {
-                return fail("ERR Number of keys can't be negative");
-            };
-            let Some((keys, arguments)) = words[3..].split_at_checked(count) else {
-                return fail("ERR Number of keys can't be greater than number of args");
-            };
+            let (keys, arguments) = split_keys(words)?;
             (&words[1], keys, arguments)
         }
     };
@@ -161,7 +207,11 @@ fn parse(
         keys: keys.to_vec(),
         arguments: arguments.to_vec(),
         is_read_only: name.ends_with(b"_ro") || writes == Some(false),
-        only_compiles,
+        purpose: if only_compiles {
+            Purpose::Check
+        } else {
+            Purpose::Script
+        },
     })
 }
 
@@ -187,8 +237,7 @@ fn shebang(source: &[u8]) -> Answer<(usize, Option<bool>)> {
         for flag in flags.split(',').filter(|_| !flags.is_empty()) {
             match flag {
                 "no-writes" => writes = false,
-                // These are about eviction, replicas and Redis Cluster.
-                "allow-oom" | "allow-stale" | "no-cluster" | "allow-cross-slot-keys" => {}
+                _ if FLAGS.contains(&flag) => {}
                 _ => return refuse(format!("ERR Unexpected flag in script shebang: {flag}")),
             }
         }
@@ -224,7 +273,7 @@ async fn limited(
         deadline,
         cpu_ns_max: (!has_timeout).then_some(CPU_NS_MAX),
     };
-    let done = match invocation.only_compiles || client.is_in_transaction() {
+    let done = match invocation.purpose == Purpose::Check || client.is_in_transaction() {
         true => execution.attempt(client).await,
         false => execution.as_transaction(client).await,
     };

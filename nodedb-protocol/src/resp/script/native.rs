@@ -2,7 +2,7 @@
 //!
 //! mlua raises an error of Rust as a userdata. [`Vm::caught`] turns it into the string or table that a script expects.
 
-use std::cell::Cell;
+use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 
 use mlua::{Error, Function, Lua, LuaString, MultiValue, Result, Table, Value};
@@ -28,6 +28,8 @@ pub struct State {
     /// The state of `math.random`.
     pub random: Cell<u64>,
     pub json: Cell<json::Settings>,
+    /// While the code of a library runs: the functions that it has registered.
+    pub registered: RefCell<Option<Vec<super::library::Registered>>>,
 }
 
 /// A Lua state together with the state of its script.

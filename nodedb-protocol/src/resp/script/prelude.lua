@@ -8,6 +8,9 @@ local raw_get, raw_set, raw_setmetatable = rawget, rawset, setmetatable
 local raw_resume, raw_wrap = coroutine.resume, coroutine.wrap
 local concat, raw_insert, raw_remove, raw_sort = table.concat, table.insert, table.remove, table.sort
 
+-- `xpcall` passes no arguments, so the interpreter binds those of a library's function first.
+function native.bind(body, keys, arguments) return function() return (body(keys, arguments)) end end
+
 dofile, loadfile, print, newproxy, getfenv, setfenv = nil
 
 -- A script that has exceeded a limit cannot catch the error: `check` raises it again.
