@@ -31,7 +31,9 @@ const TOKEN_UNITS: usize = 8;
 pub(crate) fn tokenize(text: &str) -> Result<Vec<TokenWithSpan>, TokenizerError> {
     let read = read_all(text)?;
     budget::reserve(size_of_val(&read[..]));
-    let read = crate::unicode::decode_all(text, read)?;
+    let mut lines = LineStarts::new(text);
+    let source_of = |span: Span| text.get(lines.byte(span.start)..lines.byte(span.end));
+    let read = crate::unicode::decode_all(source_of, read)?;
     let mut tokens: Vec<TokenWithSpan> = Vec::with_capacity(read.len());
     let mut is_new_line = false;
     for TokenWithSpan { token, span } in budget::ticking(read) {

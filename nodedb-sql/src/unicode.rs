@@ -3,12 +3,11 @@
 use sqlparser::tokenizer::{Span, Token, TokenWithSpan, TokenizerError};
 
 use crate::grammar::is;
-use crate::tokens::LineStarts;
 
-/// Replaces each such name or string by one token with its decoded text. `tokens` are those of `source`,
-/// and still have their white space.
-pub(crate) fn decode_all(
-    source: &str,
+/// Replaces each such name or string by one token with its decoded text. `tokens` still have their white space.
+/// `source_of` returns the text of a token as it was written. It is called in the order of the tokens.
+pub(crate) fn decode_all<'a>(
+    mut source_of: impl FnMut(Span) -> Option<&'a str>,
     tokens: Vec<TokenWithSpan>,
 ) -> Result<Vec<TokenWithSpan>, TokenizerError> {
     let is_candidate = |token: &TokenWithSpan| {
@@ -21,7 +20,6 @@ pub(crate) fn decode_all(
         return Ok(tokens);
     }
     let (mut done, mut rest) = (Vec::with_capacity(tokens.len()), &tokens[..]);
-    let mut lines = LineStarts::new(source);
     while let [first, after @ ..] = rest {
         let (text, is_name, after) = match (&first.token, after) {
             (Token::UnicodeStringLiteral(text), _) => (text, false, after),
@@ -53,7 +51,7 @@ pub(crate) fn decode_all(
         let decoded = match (escape, is_name) {
             ("\\", false) => Some(text.clone()),
             (_, false) => {
-                let written = source.get(lines.byte(first.span.start)..lines.byte(first.span.end));
+                let written = source_of(first.span);
                 let inside = written.and_then(|own| own.get("U&'".len()..)?.strip_suffix('\''));
                 inside.and_then(|own| decode(&own.replace("''", "'"), escape))
             }
