@@ -40,7 +40,7 @@ use restrictions::{RESTRICTED_KINDS, TRUSTED_OWNERS, relation_kinds, role_names}
 pub const SERVER_VERSION: &str = concat!("15.0 (NodeDB ", env!("CARGO_PKG_VERSION"), ")");
 
 pub const SESSION_USER: &str = "session_authorization";
-/// Only a superuser may set it.
+/// The setting that switches off triggers and foreign keys. Only a superuser may set it.
 pub const REPLICATION_ROLE: &str = "session_replication_role";
 const EF_SEARCH: &str = "hnsw.ef_search";
 const SYSTEM_TIME: &str = "system_time";

@@ -160,7 +160,7 @@ pub async fn comment(ddl: &DdlContext, comment: Comment, stop: &mut Stop) -> Res
     Ok(Outcome::Done)
 }
 
-/// Of a type, or of the part of it that `find` returns.
+/// Sets the comment of a type, or of the part of it that `find` returns.
 async fn of_type(
     ddl: &DdlContext,
     (name, is_domain): (&ObjectName, bool),

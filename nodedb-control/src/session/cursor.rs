@@ -49,7 +49,7 @@ pub(super) struct Cursor {
     unread: Option<RecordBatch>,
     /// For its rows, unless it is held.
     account: Arc<MemoryAccount>,
-    /// Of its statement.
+    /// The memory charged for the cursor's statement.
     _memory: Charge,
     _paused: Option<Paused>,
     _listing: Listing,

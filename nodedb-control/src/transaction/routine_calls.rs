@@ -155,9 +155,9 @@ impl Shared {
 #[derive(Clone)]
 struct Port {
     sender: mpsc::Sender<Request>,
-    /// That of its invocations.
+    /// The role that each [`Invocation`] from this port names.
     role: Option<RoleId>,
-    /// That of its requests.
+    /// The owner of the table whose constraint, generated column or index makes the calls.
     table_owner: Option<RoleId>,
     is_paced: bool,
 }

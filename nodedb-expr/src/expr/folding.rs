@@ -10,7 +10,7 @@ use nodedb_types::{DataType, Value};
 use super::simple::SimpleExpression;
 use crate::routine::Callee;
 
-/// It is kept in [`Callee::compiled`] of the aggregate.
+/// A user-defined aggregate, prepared for the types of one call. It is kept in [`Callee::compiled`].
 pub struct Folding {
     pub initial: Value,
     pub state: DataType,

@@ -249,7 +249,7 @@ pub(crate) fn clipped(tree: &Tree, area: Bounds) -> Result<Vec<Tree>> {
     Ok(found)
 }
 
-/// By Liang and Barsky.
+/// Returns the parts of a path that lie inside a rectangle, by the algorithm of Liang and Barsky.
 fn clipped_path(path: &[Vertex], [x0, y0, x1, y1]: Bounds) -> Vec<Path> {
     let (mut pieces, mut goes_on): (Vec<Path>, bool) = (Vec::new(), false);
     for pair in budget::ticking(path.windows(2)) {

@@ -35,7 +35,7 @@ fn farthest(path: &[Vertex], from: usize, to: usize) -> Option<(usize, f64)> {
         .reduce(|best, next| if next.1 > best.1 { next } else { best })
 }
 
-/// By Douglas and Peucker. At least `least` vertices stay, if there are so many.
+/// Simplifies a path by the algorithm of Douglas and Peucker. At least `least` vertices stay, if there are so many.
 fn thinned(path: &[Vertex], tolerance: f64, least: usize) -> Path {
     if path.len() <= least.max(2) {
         return path.to_vec();

@@ -18,7 +18,7 @@ use crate::ddl::stop::Stop;
 use crate::ddl::{index, object};
 
 const WHAT: &str = "statistics object";
-/// As in PostgreSQL.
+/// The most columns and expressions of a statistics object, as in PostgreSQL.
 const PARTS_MAX: usize = 8;
 const TARGET_MAX: i32 = 10_000;
 

@@ -86,7 +86,7 @@ impl<'a> Write<'a> {
 /// Reads the input of a write: all at once, or row by row if it is paced.
 pub(in crate::write) enum Reader {
     Whole(Option<Input>),
-    /// Also has the memory of the rows so far, which the write keeps track of.
+    /// Reads row by row. The charge is for the memory that the write needs to keep track of the rows read so far.
     Paced(Box<Paced>, Charge),
 }
 

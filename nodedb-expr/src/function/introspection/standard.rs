@@ -34,9 +34,9 @@ enum Family {
     Text,
     Characters,
     Bits,
-    /// With the number of bits.
+    /// An integer type with this many bits.
     Integer(i32),
-    /// With the number of bits of the mantissa.
+    /// A floating-point type whose mantissa has this many bits.
     Float(i32),
     Numeric,
     Date,

@@ -108,7 +108,7 @@ fn extra(point: &Geometry, axis: usize) -> Result<Option<f64>> {
         .map(|extra| extra[axis]))
 }
 
-/// Only an M without a Z is part of the name.
+/// Returns the name of a geometry's type. Only an M without a Z is part of the name.
 fn type_name(geometry: &Geometry) -> String {
     let suffix = if geometry.dimensions() == Dimensions::XYM {
         "M"

@@ -28,9 +28,9 @@ pub struct Portal {
     pub(super) run: RefCell<Run>,
     /// The number of rows that it has sent.
     pub(super) sent: Cell<u64>,
-    /// Of its statement and its parameters, if it has a name.
+    /// The memory charged for a named portal's statement and parameters.
     _memory: Option<Charge>,
-    /// Of large parameters, if it has no name.
+    /// The memory reserved for the large parameters of the unnamed portal.
     _buffer: Option<Reservation>,
     /// Its row in `pg_cursors`, if it has a name.
     listing: Cell<Option<Listing>>,
