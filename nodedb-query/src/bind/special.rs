@@ -327,12 +327,17 @@ impl Binder<'_> {
     }
 
     fn nullif(&mut self, a: &ast::Expr, b: &ast::Expr) -> Result<Expr> {
+        use DataType::{Float4, Float8, Int2, Int4, Int8, Numeric, Text};
         let first = self.typed(a)?;
         let second = self.expr(b)?;
         // The result has the type in which the first operand is compared.
-        let first = match second.data_type() {
-            DataType::Text(_) if self.is_varchar(&first) => {
-                self.coerce(first, DataType::Text(None))?
+        let first = match (first.data_type(), type_of(&second)) {
+            _ if matches!(second.data_type(), Text(_)) && self.is_varchar(&first) => {
+                self.coerce(first, Text(None))?
+            }
+            (Int2 | Int4 | Int8, Some(Numeric(_))) => self.coerce(first, Numeric(None))?,
+            (Int2 | Int4 | Int8 | Numeric(_), Some(Float4 | Float8)) => {
+                self.coerce(first, Float8)?
             }
             _ => first,
         };

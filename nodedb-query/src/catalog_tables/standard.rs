@@ -27,7 +27,11 @@ const LIMITS: &[(i32, &str, Option<i32>)] = &[
     (97, "COLUMNS IN GROUP BY", UNLIMITED),
     (99, "COLUMNS IN ORDER BY", UNLIMITED),
     (100, "COLUMNS IN SELECT", UNLIMITED),
-    (101, "COLUMNS IN TABLE", Some(nodedb_types::limits::COLUMNS_MAX as i32)),
+    (
+        101,
+        "COLUMNS IN TABLE",
+        Some(nodedb_types::limits::COLUMNS_MAX as i32),
+    ),
     (106, "TABLES IN SELECT", UNLIMITED),
     (107, "USER NAME LENGTH", NAME_BYTES),
     (10005, "IDENTIFIER LENGTH", NAME_BYTES),
