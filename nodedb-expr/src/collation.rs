@@ -1,9 +1,13 @@
 //! Collations: the orders of text other than by code point.
 //!
 //! A name stands for a locale of ICU, whose order follows the Unicode Collation Algorithm (UTS #10) with the tailorings
-//! of CLDR. All collations are deterministic: only equal strings are equal. So a collation changes no key, index, group
+//! of CLDR. The built-in collations are deterministic: only equal strings are equal. So they change no key, index, group
 //! or join. Where text is ordered, the binder replaces it by its *collation key* (`bind/collation.rs`): ICU's sort key, a
-//! zero byte, and the text. Such keys are never stored, so a new version of ICU cannot corrupt an index.
+//! zero byte, and the text. Such keys are never stored.
+//!
+//! Under a nondeterministic collation, strings are equal if ICU's sort keys are. The binder compares, groups and joins by
+//! that *equality key*, and an ordered index stores it in a hidden column. So an update of ICU's data is a change of the
+//! disk format.
 //!
 //! A collation that a user creates is another name for one of these. Columns and stored definitions have that name without
 //! a schema, so it is unique in its database.
@@ -11,7 +15,7 @@
 use std::cell::RefCell;
 use std::sync::Arc;
 
-use icu_collator::options::{AlternateHandling, CollatorOptions, Strength};
+use icu_collator::options::{AlternateHandling, CaseLevel, CollatorOptions, Strength};
 use icu_collator::{Collator, CollatorBorrowed};
 use icu_locale_core::Locale;
 use nodedb_types::datatype::table::citext::CITEXT;
@@ -24,7 +28,8 @@ use crate::name::{PG_CATALOG, schema_and_name};
 pub struct UserCollation {
     pub id: CollectionId,
     pub name: RelationName,
-    /// The name of the built-in collation that has its order, such as `de-u-co-phonebk-x-icu` or `C`.
+    /// The name of the built-in collation that has its order, such as `de-u-co-phonebk-x-icu` or `C`. It is followed
+    /// by [`NONDETERMINISTIC`] if strings that have the same place in that order are equal.
     pub order: String,
     pub access: nodedb_types::access::Access,
     pub comment: Option<String>,
@@ -32,6 +37,40 @@ pub struct UserCollation {
 
 /// The name of the default collation, which sorts text by Unicode code point.
 pub const DEFAULT: &str = "default";
+
+/// The end of the [`UserCollation::order`] of a nondeterministic collation.
+pub const NONDETERMINISTIC: &str = "@nondeterministic";
+
+/// The function with which the hidden column of an index computes equality keys. For an argument without a nondeterministic
+/// collation, it returns the argument.
+pub const KEY_FUNCTION: &str = "ndb_collation_key";
+
+pub fn is_nondeterministic(order: &str) -> bool {
+    order.ends_with(NONDETERMINISTIC)
+}
+
+/// Returns the built-in collation of a [`UserCollation::order`].
+pub fn built_in_of(order: &str) -> &str {
+    order.strip_suffix(NONDETERMINISTIC).unwrap_or(order)
+}
+
+/// Returns the name of the hidden column that has the equality keys of a column.
+pub fn key_column_name(of: &str) -> String {
+    ["(", &nodedb_types::quote::quoted(of), ")"].concat()
+}
+
+/// If the column at `at` is a hidden one with the equality keys of another column, returns the position of that column.
+pub fn keyed_column(table: &nodedb_types::Collection, at: usize) -> Option<usize> {
+    let own = &table.columns[at];
+    own.default.as_ref().filter(|text| own.is_hidden && text.contains(KEY_FUNCTION))?;
+    let found = table.shown().find(|(_, other)| key_column_name(&other.name) == own.name);
+    found.map(|(at, _)| at)
+}
+
+/// Returns the positions of an index's columns as they were declared, without the hidden columns of equality keys.
+pub fn declared_columns(table: &nodedb_types::Collection, columns: &[usize]) -> Vec<usize> {
+    columns.iter().map(|at| keyed_column(table, *at).unwrap_or(*at)).collect()
+}
 
 /// The collations that sort by code point, with their OIDs.
 pub const BY_CODE_POINT: [(i64, &str); 5] = [
@@ -131,7 +170,7 @@ pub fn checked_collation(
         .map(nodedb_sql::name::fold)
         .transpose()?
         .unwrap_or_default();
-    let order = order_of(&name).unwrap_or_else(|| name.clone());
+    let order = order_of(&name).map_or_else(|| name.clone(), |own| built_in_of(&own).to_owned());
     if !is_by_code_point(&order) && locale(&order).is_none() {
         return Err(undefined(&name));
     }
@@ -148,7 +187,7 @@ pub fn checked_collation(
     Ok(Some(name).filter(|name| name != DEFAULT))
 }
 
-/// The options for the keywords `ks` and `ka` of a locale. ICU4X reads `co`, `kf` and `kn` itself. Returns `None` if the
+/// The options for the keywords `ks`, `ka` and `kc` of a locale. ICU4X reads `co`, `kf` and `kn` itself. Returns `None` if the
 /// locale has another keyword that changes the order.
 pub fn options(locale: &Locale) -> Option<CollatorOptions> {
     let (mut options, keywords) = (
@@ -163,6 +202,7 @@ pub fn options(locale: &Locale) -> Option<CollatorOptions> {
             ("ks", "level4") => options.strength = Some(Strength::Quaternary),
             ("ks", "identic") => options.strength = Some(Strength::Identical),
             ("ka", "shifted") => options.alternate_handling = Some(AlternateHandling::Shifted),
+            ("kc", next) if next != "false" => options.case_level = Some(CaseLevel::On),
             ("ks", "level3") | ("ka", "noignore") | ("kb" | "kc", "false") => {}
             ("ka" | "kb" | "kc" | "kr" | "ks" | "kv", _) => return None,
             _ => {}
@@ -176,7 +216,17 @@ thread_local! {
     static LAST: RefCell<Option<(String, CollatorBorrowed<'static>)>> = const { RefCell::new(None) };
 }
 
-pub(crate) fn key(text: &str, name: &str) -> Result<Vec<u8>> {
+/// Computes the collation key of a text.
+pub(crate) fn key(text: &str, order: &str) -> Result<Vec<u8>> {
+    let mut key = equality_key(text, order)?;
+    key.push(0);
+    key.extend(text.as_bytes());
+    Ok(key)
+}
+
+/// Computes ICU's sort key of a text.
+pub(crate) fn equality_key(text: &str, order: &str) -> Result<Vec<u8>> {
+    let name = built_in_of(order);
     budget::spend(4 * text.len());
     budget::reserve(8 * text.len());
     let last = LAST.take().filter(|(known, _)| known == name);
@@ -190,7 +240,5 @@ pub(crate) fn key(text: &str, name: &str) -> Result<Vec<u8>> {
     let mut key = Vec::with_capacity(3 * text.len() + 4);
     let Ok(()) = last.1.write_sort_key_to(text, &mut key);
     LAST.set(Some(last));
-    key.push(0);
-    key.extend(text.as_bytes());
     Ok(key)
 }

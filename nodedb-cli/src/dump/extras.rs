@@ -6,9 +6,9 @@ use tokio_postgres::Client;
 
 use super::{Dump, Script, ask, literal};
 
-/// The name, the locale of ICU if there is one, the owner and the comment.
+/// The name, the locale of ICU if there is one, the owner, the comment and whether it is deterministic.
 const COLLATIONS: &str = "SELECT quote_ident(n.nspname) || '.' || quote_ident(c.collname), c.colliculocale, \
-     quote_ident(pg_get_userbyid(c.collowner)), obj_description(c.oid, 'pg_collation') \
+     quote_ident(pg_get_userbyid(c.collowner)), obj_description(c.oid, 'pg_collation'), c.collisdeterministic \
      FROM pg_collation c JOIN pg_namespace n ON n.oid = c.collnamespace WHERE n.nspname <> 'pg_catalog' ORDER BY 1";
 /// The OID, the name, the owner and the comment.
 const CONFIGURATIONS: &str = "SELECT c.oid, quote_ident(n.nspname) || '.' || quote_ident(c.cfgname), \
@@ -35,10 +35,11 @@ pub async fn write_collations(client: &Client, dump: &Dump, out: &mut Script) ->
     let mut owners: Script = Script::default();
     for row in ask(client, COLLATIONS).await? {
         let name = row.text(0);
+        let equality = if row.text(4) == "t" { "" } else { ", deterministic = false" };
         match row.field(1).map(literal) {
             Some(locale) => writeln!(
                 out,
-                "CREATE COLLATION {name} (provider = icu, locale = {locale});\n"
+                "CREATE COLLATION {name} (provider = icu, locale = {locale}{equality});\n"
             )?,
             None => writeln!(out, "CREATE COLLATION {name} (locale = 'C');\n")?,
         }

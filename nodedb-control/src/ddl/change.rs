@@ -23,7 +23,7 @@ use nodedb_types::{
 };
 
 use super::attempt::{Attempt, Definition};
-use super::index::computed;
+use super::index::{collated, computed};
 use super::index::entries::fill;
 use super::object::view::{self, Altering};
 use super::object::{self, routine};
@@ -298,13 +298,17 @@ impl DdlContext {
 pub async fn create_collection(
     ddl: &DdlContext,
     mut collection: Collection,
-    indexes: Vec<Index>,
+    mut indexes: Vec<Index>,
     if_not_exists: bool,
     stop: &mut Stop,
 ) -> Result<Outcome> {
     super::table::sync::fit(&mut collection, || ddl.worker().node.clock.next().0)?;
     key_value::check_constraints(&collection, indexes.iter())?;
     collection.check_sharding()?;
+    collated::check_keys(&ddl.catalog(), &collection)?;
+    for index in &mut indexes {
+        collated::fit(&ddl.catalog(), &mut collection, index)?;
+    }
     type_use::qualify_table(&ddl.catalog(), &mut collection);
     let name = &collection.name;
     if ddl.catalog().has_relation(name) {

@@ -101,7 +101,9 @@ impl Entries {
             duplicate = duplicate.retryable();
         }
         // The key of an entry with NULLs is not that of the columns.
-        let is_readable = self.index.unique.is_some_and(|own| !own.nulls_are_equal);
+        // Nor is an equality key.
+        let has_keys = nodedb_expr::collation::declared_columns(table, &self.columns) != self.columns;
+        let is_readable = self.index.unique.is_some_and(|own| !own.nulls_are_equal) && !has_keys;
         match failure.detail().filter(|_| is_readable) {
             Some(detail) => duplicate.with_detail(detail),
             None => duplicate,

@@ -459,6 +459,11 @@ impl Binder<'_> {
         }
         if distinct {
             require_equality(arguments.iter().map(Expr::data_type))?;
+            match kind {
+                AggregateKind::Count => collation::equate(&self.statement, &mut arguments).map(drop)?,
+                AggregateKind::Min | AggregateKind::Max => {}
+                _ => collation::refuse_nondeterministic(&self.statement, "this aggregate with DISTINCT", &arguments)?,
+            }
         }
         let is_argument = |e: &Expr| arguments.iter().any(|bound| is_written_as(bound, e, kind));
         if distinct && !order.iter().all(|key| is_argument(&key.expr)) {
@@ -541,7 +546,7 @@ impl Binder<'_> {
         &mut self,
         input: Rel,
         mut keys: Keys,
-        grouping: Grouping,
+        mut grouping: Grouping,
         above: Vec<&mut Expr>,
         windows: &[ColumnId],
     ) -> Result<Rel> {
@@ -558,7 +563,7 @@ impl Binder<'_> {
             };
             named.push((id, key));
         }
-        let grouped = named.clone();
+        let grouped = key::with_equality_keys(self, &mut named, keys.sets.is_some(), &mut grouping)?;
         let is_in_all = |at: &usize| keys.sets.iter().flatten().all(|set| set.contains(at));
         let in_all_sets = (0..named.len()).filter(is_in_all).map(|at| named[at].0);
         let in_all_sets: Vec<ColumnId> = in_all_sets.collect();

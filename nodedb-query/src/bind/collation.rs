@@ -3,11 +3,15 @@
 //! The rules are those of PostgreSQL (section 24.2 of its documentation). A `COLLATE` clause is explicit, and the collation
 //! of a column is implicit. A text that is computed from texts gets theirs. An explicit collation wins over an implicit
 //! one, and that over the default.
+//!
+//! A nondeterministic collation also applies where text is tested for equality ([`equate`]). What cannot follow it is
+//! refused ([`refuse_nondeterministic`]).
 
-use nodedb_expr::collation::{DEFAULT, checked_collation, is_by_code_point, is_collatable};
+use nodedb_expr::collation::{DEFAULT, checked_collation, is_by_code_point, is_collatable, is_nondeterministic};
 use nodedb_expr::expr::{ColumnId, Expr};
-use nodedb_expr::function::collation::{COLLATE, KEY, TEXT_OF_KEY};
-use nodedb_expr::rel::SortKey;
+use nodedb_expr::function::collation::{COLLATE, EQUALITY_KEY, KEY, TEXT_OF_KEY};
+use nodedb_expr::rel::{Rel, SortKey};
+use nodedb_types::value::Element;
 use nodedb_types::{DataType, Failure, Result, SqlState, Value};
 use sqlparser::ast;
 
@@ -16,6 +20,7 @@ use super::record::call;
 use super::state::Statement;
 
 /// A non-default collation that the binder has derived for an expression. This type cannot represent the default collation.
+/// A collation that a user has created is identified by its order, a slash and its name.
 #[derive(Clone, PartialEq, Debug)]
 pub(super) enum Collation {
     Implicit(String),
@@ -68,6 +73,16 @@ fn order_of(binder: &Binder<'_>, name: &str) -> Option<String> {
         .map(|own| own.order.clone())
 }
 
+/// The text by which a [`Collation`] identifies the collation `name`.
+fn identity(binder: &Binder<'_>, name: &str) -> String {
+    order_of(binder, name).map_or_else(|| name.to_owned(), |order| [&*order, name].join("/"))
+}
+
+/// Splits an [`identity`] into the order and the name.
+fn parts(identity: &str) -> (&str, &str) {
+    identity.split_once('/').unwrap_or((identity, identity))
+}
+
 /// Binds the expression `e COLLATE name`.
 pub(super) fn collate(
     binder: &mut Binder<'_>,
@@ -82,8 +97,8 @@ pub(super) fn collate(
     }
     let created = |name: &str| order_of(binder, name);
     let name = checked_collation(name, of, created)?.unwrap_or(DEFAULT.to_owned());
-    let name = created(&name).unwrap_or(name);
-    if is_by_code_point(&name) && !binder.statement.rows.has_collations {
+    let name = identity(binder, &name);
+    if is_by_code_point(parts(&name).0) && !binder.statement.rows.has_collations {
         return Ok(bound);
     }
     binder.statement.rows.has_collations = true;
@@ -107,14 +122,14 @@ pub(super) fn name_of(binder: &mut Binder<'_>, e: &ast::Expr) -> Result<Expr> {
         (_, Some(Collation::Implicit(name) | Collation::Explicit(name))) => Some(name),
         (_, None) => Some(DEFAULT.to_owned()),
     };
-    let name = name.map(|name| nodedb_types::quote::quoted(&name));
+    let name = name.map(|name| nodedb_types::quote::quoted(parts(&name).1));
     Ok(Expr::Constant(name.into(), DataType::Text(None)))
 }
 
 /// Notes the collation that a column of a table was declared with.
 pub(super) fn declare(binder: &mut Binder<'_>, id: ColumnId, name: Option<&String>) {
     if let Some(name) = name {
-        let name = order_of(binder, name).unwrap_or_else(|| name.clone());
+        let name = identity(binder, name);
         let statement = &mut binder.statement;
         statement.rows.has_collations = true;
         statement
@@ -196,44 +211,158 @@ fn collation_of(statement: &Statement, e: &Expr) -> Option<Collation> {
     }
 }
 
-/// Replaces the text operands of a comparison or sort with their collation keys, and returns true. Returns false and
-/// changes nothing for other types, or if the collation orders by code point.
-pub(super) fn apply(statement: &Statement, operands: &mut [Expr]) -> Result<bool> {
-    let Some(found) = common(statement, &*operands) else {
-        return Ok(false);
-    };
-    let hint = "Use a COLLATE clause to choose one.";
-    let name = match found {
-        Collation::Implicit(name) | Collation::Explicit(name) if is_by_code_point(&name) => {
-            return Ok(false);
-        }
-        Collation::Implicit(name) | Collation::Explicit(name) => name,
+/// The order of a collation. Fails if the parts of an expression disagree on it.
+fn determined(found: Collation) -> Result<String> {
+    match found {
+        Collation::Implicit(name) | Collation::Explicit(name) => Ok(parts(&name).0.to_owned()),
         Collation::Indeterminate => {
             let message = "could not determine which collation to use for string comparison";
-            return Err(Failure::new(SqlState::IndeterminateCollation, message).with_hint(hint));
+            Err(Failure::new(SqlState::IndeterminateCollation, message).with_hint("Use a COLLATE clause to choose one."))
         }
-        Collation::Conflict => {
-            return Err(Failure::new(
-                SqlState::CollationMismatch,
-                "collation mismatch between explicit collations",
-            ));
-        }
+        Collation::Conflict => Err(Failure::new(SqlState::CollationMismatch, "collation mismatch between explicit collations")),
+    }
+}
+
+/// Replaces the text operands of `min`, `greatest` and their like with their collation keys, and returns true. Returns
+/// false and changes nothing for other types, or if the collation orders by code point.
+pub(super) fn apply(statement: &Statement, operands: &mut [Expr]) -> Result<bool> {
+    let order = common(statement, &*operands).map(determined).transpose()?;
+    let Some(order) = order.filter(|own| !is_by_code_point(own)) else {
+        return Ok(false);
     };
     for e in operands {
         if !matches!(e.data_type(), DataType::Text(_) | DataType::Char(_)) {
             let of = e.data_type().plain_name();
-            return Err(Failure::unsupported(format!(
-                "ordering type {of} by collation \"{name}\""
-            )));
+            return Err(Failure::unsupported(format!("ordering type {of} by collation \"{order}\"")));
         }
-        *e = with_name(
-            &KEY,
-            std::mem::replace(e, Expr::bool(true)),
-            &name,
-            DataType::Bytea,
-        );
+        *e = with_name(&KEY, std::mem::replace(e, Expr::bool(true)), &order, DataType::Bytea);
     }
     Ok(true)
+}
+
+/// Works like [`apply`] for the operands of a comparison or a sort, where strings that are equal must tie.
+pub(super) fn order(statement: &Statement, operands: &mut [Expr]) -> Result<bool> {
+    Ok(equate(statement, operands)? || apply(statement, operands)?)
+}
+
+/// The order of the expressions' common collation, if that is nondeterministic.
+fn nondeterministic_order(statement: &Statement, all: &[Expr]) -> Result<Option<String>> {
+    let has_one = |e: &Expr| {
+        e.any(|part| matches!(collation_of(statement, part), Some(Collation::Implicit(own) | Collation::Explicit(own)) if is_nondeterministic(parts(&own).0)))
+    };
+    match common(statement, all) {
+        // Deterministic collations agree on what is equal.
+        Some(Collation::Indeterminate | Collation::Conflict) if !all.iter().any(has_one) => Ok(None),
+        found => Ok(found.map(determined).transpose()?.filter(|own| is_nondeterministic(own))),
+    }
+}
+
+/// Replaces the operands of an equality with their equality keys if their collation is nondeterministic, and returns true.
+/// Returns false and changes nothing otherwise.
+pub(super) fn equate(statement: &Statement, operands: &mut [Expr]) -> Result<bool> {
+    let Some(order) = nondeterministic_order(statement, operands)? else {
+        return Ok(false);
+    };
+    for e in operands {
+        let returns = match e.data_type() {
+            of if !matches!(of.element_or_self(), DataType::Text(_) | DataType::Char(_)) => {
+                return Err(Failure::unsupported(format!("a nondeterministic collation for type {}", of.plain_name())));
+            }
+            DataType::Array(_) => DataType::Array(Element::Bytea),
+            _ => DataType::Bytea,
+        };
+        // An index has the key of the text without the clause.
+        let text = match std::mem::replace(e, Expr::bool(true)) {
+            Expr::Call { function, mut arguments, .. } if function.name == COLLATE.name => arguments.swap_remove(0),
+            other => other,
+        };
+        *e = with_name(&EQUALITY_KEY, text, &order, returns);
+    }
+    Ok(true)
+}
+
+/// Returns the equality key of an expression if its collation is nondeterministic.
+pub(super) fn equality_key(statement: &Statement, e: &Expr) -> Result<Option<Expr>> {
+    if nondeterministic_order(statement, std::slice::from_ref(e))?.is_none() {
+        return Ok(None);
+    }
+    let mut key = e.clone();
+    equate(statement, std::slice::from_mut(&mut key))?;
+    Ok(Some(key))
+}
+
+/// Returns the operand of an equality key, or else the expression itself.
+pub(super) fn without_key(e: &Expr) -> &Expr {
+    match e {
+        Expr::Call { function, arguments, .. } if [EQUALITY_KEY.name, COLLATE.name].contains(&function.name) => &arguments[0],
+        other => other,
+    }
+}
+
+/// Builds `operand IN (items)`.
+pub(super) fn in_list(statement: &Statement, operand: Expr, mut items: Vec<Expr>) -> Result<Expr> {
+    items.push(operand);
+    equate(statement, &mut items)?;
+    let operand = items.pop().unwrap_or(Expr::bool(true));
+    Ok(Expr::InList(Box::new(operand), items))
+}
+
+/// Fails with 0A000 if one of the expressions has a nondeterministic collation. `what` cannot follow such a collation.
+pub(super) fn refuse_nondeterministic(statement: &Statement, what: &str, all: &[Expr]) -> Result<()> {
+    for e in all {
+        if nondeterministic_order(statement, std::slice::from_ref(e))?.is_some() {
+            let message = format!("nondeterministic collations are not supported for {what}");
+            return Err(Failure::new(SqlState::FeatureNotSupported, message).with_hint("Use COLLATE to choose a deterministic collation."));
+        }
+    }
+    Ok(())
+}
+
+/// Fails with 0A000 if a function that searches in a text or in an array is called under a nondeterministic collation.
+pub(super) fn check_call(statement: &Statement, name: &str, arguments: &[Expr]) -> Result<()> {
+    if !statement.rows.has_collations {
+        return Ok(());
+    }
+    let what = match name {
+        "~~" => "LIKE",
+        "~~*" => "ILIKE",
+        "~" | "~*" => "regular expressions",
+        _ if name.starts_with("regexp_") => "regular expressions",
+        "strpos" | "replace" | "split_part" | "starts_with" | "^@" | "string_to_array" => "substring searches",
+        "@>" | "<@" | "&&" | "array_position" | "array_positions" | "array_remove" | "array_replace" => "searches in arrays",
+        _ => return Ok(()),
+    };
+    match nondeterministic_order(statement, arguments)? {
+        Some(_) => refuse_nondeterministic(statement, what, arguments),
+        None => Ok(()),
+    }
+}
+
+/// Keeps one of the rows that are equal in the columns `on`, if one of these has a nondeterministic collation. `order`
+/// decides which. Returns the relation as the inner `Err` otherwise.
+pub(super) fn distinct(binder: &mut Binder<'_>, rel: Rel, on: &[Expr], order: &[SortKey]) -> Result<std::result::Result<Rel, Rel>> {
+    let keys = on.iter().map(|e| equality_key(&binder.statement, e));
+    let keys = keys.collect::<Result<Vec<_>>>()?;
+    if keys.iter().all(Option::is_none) {
+        return Ok(Err(rel));
+    }
+    let columns = rel.columns().into_iter();
+    let mut expressions = Vec::from_iter(columns.map(|(id, of)| (id, Expr::column(id, of))));
+    let mut on = on.to_vec();
+    for (e, key) in on.iter_mut().zip(keys) {
+        if let Some(key) = key {
+            let id = binder.column_id();
+            *e = Expr::column(id, key.data_type());
+            expressions.push((id, key));
+        }
+    }
+    let (input, mut order) = (Box::new(rel), order.to_vec());
+    collate_keys(&binder.statement, &mut order)?;
+    Ok(Ok(Rel::Distinct {
+        input: Box::new(Rel::Project { input, expressions }),
+        on: Some(on),
+        order,
+    }))
 }
 
 /// Makes sort keys follow the collations of their expressions.
@@ -242,5 +371,5 @@ pub(super) fn collate_keys<'k>(
     keys: impl IntoIterator<Item = &'k mut SortKey>,
 ) -> Result<()> {
     let mut keys = keys.into_iter();
-    keys.try_for_each(|key| apply(statement, std::slice::from_mut(&mut key.expr)).map(drop))
+    keys.try_for_each(|key| order(statement, std::slice::from_mut(&mut key.expr)).map(drop))
 }

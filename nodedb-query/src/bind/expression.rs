@@ -379,10 +379,11 @@ impl Binder<'_> {
         }
         let span = l.start();
         let (l, r) = (self.expr(l)?, self.expr(r)?);
-        let (l, r) = self
-            .unify_operands(CompareOp::Eq, l, r)
-            .map_err(|f| self.at(f, span))?;
-        Ok(Expr::Same(Box::new(l), Box::new(r)))
+        let both = self.unify_operands(CompareOp::Eq, l, r);
+        let mut both: [Expr; 2] = both.map_err(|f| self.at(f, span))?.into();
+        collation::equate(&self.statement, &mut both)?;
+        let [l, r] = both.map(Box::new);
+        Ok(Expr::Same(l, r))
     }
 
     /// Converts the items of a list to the type that PostgreSQL gives them before it compares them with `operand`. This
@@ -491,7 +492,7 @@ impl Binder<'_> {
                         self.coerce_exactly(item, data_type)
                     })
                     .collect::<Result<Vec<_>>>()?;
-                Ok(Expr::InList(Box::new(operand), items))
+                collation::in_list(&self.statement, operand, items)
             }
             _ => self
                 .equals_any(&operand, items)
@@ -504,7 +505,9 @@ impl Binder<'_> {
         let mut pairs = Vec::with_capacity(items.len());
         for item in items {
             let operand = self.copy(operand)?;
-            pairs.push(self.unify_operands(CompareOp::Eq, operand, item)?);
+            let mut both: [Expr; 2] = self.unify_operands(CompareOp::Eq, operand, item)?.into();
+            collation::equate(&self.statement, &mut both)?;
+            pairs.push(<(Expr, Expr)>::from(both));
         }
         if let Some((first, _)) = pairs.first()
             && !matches!(first.data_type(), DataType::Record(_))

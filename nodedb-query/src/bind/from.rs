@@ -591,6 +591,10 @@ impl Binder<'_> {
                 },
             )
             .collect();
+        if !matches!(set_quantifier, ast::SetQuantifier::All) {
+            let values = Vec::from_iter(columns.iter().map(|(id, of)| Expr::column(*id, *of)));
+            collation::refuse_nondeterministic(&self.statement, "a recursive UNION", &values)?;
+        }
         Ok(Query {
             rel: Rel::Recursive {
                 name: working,

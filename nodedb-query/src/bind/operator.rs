@@ -115,9 +115,10 @@ impl Binder<'_> {
             return document::compare_field(self, op, l, r);
         }
         let mut both: [Expr; 2] = self.unify_operands(op, l, r)?.into();
-        if !matches!(op, CompareOp::Eq | CompareOp::NotEq) {
-            collation::apply(&self.statement, &mut both)?;
-        }
+        match op {
+            CompareOp::Eq | CompareOp::NotEq => collation::equate(&self.statement, &mut both)?,
+            _ => collation::order(&self.statement, &mut both)?,
+        };
         let [l, r] = both;
         Ok(Expr::Compare(op, Box::new(l), Box::new(r)))
     }
@@ -243,6 +244,7 @@ impl Binder<'_> {
             .zip(&resolved.arguments)
             .map(|(e, to)| self.coerce(e, *to))
             .collect::<Result<Vec<_>>>()?;
+        collation::check_call(&self.statement, name, &arguments)?;
         registry::named_arguments(self, &mut arguments, resolved.returns);
         let declared = resolved.function.arguments.iter();
         for (e, declared) in arguments.iter_mut().zip(declared) {
@@ -504,10 +506,10 @@ impl Binder<'_> {
         let undefined = || self.at(undefined("=", &[Some(own), Some(element)]), span);
         let compared = comparison_type(own, element).ok_or_else(undefined)?;
         let elements = Element::of(compared).ok_or_else(undefined)?;
-        Ok(Expr::InArray(
-            Box::new(self.coerce(left, compared)?),
-            Box::new(self.coerce(right, DataType::Array(elements))?),
-        ))
+        let mut both = [self.coerce(left, compared)?, self.coerce(right, DataType::Array(elements))?];
+        collation::equate(&self.statement, &mut both)?;
+        let [left, right] = both.map(Box::new);
+        Ok(Expr::InArray(left, right))
     }
 
     /// Casts several expressions to their common type. Returns the cast expressions and that type.

@@ -12,7 +12,7 @@ use sqlparser::ast;
 
 use super::record::expanded_row;
 use super::select::exact;
-use super::{Binder, row_subquery};
+use super::{Binder, collation, row_subquery};
 
 /// Whether a call is `ROW(…)`.
 pub(super) fn is_row_call(call: &ast::Function) -> bool {
@@ -164,7 +164,9 @@ impl Binder<'_> {
         let mut terms = Vec::new();
         for (operand, (id, column)) in operands.into_iter().zip(&query.columns) {
             let inner = Expr::column(*id, column.data_type);
-            let (operand, inner) = self.unify_operands(CompareOp::Eq, operand, inner)?;
+            let mut both: [Expr; 2] = self.unify_operands(CompareOp::Eq, operand, inner)?.into();
+            collation::equate(&self.statement, &mut both)?;
+            let [operand, inner] = both;
             let operand = row_subquery::as_outer(operand);
             terms.push(Expr::Compare(
                 CompareOp::Eq,

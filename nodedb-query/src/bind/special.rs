@@ -232,6 +232,10 @@ impl Binder<'_> {
                 self.convert(sum, to, true)
             }
             ("pg_collation_for", [e]) => collation::name_of(self, e),
+            (nodedb_expr::collation::KEY_FUNCTION, [e]) => {
+                let text = self.typed(e)?;
+                Ok(collation::equality_key(&self.statement, &text)?.unwrap_or(text))
+            }
             ("nullif", [a, b]) => self.nullif(a, b),
             ("pg_typeof", [e]) => super::declared::type_of_call(self, e),
             // The form is a word of the grammar.

@@ -215,12 +215,15 @@ impl Binder<'_> {
             (kind, arguments, None, returns)
         };
         self.levels.current.clause = Clause::Named("window definitions");
-        let partition = spec
+        let mut partition = spec
             .partition_by
             .iter()
             .map(|e| self.typed(e))
             .collect::<Result<Vec<_>>>()?;
         require_equality(partition.iter().map(Expr::data_type))?;
+        for e in &mut partition {
+            collation::equate(&self.statement, std::slice::from_mut(e))?;
+        }
         let mut order = Vec::new();
         for item in &spec.order_by {
             let e = self.typed(&item.expr)?;

@@ -48,9 +48,12 @@ pub(super) fn of_table(catalog: &Arc<dyn Catalog>, table: &Arc<Collection>) -> V
     let key = table
         .has_primary_key()
         .then(|| listed(key_index_oid(table), Arc::new(key_index(table)), true));
-    let declared = |index: Arc<Index>| match index.properties.condition_columns {
-        0 => index,
-        _ => Arc::new(index.declared().into_owned()),
+    let declared = |index: Arc<Index>| {
+        let columns = nodedb_expr::collation::declared_columns(table, &index.declared().columns);
+        if columns == index.columns {
+            return index;
+        }
+        Arc::new(Index { columns, ..index.declared().into_owned() })
     };
     let others = catalog.indexes(table.id).into_iter().map(declared);
     key.into_iter()

@@ -15,7 +15,7 @@ use super::access::{Roles, owner_oid};
 use super::layout::Layout;
 use super::lookup::namespace_names;
 use super::{
-    NULL, Row, Snapshot, Table, Values, YES, int, list_or_null, named, oid, table_of, text,
+    NULL, Row, Snapshot, Table, Values, int, list_or_null, named, oid, table_of, text,
 };
 use crate::settings::description::Description;
 
@@ -266,7 +266,7 @@ fn collations(snapshot: &Snapshot) -> Vec<Values> {
     let row = |name: &str| {
         let own = created.iter().find(|own| *own.name == *name);
         let locale =
-            collation::locale(own.map_or(name, |own| &own.order)).map(|locale| locale.to_string());
+            collation::locale(own.map_or(name, |own| collation::built_in_of(&own.order))).map(|locale| locale.to_string());
         let plain = locale.is_none().then_some("C");
         vec![
             oid(collation::oid(name)),
@@ -276,7 +276,7 @@ fn collations(snapshot: &Snapshot) -> Vec<Values> {
             })),
             own.map_or(oid(OWNER_OID), |own| super::access::owner_oid(&own.access)),
             text(if plain.is_some() { "c" } else { "i" }),
-            YES,
+            own.is_none_or(|own| !collation::is_nondeterministic(&own.order)).into(),
             int(-1),
             plain.into(),
             plain.into(),

@@ -4,6 +4,7 @@
 //! partial unique index. Rows outside of a partial index have NULL there: the expression is computed only
 //! where the condition is true, since it may fail elsewhere.
 
+pub(super) mod collated;
 pub mod computed;
 mod declared;
 pub mod entries;
@@ -104,7 +105,8 @@ pub fn index(
     if let Some(condition) = &condition {
         check_is_condition(typed(&changed, condition)?)?;
     }
-    let (columns, operator_class) = index_columns(create, &mut changed, predicate, typed)?;
+    let has_keys = contract.method == "btree" && exclusion.is_none() && collated::is_needed(catalog);
+    let (columns, operator_class) = index_columns(create, &mut changed, predicate, has_keys, typed)?;
     let contract = inverted::contract_for(contract, &changed, &columns);
     let mut guard = None;
     if let Some(condition) = predicate.filter(|_| create.is_unique || exclusion.is_some()) {
@@ -164,6 +166,7 @@ pub fn index(
     }
     nodedb_query::add_group_columns(&mut index, collection);
     nodedb_query::add_condition_columns(&mut index, collection, predicate);
+    collated::fit(catalog, &mut changed, &mut index)?;
     let is_changed = changed.columns != old.columns;
     Ok(NewIndex {
         index,
@@ -297,10 +300,12 @@ pub(in crate::ddl) fn shown_in_index(expression: &Expr) -> Result<String> {
     }
 }
 
+/// `has_keys`: an expression may have a nondeterministic collation, whose equality keys are indexed.
 fn index_columns(
     create: &CreateIndex,
     collection: &mut Collection,
     condition: Option<&Expr>,
+    has_keys: bool,
     typed: Typed<'_>,
 ) -> Result<(Vec<usize>, Option<String>)> {
     let mut columns = Vec::new();
@@ -315,6 +320,10 @@ fn index_columns(
             }
             expression => {
                 let name = shown_in_index(expression)?;
+                let type_of = |e: &Expr| typed(collection, &stored_expression(e)?);
+                let key = has_keys.then(|| collated::key_of(expression)).transpose()?;
+                let key = key.filter(|key| type_of(key).ok() != type_of(expression).ok());
+                let expression = key.as_ref().unwrap_or(expression);
                 let text = match condition {
                     Some(condition) => stored_expression(&where_true(condition, expression))?,
                     None => stored_expression(expression)?,

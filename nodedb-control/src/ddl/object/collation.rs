@@ -23,12 +23,13 @@ use crate::ddl::{locks, namespace};
 const KIND: Kind = Kind::Collation;
 
 /// The keywords of ICU's older form of locales, such as `en@colNumeric=yes`, and those of BCP 47.
-const KEYWORDS: [(&str, &str); 6] = [
+const KEYWORDS: [(&str, &str); 7] = [
     ("collation=phonebook", "co-phonebk"),
     ("colnumeric=yes", "kn"),
     ("colcasefirst=upper", "kf-upper"),
     ("colstrength=primary", "ks-level1"),
     ("colstrength=secondary", "ks-level2"),
+    ("colcaselevel=yes", "kc"),
     ("colalternate=shifted", "ka-shifted"),
 ];
 
@@ -100,20 +101,16 @@ fn order(catalog: &Snapshot, source: &Source) -> Result<String> {
         }
     };
     let invalid = |message: String| Err(Failure::new(SqlState::InvalidObjectDefinition, message));
-    let mut wanted = None;
+    let (mut wanted, mut is_icu, mut is_deterministic) = (None, false, true);
     for (name, value) in given {
         match (&**name, &*value.to_lowercase()) {
             ("locale" | "lc_collate", _) => wanted = Some(value),
-            ("lc_ctype" | "version", _)
-            | ("provider", "icu" | "libc")
-            | ("deterministic", "true" | "on" | "1") => {}
+            ("lc_ctype" | "version", _) | ("deterministic", "true" | "on" | "1") => {}
+            ("provider", provider @ ("icu" | "libc")) => is_icu = provider == "icu",
             ("provider", _) => return invalid(format!("unrecognized collation provider: {value}")),
+            ("deterministic", "false" | "off" | "0") => is_deterministic = false,
             ("deterministic", _) => {
-                return Err(
-                    Failure::unsupported("a nondeterministic collation").with_hint(
-                        "For text that ignores case, use the type citext or an index on lower().",
-                    ),
-                );
+                return Err(Failure::new(SqlState::SyntaxError, "deterministic requires a Boolean value"));
             }
             _ => {
                 let message = format!("collation attribute \"{name}\" not recognized");
@@ -122,7 +119,11 @@ fn order(catalog: &Snapshot, source: &Source) -> Result<String> {
         }
     }
     match wanted {
-        Some(wanted) => built_in_name(wanted),
+        Some(wanted) if is_deterministic => built_in_name(wanted),
+        Some(wanted) => match built_in_name(wanted)? {
+            name if is_icu && !is_by_code_point(&name) => Ok(name + nodedb_expr::collation::NONDETERMINISTIC),
+            _ => Err(Failure::unsupported("a nondeterministic collation without a locale of ICU")),
+        },
         None => invalid("parameter \"locale\" must be specified".to_owned()),
     }
 }

@@ -36,6 +36,7 @@ use crate::ddl::change::{self, DdlContext, Outcome};
 use crate::ddl::index::computed;
 use crate::ddl::object::routine;
 use crate::ddl::object::view::{self, Altering};
+use crate::ddl::index::collated;
 use crate::ddl::stop::Stop;
 use crate::ddl::{cascade, comment, policy, stream_history};
 use crate::execute::nested::{RunAs, as_stored};
@@ -470,6 +471,7 @@ impl DdlContext {
             super::sync::refuse_new_columns(old, changed)?;
         }
         super::sync::invalidate_references(changed, &catalog);
+        collated::check_keys(&catalog, changed)?;
         crate::catalog::type_use::qualify_table(&catalog, changed);
         if let Some(old) = catalog.collection_by_id(changed.id) {
             super::derived::check(self, old, changed)?;
@@ -722,10 +724,11 @@ pub(super) async fn change_key(
 pub(super) async fn enforce(
     ddl: &DdlContext,
     collection: Arc<Collection>,
-    indexes: Vec<Index>,
-    references: Vec<Reference>,
+    mut indexes: Vec<Index>,
+    mut references: Vec<Reference>,
     stop: &mut Stop,
 ) -> Result<()> {
+    let collection = Box::pin(collated::prepare(ddl, collection, &mut indexes, &mut references, stop)).await?;
     for index in indexes {
         change::create_index(ddl, index, false, stop).await?;
     }

@@ -15,6 +15,7 @@ use nodedb_types::{
 use sqlparser::ast::Ident;
 
 use crate::catalog::Snapshot;
+use crate::ddl::index::collated;
 
 /// Builds the unique indexes and foreign keys for these constraints. The indexes have no ids yet. A self-referencing
 /// foreign key uses `collection.id`, which is only a placeholder if the collection is new.
@@ -316,6 +317,10 @@ fn reference(
         return Err(Failure::new(SqlState::InvalidColumnReference, message));
     }
     check_generated(collection, &reference)?;
+    let mut referenced = reference.to_columns.iter().map(|at| &to.columns[*at]);
+    if let Some(column) = referenced.find(|own| collated::is_keyed(catalog, own)) {
+        return Err(collated::refused("a foreign key", &column.name));
+    }
     let is_unique = |index: &Index| is_referable(index) && reference.is_to(&index.columns);
     let has_index = is_own && indexes.iter().any(is_unique)
         || catalog.indexes_of(to.id).any(|index| is_unique(index));

@@ -24,7 +24,7 @@ use crate::catalog::dependency::{Address, edges_to};
 use crate::catalog::object::Kind;
 use crate::catalog::routines::callers_of_routine;
 use crate::ddl::change::DdlContext;
-use crate::ddl::index;
+use crate::ddl::index::{self, collated};
 use crate::ddl::object::user_type;
 use crate::ddl::stop::Stop;
 use crate::write::exclusion;
@@ -37,6 +37,7 @@ pub(super) fn check(ddl: &DdlContext, old: &Collection, changed: &Collection) ->
     let catalog = ddl.catalog();
     for index in catalog.indexes_of(old.id) {
         let is_retyped = |at: &usize| old.columns[*at].data_type != changed.columns[*at].data_type;
+        check_collations(ddl, (old, changed), index)?;
         if index.columns.iter().any(is_retyped) {
             let name = &index.name;
             index::check_fits(changed, &index.declared(), &catalog).map_err(|failure| {
@@ -48,6 +49,25 @@ pub(super) fn check(ddl: &DdlContext, old: &Collection, changed: &Collection) ->
         let names = changed.shown().map(|(_, column)| &column.name);
         for name in names.filter(|name| old.column(name).is_none()) {
             check_field_is_unsought(ddl, changed, name)?;
+        }
+    }
+    Ok(())
+}
+
+/// Fails with 0A000 if a column gets a nondeterministic collation while an expression of a unique index reads it. The index
+/// would go on comparing the text itself.
+fn check_collations(ddl: &DdlContext, (old, changed): (&Collection, &Collection), index: &Index) -> Result<()> {
+    let catalog = ddl.catalog();
+    for (at, (before, now)) in old.columns.iter().zip(&changed.columns).enumerate() {
+        if !index.is_enforcing() || !collated::is_keyed(&catalog, now) || collated::is_keyed(&catalog, before) {
+            continue;
+        }
+        let table = Arc::new(old.clone());
+        let reads = ddl.bind(|context| nodedb_query::reads_of(&table, context))?.generated;
+        let reads_it = |own: &usize| old.columns[*own].is_hidden && reads.get(own).is_some_and(|all| all.contains(&at));
+        if index.columns.iter().any(reads_it) {
+            let failure = collated::refused("keeping a unique index on an expression", &now.name);
+            return Err(failure.with_hint(format!("Drop the index \"{}\", and create it again afterwards.", index.name)));
         }
     }
     Ok(())

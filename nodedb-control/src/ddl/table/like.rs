@@ -4,6 +4,7 @@
 
 use std::sync::Arc;
 
+use nodedb_expr::collation::declared_columns;
 use nodedb_expr::array::is_tile_index;
 use nodedb_query::Rename;
 use nodedb_sql::build::Sql;
@@ -197,7 +198,7 @@ impl Copied<'_> {
     pub fn constraint_of(&self, index: &Index) -> Result<Constraint> {
         let (create, exclusion) = (self.index(index)?, index.properties.exclusion.as_ref());
         let kind = match exclusion.filter(|exclusion| !exclusion.is_unique) {
-            None => ConstraintKind::Unique(self.names(&index.columns)),
+            None => ConstraintKind::Unique(self.names(&declared_columns(self.source, &index.columns))),
             Some(exclusion) => ConstraintKind::Exclude(Exclude {
                 method: create.method,
                 elements: create
@@ -249,7 +250,7 @@ impl Copied<'_> {
         }
         for index in self.ddl.catalog().indexes_of(source.id) {
             if self.has("indexes") && index.is_constraint() && !index.comments.is_empty() {
-                let names = source.names_of(&index.columns);
+                let names = source.names_of(&declared_columns(source, &index.columns));
                 to.unique.push((names, index.comments.clone()));
             }
         }

@@ -32,7 +32,7 @@ use crate::catalog::{Snapshot, system};
 use crate::ddl::attempt::Definition;
 use crate::ddl::change::{self, DdlContext, Outcome};
 use crate::ddl::index::entries::{autocommit, not_unique};
-use crate::ddl::index::placeholder;
+use crate::ddl::index::{collated, placeholder};
 use crate::ddl::stop::Stop;
 use crate::ddl::{comment, object, sequence, stream_history};
 use crate::execute::nested::RunAs;
@@ -148,6 +148,7 @@ pub(super) async fn rebuild(
         }
         versioning.history = object::new_id(ddl, stop).await?;
     }
+    let indexes = collated::for_rewrite(&catalog, old, &mut new)?;
     let new = create_hidden(ddl, Collection { id: old.id, ..new }, stop).await?;
     if has_rows {
         let node = &ddl.worker().node;
@@ -169,7 +170,7 @@ pub(super) async fn rebuild(
             }
         });
         let filled = async { stop.unless(filled).await.flatten() };
-        let filled = placeholder::during(ddl, catalog.indexes_by_age(old.id), &new, filled).await;
+        let filled = placeholder::during(ddl, indexes.iter().collect(), &new, filled).await;
         job.finish(filled.as_ref().map(|_| ()));
         filled?;
         deferred.forget_writes(new.id);
@@ -182,7 +183,7 @@ pub(super) async fn rebuild(
         false => TableEvent::Truncate,
     };
     stream_history::record(ddl, old.id, new.id, event).await?;
-    put_in_place(ddl, &catalog, old, &new, stop).await
+    put_in_place(ddl, &catalog, old, &new, &indexes, stop).await
 }
 
 /// Creates an empty collection like `new` on the cores, under an id that no other session knows.
@@ -412,6 +413,7 @@ async fn put_in_place(
     catalog: &Snapshot,
     old: &Collection,
     new: &Arc<Collection>,
+    indexes: &[Arc<Index>],
     stop: &mut Stop,
 ) -> Result<()> {
     let key = |id: u32| Value::Int8(i64::from(id));
@@ -426,7 +428,7 @@ async fn put_in_place(
     ddl.note(Change::DropCollection(old.id));
     ddl.note(Change::MakeCollection(new.clone()));
     ddl.note(Change::FillCollection(new.id));
-    for index in catalog.indexes_by_age(old.id) {
+    for index in indexes {
         ddl.delete(system::INDEXES, key(index.id.0)).await?;
         if let Some(unique) = index.unique {
             ddl.note(Change::DropHidden(unique.entries));

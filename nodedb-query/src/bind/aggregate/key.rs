@@ -141,3 +141,38 @@ impl Binder<'_> {
         }
     }
 }
+
+/// Makes a `GROUP BY` follow nondeterministic collations: the rows are grouped by equality keys, and each group shows the
+/// least of its spellings. Returns, for each of `keys` as it was written, the column that has its value.
+pub(super) fn with_equality_keys(
+    binder: &mut Binder<'_>,
+    keys: &mut [(ColumnId, Expr)],
+    has_sets: bool,
+    grouping: &mut super::Grouping,
+) -> Result<Vec<(ColumnId, Expr)>> {
+    let mut written = keys.to_vec();
+    for (key, (id, text)) in keys.iter_mut().zip(&mut written) {
+        if let Some(equality_key) = collation::equality_key(&binder.statement, text)? {
+            if has_sets {
+                collation::refuse_nondeterministic(&binder.statement, "grouping sets", std::slice::from_ref(text))?;
+            }
+            *key = (binder.column_id(), equality_key);
+            if text.as_column() == Some(*id) {
+                *id = binder.column_id();
+            }
+            let least = AggregateCall {
+                kind: AggregateKind::Min,
+                arguments: vec![text.clone()],
+                distinct: false,
+                filter: None,
+                order: Vec::new(),
+                returns: text.data_type(),
+            };
+            grouping.calls.push((*id, least));
+        }
+        if text.as_column() != Some(*id) {
+            collation::inherit(&mut binder.statement, *id, [&*text]);
+        }
+    }
+    Ok(written)
+}

@@ -113,19 +113,7 @@ impl Binder<'_> {
             expressions,
         };
         if is_distinct {
-            // Any order brings equal values together.
-            let mut order = keys.clone();
-            if let Some(on) = &on {
-                collation::collate_keys(
-                    &self.statement,
-                    order.iter_mut().filter(|key| !on.contains(&key.expr)),
-                )?;
-            }
-            rel = Rel::Distinct {
-                input: Box::new(rel),
-                on,
-                order,
-            };
+            rel = self.distinct_rows(rel, on, &keys)?;
         }
         collation::collate_keys(&self.statement, &mut keys)?;
         if !keys.is_empty() {
@@ -135,6 +123,29 @@ impl Binder<'_> {
             };
         }
         Ok(Query { rel, columns })
+    }
+
+    /// Keeps one of the rows that are equal, in all columns or in those of `DISTINCT ON`. `keys` is the query's order.
+    fn distinct_rows(&mut self, rel: Rel, on: Option<Vec<Expr>>, keys: &[SortKey]) -> Result<Rel> {
+        let rel = match self.statement.rows.has_collations {
+            false => rel,
+            true => {
+                let all = || rel.columns().into_iter().map(|(id, of)| Expr::column(id, of)).collect();
+                let (equal, order) = (on.clone().unwrap_or_else(all), if on.is_some() { keys } else { &[] });
+                match collation::distinct(self, rel, &equal, order)? {
+                    Ok(distinct) => return Ok(distinct),
+                    Err(rel) => rel,
+                }
+            }
+        };
+        // Any order brings equal values together.
+        let mut order = keys.to_vec();
+        if let Some(on) = &on {
+            let others = order.iter_mut().filter(|key| !on.contains(&key.expr));
+            collation::collate_keys(&self.statement, others)?;
+        }
+        let input = Box::new(rel);
+        Ok(Rel::Distinct { input, on, order })
     }
 
     /// The column that holds an expression, added to the list if it is not there yet. A volatile

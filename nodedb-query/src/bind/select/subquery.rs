@@ -121,6 +121,19 @@ impl Binder<'_> {
                 .unify_operands(op, operand, inner)
                 .map_err(|f| self.at(f, span))?,
         };
+        let mut keys = [operand.clone(), inner.clone()];
+        if collation::equate(&self.statement, &mut keys)? {
+            let ([operand, mut key], to) = (keys, inner.data_type());
+            self.cast_output(&mut query, &[to])?;
+            let id = self.column_id();
+            if let Expr::Call { arguments, .. } = &mut key {
+                arguments[0] = Expr::column(query.columns[0].0, to);
+            }
+            let column = ResultColumn::new(String::new(), key.data_type(), key.data_type().into());
+            let (input, expressions) = (Box::new(query.rel), vec![(id, key)]);
+            let (rel, columns) = (Rel::Project { input, expressions }, vec![(id, column)]);
+            return Ok(subquery(kind, Query { rel, columns }, Some(operand)));
+        }
         if !matches!(
             op,
             nodedb_expr::function::compare::CompareOp::Eq

@@ -17,7 +17,7 @@ use nodedb_types::{Collection, DataType, Failure, Index, Result, SqlState, Value
 use sqlparser::ast;
 
 use crate::bind::name::{NamedRelation, Scope, fold_case};
-use crate::bind::{Binder, define, variable};
+use crate::bind::{Binder, collation, define, variable};
 
 /// What stands behind ON CONFLICT.
 struct Target {
@@ -69,7 +69,8 @@ pub(super) fn infer(
                 },
             }
         };
-        let elements: Vec<Expr> = index.columns.iter().map(element).collect();
+        let elements = index.columns.iter().map(element);
+        let elements = Vec::from_iter(elements.map(|e| collation::without_key(&e).clone()));
         if !are_same(&elements, &target.elements) {
             continue;
         }
@@ -114,7 +115,8 @@ fn conflict_elements(
             continue;
         }
         let element = over(binder, relation, element)?;
-        target.elements.push(binder.resolve_unknown(element)?);
+        let element = binder.resolve_unknown(element)?;
+        target.elements.push(collation::without_key(&element).clone());
     }
     if let Some(condition) = condition {
         let terms = over(binder, relation, condition)?.conjuncts();
