@@ -3,6 +3,7 @@
 pub mod absent;
 
 use nodedb_sql::name::ident;
+use nodedb_types::datatype::IntervalFields;
 use nodedb_types::datatype::table::identifier::REGCLASS;
 use nodedb_types::datatype::table::string::VARCHAR;
 use nodedb_types::datatype::table::{bit, json, time, timetz, tsquery, tsvector};
@@ -31,6 +32,36 @@ pub fn array_type(element: DataType) -> Result<DataType> {
 pub fn with_precision(of: DataType, digits: Option<u64>) -> DataType {
     let digits = digits.map(|digits| digits.min(PRECISION_MAX.into()) as u8);
     digits.and_then(|n| of.with_precision(n)).unwrap_or(of)
+}
+
+/// Returns the interval type with these fields. Fails with 42601 if they are no valid range.
+pub fn interval_type(fields: IntervalFields, digits: Option<u64>) -> Result<DataType> {
+    let digits = digits.map(|digits| digits.min(PRECISION_MAX.into()) as u8);
+    DataType::interval_of(fields, digits).ok_or_else(|| {
+        let message = format!("syntax error at or near \"{}\"", fields.1.name().to_uppercase());
+        Failure::new(SqlState::SyntaxError, message)
+    })
+}
+
+fn interval_fields(written: ast::IntervalFields) -> IntervalFields {
+    use ast::IntervalFields as Written;
+    use nodedb_types::datatype::IntervalField::{Day, Hour, Minute, Month, Second, Year};
+    let (first, last) = match written {
+        Written::Year => (Year, Year),
+        Written::Month => (Month, Month),
+        Written::Day => (Day, Day),
+        Written::Hour => (Hour, Hour),
+        Written::Minute => (Minute, Minute),
+        Written::Second => (Second, Second),
+        Written::YearToMonth => (Year, Month),
+        Written::DayToHour => (Day, Hour),
+        Written::DayToMinute => (Day, Minute),
+        Written::DayToSecond => (Day, Second),
+        Written::HourToMinute => (Hour, Minute),
+        Written::HourToSecond => (Hour, Second),
+        Written::MinuteToSecond => (Minute, Second),
+    };
+    IntervalFields(first, last)
 }
 
 /// Resolves the built-in type that a declaration or cast names. Fails with 42704 for an unknown name, and with 0A000 for a
@@ -76,6 +107,10 @@ pub fn data_type(declared: &ast::DataType) -> Result<DataType> {
             fields: None,
             precision,
         } => with_precision(DataType::Interval, *precision),
+        T::Interval {
+            fields: Some(fields),
+            precision,
+        } => interval_type(interval_fields(*fields), *precision)?,
         T::JSON => json::JSON,
         T::JSONB => DataType::Jsonb,
         T::TsVector => tsvector::TSVECTOR,

@@ -24,7 +24,7 @@ use super::routine::callers;
 use super::select::search;
 use super::start::Start;
 use super::{
-    Binder, at_time, catalog, collation, document, domain, duration, extension, gaps,
+    Binder, at_time, catalog, collation, document, domain, extension, gaps,
     operator_function, registry, type_of, variadic,
 };
 
@@ -36,16 +36,6 @@ impl Binder<'_> {
             && let literal @ Expr::Unknown(_) = self.expr(e)?
         {
             return Ok(literal);
-        }
-        if let ast::DataType::Interval { fields, precision } = to
-            && (fields.is_some() || precision.is_some())
-        {
-            return duration::interval_cast(
-                self,
-                e,
-                fields.map(super::duration::range),
-                *precision,
-            );
         }
         let span = e.start();
         let declared = self.declared_type(to).map_err(|f| self.at(f, span))?;

@@ -1,6 +1,6 @@
 //! Precisions of date and time types, `OVERLAPS`, and literals that depend on when a statement runs.
 
-use nodedb_expr::expr::Expr;
+use nodedb_expr::expr::{Expr, Unknown};
 use nodedb_expr::function::relative_time;
 use nodedb_expr::type_name::with_precision;
 use nodedb_types::datatype::PRECISION_MAX;
@@ -21,6 +21,10 @@ pub(super) fn round_seconds(
     to: DataType,
     explicit: bool,
 ) -> Result<Expr> {
+    let e = match (e, to.interval_fields()) {
+        (Expr::Unknown(Unknown::Text(text, at)), Some(fields)) => Expr::Unknown(Unknown::Text(fields.spelled(&text), at)),
+        (e, _) => e,
+    };
     Ok(match binder.convert(e, to.unrounded(), explicit)? {
         e if matches!(to, DataType::Rounded(_, PRECISION_MAX)) => e,
         Expr::Constant(value, of) => Expr::Constant(value.coerce(&to)?, of),

@@ -134,6 +134,7 @@ pub fn sized(data_type: DataType, modifier: i32) -> DataType {
         DataType::Geography(_) if modifier >= 0 => {
             DataType::Geography(Subtype::from_modifier(modifier).map(Subtype::on_globe))
         }
+        DataType::Interval if let Some(sized) = DataType::interval_with_modifier(modifier) => sized,
         other if let Some(sized) = other.with_length(modifier as u32) => sized,
         other if modifier >= 0 => other.with_precision(modifier as u8).unwrap_or(other),
         other => other,

@@ -102,7 +102,10 @@ fn description(column: &Column) -> Row {
                 packed.map(|packed| packed & 0x7FF),
             )
         }
-        DataType::Rounded(_, digits) => row! { datetime_precision: i32::from(digits) },
+        DataType::Rounded(..) => {
+            let fields = of.interval_fields().map(|_| of.name().trim_start_matches("interval ").to_uppercase());
+            row! { datetime_precision: of.fractional_digits().map_or(6, i32::from), interval_type: fields }
+        }
         other => row! { datetime_precision: other.definition().datetime_precision.map(i32::from) },
     };
     [row! { data_type: shown }, sizes].concat()

@@ -423,19 +423,8 @@ pub(super) fn key_columns(names: &[Ident], columns: &[Column]) -> Result<Vec<usi
     Ok(positions)
 }
 
-/// Resolves the type that is written in a column definition. Fails with 0A000 for an interval with a field restriction,
-/// such as `INTERVAL YEAR`, which is supported only in casts.
+/// Resolves the type that is written in a column definition.
 pub fn declared(written: &SqlType, catalog: &Snapshot) -> Result<Declared> {
-    if matches!(
-        written,
-        SqlType::Interval {
-            fields: Some(_),
-            ..
-        }
-    ) {
-        let name = written.to_string().to_lowercase();
-        return Err(Failure::unsupported(format!("a column of type {name}")));
-    }
     catalog.declared(written)
 }
 

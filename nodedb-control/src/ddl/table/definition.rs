@@ -140,6 +140,7 @@ pub fn is_wider(old: DataType, new: DataType) -> bool {
             old <= new
         }
 
+        (_, DataType::Rounded(..)) if new.interval_fields().is_some() => old == new,
         (DataType::Rounded(of, old), DataType::Rounded(same, new)) => of == same && old <= new,
         (DataType::Rounded(of, _), new) | (new, DataType::Rounded(of, PRECISION_MAX)) => {
             of.data_type() == new

@@ -12,6 +12,7 @@
 mod declared;
 mod describe;
 mod enumeration;
+mod interval_fields;
 mod logical;
 mod physical;
 mod registry;
@@ -25,6 +26,7 @@ pub use describe::oid;
 #[cfg(test)]
 pub(crate) use describe::tests::ALL as ALL_TYPES;
 pub use enumeration::{Enum, Label};
+pub use interval_fields::{IntervalField, IntervalFields};
 pub use logical::{Cast, Datum, LogicalType, LogicalValue, Methods, Storage};
 pub use physical::Physical;
 pub use registry::Pin;
