@@ -3,7 +3,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::{Result, bail};
-use nodedb_types::datatype::Registry;
 use nodedb_types::schema::POINT_ID;
 use tokio_postgres::Client;
 
@@ -31,6 +30,8 @@ pub struct Table {
     pub columns: Vec<String>,
     /// The names of the table's generated columns. The server recomputes their values when the dump is restored.
     pub generated: Vec<String>,
+    /// The types of its columns.
+    types: Vec<String>,
     /// Whether the table has a column that names catalog objects, such as one of type `regclass`. If so, the table's rows
     /// are loaded only after those objects are created.
     pub has_names: bool,
@@ -199,7 +200,10 @@ impl Schema {
             writeln!(out, "{statement};\n")?;
         }
         all.postpone_calling_checks(&routines);
-        let tables = all.write_tables(&mut routines, &mut before)?;
+        let mut tables = all.write_tables(&mut routines, &mut before)?;
+        for table in &mut tables {
+            table.has_names = table.types.iter().any(|of| types.has_names(of));
+        }
         let mut after: Script = Script::default();
         all.write_owners(&mut before)?;
         all.write_late_defaults(&mut before)?;
@@ -226,6 +230,7 @@ impl Schema {
         }
         write_indexes(late, &mut after)?;
         let derived = std::mem::take(&mut after);
+        after.append(&types.unvalidated)?;
         all.write_references(|key| !all.refers_to_partitioned(key), &mut after)?;
         all.write_partitions(&mut after)?;
         // A partitioned table has no rows until here. Its partitions now inherit a new foreign key.
@@ -475,13 +480,13 @@ impl Definitions {
             items.join(",\n    ")
         )?;
         let generated = columns.iter().filter(|c| !c.text(7).is_empty());
-        let is_name = |of: &str| Registry::named(of.trim_end_matches("[]")).is_some();
         Ok(Table {
             oid: oid.to_owned(),
             name,
             columns: copied,
             generated: Vec::from_iter(generated.map(|c| c.text(2).to_owned())),
-            has_names: columns.iter().any(|c| is_name(c.text(3))),
+            types: Vec::from_iter(columns.iter().map(|c| c.text(3).to_owned())),
+            has_names: false,
         })
     }
 

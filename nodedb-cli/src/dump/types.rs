@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use anyhow::Result;
+use nodedb_types::datatype::Registry;
 use tokio_postgres::Client;
 
 use super::{Dump, Row, Script, ask, literal};
@@ -30,8 +31,20 @@ pub struct Types {
     /// The statements of a dump that add defaults and constraints to domains, as (expression, statement) pairs. They are
     /// separate from the type definitions, because an expression can depend on any type, function or relation.
     pub constraints: Vec<(String, String)>,
+    /// The statements that add the constraints that are `NOT VALID`. A dump places them after all rows.
+    pub unvalidated: Script,
+    /// The domains over a type such as `regclass`.
+    pub with_names: Vec<String>,
     /// The statements that set the owners of user-defined types. A dump places them after the statements that create roles.
     pub owners: Script,
+}
+
+impl Types {
+    /// Whether the values of the type with this name are the names of objects, like those of `regclass`.
+    pub fn has_names(&self, of: &str) -> bool {
+        let of = of.trim_end_matches("[]");
+        Registry::named(of).is_some_and(|own| !own.is_of_text_search()) || self.with_names.iter().any(|own| own == of)
+    }
 }
 
 fn of<'a>(rows: &'a [Row], own: &'a Row) -> impl Iterator<Item = &'a Row> {
@@ -75,6 +88,9 @@ pub async fn read(client: &Client, dump: &Dump) -> Result<Types> {
             _ => own.text(3).to_owned(),
         };
         writeln!(out.definitions, "CREATE {word} {name} AS {body};\n")?;
+        if out.has_names(own.text(3)) {
+            out.with_names.push(name.to_owned());
+        }
         if !own.text(7).is_empty() {
             writeln!(
                 out.definitions,
@@ -87,9 +103,13 @@ pub async fn read(client: &Client, dump: &Dump) -> Result<Types> {
             out.constraints.push((own.text(5).to_owned(), statement));
         }
         for check in of(&checks, &own) {
-            let (constraint, text) = (check.text(1), super::schema::plain(check.text(2)));
+            let unvalidated = check.text(2).strip_suffix(" NOT VALID");
+            let (constraint, text) = (check.text(1), super::schema::plain(unvalidated.unwrap_or(check.text(2))));
             let statement = format!("ALTER DOMAIN {name} ADD CONSTRAINT {constraint} {text}");
-            out.constraints.push((text, statement));
+            match unvalidated {
+                Some(_) => writeln!(out.unvalidated, "\n{statement} NOT VALID;")?,
+                None => out.constraints.push((text, statement)),
+            }
         }
         if !dump.no_owner && own.text(6) != nodedb_types::role::OWNER {
             writeln!(

@@ -41,6 +41,7 @@ impl Binder<'_> {
         let declared = self.declared_type(to).map_err(|f| self.at(f, span))?;
         let to = declared.data_type;
         if let Some(cast) = registry::literal_cast(self, e, to)? {
+            registry::check_literal_type(self, declared)?;
             return domain::in_declared(self, cast, declared);
         }
         let bound = match (to, super::array::items_of(e)) {

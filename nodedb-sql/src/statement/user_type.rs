@@ -25,7 +25,8 @@ pub enum Action {
     SetSchema(Ident),
     Owner(Ident),
     Label(LabelChange),
-    Attributes(Vec<AttributeChange>),
+    /// With whether it says `CASCADE`, which changes the typed tables of the type too.
+    Attributes(Vec<AttributeChange>, bool),
     Domain(DomainChange),
 }
 
@@ -75,6 +76,8 @@ pub enum AttributeChange {
 pub enum DomainChange {
     /// An `ALTER DOMAIN` that sets the domain's default, sets or drops `NOT NULL`, or adds a `CHECK` constraint.
     Set(DomainClause),
+    /// `ADD CHECK (…) NOT VALID`, which does not test the stored values.
+    AddNotValid(DomainClause),
     DropDefault,
     DropConstraint {
         name: Ident,
@@ -155,7 +158,6 @@ fn domain_clause(parser: &mut Parser) -> ParseResult<DomainClause> {
     }
     parser.need("check")?;
     let condition = parser.in_parentheses(Grammar::expr)?;
-    parser.refuse(&["not valid"], " for a domain")?;
     Ok(DomainClause::Check(name, condition))
 }
 
@@ -174,7 +176,9 @@ pub(super) fn alter(parser: &mut Parser) -> ParseResult<Statement> {
     } else if is_any(parser.ahead(1), "value") {
         Action::Label(label_change(parser)?)
     } else {
-        Action::Attributes(parser.list(attribute_change)?)
+        let all = parser.list(|parser| Ok((attribute_change(parser)?, parser.cascade())))?;
+        let cascade = all.iter().all(|(_, cascade)| *cascade);
+        Action::Attributes(all.into_iter().map(|(change, _)| change).collect(), cascade)
     };
     statement(name, is_domain, action)
 }
@@ -218,8 +222,6 @@ fn attribute_change(parser: &mut Parser) -> ParseResult<AttributeChange> {
         parser.need("to")?;
         AttributeChange::Rename(old, parser.name()?)
     };
-    // It concerns typed tables, whose type cannot be changed.
-    parser.cascade();
     Ok(change)
 }
 
@@ -244,7 +246,10 @@ fn domain_change(parser: &mut Parser) -> ParseResult<DomainChange> {
         if !is_set && !is_any(parser.ahead(0), "constraint check unique primary") {
             return parser.unexpected("a constraint");
         }
-        DomainChange::Set(domain_clause(parser)?)
+        match domain_clause(parser)? {
+            check @ DomainClause::Check(..) if parser.eat("not valid") => DomainChange::AddNotValid(check),
+            clause => DomainChange::Set(clause),
+        }
     })
 }
 
@@ -287,7 +292,9 @@ impl Print for TypeStatement {
                     ));
                 }
             }
-            Action::Attributes(changes) => out.put(changes),
+            Action::Attributes(changes, cascade) => {
+                out.put(Vec::from_iter(changes.iter().map(|own| (own, when(*cascade, " CASCADE")))));
+            }
             Action::Domain(change) => out.put(change),
         }
     }
@@ -333,6 +340,7 @@ impl Print for DomainChange {
             DomainChange::Set(DomainClause::NotNull(false)) => out.put("DROP NOT NULL"),
             DomainChange::Set(check @ DomainClause::Check(..)) => out.put(("ADD ", check)),
             DomainChange::Set(other) => out.put(("SET ", other)),
+            DomainChange::AddNotValid(check) => out.put(("ADD ", check, " NOT VALID")),
             DomainChange::DropDefault => out.put("DROP DEFAULT"),
             DomainChange::DropConstraint { name, if_exists } => {
                 out.put(("DROP CONSTRAINT ", when(*if_exists, "IF EXISTS "), name));

@@ -72,7 +72,7 @@ fn encode<'a>(own: &'a UserType, definition: &mut Map<String, Json>) -> &'a str 
             let checks = own
                 .checks
                 .iter()
-                .map(|check| json!([check.name, check.condition]));
+                .map(|check| json!([check.name, check.condition, check.is_valid]));
             let domain = json!({
                 "type": own.base.data_type.spelling(),
                 "over": own.base.domain.map(|id| id.0),
@@ -140,7 +140,7 @@ fn field(triple: &Json) -> Option<Field> {
 
 fn check(pair: &Json) -> Option<Check> {
     Some(Check {
-        is_valid: true,
+        is_valid: pair[2] != false,
         name: pair[0].as_str()?.to_owned(),
         condition: pair[1].as_str()?.to_owned(),
     })

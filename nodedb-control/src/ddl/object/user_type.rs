@@ -4,7 +4,7 @@
 //! makes something use it takes the shared lock ([`hold_used`]).
 
 mod definitions;
-pub(in crate::ddl) mod domain;
+pub(crate) mod domain;
 mod values;
 
 use std::collections::BTreeSet;
@@ -18,6 +18,7 @@ use nodedb_sql::statement::user_type::{
 };
 use nodedb_types::access::{Access, Privilege};
 use nodedb_types::datatype::{Enum, Field, Label, oid};
+use nodedb_types::limits::ROW_DEPTH_MAX;
 use nodedb_types::schema::check_width;
 use nodedb_types::{DataType, Failure, RelationName, Result, SqlState};
 use sqlparser::ast::ObjectName;
@@ -28,7 +29,7 @@ use crate::catalog::pending::Change;
 use crate::catalog::{Snapshot, type_use};
 use crate::ddl::change::{DdlContext, Outcome, duplicate, exists, missing};
 use crate::ddl::stop::Stop;
-use crate::ddl::table::{derived, revalidate};
+use crate::ddl::table::{derived, revalidate, typed};
 use crate::ddl::{grant, locks, owner};
 
 pub async fn run(ddl: &DdlContext, statement: TypeStatement, stop: &mut Stop) -> Result<Outcome> {
@@ -54,7 +55,12 @@ pub async fn run(ddl: &DdlContext, statement: TypeStatement, stop: &mut Stop) ->
             owner::give_object(ddl, object, &*ddl.role(&to)?, stop).await
         }
         Action::Label(change) => change_label(ddl, &old, change, stop).await,
-        Action::Attributes(changes) => change_attributes(ddl, &old, &changes, stop).await,
+        Action::Attributes(changes, cascade) => {
+            let (tables, mut notices) = Box::pin(typed::follow_type(ddl, &old, &changes, cascade, stop)).await?;
+            notices.extend(change_attributes(ddl, &old, &changes, stop).await?.into_notices());
+            typed::restore_type(ddl, &tables, old.id).await?;
+            Ok(Outcome::noted(notices))
+        }
         Action::Domain(change) => domain::alter(ddl, &old, change, stop).await,
     }
 }
@@ -401,19 +407,6 @@ async fn change_attributes(
         return Err(wrong_kind(&old.name, "a composite type"));
     };
     let (catalog, relation) = (ddl.catalog(), &old.name);
-    if let Some(table) = catalog
-        .all_collections()
-        .find(|table| table.properties.of_type == Some(old.id))
-    {
-        return Err(
-            Failure::unsupported("changing the attributes of the type of a typed table").with_hint(
-                format!(
-                    "First make \"{}\" an ordinary table, with NOT OF.",
-                    table.name
-                ),
-            ),
-        );
-    }
     let (mut fields, mut slots, mut notices) = (own.fields().to_vec(), own.slots, Vec::new());
     let position =
         |fields: &[Field], name: &str| fields.iter().position(|field| field.name == name);
@@ -472,6 +465,7 @@ async fn change_attributes(
         body: Body::Composite(Composite::new(old.id, relation, fields, slots)?),
         ..old.clone()
     };
+    check_depth(&catalog, &new)?;
     definitions::replace_with_literals(ddl, new, None, stop).await?;
     Box::pin(revalidate::after_type_change(ddl, old, stop)).await?;
     Ok(Outcome::noted(notices))
@@ -489,30 +483,24 @@ fn check_unused(ddl: &DdlContext, own: &UserType) -> Result<()> {
     }
 }
 
-/// Refuses an attribute that would make a type contain itself, or make the types that contain it deeper.
+/// Fails with 42P16 for an attribute that would make a type contain itself.
 fn check_nesting(catalog: &Snapshot, own: &UserType, added: DataType) -> Result<()> {
-    if added.user_oid() == Some(own.oid()) {
-        let message = format!(
-            "composite type {} cannot be made a member of itself",
-            own.name
-        );
-        return Err(Failure::new(SqlState::InvalidTableDefinition, message));
+    if !values::contains(catalog, added, own) {
+        return Ok(());
     }
-    let has_it = |outer: &Arc<UserType>| {
-        outer.as_domain().is_none()
-            && outer
-                .parts()
-                .iter()
-                .any(|part| part.object() == Some(own.id))
-    };
-    match matches!(added, DataType::Record(_) | DataType::Array(_))
-        && catalog.all_types().any(has_it)
-    {
-        true => Err(Failure::unsupported(
-            "adding a row or an array to a type that another composite type contains",
-        )),
-        false => Ok(()),
+    let message = format!("composite type {} cannot be made a member of itself", own.name);
+    Err(Failure::new(SqlState::InvalidTableDefinition, message))
+}
+
+/// Fails with 54001 if the new version of a composite type would make a type that contains it too deep.
+fn check_depth(catalog: &Snapshot, new: &UserType) -> Result<()> {
+    let after = catalog.clone().with_object(Object::Type(Arc::new(new.clone())));
+    let is_stale = |own: &Arc<UserType>| own.parts().iter().any(|part| after.linked(part.data_type).is_some());
+    if !after.all_types().any(is_stale) {
+        return Ok(());
     }
+    let message = format!("rows can be nested at most {ROW_DEPTH_MAX} levels deep");
+    Err(Failure::new(SqlState::StatementTooComplex, message))
 }
 
 /// Deletes a composite type's attribute or a domain's constraint, as part of a cascading drop. `of` is the containing

@@ -1,7 +1,8 @@
 //! Keeps a table rewrite from calling routines for values that do not change.
 //!
 //! As in PostgreSQL, such a generated value is copied, and such a constraint is not tested again. Its function may be
-//! slow, or may read tables whose rows have changed since.
+//! slow, or may read tables whose rows have changed since. Nor is a domain tested again that has a
+//! constraint that is `NOT VALID`.
 
 use std::sync::Arc;
 
@@ -11,6 +12,7 @@ use nodedb_types::{Collection, Result};
 
 use super::rewrite::Values;
 use crate::ddl::change::DdlContext;
+use crate::ddl::object::user_type::domain::may_violate;
 
 /// Removes the rules that call routines and read only unchanged columns from `target`, the definition with which the rows
 /// of `old` are copied into `new`. `source` is the definition with which they are read. Returns `values` together with the
@@ -23,15 +25,21 @@ pub(super) fn keep(
     target: &mut Collection,
 ) -> Result<Values> {
     let mut all = values.clone();
-    if !ddl.catalog().has_routines() {
-        return Ok(all);
-    }
     let is_copied = |(at, value): &(usize, Sql)| {
         old.columns.get(*at).is_some_and(|own| {
             own.data_type == new.columns[*at].data_type
                 && value.cache_key() == Sql::name(&own.name).cache_key()
         })
     };
+    let catalog = ddl.catalog();
+    for (at, _) in values.iter().filter(|own| is_copied(own)) {
+        if old.columns[*at].domain == new.columns[*at].domain && may_violate(&catalog, &new.columns[*at]) {
+            target.columns[*at].domain = None;
+        }
+    }
+    if !catalog.has_routines() {
+        return Ok(all);
+    }
     let has_same_expression = |at: usize| {
         let now = &new.columns[at];
         old.columns.get(at).is_some_and(|own| {

@@ -1,15 +1,17 @@
 //! Typed tables: `CREATE TABLE … OF` and `ALTER TABLE … OF`. Such a table has exactly the attributes of a composite type.
 
-use nodedb_expr::user_type::Body;
+use nodedb_expr::user_type::{Body, UserType};
 use nodedb_sql::name::{fold, ident};
 use nodedb_sql::statement::alter_table::{ColumnChange, Operation};
-use nodedb_sql::statement::table::{CreateTable, OfType};
-use nodedb_types::{Collection, CollectionId, Column, Failure, Result, SqlState};
+use nodedb_sql::statement::table::{ColumnDefinition, CreateTable, OfType};
+use nodedb_sql::statement::user_type::{Attribute, AttributeChange};
+use nodedb_types::{Collection, CollectionId, Column, Failure, RelationName, Result, SqlState};
 use sqlparser::ast::ObjectName;
 
 use crate::catalog::Snapshot;
 use crate::ddl::change::DdlContext;
 use crate::ddl::object::user_type;
+use crate::ddl::stop::Stop;
 
 /// Returns the id of a composite type, and its attributes as columns.
 pub fn composite(catalog: &Snapshot, written: &ObjectName) -> Result<(CollectionId, Vec<Column>)> {
@@ -122,4 +124,57 @@ pub(super) fn check_operation(table: &Collection, operation: &Operation) -> Resu
         SqlState::WrongObjectType,
         format!("cannot {what} typed table"),
     ))
+}
+
+/// Applies changes of the attributes of a locked type to its typed tables, and makes these ordinary tables until
+/// [`restore_type`]. Returns their names and the notices. Fails with 2BP01 if there is such a table without `cascade`.
+pub(in crate::ddl) async fn follow_type(
+    ddl: &DdlContext,
+    of: &UserType,
+    changes: &[AttributeChange],
+    cascade: bool,
+    stop: &mut Stop,
+) -> Result<(Vec<RelationName>, Vec<Failure>)> {
+    let (catalog, mut names, mut notices) = (ddl.catalog(), Vec::new(), Vec::new());
+    for found in catalog.all_collections().filter(|own| own.properties.of_type == Some(of.id)) {
+        if !cascade {
+            let message = format!("cannot alter type \"{}\" because it is the type of a typed table", of.name);
+            return Err(Failure::new(SqlState::DependentObjectsStillExist, message).with_hint("Use ALTER ... CASCADE to alter the typed tables too."));
+        }
+        found.refuse_partitioned("changing the type of a typed table")?;
+        let owns = |table: &Collection| ddl.owns(&table.access, "table", &table.name);
+        set(ddl, &*ddl.table(&found.name, owns, stop).await?, None).await?;
+        for change in changes {
+            let altered = Box::pin(super::alter::alter(ddl, &found.name, operation(change), stop));
+            notices.extend(altered.await?.into_notices());
+        }
+        names.push(found.name.clone());
+    }
+    Ok((names, notices))
+}
+
+/// Makes the tables that [`follow_type`] has changed typed ones again.
+pub(in crate::ddl) async fn restore_type(ddl: &DdlContext, tables: &[RelationName], of: CollectionId) -> Result<()> {
+    for name in tables {
+        let mut changed = Collection::clone(ddl.catalog().require(name)?);
+        changed.properties.of_type = Some(of);
+        ddl.replace(changed).await?;
+    }
+    Ok(())
+}
+
+/// What a change of an attribute is for a typed table.
+fn operation(change: &AttributeChange) -> Operation {
+    match change.clone() {
+        AttributeChange::Add(Attribute { name, data_type }) => Operation::AddColumn {
+            column: ColumnDefinition { name, data_type, clauses: Vec::new() },
+            if_not_exists: false,
+        },
+        AttributeChange::SetType(Attribute { name, data_type }) => Operation::AlterColumn {
+            name,
+            change: ColumnChange::SetType { to: data_type, collation: None, using: None },
+        },
+        AttributeChange::Drop { name, if_exists } => Operation::DropColumn { name, if_exists, cascade: true },
+        AttributeChange::Rename(from, to) => Operation::RenameColumn { from, to },
+    }
 }

@@ -283,14 +283,14 @@ fn result_type(
     }
 }
 
-/// Only arguments and single results are checked against a domain.
+/// Nothing would check the results of a procedure against a domain.
 fn check_domains(routine: &Routine, context: &BindContext<'_>) -> Result<()> {
     let binder = Binder::new(context, &[]);
-    let rows = routine.returns_set.then_some(&routine.returns);
-    let mut unchecked = routine.outputs().map(|p| &p.declared).chain(rows);
+    let outputs = routine.outputs().filter(|_| routine.kind == RoutineKind::Procedure);
+    let mut unchecked = outputs.map(|p| &p.declared);
     match unchecked.any(|declared| binder.domain_of(declared).is_some()) {
         true => Err(Failure::unsupported(
-            "a domain as the type of an output parameter or a set",
+            "a domain as the type of an output parameter of a procedure",
         )),
         false => Ok(()),
     }

@@ -174,6 +174,7 @@ impl Binder<'_> {
         if !chosen.callee.routine.returns_set {
             return self.scalar_call(chosen).map(Some);
         }
+        let routine = chosen.callee.routine.clone();
         let (id, call) = (self.column_id(), self.routine_rows(chosen));
         let value = Expr::column(id, call.returns);
         match &mut self.levels.current.sets {
@@ -184,18 +185,18 @@ impl Binder<'_> {
                 return Err(self.at(failure, span));
             }
         }
-        Ok(Some(value))
+        self.as_result(value, &routine).map(Some)
     }
 
     fn scalar_call(&mut self, chosen: Chosen) -> Result<Expr> {
         let (callee, arguments) = (chosen.callee, chosen.arguments);
         let routine = callee.routine.clone();
         if let Some(inlined) = inline::inlined(self, &callee, &arguments)? {
-            return self.as_declared(inlined, &routine.returns);
+            return self.as_result(inlined, &routine);
         }
         self.statement.calls.routines = true;
         let callee = Arc::new(callee);
-        self.as_declared(Expr::Routine { callee, arguments }, &routine.returns)
+        self.as_result(Expr::Routine { callee, arguments }, &routine)
     }
 
     fn routine_rows(&mut self, chosen: Chosen) -> SetCall {
@@ -557,6 +558,29 @@ impl Binder<'_> {
             Some(domain) => domain::in_declared(self, value, domain),
             None => Ok(value),
         }
+    }
+
+    /// The result of a function, with the checks of the domains that it or its output parameters are declared with.
+    fn as_result(&mut self, value: Expr, routine: &Routine) -> Result<Expr> {
+        let has_domain = routine.outputs().any(|own| self.domain_of(&own.declared).is_some());
+        let (DataType::Record(of), true, 2..) = (value.data_type(), has_domain, routine.outputs().count()) else {
+            return self.as_declared(value, &routine.returns);
+        };
+        let (row, shared) = self.share(value);
+        let mut fields = Vec::new();
+        for ((_, field), own) in self.row_fields(row.clone())?.into_iter().zip(routine.outputs()) {
+            fields.push(self.as_declared(field, &own.declared)?);
+        }
+        if shared.is_some() && fields.iter().any(|own| own.any(|part| matches!(part, Expr::With(..)))) {
+            return Err(Failure::unsupported("an output parameter of this domain outside of FROM"));
+        }
+        let data_type = DataType::Record(of);
+        let checked = Expr::Case {
+            branches: vec![(Expr::IsNull(Box::new(row)), Expr::Constant(nodedb_types::Value::Null, data_type))],
+            otherwise: Box::new(self.make_row(of, fields)?),
+            data_type,
+        };
+        Ok(super::shared::with_shared(shared, checked))
     }
 
     /// Puts the arguments into the order of the parameters, with defaults, and converts them.

@@ -42,7 +42,7 @@ pub(in crate::bind) fn routine_relation(
     let (routine, fields) = (chosen.callee.routine.clone(), chosen.callee.columns.clone());
     let (id, call) = (binder.column_id(), binder.routine_rows(chosen));
     let value = Expr::column(id, call.returns);
-    let value = binder.as_declared(value, &routine.returns)?;
+    let value = binder.as_result(value, &routine)?;
     let mut calls = vec![(id, call)];
     let mut shown = match fields.is_empty() {
         false => binder.row_fields(value)?,

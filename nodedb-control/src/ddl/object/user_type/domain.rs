@@ -1,6 +1,7 @@
 //! The definition of a domain, and `ALTER DOMAIN`.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
 use nodedb_expr::user_type::{Body, Domain, UserType};
 use nodedb_sql::name::fold;
@@ -8,9 +9,10 @@ use nodedb_sql::statement::user_type::{DomainChange, DomainClause};
 use nodedb_sql::stored::stored_expression;
 use nodedb_types::comment::Described;
 use nodedb_types::schema::Check;
-use nodedb_types::{Failure, RelationName, Result, SqlState};
+use nodedb_types::{CollectionId, Column, Failure, RelationName, Result, SqlState};
 use sqlparser::ast;
 
+use crate::catalog::object::Object;
 use crate::catalog::{Snapshot, serial, type_use};
 use crate::ddl::change::{DdlContext, Outcome, duplicate, missing};
 use crate::ddl::stop::Stop;
@@ -27,11 +29,6 @@ pub(super) fn define(
     let base = create::declared(base, &catalog)?;
     if base.is_domain_array {
         return Err(Failure::unsupported("a domain over an array of a domain"));
-    }
-    if base.data_type.needs_names() {
-        let what = format!("a domain over type {}", base.data_type.name());
-        return Err(Failure::unsupported(what)
-            .with_hint("Use text, and cast it where the object is needed."));
     }
     if base.data_type.is_pseudo() {
         let message = format!(
@@ -78,7 +75,10 @@ fn apply(
     match clause {
         DomainClause::NotNull(not_null) => domain.not_null = *not_null,
         DomainClause::Default(value) => {
-            domain.default = create::default(value, catalog)?;
+            domain.default = match domain.base.data_type.needs_names() {
+                true => create::default_of(&Column::new("", domain.base.data_type), value, catalog)?,
+                false => create::default(value, catalog)?,
+            };
             // Nothing would keep the sequence from being dropped.
             if domain
                 .default
@@ -140,6 +140,12 @@ pub(super) async fn alter(
     };
     match change {
         DomainChange::Set(clause) => apply(&mut domain, name, &clause, &ddl.catalog())?,
+        DomainChange::AddNotValid(check) => {
+            apply(&mut domain, name, &check, &ddl.catalog())?;
+            for check in &mut domain.checks {
+                check.is_valid &= position(&check.name).is_some();
+            }
+        }
         DomainChange::DropDefault => domain.default = None,
         DomainChange::DropConstraint { name, if_exists } => match position(&fold(&name)?) {
             Some(at) => {
@@ -157,31 +163,42 @@ pub(super) async fn alter(
                 domain.checks.sort_by(|a, b| a.name.cmp(&b.name));
             }
         },
-        // Every constraint is valid.
         DomainChange::ValidateConstraint(constraint) => match position(&fold(&constraint)?) {
-            Some(_) => return Ok(Outcome::Done),
+            Some(at) => domain.checks[at].is_valid = true,
             None => return absent(&fold(&constraint)?, false),
         },
     }
     crate::ddl::literals::fix_domain(ddl, &mut domain)?;
     ddl.bind(|context| nodedb_query::check_domain(name, &domain, context))?;
-    let is_stricter =
-        domain.not_null && !before.not_null || domain.checks.len() > before.checks.len();
-    let (body, catalog) = (Body::Domain(domain), ddl.catalog());
-    super::replace(
-        ddl,
-        UserType {
-            body,
-            comments,
-            ..old.clone()
-        },
-    )
-    .await?;
-    if is_stricter {
+    // Stored values may violate the constraints that are not valid, so they are tested without them.
+    let (tested, known) = (without_invalid(&domain), without_invalid(before));
+    let with = |domain| UserType {
+        body: Body::Domain(domain),
+        comments: comments.clone(),
+        ..old.clone()
+    };
+    if tested.not_null && !known.not_null || tested.checks.len() > known.checks.len() {
+        let catalog = Snapshot::clone(&ddl.catalog()).with_object(Object::Type(Arc::new(with(known))));
+        super::replace(ddl, with(tested)).await?;
         lock_family(ddl, old, stop).await?;
-        Box::pin(revalidate::after_domain_change(ddl, &catalog, stop)).await?;
+        Box::pin(revalidate::after_domain_change(ddl, &Arc::new(catalog), stop)).await?;
     }
+    super::replace(ddl, with(domain)).await?;
     Ok(Outcome::Done)
+}
+
+/// Returns a domain without its constraints that are `NOT VALID`.
+fn without_invalid(domain: &Domain) -> Domain {
+    let mut valid = domain.clone();
+    valid.checks.retain(|check| check.is_valid);
+    valid
+}
+
+/// Whether the stored values of a column may violate its domain, because that has a constraint that is `NOT VALID`.
+pub fn may_violate(catalog: &Snapshot, column: &Column) -> bool {
+    let domain = |id: Option<CollectionId>| catalog.type_by_id(id?)?.as_domain();
+    let mut chain = std::iter::successors(domain(column.domain), |own| domain(own.base.domain));
+    chain.any(|own| own.checks.iter().any(|check| !check.is_valid))
 }
 
 /// Locks all domains that are based on `domain`, directly or indirectly. The caller has locked `domain` itself.

@@ -20,7 +20,7 @@ use crate::ddl::stop::Stop;
 use crate::ddl::table::rewrite;
 
 /// Whether values of type `of` are values of `part`, or contain them.
-fn contains(catalog: &Snapshot, of: DataType, part: &UserType) -> bool {
+pub(super) fn contains(catalog: &Snapshot, of: DataType, part: &UserType) -> bool {
     let own = Declared::from(of).object();
     own.and_then(|id| catalog.type_by_id(id))
         .is_some_and(|own| {
