@@ -23,6 +23,8 @@ pub struct Database {
     /// Whether the database is a template. Any role that may create databases can copy a template.
     pub is_template: bool,
     pub settings: StoredSettings,
+    /// The settings of `ALTER ROLE ALL`, which apply to all databases. Only the default database has any.
+    pub global_settings: StoredSettings,
 }
 
 impl Database {
@@ -38,6 +40,7 @@ impl Database {
             connections_max: None,
             is_template: false,
             settings: Vec::new(),
+            global_settings: Vec::new(),
         }
     }
 

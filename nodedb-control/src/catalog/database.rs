@@ -66,6 +66,7 @@ pub fn row(database: &Database) -> Result<Vec<Value>> {
         "connections_max": database.connections_max,
         "template": database.is_template,
         "settings": database.settings,
+        "global_settings": database.global_settings,
     });
     if let Json::Object(members) = &mut definition {
         access::put(members, &database.access);
@@ -99,6 +100,7 @@ pub fn read(row: &[Value]) -> Result<Database> {
             .map(|most| most as u32),
         is_template: definition["template"] == true,
         settings: pairs(&definition["settings"]).ok_or_else(bad)?,
+        global_settings: pairs(&definition["global_settings"]).ok_or_else(bad)?,
     })
 }
 

@@ -70,6 +70,24 @@ pub async fn run(
     Ok(Outcome::Done)
 }
 
+/// Runs `ALTER ROLE ALL … SET` or `RESET`. In one database, that is the same as `ALTER DATABASE`.
+pub(super) async fn set_for_all_roles(ddl: &DdlContext, database: Option<sqlparser::ast::Ident>, setting: StoredSetting, stop: &mut Stop) -> Result<Outcome> {
+    if matches!(&setting, StoredSetting::Set { name, .. } if name == "role") {
+        return Err(Failure::unsupported("storing the setting role for all roles"));
+    }
+    if let Some(name) = database {
+        let action = Action::Set(setting);
+        return Box::pin(run(ddl, DatabaseStatement { name, action }, stop)).await;
+    }
+    if !ddl.who().is_superuser {
+        let message = "must be superuser to alter settings globally";
+        return Err(Failure::new(SqlState::InsufficientPrivilege, message));
+    }
+    let change = |database: &mut Database| store_setting(&mut database.global_settings, &setting);
+    redefine(ddl, nodedb_types::database::DEFAULT_DATABASE, change, stop).await?;
+    Ok(Outcome::Done)
+}
+
 fn invalid(message: String) -> Failure {
     Failure::new(SqlState::InvalidParameterValue, message)
 }

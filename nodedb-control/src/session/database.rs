@@ -27,10 +27,9 @@ fn stored_settings(catalog: &Snapshot, role: &Role) -> Vec<(String, String)> {
     let of_role = [None, Some(catalog.database_id())]
         .into_iter()
         .filter_map(|of| role.settings.get(&of));
-    catalog
-        .database()
-        .settings
-        .iter()
+    let global = catalog.all_databases().flat_map(|own| &own.global_settings);
+    global
+        .chain(&catalog.database().settings)
         .chain(of_role.flatten())
         .cloned()
         .collect()

@@ -99,11 +99,10 @@ fn stored_settings(snapshot: &Snapshot) -> Vec<Row> {
             rows.push(row! { setdatabase: i64::from(database.map_or(0, DatabaseId::oid)), setrole: i64::from(role), setconfig: configuration(Some(settings)) });
         }
     };
-    snapshot
-        .catalog
-        .databases()
-        .iter()
-        .for_each(|own| add(Some(own.id), 0, &own.settings));
+    for own in snapshot.catalog.databases() {
+        add(Some(own.id), 0, &own.settings);
+        add(None, 0, &own.global_settings);
+    }
     for role in snapshot.catalog.roles() {
         role.settings
             .iter()

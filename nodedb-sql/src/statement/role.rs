@@ -125,9 +125,6 @@ pub(super) fn alter(parser: &mut Parser) -> ParseResult<Statement> {
     }
     let database = parser.after("in database", Grammar::name)?;
     match stored_setting(parser)? {
-        Some(_) if name.quote_style.is_none() && name.value.eq_ignore_ascii_case("all") => {
-            return unsupported("ALTER ROLE ALL");
-        }
         Some(setting) => {
             return Ok(SchemaStatement::Role(RoleStatement::Set {
                 name,
