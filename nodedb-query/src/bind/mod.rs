@@ -153,7 +153,7 @@ pub use routine::define::{declared_type, routine_of};
 pub use routine::plpgsql;
 pub use routine::{has_built_in_meaning, is_built_in};
 pub use select::output_name;
-pub use stored::{Place, rebound};
+pub use stored::{Place, rebound, with_renamed_routine};
 pub use system_column::INTERNAL_CTID;
 pub use trial::Trial;
 pub use type_name::{check_column_type, resolve_type};

@@ -26,7 +26,7 @@ use nodedb_sql::print::Edits;
 use nodedb_types::access::Condition;
 use nodedb_types::name::{PUBLIC, SearchPath};
 use nodedb_types::schema::View;
-use nodedb_types::{Collection, RelationName, Result};
+use nodedb_types::{Collection, CollectionId, RelationName, Result};
 use sqlparser::ast::{self, Expr, Ident, SelectItem, Spanned};
 use sqlparser::tokenizer::{Location, Span};
 
@@ -107,6 +107,8 @@ pub(super) struct Resolver {
     /// independent of the reader's search path.
     pub qualifies_public: bool,
     rename: Option<Rename>,
+    /// The routine that is being renamed, with its new name.
+    routine: Option<(CollectionId, RelationName)>,
     /// The renamed column keeps its old name by a list of aliases.
     keeps_name: bool,
     /// A join names the column in `USING`, so it must keep its name.
@@ -130,6 +132,42 @@ impl Resolver {
             qualifies_public: true,
             ..Resolver::default()
         })
+    }
+
+    /// Creates the resolver that gives the calls of the routine `id` the name `to`.
+    pub(super) fn renaming_routine(id: CollectionId, to: &RelationName) -> Box<Resolver> {
+        Box::new(Resolver {
+            routine: Some((id, to.clone())),
+            ..Resolver::default()
+        })
+    }
+
+    /// Whether a reference has got a new name.
+    pub(super) fn has_followed(&self) -> bool {
+        self.followed > 0
+    }
+
+    /// Gives a call its new name, if it means the routine that is being renamed. `parts` is the name as it is written.
+    pub(super) fn follow_routine(&mut self, parts: &[&Ident], id: CollectionId) {
+        let (Some((_, to)), Some((last, schema))) = (self.routine.as_ref().filter(|own| own.0 == id), parts.split_last()) else {
+            return;
+        };
+        self.edits.names.extend(schema.iter().map(|part| (part.span.start, Vec::new())));
+        self.edits.names.insert(last.span.start, vec![ident(to.schema()), ident(to)]);
+        self.followed += 1;
+    }
+
+    /// Keeps the name of a function in `FROM` as its alias, if that is the routine that is being renamed.
+    pub(super) fn keep_routine_alias(&mut self, written: &Ident, id: CollectionId) {
+        if self.routine.as_ref().is_some_and(|own| own.0 == id) {
+            let alias = ast::TableAlias {
+                explicit: true,
+                name: ident(&fold_case(written)),
+                columns: Vec::new(),
+                at: None,
+            };
+            self.edits.aliases.insert(written.span.start, Some(alias));
+        }
     }
 
     pub(super) fn note_literal(&mut self, text: &str, position: u32, span: Span) {

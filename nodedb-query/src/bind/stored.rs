@@ -1,4 +1,4 @@
-//! Stored definitions under `ALTER TYPE`.
+//! Stored definitions under `ALTER TYPE`, and under the renaming of a routine.
 //!
 //! A definition is text, so a label of an enum is a string literal in it. Only binding tells which literals are labels.
 
@@ -6,10 +6,10 @@ use std::sync::Arc;
 
 use nodedb_expr::rel::Scan;
 use nodedb_sql::parse;
-use nodedb_sql::print::{Edits, Print};
+use nodedb_sql::print::{Edits, Print, Printer};
 use nodedb_types::access::Condition;
 use nodedb_types::schema::View;
-use nodedb_types::{Collection, DataType, Failure, Result, Value, text};
+use nodedb_types::{Collection, CollectionId, DataType, Failure, RelationName, Result, Value, text};
 use sqlparser::ast;
 
 use super::expression::string_value;
@@ -48,6 +48,47 @@ pub fn rebound(
     link: &dyn Fn(DataType) -> Option<DataType>,
     context: &BindContext<'_>,
 ) -> Result<(Vec<DataType>, Result<String>)> {
+    let print = |binder: &mut Binder<'_>, tree: Tree<'_>| relabeled(binder, &tree, link);
+    bind_and_print(place, definition, Resolver::qualifying(None), &print, context)
+}
+
+/// Returns the SQL text `definition` with the name `to` in its calls of the routine `id`.
+pub fn with_renamed_routine(
+    place: Place<'_>,
+    definition: &str,
+    (id, to): (CollectionId, &RelationName),
+    context: &BindContext<'_>,
+) -> Result<String> {
+    let print = |binder: &mut Binder<'_>, tree: Tree<'_>| {
+        let resolver = binder.definition.take_resolver().filter(|own| own.has_followed());
+        Ok(resolver.map_or_else(|| definition.to_owned(), |own| own.edits.text(&tree)))
+    };
+    bind_and_print(place, definition, Resolver::renaming_routine(id, to), &print, context)?.1
+}
+
+/// The syntax tree of a definition.
+enum Tree<'t> {
+    Query(&'t ast::Query),
+    Expression(&'t ast::Expr),
+}
+
+impl Print for Tree<'_> {
+    fn print(&self, out: &mut Printer<'_>) {
+        match self {
+            Tree::Query(query) => query.print(out),
+            Tree::Expression(e) => e.print(out),
+        }
+    }
+}
+
+/// Binds a stored definition with `resolver`. Returns its result types, and the text that `print` gives it afterwards.
+fn bind_and_print(
+    place: Place<'_>,
+    definition: &str,
+    resolver: Box<Resolver>,
+    print: &dyn Fn(&mut Binder<'_>, Tree<'_>) -> Result<String>,
+    context: &BindContext<'_>,
+) -> Result<(Vec<DataType>, Result<String>)> {
     let context = BindContext {
         text: definition,
         ..context.clone()
@@ -56,17 +97,17 @@ pub fn rebound(
     binder.source.path = Arc::default();
     binder.definition.begin().is_view = true;
     let scan = scan_for(&mut binder, place)?;
-    binder.definition.begin().resolver = Some(Resolver::qualifying(None));
+    binder.definition.begin().resolver = Some(resolver);
     if let Place::View(view) = place {
         let query = parse::query(definition)?;
         binder.source.policy_reads = Some(view.reads.clone());
         let columns = binder.query(&query)?.columns;
         let types = columns.iter().map(|(_, column)| column.data_type).collect();
-        return Ok((types, relabeled(&binder, &query, link)));
+        return Ok((types, print(&mut binder, Tree::Query(&query))));
     }
     let written = parse::expression(definition)?;
     let own = bind_expression(&mut binder, place, scan, &written)?;
-    Ok((vec![own], relabeled(&binder, &written, link)))
+    Ok((vec![own], print(&mut binder, Tree::Expression(&written))))
 }
 
 /// Binds the table whose columns an expression at `place` may name, if it has one.

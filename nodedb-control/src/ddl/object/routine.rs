@@ -15,6 +15,7 @@ use nodedb_types::access::ObjectKind;
 use nodedb_types::name::SearchPath;
 use nodedb_types::{CollectionId, Failure, RelationName, Result, SqlState};
 
+use super::user_type::definitions;
 use crate::catalog::Snapshot;
 use crate::catalog::dependency::{Address, Edge, Part, edges_to};
 use crate::catalog::object::{Kind, Object};
@@ -87,7 +88,7 @@ async fn create(
             new.access = ddl.access_of_new(ObjectKind::Routine, name.schema());
             let before = ddl.catalog();
             super::insert(ddl, Object::routine(Arc::new(new))).await?;
-            check_captures_nothing(ddl, &before, &key)?;
+            check_captures_nothing(ddl, &before, &key, &[])?;
         }
     }
     match ddl.catalog().routine(&key) {
@@ -283,15 +284,15 @@ async fn replace_for_callers(ddl: &DdlContext, old: &Routine, new: Routine) -> R
 }
 
 /// Fails with 0A000 if a stored definition would call a routine that has just got its name, or could no longer
-/// choose among the overloads.
-fn check_captures_nothing(ddl: &DdlContext, before: &Snapshot, key: &RelationName) -> Result<()> {
+/// choose among the overloads. `known` called the routine under its old name.
+fn check_captures_nothing(ddl: &DdlContext, before: &Snapshot, key: &RelationName, known: &[Address]) -> Result<()> {
     let catalog = ddl.catalog();
     let Some(routine) = catalog.routine(key) else {
         return Ok(());
     };
     match captured_by(&catalog, before, routine)
         .into_iter()
-        .find(|caller| is_by_name(caller, routine))
+        .find(|caller| is_by_name(caller, routine) && !known.contains(caller))
     {
         None => Ok(()),
         Some(caller) => Err(Failure::unsupported(
@@ -360,19 +361,20 @@ pub(in crate::ddl) async fn change(
         return Err(Failure::new(SqlState::DuplicateFunction, message));
     }
 
-    if let Some(caller) = callers_of_routine(&ddl.catalog(), &old)
-        .into_iter()
-        .find(|caller| is_by_name(caller, &old))
-    {
-        return Err(
-            Failure::unsupported("renaming a function that a definition calls")
-                .with_detail(format!("It is called by {caller}.")),
-        );
+    let (was_valid, before) = (old.form != Form::Quoted && is_valid(ddl, &old), ddl.catalog());
+    let callers = callers_of_routine(&before, &old);
+    let rename = async {
+        ddl.note(Change::DropObject(Object::routine(old.clone())));
+        replace(ddl, new.clone()).await
+    };
+    Box::pin(definitions::rename_routine(ddl, (&*old, &new.name), rename, stop)).await?;
+    // The body of a routine is not rewritten, whether it is a caller itself or is inlined into one.
+    let kept = callers_of_routine(&ddl.catalog(), &new);
+    let is_lost = |caller: &&Address| matches!(caller, Address::Object(Kind::Routine, _)) || !kept.contains(caller);
+    if let Some(caller) = callers.iter().find(is_lost) {
+        return Err(Failure::unsupported("renaming a function that the body of another one needs")
+            .with_detail(format!("It is called by {caller}.")));
     }
-    let was_valid = old.form != Form::Quoted && is_valid(ddl, &old);
-    let before = ddl.catalog();
-    ddl.note(Change::DropObject(Object::routine(old)));
-    replace(ddl, new).await?;
     if was_valid
         && !ddl
             .catalog()
@@ -382,7 +384,7 @@ pub(in crate::ddl) async fn change(
         let what = "renaming a function whose unquoted body names its arguments beside a table";
         return Err(Failure::unsupported(what).with_hint("Drop it, and create it again."));
     }
-    check_captures_nothing(ddl, &before, &key)
+    check_captures_nothing(ddl, &before, &key, &callers)
 }
 
 /// Updates the routine signatures that name a renamed table or type.

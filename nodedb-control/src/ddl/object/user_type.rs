@@ -3,7 +3,7 @@
 //! Few changes of a type touch stored values ([`values`]). A statement that changes a type locks it exclusively, and a statement that
 //! makes something use it takes the shared lock ([`hold_used`]).
 
-mod definitions;
+pub(super) mod definitions;
 pub(crate) mod domain;
 mod values;
 

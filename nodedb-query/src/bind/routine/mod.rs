@@ -437,6 +437,9 @@ impl Binder<'_> {
                 resolver.edits.names.insert(only.span.start, parts);
             }
         }
+        if let Some(resolver) = self.definition.resolver_mut() {
+            resolver.follow_routine(&name_parts(written)?, routine.id);
+        }
         if routine.name.is_temporary() && self.definition.is_resolving() {
             return Err(Failure::unsupported("a temporary routine in a definition"));
         }

@@ -1,11 +1,12 @@
-//! Keeps the text of defaults, checks, indexes, policies, triggers, streams, views, domains and routines right when a type changes.
+//! Keeps the text of defaults, checks, indexes, policies, triggers, streams, views, domains and routines right when a type
+//! changes or a routine is renamed.
 
 use std::sync::Arc;
 
 use nodedb_bridge::port::TableEvent;
 use nodedb_expr::routine::{Declared, Routine};
 use nodedb_expr::user_type::{Body, UserType};
-use nodedb_query::{Place, rebound};
+use nodedb_query::{BindContext, Place, rebound, with_renamed_routine};
 use nodedb_types::access::Authority;
 use nodedb_types::schema::{Stream, View};
 use nodedb_types::trigger::{Trigger, Triggers};
@@ -48,6 +49,25 @@ pub(super) async fn rename_type(
         }))
     };
     Reworded::locked(ddl, &reword, stop).await?.store(ddl).await
+}
+
+/// Runs `rename`, which gives a locked routine the name `to`, and writes that name into the definitions that call it.
+pub(in crate::ddl) async fn rename_routine(
+    ddl: &DdlContext,
+    (old, to): (&Routine, &RelationName),
+    rename: impl Future<Output = Result<()>>,
+    stop: &mut Stop,
+) -> Result<()> {
+    let word = old.name.to_lowercase().replace('"', "\"\"");
+    let reword = |place: Place<'_>, text: &str| {
+        let bind = |context: &BindContext<'_>| with_renamed_routine(place, text, (old.id, to), context);
+        let renamed = text.to_lowercase().contains(&word).then(|| ddl.bind_as(Authority::of_node(), bind));
+        // A definition that does not bind calls nothing.
+        Ok(renamed.and_then(Result::ok).unwrap_or_else(|| text.to_owned()))
+    };
+    let reworded = Reworded::locked(ddl, &reword, stop).await?;
+    rename.await?;
+    reworded.store(ddl).await
 }
 
 /// Stores a new version of a type whose values now have a different text form. It also rewrites the literals of that type
