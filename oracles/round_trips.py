@@ -156,6 +156,21 @@ CREATE DOMAIN small AS int
 CREATE TABLE of_small (n small)
 INSERT INTO of_small VALUES (100)
 ALTER DOMAIN small ADD CONSTRAINT below CHECK (VALUE < 10) NOT VALID
+CREATE DOMAIN relation AS regclass DEFAULT 'base'
+CREATE TABLE of_relation (r relation)
+INSERT INTO of_relation VALUES (DEFAULT), ('"Odd one".seen')
+CREATE FUNCTION overloaded(int) RETURNS int RETURN 1
+CREATE TABLE of_overloaded AS SELECT 'overloaded'::regproc AS p
+CREATE FUNCTION overloaded(text) RETURNS int RETURN 2
+CREATE TABLE of_fields (a interval hour to minute DEFAULT '90', b interval second(2))
+CREATE COLLATION no_case (provider = icu, locale = 'und-u-ks-level2', deterministic = false)
+CREATE TABLE of_no_case (a text COLLATE no_case UNIQUE, b text)
+CREATE UNIQUE INDEX ON of_no_case (b COLLATE no_case)
+INSERT INTO of_no_case VALUES ('Ann', 'Bob')
+CREATE TEXT SEARCH CONFIGURATION "Odd one".plain (COPY = french)
+ALTER TEXT SEARCH CONFIGURATION "Odd one".plain ALTER MAPPING FOR word WITH unaccent, french_stem
+CREATE TABLE of_plain (a text, c regconfig, v tsvector GENERATED ALWAYS AS (to_tsvector('"Odd one".plain', a)) STORED)
+INSERT INTO of_plain VALUES ('Hôtels', '"Odd one".plain')
 CREATE DOMAIN even AS int CHECK (twice(VALUE) % 4 = 0)
 CREATE TABLE of_rows (b base, v "Odd one".seen)
 CREATE TYPE with_row AS (b base)

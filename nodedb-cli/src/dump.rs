@@ -14,6 +14,7 @@ mod extension;
 mod extras;
 mod history;
 mod models;
+mod orphans;
 mod routines;
 mod schema;
 mod script;
@@ -221,6 +222,7 @@ async fn write(client: &Client, dump: &Dump, out: &mut impl Write) -> Result<Exi
     for table in readable().filter(is_late) {
         copy(client, table, out).await?;
     }
+    let after = orphans::marked(client, &schema.after, &lost).await?;
     ask(client, "COMMIT").await?;
     // Whatever value is in a row was taken from its sequence before.
     for name in &schema.sequences {
@@ -235,7 +237,7 @@ async fn write(client: &Client, dump: &Dump, out: &mut impl Write) -> Result<Exi
             position.text(1)
         )?;
     }
-    out.append(&schema.after)?;
+    out.append(&after)?;
     out.append(&models.embeddings)?;
     out.append(&synced)?;
     out.append(&events.consumers)?;

@@ -12,12 +12,29 @@ use anyhow::{Result, bail};
 use crate::split;
 
 /// A writer for the SQL text of a dump, in memory or in a file. It checks that each `writeln!` writes one whole statement.
-#[derive(Default, PartialEq)]
+#[derive(Clone, Default, PartialEq)]
 pub struct Script<W = Vec<u8>>(W);
 
 impl Script {
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
+    }
+
+    /// Whether the script has this statement. `statement` is without its semicolon.
+    pub fn has(&self, statement: &str) -> bool {
+        self.end_of(statement).is_some()
+    }
+
+    /// Adds key words to the end of a statement of the script.
+    pub fn extend_statement(&mut self, statement: &str, words: &'static str) {
+        if let Some(end) = self.end_of(statement) {
+            self.0.splice(end..end, words.bytes());
+        }
+    }
+
+    fn end_of(&self, statement: &str) -> Option<usize> {
+        let found = str::from_utf8(&self.0).ok()?.find(&format!("\n{statement};\n"))?;
+        Some(found + 1 + statement.len())
     }
 }
 

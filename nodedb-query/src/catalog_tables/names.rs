@@ -201,6 +201,15 @@ impl Names {
     }
 }
 
+/// For `regproc` and `regoper`, the type that names the same objects with the types of their arguments.
+fn with_signature(registry: Registry) -> Option<Registry> {
+    match registry {
+        Registry::Routine => Some(Registry::Signature),
+        Registry::Operator => Some(Registry::OperatorSignature),
+        _ => None,
+    }
+}
+
 /// The names of built-in types, as a signature has them.
 fn type_list(types: &[i64]) -> String {
     let names = types.iter().map(|oid| format_type(*oid, -1));
@@ -245,6 +254,9 @@ impl Lookup {
     ) -> Result<Option<i64>> {
         if must_exist && let Ok(oid) = (if text == "-" { "0" } else { text }).parse::<u32>() {
             return Ok(Some(oid.into()));
+        }
+        if let Some(exact) = with_signature(registry).filter(|_| text.ends_with(')')) {
+            return self.oid_of(exact, text, must_exist);
         }
         if let Some(oid) = registry.built_in_oid(text) {
             return Ok(Some(oid));
@@ -370,6 +382,8 @@ impl NameLookup for Lookup {
             return known.plain_name().into_owned();
         }
         match self.names(registry).shown.get(&oid) {
+            // A dump must tell overloads apart (C1).
+            Some(name) if self.snapshot.session.shows_stored_definitions && let Some(exact) = with_signature(registry) && self.oid_of(registry, name, false).ok().flatten() != Some(oid) => self.name_of(exact, oid),
             Some(name) => name.clone(),
             None if oid == 0 => "-".to_owned(),
             None if registry == Registry::Type
