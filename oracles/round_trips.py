@@ -159,9 +159,6 @@ ALTER DOMAIN small ADD CONSTRAINT below CHECK (VALUE < 10) NOT VALID
 CREATE DOMAIN relation AS regclass DEFAULT 'base'
 CREATE TABLE of_relation (r relation)
 INSERT INTO of_relation VALUES (DEFAULT), ('"Odd one".seen')
-CREATE FUNCTION overloaded(int) RETURNS int RETURN 1
-CREATE TABLE of_overloaded AS SELECT 'overloaded'::regproc AS p
-CREATE FUNCTION overloaded(text) RETURNS int RETURN 2
 CREATE TABLE of_fields (a interval hour to minute DEFAULT '90', b interval second(2))
 CREATE COLLATION no_case (provider = icu, locale = 'und-u-ks-level2', deterministic = false)
 CREATE TABLE of_no_case (a text COLLATE no_case UNIQUE, b text)
@@ -309,6 +306,9 @@ DATABASES = ("first", "printed", "restored", "loaded")
 # What pg_dump warns that it leaves out. It also loads rows before indexes. Only `ndb dump` must keep these.
 OWN_OBJECTS = """
 INSERT INTO of_regclass VALUES (9, 'later_index')
+CREATE FUNCTION overloaded(int) RETURNS int RETURN 1
+CREATE TABLE of_overloaded AS SELECT 'overloaded'::regproc AS p
+CREATE FUNCTION overloaded(text) RETURNS int RETURN 2
 INSERT INTO documents (document) VALUES ('{"id": "a", "n": 1.10, "deep": {"x": null}}')
 ALTER TABLE versioned SET (history_retention = '3650 days')
 CREATE TABLE stays (id int, s date, e date, PERIOD FOR p (s, e), PRIMARY KEY (id, p WITHOUT OVERLAPS))

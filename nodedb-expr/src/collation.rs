@@ -62,14 +62,21 @@ pub fn key_column_name(of: &str) -> String {
 /// If the column at `at` is a hidden one with the equality keys of another column, returns the position of that column.
 pub fn keyed_column(table: &nodedb_types::Collection, at: usize) -> Option<usize> {
     let own = &table.columns[at];
-    own.default.as_ref().filter(|text| own.is_hidden && text.contains(KEY_FUNCTION))?;
-    let found = table.shown().find(|(_, other)| key_column_name(&other.name) == own.name);
+    own.default
+        .as_ref()
+        .filter(|text| own.is_hidden && text.contains(KEY_FUNCTION))?;
+    let found = table
+        .shown()
+        .find(|(_, other)| key_column_name(&other.name) == own.name);
     found.map(|(at, _)| at)
 }
 
 /// Returns the positions of an index's columns as they were declared, without the hidden columns of equality keys.
 pub fn declared_columns(table: &nodedb_types::Collection, columns: &[usize]) -> Vec<usize> {
-    columns.iter().map(|at| keyed_column(table, *at).unwrap_or(*at)).collect()
+    columns
+        .iter()
+        .map(|at| keyed_column(table, *at).unwrap_or(*at))
+        .collect()
 }
 
 /// The collations that sort by code point, with their OIDs.

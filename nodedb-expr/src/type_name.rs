@@ -38,7 +38,10 @@ pub fn with_precision(of: DataType, digits: Option<u64>) -> DataType {
 pub fn interval_type(fields: IntervalFields, digits: Option<u64>) -> Result<DataType> {
     let digits = digits.map(|digits| digits.min(PRECISION_MAX.into()) as u8);
     DataType::interval_of(fields, digits).ok_or_else(|| {
-        let message = format!("syntax error at or near \"{}\"", fields.1.name().to_uppercase());
+        let message = format!(
+            "syntax error at or near \"{}\"",
+            fields.1.name().to_uppercase()
+        );
         Failure::new(SqlState::SyntaxError, message)
     })
 }

@@ -42,6 +42,7 @@ pub use bind::{
 pub use bind::{PartitionCheck, is_same_condition, output_name};
 pub use bind::{
     Place, check_column_type, check_domain, rebound, resolve_type, with_fixed_literals,
+    with_renamed_routine,
 };
 pub use bind::{Rename, reads_in, renamed_condition, renamed_expression, renamed_view};
 pub use bind::{Resolution, policy_resolutions, updatable_columns, view_resolutions};

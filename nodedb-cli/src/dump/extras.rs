@@ -35,7 +35,11 @@ pub async fn write_collations(client: &Client, dump: &Dump, out: &mut Script) ->
     let mut owners: Script = Script::default();
     for row in ask(client, COLLATIONS).await? {
         let name = row.text(0);
-        let equality = if row.text(4) == "t" { "" } else { ", deterministic = false" };
+        let equality = if row.text(4) == "t" {
+            ""
+        } else {
+            ", deterministic = false"
+        };
         match row.field(1).map(literal) {
             Some(locale) => writeln!(
                 out,

@@ -20,7 +20,10 @@ const KEYS: &str = "SELECT k.oid, k.conrelid::regclass::text, quote_ident(k.conn
 /// transaction that reads the rows. `lost` names the tables whose rows the dump lacks.
 pub async fn marked(client: &Client, after: &Script, lost: &[String]) -> Result<Script> {
     let mut marked = after.clone();
-    for columns in ask(client, KEYS).await?.chunk_by(|a, b| a.text(0) == b.text(0)) {
+    for columns in ask(client, KEYS)
+        .await?
+        .chunk_by(|a, b| a.text(0) == b.text(0))
+    {
         let [table, name, definition, to] = [1, 2, 3, 4].map(|at| columns[0].text(at));
         let is_lost = |table: &str| lost.iter().any(|own| own == table);
         let statement = format!("ALTER TABLE {table} ADD CONSTRAINT {name} {definition}");
@@ -28,13 +31,18 @@ pub async fn marked(client: &Client, after: &Script, lost: &[String]) -> Result<
             continue;
         }
         let given = Vec::from_iter(columns.iter().map(|own| format!("o.{}", own.text(5))));
-        let equal = columns.iter().zip(&given).map(|(own, given)| format!("p.{} = {given}", own.text(6)));
+        let equal = columns
+            .iter()
+            .zip(&given)
+            .map(|(own, given)| format!("p.{} = {given}", own.text(6)));
         let (equal, given) = (Vec::from_iter(equal).join(" AND "), given.join(", "));
         let is_checked = match columns[0].text(7) {
             "t" => format!("num_nonnulls({given}) > 0"),
             _ => format!("num_nulls({given}) = 0"),
         };
-        let orphan = format!("SELECT 1 FROM {table} o WHERE {is_checked} AND NOT EXISTS (SELECT FROM {to} p WHERE {equal}) LIMIT 1");
+        let orphan = format!(
+            "SELECT 1 FROM {table} o WHERE {is_checked} AND NOT EXISTS (SELECT FROM {to} p WHERE {equal}) LIMIT 1"
+        );
         if is_lost(to) || !ask(client, &orphan).await?.is_empty() {
             eprintln!("foreign key {name} of {table} is written as NOT VALID: a row has no parent");
             marked.extend_statement(&statement, " NOT VALID");

@@ -33,7 +33,9 @@ impl Script {
     }
 
     fn end_of(&self, statement: &str) -> Option<usize> {
-        let found = str::from_utf8(&self.0).ok()?.find(&format!("\n{statement};\n"))?;
+        let found = str::from_utf8(&self.0)
+            .ok()?
+            .find(&format!("\n{statement};\n"))?;
         Some(found + 1 + statement.len())
     }
 }

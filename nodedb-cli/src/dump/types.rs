@@ -43,7 +43,8 @@ impl Types {
     /// Whether the values of the type with this name are the names of objects, like those of `regclass`.
     pub fn has_names(&self, of: &str) -> bool {
         let of = of.trim_end_matches("[]");
-        Registry::named(of).is_some_and(|own| !own.is_of_text_search()) || self.with_names.iter().any(|own| own == of)
+        Registry::named(of).is_some_and(|own| !own.is_of_text_search())
+            || self.with_names.iter().any(|own| own == of)
     }
 }
 
@@ -104,7 +105,10 @@ pub async fn read(client: &Client, dump: &Dump) -> Result<Types> {
         }
         for check in of(&checks, &own) {
             let unvalidated = check.text(2).strip_suffix(" NOT VALID");
-            let (constraint, text) = (check.text(1), super::schema::plain(unvalidated.unwrap_or(check.text(2))));
+            let (constraint, text) = (
+                check.text(1),
+                super::schema::plain(unvalidated.unwrap_or(check.text(2))),
+            );
             let statement = format!("ALTER DOMAIN {name} ADD CONSTRAINT {constraint} {text}");
             match unvalidated {
                 Some(_) => writeln!(out.unvalidated, "\n{statement} NOT VALID;")?,

@@ -23,8 +23,8 @@ use nodedb_types::{
 };
 
 use super::attempt::{Attempt, Definition};
-use super::index::{collated, computed};
 use super::index::entries::fill;
+use super::index::{collated, computed};
 use super::object::view::{self, Altering};
 use super::object::{self, routine};
 use super::stop::Stop;

@@ -71,9 +71,16 @@ pub async fn run(
 }
 
 /// Runs `ALTER ROLE ALL … SET` or `RESET`. In one database, that is the same as `ALTER DATABASE`.
-pub(super) async fn set_for_all_roles(ddl: &DdlContext, database: Option<sqlparser::ast::Ident>, setting: StoredSetting, stop: &mut Stop) -> Result<Outcome> {
+pub(super) async fn set_for_all_roles(
+    ddl: &DdlContext,
+    database: Option<sqlparser::ast::Ident>,
+    setting: StoredSetting,
+    stop: &mut Stop,
+) -> Result<Outcome> {
     if matches!(&setting, StoredSetting::Set { name, .. } if name == "role") {
-        return Err(Failure::unsupported("storing the setting role for all roles"));
+        return Err(Failure::unsupported(
+            "storing the setting role for all roles",
+        ));
     }
     if let Some(name) = database {
         let action = Action::Set(setting);

@@ -426,7 +426,11 @@ async fn change_role(
         RoleStatement::Rename { name, to } => {
             role::rename(ddl, &named(&name)?, name::fold(&to)?, stop).await
         }
-        RoleStatement::Set { name, database, setting } if name.quote_style.is_none() && name.value.eq_ignore_ascii_case("all") => {
+        RoleStatement::Set {
+            name,
+            database,
+            setting,
+        } if name.quote_style.is_none() && name.value.eq_ignore_ascii_case("all") => {
             super::database::set_for_all_roles(ddl, database, setting, stop).await
         }
         RoleStatement::Set {

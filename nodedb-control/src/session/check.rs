@@ -255,7 +255,9 @@ async fn violated_constraints(
             problems.push(problem(&check.name, "a row violates it".to_owned()));
         }
     }
-    for (at, column) in table.shown().filter(|(_, own)| own.domain.is_some() && !crate::ddl::object::user_type::domain::may_violate(catalog, own)) {
+    for (at, column) in table.shown().filter(|(_, own)| {
+        own.domain.is_some() && !crate::ddl::object::user_type::domain::may_violate(catalog, own)
+    }) {
         let query = revalidate::domain_query(catalog, table, at)?;
         match owner.first_row(reader, &query).await {
             Err(failure) if revalidate::is_violation(&failure) => {

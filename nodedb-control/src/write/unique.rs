@@ -102,7 +102,8 @@ impl Entries {
         }
         // The key of an entry with NULLs is not that of the columns.
         // Nor is an equality key.
-        let has_keys = nodedb_expr::collation::declared_columns(table, &self.columns) != self.columns;
+        let has_keys =
+            nodedb_expr::collation::declared_columns(table, &self.columns) != self.columns;
         let is_readable = self.index.unique.is_some_and(|own| !own.nulls_are_equal) && !has_keys;
         match failure.detail().filter(|_| is_readable) {
             Some(detail) => duplicate.with_detail(detail),

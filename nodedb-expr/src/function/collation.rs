@@ -27,7 +27,9 @@ pub static EQUALITY_KEY: Function = internal("equality_key", &[Argument::Any; 2]
         _ => Ok(Value::Null),
     };
     match values {
-        [Value::Array(all), Value::Text(order)] => all.map(Element::Bytea, |item| of_text(&item, order)).map(Value::Array),
+        [Value::Array(all), Value::Text(order)] => all
+            .map(Element::Bytea, |item| of_text(&item, order))
+            .map(Value::Array),
         [value, Value::Text(order)] => of_text(value, order),
         other => Err(super::wrong_arguments(other)),
     }

@@ -460,9 +460,15 @@ impl Binder<'_> {
         if distinct {
             require_equality(arguments.iter().map(Expr::data_type))?;
             match kind {
-                AggregateKind::Count => collation::equate(&self.statement, &mut arguments).map(drop)?,
+                AggregateKind::Count => {
+                    collation::equate(&self.statement, &mut arguments).map(drop)?
+                }
                 AggregateKind::Min | AggregateKind::Max => {}
-                _ => collation::refuse_nondeterministic(&self.statement, "this aggregate with DISTINCT", &arguments)?,
+                _ => collation::refuse_nondeterministic(
+                    &self.statement,
+                    "this aggregate with DISTINCT",
+                    &arguments,
+                )?,
             }
         }
         let is_argument = |e: &Expr| arguments.iter().any(|bound| is_written_as(bound, e, kind));
@@ -563,7 +569,8 @@ impl Binder<'_> {
             };
             named.push((id, key));
         }
-        let grouped = key::with_equality_keys(self, &mut named, keys.sets.is_some(), &mut grouping)?;
+        let grouped =
+            key::with_equality_keys(self, &mut named, keys.sets.is_some(), &mut grouping)?;
         let is_in_all = |at: &usize| keys.sets.iter().flatten().all(|set| set.contains(at));
         let in_all_sets = (0..named.len()).filter(is_in_all).map(|at| named[at].0);
         let in_all_sets: Vec<ColumnId> = in_all_sets.collect();

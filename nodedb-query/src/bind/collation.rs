@@ -7,7 +7,9 @@
 //! A nondeterministic collation also applies where text is tested for equality ([`equate`]). What cannot follow it is
 //! refused ([`refuse_nondeterministic`]).
 
-use nodedb_expr::collation::{DEFAULT, checked_collation, is_by_code_point, is_collatable, is_nondeterministic};
+use nodedb_expr::collation::{
+    DEFAULT, checked_collation, is_by_code_point, is_collatable, is_nondeterministic,
+};
 use nodedb_expr::expr::{ColumnId, Expr};
 use nodedb_expr::function::collation::{COLLATE, EQUALITY_KEY, KEY, TEXT_OF_KEY};
 use nodedb_expr::rel::{Rel, SortKey};
@@ -217,9 +219,13 @@ fn determined(found: Collation) -> Result<String> {
         Collation::Implicit(name) | Collation::Explicit(name) => Ok(parts(&name).0.to_owned()),
         Collation::Indeterminate => {
             let message = "could not determine which collation to use for string comparison";
-            Err(Failure::new(SqlState::IndeterminateCollation, message).with_hint("Use a COLLATE clause to choose one."))
+            Err(Failure::new(SqlState::IndeterminateCollation, message)
+                .with_hint("Use a COLLATE clause to choose one."))
         }
-        Collation::Conflict => Err(Failure::new(SqlState::CollationMismatch, "collation mismatch between explicit collations")),
+        Collation::Conflict => Err(Failure::new(
+            SqlState::CollationMismatch,
+            "collation mismatch between explicit collations",
+        )),
     }
 }
 
@@ -233,9 +239,16 @@ pub(super) fn apply(statement: &Statement, operands: &mut [Expr]) -> Result<bool
     for e in operands {
         if !matches!(e.data_type(), DataType::Text(_) | DataType::Char(_)) {
             let of = e.data_type().plain_name();
-            return Err(Failure::unsupported(format!("ordering type {of} by collation \"{order}\"")));
+            return Err(Failure::unsupported(format!(
+                "ordering type {of} by collation \"{order}\""
+            )));
         }
-        *e = with_name(&KEY, std::mem::replace(e, Expr::bool(true)), &order, DataType::Bytea);
+        *e = with_name(
+            &KEY,
+            std::mem::replace(e, Expr::bool(true)),
+            &order,
+            DataType::Bytea,
+        );
     }
     Ok(true)
 }
@@ -252,8 +265,13 @@ fn nondeterministic_order(statement: &Statement, all: &[Expr]) -> Result<Option<
     };
     match common(statement, all) {
         // Deterministic collations agree on what is equal.
-        Some(Collation::Indeterminate | Collation::Conflict) if !all.iter().any(has_one) => Ok(None),
-        found => Ok(found.map(determined).transpose()?.filter(|own| is_nondeterministic(own))),
+        Some(Collation::Indeterminate | Collation::Conflict) if !all.iter().any(has_one) => {
+            Ok(None)
+        }
+        found => Ok(found
+            .map(determined)
+            .transpose()?
+            .filter(|own| is_nondeterministic(own))),
     }
 }
 
@@ -266,14 +284,21 @@ pub(super) fn equate(statement: &Statement, operands: &mut [Expr]) -> Result<boo
     for e in operands {
         let returns = match e.data_type() {
             of if !matches!(of.element_or_self(), DataType::Text(_) | DataType::Char(_)) => {
-                return Err(Failure::unsupported(format!("a nondeterministic collation for type {}", of.plain_name())));
+                return Err(Failure::unsupported(format!(
+                    "a nondeterministic collation for type {}",
+                    of.plain_name()
+                )));
             }
             DataType::Array(_) => DataType::Array(Element::Bytea),
             _ => DataType::Bytea,
         };
         // An index has the key of the text without the clause.
         let text = match std::mem::replace(e, Expr::bool(true)) {
-            Expr::Call { function, mut arguments, .. } if function.name == COLLATE.name => arguments.swap_remove(0),
+            Expr::Call {
+                function,
+                mut arguments,
+                ..
+            } if function.name == COLLATE.name => arguments.swap_remove(0),
             other => other,
         };
         *e = with_name(&EQUALITY_KEY, text, &order, returns);
@@ -294,7 +319,11 @@ pub(super) fn equality_key(statement: &Statement, e: &Expr) -> Result<Option<Exp
 /// Returns the operand of an equality key, or else the expression itself.
 pub(super) fn without_key(e: &Expr) -> &Expr {
     match e {
-        Expr::Call { function, arguments, .. } if [EQUALITY_KEY.name, COLLATE.name].contains(&function.name) => &arguments[0],
+        Expr::Call {
+            function,
+            arguments,
+            ..
+        } if [EQUALITY_KEY.name, COLLATE.name].contains(&function.name) => &arguments[0],
         other => other,
     }
 }
@@ -308,11 +337,16 @@ pub(super) fn in_list(statement: &Statement, operand: Expr, mut items: Vec<Expr>
 }
 
 /// Fails with 0A000 if one of the expressions has a nondeterministic collation. `what` cannot follow such a collation.
-pub(super) fn refuse_nondeterministic(statement: &Statement, what: &str, all: &[Expr]) -> Result<()> {
+pub(super) fn refuse_nondeterministic(
+    statement: &Statement,
+    what: &str,
+    all: &[Expr],
+) -> Result<()> {
     for e in all {
         if nondeterministic_order(statement, std::slice::from_ref(e))?.is_some() {
             let message = format!("nondeterministic collations are not supported for {what}");
-            return Err(Failure::new(SqlState::FeatureNotSupported, message).with_hint("Use COLLATE to choose a deterministic collation."));
+            return Err(Failure::new(SqlState::FeatureNotSupported, message)
+                .with_hint("Use COLLATE to choose a deterministic collation."));
         }
     }
     Ok(())
@@ -328,8 +362,11 @@ pub(super) fn check_call(statement: &Statement, name: &str, arguments: &[Expr]) 
         "~~*" => "ILIKE",
         "~" | "~*" => "regular expressions",
         _ if name.starts_with("regexp_") => "regular expressions",
-        "strpos" | "replace" | "split_part" | "starts_with" | "^@" | "string_to_array" => "substring searches",
-        "@>" | "<@" | "&&" | "array_position" | "array_positions" | "array_remove" | "array_replace" => "searches in arrays",
+        "strpos" | "replace" | "split_part" | "starts_with" | "^@" | "string_to_array" => {
+            "substring searches"
+        }
+        "@>" | "<@" | "&&" | "array_position" | "array_positions" | "array_remove"
+        | "array_replace" => "searches in arrays",
         _ => return Ok(()),
     };
     match nondeterministic_order(statement, arguments)? {
@@ -340,7 +377,12 @@ pub(super) fn check_call(statement: &Statement, name: &str, arguments: &[Expr]) 
 
 /// Keeps one of the rows that are equal in the columns `on`, if one of these has a nondeterministic collation. `order`
 /// decides which. Returns the relation as the inner `Err` otherwise.
-pub(super) fn distinct(binder: &mut Binder<'_>, rel: Rel, on: &[Expr], order: &[SortKey]) -> Result<std::result::Result<Rel, Rel>> {
+pub(super) fn distinct(
+    binder: &mut Binder<'_>,
+    rel: Rel,
+    on: &[Expr],
+    order: &[SortKey],
+) -> Result<std::result::Result<Rel, Rel>> {
     let keys = on.iter().map(|e| equality_key(&binder.statement, e));
     let keys = keys.collect::<Result<Vec<_>>>()?;
     if keys.iter().all(Option::is_none) {

@@ -506,7 +506,10 @@ impl Binder<'_> {
         let undefined = || self.at(undefined("=", &[Some(own), Some(element)]), span);
         let compared = comparison_type(own, element).ok_or_else(undefined)?;
         let elements = Element::of(compared).ok_or_else(undefined)?;
-        let mut both = [self.coerce(left, compared)?, self.coerce(right, DataType::Array(elements))?];
+        let mut both = [
+            self.coerce(left, compared)?,
+            self.coerce(right, DataType::Array(elements))?,
+        ];
         collation::equate(&self.statement, &mut both)?;
         let [left, right] = both.map(Box::new);
         Ok(Expr::InArray(left, right))

@@ -90,12 +90,18 @@ pub(super) fn literal_cast(
 }
 
 /// Fails with 0A000 if a definition casts a name directly to a domain. The catalog would not recognize that name (C1).
-pub(super) fn check_literal_type(binder: &Binder<'_>, to: nodedb_expr::user_type::Declared) -> Result<()> {
+pub(super) fn check_literal_type(
+    binder: &Binder<'_>,
+    to: nodedb_expr::user_type::Declared,
+) -> Result<()> {
     if to.domain.is_none() || !is_defining(&binder.definition) {
         return Ok(());
     }
     let hint = format!("Cast it to {} first.", to.data_type.name());
-    Err(Failure::unsupported("a name that is cast to a domain in a stored definition").with_hint(hint))
+    Err(
+        Failure::unsupported("a name that is cast to a domain in a stored definition")
+            .with_hint(hint),
+    )
 }
 
 /// The literal of a check must not depend on the writer's search path (S3). Only `pg_temp` needs the session.

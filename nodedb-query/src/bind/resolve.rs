@@ -149,11 +149,18 @@ impl Resolver {
 
     /// Gives a call its new name, if it means the routine that is being renamed. `parts` is the name as it is written.
     pub(super) fn follow_routine(&mut self, parts: &[&Ident], id: CollectionId) {
-        let (Some((_, to)), Some((last, schema))) = (self.routine.as_ref().filter(|own| own.0 == id), parts.split_last()) else {
+        let (Some((_, to)), Some((last, schema))) = (
+            self.routine.as_ref().filter(|own| own.0 == id),
+            parts.split_last(),
+        ) else {
             return;
         };
-        self.edits.names.extend(schema.iter().map(|part| (part.span.start, Vec::new())));
-        self.edits.names.insert(last.span.start, vec![ident(to.schema()), ident(to)]);
+        self.edits
+            .names
+            .extend(schema.iter().map(|part| (part.span.start, Vec::new())));
+        self.edits
+            .names
+            .insert(last.span.start, vec![ident(to.schema()), ident(to)]);
         self.followed += 1;
     }
 

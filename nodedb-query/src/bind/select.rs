@@ -234,7 +234,10 @@ impl Binder<'_> {
         if is_keyed {
             rel = collation::distinct(self, rel, &values, &[])?.unwrap_or_else(|same| same);
         }
-        Ok(Query { rel, columns: shown })
+        Ok(Query {
+            rel,
+            columns: shown,
+        })
     }
 
     /// Ensures that each output column of a query has a distinct column id, adding a projection if necessary.

@@ -24,8 +24,8 @@ use super::routine::callers;
 use super::select::search;
 use super::start::Start;
 use super::{
-    Binder, at_time, catalog, collation, document, domain, extension, gaps,
-    operator_function, registry, type_of, variadic,
+    Binder, at_time, catalog, collation, document, domain, extension, gaps, operator_function,
+    registry, type_of, variadic,
 };
 
 impl Binder<'_> {

@@ -9,7 +9,9 @@ use nodedb_sql::parse;
 use nodedb_sql::print::{Edits, Print, Printer};
 use nodedb_types::access::Condition;
 use nodedb_types::schema::View;
-use nodedb_types::{Collection, CollectionId, DataType, Failure, RelationName, Result, Value, text};
+use nodedb_types::{
+    Collection, CollectionId, DataType, Failure, RelationName, Result, Value, text,
+};
 use sqlparser::ast;
 
 use super::expression::string_value;
@@ -49,7 +51,13 @@ pub fn rebound(
     context: &BindContext<'_>,
 ) -> Result<(Vec<DataType>, Result<String>)> {
     let print = |binder: &mut Binder<'_>, tree: Tree<'_>| relabeled(binder, &tree, link);
-    bind_and_print(place, definition, Resolver::qualifying(None), &print, context)
+    bind_and_print(
+        place,
+        definition,
+        Resolver::qualifying(None),
+        &print,
+        context,
+    )
 }
 
 /// Returns the SQL text `definition` with the name `to` in its calls of the routine `id`.
@@ -60,10 +68,20 @@ pub fn with_renamed_routine(
     context: &BindContext<'_>,
 ) -> Result<String> {
     let print = |binder: &mut Binder<'_>, tree: Tree<'_>| {
-        let resolver = binder.definition.take_resolver().filter(|own| own.has_followed());
+        let resolver = binder
+            .definition
+            .take_resolver()
+            .filter(|own| own.has_followed());
         Ok(resolver.map_or_else(|| definition.to_owned(), |own| own.edits.text(&tree)))
     };
-    bind_and_print(place, definition, Resolver::renaming_routine(id, to), &print, context)?.1
+    bind_and_print(
+        place,
+        definition,
+        Resolver::renaming_routine(id, to),
+        &print,
+        context,
+    )?
+    .1
 }
 
 /// The syntax tree of a definition.

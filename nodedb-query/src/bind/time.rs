@@ -22,7 +22,9 @@ pub(super) fn round_seconds(
     explicit: bool,
 ) -> Result<Expr> {
     let e = match (e, to.interval_fields()) {
-        (Expr::Unknown(Unknown::Text(text, at)), Some(fields)) => Expr::Unknown(Unknown::Text(fields.spelled(&text), at)),
+        (Expr::Unknown(Unknown::Text(text, at)), Some(fields)) => {
+            Expr::Unknown(Unknown::Text(fields.spelled(&text), at))
+        }
         (e, _) => e,
     };
     Ok(match binder.convert(e, to.unrounded(), explicit)? {

@@ -53,7 +53,10 @@ pub(super) fn of_table(catalog: &Arc<dyn Catalog>, table: &Arc<Collection>) -> V
         if columns == index.columns {
             return index;
         }
-        Arc::new(Index { columns, ..index.declared().into_owned() })
+        Arc::new(Index {
+            columns,
+            ..index.declared().into_owned()
+        })
     };
     let others = catalog.indexes(table.id).into_iter().map(declared);
     key.into_iter()

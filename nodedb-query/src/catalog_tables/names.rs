@@ -383,7 +383,13 @@ impl NameLookup for Lookup {
         }
         match self.names(registry).shown.get(&oid) {
             // A dump must tell overloads apart (C1).
-            Some(name) if self.snapshot.session.shows_stored_definitions && let Some(exact) = with_signature(registry) && self.oid_of(registry, name, false).ok().flatten() != Some(oid) => self.name_of(exact, oid),
+            Some(name)
+                if self.snapshot.session.shows_stored_definitions
+                    && let Some(exact) = with_signature(registry)
+                    && self.oid_of(registry, name, false).ok().flatten() != Some(oid) =>
+            {
+                self.name_of(exact, oid)
+            }
             Some(name) => name.clone(),
             None if oid == 0 => "-".to_owned(),
             None if registry == Registry::Type

@@ -14,9 +14,7 @@ use nodedb_types::{DatabaseId, Value};
 use super::access::{Roles, owner_oid};
 use super::layout::Layout;
 use super::lookup::namespace_names;
-use super::{
-    NULL, Row, Snapshot, Table, Values, int, list_or_null, named, oid, table_of, text,
-};
+use super::{NULL, Row, Snapshot, Table, Values, int, list_or_null, named, oid, table_of, text};
 use crate::settings::description::Description;
 
 pub(super) static TABLES: &[Table] = &[
@@ -264,8 +262,8 @@ fn collations(snapshot: &Snapshot) -> Vec<Values> {
         .collect();
     let row = |name: &str| {
         let own = created.iter().find(|own| *own.name == *name);
-        let locale =
-            collation::locale(own.map_or(name, |own| collation::built_in_of(&own.order))).map(|locale| locale.to_string());
+        let locale = collation::locale(own.map_or(name, |own| collation::built_in_of(&own.order)))
+            .map(|locale| locale.to_string());
         let plain = locale.is_none().then_some("C");
         vec![
             oid(collation::oid(name)),
@@ -275,7 +273,8 @@ fn collations(snapshot: &Snapshot) -> Vec<Values> {
             })),
             own.map_or(oid(OWNER_OID), |own| super::access::owner_oid(&own.access)),
             text(if plain.is_some() { "c" } else { "i" }),
-            own.is_none_or(|own| !collation::is_nondeterministic(&own.order)).into(),
+            own.is_none_or(|own| !collation::is_nondeterministic(&own.order))
+                .into(),
             int(-1),
             plain.into(),
             plain.into(),

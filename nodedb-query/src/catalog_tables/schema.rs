@@ -103,7 +103,9 @@ fn description(column: &Column) -> Row {
             )
         }
         DataType::Rounded(..) => {
-            let fields = of.interval_fields().map(|_| of.name().trim_start_matches("interval ").to_uppercase());
+            let fields = of
+                .interval_fields()
+                .map(|_| of.name().trim_start_matches("interval ").to_uppercase());
             row! { datetime_precision: of.fractional_digits().map_or(6, i32::from), interval_type: fields }
         }
         other => row! { datetime_precision: other.definition().datetime_precision.map(i32::from) },

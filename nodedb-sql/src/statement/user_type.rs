@@ -247,7 +247,9 @@ fn domain_change(parser: &mut Parser) -> ParseResult<DomainChange> {
             return parser.unexpected("a constraint");
         }
         match domain_clause(parser)? {
-            check @ DomainClause::Check(..) if parser.eat("not valid") => DomainChange::AddNotValid(check),
+            check @ DomainClause::Check(..) if parser.eat("not valid") => {
+                DomainChange::AddNotValid(check)
+            }
             clause => DomainChange::Set(clause),
         }
     })
@@ -293,7 +295,9 @@ impl Print for TypeStatement {
                 }
             }
             Action::Attributes(changes, cascade) => {
-                out.put(Vec::from_iter(changes.iter().map(|own| (own, when(*cascade, " CASCADE")))));
+                out.put(Vec::from_iter(
+                    changes.iter().map(|own| (own, when(*cascade, " CASCADE"))),
+                ));
             }
             Action::Domain(change) => out.put(change),
         }

@@ -56,7 +56,9 @@ pub fn parse(text: &str, data_type: &DataType) -> Result<Value> {
         DataType::Timestamp => datetime::parse_timestamp(text).map(Value::Timestamp),
         DataType::TimestampTz => datetime::parse_timestamptz(text).map(Value::TimestampTz),
         DataType::Interval => datetime::parse_interval(text).map(Value::Interval),
-        DataType::Rounded(..) if let Some(fields) = data_type.interval_fields() => parse(&fields.spelled(text), &DataType::Interval)?.coerce(data_type),
+        DataType::Rounded(..) if let Some(fields) = data_type.interval_fields() => {
+            parse(&fields.spelled(text), &DataType::Interval)?.coerce(data_type)
+        }
         DataType::Rounded(of, _) => parse(text, &of.data_type())?.coerce(data_type),
         DataType::Jsonb => json::canonical(text).map(Value::Jsonb),
         DataType::Vector(_) => Value::Vector(vector::parse(text)?).coerce(data_type),
@@ -79,7 +81,9 @@ pub fn parse_in(text: &str, data_type: &DataType, style: &Style) -> Result<Value
             datetime::parse_timestamptz_as(text, zone, order).map(Value::TimestampTz)
         }
         &timetz::TIMETZ => timetz::parse_as(text, zone, order, None),
-        DataType::Rounded(..) if let Some(fields) = data_type.interval_fields() => parse_in(&fields.spelled(text), &DataType::Interval, style)?.coerce(data_type),
+        DataType::Rounded(..) if let Some(fields) = data_type.interval_fields() => {
+            parse_in(&fields.spelled(text), &DataType::Interval, style)?.coerce(data_type)
+        }
         DataType::Rounded(of, _) => parse_in(text, &of.data_type(), style)?.coerce(data_type),
         DataType::Array(element) => array::parse(text, *element, |text, data_type| {
             parse_in(text, data_type, style)

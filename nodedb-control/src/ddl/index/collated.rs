@@ -20,12 +20,17 @@ use crate::ddl::table::rewrite;
 
 /// Whether a database has a nondeterministic collation.
 pub(in crate::ddl) fn is_needed(catalog: &Snapshot) -> bool {
-    catalog.collations().any(|own| is_nondeterministic(&own.order))
+    catalog
+        .collations()
+        .any(|own| is_nondeterministic(&own.order))
 }
 
 /// Whether a column has a nondeterministic collation.
 pub(in crate::ddl) fn is_keyed(catalog: &Snapshot, column: &Column) -> bool {
-    let order = column.collation.as_ref().and_then(|name| catalog.order_of(name));
+    let order = column
+        .collation
+        .as_ref()
+        .and_then(|name| catalog.order_of(name));
     order.is_some_and(|own| is_nondeterministic(&own))
 }
 
@@ -36,7 +41,11 @@ pub(super) fn key_of(e: &Expr) -> Result<Expr> {
 
 /// Makes the columns of an index fit their collations in `table`. It adds hidden columns to `table` where they are missing.
 /// The caller must then rewrite all rows.
-pub(in crate::ddl) fn fit(catalog: &Snapshot, table: &mut Collection, index: &mut Index) -> Result<()> {
+pub(in crate::ddl) fn fit(
+    catalog: &Snapshot,
+    table: &mut Collection,
+    index: &mut Index,
+) -> Result<()> {
     let is_exclusion = index.properties.exclusion.is_some();
     for place in index.properties.condition_columns..index.columns.len() {
         let at = keyed_column(table, index.columns[place]).unwrap_or(index.columns[place]);
@@ -79,7 +88,11 @@ pub(in crate::ddl) async fn prepare(
 
 /// Returns the indexes of the table `old` as they must be in `new`, which a rewrite is about to fill. It adds the hidden
 /// columns that they need, and frees those that they no longer do.
-pub(in crate::ddl) fn for_rewrite(catalog: &Snapshot, old: &Collection, new: &mut Collection) -> Result<Vec<Arc<Index>>> {
+pub(in crate::ddl) fn for_rewrite(
+    catalog: &Snapshot,
+    old: &Collection,
+    new: &mut Collection,
+) -> Result<Vec<Arc<Index>>> {
     let mut all = Vec::new();
     for index in catalog.indexes_by_age(old.id) {
         let mut index = Index::clone(index);
@@ -99,15 +112,27 @@ pub(in crate::ddl) fn for_rewrite(catalog: &Snapshot, old: &Collection, new: &mu
 
 /// Fails with 0A000 if a column with a nondeterministic collation is in a key that compares the text itself.
 pub(in crate::ddl) fn check_keys(catalog: &Snapshot, table: &Collection) -> Result<()> {
-    if table.columns.iter().all(|column| column.collation.is_none()) {
+    if table
+        .columns
+        .iter()
+        .all(|column| column.collation.is_none())
+    {
         return Ok(());
     }
     let referring = table.references.iter().flat_map(|own| &own.columns);
-    let referenced = catalog.references_to(table.id).flat_map(|(_, own)| &own.to_columns);
+    let referenced = catalog
+        .references_to(table.id)
+        .flat_map(|(_, own)| &own.to_columns);
     let keys = table.key.iter().chain(table.partition_key());
-    let mut all = keys.chain(referring).chain(referenced).map(|at| &table.columns[*at]);
+    let mut all = keys
+        .chain(referring)
+        .chain(referenced)
+        .map(|at| &table.columns[*at]);
     match all.find(|column| is_keyed(catalog, column)) {
-        Some(column) => Err(refused("a primary key, a foreign key or a partition key", &column.name)),
+        Some(column) => Err(refused(
+            "a primary key, a foreign key or a partition key",
+            &column.name,
+        )),
         None => Ok(()),
     }
 }

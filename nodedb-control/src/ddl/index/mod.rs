@@ -105,8 +105,10 @@ pub fn index(
     if let Some(condition) = &condition {
         check_is_condition(typed(&changed, condition)?)?;
     }
-    let has_keys = contract.method == "btree" && exclusion.is_none() && collated::is_needed(catalog);
-    let (columns, operator_class) = index_columns(create, &mut changed, predicate, has_keys, typed)?;
+    let has_keys =
+        contract.method == "btree" && exclusion.is_none() && collated::is_needed(catalog);
+    let (columns, operator_class) =
+        index_columns(create, &mut changed, predicate, has_keys, typed)?;
     let contract = inverted::contract_for(contract, &changed, &columns);
     let mut guard = None;
     if let Some(condition) = predicate.filter(|_| create.is_unique || exclusion.is_some()) {

@@ -110,7 +110,10 @@ fn order(catalog: &Snapshot, source: &Source) -> Result<String> {
             ("provider", _) => return invalid(format!("unrecognized collation provider: {value}")),
             ("deterministic", "false" | "off" | "0") => is_deterministic = false,
             ("deterministic", _) => {
-                return Err(Failure::new(SqlState::SyntaxError, "deterministic requires a Boolean value"));
+                return Err(Failure::new(
+                    SqlState::SyntaxError,
+                    "deterministic requires a Boolean value",
+                ));
             }
             _ => {
                 let message = format!("collation attribute \"{name}\" not recognized");
@@ -121,8 +124,12 @@ fn order(catalog: &Snapshot, source: &Source) -> Result<String> {
     match wanted {
         Some(wanted) if is_deterministic => built_in_name(wanted),
         Some(wanted) => match built_in_name(wanted)? {
-            name if is_icu && !is_by_code_point(&name) => Ok(name + nodedb_expr::collation::NONDETERMINISTIC),
-            _ => Err(Failure::unsupported("a nondeterministic collation without a locale of ICU")),
+            name if is_icu && !is_by_code_point(&name) => {
+                Ok(name + nodedb_expr::collation::NONDETERMINISTIC)
+            }
+            _ => Err(Failure::unsupported(
+                "a nondeterministic collation without a locale of ICU",
+            )),
         },
         None => invalid("parameter \"locale\" must be specified".to_owned()),
     }

@@ -285,7 +285,12 @@ async fn replace_for_callers(ddl: &DdlContext, old: &Routine, new: Routine) -> R
 
 /// Fails with 0A000 if a stored definition would call a routine that has just got its name, or could no longer
 /// choose among the overloads. `known` called the routine under its old name.
-fn check_captures_nothing(ddl: &DdlContext, before: &Snapshot, key: &RelationName, known: &[Address]) -> Result<()> {
+fn check_captures_nothing(
+    ddl: &DdlContext,
+    before: &Snapshot,
+    key: &RelationName,
+    known: &[Address],
+) -> Result<()> {
     let catalog = ddl.catalog();
     let Some(routine) = catalog.routine(key) else {
         return Ok(());
@@ -361,19 +366,32 @@ pub(in crate::ddl) async fn change(
         return Err(Failure::new(SqlState::DuplicateFunction, message));
     }
 
-    let (was_valid, before) = (old.form != Form::Quoted && is_valid(ddl, &old), ddl.catalog());
+    let (was_valid, before) = (
+        old.form != Form::Quoted && is_valid(ddl, &old),
+        ddl.catalog(),
+    );
     let callers = callers_of_routine(&before, &old);
     let rename = async {
         ddl.note(Change::DropObject(Object::routine(old.clone())));
         replace(ddl, new.clone()).await
     };
-    Box::pin(definitions::rename_routine(ddl, (&*old, &new.name), rename, stop)).await?;
+    Box::pin(definitions::rename_routine(
+        ddl,
+        (&*old, &new.name),
+        rename,
+        stop,
+    ))
+    .await?;
     // The body of a routine is not rewritten, whether it is a caller itself or is inlined into one.
     let kept = callers_of_routine(&ddl.catalog(), &new);
-    let is_lost = |caller: &&Address| matches!(caller, Address::Object(Kind::Routine, _)) || !kept.contains(caller);
+    let is_lost = |caller: &&Address| {
+        matches!(caller, Address::Object(Kind::Routine, _)) || !kept.contains(caller)
+    };
     if let Some(caller) = callers.iter().find(is_lost) {
-        return Err(Failure::unsupported("renaming a function that the body of another one needs")
-            .with_detail(format!("It is called by {caller}.")));
+        return Err(
+            Failure::unsupported("renaming a function that the body of another one needs")
+                .with_detail(format!("It is called by {caller}.")),
+        );
     }
     if was_valid
         && !ddl

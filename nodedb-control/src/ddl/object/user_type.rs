@@ -56,8 +56,13 @@ pub async fn run(ddl: &DdlContext, statement: TypeStatement, stop: &mut Stop) ->
         }
         Action::Label(change) => change_label(ddl, &old, change, stop).await,
         Action::Attributes(changes, cascade) => {
-            let (tables, mut notices) = Box::pin(typed::follow_type(ddl, &old, &changes, cascade, stop)).await?;
-            notices.extend(change_attributes(ddl, &old, &changes, stop).await?.into_notices());
+            let (tables, mut notices) =
+                Box::pin(typed::follow_type(ddl, &old, &changes, cascade, stop)).await?;
+            notices.extend(
+                change_attributes(ddl, &old, &changes, stop)
+                    .await?
+                    .into_notices(),
+            );
             typed::restore_type(ddl, &tables, old.id).await?;
             Ok(Outcome::noted(notices))
         }
@@ -488,14 +493,23 @@ fn check_nesting(catalog: &Snapshot, own: &UserType, added: DataType) -> Result<
     if !values::contains(catalog, added, own) {
         return Ok(());
     }
-    let message = format!("composite type {} cannot be made a member of itself", own.name);
+    let message = format!(
+        "composite type {} cannot be made a member of itself",
+        own.name
+    );
     Err(Failure::new(SqlState::InvalidTableDefinition, message))
 }
 
 /// Fails with 54001 if the new version of a composite type would make a type that contains it too deep.
 fn check_depth(catalog: &Snapshot, new: &UserType) -> Result<()> {
-    let after = catalog.clone().with_object(Object::Type(Arc::new(new.clone())));
-    let is_stale = |own: &Arc<UserType>| own.parts().iter().any(|part| after.linked(part.data_type).is_some());
+    let after = catalog
+        .clone()
+        .with_object(Object::Type(Arc::new(new.clone())));
+    let is_stale = |own: &Arc<UserType>| {
+        own.parts()
+            .iter()
+            .any(|part| after.linked(part.data_type).is_some())
+    };
     if !after.all_types().any(is_stale) {
         return Ok(());
     }

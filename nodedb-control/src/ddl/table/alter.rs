@@ -33,10 +33,10 @@ use crate::catalog::snapshot::SessionCatalog;
 use crate::catalog::{Snapshot, key_value, system};
 use crate::ddl::attempt::Definition;
 use crate::ddl::change::{self, DdlContext, Outcome};
+use crate::ddl::index::collated;
 use crate::ddl::index::computed;
 use crate::ddl::object::routine;
 use crate::ddl::object::view::{self, Altering};
-use crate::ddl::index::collated;
 use crate::ddl::stop::Stop;
 use crate::ddl::{cascade, comment, policy, stream_history};
 use crate::execute::nested::{RunAs, as_stored};
@@ -728,7 +728,14 @@ pub(super) async fn enforce(
     mut references: Vec<Reference>,
     stop: &mut Stop,
 ) -> Result<()> {
-    let collection = Box::pin(collated::prepare(ddl, collection, &mut indexes, &mut references, stop)).await?;
+    let collection = Box::pin(collated::prepare(
+        ddl,
+        collection,
+        &mut indexes,
+        &mut references,
+        stop,
+    ))
+    .await?;
     for index in indexes {
         change::create_index(ddl, index, false, stop).await?;
     }

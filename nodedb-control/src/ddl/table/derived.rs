@@ -56,18 +56,32 @@ pub(super) fn check(ddl: &DdlContext, old: &Collection, changed: &Collection) ->
 
 /// Fails with 0A000 if a column gets a nondeterministic collation while an expression of a unique index reads it. The index
 /// would go on comparing the text itself.
-fn check_collations(ddl: &DdlContext, (old, changed): (&Collection, &Collection), index: &Index) -> Result<()> {
+fn check_collations(
+    ddl: &DdlContext,
+    (old, changed): (&Collection, &Collection),
+    index: &Index,
+) -> Result<()> {
     let catalog = ddl.catalog();
     for (at, (before, now)) in old.columns.iter().zip(&changed.columns).enumerate() {
-        if !index.is_enforcing() || !collated::is_keyed(&catalog, now) || collated::is_keyed(&catalog, before) {
+        if !index.is_enforcing()
+            || !collated::is_keyed(&catalog, now)
+            || collated::is_keyed(&catalog, before)
+        {
             continue;
         }
         let table = Arc::new(old.clone());
-        let reads = ddl.bind(|context| nodedb_query::reads_of(&table, context))?.generated;
-        let reads_it = |own: &usize| old.columns[*own].is_hidden && reads.get(own).is_some_and(|all| all.contains(&at));
+        let reads = ddl
+            .bind(|context| nodedb_query::reads_of(&table, context))?
+            .generated;
+        let reads_it = |own: &usize| {
+            old.columns[*own].is_hidden && reads.get(own).is_some_and(|all| all.contains(&at))
+        };
         if index.columns.iter().any(reads_it) {
             let failure = collated::refused("keeping a unique index on an expression", &now.name);
-            return Err(failure.with_hint(format!("Drop the index \"{}\", and create it again afterwards.", index.name)));
+            return Err(failure.with_hint(format!(
+                "Drop the index \"{}\", and create it again afterwards.",
+                index.name
+            )));
         }
     }
     Ok(())

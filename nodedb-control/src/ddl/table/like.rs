@@ -4,8 +4,8 @@
 
 use std::sync::Arc;
 
-use nodedb_expr::collation::declared_columns;
 use nodedb_expr::array::is_tile_index;
+use nodedb_expr::collation::declared_columns;
 use nodedb_query::Rename;
 use nodedb_sql::build::Sql;
 use nodedb_sql::name::{ident, written as written_name};
@@ -198,7 +198,9 @@ impl Copied<'_> {
     pub fn constraint_of(&self, index: &Index) -> Result<Constraint> {
         let (create, exclusion) = (self.index(index)?, index.properties.exclusion.as_ref());
         let kind = match exclusion.filter(|exclusion| !exclusion.is_unique) {
-            None => ConstraintKind::Unique(self.names(&declared_columns(self.source, &index.columns))),
+            None => {
+                ConstraintKind::Unique(self.names(&declared_columns(self.source, &index.columns)))
+            }
             Some(exclusion) => ConstraintKind::Exclude(Exclude {
                 method: create.method,
                 elements: create

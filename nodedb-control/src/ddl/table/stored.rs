@@ -33,7 +33,9 @@ pub(super) fn keep(
     };
     let catalog = ddl.catalog();
     for (at, _) in values.iter().filter(|own| is_copied(own)) {
-        if old.columns[*at].domain == new.columns[*at].domain && may_violate(&catalog, &new.columns[*at]) {
+        if old.columns[*at].domain == new.columns[*at].domain
+            && may_violate(&catalog, &new.columns[*at])
+        {
             target.columns[*at].domain = None;
         }
     }

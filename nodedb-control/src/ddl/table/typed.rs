@@ -136,16 +136,28 @@ pub(in crate::ddl) async fn follow_type(
     stop: &mut Stop,
 ) -> Result<(Vec<RelationName>, Vec<Failure>)> {
     let (catalog, mut names, mut notices) = (ddl.catalog(), Vec::new(), Vec::new());
-    for found in catalog.all_collections().filter(|own| own.properties.of_type == Some(of.id)) {
+    for found in catalog
+        .all_collections()
+        .filter(|own| own.properties.of_type == Some(of.id))
+    {
         if !cascade {
-            let message = format!("cannot alter type \"{}\" because it is the type of a typed table", of.name);
-            return Err(Failure::new(SqlState::DependentObjectsStillExist, message).with_hint("Use ALTER ... CASCADE to alter the typed tables too."));
+            let message = format!(
+                "cannot alter type \"{}\" because it is the type of a typed table",
+                of.name
+            );
+            return Err(Failure::new(SqlState::DependentObjectsStillExist, message)
+                .with_hint("Use ALTER ... CASCADE to alter the typed tables too."));
         }
         found.refuse_partitioned("changing the type of a typed table")?;
         let owns = |table: &Collection| ddl.owns(&table.access, "table", &table.name);
         set(ddl, &*ddl.table(&found.name, owns, stop).await?, None).await?;
         for change in changes {
-            let altered = Box::pin(super::alter::alter(ddl, &found.name, operation(change), stop));
+            let altered = Box::pin(super::alter::alter(
+                ddl,
+                &found.name,
+                operation(change),
+                stop,
+            ));
             notices.extend(altered.await?.into_notices());
         }
         names.push(found.name.clone());
@@ -154,7 +166,11 @@ pub(in crate::ddl) async fn follow_type(
 }
 
 /// Makes the tables that [`follow_type`] has changed typed ones again.
-pub(in crate::ddl) async fn restore_type(ddl: &DdlContext, tables: &[RelationName], of: CollectionId) -> Result<()> {
+pub(in crate::ddl) async fn restore_type(
+    ddl: &DdlContext,
+    tables: &[RelationName],
+    of: CollectionId,
+) -> Result<()> {
     for name in tables {
         let mut changed = Collection::clone(ddl.catalog().require(name)?);
         changed.properties.of_type = Some(of);
@@ -167,14 +183,26 @@ pub(in crate::ddl) async fn restore_type(ddl: &DdlContext, tables: &[RelationNam
 fn operation(change: &AttributeChange) -> Operation {
     match change.clone() {
         AttributeChange::Add(Attribute { name, data_type }) => Operation::AddColumn {
-            column: ColumnDefinition { name, data_type, clauses: Vec::new() },
+            column: ColumnDefinition {
+                name,
+                data_type,
+                clauses: Vec::new(),
+            },
             if_not_exists: false,
         },
         AttributeChange::SetType(Attribute { name, data_type }) => Operation::AlterColumn {
             name,
-            change: ColumnChange::SetType { to: data_type, collation: None, using: None },
+            change: ColumnChange::SetType {
+                to: data_type,
+                collation: None,
+                using: None,
+            },
         },
-        AttributeChange::Drop { name, if_exists } => Operation::DropColumn { name, if_exists, cascade: true },
+        AttributeChange::Drop { name, if_exists } => Operation::DropColumn {
+            name,
+            if_exists,
+            cascade: true,
+        },
         AttributeChange::Rename(from, to) => Operation::RenameColumn { from, to },
     }
 }

@@ -154,7 +154,11 @@ pub(super) fn with_equality_keys(
     for (key, (id, text)) in keys.iter_mut().zip(&mut written) {
         if let Some(equality_key) = collation::equality_key(&binder.statement, text)? {
             if has_sets {
-                collation::refuse_nondeterministic(&binder.statement, "grouping sets", std::slice::from_ref(text))?;
+                collation::refuse_nondeterministic(
+                    &binder.statement,
+                    "grouping sets",
+                    std::slice::from_ref(text),
+                )?;
             }
             *key = (binder.column_id(), equality_key);
             if text.as_column() == Some(*id) {

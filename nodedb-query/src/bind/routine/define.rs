@@ -286,7 +286,9 @@ fn result_type(
 /// Nothing would check the results of a procedure against a domain.
 fn check_domains(routine: &Routine, context: &BindContext<'_>) -> Result<()> {
     let binder = Binder::new(context, &[]);
-    let outputs = routine.outputs().filter(|_| routine.kind == RoutineKind::Procedure);
+    let outputs = routine
+        .outputs()
+        .filter(|_| routine.kind == RoutineKind::Procedure);
     let mut unchecked = outputs.map(|p| &p.declared);
     match unchecked.any(|declared| binder.domain_of(declared).is_some()) {
         true => Err(Failure::unsupported(

@@ -565,21 +565,38 @@ impl Binder<'_> {
 
     /// The result of a function, with the checks of the domains that it or its output parameters are declared with.
     fn as_result(&mut self, value: Expr, routine: &Routine) -> Result<Expr> {
-        let has_domain = routine.outputs().any(|own| self.domain_of(&own.declared).is_some());
-        let (DataType::Record(of), true, 2..) = (value.data_type(), has_domain, routine.outputs().count()) else {
+        let has_domain = routine
+            .outputs()
+            .any(|own| self.domain_of(&own.declared).is_some());
+        let (DataType::Record(of), true, 2..) =
+            (value.data_type(), has_domain, routine.outputs().count())
+        else {
             return self.as_declared(value, &routine.returns);
         };
         let (row, shared) = self.share(value);
         let mut fields = Vec::new();
-        for ((_, field), own) in self.row_fields(row.clone())?.into_iter().zip(routine.outputs()) {
+        for ((_, field), own) in self
+            .row_fields(row.clone())?
+            .into_iter()
+            .zip(routine.outputs())
+        {
             fields.push(self.as_declared(field, &own.declared)?);
         }
-        if shared.is_some() && fields.iter().any(|own| own.any(|part| matches!(part, Expr::With(..)))) {
-            return Err(Failure::unsupported("an output parameter of this domain outside of FROM"));
+        if shared.is_some()
+            && fields
+                .iter()
+                .any(|own| own.any(|part| matches!(part, Expr::With(..))))
+        {
+            return Err(Failure::unsupported(
+                "an output parameter of this domain outside of FROM",
+            ));
         }
         let data_type = DataType::Record(of);
         let checked = Expr::Case {
-            branches: vec![(Expr::IsNull(Box::new(row)), Expr::Constant(nodedb_types::Value::Null, data_type))],
+            branches: vec![(
+                Expr::IsNull(Box::new(row)),
+                Expr::Constant(nodedb_types::Value::Null, data_type),
+            )],
             otherwise: Box::new(self.make_row(of, fields)?),
             data_type,
         };

@@ -40,7 +40,11 @@ pub(in crate::bind) fn routine_relation(
     let defined = define_columns(binder, &mut chosen.callee, alias);
     defined.map_err(|failure| binder.at(failure, name.span()))?;
     let (routine, fields) = (chosen.callee.routine.clone(), chosen.callee.columns.clone());
-    if let (Some(resolver), None, Some(written)) = (binder.definition.resolver_mut(), alias, nodedb_expr::name::name_parts(name)?.last()) {
+    if let (Some(resolver), None, Some(written)) = (
+        binder.definition.resolver_mut(),
+        alias,
+        nodedb_expr::name::name_parts(name)?.last(),
+    ) {
         resolver.keep_routine_alias(written, routine.id);
     }
     let (id, call) = (binder.column_id(), binder.routine_rows(chosen));

@@ -130,8 +130,16 @@ impl Binder<'_> {
         let rel = match self.statement.rows.has_collations {
             false => rel,
             true => {
-                let all = || rel.columns().into_iter().map(|(id, of)| Expr::column(id, of)).collect();
-                let (equal, order) = (on.clone().unwrap_or_else(all), if on.is_some() { keys } else { &[] });
+                let all = || {
+                    rel.columns()
+                        .into_iter()
+                        .map(|(id, of)| Expr::column(id, of))
+                        .collect()
+                };
+                let (equal, order) = (
+                    on.clone().unwrap_or_else(all),
+                    if on.is_some() { keys } else { &[] },
+                );
                 match collation::distinct(self, rel, &equal, order)? {
                     Ok(distinct) => return Ok(distinct),
                     Err(rel) => rel,

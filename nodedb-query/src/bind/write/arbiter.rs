@@ -116,7 +116,9 @@ fn conflict_elements(
         }
         let element = over(binder, relation, element)?;
         let element = binder.resolve_unknown(element)?;
-        target.elements.push(collation::without_key(&element).clone());
+        target
+            .elements
+            .push(collation::without_key(&element).clone());
     }
     if let Some(condition) = condition {
         let terms = over(binder, relation, condition)?.conjuncts();

@@ -57,7 +57,9 @@ impl IntervalFields {
     /// The upper half of PostgreSQL's type modifier.
     pub(super) fn mask(self) -> i32 {
         let all = IntervalField::ALL.iter();
-        all.filter(|own| (self.0..=self.1).contains(&own.0)).map(|own| 1 << own.2).sum()
+        all.filter(|own| (self.0..=self.1).contains(&own.0))
+            .map(|own| 1_i32 << own.2)
+            .sum()
     }
 
     /// Drops the units of an interval that are smaller than the last field.
@@ -71,7 +73,11 @@ impl IntervalFields {
             Minute => (of.months, of.days, cut(60_000_000)),
             Second => (of.months, of.days, of.micros),
         };
-        Interval { months, days, micros }
+        Interval {
+            months,
+            days,
+            micros,
+        }
     }
 
     /// Returns the input of an interval with its last bare number given the unit of the last field.

@@ -6,8 +6,8 @@
 //! The precision of an interval also has its fields, if the type names any. The low 3 bits are then the digits, or 7 if there
 //! are none. The others are a position in [`IntervalFields::ALL`], plus 1.
 
-use super::{DataType, IntervalFields};
 use super::table::{time, timetz};
+use super::{DataType, IntervalFields};
 use crate::datetime::{self, Interval};
 use crate::failure::{Failure, Result};
 use crate::sqlstate::SqlState;
@@ -21,7 +21,9 @@ const DIGITS: u8 = 7;
 
 /// The interval fields in a precision.
 fn fields_in(precision: u8) -> Option<IntervalFields> {
-    IntervalFields::ALL.get(usize::from(precision >> 3).checked_sub(1)?).copied()
+    IntervalFields::ALL
+        .get(usize::from(precision >> 3).checked_sub(1)?)
+        .copied()
 }
 
 /// The digits in a precision, if it has any.
@@ -76,7 +78,10 @@ impl Temporal {
     /// Returns the `atttypmod` for this precision. For an interval it also contains the field mask.
     pub(super) fn modifier(self, digits: u8) -> i32 {
         match self {
-            Temporal::Interval => fields_in(digits).map_or(0x7FFF, IntervalFields::mask) << 16 | digits_in(digits).map_or(0xFFFF, i32::from),
+            Temporal::Interval => {
+                fields_in(digits).map_or(0x7FFF, IntervalFields::mask) << 16
+                    | digits_in(digits).map_or(0xFFFF, i32::from)
+            }
             _ => i32::from(digits),
         }
     }
@@ -102,7 +107,9 @@ impl DataType {
 
     /// Returns the interval type with this type modifier, if the modifier names fields.
     pub fn interval_with_modifier(modifier: i32) -> Option<DataType> {
-        let fields = IntervalFields::ALL.into_iter().find(|own| own.mask() == modifier >> 16)?;
+        let fields = IntervalFields::ALL
+            .into_iter()
+            .find(|own| own.mask() == modifier >> 16)?;
         DataType::interval_of(fields, u8::try_from(modifier & 0xFFFF).ok())
     }
 
@@ -152,7 +159,10 @@ impl Value {
             Value::TimestampTz(micros) => Value::TimestampTz(of_timestamp(micros)?),
             Value::Interval(interval) => {
                 let interval = fields_in(precision).map_or(interval, |own| own.truncated(interval));
-                Value::Interval(Interval { micros: of_time(interval.micros)?, ..interval })
+                Value::Interval(Interval {
+                    micros: of_time(interval.micros)?,
+                    ..interval
+                })
             }
             Value::Logical(ref value) if value.data_type() == time::TIME => {
                 time::from_micros(of_time(time::micros(&self)?)?)?

@@ -60,10 +60,16 @@ pub(in crate::ddl) async fn rename_routine(
 ) -> Result<()> {
     let word = old.name.to_lowercase().replace('"', "\"\"");
     let reword = |place: Place<'_>, text: &str| {
-        let bind = |context: &BindContext<'_>| with_renamed_routine(place, text, (old.id, to), context);
-        let renamed = text.to_lowercase().contains(&word).then(|| ddl.bind_as(Authority::of_node(), bind));
+        let bind =
+            |context: &BindContext<'_>| with_renamed_routine(place, text, (old.id, to), context);
+        let renamed = text
+            .to_lowercase()
+            .contains(&word)
+            .then(|| ddl.bind_as(Authority::of_node(), bind));
         // A definition that does not bind calls nothing.
-        Ok(renamed.and_then(Result::ok).unwrap_or_else(|| text.to_owned()))
+        Ok(renamed
+            .and_then(Result::ok)
+            .unwrap_or_else(|| text.to_owned()))
     };
     let reworded = Reworded::locked(ddl, &reword, stop).await?;
     rename.await?;

@@ -76,7 +76,9 @@ fn apply(
         DomainClause::NotNull(not_null) => domain.not_null = *not_null,
         DomainClause::Default(value) => {
             domain.default = match domain.base.data_type.needs_names() {
-                true => create::default_of(&Column::new("", domain.base.data_type), value, catalog)?,
+                true => {
+                    create::default_of(&Column::new("", domain.base.data_type), value, catalog)?
+                }
                 false => create::default(value, catalog)?,
             };
             // Nothing would keep the sequence from being dropped.
@@ -178,10 +180,16 @@ pub(super) async fn alter(
         ..old.clone()
     };
     if tested.not_null && !known.not_null || tested.checks.len() > known.checks.len() {
-        let catalog = Snapshot::clone(&ddl.catalog()).with_object(Object::Type(Arc::new(with(known))));
+        let catalog =
+            Snapshot::clone(&ddl.catalog()).with_object(Object::Type(Arc::new(with(known))));
         super::replace(ddl, with(tested)).await?;
         lock_family(ddl, old, stop).await?;
-        Box::pin(revalidate::after_domain_change(ddl, &Arc::new(catalog), stop)).await?;
+        Box::pin(revalidate::after_domain_change(
+            ddl,
+            &Arc::new(catalog),
+            stop,
+        ))
+        .await?;
     }
     super::replace(ddl, with(domain)).await?;
     Ok(Outcome::Done)
