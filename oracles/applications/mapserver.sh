@@ -32,7 +32,7 @@ features() { ask "SERVICE=WFS&VERSION=2.0.0&REQUEST=GetFeature&TYPENAMES=shops&$
 map2img -m city.map -o city.png
 same '255 0 0, 0 0 255, 0 255 0' "$(colour 20 20), $(colour 180 20), $(colour 50 100)"
 ask 'SERVICE=WMS&VERSION=1.3.0&REQUEST=GetCapabilities' >answer && grep -q '<southBoundLatitude>52\.0[0-9]*[1-9]' answer
-ask 'SERVICE=WMS&VERSION=1.1.1&REQUEST=GetFeatureInfo&LAYERS=districts&QUERY_LAYERS=districts&STYLES=&SRS=EPSG:4326&BBOX=13,52,14,53&WIDTH=200&HEIGHT=200&X=180&Y=20&INFO_FORMAT=text/plain' | grep "name = 'east'"
+ask 'SERVICE=WMS&VERSION=1.1.1&REQUEST=GetFeatureInfo&LAYERS=districts&QUERY_LAYERS=districts&STYLES=&SRS=EPSG:4326&BBOX=13,52,14,53&WIDTH=200&HEIGHT=200&X=180&Y=20&INFO_FORMAT=application/vnd.ogc.gml' | grep '<name>east<'
 ask 'SERVICE=WFS&VERSION=2.0.0&REQUEST=DescribeFeatureType&TYPENAMES=shops' | grep 'name="sales".*type="double"'
 features 'COUNT=5&STARTINDEX=5&SORTBY=sales%20DESC' >answer && grep -q 'numberMatched="100"' answer && grep -q '>shop 94<' answer
 same 4 "$(features 'BBOX=52,13,52.2,13.2,urn:ogc:def:crs:EPSG::4326&OUTPUTFORMAT=geojson' | grep -c '"Feature"')"

@@ -327,7 +327,11 @@ impl Routine {
             .chain([&self.returns])
             .chain(self.attributes.aggregate.iter().map(|own| &own.state))
             .filter_map(|declared| match declared {
-                Declared::Named { name, .. } => Some(name),
+                // The relations of the system never change.
+                Declared::Named { name, .. } => Some(name).filter(|name| {
+                    ![crate::name::PG_CATALOG, crate::name::INFORMATION_SCHEMA]
+                        .contains(&name.schema())
+                }),
                 _ => None,
             });
         named.chain(&self.requires.relations)

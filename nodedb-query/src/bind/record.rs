@@ -469,7 +469,8 @@ impl Binder<'_> {
         let fields: Vec<_> = columns
             .map(|c| (c.name.clone(), self.value_of(c, depth > 0)))
             .collect();
-        let row = match table_type(&relation)? {
+        let of_system = || system_type(&self.statement, &relation);
+        let row = match table_type(&relation)?.or_else(of_system) {
             Some(of) => self.make_row(of, fields.into_iter().map(|(_, e)| e).collect())?,
             None => self.anonymous_row(fields)?,
         };
@@ -630,4 +631,21 @@ fn table_type(relation: &NamedRelation) -> Result<Option<RowType>> {
     let names = || relation.columns.iter().map(|column| &column.name);
     let table = table.filter(|table| table.shown().map(|(_, column)| &column.name).eq(names()));
     table.map(|table| RowType::of_table(table)).transpose()
+}
+
+/// The row type of a table or view of the system, if a relation has its columns under their own names.
+fn system_type(statement: &super::state::Statement, relation: &NamedRelation) -> Option<RowType> {
+    let first = relation
+        .columns
+        .first()
+        .filter(|_| statement.reads_catalog)?;
+    let source = statement
+        .columns
+        .source(&Expr::column(first.id, first.data_type));
+    let of = crate::catalog_tables::system_row_type_of(source.table)?;
+    let (fields, columns) = (of.fields()?, relation.columns.iter());
+    let wanted = fields.iter().map(|field| (&field.name, field.data_type));
+    wanted
+        .eq(columns.map(|own| (&own.name, own.data_type)))
+        .then_some(of)
 }

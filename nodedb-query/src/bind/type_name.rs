@@ -14,6 +14,7 @@ use sqlparser::ast::{self, Spanned};
 
 use super::record::call;
 use super::{Binder, type_of};
+use crate::catalog_tables::{find_relation, system_row_type};
 use crate::context::BindContext;
 
 /// Resolves a type name. Fails with 42704 if the name is unknown, and with 0A000 if it is a domain or an unsupported
@@ -78,7 +79,7 @@ impl Binder<'_> {
             (is_relation || catalog.user_type(name).is_some())
                 && (is_stored || self.may_use(name.schema()).is_ok())
         };
-        let name = self.source.path.find(schema.as_deref(), &name, exists);
+        let name = find_relation(&self.source.path, schema.as_deref(), &name, exists);
         if let Some(found) = catalog.user_type(&name) {
             if let (Some(resolver), None) = (self.definition.resolver_mut(), schema) {
                 let parts = vec![ident(name.schema()), ident(&name)];
@@ -93,6 +94,7 @@ impl Binder<'_> {
         let row = match (catalog.collection(&name), catalog.view(&name)) {
             (Some(table), _) => RowType::of_table(&table)?,
             (_, Some(view)) => RowType::of_view(&view)?,
+            _ if let Some(row) = system_row_type(&name) => row,
             _ => return Ok(None),
         };
         if self.definition.is_row_expression() || self.definition.is_resolving() {

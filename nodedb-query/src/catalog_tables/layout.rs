@@ -5,6 +5,7 @@ use std::sync::LazyLock;
 
 use nodedb_expr::catalog::ResultColumn;
 use nodedb_expr::user_type::Declared;
+use nodedb_types::datatype::RowType;
 use nodedb_types::datatype::table::numbers::{INT2VECTOR, OIDVECTOR};
 use nodedb_types::{DataType, RelationName, Value};
 
@@ -53,6 +54,16 @@ impl Layout {
     /// Returns the OID of a `pg_catalog` table. `pg_depend` and `pg_description` use it to identify the kind of an object.
     pub fn class(name: &str) -> i64 {
         BY_NAME.get(name).map_or(0, |layout| layout.oid)
+    }
+
+    /// Returns the type of its rows, if PostgreSQL has one for it.
+    pub fn rows(&self) -> Option<RowType> {
+        let (oid, _) = self.row_type?;
+        let fields = self
+            .columns
+            .iter()
+            .map(|own| (own.name.clone(), own.data_type));
+        RowType::of_system(oid as u32, &self.name, fields).ok()
     }
 
     /// Returns the default of each column, for rows that omit it. It is NULL, or the type's zero value if the column is

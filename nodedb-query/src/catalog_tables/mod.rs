@@ -56,6 +56,7 @@ use std::sync::Arc;
 use arrow::array::RecordBatch;
 use nodedb_expr::catalog::{Catalog, ResultColumn, SessionInfo, VirtualTable};
 use nodedb_types::arrow_map::BatchBuilder;
+use nodedb_types::datatype::RowType;
 use nodedb_types::datatype::table::identifier::REGPROC;
 use nodedb_types::name::SearchPath;
 use nodedb_types::{DataType, Failure, Result, Value};
@@ -292,6 +293,17 @@ fn of_column(value: Value, to: DataType) -> Result<Value> {
 /// Returns the OID of a table or view of the system.
 pub(crate) fn system_oid(name: &str) -> Option<i64> {
     Some(Layout::class(name)).filter(|oid| *oid != 0)
+}
+
+/// Returns the row type of a table or view of the system.
+pub(crate) fn system_row_type(name: &nodedb_types::RelationName) -> Option<RowType> {
+    Layout::find(name.schema(), name)?.rows()
+}
+
+/// Returns the row type of the table or view of the system that has this OID.
+pub(crate) fn system_row_type_of(relation: u32) -> Option<RowType> {
+    let mut all = layout::LAYOUTS.iter();
+    all.find(|own| own.oid == i64::from(relation))?.rows()
 }
 
 /// Returns the system catalog table with this name, if there is one.

@@ -124,6 +124,7 @@ fn actual(snapshot: &Snapshot, declared: &Declared) -> Option<DataType> {
     let element = match (catalog.user_type(name), catalog.collection(name)) {
         (Some(own), _) => own.declared().data_type,
         (_, Some(table)) => DataType::Record(RowType::of_table(&table).ok()?),
+        _ if let Some(row) = super::system_row_type(name) => DataType::Record(row),
         _ => DataType::Record(RowType::of_view(&*catalog.view(name)?).ok()?),
     };
     match is_array {

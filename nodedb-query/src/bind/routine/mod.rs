@@ -531,7 +531,10 @@ impl Binder<'_> {
         let found = binder.declared_type(&written)?.data_type;
         self.pin_type(found);
         // A view that calls the routine names the columns of a table's row type.
-        if self.definition.is_view() && self.context.catalog.user_type(name).is_none() {
+        if self.definition.is_view()
+            && self.context.catalog.has_relation(name)
+            && self.context.catalog.user_type(name).is_none()
+        {
             view::depend_on(&mut self.source, name.clone());
         }
         Ok(found)

@@ -59,7 +59,7 @@ pub fn row_type(name: &ast::ObjectName, context: &BindContext<'_>) -> Result<Row
     {
         return Ok(row);
     }
-    // The tables of the system define no types.
+    // A sequence, and some views of the system, define no type.
     let bound = bind(
         &sql!("SELECT * FROM {}", Sql::written(name)).tree()?,
         &[],

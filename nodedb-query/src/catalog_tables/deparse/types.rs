@@ -185,7 +185,11 @@ impl Snapshot {
     pub(super) fn type_named(&self, name: &RelationName) -> Option<Type> {
         match self.catalog.user_type(name) {
             Some(own) => self.type_of_definition(&own),
-            None if self.catalog.has_relation(name) => Some(Type::of(Base::Row(name.clone()))),
+            None if self.catalog.has_relation(name)
+                || crate::catalog_tables::system_row_type(name).is_some() =>
+            {
+                Some(Type::of(Base::Row(name.clone())))
+            }
             None => None,
         }
     }

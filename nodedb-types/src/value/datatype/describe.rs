@@ -113,7 +113,9 @@ impl DataType {
     /// Returns the OID that identifies this type in `pg_type` and to PostgreSQL clients.
     pub fn oid(&self) -> u32 {
         let array = self.array_definition();
-        if let Some(oid) = self.user_oid() {
+        // An array of the rows of a system table counts as `record[]`.
+        let is_own = |own: &u32| array.is_none() || oid::object_of(*own).is_some();
+        if let Some(oid) = self.user_oid().filter(is_own) {
             return oid + u32::from(array.is_some());
         }
         array.map_or(self.definition().oid, |array| array.oid)

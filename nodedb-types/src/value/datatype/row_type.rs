@@ -148,6 +148,15 @@ impl RowType {
         RowType::registered(oid::RECORD, None, in_order(fields))
     }
 
+    /// Creates the row type of a table or view of the system, such as `pg_class`.
+    pub fn of_system(
+        oid: u32,
+        name: &RelationName,
+        fields: impl IntoIterator<Item = (String, DataType)>,
+    ) -> Result<RowType> {
+        RowType::registered(oid, Some(name), in_order(fields))
+    }
+
     /// Creates the definition of a composite type, as for `CREATE TYPE` or `ALTER TYPE`, and adds it to the
     /// process-wide type registry. `fields` must be sorted by `Field::slot`.
     pub fn composite(oid: u32, name: &RelationName, fields: Vec<Field>) -> Result<RowType> {
