@@ -412,6 +412,9 @@ pub trait Sequences: AdvisoryLocks + Notifications {
     /// none yet.
     fn last(&self) -> Result<i64>;
 
+    /// Returns the value that a sequence has given last to any session, or `None` if it has given none.
+    fn last_value(&self, sequence: SequenceRef<'_>) -> Result<Option<i64>>;
+
     /// Sets the last value of a sequence, or its next value if `is_called` is false. Fails with 22003 if the value is out
     /// of bounds.
     fn set(&self, sequence: SequenceRef<'_>, value: i64, is_called: bool) -> Result<()>;

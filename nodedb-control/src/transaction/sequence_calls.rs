@@ -359,6 +359,13 @@ impl Sequences for Calls {
         value.ok_or_else(|| not_yet("lastval"))
     }
 
+    fn last_value(&self, sequence: SequenceRef<'_>) -> Result<Option<i64>> {
+        let sequence = self.find(sequence)?;
+        self.check_may(&sequence.definition, &[Privilege::Usage, Privilege::Select])?;
+        let position = sequence.values.position();
+        Ok(position.is_called.then_some(position.last_value))
+    }
+
     fn set(&self, sequence: SequenceRef<'_>, value: i64, is_called: bool) -> Result<()> {
         budget::before_effect();
         self.check_writable("setval()")?;

@@ -196,6 +196,12 @@ pub trait RowLookup {
         self.rows(table, "oid", &Value::Int8(oid)).pop()
     }
 
+    /// Returns the current counters of the table or index with this OID, as the `pg_stat_*` views show them.
+    fn relation_counters(&self, oid: i64) -> Fields;
+
+    /// Returns the current counters of the database with this OID, as `pg_stat_database` shows them.
+    fn database_counters(&self, oid: i64) -> Fields;
+
     /// Whether names without a schema are looked up in the schema with this OID.
     fn searches(&self, schema: i64) -> bool;
 

@@ -421,6 +421,8 @@ static TABLES: &[&[Function]] = &[
     privilege::FUNCTIONS,
     introspection::acl::FUNCTIONS,
     introspection::address::FUNCTIONS,
+    introspection::counters::FUNCTIONS,
+    introspection::internal::FUNCTIONS,
     introspection::keyword::FUNCTIONS,
     introspection::property::FUNCTIONS,
     introspection::standard::FUNCTIONS,

@@ -59,6 +59,14 @@ fn owned(values: &[Value], sequences: &dyn Sequences) -> Result<Value> {
     }
 }
 
+fn last_value(values: &[Value], sequences: &dyn Sequences) -> Result<Value> {
+    match values {
+        [name] => sequences.last_value(named(name)?).map(Value::from),
+        other => Err(wrong_arguments(other)),
+    }
+}
+
+const LAST_VALUE: &str = "the value that a sequence has given last to any session, or NULL";
 const I: DataType = DataType::Int8;
 const BOOL: Argument = Argument::Is(DataType::Bool);
 
@@ -79,6 +87,8 @@ pub(super) static FUNCTIONS: &[Function] = &[
         current,
         "the value that the session got last from a sequence",
     ),
+    sequence("pg_sequence_last_value", &[INT8], I, last_value, LAST_VALUE),
+    sequence("pg_sequence_last_value", &[TEXT], I, last_value, LAST_VALUE),
     sequence(
         "lastval",
         &[],

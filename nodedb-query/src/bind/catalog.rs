@@ -9,7 +9,7 @@ use nodedb_expr::catalog::lookup::SharedLookup;
 use nodedb_expr::coercion::casts_implicitly;
 use nodedb_expr::expr::{Expr, Unknown};
 use nodedb_expr::function::resolve::undefined;
-use nodedb_expr::function::{Function, Kernel, array};
+use nodedb_expr::function::{Function, Kernel, array, introspection};
 use nodedb_expr::name::{PG_CATALOG, check_database, no_relation, qualified, relation_name};
 use nodedb_types::datatype::table::string::NAME;
 use nodedb_types::name::{OWN_TEMPORARY, PUBLIC};
@@ -58,8 +58,9 @@ fn looked_up(
             let encoding = current_setting(binder, &[&name])?;
             encoding.map(|e| binder.coerce(e, NAME)).transpose()
         }
-        "nextval" | "currval" | "setval" => sequence::call(binder, name, arguments),
-
+        "nextval" | "currval" | "setval" | "pg_sequence_last_value" => {
+ sequence::call(binder, name, arguments)
+}
         "pg_has_role"
         | "has_table_privilege"
         | "has_any_column_privilege"
@@ -155,6 +156,7 @@ pub(super) fn access_lookup(binder: &mut Binder<'_>, function: &Function) -> Opt
     let Kernel::Access(_) = function.kernel else {
         return None;
     };
+    binder.statement.effects.shows_row_counts |= function.name == introspection::LIVE_ROWS;
     Some(shared_lookup(binder))
 }
 

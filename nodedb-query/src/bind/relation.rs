@@ -108,7 +108,7 @@ impl Binder<'_> {
     }
 
     /// A relation of `pg_catalog`, of `information_schema` or of an extension; `None` for any other name.
-    fn system_relation(
+    pub(super) fn system_relation(
         &mut self,
         name: &RelationName,
         (written, alias): (&ast::ObjectName, Option<&ast::TableAlias>),

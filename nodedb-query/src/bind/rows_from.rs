@@ -2,9 +2,10 @@
 
 use nodedb_expr::expr::Expr;
 use nodedb_expr::function::compare::CompareOp;
+use nodedb_expr::name::{PG_CATALOG, schema_and_name};
 use nodedb_expr::rel::{JoinKind, Rel, SortKey};
 use nodedb_sql::extension::clauses::{RowsFrom, TableCall};
-use nodedb_types::{DataType, Failure, Result, Value};
+use nodedb_types::{DataType, Failure, RelationName, Result, Value};
 use sqlparser::ast;
 
 use super::Binder;
@@ -15,10 +16,45 @@ use super::set::no_columns;
 
 /// Binds a call in `FROM`.
 pub(super) fn call(binder: &mut Binder<'_>, call: &TableCall<'_>) -> Result<(Rel, NamedRelation)> {
+    if let Some(rows) = system_view(binder, call)? {
+        return Ok(rows);
+    }
     match call.special() {
         Some(value) => single_value(binder, value, call),
         None => binder.table_function(call.name, call.arguments, call.with_ordinality, call.alias),
     }
+}
+
+/// Functions without arguments, each with the system view that has the same rows, and the column that the view adds.
+const SYSTEM_VIEWS: [(&str, &str, Option<&str>); 8] = [
+    ("pg_available_extension_versions", "pg_available_extension_versions", Some("installed")),
+    ("pg_available_extensions", "pg_available_extensions", Some("installed_version")),
+    ("pg_cursor", "pg_cursors", None),
+    ("pg_lock_status", "pg_locks", None),
+    ("pg_prepared_statement", "pg_prepared_statements", None),
+    ("pg_show_all_settings", "pg_settings", None),
+    ("pg_timezone_abbrevs", "pg_timezone_abbrevs", None),
+    ("pg_timezone_names", "pg_timezone_names", None),
+];
+
+/// Binds a call of one of [`SYSTEM_VIEWS`] as its view. Returns `None` for another call.
+fn system_view(binder: &mut Binder<'_>, call: &TableCall<'_>) -> Result<Option<(Rel, NamedRelation)>> {
+    if !call.arguments.is_empty() || call.with_ordinality {
+        return Ok(None);
+    }
+    let (schema, function, _) = schema_and_name(call.name)?;
+    let is_built_in = schema.is_none_or(|schema| schema == PG_CATALOG);
+    let found = SYSTEM_VIEWS.iter().find(|own| is_built_in && own.0 == function);
+    let Some((_, view, added)) = found else {
+        return Ok(None);
+    };
+    let view = RelationName::new(PG_CATALOG, *view);
+    let Some((rel, relation)) = binder.system_relation(&view, (call.name, None))? else {
+        return Ok(None);
+    };
+    let mut columns = relation.columns;
+    columns.retain(|column| Some(column.name.as_str()) != *added);
+    Ok(Some((rel, named(function, columns, call.alias)?)))
 }
 
 /// The one row of an expression such as `CAST(…)` or `current_date`.

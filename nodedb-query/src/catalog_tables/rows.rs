@@ -3,7 +3,8 @@
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, PoisonError};
 
-use nodedb_expr::catalog::lookup::{CatalogRow, RowLookup};
+use nodedb_expr::catalog::lookup::{AccessLookup, CatalogRow, Object, RowLookup};
+use nodedb_expr::catalog::{Counted, Fields};
 use nodedb_expr::oid::PG_CATALOG_OID;
 use nodedb_types::schema::View;
 use nodedb_types::{RelationName, Value};
@@ -34,6 +35,28 @@ impl RowLookup for Lookup {
         });
         let found = by_key.get(&CatalogRow::key(key));
         found.cloned().unwrap_or_default()
+    }
+
+    fn relation_counters(&self, oid: i64) -> Fields {
+        let index = self.rows("pg_index", "indexrelid", &Value::Int8(oid)).pop();
+        let table = index.map_or(oid, |own| own.number("indrelid"));
+        let relation = self.relation(&Value::Int8(table)).ok().flatten();
+        let Some(Object::Table(table)) = relation.map(|own| own.object) else {
+            return Fields::new();
+        };
+        let catalog = &self.snapshot.catalog;
+        let indexes = super::index::of_table(catalog, &table);
+        catalog.counters(match indexes.iter().find(|own| own.oid == oid) {
+            Some(own) => Counted::Index(&table, (!own.is_primary).then_some(own.index.id)),
+            None => Counted::Table(&table),
+        })
+    }
+
+    fn database_counters(&self, oid: i64) -> Fields {
+        let catalog = &self.snapshot.catalog;
+        let all = catalog.databases();
+        let found = all.iter().find(|own| i64::from(own.id.oid()) == oid);
+        found.map_or_else(Fields::new, |own| catalog.counters(Counted::Database(own.id)))
     }
 
     fn searches(&self, schema: i64) -> bool {

@@ -178,6 +178,8 @@ impl TableCounters {
             ("n_tup_del", self.written.deleted.value()),
             ("n_tup_hot_upd", Value::Int8(0)),
             ("n_live_tup", self.rows.value()),
+            // Compaction removes old row versions, so none waits for `VACUUM`.
+            ("n_dead_tup", Value::Int8(0)),
             ("last_vacuum", self.vacuums.last()),
             ("last_analyze", self.analyses.last()),
             ("last_autoanalyze", self.automatic_analyses.last()),

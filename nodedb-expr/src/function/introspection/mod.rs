@@ -3,6 +3,8 @@
 
 pub(super) mod acl;
 pub(super) mod address;
+pub(super) mod counters;
+pub(super) mod internal;
 pub(super) mod keyword;
 pub(super) mod property;
 pub(super) mod standard;
@@ -15,6 +17,8 @@ use nodedb_types::{DataType, Result, Value};
 
 use super::{Argument, Function, Kernel, Returns};
 use crate::catalog::lookup::CatalogLookup;
+
+pub use counters::LIVE_ROWS;
 
 type Look = fn(&[Value], &dyn CatalogLookup) -> Result<Value>;
 
