@@ -16,7 +16,7 @@ use super::{Dump, Row, Script, ask, literal, quoted};
 const RELATIONS: &str = "SELECT c.relkind, quote_ident(n.nspname) || '.' || quote_ident(c.relname) AS name, \
      pg_get_userbyid(c.relowner), array_to_string(c.relacl, E'\\n'), d.objid IS NOT NULL \
      FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace \
-     LEFT JOIN pg_depend d ON d.objid = c.oid AND d.deptype IN ('a', 'i') AND d.classid = 1259 \
+     LEFT JOIN pg_depend d ON d.objid = c.oid AND d.deptype IN ('a', 'i') AND d.classid = 1259 AND c.relkind = 'S' \
      WHERE c.relkind IN ('r', 'p', 'v', 'm', 'S') AND c.relpersistence <> 't' AND n.nspname NOT IN ('pg_catalog', 'information_schema') \
      ORDER BY c.oid";
 const COLUMNS: &str = "SELECT quote_ident(n.nspname) || '.' || quote_ident(c.relname), quote_ident(a.attname), \

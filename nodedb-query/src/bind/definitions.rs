@@ -3,6 +3,7 @@
 use std::convert::Infallible;
 use std::sync::Arc;
 
+use nodedb_expr::catalog::ColumnSource;
 use nodedb_expr::expr::fold::Preparation;
 use nodedb_expr::routine::Routine;
 use nodedb_planner::plan::Command;
@@ -94,6 +95,10 @@ impl DefinitionBinder for Definitions {
         context: &BindContext<'_>,
     ) -> Vec<(RelationName, String)> {
         CallSite::View(view).used_columns(context)
+    }
+
+    fn sources_of_view(&self, view: &Arc<View>, context: &BindContext<'_>) -> Vec<ColumnSource> {
+        super::view::view_sources(view, context)
     }
 
     fn columns_of_body(

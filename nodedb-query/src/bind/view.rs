@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use nodedb_expr::catalog::ColumnSource;
 use nodedb_expr::name::PG_CATALOG;
 use nodedb_expr::rel::{Query, Rel};
 use nodedb_expr::user_type::Declared;
@@ -91,6 +92,15 @@ pub fn view_types(view: &Arc<View>, context: &BindContext<'_>) -> Result<Vec<Dec
     binder.definition.begin().is_view = true;
     let bound = query_of_view(&mut binder, view)?;
     Ok(bound.columns.iter().map(|(_, c)| c.stored_type()).collect())
+}
+
+/// Returns the table column that each column of a view shows unchanged. The list is empty if the view does not bind.
+pub(super) fn view_sources(view: &Arc<View>, context: &BindContext<'_>) -> Vec<ColumnSource> {
+    let mut binder = Binder::new(context, &[]);
+    binder.definition.begin().is_view = true;
+    let bound = nodedb_types::budget::scope(|| query_of_view(&mut binder, view));
+    let columns = bound.into_iter().flat_map(|query| query.columns);
+    columns.map(|(_, column)| column.source).collect()
 }
 
 pub(super) fn query_of_view(binder: &mut Binder<'_>, view: &Arc<View>) -> Result<Query> {

@@ -16,7 +16,7 @@ use nodedb_types::datatype::table::Comparison;
 use nodedb_types::datatype::table::identifier::OID;
 use nodedb_types::datatype::table::string::VARCHAR;
 
-use super::pg_type::built_in_types;
+use super::pg_type::{ARRAY_STATISTICS, ARRAY_SUBSCRIPTS, built_in_types};
 use super::{Row, Snapshot, Table, named, numbers};
 
 pub(super) static TABLES: &[Table] = &[
@@ -37,6 +37,7 @@ const CLASS_OIDS: i64 = 300_000;
 
 const ANY: i64 = 2276;
 const ANY_ARRAY: i64 = 2277;
+const INTERNAL: i64 = 2281;
 const ANY_ELEMENT: i64 = 2283;
 
 pub(super) struct Signature {
@@ -125,13 +126,15 @@ static ROUTINES: LazyLock<Vec<Signature>> = LazyLock::new(|| {
             .iter()
             .flat_map(|(prefix, of)| io_functions(prefix, *of)),
     );
+    for (name, returns) in [(ARRAY_SUBSCRIPTS, INTERNAL), (ARRAY_STATISTICS, DataType::Bool.oid().into())] {
+        all.push(Signature::new(name, "f", vec![INTERNAL], returns));
+    }
     all
 });
 
 /// The signatures of the four functions that read and write the text form and the binary form of a type.
 fn io_functions(prefix: &str, of: i64) -> [Signature; 4] {
     const CSTRING: i64 = 2275;
-    const INTERNAL: i64 = 2281;
     let [oid, int4, bytea] = [OID, DataType::Int4, DataType::Bytea].map(|own| i64::from(own.oid()));
     let (of, more) = match prefix {
         "array_" => (ANY_ARRAY, vec![oid, int4]),

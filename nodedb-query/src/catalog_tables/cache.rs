@@ -27,7 +27,7 @@ const LOOKUPS_MAX: usize = 32;
 
 /// Tables that depend on nothing but the snapshot and the reader, and grow with the number of objects.
 const KEPT: &str = "columns key_column_usage pg_attrdef pg_attribute pg_class pg_constraint pg_depend pg_description \
-    pg_index pg_indexes pg_inherits pg_opclass pg_operator pg_proc pg_sequence pg_type table_constraints tables";
+    pg_index pg_indexes pg_inherits pg_opclass pg_operator pg_proc pg_rewrite pg_sequence pg_type table_constraints tables";
 
 /// The entries of one snapshot, newest first.
 #[derive(Default)]

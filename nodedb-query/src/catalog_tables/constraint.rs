@@ -339,7 +339,7 @@ fn constraints(snapshot: &Snapshot, keys: &Keys<'_>) -> Vec<Row> {
             conislocal: parent.is_none(),
             coninhcount: i32::from(parent.is_some()),
             conparentid: parent.filter(|_| letter_of_kind != "c").unwrap_or(0),
-            connoinherit: letter_of_kind != "c",
+            connoinherit: letter_of_kind != "c" && parent.is_none(),
             conkey: array_of(&own.columns()),
         };
         row.extend(match &own.kind {

@@ -176,7 +176,10 @@ impl Graph<'_> {
         for table in self.snapshot.catalog.collections() {
             let own = relation(table_oid(&table));
             self.in_schema(own, &table.name);
-            self.add(a_type(of_type(table.id)), own, INTERNAL);
+            self.row_type(table.id, own);
+            if let Some(parent) = self.snapshot.catalog.parent(&table) {
+                self.add(own, relation(table_oid(&parent)), AUTOMATIC);
+            }
             for (at, of) in table.shown() {
                 self.on_column_type(column(&table, at), of);
                 if let Some(text) = of.default.as_ref().filter(|_| has_default(of)) {
@@ -187,6 +190,10 @@ impl Graph<'_> {
                         if of.is_generated { INTERNAL } else { AUTOMATIC },
                     );
                     self.on_expression(default, text);
+                    let read = of.is_generated.then(|| columns_in(&table, text));
+                    for at in read.into_iter().flatten() {
+                        self.add(default, column(&table, at), NORMAL);
+                    }
                 }
             }
             for (at, policy) in table.policies.all.iter().enumerate() {
@@ -205,6 +212,9 @@ impl Graph<'_> {
         for (table, trigger) in super::trigger::all(&self.snapshot.catalog) {
             let object = Object("pg_trigger", collection_oid(trigger.id), 0);
             self.add(object, relation(table_oid(&table)), AUTOMATIC);
+            for at in trigger.columns.iter() {
+                self.add(object, column(&table, *at), NORMAL);
+            }
             // `pg_dump` writes no statement for the copies in between, so the first original is needed too.
             let catalog = &self.snapshot.catalog;
             let levels = std::iter::successors(Some(table.clone()), |own| catalog.parent(own));
@@ -334,6 +344,34 @@ impl Graph<'_> {
         }
     }
 
+    /// A view depends on the columns that it names, or else on the whole relation.
+    fn on_columns_of_view(&mut self, rule: Object, view: &View) {
+        let (snapshot, catalog) = (self.snapshot, &self.snapshot.catalog);
+        let used = snapshot.binder.columns_of_view(view, &snapshot.context());
+        for (name, _) in &view.reads {
+            let position = |column: &str| match catalog.collection(name) {
+                Some(table) => table.column(column),
+                None => catalog.view(name)?.columns.iter().position(|own| own.0 == column),
+            };
+            let own = used.iter().filter(|(relation, _)| relation == name);
+            let columns: Vec<usize> = own.filter_map(|(_, column)| position(column)).collect();
+            match self.relations.get(name).copied() {
+                Some(oid) if !columns.is_empty() => {
+                    for at in columns {
+                        self.add(rule, Object("pg_class", oid, at as i32 + 1), NORMAL);
+                    }
+                }
+                _ => self.on_relation(rule, name),
+            }
+        }
+    }
+
+    /// The row type of a relation is a part of it, and the type of its arrays is a part of the row type.
+    fn row_type(&mut self, id: CollectionId, relation: Object) {
+        self.add(a_type(of_type(id)), relation, INTERNAL);
+        self.add(a_type(of_type(id) + 1), a_type(of_type(id)), INTERNAL);
+    }
+
     fn views(&mut self) {
         let routines = self.snapshot.catalog.routines();
         for (oid, view) in all_views(self.snapshot) {
@@ -341,14 +379,12 @@ impl Graph<'_> {
             self.add(rule, relation(oid), INTERNAL);
             if self.snapshot.catalog.view(&view.name).is_some() {
                 self.in_schema(relation(oid), &view.name);
-                self.add(a_type(of_type(view.id)), relation(oid), INTERNAL);
+                self.row_type(view.id, relation(oid));
                 for at in 0..view.columns.len() {
                     self.on_column_type(relation(oid), &Column::of_declared("", view.declared(at)));
                 }
             }
-            view.reads
-                .iter()
-                .for_each(|(name, _)| self.on_relation(rule, name));
+            self.on_columns_of_view(rule, &view);
             self.on_indexes(rule, &view);
             self.on_literals(rule, &view.query);
             if routines

@@ -2,9 +2,9 @@
 //!
 //! Each table shows the rows that concern the session's role: grants by it, to it, or to PUBLIC.
 
-use nodedb_expr::catalog::lookup::Relation;
+use nodedb_expr::catalog::lookup::{Object, Relation};
 use nodedb_types::access::{Access, Authority, Grant, ObjectKind, Part, Privilege, Privileges};
-use nodedb_types::{RoleId, Value};
+use nodedb_types::{RelationName, RoleId, Value};
 
 use super::access::Roles;
 use super::privilege::relations;
@@ -33,8 +33,8 @@ pub(super) static TABLES: &[Table] = &[
     named("role_routine_grants", |snapshot| {
         on_routines(snapshot, true)
     }),
-    named("usage_privileges", |snapshot| on_sequences(snapshot, false)),
-    named("role_usage_grants", |snapshot| on_sequences(snapshot, true)),
+    named("usage_privileges", |snapshot| on_sequences_and_domains(snapshot, false)),
+    named("role_usage_grants", |snapshot| on_sequences_and_domains(snapshot, true)),
     named("udt_privileges", |snapshot| on_types(snapshot, false)),
     named("role_udt_grants", |snapshot| on_types(snapshot, true)),
     table_of(
@@ -74,7 +74,8 @@ fn each<'g>(
 fn with_rows(snapshot: &Snapshot) -> Vec<Relation> {
     let all = relations(&snapshot.catalog).into_iter();
     let all = all.map(|(_, relation)| relation);
-    all.filter(Relation::has_rows).collect()
+    let is_materialized = |own: &Relation| matches!(&own.object, Object::Table(table) if table.materialized.is_some());
+    all.filter(|own| own.has_rows() && !is_materialized(own)).collect()
 }
 
 /// Writes rows about the grants for one relation.
@@ -140,24 +141,53 @@ let object = row! {
 of_privilege(snapshot, (&own.access.whole(ObjectKind::Routine), Privilege::Execute), is_own, &object) }).collect()
 }
 
-fn on_sequences(snapshot: &Snapshot, is_own: bool) -> Vec<Row> {
-    snapshot.catalog.sequences().into_iter().map(|state| state.definition).flat_map(|own| {
-let object = row! { object_catalog: snapshot.database(), object_schema: own.name.schema(), object_name: &*own.name, object_type: "SEQUENCE" };
-of_privilege(snapshot, (&own.access.whole(ObjectKind::Sequence), Privilege::Usage), is_own, &object) }).collect()
+/// The grants of `USAGE` on sequences and domains. The sequence of an identity column is a part of its table.
+fn on_sequences_and_domains(snapshot: &Snapshot, is_own: bool) -> Vec<Row> {
+    let mut rows = Vec::new();
+    let mut add = |name: &RelationName, kind: &str, grants: &[Grant]| {
+        let object = row! { object_catalog: snapshot.database(), object_schema: name.schema(), object_name: &**name, object_type: kind };
+        rows.extend(of_privilege(snapshot, (grants, Privilege::Usage), is_own, &object));
+    };
+    for own in snapshot.catalog.sequences().into_iter().map(|state| state.definition) {
+        if !own.owner.is_some_and(|owner| owner.is_identity) {
+            add(&own.name, "SEQUENCE", &own.access.whole(ObjectKind::Sequence));
+        }
+    }
+    for own in snapshot.catalog.user_types() {
+        if own.as_domain().is_some() {
+            add(&own.name, "DOMAIN", &type_grants(&own.access));
+        }
+    }
+    rows
 }
 
 /// Every role may use every type.
+fn type_grants(access: &Access) -> [Grant; 2] {
+    [access.owner, RoleId::PUBLIC].map(|to| Grant {
+        part: Part::Whole,
+        to,
+        by: access.owner,
+        what: Privileges::of(Privilege::Usage),
+        passable: Privileges::NONE,
+    })
+}
+
+/// The grants on composite types, and on the row types of tables and views.
 fn on_types(snapshot: &Snapshot, is_own: bool) -> Vec<Row> {
-    let composites = snapshot
-        .catalog
-        .user_types()
-        .into_iter()
-        .filter(|own| matches!(own.body, nodedb_expr::user_type::Body::Composite(_)));
-    composites.flat_map(|own| {
-let (by, what) = (own.access.owner, Privileges::of(Privilege::Usage));
-let grants = [by, RoleId::PUBLIC].map(|to| Grant { part: Part::Whole, to, by, what, passable: Privileges::NONE });
-let object = row! { udt_catalog: snapshot.database(), udt_schema: own.name.schema(), udt_name: &*own.name, privilege_type: "TYPE USAGE" };
-of_privilege(snapshot, (&grants, Privilege::Usage), is_own, &object) }).collect()
+    let (catalog, mut rows) = (&snapshot.catalog, Vec::new());
+    let mut add = |name: &RelationName, access: &Access| {
+        let object = row! { udt_catalog: snapshot.database(), udt_schema: name.schema(), udt_name: &**name, privilege_type: "TYPE USAGE" };
+        let grants = type_grants(access);
+        rows.extend(of_privilege(snapshot, (&grants, Privilege::Usage), is_own, &object));
+    };
+    for own in catalog.user_types() {
+        if matches!(own.body, nodedb_expr::user_type::Body::Composite(_)) {
+            add(&own.name, &own.access);
+        }
+    }
+    catalog.collections().iter().for_each(|own| add(&own.name, &own.access));
+    catalog.views().iter().for_each(|own| add(&own.name, &own.access));
+    rows
 }
 
 fn on_tables(snapshot: &Snapshot, is_own: bool) -> Vec<Values> {

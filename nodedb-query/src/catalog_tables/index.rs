@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use nodedb_expr::catalog::Catalog;
 use nodedb_expr::oid::{index_oid, key_index_oid, table_oid};
+use nodedb_sql::name::lowered;
 use nodedb_types::properties::ReplicaIdentity;
 use nodedb_types::quote::quoted;
 use nodedb_types::schema::{IndexState, ReferenceTiming, Unique};
@@ -133,11 +134,23 @@ impl Listed {
     /// Converts the position of an indexed column in its table to the one-based number in `pg_index.indkey`. Returns 0 for
     /// a hidden column, which stands for an index expression.
     pub fn number(&self, column: usize) -> i16 {
-        if self.table.columns[column].is_hidden {
-            0
-        } else {
-            column as i16 + 1
+        match collated(&self.table, column) {
+            Some((plain, _)) => plain as i16 + 1,
+            None if self.table.columns[column].is_hidden => 0,
+            None => column as i16 + 1,
         }
+    }
+
+    /// Returns the name that `pg_attribute` gives to the indexed column at this position of the table.
+    pub fn column_name(&self, snapshot: &Snapshot, column: usize) -> String {
+        let plain = collated(&self.table, column).map_or(column, |(plain, _)| plain);
+        let own = &self.table.columns[plain];
+        if !own.is_hidden {
+            return own.name.clone();
+        }
+        let tree = nodedb_sql::parse::expression(&bare(&own.name));
+        let name = tree.ok().map(|tree| snapshot.binder.output_name(&tree));
+        name.filter(|name| name != "?column?").unwrap_or_else(|| "expr".to_owned())
     }
 
     /// Returns the SQL text of each index column that is an expression.
@@ -194,6 +207,27 @@ impl Listed {
             (true, false) => " DESC NULLS LAST",
         }
     }
+}
+
+/// If a hidden column stands for `column COLLATE name`, returns the position of that column and the name.
+pub(super) fn collated(table: &Collection, column: usize) -> Option<(usize, String)> {
+    let own = &table.columns[column];
+    if !own.is_hidden || !own.name.contains("COLLATE") {
+        return None;
+    }
+    let tree = nodedb_sql::parse::expression(&bare(&own.name)).ok()?;
+    let ast::Expr::Collate { expr, collation } = tree else {
+        return None;
+    };
+    let mut operand = *expr;
+    while let ast::Expr::Nested(inner) = operand {
+        operand = *inner;
+    }
+    let ast::Expr::Identifier(name) = operand else {
+        return None;
+    };
+    let collation = lowered(collation.0.last()?.as_ident()?);
+    Some((table.column(&lowered(&name))?, collation))
 }
 
 /// Whether an index on a column of the type `of` has this operator class unless it names another one.
@@ -262,6 +296,10 @@ fn indexes(snapshot: &Snapshot, asked: &Keys<'_>) -> Vec<Row> {
     let row = |listed: &Listed| {
         let (table, index) = (&listed.table, &listed.index);
         let keys = || index.columns.iter().map(|at| &table.columns[*at]);
+        let collation = |at: &usize| match collated(table, *at) {
+            Some((_, name)) => nodedb_expr::collation::oid(&name),
+            None => collation_of(&table.columns[*at]),
+        };
         let option = |at| {
             let order = index.declared_order(at);
             u8::from(order.descending) | u8::from(order.nulls_first) << 1
@@ -289,10 +327,10 @@ fn indexes(snapshot: &Snapshot, asked: &Keys<'_>) -> Vec<Row> {
             indislive: true,
             indisreplident: matches!(&table.properties.replica_identity, ReplicaIdentity::Index(name) if *name == *index.name),
             indkey: numbers(listed.columns().map(|column| listed.number(column))),
-            indcollation: numbers(keys().map(collation_of)),
+            indcollation: numbers(index.columns.iter().map(collation)),
             indclass: numbers(keys().enumerate().map(class)),
             indoption: numbers((0..index.columns.len()).map(option)),
-            indexprs: Place::IndexKeys.value(listed.oid, 0, keys().any(|column| column.is_hidden)),
+            indexprs: Place::IndexKeys.value(listed.oid, 0, index.columns.iter().any(|at| listed.number(*at) == 0)),
             indpred: Place::IndexCondition.value(listed.oid, 0, index.condition.is_some()),
         }
     };

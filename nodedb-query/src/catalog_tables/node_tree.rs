@@ -86,7 +86,9 @@ impl Lookup {
             Place::Check => self.constraint(oid)?.condition(snapshot, is_pretty),
             Place::IndexKeys => {
                 let listed = self.index(oid)?;
-                keys(&listed.table, &listed.index.columns)
+                let mut columns = listed.index.columns.clone();
+                columns.retain(|at| listed.number(*at) == 0);
+                keys(&listed.table, &columns)
             }
             Place::IndexCondition => {
                 let listed = self.index(oid)?;

@@ -206,6 +206,7 @@ fn classes(snapshot: &Snapshot, keys: &Keys<'_>) -> Vec<Row> {
                 .then(|| format!("{VERSIONING_OPTION}=true"));
             row.extend(row! {
                 relispartition: listed.parent(catalog).is_some(),
+                relhassubclass: !catalog.partitions(table).is_empty(),
                 relam: built_in::method_oid(listed.index.declared_method()),
                 relnatts: listed.columns().count() as i16,
                 reloptions: list_or_null(pairs(options.chain(&listed.index.properties.storage)).chain(versioning)),
@@ -338,7 +339,7 @@ fn dropped(relation: i64, at: usize) -> Row {
     );
     [
         attribute(relation, at, &column),
-        row! { atttypid: 0, attisdropped: true },
+        row! { atttypid: 0, attstattarget: 0, attisdropped: true },
     ]
     .concat()
 }
@@ -396,17 +397,10 @@ fn attributes(snapshot: &Snapshot, keys: &Keys<'_>) -> Vec<Row> {
         }
         rows.extend(system_attributes(oid, |name| table.column(name).is_some()));
         for listed in index::of_table(catalog, &table) {
-            for (at, column) in listed.columns().map(|at| &table.columns[at]).enumerate() {
-                let name = if column.is_hidden {
-                    "expr"
-                } else {
-                    &column.name
-                };
-                rows.push(attribute(
-                    listed.oid,
-                    at,
-                    &Column::of_declared(name, column.declared()),
-                ));
+            for (at, column) in listed.columns().enumerate() {
+                let name = listed.column_name(snapshot, column);
+                let own = Column::of_declared(name, table.columns[column].declared());
+                rows.push(attribute(listed.oid, at, &own));
             }
         }
     }
@@ -415,7 +409,7 @@ fn attributes(snapshot: &Snapshot, keys: &Keys<'_>) -> Vec<Row> {
             continue;
         }
         for (at, (name, _)) in view.columns.iter().enumerate() {
-            let own = row! { attacl: roles.part_acl(&view.access, Part::Column(at)) };
+            let own = row! { attndims: 0, attacl: roles.part_acl(&view.access, Part::Column(at)) };
             rows.push(
                 [
                     attribute(
@@ -489,10 +483,24 @@ pub(super) fn all_views(snapshot: &Snapshot) -> Vec<(i64, Arc<View>)> {
         .collect()
 }
 
+/// The part of PostgreSQL's query tree that tools parse: the source of each column. PostgREST finds the keys of views in it.
+fn target_list(snapshot: &Snapshot, view: &Arc<View>) -> String {
+    let sources = snapshot.binder.sources_of_view(view, &snapshot.context());
+    let entries = sources.iter().zip(1..).map(|(source, number)| {
+        let (table, column) = (source.table, source.number);
+        format!("{{TARGETENTRY :resno {number} :resorigtbl {table} :resorigcol {column} :resjunk false}}")
+    });
+    let list = match sources.is_empty() {
+        true => "<>".to_owned(),
+        false => format!("({})", entries.collect::<Vec<_>>().join(" ")),
+    };
+    format!("({{QUERY :commandType 1 :targetList {list} :onConflict <>}})")
+}
+
 fn rules(snapshot: &Snapshot) -> Vec<Row> {
     let row = |(oid, view): (i64, Arc<View>)| {
         row! {
-            oid: rule_oid(oid), rulename: "_RETURN", ev_class: oid, ev_type: "1", ev_enabled: "O", is_instead: true, ev_qual: "<>", ev_action: &*view.query,
+            oid: rule_oid(oid), rulename: "_RETURN", ev_class: oid, ev_type: "1", ev_enabled: "O", is_instead: true, ev_qual: "<>", ev_action: target_list(snapshot, &view),
         }
     };
     all_views(snapshot).into_iter().map(row).collect()

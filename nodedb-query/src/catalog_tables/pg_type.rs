@@ -27,6 +27,10 @@ pub(super) static TABLES: &[Table] = &[
 /// The lowest OID for types that are extension types in PostgreSQL. Such types are listed in the schema `public`.
 pub(super) const EXTENSION_TYPES: i64 = 16_384;
 
+/// The names of the support functions of arrays. Tools recognize an array type by them.
+pub(super) const ARRAY_SUBSCRIPTS: &str = "array_subscript_handler";
+pub(super) const ARRAY_STATISTICS: &str = "array_typanalyze";
+
 /// The attributes that every type has in its `pg_type` row.
 pub(super) struct Type {
     pub oid: i64,
@@ -45,6 +49,7 @@ pub(super) struct Type {
 impl Type {
     fn row(&self) -> Row {
         let function = |ending: &str| format!("{}{ending}", self.functions);
+        let is_array = self.category == "A" && self.element != 0;
         let kind = match self.category {
             "R" if self.name.contains("multirange") => "m",
             "R" => "r",
@@ -58,6 +63,7 @@ impl Type {
             typelem: self.element, typarray: self.array,
             typinput: function("in"), typoutput: function("out"), typreceive: function("recv"), typsend: function("send"),
             typalign: alignment(self.length), typstorage: storage(self.stored_as, self.length), typtypmod: -1, typcollation: self.collation,
+            typsubscript: if is_array { ARRAY_SUBSCRIPTS } else { "" }, typanalyze: if is_array { ARRAY_STATISTICS } else { "" },
         }
     }
 
@@ -280,6 +286,12 @@ fn types(snapshot: &Snapshot, keys: &Keys<'_>) -> Vec<Row> {
             Some(Body::Domain(domain)) => {
                 let (stored_as, (base, modifier)) = (domain.base.data_type, identify(domain.base));
                 let default = snapshot.printed_domain_default(domain, Layout::FLAT);
+                let prefix = match nodedb_expr::coercion::category(stored_as) {
+                    "A" => "array_".to_owned(),
+                    "C" => "record_".to_owned(),
+                    "E" => "enum_".to_owned(),
+                    category => function_prefix(&stored_as.catalog_name(), category),
+                };
                 let own = Type {
                     length: stored_as.typlen(),
                     category: nodedb_expr::coercion::category(stored_as),
@@ -290,7 +302,8 @@ fn types(snapshot: &Snapshot, keys: &Keys<'_>) -> Vec<Row> {
                 };
                 (
                     own,
-                    row! { typtype: "d", typnotnull: domain.not_null, typbasetype: base, typtypmod: modifier, typdefaultbin: Place::DomainDefault.value(oid, 0, default.is_some()), typdefault: default },
+                    row! { typtype: "d", typnotnull: domain.not_null, typbasetype: base, typtypmod: modifier, typdefaultbin: Place::DomainDefault.value(oid, 0, default.is_some()), typdefault: default,
+                    typndims: i32::from(matches!(stored_as, DataType::Array(_))), typoutput: format!("{prefix}out"), typsend: format!("{prefix}send") },
                 )
             }
             _ => (composite, row! { typtype: "c", typrelid: relation }),

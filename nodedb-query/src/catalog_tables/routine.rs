@@ -35,11 +35,12 @@ pub(super) static TABLES: &[Table] = &[
     table_of("routines", "specific_catalog, specific_schema, specific_name, routine_catalog, routine_schema, routine_name,
          routine_type, data_type, type_udt_schema, type_udt_name, routine_body, routine_definition,
          external_name, external_language, parameter_style, is_deterministic, sql_data_access, is_null_call,
-         security_type",
+         security_type, type_udt_catalog, dtd_identifier, schema_level_routine, max_dynamic_result_sets, as_locator,
+         is_udt_dependent",
         routines,
     ),
     table_of("parameters", "specific_catalog, specific_schema, specific_name, ordinal_position, parameter_mode, parameter_name,
-         data_type, udt_schema, udt_name, parameter_default",
+         data_type, udt_schema, udt_name, parameter_default, is_result, as_locator, udt_catalog, dtd_identifier",
         parameters,
     ),
 ];
@@ -203,17 +204,20 @@ fn source(routine: &Routine) -> Value {
     })
 }
 
+fn language_name(routine: &Routine) -> &'static str {
+    match routine.attributes.aggregate {
+        Some(_) => "internal",
+        None => routine.language.name(),
+    }
+}
+
 fn procedures(snapshot: &Snapshot) -> Vec<Values> {
     let roles = Roles::of(snapshot);
     let row = |routine: Arc<Routine>| {
         let attributes = &routine.attributes;
         let mut languages = LANGUAGES.iter();
-        let written_in = if attributes.aggregate.is_some() {
-            "internal"
-        } else {
-            routine.language.name()
-        };
-        let language = languages.find(|(name, _)| *name == written_in);
+        let language = languages.find(|(name, _)| *name == language_name(&routine));
+        let cost = if attributes.aggregate.is_some() { 1.0 } else { 100.0 };
         let rows = if routine.returns_set { 1000.0 } else { 0.0 };
         let mut row = vec![
             oid(routine_oid(&routine)),
@@ -221,7 +225,7 @@ fn procedures(snapshot: &Snapshot) -> Vec<Values> {
             oid(namespace_of(&snapshot.catalog, &routine.name)),
             owner_oid(&routine.access),
             oid(language.map_or(0, |(_, oid)| *oid)),
-            Value::Float4(attributes.cost.unwrap_or(100.0)),
+            Value::Float4(attributes.cost.unwrap_or(cost)),
             Value::Float4(attributes.rows.unwrap_or(rows)),
             oid(variadic_oid(snapshot, &routine)),
             text("-"),
@@ -351,6 +355,9 @@ fn described(snapshot: &Snapshot, declared: &Declared) -> [Value; 3] {
         Declared::Named { name, .. } => name.schema(),
         _ => PG_CATALOG,
     };
+    if let Declared::Named { name, is_array: false } = declared {
+        return [text("USER-DEFINED"), text(schema), text(&**name)];
+    }
     let Some(data_type) = actual(snapshot, declared) else {
         let name = declared.to_string();
         return [text(&name), text(schema), text(name)];
@@ -367,6 +374,19 @@ fn described(snapshot: &Snapshot, declared: &Declared) -> [Value; 3] {
         text(schema),
         text(&*data_type.catalog_name()),
     ]
+}
+
+/// Returns the routine, the `dtd_identifier` and the type of every parameter and result that the role may see.
+pub(super) fn declared_types(snapshot: &Snapshot) -> Vec<(RelationName, usize, DataType)> {
+    let mut all = Vec::new();
+    for routine in shown(snapshot) {
+        let name = routine.name.beside(specific_name(&routine));
+        let parameters = routine.parameters.iter().map(|own| &own.declared);
+        for (at, declared) in [&routine.returns].into_iter().chain(parameters).enumerate() {
+            all.extend(actual(snapshot, declared).map(|of| (name.clone(), at, of)));
+        }
+    }
+    all
 }
 
 fn routines(snapshot: &Snapshot) -> Vec<Values> {
@@ -387,7 +407,7 @@ fn routines(snapshot: &Snapshot) -> Vec<Values> {
         });
         row.extend([
             text(match routine.language {
-                Language::Sql => "SQL",
+                Language::Sql if attributes.aggregate.is_none() => "SQL",
                 _ => "EXTERNAL",
             }),
             match routine.access.is_owned_by(&who) {
@@ -395,7 +415,7 @@ fn routines(snapshot: &Snapshot) -> Vec<Values> {
                 false => NULL,
             },
             NULL,
-            text(routine.language.name().to_uppercase()),
+            text(language_name(&routine).to_uppercase()),
             text("GENERAL"),
             yes_or_no(attributes.volatility == Volatility::Immutable),
             text("MODIFIES"),
@@ -407,6 +427,12 @@ fn routines(snapshot: &Snapshot) -> Vec<Values> {
                 true => "DEFINER",
                 false => "INVOKER",
             }),
+            is_function.then(|| snapshot.database()).into(),
+            is_function.then_some("0").into(),
+            yes_or_no(true),
+            int(0),
+            yes_or_no(false),
+            yes_or_no(false),
         ]);
         row
     };
@@ -431,6 +457,8 @@ fn parameters(snapshot: &Snapshot) -> Vec<Values> {
             row.extend(described(snapshot, &parameter.declared));
             let default = parameter.default.as_ref().filter(|_| is_own);
             row.push(default.map_or(NULL, text));
+            row.extend([yes_or_no(false), yes_or_no(false), text(snapshot.database())]);
+            row.push(text((at + 1).to_string()));
             rows.push(row);
         }
     }

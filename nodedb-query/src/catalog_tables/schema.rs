@@ -13,7 +13,7 @@ use nodedb_types::name::PUBLIC;
 use nodedb_types::schema::{Identity, View};
 use nodedb_types::sequence::Sequence;
 use nodedb_types::view::CheckOption;
-use nodedb_types::{Column, DataType, RelationName};
+use nodedb_types::{Collection, Column, DataType, RelationName};
 
 use super::access::Roles;
 use super::deparse::Layout;
@@ -39,6 +39,13 @@ pub(super) static TABLES: &[Table] = &[
 ];
 
 impl Snapshot {
+    /// The tables that are no materialized views, and the views in the form of tables.
+    pub(super) fn tables_and_views(&self) -> Vec<Arc<Collection>> {
+        let mut all = self.plain_tables();
+        all.extend(self.catalog.views().iter().map(|view| Arc::new(view.as_table())));
+        all
+    }
+
     pub(super) fn table_identity(&self, name: &RelationName) -> Row {
         row! { table_catalog: self.database(), table_schema: name.schema(), table_name: &**name }
     }
@@ -296,36 +303,43 @@ fn columns(snapshot: &Snapshot) -> Vec<Row> {
     rows
 }
 
-/// The elements of the columns that are arrays.
+/// The elements of the columns, attributes, domains, parameters and results that are arrays.
 fn element_types(snapshot: &Snapshot) -> Vec<Row> {
     let mut rows = Vec::new();
-    let views = snapshot
-        .catalog
-        .views()
-        .into_iter()
-        .map(|view| Arc::new(view.as_table()));
-    for table in snapshot.plain_tables().into_iter().chain(views) {
-        for (at, column) in table
-            .shown()
-            .filter(|(at, _)| snapshot.shows_column(&table.access, *at))
-        {
-            let DataType::Array(element) = column.data_type else {
-                continue;
-            };
-            let element = Column::new("", element.into());
-            let place = row! {
-                object_catalog: snapshot.database(), object_schema: table.name.schema(), object_name: &*table.name, object_type: "TABLE",
-                collection_type_identifier: (at + 1).to_string(), dtd_identifier: format!("a{}", at + 1),
-            };
-            rows.push(
-                [
-                    place,
-                    description(&element)[..1].to_vec(),
-                    snapshot.type_identity(&element),
-                ]
-                .concat(),
-            );
+    let mut add = |object: &RelationName, kind: &str, number: usize, of: DataType| {
+        let DataType::Array(element) = of else {
+            return;
+        };
+        let element = Column::new("", element.into());
+        let mut row = row! {
+            object_catalog: snapshot.database(), object_schema: object.schema(), object_name: &**object, object_type: kind,
+            collection_type_identifier: number.to_string(), dtd_identifier: format!("a{number}"),
+        };
+        row.extend(description(&element).into_iter().take(1));
+        row.extend(snapshot.type_identity(&element));
+        rows.push(row);
+    };
+    for table in snapshot.tables_and_views() {
+        for (at, column) in table.shown() {
+            let is_domain = column.domain.is_some() && !column.is_domain_array;
+            if !is_domain && snapshot.shows_column(&table.access, at) {
+                add(&table.name, "TABLE", at + 1, column.data_type);
+            }
         }
+    }
+    for own in snapshot.catalog.user_types() {
+        match &own.body {
+            Body::Composite(composite) => {
+                for field in composite.fields().iter() {
+                    add(&own.name, "USER-DEFINED TYPE", field.slot + 1, field.data_type);
+                }
+            }
+            Body::Domain(domain) => add(&own.name, "DOMAIN", 1, domain.base.data_type),
+            Body::Enum(_) => {}
+        }
+    }
+    for (routine, number, of) in super::routine::declared_types(snapshot) {
+        add(&routine, "ROUTINE", number, of);
     }
     rows
 }

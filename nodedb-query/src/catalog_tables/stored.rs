@@ -5,7 +5,7 @@
 
 use std::sync::Arc;
 
-use nodedb_expr::catalog::Registry;
+use nodedb_expr::catalog::{ColumnSource, Registry};
 use nodedb_expr::extension::Package;
 use nodedb_expr::name::{qualified, relation_name};
 use nodedb_expr::routine::Routine;
@@ -55,6 +55,9 @@ pub(crate) trait DefinitionBinder: Send + Sync {
         view: &View,
         context: &BindContext<'_>,
     ) -> Vec<(RelationName, String)>;
+
+    /// For each column of a view, the column of a table or view that it shows unchanged.
+    fn sources_of_view(&self, view: &Arc<View>, context: &BindContext<'_>) -> Vec<ColumnSource>;
 
     /// The relation and the name of each column that the unquoted body of a routine refers to.
     fn columns_of_body(

@@ -50,7 +50,7 @@ fn identities(
 ) -> HashMap<i64, Row> {
     let (database, who) = (snapshot.database(), snapshot.catalog.who());
     match kind {
-        "pg_rewrite" => all_views(snapshot).into_iter().map(|(oid, view)| (rule_oid(oid), match other {
+        "pg_rewrite" => all_views(snapshot).into_iter().filter(|(_, view)| snapshot.catalog.view(&view.name).is_some()).map(|(oid, view)| (rule_oid(oid), match other {
             "pg_class" => row! { view_catalog: database, view_schema: view.name.schema(), view_name: &*view.name },
             _ => snapshot.table_identity(&view.name),
         })).collect(),
@@ -191,17 +191,9 @@ fn described_types(snapshot: &Snapshot) -> Vec<Row> {
                 let found = row.iter().find(|(column, _)| *column == wanted);
                 found.map_or(Value::Null, |(_, value)| value.clone())
             };
-            let identifier = match view {
-                "parameters" => match get("ordinal_position") {
-                    Value::Int4(position) => Value::from(position.to_string()),
-                    _ => Value::Null,
-                },
-                "routines" => Value::from("0"),
-                _ => get("dtd_identifier"),
-            };
             rows.push(row! {
                 object_catalog: snapshot.database(), object_schema: get(schema), object_name: get(name), object_type: kind,
-                dtd_identifier: identifier,
+                dtd_identifier: get("dtd_identifier"),
             });
         }
     }
@@ -215,7 +207,7 @@ fn of_columns(
 ) -> Vec<Row> {
     let (mut all, who) = (Vec::new(), snapshot.catalog.who());
     for table in snapshot
-        .plain_tables()
+        .tables_and_views()
         .iter()
         .filter(|table| table.access.is_owned_by(&who))
     {
