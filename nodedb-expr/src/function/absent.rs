@@ -139,7 +139,9 @@ pub fn is_absent(name: &str) -> bool {
     ABSENT.binary_search(&name).is_ok()
         || OF_POSTGIS.contains(name)
         || (FAMILIES.iter().any(|f| name.starts_with(f))
- && !super::introspection::counters::FUNCTIONS.iter().any(|own| own.name == name))
+            && !super::introspection::counters::FUNCTIONS
+                .iter()
+                .any(|own| own.name == name))
 }
 
 #[cfg(test)]

@@ -59,8 +59,8 @@ fn looked_up(
             encoding.map(|e| binder.coerce(e, NAME)).transpose()
         }
         "nextval" | "currval" | "setval" | "pg_sequence_last_value" => {
- sequence::call(binder, name, arguments)
-}
+            sequence::call(binder, name, arguments)
+        }
         "pg_has_role"
         | "has_table_privilege"
         | "has_any_column_privilege"

@@ -27,8 +27,16 @@ pub(super) fn call(binder: &mut Binder<'_>, call: &TableCall<'_>) -> Result<(Rel
 
 /// Functions without arguments, each with the system view that has the same rows, and the column that the view adds.
 const SYSTEM_VIEWS: [(&str, &str, Option<&str>); 8] = [
-    ("pg_available_extension_versions", "pg_available_extension_versions", Some("installed")),
-    ("pg_available_extensions", "pg_available_extensions", Some("installed_version")),
+    (
+        "pg_available_extension_versions",
+        "pg_available_extension_versions",
+        Some("installed"),
+    ),
+    (
+        "pg_available_extensions",
+        "pg_available_extensions",
+        Some("installed_version"),
+    ),
     ("pg_cursor", "pg_cursors", None),
     ("pg_lock_status", "pg_locks", None),
     ("pg_prepared_statement", "pg_prepared_statements", None),
@@ -38,13 +46,18 @@ const SYSTEM_VIEWS: [(&str, &str, Option<&str>); 8] = [
 ];
 
 /// Binds a call of one of [`SYSTEM_VIEWS`] as its view. Returns `None` for another call.
-fn system_view(binder: &mut Binder<'_>, call: &TableCall<'_>) -> Result<Option<(Rel, NamedRelation)>> {
+fn system_view(
+    binder: &mut Binder<'_>,
+    call: &TableCall<'_>,
+) -> Result<Option<(Rel, NamedRelation)>> {
     if !call.arguments.is_empty() || call.with_ordinality {
         return Ok(None);
     }
     let (schema, function, _) = schema_and_name(call.name)?;
     let is_built_in = schema.is_none_or(|schema| schema == PG_CATALOG);
-    let found = SYSTEM_VIEWS.iter().find(|own| is_built_in && own.0 == function);
+    let found = SYSTEM_VIEWS
+        .iter()
+        .find(|own| is_built_in && own.0 == function);
     let Some((_, view, added)) = found else {
         return Ok(None);
     };

@@ -126,7 +126,10 @@ static ROUTINES: LazyLock<Vec<Signature>> = LazyLock::new(|| {
             .iter()
             .flat_map(|(prefix, of)| io_functions(prefix, *of)),
     );
-    for (name, returns) in [(ARRAY_SUBSCRIPTS, INTERNAL), (ARRAY_STATISTICS, DataType::Bool.oid().into())] {
+    for (name, returns) in [
+        (ARRAY_SUBSCRIPTS, INTERNAL),
+        (ARRAY_STATISTICS, DataType::Bool.oid().into()),
+    ] {
         all.push(Signature::new(name, "f", vec![INTERNAL], returns));
     }
     all

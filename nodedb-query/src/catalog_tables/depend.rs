@@ -351,7 +351,11 @@ impl Graph<'_> {
         for (name, _) in &view.reads {
             let position = |column: &str| match catalog.collection(name) {
                 Some(table) => table.column(column),
-                None => catalog.view(name)?.columns.iter().position(|own| own.0 == column),
+                None => catalog
+                    .view(name)?
+                    .columns
+                    .iter()
+                    .position(|own| own.0 == column),
             };
             let own = used.iter().filter(|(relation, _)| relation == name);
             let columns: Vec<usize> = own.filter_map(|(_, column)| position(column)).collect();

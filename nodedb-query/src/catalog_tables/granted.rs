@@ -33,8 +33,12 @@ pub(super) static TABLES: &[Table] = &[
     named("role_routine_grants", |snapshot| {
         on_routines(snapshot, true)
     }),
-    named("usage_privileges", |snapshot| on_sequences_and_domains(snapshot, false)),
-    named("role_usage_grants", |snapshot| on_sequences_and_domains(snapshot, true)),
+    named("usage_privileges", |snapshot| {
+        on_sequences_and_domains(snapshot, false)
+    }),
+    named("role_usage_grants", |snapshot| {
+        on_sequences_and_domains(snapshot, true)
+    }),
     named("udt_privileges", |snapshot| on_types(snapshot, false)),
     named("role_udt_grants", |snapshot| on_types(snapshot, true)),
     table_of(
@@ -75,7 +79,8 @@ fn with_rows(snapshot: &Snapshot) -> Vec<Relation> {
     let all = relations(&snapshot.catalog).into_iter();
     let all = all.map(|(_, relation)| relation);
     let is_materialized = |own: &Relation| matches!(&own.object, Object::Table(table) if table.materialized.is_some());
-    all.filter(|own| own.has_rows() && !is_materialized(own)).collect()
+    all.filter(|own| own.has_rows() && !is_materialized(own))
+        .collect()
 }
 
 /// Writes rows about the grants for one relation.
@@ -146,11 +151,25 @@ fn on_sequences_and_domains(snapshot: &Snapshot, is_own: bool) -> Vec<Row> {
     let mut rows = Vec::new();
     let mut add = |name: &RelationName, kind: &str, grants: &[Grant]| {
         let object = row! { object_catalog: snapshot.database(), object_schema: name.schema(), object_name: &**name, object_type: kind };
-        rows.extend(of_privilege(snapshot, (grants, Privilege::Usage), is_own, &object));
+        rows.extend(of_privilege(
+            snapshot,
+            (grants, Privilege::Usage),
+            is_own,
+            &object,
+        ));
     };
-    for own in snapshot.catalog.sequences().into_iter().map(|state| state.definition) {
+    for own in snapshot
+        .catalog
+        .sequences()
+        .into_iter()
+        .map(|state| state.definition)
+    {
         if !own.owner.is_some_and(|owner| owner.is_identity) {
-            add(&own.name, "SEQUENCE", &own.access.whole(ObjectKind::Sequence));
+            add(
+                &own.name,
+                "SEQUENCE",
+                &own.access.whole(ObjectKind::Sequence),
+            );
         }
     }
     for own in snapshot.catalog.user_types() {
@@ -178,15 +197,26 @@ fn on_types(snapshot: &Snapshot, is_own: bool) -> Vec<Row> {
     let mut add = |name: &RelationName, access: &Access| {
         let object = row! { udt_catalog: snapshot.database(), udt_schema: name.schema(), udt_name: &**name, privilege_type: "TYPE USAGE" };
         let grants = type_grants(access);
-        rows.extend(of_privilege(snapshot, (&grants, Privilege::Usage), is_own, &object));
+        rows.extend(of_privilege(
+            snapshot,
+            (&grants, Privilege::Usage),
+            is_own,
+            &object,
+        ));
     };
     for own in catalog.user_types() {
         if matches!(own.body, nodedb_expr::user_type::Body::Composite(_)) {
             add(&own.name, &own.access);
         }
     }
-    catalog.collections().iter().for_each(|own| add(&own.name, &own.access));
-    catalog.views().iter().for_each(|own| add(&own.name, &own.access));
+    catalog
+        .collections()
+        .iter()
+        .for_each(|own| add(&own.name, &own.access));
+    catalog
+        .views()
+        .iter()
+        .for_each(|own| add(&own.name, &own.access));
     rows
 }
 

@@ -150,7 +150,8 @@ impl Listed {
         }
         let tree = nodedb_sql::parse::expression(&bare(&own.name));
         let name = tree.ok().map(|tree| snapshot.binder.output_name(&tree));
-        name.filter(|name| name != "?column?").unwrap_or_else(|| "expr".to_owned())
+        name.filter(|name| name != "?column?")
+            .unwrap_or_else(|| "expr".to_owned())
     }
 
     /// Returns the SQL text of each index column that is an expression.

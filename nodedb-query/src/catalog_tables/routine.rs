@@ -217,7 +217,11 @@ fn procedures(snapshot: &Snapshot) -> Vec<Values> {
         let attributes = &routine.attributes;
         let mut languages = LANGUAGES.iter();
         let language = languages.find(|(name, _)| *name == language_name(&routine));
-        let cost = if attributes.aggregate.is_some() { 1.0 } else { 100.0 };
+        let cost = if attributes.aggregate.is_some() {
+            1.0
+        } else {
+            100.0
+        };
         let rows = if routine.returns_set { 1000.0 } else { 0.0 };
         let mut row = vec![
             oid(routine_oid(&routine)),
@@ -355,7 +359,11 @@ fn described(snapshot: &Snapshot, declared: &Declared) -> [Value; 3] {
         Declared::Named { name, .. } => name.schema(),
         _ => PG_CATALOG,
     };
-    if let Declared::Named { name, is_array: false } = declared {
+    if let Declared::Named {
+        name,
+        is_array: false,
+    } = declared
+    {
         return [text("USER-DEFINED"), text(schema), text(&**name)];
     }
     let Some(data_type) = actual(snapshot, declared) else {
@@ -457,7 +465,11 @@ fn parameters(snapshot: &Snapshot) -> Vec<Values> {
             row.extend(described(snapshot, &parameter.declared));
             let default = parameter.default.as_ref().filter(|_| is_own);
             row.push(default.map_or(NULL, text));
-            row.extend([yes_or_no(false), yes_or_no(false), text(snapshot.database())]);
+            row.extend([
+                yes_or_no(false),
+                yes_or_no(false),
+                text(snapshot.database()),
+            ]);
             row.push(text((at + 1).to_string()));
             rows.push(row);
         }

@@ -56,7 +56,9 @@ impl RowLookup for Lookup {
         let catalog = &self.snapshot.catalog;
         let all = catalog.databases();
         let found = all.iter().find(|own| i64::from(own.id.oid()) == oid);
-        found.map_or_else(Fields::new, |own| catalog.counters(Counted::Database(own.id)))
+        found.map_or_else(Fields::new, |own| {
+            catalog.counters(Counted::Database(own.id))
+        })
     }
 
     fn searches(&self, schema: i64) -> bool {

@@ -42,7 +42,12 @@ impl Snapshot {
     /// The tables that are no materialized views, and the views in the form of tables.
     pub(super) fn tables_and_views(&self) -> Vec<Arc<Collection>> {
         let mut all = self.plain_tables();
-        all.extend(self.catalog.views().iter().map(|view| Arc::new(view.as_table())));
+        all.extend(
+            self.catalog
+                .views()
+                .iter()
+                .map(|view| Arc::new(view.as_table())),
+        );
         all
     }
 
@@ -331,7 +336,12 @@ fn element_types(snapshot: &Snapshot) -> Vec<Row> {
         match &own.body {
             Body::Composite(composite) => {
                 for field in composite.fields().iter() {
-                    add(&own.name, "USER-DEFINED TYPE", field.slot + 1, field.data_type);
+                    add(
+                        &own.name,
+                        "USER-DEFINED TYPE",
+                        field.slot + 1,
+                        field.data_type,
+                    );
                 }
             }
             Body::Domain(domain) => add(&own.name, "DOMAIN", 1, domain.base.data_type),
