@@ -153,6 +153,10 @@ CREATE TYPE nothing AS ()
 CREATE TYPE no_labels AS ENUM ()
 CREATE DOMAIN sorted AS text COLLATE "C"
 CREATE DOMAIN small AS int
+CREATE DOMAIN german AS text COLLATE "de-x-icu"
+CREATE TYPE of_domains AS (n positive, s sorted[])
+CREATE TABLE of_german (a german, b german COLLATE "default", c of_domains DEFAULT '(1,{x})')
+INSERT INTO of_german DEFAULT VALUES
 CREATE TABLE of_small (n small)
 INSERT INTO of_small VALUES (100)
 ALTER DOMAIN small ADD CONSTRAINT below CHECK (VALUE < 10) NOT VALID

@@ -46,6 +46,8 @@ pub struct Composite {
 pub struct Domain {
     /// The base type that the domain is declared over.
     pub base: Declared,
+    /// The name of the collation that its columns and casts get, unless that is the default.
+    pub collation: Option<String>,
     pub not_null: bool,
     /// The domain's default, as an SQL expression.
     pub default: Option<String>,
@@ -105,6 +107,14 @@ impl UserType {
             Body::Enum(_) => Vec::new(),
             Body::Composite(own) => own.fields().iter().map(|f| f.data_type.into()).collect(),
             Body::Domain(domain) => vec![domain.base],
+        }
+    }
+
+    /// Works like [`Self::parts`], but keeps the domains of attributes.
+    pub fn declared_parts(&self) -> Vec<Declared> {
+        match &self.body {
+            Body::Composite(own) => own.fields().iter().map(Field::declared).collect(),
+            _ => self.parts(),
         }
     }
 

@@ -100,8 +100,8 @@ const ENGINES: &str = "SELECT c.oid, (SELECT string_agg(CASE WHEN o LIKE 'toast.
 const COLUMNS: &str = "SELECT a.attrelid, a.attnum, quote_ident(a.attname), \
      format_type(a.atttypid, a.atttypmod), a.attnotnull, a.attidentity, pg_get_expr(d.adbin, d.adrelid), \
      a.attgenerated, quote_ident(l.collname) \
-     FROM pg_attribute a JOIN pg_class c ON c.oid = a.attrelid \
-     LEFT JOIN pg_collation l ON l.oid = a.attcollation AND l.collname <> 'default' \
+     FROM pg_attribute a JOIN pg_class c ON c.oid = a.attrelid LEFT JOIN pg_type t ON t.oid = a.atttypid \
+     LEFT JOIN pg_collation l ON l.oid = a.attcollation AND l.oid <> coalesce(t.typcollation, 100) \
      LEFT JOIN pg_attrdef d ON d.adrelid = a.attrelid AND d.adnum = a.attnum \
      WHERE c.relkind IN ('r', 'p') AND a.attnum > 0 AND NOT a.attisdropped ORDER BY a.attrelid, a.attnum";
 /// One row for each column. Only the first row of a view has its query, which is costly to print.

@@ -8,10 +8,12 @@ use tokio_postgres::Client;
 
 use super::{Dump, Row, Script, ask, literal};
 
-/// OID, name, kind, base type, NOT NULL, default, owner, comment, and the OID of the base type.
+/// OID, name, kind, base type, NOT NULL, default, owner, comment, the OID of the base type, and the `COLLATE` clause.
 const TYPES: &str = "SELECT t.oid, quote_ident(n.nspname) || '.' || quote_ident(t.typname), t.typtype, \
      format_type(t.typbasetype, t.typtypmod), t.typnotnull, t.typdefault, quote_ident(pg_get_userbyid(t.typowner)), \
-     d.description, t.typbasetype FROM pg_type t JOIN pg_namespace n ON n.oid = t.typnamespace \
+     d.description, t.typbasetype, ' COLLATE ' || quote_ident(l.collname) \
+     FROM pg_type t JOIN pg_namespace n ON n.oid = t.typnamespace LEFT JOIN pg_type b ON b.oid = t.typbasetype \
+     LEFT JOIN pg_collation l ON l.oid = t.typcollation AND l.oid <> b.typcollation \
      LEFT JOIN pg_class c ON c.oid = t.typrelid LEFT JOIN pg_description d ON d.objoid = t.oid AND d.classoid = 1247 \
      WHERE (t.typtype IN ('e', 'd') OR c.relkind = 'c') AND n.nspname <> 'information_schema' ORDER BY t.oid";
 const LABELS: &str = "SELECT enumtypid, enumlabel FROM pg_enum ORDER BY enumtypid, enumsortorder";
@@ -85,8 +87,8 @@ pub async fn read(client: &Client, dump: &Dump) -> Result<Types> {
                 let attributes: Vec<&str> = of(&attributes, &own).map(|a| a.text(1)).collect();
                 format!("({})", attributes.join(", "))
             }
-            _ if own.text(4) == "t" => format!("{} NOT NULL", own.text(3)),
-            _ => own.text(3).to_owned(),
+            _ if own.text(4) == "t" => format!("{}{} NOT NULL", own.text(3), own.text(9)),
+            _ => [own.text(3), own.text(9)].concat(),
         };
         writeln!(out.definitions, "CREATE {word} {name} AS {body};\n")?;
         if out.has_names(own.text(3)) {

@@ -245,12 +245,7 @@ pub fn of_type(catalog: &Snapshot, own: &UserType) -> Vec<Use> {
             let fields = composite.fields();
             let fields = fields.iter();
             fields
-                .filter_map(|f| {
-                    Some((
-                        part(Part::Column, &f.name),
-                        Declared::from(f.data_type).object()?,
-                    ))
-                })
+                .filter_map(|f| Some((part(Part::Column, &f.name), f.declared().object()?)))
                 .collect()
         }
         Body::Domain(domain) => {

@@ -9,9 +9,11 @@ use crate::collation::{equality_key, key};
 
 /// The function that represents `text COLLATE name` in an expression. It only marks the text with a collation, so
 /// evaluating it returns the text unchanged.
+/// With a third argument, the collation is implicit.
 pub static COLLATE: Function = internal("collate", &[Argument::Any; 2], |values, _| {
     Ok(values[0].clone())
-});
+})
+.variadic();
 
 /// The function that computes the sort key of a text: a value that sorts as the text does under a given collation.
 pub static KEY: Function = internal(

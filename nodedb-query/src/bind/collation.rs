@@ -107,6 +107,14 @@ pub(super) fn collate(
     Ok(with_name(&COLLATE, bound, &name, of))
 }
 
+/// Gives an expression the collation `name` as an implicit one.
+pub(super) fn with_implicit(binder: &mut Binder<'_>, e: Expr, name: &str) -> Expr {
+    binder.statement.rows.has_collations = true;
+    let (of, name) = (e.data_type(), Value::from(&*identity(binder, name)));
+    let name = Expr::Constant(name, DataType::Text(None));
+    call(&COLLATE, vec![e, name, Expr::bool(true)], of)
+}
+
 /// Binds `COLLATION FOR (e)`: the quoted name of the expression's collation, or NULL if it has none.
 pub(super) fn name_of(binder: &mut Binder<'_>, e: &ast::Expr) -> Result<Expr> {
     // Otherwise a clause that changes no order is discarded.
@@ -191,6 +199,7 @@ fn collation_of(statement: &Statement, e: &Expr) -> Option<Collation> {
         {
             match function.name == KEY.name {
                 true => collation_of(statement, &arguments[0]),
+                false if arguments.len() > 2 => Some(Collation::Implicit(name.clone())),
                 false => Some(Collation::Explicit(name.clone())),
             }
         }

@@ -11,11 +11,12 @@ use nodedb_expr::function::user_type::{DOMAIN_CHECK, EACH_ELEMENT};
 use nodedb_expr::rel::ColumnId;
 use nodedb_expr::user_type::{Declared, Domain, UserType};
 use nodedb_sql::parse;
+use nodedb_types::datatype::Field;
 use nodedb_types::{Collection, CollectionId, DataType, Failure, Result, SqlState, Value};
 
 use super::from::named;
 use super::name::{NamedColumn, NamedRelation, Scope};
-use super::record::call;
+use super::record::{call, field_at};
 use super::shared::with_shared;
 use super::{Binder, define, resolve, type_of};
 use crate::context::BindContext;
@@ -114,21 +115,25 @@ pub(super) fn condition(
     bound
 }
 
-/// Wraps a value in the checks of its declared type, if that is a domain or an array of one.
+/// Wraps a value in the checks of the domains in its declared type: of the type itself, of its elements and of its attributes.
 pub(super) fn in_declared(
     binder: &mut Binder<'_>,
     value: Expr,
     declared: Declared,
 ) -> Result<Expr> {
-    let Some(domain) = declared.domain else {
-        return Ok(value);
-    };
-    if !declared.is_domain_array {
+    let of = value.data_type();
+    if let (Some(domain), false) = (declared.domain, declared.is_domain_array) {
+        let value = in_declared(binder, value, declared.data_type.into())?;
         return in_domain(binder, value, domain);
     }
-    let of = value.data_type();
+    if declared.domain.is_none() && !of.has_domain_attribute() {
+        return Ok(value);
+    }
+    if let DataType::Record(row) = of {
+        return in_attributes(binder, value, &row.fields().unwrap_or_default());
+    }
     let element = Expr::Shared(of.element_or_self());
-    let check = in_domain(binder, element.clone(), domain)?;
+    let check = in_declared(binder, element.clone(), declared.element())?;
     if matches!(check, Expr::Shared(_)) {
         return Ok(value);
     }
@@ -139,6 +144,55 @@ pub(super) fn in_declared(
     }
     let check = Expr::With(Box::new(element), Box::new(check));
     Ok(call(&EACH_ELEMENT, vec![value, check], of))
+}
+
+/// Wraps a composite value in the checks of its attributes' domains. A NULL has no attributes to check.
+fn in_attributes(binder: &mut Binder<'_>, value: Expr, fields: &[Field]) -> Result<Expr> {
+    let data_type = value.data_type();
+    let (row, shared) = binder.share(value);
+    let mut arguments = vec![binder.copy(&row)?, text(""), Expr::bool(false)];
+    for (at, field) in fields.iter().enumerate() {
+        if field.domain.is_none() && !field.data_type.has_domain_attribute() {
+            continue;
+        }
+        let part = field_at(binder.copy(&row)?, at, field.data_type);
+        let checked = in_declared(binder, part, field.declared())?;
+        if shared.is_some() && checked.any(|part| matches!(part, Expr::With(..))) {
+            return Err(Failure::unsupported(
+                "a cast of this expression to this composite type",
+            ));
+        }
+        let is_null = Expr::IsNull(Box::new(binder.copy(&row)?));
+        let passes = Expr::Case {
+            branches: vec![(is_null, Expr::bool(true))],
+            otherwise: Box::new(evaluated(checked)),
+            data_type: DataType::Bool,
+        };
+        arguments.extend([passes, text(&field.name)]);
+    }
+    Ok(with_shared(
+        shared,
+        call(&DOMAIN_CHECK, arguments, data_type),
+    ))
+}
+
+/// Builds a condition that is true unless the evaluation of `checked` fails.
+fn evaluated(checked: Expr) -> Expr {
+    Expr::IsNull(Box::new(Expr::IsNull(Box::new(checked)))).negate()
+}
+
+/// Gives a value the collation of its declared type, if that is a domain with one.
+pub(super) fn collated(binder: &mut Binder<'_>, value: Expr, declared: Declared) -> Expr {
+    let found = declared
+        .domain
+        .and_then(|id| binder.context.catalog.type_by_id(id));
+    match found
+        .as_ref()
+        .and_then(|own| own.as_domain()?.collation.as_ref())
+    {
+        Some(name) => super::collation::with_implicit(binder, value, name),
+        None => value,
+    }
 }
 
 /// Wraps a value of a domain's base type in a check that fails if the value violates the domain's constraints.
@@ -191,7 +245,7 @@ pub(super) fn default_value(
     Ok(outermost_first.find_map(|one| one.as_domain()?.default.clone()))
 }
 
-/// Returns a check condition for each column whose type is a domain. On a violation, the condition raises an error
+/// Returns a check condition for each column whose type is or contains a domain. On a violation, the condition raises an error
 /// instead of returning false.
 pub(super) fn checks(
     binder: &mut Binder<'_>,
@@ -203,9 +257,7 @@ pub(super) fn checks(
         let value = Expr::column(named.id, named.data_type);
         let checked = in_declared(binder, value, column.declared())?;
         if !matches!(checked, Expr::Column { .. }) {
-            let is_null = Expr::IsNull(Box::new(checked));
-            let is_known = Expr::IsNull(Box::new(is_null)).negate();
-            conditions.push((column.name.clone(), is_known));
+            conditions.push((column.name.clone(), evaluated(checked)));
         }
     }
     Ok(conditions)

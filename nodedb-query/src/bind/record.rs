@@ -615,7 +615,7 @@ impl Binder<'_> {
     }
 }
 
-fn field_at(row: Expr, at: usize, data_type: DataType) -> Expr {
+pub(super) fn field_at(row: Expr, at: usize, data_type: DataType) -> Expr {
     match constructed(row) {
         Ok(mut fields) => fields.swap_remove(at),
         Err(row) => {

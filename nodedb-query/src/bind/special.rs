@@ -51,7 +51,8 @@ impl Binder<'_> {
         self.statement.parameters.note_domain(&bound, declared);
         self.check_cast(&bound, to, span)?;
         let cast = self.convert(bound, to, true)?;
-        domain::in_declared(self, cast, declared)
+        let checked = domain::in_declared(self, cast, declared)?;
+        Ok(domain::collated(self, checked, declared))
     }
 
     /// Fails with 42846 if the expression cannot be cast explicitly to `to`.

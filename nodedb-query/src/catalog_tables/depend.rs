@@ -450,6 +450,7 @@ impl Graph<'_> {
                     self.on_column_type(
                         object,
                         &Column {
+                            collation: domain.collation.clone(),
                             domain: domain.base.domain,
                             ..Column::new("", domain.base.data_type)
                         },
@@ -462,9 +463,9 @@ impl Graph<'_> {
                 Body::Composite(composite) => {
                     self.add(relation(collection_oid(own.id)), object, INTERNAL);
                     for field in composite.fields().iter() {
-                        self.on_type(
+                        self.on_column_type(
                             Object("pg_class", collection_oid(own.id), field.slot as i32 + 1),
-                            field.data_type,
+                            &Column::of_declared("", field.declared()),
                         );
                     }
                 }

@@ -430,7 +430,11 @@ fn attributes(snapshot: &Snapshot, keys: &Keys<'_>) -> Vec<Row> {
             let (oid, fields) = (collection_oid(composite.id), own.fields());
             rows.extend((0..own.slots).map(
                 |at| match fields.iter().find(|field| field.slot == at) {
-                    Some(field) => attribute(oid, at, &Column::new(&*field.name, field.data_type)),
+                    Some(field) => attribute(
+                        oid,
+                        at,
+                        &Column::of_declared(&*field.name, field.declared()),
+                    ),
                     None => dropped(oid, at),
                 },
             ));

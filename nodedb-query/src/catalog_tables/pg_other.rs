@@ -254,7 +254,13 @@ fn streams(snapshot: &Snapshot) -> Vec<Values> {
 fn collations(snapshot: &Snapshot) -> Vec<Values> {
     let tables = snapshot.catalog.collections();
     let columns = tables.iter().flat_map(|table| &table.columns);
+    let types = snapshot.catalog.user_types();
     let used = columns.filter_map(|column| column.collation.as_deref());
+    let used = used.chain(
+        types
+            .iter()
+            .filter_map(|own| own.as_domain()?.collation.as_deref()),
+    );
     let created = snapshot.catalog.collations();
     let names: std::collections::BTreeSet<&str> = used
         .chain(created.iter().map(|own| &*own.name))

@@ -296,7 +296,10 @@ fn types(snapshot: &Snapshot, keys: &Keys<'_>) -> Vec<Row> {
                     length: stored_as.typlen(),
                     category: nodedb_expr::coercion::category(stored_as),
                     stored_as,
-                    collation: collation(stored_as),
+                    collation: domain
+                        .collation
+                        .as_deref()
+                        .map_or_else(|| collation(stored_as), nodedb_expr::collation::oid),
                     functions: "domain_".to_owned(),
                     ..composite
                 };

@@ -371,7 +371,7 @@ fn attributes(snapshot: &Snapshot) -> Vec<Row> {
             continue;
         };
         for field in composite.fields().iter() {
-            let column = Column::new("", field.data_type);
+            let column = Column::of_declared("", field.declared());
             let (schema, name) = type_name(&column);
             let place = row! {
                 udt_catalog: database, udt_schema: own.name.schema(), udt_name: &*own.name, attribute_name: &*field.name,

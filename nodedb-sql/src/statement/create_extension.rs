@@ -62,20 +62,29 @@ impl Print for CreateExtension {
     }
 }
 
-/// `ALTER EXTENSION name UPDATE [TO version]`.
+/// `ALTER EXTENSION name UPDATE [TO version]`, or `SET SCHEMA` if it has a schema.
 #[derive(Debug, Clone, PartialEq)]
-pub struct UpdateExtension {
+pub struct AlterExtension {
     pub name: Ident,
+    pub schema: Option<Ident>,
     pub version: Option<String>,
 }
 
 pub(super) fn alter(parser: &mut Parser) -> ParseResult<Statement> {
     parser.need("alter extension")?;
     let name = parser.name()?;
-    parser.refuse(&["add", "drop", "set schema"], " in ALTER EXTENSION")?;
-    parser.need("update")?;
-    let version = parser.after("to", version)?;
-    Ok(super::object::ObjectStatement::UpdateExtension(UpdateExtension { name, version }).into())
+    parser.refuse(&["add", "drop"], " in ALTER EXTENSION")?;
+    let (schema, mut wanted) = (parser.after("set schema", Grammar::name)?, None);
+    if schema.is_none() {
+        parser.need("update")?;
+        wanted = parser.after("to", version)?;
+    }
+    let statement = AlterExtension {
+        name,
+        schema,
+        version: wanted,
+    };
+    Ok(super::object::ObjectStatement::AlterExtension(statement).into())
 }
 
 fn version(parser: &mut Parser) -> ParseResult<String> {
@@ -85,9 +94,14 @@ fn version(parser: &mut Parser) -> ParseResult<String> {
     }
 }
 
-impl Print for UpdateExtension {
+impl Print for AlterExtension {
     fn print(&self, out: &mut Printer<'_>) {
         let version = self.version.as_ref().map(|own| (" TO ", Literal(own)));
-        out.put(("ALTER EXTENSION ", &self.name, " UPDATE", version));
+        out.put((
+            "ALTER EXTENSION ",
+            &self.name,
+            clause(" SET SCHEMA ", &self.schema),
+        ));
+        out.put((when(self.schema.is_none(), " UPDATE"), version));
     }
 }

@@ -21,7 +21,7 @@ pub enum ObjectStatement {
     Collation(super::collation::CollationStatement),
     Configuration(super::text_search::ConfigurationStatement),
     Statistics(super::statistics::StatisticsStatement),
-    UpdateExtension(super::create_extension::UpdateExtension),
+    AlterExtension(super::create_extension::AlterExtension),
 }
 
 impl From<ObjectStatement> for Statement {
@@ -49,7 +49,7 @@ impl Print for ObjectStatement {
             ObjectStatement::Collation(statement) => out.put(statement),
             ObjectStatement::Configuration(statement) => out.put(statement),
             ObjectStatement::Statistics(statement) => out.put(statement),
-            ObjectStatement::UpdateExtension(statement) => out.put(statement),
+            ObjectStatement::AlterExtension(statement) => out.put(statement),
         }
     }
 }

@@ -162,7 +162,7 @@ pub const STATEMENTS: &[Syntax] = &[
     row("alter schema", schema::alter_schema, "ALTER SCHEMA", Schema, "Changes the name or the owner of a schema."),
     row("drop schema", schema::drop, "DROP SCHEMA", Schema, "Drops schemas."),
     row("create extension", super::create_extension::create, "CREATE EXTENSION", Schema, "Installs one of the extensions that are part of the server."),
-    row("alter extension", super::create_extension::alter, "ALTER EXTENSION", Schema, "Checks the version of an extension. `UPDATE` has nothing to do."),
+    row("alter extension", super::create_extension::alter, "ALTER EXTENSION", Schema, "Moves an extension to another schema, or checks its version. `UPDATE` has nothing to do."),
     row("drop extension", schema::drop, "DROP EXTENSION", Schema, "Drops extensions."),
     row("create database", super::database::create, "CREATE DATABASE", Schema, "Creates a database, as a copy of a template."),
     row("alter database", super::database::alter, "ALTER DATABASE", Schema, "Changes the name, the owner, the limits or the settings of a database."),

@@ -49,6 +49,7 @@ pub enum DomainClause {
     /// A domain's `NOT NULL` clause if true, or its `NULL` clause if false.
     NotNull(bool),
     Check(Option<Ident>, Expr),
+    Collate(ObjectName),
 }
 
 #[derive(Debug, Clone, PartialEq)]
@@ -110,8 +111,20 @@ fn optional_items<T>(
 
 fn attribute(parser: &mut Parser) -> ParseResult<Attribute> {
     let (name, data_type) = (parser.name()?, data_type(parser)?);
-    parser.refuse(&["collate"], " for an attribute")?;
+    skip_collation(parser)?;
     Ok(Attribute { name, data_type })
+}
+
+/// Skips the `COLLATE` clause of an attribute if it orders by code point, as every attribute does. Refuses any other.
+fn skip_collation(parser: &mut Parser) -> ParseResult<()> {
+    let Some(name) = parser.after("collate", Grammar::qualified_name)? else {
+        return Ok(());
+    };
+    let last = name.0.last().and_then(|part| part.as_ident());
+    match last.map(crate::name::lowered).as_deref() {
+        Some("default" | "C" | "POSIX" | "ucs_basic") => Ok(()),
+        _ => unsupported("this collation for an attribute"),
+    }
 }
 
 pub(super) fn create_type(parser: &mut Parser) -> ParseResult<Statement> {
@@ -145,7 +158,9 @@ pub(super) fn create_domain(parser: &mut Parser) -> ParseResult<Statement> {
 }
 
 fn domain_clause(parser: &mut Parser) -> ParseResult<DomainClause> {
-    parser.refuse(&["collate"], " for a domain")?;
+    if let Some(name) = parser.after("collate", Grammar::qualified_name)? {
+        return Ok(DomainClause::Collate(name));
+    }
     let name = parser.after("constraint", Grammar::name)?;
     if is_any(parser.ahead(0), "unique primary references") {
         return invalid("only check constraints are possible for domains");
@@ -209,7 +224,7 @@ fn attribute_change(parser: &mut Parser) -> ParseResult<AttributeChange> {
         parser.eat("set data");
         parser.need("type")?;
         let data_type = data_type(parser)?;
-        parser.refuse(&["collate"], " for an attribute")?;
+        skip_collation(parser)?;
         AttributeChange::SetType(Attribute { name, data_type })
     } else if parser.eat("add attribute") {
         AttributeChange::Add(attribute(parser)?)
@@ -329,6 +344,7 @@ impl Print for DomainClause {
     fn print(&self, out: &mut Printer<'_>) {
         match self {
             DomainClause::Default(value) => out.put(("DEFAULT ", value)),
+            DomainClause::Collate(name) => out.put(("COLLATE ", name)),
             DomainClause::NotNull(not_null) => out.put((when(*not_null, "NOT "), "NULL")),
             DomainClause::Check(name, condition) => {
                 let name = (clause("CONSTRAINT ", name), when(name.is_some(), " "));

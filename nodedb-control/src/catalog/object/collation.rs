@@ -102,13 +102,11 @@ fn dependents(catalog: &Snapshot, name: &RelationName) -> Vec<Address> {
                 Address::OfType(own.name.clone(), Part::Constraint, check.name.clone())
             }),
         );
-        all.extend(
-            domain
-                .default
-                .as_deref()
-                .is_some_and(uses)
-                .then(|| Address::Object(Kind::Type, own.name.clone())),
-        );
+        if domain.collation.as_deref() == Some(&**name)
+            || domain.default.as_deref().is_some_and(uses)
+        {
+            all.push(Address::Object(Kind::Type, own.name.clone()));
+        }
     }
     let views = catalog.all_views().filter(|view| !view.triggers.is_empty());
     for table in catalog

@@ -3,7 +3,7 @@
 //! | member | holds |
 //! |---|---|
 //! | `labels` | pairs of a number and a text |
-//! | `attributes`, `slots` | triples of a name, a type and a slot; the number of slots that were ever used |
+//! | `attributes`, `slots` | lists of a name, a type, a slot and a domain; the number of slots that were ever used |
 //! | `domain` | an object of `type`, `over`, `not_null`, `default` and `checks` |
 
 use std::sync::Arc;
@@ -62,9 +62,14 @@ fn encode<'a>(own: &'a UserType, definition: &mut Map<String, Json>) -> &'a str 
         }
         Body::Composite(own) => {
             let fields = own.fields();
-            let fields = fields
-                .iter()
-                .map(|f| json!([f.name, f.data_type.spelling(), f.slot]));
+            let fields = fields.iter().map(|f| {
+                json!([
+                    f.name,
+                    f.data_type.spelling(),
+                    f.slot,
+                    f.domain.map(|(id, is_array)| (id.0, is_array))
+                ])
+            });
             put("slots", json!(own.slots));
             put("attributes", fields.collect())
         }
@@ -76,6 +81,7 @@ fn encode<'a>(own: &'a UserType, definition: &mut Map<String, Json>) -> &'a str 
             let domain = json!({
                 "type": own.base.data_type.spelling(),
                 "over": own.base.domain.map(|id| id.0),
+                "collation": own.collation,
                 "not_null": own.not_null,
                 "default": own.default,
                 "checks": checks.collect::<Json>(),
@@ -130,11 +136,13 @@ fn label(pair: &Json) -> Option<Label> {
     })
 }
 
-fn field(triple: &Json) -> Option<Field> {
+fn field(list: &Json) -> Option<Field> {
+    let domain = list[3][0].as_u64();
     Some(Field {
-        name: triple[0].as_str()?.to_owned(),
-        data_type: DataType::from_spelling(triple[1].as_str()?)?,
-        slot: triple[2].as_u64()? as usize,
+        name: list[0].as_str()?.to_owned(),
+        data_type: DataType::from_spelling(list[1].as_str()?)?,
+        slot: list[2].as_u64()? as usize,
+        domain: domain.map(|id| (CollectionId(id as u32), list[3][1] == true)),
     })
 }
 
@@ -153,6 +161,7 @@ fn domain(own: &Json) -> Option<Domain> {
             domain: own["over"].as_u64().map(|id| CollectionId(id as u32)),
             is_domain_array: false,
         },
+        collation: own["collation"].as_str().map(str::to_owned),
         not_null: own["not_null"].as_bool()?,
         default: own["default"].as_str().map(str::to_owned),
         checks: each(&own["checks"], check)?,

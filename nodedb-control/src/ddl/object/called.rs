@@ -49,6 +49,7 @@ impl Uses {
                 if let Some(domain) = own.as_domain() {
                     self.add_texts(domain.checks.iter().map(|check| &check.condition));
                     self.add_texts(&domain.default);
+                    self.collations.extend(domain.collation.clone());
                 }
             }
             Change::PutObject(Object::Routine(own)) => self.add_routine(&own.routine),
@@ -239,7 +240,9 @@ pub async fn hold(ddl: &DdlContext, before: &Snapshot, stop: &mut Stop) -> Resul
             |new: &Routine| (&new.source, &new.attributes) == (&old.source, &old.attributes);
         new.is_some_and(|new| new.id == old.id && (!body_matters(old) || is_same(new)))
     };
-    let is_installed = |id| installed.iter().any(|extension| extension.package.id == id);
+    let is_installed = |name: &nodedb_types::RelationName| {
+        installed.iter().any(|extension| extension.name == *name)
+    };
     // A routine that another transaction has created during the attempt is not locked.
     let has_new = ddl.has_catalog_changed() && {
         let (used, own) = (uses.routines(ddl, &now, body_matters), &uses.own);
@@ -254,7 +257,7 @@ pub async fn hold(ddl: &DdlContext, before: &Snapshot, stop: &mut Stop) -> Resul
             .iter()
             .flat_map(|name| now.routines_named(name))
             .all(is_known)
-        && extensions.iter().all(|old| is_installed(old.package.id));
+        && extensions.iter().all(|old| is_installed(&old.name));
     match is_current && !has_new {
         true => Ok(()),
         false => Err(ddl.outdated()),

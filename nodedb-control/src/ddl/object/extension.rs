@@ -1,4 +1,4 @@
-//! `CREATE EXTENSION`, `DROP EXTENSION` and `COMMENT ON EXTENSION`.
+//! `CREATE`, `ALTER`, `DROP` and `COMMENT ON` of extensions.
 
 use std::sync::Arc;
 
@@ -6,12 +6,14 @@ use nodedb_expr::extension::{Extension, PACKAGES, PLPGSQL, Package};
 use nodedb_expr::function::resolve::has_function_like;
 use nodedb_expr::routine::Routine;
 use nodedb_sql::name::fold;
-use nodedb_sql::statement::create_extension::{CreateExtension, UpdateExtension};
+use nodedb_sql::statement::create_extension::{AlterExtension, CreateExtension};
 use nodedb_types::access::{ObjectKind, Privilege};
+use nodedb_types::name::PUBLIC;
 use nodedb_types::{Failure, RelationName, Result, RoleId, SqlState};
 
 use crate::catalog::object::{Kind, Object};
-use crate::ddl::change::{DdlContext, Outcome, duplicate, exists};
+use crate::catalog::routines::broken_callers;
+use crate::ddl::change::{DdlContext, Outcome, duplicate, exists, missing};
 use crate::ddl::namespace;
 use crate::ddl::stop::Stop;
 
@@ -42,7 +44,12 @@ fn schema_of(ddl: &DdlContext, new: &CreateExtension, package: &Package) -> Resu
             .schema()
             .to_owned(),
     };
-    if schema != PG_CATALOG && catalog.schema(&schema).is_none() {
+    check_schema(ddl, package, &schema).map(|()| schema)
+}
+
+/// Fails unless an extension can be in `schema`.
+fn check_schema(ddl: &DdlContext, package: &Package, schema: &str) -> Result<()> {
+    if schema != PG_CATALOG && ddl.catalog().schema(schema).is_none() {
         let message = format!("schema \"{schema}\" does not exist");
         return Err(Failure::new(SqlState::InvalidSchemaName, message));
     }
@@ -50,9 +57,9 @@ fn schema_of(ddl: &DdlContext, new: &CreateExtension, package: &Package) -> Resu
         let message = "extension \"plpgsql\" must be installed in schema \"pg_catalog\"";
         return Err(Failure::new(SqlState::FeatureNotSupported, message));
     }
-    match RelationName::new(&schema, "").is_temporary() {
+    match RelationName::new(schema, "").is_temporary() {
         true => Err(Failure::unsupported("an extension in a temporary schema")),
-        false => Ok(schema),
+        false => Ok(()),
     }
 }
 
@@ -206,8 +213,52 @@ pub(in crate::ddl) async fn reassign(
     Ok(())
 }
 
+/// Runs `ALTER EXTENSION`.
+pub(super) async fn alter(
+    ddl: &DdlContext,
+    statement: &AlterExtension,
+    stop: &mut Stop,
+) -> Result<Outcome> {
+    let Some(schema) = &statement.schema else {
+        return update(ddl, statement);
+    };
+    let (name, schema) = (fold(&statement.name)?, fold(schema)?);
+    let Some(old) = lock_own(ddl, &name, stop).await? else {
+        return missing(SqlState::UndefinedObject, "extension", &name, false);
+    };
+    let (package, before) = (old.package, ddl.catalog());
+    if *package == PLPGSQL || !package.relations.is_empty() {
+        let message = format!("extension \"{name}\" does not support SET SCHEMA");
+        return Err(Failure::new(SqlState::FeatureNotSupported, message));
+    }
+    check_schema(ddl, package, &schema)?;
+    namespace::share(ddl, &schema, stop).await?;
+    let name = RelationName::new(&schema, package.name);
+    let new = Extension {
+        name,
+        ..Extension::clone(&old)
+    };
+    before
+        .all_routines()
+        .try_for_each(|routine| check_distinct(&new, routine))?;
+    super::replace(ddl, Object::Extension(Arc::new(new))).await?;
+    // Stored definitions are text, which may have the old schema. The types and their functions stay known in `public`.
+    let mut users = broken_callers(&ddl.catalog(), &before, package.functions);
+    if !package.types.is_empty() && ![PUBLIC, &*schema].contains(&old.name.schema()) {
+        users.extend((Kind::Extension.rules().dependents)(&before, &old.name));
+    }
+    match users.first() {
+        Some(user) => Err(
+            Failure::unsupported("moving an extension that a definition names")
+                .with_detail(format!("{user} depends on it."))
+                .with_hint("Drop that definition, move the extension, and create it again."),
+        ),
+        None => Ok(Outcome::Done),
+    }
+}
+
 /// `ALTER EXTENSION … UPDATE`. An extension always has the only version that the server contains.
-pub(super) fn update(ddl: &DdlContext, statement: &UpdateExtension) -> Result<Outcome> {
+fn update(ddl: &DdlContext, statement: &AlterExtension) -> Result<Outcome> {
     let (name, catalog) = (fold(&statement.name)?, ddl.catalog());
     let Some(own) = catalog
         .extensions()

@@ -46,7 +46,7 @@ pub(super) async fn run(
         ObjectStatement::Statistics(own) => {
             Box::pin(super::table::statistics::run(ddl, own, stop)).await
         }
-        ObjectStatement::UpdateExtension(own) => extension::update(ddl, &own),
+        ObjectStatement::AlterExtension(own) => extension::alter(ddl, &own, stop).await,
     }
 }
 

@@ -10,6 +10,7 @@ mod values;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use nodedb_expr::collation::is_by_code_point;
 use nodedb_expr::user_type::{Body, Composite, UserType};
 use nodedb_sql::name::fold;
 use nodedb_sql::statement::grant::{Passing, Wanted};
@@ -307,9 +308,13 @@ fn field(
         return Err(Failure::new(SqlState::DuplicateColumn, message));
     }
 
-    let data_type = catalog
-        .declared(&attribute.data_type)?
-        .without_domain("an attribute")?;
+    let declared = catalog.declared(&attribute.data_type)?.stored();
+    let data_type = declared.data_type;
+    if domain::collation_of(catalog, declared)?.is_some_and(|name| !is_by_code_point(&name)) {
+        return Err(Failure::unsupported(
+            "an attribute of a domain with this collation",
+        ));
+    }
     // The text of a row is read without the catalog.
     if data_type.needs_names() {
         let what = format!("an attribute of type {}", data_type.name());
@@ -321,6 +326,7 @@ fn field(
         name,
         data_type,
         slot,
+        domain: declared.domain.map(|id| (id, declared.is_domain_array)),
     })
 }
 

@@ -29,6 +29,7 @@ use super::{constraint, create, definition, embedding};
 use crate::catalog::dependency::{Address, Part, edges_to};
 use crate::ddl::change::{self, DdlContext, Outcome, exists, missing};
 use crate::ddl::index::check_is_condition;
+use crate::ddl::object::user_type::domain;
 use crate::ddl::stop::Stop;
 use crate::ddl::{cascade, sequence};
 
@@ -136,6 +137,7 @@ pub async fn add(
         || changed.columns[at].is_generated
         // Its default and its constraints apply to the old rows.
         || changed.columns[at].domain.is_some()
+        || changed.columns[at].data_type.has_domain_attribute()
         // Documents may have a field of its name, which becomes its value.
         || changed.document().is_some()
         || is_written && changed.columns[at].default.is_some()
@@ -599,7 +601,8 @@ async fn set_type(
     let (name, from) = (column.name.clone(), column.data_type);
     nodedb_query::check_column_type(&name, to)?;
     column.set_type(declared);
-    column.collation = collation.map_or(Ok(None), |name| {
+    let of_domain = || domain::collation_of(&ddl.catalog(), declared);
+    column.collation = collation.map_or_else(of_domain, |name| {
         ddl.catalog().check_collation(&name)?;
         nodedb_expr::collation::checked_collation(&name, to, |name| ddl.catalog().order_of(name))
     })?;

@@ -22,6 +22,7 @@ use sqlparser::ast::{DataType as SqlType, Expr, Ident};
 
 use super::{array, options, serial, timeseries};
 use crate::catalog::{Snapshot, key_value, type_use};
+use crate::ddl::object::user_type::domain;
 
 /// The key of documents in a collection without columns.
 const DOCUMENT_KEY: &str = "_id";
@@ -188,6 +189,7 @@ pub fn collection_as(
     let mut collection = defined(&create, catalog)?;
     for (column, shown) in collection.columns.iter_mut().zip(shown) {
         column.set_type(shown.stored_type());
+        column.collation = domain::collation_of(catalog, column.declared())?;
         nodedb_query::check_column_type(&column.name, column.data_type)?;
     }
     timeseries::apply(&mut collection)?;
@@ -218,6 +220,7 @@ pub(super) fn column(
     };
     let column = &mut defined.column;
     nodedb_query::check_column_type(&column.name, column.data_type)?;
+    column.collation = domain::collation_of(catalog, declared)?;
     for clause in &definition.clauses {
         match clause {
             ColumnClause::NotNull => column.not_null = true,

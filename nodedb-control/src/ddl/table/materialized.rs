@@ -19,7 +19,7 @@ use nodedb_types::view::Materialized;
 use nodedb_types::{Collection, Failure, Index, RelationName, Result, SqlState};
 
 use super::rewrite::{self, Rows};
-use super::{create, incremental};
+use super::{create, incremental, property};
 use crate::catalog::Snapshot;
 use crate::catalog::object::Object;
 use crate::catalog::pending::Change;
@@ -73,6 +73,14 @@ pub async fn create(
             Arc::make_mut(materialized).consumer = Some(consumer);
         }
         incremental::restart(ddl, &collection, has_written).await?;
+    } else {
+        for (name, value) in statement
+            .options
+            .iter()
+            .filter(|own| property::is_of_tables(&own.0))
+        {
+            property::set(&mut collection.properties.storage, name, Some(value))?;
+        }
     }
     let made = change::create_collection(ddl, collection, Vec::new(), skip, stop).await?;
     crate::ddl::object::hold_used(ddl, &before, stop).await?;
@@ -313,12 +321,15 @@ pub(crate) fn not_materialized(name: &RelationName) -> Failure {
     Failure::new(SqlState::WrongObjectType, message)
 }
 
-/// Fails if the collection is a materialized view and `ALTER` does not allow the operation on it. Only renaming the view or
-/// one of its columns is allowed.
+/// Fails if the collection is a materialized view and `ALTER` does not allow the operation on it. It allows renaming the view or
+/// one of its columns, and storage parameters unless the view is incremental.
 pub(super) fn check_operation(of: &Collection, operation: &Operation) -> Result<()> {
+    let is_storage = |name: &str| property::is_of_tables(name) && of.consumer().is_none();
     match operation {
         _ if of.materialized.is_none() => Ok(()),
         Operation::Rename(_) | Operation::RenameColumn { .. } => Ok(()),
+        Operation::SetOptions(all) if all.iter().all(|(name, _)| is_storage(name)) => Ok(()),
+        Operation::ResetOptions(all) if all.iter().all(|name| is_storage(name)) => Ok(()),
         Operation::SetOptions(_) | Operation::ResetOptions(_) => {
             Err(Failure::unsupported("an option of a materialized view"))
         }

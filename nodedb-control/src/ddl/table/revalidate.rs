@@ -16,7 +16,10 @@ use crate::execute::nested::RunAs;
 
 fn has_rules(table: &&Arc<Collection>) -> bool {
     let mut columns = table.columns.iter();
-    !table.checks.is_empty() || columns.any(|own| own.is_generated || own.domain.is_some())
+    !table.checks.is_empty()
+        || columns.any(|own| {
+            own.is_generated || own.domain.is_some() || own.data_type.has_domain_attribute()
+        })
 }
 
 /// Locks and revalidates the tables that use a changed domain. A domain counts as changed if its constraints mean something

@@ -30,7 +30,7 @@ pub fn composite(catalog: &Snapshot, written: &ObjectName) -> Result<(Collection
         found.id,
         fields
             .iter()
-            .map(|field| Column::new(&*field.name, field.data_type))
+            .map(|field| Column::of_declared(&*field.name, field.declared()))
             .collect(),
     ))
 }

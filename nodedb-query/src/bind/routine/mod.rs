@@ -562,7 +562,10 @@ impl Binder<'_> {
     fn as_declared(&mut self, value: Expr, declared: &Declared) -> Result<Expr> {
         match self.domain_of(declared) {
             Some(domain) => domain::in_declared(self, value, domain),
-            None => Ok(value),
+            None => {
+                let of = value.data_type();
+                domain::in_declared(self, value, of.into())
+            }
         }
     }
 

@@ -264,7 +264,6 @@ impl<'a> Analyzer<'a> {
             return None;
         };
         let snapshot = self.snapshot;
-        let typed = |name: &String, of| Some((name.clone(), snapshot.type_of_data(of)?));
         if let Some(table) = snapshot.catalog.collection(&name) {
             return self.columns_of(&table);
         }
@@ -279,7 +278,9 @@ impl<'a> Analyzer<'a> {
             nodedb_expr::user_type::Body::Composite(own) => {
                 let fields = own.fields();
                 let fields = fields.iter();
-                fields.map(|own| typed(&own.name, own.data_type)).collect()
+                fields
+                    .map(|own| Some((own.name.clone(), snapshot.type_of_declared(own.declared())?)))
+                    .collect()
             }
             _ => None,
         }

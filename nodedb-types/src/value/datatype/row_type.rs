@@ -4,7 +4,8 @@ use std::hash::{Hash, Hasher};
 use std::sync::Arc;
 
 use super::registry::{self, Body, Handle, Pin};
-use super::{Comparison, DataType, oid};
+use super::{Comparison, DataType, Declared, oid};
+use crate::CollectionId;
 use crate::failure::{Failure, Result};
 use crate::limits::{ROW_DEPTH_MAX, SELECT_LIST_MAX};
 use crate::name::RelationName;
@@ -28,6 +29,29 @@ pub struct Field {
     /// The position of the field in an encoded row value. The position of a dropped field is not reused, so there can
     /// be gaps.
     pub slot: usize,
+    /// The domain that an attribute of a composite type is declared with, and whether it is that of an array's elements.
+    pub domain: Option<(CollectionId, bool)>,
+}
+
+impl Field {
+    pub fn declared(&self) -> Declared {
+        Declared {
+            data_type: self.data_type,
+            domain: self.domain.map(|(id, _)| id),
+            is_domain_array: self.domain.is_some_and(|(_, is_array)| is_array),
+        }
+    }
+}
+
+impl DataType {
+    /// Whether the values contain, at any depth, an attribute that is declared with a domain.
+    pub fn has_domain_attribute(self) -> bool {
+        let DataType::Record(row) = self.element_or_self() else {
+            return false;
+        };
+        let has_one = |own: &Field| own.domain.is_some() || own.data_type.has_domain_attribute();
+        row.is_composite && row.fields().is_some_and(|all| all.iter().any(has_one))
+    }
 }
 
 /// The fields of a row type, and the properties that are derived from them.
@@ -107,6 +131,7 @@ pub(crate) fn in_order(fields: impl IntoIterator<Item = (String, DataType)>) -> 
         name,
         data_type,
         slot,
+        domain: None,
     };
     fields.into_iter().enumerate().map(field).collect()
 }

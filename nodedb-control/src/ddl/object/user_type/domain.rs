@@ -3,8 +3,9 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use nodedb_expr::user_type::{Body, Domain, UserType};
-use nodedb_sql::name::fold;
+use nodedb_expr::collation::checked_collation;
+use nodedb_expr::user_type::{Body, Declared, Domain, UserType};
+use nodedb_sql::name::{fold, ident};
 use nodedb_sql::statement::user_type::{DomainChange, DomainClause};
 use nodedb_sql::stored::stored_expression;
 use nodedb_types::comment::Described;
@@ -40,6 +41,7 @@ pub(super) fn define(
     nodedb_query::check_column_type(name, base.data_type)?;
     let mut domain = Domain {
         base,
+        collation: collation_of(&catalog, base)?,
         not_null: false,
         default: None,
         checks: Vec::new(),
@@ -53,6 +55,9 @@ pub(super) fn define(
                 }
                 (DomainClause::NotNull(a), DomainClause::NotNull(b)) if a != b => {
                     Some("conflicting NULL/NOT NULL constraints")
+                }
+                (DomainClause::Collate(_), DomainClause::Collate(_)) => {
+                    Some("multiple COLLATE clauses not allowed")
                 }
                 _ => None,
             });
@@ -74,6 +79,11 @@ fn apply(
 ) -> Result<()> {
     match clause {
         DomainClause::NotNull(not_null) => domain.not_null = *not_null,
+        DomainClause::Collate(written) => {
+            catalog.check_collation(written)?;
+            let order_of = |name: &str| catalog.order_of(name);
+            domain.collation = checked_collation(written, domain.base.data_type, order_of)?;
+        }
         DomainClause::Default(value) => {
             domain.default = match domain.base.data_type.needs_names() {
                 true => {
@@ -114,6 +124,18 @@ fn apply(
         }
     }
     Ok(())
+}
+
+/// Returns the collation that a column gets from its type, if that is a domain with one. Fails with 0A000 for an array of
+/// such a domain, unless the collation orders by code point.
+pub(in crate::ddl) fn collation_of(catalog: &Snapshot, of: Declared) -> Result<Option<String>> {
+    let domain = of.domain.and_then(|id| catalog.type_by_id(id)?.as_domain());
+    match domain.and_then(|own| own.collation.as_deref()) {
+        Some(name) => checked_collation(&ident(name).into(), of.data_type, |name| {
+            catalog.order_of(name)
+        }),
+        None => Ok(None),
+    }
 }
 
 fn taken(constraint: &str, domain: &str) -> Failure {
@@ -209,24 +231,26 @@ pub fn may_violate(catalog: &Snapshot, column: &Column) -> bool {
     chain.any(|own| own.checks.iter().any(|check| !check.is_valid))
 }
 
-/// Locks all domains that are based on `domain`, directly or indirectly. The caller has locked `domain` itself.
+/// Locks all domains and composite types that are based on `domain`, directly or indirectly. The caller has locked `domain` itself.
 pub(in crate::ddl) async fn lock_family(
     ddl: &DdlContext,
     domain: &UserType,
     stop: &mut Stop,
 ) -> Result<()> {
     let mut family = BTreeSet::from([domain.id]);
-    // A domain is younger than the one that it is declared over.
-    let mut all: Vec<_> = ddl.catalog().all_types().cloned().collect();
-    all.sort_by_key(|own| own.id);
-    for own in all {
-        let over = own.as_domain().and_then(|own| own.base.domain);
-        // With the lock, no other transaction gives it a column or a domain of its own.
-        if over.is_some_and(|over| family.contains(&over))
-            && super::lock(ddl, &own.name, stop).await?.is_some()
-        {
-            family.insert(own.id);
-        }
+    loop {
+        let catalog = ddl.catalog();
+        let is_next = |own: &&Arc<UserType>| {
+            let parts = own.declared_parts();
+            let mut ids = parts.iter().filter_map(|part| part.object());
+            !family.contains(&own.id) && ids.any(|id| family.contains(&id))
+        };
+        let Some(next) = catalog.all_types().find(is_next).cloned() else {
+            break;
+        };
+        // With the lock, no other transaction gives it a column or a type of its own.
+        super::lock(ddl, &next.name, stop).await?;
+        family.insert(next.id);
     }
     Ok(())
 }
