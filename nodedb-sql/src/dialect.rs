@@ -40,6 +40,16 @@ use crate::{extension, select, subquery};
 
 const POSTGRES: PostgreSqlDialect = PostgreSqlDialect {};
 
+const LABELS: [Keyword; 7] = [
+    Keyword::DIV,
+    Keyword::MATCH,
+    Keyword::MEMBER,
+    Keyword::OPERATOR,
+    Keyword::REGEXP,
+    Keyword::RLIKE,
+    Keyword::XOR,
+];
+
 /// Between `COLLATE` and `[ ]`.
 const SIGN_PRECEDENCE: u8 = 125;
 
@@ -172,7 +182,11 @@ impl Dialect for NodeDialect {
             | Token::ExclamationMarkDoubleTildeAsterisk
             | Token::Ampersand
             | Token::Pipe => other(),
-            Token::Word(word) if word.keyword == Keyword::OPERATOR => other(),
+            Token::Word(word) if word.keyword == Keyword::OPERATOR && is(parser.ahead(1), "(") => {
+                other()
+            }
+            // These are operators in other dialects. Here they can be the label of an output column.
+            Token::Word(word) if LABELS.contains(&word.keyword) => Some(Ok(self.prec_unknown())),
             // It follows the name of an argument.
             Token::Assignment => Some(Ok(self.prec_unknown())),
             // It is a constraint of a column, and no operator.
@@ -227,6 +241,9 @@ impl Dialect for NodeDialect {
                 return Some(parser.parse_identifier().map(Expr::Identifier));
             }
             Token::LBrace => return Some(object(parser)),
+            token if is(token, "interval") && !may_continue_interval(parser.ahead(1)) => {
+                return Some(parser.parse_identifier().map(Expr::Identifier));
+            }
             token if is(token, "interval") => return rounded_interval(parser),
             Token::Word(word) if word.keyword == Keyword::CAST && parser.sees("cast (") => {
                 return Some(cast_call(parser));
@@ -594,6 +611,14 @@ fn typed_literal(parser: &mut Parser) -> Option<Result<Expr, ParserError>> {
             uses_odbc_syntax: false,
         }))
     }))
+}
+
+/// Whether `INTERVAL` before this token begins a literal. Otherwise it is a name, such as that of a column.
+fn may_continue_interval(next: &Token) -> bool {
+    matches!(
+        next,
+        Token::SingleQuotedString(_) | Token::LParen | Token::Number(..) | Token::Placeholder(_)
+    )
 }
 
 /// `INTERVAL (digits) 'text'` as a cast: sqlparser drops the digits.
