@@ -324,8 +324,11 @@ impl Binder<'_> {
 
     fn nullif(&mut self, a: &ast::Expr, b: &ast::Expr) -> Result<Expr> {
         use DataType::{Float4, Float8, Int2, Int4, Int8, Numeric, Text};
-        let first = self.typed(a)?;
-        let second = self.expr(b)?;
+        let (first, second) = (self.expr(a)?, self.expr(b)?);
+        let first = match (type_of(&first), type_of(&second)) {
+            (None, Some(other)) => self.coerce(first, nodedb_expr::coercion::plain(other))?,
+            _ => self.resolve_unknown(first)?,
+        };
         // The result has the type in which the first operand is compared.
         let first = match (first.data_type(), type_of(&second)) {
             _ if matches!(second.data_type(), Text(_)) && self.is_varchar(&first) => {
