@@ -47,7 +47,6 @@ static ABSENT: &[&str] = &[
     "pg_ident_file_mappings",
     "pg_import_system_collations",
     "pg_indexam_progress_phasename",
-    "pg_is_wal_replay_paused",
     "pg_isolation_test_session_is_blocked",
     "pg_last_committed_xact",
     "pg_last_xact_replay_timestamp",

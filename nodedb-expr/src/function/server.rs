@@ -41,6 +41,7 @@ pub(super) static FUNCTIONS: &[Function] = &[
     stable("current_query", &[], TEXT_TYPE, |_, e| Ok(connection(e).map(|own| own.statement.to_string()).into()), "the statement that the client has sent"),
     stable("pg_postmaster_start_time", &[], DataType::TimestampTz, started, "when the node began to serve"),
     stable("pg_conf_load_time", &[], DataType::TimestampTz, started, "when the node read its configuration, which it does at its start"),
+    row("pg_is_wal_replay_paused", &[], DataType::Bool, |_| Ok(false.into()), "false: a follower never pauses"),
     row("pg_jit_available", &[], DataType::Bool, |_| Ok(false.into()), "false: queries are not compiled to machine code"),
     row("pg_column_compression", &[Argument::Any], TEXT_TYPE, |_| Ok(Value::Null), "NULL: values are not compressed one by one"),
     row("pg_safe_snapshot_blocking_pids", &[INT4], DataType::Array(Element::Int4), |_| Ok(Vec::<i32>::new().into()), "an empty array: no session waits for a safe snapshot"),

@@ -7,7 +7,7 @@ use nodedb_expr::catalog::ResultColumn;
 use nodedb_expr::user_type::Declared;
 use nodedb_types::datatype::RowType;
 use nodedb_types::datatype::table::numbers::{INT2VECTOR, OIDVECTOR};
-use nodedb_types::{DataType, RelationName, Value};
+use nodedb_types::{Column, DataType, RelationName, Value};
 
 pub(super) struct Layout {
     pub name: RelationName,
@@ -83,6 +83,15 @@ impl Layout {
             .zip(&self.required)
             .map(default)
             .collect()
+    }
+
+    /// Returns the columns in the form that those of a table have.
+    pub fn table_columns(&self) -> impl Iterator<Item = Column> {
+        let all = self.columns.iter().zip(&self.required);
+        all.map(|(own, required)| Column {
+            not_null: *required,
+            ..Column::of_declared(&*own.name, own.declared())
+        })
     }
 
     pub fn read(line: &str) -> Option<Layout> {

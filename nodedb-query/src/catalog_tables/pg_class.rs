@@ -364,11 +364,7 @@ pub(super) fn has_default(column: &Column) -> bool {
 fn attributes(snapshot: &Snapshot, keys: &Keys<'_>) -> Vec<Row> {
     let (catalog, roles, mut rows) = (&snapshot.catalog, Roles::of(snapshot), Vec::new());
     for layout in super::layout::listed(&**catalog).filter(|own| keys.has_oid(own.oid)) {
-        for (at, (own, required)) in layout.columns.iter().zip(&layout.required).enumerate() {
-            let column = Column {
-                not_null: *required,
-                ..Column::of_declared(&*own.name, own.declared())
-            };
+        for (at, column) in layout.table_columns().enumerate() {
             rows.push(attribute(layout.oid, at, &column));
         }
         if !layout.is_view {
@@ -549,7 +545,10 @@ fn views(snapshot: &Snapshot) -> Vec<Row> {
             schemaname: view.name.schema(), viewname: &*view.name, viewowner: roles.name(view.access.owner), definition: snapshot.printed_view(&view, Layout::of(false)),
         }
     };
-    snapshot.catalog.views().into_iter().map(row).collect()
+    let owner = roles.name(Access::default().owner);
+    let system = of_system(true).map(|name| row! { schemaname: name.schema(), viewname: &**name, viewowner: &*owner });
+    let own = snapshot.catalog.views().into_iter().map(row);
+    own.chain(system).collect()
 }
 
 fn materialized_views(snapshot: &Snapshot) -> Vec<Row> {

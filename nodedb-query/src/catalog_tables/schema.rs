@@ -19,7 +19,7 @@ use super::access::Roles;
 use super::deparse::Layout;
 use super::pg_class::has_default;
 use super::pg_type::EXTENSION_TYPES;
-use super::{Row, Snapshot, Table, named, namespace_names, yes_or_no};
+use super::{Keys, Row, Snapshot, Table, keyed, named, namespace_names, yes_or_no};
 
 const TABLE: ObjectKind = ObjectKind::Table;
 
@@ -31,7 +31,7 @@ pub(super) static TABLES: &[Table] = &[
     named("schemata", schemata),
     named("tables", tables),
     named("views", views),
-    named("columns", columns),
+    keyed("columns", &["table_name", "table_schema"], columns),
     named("element_types", element_types),
     named("domains", domains),
     named("attributes", attributes),
@@ -261,9 +261,14 @@ fn column_row(
     row
 }
 
-fn columns(snapshot: &Snapshot) -> Vec<Row> {
+fn columns(snapshot: &Snapshot, keys: &Keys<'_>) -> Vec<Row> {
+    let is_asked = |name: &RelationName| keys.has(0, name) || keys.has(0, name.schema());
     let mut rows = Vec::new();
-    for view in snapshot.catalog.views() {
+    for layout in super::layout::listed(&*snapshot.catalog).filter(|own| is_asked(&own.name)) {
+        let columns = layout.table_columns().enumerate();
+        rows.extend(columns.map(|(at, own)| column_row(snapshot, &layout.name, at, &own, false)));
+    }
+    for view in snapshot.catalog.views().into_iter().filter(|own| is_asked(&own.name)) {
         let updatable = updatable(snapshot, &view);
         for (at, (name, _)) in view
             .columns
@@ -292,7 +297,7 @@ fn columns(snapshot: &Snapshot) -> Vec<Row> {
         .into_iter()
         .filter_map(|state| of_identity(state.definition))
         .collect();
-    for table in snapshot.plain_tables() {
+    for table in snapshot.plain_tables().into_iter().filter(|own| is_asked(&own.name)) {
         for (at, column) in table
             .shown()
             .filter(|(at, _)| snapshot.shows_column(&table.access, *at))
