@@ -23,6 +23,8 @@ pub enum Internal {
     SleepFor,
     SleepUntil,
     SetConfig,
+    /// `current_setting` in a statement that also calls `set_config`.
+    CurrentSetting,
     SetSeed,
     /// `pg_terminate_backend` with a time to wait.
     Terminate,
@@ -135,6 +137,23 @@ impl Callee {
             routine: Arc::new(unlisted(id, function, name, DataType::Int8)),
             parameters: Vec::new(),
             returns: DataType::Int8,
+            columns: Vec::new(),
+            compiled: Compiled::default(),
+        }
+    }
+
+    /// Creates a call of `current_setting` that asks the session each time. Its arguments are the name and `missing_ok`.
+    pub fn of_current_setting() -> Callee {
+        let id = FUNCTIONS.len() as u32 + 2;
+        Callee {
+            routine: Arc::new(unlisted(
+                id,
+                Internal::CurrentSetting,
+                "current_setting",
+                TEXT,
+            )),
+            parameters: Vec::new(),
+            returns: TEXT,
             columns: Vec::new(),
             compiled: Compiled::default(),
         }

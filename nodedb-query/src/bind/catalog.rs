@@ -11,6 +11,7 @@ use nodedb_expr::expr::{Expr, Unknown};
 use nodedb_expr::function::resolve::undefined;
 use nodedb_expr::function::{Function, Kernel, array, introspection};
 use nodedb_expr::name::{PG_CATALOG, check_database, no_relation, qualified, relation_name};
+use nodedb_expr::routine::Callee;
 use nodedb_types::datatype::table::string::NAME;
 use nodedb_types::name::{OWN_TEMPORARY, PUBLIC};
 use nodedb_types::value::Element;
@@ -108,6 +109,15 @@ fn current_setting(binder: &mut Binder<'_>, arguments: &[&ast::Expr]) -> Result<
         [name, missing_ok] => (binder.expr(name)?, binder.expr(missing_ok)?),
         _ => return Err(undefined("current_setting", &[])),
     };
+    if may_change_settings(binder) {
+        let arguments = vec![
+            binder.coerce(name, TEXT)?,
+            binder.coerce(missing_ok, DataType::Bool)?,
+        ];
+        binder.statement.calls.routines = true;
+        let callee = Arc::new(Callee::of_current_setting());
+        return Ok(Some(Expr::Routine { callee, arguments }));
+    }
     binder.statement.reads_catalog = true;
     let mut settings = binder.context.catalog.settings();
     if let Expr::Unknown(Unknown::Text(wanted, _)) = &name {
@@ -125,6 +135,18 @@ fn current_setting(binder: &mut Binder<'_>, arguments: &[&ast::Expr]) -> Result<
     binder
         .call("current_setting", arguments, Span::empty())
         .map(Some)
+}
+
+/// Whether the binder is in the own text of a statement that may call `set_config`. The call can come later in the text.
+fn may_change_settings(binder: &mut Binder<'_>) -> bool {
+    let (source, text) = (&binder.source, binder.context.text);
+    let is_stored = source.is_stored
+        || source.view.is_some()
+        || source.policy_reads.is_some()
+        || binder.statement.routines.is_in_row_expression();
+    let effects = &mut binder.statement.effects;
+    let is_named = || text.to_ascii_lowercase().contains("set_config");
+    effects.is_statement && !is_stored && *effects.names_set_config.get_or_insert_with(is_named)
 }
 
 /// Whether the session runs on a follower.

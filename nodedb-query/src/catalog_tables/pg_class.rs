@@ -546,7 +546,8 @@ fn views(snapshot: &Snapshot) -> Vec<Row> {
         }
     };
     let owner = roles.name(Access::default().owner);
-    let system = of_system(true).map(|name| row! { schemaname: name.schema(), viewname: &**name, viewowner: &*owner });
+    let system = of_system(true)
+        .map(|name| row! { schemaname: name.schema(), viewname: &**name, viewowner: &*owner });
     let own = snapshot.catalog.views().into_iter().map(row);
     own.chain(system).collect()
 }

@@ -268,7 +268,12 @@ fn columns(snapshot: &Snapshot, keys: &Keys<'_>) -> Vec<Row> {
         let columns = layout.table_columns().enumerate();
         rows.extend(columns.map(|(at, own)| column_row(snapshot, &layout.name, at, &own, false)));
     }
-    for view in snapshot.catalog.views().into_iter().filter(|own| is_asked(&own.name)) {
+    for view in snapshot
+        .catalog
+        .views()
+        .into_iter()
+        .filter(|own| is_asked(&own.name))
+    {
         let updatable = updatable(snapshot, &view);
         for (at, (name, _)) in view
             .columns
@@ -297,7 +302,11 @@ fn columns(snapshot: &Snapshot, keys: &Keys<'_>) -> Vec<Row> {
         .into_iter()
         .filter_map(|state| of_identity(state.definition))
         .collect();
-    for table in snapshot.plain_tables().into_iter().filter(|own| is_asked(&own.name)) {
+    for table in snapshot
+        .plain_tables()
+        .into_iter()
+        .filter(|own| is_asked(&own.name))
+    {
         for (at, column) in table
             .shown()
             .filter(|(at, _)| snapshot.shows_column(&table.access, *at))

@@ -39,6 +39,13 @@ pub(super) async fn run_internal(
             session.check_unrestricted("set_config()")?;
             return configure(session, name, value, is_local);
         }
+        (Internal::CurrentSetting, [Value::Text(name), Value::Bool(missing_ok)]) => {
+            return match session.settings.get(name) {
+                Err(_) if *missing_ok => Ok(Value::Null),
+                found => found.map(Value::Text),
+            };
+        }
+        (Internal::CurrentSetting, _) => return Ok(Value::Null),
         (Internal::RowId, [Value::Int8(table), Value::Bytea(key)]) => {
             return deadline
                 .guard(row_id(session, *table, key, deadline))
