@@ -44,9 +44,10 @@ impl Triangulation {
         all.dedup_by_key(|vertex| vertex.xy());
         let mut sites = Path::new();
         for vertex in all {
-            let earlier = budget::ticking(sites.iter().rev());
-            let mut near = earlier.take_while(|site| vertex.x - site.x < tolerance);
-            if !near.any(|site| site.distance(&vertex) < tolerance) {
+            let is_near_a_site = budget::ticking(sites.iter().rev())
+                .take_while(|site| vertex.x - site.x < tolerance)
+                .any(|site| site.distance(&vertex) < tolerance);
+            if !is_near_a_site {
                 sites.push(vertex);
             }
         }
