@@ -13,6 +13,7 @@ use nodedb_expr::expr::call::Routines;
 use nodedb_expr::expr::compiled::positioned;
 use nodedb_expr::expr::{ColumnId, Expr, call, eval};
 use nodedb_types::arrow_map::{BatchBuilder, value_at};
+use nodedb_types::datatype::Enum;
 use nodedb_types::datatype::table::json::jsonb_from_written;
 use nodedb_types::failure::Object;
 use nodedb_types::json::DEPTH_MAX;
@@ -40,6 +41,45 @@ fn check_readable(value: &Value) -> Result<()> {
     }
 }
 
+/// Adds the enums that occur in values of a type to `all`.
+fn add_enums(of: DataType, all: &mut Vec<Enum>) {
+    match of.element_or_self() {
+        DataType::Record(row) => {
+            for field in row.fields().unwrap_or_default().iter() {
+                add_enums(field.data_type, all);
+            }
+        }
+        own @ DataType::Logical(logical) if logical.is_enum() => all.extend(Enum::of(own)),
+        _ => {}
+    }
+}
+
+/// Fails with 40001 if a value has the number that a label of one of `enums` had before it was renumbered. A parameter or
+/// a variable can be that old. Stored, it would equal no label, and could not be read after a restart.
+fn check_labels(value: &Value, enums: &[Enum]) -> Result<()> {
+    let parts = match value {
+        Value::Array(array) => array.items()?,
+        Value::Record(record) => record.values()?,
+        Value::Logical(own) => {
+            let Some(of) = enums.iter().find(|of| of.data_type() == own.data_type()) else {
+                return Ok(());
+            };
+            let found = of.labels().binary_search_by_key(&own.number(), |label| Some(label.number));
+            // A label may also be newer than the statement.
+            if found.is_ok() || own.label().is_some_and(|text| of.position(&text).is_none()) {
+                return Ok(());
+            }
+            let message = format!(
+                "could not serialize access due to a change of type {}",
+                of.data_type().name()
+            );
+            return Err(Failure::new(SqlState::SerializationFailure, message).without_retry());
+        }
+        _ => return Ok(()),
+    };
+    parts.iter().try_for_each(|part| check_labels(part, enums))
+}
+
 /// The constraints and row policies that new rows of a collection must satisfy, and the expressions of its generated
 /// columns.
 #[derive(Debug)]
@@ -55,6 +95,8 @@ pub struct Checks {
     reads: Vec<usize>,
     /// Set for an array.
     tiling: Option<Box<Tiling>>,
+    /// The columns whose values contain enums, with those enums.
+    enums: Vec<(usize, Vec<Enum>)>,
     calls_routines: bool,
 }
 
@@ -91,8 +133,15 @@ impl Checks {
         let policies = policies
             .map(|(name, e)| Ok((name, positioned(e, &mut place)?)))
             .collect::<Result<_>>()?;
+        let enums = collection.columns.iter().enumerate().filter_map(|(at, column)| {
+            let mut all = Vec::new();
+            add_enums(column.data_type, &mut all);
+            (!all.is_empty()).then_some((at, all))
+        });
+        let enums = enums.collect();
         Ok(Arc::new(Checks {
             tiling: Tiling::of(&collection),
+            enums,
             collection,
             generated,
             conditions,
@@ -137,6 +186,7 @@ impl Checks {
             policies: self.policies.clone(),
             reads: self.reads.clone(),
             tiling: self.tiling.clone(),
+            enums: self.enums.clone(),
             calls_routines: false,
         }
     }
@@ -313,6 +363,9 @@ impl Checks {
         self.check_policies(values)?;
         check_not_null(&self.collection, values)?;
         values.iter().try_for_each(check_readable)?;
+        for (at, enums) in &self.enums {
+            values.get(*at).map_or(Ok(()), |value| check_labels(value, enums))?;
+        }
         if let Some(tiling) = &self.tiling {
             tiling.check(values)?;
         }
