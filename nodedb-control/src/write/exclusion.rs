@@ -384,6 +384,7 @@ pub(super) async fn excludes(
     index: &Index,
     (row, watched): (&Watched, &[usize]),
 ) -> Result<bool> {
+    let range_at = nodedb_query::sorted_range(index, table);
     let index = &*index.declared();
     let known = row.known(watched, &index.entry_columns());
     let (Some(exclusion), Some(known)) = (&index.properties.exclusion, known) else {
@@ -405,18 +406,41 @@ pub(super) async fn excludes(
     let mut newest = context.clone();
     newest.command = Some(command.again().at_newest());
     let (elements, condition) = elements_and_condition(table, index)?;
-    let pairs = elements.iter().zip(&exclusion.operators).enumerate();
-    let holds =
-        pairs.map(|(at, (element, operator))| compared(element, operator, &Sql::parameter(at + 1)));
-    let query = sql!(
-        "SELECT 1 FROM {} WHERE {} LIMIT 1",
+    let others = (0..elements.len()).filter(|at| Some(*at) != range_at);
+    let holds = others.map(|at| compared(&elements[at], &exclusion.operators[at], &Sql::parameter(at + 1)));
+    let rows = sql!(
+        "FROM {} WHERE {}",
         Sql::relation(&table.name),
         Sql::join(" AND ", holds.chain([condition]))
     );
-    let found = RunAs::owner_of(table)
-        .query(&newest, &query, values)
-        .await?;
-    Ok(found.iter().any(|batch| batch.num_rows() > 0))
+    let queries = match range_at {
+        None => vec![sql!("SELECT 1 {} LIMIT 1", rows)],
+        // The stored ranges do not overlap each other. So if a new one overlaps any, it overlaps a neighbour in the index.
+        Some(at) => {
+            let (range, new) = (&elements[at], Sql::parameter(at + 1));
+            let sides = [
+                sql!("{} < {} ORDER BY {} DESC", range, new, range),
+                sql!("{} >= {} ORDER BY {}", range, new, range),
+            ];
+            Vec::from_iter(sides.iter().map(|side| {
+                sql!(
+                    "SELECT 1 FROM (SELECT {} AS span {} AND {} LIMIT 1) AS neighbour WHERE neighbour.span && {}",
+                    range,
+                    rows,
+                    side,
+                    new
+                )
+            }))
+        }
+    };
+    let owner = RunAs::owner_of(table);
+    for query in &queries {
+        let found = owner.query(&newest, query, values.clone()).await?;
+        if found.iter().any(|batch| batch.num_rows() > 0) {
+            return Ok(true);
+        }
+    }
+    Ok(false)
 }
 
 /// The keys of two rows that conflict, as text. The first is one of `among`, if that is given.
