@@ -407,7 +407,13 @@ pub(super) async fn excludes(
     newest.command = Some(command.again().at_newest());
     let (elements, condition) = elements_and_condition(table, index)?;
     let others = (0..elements.len()).filter(|at| Some(*at) != range_at);
-    let holds = others.map(|at| compared(&elements[at], &exclusion.operators[at], &Sql::parameter(at + 1)));
+    let holds = others.map(|at| {
+        compared(
+            &elements[at],
+            &exclusion.operators[at],
+            &Sql::parameter(at + 1),
+        )
+    });
     let rows = sql!(
         "FROM {} WHERE {}",
         Sql::relation(&table.name),

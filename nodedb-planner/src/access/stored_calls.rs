@@ -1,11 +1,11 @@
 //! Calls of routines whose values an expression index has stored.
 //!
 //! A core cannot call a routine, so a condition with a call never reaches a scan. This pass puts the index's hidden column
-//! in the place of the call before conditions are divided between control and the cores. It changes conditions and orders.
-//! Other calls are made, as in PostgreSQL.
+//! in the place of the call before conditions are divided between control and the cores. It changes conditions, orders,
+//! `min` and `max`. Other calls are made, as in PostgreSQL.
 
 use nodedb_expr::expr::Expr;
-use nodedb_expr::rel::{JoinKind, Rel, Scan};
+use nodedb_expr::rel::{AggregateKind, JoinKind, Rel, Scan};
 
 use super::expression_index::IndexedExpressions;
 
@@ -47,6 +47,18 @@ fn rewrite(rel: &mut Rel) -> Vec<Indexed> {
             for (id, e) in expressions.iter_mut() {
                 if keys.iter().any(|key| key.expr.as_column() == Some(*id)) {
                     in_value(e, &all);
+                }
+            }
+            Vec::new()
+        }
+        // The first entry of an index can answer `min` and `max`.
+        Rel::Aggregate {
+            input, aggregates, ..
+        } => {
+            let all = rewrite(input);
+            for (_, call) in aggregates.iter_mut() {
+                if matches!(call.kind, AggregateKind::Min | AggregateKind::Max) {
+                    call.arguments.iter_mut().for_each(|e| in_value(e, &all));
                 }
             }
             Vec::new()

@@ -64,7 +64,9 @@ fn check_labels(value: &Value, enums: &[Enum]) -> Result<()> {
             let Some(of) = enums.iter().find(|of| of.data_type() == own.data_type()) else {
                 return Ok(());
             };
-            let found = of.labels().binary_search_by_key(&own.number(), |label| Some(label.number));
+            let found = of
+                .labels()
+                .binary_search_by_key(&own.number(), |label| Some(label.number));
             // A label may also be newer than the statement.
             if found.is_ok() || own.label().is_some_and(|text| of.position(&text).is_none()) {
                 return Ok(());
@@ -133,11 +135,15 @@ impl Checks {
         let policies = policies
             .map(|(name, e)| Ok((name, positioned(e, &mut place)?)))
             .collect::<Result<_>>()?;
-        let enums = collection.columns.iter().enumerate().filter_map(|(at, column)| {
-            let mut all = Vec::new();
-            add_enums(column.data_type, &mut all);
-            (!all.is_empty()).then_some((at, all))
-        });
+        let enums = collection
+            .columns
+            .iter()
+            .enumerate()
+            .filter_map(|(at, column)| {
+                let mut all = Vec::new();
+                add_enums(column.data_type, &mut all);
+                (!all.is_empty()).then_some((at, all))
+            });
         let enums = enums.collect();
         Ok(Arc::new(Checks {
             tiling: Tiling::of(&collection),
@@ -364,7 +370,9 @@ impl Checks {
         check_not_null(&self.collection, values)?;
         values.iter().try_for_each(check_readable)?;
         for (at, enums) in &self.enums {
-            values.get(*at).map_or(Ok(()), |value| check_labels(value, enums))?;
+            values
+                .get(*at)
+                .map_or(Ok(()), |value| check_labels(value, enums))?;
         }
         if let Some(tiling) = &self.tiling {
             tiling.check(values)?;
