@@ -136,5 +136,7 @@ pub fn contract(method: &str) -> Option<&'static Contract> {
     CONTRACTS
         .iter()
         .copied()
+        // Statements and the catalog know it as a kind of ordered index.
+        .chain([&ordered::HASH])
         .find(|c| c.method == method || c.aliases.contains(&method))
 }

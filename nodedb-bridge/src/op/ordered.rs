@@ -118,6 +118,20 @@ pub static CONTRACT: Contract = Contract {
     rank: |_, _, _| Ok(None::<IndexRank>),
 };
 
+/// A hash index on a type with long values. It is an ordered index of [`key::digested`] keys, so it answers only equality.
+pub static HASH: Contract = Contract {
+    method: "hash",
+    aliases: &[],
+    sorts: false,
+    check_index,
+    predicate: |collection, index, call| match call.name.as_str() {
+        "=" | "in" | "is null" => predicate(collection, index, call),
+        _ => Ok(None),
+    },
+    both: |_, _| None,
+    rank: |_, _, _| Ok(None::<IndexRank>),
+};
+
 impl Op {
     /// The predicate `col IS NOT NULL`.
     pub const NOT_NULL: Op = Op::Range {

@@ -74,7 +74,7 @@ pub fn open(index: &Index, collection: &Collection, pages: Pages) -> SharedIndex
 /// Each index method has one line here.
 fn make(index: &Index, collection: &Collection, pages: Pages) -> Result<SharedIndex> {
     match index.method.as_str() {
-        "btree" if index.is_natural() => {
+        "btree" | "hash" if index.is_natural() => {
             erased::share(ordered::Ordered::open(index, collection, pages)?)
         }
         "btree" => erased::share(ordered::Composite::open(index, collection, pages)),

@@ -36,10 +36,12 @@ pub enum Lookup {
     Covering(IndexId),
 }
 
-/// The ordered indexes that begin with a column.
+/// The ordered and hash indexes that begin with a column.
 fn indexes(scan: &Scan, column: usize) -> impl Iterator<Item = &Index> {
     let all = scan.indexes.iter().map(|index| &**index);
-    all.filter(move |index| index.method == "btree" && index.columns.first() == Some(&column))
+    all.filter(move |index| {
+        matches!(&*index.method, "btree" | "hash") && index.columns.first() == Some(&column)
+    })
 }
 
 /// Whether an index stores the values of all these columns, so that it can serve an index-only read.

@@ -29,6 +29,7 @@
 
 mod decimal;
 
+use sha2::{Digest, Sha256};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use crate::datatype::{Comparison, Datum, Physical};
@@ -46,6 +47,8 @@ const TAG_NULL: u8 = 0x02;
 const END: u8 = 0x00;
 /// Ends an array whose shape follows.
 const END_BEFORE_SHAPE: u8 = 0x03;
+/// The longest key that a hash index stores as it is. It is part of the disk format.
+const UNDIGESTED_BYTES_MAX: usize = 64;
 
 /// True for types that a primary key or a B-tree index can have.
 pub fn is_key_type(data_type: &DataType) -> bool {
@@ -193,6 +196,15 @@ pub fn of_all<'a>(values: impl IntoIterator<Item = &'a Value>) -> Result<Vec<u8>
         encode(value, &mut out)?;
     }
     Ok(out)
+}
+
+/// Returns what a hash index stores for a key: the key itself if it is short, and else its SHA-256. A digest begins with a
+/// byte that no key begins with.
+pub fn digested(key: &[u8]) -> Box<[u8]> {
+    match key.len() <= UNDIGESTED_BYTES_MAX {
+        true => key.into(),
+        false => std::iter::once(END).chain(Sha256::digest(key)).collect(),
+    }
 }
 
 /// Fails with 54000 if the key is too long to be indexed.

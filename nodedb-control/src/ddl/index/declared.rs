@@ -3,7 +3,7 @@
 use nodedb_sql::name::{fold, relation};
 use nodedb_sql::statement::index::CreateIndex;
 use nodedb_types::properties::IndexProperties;
-use nodedb_types::{Failure, Result, SqlState};
+use nodedb_types::{Collection, Failure, Result, SqlState};
 
 use crate::ddl::table::property;
 
@@ -71,4 +71,17 @@ pub(super) fn take(create: &mut CreateIndex, is_exclusion: bool) -> Result<Index
         properties.classes.clear();
     }
     Ok(properties)
+}
+
+/// Whether an index is a hash index whose values can be too long for an ordered one. A column with a collation may need
+/// equality keys, which only an ordered index has.
+pub(super) fn is_digested(
+    properties: &IndexProperties,
+    table: &Collection,
+    columns: &[usize],
+) -> bool {
+    let may_be_long = |at: &usize| {
+        table.columns[*at].data_type.typlen() < 0 && table.columns[*at].collation.is_none()
+    };
+    properties.method.as_deref() == Some("hash") && matches!(columns, [at] if may_be_long(at))
 }

@@ -90,14 +90,7 @@ pub fn index(
     {
         properties.method = Some(std::mem::replace(&mut method, "btree".to_owned()));
     }
-    let contract = op::contract(&method).ok_or_else(|| {
-        let failure = Failure::new(
-            SqlState::UndefinedObject,
-            format!("access method \"{method}\" does not exist"),
-        );
-        let known: Vec<_> = op::CONTRACTS.iter().map(|c| c.method).collect();
-        failure.with_hint(format!("methods are {}", known.join(", ")))
-    })?;
+    let contract = contract_named(&method)?;
     let old = collection;
     let mut changed = Collection::clone(old);
     let predicate = create.condition.as_ref().map(bare);
@@ -109,7 +102,10 @@ pub fn index(
         contract.method == "btree" && exclusion.is_none() && collated::is_needed(catalog);
     let (columns, operator_class) =
         index_columns(create, &mut changed, predicate, has_keys, typed)?;
-    let contract = inverted::contract_for(contract, &changed, &columns);
+    let contract = match declared::is_digested(&properties, &changed, &columns) {
+        true if exclusion.is_none() => &op::ordered::HASH,
+        _ => inverted::contract_for(contract, &changed, &columns),
+    };
     let mut guard = None;
     if let Some(condition) = predicate.filter(|_| create.is_unique || exclusion.is_some()) {
         let text = stored_expression(&where_true(condition, &Expr::value(Value::Boolean(true))))?;
@@ -153,12 +149,8 @@ pub fn index(
     inverted::check_class_options(create, &index)?;
     inverted::check_extensions(collection, &index, catalog)?;
     if create.is_unique {
-        if index.method != "btree" {
-            return Err(Failure::unsupported(format!(
-                "access method \"{}\" for unique indexes",
-                index.method
-            )));
-        }
+        let what = format!("access method \"{}\" for unique indexes", index.method);
+        refuse(index.method != "btree", &what)?;
         index.unique = Some(Unique {
             entries: CollectionId(0),
             is_constraint: false,
@@ -173,6 +165,15 @@ pub fn index(
     Ok(NewIndex {
         index,
         collection: is_changed.then_some(changed),
+    })
+}
+
+fn contract_named(method: &str) -> Result<&'static op::Contract> {
+    op::contract(method).ok_or_else(|| {
+        let message = format!("access method \"{method}\" does not exist");
+        let known: Vec<_> = op::CONTRACTS.iter().map(|c| c.method).collect();
+        Failure::new(SqlState::UndefinedObject, message)
+            .with_hint(format!("methods are {}", known.join(", ")))
     })
 }
 

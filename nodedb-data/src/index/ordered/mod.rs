@@ -51,6 +51,8 @@ pub struct Ordered {
     content: Content,
     /// The order bytes of NULL.
     null: Box<[u8]>,
+    /// Whether it stores [`key::digested`] keys, as a hash index does.
+    is_digested: bool,
 }
 
 /// What an index holds and a checkpoint writes.
@@ -138,6 +140,7 @@ impl Ordered {
             data_type: collection.columns[column].data_type,
             content: Content::new(leaf_bytes, pages),
             null: key::of(&Value::Null)?.into_boxed_slice(),
+            is_digested: index.method == nodedb_bridge::op::ordered::HASH.method,
         })
     }
 
@@ -146,7 +149,11 @@ impl Ordered {
         if value.is_null() {
             return Ok(Order::Null);
         }
-        Ok(Order::Value(key::of(&value)?.into_boxed_slice()))
+        let bytes = key::of(&value)?;
+        Ok(Order::Value(match self.is_digested {
+            true => key::digested(&bytes),
+            false => bytes.into_boxed_slice(),
+        }))
     }
 
     /// The order of a row that is to be added. Fails with 54000 if a leaf cannot hold it.

@@ -6,7 +6,8 @@
 use nodedb_bridge::op::IndexOp;
 use nodedb_bridge::op::key_ranges::KeyRanges;
 use nodedb_bridge::op::ordered::Op;
-use nodedb_types::{Failure, Result, threshold};
+use nodedb_bridge::plan::SortedKeys;
+use nodedb_types::{Failure, Result, key, threshold};
 
 use super::gather::{Gathered, LOOKUP, count, estimate};
 use super::node::{BEHIND, FIRST, Key, LAST};
@@ -43,7 +44,17 @@ impl OrderedSource {
                 "an ordered index was asked for another op",
             ));
         };
-        let (ranges, content) = (op.ranges()?, &index.content);
+        let ranges = match op.ranges()? {
+            ranges if !index.is_digested => ranges,
+            KeyRanges::Prefixes(keys) => {
+                let keys = keys.iter().map(|own| key::digested(&own));
+                KeyRanges::Prefixes(SortedKeys::of_bytes(keys.collect()))
+            }
+            KeyRanges::Between(_) => {
+                return Err(Failure::internal("a hash index was asked for a range"));
+            }
+        };
+        let content = &index.content;
         let for_null =
             matches!(op, Op::IsNull | Op::Leading(_)).then(|| ranges.contains(&index.null));
         let gathered = Gathered::if_short(&content.values, &ranges);
