@@ -177,7 +177,12 @@ async fn test(ddl: &DdlContext, table: &Collection, rule: RowRule, run: RunAs) -
             sql!("SELECT count({}) FROM {}", value, rows)
         }
     };
-    match run.first_row(&ddl.reader(), &query).await {
+    // While a dump is loaded, a superuser owns the domains of other roles. Their routines run as the table's owner (S3).
+    let reader = match ddl.catalog().authority(run.role()).is_superuser {
+        true => ddl.reader().testing(table),
+        false => ddl.reader(),
+    };
+    match run.first_row(&reader, &query).await {
         Ok(Some(_)) if matches!(rule, RowRule::Check(_)) => {
             Err(violated(table, rule, SqlState::CheckViolation))
         }
