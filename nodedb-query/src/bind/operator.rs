@@ -11,6 +11,7 @@ use nodedb_expr::rel::SubqueryKind;
 use nodedb_expr::volatility::Volatility;
 use nodedb_types::datatype::Registry;
 use nodedb_types::datatype::table::identifier::OID;
+use nodedb_types::datatype::table::regconfig::REGCONFIG;
 use nodedb_types::datatype::table::string::{CHAR, NAME, VARCHAR};
 use nodedb_types::value::Element;
 use nodedb_types::{DataType, Failure, Result, SqlState, Value};
@@ -245,7 +246,9 @@ impl Binder<'_> {
             .map(|(e, to)| self.coerce(e, *to))
             .collect::<Result<Vec<_>>>()?;
         collation::check_call(&self.statement, name, &arguments)?;
-        registry::named_arguments(self, &mut arguments, resolved.returns);
+        // A function that takes a text search configuration uses it, and does not print its name.
+        let used = usize::from(matches!(resolved.function.arguments, [Argument::Is(REGCONFIG), ..]));
+        registry::named_arguments(self, &mut arguments[used..], resolved.returns);
         let declared = resolved.function.arguments.iter();
         for (e, declared) in arguments.iter_mut().zip(declared) {
             if let Argument::Is(of) = *declared
