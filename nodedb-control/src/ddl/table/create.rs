@@ -189,11 +189,23 @@ pub fn collection_as(
     let mut collection = defined(&create, catalog)?;
     for (column, shown) in collection.columns.iter_mut().zip(shown) {
         column.set_type(shown.stored_type());
-        column.collation = domain::collation_of(catalog, column.declared())?;
+        column.collation = match collation_of_source(catalog, shown) {
+            None => domain::collation_of(catalog, column.declared())?,
+            own => own,
+        };
         nodedb_query::check_column_type(&column.name, column.data_type)?;
     }
     timeseries::apply(&mut collection)?;
     Ok(collection)
+}
+
+/// Returns the collation of the table column that a result column shows unchanged, if there is one.
+fn collation_of_source(catalog: &Snapshot, shown: &ResultColumn) -> Option<String> {
+    let at = usize::from(shown.source.number).checked_sub(1)?;
+    let is_text = nodedb_expr::collation::is_collatable(shown.data_type);
+    let mut tables = catalog.all_collections().take_while(|_| is_text);
+    let table = tables.find(|own| nodedb_expr::oid::table_oid(own) == i64::from(shown.source.table))?;
+    table.columns.get(at)?.collation.clone()
 }
 
 /// A column of a table, with the check and primary key constraints that its definition declares.
