@@ -40,6 +40,7 @@ use crate::{extension, select, subquery};
 
 const POSTGRES: PostgreSqlDialect = PostgreSqlDialect {};
 
+/// Words that are operators in other dialects, and can be the label of an output column here.
 const LABELS: [Keyword; 7] = [
     Keyword::DIV,
     Keyword::MATCH,
@@ -185,7 +186,6 @@ impl Dialect for NodeDialect {
             Token::Word(word) if word.keyword == Keyword::OPERATOR && is(parser.ahead(1), "(") => {
                 other()
             }
-            // These are operators in other dialects. Here they can be the label of an output column.
             Token::Word(word) if LABELS.contains(&word.keyword) => Some(Ok(self.prec_unknown())),
             // It follows the name of an argument.
             Token::Assignment => Some(Ok(self.prec_unknown())),

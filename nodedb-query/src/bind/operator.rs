@@ -247,7 +247,10 @@ impl Binder<'_> {
             .collect::<Result<Vec<_>>>()?;
         collation::check_call(&self.statement, name, &arguments)?;
         // A function that takes a text search configuration uses it, and does not print its name.
-        let used = usize::from(matches!(resolved.function.arguments, [Argument::Is(REGCONFIG), ..]));
+        let used = usize::from(matches!(
+            resolved.function.arguments,
+            [Argument::Is(REGCONFIG), ..]
+        ));
         registry::named_arguments(self, &mut arguments[used..], resolved.returns);
         let declared = resolved.function.arguments.iter();
         for (e, declared) in arguments.iter_mut().zip(declared) {

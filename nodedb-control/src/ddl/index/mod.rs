@@ -303,7 +303,8 @@ pub(in crate::ddl) fn shown_in_index(expression: &Expr) -> Result<String> {
     }
 }
 
-/// `has_keys`: an expression may have a nondeterministic collation, whose equality keys are indexed.
+/// Returns the positions of an index's columns and its operator class, and adds a hidden column for each expression. If
+/// `has_keys` is set, an expression with a nondeterministic collation is indexed by its equality key.
 fn index_columns(
     create: &CreateIndex,
     collection: &mut Collection,

@@ -204,7 +204,8 @@ fn collation_of_source(catalog: &Snapshot, shown: &ResultColumn) -> Option<Strin
     let at = usize::from(shown.source.number).checked_sub(1)?;
     let is_text = nodedb_expr::collation::is_collatable(shown.data_type);
     let mut tables = catalog.all_collections().take_while(|_| is_text);
-    let table = tables.find(|own| nodedb_expr::oid::table_oid(own) == i64::from(shown.source.table))?;
+    let table =
+        tables.find(|own| nodedb_expr::oid::table_oid(own) == i64::from(shown.source.table))?;
     table.columns.get(at)?.collation.clone()
 }
 
