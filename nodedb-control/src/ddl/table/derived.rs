@@ -246,12 +246,16 @@ pub(in crate::ddl) async fn after_configuration_change(
         if columns.is_empty() && by_row.is_empty() {
             continue;
         }
-        let table = ddl.table(&found.name, |_| Ok(()), stop).await?;
+        let owns = |table: &Collection| ddl.owns(&table.access, "table", &table.name);
+        // Any role can create a configuration, so a table of another role is not locked for this look at its rows.
+        if columns.is_empty() && owns(found).is_err() && !has_value(ddl, found, old).await? {
+            continue;
+        }
+        let table = ddl.table(&found.name, owns, stop).await?;
         if !columns.is_empty() || has_value(ddl, &table, old).await? {
             columns.extend(by_row);
         }
         if !columns.is_empty() {
-            ddl.owns(&table.access, "table", &table.name)?;
             Box::pin(recompute(ddl, &table, &columns, stop)).await?;
         }
     }
@@ -266,7 +270,7 @@ pub(in crate::ddl) async fn after_configuration_change(
     revalidate::after_function_change(ddl, before, &users, &[], stop).await
 }
 
-/// Whether a row of a locked table has a text search configuration in a column.
+/// Whether a row of a table has a text search configuration in a column.
 async fn has_value(ddl: &DdlContext, table: &Collection, own: &UserConfiguration) -> Result<bool> {
     for (_, column) in table
         .shown()
