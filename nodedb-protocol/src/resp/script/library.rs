@@ -1,7 +1,7 @@
 //! Libraries of Lua functions: `FUNCTION`, and the lookup of `FCALL`.
 //!
 //! Libraries are rows of `redis.libraries`, and their functions rows of `redis.functions`. So they are durable, and all roles
-//! share them. The owner of these tables chooses the code that callers run, and so must be allowed to run scripts too (S3).
+//! share them. Whoever writes these tables chooses the code that callers run, and so must be allowed to run scripts too (S3).
 
 use std::sync::Arc;
 
@@ -11,6 +11,7 @@ use futures::FutureExt;
 use nodedb_control::session::key_operation::Shape;
 use nodedb_sql::build::Sql;
 use nodedb_sql::sql;
+use nodedb_types::access::{ObjectKind, Privilege};
 use nodedb_types::arrow_map::value_at;
 use nodedb_types::{DataType, Failure, RelationName, Result, SqlState, Value};
 
@@ -135,8 +136,8 @@ fn row_of(batch: &RecordBatch, at: usize) -> Result<Vec<Option<Vec<u8>>>> {
     Ok(row)
 }
 
-/// Whether the tables exist. Fails with 42809 if they are not as they were created, and with 42501 if their owner may not
-/// run scripts.
+/// Whether the tables exist. Fails with 42809 if they are not as they were created, and with 42501 if a role that may not
+/// run scripts owns them or has a grant to write them.
 fn has_tables(client: &mut Client) -> Result<bool> {
     if client.session()?.tables(None, shapes)?.is_none() {
         return Ok(false);
@@ -149,8 +150,16 @@ fn has_tables(client: &mut Client) -> Result<bool> {
         let Some(table) = shape.find(&catalog) else {
             return Ok(false);
         };
-        if !may_run(&roles.authority(table.access.owner)) {
-            let message = "the owner of the tables of functions may not run scripts";
+        let whole = table.access.whole(ObjectKind::Table);
+        let grants = whole.iter().chain(&table.access.parts);
+        let writers =
+            grants.filter(|own| own.what.has(Privilege::Insert) || own.what.has(Privilege::Update));
+        let mut writers = writers.map(|own| own.to).chain([table.access.owner]);
+        if writers.any(|role| !may_run(&roles.authority(role))) {
+            let message = format!(
+                "a role that may not run scripts owns or can write {SCHEMA}.{}",
+                shape.name
+            );
             return Err(Failure::new(SqlState::InsufficientPrivilege, message));
         }
     }
