@@ -65,7 +65,7 @@ pub(super) fn read_literal(
     of: DataType,
 ) -> Result<Value> {
     let in_zone = |zone| parse_in(text, &of, &Style::in_zone(zone));
-    let is_stored = binder.source.is_stored;
+    let is_stored = binder.source.is_stored && !binder.statement.routines.is_of_statement;
     // Outside of a query or a write, a stored definition may be a new one that is being checked.
     let may_be_new = binder.definition.is_row_expression()
         || binder.definition.is_resolving()

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use nodedb_expr::expr::simple::assigned;
 use nodedb_expr::function::json_part::with_json_part;
+use nodedb_expr::function::relative_time::{is_relative, is_temporal, parse_at};
 use nodedb_expr::function::subscript::{with_element, with_slice};
 use nodedb_query::settings::plpgsql::ExtraCheck;
 use nodedb_query::{VariableUse, Variables, no_record_field, unassigned_record};
@@ -28,13 +29,34 @@ enum Key<'a> {
 impl Machine<'_> {
     /// Assigns a value to a PL/pgSQL variable, or to one of its fields or elements.
     #[inline]
-    pub async fn assign(&mut self, target: &Target, value: Value) -> Result<()> {
+    pub async fn assign(&mut self, target: &Target, mut value: Value) -> Result<()> {
+        if let Value::Text(text) = &value
+            && let Some(of) = self.temporal_type(target)
+            && is_relative(text, of)
+        {
+            value = parse_at(text, &of, self.session.style(), self.session.now_us())?;
+        }
         match target.path.is_empty()
             && !matches!(self.code.types[target.slot], VariableType::Cast(_))
         {
             true => self.frame.set(target.slot, value, self.session.style()),
             false => Box::pin(self.assign_part(target.slot, &target.path, value)).await,
         }
+    }
+
+    /// The type of a variable or of one of its fields, if it has dates or times. A text for it may be `now` or `today`.
+    fn temporal_type(&self, target: &Target) -> Option<DataType> {
+        let (declared, content) = (&self.code.types[target.slot], self.frame.get(target.slot));
+        let of = match (declared, content, &target.path[..]) {
+            (VariableType::Scalar(of), _, []) => *of,
+            (VariableType::Cast(cast), _, []) => cast.data_type,
+            (_, Content::Row(row), [Access::Field(name)]) => {
+                let layout = row.layout.as_ref()?;
+                layout.fields[layout.position(name)?].data_type
+            }
+            _ => return None,
+        };
+        is_temporal(of).then_some(of)
     }
 
     /// Assigns `value` to the field or element of a PL/pgSQL variable that `path` selects, as in `r.a[1] := value`. With an
