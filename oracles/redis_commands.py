@@ -30,8 +30,8 @@ LEFT_OUT = set(
     """asking bgrewriteaof bgsave debug failover latency lolwut migrate module monitor pfdebug pfselftest psync
     replconf replicaof restore-asking save shutdown slaveof slowlog swapdb sync""".split()
 )
-# Commands whose effects are random, or whose events are not those of Redis: consumers appear without an event.
-UNNOTIFIED = {"SPOP", "XREADGROUP", "XCLAIM", "XAUTOCLAIM"}
+# Words of commands whose effects are random, or whose events differ as the guide says.
+UNNOTIFIED = {"SPOP", "XREADGROUP", "XCLAIM", "XAUTOCLAIM", "DELCONSUMER", "FAIL"}
 # Runs its arguments as a command, in the protocol of its first argument.
 RELAY = "redis.setresp(tonumber(ARGV[1])) return redis.pcall(unpack(ARGV, 2))"
 
@@ -689,7 +689,7 @@ def events(port, seed, steps):
     listener.ask([["PSUBSCRIBE", "__key*"]])
     for _ in range(steps):
         command = commands.draw()
-        if command[0] in UNNOTIFIED:
+        if UNNOTIFIED.intersection(command):
             continue
         writer.ask([command])
         listener.send([["PING"]])
@@ -715,7 +715,7 @@ def payloads(source, target):
             (["ZADD", *scored], ["ZRANGE", 0, -1, "WITHSCORES"]),
         ]:
             *_, payload = source.ask([["DEL", "v"], [write[0], "v", *write[1:]], ["DUMP", "v"]])
-            restores = [["v", 0, payload, "REPLACE"], ["v", 0, payload], ["w", 0, payload[1:]]]
+            restores = [["v", 0, payload, "REPLACE"], ["v", 0, payload], ["w", 0, payload[:-1]]]
             seen += target.ask([*(["RESTORE", *own] for own in restores), [read[0], "v", *read[1:]]])
     options = [[], ["LEN"], ["IDX"], ["IDX", "MINMATCHLEN", 2, "WITHMATCHLEN"]]
     target.ask([["MSET", "v", "a shared beginning, then more", "w", "we share an ending or more"]])

@@ -422,9 +422,11 @@ def privileges(server):
     yield "a member writes without the privilege", code(worker("EVAL", "redis.pcall('del', 'a')", 0)), "NOPERM"
     yield "a member changes the notifications", code(worker("CONFIG", "SET", "notify-keyspace-events", "KA")), "NOPERM"
     owner("FUNCTION", "LOAD", LIBRARY)
-    sql(server, "CREATE USER planter; GRANT UPDATE (code) ON redis.libraries TO planter")
+    sql(server, "CREATE USER planter")
+    sql(server, "GRANT UPDATE (code) ON redis.libraries TO planter")
     yield "code whose writer may not run scripts", code(owner("FCALL", "add", 1, "n", 1)), "NOPERM"
-    sql(server, "REVOKE ALL ON redis.libraries FROM planter; ALTER TABLE redis.libraries OWNER TO planter")
+    sql(server, "REVOKE ALL ON redis.libraries FROM planter")
+    sql(server, "ALTER TABLE redis.libraries OWNER TO planter")
     yield "code whose owner may not run scripts", code(owner("FCALL", "add", 1, "n", 1)), "NOPERM"
     yield "the clients of another role", worker("CLIENT", "LIST").count(b"\n"), 1
     yield "ending the clients of another role", worker("CLIENT", "KILL", "USER", "default"), 0

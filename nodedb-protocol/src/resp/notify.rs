@@ -183,11 +183,9 @@ async fn observed(client: &mut Client, words: &[Bytes]) -> Result<Reply> {
     for key in &keys {
         before.insert(key, read(client, (database, key)).await?);
     }
-    // The reply does not say whether a score has changed.
-    let has_scores = matches!(command.name, "zadd" | "zincrby");
-    let old_scores = scores(client, words, has_scores).await?;
+    let old_contents = contents(client, command.name, words).await?;
     let reply = Reply::Raw(Box::pin(client.alone(words.to_vec())).await?.into());
-    if reply.is_error() || has_scores && scores(client, words, true).await? == old_scores {
+    if reply.is_error() || old_contents.is_some() && contents(client, command.name, words).await? == old_contents {
         return Ok(reply);
     }
     for key in &keys {
@@ -205,16 +203,14 @@ async fn observed(client: &mut Client, words: &[Bytes]) -> Result<Reply> {
     Ok(reply)
 }
 
-/// The scores of all words of a request that may be members, if they are wanted.
-async fn scores(
-    client: &mut Client,
-    words: &[Bytes],
-    is_wanted: bool,
-) -> Result<Vec<Option<Bytes>>> {
-    match is_wanted {
-        true => ignoring_errors(ask(client, "zmscore", &words[1], words[2..].to_vec()).await),
-        false => Ok(Vec::new()),
-    }
+/// Reads what a command may change, if neither its reply nor the row of its key tells whether it has.
+async fn contents(client: &mut Client, name: &str, words: &[Bytes]) -> Result<Option<Vec<Option<Bytes>>>> {
+    let read = match name {
+        "zadd" | "zincrby" => ask(client, "zmscore", &words[1], words[2..].to_vec()).await,
+        "bitfield" | "setbit" => ask(client, "get", &words[1], []).await,
+        _ => return Ok(None),
+    };
+    ignoring_errors(read).map(Some)
 }
 
 /// What a successful command has done to one key.
@@ -251,9 +247,7 @@ impl Change<'_> {
             "ltrim" => existed.then_some(name),
             "pfadd" => is_reply(b":1\r\n").then_some(name),
             "setrange" => (!self.words[3].is_empty()).then_some(name),
-            "setbit" => (!existed || !is_reply(&[&b":"[..], &self.words[3][..], b"\r\n"].concat()))
-                .then_some(name),
-            "bitfield" => (has(2, "set") || has(2, "incrby")).then_some("setbit"),
+            "bitfield" | "setbit" => Some("setbit"),
             "xadd" => exists.then_some(name),
             "del" | "getdel" | "getex" | "unlink" => None,
             _ if name.contains("expire") => None,
@@ -365,8 +359,10 @@ pub async fn several(client: &mut Client, words: &[Bytes]) -> Result<Reply> {
         return Ok(reply);
     }
     let exists = read(client, target).await?.is_some();
+    // These delete the old key first.
+    let replaces = matches!(event.1, "copy_to" | "rename_to" | "restore");
     let all = [
-        (!existed && exists).then_some((target, NEW)),
+        (exists && (!existed || replaces)).then_some((target, NEW)),
         (event.1 == "move_to").then_some((source, (b'g', "move_from"))),
         (event.1 == "rename_to").then_some((source, (b'g', "rename_from"))),
         exists.then_some((target, event)),

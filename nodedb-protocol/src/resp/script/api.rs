@@ -21,7 +21,6 @@ const FUNCTIONS: &[(&str, Native)] = &[
     ("pcall", |call| command(call, false)),
     ("error_reply", error_reply),
     ("status_reply", status_reply),
-    ("register_function", register),
     ("sha1hex", sha1_hex),
     ("log", log),
     ("setresp", set_protocol),
@@ -48,6 +47,11 @@ const CONSTANTS: &[(&str, i64)] = &[
 /// Creates the table `redis`.
 pub fn open(vm: Vm<'_>) -> Result<Table> {
     let table = vm.library(FUNCTIONS)?;
+    if vm.state.registered.borrow().is_some() {
+        const NAME: &str = "register_function";
+        let own = vm.library(&[(NAME, register as Native)])?;
+        table.raw_set(NAME, own.raw_get::<Function>(NAME)?)?;
+    }
     for (name, value) in CONSTANTS {
         table.raw_set(*name, *value)?;
     }

@@ -40,7 +40,7 @@ pub struct Registered {
 /// A statement on the tables of libraries.
 #[derive(Clone, Copy, PartialEq, Eq, Hash)]
 pub enum Statement {
-    /// Reads the flags of the function `$1`, and the code of its library.
+    /// Reads the name and the flags of the function `$1`, and the code of its library.
     Find,
     /// Reads all functions with their libraries.
     List,
@@ -83,7 +83,7 @@ impl Statement {
         };
         match self {
             Statement::Find => sql!(
-                r#"SELECT f."flags", l."code" FROM {} f JOIN {} l ON l."library" = f."library" WHERE f."key" = $1"#,
+                r#"SELECT f."name", f."flags", l."code" FROM {} f JOIN {} l ON l."library" = f."library" WHERE f."key" = $1"#,
                 functions,
                 libraries
             ),
@@ -213,7 +213,7 @@ pub async fn invocation(client: &mut Client, words: &[Bytes]) -> Answer<Invocati
         true => Statement::Find.run(client, &[Some(&key[..])]).await?,
         false => Vec::new(),
     };
-    let Some([flags, Some(code)]) = found.first_mut().map(Vec::as_mut_slice) else {
+    let Some([Some(name), flags, Some(code)]) = found.first_mut().map(Vec::as_mut_slice) else {
         return fail("ERR Function not found");
     };
     let (keys, arguments) = split_keys(words)?;
@@ -226,7 +226,7 @@ pub async fn invocation(client: &mut Client, words: &[Bytes]) -> Answer<Invocati
     Ok(Invocation {
         code_start: metadata(&source)?.1,
         source,
-        digest: String::from_utf8_lossy(&words[1]).into_owned(),
+        digest: String::from_utf8_lossy(name).into_owned(),
         keys: keys.to_vec(),
         arguments: arguments.to_vec(),
         is_read_only,
