@@ -14,6 +14,7 @@ import shutil
 import signal
 import socket
 import subprocess
+import sys
 import tempfile
 import time
 import urllib.parse
@@ -138,7 +139,10 @@ class Process:
     def __enter__(self):
         return self
 
-    def __exit__(self, *_):
+    def __exit__(self, kind, *_):
+        # Its clients see only a refused or a closed connection.
+        if kind and self.has_exited():
+            print(f"{self.name} has exited with status {self.process.returncode}:\n{self.tail()}", file=sys.stderr)
         self.close()
 
 
@@ -254,6 +258,22 @@ class Redis(Process):
 
     def __init__(self, options=(), program="redis-server"):
         super().__init__()
-        self.port = free_port()
-        self.launch([program, "--port", self.port, "--bind", "127.0.0.1", "--dir", self.folder, "--save", "", *options])
-        self.wait_until(lambda: "Ready to accept connections" in self.output())
+        command = [program, "--bind", "127.0.0.1", "--dir", self.folder, "--save", "", *options]
+        while True:
+            self.port = free_port()
+            self.launch([*command, "--port", self.port])
+            try:
+                self.wait_until(self.answers)
+                return
+            except NotReady:
+                # Another program can take a free port first.
+                if "Address already in use" not in self.output():
+                    raise
+
+    def answers(self):
+        if "Ready to accept connections" not in self.output():
+            return False
+        with contextlib.suppress(OSError), socket.create_connection(("127.0.0.1", self.port), 10) as connection:
+            connection.sendall(b"PING\r\n")
+            return bool(connection.recv(64))
+        return False
