@@ -88,6 +88,7 @@ ST_DWithin(g::geography, 'POINT(7 2)', 2e5, false); ST_NRings(a::bytea); ST_Angl
 (SELECT string_agg(concat(i, ' ', j, ST_AsText(geom)), ' ' ORDER BY i, j) FROM ST_SquareGrid(4.5, a))
 a <#> b; _ST_Intersects(a, b); ST_IsValid(a, 0); ST_NumGeometries(ST_GeneratePoints(a, 9, 1))
 (SELECT cardinality(ST_ClusterWithin(geom, 1.5)) FROM ST_DumpPoints(a))
+(SELECT round(sum(ST_Distance(geom, ST_GeometricMedian(ST_Points(ST_Force2D(a)))))::numeric, 2) FROM ST_DumpPoints(a))
 (SELECT ST_3DExtent(x) FROM (VALUES (a), (b)) v (x))
 (SELECT ST_AsMVT(f, 'l', 64, 'a', 'id') FROM (SELECT id, ST_SnapToGrid(a, 1) a, -id n, 0.5::float8 x, 'é' s, '{{"k": true}}'::jsonb j
 WHERE ST_NDims(a) = 2 AND GeometryType(a) <> 'GEOMETRYCOLLECTION' AND NOT ST_IsEmpty(a)) f)""".replace(
@@ -110,8 +111,7 @@ ST_LineInterpolatePoint(a, 0.4); ST_LineInterpolatePoints(a, 0.3); ST_LineSubstr
 ST_LocateAlong(ST_AddMeasure(a, 0, 9), 4, 0.5); ST_LineFromEncodedPolyline(ST_AsEncodedPolyline(g)); ST_MakeValid(a)
 ST_TileEnvelope(id % 4 + 2, 1, 3, margin => 0.25); ST_Normalize(ST_Force2D(a)); ST_Scroll(ST_Force2D(a), 'POINT(4 0)')
 ST_Snap(ST_Force2D(a), 'LINESTRING(0.1 0.1,2.5 0.2,4 5.2)', 0.4); ST_LocateBetween(ST_AddMeasure(a, 0, 9), 2, 7)
-ST_GeomFromKML(ST_AsKML(g)); ST_GeomFromGML(ST_AsGML(g)); ST_GeomFromGML(ST_AsGML(3, g, 9, 17))
-ST_SnapToGrid(ST_GeometricMedian(ST_Points(ST_Force2D(a))), 0.001)"""
+ST_GeomFromKML(ST_AsKML(g)); ST_GeomFromGML(ST_AsGML(g)); ST_GeomFromGML(ST_AsGML(3, g, 9, 17))"""
 SIMILAR_SHAPES = f"""ST_Boundary(a); ST_Buffer(a, 0); ST_Intersection(a, {BOX}); ST_Difference(a, {BOX}); ST_UnaryUnion(a)
 ST_Union(a, ST_Translate(a, 0.3, 9)); ST_LineMerge(a); ST_Node(a); ST_BuildArea(ST_Node(ST_Boundary(a)))
 ST_Polygonize(ARRAY[ST_Node(a)]); ST_Split(a, 'LINESTRING(-1 1.4,9 1.7)'); ST_ClipByBox2D(a, {BOX}); ST_ReducePrecision(a, 0.5)
@@ -127,6 +127,9 @@ EXPLAINED = [
     ("ClipByBox|AsMVTGeom.*20", r"^LINESTRING.*,4 4", "PostGIS drops a segment that lies on the edge of the box"),
     ("AsMVTGeom.*20", "^POLYGON", "a crossing is rounded to the other of two equally near cells"),
     ("ForcePolygonCCW", "LINESTRING", "PostGIS also reverses lines"),
+    ("Normalize", r"^LINESTRING.*,4 4", "a ring that crosses itself has no direction"),
+    ("OffsetCurve", r"^LINESTRING.*,4 4", "PostGIS returns only the longest piece of the curve"),
+    (r"ST_Snap\(", "^POLYGON.*EMPTY", "PostGIS returns an empty shape of the other operand's kind"),
     ("MaxDistance", r"^(POLYGON|MULTIPOINT)\D*\(", "PostGIS finds no greatest distance to these points"),
     ("DFullyWithin", r"^LINESTRING.*,1\.5", "PostGIS says true, although its ST_MaxDistance is greater"),
     ("ST_Covers", "^POLYGON", "PostGIS does not find a polygon with a hole covered"),

@@ -21,10 +21,11 @@ metadata:
   contact: {name: Ada, position: none, address: none, city: none, stateorprovince: none, postalcode: "0", country: none, phone: "0", fax: "0",
     email: ada@example.org, url: "http://localhost", hours: none, instructions: none, role: pointOfContact}
 resources:
-  shops:
+  shops: &shops
     {type: collection, title: Shops, description: Shops, keywords: [shops], extents: {spatial: {bbox: [13, 52, 14, 53]}},
-     providers: [{type: feature, name: PostgreSQL, editable: true, table: shops, id_field: id, geom_field: geom, time_field: since,
+     providers: [&table {type: feature, name: PostgreSQL, table: shops, id_field: id, geom_field: geom, time_field: since,
        data: {host: $1, port: $2, user: $3, password: none, dbname: $4, search_path: [city, public]}}]}
+  edits: {<<: *shops, providers: [{<<: *table, editable: true, storage_crs: "http://www.opengis.net/def/crs/EPSG/0/4326"}]}
 YAML
 export PYGEOAPI_CONFIG=config.yml PYGEOAPI_OPENAPI=openapi.yml
 cat >use.py <<'PY'
@@ -46,10 +47,11 @@ assert matched(filter="sales BETWEEN 3 AND 6 AND name ILIKE 'SHOP%'") == 3
 assert matched(filter="INTERSECTS(geom, POLYGON((12.9 51.9, 13.05 51.9, 13.05 52.25, 12.9 52.25, 12.9 51.9)))") == 3
 feature = {"type": "Feature", "id": 500, "geometry": {"type": "Point", "coordinates": [14.5, 52]}, "properties": {"id": 500, "name": "new", "sales": 1}}
 send = lambda method, path: client.open(path, method=method, data=json.dumps(feature), content_type="application/geo+json").status_code
-assert send("POST", ITEMS) == 201
+EDITS = "/collections/edits/items"
+assert send("POST", EDITS) == 201
 feature["properties"]["name"] = "renamed"
-assert send("PUT", ITEMS + "/500") == 204 and get(ITEMS + "/500")["properties"]["name"] == "renamed"
-assert client.delete(ITEMS + "/500").status_code == 200 and matched() == 100
+assert send("PUT", EDITS + "/500") == 204 and get(ITEMS + "/500")["properties"]["name"] == "renamed"
+assert client.delete(EDITS + "/500").status_code == 200 and matched() == 100
 PY
 pygeoapi openapi generate config.yml --output-file openapi.yml
 python use.py first

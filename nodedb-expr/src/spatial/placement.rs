@@ -74,11 +74,11 @@ pub(crate) fn random_points(
     count: i32,
     seed: u64,
 ) -> Result<Option<Geometry>> {
-    if geometry.is_empty() || count <= 0 {
-        return Ok(None);
-    }
     if !is_area(geometry) {
         return Err(invalid("ST_GeneratePoints takes only polygons"));
+    }
+    if geometry.is_empty() || count <= 0 {
+        return Ok(None);
     }
     if measure::area(geometry)? <= 0.0 {
         return Err(invalid("the polygon has no area"));

@@ -43,7 +43,7 @@ pub(crate) fn made_valid(geometry: &Geometry) -> Result<Geometry> {
 
 /// `ST_MakeValid` with options. The method `structure` unites what the outer rings enclose, and subtracts the holes.
 pub(crate) fn made_valid_with(geometry: &Geometry, options: &str) -> Result<Geometry> {
-    let (mut by_structure, mut keeps_collapsed) = (false, true);
+    let (mut by_structure, mut keeps_collapsed) = (false, false);
     for option in options.to_ascii_lowercase().split_whitespace() {
         match option.split_once('=') {
             Some(("method", method @ ("linework" | "structure"))) => {

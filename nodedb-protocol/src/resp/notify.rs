@@ -185,7 +185,9 @@ async fn observed(client: &mut Client, words: &[Bytes]) -> Result<Reply> {
     }
     let old_contents = contents(client, command.name, words).await?;
     let reply = Reply::Raw(Box::pin(client.alone(words.to_vec())).await?.into());
-    if reply.is_error() || old_contents.is_some() && contents(client, command.name, words).await? == old_contents {
+    if reply.is_error()
+        || old_contents.is_some() && contents(client, command.name, words).await? == old_contents
+    {
         return Ok(reply);
     }
     for key in &keys {
@@ -204,7 +206,11 @@ async fn observed(client: &mut Client, words: &[Bytes]) -> Result<Reply> {
 }
 
 /// Reads what a command may change, if neither its reply nor the row of its key tells whether it has.
-async fn contents(client: &mut Client, name: &str, words: &[Bytes]) -> Result<Option<Vec<Option<Bytes>>>> {
+async fn contents(
+    client: &mut Client,
+    name: &str,
+    words: &[Bytes],
+) -> Result<Option<Vec<Option<Bytes>>>> {
     let read = match name {
         "zadd" | "zincrby" => ask(client, "zmscore", &words[1], words[2..].to_vec()).await,
         "bitfield" | "setbit" => ask(client, "get", &words[1], []).await,
