@@ -1,5 +1,8 @@
 //! `pg_type` and `pg_range`.
 
+use std::cell::LazyCell;
+use std::collections::HashSet;
+
 use nodedb_expr::oid::{
     INFORMATION_SCHEMA_OID, OWNER_OID, PG_CATALOG_OID, PUBLIC_OID, collection_oid, table_oid,
 };
@@ -7,6 +10,8 @@ use nodedb_expr::type_name::absent;
 use nodedb_expr::user_type::{Body, Declared};
 use nodedb_types::access::Access;
 use nodedb_types::datatype::oid::of_type;
+use nodedb_types::datatype::table::box2d::BOX2D;
+use nodedb_types::datatype::table::box3d::BOX3D;
 use nodedb_types::datatype::table::numbers;
 use nodedb_types::datatype::table::string::{CHAR, NAME, NODE_TREE, VARCHAR};
 use nodedb_types::datatype::{STANDARD_DOMAINS, TYPES};
@@ -24,7 +29,7 @@ pub(super) static TABLES: &[Table] = &[
     named("pg_range", ranges),
 ];
 
-/// The lowest OID for types that are extension types in PostgreSQL. Such types are listed in the schema `public`.
+/// The lowest OID for types that are extension types in PostgreSQL. Such types are listed in the schema `public` while they are in use.
 pub(super) const EXTENSION_TYPES: i64 = 16_384;
 
 /// The names of the support functions of arrays. Tools recognize an array type by them.
@@ -239,13 +244,38 @@ fn system_types() -> Vec<(Type, Row)> {
     domains.chain(rows).flat_map(with_array).collect()
 }
 
+/// Returns the OIDs of the types of installed extensions and of columns. The other extension types are listed in
+/// `pg_catalog`, so that tools do not take them for a part of the user's schema.
+fn extension_types_in_use(snapshot: &Snapshot) -> HashSet<i64> {
+    let mut used = HashSet::new();
+    for extension in snapshot.catalog.extensions().iter() {
+        used.extend(extension.package.types.iter().map(|oid| i64::from(*oid)));
+    }
+    for table in snapshot.catalog.collections() {
+        let types = table.shown().map(|(_, column)| i64::from(column.data_type.element_or_self().oid()));
+        used.extend(types.filter(|oid| *oid >= EXTENSION_TYPES));
+    }
+    if used.contains(&i64::from(DataType::Geometry(None).oid())) {
+        used.extend([BOX2D, BOX3D].map(|of| i64::from(of.oid())));
+    }
+    used
+}
+
 fn types(snapshot: &Snapshot, keys: &Keys<'_>) -> Vec<Row> {
     let is_preferred = |own: &Type| {
         TYPES
             .iter()
             .any(|known| i64::from(known.oid) == own.oid && known.is_preferred)
     };
-    let row = |own: &Type| [own.row(), row! { typispreferred: is_preferred(own) }].concat();
+    let in_public = LazyCell::new(|| extension_types_in_use(snapshot));
+    let row = |own: &Type| {
+        let mut row = [own.row(), row! { typispreferred: is_preferred(own) }].concat();
+        let base = if own.category == "A" { own.element } else { own.oid };
+        if own.namespace == PUBLIC_OID && !in_public.contains(&base) {
+            row.extend(row! { typnamespace: PG_CATALOG_OID });
+        }
+        row
+    };
     let is_asked = |own: &&Type| keys.has(own.oid, &own.name);
     let mut rows: Vec<Row> = built_in_types().iter().filter(is_asked).map(row).collect();
     let of_system = system_types().into_iter().filter(|(own, _)| is_asked(&own));
