@@ -252,7 +252,9 @@ fn extension_types_in_use(snapshot: &Snapshot) -> HashSet<i64> {
         used.extend(extension.package.types.iter().map(|oid| i64::from(*oid)));
     }
     for table in snapshot.catalog.collections() {
-        let types = table.shown().map(|(_, column)| i64::from(column.data_type.element_or_self().oid()));
+        let types = table
+            .shown()
+            .map(|(_, column)| i64::from(column.data_type.element_or_self().oid()));
         used.extend(types.filter(|oid| *oid >= EXTENSION_TYPES));
     }
     if used.contains(&i64::from(DataType::Geometry(None).oid())) {
@@ -270,7 +272,11 @@ fn types(snapshot: &Snapshot, keys: &Keys<'_>) -> Vec<Row> {
     let in_public = LazyCell::new(|| extension_types_in_use(snapshot));
     let row = |own: &Type| {
         let mut row = [own.row(), row! { typispreferred: is_preferred(own) }].concat();
-        let base = if own.category == "A" { own.element } else { own.oid };
+        let base = if own.category == "A" {
+            own.element
+        } else {
+            own.oid
+        };
         if own.namespace == PUBLIC_OID && !in_public.contains(&base) {
             row.extend(row! { typnamespace: PG_CATALOG_OID });
         }
