@@ -110,6 +110,18 @@ impl UserType {
         }
     }
 
+    /// Returns the attribute of a composite type that has this name.
+    pub fn attribute(&self, name: &str) -> Option<Field> {
+        match &self.body {
+            Body::Composite(own) => own
+                .fields()
+                .iter()
+                .find(|field| field.name == name)
+                .cloned(),
+            _ => None,
+        }
+    }
+
     /// Works like [`Self::parts`], but keeps the domains of attributes.
     pub fn declared_parts(&self) -> Vec<Declared> {
         match &self.body {

@@ -43,7 +43,20 @@ pub fn fold(ident: &Ident) -> Result<String> {
 }
 
 /// Splits a relation's name into its optional schema and its unqualified name.
+/// Fails with 42501 for a schema of the system.
 pub fn relation(name: &ObjectName) -> Result<(Option<String>, String)> {
+    let (schema, name) = qualified(name)?;
+    match schema.as_deref() {
+        Some(schema @ ("pg_catalog" | "information_schema" | "sys")) => Err(Failure::new(
+            SqlState::InsufficientPrivilege,
+            format!("schema \"{schema}\" belongs to the system"),
+        )),
+        _ => Ok((schema, name)),
+    }
+}
+
+/// Works like [`relation`] for an object that may be built in, such as an operator class.
+pub fn qualified(name: &ObjectName) -> Result<(Option<String>, String)> {
     let parts = name
         .0
         .iter()
@@ -58,13 +71,7 @@ pub fn relation(name: &ObjectName) -> Result<(Option<String>, String)> {
         [database, schema, name] if database == "nodedb" => (schema, name),
         _ => return Err(Failure::unsupported("a name in another database")),
     };
-    match schema.as_str() {
-        "pg_catalog" | "information_schema" | "sys" => Err(Failure::new(
-            SqlState::InsufficientPrivilege,
-            format!("schema \"{schema}\" belongs to the system"),
-        )),
-        _ => Ok((Some(schema.clone()), name.clone())),
-    }
+    Ok((Some(schema.clone()), name.clone()))
 }
 
 /// Converts a relation's name to a quoted, schema-qualified name for a syntax tree.

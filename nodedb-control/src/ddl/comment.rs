@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use nodedb_expr::user_type::UserType;
+use nodedb_expr::user_type::{Body, UserType};
 use nodedb_sql::name::{fold, relation};
 use nodedb_sql::statement::comment::{Comment, Subject};
 use nodedb_types::comment::{Comments, Described};
@@ -260,8 +260,22 @@ async fn column(
         of.0.pop()
             .filter(|_| !of.0.is_empty())
             .ok_or_else(|| Failure::new(SqlState::SyntaxError, "column name must be qualified"))?;
-    let of = ddl.catalog().relation(&of)?;
+    let (written, of) = (&of, ddl.catalog().relation(&of)?);
     let (_, column) = relation(&ObjectName(vec![column]))?;
+    if ddl
+        .catalog()
+        .user_type(&of)
+        .is_some_and(|own| matches!(own.body, Body::Composite(_)))
+    {
+        let find = |own: &UserType| {
+            let message = format!("column \"{column}\" of relation \"{of}\" does not exist");
+            let slot = own
+                .attribute(&column)
+                .map(|field| Described::Column(field.slot));
+            slot.ok_or_else(|| undefined(SqlState::UndefinedColumn, message))
+        };
+        return of_type(ddl, (written, false), find, text, stop).await;
+    }
     if ddl.catalog().view(&of).is_some() {
         return view(ddl, &of, Some(&column), text, stop).await;
     }

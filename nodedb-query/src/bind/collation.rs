@@ -149,6 +149,14 @@ pub(super) fn declare(binder: &mut Binder<'_>, id: ColumnId, name: Option<&Strin
     }
 }
 
+/// Returns the name of a column's collation, if it has one other than the default.
+pub(super) fn of_column(statement: &Statement, id: ColumnId) -> Option<String> {
+    match statement.rows.collations.get(&id)? {
+        Collation::Implicit(name) if name != DEFAULT => Some(parts(name).1.to_owned()),
+        _ => None,
+    }
+}
+
 /// Records the collation of the new column `id`, which holds the values of the expressions `from`. An explicit
 /// collation of these expressions becomes implicit in the column.
 pub(super) fn inherit<'e>(

@@ -137,7 +137,7 @@ pub(super) fn in_declared(
     if matches!(check, Expr::Shared(_)) {
         return Ok(value);
     }
-    if check.calls_routine() || check.any(|part| matches!(part, Expr::With(..))) {
+    if check.calls_routine() || hides_shared(&check) {
         return Err(Failure::unsupported(
             "an array of a domain with this constraint",
         ));
@@ -157,7 +157,7 @@ fn in_attributes(binder: &mut Binder<'_>, value: Expr, fields: &[Field]) -> Resu
         }
         let part = field_at(binder.copy(&row)?, at, field.data_type);
         let checked = in_declared(binder, part, field.declared())?;
-        if shared.is_some() && checked.any(|part| matches!(part, Expr::With(..))) {
+        if shared.is_some() && hides_shared(&checked) {
             return Err(Failure::unsupported(
                 "a cast of this expression to this composite type",
             ));
@@ -174,6 +174,18 @@ fn in_attributes(binder: &mut Binder<'_>, value: Expr, fields: &[Field]) -> Resu
         shared,
         call(&DOMAIN_CHECK, arguments, data_type),
     ))
+}
+
+/// Whether a check computes a shared value of its own, which would hide an outer one. The check of an array's elements
+/// does not count, because it needs no outer value.
+fn hides_shared(check: &Expr) -> bool {
+    let mut count = 0_isize;
+    check.visit(&mut |part| match part {
+        Expr::With(..) => count += 1,
+        Expr::Call { function, .. } if function.name == EACH_ELEMENT.name => count -= 1,
+        _ => {}
+    });
+    count > 0
 }
 
 /// Builds a condition that is true unless the evaluation of `checked` fails.

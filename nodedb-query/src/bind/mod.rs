@@ -160,7 +160,7 @@ pub use type_name::{check_column_type, resolve_type};
 pub use variable::{
     Conflict, Variable, VariableUse, Variables, no_record_field, unassigned_record,
 };
-pub use view::{view_of, view_types};
+pub use view::{result_collations, view_of, view_types};
 pub use with::PartKind;
 pub use write::{
     NewRow, RowFilter, RowMaker, async_trigger, trigger_condition, truncate_triggers,

@@ -207,3 +207,15 @@ pub(super) fn width_in_view(source: &mut Source, relation: &RelationName, width:
     };
     reads.unwrap_or(width)
 }
+
+/// Returns the collation of each result column of a query, unless that is the default. The list is empty for a query that
+/// is not valid by itself.
+pub fn result_collations(query: &ast::Query, context: &BindContext<'_>) -> Vec<Option<String>> {
+    let mut binder = Binder::new(context, &[]);
+    let columns = binder
+        .query(query)
+        .map(|own| own.columns)
+        .unwrap_or_default();
+    let of_column = |(id, _): &(_, _)| super::collation::of_column(&binder.statement, *id);
+    columns.iter().map(of_column).collect()
+}

@@ -89,6 +89,15 @@ pub(crate) fn descriptions(catalog: &Arc<dyn Catalog>) -> Vec<Description> {
                     0,
                 ))
             }
+            // The slot of a dropped attribute is not used again.
+            Described::Column(slot) => match &own.body {
+                nodedb_expr::user_type::Body::Composite(of)
+                    if of.fields().iter().any(|field| field.slot == *slot) =>
+                {
+                    Some((collection_oid(own.id), RELATION, *slot as i32 + 1))
+                }
+                _ => None,
+            },
             _ => Some((own.oid().into(), TYPE, 0)),
         });
     }

@@ -291,7 +291,9 @@ impl Print for TableFactor {
                     &call,
                     ordinality(&call.with_ordinality),
                 ));
-                call.alias
+                let last = call.name.0.last().and_then(ast::ObjectNamePart::as_ident);
+                let edited = last.and_then(|last| out.edits.aliases.get(&last.span.start));
+                edited.map_or(call.alias, Option::as_ref)
             }
             TableFactor::Table { name, alias, .. } => {
                 out.put((

@@ -128,7 +128,13 @@ fn parts_of(
 ) -> Vec<Address> {
     let part = |part, name: &str| Address::part(&table.name, part, name);
     let is_computed = |at: &usize| table.columns[*at].default.as_deref().is_some_and(uses);
-    if table.defining_view().is_some_and(|view| uses(&view.query))
+    let has_column = table
+        .columns
+        .iter()
+        .any(|own| own.collation.as_deref() == Some(name));
+    if table
+        .defining_view()
+        .is_some_and(|view| has_column || uses(&view.query))
         || table.partition_key().iter().any(is_computed)
     {
         return vec![Address::Table(table.name.clone())];

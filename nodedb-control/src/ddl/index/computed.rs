@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use nodedb_bridge::op::vector::type_of_class;
-use nodedb_sql::name::relation;
+use nodedb_sql::name::qualified;
 use nodedb_sql::statement::index::CreateIndex;
 use nodedb_types::comment::Comments;
 use nodedb_types::properties::Exclusion;
@@ -53,7 +53,7 @@ pub(in crate::ddl) async fn create(
 fn vector_notices(create: &CreateIndex) -> Vec<Failure> {
     let notice = |message: String| Failure::new(SqlState::SuccessfulCompletion, message);
     let class = create.elements.first();
-    let class = class.and_then(|element| relation(element.operator_class.as_ref()?).ok());
+    let class = class.and_then(|element| qualified(element.operator_class.as_ref()?).ok());
     match class.and_then(|(_, class)| type_of_class(&class)) {
         Some(of) if !of.is_dense_vector() => vec![
             notice(format!("an index on type {} has no graph", of.plain_name()))

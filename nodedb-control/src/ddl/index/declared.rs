@@ -1,6 +1,6 @@
 //! The parts of `CREATE INDEX` that cannot change an answer (Q1). The catalog shows them, and no index method sees them.
 
-use nodedb_sql::name::{fold, relation};
+use nodedb_sql::name::{fold, qualified};
 use nodedb_sql::statement::index::CreateIndex;
 use nodedb_types::properties::IndexProperties;
 use nodedb_types::{Collection, Failure, Result, SqlState};
@@ -53,7 +53,7 @@ pub(super) fn take(create: &mut CreateIndex, is_exclusion: bool) -> Result<Index
         let class = element
             .operator_class
             .take()
-            .map(|class| relation(&class))
+            .map(|class| qualified(&class))
             .transpose()?
             .map(|(_, class)| class);
         if let Some(class) = class

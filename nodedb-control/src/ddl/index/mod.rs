@@ -15,7 +15,7 @@ pub mod reindex;
 mod spatial;
 
 use nodedb_bridge::op;
-use nodedb_sql::name::{fold, relation};
+use nodedb_sql::name::{fold, qualified};
 use nodedb_sql::statement::index::CreateIndex;
 use nodedb_sql::stored::stored_expression;
 use nodedb_types::datatype::table::network::{CIDR, INET};
@@ -344,7 +344,7 @@ fn index_columns(
             ));
         }
         columns.push(position);
-        let class = column.operator_class.as_ref().map(relation).transpose()?;
+        let class = column.operator_class.as_ref().map(qualified).transpose()?;
         classes.push(class.map_or(String::new(), |(_, name)| name));
     }
     if classes.iter().all(String::is_empty) {

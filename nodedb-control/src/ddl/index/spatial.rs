@@ -1,7 +1,7 @@
 //! PostGIS's index methods and operator classes. The spatial index serves them all, and the catalog shows what was declared.
 
 use nodedb_bridge::op::spatial::{self, OPERATOR_CLASSES};
-use nodedb_sql::name::{fold, ident, relation};
+use nodedb_sql::name::{fold, ident, qualified};
 use nodedb_sql::statement::index::CreateIndex;
 use nodedb_types::{DataType, Failure, Result, SqlState};
 
@@ -31,7 +31,7 @@ pub(super) fn take(
     };
     let mut declared = None;
     if let Some(written) = element.operator_class.take() {
-        let (_, name) = relation(&written)?;
+        let (_, name) = qualified(&written)?;
         let Some(class) =
             classes().find(|class| class.name == name && class.is_geodetic == is_geodetic)
         else {

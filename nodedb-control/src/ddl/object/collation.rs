@@ -5,7 +5,7 @@ use std::sync::Arc;
 use nodedb_expr::collation::{
     UserCollation, is_alias_of_itself, is_by_code_point, locale, options,
 };
-use nodedb_sql::name::{fold, relation};
+use nodedb_sql::name::{fold, qualified};
 use nodedb_sql::statement::collation::{Action, CollationStatement, Source};
 use nodedb_types::access::Access;
 use nodedb_types::{Failure, RelationName, Result, SqlState};
@@ -88,7 +88,7 @@ fn order(catalog: &Snapshot, source: &Source) -> Result<String> {
         Source::Options(given) => given,
         Source::Copy(other) => {
             catalog.check_collation(other)?;
-            let (_, other) = relation(other)?;
+            let (_, other) = qualified(other)?;
             let is_built_in = is_by_code_point(&other) || locale(&other).is_some();
             return catalog
                 .order_of(&other)

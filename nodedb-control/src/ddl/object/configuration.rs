@@ -6,7 +6,7 @@ use nodedb_expr::name::PG_CATALOG;
 use nodedb_expr::text_search::configuration::{
     Mapping, UserConfiguration, built_in_mapping, token_kinds,
 };
-use nodedb_sql::name::{fold, ident, relation};
+use nodedb_sql::name::{fold, ident, qualified};
 use nodedb_sql::statement::text_search::{Action, ConfigurationStatement, MappingChange};
 use nodedb_types::access::Access;
 use nodedb_types::datatype::Registry;
@@ -36,7 +36,7 @@ pub(super) async fn run(
     let name = || created_name(&catalog, written);
     match statement.action {
         Action::CreateFor(parser) => {
-            let (schema, parser) = relation(&parser)?;
+            let (schema, parser) = qualified(&parser)?;
             if parser != "default" || schema.is_some_and(|own| own != PG_CATALOG) {
                 return missing(
                     SqlState::UndefinedObject,
@@ -80,7 +80,7 @@ pub(super) async fn run(
 
 /// A name as the text of a `regconfig` or a `regdictionary`.
 fn as_text(written: &ObjectName) -> Result<String> {
-    let (schema, name) = relation(written)?;
+    let (schema, name) = qualified(written)?;
     let parts = schema.iter().chain([&name]).map(|part| quoted(part));
     Ok(Vec::from_iter(parts).join("."))
 }

@@ -12,6 +12,7 @@ use nodedb_types::name::PUBLIC;
 use nodedb_types::{Failure, RelationName, Result, RoleId, SqlState};
 
 use crate::catalog::object::{Kind, Object};
+use crate::catalog::pending::Change;
 use crate::catalog::routines::broken_callers;
 use crate::ddl::change::{DdlContext, Outcome, duplicate, exists, missing};
 use crate::ddl::namespace;
@@ -241,6 +242,7 @@ pub(super) async fn alter(
     before
         .all_routines()
         .try_for_each(|routine| check_distinct(&new, routine))?;
+    ddl.note(Change::DropObject(Object::Extension(old.clone())));
     super::replace(ddl, Object::Extension(Arc::new(new))).await?;
     // Stored definitions are text, which may have the old schema. The types and their functions stay known in `public`.
     let mut users = broken_callers(&ddl.catalog(), &before, package.functions);

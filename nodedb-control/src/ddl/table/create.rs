@@ -22,6 +22,7 @@ use sqlparser::ast::{DataType as SqlType, Expr, Ident};
 
 use super::{array, options, serial, timeseries};
 use crate::catalog::{Snapshot, key_value, type_use};
+use crate::ddl::change::DdlContext;
 use crate::ddl::object::user_type::domain;
 
 /// The key of documents in a collection without columns.
@@ -207,6 +208,23 @@ fn collation_of_source(catalog: &Snapshot, shown: &ResultColumn) -> Option<Strin
     let table =
         tables.find(|own| nodedb_expr::oid::table_oid(own) == i64::from(shown.source.table))?;
     table.columns.get(at)?.collation.clone()
+}
+
+/// Gives the text columns of a new table the collations that they have in `query`.
+pub fn inherit_collations(
+    ddl: &DdlContext,
+    table: &mut Collection,
+    query: &sqlparser::ast::Query,
+) -> Result<()> {
+    let all = ddl.bind_as(ddl.who(), |context| {
+        Ok(nodedb_query::result_collations(query, context))
+    })?;
+    for (column, collation) in table.columns.iter_mut().zip(all) {
+        if matches!(column.data_type, DataType::Text(_) | DataType::Char(_)) {
+            column.collation = collation;
+        }
+    }
+    Ok(())
 }
 
 /// A column of a table, with the check and primary key constraints that its definition declares.

@@ -123,7 +123,7 @@ pub async fn add(
             let label = |element: &Element| match &element.value {
                 Expr::Identifier(column) => fold(column),
                 Expr::Function(call) => {
-                    nodedb_sql::name::relation(&call.name).map(|(_, name)| name)
+                    nodedb_sql::name::qualified(&call.name).map(|(_, name)| name)
                 }
                 _ => Ok("expr".to_owned()),
             };

@@ -7,6 +7,7 @@
 use std::sync::Arc;
 
 use nodedb_expr::catalog::ResultColumn;
+use nodedb_expr::collation::declared_columns;
 use nodedb_planner::plan::Plan;
 use nodedb_sql::build::Sql;
 use nodedb_sql::statement::alter_table::Operation;
@@ -74,6 +75,7 @@ pub async fn create(
         }
         incremental::restart(ddl, &collection, has_written).await?;
     } else {
+        create::inherit_collations(ddl, &mut collection, &statement.query)?;
         for (name, value) in statement
             .options
             .iter()
@@ -230,12 +232,16 @@ async fn refresh_concurrently(
         name: view.name.beside(NEW_ROWS),
         ..Collection::clone(&new)
     };
-    apply_difference(ddl, view, new, &key.columns).await
+    apply_difference(ddl, view, new, &declared_columns(view, &key.columns)).await
 }
 
 /// A unique index over plain columns and all rows. Fails with 55000 if there is none.
 fn unique_index(catalog: &Snapshot, view: &Collection) -> Result<Arc<Index>> {
-    let is_plain = |index: &Index| index.columns.iter().all(|at| !view.columns[*at].is_hidden);
+    let is_plain = |index: &Index| {
+        declared_columns(view, &index.columns)
+            .iter()
+            .all(|at| !view.columns[*at].is_hidden)
+    };
     let mut indexes = catalog.indexes_of(view.id);
     let found = indexes.find(|index| index.is_key() && is_plain(index));
     found.cloned().ok_or_else(|| {
@@ -260,7 +266,13 @@ async fn apply_difference(
     let keys = || key.iter().map(|at| column(*at));
     let all = || view.shown().map(|(at, _)| column(at));
     let equal = keys().map(|c| sql!("o.{} = n.{}", c, c));
-    let same = all().map(|c| sql!("o.{}::text IS NOT DISTINCT FROM n.{}::text", c, c));
+    let same = all().map(|c| {
+        sql!(
+            "o.{}::text COLLATE ucs_basic IS NOT DISTINCT FROM n.{}::text",
+            c,
+            c
+        )
+    });
     let same = Sql::join(" AND ", equal.chain(same));
     let (old_rows, new_rows) = (Sql::relation(&view.name), Sql::relation(&new.name));
     let run_as = RunAs::owner_of(view).with_table(&new.name);
@@ -280,7 +292,7 @@ async fn apply_difference(
         "SELECT 1 FROM {} WHERE {} GROUP BY {} HAVING count(*) > 1 LIMIT 1",
         new_rows,
         Sql::join(" AND ", keys().map(|c| sql!("{} IS NOT NULL", c))),
-        Sql::list(all().map(|c| sql!("{}::text", c))),
+        Sql::list(all().map(|c| sql!("{}::text COLLATE ucs_basic", c))),
     ))?;
     let duplicates = read::collect(context, duplicates).await?;
     if duplicates.iter().any(|batch| batch.num_rows() > 0) {
