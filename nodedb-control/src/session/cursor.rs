@@ -1,8 +1,8 @@
 //! Cursors that clients declare in SQL.
 //!
-//! A cursor reads its query as far as it is asked to, at the snapshot of its declaration. It keeps the rows
-//! behind its position only when it is to scroll. One WITH HOLD has all its rows from the beginning, since
-//! nothing of its transaction is left later.
+//! A cursor reads its query as far as it is asked to, at the snapshot of its declaration. It keeps all rows
+//! behind its position with SCROLL, none with NO SCROLL, and otherwise the most recent ones. One WITH HOLD has all
+//! its rows from the beginning, since nothing of its transaction is left later.
 
 use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::rc::Rc;
@@ -32,9 +32,13 @@ use crate::node::listed::{Details, Listing};
 use crate::transaction::Transaction;
 use crate::transaction::moved_rows::Followed;
 
+/// The most bytes and batches that a cursor with neither `SCROLL` nor `NO SCROLL` keeps behind its position.
+const PASSED_BYTES_MAX: usize = 1 << 20;
+const PASSED_BATCHES_MAX: usize = 128;
+
 struct Batch {
     rows: RecordBatch,
-    _memory: Charge,
+    memory: Charge,
 }
 
 pub(super) struct Cursor {
@@ -61,7 +65,8 @@ pub(super) struct Cursor {
     is_complete: bool,
     /// The row that it stands on, from 1 on; 0 before the first, one more than there are behind the last.
     position: u64,
-    scrolls: bool,
+    /// Set by `SCROLL` or `NO SCROLL`.
+    scrolls: Option<bool>,
     is_held: bool,
     /// The statement that has declared it, until its transaction has committed.
     declared_in: Option<CommandNumber>,
@@ -98,7 +103,7 @@ impl Cursor {
             self.read += rows.num_rows() as u64;
             self.batches.push_back(Batch {
                 rows,
-                _memory: memory,
+                memory,
             });
         }
         Ok(())
@@ -133,9 +138,9 @@ impl Cursor {
                 });
             }
             Direction::Backward(count) => {
-                self.check_scrolls()?;
                 let from = self.position.saturating_sub(1);
                 let to = count.map_or(0, |count| self.position.saturating_sub(count));
+                self.check_scrolls(to)?;
                 self.position = to;
                 return Ok(if from == 0 {
                     Span::None
@@ -155,7 +160,7 @@ impl Cursor {
             Direction::Forward(_) | Direction::Backward(_) => self.position,
         };
         if to < self.position {
-            self.check_scrolls()?;
+            self.check_scrolls(to)?;
         }
         self.read_to(Some(to), session).await?;
         self.position = to.min(self.read + 1);
@@ -165,8 +170,9 @@ impl Cursor {
         })
     }
 
-    fn check_scrolls(&self) -> Result<()> {
-        match self.scrolls {
+    /// Fails with 55000 unless it can go back to the position `to`.
+    fn check_scrolls(&self, to: u64) -> Result<()> {
+        match self.scrolls.unwrap_or(to.max(1) >= self.first) {
             true => Ok(()),
             false => Err(Failure::new(
                 SqlState::ObjectNotInPrerequisiteState,
@@ -235,12 +241,26 @@ impl Cursor {
 
     /// Lets go of what it cannot come back to.
     fn forget(&mut self) {
-        while !self.scrolls
-            && let Some(batch) = self.batches.front()
-            && self.first + (batch.rows.num_rows() as u64) <= self.position
+        let most = match self.scrolls {
+            Some(true) => return,
+            Some(false) => 0,
+            None => PASSED_BATCHES_MAX,
+        };
+        let (mut end, mut passed, mut bytes) = (self.first, 0, 0);
+        for batch in &self.batches {
+            end += batch.rows.num_rows() as u64;
+            if end > self.position {
+                break;
+            }
+            passed += 1;
+            bytes += batch.memory.bytes();
+        }
+        while (passed > most || bytes > PASSED_BYTES_MAX)
+            && let Some(batch) = self.batches.pop_front()
         {
             self.first += batch.rows.num_rows() as u64;
-            self.batches.pop_front();
+            passed -= 1;
+            bytes -= batch.memory.bytes();
         }
     }
 }
@@ -345,7 +365,7 @@ impl Session {
             Remaining::All(parameters) => {
                 let declared = self.declare(
                     (name.to_owned(), text),
-                    (false, false),
+                    (Some(false), false),
                     query,
                     &parameters,
                     deadline,
@@ -382,7 +402,7 @@ impl Session {
             read: position,
             is_complete: false,
             position,
-            scrolls: false,
+            scrolls: Some(false),
             is_held: false,
             declared_in,
         };
@@ -500,7 +520,7 @@ impl Session {
     pub(super) async fn declare(
         &mut self,
         (name, text): (String, Arc<str>),
-        (scrolls, is_held): (bool, bool),
+        (scrolls, is_held): (Option<bool>, bool),
         query: &Rc<Prepared>,
         parameters: &Arc<[Value]>,
         deadline: &Deadline,
@@ -566,7 +586,7 @@ impl Session {
                 Details::Cursor {
                     is_held,
                     is_binary: false,
-                    scrolls,
+                    scrolls: scrolls == Some(true),
                 },
             ),
             batches: VecDeque::new(),

@@ -22,7 +22,8 @@ pub enum Direction {
 pub enum CursorStatement {
     Declare {
         name: Ident,
-        scrolls: bool,
+        /// Set by `SCROLL` or `NO SCROLL`.
+        scrolls: Option<bool>,
         /// `WITH HOLD`: the cursor outlives its transaction.
         is_held: bool,
         query: Box<ast::Statement>,
@@ -63,13 +64,13 @@ fn name_or_all(parser: &mut Parser) -> ParseResult<Option<Ident>> {
 pub(super) fn declare(parser: &mut Parser) -> ParseResult<Statement> {
     parser.need("declare")?;
     let name = parser.name()?;
-    let mut scrolls = false;
+    let mut scrolls = None;
     // What a cursor reads does not change while it is open, so these words have no effect.
     loop {
         if parser.eat("no scroll") {
-            scrolls = false;
+            scrolls = Some(false);
         } else if parser.eat("scroll") {
-            scrolls = true;
+            scrolls = Some(true);
         } else if !["binary", "insensitive", "asensitive"]
             .iter()
             .any(|word| parser.eat(word))
@@ -251,7 +252,7 @@ impl Print for CursorStatement {
                 query,
             } => {
                 let kind = (
-                    when(*scrolls, " SCROLL"),
+                    scrolls.map(|scrolls| if scrolls { " SCROLL" } else { " NO SCROLL" }),
                     " CURSOR",
                     when(*is_held, " WITH HOLD"),
                 );

@@ -237,8 +237,8 @@ impl Machine<'_> {
             return Err(Failure::new(SqlState::InvalidCursorDefinition, message));
         }
         let name = given.unwrap_or_else(|| self.session.unused_cursor_name());
-        // Only a cursor that scrolls keeps the rows behind its position.
-        let kind = (scrolls.unwrap_or(self.code.body.scrolls), false);
+        // Only a cursor that scrolls keeps all rows behind its position.
+        let kind = (scrolls.or(self.code.body.scrolls.then_some(true)), false);
         let declared = self.session.declare(
             (name.clone(), ready.prepared.parsed.text.clone()),
             kind,
