@@ -11,13 +11,14 @@ use arrow::compute::interleave_record_batch;
 use nodedb_bridge::account::Charge;
 use nodedb_expr::batch::arrow_failure;
 use nodedb_expr::expr::call;
-use nodedb_planner::plan::partition::{PartitionedWrite, Router};
+use nodedb_planner::plan::partition::{PartitionedWrite, Router, Separated};
+use nodedb_planner::plan::trigger::Input;
 use nodedb_planner::plan::{self, Cost, WritePlan};
 use nodedb_types::{Collection, Failure, Result};
 
 use super::Done;
 use super::pipeline::{Form, Pipeline};
-use super::trigger::row_by_row::{Reader, read_all};
+use super::trigger::row_by_row::{Reader, fire_before, read_all};
 use crate::transaction::{Command, StatementContext};
 
 /// Rows of one batch of `RETURNING`.
@@ -61,12 +62,8 @@ pub(super) async fn write(
     }
     let mut moved = Vec::new();
     for (leaf, input) in write.updated {
-        let ((batches, _memory), router) = (read_all(context, input).await?, write.router.clone());
-        let batches = writer.with_keys(&*router, Some(leaf), batches).await?;
-        let (plans, leaving) = context
-            .computer()
-            .run(Cost::Unknown, move || router.separate(leaf, &batches))
-            .await?;
+        let (plans, leaving) = writer.separate(&write.router, leaf, input).await?;
+        let count: usize = leaving.iter().map(RecordBatch::num_rows).sum();
         writer
             .memory
             .add(leaving.iter().map(RecordBatch::get_array_memory_size).sum())?;
@@ -75,7 +72,12 @@ pub(super) async fn write(
         for plan in plans {
             let moved_rows = &command.transaction.moved_rows;
             let (leaves, first) = (plan.command == plan::Command::Delete, moved_rows.count());
+            let before = writer.done.affected;
             let returned = writer.leaf(plan).await?;
+            if leaves && writer.done.affected - before != count as u64 {
+                let what = "a BEFORE DELETE trigger that keeps a row from moving to another partition";
+                return Err(Failure::unsupported(what));
+            }
             if leaves {
                 moved_rows.lose(command.transaction_ref.command, first);
             }
@@ -118,6 +120,28 @@ impl Writer<'_> {
                 .sum(),
         )?;
         Ok(done.returning)
+    }
+
+    /// Reads the rows that an `UPDATE` changes in a leaf. Returns the writes of the leaf, and the rows that leave it.
+    async fn separate(
+        &mut self,
+        router: &Arc<dyn Router>,
+        leaf: usize,
+        input: Input,
+    ) -> Result<(Vec<WritePlan>, Vec<RecordBatch>)> {
+        let (mut batches, _memory) = read_all(self.context, input).await?;
+        let mut have_fired = false;
+        loop {
+            let keyed = self.with_keys(&**router, Some(leaf), batches).await?;
+            let (router, computer) = (router.clone(), self.context.computer());
+            let separate = move || router.separate(leaf, &keyed, have_fired);
+            let plan = match computer.run(Cost::Unknown, separate).await? {
+                Separated::Planned { plans, moved } => return Ok((plans, moved)),
+                Separated::AfterTriggers(plan) => *plan,
+            };
+            batches = Box::pin(fire_before(self.context, self.command, plan, &mut self.memory)).await?;
+            have_fired = true;
+        }
     }
 
     /// Appends the values of the partition keys that call routines. See [`Router::calling_keys`].

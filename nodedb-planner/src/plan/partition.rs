@@ -61,11 +61,19 @@ pub trait Router: Send + Sync {
     /// Plans the `UPDATE` of the rows `batches` in the leaf partition at position `at`. Rows whose new values belong to
     /// another partition must move there.
     ///
-    /// Returns `(plans, moved)`. The plans update the rows that stay and delete those that move; empty plans are omitted.
-    /// `moved` has the new values of the rows that move. Pass it to [`Router::route`] to insert them.
-    fn separate(
-        &self,
-        at: usize,
-        batches: &[RecordBatch],
-    ) -> Result<(Vec<WritePlan>, Vec<RecordBatch>)>;
+    /// `have_fired` means that the rows have passed the leaf's `BEFORE UPDATE` triggers.
+    fn separate(&self, at: usize, batches: &[RecordBatch], have_fired: bool) -> Result<Separated>;
+}
+
+/// The result of [`Router::separate`].
+pub enum Separated {
+    /// `plans` update the rows that stay and delete those that move; empty plans are omitted. `moved` has the new values
+    /// of the rows that move. Pass it to [`Router::route`] to insert them.
+    Planned {
+        plans: Vec<WritePlan>,
+        moved: Vec<RecordBatch>,
+    },
+    /// Rows would move, but `BEFORE UPDATE` triggers can still change or skip them. Fire the triggers of this plan for its
+    /// rows, without writing them, and separate the result.
+    AfterTriggers(Box<WritePlan>),
 }

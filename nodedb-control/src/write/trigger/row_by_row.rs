@@ -9,17 +9,19 @@
 use std::collections::HashSet;
 
 use arrow::array::RecordBatch;
+use arrow::compute::concat_batches;
 use futures::{StreamExt, TryFutureExt};
 use nodedb_bridge::account::Charge;
 use nodedb_bridge::plan::{CommandNumber, Lock, RowWrite};
+use nodedb_expr::batch::arrow_failure;
 use nodedb_planner::plan::trigger::{
     Candidate, Input, RowByRow, RowSink, Triggers, version_of, without_generated,
 };
 use nodedb_planner::plan::{
-    self, Arbiters, Change, CheckQueries, Folded, Staged, affected_twice, merged_twice,
+    self, Arbiters, Change, CheckQueries, Folded, Staged, WritePlan, WriteSource, affected_twice, merged_twice,
 };
 use nodedb_types::trigger::{Event, Timing};
-use nodedb_types::{Result, SqlState, Value, budget};
+use nodedb_types::{Failure, Result, SqlState, Value, budget};
 
 use super::{are_fired, call, invocation};
 use crate::execute::read;
@@ -64,16 +66,7 @@ impl<'a> Write<'a> {
         command: &'a Command,
         rows: RowByRow,
     ) -> Result<(Done, Vec<Change>)> {
-        let mut writer = Writer {
-            context,
-            command,
-            plan: self,
-            sink: rows.sink,
-            written: HashSet::new(),
-            done: Done::default(),
-            memory: Charge::new(context.account()),
-            changes: Vec::new(),
-        };
+        let mut writer = self.writer(context, command, rows.sink);
         let mut input = Reader::new(context, rows.input, rows.is_paced)?;
         while let Some((batches, _memory)) = input.next(context).await? {
             writer.write(&batches).await?;
@@ -81,6 +74,66 @@ impl<'a> Write<'a> {
         writer.done.memory = Some(writer.memory);
         Ok((writer.done, writer.changes))
     }
+
+    fn writer(self, context: &'a StatementContext, command: &'a Command, sink: RowSink) -> Writer<'a> {
+        Writer {
+            context,
+            command,
+            plan: self,
+            sink,
+            written: HashSet::new(),
+            done: Done::default(),
+            memory: Charge::new(context.account()),
+            changes: Vec::new(),
+        }
+    }
+}
+
+/// Locks the rows of an `UPDATE` and fires its `BEFORE` row triggers, but writes nothing. Returns the input rows that no
+/// trigger has skipped, with their new values, and adds their size to `memory`.
+pub(in crate::write) async fn fire_before(
+    context: &StatementContext,
+    command: &Command,
+    plan: WritePlan,
+    memory: &mut Charge,
+) -> Result<Vec<RecordBatch>> {
+    let WriteSource::RowByRow(rows) = plan.source else {
+        return Err(Failure::internal("BEFORE triggers of a write in batches"));
+    };
+    let RowByRow { input, sink, .. } = *rows;
+    let triggers = plan.triggers.unwrap_or_default();
+    let _in_use = command.transaction.use_tables([plan.collection.id]);
+    let write = Write {
+        target: Target {
+            collection: plan.collection,
+            returning: None,
+        },
+        kind: plan.command,
+        triggers: &triggers,
+        arbiters: None,
+        checks: None,
+        watched: &plan.watched,
+        statement: command.transaction_ref.command,
+    };
+    let writer = write.writer(context, command, sink);
+    let ((batches, _memory), mut all) = (read_all(context, input).await?, Vec::new());
+    writer.lock(&batches).await?;
+    for batch in &batches {
+        let mut kept = Vec::new();
+        for at in 0..batch.num_rows() {
+            context.deadline.check()?;
+            let mut row = writer.sink.candidate(batch, at)?;
+            if writer.fire(Timing::Before, &mut row).await? {
+                let new = row.new.as_deref();
+                memory.add(new.map_or(0, super::row_bytes))?;
+                kept.push(budget::scope(|| writer.sink.with_values(batch, at, new))?);
+            }
+        }
+        if let Some(first) = kept.first() {
+            all.push(concat_batches(&first.schema(), &kept).map_err(arrow_failure)?);
+        }
+    }
+    Ok(all)
 }
 
 /// Reads the input of a write: all at once, or row by row if it is paced.

@@ -21,7 +21,7 @@ use nodedb_expr::expr::{ColumnId, Expr};
 use nodedb_expr::partition::{Child, Leaf, Level, Partitions, has_same_key, take};
 use nodedb_expr::rel::Scan;
 use nodedb_planner::access::{self, partitions};
-use nodedb_planner::plan::partition::{PartitionedWrite, Routed, Router};
+use nodedb_planner::plan::partition::{PartitionedWrite, Routed, Router, Separated};
 use nodedb_planner::plan::trigger::{Input, Triggers};
 use nodedb_planner::plan::{Command, Plan, ROW_IDENTITY, Returning, WritePlan, WriteSource};
 use nodedb_types::arrow_map::arrow_type;
@@ -605,11 +605,7 @@ impl Router for LeafRouter {
         all.into_iter().map(routed).collect()
     }
 
-    fn separate(
-        &self,
-        at: usize,
-        batches: &[RecordBatch],
-    ) -> Result<(Vec<WritePlan>, Vec<RecordBatch>)> {
+    fn separate(&self, at: usize, batches: &[RecordBatch], have_fired: bool) -> Result<Separated> {
         let (leaf, update) = (&self.leaves.tree.leaves[at], &self.leaves.writes[at]);
         let (mut staying, mut leaving, mut moved) = (Vec::new(), Vec::new(), Vec::new());
         for batch in batches {
@@ -634,41 +630,34 @@ impl Router for LeafRouter {
         let mut plans = Vec::new();
         if !leaving.is_empty() {
             let [deletion, _] = &self.leaves.moves[at];
-            refuse_move(update, deletion)?;
+            refuse_move(update)?;
+            let mut triggers = update.triggers.iter().flat_map(|own| &own.all);
+            if !have_fired && triggers.any(|own| own.definition.timing == Timing::Before) {
+                let plan = self.plan(update, [leaving, staying].concat())?;
+                return Ok(Separated::AfterTriggers(Box::new(plan)));
+            }
             plans.push(self.plan(deletion, leaving)?);
         }
         if !staying.is_empty() {
-            plans.push(self.plan(update, staying)?);
+            let mut plan = self.plan(update, staying)?;
+            if let Some(triggers) = plan.triggers.as_mut().filter(|_| have_fired) {
+                let all = &mut Arc::make_mut(triggers).all;
+                all.retain(|own| own.definition.timing != Timing::Before);
+            }
+            plans.push(plan);
         }
-        Ok((plans, moved))
+        Ok(Separated::Planned { plans, moved })
     }
 }
 
 /// Fails with 0A000 where deleting a row and inserting it again would not do what PostgreSQL does.
-fn refuse_move(update: &WriteTemplate, deletion: &WriteTemplate) -> Result<()> {
-    let decides = |triggers: &Triggers| {
-        triggers
-            .all
-            .iter()
-            .any(|own| own.definition.timing == Timing::Before)
-    };
+fn refuse_move(update: &WriteTemplate) -> Result<()> {
     let is_joined = |output: &OutputColumn| matches!(output, OutputColumn::Column(at) if *at >= update.columns.len());
-    let reason = if [update, deletion]
-        .iter()
-        .filter_map(|write| write.triggers.as_deref())
-        .any(decides)
-    {
-        "that has a BEFORE UPDATE or BEFORE DELETE trigger"
-    } else if update
-        .returning
-        .as_ref()
-        .is_some_and(|own| own.output.iter().any(is_joined))
-    {
-        "while RETURNING names another table"
-    } else {
-        return Ok(());
-    };
-    Err(Failure::unsupported(format!(
-        "moving a row out of a partition {reason}"
-    )))
+    let returning = update.returning.as_ref();
+    match returning.is_some_and(|own| own.output.iter().any(is_joined)) {
+        true => Err(Failure::unsupported(
+            "moving a row out of a partition while RETURNING names another table",
+        )),
+        false => Ok(()),
+    }
 }
