@@ -7,6 +7,7 @@ use nodedb_expr::expr::eval::evaluate;
 use nodedb_expr::rel::{ColumnId, Exclude, Frame, FrameBound, FrameUnits, SortKey};
 use nodedb_sql::extension::{self, Exclusion};
 use nodedb_types::arrow_map::value_at;
+use nodedb_types::datatype::table::time::TIME;
 use nodedb_types::{DataType, Failure, Result, SqlState, Value};
 use sqlparser::ast::{self, Spanned};
 
@@ -100,6 +101,7 @@ fn range_types(binder: &mut Binder<'_>, order: &mut [SortKey]) -> Result<(DataTy
         DataType::Float4 | DataType::Float8 => (from, DataType::Float8),
         DataType::Date | DataType::Timestamp => (DataType::Timestamp, DataType::Interval),
         DataType::TimestampTz | DataType::Interval => (from, DataType::Interval),
+        TIME => (DataType::Interval, DataType::Interval),
         other => {
             return Err(Failure::unsupported(format!(
                 "RANGE with offset PRECEDING/FOLLOWING for column type {}",
@@ -119,6 +121,13 @@ fn frame_bound(
     along: Option<(DataType, DataType)>,
 ) -> Result<FrameBound> {
     let mut distance = |e: &Option<Box<ast::Expr>>| match e {
+        // The days and months of an offset do not count for a time of day.
+        Some(e) if along.is_some_and(|(column, _)| column == TIME) => {
+            let offset = frame_offset(binder, e, units, along)?;
+            let day = Expr::Constant(Value::Text("day".into()), DataType::Text(None));
+            let days = binder.call("date_trunc", vec![day, offset.clone()], e.span())?;
+            binder.call("-", vec![offset, days], e.span()).map(Some)
+        }
         Some(e) => frame_offset(binder, e, units, along).map(Some),
         None => Ok(None),
     };
