@@ -766,6 +766,8 @@ pub struct View {
     pub columns: Vec<(String, DataType)>,
     /// The columns whose type is a domain or an array of one.
     pub domains: Vec<view::ColumnDomain>,
+    /// The SQL text of the columns' defaults, by position. It names no user-defined object.
+    pub defaults: std::collections::BTreeMap<usize, String>,
     /// The tables and views that the query reads, each with its column count at the time the view was defined. The counts
     /// keep `*` from including columns that were added later.
     pub reads: Vec<(RelationName, usize)>,

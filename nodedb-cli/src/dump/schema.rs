@@ -66,7 +66,7 @@ struct Definitions {
     indexes: Vec<Row>,
     /// Each column of each, after those that it may read. A property graph has one row.
     views: Vec<Row>,
-    instead_triggers: Vec<Row>,
+    view_parts: Vec<Row>,
     streams: Vec<Row>,
     /// What stands in `WITH (…)` of tables that have options, each with its table's OID.
     engines: Vec<Row>,
@@ -281,7 +281,7 @@ impl Definitions {
             constraints: ask(client, CONSTRAINTS).await?,
             indexes: ask(client, INDEXES).await?,
             views: ask(client, VIEWS).await?,
-            instead_triggers: ask(client, super::triggers::INSTEAD).await?,
+            view_parts: ask(client, super::triggers::OF_VIEWS).await?,
             streams: ask(client, STREAMS).await?,
             engines: ask(client, ENGINES).await?,
             comments: ask(client, COMMENTS).await?,
@@ -721,9 +721,9 @@ impl Definitions {
                 writeln!(out, "\nCREATE {definition};")?;
             }
             self.write_text_indexes(of_view[0].text(4), out)?;
-            let triggers = self.instead_triggers.iter();
-            for trigger in triggers.filter(|own| own.text(0) == of_view[0].text(4)) {
-                writeln!(out, "\n{};", trigger.text(1))?;
+            let parts = self.view_parts.iter();
+            for part in parts.filter(|own| own.text(0) == of_view[0].text(4)) {
+                writeln!(out, "\n{};", part.text(1))?;
             }
             routines.after(of_view[0].text(4), out)?;
             let has_retention = |table: &Row| table.field(2).is_some();

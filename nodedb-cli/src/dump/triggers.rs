@@ -13,9 +13,14 @@ const TRIGGERS: &str = "SELECT quote_ident(n.nspname) || '.' || quote_ident(c.re
      FROM pg_trigger t JOIN pg_class c ON c.oid = t.tgrelid JOIN pg_namespace n ON n.oid = c.relnamespace \
      ORDER BY 7, cardinality(partition_ancestors(c.oid)), 1, 2";
 
-/// A query for the definitions of all `INSTEAD OF` triggers, each with its view's OID. They are dumped right after
-/// their views, because a routine with a `BEGIN ATOMIC` body may write to such a view.
-pub const INSTEAD: &str = "SELECT tgrelid, pg_get_triggerdef(oid) FROM pg_trigger WHERE (tgtype & 64) <> 0 ORDER BY tgname";
+/// A query for the statements that create the defaults and the `INSTEAD OF` triggers of views, each with its view's OID.
+/// They are dumped right after their views, because a routine with a `BEGIN ATOMIC` body may write to such a view.
+pub const OF_VIEWS: &str = "SELECT tgrelid, pg_get_triggerdef(oid) FROM pg_trigger WHERE (tgtype & 64) <> 0 \
+     UNION ALL SELECT c.oid, format('ALTER VIEW %I.%I ALTER COLUMN %I SET DEFAULT %s', \
+     n.nspname, c.relname, a.attname, pg_get_expr(d.adbin, d.adrelid)) \
+     FROM pg_attrdef d JOIN pg_class c ON c.oid = d.adrelid AND c.relkind = 'v' \
+     JOIN pg_namespace n ON n.oid = c.relnamespace \
+     JOIN pg_attribute a ON a.attrelid = c.oid AND a.attnum = d.adnum ORDER BY 2";
 
 /// Writes ordinary triggers to `early`, and returns a separate script for async triggers. `is_dumped` tells whether
 /// the dump contains a relation.

@@ -282,6 +282,12 @@ fn search(
             .all_types()
             .flat_map(|own| search.parts_of_domain(own)),
     );
+    for view in catalog.all_views() {
+        let mut defaults = view.defaults.values();
+        if defaults.any(|text| search.finds(CallSite::Default(text))) {
+            all.push(catalog.address_of_query(view));
+        }
+    }
     let views = catalog.all_views().filter(|view| !view.triggers.is_empty());
     for table in catalog
         .all_collections()

@@ -101,10 +101,7 @@ impl Cursor {
                 }
             };
             self.read += rows.num_rows() as u64;
-            self.batches.push_back(Batch {
-                rows,
-                memory,
-            });
+            self.batches.push_back(Batch { rows, memory });
         }
         Ok(())
     }

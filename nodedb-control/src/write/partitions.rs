@@ -75,7 +75,8 @@ pub(super) async fn write(
             let before = writer.done.affected;
             let returned = writer.leaf(plan).await?;
             if leaves && writer.done.affected - before != count as u64 {
-                let what = "a BEFORE DELETE trigger that keeps a row from moving to another partition";
+                let what =
+                    "a BEFORE DELETE trigger that keeps a row from moving to another partition";
                 return Err(Failure::unsupported(what));
             }
             if leaves {
@@ -139,7 +140,13 @@ impl Writer<'_> {
                 Separated::Planned { plans, moved } => return Ok((plans, moved)),
                 Separated::AfterTriggers(plan) => *plan,
             };
-            batches = Box::pin(fire_before(self.context, self.command, plan, &mut self.memory)).await?;
+            batches = Box::pin(fire_before(
+                self.context,
+                self.command,
+                plan,
+                &mut self.memory,
+            ))
+            .await?;
             have_fired = true;
         }
     }

@@ -43,6 +43,7 @@ pub fn view_of(
                 .into_iter()
                 .map(|(name, own)| (name, own.data_type))
                 .collect(),
+            defaults: Default::default(),
             reads: binder.source.reads,
             comments: Default::default(),
             access: Default::default(),

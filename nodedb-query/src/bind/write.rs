@@ -162,7 +162,9 @@ impl Binder<'_> {
                 targets.clear();
                 Source::Rows(vec![Vec::new()])
             }
-            Some(query) => self.insert_source(query, &collection, (&targets, &fields))?,
+            Some(query) => self.with_view_defaults(&target, Command::Insert, |binder, scan| {
+                binder.insert_source(query, &scan.collection, (&targets, &fields))
+            })?,
         };
         if columns.is_empty() {
             // Columns that nothing is given for have their defaults where none are named.
@@ -184,7 +186,9 @@ impl Binder<'_> {
         if !conflict_assigned.is_empty() {
             self.may_write_target(&target, Privilege::Update, &conflict_assigned)?;
         }
-        let kind = self.insert_kind(&collection, (&targets, &fields), source, conflict)?;
+        let kind = self.with_view_defaults(&target, Command::Insert, |binder, scan| {
+            binder.insert_kind(&scan.collection, (&targets, &fields), source, conflict)
+        })?;
         let checks = define::checks_of(self, &collection, &target.table)?;
         let generated = define::generated_of(self, &collection, &target.table)?;
         let assigned = with_generated(conflict_assigned, &generated, scan);
@@ -710,7 +714,9 @@ impl Binder<'_> {
         target: &Target,
     ) -> Result<Vec<(usize, Expr)>> {
         match target.is_view() {
-            true => self.assignments(&target.assigned_names(list)?, &target.scan),
+            true => self.with_view_defaults(target, Command::Update, |binder, scan| {
+                binder.assignments(&target.assigned_names(list)?, scan)
+            }),
             false => self.assignments(list, &target.scan),
         }
     }

@@ -354,7 +354,7 @@ impl Lookup {
         self.computed.maps.routines.get_or_init(all).get(&oid)
     }
 
-    fn view(&self, oid: i64) -> Option<&Arc<View>> {
+    pub(super) fn view(&self, oid: i64) -> Option<&Arc<View>> {
         let all = || {
             super::pg_class::all_views(&self.snapshot)
                 .into_iter()

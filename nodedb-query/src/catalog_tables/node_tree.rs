@@ -80,8 +80,9 @@ impl Lookup {
         };
         match place {
             Place::Default => {
-                let table = self.table(oid)?;
-                snapshot.printed_default(table, table.columns.get(position)?, is_pretty)
+                let of_view = || Some(self.view(oid)?.as_table().into());
+                let table = self.table(oid).cloned().or_else(of_view)?;
+                snapshot.printed_default(&table, table.columns.get(position)?, is_pretty)
             }
             Place::Check => self.constraint(oid)?.condition(snapshot, is_pretty),
             Place::IndexKeys => {

@@ -404,15 +404,11 @@ fn attributes(snapshot: &Snapshot, keys: &Keys<'_>) -> Vec<Row> {
         if !keys.has_oid(collection_oid(view.id)) {
             continue;
         }
-        for (at, (name, _)) in view.columns.iter().enumerate() {
+        for at in 0..view.columns.len() {
             let own = row! { attndims: 0, attacl: roles.part_acl(&view.access, Part::Column(at)) };
             rows.push(
                 [
-                    attribute(
-                        collection_oid(view.id),
-                        at,
-                        &Column::of_declared(name, view.declared(at)),
-                    ),
+                    attribute(collection_oid(view.id), at, &view.column(at)),
                     own,
                 ]
                 .concat(),
@@ -456,7 +452,10 @@ fn attributes(snapshot: &Snapshot, keys: &Keys<'_>) -> Vec<Row> {
 
 fn defaults(snapshot: &Snapshot, keys: &Keys<'_>) -> Vec<Row> {
     let mut rows = Vec::new();
-    for table in snapshot.catalog.collections() {
+    let views = snapshot.catalog.views().into_iter();
+    let views = views.filter(|view| !view.defaults.is_empty());
+    let tables = snapshot.catalog.collections().into_iter();
+    for table in tables.chain(views.map(|view| Arc::new(view.as_table()))) {
         if !keys.has_oid(table_oid(&table)) {
             continue;
         }

@@ -220,7 +220,9 @@ fn column_row(
     let (default, domain) = (
         has_default(column)
             .then(|| {
-                snapshot.printed_default(&*snapshot.catalog.collection(relation)?, column, false)
+                let of_view = || Some(Arc::new(snapshot.catalog.view(relation)?.as_table()));
+                let table = snapshot.catalog.collection(relation).or_else(of_view)?;
+                snapshot.printed_default(&table, column, false)
             })
             .flatten(),
         column
@@ -275,17 +277,12 @@ fn columns(snapshot: &Snapshot, keys: &Keys<'_>) -> Vec<Row> {
         .filter(|own| is_asked(&own.name))
     {
         let updatable = updatable(snapshot, &view);
-        for (at, (name, _)) in view
-            .columns
-            .iter()
-            .enumerate()
-            .filter(|(at, _)| snapshot.shows_column(&view.access, *at))
-        {
+        for at in (0..view.columns.len()).filter(|at| snapshot.shows_column(&view.access, *at)) {
             rows.push(column_row(
                 snapshot,
                 &view.name,
                 at,
-                &Column::of_declared(name, view.declared(at)),
+                &view.column(at),
                 updatable.get(at) == Some(&true),
             ));
         }

@@ -140,14 +140,18 @@ impl View {
     /// Presents the view as a table with the same columns and triggers, for trigger code that expects a table. The
     /// result is only a definition, and has no storage.
     pub fn as_table(&self) -> Collection {
-        let column = |(name, data_type): &(String, DataType)| Column::new(name, *data_type);
+        let column = |(at, (name, data_type)): (usize, &(String, DataType))| {
+            let mut column = Column::new(name, *data_type);
+            column.default = self.defaults.get(&at).cloned();
+            column
+        };
         Collection {
             properties: Default::default(),
             id: self.id,
             name: self.name.clone(),
             engine: Engine::DocumentStrict,
             version: SchemaVersion(0),
-            columns: self.columns.iter().map(column).collect(),
+            columns: self.columns.iter().enumerate().map(column).collect(),
             key: Vec::new(),
             key_name: None,
             added: None,

@@ -4,7 +4,7 @@ use crate::datatype::Declared;
 use crate::failure::{Failure, Result};
 use crate::id::CollectionId;
 use crate::name::RelationName;
-use crate::schema::{Collection, View};
+use crate::schema::{Collection, Column, View};
 use crate::sqlstate::SqlState;
 
 pub const CHECK_OPTION: &str = "check_option";
@@ -116,6 +116,13 @@ impl ColumnDomain {
 }
 
 impl View {
+    /// Returns the column at a position, with its domain and its default.
+    pub fn column(&self, at: usize) -> Column {
+        let mut column = Column::of_declared(&self.columns[at].0, self.declared(at));
+        column.default = self.defaults.get(&at).cloned();
+        column
+    }
+
     /// Returns the type of the column at a position, with its domain.
     pub fn declared(&self, at: usize) -> Declared {
         let own = self.domains.iter().find(|own| own.at == at);
@@ -169,6 +176,7 @@ impl Collection {
             query: materialized.query.clone(),
             columns: columns.collect(),
             domains: ColumnDomain::all(self.shown().map(|(_, c)| c.declared())),
+            defaults: Default::default(),
             reads: materialized.reads.clone(),
             comments: Default::default(),
             access: self.access.clone(),

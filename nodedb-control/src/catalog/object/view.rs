@@ -55,6 +55,10 @@ pub(super) fn encode<'a>(view: &'a View, definition: &mut Map<String, Json>) -> 
             view.domains.iter().map(domain).collect(),
         );
     }
+    if !view.defaults.is_empty() {
+        let defaults = view.defaults.iter().map(|(at, text)| json!([at, text]));
+        definition.insert("defaults".to_owned(), defaults.collect());
+    }
     definition.insert("reads".to_owned(), access::put_reads(&view.reads));
     definition.insert("comments".to_owned(), comment::json(&view.comments));
     let options = view.options.list();
@@ -79,6 +83,9 @@ pub(super) fn decode(stored: Stored<'_>) -> Option<Object> {
         })
     };
     let domains = stored.definition.get("domains").and_then(Json::as_array);
+    let default = |pair: &Json| Some((pair[0].as_u64()? as usize, pair[1].as_str()?.to_owned()));
+    let defaults = stored.definition.get("defaults").and_then(Json::as_array);
+    let defaults = defaults.into_iter().flatten().map(default);
     let mut options = ViewOptions::default();
     let stored_options = stored.definition.get("options").and_then(Json::as_array);
     for pair in stored_options.into_iter().flatten() {
@@ -95,6 +102,7 @@ pub(super) fn decode(stored: Stored<'_>) -> Option<Object> {
             .flatten()
             .map(domain)
             .collect::<Option<_>>()?,
+        defaults: defaults.collect::<Option<_>>()?,
         reads: access::reads(stored.definition)?,
         comments: comment::member(stored.definition)?,
         access: stored.access,

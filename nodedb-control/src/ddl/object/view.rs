@@ -7,18 +7,19 @@ use std::sync::Arc;
 
 use nodedb_expr::property_graph::PropertyGraph;
 use nodedb_planner::plan::Command;
-use nodedb_query::Rename;
+use nodedb_query::{CallSite, Rename};
 use nodedb_sql::name::fold;
-use nodedb_sql::statement::alter_table::Operation;
+use nodedb_sql::statement::alter_table::{ColumnChange, Operation};
 use nodedb_sql::statement::view::CreateView;
 use nodedb_types::access::{Authority, ObjectKind};
 use nodedb_types::schema::View;
 use nodedb_types::{Collection, Failure, RelationName, Result, SqlState};
 
-use crate::catalog::Snapshot;
 use crate::catalog::dependency::Address;
+use crate::catalog::mentions::Mentions;
 use crate::catalog::object::{Kind, Object};
 use crate::catalog::pending::Change;
+use crate::catalog::{Snapshot, serial, type_use};
 use crate::ddl::cascade;
 use crate::ddl::change::{DdlContext, Outcome, duplicate};
 use crate::ddl::stop::Stop;
@@ -65,6 +66,7 @@ pub async fn create(ddl: &DdlContext, statement: &CreateView, stop: &mut Stop) -
         new.access.clone_from(&old.access);
         new.comments.clone_from(&old.comments);
         new.triggers.clone_from(&old.triggers);
+        new.defaults.clone_from(&old.defaults);
         if all_reads(&ddl.catalog(), &new).contains(&name) {
             let message = format!("infinite recursion in view \"{name}\"");
             return Err(Failure::new(SqlState::InvalidObjectDefinition, message));
@@ -117,6 +119,20 @@ pub async fn alter(
         Operation::RenameColumn { from, to } => {
             return rename_column(ddl, view, &fold(&from)?, fold(&to)?, stop).await;
         }
+        Operation::AlterColumn {
+            name,
+            change: ColumnChange::SetDefault(value),
+        } => {
+            let at = position(&view, &fold(&name)?)?;
+            set_default(ddl, &mut view, at, &value)?;
+        }
+        Operation::AlterColumn {
+            name,
+            change: ColumnChange::DropDefault,
+        } => {
+            let at = position(&view, &fold(&name)?)?;
+            view.defaults.remove(&at);
+        }
         _ => return Err(Failure::unsupported("this change of a view")),
     }
     check_updatable(ddl, &view)?;
@@ -156,13 +172,7 @@ async fn rename_column(
     stop: &mut Stop,
 ) -> Result<Outcome> {
     let mut names: Vec<String> = view.columns.iter().map(|(name, _)| name.clone()).collect();
-    let at = names.iter().position(|name| name == from);
-    let at = at.ok_or_else(|| {
-        Failure::new(
-            SqlState::UndefinedColumn,
-            format!("column \"{from}\" does not exist"),
-        )
-    })?;
+    let at = position(&view, from)?;
     if names.contains(&to) {
         let message = format!(
             "column \"{to}\" of relation \"{}\" already exists",
@@ -202,6 +212,48 @@ async fn rename_column(
     };
     rename::with_readers(ddl, &rename, store, stop).await?;
     Ok(Outcome::Done)
+}
+
+fn position(view: &View, column: &str) -> Result<usize> {
+    let at = view.columns.iter().position(|(name, _)| name == column);
+    at.ok_or_else(|| {
+        let message = format!("column \"{column}\" does not exist");
+        Failure::new(SqlState::UndefinedColumn, message)
+    })
+}
+
+/// Sets the default of a column. Fails with 0A000 if it needs another object, because it would not follow that object's changes.
+fn set_default(
+    ddl: &DdlContext,
+    view: &mut View,
+    at: usize,
+    value: &sqlparser::ast::Expr,
+) -> Result<()> {
+    let (mut table, catalog) = (view.as_table(), ddl.catalog());
+    table.columns[at].default =
+        crate::ddl::table::create::default_of(&table.columns[at], value, &catalog)?;
+    crate::ddl::literals::fix_table(ddl, &mut table)?;
+    let (of, table) = (table.columns[at].data_type, Arc::new(table));
+    let Some(text) = &table.columns[at].default else {
+        view.defaults.remove(&at);
+        return Ok(());
+    };
+    let routines = ddl.bind(|context| {
+        nodedb_query::check_definitions(&table, None, context)?;
+        Ok(CallSite::Default(text).routines(context))
+    })?;
+    let mentions = Mentions::of(text);
+    let is_alone = routines.is_empty()
+        && mentions.literals.is_empty()
+        && mentions.collations.is_empty()
+        && serial::called(text, serial::kept).0.is_empty()
+        && type_use::named(&catalog, text, false).is_empty();
+    if !is_alone || of.needs_definition() {
+        let what = "a default of a view's column that needs a sequence, or a user-defined function or type,";
+        return Err(Failure::unsupported(what));
+    }
+    view.defaults.insert(at, text.clone());
+    Ok(())
 }
 
 fn set_options(view: &mut View, options: &[(String, String)]) -> Result<()> {

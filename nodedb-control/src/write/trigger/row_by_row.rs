@@ -18,7 +18,8 @@ use nodedb_planner::plan::trigger::{
     Candidate, Input, RowByRow, RowSink, Triggers, version_of, without_generated,
 };
 use nodedb_planner::plan::{
-    self, Arbiters, Change, CheckQueries, Folded, Staged, WritePlan, WriteSource, affected_twice, merged_twice,
+    self, Arbiters, Change, CheckQueries, Folded, Staged, WritePlan, WriteSource, affected_twice,
+    merged_twice,
 };
 use nodedb_types::trigger::{Event, Timing};
 use nodedb_types::{Failure, Result, SqlState, Value, budget};
@@ -75,7 +76,12 @@ impl<'a> Write<'a> {
         Ok((writer.done, writer.changes))
     }
 
-    fn writer(self, context: &'a StatementContext, command: &'a Command, sink: RowSink) -> Writer<'a> {
+    fn writer(
+        self,
+        context: &'a StatementContext,
+        command: &'a Command,
+        sink: RowSink,
+    ) -> Writer<'a> {
         Writer {
             context,
             command,

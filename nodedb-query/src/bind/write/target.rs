@@ -14,7 +14,7 @@ use nodedb_sql::extension::is_only;
 use nodedb_sql::name::ident;
 use nodedb_sql::parse;
 use nodedb_types::access::{Authority, ObjectKind, Part, Privilege};
-use nodedb_types::schema::View;
+use nodedb_types::schema::{Identity, View};
 use nodedb_types::trigger::Event;
 use nodedb_types::view::CheckOption;
 use nodedb_types::{Collection, DataType, Failure, RelationName, Result, SqlState, Value};
@@ -623,6 +623,49 @@ impl Binder<'_> {
         bound
     }
 
+    /// Calls `bind` with the scan of the target's table, whose columns have the defaults of the views above it.
+    pub(super) fn with_view_defaults<T>(
+        &mut self,
+        target: &Target,
+        command: Command,
+        bind: impl FnOnce(&mut Self, &Scan) -> Result<T>,
+    ) -> Result<T> {
+        if target.views.iter().all(|own| own.view.defaults.is_empty()) {
+            return bind(self, &target.scan);
+        }
+        let mut scan = target.scan.clone();
+        let table = Arc::make_mut(&mut scan.collection);
+        // The default of an outer view wins.
+        for (depth, level) in target.views.iter().enumerate().rev() {
+            for (at, text) in &level.view.defaults {
+                if command != Command::Insert && level.positions[*at].is_none() {
+                    continue;
+                }
+                let position = level.position(*at, command)?;
+                if command == Command::Insert {
+                    // The view writes the column even if the statement does not name it.
+                    self.may_write_below(target, depth + 1, Privilege::Insert, &[position])?;
+                }
+                let column = &mut table.columns[position];
+                if column.is_generated || column.identity == Some(Identity::Always) {
+                    if command != Command::Insert {
+                        continue;
+                    }
+                    let message = format!(
+                        "cannot insert a non-DEFAULT value into column \"{}\"",
+                        column.name
+                    );
+                    return Err(Failure::new(SqlState::GeneratedAlways, message));
+                }
+                column.default = Some(text.clone());
+            }
+        }
+        let of_tables = std::mem::take(&mut self.statement.defaults);
+        let bound = bind(self, &scan);
+        self.statement.defaults = of_tables;
+        bound
+    }
+
     /// Fails with 42501 unless the role has the privilege `how` on the target. `columns` are positions in the base table.
     pub(super) fn may_write_target(
         &mut self,
@@ -630,7 +673,21 @@ impl Binder<'_> {
         how: Privilege,
         columns: &[usize],
     ) -> Result<()> {
-        if let Some(level) = target.views.iter().find(|v| !v.allows(how, columns)) {
+        self.may_write_below(target, 0, how, columns)
+    }
+
+    /// Like [`Binder::may_write_target`], without the outermost `depth` views.
+    fn may_write_below(
+        &mut self,
+        target: &Target,
+        depth: usize,
+        how: Privilege,
+        columns: &[usize],
+    ) -> Result<()> {
+        if let Some(level) = target.views[depth..]
+            .iter()
+            .find(|v| !v.allows(how, columns))
+        {
             return Err(denied("view", &level.view.name));
         }
         let table = &target.scan.collection;
