@@ -11,7 +11,7 @@ use nodedb_expr::rel::SubqueryKind;
 use nodedb_expr::volatility::Volatility;
 use nodedb_types::datatype::Registry;
 use nodedb_types::datatype::table::identifier::OID;
-use nodedb_types::datatype::table::regconfig::REGCONFIG;
+use nodedb_types::datatype::table::regconfig::{REGCONFIG, REGDICTIONARY};
 use nodedb_types::datatype::table::string::{CHAR, NAME, VARCHAR};
 use nodedb_types::value::Element;
 use nodedb_types::{DataType, Failure, Result, SqlState, Value};
@@ -246,10 +246,10 @@ impl Binder<'_> {
             .map(|(e, to)| self.coerce(e, *to))
             .collect::<Result<Vec<_>>>()?;
         collation::check_call(&self.statement, name, &arguments)?;
-        // A function that takes a text search configuration uses it, and does not print its name.
+        // A function that takes a text search configuration or dictionary uses it, and does not print its name.
         let used = usize::from(matches!(
             resolved.function.arguments,
-            [Argument::Is(REGCONFIG), ..]
+            [Argument::Is(REGCONFIG | REGDICTIONARY), ..]
         ));
         registry::named_arguments(self, &mut arguments[used..], resolved.returns);
         let declared = resolved.function.arguments.iter();

@@ -4,6 +4,7 @@
 //! the statement from its first word into a [`Statement`]. Each module has the trees, the parsers and the printing of one
 //! family of statements.
 
+pub mod absent;
 pub mod access_token;
 pub mod aggregate;
 pub mod alter_table;

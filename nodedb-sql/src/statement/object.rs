@@ -22,6 +22,7 @@ pub enum ObjectStatement {
     Configuration(super::text_search::ConfigurationStatement),
     Statistics(super::statistics::StatisticsStatement),
     AlterExtension(super::create_extension::AlterExtension),
+    DropAbsent(super::absent::DropAbsent),
 }
 
 impl From<ObjectStatement> for Statement {
@@ -50,6 +51,7 @@ impl Print for ObjectStatement {
             ObjectStatement::Configuration(statement) => out.put(statement),
             ObjectStatement::Statistics(statement) => out.put(statement),
             ObjectStatement::AlterExtension(statement) => out.put(statement),
+            ObjectStatement::DropAbsent(statement) => out.put(statement),
         }
     }
 }

@@ -124,7 +124,7 @@ pub const STATEMENTS: &[Syntax] = &[
     row("drop view", object::drop, "DROP VIEW", Schema, "Drops views."),
     row("create materialized view", view::create_materialized, "CREATE MATERIALIZED VIEW", Schema, "Stores the rows of a query."),
     row("refresh materialized view", view::refresh, "REFRESH MATERIALIZED VIEW", Schema, "Recomputes the rows of a materialized view."),
-    row("alter materialized view", alter_table::alter, "ALTER MATERIALIZED VIEW", Schema, "Renames a materialized view or one of its columns, or changes its owner."),
+    row("alter materialized view", alter_table::alter, "ALTER MATERIALIZED VIEW", Schema, "Renames a materialized view or one of its columns, or changes its schema, owner or storage parameters."),
     row("drop materialized view", schema::drop, "DROP MATERIALIZED VIEW", Schema, "Drops materialized views."),
     row("create property graph", super::property_graph::create, "CREATE PROPERTY GRAPH", Schema, "Defines a graph whose vertices and edges are rows of tables."),
     row("alter property graph", super::property_graph::alter, "ALTER PROPERTY GRAPH", Schema, "Changes the name or the owner of a property graph."),
@@ -259,6 +259,18 @@ pub const UNSUPPORTED_OBJECTS: &[&str] = &[
     "system", "tablespace", "text search", "transform",
 ];
 
+/// The forms of `DROP` that succeed although their kind is in [`UNSUPPORTED_OBJECTS`]. See [`super::absent`].
+#[rustfmt::skip]
+static NOTHING_TO_DROP: &[Syntax] = &[
+    row("drop cast if exists", super::absent::drop, "DROP CAST", Schema, ""),
+    row("drop event trigger if exists", super::absent::drop, "DROP EVENT TRIGGER", Schema, ""),
+    row("drop foreign data wrapper if exists", super::absent::drop, "DROP FOREIGN DATA WRAPPER", Schema, ""),
+    row("drop foreign table if exists", super::absent::drop, "DROP FOREIGN TABLE", Schema, ""),
+    row("drop publication if exists", super::absent::drop, "DROP PUBLICATION", Schema, ""),
+    row("drop rule if exists", super::absent::drop, "DROP RULE", Schema, ""),
+    row("drop server if exists", super::absent::drop, "DROP SERVER", Schema, ""),
+];
+
 /// Words that may stand between `CREATE` and the kind of object.
 const MODIFIERS: &str = "or replace global local temp temporary unlogged unique trusted";
 
@@ -273,7 +285,8 @@ pub(crate) fn find(parser: &Parser) -> ParseResult<&'static Syntax> {
     let word = |at: usize| -> &Token { parser.ahead(if at == 0 { 0 } else { at + modifiers }) };
     let sees =
         |from: usize, words: &str| words.split(' ').zip(from..).all(|(w, at)| is(word(at), w));
-    if let Some(syntax) = STATEMENTS.iter().find(|syntax| sees(0, syntax.words)) {
+    let mut all = STATEMENTS.iter().chain(NOTHING_TO_DROP);
+    if let Some(syntax) = all.find(|syntax| sees(0, syntax.words)) {
         return Ok(syntax);
     }
     parser.refuse(UNSUPPORTED, "")?;

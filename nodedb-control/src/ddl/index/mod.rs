@@ -145,6 +145,7 @@ pub fn index(
         comments: Default::default(),
         properties,
     };
+    refuse_composite(collection, &index)?;
     index.options = (contract.check_index)(collection, &index)?;
     inverted::check_class_options(create, &index)?;
     inverted::check_extensions(collection, &index, catalog)?;
@@ -166,6 +167,20 @@ pub fn index(
         index,
         collection: is_changed.then_some(changed),
     })
+}
+
+/// Fails with 0A000 for an ordered index on a composite value.
+pub(in crate::ddl) fn refuse_composite(table: &Collection, index: &Index) -> Result<()> {
+    let is_row = |at: &usize| {
+        matches!(
+            table.columns[*at].data_type.element_or_self(),
+            DataType::Record(_)
+        )
+    };
+    refuse(
+        index.method == "btree" && index.columns.iter().any(is_row),
+        "an index on a composite value",
+    )
 }
 
 fn contract_named(method: &str) -> Result<&'static op::Contract> {

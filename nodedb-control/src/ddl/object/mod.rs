@@ -47,6 +47,10 @@ pub(super) async fn run(
             Box::pin(super::table::statistics::run(ddl, own, stop)).await
         }
         ObjectStatement::AlterExtension(own) => extension::alter(ddl, &own, stop).await,
+        ObjectStatement::DropAbsent(own) => {
+            let name = nodedb_sql::print::text(&own.target);
+            super::change::missing(SqlState::UndefinedObject, own.kind, &name, true)
+        }
     }
 }
 

@@ -136,6 +136,7 @@ pub fn unique_index(
         properties: Default::default(),
         comments: Default::default(),
     };
+    crate::ddl::index::refuse_composite(collection, &index)?;
     (contract.check_index)(collection, &index)?;
     Ok(index)
 }

@@ -60,9 +60,9 @@ pub(super) fn check_fields(given: &[Field], expected: &[DataType], message: &str
             (DataType::Record(_), DataType::Record(_))
         )
     };
-    let detail = match pairs
-        .find(|(_, (given, to))| !is_same_type(*given, **to) && !is_any_row(*given, **to))
-    {
+    let detail = match pairs.find(|(_, (given, to))| {
+        !is_same_type(given.numbered_form(), to.numbered_form()) && !is_any_row(*given, **to)
+    }) {
         Some((at, (given, expected))) => {
             let (given, expected, column) = (given.name(), expected.name(), at + 1);
             format!(
