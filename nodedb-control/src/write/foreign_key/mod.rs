@@ -231,11 +231,10 @@ async fn referring(
             let is_inherited = reference.to != written.collection.id;
             let reference = catalog.narrowed(reference, &written.collection);
             let removed = match is_inherited && written.moved_to.is_some() {
-                true => removed(
-                    written,
-                    &partitions::as_updates(written, changes),
-                    &reference,
-                )?,
+                true => {
+                    let updates = partitions::as_updates(written, changes, &reference)?;
+                    removed(written, &updates, &reference)?
+                }
                 false => removed(written, changes, &reference)?,
             };
             if !removed.is_empty() {

@@ -8,8 +8,8 @@ use std::sync::Arc;
 
 use nodedb_planner::plan::{Change, Watched};
 use nodedb_types::partition::{self, Bound};
-use nodedb_types::schema::Reference;
-use nodedb_types::{Collection, Result, Value};
+use nodedb_types::schema::{Reference, ReferenceAction};
+use nodedb_types::{Collection, Failure, Result, Value};
 
 use super::keys::as_referenced;
 use super::target;
@@ -108,7 +108,13 @@ pub(super) async fn lock_keys(
 }
 
 /// Returns the deletions of rows that an `UPDATE` moves to other partitions as the updates that they are.
-pub(super) fn as_updates(written: &Written, changes: &[Change]) -> Vec<Change> {
+/// Fails with 0A000 if `reference` would cascade a generated value, which only the new partition computes.
+pub(super) fn as_updates(written: &Written, changes: &[Change], reference: &Reference) -> Result<Vec<Change>> {
+    let is_generated = |at: &usize| written.collection.columns[*at].is_generated;
+    if reference.on_update == ReferenceAction::Cascade && reference.to_columns.iter().any(is_generated) {
+        let what = "ON UPDATE CASCADE of a generated column in a row that moves to another partition";
+        return Err(Failure::unsupported(what));
+    }
     let update = |change: &Change| Change {
         before: change.before.clone(),
         after: change.before.as_ref().and_then(|row| {
@@ -118,5 +124,5 @@ pub(super) fn as_updates(written: &Written, changes: &[Change]) -> Vec<Change> {
             })
         }),
     };
-    changes.iter().map(update).collect()
+    Ok(changes.iter().map(update).collect())
 }
