@@ -7,7 +7,8 @@ use nodedb_types::budget;
 
 use super::connection::Client;
 use super::items::pairs;
-use super::keys::{Answer, fail, fail_with, wrong_type};
+use super::keys::{Answer, fail, fail_with};
+use super::parts::ITEMS_MAX;
 use super::reply::{Reply, shown};
 use super::together::{ask, ask_all};
 use super::words::{exact_integer, float, integer, is, syntax};
@@ -36,27 +37,92 @@ pub async fn store(client: &mut Client, key: &Bytes, members: Scored) -> Answer 
     Ok(Reply::Integer(count))
 }
 
-/// The members of a sorted set, or of a set, where each has the score 1.
-async fn members(client: &mut Client, key: &Bytes) -> Answer<Scored> {
-    match &ask_all(client, "type", key, []).await?.concat()[..] {
-        b"none" => Ok(Vec::new()),
-        b"set" => {
-            let names = ask_all(client, "smembers", key, []).await?;
-            Ok(names.into_iter().map(|name| (name, 1.0)).collect())
-        }
-        b"zset" => {
-            let all = ["0", "-1", "withscores"].map(Bytes::from);
-            Ok(scored(&ask_all(client, "zrange", key, all).await?))
-        }
-        _ => wrong_type(),
-    }
-}
-
+/// How the members of several sets or sorted sets are combined.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Operation {
+pub enum Operation {
     Union,
     Intersection,
     Difference,
+}
+
+/// A key that an operation reads. The members of a set that is not sorted have the score 1.
+struct Input<'w> {
+    key: &'w Bytes,
+    is_sorted: bool,
+    length: i64,
+}
+
+impl<'w> Input<'w> {
+    async fn open(client: &mut Client, key: &'w Bytes, takes_sorted: bool) -> Answer<Input<'w>> {
+        let is_sorted = takes_sorted && ask_all(client, "type", key, []).await?.concat() == b"zset";
+        let counting = if is_sorted { "zcard" } else { "scard" };
+        let length = integer(&ask_all(client, counting, key, []).await?.concat())?;
+        Ok(Input {
+            key,
+            is_sorted,
+            length,
+        })
+    }
+
+    async fn all(&self, client: &mut Client) -> Answer<Scored> {
+        if self.is_sorted {
+            let all = ["0", "-1", "withscores"].map(Bytes::from);
+            return Ok(scored(&ask_all(client, "zrange", self.key, all).await?));
+        }
+        let names = ask_all(client, "smembers", self.key, []).await?;
+        Ok(names.into_iter().map(|name| (name, 1.0)).collect())
+    }
+
+    /// Looks up those of `wanted` that are members.
+    async fn among(&self, client: &mut Client, wanted: &Scored) -> Answer<Scored> {
+        let (command, mut found) = (
+            if self.is_sorted {
+                "zmscore"
+            } else {
+                "smismember"
+            },
+            Vec::new(),
+        );
+        for part in wanted.chunks(ITEMS_MAX / 2) {
+            let names = Vec::from_iter(part.iter().map(|(name, _)| name.clone()));
+            let answers = ask(client, command, self.key, names.clone()).await?;
+            for (name, answer) in names.into_iter().zip(answers) {
+                let score = answer.and_then(|text| float(&text));
+                let score = score.filter(|score| self.is_sorted || *score > 0.0);
+                found.extend(score.map(|score| (name, score)));
+            }
+        }
+        Ok(found)
+    }
+}
+
+/// Reads the members of `keys` that can matter for an operation. The result of an intersection lies within its smallest
+/// input, and that of a difference within its first. A much larger input is only asked for the members of that one.
+/// Fails with `WRONGTYPE` for a sorted set, unless `takes_sorted` is set.
+pub async fn inputs(
+    client: &mut Client,
+    keys: &[Bytes],
+    operation: Operation,
+    takes_sorted: bool,
+) -> Answer<Vec<Scored>> {
+    let mut inputs = Vec::new();
+    for key in keys {
+        inputs.push(Input::open(client, key, takes_sorted).await?);
+    }
+    let first = match operation {
+        Operation::Intersection => (0..inputs.len()).min_by_key(|at| inputs[*at].length),
+        Operation::Union | Operation::Difference => None,
+    };
+    let first = first.unwrap_or(0);
+    let mut all = vec![Scored::new(); inputs.len()];
+    all[first] = inputs[first].all(client).await?;
+    for (at, input) in inputs.iter().enumerate().filter(|(at, _)| *at != first) {
+        all[at] = match operation != Operation::Union && input.length > 2 * inputs[first].length {
+            true => input.among(client, &all[first]).await?,
+            false => input.all(client).await?,
+        };
+    }
+    Ok(all)
 }
 
 struct Options {
@@ -176,10 +242,7 @@ pub async fn combine(client: &mut Client, words: &[Bytes]) -> Answer {
     let Some((keys, rest)) = words[first..].split_at_checked(count as usize) else {
         return syntax();
     };
-    let mut inputs = Vec::new();
-    for key in keys {
-        inputs.push(members(client, key).await?);
-    }
+    let inputs = inputs(client, keys, operation, true).await?;
     let options = options(&name, keys.len(), rest)?;
     let (with_scores, limit) = (options.with_scores, options.limit);
     let members = client
@@ -221,11 +284,7 @@ pub async fn count_common(client: &mut Client, words: &[Bytes]) -> Answer {
         return fail("ERR Number of keys can't be greater than number of args");
     };
     let options = options("zintercard", keys.len(), rest)?;
-    let mut inputs: Vec<Scored> = Vec::new();
-    for key in keys {
-        let names = ask_all(client, "smembers", key, []).await?;
-        inputs.push(names.into_iter().map(|name| (name, 1.0)).collect());
-    }
+    let inputs = inputs(client, keys, Operation::Intersection, false).await?;
     let count = move || {
         let common = combined(Operation::Intersection, &inputs, &options);
         Ok(limited(common.len(), options.limit))

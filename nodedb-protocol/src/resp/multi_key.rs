@@ -5,6 +5,7 @@ use futures::FutureExt;
 use futures::future::LocalBoxFuture;
 use nodedb_types::Result;
 
+use super::algebra::Operation;
 use super::command::number;
 use super::connection::Client;
 use super::reply::{Reply, header};
@@ -143,19 +144,25 @@ async fn combined(client: &mut Client, words: &[Bytes]) -> Result<Reply> {
     let name = words[0].to_ascii_lowercase();
     let stores = name.ends_with(b"store");
     let keys = &words[if stores { 2 } else { 1 }..];
+    let operation = match &name[..2] {
+        b"si" => Operation::Intersection,
+        b"sd" => Operation::Difference,
+        _ => Operation::Union,
+    };
+    let inputs = match algebra::inputs(client, keys, operation, false).await {
+        Ok(inputs) => inputs,
+        Err(halt) => return halt.into_reply(),
+    };
     let mut result: Option<Vec<Bytes>> = None;
-    for key in keys {
-        let members = match ask_for(client, "smembers", &[key]).await?.texts() {
-            Ok(members) => members,
-            Err(error) => return Ok(error),
-        };
+    for input in inputs {
+        let members = Vec::from_iter(input.into_iter().map(|(name, _)| name));
         result = Some(match result {
             None => members,
             Some(mut all) => {
                 let other: std::collections::HashSet<Bytes> = members.into_iter().collect();
-                if name.starts_with(b"sinter") {
+                if operation == Operation::Intersection {
                     all.retain(|member| other.contains(member));
-                } else if name.starts_with(b"sdiff") {
+                } else if operation == Operation::Difference {
                     all.retain(|member| !other.contains(member));
                 } else {
                     let known: std::collections::HashSet<Bytes> = all.iter().cloned().collect();

@@ -109,10 +109,17 @@ pub(super) async fn lock_keys(
 
 /// Returns the deletions of rows that an `UPDATE` moves to other partitions as the updates that they are.
 /// Fails with 0A000 if `reference` would cascade a generated value, which only the new partition computes.
-pub(super) fn as_updates(written: &Written, changes: &[Change], reference: &Reference) -> Result<Vec<Change>> {
+pub(super) fn as_updates(
+    written: &Written,
+    changes: &[Change],
+    reference: &Reference,
+) -> Result<Vec<Change>> {
     let is_generated = |at: &usize| written.collection.columns[*at].is_generated;
-    if reference.on_update == ReferenceAction::Cascade && reference.to_columns.iter().any(is_generated) {
-        let what = "ON UPDATE CASCADE of a generated column in a row that moves to another partition";
+    if reference.on_update == ReferenceAction::Cascade
+        && reference.to_columns.iter().any(is_generated)
+    {
+        let what =
+            "ON UPDATE CASCADE of a generated column in a row that moves to another partition";
         return Err(Failure::unsupported(what));
     }
     let update = |change: &Change| Change {
