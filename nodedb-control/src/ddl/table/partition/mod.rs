@@ -113,11 +113,12 @@ fn key_column(ddl: &DdlContext, table: &mut Collection, part: &Expr) -> Result<u
     }
     let part = ddl.catalog().with_routine_schemas(part)?;
     let (text, of) = (stored_expression(&part)?, Arc::new(table.clone()));
-    if ddl
-        .bind(|context| nodedb_query::reads_in(&of, &text, context))?
-        .is_empty()
-    {
+    let reads = ddl.bind(|context| nodedb_query::reads_in(&of, &text, context))?;
+    if reads.is_empty() {
         return Err(invalid("cannot use constant expression as partition key"));
+    }
+    if reads.iter().any(|at| table.columns[*at].is_generated) {
+        return Err(invalid("cannot use generated column in partition key"));
     }
     let data_type = ddl.bind(|context| nodedb_query::type_over(&of, &text, context))?;
     Ok(index::computed(
