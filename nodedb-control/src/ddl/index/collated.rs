@@ -50,7 +50,7 @@ pub(in crate::ddl) fn fit(
     for place in index.properties.condition_columns..index.columns.len() {
         let at = keyed_column(table, index.columns[place]).unwrap_or(index.columns[place]);
         index.columns[place] = at;
-        if index.method == "btree" && is_keyed(catalog, &table.columns[at]) {
+        if matches!(&*index.method, "btree" | "hash") && is_keyed(catalog, &table.columns[at]) {
             let name = table.columns[at].name.clone();
             if is_exclusion {
                 return Err(refused("an exclusion or deferrable constraint", &name));

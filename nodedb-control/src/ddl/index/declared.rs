@@ -73,15 +73,12 @@ pub(super) fn take(create: &mut CreateIndex, is_exclusion: bool) -> Result<Index
     Ok(properties)
 }
 
-/// Whether an index is a hash index whose values can be too long for an ordered one. A column with a collation may need
-/// equality keys, which only an ordered index has.
+/// Whether an index is a hash index whose values can be too long for an ordered one.
 pub(super) fn is_digested(
     properties: &IndexProperties,
     table: &Collection,
     columns: &[usize],
 ) -> bool {
-    let may_be_long = |at: &usize| {
-        table.columns[*at].data_type.typlen() < 0 && table.columns[*at].collation.is_none()
-    };
+    let may_be_long = |at: &usize| table.columns[*at].data_type.typlen() < 0;
     properties.method.as_deref() == Some("hash") && matches!(columns, [at] if may_be_long(at))
 }
