@@ -1,4 +1,4 @@
-//! Conversions of text: other encodings, Unicode escapes, qualified names, and the binary forms of numbers.
+//! Conversions of text: other encodings, Unicode escapes, qualified names, and the binary forms of values.
 
 use nodedb_types::datatype::table::string::NAME;
 use nodedb_types::text::encoding::Encoding;
@@ -145,11 +145,16 @@ fn send(values: &[Value]) -> Result<Value> {
         [Value::Int8(n)] => n.to_be_bytes().into(),
         [Value::Float4(x)] => x.to_be_bytes().into(),
         [Value::Float8(x)] => x.to_be_bytes().into(),
+        [Value::Bool(is)] => vec![u8::from(*is)],
+        [Value::Uuid(bytes)] => bytes.to_vec(),
+        [Value::Text(text)] => text.as_bytes().to_vec(),
+        [Value::Bytea(bytes)] => bytes.clone(),
         other => return Err(wrong_arguments(other)),
     }))
 }
 
 const BYTES: DataType = DataType::Bytea;
+const BINARY: &str = "the binary form of a value";
 const SENT: &str = "the bytes of a number, the highest first";
 
 #[rustfmt::skip]
@@ -168,4 +173,8 @@ pub(super) static FUNCTIONS: &[Function] = &[
     row("int8send", &[INT8], BYTES, send, SENT),
     row("float4send", &[FLOAT4], BYTES, send, SENT),
     row("float8send", &[FLOAT8], BYTES, send, SENT),
+    row("boolsend", &[BOOL], BYTES, send, BINARY),
+    row("uuid_send", &[super::Argument::Is(DataType::Uuid)], BYTES, send, BINARY),
+    row("textsend", &[TEXT], BYTES, send, BINARY),
+    row("byteasend", &[BYTEA], BYTES, send, BINARY),
 ];
