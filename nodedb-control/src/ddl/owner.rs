@@ -56,8 +56,13 @@ pub(super) async fn give(
     if_exists: bool,
     stop: &mut Stop,
 ) -> Result<Outcome> {
-    let to = ddl.role(to)?;
+    // Dumps give the schema `public` to this role of PostgreSQL, whose only member is the owner of the database.
     let catalog = ddl.catalog();
+    let of_database = catalog.role_by_id(catalog.database().access.owner);
+    let to = match of_database.filter(|_| to.value == "pg_database_owner") {
+        Some(owner) => owner,
+        None => ddl.role(to)?,
+    };
     let object = match object {
         Owned::Relation(name, _) => {
             let name = catalog.relation(name)?;

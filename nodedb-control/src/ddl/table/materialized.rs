@@ -334,7 +334,7 @@ pub(crate) fn not_materialized(name: &RelationName) -> Failure {
 }
 
 /// Fails if the collection is a materialized view and `ALTER` does not allow the operation on it. It allows moving or renaming the
-/// view, renaming its columns, and storage parameters unless the view is incremental.
+/// view, renaming its columns, and storage parameters and `CLUSTER ON` unless the view is incremental.
 pub(super) fn check_operation(of: &Collection, operation: &Operation) -> Result<()> {
     let is_storage = |name: &str| property::is_of_tables(name) && of.consumer().is_none();
     match operation {
@@ -343,6 +343,7 @@ pub(super) fn check_operation(of: &Collection, operation: &Operation) -> Result<
         | Operation::RenameColumn { .. }
         | Operation::SetSchema(_)
         | Operation::Keep => Ok(()),
+        Operation::ClusterOn(_) if of.consumer().is_none() => Ok(()),
         Operation::SetOptions(all) if all.iter().all(|(name, _)| is_storage(name)) => Ok(()),
         Operation::ResetOptions(all) if all.iter().all(|name| is_storage(name)) => Ok(()),
         Operation::SetOptions(_) | Operation::ResetOptions(_) => {
