@@ -124,7 +124,9 @@ static ROUTINES: LazyLock<Vec<Signature>> = LazyLock::new(|| {
     all.extend(
         prefixes
             .iter()
-            .flat_map(|(prefix, of)| io_functions(prefix, *of)),
+            .flat_map(|(prefix, of)| io_functions(prefix, *of))
+            // Some of them can be called, and so are listed already.
+            .filter(|own| nodedb_expr::function::overloads(&own.name).is_empty()),
     );
     for (name, returns) in [
         (ARRAY_SUBSCRIPTS, INTERNAL),
