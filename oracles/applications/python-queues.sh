@@ -1,7 +1,7 @@
 #!/bin/bash
 # Celery, Dramatiq and huey: a job now and a job later in each. PORT is the RESP port; USER and DB are not used.
 . "$(dirname "$0")/common.bash"
-from_pypi celery==5.7.0 dramatiq==2.2.1 huey==3.5.6 redis==8.2.1
+from_pypi celery==5.7.0 dramatiq==2.2.1 huey==3.5.6 packaging==25.0 redis==8.2.1
 cat >jobs.py <<'PY'
 import os, celery, dramatiq, dramatiq.brokers.redis, dramatiq.results.backends, huey
 URL = f"redis://{os.environ['PGHOST']}:{os.environ['PGPORT']}"
