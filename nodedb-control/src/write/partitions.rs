@@ -4,6 +4,7 @@
 //! moves is not updated again. They share the statement's pipeline. The statement holds the locks of all
 //! leaves that it can reach before it begins ([`super::enter`]).
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use arrow::array::RecordBatch;
@@ -13,8 +14,9 @@ use nodedb_expr::batch::arrow_failure;
 use nodedb_expr::expr::call;
 use nodedb_planner::plan::partition::{PartitionedWrite, Router, Separated};
 use nodedb_planner::plan::trigger::Input;
-use nodedb_planner::plan::{self, Cost, WritePlan};
-use nodedb_types::{Collection, Failure, Result};
+use nodedb_planner::plan::{self, Cost, WritePlan, WriteSource};
+use nodedb_types::schema::ReferenceAction;
+use nodedb_types::{Collection, Failure, Result, key};
 
 use super::Done;
 use super::pipeline::{Form, Pipeline};
@@ -92,10 +94,10 @@ pub(super) async fn write(
         Some(input) => {
             let mut input = Reader::new(context, input, write.is_paced)?;
             while let Some((batches, _memory)) = input.next(context).await? {
-                writer.insert(write.router.clone(), batches).await?;
+                writer.insert(write.router.clone(), batches, false).await?;
             }
         }
-        None => writer.insert(write.router, moved).await?,
+        None => writer.insert(write.router, moved, true).await?,
     }
     Ok(Done {
         memory: Some(writer.memory),
@@ -172,7 +174,13 @@ impl Writer<'_> {
     }
 
     /// `RETURNING` gives the rows in the order of `batches`, on which drivers rely.
-    async fn insert(&mut self, router: Arc<dyn Router>, batches: Vec<RecordBatch>) -> Result<()> {
+    /// `are_moved` says that they have left other partitions.
+    async fn insert(
+        &mut self,
+        router: Arc<dyn Router>,
+        batches: Vec<RecordBatch>,
+        are_moved: bool,
+    ) -> Result<()> {
         let batches = self.with_keys(&*router, None, batches).await?;
         let (mut returned, mut order) = (Vec::new(), Vec::new());
         for routed in self
@@ -182,7 +190,22 @@ impl Writer<'_> {
             .await?
         {
             let mut positions = routed.positions.into_iter();
-            for rows in self.leaf(routed.plan).await? {
+            let leaf = routed.plan.collection.id;
+            let cascaded = match are_moved {
+                true => cascaded_keys(self.command, &routed.plan)?,
+                false => Vec::new(),
+            };
+            let written = self.leaf(routed.plan).await?;
+            for (columns, mut keys) in cascaded {
+                for values in self.pipeline.inserted(leaf, &columns) {
+                    keys.remove(&key::of_all(&values)?);
+                }
+                if !keys.is_empty() {
+                    let what = "ON UPDATE CASCADE of a key that a BEFORE INSERT trigger of its new partition changes";
+                    return Err(Failure::unsupported(what));
+                }
+            }
+            for rows in written {
                 order.extend(
                     (0..rows.num_rows()).map(|row| (positions.next(), (returned.len(), row))),
                 );
@@ -200,4 +223,39 @@ impl Writer<'_> {
         }
         Ok(())
     }
+}
+
+/// The columns that a foreign key refers to, and encoded values of them.
+type Keys = (Vec<usize>, BTreeSet<Vec<u8>>);
+
+/// Returns the keys that `ON UPDATE CASCADE` takes from the rows that `plan` moves into a partition, if triggers can
+/// still change these rows.
+fn cascaded_keys(command: &Command, plan: &WritePlan) -> Result<Vec<Keys>> {
+    let (table, mut all) = (&plan.collection, Vec::new());
+    let WriteSource::RowByRow(rows) = &plan.source else {
+        return Ok(all);
+    };
+    let (Input::Ready(batches), true) = (&rows.input, plan.watched.len() == table.columns.len())
+    else {
+        return Ok(all);
+    };
+    let catalog = command.transaction.catalog();
+    for (_, reference) in catalog.references_reaching(table) {
+        if reference.to == table.id || reference.on_update != ReferenceAction::Cascade {
+            continue;
+        }
+        let (columns, mut keys) = (
+            catalog.narrowed(reference, table).to_columns,
+            BTreeSet::new(),
+        );
+        for batch in batches {
+            for row in 0..batch.num_rows() {
+                if let Some(new) = rows.sink.candidate(batch, row)?.new {
+                    keys.insert(key::of_all(columns.iter().map(|at| &new[*at]))?);
+                }
+            }
+        }
+        all.push((columns, keys));
+    }
+    Ok(all)
 }

@@ -223,6 +223,19 @@ impl Pipeline {
         Ok(done)
     }
 
+    /// Returns the values in `columns` of the rows that the statement has inserted into a table, as far as they wait for the
+    /// later stages. The write must track these columns.
+    pub fn inserted(&self, table: CollectionId, columns: &[usize]) -> Vec<Vec<Value>> {
+        let mut all = Vec::new();
+        for written in &self.queue {
+            if written.collection.id == table && written.command == plan::Command::Insert {
+                let rows = written.changes.iter().filter_map(|own| own.after.as_ref());
+                all.extend(rows.map(|row| row.of(&written.watched, columns)));
+            }
+        }
+        all
+    }
+
     /// Charges the memory of rows that triggers will get.
     fn hold(&mut self, changes: &[Change]) -> Result<()> {
         let Some(memory) = self.held.last_mut() else {
