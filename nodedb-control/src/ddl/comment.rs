@@ -260,13 +260,12 @@ async fn column(
         of.0.pop()
             .filter(|_| !of.0.is_empty())
             .ok_or_else(|| Failure::new(SqlState::SyntaxError, "column name must be qualified"))?;
-    let (written, of) = (&of, ddl.catalog().relation(&of)?);
+    let catalog = ddl.catalog();
+    let (written, of) = (&of, catalog.relation(&of)?);
     let (_, column) = relation(&ObjectName(vec![column]))?;
-    if ddl
-        .catalog()
-        .user_type(&of)
-        .is_some_and(|own| matches!(own.body, Body::Composite(_)))
-    {
+    let as_type = catalog.type_name(written).ok();
+    let as_type = as_type.and_then(|name| catalog.user_type(&name));
+    if as_type.is_some_and(|own| matches!(own.body, Body::Composite(_))) {
         let find = |own: &UserType| {
             let message = format!("column \"{column}\" of relation \"{of}\" does not exist");
             let slot = own

@@ -238,6 +238,16 @@ pub(super) fn named_relation(
                     .with_hint(format!("Write '{}'.", qualified(&wanted))),
             );
         }
+        // Nothing would keep the type from being dropped (C1).
+        let is_type = binder.context.catalog.user_type(&wanted).is_some();
+        if is_type
+            && super::registry::is_defining(&binder.definition)
+            && !binder.context.catalog.has_relation(&wanted)
+        {
+            return Err(Failure::unsupported(
+                "a type as a regclass literal in a definition",
+            ));
+        }
         oid_of(&wanted)
             .filter(|_| may_use(wanted.schema()).is_ok())
             .map(|oid| (oid, Some(wanted)))

@@ -33,7 +33,7 @@ fn has_name_literal(e: &ast::Expr) -> bool {
 }
 
 /// Whether the text being bound is about to be stored as a definition.
-fn is_defining(definition: &OptionalDefinition) -> bool {
+pub(super) fn is_defining(definition: &OptionalDefinition) -> bool {
     definition.is_row_expression() || definition.is_resolving() || definition.is_trigger_condition()
 }
 

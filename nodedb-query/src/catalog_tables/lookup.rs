@@ -5,9 +5,11 @@ use std::sync::Arc;
 use nodedb_expr::catalog::Catalog;
 use nodedb_expr::name::{INFORMATION_SCHEMA, PG_CATALOG};
 use nodedb_expr::oid::{
-    INFORMATION_SCHEMA_OID, PG_CATALOG_OID, PUBLIC_OID, namespace_oid, sequence_oid, table_oid,
+    INFORMATION_SCHEMA_OID, PG_CATALOG_OID, PUBLIC_OID, collection_oid, namespace_oid,
+    sequence_oid, table_oid,
 };
 use nodedb_expr::type_name::absent;
+use nodedb_expr::user_type::Body;
 use nodedb_types::datatype::table::string::VARCHAR;
 use nodedb_types::geo::Subtype;
 use nodedb_types::limits::CHARACTERS_MAX;
@@ -36,7 +38,9 @@ pub(crate) fn relation_oid(catalog: &Arc<dyn Catalog>, name: &RelationName) -> O
         return Some(layout.oid);
     }
     if !catalog.has_relation(name) {
-        return None;
+        let found = catalog.user_type(name);
+        let composite = found.filter(|own| matches!(own.body, Body::Composite(_)));
+        return composite.map(|own| collection_oid(own.id));
     }
     if let Some(sequence) = catalog.sequence(name) {
         return Some(sequence_oid(&sequence));

@@ -128,10 +128,11 @@ pub(in crate::ddl) async fn after_type_change(
 pub fn domain_query(catalog: &Snapshot, table: &Collection, at: usize) -> Result<Sql> {
     let column = &table.columns[at];
     let domain = column.domain.and_then(|id| catalog.type_by_id(id));
-    let domain = domain.ok_or_else(|| Failure::internal("a domain that is not in the catalog"))?;
-    let of = match column.is_domain_array {
-        true => sql!("{}[]", Sql::relation(&domain.name)),
-        false => Sql::relation(&domain.name),
+    let of = match domain {
+        Some(own) if column.is_domain_array => sql!("{}[]", Sql::relation(&own.name)),
+        Some(own) => Sql::relation(&own.name),
+        None if column.data_type.has_domain_attribute() => Sql::data_type(&column.data_type),
+        None => return Err(Failure::internal("a domain that is not in the catalog")),
     };
     Ok(sql!(
         "SELECT count(CAST({} AS {})) FROM {}",
