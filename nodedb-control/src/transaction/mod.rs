@@ -69,6 +69,13 @@ struct Savepoint {
     command: CommandNumber,
 }
 
+/// The table locks and advisory locks of a transaction, by the statement that has taken them.
+#[derive(Default)]
+struct HeldLocks {
+    relations: RefCell<Vec<(CommandNumber, Held)>>,
+    advisory: RefCell<Vec<(CommandNumber, advisory::Held)>>,
+}
+
 /// A transaction that has begun and not ended.
 pub struct Transaction {
     pub id: TxnId,
@@ -95,10 +102,7 @@ pub struct Transaction {
     pub outbox: Outbox,
     pub(crate) moved_rows: moved_rows::MovedRows,
     reads: Reads,
-    /// Its table locks, by the statement that has taken them.
-    relations: RefCell<Vec<(CommandNumber, Held)>>,
-    /// Its advisory locks, by the statement that has taken them. They go with it.
-    advisory: RefCell<Vec<(CommandNumber, advisory::Held)>>,
+    held: HeldLocks,
     /// It has rows of the audit log.
     is_audited: Cell<bool>,
     /// `None` until it gets a public id, or exports or imports a snapshot.
@@ -174,8 +178,7 @@ impl Transaction {
             outbox: Outbox::default(),
             moved_rows: Default::default(),
             reads: Reads::default(),
-            relations: RefCell::default(),
-            advisory: RefCell::default(),
+            held: HeldLocks::default(),
             is_audited: Cell::new(false),
             identity: RefCell::default(),
         })
@@ -249,14 +252,14 @@ impl Transaction {
     }
 
     pub(crate) fn has_table_lock(&self, collection: CollectionId, is_exclusive: bool) -> bool {
-        let relations = self.relations.borrow();
+        let relations = self.held.relations.borrow();
         relations
             .iter()
             .any(|(_, held)| held.is_for(collection, is_exclusive))
     }
 
     pub(super) fn keep_table_lock(&self, command: CommandNumber, held: Held) {
-        self.relations.borrow_mut().push((command, held));
+        self.held.relations.borrow_mut().push((command, held));
     }
 
     /// Stores the advisory locks that the last statement took with functions such as `pg_advisory_xact_lock`, so that the
@@ -264,7 +267,7 @@ impl Transaction {
     pub fn keep_advisory(&self, locks: Vec<advisory::Held>) {
         let last = self.last.get();
         let locks = locks.into_iter().map(|held| (last, held));
-        self.advisory.borrow_mut().extend(locks);
+        self.held.advisory.borrow_mut().extend(locks);
     }
 
     /// Notes that the transaction has written a row to the audit log. After the commit, that row must be added to the log's
@@ -499,8 +502,12 @@ impl Transaction {
         self.deferred.undo(from);
         self.outbox.undo(from);
         self.moved_rows.undo(from);
-        let kept = self.advisory.borrow().partition_point(|(at, _)| *at < from);
-        self.advisory.borrow_mut().truncate(kept);
+        let kept = self
+            .held
+            .advisory
+            .borrow()
+            .partition_point(|(at, _)| *at < from);
+        self.held.advisory.borrow_mut().truncate(kept);
         let leftovers = self.schema.undo(from);
         for leftover in &leftovers {
             match leftover {
@@ -515,7 +522,8 @@ impl Transaction {
         sweep(&self.worker, leftovers).await;
         if !keeps_locks {
             // Last, so that the next holder finds the table as it was.
-            self.relations
+            self.held
+                .relations
                 .borrow_mut()
                 .retain(|(taken, _)| *taken < from);
         }
@@ -567,7 +575,7 @@ impl Transaction {
         let identity = self.identity.take();
         if shards.is_empty() {
             identity::end(identity, None);
-            self.relations.take();
+            self.held.relations.take();
             return Ok(());
         }
         let (transaction, by) = (self.clone(), context.clone());
@@ -603,7 +611,7 @@ impl Transaction {
             sweep(&transaction.worker, steps).await;
             transaction.worker.node.victims.remove(transaction.id);
             // Released after publishing, so that a waiter sees the new catalog.
-            transaction.relations.take();
+            transaction.held.relations.take();
             if committed.is_ok() && transaction.is_audited.get() {
                 audit::seal_soon(&transaction.worker);
             }
@@ -620,7 +628,7 @@ impl Transaction {
         if !self.schema.may_restrict(&self.worker.catalog) {
             return Vec::new();
         }
-        let locks = self.relations.borrow();
+        let locks = self.held.relations.borrow();
         locks.iter().map(|(_, held)| held.collection()).collect()
     }
 
@@ -680,7 +688,7 @@ impl Transaction {
         self.shards.take();
         self.deferred.changes.take();
         let steps = self.schema.undo(0);
-        let relations = self.relations.take();
+        let relations = self.held.relations.take();
         if cores.is_empty() && steps.is_empty() {
             drop(relations);
             self.worker.node.victims.remove(self.id);
@@ -762,7 +770,7 @@ impl Command {
     pub(crate) fn sees_foreign_keys_hold(&self) -> bool {
         self.snapshot.is_none()
             && self.transaction.isolation() == Isolation::ReadCommitted
-            && self.transaction.relations.borrow().is_empty()
+            && self.transaction.held.relations.borrow().is_empty()
     }
 
     /// Returns this command, changed to read the latest committed data at any isolation level.

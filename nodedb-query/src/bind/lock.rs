@@ -15,6 +15,8 @@ use nodedb_expr::catalog::ResultColumn;
 use nodedb_expr::expr::Expr;
 use nodedb_expr::expr::fold::Given;
 use nodedb_expr::name::denied;
+use nodedb_expr::oid::table_oid;
+use nodedb_expr::partition::Leaf;
 use nodedb_expr::rel::{ColumnId, JoinKind, Query, Rel, Scan, row_count};
 use nodedb_planner::access::{KeyRead, SourceQuery};
 use nodedb_planner::plan::{LockPlan, LockTarget, Plan, ReadAhead};
@@ -189,19 +191,11 @@ fn lock_template(
             .cloned()
             .flatten();
         let (lock, waiting) = lock_mode(&written.locks, name.as_deref());
+        let leaves = scan.partitions.iter().flat_map(|tree| &tree.leaves);
+        let ids = |leaf: &Leaf| (table_oid(&leaf.scan.collection), leaf.scan.collection.id);
         targets.push(LockTarget {
             collection: scan.collection.clone(),
-            partitions: scan
-                .partitions
-                .iter()
-                .flat_map(|tree| &tree.leaves)
-                .map(|leaf| {
-                    (
-                        nodedb_expr::oid::table_oid(&leaf.scan.collection),
-                        leaf.scan.collection.id,
-                    )
-                })
-                .collect(),
+            partitions: leaves.map(ids).collect(),
             first: query.columns.len(),
             lock,
             waiting,

@@ -193,27 +193,17 @@ impl Binder<'_> {
         let generated = define::generated_of(self, &collection, &target.table)?;
         let assigned = with_generated(conflict_assigned, &generated, scan);
         let events = [Event::Insert, Event::Update];
-        let triggers = trigger::triggers(
-            self,
-            &collection,
-            &events[..if assigned.is_empty() { 1 } else { 2 }],
-            &assigned,
-            false,
-        )?;
+        let events = &events[..if assigned.is_empty() { 1 } else { 2 }];
+        let triggers = trigger::triggers(self, &collection, events, &assigned, false)?;
         let watched = self.watched(&collection, assigned, Command::Insert, triggers.as_deref());
         let returned = insert.returning.as_deref();
         let (returning, shown) =
             self.returning(returned, target.scope(), scan, Command::Insert, is_upsert)?;
         self.read_through_views(&target);
         let is_read = self.statement.permissions.has_named(&scan.columns);
+        let command = PolicyCommand::Insert;
         let policies = self.as_writer_of(&target, |binder| {
-            policy::row_checks(
-                binder,
-                &collection,
-                &scan.columns,
-                PolicyCommand::Insert,
-                is_read,
-            )
+            policy::row_checks(binder, &collection, &scan.columns, command, is_read)
         })?;
         queried.add_check_options(Checked::Inserted, &target);
         let template = WriteTemplate {

@@ -17,12 +17,8 @@ impl Binder<'_> {
             ) => &items[..],
         };
         self.levels.scopes.push(target.scope());
-        let bound = self.change(
-            &target,
-            from,
-            update.selection.as_ref(),
-            Some(&update.assignments),
-        );
+        let condition = update.selection.as_ref();
+        let bound = self.change(&target, from, condition, Some(&update.assignments));
         self.levels.scopes.pop();
         let (mut rel, mut assignments, scope) = bound?;
         let others = self.joined_columns(&scope);
@@ -66,13 +62,8 @@ impl Binder<'_> {
         }
         let watched = self.watched(collection, assigned, Command::Update, triggers.as_deref());
         let checks = define::checks_of(self, collection, &target.table)?;
-        let (returning, columns) = self.returning(
-            update.returning.as_deref(),
-            scope,
-            scan,
-            Command::Update,
-            false,
-        )?;
+        let returned = update.returning.as_deref();
+        let (returning, columns) = self.returning(returned, scope, scan, Command::Update, false)?;
         let command = PolicyCommand::Update;
         self.read_through_views(&target);
         let policies = self.as_writer_of(&target, |binder| {
