@@ -90,6 +90,7 @@ impl Snapshot {
             if let Some((_, literal)) = nodedb_query::ObjectLiteral::of(part) {
                 schemas.extend(written_schema(literal.registry, &literal.text));
             }
+            schemas.extend(super::serial::schema_in_call(part));
             None
         });
         for collation in &collations {

@@ -46,6 +46,17 @@ pub fn kept(schema: Option<&str>, name: &str) -> RelationName {
     RelationName::new(schema.unwrap_or(PUBLIC), name)
 }
 
+/// Returns the schema in the literal of a call such as `nextval('s.q')`. Returns `None` for any other expression.
+pub(super) fn schema_in_call(e: &Expr) -> Option<String> {
+    let FunctionArguments::List(list) = &sequence_call(e)?.args else {
+        return None;
+    };
+    let FunctionArg::Unnamed(FunctionArgExpr::Expr(first)) = list.args.first()? else {
+        return None;
+    };
+    nodedb_expr::name::relation_name(sequence_text(first)?).ok()?.0
+}
+
 /// Finds the sequences that a column default names in calls such as `nextval('s')`. The callback `meant` resolves each
 /// (schema, name) as written to a qualified name. Returns the qualified names, and `default` rewritten to use them.
 pub fn called(
