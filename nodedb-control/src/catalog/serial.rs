@@ -54,7 +54,9 @@ pub(super) fn schema_in_call(e: &Expr) -> Option<String> {
     let FunctionArg::Unnamed(FunctionArgExpr::Expr(first)) = list.args.first()? else {
         return None;
     };
-    nodedb_expr::name::relation_name(sequence_text(first)?).ok()?.0
+    nodedb_expr::name::relation_name(sequence_text(first)?)
+        .ok()?
+        .0
 }
 
 /// Finds the sequences that a column default names in calls such as `nextval('s')`. The callback `meant` resolves each

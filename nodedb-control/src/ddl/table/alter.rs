@@ -378,18 +378,6 @@ impl DdlContext {
         self.validating(table).first_row(&reader, query).await
     }
 
-    /// Returns the first row of a query that computes expressions which the statement itself has written, such as a new
-    /// default. Unlike the rules of `table`, they call routines as the current role.
-    pub(crate) async fn evaluate(
-        &self,
-        table: &RelationName,
-        query: &Sql,
-    ) -> Result<Option<RecordBatch>> {
-        self.validating(table)
-            .first_row(&self.reader(), query)
-            .await
-    }
-
     /// Calls `bind` with a binder context for validating definitions. The context resolves every name but reads no file.
     /// Nothing that is bound in this context may be executed.
     pub(crate) fn bind<T>(&self, bind: impl FnOnce(&BindContext<'_>) -> Result<T>) -> Result<T> {

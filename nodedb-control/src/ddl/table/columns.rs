@@ -244,7 +244,9 @@ async fn default_value(ddl: &DdlContext, collection: &Collection, at: usize) -> 
     );
     let value = crate::execute::nested::as_stored(value, column);
     let query = sql!("SELECT {}", value);
-    match ddl.evaluate(&collection.name, &query).await? {
+    // Unlike the table's rules, the statement's own default calls routines as the current role.
+    let (run_as, reader) = (ddl.validating(&collection.name), ddl.reader());
+    match run_as.first_row(&reader, &query).await? {
         Some(row) => {
             value_at(RecordBatch::column(&row, 0), 0, &unlimited)?.coerce(&column.data_type)
         }

@@ -1,7 +1,7 @@
 //! Libraries of Lua functions: `FUNCTION`, and the lookup of `FCALL`.
 //!
 //! Libraries are rows of `redis.libraries`, and their functions rows of `redis.functions`. So they are durable, and all roles
-//! share them. Whoever writes these tables chooses the code that callers run, and so must be allowed to run scripts too (S3).
+//! share them. A role that writes these tables chooses the code that callers run, and so must be allowed to run scripts too (S3).
 
 use std::sync::Arc;
 
@@ -50,7 +50,7 @@ pub enum Statement {
     AddFunction,
     /// Deletes the library `$1`, or all if that is NULL. Returns a row for each.
     DeleteLibrary,
-    /// The same for their functions.
+    /// Deletes the functions of the library `$1`, or all if that is NULL.
     DeleteFunctions,
 }
 

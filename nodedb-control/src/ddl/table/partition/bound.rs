@@ -51,7 +51,8 @@ pub(super) async fn evaluate(
             "SELECT {}",
             Sql::list(part.iter().map(|(cast, ..)| cast.clone()))
         );
-        let row = ddl.evaluate(&parent.name, &query).await?;
+        let run_as = ddl.validating(&parent.name);
+        let row = run_as.first_row(&ddl.reader(), &query).await?;
         let row = row.ok_or_else(|| Failure::internal("an expression without a value"))?;
         for (column, (_, wanted, uncut)) in row.columns().iter().zip(part) {
             values.push(value_at(column, 0, uncut)?.coerce(wanted)?);
