@@ -77,7 +77,7 @@ KNOWN = re.compile(
             # Rows have another layout, and the storage options of columns are accepted without effect.
             r"\.(attalign|typalign|attbyval|attstorage|attstattarget|attoptions|atthasmissing|attmissingval) ",
             # An index stores values of the column's own type, and has other operator classes.
-            r"\.(atttypid|attlen|atttypmod|attcollation) of \S+(_idx|_excl|pair) |indclass|conexclop",
+            r"\.(atttypid|attlen|atttypmod|attcollation) of \S*(_idx|_excl|pair) |indclass|conexclop",
             # The columns of views, and those of the type `name`, have no collation of their own.
             r"(collation_\w+|attcollation) of (of_catalog|outer_using|sets|stars|typed) ",
             # An array type has no number of dimensions, and a sequence has no system columns.
