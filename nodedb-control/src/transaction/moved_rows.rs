@@ -130,7 +130,8 @@ impl MovedRows {
         let log = &mut *self.log.borrow_mut();
         while let Some(last) = log.departures.pop_if(|last| last.command >= from) {
             if let Some(positions) = log.by_key.get_mut(&last.from) {
-                positions.pop();
+                let position = positions.pop();
+                debug_assert_eq!(position, Some(log.departures.len()));
             }
         }
     }

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use nodedb_types::Value;
 
 use super::{Sequences, SessionInfo, Sessions, VirtualTable};
+use crate::routine::Callee;
 
 /// The context that a statement's expressions may depend on besides its parameters, such as the time and the session.
 #[derive(Clone)]
@@ -71,3 +72,10 @@ pub enum RowState {
 /// A function that generates the hidden keys for rows of tables that have no primary key. Called with `n`, it reserves
 /// `n` consecutive numbers and returns the first. These are not the 32-bit row ids that indexes use.
 pub type RowIds = Arc<dyn Fn(u64) -> u64 + Send + Sync>;
+
+impl Callee {
+    /// For a call from [`Callee::of_locking_subquery`], returns the position of its part in the statement.
+    pub fn locking_part(&self) -> Option<usize> {
+        self.part::<Arc<dyn VirtualTable>>()?.written_by()
+    }
+}

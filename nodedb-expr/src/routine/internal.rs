@@ -13,7 +13,6 @@ use nodedb_types::{CollectionId, DataType, RelationName};
 use super::{
     Attributes, Callee, Compiled, Declared, Form, Language, Mode, Parameter, Routine, RoutineKind,
 };
-use crate::catalog::VirtualTable;
 use crate::name::PG_CATALOG;
 use crate::volatility::Volatility;
 
@@ -159,10 +158,10 @@ impl Callee {
         }
     }
 
-    /// Creates the call that runs a correlated subquery with a locking clause, and returns its rows. `part` stands for the
+    /// Creates the call that runs a correlated subquery with a locking clause, and returns its rows. `part` is the virtual table for the
     /// subquery among the parts of its statement, and `number` tells it from the statement's other subqueries.
     pub fn of_locking_subquery(
-        part: Arc<dyn VirtualTable>,
+        part: impl Any + Send + Sync,
         number: usize,
         returns: DataType,
     ) -> Callee {
@@ -177,9 +176,9 @@ impl Callee {
         }
     }
 
-    /// For a call from [`Callee::of_locking_subquery`], returns the position of its part in the statement.
-    pub fn locking_part(&self) -> Option<usize> {
+    /// For a call from [`Callee::of_locking_subquery`], returns its part.
+    pub(crate) fn part<T: Any>(&self) -> Option<&T> {
         let kept: &(dyn Any + Send + Sync) = &**self.compiled.0.get()?;
-        kept.downcast_ref::<Arc<dyn VirtualTable>>()?.written_by()
+        kept.downcast_ref()
     }
 }

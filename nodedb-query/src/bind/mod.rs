@@ -89,7 +89,7 @@ mod state;
 mod statistics;
 mod stored;
 mod style;
-pub(crate) mod system_column;
+mod system_column;
 mod time;
 mod trial;
 mod type_name;

@@ -21,6 +21,7 @@ use super::Binder;
 use super::name::{NamedColumn, NamedRelation};
 use super::record::call;
 use super::state::Statement;
+use crate::catalog_tables::SYSTEM_COLUMNS;
 
 pub(super) const CTID: &str = "ctid";
 pub(super) const TABLEOID: &str = "tableoid";
@@ -28,25 +29,16 @@ pub(super) const TABLEOID: &str = "tableoid";
 pub const INTERNAL_CTID: &str = "\0ctid";
 pub(super) const XMIN: &str = "xmin";
 pub(super) const XMAX: &str = "xmax";
-/// The system columns with their types. The first has the number -1, and the last -6.
-pub(crate) const COLUMNS: [(&str, DataType); 6] = [
-    (CTID, TID),
-    (XMIN, XID),
-    ("cmin", CID),
-    (XMAX, XID),
-    ("cmax", CID),
-    (TABLEOID, OID),
-];
 /// The `xmin` of a row that every transaction sees.
 const FROZEN: i64 = 2;
 
 /// Whether `name` is that of a system column.
 pub(super) fn is_name(name: &str) -> bool {
-    name == INTERNAL_CTID || COLUMNS.iter().any(|(own, _)| *own == name)
+    name == INTERNAL_CTID || SYSTEM_COLUMNS.iter().any(|(own, _)| *own == name)
 }
 
 fn type_of(name: &str) -> DataType {
-    let found = COLUMNS.iter().find(|(own, _)| *own == name);
+    let found = SYSTEM_COLUMNS.iter().find(|(own, _)| *own == name);
     found.map_or(TID, |(_, data_type)| *data_type)
 }
 
@@ -180,7 +172,7 @@ pub(super) fn of_catalog(statement: &mut Statement, oid: i64) -> Result<Vec<Name
         let value = Expr::Constant(Value::Int8(value).coerce(data_type)?, *data_type);
         Ok(computed(statement, name, value))
     };
-    COLUMNS[1..].iter().map(column).collect()
+    SYSTEM_COLUMNS[1..].iter().map(column).collect()
 }
 
 /// Returns the id of the statement's transaction, which is the `xmin` of the rows that it writes.

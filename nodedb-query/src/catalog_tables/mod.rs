@@ -68,6 +68,7 @@ pub use literal::ObjectLiteral;
 pub use lookup::sized;
 pub(crate) use lookup::{namespace_names, relation_oid};
 pub(crate) use monitoring::is_secret;
+pub(crate) use pg_class::SYSTEM_COLUMNS;
 pub(crate) use pg_stats::{ancestors, visible_statistics};
 pub(crate) use privilege::Lookup;
 pub(crate) use routine::{RoutineName, routine_oid};

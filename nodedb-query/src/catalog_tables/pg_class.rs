@@ -9,6 +9,9 @@ use nodedb_expr::oid::{collection_oid, default_oid, rule_oid, sequence_oid, tabl
 use nodedb_expr::user_type::Body;
 use nodedb_types::access::{Access, ObjectKind, Part, Privilege};
 use nodedb_types::datatype::oid::of_type;
+use nodedb_types::datatype::table::counter::{CID, XID};
+use nodedb_types::datatype::table::identifier::OID;
+use nodedb_types::datatype::table::tid::TID;
 use nodedb_types::properties::ReplicaIdentity;
 use nodedb_types::schema::{Identity, View};
 use nodedb_types::{Collection, Column, DataType, Engine, RelationName, Value};
@@ -20,6 +23,16 @@ use super::lookup::namespace_of;
 use super::node_tree::Place;
 use super::pg_type::{alignment, identify, storage};
 use super::{Keys, Row, Snapshot, Table, built_in, index, keyed, list_or_null, named, sequence};
+
+/// The system columns with their types. The first has the number -1, and the last -6.
+pub(crate) const SYSTEM_COLUMNS: [(&str, DataType); 6] = [
+    ("ctid", TID),
+    ("xmin", XID),
+    ("cmin", CID),
+    ("xmax", XID),
+    ("cmax", CID),
+    ("tableoid", OID),
+];
 
 pub(super) static TABLES: &[Table] = &[
     keyed("pg_class", &["oid", "relname"], classes),
@@ -346,7 +359,7 @@ fn dropped(relation: i64, at: usize) -> Row {
 
 /// The rows of the system columns of a table, except those whose names `is_taken` by its own columns.
 fn system_attributes(relation: i64, is_taken: impl Fn(&str) -> bool) -> Vec<Row> {
-    let all = crate::bind::system_column::COLUMNS.into_iter().zip(1i16..);
+    let all = SYSTEM_COLUMNS.into_iter().zip(1i16..);
     let row = |((name, data_type), number): ((&str, DataType), i16)| {
         let mut row = attribute(relation, 0, &Column::new(name, data_type));
         row.extend(row! { attnum: -number, attstattarget: 0, attnotnull: true });
