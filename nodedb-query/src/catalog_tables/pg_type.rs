@@ -319,32 +319,7 @@ fn types(snapshot: &Snapshot, keys: &Keys<'_>) -> Vec<Row> {
                 },
                 row! { typtype: "e" },
             ),
-            Some(Body::Domain(domain)) => {
-                let (stored_as, (base, modifier)) = (domain.base.data_type, identify(domain.base));
-                let default = snapshot.printed_domain_default(domain, Layout::FLAT);
-                let prefix = match nodedb_expr::coercion::category(stored_as) {
-                    "A" => "array_".to_owned(),
-                    "C" => "record_".to_owned(),
-                    "E" => "enum_".to_owned(),
-                    category => function_prefix(&stored_as.catalog_name(), category),
-                };
-                let own = Type {
-                    length: stored_as.typlen(),
-                    category: nodedb_expr::coercion::category(stored_as),
-                    stored_as,
-                    collation: domain
-                        .collation
-                        .as_deref()
-                        .map_or_else(|| collation(stored_as), nodedb_expr::collation::oid),
-                    functions: "domain_".to_owned(),
-                    ..composite
-                };
-                (
-                    own,
-                    row! { typtype: "d", typnotnull: domain.not_null, typbasetype: base, typtypmod: modifier, typdefaultbin: Place::DomainDefault.value(oid, 0, default.is_some()), typdefault: default,
-                    typndims: i32::from(matches!(stored_as, DataType::Array(_))), typoutput: format!("{prefix}out"), typsend: format!("{prefix}send") },
-                )
-            }
+            Some(Body::Domain(domain)) => of_domain(snapshot, domain, composite),
             _ => (composite, row! { typtype: "c", typrelid: relation }),
         };
         let owner = row! { typowner: owner_oid(access) };
@@ -369,6 +344,39 @@ fn types(snapshot: &Snapshot, keys: &Keys<'_>) -> Vec<Row> {
         .iter()
         .for_each(|own| add(own.id, &own.name, &own.access, collection_oid(own.id), None));
     rows
+}
+
+/// Describes a domain. `composite` has its name and OIDs. The row has the columns that only domains fill.
+fn of_domain(
+    snapshot: &Snapshot,
+    domain: &nodedb_expr::user_type::Domain,
+    composite: Type,
+) -> (Type, Row) {
+    let oid = composite.oid;
+    let (stored_as, (base, modifier)) = (domain.base.data_type, identify(domain.base));
+    let default = snapshot.printed_domain_default(domain, Layout::FLAT);
+    let prefix = match nodedb_expr::coercion::category(stored_as) {
+        "A" => "array_".to_owned(),
+        "C" => "record_".to_owned(),
+        "E" => "enum_".to_owned(),
+        category => function_prefix(&stored_as.catalog_name(), category),
+    };
+    let own = Type {
+        length: stored_as.typlen(),
+        category: nodedb_expr::coercion::category(stored_as),
+        stored_as,
+        collation: domain
+            .collation
+            .as_deref()
+            .map_or_else(|| collation(stored_as), nodedb_expr::collation::oid),
+        functions: "domain_".to_owned(),
+        ..composite
+    };
+    (
+        own,
+        row! { typtype: "d", typnotnull: domain.not_null, typbasetype: base, typtypmod: modifier, typdefaultbin: Place::DomainDefault.value(oid, 0, default.is_some()), typdefault: default,
+        typndims: i32::from(matches!(stored_as, DataType::Array(_))), typoutput: format!("{prefix}out"), typsend: format!("{prefix}send") },
+    )
 }
 
 fn ranges(_: &Snapshot) -> Vec<Row> {

@@ -17,6 +17,7 @@ use nodedb_types::{Failure, RelationName, Result, SqlState};
 use sqlparser::ast::{Ident, ObjectName};
 
 use super::owned;
+use crate::catalog::dependency::Address;
 use crate::catalog::object::{Kind, Object};
 use crate::catalog::pending::Change;
 use crate::catalog::{Snapshot, system};
@@ -76,6 +77,10 @@ pub(super) async fn run(
         Action::Owner(to) => owned::change_owner(ddl, KIND, &name()?, &to, stop).await?,
     }
     Ok(Outcome::Done)
+}
+
+pub(in crate::ddl) fn address(of: &UserConfiguration) -> Address {
+    Address::Object(KIND, of.name.clone())
 }
 
 /// A name as the text of a `regconfig` or a `regdictionary`.

@@ -244,28 +244,7 @@ fn reference(
         true => collection,
         false => catalog.require(&table)?,
     };
-    if to.require_table().is_err() {
-        let message = format!("referenced relation \"{table}\" is not a table");
-        return Err(Failure::new(SqlState::WrongObjectType, message));
-    }
-    if collection.name.is_temporary() != to.name.is_temporary() {
-        let kind = match collection.name.is_temporary() {
-            true => "temporary",
-            false => "permanent",
-        };
-        let message = format!("constraints on {kind} tables may reference only {kind} tables");
-        return Err(Failure::new(SqlState::InvalidTableDefinition, message));
-    }
-    if to.at_commit == AtCommit::LosesRows && collection.at_commit != AtCommit::LosesRows {
-        return Err(Failure::new(
-            SqlState::FeatureNotSupported,
-            "unsupported ON COMMIT and foreign key combination",
-        )
-        .with_detail(format!(
-            "Table \"{}\" references \"{}\", but they do not have the same ON COMMIT setting.",
-            collection.name, to.name
-        )));
-    }
+    check_referenced(collection, to)?;
     let to_columns = match constraint.to_columns.is_empty() {
         false => positions(to, &constraint.to_columns, "foreign key constraint")?,
         true if to.has_primary_key() => to.key.clone(),
@@ -335,6 +314,33 @@ fn reference(
     }
     check_types(collection, &reference, to)?;
     Ok(reference)
+}
+
+/// Fails unless `to` is a table whose rows last as long as those of `collection`.
+fn check_referenced(collection: &Collection, to: &Collection) -> Result<()> {
+    if to.require_table().is_err() {
+        let message = format!("referenced relation \"{}\" is not a table", to.name);
+        return Err(Failure::new(SqlState::WrongObjectType, message));
+    }
+    if collection.name.is_temporary() != to.name.is_temporary() {
+        let kind = match collection.name.is_temporary() {
+            true => "temporary",
+            false => "permanent",
+        };
+        let message = format!("constraints on {kind} tables may reference only {kind} tables");
+        return Err(Failure::new(SqlState::InvalidTableDefinition, message));
+    }
+    if to.at_commit == AtCommit::LosesRows && collection.at_commit != AtCommit::LosesRows {
+        return Err(Failure::new(
+            SqlState::FeatureNotSupported,
+            "unsupported ON COMMIT and foreign key combination",
+        )
+        .with_detail(format!(
+            "Table \"{}\" references \"{}\", but they do not have the same ON COMMIT setting.",
+            collection.name, to.name
+        )));
+    }
+    Ok(())
 }
 
 /// Fails with 42601 for an action that would write a generated column.

@@ -21,10 +21,10 @@ use nodedb_types::{Collection, CollectionId, Failure, Index, Result, SqlState};
 use super::{revalidate, rewrite};
 use crate::catalog::Snapshot;
 use crate::catalog::dependency::{Address, edges_to};
-use crate::catalog::object::Kind;
 use crate::catalog::routines::callers_of_routine;
 use crate::ddl::change::DdlContext;
 use crate::ddl::index::{self, collated};
+use crate::ddl::object::configuration;
 use crate::ddl::object::user_type;
 use crate::ddl::stop::Stop;
 use crate::write::exclusion;
@@ -259,10 +259,7 @@ pub(in crate::ddl) async fn after_configuration_change(
             Box::pin(recompute(ddl, &table, &columns, stop)).await?;
         }
     }
-    let edges = edges_to(
-        before,
-        &Address::Object(Kind::Configuration, old.name.clone()),
-    );
+    let edges = edges_to(before, &configuration::address(old));
     let users = Vec::from_iter(edges.into_iter().map(|edge| edge.dependent));
     if users.iter().any(|user| matches!(user, Address::OfType(..))) {
         revalidate::after_domain_change(ddl, before, stop).await?;
