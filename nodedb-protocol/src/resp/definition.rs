@@ -164,7 +164,7 @@ impl Definition {
     }
 
     /// The keys among the words of a request. `None` if the words are not valid.
-    fn keys_of<'w>(&self, words: &'w [Bytes]) -> Option<Vec<&'w Bytes>> {
+    pub fn keys_of<'w>(&self, words: &'w [Bytes]) -> Option<Vec<&'w Bytes>> {
         let [first, last, step] = self.fixed_keys();
         let last = if last < 0 {
             words.len() as i64 + last

@@ -6,7 +6,7 @@
 //! 3. The thread sends each `redis.call` to the connection, which runs it in the transaction. Every command locks its
 //!    keys until the end, so the script is isolated from other clients and from SQL.
 //! 4. The transaction commits, also after an error of the script, as in Redis. It rolls back if the server stops the
-//!    script. After a deadlock the script runs again from its start.
+//!    script. After a deadlock the script runs again from its start, and first locks the keys that it has used.
 //!
 //! | file | holds |
 //! |---|---|
@@ -33,6 +33,7 @@ pub mod registry;
 mod standard;
 mod structs;
 
+use std::cell::RefCell;
 use std::sync::{Arc, mpsc};
 
 use bytes::Bytes;
@@ -40,6 +41,7 @@ use nodedb_control::catalog::snapshot::RUN_REDIS_SCRIPTS;
 use nodedb_control::node::activity::now_us;
 use nodedb_control::node::cancel::Deadline;
 use nodedb_sql::statement::transaction::Isolation;
+use nodedb_types::limits::KEY_BYTES_MAX;
 use nodedb_types::{Failure, Result, SqlState};
 use sha1::{Digest, Sha1};
 
@@ -49,6 +51,7 @@ use self::registry::{Running, Scripts};
 use super::connection::Client;
 use super::definition::{self, Definition, Effect};
 use super::keys::{Answer, Halt, fail};
+use super::parts::ITEMS_MAX;
 use super::reply::{OK, Reply};
 use super::server::check_subcommand;
 use super::shared::Shared;
@@ -252,6 +255,9 @@ struct Execution<'a> {
     running: Running,
     deadline: Deadline,
     cpu_ns_max: Option<u64>,
+    /// The first keys that its commands have named. A later attempt locks them with the declared ones. Otherwise scripts that
+    /// take the same keys in different orders could deadlock again and again.
+    used: RefCell<Vec<Bytes>>,
 }
 
 /// Runs a script within its limits of time, and gives the connection its earlier state back.
@@ -272,6 +278,7 @@ async fn limited(
         running: scripts.enter(session.activity().role, session.cancel().clone()),
         deadline,
         cpu_ns_max: (!has_timeout).then_some(CPU_NS_MAX),
+        used: RefCell::default(),
     };
     let done = match invocation.purpose == Purpose::Check || client.is_in_transaction() {
         true => execution.attempt(client).await,
@@ -328,10 +335,24 @@ impl Execution<'_> {
         Ok(())
     }
 
+    /// Adds the keys of a valid command to those that the next attempt locks first.
+    fn note_keys(&self, words: &[Bytes]) {
+        let mut used = self.used.borrow_mut();
+        let keys = definition::find(&words[0]).and_then(|found| found.keys_of(words));
+        let room = ITEMS_MAX.saturating_sub(used.len());
+        let keys = keys
+            .into_iter()
+            .flatten()
+            .filter(|key| key.len() <= KEY_BYTES_MAX);
+        used.extend(keys.take(room).cloned());
+    }
+
     /// Starts the interpreter, and runs the commands that it sends.
     async fn serve(&self, client: &mut Client) -> Result<Outcome> {
         self.check(client)?;
-        client.lock_all(&self.invocation.keys).await?;
+        let keys = [&self.invocation.keys[..], &self.used.borrow()[..]].concat();
+        client.lock_all(&keys).await?;
+        let database = client.database;
         client.frozen_us = Some(now_us(&client.worker.node.clock));
         let (events, mut received) = tokio::sync::mpsc::unbounded_channel();
         let (answers, replies) = mpsc::channel();
@@ -357,7 +378,12 @@ impl Execution<'_> {
                     client.version = version;
                     match refusal(&words, self.invocation.is_read_only) {
                         Some(text) => Reply::error(text).encoded(version).into_vec(),
-                        None => client.nested(words).await?,
+                        None => {
+                            if client.database == database {
+                                self.note_keys(&words);
+                            }
+                            client.nested(words).await?
+                        }
                     }
                 }
                 Some(Event::Check(definition)) => {
