@@ -3,7 +3,7 @@
 
 Both servers load definitions/objects.sql and catalog_rows.sql into a new database. Every OID is replaced by the name of
 its object. Rows are paired by the columns that identify them, so a difference names one column of one object. The known
-differences are listed below, each with its reason.
+differences are listed below, each with its reason. Every OID in NodeDB's catalogs must also name an object.
 """
 
 import argparse
@@ -141,6 +141,18 @@ def added_rows(url, relations, references):
         return {name: set(with_names(connection, name, lines, references, names)) for name, lines in added.items()}
 
 
+def dangling_references(url, references):
+    """Yields a line for each column with an OID of no object, and for each relation without a row type."""
+    with psycopg.connect(url, dbname=DATABASE, autocommit=True) as connection:
+        for (table, column), target in references.items():
+            oids = rf"SELECT unnest(regexp_matches({column}::text, '\m\d+\M', 'g'))::oid AS n FROM {table}"
+            query = f"SELECT min(n) FROM ({oids}) s WHERE n <> 0 AND n NOT IN (SELECT oid FROM {target})"
+            if missing := connection.execute(query).fetchone()[0]:
+                yield f"{table}.{column} has {missing}, which is not in {target}"
+        query = "SELECT relname FROM pg_class WHERE reltype = 0 AND relkind IN ('r', 'p', 'v', 'm', 'c')"
+        yield from (f"{name} has no row type" for (name,) in connection.execute(query))
+
+
 def differences(relation, expected, got):
     """Yields a line for each missing row, each extra row and each differing value."""
     sides = []
@@ -175,6 +187,8 @@ def main():
         for kind, line in differences(relation, expected[relation], got[relation]):
             if not KNOWN.search(f"{kind} {line}"):
                 found[kind].append(line)
+    for line in dangling_references(arguments.dut, references):
+        found["references"].append(line)
     for kind, lines in found.items():
         print(f"{kind} ({len(lines)})", *(line[:200] for line in lines[: arguments.show]), sep="\n    ")
     count = sum(map(len, found.values()))

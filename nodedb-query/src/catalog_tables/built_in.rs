@@ -201,7 +201,7 @@ pub(super) fn procedures() -> impl Iterator<Item = Row> {
 fn aggregates(snapshot: &Snapshot) -> Vec<Row> {
     routines()
         .filter(|(_, own)| own.kind == "a")
-        .map(|(oid, _)| row! { aggfnoid: oid, aggkind: "n" })
+        .map(|(oid, _)| row! { aggfnoid: oid, aggkind: "n", aggtranstype: INTERNAL })
         .chain(super::routine::aggregates(snapshot))
         .collect()
 }
@@ -242,9 +242,12 @@ pub(super) fn all_operators() -> impl Iterator<Item = (i64, &'static Signature)>
 /// Returns the OID of the built-in operator `name` whose two operands have the type `of`. Returns 0 if there is no such
 /// operator.
 pub(super) fn operator_oid(name: &str, of: DataType) -> i64 {
-    let found = OPERATORS
-        .iter()
-        .position(|own| own.arguments == [i64::from(of.oid()); 2] && own.name == name);
+    let find = |of: i64| {
+        OPERATORS
+            .iter()
+            .position(|own| own.arguments == [of; 2] && own.name == name)
+    };
+    let found = find(of.oid().into()).or_else(|| find(ANY_ELEMENT));
     found.map_or(0, |at| OPERATOR_OIDS + at as i64)
 }
 

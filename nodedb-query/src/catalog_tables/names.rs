@@ -22,7 +22,6 @@ use super::constraint::{self, Constraint};
 use super::deparse::Layout;
 use super::description::descriptions;
 use super::index::{self, Listed};
-use super::layout::LAYOUTS;
 use super::lookup::{format_type, role_names};
 use super::pg_type::EXTENSION_TYPES;
 use super::privilege::{Lookup, relations};
@@ -140,12 +139,11 @@ impl Names {
         let mut all = named_types(&snapshot.catalog);
         let domains = STANDARD_DOMAINS.iter();
         all.extend(domains.map(|own| (own.0.into(), RelationName::new(INFORMATION_SCHEMA, own.1))));
-        let rows = LAYOUTS
-            .iter()
-            .filter_map(|own| Some((own.row_type?, &own.name)));
-        let mut arrays: HashMap<i64, i64> = rows.clone().map(|(both, _)| both).collect();
+        let layouts = super::layout::listed(&*snapshot.catalog);
+        let rows = Vec::from_iter(layouts.filter_map(|own| Some((own.row_type?, &own.name))));
+        let mut arrays: HashMap<i64, i64> = rows.iter().map(|(both, _)| *both).collect();
         arrays.extend(STANDARD_DOMAINS.map(|own| (i64::from(own.0), i64::from(own.0) - 1)));
-        all.extend(rows.map(|((oid, _), name)| (oid, name.clone())));
+        all.extend(rows.into_iter().map(|((oid, _), name)| (oid, name.clone())));
         for (oid, name, is_visible) in with_visibility(snapshot, Registry::Type, all) {
             let is_visible = is_visible && !nodedb_expr::user_type::is_built_in(&name);
             let array = arrays.get(&oid).copied().unwrap_or(oid + 1);

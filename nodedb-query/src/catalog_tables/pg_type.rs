@@ -19,7 +19,6 @@ use nodedb_types::{CollectionId, DataType, RelationName};
 
 use super::access::owner_oid;
 use super::deparse::Layout;
-use super::layout::LAYOUTS;
 use super::lookup::namespace_of;
 use super::node_tree::Place;
 use super::{Keys, Row, Snapshot, Table, built_in, keyed, named};
@@ -198,7 +197,7 @@ pub(super) fn built_in_types() -> Vec<Type> {
 
 /// Returns the domains of `information_schema`, the row types of the system's tables, and their array types. Each has the
 /// columns that [`Type::row`] does not fill.
-fn system_types() -> Vec<(Type, Row)> {
+fn system_types(snapshot: &Snapshot) -> Vec<(Type, Row)> {
     let domains = STANDARD_DOMAINS.iter().map(|&(oid, name, base)| {
         let own = Type {
             oid: oid.into(),
@@ -218,7 +217,7 @@ fn system_types() -> Vec<(Type, Row)> {
             row! { typtype: "d", typbasetype: base, typtypmod: modifier },
         )
     });
-    let rows = LAYOUTS.iter().filter_map(|layout| {
+    let rows = super::layout::listed(&*snapshot.catalog).filter_map(|layout| {
         let (oid, array) = layout.row_type?;
         let own = Type {
             oid,
@@ -284,7 +283,9 @@ fn types(snapshot: &Snapshot, keys: &Keys<'_>) -> Vec<Row> {
     };
     let is_asked = |own: &&Type| keys.has(own.oid, &own.name);
     let mut rows: Vec<Row> = built_in_types().iter().filter(is_asked).map(row).collect();
-    let of_system = system_types().into_iter().filter(|(own, _)| is_asked(&own));
+    let of_system = system_types(snapshot)
+        .into_iter()
+        .filter(|(own, _)| is_asked(&own));
     rows.extend(of_system.map(|(own, more)| [own.row(), more].concat()));
     let catalog = &snapshot.catalog;
     let mut add = |id: CollectionId,
