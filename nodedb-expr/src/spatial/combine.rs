@@ -16,7 +16,7 @@ pub enum Combination {
     Polygons,
     /// An array with a collection for each group of shapes that are connected.
     Touching,
-    /// The same for shapes that are connected within a distance, which is the first number among the values.
+    /// Like `Touching`, for shapes that are connected within a distance. That is the first number among the values.
     Near,
 }
 

@@ -104,7 +104,7 @@ pub fn show(client: &Client) {
     let subscriber = client.subscriber.as_ref();
     details.subscriptions = subscriber.map(|own| own.counts()).unwrap_or_default();
     details.is_blocked = client.blocked.is_some();
-    details.queued = client.queued.as_ref().map(Vec::len);
+    details.queued = client.multi.queued.as_ref().map(Vec::len);
     (details.database, details.version) = (client.database, client.version);
 }
 

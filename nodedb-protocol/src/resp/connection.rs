@@ -42,11 +42,7 @@ pub struct Client {
     pub(super) database: usize,
     pub(super) version: Version,
     pub(super) listing: Listing,
-    /// Commands since `MULTI`.
-    pub(super) queued: Option<Vec<Vec<Bytes>>>,
-    /// One of them was refused.
-    has_refused: bool,
-    watched: Vec<Watched>,
+    pub(super) multi: Multi,
     is_closing: bool,
     seeds: Seeds,
     /// What the log and `pg_stat_activity` show.
@@ -61,6 +57,16 @@ pub struct Client {
     /// The blocking Redis command that the client is waiting in, if any.
     pub(super) blocked: Option<Box<Blocked>>,
     memory: Memory,
+}
+
+/// What a client has prepared for its next `EXEC`.
+#[derive(Default)]
+pub(super) struct Multi {
+    /// Commands since `MULTI`.
+    pub(super) queued: Option<Vec<Vec<Bytes>>>,
+    /// One of them was refused.
+    has_refused: bool,
+    watched: Vec<Watched>,
 }
 
 fn wrong_number(name: &[u8]) -> Reply {
@@ -118,9 +124,7 @@ impl Client {
             database: 0,
             version: Version::Resp2,
             listing: Listing::default(),
-            queued: None,
-            has_refused: false,
-            watched: Vec::new(),
+            multi: Multi::default(),
             is_closing: false,
             seeds: Seeds::default(),
             shown: "RESP".into(),
@@ -174,7 +178,7 @@ impl Client {
 
     /// Counts the replies after a command has ended. Returns false if the connection ends.
     fn hold_replies(&mut self, out: &mut Vec<u8>) -> bool {
-        let is_over = self.queued.is_none() && self.watched.is_empty();
+        let is_over = self.multi.queued.is_none() && self.multi.watched.is_empty();
         let transaction = if is_over {
             0
         } else {
@@ -378,7 +382,8 @@ impl Client {
         group.units.reserve(requests.len());
         let mut requests = requests.into_iter();
         while let Some(words) = requests.next() {
-            let is_plain = self.is_known() && self.queued.is_none() && !self.is_only_subscriber();
+            let is_plain =
+                self.is_known() && self.multi.queued.is_none() && !self.is_only_subscriber();
             let unit = match is_plain && !notify::is_wanted(self, &words) {
                 true => self.unit(words.clone(), false),
                 false => None,
@@ -510,19 +515,19 @@ impl Client {
             .iter()
             .any(|login| is(&name, login));
         let refused = match self.is_known() || is_login {
-            true if self.queued.is_some() && pubsub::changes_subscriptions(&name) => {
+            true if self.multi.queued.is_some() && pubsub::changes_subscriptions(&name) => {
                 Some(Reply::error("ERR Command not allowed inside a transaction"))
             }
             true => check(&words).err().or_else(|| pubsub::refusal(self, &name)),
             false => Some(Reply::error("NOAUTH Authentication required.")),
         };
         if let Some(refused) = refused {
-            self.has_refused |= self.queued.is_some();
+            self.multi.has_refused |= self.multi.queued.is_some();
             refused.encode(self.version, out);
             return;
         }
         let ends = ["exec", "discard", "multi", "watch", "quit", "reset"];
-        let reply = match &self.queued {
+        let reply = match &self.multi.queued {
             Some(_) if !ends.iter().any(|end| is(&name, end)) => shown(self.queue(&words)),
             _ if is(&name, "exec") => self.execute().await,
             _ => shown(Box::pin(self.other(&words)).await),
@@ -572,37 +577,28 @@ impl Client {
                 _ => wrong_number(&name),
             },
             b"echo" => Reply::Bulk(text(1).to_vec()),
-            b"select" => match exact_integer(text(1)).map(usize::try_from) {
-                Some(Ok(database)) if database < DATABASES => {
-                    if self.is_in_transaction() {
-                        // Without tables a key cannot be locked.
-                        self.make_tables_of(database).await?;
-                    }
-                    self.database = database;
-                    OK
-                }
-                Some(_) => Reply::error("ERR DB index is out of range"),
-                None => Reply::error("ERR value is not an integer or out of range"),
-            },
-            b"multi" if self.queued.is_some() => Reply::error("ERR MULTI calls can not be nested"),
+            b"select" => self.select(text(1)).await?,
+            b"multi" if self.multi.queued.is_some() => {
+                Reply::error("ERR MULTI calls can not be nested")
+            }
             b"multi" => {
-                self.queued = Some(Vec::new());
-                self.has_refused = false;
+                self.multi.queued = Some(Vec::new());
+                self.multi.has_refused = false;
                 OK
             }
-            b"discard" => match self.queued.take() {
+            b"discard" => match self.multi.queued.take() {
                 Some(_) => {
-                    self.watched.clear();
+                    self.multi.watched.clear();
                     OK
                 }
                 None => Reply::error("ERR DISCARD without MULTI"),
             },
-            b"watch" if self.queued.is_some() => {
+            b"watch" if self.multi.queued.is_some() => {
                 Reply::error("ERR WATCH inside MULTI is not allowed")
             }
             b"watch" => self.watch(&words[1..]).await,
             b"unwatch" => {
-                self.watched.clear();
+                self.multi.watched.clear();
                 OK
             }
             b"client" => clients::answer(self, words).or_else(Halt::into_reply)?,
@@ -633,6 +629,22 @@ impl Client {
                     None => scan::answer(self, &name, words).await?,
                 },
             },
+        })
+    }
+
+    /// Implements `SELECT`.
+    async fn select(&mut self, number: &[u8]) -> Result<Reply, Failure> {
+        Ok(match exact_integer(number).map(usize::try_from) {
+            Some(Ok(database)) if database < DATABASES => {
+                if self.is_in_transaction() {
+                    // Without tables a key cannot be locked.
+                    self.make_tables_of(database).await?;
+                }
+                self.database = database;
+                OK
+            }
+            Some(_) => Reply::error("ERR DB index is out of range"),
+            None => Reply::error("ERR value is not an integer or out of range"),
         })
     }
 

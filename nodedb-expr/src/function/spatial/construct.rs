@@ -1,10 +1,10 @@
 //! Functions that construct new shapes from the vertices of others: triangulations, hulls, offsets and special points.
 
 use nodedb_types::geo::{Dimensions, Geometry};
+use nodedb_types::value::Element;
 use nodedb_types::{DataType, Result, Value};
 
 use super::{Entry, ToSql, function, next};
-use crate::aggregate::GEOMETRIES;
 use crate::function::{
     Argument, FLOAT8, Function, GEOMETRY, INT4, Kernel, Returns, row, wrong_arguments,
 };
@@ -14,6 +14,7 @@ use crate::spatial::tree::Tree;
 use crate::spatial::{edit, linear, markup_input, normal_form, outline, placement, triangulation};
 
 const SHAPE: DataType = DataType::Geometry(None);
+const GEOMETRIES: DataType = DataType::Array(Element::Geometry(None));
 
 fn normalized(g: &Geometry) -> Result<Geometry> {
     let mut tree = Tree::of(g);

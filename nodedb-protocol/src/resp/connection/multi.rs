@@ -19,9 +19,9 @@ impl Client {
     /// Queues a command of a `MULTI`.
     pub(super) fn queue(&mut self, words: &[Bytes]) -> Result<Reply, Failure> {
         self.hold_more(Held::Transaction, footprint(words))?;
-        let queued = self.queued.get_or_insert_default();
+        let queued = self.multi.queued.get_or_insert_default();
         if queued.len() == QUEUED_MAX {
-            self.has_refused = true;
+            self.multi.has_refused = true;
             return Ok(Reply::error("ERR too many commands in a transaction"));
         }
         queued.push(words.iter().map(detached).collect());
@@ -43,7 +43,7 @@ impl Client {
                 .watch(session, self.database, &detached(key), &self.shown)
                 .await
             {
-                Ok(watched) => self.watched.push(watched),
+                Ok(watched) => self.multi.watched.push(watched),
                 Err(failure) => return error_of(&failure),
             }
         }
@@ -52,7 +52,7 @@ impl Client {
 
     /// Implements `EXEC`: runs the commands queued since `MULTI`, and then notifies subscribers and blocked clients.
     pub(super) async fn execute(&mut self) -> Reply {
-        let Some(queued) = self.queued.take() else {
+        let Some(queued) = self.multi.queued.take() else {
             return Reply::error("ERR EXEC without MULTI");
         };
         self.execute_queued(&queued).await
@@ -60,8 +60,8 @@ impl Client {
 
     /// Runs queued commands: on one core in one step where that is possible.
     async fn execute_queued(&mut self, queued: &[Vec<Bytes>]) -> Reply {
-        let watched = std::mem::take(&mut self.watched);
-        if std::mem::take(&mut self.has_refused) {
+        let watched = std::mem::take(&mut self.multi.watched);
+        if std::mem::take(&mut self.multi.has_refused) {
             return Reply::error("EXECABORT Transaction discarded because of previous errors.");
         }
         if watched.iter().any(Watched::was_created) {
