@@ -73,7 +73,6 @@ pub enum AttributeChange {
 }
 
 #[derive(Debug, Clone, PartialEq)]
-#[expect(clippy::large_enum_variant, reason = "a statement is boxed as a whole")]
 pub enum DomainChange {
     /// An `ALTER DOMAIN` that sets the domain's default, sets or drops `NOT NULL`, or adds a `CHECK` constraint.
     Set(DomainClause),
