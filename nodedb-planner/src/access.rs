@@ -42,7 +42,7 @@ use nodedb_expr::expr::Expr;
 use nodedb_expr::expr::compiled::{Compiled, positioned};
 use nodedb_expr::expr::fold::Given;
 use nodedb_expr::rel::{
-    AggregateKind, ColumnId, Extra, Query, Rel, Scan, SortKey, hints, row_count,
+    AggregateCall, AggregateKind, ColumnId, Extra, Query, Rel, Scan, SortKey, hints, row_count,
 };
 use nodedb_types::datatype::table::string::VARCHAR;
 use nodedb_types::{DataType, Failure, Result, Value, key, vector};
@@ -310,16 +310,10 @@ pub fn chain_of(rel: &Rel) -> Option<Chain> {
             aggregates,
         } if keys.is_empty() && !aggregates.is_empty() => {
             let mut chain = chain_of(input).filter(Chain::is_open)?;
-            let all_rows = aggregates.iter().all(|(_, call)| {
-                call.filter.is_none()
-                    && !call.distinct
-                    && match (call.kind, &call.arguments[..]) {
-                        (AggregateKind::CountStar, []) => true,
-                        (AggregateKind::Count, [e]) => chain.is_never_null(e),
-                        _ => false,
-                    }
-            });
-            if !all_rows {
+            if !aggregates
+                .iter()
+                .all(|(_, call)| chain.counts_all_rows(call))
+            {
                 return None;
             }
             chain.count = Some(aggregates.iter().map(|(id, _)| *id).collect());
@@ -331,6 +325,17 @@ pub fn chain_of(rel: &Rel) -> Option<Chain> {
 }
 
 impl Chain {
+    /// Whether the result of an aggregate is the number of the chain's rows.
+    fn counts_all_rows(&self, call: &AggregateCall) -> bool {
+        call.filter.is_none()
+            && !call.distinct
+            && match (call.kind, &call.arguments[..]) {
+                (AggregateKind::CountStar, []) => true,
+                (AggregateKind::Count, [e]) => self.is_never_null(e),
+                _ => false,
+            }
+    }
+
     /// Conditions may still be added.
     fn is_open(&self) -> bool {
         self.order.is_empty()

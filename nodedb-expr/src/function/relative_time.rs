@@ -1,6 +1,6 @@
 //! Dates and times that depend on when they are read: `now`, `today`, `tomorrow` and `yesterday`.
 //!
-//! The input functions of types have no clock, and refuse these words. Whoever knows the time of the transaction replaces
+//! The input functions of types have no clock, and refuse these words. A caller that knows the time of the transaction replaces
 //! them first. That also works for the elements of an array and the bounds of a range.
 
 use nodedb_types::datatype::table::range::Kind;

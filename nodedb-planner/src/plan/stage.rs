@@ -256,13 +256,7 @@ impl Staging<'_> {
                 }
             }
             let old = existing.get(&key).filter(|_| !vacated.contains(&key));
-            let is_upsert = matches!(
-                action,
-                RowAction::Insert {
-                    on_conflict: OnConflict::Rewrite(_),
-                    ..
-                }
-            );
+            let is_upsert = is_upsert(&action);
             let Some((row, mut expected)) = decide(collection, &key, action, old, &types)? else {
                 if let Some(Expected::Version { surrogate, version }) = old.map(|old| old.expected)
                     && is_upsert
@@ -400,6 +394,17 @@ impl Staging<'_> {
 }
 
 type Place = (ShardId, Box<[u8]>);
+
+/// Whether an action is an insert with `ON CONFLICT DO UPDATE`.
+fn is_upsert(action: &RowAction) -> bool {
+    matches!(
+        action,
+        RowAction::Insert {
+            on_conflict: OnConflict::Rewrite(_),
+            ..
+        }
+    )
+}
 
 /// The input of `RETURNING` for a written row: its columns, then 1 if the row existed and 0 if it is new. Its key follows.
 fn shown_row(new: Option<&[u8]>, old: Option<&Existing>, types: &[DataType]) -> Result<Vec<Value>> {

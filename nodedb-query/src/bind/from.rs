@@ -527,18 +527,12 @@ impl Binder<'_> {
                 _ => failure,
             });
         }
+        let all = matches!(set_quantifier, ast::SetQuantifier::All);
         let mut start = self.set_expr(left, &[])?;
         self.single_columns(&mut start);
         let types = widened_types(&start);
         self.cast_output(&mut start, &types)?;
-        let mut names: Vec<(String, DataType)> = start
-            .columns
-            .iter()
-            .map(|(_, c)| (c.name.clone(), c.data_type))
-            .collect();
-        for (own, given) in names.iter_mut().zip(&cte.columns) {
-            own.0.clone_from(given);
-        }
+        let mut names = column_names(&start, &cte.columns);
         let working = format!("{}_{}", cte.name, self.statement.relation_id()?);
         self.levels.ctes.push(Cte {
             name: cte.name.clone(),
@@ -568,7 +562,7 @@ impl Binder<'_> {
             check_references(&step.rel, &cte.name, &working)?;
         }
         check_step_types(&step, &types)?;
-        if !matches!(set_quantifier, ast::SetQuantifier::All) {
+        if !all {
             nodedb_expr::function::compare::require_equality(types.iter().copied())?;
         }
         self.cast_output(&mut step, &types)?;
@@ -591,7 +585,7 @@ impl Binder<'_> {
                 },
             )
             .collect();
-        if !matches!(set_quantifier, ast::SetQuantifier::All) {
+        if !all {
             let values = Vec::from_iter(columns.iter().map(|(id, of)| Expr::column(*id, *of)));
             collation::refuse_nondeterministic(&self.statement, "a recursive UNION", &values)?;
         }
@@ -601,7 +595,7 @@ impl Binder<'_> {
                 columns,
                 start: Box::new(start.rel),
                 step: Box::new(step.rel),
-                all: matches!(set_quantifier, ast::SetQuantifier::All),
+                all,
             },
             columns: shown,
         })
@@ -704,6 +698,14 @@ pub(super) fn named(
         renamed: Default::default(),
         system: Vec::new(),
     })
+}
+
+/// The name and type of each column of a query. The names in `given` replace the first ones.
+fn column_names(query: &Query, given: &[String]) -> Vec<(String, DataType)> {
+    let columns = query.columns.iter().enumerate();
+    columns
+        .map(|(at, (_, own))| (given.get(at).unwrap_or(&own.name).clone(), own.data_type))
+        .collect()
 }
 
 /// The column types of a recursion. The digits of its first rows must not round those of later rounds.

@@ -253,7 +253,9 @@ impl Lookup {
         if must_exist && let Ok(oid) = (if text == "-" { "0" } else { text }).parse::<u32>() {
             return Ok(Some(oid.into()));
         }
-        if let Some(exact) = with_signature(registry).filter(|_| text.ends_with(')')) {
+        // The input of a value also takes the form that a dump writes. `to_regproc` does not.
+        if let Some(exact) = with_signature(registry).filter(|_| must_exist && text.ends_with(')'))
+        {
             return self.oid_of(exact, text, must_exist);
         }
         if let Some(oid) = registry.built_in_oid(text) {
