@@ -489,7 +489,7 @@ async fn recursion_ends_before_the_stack_does() {
         &["--shards", "4", "--cores", "1", "--memory", "8GB"],
     );
     let server = Server::launch(command.stderr(Stdio::null())).expect("starts");
-    let statement = format!("SELECT {}'1'", "INTERVAL ".repeat(200_000));
+    let statement = format!("SELECT {}1", "OPERATOR(-) ".repeat(40_000));
     assert_eq!(code(&server.connect().await, &statement).await, "54001");
 }
 
