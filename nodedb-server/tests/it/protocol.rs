@@ -20,7 +20,7 @@ fn errors_leave_the_connection_usable() {
             ("SELEC 1", "42601"),
             ("SELECT * FROM nothing", "42P01"),
             ("PREPARE TRANSACTION 'x'", "0A000"),
-            ("CREATE TABLE t (a int PRIMARY KEY DEFERRABLE)", "0A000"),
+            ("CREATE TABLE t (a int) INHERITS (u)", "0A000"),
             ("SET no_such_thing = 1", "42704"),
             ("CREATE TABLE a (i int); CREATE TABLE a (i int)", "42P07"),
             ("SELECT * FROM a", "42P01"),
