@@ -159,7 +159,7 @@ impl Callee {
     }
 
     /// Creates the call that runs a correlated subquery with a locking clause, and returns its rows. `part` is the virtual table for the
-    /// subquery among the parts of its statement, and `number` tells it from the statement's other subqueries.
+    /// subquery among the parts of its statement, and `number` identifies it within that statement.
     pub fn of_locking_subquery(
         part: impl Any + Send + Sync,
         number: usize,
