@@ -13,10 +13,10 @@ use crate::extension::{self, temporal};
 use crate::grammar::{Grammar, ParseResult, is, is_any};
 use crate::name::lowered;
 
-/// Words that name a table or an alias only in quotes or after `AS`: those that PostgreSQL reserves, and `QUALIFY`.
+/// Words that name a table or an alias only in quotes or after `AS`: those that PostgreSQL reserves.
 const RESERVED: &str = "where on join left inner order group limit for union and as all any array asc case cast check \
     collate create cross default desc distinct do else end except fetch from full grant having ilike in intersect into \
-    is isnull lateral like natural not notnull null offset only or outer qualify returning right select similar some \
+    is isnull lateral like natural not notnull null offset only or outer returning right select similar some \
     table tablesample then to using when window with";
 /// Calls with a syntax or a typing of their own, which can also stand in `FROM`.
 const SPECIAL_CALLS: &str =
@@ -267,12 +267,28 @@ fn function(parser: &mut Parser, lateral: bool, is_in_rows_from: bool) -> ParseR
     })
 }
 
+/// Whether the next word begins a `QUALIFY` clause. PostgreSQL has no such clause, so it is a name unless an expression
+/// follows.
+pub(super) fn begins_qualify(parser: &Parser) -> bool {
+    let next = parser.ahead(1);
+    parser.sees("qualify")
+        && !matches!(
+            next,
+            Token::EOF | Token::RParen | Token::SemiColon | Token::Comma
+        )
+        && !is_any(next, "set")
+        && (!is_any(next, RESERVED)
+            || is_any(next, "not case cast array null")
+            || is_any(next, "left right") && *parser.ahead(2) == Token::LParen)
+}
+
 fn alias(parser: &mut Parser) -> ParseResult<Option<TableAlias>> {
     let explicit = parser.eat("as");
     let is_clause = |parser: &Parser| {
         is_any(parser.ahead(0), RESERVED)
             || parser.sees("asof") && is_any(parser.ahead(1), "join left")
             || parser.sees("match_condition (")
+            || begins_qualify(parser)
     };
     if !explicit && (!matches!(parser.ahead(0), Token::Word(_)) || is_clause(parser)) {
         return Ok(None);

@@ -21,7 +21,7 @@ use crate::query::{of_body, parenthesized};
 pub(crate) use with::with;
 
 /// Words that end a select list. They name a column only after `AS`.
-const AFTER_SELECT_LIST: &str = "from where group having window qualify order limit offset fetch for union intersect \
+const AFTER_SELECT_LIST: &str = "from where group having window order limit offset fetch for union intersect \
     except into on returning with create grant to as";
 /// Words with which a query goes on after a part in parentheses.
 const AFTER_OPERAND: &str = "union intersect except order limit offset fetch for";
@@ -275,7 +275,9 @@ pub(crate) fn item(parser: &mut Parser) -> ParseResult<SelectItem> {
     }
     let expr = parser.expr()?;
     let is_labelled = parser.eat("as")
-        || matches!(parser.ahead(0), Token::Word(_)) && !ends_list(parser.ahead(0));
+        || matches!(parser.ahead(0), Token::Word(_))
+            && !ends_list(parser.ahead(0))
+            && !from::begins_qualify(parser);
     let alias = is_labelled.then(|| parser.name()).transpose()?;
     Ok(match (expr, alias) {
         // As in PostgreSQL, the label of `t.*` has no effect.
@@ -309,7 +311,10 @@ type SetsKind = fn(Vec<Vec<Expr>>) -> Expr;
 
 fn group_by(parser: &mut Parser) -> ParseResult<ast::GroupByExpr> {
     let is_distinct = parser.eat("distinct");
-    if !is_distinct && parser.eat("all") && ends_list(parser.ahead(0)) {
+    if !is_distinct
+        && parser.eat("all")
+        && (ends_list(parser.ahead(0)) || from::begins_qualify(parser))
+    {
         return Ok(ast::GroupByExpr::All(Vec::new()));
     }
     let keys = parser.list(|parser| {
