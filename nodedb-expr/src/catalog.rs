@@ -22,6 +22,7 @@ use nodedb_types::schema::{Namespace, Stream, View};
 use nodedb_types::sequence::{Position, Sequence};
 use nodedb_types::text::Style;
 
+use nodedb_types::datatype::{Field, RowType};
 use nodedb_types::{Collection, CollectionId, DataType, Index, RelationName, Result, RoleId};
 
 use crate::extension::Extension;
@@ -490,6 +491,8 @@ pub struct ResultColumn {
     /// as a `numeric(2,1)`, and a column of `timestamp(3)` as a `timestamp`.
     pub shown_as: Option<Declared>,
     pub source: ColumnSource,
+    /// The name of the column's collation, unless that is the default.
+    pub collation: Option<String>,
 }
 
 impl ResultColumn {
@@ -500,7 +503,25 @@ impl ResultColumn {
             data_type,
             shown_as: Some(declared).filter(|own| *own != data_type.into()),
             source: ColumnSource::default(),
+            collation: None,
         }
+    }
+
+    /// Creates a column whose declared type is the type of its values.
+    pub fn plain(name: String, data_type: DataType) -> ResultColumn {
+        ResultColumn::new(name, data_type, data_type.into())
+    }
+
+    /// Returns the anonymous row type that has `columns` as its fields, with their domains and collations.
+    pub fn row_type(columns: &[ResultColumn]) -> Result<RowType> {
+        let fields = columns.iter().zip(0..).map(|(own, slot)| {
+            let declared = Declared {
+                data_type: own.data_type,
+                ..own.declared()
+            };
+            Field::new(own.name.clone(), slot, declared, own.collation.clone())
+        });
+        RowType::of_fields(fields.collect())
     }
 
     /// The type of the column with its modifier and its domain, as SQL sees it.

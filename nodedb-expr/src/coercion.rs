@@ -18,7 +18,7 @@ use nodedb_types::{DataType, Failure, Result, SqlState};
 pub fn plain(data_type: DataType) -> DataType {
     match data_type {
         DataType::Numeric(_) => DataType::Numeric(None),
-        DataType::Text(_) | DataType::Char(_) => DataType::Text(None),
+        DataType::Text(_) | DataType::Char(_) | DataType::BPCHAR => DataType::Text(None),
         DataType::Vector(_) | DataType::Logical(_) => data_type.without_length(),
         DataType::Geometry(_) => DataType::Geometry(None),
         DataType::Geography(_) => DataType::Geography(None),
@@ -26,7 +26,7 @@ pub fn plain(data_type: DataType) -> DataType {
             Element::Numeric(_) => Element::Numeric(None),
             Element::Text(_) | Element::Char(_) => Element::Text(None),
             Element::Vector(_) | Element::Logical(_) => {
-                Element::of(DataType::from(element).without_length()).unwrap_or(element)
+                Element::of(plain(element.into())).unwrap_or(element)
             }
             Element::Geometry(_) => Element::Geometry(None),
             Element::Geography(_) => Element::Geography(None),
@@ -34,6 +34,11 @@ pub fn plain(data_type: DataType) -> DataType {
         }),
         other => other.unrounded(),
     }
+}
+
+/// Whether the values of `of` are values of [`plain`]`(of)` as they are. A `bpchar` must lose its trailing blanks first.
+pub fn passes_as_plain(of: DataType) -> bool {
+    of.element_or_self() != DataType::BPCHAR
 }
 
 /// Returns the type that values have as the elements of a new array. Only `char(n)` keeps its modifier, because its blanks
@@ -254,9 +259,8 @@ fn common_kind(first: DataType, second: DataType) -> DataType {
         .without_modifier()
         .map_element(|first| match (first, second) {
             _ if first == second => first,
-            (VARCHAR, NAME) => NAME,
-            (VARCHAR | NAME, _) => first,
-            // A `bpchar` would lose the trailing blanks of the other type's values.
+            (VARCHAR | DataType::BPCHAR, NAME) => NAME,
+            (VARCHAR | NAME | DataType::BPCHAR, _) => first,
             _ => plain(first),
         })
 }

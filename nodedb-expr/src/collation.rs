@@ -122,7 +122,7 @@ pub fn locale(name: &str) -> Option<Locale> {
 }
 
 pub fn is_collatable(of: DataType) -> bool {
-    matches!(of, DataType::Text(_) | DataType::Char(_) | CITEXT)
+    of.is_string() || of == CITEXT
 }
 
 /// Whether `name` is that of a built-in collation with the order `order`. A user's collation of this kind changes nothing,
@@ -185,7 +185,7 @@ pub fn checked_collation(
         let message = format!("collations are not supported by type {}", of.plain_name());
         return Err(Failure::new(SqlState::DatatypeMismatch, message));
     }
-    if !is_by_code_point(&order) && !matches!(of, DataType::Text(_) | DataType::Char(_)) {
+    if !is_by_code_point(&order) && !of.is_string() {
         return Err(Failure::unsupported(format!(
             "collation \"{name}\" for type {}",
             of.plain_name()

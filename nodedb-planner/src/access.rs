@@ -582,6 +582,7 @@ pub(crate) fn bare_column(e: &Expr) -> Option<ColumnId> {
                     || keeps && matches!(to, DataType::Numeric(_)))
                 || keeps
                     && nodedb_expr::coercion::plain(from) == nodedb_expr::coercion::plain(*to)
+                    && nodedb_expr::coercion::passes_as_plain(from)
                     && matches!(
                         from,
                         DataType::Text(_)

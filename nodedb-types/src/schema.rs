@@ -11,7 +11,7 @@ use std::sync::Arc;
 
 use crate::access::{Access, Policies};
 use crate::comment::Comments;
-use crate::datatype::row_type::{RowType, in_order};
+use crate::datatype::row_type::{Field, RowType};
 use crate::datatype::{Declared, oid};
 use crate::failure::{Failure, Object, Result};
 use crate::id::{CollectionId, IndexId, NamespaceId, SchemaVersion, StreamId};
@@ -766,6 +766,8 @@ pub struct View {
     pub columns: Vec<(String, DataType)>,
     /// The columns whose type is a domain or an array of one.
     pub domains: Vec<view::ColumnDomain>,
+    /// The names of the columns' collations that are not the default, by position.
+    pub collations: std::collections::BTreeMap<usize, String>,
     /// The SQL text of the columns' defaults, by position. It names no user-defined object.
     pub defaults: std::collections::BTreeMap<usize, String>,
     /// The tables and views that the query reads, each with its column count at the time the view was defined. The counts
@@ -859,16 +861,31 @@ impl Stream {
 impl RowType {
     /// Returns the row type of a table, which has its visible columns as fields.
     pub fn of_table(table: &Collection) -> Result<RowType> {
-        let columns = table.shown().map(|(_, c)| (c.name.clone(), c.data_type));
+        let fields = table.shown().zip(0..).map(|((_, own), slot)| {
+            Field::new(
+                own.name.clone(),
+                slot,
+                own.declared(),
+                own.collation.clone(),
+            )
+        });
         RowType::registered(
             oid::of_type(table.table_id()),
             Some(&table.name),
-            in_order(columns),
+            fields.collect(),
         )
     }
 
     pub fn of_view(view: &View) -> Result<RowType> {
-        let fields = in_order(view.columns.iter().cloned());
+        let names = view.columns.iter().map(|(name, _)| name.clone()).zip(0..);
+        let fields = Vec::from_iter(names.map(|(name, at)| {
+            Field::new(
+                name,
+                at,
+                view.declared(at),
+                view.collations.get(&at).cloned(),
+            )
+        }));
         RowType::registered(oid::of_type(view.id), Some(&view.name), fields)
     }
 }

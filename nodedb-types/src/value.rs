@@ -102,7 +102,7 @@ impl Value {
     #[must_use]
     pub fn padded(self, of: &DataType) -> Value {
         match (self, *of) {
-            (Value::Text(mut text), DataType::Char(length @ 1..)) => {
+            (Value::Text(mut text), DataType::Char(length)) => {
                 let missing = (length as usize).saturating_sub(text.chars().count());
                 crate::budget::reserve(missing);
                 text.extend(std::iter::repeat_n(' ', missing));

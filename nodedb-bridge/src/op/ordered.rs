@@ -217,7 +217,7 @@ pub fn both_of(a: &Op, b: &Op) -> Option<Op> {
 fn is_own_class(class: &str, data_type: DataType) -> bool {
     let name = class.strip_suffix("_ops");
     match data_type {
-        DataType::Text(_) | DataType::Char(_) => {
+        string if string.is_string() => {
             let name = name.map(|name| name.strip_suffix("_pattern").unwrap_or(name));
             matches!(name, Some("text" | "varchar" | "bpchar"))
         }

@@ -92,12 +92,8 @@ struct FileTable {
 
 impl VirtualTable for FileTable {
     fn columns(&self) -> Vec<ResultColumn> {
-        let column = |(name, data_type): &(String, DataType)| ResultColumn {
-            name: name.clone(),
-            data_type: *data_type,
-            shown_as: None,
-            source: Default::default(),
-        };
+        let column =
+            |(name, data_type): &(String, DataType)| ResultColumn::plain(name.clone(), *data_type);
         self.columns.iter().map(column).collect()
     }
 

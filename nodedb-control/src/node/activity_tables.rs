@@ -238,12 +238,7 @@ impl VirtualTable for EncryptionTable {
 }
 
 fn columns(columns: &[Column]) -> Vec<ResultColumn> {
-    let column = |(name, data_type): &Column| ResultColumn {
-        name: (*name).to_owned(),
-        data_type: *data_type,
-        shown_as: None,
-        source: Default::default(),
-    };
+    let column = |(name, data_type): &Column| ResultColumn::plain((*name).to_owned(), *data_type);
     columns.iter().map(column).collect()
 }
 

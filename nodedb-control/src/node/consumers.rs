@@ -332,12 +332,8 @@ pub struct ConsumerTable {
 
 impl VirtualTable for ConsumerTable {
     fn columns(&self) -> Vec<ResultColumn> {
-        let column = |(name, data_type): (&str, DataType)| ResultColumn {
-            name: name.to_owned(),
-            data_type,
-            shown_as: None,
-            source: Default::default(),
-        };
+        let column =
+            |(name, data_type): (&str, DataType)| ResultColumn::plain(name.to_owned(), data_type);
         COLUMNS.map(column).into()
     }
 

@@ -65,12 +65,8 @@ impl VirtualTable for RecallTable {
 
 /// Builds the result columns of a virtual table from pairs of a name and a type.
 pub(super) fn columns_of(columns: &[(&str, DataType)]) -> Vec<ResultColumn> {
-    let column = |&(name, data_type): &(&str, DataType)| ResultColumn {
-        name: name.to_owned(),
-        data_type,
-        shown_as: None,
-        source: Default::default(),
-    };
+    let column =
+        |&(name, data_type): &(&str, DataType)| ResultColumn::plain(name.to_owned(), data_type);
     columns.iter().map(column).collect()
 }
 

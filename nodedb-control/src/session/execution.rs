@@ -65,6 +65,8 @@ pub struct Execution {
     rest: Option<RecordBatch>,
     /// From [`reserve_padding`].
     padding: Option<Charge>,
+    /// Whether `char(n)` values get their trailing blanks.
+    is_padded: bool,
     measured: Measured,
 }
 
@@ -118,6 +120,7 @@ impl Execution {
             cursor: None,
             rest: None,
             padding: None,
+            is_padded: true,
             measured: Measured::default(),
         }
     }
@@ -135,6 +138,7 @@ impl Execution {
             cursor: None,
             rest: None,
             padding: None,
+            is_padded: true,
             measured: Measured::default(),
         }
     }
@@ -152,6 +156,7 @@ impl Execution {
             cursor: None,
             rest: None,
             padding: None,
+            is_padded: true,
             measured: Measured::default(),
         }
     }
@@ -174,6 +179,7 @@ impl Execution {
             cursor: None,
             rest: None,
             padding: None,
+            is_padded: true,
             measured: Measured::default(),
         }
     }
@@ -181,6 +187,13 @@ impl Execution {
     #[must_use]
     pub fn with_memory(mut self, memory: Option<Charge>) -> Execution {
         self.memory = memory;
+        self
+    }
+
+    /// Returns `char(n)` values without their trailing blanks, as expressions need them.
+    #[must_use]
+    pub(super) fn unpadded(mut self) -> Execution {
+        self.is_padded = false;
         self
     }
 
@@ -291,7 +304,11 @@ impl Execution {
 
     /// Pads as many rows as fit into a batch, and keeps the others for the next call.
     fn pad_first(&mut self, mut batch: RecordBatch) -> Result<RecordBatch> {
-        let columns = self.columns.as_deref().unwrap_or_default();
+        let columns = self
+            .columns
+            .as_deref()
+            .filter(|_| self.is_padded)
+            .unwrap_or_default();
         let Some(fitting) = PADDED_BATCH_BYTES_MAX.checked_div(padded_row_bytes(columns)) else {
             return Ok(batch);
         };

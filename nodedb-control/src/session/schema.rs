@@ -281,12 +281,12 @@ impl Session {
         let prepared = self.prepare_tree(shape, tree, &[]).await?;
         let shown = prepared.columns.as_deref().unwrap_or_default();
         let is_filled = plain.with_data;
-        let mut collection = create::collection_as(plain, shown, &self.catalog())?;
+        let collection = create::collection_as(plain, shown, &self.catalog())?;
         let rows = Rc::new(Cell::new(0));
         let counted = rows.clone();
         let task = move |ddl, mut stop| async move {
             let stop = &mut stop;
-            create::inherit_collations(&ddl, &mut collection, &query)?;
+
             let made = rewrite::create_as(&ddl, collection, is_filled.then_some(query), skip, stop);
             let (made, rows) = made.await?;
             counted.set(rows);

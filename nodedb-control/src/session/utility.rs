@@ -38,12 +38,7 @@ use crate::write::audit::By;
 /// Builds the result columns of a utility statement from a list of names and types.
 pub fn columns(list: &[(&str, DataType)]) -> Arc<[ResultColumn]> {
     list.iter()
-        .map(|(name, data_type)| ResultColumn {
-            name: (*name).to_owned(),
-            data_type: *data_type,
-            shown_as: None,
-            source: Default::default(),
-        })
+        .map(|(name, data_type)| ResultColumn::plain((*name).to_owned(), *data_type))
         .collect()
 }
 

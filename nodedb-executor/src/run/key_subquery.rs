@@ -224,12 +224,7 @@ async fn evaluate(
     files: Option<&TemporaryFiles>,
 ) -> Result<Option<(ConstantSet, Charge)>> {
     let data_type = keys.columns[0].1;
-    let column = ResultColumn {
-        name: "key".to_owned(),
-        data_type,
-        shown_as: None,
-        source: Default::default(),
-    };
+    let column = ResultColumn::plain("key".to_owned(), data_type);
     let query = Query {
         rel: keys.rel,
         columns: vec![(KEY, column)],

@@ -588,12 +588,7 @@ fn values(columns: &Columns, rows: &[Vec<Expr>]) -> Result<Built> {
     let named = |columns: &Columns| -> Vec<nodedb_expr::catalog::ResultColumn> {
         let named = columns
             .iter()
-            .map(|(id, t)| nodedb_expr::catalog::ResultColumn {
-                name: format!("{id:?}"),
-                data_type: *t,
-                shown_as: None,
-                source: Default::default(),
-            });
+            .map(|(id, t)| nodedb_expr::catalog::ResultColumn::plain(format!("{id:?}"), *t));
         named.collect()
     };
     if !rows.iter().flatten().all(|e| e.constant().is_some()) {

@@ -357,12 +357,7 @@ async fn evaluate(
     let [(id, data_type)] = subquery.columns[..] else {
         return Err(Failure::internal("a scalar subquery of several columns"));
     };
-    let column = ResultColumn {
-        name: "probe".to_owned(),
-        data_type,
-        shown_as: None,
-        source: Default::default(),
-    };
+    let column = ResultColumn::plain("probe".to_owned(), data_type);
     let query = Query {
         rel: subquery.rel,
         columns: vec![(id, column)],

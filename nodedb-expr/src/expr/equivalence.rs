@@ -162,7 +162,7 @@ impl Pairs {
                     callee: g,
                     arguments: b,
                 },
-            ) => f.routine.id == g.routine.id && self.exprs(a, b),
+            ) => f.routine.id == g.routine.id && f.collation == g.collation && self.exprs(a, b),
             (Expr::Compare(o, a, c), Expr::Compare(p, b, d)) => {
                 o == p && self.expr(a, b) && self.expr(c, d)
             }

@@ -1,6 +1,7 @@
 //! Casts between types, one value at a time, as PostgreSQL does them.
 
 use nodedb_types::datatype::table::bit::{BIT, Bits, VARBIT, is_bit_string};
+use nodedb_types::datatype::table::bpchar;
 use nodedb_types::datatype::table::json::{JSON, from_written};
 use nodedb_types::datatype::table::string::{CHAR, byte_of, text_of_byte};
 use nodedb_types::geo::{Geometry, geojson};
@@ -20,6 +21,13 @@ pub static CHAR_TO_INTEGER: Function =
         _ => Err(super::wrong_arguments(values)),
     });
 
+/// Converts a `bpchar` to a `text` that has its trailing blanks. The cast removes them.
+pub static WITH_BLANKS: Function = internal("bpcharout", &[Argument::Any], |values, _| {
+    let text = values.first().and_then(bpchar::with_blanks);
+    text.map(Value::from)
+        .ok_or_else(|| super::wrong_arguments(values))
+});
+
 /// Converts a value to the type `to`. An explicit cast truncates text and bit strings that are too long, whereas an
 /// assignment cast fails. Otherwise the two are the same.
 pub fn cast(value: Value, to: &DataType, explicit: bool) -> Result<Value> {
@@ -35,12 +43,19 @@ pub fn cast(value: Value, to: &DataType, explicit: bool) -> Result<Value> {
     if let DataType::Rounded(..) | DataType::WideNumeric(..) = to {
         return cast(value, &to.unrounded(), explicit)?.coerce(to);
     }
-    if explicit && let DataType::Char(length @ 1..) = to {
+    if explicit && let DataType::Char(length) = to {
         let cut = cast(value, &DataType::Text(Some(*length)), true)?;
         return cut.coerce(to);
     }
     match (value, to) {
         (Value::Null, _) => Ok(Value::Null),
+        (value, _)
+            if to.element_or_self() == DataType::BPCHAR && matches!(value, Value::Array(_)) =>
+        {
+            value.coerce(to)
+        }
+        (value, &DataType::BPCHAR) => value.coerce(to),
+        (value, _) if let Some(text) = bpchar::trimmed(&value) => cast(text, to, explicit),
         (value @ Value::Text(_), DataType::Text(_) | DataType::Char(_)) => value.coerce(to),
         (Value::Text(text), to) if explicit && is_bit_string(*to) => {
             bit::cast_to(&nodedb_types::text::parse(&text, &VARBIT)?, *to)

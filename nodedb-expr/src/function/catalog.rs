@@ -3,7 +3,6 @@
 use nodedb_types::datatype::table::bit::BIT;
 use nodedb_types::datatype::table::identifier::{OID, REGCLASS};
 use nodedb_types::datatype::table::string::NAME;
-use nodedb_types::value::Element;
 use nodedb_types::{DataType, Result, Value};
 
 use super::registry::OIDS_TYPE;
@@ -249,16 +248,14 @@ fn is_visible(registry: Registry, values: &[Value], lookup: &dyn CatalogLookup) 
     arguments!(values, Value::Int8(oid) => Ok(lookup.is_visible(registry, *oid).into()))
 }
 
-const BPCHARS: DataType = DataType::Array(Element::Char(0));
-
 fn format_type(values: &[Value], lookup: &dyn CatalogLookup) -> Result<Value> {
     Ok(match values {
         // `character` would be read as `character(1)`.
-        [Value::Int8(oid), Value::Int4(-1)] if *oid == i64::from(DataType::BPCHAR.oid()) => {
-            DataType::BPCHAR.name().into()
-        }
-        [Value::Int8(oid), Value::Int4(-1)] if *oid == i64::from(BPCHARS.oid()) => {
-            BPCHARS.name().into()
+        [Value::Int8(oid), Value::Int4(-1)]
+            if let Some(of) = u32::try_from(*oid).ok().and_then(DataType::from_oid)
+                && of.element_or_self() == DataType::BPCHAR =>
+        {
+            of.name().into()
         }
         // `bit` would be read as `bit(1)`, so it has quotes unless the modifier is not given.
         [Value::Int8(oid), Value::Null] if *oid == i64::from(BIT.oid()) => {

@@ -16,6 +16,7 @@ use arrow::compute::kernels::cmp;
 use arrow::datatypes::{DataType as Arrow, IntervalUnit};
 use nodedb_types::arrow_map::{OPEN_NUMERIC, open_numeric_at, value_at};
 use nodedb_types::datatype::Comparison;
+use nodedb_types::datatype::table::bpchar;
 use nodedb_types::datetime::Interval;
 use nodedb_types::value::{one_nan_f32, one_nan_f64};
 use nodedb_types::{DataType, Failure, Result, SqlState, Value, budget, json, key};
@@ -246,6 +247,9 @@ pub fn order(a: &Value, b: &Value) -> Result<Ordering> {
                 None => a.datum().cmp(&b.datum()),
             }
         }
+        // A field of a row is a `bpchar`, and that of the other row a `char(n)`.
+        (_, Value::Text(_)) if let Some(a) = bpchar::trimmed(a) => order(&a, b)?,
+        (Value::Text(_), _) if let Some(b) = bpchar::trimmed(b) => order(a, &b)?,
         _ => {
             return Err(Failure::internal(
                 "values of different types were compared".to_owned(),

@@ -13,7 +13,7 @@ use super::{Argument, Function, GEOGRAPHY, GEOMETRY, Returns, names, overloads};
 use crate::catalog::similar;
 use crate::coercion::{
     casts_implicitly, category, common_type, digits, in_array, is_preferred, is_spatial_conversion,
-    plain,
+    passes_as_plain, plain,
 };
 use crate::extension::Package;
 use crate::routine::{Declared, Parameter, Routine};
@@ -319,7 +319,7 @@ fn argument_type(wanted: DataType, given: Option<DataType>) -> DataType {
     match (wanted, given) {
         (DataType::Numeric(None), Some(given)) => DataType::Numeric(digits(given)),
         (DataType::Record(_), Some(given @ DataType::Record(_))) => given,
-        (wanted, Some(given)) if plain(given) == wanted => given,
+        (wanted, Some(given)) if plain(given) == wanted && passes_as_plain(given) => given,
         (wanted, _) => wanted,
     }
 }

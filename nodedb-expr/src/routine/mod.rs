@@ -360,6 +360,8 @@ pub struct Callee {
     /// The names and types of the fields, if the routine returns a row. Empty for a scalar, and for a record with
     /// unknown fields.
     pub columns: Vec<(String, DataType)>,
+    /// The name of the collation of the arguments, unless that is the default. The parameters and variables get it.
+    pub collation: Option<String>,
     /// A cache of the routine's body, compiled for the types of this call site.
     pub compiled: Compiled,
 }
@@ -371,6 +373,7 @@ impl Callee {
             parameters: Vec::new(),
             returns: TRIGGER,
             columns: Vec::new(),
+            collation: None,
             compiled: Compiled::default(),
         }
     }

@@ -138,12 +138,7 @@ impl RowQuery {
             types.push((String::new(), data_type.unrounded()));
         }
         let [.., key] = scan.identity;
-        let key_column = ResultColumn {
-            name: "key".to_owned(),
-            data_type: DataType::Bytea,
-            shown_as: None,
-            source: Default::default(),
-        };
+        let key_column = ResultColumn::plain("key".to_owned(), DataType::Bytea);
         let columns = query.columns.iter().map(|(_, c)| c.clone()).collect();
         Ok(Some(RowQuery {
             chain,

@@ -142,12 +142,11 @@ pub(crate) struct RowsTable {
 
 impl VirtualTable for RowsTable {
     fn columns(&self) -> Vec<ResultColumn> {
-        let columns = self.collection.columns.iter().map(|column| ResultColumn {
-            name: column.name.clone(),
-            data_type: column.data_type,
-            shown_as: None,
-            source: Default::default(),
-        });
+        let columns = self
+            .collection
+            .columns
+            .iter()
+            .map(|column| ResultColumn::plain(column.name.clone(), column.data_type));
         columns.collect()
     }
 

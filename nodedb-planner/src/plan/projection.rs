@@ -75,12 +75,7 @@ impl Projection {
     /// Creates an identity projection, which returns its input columns of the given types unchanged.
     pub fn of_input(types: impl Iterator<Item = nodedb_types::DataType>) -> Projection {
         let column = |(data_type, at)| {
-            let column = ResultColumn {
-                name: String::new(),
-                data_type,
-                shown_as: None,
-                source: Default::default(),
-            };
+            let column = ResultColumn::plain(String::new(), data_type);
             (column, Expr::column(ColumnId(at), data_type))
         };
         let (columns, expressions) = types.zip(0..).map(column).unzip();

@@ -191,11 +191,8 @@ struct ConflictRows {
 
 impl VirtualTable for ConflictRows {
     fn columns(&self) -> Vec<ResultColumn> {
-        let column = |(name, data_type): &(String, DataType)| ResultColumn {
-            name: name.clone(),
-            data_type: data_type.unrounded(),
-            shown_as: None,
-            source: Default::default(),
+        let column = |(name, data_type): &(String, DataType)| {
+            ResultColumn::plain(name.clone(), data_type.unrounded())
         };
         self.fields.iter().map(column).collect()
     }

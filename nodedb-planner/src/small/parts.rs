@@ -115,12 +115,7 @@ fn query_of(rel: &Rel, above: &[&Rel], wanted: &Ids) -> Option<Query> {
         return None;
     }
     let column = |(id, data_type): (ColumnId, DataType)| {
-        let column = ResultColumn {
-            name: String::new(),
-            data_type,
-            shown_as: None,
-            source: Default::default(),
-        };
+        let column = ResultColumn::plain(String::new(), data_type);
         wanted.contains(&id).then_some((id, column))
     };
     Some(Query {

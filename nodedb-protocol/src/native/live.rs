@@ -48,12 +48,8 @@ struct Encoder {
 
 impl Encoder {
     fn new(columns: &[ResultColumn]) -> Result<Encoder> {
-        let leading = LEADING.map(|(name, data_type)| ResultColumn {
-            name: name.to_owned(),
-            data_type,
-            shown_as: None,
-            source: Default::default(),
-        });
+        let leading =
+            LEADING.map(|(name, data_type)| ResultColumn::plain(name.to_owned(), data_type));
         let all: Arc<[_]> = leading.into_iter().chain(columns.iter().cloned()).collect();
         Ok(Encoder {
             builder: builder_of(columns),

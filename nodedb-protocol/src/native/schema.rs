@@ -54,12 +54,7 @@ pub(super) fn describe(session: &Session) -> Result<Execution> {
         rows.push_value(0, &Value::Text(json))?;
         rows.end_row();
     }
-    let columns = Arc::new([ResultColumn {
-        name,
-        data_type,
-        shown_as: None,
-        source: Default::default(),
-    }]);
+    let columns = Arc::new([ResultColumn::plain(name, data_type)]);
     let (tag, rows) = (Tag::Rows("SELECT"), vec![rows.finish()?]);
     Ok(Execution::ready(columns, tag, rows))
 }

@@ -69,7 +69,7 @@ impl Conversion {
             DataType::Text(_) | DataType::Char(_) | DataType::Jsonb => return self.text(rest),
             DataType::Logical(_) if of.is_enum() => return self.text(rest),
             DataType::Logical(_) => match of.definition().catalog_name {
-                "citext" | "json" | "jsonpath" => return self.text(rest),
+                "bpchar" | "citext" | "json" | "jsonpath" => return self.text(rest),
                 name @ ("tsquery" | "tsvector") => {
                     return Err(Failure::unsupported(format!(
                         "in this client encoding, the binary form of {name}"

@@ -16,7 +16,7 @@ use nodedb_expr::expr::Expr;
 use nodedb_expr::function::compare::require_equality;
 use nodedb_expr::function::resolve::undefined;
 use nodedb_expr::name::schema_and_name;
-use nodedb_expr::rel::{AggregateCall, AggregateKind, ColumnId, Rel, Scan};
+use nodedb_expr::rel::{AggregateCall, AggregateKind, ColumnId, Rel, Scan, SortKey};
 use nodedb_types::limits::GROUPING_SETS_MAX;
 use nodedb_types::{DataType, Failure, Result, SqlState, Value, budget};
 use sqlparser::ast::{self, Spanned};
@@ -335,10 +335,7 @@ impl Binder<'_> {
         let (id, returns) = (self.column_id(), bound.returns);
         let is_tile = bound.kind == AggregateKind::VectorTile;
         collation::inherit(&mut self.statement, id, &bound.arguments);
-        let is_key = bound
-            .arguments
-            .first()
-            .is_some_and(super::collation::is_key);
+        let keyed_type = bound.arguments.first().and_then(collation::keyed_type);
         if bound.kind == AggregateKind::ArrayAgg {
             super::declared::pass_domain(self, &Expr::column(id, returns), bound.arguments.first());
         }
@@ -375,8 +372,8 @@ impl Binder<'_> {
             data_type: returns,
             outer,
         };
-        Ok(if is_key {
-            super::collation::text_of_key(value)
+        Ok(if let Some(of) = keyed_type {
+            collation::text_of_key(value, of)
         } else if is_tile {
             // A tile without rows is empty, not NULL.
             let empty = Expr::Constant(Value::Bytea(Vec::new()), returns);
@@ -477,6 +474,20 @@ impl Binder<'_> {
                 SqlState::InvalidColumnReference,
                 "in an aggregate with DISTINCT, ORDER BY expressions must appear in argument list",
             ));
+        }
+        // `DISTINCT` also sorts the values.
+        if let (true, [], Some(value)) = (distinct, &order[..], arguments.first())
+            && !matches!(
+                kind,
+                AggregateKind::Count | AggregateKind::Min | AggregateKind::Max
+            )
+            && collation::order(&self.statement, &mut [value.clone()])?
+        {
+            order.push(SortKey {
+                expr: value.clone(),
+                descending: false,
+                nulls_first: false,
+            });
         }
         collation::collate_keys(&self.statement, &mut order)?;
         if matches!(kind, AggregateKind::Min | AggregateKind::Max)

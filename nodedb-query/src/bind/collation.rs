@@ -7,18 +7,24 @@
 //! A nondeterministic collation also applies where text is tested for equality ([`equate`]). What cannot follow it is
 //! refused ([`refuse_nondeterministic`]).
 
+use std::collections::HashMap;
+
 use nodedb_expr::collation::{
     DEFAULT, checked_collation, is_by_code_point, is_collatable, is_nondeterministic,
 };
 use nodedb_expr::expr::{ColumnId, Expr};
-use nodedb_expr::function::collation::{COLLATE, EQUALITY_KEY, KEY, TEXT_OF_KEY};
+use nodedb_expr::function::collation::{
+    BYTE_KEY, COLLATE, EQUALITY_KEY, KEY, ROW_KEY, TEXT_OF_KEY, byte_key_type,
+};
 use nodedb_expr::rel::{Rel, SortKey};
+use nodedb_types::datatype::table::pseudo::RECORD;
+use nodedb_types::datatype::table::string::CHAR;
 use nodedb_types::value::Element;
 use nodedb_types::{DataType, Failure, Result, SqlState, Value};
 use sqlparser::ast;
 
 use super::Binder;
-use super::record::call;
+use super::record::{accessed_field, call};
 use super::state::Statement;
 
 /// A non-default collation that the binder has derived for an expression. This type cannot represent the default collation.
@@ -31,6 +37,27 @@ pub(super) enum Collation {
     Explicit(String),
     /// The expression combines parts with different explicit collations.
     Conflict,
+}
+
+/// The collations in a statement that are not the default.
+#[derive(Default)]
+pub(super) struct Collations {
+    of_columns: HashMap<ColumnId, Collation>,
+    /// The collations of the parameters that stand for a routine's variables, by position.
+    of_parameters: HashMap<usize, Collation>,
+    /// The [`identity`] of each collation that a field of a row type names.
+    of_fields: HashMap<String, String>,
+    /// Whether the statement has any. Most statements have none, and skip the derivation.
+    pub are_used: bool,
+    /// Whether a clause such as `COLLATE "C"` was discarded, because nothing before it had another order.
+    has_discarded_clause: bool,
+}
+
+impl Collations {
+    /// Whether a discarded `COLLATE` clause may have to override a collation that appeared after it.
+    pub fn lacks_clause(&self) -> bool {
+        self.are_used && self.has_discarded_clause
+    }
 }
 
 impl Collation {
@@ -58,14 +85,29 @@ fn with_name(
     )
 }
 
-/// Whether an expression is a call that computes a collation key, the sortable form of a text.
-pub(super) fn is_key(e: &Expr) -> bool {
-    matches!(e, Expr::Call { function, .. } if function.name == KEY.name)
+/// If an expression computes a collation key, the sortable form of a string, returns the type of that string.
+pub(super) fn keyed_type(e: &Expr) -> Option<DataType> {
+    match e {
+        Expr::Call {
+            function,
+            arguments,
+            ..
+        } if function.name == KEY.name => Some(arguments[0].data_type()),
+        _ => None,
+    }
 }
 
-/// Builds a call that converts the collation key `key` back to the original text.
-pub(super) fn text_of_key(key: Expr) -> Expr {
-    call(&TEXT_OF_KEY, vec![key], DataType::Text(None))
+/// Builds an expression that converts the collation key `key` back to the original string, of the type `of`.
+pub(super) fn text_of_key(key: Expr, of: DataType) -> Expr {
+    let text = call(&TEXT_OF_KEY, vec![key], DataType::Text(None));
+    match of {
+        DataType::Text(None) => text,
+        to => Expr::Cast {
+            operand: Box::new(text),
+            to,
+            explicit: false,
+        },
+    }
 }
 
 /// The built-in collation that stands behind `name`, if a user has created that name.
@@ -100,25 +142,24 @@ pub(super) fn collate(
     let created = |name: &str| order_of(binder, name);
     let name = checked_collation(name, of, created)?.unwrap_or(DEFAULT.to_owned());
     let name = identity(binder, &name);
-    if is_by_code_point(parts(&name).0) && !binder.statement.rows.has_collations {
+    if is_by_code_point(parts(&name).0) && !binder.statement.rows.collations.are_used {
+        binder.statement.rows.collations.has_discarded_clause = true;
         return Ok(bound);
     }
-    binder.statement.rows.has_collations = true;
+    binder.statement.rows.collations.are_used = true;
     Ok(with_name(&COLLATE, bound, &name, of))
 }
 
 /// Gives an expression the collation `name` as an implicit one.
 pub(super) fn with_implicit(binder: &mut Binder<'_>, e: Expr, name: &str) -> Expr {
-    binder.statement.rows.has_collations = true;
-    let (of, name) = (e.data_type(), Value::from(&*identity(binder, name)));
-    let name = Expr::Constant(name, DataType::Text(None));
-    call(&COLLATE, vec![e, name, Expr::bool(true)], of)
+    binder.statement.rows.collations.are_used = true;
+    implicit(e, &identity(binder, name))
 }
 
 /// Binds `COLLATION FOR (e)`: the quoted name of the expression's collation, or NULL if it has none.
 pub(super) fn name_of(binder: &mut Binder<'_>, e: &ast::Expr) -> Result<Expr> {
     // Otherwise a clause that changes no order is discarded.
-    binder.statement.rows.has_collations = true;
+    binder.statement.rows.collations.are_used = true;
     let bound = binder.expr(e)?;
     let name = match (
         super::type_of(&bound),
@@ -141,20 +182,78 @@ pub(super) fn declare(binder: &mut Binder<'_>, id: ColumnId, name: Option<&Strin
     if let Some(name) = name {
         let name = identity(binder, name);
         let statement = &mut binder.statement;
-        statement.rows.has_collations = true;
+        statement.rows.collations.are_used = true;
         statement
             .rows
             .collations
+            .of_columns
             .insert(id, Collation::Implicit(name));
     }
 }
 
-/// Returns the name of a column's collation, if it has one other than the default.
-pub(super) fn of_column(statement: &Statement, id: ColumnId) -> Option<String> {
-    match statement.rows.collations.get(&id)? {
-        Collation::Implicit(name) if name != DEFAULT => Some(parts(name).1.to_owned()),
+/// Notes the collation of the variable that the parameter at `index` stands for.
+pub(super) fn declare_parameter(binder: &mut Binder<'_>, index: usize, name: Option<&String>) {
+    if let Some(name) = name.map(|name| identity(binder, name)) {
+        let all = &mut binder.statement.rows.collations;
+        all.are_used = true;
+        all.of_parameters.insert(index, Collation::Implicit(name));
+    }
+}
+
+/// Notes the collations of the fields of a row type, or of an array of rows.
+pub(super) fn declare_fields(binder: &mut Binder<'_>, of: DataType) {
+    let (DataType::Record(row), true) = (of.element_or_self(), of.has_collated_field()) else {
+        return;
+    };
+    binder.statement.rows.collations.are_used = true;
+    for field in row.fields().unwrap_or_default().iter() {
+        if let Some(name) = &field.collation {
+            let found = identity(binder, name);
+            binder
+                .statement
+                .rows
+                .collations
+                .of_fields
+                .insert(name.clone(), found);
+        } else if field.data_type.has_collated_field() {
+            binder.pin_type(field.data_type);
+        }
+    }
+}
+
+/// Returns the name of the collation that expressions have in common, if there is one other than the default.
+pub(super) fn common_name<'e>(
+    statement: &Statement,
+    all: impl IntoIterator<Item = &'e Expr>,
+) -> Option<String> {
+    match common(statement, all)? {
+        Collation::Implicit(name) | Collation::Explicit(name) if name != DEFAULT => {
+            Some(parts(&name).1.to_owned())
+        }
         _ => None,
     }
+}
+
+/// Gives the inlined body of a function the collation of a call with `arguments`.
+pub(super) fn as_call(statement: &Statement, body: Expr, arguments: &[Expr]) -> Expr {
+    let (of, wanted) = (body.data_type(), common(statement, arguments));
+    if !is_collatable(of.element_or_self()) || common(statement, [&body]) == wanted {
+        return body;
+    }
+    match wanted {
+        Some(Collation::Explicit(name)) => with_name(&COLLATE, body, &name, of),
+        Some(Collation::Implicit(name)) => implicit(body, &name),
+        _ => implicit(body, DEFAULT),
+    }
+}
+
+/// Marks an expression with the implicit collation that has this [`identity`].
+fn implicit(e: Expr, identity: &str) -> Expr {
+    let (of, name) = (
+        e.data_type(),
+        Expr::Constant(identity.into(), DataType::Text(None)),
+    );
+    call(&COLLATE, vec![e, name, Expr::bool(true)], of)
 }
 
 /// Records the collation of the new column `id`, which holds the values of the expressions `from`. An explicit
@@ -172,6 +271,7 @@ pub(super) fn inherit<'e>(
     statement
         .rows
         .collations
+        .of_columns
         .extend(found.map(|found| (id, found)));
 }
 
@@ -191,7 +291,7 @@ pub(super) fn common<'e>(
 ) -> Option<Collation> {
     let all = all
         .into_iter()
-        .take_while(|_| statement.rows.has_collations);
+        .take_while(|_| statement.rows.collations.are_used);
     all.filter_map(|e| collation_of(statement, e))
         .reduce(Collation::with)
 }
@@ -207,7 +307,9 @@ fn collation_of(statement: &Statement, e: &Expr) -> Option<Collation> {
         {
             match function.name == KEY.name {
                 true => collation_of(statement, &arguments[0]),
-                false if arguments.len() > 2 => Some(Collation::Implicit(name.clone())),
+                false if arguments.len() > 2 => {
+                    (name != DEFAULT).then(|| Collation::Implicit(name.clone()))
+                }
                 false => Some(Collation::Explicit(name.clone())),
             }
         }
@@ -216,14 +318,20 @@ fn collation_of(statement: &Statement, e: &Expr) -> Option<Collation> {
             arguments,
             ..
         } if function.name == TEXT_OF_KEY.name => match &arguments[0] {
-            Expr::Column { id, .. } => statement.rows.collations.get(id).cloned(),
+            Expr::Column { id, .. } => statement.rows.collations.of_columns.get(id).cloned(),
             computed => common(statement, computed.children()),
         },
         _ if !is_collatable(e.data_type().element_or_self()) => None,
-        Expr::Column { id, .. } => statement.rows.collations.get(id).cloned(),
+        Expr::Column { id, .. } => statement.rows.collations.of_columns.get(id).cloned(),
+        Expr::Parameter(index, _) => statement.rows.collations.of_parameters.get(index).cloned(),
+        _ if let Some(field) = accessed_field(e) => {
+            let found = statement.rows.collations.of_fields.get(&field.collation?);
+            found.cloned().map(Collation::Implicit)
+        }
         Expr::Subquery(query) => statement
             .rows
             .collations
+            .of_columns
             .get(&query.columns.first()?.0)
             .cloned(),
         _ => common(statement, e.children()),
@@ -249,12 +357,16 @@ fn determined(found: Collation) -> Result<String> {
 /// Replaces the text operands of `min`, `greatest` and their like with their collation keys, and returns true. Returns
 /// false and changes nothing for other types, or if the collation orders by code point.
 pub(super) fn apply(statement: &Statement, operands: &mut [Expr]) -> Result<bool> {
+    if operands.iter().all(|e| e.data_type() == CHAR) {
+        key_bytes(operands);
+        return Ok(true);
+    }
     let order = common(statement, &*operands).map(determined).transpose()?;
     let Some(order) = order.filter(|own| !is_by_code_point(own)) else {
         return Ok(false);
     };
     for e in operands {
-        if !matches!(e.data_type(), DataType::Text(_) | DataType::Char(_)) {
+        if !e.data_type().is_string() {
             let of = e.data_type().plain_name();
             return Err(Failure::unsupported(format!(
                 "ordering type {of} by collation \"{order}\""
@@ -272,7 +384,91 @@ pub(super) fn apply(statement: &Statement, operands: &mut [Expr]) -> Result<bool
 
 /// Works like [`apply`] for the operands of a comparison or a sort, where strings that are equal must tie.
 pub(super) fn order(statement: &Statement, operands: &mut [Expr]) -> Result<bool> {
-    Ok(equate(statement, operands)? || apply(statement, operands)?)
+    let has_bytes = operands
+        .iter()
+        .all(|e| byte_key_type(e.data_type()).is_some());
+    let is_keyed = key_rows(statement, operands, |order| !is_by_code_point(order))?;
+    if has_bytes {
+        key_bytes(operands);
+    }
+    Ok(is_keyed || has_bytes || equate(statement, operands)? || apply(statement, operands)?)
+}
+
+/// Replaces operands that are or contain a `"char"` with their sort keys.
+fn key_bytes(operands: &mut [Expr]) {
+    for e in operands {
+        let returns = byte_key_type(e.data_type()).unwrap_or(e.data_type());
+        *e = call(
+            &BYTE_KEY,
+            vec![std::mem::replace(e, Expr::bool(true))],
+            returns,
+        );
+    }
+}
+
+/// A field with a collation: its position in each level of nested rows, the name of the collation, and its order.
+type CollatedField = (Vec<usize>, String, String);
+
+/// Lists the fields of an expression's rows whose collations have an order that `matters`.
+fn collated_fields(
+    statement: &Statement,
+    e: &Expr,
+    matters: fn(&str) -> bool,
+) -> Vec<CollatedField> {
+    let of = match e {
+        _ if !statement.rows.collations.are_used => return Vec::new(),
+        Expr::Cast { operand, to, .. } if to.element_or_self() == RECORD => operand.data_type(),
+        other => other.data_type(),
+    };
+    let (mut found, mut pending) = (Vec::new(), vec![(Vec::new(), of)]);
+    while let Some((path, of)) = pending.pop() {
+        nodedb_types::budget::tick();
+        let (DataType::Record(row), true) = (of.element_or_self(), of.has_collated_field()) else {
+            continue;
+        };
+        for (at, field) in row.fields().unwrap_or_default().iter().enumerate() {
+            let path = [&path[..], &[at]].concat();
+            let known = field
+                .collation
+                .as_ref()
+                .and_then(|name| statement.rows.collations.of_fields.get_key_value(name));
+            match known.map(|(name, identity)| (name, parts(identity).0)) {
+                Some((name, order)) if matters(order) => {
+                    found.push((path, name.clone(), order.to_owned()))
+                }
+                _ => pending.push((path, field.data_type)),
+            }
+        }
+    }
+    found
+}
+
+/// Replaces rows, or arrays of rows, with rows that have keys in place of their texts, and returns true. Returns false
+/// if no field has a collation whose order `matters`. Fails with 42P22 if the operands differ in these collations.
+fn key_rows(
+    statement: &Statement,
+    operands: &mut [Expr],
+    matters: fn(&str) -> bool,
+) -> Result<bool> {
+    let mut each = operands
+        .iter()
+        .map(|e| collated_fields(statement, e, matters));
+    let fields = each.next().unwrap_or_default();
+    if each.any(|other| other != fields) {
+        determined(Collation::Indeterminate)?;
+    }
+    let text = |text: &str| Expr::Constant(text.into(), DataType::Text(None));
+    for e in operands.iter_mut().filter(|_| !fields.is_empty()) {
+        let returns = e.data_type().map_element(|_| RECORD);
+        let mut arguments = vec![std::mem::replace(e, Expr::bool(true))];
+        arguments.extend(
+            fields
+                .iter()
+                .flat_map(|(_, name, order)| [text(name), text(order)]),
+        );
+        *e = call(&ROW_KEY, arguments, returns);
+    }
+    Ok(!fields.is_empty())
 }
 
 /// The order of the expressions' common collation, if that is nondeterministic.
@@ -296,11 +492,11 @@ fn nondeterministic_order(statement: &Statement, all: &[Expr]) -> Result<Option<
 /// Returns false and changes nothing otherwise.
 pub(super) fn equate(statement: &Statement, operands: &mut [Expr]) -> Result<bool> {
     let Some(order) = nondeterministic_order(statement, operands)? else {
-        return Ok(false);
+        return key_rows(statement, operands, is_nondeterministic);
     };
     for e in operands {
         let returns = match e.data_type() {
-            of if !matches!(of.element_or_self(), DataType::Text(_) | DataType::Char(_)) => {
+            of if !of.element_or_self().is_string() => {
                 return Err(Failure::unsupported(format!(
                     "a nondeterministic collation for type {}",
                     of.plain_name()
@@ -323,9 +519,17 @@ pub(super) fn equate(statement: &Statement, operands: &mut [Expr]) -> Result<boo
     Ok(true)
 }
 
+/// Whether an expression, or a field of its rows, has a nondeterministic collation.
+fn has_equality_key(statement: &Statement, e: &Expr) -> Result<bool> {
+    Ok(
+        nondeterministic_order(statement, std::slice::from_ref(e))?.is_some()
+            || !collated_fields(statement, e, is_nondeterministic).is_empty(),
+    )
+}
+
 /// Returns the equality key of an expression if its collation is nondeterministic.
 pub(super) fn equality_key(statement: &Statement, e: &Expr) -> Result<Option<Expr>> {
-    if nondeterministic_order(statement, std::slice::from_ref(e))?.is_none() {
+    if !has_equality_key(statement, e)? {
         return Ok(None);
     }
     let mut key = e.clone();
@@ -360,7 +564,7 @@ pub(super) fn refuse_nondeterministic(
     all: &[Expr],
 ) -> Result<()> {
     for e in all {
-        if nondeterministic_order(statement, std::slice::from_ref(e))?.is_some() {
+        if has_equality_key(statement, e)? {
             let message = format!("nondeterministic collations are not supported for {what}");
             return Err(Failure::new(SqlState::FeatureNotSupported, message)
                 .with_hint("Use COLLATE to choose a deterministic collation."));
@@ -371,7 +575,7 @@ pub(super) fn refuse_nondeterministic(
 
 /// Fails with 0A000 if a function that searches in a text or in an array is called under a nondeterministic collation.
 pub(super) fn check_call(statement: &Statement, name: &str, arguments: &[Expr]) -> Result<()> {
-    if !statement.rows.has_collations {
+    if !statement.rows.collations.are_used {
         return Ok(());
     }
     let what = match name {

@@ -63,7 +63,10 @@ pub(super) fn declared_value(binder: &Binder<'_>, bound: &Expr) -> Declared {
         } => match function.name {
             "array_element" => first(arguments).map(Declared::element),
             "array_slice" => first(arguments).map(Declared::described),
-            name if name == FIELD_AT.name => Some((*returns).into()),
+            name if name == FIELD_AT.name => super::record::accessed_field(bound)
+                .map(|field| field.declared())
+                .filter(|own| own.domain.is_some())
+                .or(Some((*returns).into())),
             _ => None,
         },
         _ => None,

@@ -270,13 +270,13 @@ pub(super) fn is_fixed(e: &Expr) -> bool {
 /// Whether values of a type can hold the text of other values.
 fn is_written(of: DataType) -> bool {
     let of = of.element_or_self();
-    matches!(of, DataType::Text(_) | DataType::Char(_) | DataType::Jsonb) || of.is_json()
+    of.is_string() || of == DataType::Jsonb || of.is_json()
 }
 
 /// Whether a cast always gives the same. In PostgreSQL the text of a day or a moment depends on settings, and what such a
 /// text means, too. The text of an enum or a row depends on the definition of its type.
 fn is_cast_fixed(from: DataType, to: DataType) -> bool {
-    let is_text = |t| matches!(t, DataType::Text(_) | DataType::Char(_));
+    let is_text = DataType::is_string;
     let depends = |t| {
         matches!(
             t,

@@ -129,11 +129,37 @@ pub(super) fn in_declared(
     if declared.domain.is_none() && !of.has_domain_attribute() {
         return Ok(value);
     }
-    if let DataType::Record(row) = of {
-        return in_attributes(binder, value, &row.fields().unwrap_or_default());
+    match declared.domain {
+        Some(_) => in_elements(binder, value, |binder, e| {
+            in_declared(binder, e, declared.element())
+        }),
+        None => in_fields(binder, value),
     }
+}
+
+/// Wraps a row, or an array of rows, in the checks of its fields' domains.
+pub(super) fn in_fields(binder: &mut Binder<'_>, value: Expr) -> Result<Expr> {
+    match value.data_type() {
+        DataType::Record(row) => match row
+            .fields()
+            .filter(|all| all.iter().any(|own| own.declared().has_domain()))
+        {
+            Some(fields) => in_attributes(binder, value, &fields),
+            None => Ok(value),
+        },
+        _ => in_elements(binder, value, in_fields),
+    }
+}
+
+/// Wraps an array in the check that `in_check` builds for one element.
+fn in_elements(
+    binder: &mut Binder<'_>,
+    value: Expr,
+    in_check: impl FnOnce(&mut Binder<'_>, Expr) -> Result<Expr>,
+) -> Result<Expr> {
+    let of = value.data_type();
     let element = Expr::Shared(of.element_or_self());
-    let check = in_declared(binder, element.clone(), declared.element())?;
+    let check = in_check(binder, element.clone())?;
     if matches!(check, Expr::Shared(_)) {
         return Ok(value);
     }
@@ -152,7 +178,7 @@ fn in_attributes(binder: &mut Binder<'_>, value: Expr, fields: &[Field]) -> Resu
     let (row, shared) = binder.share(value);
     let mut arguments = vec![binder.copy(&row)?, text(""), Expr::bool(false)];
     for (at, field) in fields.iter().enumerate() {
-        if field.domain.is_none() && !field.data_type.has_domain_attribute() {
+        if !field.declared().has_domain() {
             continue;
         }
         let part = field_at(binder.copy(&row)?, at, field.data_type);
@@ -189,22 +215,26 @@ fn hides_shared(check: &Expr) -> bool {
 }
 
 /// Builds a condition that is true unless the evaluation of `checked` fails.
-fn evaluated(checked: Expr) -> Expr {
+pub(super) fn evaluated(checked: Expr) -> Expr {
     Expr::IsNull(Box::new(Expr::IsNull(Box::new(checked)))).negate()
 }
 
 /// Gives a value the collation of its declared type, if that is a domain with one.
 pub(super) fn collated(binder: &mut Binder<'_>, value: Expr, declared: Declared) -> Expr {
-    let found = declared
-        .domain
-        .and_then(|id| binder.context.catalog.type_by_id(id));
-    match found
-        .as_ref()
-        .and_then(|own| own.as_domain()?.collation.as_ref())
-    {
-        Some(name) => super::collation::with_implicit(binder, value, name),
+    match collation_of(binder.context, declared) {
+        Some(name) => super::collation::with_implicit(binder, value, &name),
         None => value,
     }
+}
+
+/// Returns the name of a domain's collation. Returns `None` for the default collation, and for other types.
+pub(super) fn collation_of(context: &BindContext<'_>, declared: Declared) -> Option<String> {
+    context
+        .catalog
+        .type_by_id(declared.domain?)?
+        .as_domain()?
+        .collation
+        .clone()
 }
 
 /// Wraps a value of a domain's base type in a check that fails if the value violates the domain's constraints.
@@ -220,6 +250,8 @@ pub(super) fn in_domain(
         return Ok(value);
     }
     let (id, data_type) = (binder.column_id(), value.data_type());
+    let collation = domains().next_back().and_then(|own| own.collation.as_ref());
+    super::collation::declare(binder, id, collation);
     let (value, shared) = binder.share(value);
     let name = chain
         .last()

@@ -408,11 +408,11 @@ impl Binder<'_> {
             common_type_of("IN", deciding),
         ) {
             _ if !is_array && elements.count() < 2 => None,
-            (Some(DataType::Char(_)), Ok(_)) => Some(DataType::BPCHAR),
+            (Some(first), Ok(_)) if first.is_blank_padded() => Some(DataType::BPCHAR),
             (Some(_), Ok(common)) => Some(plain(common)),
-            (None, _) => {
-                matches!(type_of(operand), Some(DataType::Char(_))).then_some(DataType::Text(None))
-            }
+            (None, _) => type_of(operand)
+                .is_some_and(DataType::is_blank_padded)
+                .then_some(DataType::Text(None)),
             (_, Err(_)) => None,
         };
         let convert = |item: Expr| match common.filter(|_| is_element(&&item)) {
@@ -448,7 +448,7 @@ impl Binder<'_> {
             let array = self.array_of_values(items, span)?;
             return self.in_array(operand, array, span);
         }
-        if matches!(type_of(&operand), Some(DataType::Char(_))) {
+        if type_of(&operand).is_some_and(DataType::is_blank_padded) {
             let item = |item| match self.is_varchar(&item) {
                 true => self.coerce(item, DataType::BPCHAR),
                 false => Ok(item),
@@ -460,7 +460,12 @@ impl Binder<'_> {
         {
             return Ok(list);
         }
-        let is_lossy = |e: &Expr| matches!(type_of(e), Some(DataType::Float4 | DataType::Char(_)));
+        let is_lossy = |e: &Expr| {
+            matches!(
+                type_of(e),
+                Some(DataType::Float4 | DataType::Char(_) | DataType::BPCHAR)
+            )
+        };
         if is_lossy(&operand) || items.iter().any(is_lossy) {
             let items = self.list_items(&operand, items, is_array)?;
             return self

@@ -16,6 +16,7 @@ use sqlparser::ast;
 
 use super::declared::{in_common, or_plain};
 use super::name::{MergedColumn, NamedColumn, NamedRelation, Scope, fold_case};
+use super::recursive::Working;
 use super::state::Nesting;
 use super::{
     Binder, asof, collation, document, history, lock, recursive, resolution, resolve, rows_from,
@@ -60,7 +61,7 @@ pub(super) enum CteBody {
     /// A recursive CTE that is still being bound. A reference to it from outside its recursive term is an error.
     Unfinished,
     /// The working table of a recursive CTE. References inside the CTE's recursive term read this table.
-    Working(String, Vec<(String, DataType)>),
+    Working(Working),
     /// A CTE that reads the result of an earlier part of the statement, such as a write in `WITH`. Holds the index of that
     /// part.
     Part(usize),
@@ -457,23 +458,7 @@ impl Binder<'_> {
                 ));
             }
             CteBody::Part(index) => self.rows_of_part(&cte.name, *index)?,
-            CteBody::Working(name, columns) => {
-                let columns: Vec<(ColumnId, ResultColumn)> = columns
-                    .iter()
-                    .map(|(name, data_type)| {
-                        let column =
-                            ResultColumn::new(name.clone(), *data_type, or_plain(None, *data_type));
-                        (self.column_id(), column)
-                    })
-                    .collect();
-                Query {
-                    rel: Rel::Working {
-                        name: name.clone(),
-                        columns: columns.iter().map(|(id, c)| (*id, c.data_type)).collect(),
-                    },
-                    columns,
-                }
-            }
+            CteBody::Working(working) => working.rows(self),
         };
         if self.statement.effects.parts.len() > parts && super::with::stands_alone(&mut query.rel) {
             query = self.computed_once(at, query)?;
@@ -501,7 +486,11 @@ impl Binder<'_> {
                 cte.columns.len(),
             ));
         }
-        Ok((query.rel, named(cte.name, columns, alias)?))
+        let mut relation = named(cte.name, columns, alias)?;
+        if let CteBody::Working(working) = cte.body {
+            relation.system = working.added;
+        }
+        Ok((query.rel, relation))
     }
 
     fn recursive(&mut self, cte: &Cte, query: &ast::Query) -> Result<Query> {
@@ -534,10 +523,23 @@ impl Binder<'_> {
         self.cast_output(&mut start, &types)?;
         let mut names = column_names(&start, &cte.columns);
         let working = format!("{}_{}", cte.name, self.statement.relation_id()?);
+        let clauses = recursive::Clauses::of(self, query, &start, &names)?;
+        let columns = names
+            .iter()
+            .zip(&start.columns)
+            .map(|((name, data_type), (id, _))| NamedColumn {
+                name: name.clone(),
+                id: *id,
+                data_type: *data_type,
+            });
         self.levels.ctes.push(Cte {
             name: cte.name.clone(),
             columns: Vec::new(),
-            body: CteBody::Working(working.clone(), names.clone()),
+            body: CteBody::Working(Working {
+                name: working.clone(),
+                columns: columns.collect(),
+                added: clauses.added.clone(),
+            }),
             visible: self.levels.ctes.len(),
             scopes: self.levels.scopes.len(),
             named: false,
@@ -566,7 +568,7 @@ impl Binder<'_> {
             nodedb_expr::function::compare::require_equality(types.iter().copied())?;
         }
         self.cast_output(&mut step, &types)?;
-        recursive::add_columns(self, query, &working, [&mut start, &mut step], &mut names)?;
+        clauses.add_columns(self, &working, [&mut start, &mut step], &mut names)?;
         let columns: Vec<(ColumnId, DataType)> = start
             .columns
             .iter()

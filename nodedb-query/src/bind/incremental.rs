@@ -216,12 +216,7 @@ impl Incremental {
 }
 
 fn result_column(data_type: DataType) -> ResultColumn {
-    ResultColumn {
-        name: String::new(),
-        data_type,
-        shown_as: None,
-        source: Default::default(),
-    }
+    ResultColumn::plain(String::new(), data_type)
 }
 
 /// Refuses what cannot be maintained, and collects the scans.

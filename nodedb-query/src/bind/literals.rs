@@ -11,7 +11,7 @@ use nodedb_expr::function::cast::cast;
 use nodedb_expr::function::relative_time::is_temporal;
 use nodedb_sql::literals::Literal;
 use nodedb_types::text::{Style, parse_in};
-use nodedb_types::{Collection, DataType, Failure, RelationName, Result, Value, budget};
+use nodedb_types::{Collection, DataType, Failure, RelationName, Result, Value};
 use sqlparser::ast;
 
 use super::state::Statement;
@@ -71,13 +71,16 @@ pub(crate) fn bind(
     types: &[Option<DataType>],
     context: &BindContext<'_>,
 ) -> Option<Bound> {
-    let mut binder = Binder::new(context, types);
-    binder.statement.parameters.literals = Some(Literals {
-        types: types.to_vec(),
-        conversions: Vec::new(),
-        is_refused: false,
-    });
-    budget::scope(|| bind_statement(statement, binder)).ok()
+    let new_binder = || {
+        let mut binder = Binder::new(context, types);
+        binder.statement.parameters.literals = Some(Literals {
+            types: types.to_vec(),
+            conversions: Vec::new(),
+            is_refused: false,
+        });
+        binder
+    };
+    bind_statement(statement, new_binder).ok()
 }
 
 /// If `e` stands for a literal that would be converted while it is bound, returns the parameter for the result.
@@ -117,6 +120,7 @@ fn is_only_parsed(to: DataType, explicit: bool) -> bool {
     use DataType as T;
     match to {
         T::Text(Some(_)) | T::Char(_) => !explicit,
+        T::BPCHAR => true,
         T::Logical(logical) => logical.is_enum(),
         T::Int2 | T::Int4 | T::Int8 | T::Float4 | T::Float8 | T::Numeric(Some(_)) => true,
         T::Bool | T::Text(None) | T::Bytea | T::Uuid | T::Jsonb => true,

@@ -201,12 +201,7 @@ fn lock_template(
             waiting,
         });
         for (id, data_type) in scan.row_identity() {
-            let column = ResultColumn {
-                name: format!("{id:?}"),
-                data_type,
-                shown_as: None,
-                source: Default::default(),
-            };
+            let column = ResultColumn::plain(format!("{id:?}"), data_type);
             query.columns.push((id, column));
         }
     }

@@ -160,7 +160,7 @@ pub use type_name::{check_column_type, resolve_type};
 pub use variable::{
     Conflict, Variable, VariableUse, Variables, no_record_field, unassigned_record,
 };
-pub use view::{result_collations, view_of, view_types};
+pub use view::{view_of, view_types};
 pub use with::PartKind;
 pub use write::{
     NewRow, RowFilter, RowMaker, async_trigger, trigger_condition, truncate_triggers,
@@ -211,7 +211,7 @@ pub fn bind(
     parameter_types: &[Option<DataType>],
     context: &BindContext<'_>,
 ) -> Result<Bound> {
-    budget::scope(|| bind_statement(statement, Binder::new(context, parameter_types)))
+    bind_statement(statement, || Binder::new(context, parameter_types))
 }
 
 /// Binds an internal statement that contains SQL from the catalog, such as a CHECK expression. Name resolution
@@ -221,10 +221,12 @@ pub fn bind_stored(
     parameter_types: &[Option<DataType>],
     context: &BindContext<'_>,
 ) -> Result<Bound> {
-    let mut binder = Binder::new(context, parameter_types);
-    binder.source.path = Arc::default();
-    binder.statement.routines.ignores_session_path = true;
-    budget::scope(|| bind_statement(statement, binder))
+    bind_statement(statement, || {
+        let mut binder = Binder::new(context, parameter_types);
+        binder.source.path = Arc::default();
+        binder.statement.routines.ignores_session_path = true;
+        binder
+    })
 }
 
 /// Binds a statement in a routine's body. Each variable that the statement references becomes a parameter.
@@ -234,9 +236,11 @@ pub fn bind_with(
     context: &BindContext<'_>,
 ) -> Result<Bound> {
     let bind = |statement: &ast::Statement| {
-        let mut binder = Binder::new(context, &[]);
-        binder.statement.variables.in_scope = Some(variables.clone());
-        budget::scope(|| bind_statement(statement, binder))
+        bind_statement(statement, || {
+            let mut binder = Binder::new(context, &[]);
+            binder.statement.variables.in_scope = Some(variables.clone());
+            binder
+        })
     };
     let bound = bind(statement)?;
     let (ast::Statement::Query(query), Some(rows)) = (statement, variables.rows_max) else {
@@ -249,12 +253,31 @@ pub fn bind_with(
     }
 }
 
-fn bind_statement(statement: &ast::Statement, mut binder: Binder<'_>) -> Result<Bound> {
+/// Binds a statement with a binder from `new_binder`. It is bound again if a `COLLATE` clause was discarded that matters.
+fn bind_statement<'a>(
+    statement: &ast::Statement,
+    new_binder: impl Fn() -> Binder<'a>,
+) -> Result<Bound> {
+    budget::scope(|| {
+        let mut binder = new_binder();
+        let mut parts = bind_parts(statement, &mut binder);
+        if binder.statement.rows.collations.lacks_clause() {
+            binder = new_binder();
+            binder.statement.rows.collations.are_used = true;
+            parts = bind_parts(statement, &mut binder);
+        }
+        finish_statement(binder, parts?)
+    })
+}
+
+type Parts = (Command, Template, Vec<ResultColumn>, Option<ProcedureCall>);
+
+fn bind_parts(statement: &ast::Statement, binder: &mut Binder<'_>) -> Result<Parts> {
     binder.statement.effects.is_statement = true;
     let mut procedure = None;
     let (command, template, columns) = match statement {
         ast::Statement::Call(call) => {
-            let (template, columns, call) = statement::procedure_call(&mut binder, call)?;
+            let (template, columns, call) = statement::procedure_call(binder, call)?;
             procedure = Some(call);
             (Command::Select, template, columns)
         }
@@ -262,7 +285,7 @@ fn bind_statement(statement: &ast::Statement, mut binder: Binder<'_>) -> Result<
             binder.behind_with(query)?
         }
         ast::Statement::Query(query) if !query.locks.is_empty() => {
-            let (template, columns) = lock::locking(&mut binder, query)?;
+            let (template, columns) = lock::locking(binder, query)?;
             (Command::Select, template, columns)
         }
         ast::Statement::Query(query) => {
@@ -271,12 +294,17 @@ fn bind_statement(statement: &ast::Statement, mut binder: Binder<'_>) -> Result<
             (Command::Select, template, columns)
         }
         why if let Some((key, query)) = nodedb_sql::extension::explained_row(why) => {
-            let query = why::explain(&mut binder, key, query)?;
+            let query = why::explain(binder, key, query)?;
             let (template, columns) = binder.read_template(query)?;
             (Command::Select, template, columns)
         }
         statement => binder.write(statement)?,
     };
+    Ok((command, template, columns, procedure))
+}
+
+fn finish_statement(mut binder: Binder<'_>, parts: Parts) -> Result<Bound> {
+    let (command, template, columns, procedure) = parts;
     let template = binder.with_earlier_parts(template);
     binder.check_markers()?;
     let mut state = binder.statement;
@@ -350,6 +378,17 @@ impl<'a> Binder<'a> {
 
     fn column_id(&mut self) -> ColumnId {
         self.statement.column_id()
+    }
+
+    /// Returns the id of a new column with the values of `value`. The column gets their collation and their domain.
+    fn column_of(&mut self, value: &Expr) -> ColumnId {
+        let id = self.column_id();
+        collation::inherit(&mut self.statement, id, [value]);
+        let declared = declared::declared_value(self, value);
+        if declared.domain.is_some() {
+            self.statement.columns.declare(id, declared);
+        }
+        id
     }
 
     /// What a query is kept as, and the columns that it shows.
@@ -436,6 +475,18 @@ impl<'a> Binder<'a> {
         if let Some(parameter) = literals::converted(&mut self.statement, &e, to, explicit) {
             return Ok(parameter);
         }
+        let is_string = |of: DataType| matches!(of, DataType::Text(_) | DataType::BPCHAR);
+        let e = match (type_of(&e), to) {
+            (Some(DataType::Char(_)), DataType::BPCHAR) if explicit => return Ok(e),
+            (Some(DataType::Char(_)), DataType::BPCHAR) => self.padded(e)?,
+            // Casts that depend on the session exist only for `text`.
+            (Some(DataType::BPCHAR), other) | (Some(other), DataType::BPCHAR)
+                if !is_string(other) =>
+            {
+                self.convert(e, DataType::Text(None), explicit)?
+            }
+            _ => e,
+        };
         let e = match registry::conversion(self, e, to, explicit)? {
             Ok(converted) => return Ok(converted),
             Err(e) => e,
@@ -444,13 +495,7 @@ impl<'a> Binder<'a> {
             e if matches!(to, DataType::Rounded(..) | DataType::WideNumeric(..)) => {
                 time::round_seconds(self, e, to, explicit)
             }
-            // The cast keeps the blanks of a `char(n)`.
-            e if explicit
-                && to == DataType::BPCHAR
-                && matches!(e.data_type(), DataType::Char(_)) =>
-            {
-                Ok(e)
-            }
+
             Expr::Unknown(Unknown::Null) => Ok(Expr::Constant(Value::Null, to)),
             Expr::Unknown(Unknown::Text(text, position)) => {
                 self.convert_literal(text, position, to, explicit)
@@ -598,6 +643,7 @@ fn unsized_type(data_type: DataType) -> DataType {
         DataType::Numeric(_) | DataType::Text(_) | DataType::Logical(_) => {
             data_type.without_modifier()
         }
+        _ if data_type.element_or_self().is_blank_padded() => data_type.without_modifier(),
         other => other,
     }
 }

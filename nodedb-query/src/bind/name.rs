@@ -220,7 +220,13 @@ impl Binder<'_> {
             }
             let is_system_time = nodedb_types::history::column_named(&name).is_some();
             let is_system = system_column::is_name(&name)
-                && (wanted.is_some() || !system_column::yields_to_outer(self, &name));
+                && (wanted.is_some() || !system_column::yields_to_outer(self, &name))
+                || !system_column::is_name(&name)
+                    && scope
+                        .relations
+                        .iter()
+                        .flat_map(|own| &own.system)
+                        .any(|own| own.name == name);
             if (is_system_time || is_system) && scope.find(wanted, &name).is_empty() {
                 let owners = scope
                     .relations

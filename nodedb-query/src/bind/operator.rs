@@ -3,6 +3,7 @@
 
 use nodedb_expr::coercion::{comparison_type, plain};
 use nodedb_expr::expr::{Expr, Unknown};
+use nodedb_expr::function::cast::WITH_BLANKS;
 use nodedb_expr::function::compare::{CompareOp, has_equality, is_ordered};
 use nodedb_expr::function::math::rounded_type;
 use nodedb_expr::function::resolve::{Resolved, resolve, undefined};
@@ -140,7 +141,7 @@ impl Binder<'_> {
         let r = self.beside_row(r, &l)?;
         // Beside a `char(n)`, the trailing blanks of a literal or a `varchar` do not count either.
         let blank_padded = DataType::BPCHAR;
-        let is_char = |e: &Expr| matches!(type_of(e), Some(DataType::Char(_)));
+        let is_char = |e: &Expr| type_of(e).is_some_and(DataType::is_blank_padded);
         let (l, r) = match (is_char(&l), is_char(&r)) {
             (true, false) if r.is_unknown() || self.is_varchar(&r) => {
                 (l, self.coerce(r, blank_padded)?)
@@ -333,10 +334,18 @@ impl Binder<'_> {
         Ok(arguments)
     }
 
-    /// Pads a `CHAR(n)` value with blanks to its full length. Returns other expressions unchanged.
+    /// Converts a `char(n)` or a `bpchar` to a text with its trailing blanks. Returns other expressions unchanged.
     pub(super) fn padded(&mut self, e: Expr) -> Result<Expr> {
-        let DataType::Char(length @ 1..) = e.data_type() else {
-            return Ok(e);
+        let length = match e.data_type() {
+            DataType::Char(length) => length,
+            DataType::BPCHAR => {
+                return Ok(super::record::call(
+                    &WITH_BLANKS,
+                    vec![e],
+                    DataType::Text(None),
+                ));
+            }
+            _ => return Ok(e),
         };
         let length = Expr::Constant(Value::Int4(length as i32), DataType::Int4);
         self.call("rpad", vec![e, length], Span::empty())
@@ -494,7 +503,11 @@ impl Binder<'_> {
         };
         let own = plain(left.data_type());
         let right = match (&right, Element::of(beside_unknown(left.data_type()))) {
-            (Expr::Unknown(Unknown::Parameter(_)), Some(element)) => {
+            (Expr::Unknown(kind), Some(element))
+                if matches!(kind, Unknown::Parameter(_))
+                    || left.data_type().is_blank_padded()
+                    || left.data_type() == CHAR =>
+            {
                 self.coerce(right, DataType::Array(element))?
             }
             _ => right,

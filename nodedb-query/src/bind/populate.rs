@@ -4,8 +4,8 @@ use nodedb_expr::expr::Expr;
 use nodedb_expr::function::populate::POPULATE;
 use nodedb_expr::function::resolve::undefined;
 use nodedb_expr::rel::{Rel, SetCall};
-use nodedb_types::datatype::RowType;
 use nodedb_types::datatype::table::json::JSON;
+use nodedb_types::datatype::{Field, RowType};
 use nodedb_types::value::Element;
 use nodedb_types::{DataType, Failure, Result, SqlState, Value};
 use sqlparser::ast;
@@ -14,7 +14,7 @@ use super::from::named;
 use super::name::{NamedColumn, NamedRelation, fold_case};
 use super::record::call;
 use super::set::no_columns;
-use super::{Binder, style, type_of};
+use super::{Binder, domain, style, type_of};
 
 /// Describes one function of the `json_populate_record` and `json_to_record` family.
 #[derive(Clone, Copy)]
@@ -49,9 +49,18 @@ impl Populate<'_> {
     }
 }
 
-/// Binds a call of `json_populate_record` or a related function, which returns a row or an array of rows. `listed` is
-/// the row type of the call's column definition list.
+/// Binds a call of `json_populate_record` or a related function, which returns a row or an array of rows.
 pub(super) fn bind_call(
+    binder: &mut Binder<'_>,
+    function: Populate<'_>,
+    arguments: Vec<Expr>,
+) -> Result<Expr> {
+    let value = unchecked_call(binder, function, arguments, None)?;
+    domain::in_fields(binder, value)
+}
+
+/// Builds the call without the checks of its fields' domains. `listed` is the row type of its column definition list.
+fn unchecked_call(
     binder: &mut Binder<'_>,
     function: Populate<'_>,
     mut arguments: Vec<Expr>,
@@ -126,14 +135,18 @@ pub(super) fn relation(
     let mut listed = Vec::new();
     for column in alias.iter().flat_map(|alias| &alias.columns) {
         if let Some(written) = &column.data_type {
-            let of = binder
-                .declared_type(written)?
-                .without_domain("a column of a function's result")?;
-            listed.push((fold_case(&column.name), of));
+            let of = binder.declared_type(written)?;
+            let collation = domain::collation_of(binder.context, of);
+            listed.push(Field::new(
+                fold_case(&column.name),
+                listed.len(),
+                of,
+                collation,
+            ));
         }
     }
     let listed = (!listed.is_empty())
-        .then(|| RowType::anonymous(listed))
+        .then(|| RowType::of_fields(listed))
         .transpose()?;
     let is_named = matches!(arguments.first().and_then(type_of), Some(DataType::Record(of)) if !of.is_anonymous());
     if listed.is_none() && !is_named {
@@ -142,7 +155,7 @@ pub(super) fn relation(
     }
     let (id, value) = (
         binder.column_id(),
-        bind_call(binder, function, arguments, listed)?,
+        unchecked_call(binder, function, arguments, listed)?,
     );
     let row = value.data_type().element_or_self();
     let rel = if function.is_set {
@@ -164,6 +177,13 @@ pub(super) fn relation(
             columns,
             rows: vec![values],
         }
+    };
+    let rel = match domain::in_fields(binder, Expr::column(id, row))? {
+        Expr::Column { .. } => rel,
+        checked => Rel::Filter {
+            input: Box::new(rel),
+            predicate: domain::evaluated(checked),
+        },
     };
     let (rel, mut columns) = binder.spread_row(rel, Expr::column(id, row))?;
     columns.extend(ordinality);

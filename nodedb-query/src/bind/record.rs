@@ -21,7 +21,7 @@ use sqlparser::tokenizer::Span;
 
 use super::name::{NamedRelation, Scope, fold_case};
 use super::row::row_of;
-use super::{Binder, document, resolution, resolve, type_of, variable};
+use super::{Binder, collation, document, resolution, resolve, type_of, variable};
 
 /// The binder's state for row values, user-defined types and collations.
 #[derive(Default)]
@@ -29,10 +29,7 @@ pub(super) struct Rows {
     /// References that keep the definitions of the statement's enum and composite types alive in the type registry.
     pub pins: Vec<Pin>,
     pub literals: super::stored::Literals,
-    /// The columns whose collation is not the default.
-    pub collations: std::collections::HashMap<ColumnId, super::collation::Collation>,
-    /// Whether the statement uses a column with a non-default collation, or a `COLLATE` clause with a locale.
-    pub has_collations: bool,
+    pub collations: collation::Collations,
     /// The user-defined types that a stored definition uses. They are collected while the names in the definition are
     /// resolved.
     pub used: BTreeSet<RelationName>,
@@ -127,6 +124,7 @@ impl Binder<'_> {
         {
             nodedb_types::budget::spend(self.statement.rows.pins.len() / 8);
             self.statement.rows.pins.push(pin);
+            collation::declare_fields(self, data_type);
         }
     }
 
@@ -221,9 +219,16 @@ impl Binder<'_> {
     }
 
     pub(super) fn anonymous_row(&mut self, fields: Vec<(String, Expr)>) -> Result<Expr> {
-        let types = fields.iter();
-        let of =
-            RowType::anonymous(types.map(|(name, e)| (name.clone(), field_type(e.data_type()))))?;
+        let described = fields.iter().zip(0..).map(|((name, e), slot)| {
+            let collation = collation::common_name(&self.statement, [e]);
+            Field::new(
+                name.clone(),
+                slot,
+                field_type(e.data_type()).into(),
+                collation,
+            )
+        });
+        let of = RowType::of_fields(described.collect())?;
         self.pin_type(DataType::Record(of));
         let arguments = fields.into_iter().map(|(_, e)| e).collect();
         Ok(call(&ROW, arguments, DataType::Record(of)))
@@ -602,7 +607,7 @@ impl Binder<'_> {
         let mut expressions: Vec<_> = kept.map(|(id, of)| (id, Expr::column(id, of))).collect();
         let mut columns = Vec::new();
         for (name, e) in self.row_fields(row)? {
-            let (id, data_type) = (self.column_id(), e.data_type());
+            let (id, data_type) = (self.column_of(&e), e.data_type());
             columns.push(super::name::NamedColumn {
                 name,
                 id,
@@ -612,6 +617,24 @@ impl Binder<'_> {
         }
         let input = Box::new(rel);
         Ok((Rel::Project { input, expressions }, columns))
+    }
+}
+
+/// Returns the field that an expression takes from a row, if it does that.
+pub(super) fn accessed_field(e: &Expr) -> Option<Field> {
+    let Expr::Call {
+        function,
+        arguments,
+        ..
+    } = e
+    else {
+        return None;
+    };
+    match &arguments[..] {
+        [row, Expr::Constant(Value::Int4(at), _)] if function.name == FIELD_AT.name => {
+            fields_of(row)?.get(*at as usize).cloned()
+        }
+        _ => None,
     }
 }
 

@@ -1,7 +1,6 @@
 //! The `SEARCH` and `CYCLE` clauses of a recursive query.
 //!
-//! Each adds columns to both terms. The recursive term computes them from those of the working table, which no name
-//! refers to.
+//! Each adds columns to both terms. The recursive term computes them from those of the working table.
 
 use nodedb_expr::catalog::ResultColumn;
 use nodedb_expr::expr::Expr;
@@ -13,7 +12,7 @@ use sqlparser::ast::{self, Ident};
 use sqlparser::tokenizer::Span;
 
 use super::Binder;
-use super::name::fold_case;
+use super::name::{NamedColumn, fold_case};
 
 /// The field that counts the levels of a breadth-first search.
 const DEPTH: &str = "*DEPTH*";
@@ -38,95 +37,124 @@ pub(super) fn unwrapped(query: &ast::Query) -> Option<ast::Query> {
     }
 }
 
+/// The working table of a recursion: the rows of the previous round.
+#[derive(Clone)]
+pub(super) struct Working {
+    pub name: String,
+    /// The columns of the non-recursive term.
+    pub columns: Vec<NamedColumn>,
+    /// The columns of `SEARCH` and `CYCLE`. The recursive term can name them, but `*` omits them.
+    pub added: Vec<NamedColumn>,
+}
+
+impl Working {
+    /// Builds a query that reads the working table.
+    pub fn rows(&self, binder: &mut Binder<'_>) -> Query {
+        let columns = Vec::from_iter(self.columns.iter().map(|own| {
+            let declared = super::declared::or_plain(None, own.data_type);
+            let id = binder.column_of(&Expr::column(own.id, own.data_type));
+            (
+                id,
+                ResultColumn::new(own.name.clone(), own.data_type, declared),
+            )
+        }));
+        let own = columns.iter().map(|(id, own)| (*id, own.data_type));
+        let added = self.added.iter().map(|own| (own.id, own.data_type));
+        let rel = Rel::Working {
+            name: self.name.clone(),
+            columns: own.chain(added).collect(),
+        };
+        Query { rel, columns }
+    }
+}
+
 /// The clauses of one query, with the values of the cycle mark.
-struct Clauses<'a> {
+pub(super) struct Clauses {
     search: Option<Search>,
     cycle: Option<(Cycle, Vec<Expr>)>,
     /// The names of the query's own columns.
-    names: &'a [(String, DataType)],
+    names: Vec<(String, DataType)>,
+    /// The columns that the clauses add to the working table.
+    pub added: Vec<NamedColumn>,
 }
 
-/// Adds the columns of `SEARCH` and `CYCLE` to both terms of `query`, and their names to `names`. `working` is the name of
-/// the working table.
-pub(super) fn add_columns(
-    binder: &mut Binder<'_>,
-    query: &ast::Query,
-    working: &str,
-    [start, step]: [&mut Query; 2],
-    names: &mut Vec<(String, DataType)>,
-) -> Result<()> {
-    if query.settings.is_none() {
-        return Ok(());
-    }
-    let cycle = Cycle::of(query).map(|cycle| marks(binder, &cycle).map(|marks| (cycle, marks)));
-    let clauses = Clauses {
-        search: Search::of(query),
-        cycle: cycle.transpose()?,
-        names,
-    };
-    let first = clauses.values(binder, start, None)?;
-    let ids: Vec<_> = first
-        .iter()
-        .map(|(_, e)| (binder.column_id(), e.data_type()))
-        .collect();
-    let before: Vec<_> = ids.iter().map(|(id, of)| Expr::column(*id, *of)).collect();
-    // A row that closes a cycle is returned, but not followed.
-    let goes_on = match (&clauses.cycle, &before[..]) {
-        (Some((_, marks)), [.., mark, _]) => {
-            Some(binder.compare(CompareOp::NotEq, mark.clone(), marks[0].clone())?)
+impl Clauses {
+    /// Binds the clauses of `query`, whose non-recursive term is `start`.
+    pub fn of(
+        binder: &mut Binder<'_>,
+        query: &ast::Query,
+        start: &Query,
+        names: &[(String, DataType)],
+    ) -> Result<Clauses> {
+        let cycle = Cycle::of(query).map(|cycle| marks(binder, &cycle).map(|marks| (cycle, marks)));
+        let mut clauses = Clauses {
+            search: Search::of(query),
+            cycle: cycle.transpose()?,
+            names: names.to_vec(),
+            added: Vec::new(),
+        };
+        for (name, e) in clauses.values(binder, start, None)? {
+            clauses.added.push(NamedColumn {
+                name,
+                id: binder.column_id(),
+                data_type: e.data_type(),
+            });
         }
-        _ => None,
-    };
-    if !carry(&mut step.rel, working, &ids, goes_on.as_ref())? {
-        let message = "with a SEARCH or CYCLE clause, the recursive reference must be in the FROM of the right side";
-        return Err(Failure::new(SqlState::FeatureNotSupported, message));
+        Ok(clauses)
     }
-    let later = clauses.values(binder, step, Some(&before))?;
-    for (name, e) in &first {
-        if names.iter().any(|(known, _)| known == name) {
-            let message = format!("column name \"{name}\" of SEARCH or CYCLE is already used");
-            return Err(Failure::new(SqlState::SyntaxError, message));
-        }
-        names.push((name.clone(), e.data_type()));
-    }
-    for (term, values) in [(start, first), (step, later)] {
-        let kept = term
-            .columns
-            .iter()
-            .map(|(id, column)| (*id, Expr::column(*id, column.data_type)));
-        let mut expressions: Vec<_> = kept.collect();
-        for ((name, e), (_, data_type)) in values.into_iter().zip(ids.iter().copied()) {
-            let id = binder.column_id();
-            expressions.push((id, binder.coerce_exactly(e, data_type)?));
-            term.columns.push((
-                id,
-                ResultColumn {
-                    name,
-                    data_type,
-                    shown_as: None,
-                    source: Default::default(),
-                },
-            ));
-        }
-        let input = Box::new(std::mem::replace(&mut term.rel, super::set::no_columns()));
-        term.rel = Rel::Project { input, expressions };
-    }
-    Ok(())
-}
 
-/// The mark of a row that closes a cycle, and that of other rows.
-fn marks(binder: &mut Binder<'_>, cycle: &Cycle) -> Result<Vec<Expr>> {
-    let Some(values) = &cycle.values else {
-        return Ok(vec![Expr::bool(true), Expr::bool(false)]);
-    };
-    let values = values
-        .iter()
-        .map(|e| binder.beside(e))
-        .collect::<Result<_>>()?;
-    Ok(binder.unified("CYCLE", values)?.0)
-}
+    /// Adds the columns of `SEARCH` and `CYCLE` to both terms, and their names to `names`. `working` is the name of the
+    /// working table.
+    pub fn add_columns(
+        &self,
+        binder: &mut Binder<'_>,
+        working: &str,
+        [start, step]: [&mut Query; 2],
+        names: &mut Vec<(String, DataType)>,
+    ) -> Result<()> {
+        if self.added.is_empty() {
+            return Ok(());
+        }
+        let first = self.values(binder, start, None)?;
+        let ids = Vec::from_iter(self.added.iter().map(|own| (own.id, own.data_type)));
+        let before: Vec<_> = ids.iter().map(|(id, of)| Expr::column(*id, *of)).collect();
+        // A row that closes a cycle is returned, but not followed.
+        let goes_on = match (&self.cycle, &before[..]) {
+            (Some((_, marks)), [.., mark, _]) => {
+                Some(binder.compare(CompareOp::NotEq, mark.clone(), marks[0].clone())?)
+            }
+            _ => None,
+        };
+        if !carry(&mut step.rel, working, &ids, goes_on.as_ref())? {
+            let message = "with a SEARCH or CYCLE clause, the recursive reference must be in the FROM of the right side";
+            return Err(Failure::new(SqlState::FeatureNotSupported, message));
+        }
+        let later = self.values(binder, step, Some(&before))?;
+        for (name, e) in &first {
+            if names.iter().any(|(known, _)| known == name) {
+                let message = format!("column name \"{name}\" of SEARCH or CYCLE is already used");
+                return Err(Failure::new(SqlState::SyntaxError, message));
+            }
+            names.push((name.clone(), e.data_type()));
+        }
+        for (term, values) in [(start, first), (step, later)] {
+            let kept = term
+                .columns
+                .iter()
+                .map(|(id, column)| (*id, Expr::column(*id, column.data_type)));
+            let mut expressions: Vec<_> = kept.collect();
+            for ((name, e), (_, data_type)) in values.into_iter().zip(ids.iter().copied()) {
+                let id = binder.column_id();
+                expressions.push((id, binder.coerce_exactly(e, data_type)?));
+                term.columns
+                    .push((id, ResultColumn::plain(name, data_type)));
+            }
+            let input = Box::new(std::mem::replace(&mut term.rel, super::set::no_columns()));
+            term.rel = Rel::Project { input, expressions };
+        }
+        Ok(())
+    }
 
-impl Clauses<'_> {
     /// The added columns of one term. `before` has those of the working table, for the recursive term.
     fn values(
         &self,
@@ -141,9 +169,9 @@ impl Clauses<'_> {
                 before.and_then(<[Expr]>::first),
             );
             let value = match search.is_depth_first {
-                true => binder
-                    .anonymous_row(fields)
-                    .and_then(|row| extended(binder, before, row))?,
+                true => {
+                    row_for(binder, fields, before).and_then(|row| extended(binder, before, row))?
+                }
                 false => {
                     let depth = (DEPTH.to_owned(), next_depth(binder, before)?);
                     binder.anonymous_row([vec![depth], fields].concat())?
@@ -152,16 +180,21 @@ impl Clauses<'_> {
             values.push((fold_case(&search.sequence), value));
         }
         if let Some((cycle, marks)) = &self.cycle {
-            let row = binder.anonymous_row(self.fields(term, &cycle.columns, "cycle")?)?;
             let path = before.and_then(<[Expr]>::last);
-            let mark = path.map_or(marks[1].clone(), |path| Expr::Case {
-                branches: vec![(
-                    Expr::InArray(Box::new(row.clone()), Box::new(path.clone())),
-                    marks[0].clone(),
-                )],
-                otherwise: Box::new(marks[1].clone()),
-                data_type: marks[1].data_type(),
-            });
+            let row = row_for(binder, self.fields(term, &cycle.columns, "cycle")?, path)?;
+            let mark = match path {
+                None => marks[1].clone(),
+                Some(path) => {
+                    let mut both = [row.clone(), path.clone()];
+                    super::collation::equate(&binder.statement, &mut both)?;
+                    let [row, path] = both.map(Box::new);
+                    Expr::Case {
+                        branches: vec![(Expr::InArray(row, path), marks[0].clone())],
+                        otherwise: Box::new(marks[1].clone()),
+                        data_type: marks[1].data_type(),
+                    }
+                }
+            };
             values.push((fold_case(&cycle.mark), mark));
             values.push((fold_case(&cycle.path), extended(binder, path, row)?));
         }
@@ -187,6 +220,31 @@ impl Clauses<'_> {
     }
 }
 
+/// The mark of a row that closes a cycle, and that of other rows.
+fn marks(binder: &mut Binder<'_>, cycle: &Cycle) -> Result<Vec<Expr>> {
+    let Some(values) = &cycle.values else {
+        return Ok(vec![Expr::bool(true), Expr::bool(false)]);
+    };
+    let values = values
+        .iter()
+        .map(|e| binder.beside(e))
+        .collect::<Result<_>>()?;
+    Ok(binder.unified("CYCLE", values)?.0)
+}
+
+/// Builds the next row of `path`. It gets the collations of the rows before it.
+fn row_for(
+    binder: &mut Binder<'_>,
+    fields: Vec<(String, Expr)>,
+    path: Option<&Expr>,
+) -> Result<Expr> {
+    let row = binder.anonymous_row(fields)?;
+    match path {
+        Some(path) => binder.coerce(row, path.data_type().element_or_self()),
+        None => Ok(row),
+    }
+}
+
 fn next_depth(binder: &mut Binder<'_>, before: Option<&Expr>) -> Result<Expr> {
     let bigint = |n| Expr::Constant(Value::Int8(n), DataType::Int8);
     let Some(before) = before else {
@@ -206,7 +264,7 @@ fn extended(binder: &mut Binder<'_>, path: Option<&Expr>, row: Expr) -> Result<E
     }
 }
 
-/// Gives the working table the columns `added` and the filter `condition`, and passes the columns up to the top of `rel`.
+/// Gives the working table the filter `condition`, and passes its columns `added` up to the top of `rel`.
 /// Returns false if `rel` does not read the working table.
 fn carry(
     rel: &mut Rel,
@@ -214,10 +272,9 @@ fn carry(
     added: &[(ColumnId, DataType)],
     condition: Option<&Expr>,
 ) -> Result<bool> {
-    if let Rel::Working { name, columns } = rel
+    if let Rel::Working { name, .. } = rel
         && name == working
     {
-        columns.extend_from_slice(added);
         if let Some(predicate) = condition.cloned() {
             *rel = Rel::Filter {
                 input: Box::new(rel.clone()),
@@ -233,7 +290,11 @@ fn carry(
     match rel {
         _ if !is_below => {}
         Rel::Project { expressions, .. } => {
-            expressions.extend(added.iter().map(|(id, of)| (*id, Expr::column(*id, *of))))
+            for (id, of) in added {
+                if !expressions.iter().any(|(own, _)| own == id) {
+                    expressions.push((*id, Expr::column(*id, *of)));
+                }
+            }
         }
         Rel::Aggregate { .. }
         | Rel::SetOperation { .. }

@@ -38,7 +38,7 @@ pub(super) fn is_defining(definition: &OptionalDefinition) -> bool {
 }
 
 fn is_string(of: DataType) -> bool {
-    matches!(of.element_or_self(), DataType::Text(_) | DataType::Char(_))
+    of.element_or_self().is_string()
 }
 
 /// Builds a call of a function that reads the catalog.

@@ -81,7 +81,7 @@ fn single_value(
         .alias
         .map_or_else(|| output_name(written), |alias| fold_case(&alias.name));
     let value = binder.resolve_unknown(value)?;
-    let (id, data_type) = (binder.column_id(), value.data_type());
+    let (id, data_type) = (binder.column_of(&value), value.data_type());
     let mut expressions = vec![(id, value)];
     let ordinality = call.with_ordinality.then(|| NamedColumn {
         name: "ordinality".to_owned(),

@@ -66,7 +66,14 @@ impl Binder<'_> {
         let into = self.levels.current.into.take();
         self.under_with(query.with.as_ref(), false, |binder| {
             binder.levels.current.into = into.clone();
-            binder.without_sets(|binder| binder.query_body(query))
+            let mut bound = binder.without_sets(|binder| binder.query_body(query))?;
+            for (id, column) in &mut bound.columns {
+                column.collation = collation::common_name(
+                    &binder.statement,
+                    [&Expr::column(*id, column.data_type)],
+                );
+            }
+            Ok(bound)
         })
     }
 
@@ -249,7 +256,7 @@ impl Binder<'_> {
         let mut expressions = Vec::with_capacity(query.columns.len());
         for (id, column) in &mut query.columns {
             let from = Expr::column(*id, column.data_type);
-            *id = self.column_id();
+            *id = self.column_of(&from);
             expressions.push((*id, from));
         }
         let input = Box::new(std::mem::replace(&mut query.rel, no_columns()));
@@ -284,7 +291,7 @@ impl Binder<'_> {
             if column.data_type != *to {
                 column.shown_as = Some(or_plain(None, *to));
             }
-            *id = self.column_id();
+            *id = self.column_of(&e);
             column.data_type = *to;
             expressions.push((*id, e));
         }

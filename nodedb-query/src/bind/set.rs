@@ -83,7 +83,7 @@ pub(super) fn evaluated_once(binder: &mut Binder<'_>, value: Expr) -> Expr {
 
 /// Builds the scalar subquery that computes `value` for the row of `input`.
 pub(super) fn scalar_of(binder: &mut Binder<'_>, input: Rel, value: Expr) -> Expr {
-    let id = binder.column_id();
+    let id = binder.column_of(&value);
     Expr::Subquery(Box::new(Subquery {
         kind: SubqueryKind::Scalar,
         columns: vec![(id, value.data_type())],
@@ -195,7 +195,7 @@ impl Binder<'_> {
             let arguments = list.into_iter().map(|e| self.expr(e));
             let arguments = arguments.collect::<Result<_>>()?;
             if let Some(function) = Populate::named(name) {
-                let rows = populate::bind_call(self, function, arguments, None)?;
+                let rows = populate::bind_call(self, function, arguments)?;
                 return Ok(Some(self.unnested(rows)?.0));
             }
             self.set_parts(name, arguments).map(Some)
@@ -451,6 +451,7 @@ impl Binder<'_> {
                 .map_err(|f| self.at(f, span));
         }
         let column = self.column_id();
+        collation::inherit(&mut self.statement, column, &bound);
         let ordinality = with_ordinality.then(|| self.ordinality());
         let (rel, data_type) = if is_set_function(&function) {
             let call = self
@@ -534,6 +535,7 @@ impl Binder<'_> {
             lengths.push(self.length_of(&call)?);
             let (text, id) = (self.column_id(), self.column_id());
             let value = Expr::column(text, call.returns);
+            collation::inherit(&mut self.statement, id, &call.arguments);
             super::declared::pass_domain(self, &Expr::column(id, element), call.arguments.first());
             shown.push((id, self.convert(value, element, true)?));
             calls.push((text, call));

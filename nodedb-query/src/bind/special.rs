@@ -12,6 +12,8 @@ use nodedb_expr::function::set::is_set_function;
 use nodedb_expr::function::{absent, highlight, overloads};
 use nodedb_expr::name::schema_and_name;
 use nodedb_expr::rel::Extra;
+use nodedb_types::datatype::Registry;
+use nodedb_types::datatype::table::identifier::OID;
 use nodedb_types::datatype::table::{time, timetz};
 use nodedb_types::{DataType, Failure, Result, SqlState, Value};
 use sqlparser::ast::{self, Spanned};
@@ -256,7 +258,7 @@ impl Binder<'_> {
                     bound => bound?,
                 };
                 if let Some(function) = Populate::named(&name) {
-                    return populate::bind_call(self, function, bound, None)
+                    return populate::bind_call(self, function, bound)
                         .map_err(|f| self.at(f, span));
                 }
                 if overloads(&name).is_empty()
@@ -334,6 +336,10 @@ impl Binder<'_> {
             _ if matches!(second.data_type(), Text(_)) && self.is_varchar(&first) => {
                 self.coerce(first, Text(None))?
             }
+            (of, _) if Registry::of(of).is_some() && !second.data_type().is_string() => {
+                self.coerce(first, OID)?
+            }
+            (of, Some(Text(None))) if of.is_blank_padded() => self.coerce(first, Text(None))?,
             (Int2 | Int4 | Int8, Some(Numeric(_))) => self.coerce(first, Numeric(None))?,
             (Int2 | Int4 | Int8 | Numeric(_), Some(Float4 | Float8)) => {
                 self.coerce(first, Float8)?
@@ -363,11 +369,14 @@ impl Binder<'_> {
             &LEAST
         };
         Ok(match collation::apply(&self.statement, &mut arguments)? {
-            true => super::collation::text_of_key(Expr::Call {
-                function,
-                arguments,
-                returns: DataType::Bytea,
-            }),
+            true => super::collation::text_of_key(
+                Expr::Call {
+                    function,
+                    arguments,
+                    returns: DataType::Bytea,
+                },
+                returns,
+            ),
             false => Expr::Call {
                 function,
                 arguments,

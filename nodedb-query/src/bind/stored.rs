@@ -160,7 +160,7 @@ pub(super) fn bind_expression(
         }
         (Place::Default(to), _) => (define::stored_default(binder, definition)?, Some(to)),
         (Place::When(table), _) => {
-            let (_, scope) = trigger::versions(&mut binder.statement, table)?;
+            let (_, scope) = trigger::versions(binder, table)?;
             binder.levels.scopes.push(scope);
             (binder.expr(written)?, Some(DataType::Bool))
         }

@@ -68,7 +68,7 @@ pub(super) fn find(
     let is_field = |r: &NamedRelation| r.document.is_some() && matches!(type_of(name), XID | CID);
     let mut owners = relations
         .iter()
-        .filter(|r| (r.scan.is_some() || listed(r).is_some()) && !is_field(r));
+        .filter(|r| (r.scan.is_some() && is_name(name) || listed(r).is_some()) && !is_field(r));
     let Some(relation) = owners.next() else {
         return Ok(None);
     };

@@ -9,15 +9,15 @@ use nodedb_expr::expr::Expr;
 use nodedb_expr::rel::Rel;
 use nodedb_sql::build::Sql;
 use nodedb_sql::sql;
-use nodedb_types::datatype::{Field, RowType};
+use nodedb_types::datatype::{Declared, Field, RowType};
 use nodedb_types::value::Element;
 use nodedb_types::{DataType, Failure, Result, SqlState, budget};
 use sqlparser::ast::{self, Ident};
 
-use super::Binder;
 use super::from::named;
 use super::name::{NamedColumn, NamedRelation, fold_case};
 use super::state::Statement;
+use super::{Binder, collation, domain};
 
 /// The variables of a routine that a statement in its body can refer to.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
@@ -33,6 +33,8 @@ pub struct Variables {
     pub rows_max: Option<u8>,
     /// Whether the statement is bound only to validate a new routine body, and will not run.
     pub is_only_checked: bool,
+    /// A type with domains, whose constraints `$1` must satisfy. PL/pgSQL checks an assignment with `SELECT $1`.
+    pub checked_as: Option<Declared>,
 }
 
 /// One name of a variable or argument in a function or procedure. An argument can have two names, such as `total` and
@@ -46,6 +48,8 @@ pub struct Variable {
     pub slot: usize,
     /// The type of a `record` variable that has not been assigned yet has no fields.
     pub data_type: DataType,
+    /// The name of the variable's collation, unless that is the default. A type without collations ignores it.
+    pub collation: Option<String>,
 }
 
 /// How to resolve a name that matches both a variable and a column.
@@ -86,6 +90,7 @@ impl Variable {
             name: table_variable(name).into(),
             slot,
             data_type: DataType::Array(Element::Record(rows)),
+            collation: None,
         }
     }
 
@@ -116,6 +121,7 @@ impl Variables {
                 name: name.into(),
                 slot,
                 data_type,
+                collation: None,
             }));
         }
         Variables {
@@ -123,6 +129,15 @@ impl Variables {
             conflict: Conflict::UseColumn,
             ..Variables::default()
         }
+    }
+
+    /// Gives all variables the collation `name`.
+    #[must_use]
+    pub fn with_collation(mut self, name: Option<&String>) -> Variables {
+        for variable in &mut self.list {
+            variable.collation = name.cloned();
+        }
+        self
     }
 
     /// The variable that a name of up to three parts begins with, and the name of a field behind it.
@@ -239,7 +254,11 @@ pub(super) fn numbered(binder: &mut Binder<'_>, name: &str) -> Result<Option<Exp
         let message = format!("there is no parameter {name}");
         return Err(Failure::new(SqlState::UndefinedParameter, message));
     };
-    variable_value(binder, variable, None).map(Some)
+    let value = variable_value(binder, variable, None)?;
+    match variables.checked_as {
+        Some(declared) => domain::in_declared(binder, value, declared).map(Some),
+        None => Ok(Some(value)),
+    }
 }
 
 /// Expands `[label.]name.*` to the fields of a record variable. Returns `None` if the name is a relation or not a
@@ -262,7 +281,7 @@ pub(super) fn fields_of(
         return Ok(None);
     }
     let field = |(at, field): (usize, &Field)| {
-        let value = parameter_for(binder, variable.slot, Some(at), field.data_type);
+        let value = parameter_for(binder, variable, Some((at, field)));
         (field.name.clone(), value)
     };
     Ok(Some(
@@ -303,22 +322,25 @@ fn variable_value(
     variable: &Variable,
     field: Option<&str>,
 ) -> Result<Expr> {
-    let slot = variable.slot;
     let Some(field) = field else {
-        return Ok(parameter_for(binder, slot, None, variable.data_type));
+        return Ok(parameter_for(binder, variable, None));
     };
     let fields = variable.fields()?;
     let at = fields.iter().position(|known| known.name == field);
     let at = at.ok_or_else(|| no_record_field(&variable.name, field))?;
-    Ok(parameter_for(binder, slot, Some(at), fields[at].data_type))
+    Ok(parameter_for(binder, variable, Some((at, &fields[at]))))
 }
 
 fn parameter_for(
     binder: &mut Binder<'_>,
-    slot: usize,
-    field: Option<usize>,
-    data_type: DataType,
+    variable: &Variable,
+    field: Option<(usize, &Field)>,
 ) -> Expr {
+    let (data_type, collation) = match field {
+        Some((_, field)) => (field.data_type, &field.collation),
+        None => (variable.data_type, &variable.collation),
+    };
+    let (slot, field) = (variable.slot, field.map(|(at, _)| at));
     let data_type = data_type.unrounded();
     binder.pin_type(data_type);
     let (uses, wanted) = (
@@ -331,6 +353,7 @@ fn parameter_for(
     if known.is_none() {
         uses.push(wanted);
         binder.statement.parameters.types.push(Some(data_type));
+        collation::declare_parameter(binder, index, collation.as_ref());
     }
     Expr::Parameter(index, data_type)
 }

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use nodedb_expr::catalog::ColumnSource;
+use nodedb_expr::catalog::{ColumnSource, ResultColumn};
 use nodedb_expr::name::PG_CATALOG;
 use nodedb_expr::rel::{Query, Rel};
 use nodedb_expr::user_type::Declared;
@@ -38,10 +38,15 @@ pub fn view_of(
             id: CollectionId(0),
             name: name.clone(),
             query: binder.definition.take_edits().text(query),
-            domains: ColumnDomain::all(columns.iter().map(|(_, own)| *own)),
+            domains: ColumnDomain::all(columns.iter().map(ResultColumn::stored_type)),
+            collations: columns
+                .iter()
+                .zip(0..)
+                .filter_map(|(own, at)| Some((at, own.collation.clone()?)))
+                .collect(),
             columns: columns
-                .into_iter()
-                .map(|(name, own)| (name, own.data_type))
+                .iter()
+                .map(|own| (own.name.clone(), own.stored_type().data_type))
                 .collect(),
             defaults: Default::default(),
             reads: binder.source.reads,
@@ -63,7 +68,7 @@ fn columns_of(
     binder: &mut Binder<'_>,
     query: &ast::Query,
     names: &[String],
-) -> Result<Vec<(String, Declared)>> {
+) -> Result<Vec<ResultColumn>> {
     let bound = binder.query(query)?;
     binder.check_markers()?;
     if !binder.statement.parameters.types.is_empty() {
@@ -74,15 +79,18 @@ fn columns_of(
         let message = "CREATE VIEW specifies more column names than columns";
         return Err(Failure::new(SqlState::SyntaxError, message));
     }
-    let mut columns: Vec<(String, Declared)> = Vec::new();
+    let mut columns: Vec<ResultColumn> = Vec::new();
     for (at, (_, column)) in bound.columns.iter().enumerate() {
         let name = names.get(at).unwrap_or(&column.name);
-        if columns.iter().any(|(known, _)| known == name) {
+        if columns.iter().any(|known| known.name == *name) {
             let message = format!("column \"{name}\" specified more than once");
             return Err(Failure::new(SqlState::DuplicateColumn, message));
         }
         super::check_column_type(name, column.data_type)?;
-        columns.push((name.clone(), column.stored_type()));
+        columns.push(ResultColumn {
+            name: name.clone(),
+            ..column.clone()
+        });
     }
     Ok(columns)
 }
@@ -207,16 +215,4 @@ pub(super) fn width_in_view(source: &mut Source, relation: &RelationName, width:
         (None, None) => None,
     };
     reads.unwrap_or(width)
-}
-
-/// Returns the collation of each result column of a query, unless that is the default. The list is empty for a query that
-/// is not valid by itself.
-pub fn result_collations(query: &ast::Query, context: &BindContext<'_>) -> Vec<Option<String>> {
-    let mut binder = Binder::new(context, &[]);
-    let columns = binder
-        .query(query)
-        .map(|own| own.columns)
-        .unwrap_or_default();
-    let of_column = |(id, _): &(_, _)| super::collation::of_column(&binder.statement, *id);
-    columns.iter().map(of_column).collect()
 }

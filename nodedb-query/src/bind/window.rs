@@ -159,18 +159,15 @@ impl Binder<'_> {
         if !matches!(bound.kind, WindowKind::Aggregate(_)) {
             super::declared::pass_domain(self, &Expr::column(id, returns), bound.arguments.first());
         }
-        let is_key = bound
-            .arguments
-            .first()
-            .is_some_and(super::collation::is_key);
+        let keyed_type = bound.arguments.first().and_then(collation::keyed_type);
         self.levels
             .current
             .windows
             .get_or_insert_with(Vec::new)
             .push((id, bound));
         let value = Expr::column(id, returns);
-        Ok(if is_key {
-            super::collation::text_of_key(value)
+        Ok(if let Some(of) = keyed_type {
+            collation::text_of_key(value, of)
         } else {
             value
         })

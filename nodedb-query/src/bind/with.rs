@@ -443,6 +443,7 @@ impl Binder<'_> {
         for column in &rows.columns {
             let id = self.column_id();
             self.statement.columns.note_result(id, column);
+            super::collation::declare(self, id, column.collation.as_ref());
             columns.push((id, column.clone()));
         }
         let rel = Rel::Virtual {

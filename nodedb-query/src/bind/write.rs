@@ -578,12 +578,7 @@ impl Binder<'_> {
         let shown = columns
             .iter()
             .map(|(id, data_type)| {
-                let column = ResultColumn {
-                    name: String::new(),
-                    data_type: *data_type,
-                    shown_as: None,
-                    source: Default::default(),
-                };
+                let column = ResultColumn::plain(String::new(), *data_type);
                 (*id, column)
             })
             .collect();
@@ -677,15 +672,7 @@ impl Binder<'_> {
         let mut columns = Vec::new();
         for (e, c) in full.into_iter().zip(&collection.columns) {
             let id = self.column_id();
-            columns.push((
-                id,
-                ResultColumn {
-                    name: c.name.clone(),
-                    data_type: c.data_type,
-                    shown_as: None,
-                    source: Default::default(),
-                },
-            ));
+            columns.push((id, ResultColumn::plain(c.name.clone(), c.data_type)));
             expressions.push((id, e));
         }
         Ok(Query {

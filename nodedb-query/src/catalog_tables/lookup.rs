@@ -127,7 +127,9 @@ pub fn sized(data_type: DataType, modifier: i32) -> DataType {
             DataType::numeric((packed >> 16 & 0xFFFF).into(), scale.into()).unwrap_or(data_type)
         }
         VARCHAR if modifier > 4 => DataType::Text(Some((modifier as u32 - 4).min(CHARACTERS_MAX))),
-        DataType::Char(_) if modifier > 4 => DataType::Char((modifier - 4) as u32),
+        DataType::Char(_) | DataType::BPCHAR if modifier > 4 => {
+            DataType::Char((modifier - 4) as u32)
+        }
         DataType::Array(element) => {
             let element = Element::of(sized(element.into(), modifier));
             element.map_or(data_type, DataType::Array)

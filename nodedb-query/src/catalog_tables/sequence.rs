@@ -134,12 +134,8 @@ pub(crate) fn sequence_table(
 
 impl VirtualTable for SequenceTable {
     fn columns(&self) -> Vec<ResultColumn> {
-        let column = |(name, data_type): (&str, DataType)| ResultColumn {
-            name: name.to_owned(),
-            data_type,
-            shown_as: None,
-            source: Default::default(),
-        };
+        let column =
+            |(name, data_type): (&str, DataType)| ResultColumn::plain(name.to_owned(), data_type);
         COLUMNS.map(column).into()
     }
 

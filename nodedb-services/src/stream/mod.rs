@@ -50,12 +50,8 @@ fn chosen(read: &StreamRead) -> Result<Vec<usize>> {
 
 /// Returns the result columns of a `SELECT … FROM STREAM`.
 pub(crate) fn columns(read: &StreamRead) -> Result<Arc<[ResultColumn]>> {
-    let column = |at: usize| ResultColumn {
-        name: STREAM_COLUMNS[at].0.to_owned(),
-        data_type: STREAM_COLUMNS[at].1,
-        shown_as: None,
-        source: Default::default(),
-    };
+    let column =
+        |at: usize| ResultColumn::plain(STREAM_COLUMNS[at].0.to_owned(), STREAM_COLUMNS[at].1);
     Ok(chosen(read)?.into_iter().map(column).collect())
 }
 

@@ -11,7 +11,7 @@ use super::{
     Access, Action, BoundCursor, Handler, Handlers, INITIALIZATION, Returns, TRIGGER_VARIABLES,
     Target, Type, is_sqlstate, sqlstates_of,
 };
-use crate::grammar::{Grammar, ParseResult, invalid, is, unsupported};
+use crate::grammar::{Grammar, ParseResult, invalid, is};
 use crate::statement::table::data_type;
 
 fn object_name(parts: &[String]) -> ObjectName {
@@ -259,12 +259,10 @@ impl Reader<'_> {
         }
         let is_constant = self.eat("constant");
         let data_type = self.declared_type("; := = default not collate")?;
-        if self.eat("collate") {
-            let collation = self.dotted_name()?.pop().unwrap_or_default();
-            if !["C", "POSIX", "default", "ucs_basic"].contains(&&*collation) {
-                return unsupported(format!("the collation \"{collation}\""));
-            }
-        }
+        let collation = self
+            .eat("collate")
+            .then(|| self.dotted_name())
+            .transpose()?;
         let is_not_null = self.eat("not null");
         let default = self
             .eat_any(":= = default")
@@ -281,6 +279,7 @@ impl Reader<'_> {
         let variable = &mut self.body.variables[slot];
         (variable.line, variable.is_constant, variable.is_not_null) =
             (line, is_constant, is_not_null);
+        variable.collation = collation.map(|parts| object_name(&parts));
         self.emit(Action::Initialize(slot, default));
         self.need_any(";")
     }

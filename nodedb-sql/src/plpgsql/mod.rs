@@ -98,6 +98,8 @@ pub struct Declaration {
     pub name: Arc<str>,
     pub line: u32,
     pub data_type: Type,
+    /// The name in the `COLLATE` clause.
+    pub collation: Option<ast::ObjectName>,
     pub is_constant: bool,
     pub is_not_null: bool,
     /// The cursor's definition, if the variable is a bound cursor (one that is declared with its query).

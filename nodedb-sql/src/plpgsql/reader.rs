@@ -374,6 +374,7 @@ impl<'a> Reader<'a> {
             name: name.into(),
             line: self.line(),
             data_type,
+            collation: None,
             is_constant: false,
             is_not_null: false,
             cursor: None,

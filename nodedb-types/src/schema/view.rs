@@ -116,10 +116,11 @@ impl ColumnDomain {
 }
 
 impl View {
-    /// Returns the column at a position, with its domain and its default.
+    /// Returns the column at a position, with its domain, its collation and its default.
     pub fn column(&self, at: usize) -> Column {
         let mut column = Column::of_declared(&self.columns[at].0, self.declared(at));
         column.default = self.defaults.get(&at).cloned();
+        column.collation = self.collations.get(&at).cloned();
         column
     }
 
@@ -176,6 +177,11 @@ impl Collection {
             query: materialized.query.clone(),
             columns: columns.collect(),
             domains: ColumnDomain::all(self.shown().map(|(_, c)| c.declared())),
+            collations: self
+                .shown()
+                .zip(0..)
+                .filter_map(|((_, own), at)| Some((at, own.collation.clone()?)))
+                .collect(),
             defaults: Default::default(),
             reads: materialized.reads.clone(),
             comments: Default::default(),

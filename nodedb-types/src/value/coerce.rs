@@ -7,7 +7,7 @@
 //! [`crate::text::parse`] instead.
 
 use crate::datatype::Cast;
-use crate::datatype::table::{identifier, numbers, string};
+use crate::datatype::table::{bpchar, identifier, numbers, string};
 use crate::datetime::{date_of_timestamp, timestamp_of_date};
 use crate::failure::{Failure, Result};
 use crate::geo::{Geometry, Subtype};
@@ -26,6 +26,11 @@ impl Value {
     pub fn coerce(self, to: &DataType) -> Result<Value> {
         match (self, to) {
             (Value::Null, _) => Ok(Value::Null),
+            (value, _) if let Some(text) = bpchar::trimmed(&value) => match *to {
+                DataType::BPCHAR => Ok(value),
+                _ => text.coerce(to),
+            },
+            (value, &DataType::BPCHAR) => Ok(value.coerce(&DataType::Text(None))?.with_type(to)),
             (value, DataType::Rounded(of, digits)) => {
                 value.coerce(&of.data_type())?.rounded(*digits)
             }
@@ -155,9 +160,12 @@ impl Value {
                 Ok(Value::Array(array))
             }
             (Value::Array(array), DataType::Array(element)) => {
-                let to = DataType::from(*element);
+                let (from, to) = (DataType::from(array.element()), DataType::from(*element));
                 array
-                    .map(*element, |item| item.coerce(&to))
+                    .map(*element, |item| match to {
+                        DataType::BPCHAR => item.padded(&from).coerce(&to),
+                        _ => item.coerce(&to),
+                    })
                     .map(Value::Array)
             }
 
@@ -312,7 +320,7 @@ fn limited(mut string: String, limit: Option<u32>) -> Result<Value> {
 /// A value of `CHAR(n)`: 22001 when more than blanks is too much.
 fn blank_padded(mut string: String, length: u32) -> Result<Value> {
     string.truncate(string.trim_end_matches(' ').len());
-    match length > 0 && string.len() > length as usize && string.chars().count() > length as usize {
+    match string.len() > length as usize && string.chars().count() > length as usize {
         false => Ok(Value::Text(string)),
         true => Err(Failure::new(
             SqlState::StringTooLong,

@@ -261,6 +261,7 @@ mod tests {
             query: "SELECT 1 AS a".into(),
             columns: vec![("a".into(), DataType::Vector(Some(3)))],
             domains: Vec::new(),
+            collations: Default::default(),
             defaults: [(0, "'[1,2,3]'".to_owned())].into(),
             reads: vec![("t".into(), 3), (RelationName::new("s", "t"), 1)],
             comments: [(Described::Object, "about".to_owned())]

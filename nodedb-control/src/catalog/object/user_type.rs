@@ -143,6 +143,7 @@ fn field(list: &Json) -> Option<Field> {
         data_type: DataType::from_spelling(list[1].as_str()?)?,
         slot: list[2].as_u64()? as usize,
         domain: domain.map(|id| (CollectionId(id as u32), list[3][1] == true)),
+        collation: None,
     })
 }
 

@@ -55,9 +55,14 @@ pub(super) fn encode<'a>(view: &'a View, definition: &mut Map<String, Json>) -> 
             view.domains.iter().map(domain).collect(),
         );
     }
-    if !view.defaults.is_empty() {
-        let defaults = view.defaults.iter().map(|(at, text)| json!([at, text]));
-        definition.insert("defaults".to_owned(), defaults.collect());
+    for (key, texts) in [
+        ("defaults", &view.defaults),
+        ("collations", &view.collations),
+    ] {
+        if !texts.is_empty() {
+            let pairs = texts.iter().map(|(at, text)| json!([at, text]));
+            definition.insert(key.to_owned(), pairs.collect());
+        }
     }
     definition.insert("reads".to_owned(), access::put_reads(&view.reads));
     definition.insert("comments".to_owned(), comment::json(&view.comments));
@@ -83,9 +88,11 @@ pub(super) fn decode(stored: Stored<'_>) -> Option<Object> {
         })
     };
     let domains = stored.definition.get("domains").and_then(Json::as_array);
-    let default = |pair: &Json| Some((pair[0].as_u64()? as usize, pair[1].as_str()?.to_owned()));
-    let defaults = stored.definition.get("defaults").and_then(Json::as_array);
-    let defaults = defaults.into_iter().flatten().map(default);
+    let texts = |key: &str| {
+        let text = |pair: &Json| Some((pair[0].as_u64()? as usize, pair[1].as_str()?.to_owned()));
+        let pairs = stored.definition.get(key).and_then(Json::as_array);
+        pairs.into_iter().flatten().map(text).collect::<Option<_>>()
+    };
     let mut options = ViewOptions::default();
     let stored_options = stored.definition.get("options").and_then(Json::as_array);
     for pair in stored_options.into_iter().flatten() {
@@ -102,7 +109,8 @@ pub(super) fn decode(stored: Stored<'_>) -> Option<Object> {
             .flatten()
             .map(domain)
             .collect::<Option<_>>()?,
-        defaults: defaults.collect::<Option<_>>()?,
+        collations: texts("collations")?,
+        defaults: texts("defaults")?,
         reads: access::reads(stored.definition)?,
         comments: comment::member(stored.definition)?,
         access: stored.access,

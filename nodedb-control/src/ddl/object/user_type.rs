@@ -322,12 +322,7 @@ fn field(
             .with_hint("Use text, and cast it where the object is needed."));
     }
     nodedb_query::check_column_type(&name, data_type)?;
-    Ok(Field {
-        name,
-        data_type,
-        slot,
-        domain: declared.domain.map(|id| (id, declared.is_domain_array)),
-    })
+    Ok(Field::new(name, slot, declared, None))
 }
 
 pub(in crate::ddl) async fn rename(

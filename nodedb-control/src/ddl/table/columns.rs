@@ -524,7 +524,7 @@ fn compute_again(
 /// Keeps the value of a default that is a string literal, which would be read as the column's new type: `'1.5'` of a
 /// numeric column is no integer, but can be cast to one.
 fn pin_default_type(column: &mut Column, old: DataType) -> Result<()> {
-    let is_text = matches!(old, DataType::Text(_) | DataType::Char(_));
+    let is_text = old.is_string();
     let is_same = old.plain_name() == column.data_type.plain_name();
     let Some(default) = column.default.as_mut().filter(|_| !is_text && !is_same) else {
         return Ok(());
@@ -551,13 +551,13 @@ fn check_literals_keep_meaning(
     new: &Collection,
     column: &str,
 ) -> Result<()> {
-    use DataType::{Char, Date, Text, Timestamp, TimestampTz};
+    use DataType::{Date, Timestamp, TimestampTz};
     let conditions = index_conditions(ddl, old);
     let literals = |of: &Arc<Collection>| {
         ddl.bind(|context| nodedb_query::literal_types(of, &conditions, context))
     };
     let (before, after) = (literals(old)?, literals(&Arc::new(new.clone()))?);
-    let is_text = |data_type| matches!(data_type, Text(_) | Char(_));
+    let is_text = DataType::is_string;
     for ((before, after), is_index) in before.into_iter().zip(after).zip([false, true]) {
         if before.len() != after.len() {
             continue;

@@ -218,7 +218,7 @@ pub(in crate::ddl) fn free_name(
 /// Whether values of the one type can refer to keys of the other.
 fn fits(from: DataType, to: DataType) -> bool {
     let is_integer = |t| matches!(t, DataType::Int2 | DataType::Int4 | DataType::Int8);
-    let is_text = |t| matches!(t, DataType::Text(_) | DataType::Char(_));
+    let is_text = DataType::is_string;
     from.plain_name() == to.plain_name()
         || is_integer(from) && (is_integer(to) || matches!(to, DataType::Numeric(_)))
         || is_text(from) && is_text(to)

@@ -22,7 +22,6 @@ use sqlparser::ast::{DataType as SqlType, Expr, Ident};
 
 use super::{array, options, serial, timeseries};
 use crate::catalog::{Snapshot, key_value, type_use};
-use crate::ddl::change::DdlContext;
 use crate::ddl::object::user_type::domain;
 
 /// The key of documents in a collection without columns.
@@ -190,7 +189,11 @@ pub fn collection_as(
     let mut collection = defined(&create, catalog)?;
     for (column, shown) in collection.columns.iter_mut().zip(shown) {
         column.set_type(shown.stored_type());
-        column.collation = match collation_of_source(catalog, shown) {
+        column.collation = match shown
+            .collation
+            .clone()
+            .filter(|_| column.data_type.is_string())
+        {
             None => domain::collation_of(catalog, column.declared())?,
             own => own,
         };
@@ -198,33 +201,6 @@ pub fn collection_as(
     }
     timeseries::apply(&mut collection)?;
     Ok(collection)
-}
-
-/// Returns the collation of the table column that a result column shows unchanged, if there is one.
-fn collation_of_source(catalog: &Snapshot, shown: &ResultColumn) -> Option<String> {
-    let at = usize::from(shown.source.number).checked_sub(1)?;
-    let is_text = nodedb_expr::collation::is_collatable(shown.data_type);
-    let mut tables = catalog.all_collections().take_while(|_| is_text);
-    let table =
-        tables.find(|own| nodedb_expr::oid::table_oid(own) == i64::from(shown.source.table))?;
-    table.columns.get(at)?.collation.clone()
-}
-
-/// Gives the text columns of a new table the collations that they have in `query`.
-pub fn inherit_collations(
-    ddl: &DdlContext,
-    table: &mut Collection,
-    query: &sqlparser::ast::Query,
-) -> Result<()> {
-    let all = ddl.bind_as(ddl.who(), |context| {
-        Ok(nodedb_query::result_collations(query, context))
-    })?;
-    for (column, collation) in table.columns.iter_mut().zip(all) {
-        if matches!(column.data_type, DataType::Text(_) | DataType::Char(_)) {
-            column.collation = collation;
-        }
-    }
-    Ok(())
 }
 
 /// A column of a table, with the check and primary key constraints that its definition declares.

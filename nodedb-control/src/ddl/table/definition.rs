@@ -132,7 +132,6 @@ pub fn with_options(collection: &Collection, given: options::Given) -> Result<Co
 pub fn is_wider(old: DataType, new: DataType) -> bool {
     match (old, new) {
         (DataType::Text(_), DataType::Text(None) | VARCHAR)
-        | (DataType::Char(_), DataType::BPCHAR)
         | (DataType::Numeric(_), DataType::Numeric(None)) => true,
         (DataType::Text(_), DataType::Text(_)) | (DataType::Char(_), DataType::Char(_))
             if let (Some(old), Some(new)) = (old.characters(), new.characters()) =>

@@ -75,7 +75,6 @@ pub async fn create(
         }
         incremental::restart(ddl, &collection, has_written).await?;
     } else {
-        create::inherit_collations(ddl, &mut collection, &statement.query)?;
         for (name, value) in statement
             .options
             .iter()
@@ -101,8 +100,10 @@ fn collection_of(
     view: View,
 ) -> Result<Collection> {
     let columns = view.columns.iter().enumerate();
-    let columns =
-        columns.map(|(at, (name, of))| ResultColumn::new(name.clone(), *of, view.declared(at)));
+    let columns = columns.map(|(at, (name, of))| ResultColumn {
+        collation: view.collations.get(&at).cloned(),
+        ..ResultColumn::new(name.clone(), *of, view.declared(at))
+    });
     let table = CreateTable::new(statement.name.clone());
     let table = create::collection_as(table, &columns.collect::<Vec<_>>(), &ddl.catalog())?;
     Ok(Collection {

@@ -27,12 +27,8 @@ pub async fn create(ddl: &DdlContext, new: &CreateTopic, stop: &mut Stop) -> Res
         return convert(ddl, new, stop).await;
     }
     let (catalog, options) = (ddl.catalog(), Topic::read(&new.options)?);
-    let column = |(name, data_type, _): (&str, _, _)| ResultColumn {
-        name: name.to_owned(),
-        data_type,
-        shown_as: None,
-        source: Default::default(),
-    };
+    let column =
+        |(name, data_type, _): (&str, _, _)| ResultColumn::plain(name.to_owned(), data_type);
     let table = collection_as(
         CreateTable::new(new.name.clone()),
         &topic::COLUMNS.map(column),

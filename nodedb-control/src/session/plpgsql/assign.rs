@@ -1,6 +1,6 @@
 //! Assignments to variables, fields and elements, and of rows to lists of targets.
 
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 
 use nodedb_expr::expr::simple::assigned;
 use nodedb_expr::function::json_part::with_json_part;
@@ -8,7 +8,11 @@ use nodedb_expr::function::relative_time::{is_relative, is_temporal, parse_at};
 use nodedb_expr::function::subscript::{with_element, with_slice};
 use nodedb_query::settings::plpgsql::ExtraCheck;
 use nodedb_query::{VariableUse, Variables, no_record_field, unassigned_record};
+use nodedb_sql::build::Sql;
+use nodedb_sql::parse::Parsed;
 use nodedb_sql::plpgsql::{Access, Slot, SqlId, Target};
+use nodedb_sql::sql;
+use nodedb_types::datatype::{Declared, Field};
 use nodedb_types::text::Style;
 use nodedb_types::value::{Element, Record};
 use nodedb_types::{DataType, Failure, Result, SqlState, Value, budget};
@@ -36,9 +40,7 @@ impl Machine<'_> {
         {
             value = parse_at(text, &of, self.session.style(), self.session.now_us())?;
         }
-        match target.path.is_empty()
-            && !matches!(self.code.types[target.slot], VariableType::Cast(_))
-        {
+        match target.path.is_empty() && !self.code.is_checked(target.slot) {
             true => self.frame.set(target.slot, value, self.session.style()),
             false => Box::pin(self.assign_part(target.slot, &target.path, value)).await,
         }
@@ -60,7 +62,7 @@ impl Machine<'_> {
     }
 
     /// Assigns `value` to the field or element of a PL/pgSQL variable that `path` selects, as in `r.a[1] := value`. With an
-    /// empty `path`, assigns the whole variable. That is used if converting the value needs a SQL `CAST`.
+    /// empty `path`, assigns the whole variable. That is used if the value needs a SQL `CAST` or the check of a domain.
     pub async fn assign_part(&mut self, slot: Slot, path: &[Access], value: Value) -> Result<()> {
         let keys = self.keys(path).await?;
         let (code, style) = (self.code, self.session.style().clone());
@@ -79,6 +81,8 @@ impl Machine<'_> {
                 })
             };
             let value = updated(&old, layout.fields[at].data_type, rest, value, &style)?;
+            let declared = layout.fields[at].declared();
+            self.check_domain(declared, &value).await?;
             return self.frame.set_field(slot, at, value);
         }
         let old = || self.frame.get(slot).to_value();
@@ -88,9 +92,25 @@ impl Machine<'_> {
                 let value = updated(&old, cast.data_type, &keys, value, &style)?;
                 self.cast(cast, value).await?
             }
+            VariableType::Row(layout) if keys.is_empty() => {
+                let row = match value {
+                    Value::Record(_) => Row::of_value(value)?,
+                    other => Row::of_value(assigned(other, &DataType::Record(layout.of), &style)?)?,
+                };
+                return self.assign_whole_row(slot, row).await;
+            }
             _ if keys.is_empty() => value,
             _ => return Err(not_subscriptable("record")),
         };
+        match (code.attributes[slot].domain, &code.types[slot]) {
+            (Some(domain), _) => self.check_domain(domain, &value).await?,
+            (None, VariableType::Scalar(of))
+                if keys.iter().any(|key| matches!(key, Key::Field(_))) =>
+            {
+                self.check_domain((*of).into(), &value).await?
+            }
+            _ => {}
+        }
         self.frame.set(slot, value, &style)
     }
 
@@ -116,12 +136,71 @@ impl Machine<'_> {
         }
     }
 
+    /// Assigns a row to a row variable or a record. A field is checked against its domain unless it has that domain already.
+    async fn assign_whole_row(&mut self, slot: Slot, mut row: Row) -> Result<()> {
+        let code = self.code;
+        if let VariableType::Row(layout) = &code.types[slot]
+            && layout.has_domain
+        {
+            let given = row
+                .layout
+                .as_ref()
+                .map(|own| own.fields.clone())
+                .unwrap_or_default();
+            row = row.converted(layout, self.session.style())?;
+            for (at, (field, value)) in layout
+                .fields
+                .iter()
+                .zip(row.values.iter().flatten())
+                .enumerate()
+            {
+                if given.get(at).map(Field::declared) != Some(field.declared()) {
+                    Box::pin(self.check_domain(field.declared(), value)).await?;
+                }
+            }
+        }
+        self.frame.set_row(slot, row, self.session.style())
+    }
+
+    /// Fails with 23514 or 23502 if `value` violates a constraint of a domain in the type `declared`.
+    async fn check_domain(&mut self, declared: Declared, value: &Value) -> Result<()> {
+        static STATEMENT: LazyLock<Result<Arc<Parsed>>> = LazyLock::new(|| {
+            sql!("SELECT {}", Sql::parameter(1))
+                .statement()
+                .map(Arc::new)
+        });
+        if !declared.has_domain() {
+            return Ok(());
+        }
+        let variables = Variables {
+            checked_as: Some(declared),
+            ..Variables::of_arguments("", [("", declared.data_type)])
+        };
+        self.select(&(*STATEMENT).clone()?, variables, value.clone())
+            .await
+            .map(drop)
+    }
+
     async fn cast(&mut self, cast: &CastType, value: Value) -> Result<Value> {
         let from = value.data_type_hint().unwrap_or(cast.data_type);
-        let variables = Arc::new(Variables::of_arguments("", [("", from)]));
+        self.select(
+            &cast.statement,
+            Variables::of_arguments("", [("", from)]),
+            value,
+        )
+        .await
+    }
+
+    /// Runs a query that computes one value from `value`, its only variable.
+    async fn select(
+        &mut self,
+        query: &Arc<Parsed>,
+        variables: Variables,
+        value: Value,
+    ) -> Result<Value> {
         let prepared = self
             .session
-            .prepare_inner(&cast.statement, &variables)
+            .prepare_inner(query, &Arc::new(variables))
             .await?;
         let execution = self.session.run_inner(&prepared, &[value].into()).await?;
         let row = RowReader::new(execution, None)?.next().await?;
@@ -156,7 +235,7 @@ impl Machine<'_> {
         }
         match targets {
             [only] if is_row(only) => {
-                return self.frame.set_row(only.slot, row, self.session.style());
+                return self.assign_whole_row(only.slot, row).await;
             }
             [first, ..] if is_row(first) => {
                 let message = "record variable cannot be part of multiple-item INTO list";

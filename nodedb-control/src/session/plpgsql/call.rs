@@ -32,6 +32,7 @@ struct Entry {
     code: Rc<Compiled>,
     parameters: Vec<DataType>,
     returns: DataType,
+    collation: Option<String>,
     catalog_version: u64,
     role: RoleId,
     path: Arc<SearchPath>,
@@ -115,6 +116,7 @@ fn compiled(
             && (entry.catalog_version, entry.role, entry.returns)
                 == (catalog_version, info.role, callee.returns)
             && entry.parameters == callee.parameters
+            && entry.collation == callee.collation
             && entry.path == info.path
             && entry.code.tables.iter().map(|table| &table.0).eq(tables())
     };
@@ -145,6 +147,7 @@ fn compiled(
         code: code.clone(),
         parameters: callee.parameters.clone(),
         returns: callee.returns,
+        collation: callee.collation.clone(),
         catalog_version,
         role: info.role,
         path: info.path.clone(),
@@ -174,7 +177,13 @@ fn compile(
         given.extend(trigger::variable_types(DataType::Record(row)));
         tables.extend(data.tables.iter().map(|table| (table.name.clone(), row)));
     }
-    let mut code = Compiled::new(session, body, shown_signature(session, routine), given)?;
+    let mut code = Compiled::new(
+        session,
+        body,
+        shown_signature(session, routine),
+        given,
+        Some(callee),
+    )?;
     code.tables = tables;
     Ok(code)
 }

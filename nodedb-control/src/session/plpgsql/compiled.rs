@@ -9,12 +9,17 @@ use std::sync::Arc;
 
 use nodedb_expr::catalog::ResultColumn;
 use nodedb_expr::expr::simple::SimpleExpression;
+use nodedb_expr::routine::Callee;
 use nodedb_query::plans::Prepared;
-use nodedb_query::plpgsql::{column_type, named_type, row_type};
+use nodedb_query::plpgsql::{
+    column_type, declared_collation, named_type, parameter_domains, row_type,
+};
 use nodedb_query::{BindContext, Variable, no_record_field};
 use nodedb_sql::parse::Parsed;
-use nodedb_sql::plpgsql::{Body, INITIALIZATION, Slot, Type, compilation_context};
-use nodedb_types::datatype::{Field, Pin, RowType};
+use nodedb_sql::plpgsql::{
+    Action, Body, Declaration, INITIALIZATION, Slot, Type, compilation_context,
+};
+use nodedb_types::datatype::{Declared, Field, Pin, RowType};
 use nodedb_types::{DataType, Failure, Result, SessionId};
 
 use crate::session::Session;
@@ -26,6 +31,8 @@ const ITEM_BYTES: usize = 1 << 10;
 pub(super) struct Layout {
     pub of: RowType,
     pub fields: Arc<[Field]>,
+    /// Whether the row type has a name, and a field with a domain.
+    pub has_domain: bool,
     _pin: Option<Pin>,
 }
 
@@ -33,13 +40,14 @@ impl Layout {
     pub fn new(of: RowType) -> Rc<Layout> {
         Rc::new(Layout {
             of,
+            has_domain: DataType::Record(of).has_domain_attribute(),
             _pin: DataType::Record(of).pin(),
             fields: of.fields().unwrap_or_default(),
         })
     }
 
     pub fn of_columns(columns: &[ResultColumn]) -> Result<Rc<Layout>> {
-        RowType::anonymous(columns.iter().map(|c| (c.name.clone(), c.data_type))).map(Layout::new)
+        ResultColumn::row_type(columns).map(Layout::new)
     }
 
     pub fn types(&self) -> Vec<DataType> {
@@ -63,6 +71,15 @@ pub(super) enum VariableType {
     Record,
     /// A scalar that takes its type from the value last assigned to it, such as the operand of a `CASE`.
     Operand,
+}
+
+/// The parts of a variable's declaration that its [`VariableType`] lacks.
+#[derive(Clone, Default)]
+pub(super) struct Attributes {
+    /// The domain that assigned values are checked against. A [`VariableType::Cast`] needs none.
+    pub domain: Option<Declared>,
+    /// The name of the collation, unless that is the default.
+    pub collation: Option<String>,
 }
 
 pub(super) struct CastType {
@@ -113,6 +130,7 @@ pub(super) struct Compiled {
     /// The name of the routine as error contexts show it.
     pub name: String,
     pub types: Vec<VariableType>,
+    pub attributes: Vec<Attributes>,
     pub plans: Vec<RefCell<Option<Rc<Plan>>>>,
     /// The transition tables of a trigger. They are stored in the variable slots that follow the routine's own variables.
     pub tables: Vec<(Arc<str>, RowType)>,
@@ -128,30 +146,68 @@ impl Compiled {
         body: Arc<Body>,
         name: String,
         given: Vec<VariableType>,
+        callee: Option<&Callee>,
     ) -> Result<Compiled> {
         let context = BindContext {
             catalog: session.session_catalog(session.catalog()),
             session: &session.info,
             text: "",
         };
-        let mut types = given;
-        for variable in &body.variables[types.len()..] {
-            let resolved = resolve(&variable.data_type, &types, &context).map_err(|failure| {
+        let collation = callee.and_then(|own| own.collation.as_ref());
+        let mut domains = callee
+            .map(|own| parameter_domains(&own.routine, &context))
+            .unwrap_or_default()
+            .into_iter();
+        let mut known = Vec::from_iter(given.into_iter().map(|of| {
+            (
+                of,
+                Attributes {
+                    domain: domains.next().flatten(),
+                    collation: collation.cloned(),
+                },
+            )
+        }));
+        for variable in &body.variables[known.len()..] {
+            let resolved = resolve(variable, collation, &known, &context).map_err(|failure| {
                 let plain = name.split('(').next().unwrap_or_default();
                 let line = compilation_context(plain, variable.line);
                 failure.without_position().with_context(line)
             });
-            types.push(resolved?);
+            known.push(resolved?);
         }
+        let (types, attributes): (Vec<_>, Vec<_>) = known.into_iter().unzip();
         Ok(Compiled {
             plans: body.sql.iter().map(|_| RefCell::default()).collect(),
             _pins: types.iter().filter_map(VariableType::pin).collect(),
             body,
             name,
             types,
+            attributes,
             tables: Vec::new(),
             epochs: Cell::new(0),
         })
+    }
+
+    /// Whether an assignment to the variable in `slot` may need a statement that casts or checks the value.
+    #[inline]
+    pub fn is_checked(&self, slot: Slot) -> bool {
+        match &self.types[slot] {
+            VariableType::Cast(_) => true,
+            VariableType::Row(layout) => layout.has_domain,
+            _ => self.attributes[slot].domain.is_some(),
+        }
+    }
+
+    /// Returns the name of a variable's collation. The operand of a `CASE` has that of its expression, once that has a plan.
+    pub fn collation_of(&self, slot: Slot) -> Option<String> {
+        if !matches!(self.types[slot], VariableType::Operand) {
+            return self.attributes[slot].collation.clone();
+        }
+        let plan = self.body.steps.iter().find_map(|step| match &step.action {
+            Action::Assign(target, id) if target.slot == slot => self.plans[*id].borrow().clone(),
+            _ => None,
+        })?;
+        plan.layout.as_ref()?.fields.first()?.collation.clone()
     }
 
     /// The approximate memory of the compiled body and its plans, in bytes.
@@ -191,13 +247,25 @@ impl Compiled {
     }
 }
 
-/// `known`: the types of the variables before this one.
+/// Resolves the declaration of a variable. `of_call` is the collation of the call's arguments, and `known` has the
+/// variables before this one.
 fn resolve(
-    declared: &Type,
-    known: &[VariableType],
+    variable: &Declaration,
+    of_call: Option<&String>,
+    known: &[(VariableType, Attributes)],
     context: &BindContext<'_>,
-) -> Result<VariableType> {
-    Ok(match declared {
+) -> Result<(VariableType, Attributes)> {
+    let declared = declared_collation(variable, context)?;
+    let mut attributes = Attributes {
+        domain: None,
+        collation: of_call.or(declared.as_ref()).cloned(),
+    };
+    let mut like_field = |field: Field| {
+        attributes.domain = field.domain.map(|_| field.declared());
+        attributes.collation = field.collation;
+        VariableType::of(field.data_type)
+    };
+    let of = match &variable.data_type {
         Type::Given => return Err(Failure::internal("a parameter without a type")),
         Type::Known(data_type) => VariableType::Scalar(*data_type),
         Type::Record => VariableType::Record,
@@ -210,17 +278,24 @@ fn resolve(
                 statement: Arc::new(cast.statement()?),
             })),
         },
-        Type::OfVariable(slot, None) => known[*slot].clone(),
+        Type::OfVariable(slot, None) => {
+            attributes = known[*slot].1.clone();
+            known[*slot].0.clone()
+        }
         Type::OfVariable(slot, Some(field)) => {
-            let found = match &known[*slot] {
+            let found = match &known[*slot].0 {
                 VariableType::Row(layout) => {
-                    layout.position(field).map(|at| layout.fields[at].data_type)
+                    layout.position(field).map(|at| layout.fields[at].clone())
                 }
                 _ => None,
             };
-            VariableType::of(found.ok_or_else(|| no_record_field("variable", field))?)
+            like_field(found.ok_or_else(|| no_record_field("variable", field))?)
         }
         Type::RowOf(table) => VariableType::Row(Layout::new(row_type(table, context)?)),
-        Type::OfColumn(table, column) => VariableType::of(column_type(table, column, context)?),
-    })
+        Type::OfColumn(table, column) => like_field(column_type(table, column, context)?),
+    };
+    if variable.collation.is_some() {
+        attributes.collation = declared;
+    }
+    Ok((of, attributes))
 }

@@ -55,7 +55,13 @@ pub(super) async fn run_do(
     };
     let run = async move |session: &mut Session, may_commit| {
         let _nested = session.enter_routine(deadline, None)?;
-        let code = Compiled::new(session, Arc::new(body), ANONYMOUS.to_owned(), Vec::new())?;
+        let code = Compiled::new(
+            session,
+            Arc::new(body),
+            ANONYMOUS.to_owned(),
+            Vec::new(),
+            None,
+        )?;
         let code = Rc::new(code);
         Machine::new(session, &code, may_commit)?
             .run()

@@ -91,6 +91,7 @@ impl Machine<'_> {
             name: name.name.clone(),
             slot: name.slot,
             data_type: frame.type_of(name.slot),
+            collation: code.collation_of(name.slot),
         });
         let mut list: Vec<_> = names.collect();
         list.reverse();
@@ -105,6 +106,7 @@ impl Machine<'_> {
             conflict,
             is_resolved: false,
             is_only_checked: false,
+            checked_as: None,
             rows_max: code.body.rows_read(id),
         });
         let prepared = self.session.prepare_inner(&parsed, &variables).await?;

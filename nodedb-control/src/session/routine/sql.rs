@@ -74,6 +74,7 @@ async fn run_statement(
     session
         .run_inner(&prepared, &prepared.arguments(arguments)?)
         .await
+        .map(Execution::unpadded)
 }
 
 /// The rows of the last statement as values of the result type: all of them for a set, otherwise the first.

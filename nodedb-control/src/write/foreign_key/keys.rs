@@ -89,7 +89,7 @@ pub(super) fn referenced_key(
 /// Converts a value of a foreign key to the type of the referenced column. `None` if that type has no such value.
 pub(super) fn as_referenced(value: &Value, column: &Column) -> Option<Value> {
     let data_type = match column.data_type {
-        DataType::Char(_) => DataType::BPCHAR,
+        padded if padded.is_blank_padded() => padded,
         other => without_modifiers(other),
     };
     value.clone().coerce(&data_type).ok()
@@ -99,7 +99,7 @@ pub(super) fn as_referenced(value: &Value, column: &Column) -> Option<Value> {
 /// [`referenced_key`], trailing blanks are ignored if the referenced column is `char(n)`.
 pub(crate) fn compared(value: Sql, own: &Column, referenced: &Column) -> Sql {
     match (own.data_type, referenced.data_type) {
-        (DataType::Text(_), DataType::Char(_)) => {
+        (DataType::Text(_), DataType::Char(_) | DataType::BPCHAR) => {
             sql!("CAST({} AS {})", value, Sql::data_type(&DataType::BPCHAR))
         }
         _ => value,

@@ -17,12 +17,7 @@ impl Query {
     /// Creates a query that returns all columns of `rel`, under internal names.
     pub fn of(rel: Rel) -> Query {
         let column = |(id, data_type)| {
-            let column = ResultColumn {
-                name: format!("{id:?}"),
-                data_type,
-                shown_as: None,
-                source: Default::default(),
-            };
+            let column = ResultColumn::plain(format!("{id:?}"), data_type);
             (id, column)
         };
         let columns = rel.columns().into_iter().map(column).collect();

@@ -10,7 +10,7 @@ use super::{bad_binary, decode_binary, encode_as};
 pub(super) fn encode(out: &mut BytesMut, record: &Record) {
     out.put_u32(record.fields().len() as u32);
     record.shown(|_, field, value| {
-        out.put_u32(field.data_type.oid());
+        out.put_u32(field.declared().oid());
         let at = out.len();
         out.put_i32(-1);
         if !value.is_null() {
@@ -41,7 +41,8 @@ pub(super) fn decode(mut bytes: &[u8], of: RowType) -> Result<Value> {
     let mut values = Vec::with_capacity(expected);
     for field in fields.iter() {
         let (given, expected) = (word(&mut bytes)? as u32, field.data_type.oid());
-        if is_other_type(given, field.data_type) {
+        let is_domain = field.domain.is_some() && given >= FIRST_USER_OID;
+        if !is_domain && is_other_type(given, field.data_type) {
             return mismatch(format!("wrong data type: {given}, expected {expected}"));
         }
         values.push(match usize::try_from(word(&mut bytes)?) {
@@ -58,10 +59,12 @@ pub(super) fn decode(mut bytes: &[u8], of: RowType) -> Result<Value> {
     }
 }
 
+/// The least OID of a user-defined type in PostgreSQL.
+const FIRST_USER_OID: u32 = 16_384;
+
 /// Whether the OID in a binary value names another type than the expected one. Those of users' types differ from server
 /// to server, so only built-in ones are compared.
 fn is_other_type(given: u32, expected: DataType) -> bool {
-    const FIRST_USER_OID: u32 = 16_384;
     given.min(expected.oid()) < FIRST_USER_OID
         && DataType::from_oid(given) != DataType::from_oid(expected.oid())
 }

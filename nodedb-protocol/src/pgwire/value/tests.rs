@@ -151,12 +151,7 @@ fn an_encoded_row_is_written_as_its_batch_is() {
     ];
     let columns: Vec<ResultColumn> = values
         .iter()
-        .map(|(data_type, _)| ResultColumn {
-            name: data_type.name(),
-            data_type: *data_type,
-            shown_as: None,
-            source: Default::default(),
-        })
+        .map(|(data_type, _)| ResultColumn::plain(data_type.name(), *data_type))
         .collect();
     let types: Vec<DataType> = values.iter().map(|(data_type, _)| *data_type).collect();
     let named: Vec<_> = columns

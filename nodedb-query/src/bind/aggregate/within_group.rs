@@ -136,12 +136,18 @@ fn hypothetical_row(
 ) -> Result<Expr> {
     let mut fields = Vec::new();
     for (key, direct) in keys.into_iter().zip(std::mem::take(&mut finish.direct)) {
-        let common = plain(common_type(
-            "WITHIN GROUP",
-            [type_of(&key.expr), type_of(&direct)],
-        )?);
-        fields.push(binder.coerce(key.expr, common)?);
-        finish.direct.push(binder.coerce(direct, common)?);
+        let common = match common_type("WITHIN GROUP", [type_of(&key.expr), type_of(&direct)])? {
+            string if string.is_string() => string.without_modifier(),
+            other => plain(other),
+        };
+        let mut both = [
+            binder.coerce(key.expr, common)?,
+            binder.coerce(direct, common)?,
+        ];
+        collation::order(&binder.statement, &mut both)?;
+        let [key, direct] = both;
+        fields.push(key);
+        finish.direct.push(direct);
     }
     let columns = fields
         .iter()

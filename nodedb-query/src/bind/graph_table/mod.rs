@@ -238,18 +238,10 @@ fn bind_branch(
     });
     let (mut expressions, mut columns) = (Vec::new(), Vec::new());
     for (name, value) in items {
-        let (id, data_type, shown_as) = (binder.column_id(), value.data_type(), None);
+        let (id, data_type) = (binder.column_of(&value), value.data_type());
         let is_field = document::is_field(&binder.statement, &value);
         document::note_field(&mut binder.statement, id, is_field);
-        columns.push((
-            id,
-            ResultColumn {
-                name,
-                data_type,
-                shown_as,
-                source: Default::default(),
-            },
-        ));
+        columns.push((id, ResultColumn::plain(name, data_type)));
         expressions.push((id, value));
     }
     let mut rel = Rel::Project { input, expressions };
@@ -423,7 +415,7 @@ fn union_of(binder: &mut Binder<'_>, mut queries: Vec<Query>) -> Result<Query> {
     let columns: Vec<_> = left
         .columns
         .into_iter()
-        .map(|(_, c)| (binder.column_id(), c))
+        .map(|(id, c)| (binder.column_of(&Expr::column(id, c.data_type)), c))
         .collect();
     let rel = Rel::SetOperation {
         kind: SetKind::Union,

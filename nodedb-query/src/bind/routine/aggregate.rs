@@ -413,7 +413,9 @@ fn collecting(
             _ => return Err(Failure::unsupported("a named argument of an aggregate")),
         };
         values.push(
-            match from.is_some_and(|from| from == *to || plain(from) == *to) {
+            match from.is_some_and(|from| {
+                from == *to || plain(from) == *to && nodedb_expr::coercion::passes_as_plain(from)
+            }) {
                 true => value,
                 false => sql!("CAST({} AS {})", value, Sql::data_type(to)),
             },

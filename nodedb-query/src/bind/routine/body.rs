@@ -27,6 +27,7 @@ impl Variables {
                 is_resolved: callee.routine.form != Form::Quoted,
                 rows_max: (is_result && !callee.routine.returns_set).then_some(1),
                 ..Variables::of_arguments(&callee.routine.name, callee.inputs())
+                    .with_collation(callee.collation.as_ref())
             })
         };
         let both = callee.compiled.get_or_try(|| Ok([false, true].map(make)))?;
@@ -102,12 +103,7 @@ pub fn result_of(
         }
         _ => return mismatch("Final statement must return exactly one column.".to_owned()),
     };
-    let column = ResultColumn {
-        name: String::new(),
-        data_type: result.data_type(),
-        shown_as: None,
-        source: Default::default(),
-    };
+    let column = ResultColumn::plain(String::new(), result.data_type());
     Ok(Projection::new(vec![column], vec![result]))
 }
 
@@ -131,7 +127,12 @@ pub fn check_body(routine: &Arc<Routine>, context: &BindContext<'_>) -> Result<(
                     let is_call = matches!(**statement, ast::Statement::Call(_));
                     Some(bound.columns).filter(|columns| !columns.is_empty() && !is_call)
                 }
-                Statement::SetConfig(set) => Some(vec![TEXT_COLUMN; set.names.len()]),
+                Statement::SetConfig(set) => {
+                    Some(vec![
+                        ResultColumn::plain(String::new(), DataType::Text(None));
+                        set.names.len()
+                    ])
+                }
                 _ => None,
             };
         }
@@ -144,16 +145,6 @@ pub fn check_body(routine: &Arc<Routine>, context: &BindContext<'_>) -> Result<(
         |failure: Failure| failure.with_context(format!("SQL function \"{}\"", routine.name));
     budget::scope(check).map_err(|failure| context(failure.without_position()))
 }
-
-const TEXT_COLUMN: ResultColumn = ResultColumn {
-    name: String::new(),
-    data_type: DataType::Text(None),
-    shown_as: None,
-    source: nodedb_expr::catalog::ColumnSource {
-        table: 0,
-        number: 0,
-    },
-};
 
 /// Returns the SQL text of one statement of an unquoted routine body, with its names resolved. Adds the objects that the
 /// statement references to [`Routine::requires`].

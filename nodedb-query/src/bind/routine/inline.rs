@@ -16,7 +16,7 @@ use sqlparser::ast::{self, SelectItem, SetExpr};
 
 use crate::bind::from::named;
 use crate::bind::name::{NamedColumn, Scope};
-use crate::bind::{Binder, document};
+use crate::bind::{Binder, collation, document};
 
 /// Levels of functions that are inlined into each other. Deeper ones are called.
 const DEPTH_MAX: usize = 8;
@@ -82,7 +82,7 @@ pub(super) fn inlined(
             explicit: true,
         };
     }
-    Ok(Some(body))
+    Ok(Some(collation::as_call(&binder.statement, body, arguments)))
 }
 
 /// Whether `failure` shows that a body names a type, a label or an attribute that does not exist. A body with a subquery
@@ -141,6 +141,13 @@ fn body_expression(
         });
     let relation = named(routine.name.to_string(), columns.collect(), None).ok()?;
     inner.statement.last_column = types.len() as u32;
+    for at in 0..types.len() {
+        collation::declare(&mut inner, ColumnId(at as u32), callee.collation.as_ref());
+        collation::declare_parameter(&mut inner, at, callee.collation.as_ref());
+    }
+    for of in types.iter().flatten() {
+        collation::declare_fields(&mut inner, *of);
+    }
     inner.levels.scopes.push(Scope {
         relations: vec![relation],
         merged: Vec::new(),

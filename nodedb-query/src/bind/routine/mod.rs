@@ -45,7 +45,7 @@ use sqlparser::ast::{self, FunctionArg, FunctionArgExpr, FunctionArgOperator};
 use sqlparser::tokenizer::{Location, Span};
 
 use super::name::{Scope, fold_case};
-use super::{Binder, catalog, document, domain, type_of, variable, view};
+use super::{Binder, catalog, collation, document, domain, type_of, variable, view};
 use overload::{Actual, Candidate, Given, Wanted};
 
 /// Words of the grammar that look like calls.
@@ -176,6 +176,7 @@ impl Binder<'_> {
         }
         let routine = chosen.callee.routine.clone();
         let (id, call) = (self.column_id(), self.routine_rows(chosen));
+        collation::inherit(&mut self.statement, id, &call.arguments);
         let value = Expr::column(id, call.returns);
         match &mut self.levels.current.sets {
             Some(calls) => calls.push((id, call)),
@@ -561,11 +562,17 @@ impl Binder<'_> {
     /// An argument or a result, with the checks of its domain if it has one.
     fn as_declared(&mut self, value: Expr, declared: &Declared) -> Result<Expr> {
         match self.domain_of(declared) {
-            Some(domain) => domain::in_declared(self, value, domain),
-            None => {
-                let of = value.data_type();
-                domain::in_declared(self, value, of.into())
+            Some(domain) => {
+                let checked = domain::in_declared(self, value, domain)?;
+                Ok(domain::collated(self, checked, domain))
             }
+            None => match value.data_type() {
+                // The fields of a table's row were checked when the row was made.
+                of if matches!(of.element_or_self(), DataType::Record(row) if row.is_composite()) => {
+                    domain::in_declared(self, value, of.into())
+                }
+                _ => Ok(value),
+            },
         }
     }
 
@@ -640,7 +647,7 @@ impl Binder<'_> {
             let message = "arguments of polymorphic types are not all alike";
             Failure::new(SqlState::DatatypeMismatch, message)
         })?;
-        let callee = self.callee(routine, actual)?;
+        let mut callee = self.callee(routine, actual)?;
         let list = candidate.positions.last().filter(|_| candidate.is_list);
         let mut arguments = Vec::new();
         for (at, mut given) in values.into_iter().enumerate() {
@@ -657,6 +664,7 @@ impl Binder<'_> {
                 arguments.push(self.as_declared(value, &parameter.declared)?);
             }
         }
+        callee.collation = collation::common_name(&self.statement, &arguments);
         Ok(Chosen {
             callee,
             arguments,
@@ -713,6 +721,7 @@ impl Binder<'_> {
             parameters,
             columns: fields_of(returns),
             returns,
+            collation: None,
             compiled: Compiled::default(),
         })
     }

@@ -1,15 +1,16 @@
 //! The types that the declarations of a PL/pgSQL body name.
 
+use nodedb_expr::catalog::ResultColumn;
 use nodedb_expr::routine::Routine;
 use nodedb_expr::routine::plpgsql::signature;
 use nodedb_sql::build::Sql;
 use nodedb_sql::plpgsql::{self, Type, compilation_context};
 use nodedb_sql::sql;
-use nodedb_types::datatype::RowType;
+use nodedb_types::datatype::{Declared, Field, RowType};
 use nodedb_types::{DataType, Failure, Result, SqlState};
 use sqlparser::ast;
 
-use crate::bind::{bind, resolve_type};
+use crate::bind::{Binder, bind, collation, domain, resolve_type};
 use crate::context::BindContext;
 
 /// Checks that a new PL/pgSQL body is syntactically valid and that the types of its variables exist.
@@ -65,12 +66,7 @@ pub fn row_type(name: &ast::ObjectName, context: &BindContext<'_>) -> Result<Row
         &[],
         context,
     )?;
-    RowType::anonymous(
-        bound
-            .columns()
-            .iter()
-            .map(|column| (column.name.clone(), column.data_type)),
-    )
+    ResultColumn::row_type(bound.columns())
 }
 
 /// Resolves the PL/pgSQL type `table.column%TYPE`.
@@ -78,11 +74,42 @@ pub fn column_type(
     table: &ast::ObjectName,
     column: &str,
     context: &BindContext<'_>,
-) -> Result<DataType> {
+) -> Result<Field> {
     let fields = row_type(table, context)?.fields().unwrap_or_default();
     let found = fields.iter().find(|field| field.name == column);
-    found.map(|field| field.data_type).ok_or_else(|| {
+    found.cloned().ok_or_else(|| {
         let message = format!("column \"{column}\" of relation {table} does not exist");
         Failure::new(SqlState::UndefinedColumn, message)
     })
+}
+
+/// Returns the name of the collation that a variable's declaration gives it, by a `COLLATE` clause or by a domain.
+/// Returns `None` for the default collation.
+pub fn declared_collation(
+    variable: &plpgsql::Declaration,
+    context: &BindContext<'_>,
+) -> Result<Option<String>> {
+    let mut binder = Binder::new(context, &[]);
+    match (&variable.collation, &variable.data_type) {
+        (Some(name), _) => {
+            let collated =
+                collation::collate(&mut binder, &ast::Expr::value(ast::Value::Null), name)?;
+            Ok(collation::common_name(&binder.statement, [&collated]))
+        }
+        (None, Type::Named(written)) => Ok(domain::collation_of(
+            context,
+            binder.declared_type(written)?,
+        )),
+        _ => Ok(None),
+    }
+}
+
+/// Returns, for each parameter of a routine, the domain that it is declared with.
+pub fn parameter_domains(routine: &Routine, context: &BindContext<'_>) -> Vec<Option<Declared>> {
+    let binder = Binder::new(context, &[]);
+    routine
+        .parameters
+        .iter()
+        .map(|own| binder.domain_of(&own.declared))
+        .collect()
 }

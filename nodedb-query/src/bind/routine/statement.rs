@@ -15,7 +15,7 @@ use super::{Choice, Chosen};
 use crate::bind::from::named;
 use crate::bind::name::{NamedColumn, NamedRelation, fold_case};
 use crate::bind::set::no_columns;
-use crate::bind::{Binder, Template};
+use crate::bind::{Binder, Template, collation};
 
 /// Binds a call of a routine in `FROM`. Returns `None` if the call does not resolve to a routine.
 pub(in crate::bind) fn routine_relation(
@@ -48,6 +48,7 @@ pub(in crate::bind) fn routine_relation(
         resolver.keep_routine_alias(written, routine.id);
     }
     let (id, call) = (binder.column_id(), binder.routine_rows(chosen));
+    collation::inherit(&mut binder.statement, id, &call.arguments);
     let value = Expr::column(id, call.returns);
     let value = binder.as_result(value, &routine)?;
     let mut calls = vec![(id, call)];
@@ -66,7 +67,7 @@ pub(in crate::bind) fn routine_relation(
     }
     let (mut columns, mut expressions) = (Vec::new(), Vec::new());
     for (name, e) in shown {
-        let (id, data_type) = (binder.column_id(), e.data_type());
+        let (id, data_type) = (binder.column_of(&e), e.data_type());
         expressions.push((id, e));
         columns.push(NamedColumn {
             name,
@@ -140,12 +141,7 @@ pub(in crate::bind) fn procedure_call(
     else {
         return Err(Failure::internal("a CALL without a procedure"));
     };
-    let column = |name: &str, data_type| ResultColumn {
-        name: name.to_owned(),
-        data_type,
-        shown_as: None,
-        source: Default::default(),
-    };
+    let column = |name: &str, data_type| ResultColumn::plain(name.to_owned(), data_type);
     let expressions: Vec<_> = arguments
         .into_iter()
         .map(|e| (binder.column_id(), e))

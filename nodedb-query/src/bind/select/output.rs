@@ -68,6 +68,7 @@ impl Binder<'_> {
         for ((name, e), declared) in items.into_iter().zip(declared) {
             let column = ResultColumn {
                 source: self.statement.columns.source(&e),
+                collation: collation::common_name(&self.statement, [&e]),
                 ..ResultColumn::new(name, e.data_type(), declared)
             };
             let is_field = document::is_field(&self.statement, &e);
@@ -127,7 +128,7 @@ impl Binder<'_> {
 
     /// Keeps one of the rows that are equal, in all columns or in those of `DISTINCT ON`. `keys` is the query's order.
     fn distinct_rows(&mut self, rel: Rel, on: Option<Vec<Expr>>, keys: &[SortKey]) -> Result<Rel> {
-        let rel = match self.statement.rows.has_collations {
+        let rel = match self.statement.rows.collations.are_used {
             false => rel,
             true => {
                 let all = || {

@@ -6,6 +6,7 @@ use nodedb_expr::type_name::array_type;
 use super::super::row::is_constructor;
 use super::*;
 use crate::bind::{collation, document};
+use nodedb_expr::function::compare::CompareOp;
 
 impl Binder<'_> {
     pub(in crate::bind) fn scalar_subquery(&mut self, query: &ast::Query) -> Result<Expr> {
@@ -99,12 +100,10 @@ impl Binder<'_> {
         };
         let op = match kind {
             SubqueryKind::Any(op) | SubqueryKind::All(op) => op,
-            SubqueryKind::Scalar | SubqueryKind::Exists | SubqueryKind::In => {
-                nodedb_expr::function::compare::CompareOp::Eq
-            }
+            SubqueryKind::Scalar | SubqueryKind::Exists | SubqueryKind::In => CompareOp::Eq,
         };
         let inner = Expr::column(*id, column.data_type);
-        if matches!(operand.data_type(), DataType::Char(_)) && self.is_varchar(&inner) {
+        if operand.data_type().is_blank_padded() && self.is_varchar(&inner) {
             self.cast_output(&mut query, &[DataType::BPCHAR])?;
         }
         let (operand, inner) = match (
@@ -122,7 +121,11 @@ impl Binder<'_> {
                 .map_err(|f| self.at(f, span))?,
         };
         let mut keys = [operand.clone(), inner.clone()];
-        if collation::equate(&self.statement, &mut keys)? {
+        let is_keyed = match op {
+            CompareOp::Eq | CompareOp::NotEq => collation::equate(&self.statement, &mut keys)?,
+            _ => collation::order(&self.statement, &mut keys)?,
+        };
+        if is_keyed {
             let ([operand, mut key], to) = (keys, inner.data_type());
             self.cast_output(&mut query, &[to])?;
             let id = self.column_id();
@@ -134,16 +137,7 @@ impl Binder<'_> {
             let (rel, columns) = (Rel::Project { input, expressions }, vec![(id, column)]);
             return Ok(subquery(kind, Query { rel, columns }, Some(operand)));
         }
-        if !matches!(
-            op,
-            nodedb_expr::function::compare::CompareOp::Eq
-                | nodedb_expr::function::compare::CompareOp::NotEq
-        ) && collation::apply(&self.statement, &mut [operand.clone(), inner.clone()])?
-        {
-            return Err(Failure::unsupported(
-                "ANY or ALL over a subquery with the order of a collation",
-            ));
-        }
+
         let to = inner.data_type();
         self.cast_output(&mut query, &[to])?;
         Ok(subquery(kind, query, Some(operand)))

@@ -457,12 +457,7 @@ fn result_step(
 /// Without the row, only the last step is shown.
 fn table_of_steps(statement: &mut Statement, steps: Vec<Step>, exists: Expr) -> Query {
     let columns = COLUMNS.map(|(name, data_type)| {
-        let column = ResultColumn {
-            name: name.to_owned(),
-            data_type,
-            shown_as: None,
-            source: Default::default(),
-        };
+        let column = ResultColumn::plain(name.to_owned(), data_type);
         (statement.column_id(), column)
     });
     let rel = Rel::Values {

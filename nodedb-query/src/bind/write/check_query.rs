@@ -133,12 +133,7 @@ fn check_query(statement: &mut Statement, scan: &Scan, conditions: Vec<Expr>) ->
     let own = own.map(|(id, data_type)| (*id, Expr::column(*id, *data_type)));
     let expressions: Vec<(ColumnId, Expr)> = own.chain([(failed, first_failed)]).collect();
     let columns = expressions.iter().map(|(id, e)| {
-        let column = ResultColumn {
-            name: format!("{id:?}"),
-            data_type: e.data_type(),
-            shown_as: None,
-            source: Default::default(),
-        };
+        let column = ResultColumn::plain(format!("{id:?}"), e.data_type());
         (*id, column)
     });
     let columns = columns.collect();

@@ -203,7 +203,24 @@ impl Binder<'_> {
             relations: vec![own, excluded],
             merged: Vec::new(),
         });
-        let bound = self.conflict_update(update, written);
+        let mut bound = self.conflict_update(update, written);
+        // Only a scan has system columns, and the existing row comes from none.
+        if bound
+            .as_ref()
+            .is_err_and(|own| own.code() == SqlState::UndefinedColumn)
+            && let Some(own) = self
+                .levels
+                .scopes
+                .last_mut()
+                .and_then(|scope| scope.relations.first_mut())
+        {
+            own.scan = written.relation.scan.clone();
+            if self.conflict_update(update, written).is_ok() {
+                bound = Err(Failure::unsupported(
+                    "a system column in ON CONFLICT DO UPDATE",
+                ));
+            }
+        }
         self.levels.scopes.pop();
         let (assignments, condition) = bound?;
         // The proposed row has defaults and generated values, so reading it needs the same privileges.

@@ -205,7 +205,7 @@ fn inline_trigger(
                 .filter(is_repeatable)?,
         ));
     }
-    let (versions, scope) = trigger::versions(&mut binder.statement, table).ok()?;
+    let (versions, scope) = trigger::versions(binder, table).ok()?;
     binder.levels.scopes.push(scope);
     let mut paths = Paths(vec![None; body.steps.len()]);
     *paths.0.first_mut()? = Some(start);

@@ -570,12 +570,7 @@ impl WriteTemplate {
         let columns = expressions
             .iter()
             .map(|(id, e)| {
-                let column = ResultColumn {
-                    name: format!("{id:?}"),
-                    data_type: e.data_type(),
-                    shown_as: None,
-                    source: Default::default(),
-                };
+                let column = ResultColumn::plain(format!("{id:?}"), e.data_type());
                 (*id, column)
             })
             .collect();

@@ -221,12 +221,7 @@ impl WriteTemplate {
                 true => e.clone(),
                 false => Expr::column(own, data_type),
             };
-            let shown = ResultColumn {
-                name: column.name.clone(),
-                data_type,
-                shown_as: None,
-                source: Default::default(),
-            };
+            let shown = ResultColumn::plain(column.name.clone(), data_type);
             held.push((own, data_type));
             expressions.push((ColumnId(at), value));
             columns.push((ColumnId(at), shown));

@@ -365,12 +365,7 @@ impl Binder<'_> {
         }));
         shown.push((chosen, choice));
         let columns = shown.iter().map(|(id, e)| {
-            let column = ResultColumn {
-                name: format!("{id:?}"),
-                data_type: e.data_type(),
-                shown_as: None,
-                source: Default::default(),
-            };
+            let column = ResultColumn::plain(format!("{id:?}"), e.data_type());
             (*id, column)
         });
         let query = Query {

@@ -92,6 +92,7 @@ impl Binder<'_> {
             let e = registry::with_names(self, e).replace(&|part| has_no_row(part, scan));
             described.push(ResultColumn {
                 source,
+                collation: crate::bind::collation::common_name(&self.statement, [&e]),
                 ..ResultColumn::new(name.clone(), e.data_type(), *declared)
             });
             list.push((name, e));
@@ -224,12 +225,7 @@ fn projected(
 ) -> Result<(Option<Arc<Returning>>, Vec<ResultColumn>)> {
     let (mut output, mut columns, mut expressions) = (Vec::new(), Vec::new(), Vec::new());
     for (name, e) in list {
-        columns.push(ResultColumn {
-            name,
-            data_type: e.data_type(),
-            shown_as: None,
-            source: Default::default(),
-        });
+        columns.push(ResultColumn::plain(name, e.data_type()));
         expressions.push(positioned(e, &mut |id| {
             if is_partition_oid(id, scan) {
                 return Some(PARTITION_OID as usize);

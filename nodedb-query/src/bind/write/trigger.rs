@@ -18,7 +18,6 @@ use sqlparser::ast;
 
 use crate::bind::from::named;
 use crate::bind::name::{NamedColumn, NamedRelation, Scope};
-use crate::bind::state::Statement;
 use crate::bind::{Binder, derived, resolve};
 use crate::context::BindContext;
 
@@ -308,15 +307,11 @@ fn condition_of(
 
 /// Builds the scope of a trigger's condition: the relations `old` and `new`, with fresh column ids.
 pub(in crate::bind) fn versions(
-    statement: &mut Statement,
+    binder: &mut Binder<'_>,
     table: &Collection,
 ) -> Result<(Versions, Scope)> {
     let mut row = |name: &str| -> Result<(Vec<ColumnId>, NamedRelation)> {
-        let ids: Vec<ColumnId> = table
-            .columns
-            .iter()
-            .map(|_| statement.column_id())
-            .collect();
+        let ids = Vec::from_iter(binder.columns_of(table).iter().map(|own| own.id));
         let columns = table.shown().map(|(at, column)| NamedColumn {
             name: column.name.clone(),
             id: ids[at],
@@ -341,7 +336,7 @@ pub(in crate::bind) fn when(
     table: &Collection,
     written: &ast::Expr,
 ) -> Result<(Versions, Expr)> {
-    let (versions, scope) = versions(&mut binder.statement, table)?;
+    let (versions, scope) = versions(binder, table)?;
     let (scopes, path) = (
         std::mem::replace(&mut binder.levels.scopes, vec![scope]),
         std::mem::take(&mut binder.source.path),

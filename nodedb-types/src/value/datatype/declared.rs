@@ -8,7 +8,7 @@ use crate::value::Element;
 
 /// The type of a column, a cast or a result as SQL sees it: a data type, plus the domain's id if it is a domain or an array
 /// of one.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub struct Declared {
     /// The type of the values. For a domain it is the base type, and for an array of a domain an array of the base type.
     pub data_type: DataType,
@@ -99,6 +99,11 @@ impl Declared {
             domain: self.domain,
             is_domain_array: self.domain.is_some(),
         })
+    }
+
+    /// Whether the type is a domain, or has one in its elements or attributes.
+    pub fn has_domain(self) -> bool {
+        self.domain.is_some() || self.data_type.has_domain_attribute()
     }
 
     /// Returns the type of the elements of an array type.

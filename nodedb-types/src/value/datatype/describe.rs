@@ -67,7 +67,7 @@ impl DataType {
             DataType::Text(_) if let Some(limit) = self.characters() => {
                 format!("character varying({limit})")
             }
-            DataType::Char(0) => self.catalog_name().into_owned(),
+            &DataType::BPCHAR => self.catalog_name().into_owned(),
             DataType::Char(length) => format!("character({length})"),
             DataType::Rounded(of, digits) => of.name(*digits),
             sized if let Some(length) = sized.length() => {
@@ -171,7 +171,7 @@ impl DataType {
             DataType::WideNumeric(precision, scale) => format!("numeric({precision},{scale})"),
             DataType::Text(_) if let Some(limit) = self.characters() => format!("varchar({limit})"),
             named if named.is_named_form() => format!("{}(named)", named.catalog_name()),
-            DataType::Char(length @ 1..) => format!("char({length})"),
+            DataType::Char(length) => format!("char({length})"),
             DataType::Rounded(_, digits) => format!("{}({digits})", self.catalog_name()),
             sized if let Some(length) = sized.length() => {
                 format!("{}({length})", sized.catalog_name())

@@ -57,7 +57,7 @@ pub enum DataType {
     /// Read the limit with [`DataType::characters`].
     Text(Option<u32>),
     /// `CHAR(n)`: text whose trailing blanks are not significant. Values are stored without them, and
-    /// results are padded to n characters. With n = 0 it is `bpchar`, which has no limit.
+    /// results are padded to n characters. Without a length it is [`DataType::BPCHAR`].
     Char(u32),
     Bytea,
     Uuid,
@@ -83,9 +83,6 @@ pub enum DataType {
 }
 
 impl DataType {
-    /// PostgreSQL's `bpchar` (blank-padded character) type: like `char(n)`, but without a length limit.
-    pub const BPCHAR: DataType = DataType::Char(0);
-
     /// `numeric(precision, scale)`. `None` if one of them is out of range.
     pub fn numeric(precision: i64, scale: i64) -> Option<DataType> {
         let max = i64::from(crate::limits::NUMERIC_PRECISION_MAX);

@@ -29,11 +29,24 @@ pub struct Field {
     /// The position of the field in an encoded row value. The position of a dropped field is not reused, so there can
     /// be gaps.
     pub slot: usize,
-    /// The domain that an attribute of a composite type is declared with, and whether it is that of an array's elements.
+    /// The domain that the field is declared with, and whether it is that of an array's elements.
     pub domain: Option<(CollectionId, bool)>,
+    /// The name of the field's collation, unless that is the default.
+    pub collation: Option<String>,
 }
 
 impl Field {
+    /// Creates the field at position `slot` of a row.
+    pub fn new(name: String, slot: usize, declared: Declared, collation: Option<String>) -> Field {
+        Field {
+            name,
+            data_type: declared.data_type,
+            slot,
+            domain: declared.domain.map(|id| (id, declared.is_domain_array)),
+            collation,
+        }
+    }
+
     pub fn declared(&self) -> Declared {
         Declared {
             data_type: self.data_type,
@@ -50,7 +63,15 @@ impl DataType {
             return false;
         };
         let has_one = |own: &Field| own.domain.is_some() || own.data_type.has_domain_attribute();
-        row.is_composite && row.fields().is_some_and(|all| all.iter().any(has_one))
+        !row.is_anonymous() && row.fields().is_some_and(|all| all.iter().any(has_one))
+    }
+
+    /// Whether the values contain, at any depth, a field whose collation is not the default.
+    pub fn has_collated_field(self) -> bool {
+        match self.element_or_self() {
+            DataType::Record(row) => row.read(|fields| fields.has_collation) == Some(true),
+            _ => false,
+        }
     }
 }
 
@@ -62,6 +83,7 @@ pub(super) struct Fields {
     nested: Vec<Pin>,
     comparison: Comparison,
     has_time_zone: bool,
+    has_collation: bool,
     /// Levels of rows and arrays, at least 1. `None` if it has a field of type `record`, whose values may differ in this.
     depth: Option<usize>,
 }
@@ -95,6 +117,9 @@ impl Fields {
             nested: types().filter_map(|of| of.pin()).collect(),
             comparison: comparison.unwrap_or(Comparison::Order),
             has_time_zone: types().any(|of| of.has_time_zone()),
+            has_collation: all
+                .iter()
+                .any(|own| own.collation.is_some() || own.data_type.has_collated_field()),
             depth,
             all: all.into(),
         })
@@ -126,13 +151,8 @@ impl Hash for RowType {
     }
 }
 
-pub(crate) fn in_order(fields: impl IntoIterator<Item = (String, DataType)>) -> Vec<Field> {
-    let field = |(slot, (name, data_type))| Field {
-        name,
-        data_type,
-        slot,
-        domain: None,
-    };
+fn in_order(fields: impl IntoIterator<Item = (String, DataType)>) -> Vec<Field> {
+    let field = |(slot, (name, of))| Field::new(name, slot, Declared::from(of), None);
     fields.into_iter().enumerate().map(field).collect()
 }
 
@@ -170,7 +190,12 @@ impl RowType {
 
     /// Creates an anonymous row type. Fails with 54011 for too many fields, and with 54001 if rows are nested too deeply.
     pub fn anonymous(fields: impl IntoIterator<Item = (String, DataType)>) -> Result<RowType> {
-        RowType::registered(oid::RECORD, None, in_order(fields))
+        RowType::of_fields(in_order(fields))
+    }
+
+    /// Creates an anonymous row type whose fields can have domains and collations. Fails like [`RowType::anonymous`].
+    pub fn of_fields(fields: Vec<Field>) -> Result<RowType> {
+        RowType::registered(oid::RECORD, None, fields)
     }
 
     /// Creates the row type of a table or view of the system, such as `pg_class`.

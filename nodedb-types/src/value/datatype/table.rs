@@ -10,6 +10,7 @@
 pub mod bit;
 pub mod box2d;
 pub mod box3d;
+pub mod bpchar;
 pub mod citext;
 pub mod counter;
 pub mod h3index;
@@ -62,7 +63,7 @@ pub static TYPES: &[&TypeDefinition] = &[
     &box3d::DEFINITION,
     &h3index::DEFINITION,
     &tid::DEFINITION,
-    &BPCHAR,
+    &bpchar::DEFINITION,
     &string::VARCHAR_DEFINITION,
     &time::DEFINITION,
     &timetz::DEFINITION,
@@ -262,7 +263,7 @@ impl DataType {
             DataType::Vector(_) => &VECTOR,
             DataType::Geometry(_) => &GEOMETRY,
             DataType::Geography(_) => &GEOGRAPHY,
-            DataType::Char(_) => &BPCHAR,
+            DataType::Char(_) => &bpchar::DEFINITION,
             DataType::Text(Some(_)) => string::definition(*self),
             DataType::Array(element) => DataType::from(*element).definition(),
             DataType::Logical(logical) => logical.definition(),
@@ -428,15 +429,6 @@ static GEOGRAPHY: TypeDefinition = TypeDefinition {
     summary: "a shape on the WGS 84 ellipsoid",
     array: array(16390, "geography[]", "_geography"),
     ..TypeDefinition::new(DataType::Geography(None), oid::GEOGRAPHY, "geography")
-};
-
-static BPCHAR: TypeDefinition = TypeDefinition {
-    catalog_name: "bpchar",
-    aliases: &["char"],
-    summary: "text that is padded with blanks to a fixed length",
-    array: array(1014, "character[]", "_bpchar"),
-    category: "S",
-    ..TypeDefinition::new(DataType::BPCHAR, oid::BPCHAR, "character")
 };
 
 #[cfg(test)]

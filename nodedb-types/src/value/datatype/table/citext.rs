@@ -13,21 +13,26 @@ const LOGICAL: LogicalType = LogicalType {
 
 pub const CITEXT: DataType = DataType::Logical(LOGICAL);
 
+/// The methods of a type that is read and written as `text` is.
+pub(super) const TEXT_METHODS: Methods = Methods {
+    input,
+    output: |datum, out| out.push_str(text_of(datum)),
+    receive: |bytes| match std::str::from_utf8(bytes) {
+        Ok(text) => input(text),
+        Err(_) => Err(Failure::new(
+            SqlState::CharacterNotInRepertoire,
+            "invalid byte sequence for encoding \"UTF8\"",
+        )),
+    },
+    send: |datum| text_of(datum).into(),
+    casts: &[],
+};
+
 pub(super) static DEFINITION: TypeDefinition = TypeDefinition {
     summary: "text that is compared without regard to case",
     array: array(oid::CITEXT + 1, "citext[]", "_citext"),
     category: "S",
     methods: Some(&Methods {
-        input,
-        output: |datum, out| out.push_str(text_of(datum)),
-        receive: |bytes| match std::str::from_utf8(bytes) {
-            Ok(text) => input(text),
-            Err(_) => Err(Failure::new(
-                SqlState::CharacterNotInRepertoire,
-                "invalid byte sequence for encoding \"UTF8\"",
-            )),
-        },
-        send: |datum| text_of(datum).into(),
         casts: &[
             Cast {
                 from: CITEXT,
@@ -57,6 +62,7 @@ pub(super) static DEFINITION: TypeDefinition = TypeDefinition {
                 convert: from_text,
             },
         ],
+        ..TEXT_METHODS
     }),
     normal_form: Some(|datum| Datum::Text(folded(text_of(datum)))),
     ..TypeDefinition::new(CITEXT, oid::CITEXT, "citext")
@@ -85,7 +91,7 @@ fn from_text(value: &Value) -> Result<Value> {
         .with_type(&CITEXT))
 }
 
-fn text_of<'a>(datum: Datum<&'a str, &'a [u8]>) -> &'a str {
+pub(super) fn text_of<'a>(datum: Datum<&'a str, &'a [u8]>) -> &'a str {
     match datum {
         Datum::Text(text) => text,
         _ => unreachable!("the type is stored as text"),

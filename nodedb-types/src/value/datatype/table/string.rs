@@ -115,7 +115,7 @@ impl DataType {
     #[inline]
     pub fn characters(self) -> Option<u32> {
         match self {
-            DataType::Text(Some(n @ ..FIRST_CODE)) | DataType::Char(n @ 1..) => Some(n),
+            DataType::Text(Some(n @ ..FIRST_CODE)) | DataType::Char(n) => Some(n),
             _ => None,
         }
     }
