@@ -574,6 +574,8 @@ pub struct SessionInfo {
     /// The setting `trusted_owners`: the roles whose tables, views and routines a statement may use. Superusers and the
     /// statement's own role are always trusted. `None` if all roles are trusted.
     pub trusted_owners: Option<Vec<String>>,
+    /// The time of the transaction, if the statement is a schema change or is nested in one.
+    pub schema_change_us: Option<i64>,
 }
 
 /// Whether PostgreSQL has an operator class of this name for B-tree, hash or BRIN indexes.

@@ -472,6 +472,7 @@ mod tests {
             system_time: None,
             acts_for: None,
             trusted_owners: None,
+            schema_change_us: None,
         };
         cache
             .get(

@@ -189,6 +189,7 @@ fn session_of_node(catalog: &Snapshot) -> SessionInfo {
         system_time: None,
         acts_for: None,
         trusted_owners: None,
+        schema_change_us: None,
     }
 }
 

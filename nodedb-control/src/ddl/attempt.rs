@@ -148,6 +148,7 @@ pub async fn run<T>(
     stop: &mut Stop,
     task: impl AsyncFn(&DdlContext, &mut Stop) -> Result<T>,
 ) -> Result<T> {
+    Arc::make_mut(&mut context.info).schema_change_us = Some(command.transaction.now_us);
     let mut attempts = 1;
     loop {
         let attempt = Rc::new(Attempt {

@@ -197,6 +197,7 @@ impl Session {
             system_time: None,
             acts_for: None,
             trusted_owners: None,
+            schema_change_us: None,
         };
         let locks = SessionLocks::new(node.clone(), worker.database(), registered.id, claimant);
         let is_read_only = node.is_following() || settings.follower_reads() != FollowerReads::Off;

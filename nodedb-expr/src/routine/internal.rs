@@ -137,6 +137,7 @@ impl Callee {
             parameters: Vec::new(),
             returns: DataType::Int8,
             columns: Vec::new(),
+            domain_owner: None,
             compiled: Compiled::default(),
         }
     }
@@ -154,6 +155,7 @@ impl Callee {
             parameters: Vec::new(),
             returns: TEXT,
             columns: Vec::new(),
+            domain_owner: None,
             compiled: Compiled::default(),
         }
     }
@@ -172,6 +174,7 @@ impl Callee {
             parameters: Vec::new(),
             returns,
             columns: Vec::new(),
+            domain_owner: None,
             compiled: Compiled(OnceLock::from(part)),
         }
     }

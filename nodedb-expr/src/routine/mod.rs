@@ -350,6 +350,7 @@ impl Routine {
 }
 
 /// A routine (function or procedure), with the concrete parameter and return types that it has at one call site.
+#[derive(Clone)]
 pub struct Callee {
     pub routine: Arc<Routine>,
     /// The type of each parameter of the routine, in declared order, as resolved for this call.
@@ -360,6 +361,8 @@ pub struct Callee {
     /// The names and types of the fields, if the routine returns a row. Empty for a scalar, and for a record with
     /// unknown fields.
     pub columns: Vec<(String, DataType)>,
+    /// The owner of the domain whose constraint or default makes this call, unless that is a superuser.
+    pub domain_owner: Option<nodedb_types::RoleId>,
     /// A cache of the routine's body, compiled for the types of this call site.
     pub compiled: Compiled,
 }
@@ -371,6 +374,7 @@ impl Callee {
             parameters: Vec::new(),
             returns: TRIGGER,
             columns: Vec::new(),
+            domain_owner: None,
             compiled: Compiled::default(),
         }
     }

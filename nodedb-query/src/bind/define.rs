@@ -347,11 +347,10 @@ pub(super) fn default_of(
     target: usize,
 ) -> Result<Expr> {
     let column = &collection.columns[target];
-    let inherited = domain::default_value(
-        binder.context,
-        column.domain.filter(|_| !column.is_domain_array),
-    )?;
-    let given = column.default.as_ref().or(inherited.as_ref());
+    let inherits = column.default.is_none() && !column.is_domain_array;
+    let domain = domain::with_default(binder.context, column.domain.filter(|_| inherits))?;
+    let inherited = || domain.as_ref()?.as_domain()?.default.as_ref();
+    let given = column.default.as_ref().or_else(inherited);
     // A generated one is computed when the rest of the row is known.
     let Some(text) = given.filter(|_| !column.is_generated) else {
         return Ok(Expr::Constant(Value::Null, column.data_type));
@@ -360,7 +359,10 @@ pub(super) fn default_of(
         return Ok(known.clone());
     }
     let bound = resolve::unresolved(binder, |binder| {
-        let bound = stored_default(binder, text)?;
+        let mut bound = stored_default(binder, text)?;
+        if let Some(domain) = &domain {
+            bound = domain::with_owner(binder, bound, domain)?;
+        }
         binder.assigned(collection, target, bound)
     })?;
     let place = (collection.id, target);

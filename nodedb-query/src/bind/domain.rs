@@ -228,9 +228,13 @@ pub(super) fn in_domain(
     let mut arguments = vec![binder.copy(&value)?, text(&name), Expr::bool(not_null)];
     // What the constraints name is no part of a view that casts to the domain.
     let resolutions = binder.definition.take_resolutions();
-    for check in domains().flat_map(|domain| &domain.checks) {
+    let checks = chain.iter().zip(domains());
+    for (own, check) in
+        checks.flat_map(|(own, domain)| domain.checks.iter().map(move |check| (own, check)))
+    {
         let bind = |binder: &mut Binder<'_>| condition(binder, &check.condition, id, data_type);
         let condition = binder.nested(|binder| resolve::unresolved(binder, bind))?;
+        let condition = with_owner(binder, condition, own)?;
         if shared.is_some() && condition.any(|part| matches!(part, Expr::With(..))) {
             return Err(Failure::unsupported(
                 "a cast of this expression to this domain",
@@ -247,14 +251,46 @@ pub(super) fn in_domain(
     ))
 }
 
-/// Returns the default of a domain, or else the default that it inherits from an underlying domain.
-pub(super) fn default_value(
+/// Gives the calls in a constraint or a default of a domain its owner, so that a schema change does not run them with more
+/// privileges than that role has (S3). A built-in function cannot run as another role. So if it has side effects, such a
+/// schema change fails with 42501.
+pub(super) fn with_owner(binder: &Binder<'_>, e: Expr, domain: &UserType) -> Result<Expr> {
+    let (context, owner) = (binder.context, domain.access.owner);
+    if !(e.calls_routine() || e.has_effects()) || context.catalog.authority(owner).is_superuser {
+        return Ok(e);
+    }
+    let who = context.catalog.who();
+    let lends_privileges = context.session.schema_change_us.is_some()
+        && binder.statement.effects.is_statement
+        && who.role != owner
+        && domain.access.is_owned_by(&who);
+    e.transform(&mut |mut part| {
+        if let Expr::Routine { callee, .. } = &mut part {
+            Arc::make_mut(callee).domain_owner = Some(owner);
+        }
+        match &part {
+            Expr::Volatile { function, .. } if lends_privileges && part.has_effects() => {
+                let message = format!(
+                    "domain {} of another role cannot call {} in a schema change",
+                    domain.name, function.name
+                );
+                Err(Failure::new(SqlState::InsufficientPrivilege, message)
+                    .with_hint("Run the statement as the owner of the domain."))
+            }
+            _ => Ok(part),
+        }
+    })
+}
+
+/// Returns the domain itself if it has a default, or else the underlying domain from which it inherits one.
+pub(super) fn with_default(
     context: &BindContext<'_>,
     domain: Option<CollectionId>,
-) -> Result<Option<String>> {
+) -> Result<Option<Arc<UserType>>> {
     let chain = domain.map(|id| domain_chain(context, id)).transpose()?;
-    let mut outermost_first = chain.iter().flatten().rev();
-    Ok(outermost_first.find_map(|one| one.as_domain()?.default.clone()))
+    let has_default =
+        |own: &Arc<UserType>| own.as_domain().is_some_and(|own| own.default.is_some());
+    Ok(chain.unwrap_or_default().into_iter().rfind(has_default))
 }
 
 /// Returns a check condition for each column whose type is or contains a domain. On a violation, the condition raises an error

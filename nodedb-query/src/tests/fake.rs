@@ -254,6 +254,7 @@ impl Db {
                 system_time: None,
                 acts_for: None,
                 trusted_owners: None,
+                schema_change_us: None,
                 session_user: "ada".to_owned(),
                 database: "nodedb".to_owned(),
                 server_version: "15.0".to_owned(),

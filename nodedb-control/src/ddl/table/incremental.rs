@@ -175,6 +175,7 @@ fn bind(
         system_time: None,
         acts_for: None,
         trusted_owners: None,
+        schema_change_us: None,
     };
     let context = BindContext {
         catalog: Arc::new(SessionCatalog {

@@ -18,7 +18,7 @@ use nodedb_query::Bound;
 use nodedb_types::arrow_map::value_at;
 use nodedb_types::{Failure, Result, RoleId, Value};
 
-use super::restricted::Restricted;
+use super::restricted::{Restricted, domain_owner};
 use crate::execute::read;
 use crate::node::cancel::Deadline;
 use crate::session::compute::Planner;
@@ -206,6 +206,10 @@ async fn serve(
     // A role that changes a table or loads a dump has not chosen to run the functions of the table's rules (S3).
     let restricted_to = requests.shared.restricted_to.get();
     let owner = table_owner.filter(|_| restricted_to.is_some() || session.is_loading());
+    let owner = match (owner.or(restricted_to), calls.first()) {
+        (Some(role), Some(call)) => domain_owner(session, &call.callee, role)?.or(owner),
+        _ => owner,
+    };
     if owner.is_some() {
         calls.iter_mut().for_each(|call| call.role = None);
     }

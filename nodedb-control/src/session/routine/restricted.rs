@@ -4,8 +4,10 @@
 //! temporary table, prepared statement or deferred check in the session of a more privileged role (S2). So they
 //! can only read. That also keeps them from changing the definitions on which the schema change is working.
 
-use nodedb_expr::routine::Routine;
+use nodedb_expr::name::denied;
+use nodedb_expr::routine::{Callee, Routine};
 use nodedb_sql::name::ident;
+use nodedb_types::access::{ObjectKind, Privilege};
 use nodedb_types::name::PUBLIC;
 use nodedb_types::{Failure, Result, RoleId, SqlState};
 
@@ -87,6 +89,30 @@ impl Drop for Restricted<'_> {
             self.session.inner.is_restricted.set(was_restricted);
             self.session.settings_changed();
         }
+    }
+}
+
+/// Returns the owner of the domain that makes a call, if the call must run as that role instead of `role` (S3). It must if
+/// `role` has the owner's privileges, so that neither of them gains any. Fails with 42501 if the owner may not call the routine.
+pub(super) fn domain_owner(
+    session: &Session,
+    callee: &Callee,
+    role: RoleId,
+) -> Result<Option<RoleId>> {
+    let Some(owner) = callee.domain_owner else {
+        return Ok(None);
+    };
+    let (catalog, routine) = (session.catalog(), &callee.routine);
+    let who = catalog.authority(role);
+    if !who.is_superuser && !who.has_role(owner) {
+        return Ok(None);
+    }
+    let allowed = routine
+        .access
+        .allows(ObjectKind::Routine, &catalog.authority(owner));
+    match allowed.has(Privilege::Execute) {
+        true => Ok(Some(owner)),
+        false => Err(denied(routine.kind.name(), &routine.name)),
     }
 }
 

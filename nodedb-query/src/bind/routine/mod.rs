@@ -712,6 +712,7 @@ impl Binder<'_> {
             routine,
             parameters,
             columns: fields_of(returns),
+            domain_owner: None,
             returns,
             compiled: Compiled::default(),
         })
