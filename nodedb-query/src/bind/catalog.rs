@@ -137,16 +137,27 @@ fn current_setting(binder: &mut Binder<'_>, arguments: &[&ast::Expr]) -> Result<
         .map(Some)
 }
 
-/// Whether the binder is in the own text of a statement that may call `set_config`. The call can come later in the text.
-fn may_change_settings(binder: &mut Binder<'_>) -> bool {
-    let (source, text) = (&binder.source, binder.context.text);
-    let is_stored = source.is_stored
-        || source.view.is_some()
-        || source.policy_reads.is_some()
-        || binder.statement.routines.is_in_row_expression();
+/// Whether a setting may change while the statement runs. In its own text, the call of `set_config` can come later.
+pub(super) fn may_change_settings(binder: &mut Binder<'_>) -> bool {
+    let (text, effects) = (binder.context.text, &mut binder.statement.effects);
+    let runs = effects.is_statement;
+    !binder.statement.routines.is_in_row_expression()
+        && *effects
+            .names_set_config
+            .get_or_insert_with(|| runs && names_set_config(text))
+}
+
+/// Notes that the statement runs the SQL `text` of a view or a routine, which may change a setting.
+pub(super) fn note_settings_in(binder: &mut Binder<'_>, text: &str) {
     let effects = &mut binder.statement.effects;
-    let is_named = || text.to_ascii_lowercase().contains("set_config");
-    effects.is_statement && !is_stored && *effects.names_set_config.get_or_insert_with(is_named)
+    if effects.is_statement && names_set_config(text) {
+        effects.names_set_config = Some(true);
+    }
+}
+
+fn names_set_config(text: &str) -> bool {
+    nodedb_types::budget::scan(text.len());
+    text.to_ascii_lowercase().contains("set_config")
 }
 
 /// Whether the session runs on a follower.

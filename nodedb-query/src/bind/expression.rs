@@ -299,9 +299,10 @@ impl Binder<'_> {
             ast::Value::HexStringLiteral(digits) => bits('x', digits),
             other => {
                 let text = string_value(other)?;
-                if let Some(resolver) = self.definition.resolver_mut() {
-                    resolver.note_literal(&text, position, value.span);
-                }
+                let position = match self.definition.resolver_mut() {
+                    Some(resolver) => resolver.note_literal(&text, position, value.span),
+                    None => position,
+                };
                 Ok(Expr::Unknown(Unknown::Text(text, position)))
             }
         }

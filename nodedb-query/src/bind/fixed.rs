@@ -9,11 +9,12 @@ use nodedb_sql::parse;
 use nodedb_sql::print::Edits;
 use nodedb_types::datetime::{DateOrder, IntervalStyle, TimeZone};
 use nodedb_types::text::{Style, format_in, parse_in};
-use nodedb_types::{DataType, Value};
+use nodedb_types::{DataType, Failure, Result, Value};
 use sqlparser::ast;
 
 use super::Binder;
 use super::expression::string_value;
+use super::resolve::string;
 use super::stored::{Place, bind_expression, scan_for, with_string};
 use crate::context::BindContext;
 
@@ -96,6 +97,38 @@ pub(super) fn read_literal(
         fixed,
     });
     Some(value)
+}
+
+/// Reads a literal such as `'now'` in a definition that is stored with resolved names: a view, a policy or a routine.
+/// The resolver replaces it by its value. Returns `None` for other literals and outside of such a definition.
+pub(super) fn read_relative(
+    binder: &mut Binder<'_>,
+    text: &str,
+    position: u32,
+    of: DataType,
+) -> Result<Option<Value>> {
+    let session = binder.context.session;
+    let (Some(now_us), Some(resolver)) =
+        (session.schema_change_us, binder.definition.resolver_mut())
+    else {
+        return Ok(None);
+    };
+    if !is_relative(text, of) {
+        return Ok(None);
+    }
+    let (value, mut fixed) = (parse_at(text, &of, &session.style, now_us)?, String::new());
+    format_in(
+        &value,
+        &Style::in_zone(session.style.zone.clone()),
+        &mut fixed,
+    );
+    match resolver.replace_literal(text, position, string(&fixed)) {
+        true => Ok(Some(value)),
+        false => Err(
+            Failure::unsupported(format!("'{text}' without a cast in this definition"))
+                .with_hint("Cast it to its type, or use now() or current_date."),
+        ),
+    }
 }
 
 /// A literal that has one value under all of these settings has it under any.

@@ -526,6 +526,9 @@ impl<'a> Binder<'a> {
         if let Some(value) = fixed::read_literal(self, &text, position, to) {
             return Ok(sized_constant(value, to));
         }
+        if let Some(value) = fixed::read_relative(self, &text, position, to)? {
+            return Ok(sized_constant(value, to));
+        }
         if self.definition.is_row_expression() {
             define::check_lasts(&text, to)?;
         }

@@ -177,13 +177,19 @@ impl Resolver {
         }
     }
 
-    pub(super) fn note_literal(&mut self, text: &str, position: u32, span: Span) {
-        if position > 0 {
-            self.literals
-                .entry(text.to_owned())
-                .or_default()
-                .insert(span.start, position);
+    /// Records a string literal, and returns the position that identifies it among those with its text. That differs from
+    /// `position` only if the SQL text is unknown, so that literals on different lines have the same one.
+    pub(super) fn note_literal(&mut self, text: &str, position: u32, span: Span) -> u32 {
+        if position == 0 {
+            return 0;
         }
+        let known = self.literals.entry(text.to_owned()).or_default();
+        nodedb_types::budget::scan(known.len());
+        let free = match known.values().any(|own| *own == position) {
+            true => known.values().max().map_or(position, |last| last + 1),
+            false => position,
+        };
+        *known.entry(span.start).or_insert(free)
     }
 
     /// Replaces the string literal `text` in the definition with `new`. `position` is the literal's position in the SQL

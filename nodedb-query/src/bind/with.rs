@@ -31,7 +31,7 @@ use super::{Binder, Template, document, lock};
 pub(super) struct Effects {
     /// Whether the statement reads the row counts of tables (`n_live_tup`). The rows must then be counted before it runs.
     pub shows_row_counts: bool,
-    /// Whether the statement's text has the name `set_config`. `None` until that matters.
+    /// Whether the statement, or a view or a routine that it has named so far, has the name `set_config`. `None` until that matters.
     pub names_set_config: Option<bool>,
     /// Whether row policies or a security barrier view hide rows from the statement's role.
     pub hides_rows: bool,

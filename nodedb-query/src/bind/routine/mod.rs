@@ -423,6 +423,7 @@ impl Binder<'_> {
             return Err(denied(routine.kind.name(), &routine.name));
         }
         self.note_called(routine.id);
+        catalog::note_settings_in(self, &routine.source);
         self.note_owner(&routine.access, &routine.name);
         if let (Some(resolver), [only]) =
             (self.definition.resolver_mut(), &name_parts(written)?[..])
