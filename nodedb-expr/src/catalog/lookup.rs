@@ -7,6 +7,7 @@ use std::sync::Arc;
 use nodedb_types::access::{Access, Authority, ObjectKind};
 use nodedb_types::schema::View;
 use nodedb_types::sequence::Sequence;
+use nodedb_types::trigger::Event;
 use nodedb_types::{Collection, RelationName, Result, RoleId, Value};
 
 use super::{Fields, Registry};
@@ -205,8 +206,14 @@ pub trait RowLookup {
     /// Whether names without a schema are looked up in the schema with this OID.
     fn searches(&self, schema: i64) -> bool;
 
-    /// For each column of a view, whether an `UPDATE` can set it without a trigger. `None` if not even `DELETE` works.
-    fn updatable_columns(&self, view: &Arc<View>) -> Option<Vec<bool>>;
+    /// For each column of a view, whether a write of this kind can set it. `None` if the view cannot pass such a write to the
+    /// relation below it. `with_triggers` says whether the `INSTEAD OF` triggers of the views below it count.
+    fn updatable_columns(
+        &self,
+        view: &Arc<View>,
+        event: Event,
+        with_triggers: bool,
+    ) -> Option<Vec<bool>>;
 }
 
 /// All catalog lookups that are available to a function while a statement runs.

@@ -10,6 +10,7 @@ use nodedb_planner::plan::Command;
 use nodedb_types::access::Condition;
 use nodedb_types::name::SearchPath;
 use nodedb_types::schema::View;
+use nodedb_types::trigger::Event;
 use nodedb_types::{Collection, CollectionId, IndexId, RelationName, Result, Value, budget};
 use sqlparser::ast;
 
@@ -130,12 +131,18 @@ impl DefinitionBinder for Definitions {
         super::is_policy_shadowed(table, condition, context)
     }
 
-    fn updatable_columns(&self, view: &Arc<View>, context: &BindContext<'_>) -> Vec<bool> {
-        super::updatable_columns(view, Command::Update, context).unwrap_or_default()
-    }
-
-    fn is_deletable(&self, view: &Arc<View>, context: &BindContext<'_>) -> bool {
-        !view.has_instead_of(nodedb_types::trigger::Event::Delete)
-            && super::updatable_columns(view, Command::Delete, context).is_ok()
+    fn updatable_columns(
+        &self,
+        view: &Arc<View>,
+        event: Event,
+        with_triggers: bool,
+        context: &BindContext<'_>,
+    ) -> Option<Vec<bool>> {
+        let command = match event {
+            Event::Insert => Command::Insert,
+            Event::Update => Command::Update,
+            _ => Command::Delete,
+        };
+        super::updatable_columns(view, command, with_triggers, context).ok()
     }
 }

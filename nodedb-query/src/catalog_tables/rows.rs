@@ -7,6 +7,7 @@ use nodedb_expr::catalog::lookup::{AccessLookup, CatalogRow, Object, RowLookup};
 use nodedb_expr::catalog::{Counted, Fields};
 use nodedb_expr::oid::PG_CATALOG_OID;
 use nodedb_types::schema::View;
+use nodedb_types::trigger::Event;
 use nodedb_types::{RelationName, Value};
 
 use super::{Lookup, namespace_names, rows_of};
@@ -68,9 +69,13 @@ impl RowLookup for Lookup {
         schema == PG_CATALOG_OID || namespace_names(&self.snapshot.catalog).iter().any(is_it)
     }
 
-    fn updatable_columns(&self, view: &Arc<View>) -> Option<Vec<bool>> {
+    fn updatable_columns(
+        &self,
+        view: &Arc<View>,
+        event: Event,
+        with_triggers: bool,
+    ) -> Option<Vec<bool>> {
         let (binder, context) = (self.snapshot.binder, self.snapshot.context());
-        let columns = binder.updatable_columns(view, &context);
-        (columns.contains(&true) || binder.is_deletable(view, &context)).then_some(columns)
+        binder.updatable_columns(view, event, with_triggers, &context)
     }
 }

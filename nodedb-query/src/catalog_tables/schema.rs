@@ -12,6 +12,7 @@ use nodedb_types::datatype::table::string::VARCHAR;
 use nodedb_types::name::PUBLIC;
 use nodedb_types::schema::{Identity, View};
 use nodedb_types::sequence::Sequence;
+use nodedb_types::trigger::Event;
 use nodedb_types::view::CheckOption;
 use nodedb_types::{Collection, Column, DataType, RelationName};
 
@@ -181,11 +182,13 @@ fn tables(snapshot: &Snapshot) -> Vec<Row> {
 
 /// For each column of a view, whether it can be written. Empty if the view is not automatically updatable.
 fn updatable(snapshot: &Snapshot, view: &Arc<View>) -> Vec<bool> {
-    snapshot.binder.updatable_columns(view, &snapshot.context())
+    snapshot
+        .binder
+        .updatable_columns(view, Event::Update, false, &snapshot.context())
+        .unwrap_or_default()
 }
 
 fn views(snapshot: &Snapshot) -> Vec<Row> {
-    use nodedb_types::trigger::Event;
     let who = snapshot.catalog.who();
     let row = |view: Arc<View>| {
         let is_writable = updatable(snapshot, &view).contains(&true);

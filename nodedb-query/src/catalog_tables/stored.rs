@@ -16,6 +16,7 @@ use nodedb_types::access::Condition;
 use nodedb_types::name::{OWN_TEMPORARY, PUBLIC};
 use nodedb_types::quote::quoted;
 use nodedb_types::schema::View;
+use nodedb_types::trigger::Event;
 use nodedb_types::{Collection, CollectionId, IndexId, RelationName, Result, Value};
 use sqlparser::ast::{self, Expr};
 use sqlparser::tokenizer::Location;
@@ -85,11 +86,15 @@ pub(crate) trait DefinitionBinder: Send + Sync {
         context: &BindContext<'_>,
     ) -> bool;
 
-    /// For each column of a view, whether an `UPDATE` can set it. Empty if the view cannot be updated.
-    fn updatable_columns(&self, view: &Arc<View>, context: &BindContext<'_>) -> Vec<bool>;
-
-    /// Whether a `DELETE` on a view needs no trigger.
-    fn is_deletable(&self, view: &Arc<View>, context: &BindContext<'_>) -> bool;
+    /// For each column of a view, whether a write of this kind can set it. `None` if the view cannot pass such a write to the
+    /// relation below it. `with_triggers` says whether the `INSTEAD OF` triggers of the views below it count.
+    fn updatable_columns(
+        &self,
+        view: &Arc<View>,
+        event: Event,
+        with_triggers: bool,
+        context: &BindContext<'_>,
+    ) -> Option<Vec<bool>>;
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]

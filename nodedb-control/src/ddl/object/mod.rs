@@ -16,6 +16,7 @@ pub mod user_type;
 pub mod view;
 pub mod webhook;
 
+use nodedb_sql::statement::absent::{DropAbsent, Target};
 use nodedb_sql::statement::object::ObjectStatement;
 use nodedb_types::{CollectionId, Failure, RelationName, Result, RoleId, SqlState};
 
@@ -47,11 +48,22 @@ pub(super) async fn run(
             Box::pin(super::table::statistics::run(ddl, own, stop)).await
         }
         ObjectStatement::AlterExtension(own) => extension::alter(ddl, &own, stop).await,
-        ObjectStatement::DropAbsent(own) => {
-            let name = nodedb_sql::print::text(&own.target);
-            super::change::missing(SqlState::UndefinedObject, own.kind, &name, true)
+        ObjectStatement::DropAbsent(own) => drop_absent(&ddl.catalog(), &own),
+    }
+}
+
+/// Runs `DROP … IF EXISTS` for a kind of object that cannot exist. Fails with 42809 if another relation has the name of a
+/// foreign table.
+fn drop_absent(catalog: &Snapshot, statement: &DropAbsent) -> Result<Outcome> {
+    if let (kind @ "foreign table", Target::Names(names)) = (statement.kind, &statement.target) {
+        for name in names {
+            if let Some(failure) = catalog.of_other_kind(&catalog.relation(name)?, kind) {
+                return Err(failure);
+            }
         }
     }
+    let name = nodedb_sql::print::text(&statement.target);
+    super::change::missing(SqlState::UndefinedObject, statement.kind, &name, true)
 }
 
 /// Returns the error for an object that does not exist.

@@ -273,7 +273,8 @@ fn check_updatable(ddl: &DdlContext, view: &View) -> Result<()> {
         return Ok(());
     }
     let view = Arc::new(view.clone());
-    match ddl.bind(|context| nodedb_query::updatable_columns(&view, Command::Update, context)) {
+    match ddl.bind(|context| nodedb_query::updatable_columns(&view, Command::Update, true, context))
+    {
         Err(failure) if failure.code() == SqlState::ObjectNotInPrerequisiteState => {
             let message = "WITH CHECK OPTION is supported only on automatically updatable views";
             let refusal = Failure::new(SqlState::FeatureNotSupported, message);

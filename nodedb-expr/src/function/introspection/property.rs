@@ -86,15 +86,14 @@ fn events(
     Ok(match lookup.relation(relation)?.map(|own| own.object) {
         Some(Object::Table(table)) if table.materialized.is_none() => all.into(),
         Some(Object::View(view)) => {
-            let columns = lookup.updatable_columns(&view);
-            let is_writable = columns.as_ref().is_some_and(|own| match column {
-                Some(at) => own.get(at) == Some(&true),
-                None => own.contains(&true),
-            });
             let works = |event: &Event| {
+                let column = column.filter(|_| *event != Event::Delete);
+                let has_column =
+                    |own: Vec<bool>| column.is_none_or(|at| own.get(at) == Some(&true));
                 (with_triggers && view.has_instead_of(*event))
-                    || is_writable
-                    || (*event == Event::Delete && columns.is_some())
+                    || lookup
+                        .updatable_columns(&view, *event, with_triggers)
+                        .is_some_and(has_column)
             };
             all.into_iter().filter(works).collect()
         }

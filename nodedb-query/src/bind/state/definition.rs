@@ -14,6 +14,8 @@ pub(in crate::bind) struct Definition {
     pub is_row_expression: bool,
     /// Whether the query will be stored as the definition of a view.
     pub is_view: bool,
+    /// Whether a write passes through views as if they had no `INSTEAD OF` triggers.
+    pub ignores_triggers: bool,
     /// Whether the SQL being bound is the `WHEN` condition of a `CREATE TRIGGER`.
     pub is_trigger_condition: bool,
     /// Collects the resolved names to write into the definition's stored SQL text. `None` if the binder is not
@@ -51,6 +53,11 @@ impl OptionalDefinition {
     /// Whether the SQL being bound is the `WHEN` condition of a `CREATE TRIGGER`.
     pub fn is_trigger_condition(&self) -> bool {
         self.0.as_ref().is_some_and(|own| own.is_trigger_condition)
+    }
+
+    /// Whether a write passes through views as if they had no `INSTEAD OF` triggers.
+    pub fn ignores_triggers(&self) -> bool {
+        self.0.as_ref().is_some_and(|own| own.ignores_triggers)
     }
 
     /// Whether the binder is recording resolved names, in order to write them into the definition's stored text.

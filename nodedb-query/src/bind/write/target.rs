@@ -68,14 +68,17 @@ struct Definition {
 }
 
 /// Returns, for each column of a view, whether it can be written. Fails with 55000 if the view is not automatically
-/// updatable; the detail says why. If `command` is `DELETE`, the view needs no writable column.
+/// updatable; the detail says why. If `command` is `DELETE`, the view needs no writable column. `with_triggers` says
+/// whether the `INSTEAD OF` triggers of the views below it count.
 pub fn updatable_columns(
     view: &Arc<View>,
     command: Command,
+    with_triggers: bool,
     context: &BindContext<'_>,
 ) -> Result<Vec<bool>> {
     let mut binder = Binder::new(context, &[]);
     binder.definition.begin().is_view = true;
+    binder.definition.begin().ignores_triggers = !with_triggers;
     let target = binder.view_target(view, command)?;
     let positions = target.views.iter().take(1).flat_map(|v| &v.positions);
     Ok(positions.map(Option::is_some).collect())
@@ -361,6 +364,7 @@ impl Binder<'_> {
     ) -> Result<Option<Target>> {
         if let Some(view) = self.context.catalog.view(name) {
             let mut target = match command {
+                _ if self.definition.ignores_triggers() => self.view_target(&view, command)?,
                 Command::Insert
                     if view.has_instead_of_in(self.context.session.is_replica, Event::Insert) =>
                 {
