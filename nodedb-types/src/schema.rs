@@ -259,7 +259,9 @@ impl Reference {
     /// Whether the foreign key references exactly the columns in `key`, in any order.
     pub fn is_to(&self, key: &[usize]) -> bool {
         let to = &self.to_columns;
-        key.len() == to.len() && key.iter().all(|column| to.contains(column))
+        key.len() == to.len()
+            && key.iter().all(|column| to.contains(column))
+            && to.iter().all(|column| key.contains(column))
     }
 
     /// Returns the unique index that this foreign key references. `to` is the referenced table, and `indexes` are its

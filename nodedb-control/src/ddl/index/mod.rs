@@ -106,6 +106,11 @@ pub fn index(
         true if exclusion.is_none() => &op::ordered::HASH,
         _ => inverted::contract_for(contract, &changed, &columns),
     };
+    let mut earlier = std::collections::BTreeSet::new();
+    refuse(
+        contract.method != "btree" && !columns.iter().all(|at| earlier.insert(at)),
+        &format!("a repeated column with access method \"{method}\""),
+    )?;
     let mut guard = None;
     if let Some(condition) = predicate.filter(|_| create.is_unique || exclusion.is_some()) {
         let text = stored_expression(&where_true(condition, &Expr::value(Value::Boolean(true))))?;
@@ -351,13 +356,6 @@ fn index_columns(
                 computed(collection, name, text, data_type)
             }
         };
-        if columns.contains(&position) {
-            let name = &collection.columns[position].name;
-            return Err(Failure::new(
-                SqlState::DuplicateColumn,
-                format!("column \"{name}\" appears twice in the index"),
-            ));
-        }
         columns.push(position);
         let class = column.operator_class.as_ref().map(qualified).transpose()?;
         classes.push(class.map_or(String::new(), |(_, name)| name));
@@ -496,7 +494,7 @@ mod tests {
         for (text, code) in [
             ("CREATE UNIQUE INDEX i ON t USING hnsw (v)", "0A000"),
             ("CREATE INDEX i ON t (a) WHERE a", "42804"),
-            ("CREATE INDEX i ON t (lower(s), (lower(s)))", "42701"),
+            ("CREATE INDEX i ON t USING fulltext (s, s)", "0A000"),
             ("CREATE INDEX i ON t (b)", "42703"),
             ("CREATE INDEX i ON u (b)", "42P01"),
             ("CREATE INDEX i ON t USING other (a)", "42704"),
