@@ -343,7 +343,18 @@ impl RunAs {
             let path = SearchPath::of(schemas.map(Arc::from).to_vec());
             info.path = Arc::new(path.with_temporary(info.path.temporary.clone()));
         }
+        if let Some(table) = self.tables.first().filter(|name| name.is_temporary()) {
+            reach_temporary(Arc::make_mut(&mut info), table);
+        }
         info
+    }
+}
+
+/// Lets an internal statement name `table` even if it is a temporary table of another session. A change of a type or a
+/// function must test or rewrite such tables too.
+pub fn reach_temporary(info: &mut SessionInfo, table: &RelationName) {
+    if table.is_temporary() && info.path.temporary.as_deref() != Some(table.schema()) {
+        Arc::make_mut(&mut info.path).temporary = Some(table.schema().into());
     }
 }
 

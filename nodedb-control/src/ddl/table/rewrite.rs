@@ -35,7 +35,7 @@ use crate::ddl::index::entries::{autocommit, not_unique};
 use crate::ddl::index::{collated, placeholder};
 use crate::ddl::stop::Stop;
 use crate::ddl::{comment, object, sequence, stream_history};
-use crate::execute::nested::RunAs;
+use crate::execute::nested::{RunAs, reach_temporary};
 use crate::execute::read;
 use crate::node::job::Job;
 use crate::persist::cores::everywhere;
@@ -91,6 +91,7 @@ pub async fn as_owner(
 /// Returns a copy of the context that acts as the owner of `table`.
 pub fn owner_of(ddl: &DdlContext, table: &Collection) -> DdlContext {
     ddl.with_info(|info| {
+        reach_temporary(info, &table.name);
         let catalog = ddl.catalog();
         let role = catalog.role_by_id(catalog.role_of_rules(info.role, table));
         if let Some(role) = role.filter(|role| role.id != info.role) {
