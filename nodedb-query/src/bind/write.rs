@@ -551,9 +551,13 @@ impl Binder<'_> {
         if super::document::is_field(&self.statement, &e) {
             return super::document::field_into(self, e, column.data_type, false);
         }
+        let holds_names = |from: DataType| match column.data_type {
+            DataType::Array(_) => matches!(from.element_or_self(), DataType::Text(_)),
+            _ => matches!(from, DataType::Text(_)),
+        };
         if let Some(from) = type_of(&e)
             && !casts_on_assignment(from, column.data_type)
-            && !(column.data_type.needs_names() && matches!(from, DataType::Text(_)))
+            && !(column.data_type.needs_names() && holds_names(from))
         {
             return Err(Failure::new(
                 SqlState::DatatypeMismatch,
