@@ -23,8 +23,10 @@ use crate::resp::reply::{Reply, Version};
 
 /// The longest text that is compiled. The compiler cannot be interrupted.
 pub const SOURCE_BYTES_MAX: usize = 1 << 20;
-/// Instructions between two checks of the limits.
-const INSTRUCTIONS_PER_CHECK: u32 = 500;
+/// The most instructions between two checks of the limits. About so many can build a string of many megabytes.
+const INSTRUCTIONS_PER_CHECK_MAX: usize = 32;
+/// The bytes that the instructions between two checks may read, if each of them reads all of the script's memory.
+const BYTES_PER_CHECK: usize = 128 << 20;
 /// The name of a script in its error messages.
 const SCRIPT_NAME: &str = "@user_script";
 const LIBRARY_NAME: &str = "@user_function";
@@ -268,12 +270,27 @@ fn confine(vm: Vm<'_>, invocation: &Invocation) -> Result<Table> {
     let prelude = compile(vm, include_bytes!("prelude.lua"), "=library")?;
     let prelude = prelude.map_err(Error::runtime)?;
     prelude.call::<()>((natives.clone(), vm.library(standard::FUNCTIONS)?))?;
-    let state = vm.state.clone();
-    let triggers = HookTriggers::new().every_nth_instruction(INSTRUCTIONS_PER_CHECK);
-    lua.set_global_hook(triggers, move |lua, _| {
-        state.meter.check(lua, 0).map(|()| VmState::Continue)
-    })?;
+    watch(lua, vm.state.clone())?;
     Ok(natives)
+}
+
+/// Sets the hook that checks the limits. One instruction can compare or copy a string of any size, so the checks get more
+/// frequent as the script's memory grows.
+fn watch(lua: &Lua, state: Rc<State>) -> Result<()> {
+    let interval_for = |bytes: usize| {
+        (BYTES_PER_CHECK / bytes.next_power_of_two()).clamp(1, INSTRUCTIONS_PER_CHECK_MAX)
+    };
+    let interval = interval_for(lua.used_memory());
+    let triggers = HookTriggers::new().every_nth_instruction(interval as u32);
+    lua.set_global_hook(triggers, move |lua, _| {
+        let bytes = lua.used_memory();
+        // The clock is read once for each 16 MB that the instructions can have read.
+        state.meter.tick(lua, interval * bytes / 4096, 0)?;
+        if interval_for(bytes) != interval {
+            watch(lua, state.clone())?;
+        }
+        Ok(VmState::Continue)
+    })
 }
 
 /// Returns the value that a script sees for an error, and whether the script must stop.

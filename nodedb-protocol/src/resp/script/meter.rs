@@ -1,6 +1,6 @@
 //! The limits of time and memory of one script (P5).
 //!
-//! The interpreter calls [`Meter::check`] every few hundred instructions, and so do the loops of the functions that are
+//! The interpreter calls [`Meter::check`] between instructions, and so do the loops of the functions that are
 //! written in Rust. Lua's allocator refuses what the memory account could not grant at the last check. The first failure
 //! is kept, and every later check fails too. So `pcall` cannot catch it.
 
