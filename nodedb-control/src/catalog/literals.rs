@@ -199,6 +199,15 @@ impl Snapshot {
         }
     }
 
+    /// Returns the literal for the object that `old` has named in the catalog `before`, if that object has another name now.
+    pub fn renamed_literal(&self, before: &Snapshot, old: &ObjectLiteral) -> Option<ObjectLiteral> {
+        if self.named_by(old).is_some() || before.named_by(old).is_none() {
+            return None;
+        }
+        let oid = before.bind_as_node(|context| context.literal_oid(old))?;
+        self.bind_as_node(|context| context.literal_naming(old, oid))
+    }
+
     /// The relation or type of a name.
     fn address_of_relation(&self, name: RelationName) -> Option<Address> {
         if self.collection(&name).is_some() {

@@ -166,6 +166,7 @@ pub async fn run<T>(
             let before = ddl.catalog();
             ddl.keep_database(stop).await?;
             let output = task(&ddl, stop).await?;
+            Box::pin(object::literals::follow(&ddl, &before, stop)).await?;
             Box::pin(object::user_type::check_cascaded(&ddl, &before, stop)).await?;
             Box::pin(ddl.lock_changed(stop)).await?;
             Box::pin(object::hold_used(&ddl, &before, stop)).await?;

@@ -16,6 +16,7 @@ use nodedb_types::{CollectionId, Failure, NamespaceId, RelationName, Result, Rol
 
 use super::attempt::Definition;
 use super::change::{DdlContext, Outcome, duplicate, exists};
+use super::object::literals;
 use super::stop::Stop;
 use super::{cascade, comment, role};
 use crate::catalog::dependency::contents;
@@ -207,11 +208,14 @@ pub async fn rename(ddl: &DdlContext, name: &str, to: String, stop: &mut Stop) -
     // Its owner may move what others own in it. None of their expressions runs.
     let owner = &ddl.with_info(|info| info.role = RoleId::OWNER);
     let mut all = cascade::lock_all(owner, || contents(&owner.catalog(), name), stop).await?;
+    literals::follow_schema(owner, name, &to, stop).await?;
     while let Some(address) = all.pop() {
+        let before = owner.catalog();
         Box::pin(super::table::rename::move_object(
             owner, &address, &to, stop,
         ))
         .await?;
+        literals::follow(owner, &before, stop).await?;
         // The key of a routine changes when a type of its arguments moves.
         all = contents(&owner.catalog(), name);
     }

@@ -40,6 +40,11 @@ impl BindContext<'_> {
         literal.oid(&self.snapshot(), &Arc::default())
     }
 
+    /// Returns a literal of the type of `old` that names the object `oid` with its schema. `None` if there is none.
+    pub fn literal_naming(&self, old: &ObjectLiteral, oid: i64) -> Option<ObjectLiteral> {
+        old.naming(oid, &self.snapshot())
+    }
+
     /// Rewrites a literal such as `'t'::regclass` so that it keeps its meaning under another search path. `from` is the
     /// old path, and `to` is the new one. Returns `None` if the literal needs no change or names no object.
     pub fn respelled_literal(

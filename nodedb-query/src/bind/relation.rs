@@ -280,7 +280,12 @@ impl Binder<'_> {
             let message = "must be superuser to read files of the server";
             return Err(Failure::new(SqlState::InsufficientPrivilege, message));
         }
-        let files = self.context.catalog.files();
+        // A body with a subquery is not inlined anyway, and the binder may have more privileges than its author (S2).
+        let files = self
+            .context
+            .catalog
+            .files()
+            .filter(|_| !self.statement.routines.is_inlining());
         let files = files.ok_or_else(|| Failure::unsupported("reading files of the server"))?;
         let name = path.rsplit('/').next().unwrap_or(path);
         let found = VirtualRef {

@@ -492,7 +492,10 @@ fn stored_spelling(binder: &Binder<'_>, literal: ObjectLiteral) -> Option<Expr> 
         );
     }
     let name = catalog::named_relation(binder, &literal.text, 0).ok()?.1?;
-    let is_renamed = |rename: &&Rename| rename.table == name && rename.column.is_none();
+    // The expressions of a table are bound once more before its name changes, so their literals follow afterwards.
+    let is_renamed = |rename: &&Rename| {
+        rename.table == name && rename.column.is_none() && binder.definition.is_view()
+    };
     let name = match resolver.rename.as_ref().filter(is_renamed) {
         Some(rename) => rename.relation(),
         None if resolver.qualifies_public => name,

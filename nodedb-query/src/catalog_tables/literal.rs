@@ -86,6 +86,15 @@ impl ObjectLiteral {
         found.ok().flatten()
     }
 
+    /// Returns a literal of this type that names the object `oid` under any search path. `None` if there is none.
+    pub(crate) fn naming(&self, oid: i64, snapshot: &Snapshot) -> Option<ObjectLiteral> {
+        let lookup = Lookup::new(snapshot.along(&Arc::new(SearchPath::of(Vec::new()))));
+        let (registry, text) = (self.registry, lookup.name_of(self.registry, oid));
+        let new = ObjectLiteral { registry, text };
+        (new.text != oid.to_string() && new.oid(snapshot, &Arc::default()) == Some(oid))
+            .then_some(new)
+    }
+
     /// Rewrites the literal so that it names the same object under the search path `to` as it does under `from`. Returns
     /// `None` if the literal needs no change or names no object.
     pub(crate) fn respelled(

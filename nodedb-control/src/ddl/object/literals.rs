@@ -1,19 +1,170 @@
 //! Keeps the objects that stored definitions name in literals such as `'t'::regclass` (C1).
 //!
-//! A `DROP` finds these definitions in the dependency graph. This module checks what any other statement has left.
+//! A `DROP` finds these definitions in the dependency graph. This module gives the literals the new names of their
+//! objects, and checks what any other statement has left.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
 use nodedb_expr::catalog::Registry;
-use nodedb_types::{CollectionId, Failure, Result};
+use nodedb_expr::name::relation_name;
+use nodedb_expr::routine::{Form, Routine};
+use nodedb_query::{ObjectLiteral, Place};
+use nodedb_sql::print::Edits;
+use nodedb_types::quote::quoted;
+use nodedb_types::schema::View;
+use nodedb_types::{Collection, CollectionId, Failure, RelationName, Result};
+use sqlparser::ast::{Expr, Value};
 
-use crate::catalog::Snapshot;
+use super::routine;
+use super::user_type::definitions::{Edit, edit_all, edit_body, edited};
 use crate::catalog::dependency::{Address, Part};
 use crate::catalog::literals::{Reference, references};
+use crate::catalog::mentions::Mentions;
 use crate::catalog::object::Kind;
+use crate::catalog::{Snapshot, serial};
 use crate::ddl::change::DdlContext;
 use crate::ddl::locks;
 use crate::ddl::stop::Stop;
+
+/// Literals whose objects were renamed, each with its new text.
+struct Renamed(Vec<(ObjectLiteral, String)>);
+
+impl Renamed {
+    fn new_text(&self, old: &ObjectLiteral) -> Option<&String> {
+        self.0.iter().find(|own| own.0 == *old).map(|own| &own.1)
+    }
+
+    fn is_in(&self, text: &str) -> bool {
+        Mentions::of(text)
+            .literals
+            .iter()
+            .any(|own| self.new_text(own).is_some())
+    }
+
+    fn edit(&self, part: &Expr, edits: &mut Edits) {
+        if let Some((at, old)) = ObjectLiteral::of(part)
+            && let Some(new) = self.new_text(&old)
+        {
+            edits
+                .operands
+                .insert(at, Expr::value(Value::SingleQuotedString(new.clone())));
+        }
+    }
+
+    /// Updates the names of the relations on which a definition depends through the literals in its new text.
+    fn rename_required<'n>(&self, text: &str, names: impl Iterator<Item = &'n mut RelationName>) {
+        let relation = |text: &str| {
+            let (schema, name) = relation_name(text).ok()?;
+            Some(serial::kept(schema.as_deref(), &name))
+        };
+        let mentions = Mentions::of(text);
+        for name in names {
+            for (old, new) in &self.0 {
+                if old.registry == Registry::Relation
+                    && mentions.literals.iter().any(|own| own.text == *new)
+                    && relation(&old.text).as_ref() == Some(&*name)
+                    && let Some(new) = relation(new)
+                {
+                    *name = new;
+                }
+            }
+        }
+    }
+}
+
+impl Edit for Renamed {
+    fn text(&self, place: Place<'_>, text: &str) -> Result<String> {
+        match self.is_in(text) {
+            true => edited(place, text, &|part, edits| self.edit(part, edits)),
+            false => Ok(text.to_owned()),
+        }
+    }
+
+    fn table(&self, table: &mut Collection) {
+        for policy in &mut table.policies.all {
+            for own in policy.using.iter_mut().chain(&mut policy.check) {
+                self.rename_required(&own.text, own.reads.iter_mut().map(|(name, _)| name));
+            }
+        }
+        if let Some(own) = table.materialized.as_mut().map(Arc::make_mut) {
+            self.rename_required(&own.query, own.reads.iter_mut().map(|(name, _)| name));
+        }
+    }
+
+    fn view(&self, view: &mut View) {
+        self.rename_required(&view.query, view.reads.iter_mut().map(|(name, _)| name));
+    }
+
+    fn routine(&self, routine: &mut Routine) -> Result<()> {
+        if routine.form != Form::Quoted && self.is_in(&routine.source) {
+            edit_body(routine, &|part, edits| self.edit(part, edits))?;
+        }
+        for text in Vec::from_iter(routine.bound_texts().map(str::to_owned)) {
+            self.rename_required(&text, routine.requires.relations.iter_mut());
+        }
+        Ok(())
+    }
+}
+
+/// Rewrites the stored literals whose objects have got another name or schema since the catalog `before`.
+pub(in crate::ddl) async fn follow(
+    ddl: &DdlContext,
+    before: &Snapshot,
+    stop: &mut Stop,
+) -> Result<()> {
+    let now = ddl.catalog();
+    replace(
+        ddl,
+        |old| Some(now.renamed_literal(before, old)?.text),
+        stop,
+    )
+    .await
+}
+
+/// Rewrites the stored `regnamespace` literals of a schema that is being renamed.
+pub(in crate::ddl) async fn follow_schema(
+    ddl: &DdlContext,
+    from: &str,
+    to: &str,
+    stop: &mut Stop,
+) -> Result<()> {
+    let (now, schema) = (ddl.catalog(), Some(Address::Schema(from.to_owned())));
+    replace(
+        ddl,
+        |old| (now.named_by(old) == schema).then(|| quoted(to)),
+        stop,
+    )
+    .await
+}
+
+/// Replaces the stored literals for which `new_text` gives a text. Fails with 0A000 if a routine also has the old name
+/// outside of its literals.
+async fn replace(
+    ddl: &DdlContext,
+    new_text: impl Fn(&ObjectLiteral) -> Option<String>,
+    stop: &mut Stop,
+) -> Result<()> {
+    let (old, mut seen) = (ddl.catalog(), BTreeSet::new());
+    let all = references(&old).into_iter().map(|own| own.literal);
+    let all = all.filter(|own| seen.insert((own.registry as usize, own.text.clone())));
+    let renamed = Renamed(
+        all.filter_map(|own| new_text(&own).map(|new| (own, new)))
+            .collect(),
+    );
+    if renamed.0.is_empty() {
+        return Ok(());
+    }
+    Box::pin(edit_all(ddl, &renamed, stop)).await?;
+    for new in ddl.catalog().all_routines() {
+        let has_followed = |old: &Arc<Routine>| old.requires.relations != new.requires.relations;
+        if old.routine(&new.key()).is_some_and(has_followed) && !routine::has_valid_texts(ddl, new)
+        {
+            return Err(routine::keeps_name(new));
+        }
+    }
+    Ok(())
+}
 
 /// Locks the objects that new definitions name in literals such as `'t'::regclass`. `before` is the catalog at the start of
 /// the statement.

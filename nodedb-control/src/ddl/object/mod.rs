@@ -6,7 +6,7 @@ pub mod configuration;
 pub mod extension;
 pub mod group;
 mod inlined;
-mod literals;
+pub(super) mod literals;
 pub mod model;
 pub(super) mod owned;
 pub mod property_graph;

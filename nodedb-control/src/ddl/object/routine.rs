@@ -7,8 +7,7 @@ use std::sync::Arc;
 
 use nodedb_expr::catalog::SessionInfo;
 use nodedb_expr::routine::{Declared, Form, Language, Mode, Parameter, Routine, RoutineKind};
-use nodedb_query::BindContext;
-use nodedb_query::declared_type;
+use nodedb_query::{BindContext, CallSite, declared_type};
 use nodedb_sql::name;
 use nodedb_sql::statement::routine::{Alteration, CreateRoutine, RoutineStatement, Signature};
 use nodedb_types::access::ObjectKind;
@@ -217,6 +216,20 @@ fn is_valid(ddl: &DdlContext, routine: &Arc<Routine>) -> bool {
     ddl.bind(check).is_ok()
 }
 
+/// Whether the defaults of a routine, and its body unless that is quoted, can be bound.
+pub(super) fn has_valid_texts(ddl: &DdlContext, routine: &Arc<Routine>) -> bool {
+    let mut defaults = routine.parameters.iter().flat_map(|own| &own.default);
+    let bound =
+        ddl.bind(|context| Ok(defaults.all(|text| CallSite::Default(text).is_valid(context))));
+    bound.unwrap_or(false) && (routine.form == Form::Quoted || is_valid(ddl, routine))
+}
+
+/// Creates the 0A000 error for renaming a relation or a type that `routine` would go on naming.
+pub(super) fn keeps_name(routine: &Routine) -> Failure {
+    Failure::unsupported("renaming a table or a type that an unquoted function body names")
+        .with_detail(format!("Function {} refers to it.", routine.signature()))
+}
+
 /// What callers know of a routine must stay when it is replaced.
 fn check_replacement(old: &Routine, new: &Routine) -> Result<()> {
     let (kind, signature) = (old.kind.name(), old.signature());
@@ -382,6 +395,7 @@ pub(in crate::ddl) async fn change(
         stop,
     ))
     .await?;
+    super::literals::follow(ddl, &before, stop).await?;
     // The body of a routine is not rewritten, whether it is a caller itself or is inlined into one.
     let kept = callers_of_routine(&ddl.catalog(), &new);
     let is_lost = |caller: &&Address| {
@@ -421,10 +435,7 @@ pub async fn follow_rename(
             continue;
         };
         if old.requires.relations.contains(from) {
-            return Err(Failure::unsupported(
-                "renaming a table or a type that an unquoted function body names",
-            )
-            .with_detail(format!("Function {} refers to it.", old.signature())));
+            return Err(keeps_name(&old));
         }
         let mut new = Routine::clone(&old);
         let types = new.parameters.iter_mut().map(|p| &mut p.declared);

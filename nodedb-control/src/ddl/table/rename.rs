@@ -10,7 +10,7 @@ use crate::catalog::dependency::{Address, Part, edges_to};
 use crate::catalog::object::Kind;
 use crate::ddl::cascade;
 use crate::ddl::object::view;
-use crate::ddl::object::{routine, user_type};
+use crate::ddl::object::{literals, routine, user_type};
 use nodedb_query::Rename;
 use nodedb_sql::name::{fold, ident};
 use nodedb_sql::statement::alter_table::Operation;
@@ -197,6 +197,7 @@ pub async fn table(
         return Ok(Outcome::Done);
     }
     let mut changed = Collection::clone(collection);
+    let before = ddl.catalog();
     // The constraint keeps its own.
     changed.key_name = collection.has_primary_key().then(|| collection.key_name());
     changed.name.clone_from(&name);
@@ -211,7 +212,6 @@ pub async fn table(
         stop,
     )
     .await?;
-    routine::follow_rename(ddl, old, &name, stop).await?;
     let catalog = ddl.catalog();
     for index in catalog.indexes_of(collection.id).filter(|_| is_moved) {
         let moved = Index {
@@ -221,6 +221,8 @@ pub async fn table(
         relation(ddl, &index.name, &moved.name, stop).await?;
         ddl.replace_index(moved).await?;
     }
+    literals::follow(ddl, &before, stop).await?;
+    routine::follow_rename(ddl, old, &name, stop).await?;
     for owned in catalog.sequences_of(collection.id).filter(|_| is_moved) {
         let old = &owned.definition.name;
         sequence(ddl, old, &name.beside(&**old), stop).await?;
@@ -239,14 +241,20 @@ pub async fn with_readers(
     // Definitions are bound against the catalog as it is, so this comes first.
     let tables = others_renamed(ddl, CollectionId(0), rename, stop).await?;
     let views = view::renamed_readers(ddl, rename, stop).await?;
+    let before = ddl.catalog();
     store(stop).await?;
     for table in tables {
         ddl.replace(table).await?;
     }
-    for view in views {
+    for view in &views {
         view::replace(ddl, view.clone()).await?;
-        let bound =
-            ddl.bind(|context| nodedb_query::view_resolutions(&Arc::new(view.clone()), context));
+    }
+    literals::follow(ddl, &before, stop).await?;
+    for view in views
+        .iter()
+        .filter_map(|own| ddl.catalog().view_definition(&own.name))
+    {
+        let bound = ddl.bind(|context| nodedb_query::view_resolutions(&view, context));
         bound.map_err(|_| {
             Failure::unsupported("this renaming of an object that a view refers to")
                 .with_detail(format!("View {} refers to it.", view.name))

@@ -74,6 +74,11 @@ pub(super) struct RoutineState {
 }
 
 impl RoutineState {
+    /// Whether the binder is in the body of a function that it tries to inline.
+    pub fn is_inlining(&self) -> bool {
+        !self.inlining.is_empty()
+    }
+
     pub fn has_called(&self) -> bool {
         !self.called.is_empty()
     }

@@ -1,17 +1,21 @@
 //! Keeps the text of defaults, checks, indexes, policies, triggers, streams, views, domains and routines right when a type
-//! changes or a routine is renamed.
+//! changes or an object is renamed.
 
 use std::sync::Arc;
 
 use nodedb_bridge::port::TableEvent;
-use nodedb_expr::routine::{Declared, Routine};
-use nodedb_expr::user_type::{Body, UserType};
+use nodedb_expr::routine::{Declared, Form, Routine, written_calls};
+use nodedb_expr::user_type::{Body, Domain, UserType};
 use nodedb_query::{BindContext, Place, rebound, with_renamed_routine};
+use nodedb_sql::parse;
+use nodedb_sql::print::{Edits, Print};
 use nodedb_types::access::Authority;
+use nodedb_types::name::PUBLIC;
 use nodedb_types::schema::{Stream, View};
 use nodedb_types::trigger::{Trigger, Triggers};
 use nodedb_types::value::Element;
-use nodedb_types::{Collection, DataType, Failure, Index, RelationName, Result};
+use nodedb_types::{Collection, DataType, Failure, Index, RelationName, Result, SqlState};
+use sqlparser::ast::Expr;
 
 use crate::catalog::Snapshot;
 use crate::catalog::dependency::{Address, Part};
@@ -24,6 +28,69 @@ use crate::ddl::{cascade, stream, stream_history};
 
 /// Gives the new text of a definition.
 type Reword<'a> = &'a dyn Fn(Place<'_>, &str) -> Result<String>;
+
+/// A change of all stored definitions. Only their texts change, unless the other methods are implemented.
+pub(in crate::ddl) trait Edit {
+    /// Returns the new text of an expression or a query.
+    fn text(&self, place: Place<'_>, text: &str) -> Result<String>;
+
+    fn table(&self, _: &mut Collection) {}
+
+    fn view(&self, _: &mut View) {}
+
+    fn domain(&self, _: &mut Domain) {}
+
+    /// Changes a routine, whose parameters' defaults have their new texts already.
+    fn routine(&self, _: &mut Routine) -> Result<()> {
+        Ok(())
+    }
+}
+
+impl<F: Fn(Place<'_>, &str) -> Result<String>> Edit for F {
+    fn text(&self, place: Place<'_>, text: &str) -> Result<String> {
+        self(place, text)
+    }
+}
+
+/// Locks the definitions that `edit` changes, and stores their new versions.
+pub(in crate::ddl) async fn edit_all(
+    ddl: &DdlContext,
+    edit: &dyn Edit,
+    stop: &mut Stop,
+) -> Result<()> {
+    Reworded::locked(ddl, edit, stop).await?.store(ddl).await
+}
+
+/// Adds the edits for one node of a syntax tree.
+type EditNode<'a> = &'a dyn Fn(&Expr, &mut Edits);
+
+fn printed(tree: &impl Print, edit: EditNode<'_>) -> String {
+    let mut edits = Edits::default();
+    Edits::default().text_with(tree, &mut |part| {
+        edit(part, &mut edits);
+        None
+    });
+    edits.text(tree)
+}
+
+/// Returns a stored expression or query with the edits that `edit` makes to its nodes.
+pub(in crate::ddl) fn edited(place: Place<'_>, text: &str, edit: EditNode<'_>) -> Result<String> {
+    Ok(match place {
+        Place::View(_) => printed(&parse::query(text)?, edit),
+        _ => printed(&parse::expression(text)?, edit),
+    })
+}
+
+/// Gives the unquoted body of a routine the edits that `edit` makes to its nodes.
+pub(in crate::ddl) fn edit_body(routine: &mut Routine, edit: EditNode<'_>) -> Result<()> {
+    let statements = parse::parse(&routine.source)?;
+    let texts = statements.iter().map(|own| printed(&own.statement, edit));
+    routine.source = match routine.form {
+        Form::Atomic => texts.map(|text| [" ", &text, ";\n"].concat()).collect(),
+        _ => texts.collect(),
+    };
+    Ok(())
+}
 
 /// What has another text afterwards.
 #[derive(Default)]
@@ -48,32 +115,56 @@ pub(super) async fn rename_type(
             (stored_name(written)? == *from).then(|| to.clone())
         }))
     };
-    Reworded::locked(ddl, &reword, stop).await?.store(ddl).await
+    edit_all(ddl, &reword, stop).await
 }
 
 /// Runs `rename`, which gives a locked routine the name `to`, and writes that name into the definitions that call it.
+///
+/// The definitions of all roles are bound to tell overloads apart. Nothing of them runs, and their errors are not shown (S2).
+/// Fails with 55000 if one that may call the routine does not bind, because another routine could take its call over (S3).
 pub(in crate::ddl) async fn rename_routine(
     ddl: &DdlContext,
     (old, to): (&Routine, &RelationName),
     rename: impl Future<Output = Result<()>>,
     stop: &mut Stop,
 ) -> Result<()> {
-    let word = old.name.to_lowercase().replace('"', "\"\"");
+    let schema = old.name.schema().to_lowercase();
     let reword = |place: Place<'_>, text: &str| {
         let bind =
             |context: &BindContext<'_>| with_renamed_routine(place, text, (old.id, to), context);
-        let renamed = text
-            .to_lowercase()
-            .contains(&word)
-            .then(|| ddl.bind_as(Authority::of_node(), bind));
-        // A definition that does not bind calls nothing.
-        Ok(renamed
-            .and_then(Result::ok)
-            .unwrap_or_else(|| text.to_owned()))
+        let calls = written_calls(text, &old.name);
+        if calls.is_empty() {
+            return Ok(text.to_owned());
+        }
+        let may_call =
+            |written: &Option<String>| schema.ends_with(written.as_deref().unwrap_or(PUBLIC));
+        match ddl.bind_as(Authority::of_node(), bind) {
+            Err(_) if calls.iter().any(may_call) => Err(invalid_caller(old, place)),
+            Err(_) => Ok(text.to_owned()),
+            renamed => renamed,
+        }
     };
     let reworded = Reworded::locked(ddl, &reword, stop).await?;
     rename.await?;
     reworded.store(ddl).await
+}
+
+fn invalid_caller(routine: &Routine, place: Place<'_>) -> Failure {
+    let caller = match place {
+        Place::View(view) => format!("view {}", view.name),
+        Place::Row(table, _) | Place::Policy(table, _) => {
+            format!("a definition of table {}", table.name)
+        }
+        Place::When(table) => format!("a trigger on {}", table.name),
+        Place::Default(_) => "a default".to_owned(),
+        Place::Constraint(_) => "a constraint of a domain".to_owned(),
+    };
+    let message = format!(
+        "cannot rename function {} while {caller} is invalid",
+        routine.signature()
+    );
+    Failure::new(SqlState::ObjectNotInPrerequisiteState, message)
+        .with_hint("Repair or drop the definition that calls the function.")
 }
 
 /// Stores a new version of a type whose values now have a different text form. It also rewrites the literals of that type
@@ -98,7 +189,9 @@ pub(super) async fn replace_with_literals(
     };
     let types = || -> Result<Vec<_>> {
         let all = std::cell::RefCell::new(Vec::new());
-        Reworded::of(&ddl.catalog(), &|place, text| {
+        Reworded::of(&ddl.catalog(), &|place: Place<'_>,
+                                       text: &str|
+         -> Result<String> {
             let view = match &place {
                 Place::View(own) => Some(view::address(ddl, own)),
                 _ => None,
@@ -171,20 +264,22 @@ async fn reset_streams(ddl: &DdlContext, changed: &UserType, stop: &mut Stop) ->
 
 impl Reworded {
     /// [`Reworded::of`] the catalog after all that it changes is locked.
-    async fn locked(ddl: &DdlContext, reword: Reword<'_>, stop: &mut Stop) -> Result<Reworded> {
+    async fn locked(ddl: &DdlContext, edit: &dyn Edit, stop: &mut Stop) -> Result<Reworded> {
         let addresses = || {
-            Reworded::of(&ddl.catalog(), reword)
+            Reworded::of(&ddl.catalog(), edit)
                 .map_or(Vec::new(), |all| all.addresses(&ddl.catalog()))
         };
         cascade::lock_all(ddl, addresses, stop).await?;
-        Reworded::of(&ddl.catalog(), reword)
+        Reworded::of(&ddl.catalog(), edit)
     }
 
-    fn of(catalog: &Snapshot, reword: Reword<'_>) -> Result<Reworded> {
+    fn of(catalog: &Snapshot, edit: &dyn Edit) -> Result<Reworded> {
+        let reword: Reword<'_> = &|place, text| edit.text(place, text);
         let mut all = Reworded::default();
         for table in catalog.all_collections() {
-            all.tables
-                .extend(Some(of_table(table, reword)?).filter(|new| *new != **table));
+            let mut new = of_table(table, reword)?;
+            edit.table(&mut new);
+            all.tables.extend((new != **table).then_some(new));
             for old in catalog.streams_of(table.id) {
                 let mut new = Stream::clone(old);
                 if let Some(text) = &mut new.options.filter {
@@ -215,11 +310,13 @@ impl Reworded {
             let mut new = View::clone(view);
             new.query = reword(Place::View(view), &view.query)?;
             new.triggers = of_triggers(&view.as_table(), reword)?;
+            edit.view(&mut new);
             all.views.extend((new != **view).then_some(new));
         }
         for own in catalog.all_types() {
             let mut new = UserType::clone(own);
             if let Body::Domain(domain) = &mut new.body {
+                edit.domain(domain);
                 let of = domain.base.data_type;
                 if let Some(text) = &mut domain.default {
                     *text = reword(Place::Default(of), text)?;
@@ -231,7 +328,8 @@ impl Reworded {
             all.domains.extend((new != **own).then_some(new));
         }
         for old in catalog.all_routines() {
-            let new = of_routine(catalog, old, reword)?;
+            let mut new = of_routine(catalog, old, reword)?;
+            edit.routine(&mut new)?;
             all.routines.extend((new != **old).then_some(new));
         }
         Ok(all)
