@@ -9,8 +9,8 @@
 //! that *equality key*, and an ordered index stores it in a hidden column. So an update of ICU's data is a change of the
 //! disk format.
 //!
-//! A collation that a user creates is another name for one of these. Columns and stored definitions have that name without
-//! a schema, so it is unique in its database.
+//! A collation that a user creates is another name for one of these. Columns and stored definitions have its *stored name*,
+//! which is qualified and quoted as in SQL. The stored name of a built-in collation has no schema and no quotes.
 
 use std::cell::RefCell;
 use std::sync::Arc;
@@ -18,10 +18,14 @@ use std::sync::Arc;
 use icu_collator::options::{AlternateHandling, CaseLevel, CollatorOptions, Strength};
 use icu_collator::{Collator, CollatorBorrowed};
 use icu_locale_core::Locale;
+use nodedb_sql::name::ident;
 use nodedb_types::datatype::table::citext::CITEXT;
+use nodedb_types::name::SearchPath;
+use nodedb_types::quote::quoted;
 use nodedb_types::{CollectionId, DataType, Failure, RelationName, Result, SqlState, budget};
+use sqlparser::ast::ObjectName;
 
-use crate::name::{PG_CATALOG, schema_and_name};
+use crate::name::{PG_CATALOG, qualified, relation_name, schema_and_name};
 
 /// A collation that a user has created.
 #[derive(Clone, PartialEq, Debug)]
@@ -33,6 +37,13 @@ pub struct UserCollation {
     pub order: String,
     pub access: nodedb_types::access::Access,
     pub comment: Option<String>,
+}
+
+impl UserCollation {
+    /// Whether columns and stored definitions mean this collation by `stored`.
+    pub fn is_stored_as(&self, stored: &str) -> bool {
+        (stored.contains(&*self.name) || self.name.contains('"')) && qualified(&self.name) == stored
+    }
 }
 
 /// The name of the default collation, which sorts text by Unicode code point.
@@ -126,7 +137,7 @@ pub fn is_collatable(of: DataType) -> bool {
 }
 
 /// Whether `name` is that of a built-in collation with the order `order`. A user's collation of this kind changes nothing,
-/// so no definition depends on it.
+/// so its name alone still means the built-in one.
 pub fn is_alias_of_itself(name: &str, order: &str) -> bool {
     locale(name).is_some_and(|own| Some(own) == locale(order))
 }
@@ -136,49 +147,81 @@ fn undefined(name: &str) -> Failure {
     Failure::new(SqlState::UndefinedObject, message)
 }
 
-/// Checks the name of a collation as a role has written it. `created` are the collations of users, and `may_use` checks
-/// the role's `USAGE` on a schema. Fails with 42704 if the collation is in another schema than the written one, or if no
-/// schema is written and the role may not use the collation's.
-pub fn check_written<'a>(
-    written: &sqlparser::ast::ObjectName,
+/// Whether a name without a schema and quotes is that of a built-in collation.
+pub fn is_built_in(name: &str) -> bool {
+    is_by_code_point(name) || locale(name).is_some()
+}
+
+/// Splits the stored name of a collation into its schema and its name.
+pub fn full_name(stored: &str) -> RelationName {
+    match relation_name(stored) {
+        Ok((Some(schema), name)) if !is_built_in(stored) => RelationName::new(&schema, name),
+        _ => RelationName::new(PG_CATALOG, stored),
+    }
+}
+
+/// Converts the stored name of a collation to the name in a `COLLATE` clause.
+pub fn written(stored: &str) -> ObjectName {
+    let name = full_name(stored);
+    vec![ident(name.schema()), ident(&name)].into()
+}
+
+/// Returns the stored name of the collation in a `COLLATE` clause of stored SQL.
+pub fn stored_name(schema: Option<&str>, name: &str) -> String {
+    match schema {
+        None | Some(PG_CATALOG) => name.to_owned(),
+        Some(schema) => qualified(&RelationName::new(schema, name)),
+    }
+}
+
+/// Returns the SQL for a stored name. It has a schema unless `path` finds the collation. `created` are those of users.
+pub fn shown(stored: &str, created: &[Arc<UserCollation>], path: &SearchPath) -> String {
+    let name = full_name(stored);
+    match resolve(&ident(&name).into(), created, path, |_| Ok(())) {
+        Ok(found) if found == stored => quoted(&name),
+        _ => qualified(&name),
+    }
+}
+
+/// Looks up the name of a collation as a role has written it, and returns its stored name. `created` are the collations of
+/// users, and `may_use` checks the role's `USAGE` on a schema. Fails with 42704 if there is no such collation.
+pub fn resolve<'a>(
+    written: &ObjectName,
     created: impl IntoIterator<Item = &'a Arc<UserCollation>>,
+    path: &SearchPath,
     may_use: impl Fn(&str) -> Result<()>,
-) -> Result<()> {
+) -> Result<String> {
     let (schema, name, _) = schema_and_name(written)?;
     if let Some(schema) = &schema {
         may_use(schema)?;
     }
-    let own = created.into_iter().find(|own| *own.name == *name);
-    let is_built_in = is_by_code_point(&name) || locale(&name).is_some();
-    let is_found = match (schema.as_deref(), own) {
-        (None | Some(PG_CATALOG), _) if is_built_in => true,
-        (None, Some(own)) => may_use(own.name.schema()).is_ok(),
-        (Some(schema), Some(own)) => schema == own.name.schema(),
-        (_, None) => false,
+    let namesakes = Vec::from_iter(created.into_iter().filter(|own| *own.name == *name));
+    let within = |schema: &str| namesakes.iter().find(|own| own.name.schema() == schema);
+    let own = match &schema {
+        Some(schema) => within(schema),
+        None => (path.schemas.iter())
+            .find_map(|schema| within(schema).filter(|_| may_use(schema).is_ok()))
+            .filter(|own| !is_by_code_point(&name) && !is_alias_of_itself(&name, &own.order)),
     };
-    match is_found {
-        true => Ok(()),
-        false => Err(undefined(&name)),
+    match (own, schema.as_deref()) {
+        (Some(own), _) => Ok(qualified(&own.name)),
+        (None, None | Some(PG_CATALOG)) if is_built_in(&name) => Ok(name),
+        _ => Err(undefined(&name)),
     }
 }
 
-/// Validates a collation for a column or expression of the type `of`. Returns its name, or `None` for the default
+/// Validates the stored name of a collation for a column or expression of the type `of`. Returns its name, or `None` for the default
 /// collation. `order_of` gives the [`UserCollation::order`] of a name that a user has created.
 ///
 /// Fails with 42704 for an unknown name, with 42804 for a type without collations, and with 0A000 for a locale on an array
 /// or a `citext`.
 pub fn checked_collation(
-    name: &sqlparser::ast::ObjectName,
+    name: String,
     of: DataType,
     order_of: impl Fn(&str) -> Option<String>,
 ) -> Result<Option<String>> {
-    let last = name.0.last().and_then(|part| part.as_ident());
-    let name = last
-        .map(nodedb_sql::name::fold)
-        .transpose()?
-        .unwrap_or_default();
     let order = order_of(&name).map_or_else(|| name.clone(), |own| built_in_of(&own).to_owned());
-    if !is_by_code_point(&order) && locale(&order).is_none() {
+    if !is_built_in(&order) {
         return Err(undefined(&name));
     }
     if !is_collatable(of.element_or_self()) {

@@ -99,7 +99,7 @@ const ENGINES: &str = "SELECT c.oid, (SELECT string_agg(CASE WHEN o LIKE 'toast.
      WHERE c.relkind IN ('r', 'p') AND c.relpersistence <> 't' AND c.reloptions IS NOT NULL";
 const COLUMNS: &str = "SELECT a.attrelid, a.attnum, quote_ident(a.attname), \
      format_type(a.atttypid, a.atttypmod), a.attnotnull, a.attidentity, pg_get_expr(d.adbin, d.adrelid), \
-     a.attgenerated, quote_ident(l.collname) \
+     a.attgenerated, l.oid::regcollation::text \
      FROM pg_attribute a JOIN pg_class c ON c.oid = a.attrelid LEFT JOIN pg_type t ON t.oid = a.atttypid \
      LEFT JOIN pg_collation l ON l.oid = a.attcollation AND l.oid <> coalesce(t.typcollation, 100) \
      LEFT JOIN pg_attrdef d ON d.adrelid = a.attrelid AND d.adnum = a.attnum \
@@ -109,7 +109,7 @@ const VIEWS: &str = "SELECT quote_ident(n.nspname) || '.' || quote_ident(c.relna
      quote_ident(a.attname), \
      CASE WHEN a.attnum > min(a.attnum) OVER (PARTITION BY c.oid) THEN '' ELSE pg_get_viewdef(c.oid) END, c.relname, c.oid, \
      c.relkind, c.relispopulated, array_to_string(c.reloptions, ', '), \
-     format_type(a.atttypid, a.atttypmod) || coalesce(' COLLATE ' || quote_ident(l.collname), '') \
+     format_type(a.atttypid, a.atttypmod) || coalesce(' COLLATE ' || l.oid::regcollation::text, '') \
      FROM pg_class c LEFT JOIN pg_attribute a ON a.attrelid = c.oid AND a.attnum > 0 \
      LEFT JOIN pg_collation l ON l.oid = a.attcollation AND l.collname <> 'default' \
      JOIN pg_namespace n ON n.oid = c.relnamespace \

@@ -11,7 +11,7 @@ use super::{Dump, Row, Script, ask, literal};
 /// OID, name, kind, base type, NOT NULL, default, owner, comment, the OID of the base type, and the `COLLATE` clause.
 const TYPES: &str = "SELECT t.oid, quote_ident(n.nspname) || '.' || quote_ident(t.typname), t.typtype, \
      format_type(t.typbasetype, t.typtypmod), t.typnotnull, t.typdefault, quote_ident(pg_get_userbyid(t.typowner)), \
-     d.description, t.typbasetype, ' COLLATE ' || quote_ident(l.collname) \
+     d.description, t.typbasetype, ' COLLATE ' || l.oid::regcollation::text \
      FROM pg_type t JOIN pg_namespace n ON n.oid = t.typnamespace LEFT JOIN pg_type b ON b.oid = t.typbasetype \
      LEFT JOIN pg_collation l ON l.oid = t.typcollation AND l.oid <> b.typcollation \
      LEFT JOIN pg_class c ON c.oid = t.typrelid LEFT JOIN pg_description d ON d.objoid = t.oid AND d.classoid = 1247 \

@@ -54,7 +54,8 @@ SELECT r.name,
      FROM pg_constraint c WHERE conrelid = r.oid AND contype = 'p'),
     CASE WHEN relkind = 'p' THEN pg_get_partkeydef(r.oid) END,
     quote_ident(attname), format_type(atttypid, atttypmod),
-    CASE WHEN attcollation <> t.typcollation THEN quote_ident(collname) END,
+    CASE WHEN attcollation <> t.typcollation
+        THEN concat(nullif(collnamespace::regnamespace::text, 'pg_catalog') || '.', quote_ident(collname)) END,
     CASE WHEN attgenerated <> '' THEN pg_get_expr(adbin, adrelid) END, attnotnull
 FROM relations r
 LEFT JOIN pg_attribute ON attrelid = r.oid AND attnum > 0 AND NOT attisdropped

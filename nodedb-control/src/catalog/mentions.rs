@@ -6,6 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::sync::{Arc, Mutex, PoisonError};
 
+use nodedb_expr::collation::stored_name;
 use nodedb_query::ObjectLiteral;
 use nodedb_types::budget;
 use xxhash_rust::xxh3::xxh3_128_with_seed;
@@ -19,7 +20,7 @@ const ENTRY_BYTES: usize = 128;
 #[derive(Default)]
 pub struct Mentions {
     pub literals: Vec<ObjectLiteral>,
-    /// The names in `COLLATE` clauses, without their schemas.
+    /// The stored names of the collations in `COLLATE` clauses.
     pub collations: BTreeSet<String>,
 }
 
@@ -65,9 +66,12 @@ impl Mentions {
     fn find(text: &str) -> Mentions {
         let (mut literals, mut seen) = (ObjectLiteral::all_in(text), HashSet::new());
         literals.retain(|own| seen.insert((own.registry as usize, own.text.clone())));
+        let collations = nodedb_sql::statement::collation::names_in(text).into_iter();
         Mentions {
             literals,
-            collations: nodedb_sql::statement::collation::names_in(text),
+            collations: collations
+                .map(|(schema, name)| stored_name(schema.as_deref(), &name))
+                .collect(),
         }
     }
 

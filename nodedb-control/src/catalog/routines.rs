@@ -94,7 +94,7 @@ impl Snapshot {
             None
         });
         for collation in &collations {
-            self.check_collation(collation)?;
+            self.collation_name(collation)?;
         }
         for schema in &schemas {
             self.check_uses(Some(schema.as_str()))?;
@@ -132,10 +132,11 @@ impl Snapshot {
             Some(Expr::Function(call))
         });
         checked?;
-        self.with_stored_literals(match is_changed {
+        let expression = match is_changed {
             true => parse::expression(&text)?,
             false => expression.clone(),
-        })
+        };
+        self.with_stored_literals(self.with_collation_schemas(expression)?)
     }
 
     /// The schema that a call of this name needs in a stored expression, where a name alone means a built-in function or a

@@ -159,10 +159,9 @@ fn shape(
     }
     if let Some(condition) = &written.filter {
         let (statement_context, node) = (&by.context, &by.context.worker.node);
-        let text = type_use::qualified(
-            &now.along(&statement_context.info.path, statement_context.info.role),
-            &stored_expression(condition)?,
-        );
+        let seen = now.along(&statement_context.info.path, statement_context.info.role);
+        let condition = seen.with_collation_schemas(sqlparser::ast::Expr::clone(condition))?;
+        let text = type_use::qualified(&seen, &stored_expression(&condition)?);
         // `ALTER DOMAIN` could make the filter fail for events that are logged already.
         let is_domain = |id| {
             now.type_by_id(id)

@@ -71,7 +71,7 @@ pub(super) fn text_of_key(key: Expr) -> Expr {
 /// The built-in collation that stands behind `name`, if a user has created that name.
 fn order_of(binder: &Binder<'_>, name: &str) -> Option<String> {
     let mut all = binder.context.catalog.collations().into_iter();
-    all.find(|own| *own.name == *name)
+    all.find(|own| own.is_stored_as(name))
         .map(|own| own.order.clone())
 }
 
@@ -93,10 +93,7 @@ pub(super) fn collate(
 ) -> Result<Expr> {
     let bound = binder.typed(e)?;
     let of = bound.data_type();
-    if !binder.has_checked_names() {
-        let all = binder.context.catalog.collations();
-        nodedb_expr::collation::check_written(name, &all, |schema| binder.may_use(schema))?;
-    }
+    let name = super::resolve::collation_name(binder, name)?;
     let created = |name: &str| order_of(binder, name);
     let name = checked_collation(name, of, created)?.unwrap_or(DEFAULT.to_owned());
     let name = identity(binder, &name);
@@ -132,7 +129,11 @@ pub(super) fn name_of(binder: &mut Binder<'_>, e: &ast::Expr) -> Result<Expr> {
         (_, Some(Collation::Implicit(name) | Collation::Explicit(name))) => Some(name),
         (_, None) => Some(DEFAULT.to_owned()),
     };
-    let name = name.map(|name| nodedb_types::quote::quoted(parts(&name).1));
+    let (created, path) = (
+        binder.context.catalog.collations(),
+        &binder.context.session.path,
+    );
+    let name = name.map(|name| nodedb_expr::collation::shown(parts(&name).1, &created, path));
     Ok(Expr::Constant(name.into(), DataType::Text(None)))
 }
 

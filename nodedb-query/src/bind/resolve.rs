@@ -6,6 +6,7 @@
 //! | written | stored |
 //! |---|---|
 //! | a table outside of `public` | with its schema |
+//! | a user-defined collation | with its schema |
 //! | a column or a field | with the name of its `FROM` item |
 //! | `*` | the list of its columns |
 //! | `NATURAL JOIN` | `JOIN … USING` |
@@ -18,6 +19,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use nodedb_expr::catalog::Registry;
+use nodedb_expr::collation;
 use nodedb_expr::name::{PG_CATALOG, name_parts, qualified};
 use nodedb_expr::rel::ColumnId;
 use nodedb_sql::name::ident;
@@ -442,6 +444,32 @@ pub(super) fn note_relation(
         None => {}
     }
     Ok(())
+}
+
+/// Looks up the name in a `COLLATE` clause, and returns the collation's stored name. A definition that is being resolved gets
+/// its schema.
+pub(super) fn collation_name(binder: &mut Binder<'_>, written: &ast::ObjectName) -> Result<String> {
+    let (created, path) = (binder.context.catalog.collations(), &binder.source.path);
+    let may_use = |schema: &str| binder.may_use(schema);
+    let only = match (&name_parts(written)?[..], binder.has_checked_names()) {
+        ([only], true) if collation::is_built_in(&fold_case(only)) => return Ok(fold_case(only)),
+        ([only], _) => only.span.start,
+        (_, true) => return collation::resolve(written, &created, path, |_| Ok(())),
+        (_, false) => return collation::resolve(written, &created, path, may_use),
+    };
+    let stored = collation::resolve(written, &created, path, may_use)?;
+    if let Some(resolver) = binder
+        .definition
+        .resolver_mut()
+        .filter(|_| !collation::is_built_in(&stored))
+    {
+        let name = collation::full_name(&stored);
+        resolver
+            .edits
+            .names
+            .insert(only, vec![ident(name.schema()), ident(&name)]);
+    }
+    Ok(stored)
 }
 
 /// Records that a string literal names an object, as in `'t'::regtype` or `nextval('s')`. Does nothing if `written` is

@@ -159,7 +159,7 @@ fn single_comments(catalog: &Arc<dyn Catalog>) -> impl Iterator<Item = Descripti
     let collations = catalog.collations().into_iter();
     let collations = collations.map(|own| {
         (
-            nodedb_expr::collation::oid(&own.name),
+            nodedb_expr::collation::oid(&nodedb_expr::name::qualified(&own.name)),
             "pg_collation",
             own.comment.clone(),
         )

@@ -227,7 +227,8 @@ pub(super) fn collated(table: &Collection, column: usize) -> Option<(usize, Stri
     let ast::Expr::Identifier(name) = operand else {
         return None;
     };
-    let collation = lowered(collation.0.last()?.as_ident()?);
+    let (schema, own) = nodedb_sql::name::relation(&collation).ok()?;
+    let collation = nodedb_expr::collation::stored_name(schema.as_deref(), &own);
     Some((table.column(&lowered(&name))?, collation))
 }
 

@@ -7,6 +7,7 @@ use std::sync::{Arc, OnceLock};
 
 use nodedb_expr::catalog::Registry;
 use nodedb_expr::catalog::lookup::{Definition, NameLookup};
+use nodedb_expr::collation;
 use nodedb_expr::function::registry::{canonical, missing, written_schema};
 use nodedb_expr::name::{INFORMATION_SCHEMA, PG_CATALOG, check_database, denied, qualified};
 use nodedb_expr::oid::{collection_oid, rule_oid};
@@ -117,17 +118,12 @@ impl Names {
                 }
             }
             Registry::Collation => {
-                for row in super::rows_of("pg_collation", snapshot) {
-                    let column = |name| row.iter().find(|own| own.0 == name).map(|own| &own.1);
-                    if let (Some(Value::Int8(oid)), Some(Value::Text(name))) =
-                        (column("oid"), column("collname"))
-                    {
-                        names.add(
-                            *oid,
-                            quoted(name),
-                            [format!("{PG_CATALOG}.{}", quoted(name))],
-                        );
-                    }
+                let created = catalog.collations();
+                for stored in super::pg_other::collation_names(snapshot) {
+                    let name = collation::full_name(&stored);
+                    let is_visible = collation::shown(&stored, &created, &snapshot.session.path)
+                        == quoted(&name);
+                    names.add_named(snapshot, collation::oid(&stored), &name, is_visible, "");
                 }
             }
         }

@@ -143,10 +143,14 @@ fn groups(snapshot: &Snapshot) -> Vec<Row> {
 
 /// The rows of `information_schema` about each collation.
 fn standard_collations(snapshot: &Snapshot, more: &Row) -> Vec<Row> {
-    let row = |own: Values| {
-        [row! { collation_catalog: snapshot.database(), collation_schema: nodedb_expr::name::PG_CATALOG, collation_name: own[1].clone() }, more.clone()].concat()
-    };
-    collations(snapshot).into_iter().map(row).collect()
+    let row = |name: &String| [collation_identity(snapshot, name), more.clone()].concat();
+    collation_names(snapshot).iter().map(row).collect()
+}
+
+/// The columns with which `information_schema` names the collation that has the stored name `stored`.
+pub(super) fn collation_identity(snapshot: &Snapshot, stored: &str) -> Row {
+    let name = collation::full_name(stored);
+    row! { collation_catalog: snapshot.database(), collation_schema: name.schema(), collation_name: &*name }
 }
 
 fn roles(snapshot: &Snapshot) -> Vec<Values> {
@@ -249,9 +253,9 @@ fn streams(snapshot: &Snapshot) -> Vec<Values> {
         .collect()
 }
 
-/// Returns the rows of `pg_collation`: the collations that sort by code point, the locales that columns use, and those
+/// Returns the stored names of the collations that sort by code point, the locales that columns use, and those
 /// that users have created.
-fn collations(snapshot: &Snapshot) -> Vec<Values> {
+pub(super) fn collation_names(snapshot: &Snapshot) -> std::collections::BTreeSet<String> {
     let tables = snapshot.catalog.collections();
     let columns = tables.iter().flat_map(|table| &table.columns);
     let types = snapshot.catalog.user_types();
@@ -262,18 +266,26 @@ fn collations(snapshot: &Snapshot) -> Vec<Values> {
             .filter_map(|own| own.as_domain()?.collation.as_deref()),
     );
     let created = snapshot.catalog.collations();
-    let names: std::collections::BTreeSet<&str> = used
-        .chain(created.iter().map(|own| &*own.name))
-        .chain(collation::BY_CODE_POINT.map(|(_, name)| name))
-        .collect();
+    used.chain(collation::BY_CODE_POINT.map(|(_, name)| name))
+        .map(str::to_owned)
+        .chain(
+            created
+                .iter()
+                .map(|own| nodedb_expr::name::qualified(&own.name)),
+        )
+        .collect()
+}
+
+fn collations(snapshot: &Snapshot) -> Vec<Values> {
+    let created = snapshot.catalog.collations();
     let row = |name: &str| {
-        let own = created.iter().find(|own| *own.name == *name);
+        let own = created.iter().find(|own| own.is_stored_as(name));
         let locale = collation::locale(own.map_or(name, |own| collation::built_in_of(&own.order)))
             .map(|locale| locale.to_string());
         let plain = locale.is_none().then_some("C");
         vec![
             oid(collation::oid(name)),
-            text(name),
+            text(own.map_or(name, |own| &*own.name)),
             oid(own.map_or(PG_CATALOG_OID, |own| {
                 super::lookup::namespace_of(&snapshot.catalog, &own.name)
             })),
@@ -288,7 +300,10 @@ fn collations(snapshot: &Snapshot) -> Vec<Values> {
             NULL,
         ]
     };
-    names.into_iter().map(row).collect()
+    collation_names(snapshot)
+        .iter()
+        .map(|name| row(name))
+        .collect()
 }
 
 fn tablespaces(_: &Snapshot) -> Vec<Values> {

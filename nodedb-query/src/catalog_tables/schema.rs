@@ -251,7 +251,12 @@ fn column_row(
             .iter()
             .flat_map(|domain| snapshot.domain_identity(&domain.name)),
     );
-    row.extend(column.collation.iter().flat_map(|name| row! { collation_catalog: snapshot.database(), collation_schema: PG_CATALOG, collation_name: &**name }));
+    row.extend(
+        column
+            .collation
+            .iter()
+            .flat_map(|name| super::pg_other::collation_identity(snapshot, name)),
+    );
     row.extend(snapshot.type_identity(column));
     row.extend(row! {
         dtd_identifier: (at + 1).to_string(),

@@ -64,19 +64,20 @@ pub(super) fn alter(parser: &mut Parser) -> ParseResult<Statement> {
     Ok(ObjectStatement::Collation(CollationStatement { name, action }).into())
 }
 
-/// Returns the names in the `COLLATE` clauses of stored SQL, without their schemas.
-pub fn names_in(text: &str) -> BTreeSet<String> {
+/// Returns the schemas and the names in the `COLLATE` clauses of stored SQL.
+pub fn names_in(text: &str) -> BTreeSet<(Option<String>, String)> {
     if !text.contains("COLLATE") {
         return BTreeSet::new();
     }
     let tokens = crate::parse::tokens(text).unwrap_or_default();
     let name_in = |rest: &[TokenWithSpan]| {
-        let has_schema = rest.get(1).is_some_and(|own| is(&own.token, "."));
-        let last = rest.get(if has_schema { 2 } else { 0 })?;
-        match &last.token {
-            Token::Word(word) => Some(crate::name::lowered(&word.to_ident(last.span))),
+        let word = |at: usize| match &rest.get(at)?.token {
+            Token::Word(word) => Some(crate::name::lowered(&word.to_ident(rest[at].span))),
             _ => None,
-        }
+        };
+        let periods = rest.iter().skip(1).step_by(2);
+        let last = 2 * periods.take_while(|own| is(&own.token, ".")).count();
+        Some((last.checked_sub(2).and_then(word), word(last)?))
     };
     let clauses = (0..tokens.len()).filter(|at| is(&tokens[*at].token, "collate"));
     clauses

@@ -2,9 +2,12 @@
 
 use std::sync::Arc;
 
-use nodedb_expr::collation::{UserCollation, check_written, is_alias_of_itself};
-use nodedb_types::{Collection, RelationName, Result};
+use nodedb_expr::collation::{UserCollation, checked_collation, is_built_in, resolve, written};
+use nodedb_expr::name::{name_parts, qualified};
+use nodedb_sql::print::Edits;
+use nodedb_types::{Collection, DataType, RelationName, Result};
 use serde_json::{Map, Value as Json, json};
+use sqlparser::ast::{Expr, ObjectName};
 
 use super::entry::{Entry, Namespace, OnDrop, Ownership, Rules};
 use super::{Header, Kind, Object, Stored};
@@ -63,28 +66,52 @@ impl Snapshot {
             })
     }
 
-    /// Fails with 42501 or 42704 unless the role can name a collation in this way. See [`check_written`].
-    pub fn check_collation(&self, written: &sqlparser::ast::ObjectName) -> Result<()> {
-        check_written(written, self.collations(), |schema| {
+    /// Looks up a collation along the search path, and returns its stored name. Fails with 42501 or 42704.
+    pub fn collation_name(&self, written: &ObjectName) -> Result<String> {
+        resolve(written, self.collations(), self.path(), |schema| {
             self.check_uses(Some(schema))
         })
     }
 
-    /// Returns the built-in collation that stands behind `name`, if a user has created that name in any schema.
-    pub fn order_of(&self, name: &str) -> Option<String> {
+    /// Returns what a column or a domain of the type `of` stores for a `COLLATE` clause. See [`checked_collation`].
+    pub fn declared_collation(&self, written: &ObjectName, of: DataType) -> Result<Option<String>> {
+        checked_collation(self.collation_name(written)?, of, |name| {
+            self.order_of(name)
+        })
+    }
+
+    /// Adds the schema to the name of each user-defined collation in an expression, before it is stored (Q2).
+    pub fn with_collation_schemas(&self, expression: Expr) -> Result<Expr> {
+        let mut edits = Edits::default();
+        Edits::default().text_with(&expression, &mut |part| {
+            if let Expr::Collate { collation, .. } = part
+                && let [only] = name_parts(collation).ok()?[..]
+            {
+                let stored = self.collation_name(collation).ok();
+                let full = written(&stored.filter(|own| !is_built_in(own))?);
+                edits.names.insert(
+                    only.span.start,
+                    name_parts(&full).ok()?.into_iter().cloned().collect(),
+                );
+            }
+            None
+        });
+        match edits.names.is_empty() {
+            true => Ok(expression),
+            false => nodedb_sql::parse::expression(&edits.text(&expression)),
+        }
+    }
+
+    /// Returns the built-in collation that stands behind a stored name, if a user has created that collation.
+    pub fn order_of(&self, stored: &str) -> Option<String> {
         self.collations()
-            .find(|own| *own.name == *name)
+            .find(|own| own.is_stored_as(stored))
             .map(|own| own.order.clone())
     }
 }
 
 fn dependents(catalog: &Snapshot, name: &RelationName) -> Vec<Address> {
-    if catalog
-        .order_of(name)
-        .is_some_and(|order| is_alias_of_itself(name, &order))
-    {
-        return Vec::new();
-    }
+    let name = &qualified(name);
     let uses = |text: &str| Mentions::of(text).collations.contains(&**name);
     let views = catalog.stored_queries().filter(|view| uses(&view.query));
     let mut all = Vec::from_iter(views.map(|view| catalog.address_of_query(view)));

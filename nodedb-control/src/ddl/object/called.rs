@@ -8,6 +8,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use nodedb_expr::extension::{PLPGSQL, Package};
+use nodedb_expr::name::qualified;
 use nodedb_expr::routine::{Declared, Form, Language, Routine};
 use nodedb_types::name::OWN_TEMPORARY;
 use nodedb_types::trigger::Triggers;
@@ -198,7 +199,7 @@ pub async fn hold(ddl: &DdlContext, before: &Snapshot, stop: &mut Stop) -> Resul
         uses.add(&change);
     }
     for own in before.collations() {
-        if uses.collations.contains(&*own.name) && !uses.own.contains(&own.id) {
+        if uses.collations.contains(&qualified(&own.name)) && !uses.own.contains(&own.id) {
             super::collation::hold(ddl, own, stop).await?;
         }
     }

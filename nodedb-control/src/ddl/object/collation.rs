@@ -5,20 +5,24 @@ use std::sync::Arc;
 use nodedb_expr::collation::{
     UserCollation, is_alias_of_itself, is_by_code_point, locale, options,
 };
-use nodedb_sql::name::{fold, qualified};
+use nodedb_expr::name::{name_parts, qualified};
+use nodedb_expr::routine::{Form, Routine};
+use nodedb_expr::user_type::Domain;
+use nodedb_query::Place;
+use nodedb_sql::name::{fold, ident, lowered};
+use nodedb_sql::print::Edits;
 use nodedb_sql::statement::collation::{Action, CollationStatement, Source};
-use nodedb_types::access::Access;
-use nodedb_types::{Failure, RelationName, Result, SqlState};
-use sqlparser::ast::ObjectName;
+use nodedb_types::{Collection, Failure, RelationName, Result, SqlState};
+use sqlparser::ast::{Expr, ObjectName};
 
-use super::owned;
-use crate::catalog::dependency::Address;
+use super::user_type::definitions::{Edit, edit_all, edit_body, edited};
+use super::{named, owned};
+use crate::catalog::Snapshot;
+use crate::catalog::mentions::Mentions;
 use crate::catalog::object::{Kind, Object};
-use crate::catalog::pending::Change;
-use crate::catalog::{Snapshot, system};
 use crate::ddl::change::{DdlContext, Outcome, duplicate, exists};
+use crate::ddl::locks;
 use crate::ddl::stop::Stop;
-use crate::ddl::{locks, namespace};
 
 const KIND: Kind = Kind::Collation;
 
@@ -54,27 +58,25 @@ pub(super) async fn run(
             }
             let order = order(&catalog, &source)?;
             check_not_captured(ddl, &name, &order)?;
-            reserve(ddl, &name, None, stop).await?;
-            let role = ddl.context.info.role;
-            ddl.keep_role(role, stop).await?;
-            let id = super::new_id(ddl, stop).await?;
+            let (id, access) = named::reserve(ddl, KIND, &name, stop).await?;
             let new = UserCollation {
                 id,
                 name,
                 order,
-                access: Access::of(role),
+                access,
                 comment: None,
             };
             super::insert(ddl, Object::Collation(Arc::new(new))).await?;
         }
-        Action::Rename(to) => rename(ddl, &name, name.beside(fold(&to)?), stop).await?,
-        Action::SetSchema(schema) => {
-            let to = ObjectName::from(vec![schema, nodedb_sql::name::ident(&name)]);
-            rename(ddl, &name, catalog.new_relation(&to)?, stop).await?;
+        Action::Rename(to) => {
+            named::rename(ddl, KIND, &name, name.beside(fold(&to)?), stop).await?
+        }
+        Action::SetSchema(to) => {
+            named::rename(ddl, KIND, &name, named::moved(ddl, &name, to)?, stop).await?
         }
         Action::Owner(to) => owned::change_owner(ddl, KIND, &name, &to, stop).await?,
         Action::RefreshVersion => {
-            held(ddl, &name, stop).await?;
+            owned::require_own(ddl, KIND, &name, stop).await?;
             let notice = Failure::new(SqlState::SuccessfulCompletion, "version has not changed");
             return Ok(Outcome::Skipped(notice));
         }
@@ -87,17 +89,8 @@ fn order(catalog: &Snapshot, source: &Source) -> Result<String> {
     let given = match source {
         Source::Options(given) => given,
         Source::Copy(other) => {
-            catalog.check_collation(other)?;
-            let (_, other) = qualified(other)?;
-            let is_built_in = is_by_code_point(&other) || locale(&other).is_some();
-            return catalog
-                .order_of(&other)
-                .or(is_built_in.then(|| other.clone()))
-                .ok_or_else(|| {
-                    let message =
-                        format!("collation \"{other}\" for encoding \"UTF8\" does not exist");
-                    Failure::new(SqlState::UndefinedObject, message)
-                });
+            let other = catalog.collation_name(other)?;
+            return Ok(catalog.order_of(&other).unwrap_or(other));
         }
     };
     let invalid = |message: String| Err(Failure::new(SqlState::InvalidObjectDefinition, message));
@@ -156,12 +149,8 @@ fn built_in_name(written: &str) -> Result<String> {
     found.map(|own| format!("{own}-x-icu")).ok_or_else(refused)
 }
 
-fn users(catalog: &Snapshot, name: &RelationName) -> Vec<Address> {
-    (KIND.rules().dependents)(catalog, name)
-}
-
 /// Fails with 42501 if a role that is no superuser gives the name of a built-in collation another order. The name would
-/// have that order for all roles (S3).
+/// have that order for all roles that search its schema (S3).
 fn check_not_captured(ddl: &DdlContext, name: &str, order: &str) -> Result<()> {
     if locale(name).is_none() || is_alias_of_itself(name, order) || ddl.who().is_superuser {
         return Ok(());
@@ -170,74 +159,75 @@ fn check_not_captured(ddl: &DdlContext, name: &str, order: &str) -> Result<()> {
     Err(Failure::new(SqlState::InsufficientPrivilege, message).with_hint("Choose another name."))
 }
 
-/// Reserves a name for a new collation, or for the one that is called `old` so far.
-async fn reserve(
+/// Gives the columns and the definitions that use a locked collation the name that it is about to get.
+pub(super) async fn rename_in_definitions(
     ddl: &DdlContext,
-    name: &RelationName,
-    old: Option<&RelationName>,
+    old: &UserCollation,
+    to: &RelationName,
     stop: &mut Stop,
 ) -> Result<()> {
-    if name.is_temporary() {
-        return Err(Failure::unsupported("a temporary collation"));
+    check_not_captured(ddl, to, &old.order)?;
+    edit_all(ddl, &Renamed { old, to }, stop).await
+}
+
+struct Renamed<'a> {
+    old: &'a UserCollation,
+    to: &'a RelationName,
+}
+
+impl Renamed<'_> {
+    fn is_in(&self, text: &str) -> bool {
+        Mentions::of(text)
+            .collations
+            .contains(&qualified(&self.old.name))
     }
-    ddl.may_create_in(name.schema())?;
-    namespace::share(ddl, name.schema(), stop).await?;
-    owned::reserve_name(ddl, (KIND, name), stop).await?;
-    let catalog = ddl.catalog();
-    // Stored definitions have the name without a schema, and must keep their meaning.
-    let is_taken = catalog.order_of(name).is_some()
-        || is_by_code_point(name)
-        || !users(&catalog, name).is_empty();
-    match is_taken && old.is_none_or(|old| **old != **name) {
-        true => Err(Failure::unsupported(format!(
-            "a second collation with the name \"{name}\" in one database"
-        ))),
-        false => Ok(()),
+
+    fn edit(&self, part: &Expr, edits: &mut Edits) {
+        if let Expr::Collate { collation, .. } = part
+            && let [.., schema, name] = name_parts(collation).unwrap_or_default()[..]
+            && RelationName::new(&lowered(schema), lowered(name)) == self.old.name
+        {
+            edits
+                .names
+                .insert(schema.span.start, vec![ident(self.to.schema())]);
+            edits.names.insert(name.span.start, vec![ident(self.to)]);
+        }
+    }
+
+    fn declare(&self, stored: &mut Option<String>) {
+        if stored
+            .as_ref()
+            .is_some_and(|own| self.old.is_stored_as(own))
+        {
+            *stored = Some(qualified(self.to));
+        }
     }
 }
 
-/// Locks a collation that the role owns.
-async fn held(
-    ddl: &DdlContext,
-    name: &RelationName,
-    stop: &mut Stop,
-) -> Result<Arc<UserCollation>> {
-    match owned::require_own(ddl, KIND, name, stop).await? {
-        Object::Collation(own) => Ok(own),
-        _ => Err(super::undefined(ddl, KIND, name)),
+impl Edit for Renamed<'_> {
+    fn text(&self, place: Place<'_>, text: &str) -> Result<String> {
+        match self.is_in(text) {
+            true => edited(place, text, &|part, edits| self.edit(part, edits)),
+            false => Ok(text.to_owned()),
+        }
     }
-}
 
-/// Gives a collation another name or another schema.
-pub(in crate::ddl) async fn rename(
-    ddl: &DdlContext,
-    name: &RelationName,
-    to: RelationName,
-    stop: &mut Stop,
-) -> Result<()> {
-    let old = held(ddl, name, stop).await?;
-    if to == *name {
-        return Ok(());
+    fn table(&self, table: &mut Collection) {
+        for column in &mut table.columns {
+            self.declare(&mut column.collation);
+        }
     }
-    if let Some(user) = users(&ddl.catalog(), name)
-        .first()
-        .filter(|_| *to != **name)
-    {
-        return Err(
-            Failure::unsupported("renaming a collation that a definition uses")
-                .with_detail(format!("It is used by {user}.")),
-        );
+
+    fn domain(&self, domain: &mut Domain) {
+        self.declare(&mut domain.collation);
     }
-    check_not_captured(ddl, &to, &old.order)?;
-    reserve(ddl, &to, Some(name), stop).await?;
-    ddl.delete(system::NAMES, owned::name_key(ddl, KIND, name))
-        .await?;
-    let new = UserCollation {
-        name: to,
-        ..UserCollation::clone(&old)
-    };
-    ddl.note(Change::DropObject(Object::Collation(old)));
-    super::replace(ddl, Object::Collation(Arc::new(new))).await
+
+    fn routine(&self, routine: &mut Routine) -> Result<()> {
+        match routine.form != Form::Quoted && self.is_in(&routine.source) {
+            true => edit_body(routine, &|part, edits| self.edit(part, edits)),
+            false => Ok(()),
+        }
+    }
 }
 
 /// `COMMENT ON COLLATION`.
@@ -248,9 +238,7 @@ pub(in crate::ddl) async fn describe(
     stop: &mut Stop,
 ) -> Result<()> {
     let name = ddl.catalog().object_name(KIND, written)?;
-    let mut changed = Arc::unwrap_or_clone(held(ddl, &name, stop).await?);
-    changed.comment = text;
-    super::replace(ddl, Object::Collation(Arc::new(changed))).await
+    named::describe(ddl, KIND, &name, text, stop).await
 }
 
 /// Locks a collation that a new definition uses. The statement starts over if it was dropped or renamed meanwhile.
@@ -259,7 +247,7 @@ pub(super) async fn hold(ddl: &DdlContext, own: &UserCollation, stop: &mut Stop)
     let catalog = ddl.catalog();
     let is_kept = catalog
         .collations()
-        .any(|other| other.id == own.id && *other.name == *own.name);
+        .any(|other| other.id == own.id && other.name == own.name);
     match is_kept {
         true => Ok(()),
         false => Err(ddl.outdated()),

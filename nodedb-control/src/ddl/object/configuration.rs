@@ -6,9 +6,8 @@ use nodedb_expr::name::PG_CATALOG;
 use nodedb_expr::text_search::configuration::{
     Mapping, UserConfiguration, built_in_mapping, token_kinds,
 };
-use nodedb_sql::name::{fold, ident, qualified};
+use nodedb_sql::name::{fold, qualified};
 use nodedb_sql::statement::text_search::{Action, ConfigurationStatement, MappingChange};
-use nodedb_types::access::Access;
 use nodedb_types::datatype::Registry;
 use nodedb_types::datatype::table::regconfig::Dictionary;
 use nodedb_types::limits::TOKEN_DICTIONARIES_MAX;
@@ -16,13 +15,11 @@ use nodedb_types::quote::quoted;
 use nodedb_types::{Failure, RelationName, Result, SqlState};
 use sqlparser::ast::{Ident, ObjectName};
 
-use super::owned;
+use super::{named, owned};
+use crate::catalog::Snapshot;
 use crate::catalog::dependency::Address;
 use crate::catalog::object::{Kind, Object};
-use crate::catalog::pending::Change;
-use crate::catalog::{Snapshot, system};
 use crate::ddl::change::{DdlContext, Outcome, missing};
-use crate::ddl::namespace;
 use crate::ddl::stop::Stop;
 use crate::ddl::table::derived;
 
@@ -69,10 +66,11 @@ pub(super) async fn run(
             create(ddl, written, mapping, stop).await?;
         }
         Action::Map(kinds, change) => return remap(ddl, &name()?, &kinds, &change, stop).await,
-        Action::Rename(to) => rename(ddl, &name()?, name()?.beside(fold(&to)?), stop).await?,
-        Action::SetSchema(schema) => {
-            let to = ObjectName::from(vec![schema, ident(&name()?)]);
-            rename(ddl, &name()?, catalog.new_relation(&to)?, stop).await?;
+        Action::Rename(to) => {
+            named::rename(ddl, KIND, &name()?, name()?.beside(fold(&to)?), stop).await?
+        }
+        Action::SetSchema(to) => {
+            named::rename(ddl, KIND, &name()?, named::moved(ddl, &name()?, to)?, stop).await?
         }
         Action::Owner(to) => owned::change_owner(ddl, KIND, &name()?, &to, stop).await?,
     }
@@ -108,46 +106,22 @@ fn created_name(catalog: &Snapshot, written: &ObjectName) -> Result<RelationName
     }
 }
 
-async fn reserve(ddl: &DdlContext, name: &RelationName, stop: &mut Stop) -> Result<()> {
-    if name.is_temporary() {
-        return Err(Failure::unsupported(
-            "a temporary text search configuration",
-        ));
-    }
-    ddl.may_create_in(name.schema())?;
-    namespace::share(ddl, name.schema(), stop).await?;
-    owned::reserve_name(ddl, (KIND, name), stop).await
-}
-
 async fn create(
     ddl: &DdlContext,
     written: &ObjectName,
     mapping: Mapping,
     stop: &mut Stop,
 ) -> Result<()> {
-    let (name, role) = (ddl.catalog().new_relation(written)?, ddl.context.info.role);
-    reserve(ddl, &name, stop).await?;
-    ddl.keep_role(role, stop).await?;
+    let name = ddl.catalog().new_relation(written)?;
+    let (id, access) = named::reserve(ddl, KIND, &name, stop).await?;
     let new = UserConfiguration {
-        id: super::new_id(ddl, stop).await?,
+        id,
         name,
         mapping,
-        access: Access::of(role),
+        access,
         comment: None,
     };
     super::insert(ddl, Object::Configuration(Arc::new(new))).await
-}
-
-/// Locks a configuration that the role owns.
-async fn held(
-    ddl: &DdlContext,
-    name: &RelationName,
-    stop: &mut Stop,
-) -> Result<Arc<UserConfiguration>> {
-    match owned::require_own(ddl, KIND, name, stop).await? {
-        Object::Configuration(own) => Ok(own),
-        _ => Err(super::undefined(ddl, KIND, name)),
-    }
 }
 
 fn dictionary(written: &ObjectName) -> Result<Dictionary> {
@@ -171,7 +145,9 @@ async fn remap(
     change: &MappingChange,
     stop: &mut Stop,
 ) -> Result<Outcome> {
-    let old = held(ddl, name, stop).await?;
+    let Object::Configuration(old) = owned::require_own(ddl, KIND, name, stop).await? else {
+        return Err(super::undefined(ddl, KIND, name));
+    };
     let kinds = kinds.iter().map(fold).collect::<Result<Vec<_>>>()?;
     if let Some(other) = kinds
         .iter()
@@ -219,28 +195,6 @@ async fn remap(
     Ok(Outcome::noted(notices))
 }
 
-/// Gives a configuration another name or another schema.
-pub(in crate::ddl) async fn rename(
-    ddl: &DdlContext,
-    name: &RelationName,
-    to: RelationName,
-    stop: &mut Stop,
-) -> Result<()> {
-    let old = held(ddl, name, stop).await?;
-    if to == *name {
-        return Ok(());
-    }
-    reserve(ddl, &to, stop).await?;
-    ddl.delete(system::NAMES, owned::name_key(ddl, KIND, name))
-        .await?;
-    let new = UserConfiguration {
-        name: to,
-        ..UserConfiguration::clone(&old)
-    };
-    ddl.note(Change::DropObject(Object::Configuration(old)));
-    super::replace(ddl, Object::Configuration(Arc::new(new))).await
-}
-
 /// `COMMENT ON TEXT SEARCH CONFIGURATION`.
 pub(in crate::ddl) async fn describe(
     ddl: &DdlContext,
@@ -249,7 +203,5 @@ pub(in crate::ddl) async fn describe(
     stop: &mut Stop,
 ) -> Result<()> {
     let name = created_name(&ddl.catalog(), written)?;
-    let mut changed = Arc::unwrap_or_clone(held(ddl, &name, stop).await?);
-    changed.comment = text;
-    super::replace(ddl, Object::Configuration(Arc::new(changed))).await
+    named::describe(ddl, KIND, &name, text, stop).await
 }

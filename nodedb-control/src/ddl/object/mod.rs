@@ -8,6 +8,7 @@ pub mod group;
 mod inlined;
 pub(super) mod literals;
 pub mod model;
+pub(super) mod named;
 pub(super) mod owned;
 pub mod property_graph;
 pub mod routine;

@@ -605,8 +605,7 @@ async fn set_type(
     column.set_type(declared);
     let of_domain = || domain::collation_of(&ddl.catalog(), declared);
     column.collation = collation.map_or_else(of_domain, |name| {
-        ddl.catalog().check_collation(&name)?;
-        nodedb_expr::collation::checked_collation(&name, to, |name| ddl.catalog().order_of(name))
+        ddl.catalog().declared_collation(&name, to)
     })?;
     pin_default_type(column, from)?;
     create::check_key_types(&changed)?;

@@ -256,11 +256,7 @@ pub(super) fn column(
         match clause {
             ColumnClause::NotNull => column.not_null = true,
             ColumnClause::Collate(name) => {
-                catalog.check_collation(name)?;
-                column.collation =
-                    nodedb_expr::collation::checked_collation(name, column.data_type, |name| {
-                        catalog.order_of(name)
-                    })?
+                column.collation = catalog.declared_collation(name, column.data_type)?;
             }
             ColumnClause::Default(_) if column.is_generated => {
                 return Err(default_and_generated(column));

@@ -341,7 +341,7 @@ pub(super) fn plain(column: &Column, catalog: &Snapshot) -> Result<ColumnDefinit
         clauses: column
             .collation
             .iter()
-            .map(|name| ColumnClause::Collate(ident(name).into()))
+            .map(|name| ColumnClause::Collate(nodedb_expr::collation::written(name)))
             .chain(column.not_null.then_some(ColumnClause::NotNull))
             .collect(),
     })

@@ -10,7 +10,7 @@ use crate::catalog::dependency::{Address, Part, edges_to};
 use crate::catalog::object::Kind;
 use crate::ddl::cascade;
 use crate::ddl::object::view;
-use crate::ddl::object::{literals, routine, user_type};
+use crate::ddl::object::{literals, named, routine, user_type};
 use nodedb_query::Rename;
 use nodedb_sql::name::{fold, ident};
 use nodedb_sql::statement::alter_table::Operation;
@@ -376,12 +376,8 @@ pub async fn move_object(
             )
             .await
         }
-        Address::Object(Kind::Configuration, name) => {
-            crate::ddl::object::configuration::rename(ddl, name, moved(ddl, name, schema)?, stop)
-                .await
-        }
-        Address::Object(Kind::Collation, name) => {
-            crate::ddl::object::collation::rename(ddl, name, moved(ddl, name, schema)?, stop).await
+        Address::Object(kind @ (Kind::Collation | Kind::Configuration), name) => {
+            named::rename(ddl, *kind, name, moved(ddl, name, schema)?, stop).await
         }
         other => Err(Failure::unsupported(format!(
             "moving {other} to another schema"

@@ -1,5 +1,6 @@
 //! Analyzes expressions. Operators and calls have files of their own.
 
+use nodedb_expr::collation::{shown, stored_name};
 use nodedb_expr::name::qualified;
 use nodedb_types::quote::quoted;
 use sqlparser::ast::{self, AccessExpr, CastKind, Expr, Subscript};
@@ -57,12 +58,12 @@ impl Analyzer<'_> {
                 format: None,
             } => self.written_cast(e, expr, data_type),
             Expr::Collate { expr, collation } => {
-                let (_, own) = schema_and_name(collation)?;
-                let mut created = self.snapshot.catalog.collations().into_iter();
-                let collation = match created.find(|known| *known.name == *own) {
-                    Some(known) if !self.snapshot.is_in_path(&known.name) => qualified(&known.name),
-                    _ => quoted(&own),
-                };
+                let (schema, own) = schema_and_name(collation)?;
+                let (created, path) = (
+                    self.snapshot.catalog.collations(),
+                    &self.snapshot.session.path,
+                );
+                let collation = shown(&stored_name(schema.as_deref(), &own), &created, path);
                 let operand = self.expr(expr)?;
                 let of = operand.of.clone();
                 Some(Node::new(Kind::Collate(operand, collation), of))

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use nodedb_expr::collation::checked_collation;
 use nodedb_expr::user_type::{Body, Declared, Domain, UserType};
-use nodedb_sql::name::{fold, ident};
+use nodedb_sql::name::fold;
 use nodedb_sql::statement::user_type::{DomainChange, DomainClause};
 use nodedb_sql::stored::stored_expression;
 use nodedb_types::comment::Described;
@@ -80,9 +80,7 @@ fn apply(
     match clause {
         DomainClause::NotNull(not_null) => domain.not_null = *not_null,
         DomainClause::Collate(written) => {
-            catalog.check_collation(written)?;
-            let order_of = |name: &str| catalog.order_of(name);
-            domain.collation = checked_collation(written, domain.base.data_type, order_of)?;
+            domain.collation = catalog.declared_collation(written, domain.base.data_type)?;
         }
         DomainClause::Default(value) => {
             domain.default = match domain.base.data_type.needs_names() {
@@ -131,9 +129,9 @@ fn apply(
 pub(in crate::ddl) fn collation_of(catalog: &Snapshot, of: Declared) -> Result<Option<String>> {
     let domain = of.domain.and_then(|id| catalog.type_by_id(id)?.as_domain());
     match domain.and_then(|own| own.collation.as_deref()) {
-        Some(name) => checked_collation(&ident(name).into(), of.data_type, |name| {
-            catalog.order_of(name)
-        }),
+        Some(name) => {
+            checked_collation(name.to_owned(), of.data_type, |name| catalog.order_of(name))
+        }
         None => Ok(None),
     }
 }
