@@ -11,6 +11,7 @@ use nodedb_sql::build::cache_key;
 use nodedb_sql::parse::{Parsed, Statement};
 use nodedb_sql::statement::database;
 use nodedb_sql::statement::grant::GrantStatement;
+use nodedb_sql::statement::object::ObjectStatement;
 use nodedb_sql::statement::schema::SchemaStatement;
 use nodedb_sql::statement::table::CreateTable;
 use nodedb_sql::statement::transaction::{Isolation, Lock, LockMode, Modes};
@@ -231,6 +232,9 @@ impl Session {
             | SchemaStatement::CreateTable(_)
             | SchemaStatement::CreateIndex(_)
             | SchemaStatement::Reindex(_)
+            | SchemaStatement::Object(
+                ObjectStatement::Collation(_) | ObjectStatement::Configuration(_),
+            )
             | SchemaStatement::Type(_))
                 if self.catalog().has_routines() && !acts_at_commit =>
             {

@@ -51,7 +51,13 @@ impl Derived {
             Registry::Configuration.value(own.oid()),
         ];
         let names_it = |e: &Expr| e.constant().is_some_and(|value| forms.contains(value));
-        let looks_up = |e: &Expr| matches!(e, Expr::Call { function, .. } if function.name == ENCODED_CONFIGURATION.name);
+        let looks_up = |e: &Expr| match e {
+            Expr::Call { function, .. } => function.name == ENCODED_CONFIGURATION.name,
+            Expr::Routine { arguments, .. } => arguments
+                .iter()
+                .any(|own| own.data_type() == Registry::Configuration.data_type()),
+            _ => false,
+        };
         let having = |test: &dyn Fn(&Expr) -> bool| {
             let found = self.0.iter().filter(|(_, e)| e.any(test));
             found.map(|(at, _)| *at).collect()

@@ -221,6 +221,7 @@ pub async fn hold(ddl: &DdlContext, before: &Snapshot, stop: &mut Stop) -> Resul
     uses.add_texts(stored.iter().map(|own| &own.source));
     let mut routines = uses.routines(ddl, before, body_matters);
     routines.retain(|own| !uses.own.contains(&own.id));
+    hold_configurations(ddl, before, &routines, &uses.own, stop).await?;
     let mut extensions = before.extensions();
     extensions.retain(|own| uses.has_package(own.package) && !uses.own.contains(&own.package.id));
 
@@ -263,6 +264,31 @@ pub async fn hold(ddl: &DdlContext, before: &Snapshot, stop: &mut Stop) -> Resul
         true => Ok(()),
         false => Err(ddl.outdated()),
     }
+}
+
+/// Locks the text search configurations that the immutable ones among `routines` may name, except for `changed`. Stored
+/// results depend on them. The statement starts over if one of them differs from the catalog `before`.
+async fn hold_configurations(
+    ddl: &DdlContext,
+    before: &Snapshot,
+    routines: &[&Routine],
+    changed: &[CollectionId],
+    stop: &mut Stop,
+) -> Result<()> {
+    for old in before
+        .configurations()
+        .filter(|own| !changed.contains(&own.id))
+    {
+        let names_it =
+            |own: &&Routine| own.is_immutable() && super::inlined::mentions(own, &old.name);
+        if routines.iter().any(names_it) && before.check_uses(Some(old.name.schema())).is_ok() {
+            ddl.share(locks::relation(old.id), stop).await?;
+            if ddl.catalog().configurations().all(|new| new != old) {
+                return Err(ddl.outdated());
+            }
+        }
+    }
+    Ok(())
 }
 
 /// Fails with 0A000 if the statement has made a permanent object depend on a temporary one. Such a dependency would

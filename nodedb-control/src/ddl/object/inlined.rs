@@ -24,7 +24,7 @@ fn is_quoted_sql(routine: &Routine) -> bool {
 }
 
 /// Whether the body of a routine has a name as a word of its own.
-fn mentions(routine: &Routine, name: &str) -> bool {
+pub(super) fn mentions(routine: &Routine, name: &str) -> bool {
     let plain = |text: &str| text.to_lowercase().replace('"', "");
     let (body, name) = (plain(&routine.source), plain(name));
     let is_in_word = |c: char| c.is_alphanumeric() || c == '_';

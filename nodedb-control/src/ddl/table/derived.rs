@@ -3,6 +3,7 @@
 //! * [`check`] sees each changed definition of a table before it is stored, whatever the statement.
 //! * [`recomputing`] surrounds a change of a function. It computes the stored values again, or fails.
 //! * [`after_configuration_change`] does the same for a text search configuration.
+//! * [`super::indirect`] covers what only the body of a called function names.
 //! * [`refuse_other_fields`] guards the attributes of a composite type.
 //!
 //! The binder refuses expressions that depend on anything else.
@@ -115,11 +116,11 @@ fn check_field_is_unsought(ddl: &DdlContext, changed: &Collection, field: &str) 
     Ok(())
 }
 
-fn derived(ddl: &DdlContext, table: &Arc<Collection>) -> Result<Derived> {
+pub(super) fn derived(ddl: &DdlContext, table: &Arc<Collection>) -> Result<Derived> {
     ddl.bind(|context| Derived::of(table, context))
 }
 
-fn has_derived(table: &Collection) -> bool {
+pub(super) fn has_derived(table: &Collection) -> bool {
     table.columns.iter().any(|column| column.is_generated)
 }
 
@@ -138,20 +139,22 @@ fn may_differ(old: &Routine, new: &Routine) -> bool {
 }
 
 /// Returns the immutable routines whose bodies may call `routine`, also through others.
-fn immutable_callers(catalog: &Snapshot, routine: &Routine) -> Vec<Arc<Routine>> {
-    let (mut names, mut all) = (vec![routine.name.clone()], Vec::new());
+pub(super) fn immutable_callers(catalog: &Snapshot, routine: &Routine) -> Vec<Arc<Routine>> {
+    let (mut names, mut all) = (vec![(routine.id, routine.name.clone())], Vec::new());
     let mut others = Vec::from_iter(catalog.all_routines().filter(|own| own.id != routine.id));
-    while let Some(name) = names.pop() {
+    while let Some((id, name)) = names.pop() {
         let lowered = name.to_lowercase();
         let may_call = |own: &mut &Arc<Routine>| {
             let mut words = Words::default();
-            if own.source.to_lowercase().contains(&lowered) {
-                words.add(&own.source);
+            let mut texts = own.bound_texts().chain([&*own.source]);
+            if texts.any(|text| text.to_lowercase().contains(&lowered)) {
+                words.add_routine(own);
             }
-            words.has(&lowered)
+            // An aggregate has only the ids of its functions.
+            words.has(&lowered) || own.requires.routines.contains(&id)
         };
         for caller in others.extract_if(.., may_call) {
-            names.push(caller.name.clone());
+            names.push((caller.id, caller.name.clone()));
             all.extend(caller.is_immutable().then(|| caller.clone()));
         }
     }
@@ -181,15 +184,7 @@ pub(in crate::ddl) async fn recomputing(
             callers.extend(more);
         }
     }
-    let mut has_domains = false;
-    for caller in &callers {
-        if let Address::OfType(name, ..) = caller
-            && let Some(domain) = user_type::lock(ddl, name, stop).await?
-        {
-            user_type::domain::lock_family(ddl, &domain, stop).await?;
-            has_domains = true;
-        }
-    }
+    let has_domains = lock_domains(ddl, &callers, stop).await?;
     let catalog = ddl.catalog();
     let mut before: Vec<(Arc<Collection>, Derived)> = Vec::new();
     for caller in &callers {
@@ -230,6 +225,24 @@ pub(in crate::ddl) async fn recomputing(
         ddl, &catalog, &callers, &changed, stop,
     ))
     .await
+}
+
+/// Locks the domains among the callers of a routine, and the types that are based on them. Returns whether there are any.
+pub(super) async fn lock_domains(
+    ddl: &DdlContext,
+    callers: &[Address],
+    stop: &mut Stop,
+) -> Result<bool> {
+    let mut has_domains = false;
+    for caller in callers {
+        if let Address::OfType(name, ..) = caller
+            && let Some(domain) = user_type::lock(ddl, name, stop).await?
+        {
+            user_type::domain::lock_family(ddl, &domain, stop).await?;
+            has_domains = true;
+        }
+    }
+    Ok(has_domains)
 }
 
 /// Computes the stored values again that depend on the mapping of a locked text search configuration, and tests the checks
@@ -333,7 +346,7 @@ pub(in crate::ddl) async fn reindex(
 }
 
 /// Writes a locked table again, because these columns get other values.
-async fn recompute(
+pub(super) async fn recompute(
     ddl: &DdlContext,
     table: &Arc<Collection>,
     columns: &[usize],

@@ -79,7 +79,7 @@ pub(super) async fn after_function_change(
 /// Locks a table and tests its rows against rules that the role has changed. The role must own the table, so that its
 /// expressions see no rows that it could not read. The statement has not named the table, so each rule runs as the owner of
 /// its table or domain (S3).
-async fn test_as_author(
+pub(super) async fn test_as_author(
     ddl: &DdlContext,
     table: &Collection,
     rules: Vec<RowRule>,

@@ -42,11 +42,9 @@ pub(in crate::session) async fn change_routine(
         path.with_temporary(session.info.path.temporary.clone())
             .into()
     });
-    let may_recompute =
-        !matches!(statement, RoutineStatement::Drop { .. }) && session.catalog().has_routines();
     let task =
         move |ddl, mut stop| async move { routine::run(&ddl, statement, path, &mut stop).await };
-    match may_recompute {
+    match session.catalog().has_routines() {
         true => Box::pin(session.change_schema_calling(tag, deadline, task)).await,
         false => session.change_schema(tag, deadline, task).await,
     }
