@@ -141,8 +141,21 @@ impl Listed {
         }
     }
 
-    /// Returns the name that `pg_attribute` gives to the indexed column at this position of the table.
-    pub fn column_name(&self, snapshot: &Snapshot, column: usize) -> String {
+    /// Returns the names that `pg_attribute` gives to the columns of the index. A repeated name gets a number.
+    pub fn column_names(&self, snapshot: &Snapshot) -> Vec<String> {
+        let mut names = Vec::new();
+        for column in self.columns() {
+            let own = self.column_name(snapshot, column);
+            let numbered = (1..).map(|number: usize| format!("{own}{number}"));
+            let free = std::iter::once(own.clone())
+                .chain(numbered)
+                .find(|name| !names.contains(name));
+            names.extend(free);
+        }
+        names
+    }
+
+    fn column_name(&self, snapshot: &Snapshot, column: usize) -> String {
         let plain = collated(&self.table, column).map_or(column, |(plain, _)| plain);
         let own = &self.table.columns[plain];
         if !own.is_hidden {

@@ -406,8 +406,11 @@ fn attributes(snapshot: &Snapshot, keys: &Keys<'_>) -> Vec<Row> {
         }
         rows.extend(system_attributes(oid, |name| table.column(name).is_some()));
         for listed in index::of_table(catalog, &table) {
-            for (at, column) in listed.columns().enumerate() {
-                let name = listed.column_name(snapshot, column);
+            for (at, (column, name)) in listed
+                .columns()
+                .zip(listed.column_names(snapshot))
+                .enumerate()
+            {
                 let own = Column::of_declared(name, table.columns[column].declared());
                 rows.push(attribute(listed.oid, at, &own));
             }

@@ -601,12 +601,11 @@ async fn using_index(
         return Err(Failure::new(code, format!("index \"{name}\" {problem}")));
     }
     constraint::check_name_is_free(table, &catalog, &label)?;
+    let name_of = |at: &usize| name::ident(&table.columns[*at].name);
+    let columns = Vec::from_iter(index.columns.iter().map(name_of));
+    // Unlike an index, a constraint cannot repeat a column.
+    constraint::positions(table, &columns, "key")?;
     if is_primary {
-        let columns: Vec<_> = index
-            .columns
-            .iter()
-            .map(|at| name::ident(&table.columns[*at].name))
-            .collect();
         let changed = definition::with_key(table, Some(&name::ident(&label)), &columns, &catalog)?;
         // Foreign keys to these columns refer to the key from now on.
         change::delete_index(ddl, index).await?;

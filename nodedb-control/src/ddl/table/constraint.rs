@@ -141,7 +141,11 @@ pub fn unique_index(
     Ok(index)
 }
 
-fn positions(collection: &Collection, columns: &[Ident], what: &str) -> Result<Vec<usize>> {
+pub(super) fn positions(
+    collection: &Collection,
+    columns: &[Ident],
+    what: &str,
+) -> Result<Vec<usize>> {
     let mut positions = Vec::new();
     for ident in columns {
         let name = fold(ident)?;
@@ -245,24 +249,32 @@ fn reference(
         false => catalog.require(&table)?,
     };
     check_referenced(collection, to)?;
-    let to_columns = match constraint.to_columns.is_empty() {
-        false => positions(to, &constraint.to_columns, "foreign key constraint")?,
-        true if to.has_primary_key() => to.key.clone(),
-        true if super::exclusion::deferrable_key(catalog, to).is_some() => {
-            let message =
-                format!("cannot use a deferrable primary key for referenced table \"{table}\"");
-            return Err(Failure::new(
-                SqlState::ObjectNotInPrerequisiteState,
-                message,
-            ));
-        }
-        true => {
-            return Err(Failure::new(
-                SqlState::UndefinedObject,
-                format!("there is no primary key for referenced table \"{table}\""),
-            ));
-        }
-    };
+    let to_columns =
+        match constraint.to_columns.is_empty() {
+            false => positions(to, &constraint.to_columns, "foreign key constraint").map_err(
+                |failure| match failure.code() {
+                    SqlState::DuplicateColumn => {
+                        Failure::new(SqlState::InvalidForeignKey, failure.message())
+                    }
+                    _ => failure,
+                },
+            )?,
+            true if to.has_primary_key() => to.key.clone(),
+            true if super::exclusion::deferrable_key(catalog, to).is_some() => {
+                let message =
+                    format!("cannot use a deferrable primary key for referenced table \"{table}\"");
+                return Err(Failure::new(
+                    SqlState::ObjectNotInPrerequisiteState,
+                    message,
+                ));
+            }
+            true => {
+                return Err(Failure::new(
+                    SqlState::UndefinedObject,
+                    format!("there is no primary key for referenced table \"{table}\""),
+                ));
+            }
+        };
     if columns.len() != to_columns.len() {
         return Err(Failure::new(
             SqlState::InvalidForeignKey,

@@ -1,7 +1,6 @@
 //! Analyzes expressions. Operators and calls have files of their own.
 
 use nodedb_expr::collation::{shown, stored_name};
-use nodedb_expr::name::qualified;
 use nodedb_types::quote::quoted;
 use sqlparser::ast::{self, AccessExpr, CastKind, Expr, Subscript};
 
