@@ -20,7 +20,7 @@ use serde::{Deserialize, Serialize};
 
 /// The version of the data directory format that this build reads and writes. It also covers the rows of the catalog. A
 /// directory or a backup of any other version is refused.
-pub const FORMAT: u32 = 8;
+pub const FORMAT: u32 = 9;
 
 /// The contents of a data directory's `manifest` file: the parameters that the directory was created with.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -472,10 +472,10 @@ mod tests {
         let path = fresh("format");
         drop(DataDir::open(&path, None, 1, [1, 2]).unwrap());
         let made = fs::read_to_string(path.join("manifest")).unwrap();
-        fs::write(path.join("manifest"), "format = 9\nelse = 1\n").unwrap();
+        fs::write(path.join("manifest"), "format = 99\nelse = 1\n").unwrap();
         let failure = DataDir::open(&path, None, 1, [1, 2]).unwrap_err();
         assert_eq!(failure.code(), SqlState::FormatVersion);
-        assert!(failure.message().contains("format version 9"));
+        assert!(failure.message().contains("format version 99"));
         let (lines, _) = made.split_once("crc32c").unwrap();
         for format in 1..FORMAT {
             let older = lines.replace(&format!("format = {FORMAT}"), &format!("format = {format}"));

@@ -17,7 +17,7 @@ use crate::server::{Folder, Server, Start};
 use crate::workload::random::{Random, setting};
 
 /// What a data directory is made as, see `docs/format/store.md`.
-const MANIFEST: &str = "format = 8\nshards = 4\nextent_ids = 16\nextents = 64\n\
+const MANIFEST: &str = "format = 9\nshards = 4\nextent_ids = 16\nextents = 64\n\
                         database = \"00000000000000aa\"\nseed = \"00000000000000bb\"\n\
                         crc32c = \"dfe186c6\"\n";
 const IDS: i64 = 16 * 64;
