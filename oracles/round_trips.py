@@ -235,6 +235,8 @@ CREATE VIEW folded AS SELECT doubled(k), "Odd one".gathered(t ORDER BY at) FROM 
 CREATE COLLATION "Odd one"."by digits" (provider = icu, locale = 'en-u-kn-true')
 COMMENT ON COLLATION "Odd one"."by digits" IS 'a2 before a10'
 CREATE TABLE by_digits (a text COLLATE "Odd one"."by digits", b int)
+CREATE COLLATION "by digits" FROM "C"
+CREATE INDEX ON by_digits (a COLLATE "by digits", b, b)
 CREATE STATISTICS together (ndistinct) ON a, b FROM by_digits
 CREATE STATISTICS lowered ON lower(a), b FROM by_digits
 ALTER STATISTICS together SET STATISTICS 10

@@ -405,3 +405,21 @@ async fn a_damaged_parquet_file_is_no_internal_error() {
         assert_ne!(code.as_deref(), Some("XX000"), "byte {at}");
     }
 }
+
+#[tokio::test]
+async fn a_function_keeps_its_name_while_a_caller_lacks_its_file() {
+    let folder = Folder::new("caller");
+    let server = start(&folder);
+    let client = server.connect().await;
+    let path = folder.path().join("a.csv").display().to_string();
+    fs::write(&path, "n\n1\n").expect("a file");
+    let make = format!("CREATE FUNCTION f() RETURNS int RETURN 7; CREATE VIEW v AS SELECT f() FROM '{path}'");
+    client.batch_execute(&make).await.expect(&make);
+    fs::remove_file(&path).expect("a file");
+    let rename = "ALTER FUNCTION f RENAME TO g";
+    let failure = client.batch_execute(rename).await.expect_err(rename);
+    assert_eq!(failure.code().expect("a code").code(), "55000");
+    fs::write(&path, "n\n1\n").expect("a file");
+    client.batch_execute(rename).await.expect(rename);
+    assert_eq!(cells(&rows(&client, "TABLE v").await), "7");
+}

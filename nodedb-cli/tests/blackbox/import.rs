@@ -409,3 +409,14 @@ async fn values_of_a_npy_file_are_not_changed_silently() {
         assert!(text(&done.stderr).contains(problem), "{done:?}");
     }
 }
+
+#[tokio::test]
+async fn arrays_of_names_become_object_identifiers() {
+    let folder = Folder::new("import");
+    let server = start(&folder, "CREATE TABLE t (types regtype[])").await;
+    let arguments = ["import", "-", "--format", "csv", "--into", "t"];
+    let output = fed(ndb(&server, folder.path(), &arguments), b"types\n{int4}\n");
+    assert!(output.status.success(), "{}", text(&output.stderr));
+    let found = rows(&server.connect().await, "TABLE t").await;
+    assert_eq!(found, [[Some("{integer}".to_owned())]]);
+}

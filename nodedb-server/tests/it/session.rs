@@ -122,3 +122,22 @@ fn a_schema_is_dropped_before_or_after_what_others_make_in_it() {
     });
     node.stop().expect("stops");
 }
+
+#[test]
+fn changes_of_types_reach_the_temporary_tables_of_other_sessions() {
+    let folder = Folder::new();
+    let node = open(&folder, 2);
+    block_on(async {
+        let (one, other) = (connect(&node).await, connect(&node).await);
+        let make = "CREATE TYPE e AS ENUM ('a', 'z'); CREATE DOMAIN d AS int; \
+                    CREATE TEMP TABLE t (x e PRIMARY KEY, n d); INSERT INTO t VALUES ('a', 1), ('z', 2)";
+        one.batch_execute(make).await.expect(make);
+        for label in 0..80 {
+            let add = format!("ALTER TYPE e ADD VALUE 'l{label}' AFTER 'a'");
+            other.batch_execute(&add).await.expect(&add);
+        }
+        let narrow = "ALTER DOMAIN d ADD CHECK (VALUE > 0)";
+        other.batch_execute(narrow).await.expect(narrow);
+        assert_eq!(number(&one, "SELECT sum(n) FROM t WHERE x > 'l0'").await, 2);
+    });
+}
