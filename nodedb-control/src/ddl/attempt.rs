@@ -167,7 +167,7 @@ pub async fn run<T>(
             ddl.keep_database(stop).await?;
             let output = task(&ddl, stop).await?;
             Box::pin(object::literals::follow(&ddl, &before, stop)).await?;
-            Box::pin(super::table::indirect::after_statement(&ddl, &before, stop)).await?;
+            Box::pin(object::indirect::after_statement(&ddl, &before, stop)).await?;
             Box::pin(object::user_type::check_cascaded(&ddl, &before, stop)).await?;
             Box::pin(ddl.lock_changed(stop)).await?;
             Box::pin(object::hold_used(&ddl, &before, stop)).await?;

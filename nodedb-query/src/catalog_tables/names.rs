@@ -17,7 +17,7 @@ use nodedb_types::name::{OWN_TEMPORARY, PUBLIC};
 use nodedb_types::quote::quoted;
 use nodedb_types::schema::View;
 use nodedb_types::trigger::Trigger;
-use nodedb_types::{Collection, DataType, RelationName, Result, SqlState, Value};
+use nodedb_types::{Collection, DataType, RelationName, Result, SqlState};
 
 use super::constraint::{self, Constraint};
 use super::deparse::Layout;

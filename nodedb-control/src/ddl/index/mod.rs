@@ -106,11 +106,6 @@ pub fn index(
         true if exclusion.is_none() => &op::ordered::HASH,
         _ => inverted::contract_for(contract, &changed, &columns),
     };
-    let mut earlier = std::collections::BTreeSet::new();
-    refuse(
-        contract.method != "btree" && !columns.iter().all(|at| earlier.insert(at)),
-        &format!("a repeated column with access method \"{method}\""),
-    )?;
     let mut guard = None;
     if let Some(condition) = predicate.filter(|_| create.is_unique || exclusion.is_some()) {
         let text = stored_expression(&where_true(condition, &Expr::value(Value::Boolean(true))))?;
@@ -151,6 +146,7 @@ pub fn index(
         properties,
     };
     refuse_composite(collection, &index)?;
+    refuse_repeated(&index)?;
     index.options = (contract.check_index)(collection, &index)?;
     inverted::check_class_options(create, &index)?;
     inverted::check_extensions(collection, &index, catalog)?;
@@ -185,6 +181,15 @@ pub(in crate::ddl) fn refuse_composite(table: &Collection, index: &Index) -> Res
     refuse(
         index.method == "btree" && index.columns.iter().any(is_row),
         "an index on a composite value",
+    )
+}
+
+/// Fails with 0A000 if an index that is not ordered has a column twice.
+fn refuse_repeated(index: &Index) -> Result<()> {
+    let different = std::collections::BTreeSet::from_iter(&index.columns);
+    refuse(
+        index.method != "btree" && different.len() < index.columns.len(),
+        &format!("a repeated column with access method \"{}\"", index.method),
     )
 }
 

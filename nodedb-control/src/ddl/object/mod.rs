@@ -5,6 +5,7 @@ pub mod collation;
 pub mod configuration;
 pub mod extension;
 pub mod group;
+pub(super) mod indirect;
 mod inlined;
 pub(super) mod literals;
 pub mod model;

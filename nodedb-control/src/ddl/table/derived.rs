@@ -3,7 +3,7 @@
 //! * [`check`] sees each changed definition of a table before it is stored, whatever the statement.
 //! * [`recomputing`] surrounds a change of a function. It computes the stored values again, or fails.
 //! * [`after_configuration_change`] does the same for a text search configuration.
-//! * [`super::indirect`] covers what only the body of a called function names.
+//! * [`crate::ddl::object::indirect`] covers what only the body of a called function names.
 //! * [`refuse_other_fields`] guards the attributes of a composite type.
 //!
 //! The binder refuses expressions that depend on anything else.
@@ -116,11 +116,11 @@ fn check_field_is_unsought(ddl: &DdlContext, changed: &Collection, field: &str) 
     Ok(())
 }
 
-pub(super) fn derived(ddl: &DdlContext, table: &Arc<Collection>) -> Result<Derived> {
+pub(in crate::ddl) fn derived(ddl: &DdlContext, table: &Arc<Collection>) -> Result<Derived> {
     ddl.bind(|context| Derived::of(table, context))
 }
 
-pub(super) fn has_derived(table: &Collection) -> bool {
+pub(in crate::ddl) fn has_derived(table: &Collection) -> bool {
     table.columns.iter().any(|column| column.is_generated)
 }
 
@@ -139,7 +139,10 @@ fn may_differ(old: &Routine, new: &Routine) -> bool {
 }
 
 /// Returns the immutable routines whose bodies may call `routine`, also through others.
-pub(super) fn immutable_callers(catalog: &Snapshot, routine: &Routine) -> Vec<Arc<Routine>> {
+pub(in crate::ddl) fn immutable_callers(
+    catalog: &Snapshot,
+    routine: &Routine,
+) -> Vec<Arc<Routine>> {
     let (mut names, mut all) = (vec![(routine.id, routine.name.clone())], Vec::new());
     let mut others = Vec::from_iter(catalog.all_routines().filter(|own| own.id != routine.id));
     while let Some((id, name)) = names.pop() {
@@ -228,7 +231,7 @@ pub(in crate::ddl) async fn recomputing(
 }
 
 /// Locks the domains among the callers of a routine, and the types that are based on them. Returns whether there are any.
-pub(super) async fn lock_domains(
+pub(in crate::ddl) async fn lock_domains(
     ddl: &DdlContext,
     callers: &[Address],
     stop: &mut Stop,
@@ -346,7 +349,7 @@ pub(in crate::ddl) async fn reindex(
 }
 
 /// Writes a locked table again, because these columns get other values.
-pub(super) async fn recompute(
+pub(in crate::ddl) async fn recompute(
     ddl: &DdlContext,
     table: &Arc<Collection>,
     columns: &[usize],

@@ -218,7 +218,7 @@ async fn fill(
 }
 
 /// Builds a `FROM` item that reads a table's rows, including their old versions if it is system-versioned.
-pub(super) fn all_versions(table: &Collection) -> Sql {
+pub(in crate::ddl) fn all_versions(table: &Collection) -> Sql {
     match table.properties.versioning {
         Some(_) => sql!("{} FOR SYSTEM_TIME ALL", Sql::relation(&table.name)),
         None => Sql::relation(&table.name),

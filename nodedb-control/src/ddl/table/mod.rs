@@ -12,7 +12,6 @@ pub mod exclusion;
 pub mod history;
 pub mod identity;
 pub mod incremental;
-pub(super) mod indirect;
 pub mod like;
 pub mod materialized;
 pub mod options;

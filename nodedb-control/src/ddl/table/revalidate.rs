@@ -33,7 +33,7 @@ pub(in crate::ddl) async fn after_domain_change(
 }
 
 /// Works like [`after_domain_change`]. A domain also counts as changed if it calls one of `routines`.
-pub(super) async fn changed_domains(
+pub(in crate::ddl) async fn changed_domains(
     ddl: &DdlContext,
     before: &Arc<Snapshot>,
     routines: &[CollectionId],
@@ -53,7 +53,7 @@ pub(super) async fn changed_domains(
 
 /// Revalidates the check constraints among `callers` after a locked function was redefined, and fails if a row violates
 /// one. `before` is the catalog with the function's old definition. `routines` are those whose results may have changed.
-pub(super) async fn after_function_change(
+pub(in crate::ddl) async fn after_function_change(
     ddl: &DdlContext,
     before: &Arc<Snapshot>,
     callers: &[Address],
@@ -79,7 +79,7 @@ pub(super) async fn after_function_change(
 /// Locks a table and tests its rows against rules that the role has changed. The role must own the table, so that its
 /// expressions see no rows that it could not read. The statement has not named the table, so each rule runs as the owner of
 /// its table or domain (S3).
-pub(super) async fn test_as_author(
+pub(in crate::ddl) async fn test_as_author(
     ddl: &DdlContext,
     table: &Collection,
     rules: Vec<RowRule>,

@@ -12,8 +12,6 @@ use nodedb_sql::sql;
 use nodedb_types::name::PUBLIC;
 use nodedb_types::{Collection, CollectionId, Failure, RelationName, Result, SqlState, budget};
 
-use super::derived::{derived, has_derived, immutable_callers, lock_domains, recompute};
-use super::{history, revalidate};
 use crate::catalog::Snapshot;
 use crate::catalog::dependency::Address;
 use crate::catalog::object::{Kind, Object};
@@ -21,6 +19,10 @@ use crate::catalog::pending::Change;
 use crate::catalog::routines::callers_of_routine;
 use crate::ddl::change::DdlContext;
 use crate::ddl::stop::Stop;
+use crate::ddl::table::derived::{
+    derived, has_derived, immutable_callers, lock_domains, recompute,
+};
+use crate::ddl::table::{history, revalidate};
 
 /// A name that means something else after a statement.
 struct Name {
