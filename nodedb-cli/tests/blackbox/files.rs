@@ -413,7 +413,9 @@ async fn a_function_keeps_its_name_while_a_caller_lacks_its_file() {
     let client = server.connect().await;
     let path = folder.path().join("a.csv").display().to_string();
     fs::write(&path, "n\n1\n").expect("a file");
-    let make = format!("CREATE FUNCTION f() RETURNS int RETURN 7; CREATE VIEW v AS SELECT f() FROM '{path}'");
+    let make = format!(
+        "CREATE FUNCTION f() RETURNS int RETURN 7; CREATE VIEW v AS SELECT f() FROM '{path}'"
+    );
     client.batch_execute(&make).await.expect(&make);
     fs::remove_file(&path).expect("a file");
     let rename = "ALTER FUNCTION f RENAME TO g";

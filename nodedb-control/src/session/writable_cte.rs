@@ -82,6 +82,9 @@ impl Parts for Planned<'_> {
 /// Checks that a statement with a data-modifying `WITH` clause or row-locking subqueries is allowed. Fails if the
 /// transaction is read-only.
 pub(super) fn check_parts(session: &Session, bound: &Bound, writes: &[Command]) -> Result<()> {
+    if bound.has_only_reading_parts() {
+        return Ok(());
+    }
     let mut commands = std::iter::once(bound.command()).chain(writes.iter().copied());
     let write = commands.find(|command| *command != Command::Select);
     session.check_writable(write.map_or("SELECT FOR UPDATE", word))

@@ -143,15 +143,13 @@ impl Callee {
     }
 
     /// Creates a call of `current_setting` that asks the session each time. Its arguments are the name and `missing_ok`.
-    pub fn of_current_setting() -> Callee {
+    /// A stable call in a condition is evaluated once, so an index can answer that condition.
+    pub fn of_current_setting(volatility: Volatility) -> Callee {
         let id = FUNCTIONS.len() as u32 + 2;
+        let mut routine = unlisted(id, Internal::CurrentSetting, "current_setting", TEXT);
+        routine.attributes.volatility = volatility;
         Callee {
-            routine: Arc::new(unlisted(
-                id,
-                Internal::CurrentSetting,
-                "current_setting",
-                TEXT,
-            )),
+            routine: Arc::new(routine),
             parameters: Vec::new(),
             returns: TEXT,
             columns: Vec::new(),

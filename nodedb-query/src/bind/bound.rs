@@ -52,6 +52,12 @@ impl Bound {
         &self.columns
     }
 
+    /// Whether the statement has parts, and neither they nor the statement itself write or lock rows.
+    pub fn has_only_reading_parts(&self) -> bool {
+        let reads = |own: &Template| matches!(own, Template::Query(_));
+        matches!(&self.template, Template::Parts(parts, main) if reads(main) && parts.iter().all(|own| reads(&own.template)))
+    }
+
     pub fn command(&self) -> Command {
         self.command
     }

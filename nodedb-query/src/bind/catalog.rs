@@ -12,6 +12,7 @@ use nodedb_expr::function::resolve::undefined;
 use nodedb_expr::function::{Function, Kernel, array, introspection};
 use nodedb_expr::name::{PG_CATALOG, check_database, no_relation, qualified, relation_name};
 use nodedb_expr::routine::Callee;
+use nodedb_expr::volatility::Volatility;
 use nodedb_types::datatype::table::string::NAME;
 use nodedb_types::name::{OWN_TEMPORARY, PUBLIC};
 use nodedb_types::value::Element;
@@ -109,13 +110,17 @@ fn current_setting(binder: &mut Binder<'_>, arguments: &[&ast::Expr]) -> Result<
         [name, missing_ok] => (binder.expr(name)?, binder.expr(missing_ok)?),
         _ => return Err(undefined("current_setting", &[])),
     };
-    if may_change_settings(binder) {
+    if super::set_config::may_change_settings(binder) {
         let arguments = vec![
             binder.coerce(name, TEXT)?,
             binder.coerce(missing_ok, DataType::Bool)?,
         ];
         binder.statement.calls.routines = true;
-        let callee = Arc::new(Callee::of_current_setting());
+        // The condition of a view or a policy must compare all rows with the same value.
+        let callee = Arc::new(Callee::of_current_setting(match binder.source.is_stored {
+            true => Volatility::Stable,
+            false => Volatility::Volatile,
+        }));
         return Ok(Some(Expr::Routine { callee, arguments }));
     }
     binder.statement.reads_catalog = true;
@@ -135,29 +140,6 @@ fn current_setting(binder: &mut Binder<'_>, arguments: &[&ast::Expr]) -> Result<
     binder
         .call("current_setting", arguments, Span::empty())
         .map(Some)
-}
-
-/// Whether a setting may change while the statement runs. In its own text, the call of `set_config` can come later.
-pub(super) fn may_change_settings(binder: &mut Binder<'_>) -> bool {
-    let (text, effects) = (binder.context.text, &mut binder.statement.effects);
-    let runs = effects.is_statement;
-    !binder.statement.routines.is_in_row_expression()
-        && *effects
-            .names_set_config
-            .get_or_insert_with(|| runs && names_set_config(text))
-}
-
-/// Notes that the statement runs the SQL `text` of a view or a routine, which may change a setting.
-pub(super) fn note_settings_in(binder: &mut Binder<'_>, text: &str) {
-    let effects = &mut binder.statement.effects;
-    if effects.is_statement && names_set_config(text) {
-        effects.names_set_config = Some(true);
-    }
-}
-
-fn names_set_config(text: &str) -> bool {
-    nodedb_types::budget::scan(text.len());
-    text.to_ascii_lowercase().contains("set_config")
 }
 
 /// Whether the session runs on a follower.

@@ -81,7 +81,8 @@ impl Binder<'_> {
     fn items_in_from(&mut self, items: &[ast::TableWithJoins]) -> Result<Option<Rel>> {
         let mut all: Option<Rel> = None;
         for item in items {
-            let (rel, scope) = self.joined(item)?;
+            let (mut rel, scope) = self.joined(item)?;
+            super::set_config::hoist_from(self, &mut rel)?;
             self.extend_scope(scope)?;
             all = Some(match all {
                 None => rel,

@@ -81,6 +81,7 @@ mod sample;
 mod select;
 mod sequence;
 mod set;
+mod set_config;
 mod setting;
 mod shared;
 mod special;

@@ -467,6 +467,9 @@ impl Binder<'_> {
                 };
             }
         }
+        if !tail.limits.is_some() && keys.is_empty() && sets.is_empty() {
+            super::set_config::hoist_items(self, &rel, &mut items)?;
+        }
         let shape = search::Shape {
             has_where: select.selection.is_some(),
             is_plain: !is_grouped && !is_distinct && qualify.is_none() && sets.is_empty(),

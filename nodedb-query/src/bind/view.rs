@@ -126,7 +126,7 @@ pub(super) fn in_view<'a, T>(
     binder.statement.effects.hides_rows |= hides;
     binder.statement.effects.hiding_views += usize::from(hides);
     binder.note_owner(&view.access, &view.name);
-    super::catalog::note_settings_in(binder, &view.query);
+    super::set_config::note_settings_in(binder, &view.query);
     binder
         .statement
         .effects

@@ -494,6 +494,11 @@ impl Binder<'_> {
             let mut expressions = rel.expressions_mut().into_iter();
             return expressions.try_for_each(|e| self.compute_subqueries_first(e, target));
         }
+        self.compute_first(rel)
+    }
+
+    /// Makes `rel` run before the statement, and replaces it by a read of its rows under the same column ids.
+    pub(super) fn compute_first(&mut self, rel: &mut Rel) -> Result<()> {
         let ids = rel.columns().into_iter().map(|(id, _)| id).collect();
         *rel = self
             .computed_first("subquery", Query::of(rel.clone()), Self::plain_read)?

@@ -16,7 +16,7 @@ use sqlparser::ast::{self, SelectItem, SetExpr};
 
 use crate::bind::from::named;
 use crate::bind::name::{NamedColumn, Scope};
-use crate::bind::{Binder, catalog, document};
+use crate::bind::{Binder, document, set_config};
 
 /// Levels of functions that are inlined into each other. Deeper ones are called.
 const DEPTH_MAX: usize = 8;
@@ -122,7 +122,7 @@ fn body_expression(
         [&binder.statement.routines.inlining[..], &[routine.id]].concat();
     inner.statement.routines.is_resolved = routine.form != Form::Quoted;
     inner.statement.routines.is_of_row = binder.statement.routines.is_of_row;
-    inner.statement.effects.names_set_config = Some(catalog::may_change_settings(binder));
+    inner.statement.effects.names_set_config = Some(set_config::may_change_settings(binder));
     inner.source.has_default_formats = binder.source.has_default_formats;
     inner.statement.routines.is_unchecked =
         binder.statement.routines.is_unchecked || binder.definition.is_view();

@@ -428,7 +428,7 @@ impl Binder<'_> {
             return Err(denied(routine.kind.name(), &routine.name));
         }
         self.note_called(routine.id);
-        catalog::note_settings_in(self, &routine.source);
+        super::set_config::note_settings_in(self, &routine.source);
         self.note_owner(&routine.access, &routine.name);
         if let (Some(resolver), [only]) =
             (self.definition.resolver_mut(), &name_parts(written)?[..])
