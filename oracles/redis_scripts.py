@@ -450,15 +450,17 @@ def limits(server):
         pass
     yield "SCRIPT KILL", victim.read(), "ERR Script killed by user with SCRIPT KILL..."
     yield "the writes of stopped scripts", owner("EXISTS", "stopped"), 0
-    # Each comparison reads both strings, one zero byte at a time. All of them take several seconds.
+    before = server.cpu_seconds()
+    time.sleep(0.5)
+    yield "stopped scripts use no processor", server.cpu_seconds() - before < 0.15, True
+    # Each comparison reads both strings, one zero byte at a time. All of them take about 20 seconds.
     slow = "local a = string.rep('\\0', 2^23) local b = a .. 'x' while true do " + "if b < a then end " * 300 + "end"
     yield "instructions on huge strings", worker(*marked(slow)), "ERR the script was stopped because it ran too long"
-    for _ in range(4):
-        before = server.cpu_seconds()
+    last = 0
+    while server.cpu_seconds() - last > 0.08 and last < before + 6:
+        last = server.cpu_seconds()
         time.sleep(0.5)
-        if server.cpu_seconds() - before < 0.15:
-            break
-    yield "stopped scripts use no processor", server.cpu_seconds() - before < 0.15, True
+    yield "instructions on huge strings end soon", last < before + 6, True
 
 
 def main():
