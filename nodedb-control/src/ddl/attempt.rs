@@ -148,6 +148,7 @@ pub async fn run<T>(
     stop: &mut Stop,
     task: impl AsyncFn(&DdlContext, &mut Stop) -> Result<T>,
 ) -> Result<T> {
+    Arc::make_mut(&mut context.info).schema_change_us = Some(command.transaction.now_us);
     let mut attempts = 1;
     loop {
         let attempt = Rc::new(Attempt {
@@ -165,6 +166,8 @@ pub async fn run<T>(
             let before = ddl.catalog();
             ddl.keep_database(stop).await?;
             let output = task(&ddl, stop).await?;
+            Box::pin(object::literals::follow(&ddl, &before, stop)).await?;
+            Box::pin(object::indirect::after_statement(&ddl, &before, stop)).await?;
             Box::pin(object::user_type::check_cascaded(&ddl, &before, stop)).await?;
             Box::pin(ddl.lock_changed(stop)).await?;
             Box::pin(object::hold_used(&ddl, &before, stop)).await?;

@@ -32,7 +32,7 @@ pub use internal::Internal;
 pub use internal::internal_routines;
 pub use library::library;
 pub use nodedb_sql::statement::routine::{Mode, Parallel, RoutineKind};
-pub use words::Words;
+pub use words::{Words, written_calls};
 
 /// A function or a procedure.
 #[derive(Clone, PartialEq, Debug)]
@@ -350,6 +350,7 @@ impl Routine {
 }
 
 /// A routine (function or procedure), with the concrete parameter and return types that it has at one call site.
+#[derive(Clone)]
 pub struct Callee {
     pub routine: Arc<Routine>,
     /// The type of each parameter of the routine, in declared order, as resolved for this call.
@@ -362,6 +363,8 @@ pub struct Callee {
     pub columns: Vec<(String, DataType)>,
     /// The name of the collation of the arguments, unless that is the default. The parameters and variables get it.
     pub collation: Option<String>,
+    /// The owner of the domain whose constraint or default makes this call, unless that is a superuser.
+    pub domain_owner: Option<nodedb_types::RoleId>,
     /// A cache of the routine's body, compiled for the types of this call site.
     pub compiled: Compiled,
 }
@@ -374,6 +377,7 @@ impl Callee {
             returns: TRIGGER,
             columns: Vec::new(),
             collation: None,
+            domain_owner: None,
             compiled: Compiled::default(),
         }
     }

@@ -10,6 +10,7 @@ use nodedb_planner::plan::Command;
 use nodedb_types::access::Condition;
 use nodedb_types::name::SearchPath;
 use nodedb_types::schema::View;
+use nodedb_types::trigger::Event;
 use nodedb_types::{Collection, CollectionId, IndexId, RelationName, Result, Value, budget};
 use sqlparser::ast;
 
@@ -37,6 +38,11 @@ impl BindContext<'_> {
     /// not exist.
     pub fn literal_oid(&self, literal: &ObjectLiteral) -> Option<i64> {
         literal.oid(&self.snapshot(), &Arc::default())
+    }
+
+    /// Returns a literal of the type of `old` that names the object `oid` with its schema. `None` if there is none.
+    pub fn literal_naming(&self, old: &ObjectLiteral, oid: i64) -> Option<ObjectLiteral> {
+        old.naming(oid, &self.snapshot())
     }
 
     /// Rewrites a literal such as `'t'::regclass` so that it keeps its meaning under another search path. `from` is the
@@ -130,12 +136,18 @@ impl DefinitionBinder for Definitions {
         super::is_policy_shadowed(table, condition, context)
     }
 
-    fn updatable_columns(&self, view: &Arc<View>, context: &BindContext<'_>) -> Vec<bool> {
-        super::updatable_columns(view, Command::Update, context).unwrap_or_default()
-    }
-
-    fn is_deletable(&self, view: &Arc<View>, context: &BindContext<'_>) -> bool {
-        !view.has_instead_of(nodedb_types::trigger::Event::Delete)
-            && super::updatable_columns(view, Command::Delete, context).is_ok()
+    fn updatable_columns(
+        &self,
+        view: &Arc<View>,
+        event: Event,
+        with_triggers: bool,
+        context: &BindContext<'_>,
+    ) -> Option<Vec<bool>> {
+        let command = match event {
+            Event::Insert => Command::Insert,
+            Event::Update => Command::Update,
+            _ => Command::Delete,
+        };
+        super::updatable_columns(view, command, with_triggers, context).ok()
     }
 }

@@ -81,6 +81,7 @@ mod sample;
 mod select;
 mod sequence;
 mod set;
+mod set_config;
 mod setting;
 mod shared;
 mod special;
@@ -569,6 +570,9 @@ impl<'a> Binder<'a> {
         explicit: bool,
     ) -> Result<Expr> {
         if let Some(value) = fixed::read_literal(self, &text, position, to) {
+            return Ok(sized_constant(value, to));
+        }
+        if let Some(value) = fixed::read_relative(self, &text, position, to)? {
             return Ok(sized_constant(value, to));
         }
         if self.definition.is_row_expression() {

@@ -6,6 +6,7 @@
 //! | written | stored |
 //! |---|---|
 //! | a table outside of `public` | with its schema |
+//! | a user-defined collation | with its schema |
 //! | a column or a field | with the name of its `FROM` item |
 //! | `*` | the list of its columns |
 //! | `NATURAL JOIN` | `JOIN … USING` |
@@ -18,6 +19,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use nodedb_expr::catalog::Registry;
+use nodedb_expr::collation;
 use nodedb_expr::name::{PG_CATALOG, name_parts, qualified};
 use nodedb_expr::rel::ColumnId;
 use nodedb_sql::name::ident;
@@ -177,13 +179,19 @@ impl Resolver {
         }
     }
 
-    pub(super) fn note_literal(&mut self, text: &str, position: u32, span: Span) {
-        if position > 0 {
-            self.literals
-                .entry(text.to_owned())
-                .or_default()
-                .insert(span.start, position);
+    /// Records a string literal, and returns the position that identifies it among those with its text. That differs from
+    /// `position` only if the SQL text is unknown, so that literals on different lines have the same one.
+    pub(super) fn note_literal(&mut self, text: &str, position: u32, span: Span) -> u32 {
+        if position == 0 {
+            return 0;
         }
+        let known = self.literals.entry(text.to_owned()).or_default();
+        nodedb_types::budget::scan(known.len());
+        let free = match known.values().any(|own| *own == position) {
+            true => known.values().max().map_or(position, |last| last + 1),
+            false => position,
+        };
+        *known.entry(span.start).or_insert(free)
     }
 
     /// Replaces the string literal `text` in the definition with `new`. `position` is the literal's position in the SQL
@@ -438,6 +446,32 @@ pub(super) fn note_relation(
     Ok(())
 }
 
+/// Looks up the name in a `COLLATE` clause, and returns the collation's stored name. A definition that is being resolved gets
+/// its schema.
+pub(super) fn collation_name(binder: &mut Binder<'_>, written: &ast::ObjectName) -> Result<String> {
+    let (created, path) = (binder.context.catalog.collations(), &binder.source.path);
+    let may_use = |schema: &str| binder.may_use(schema);
+    let only = match (&name_parts(written)?[..], binder.has_checked_names()) {
+        ([only], true) if collation::is_built_in(&fold_case(only)) => return Ok(fold_case(only)),
+        ([only], _) => only.span.start,
+        (_, true) => return collation::resolve(written, &created, path, |_| Ok(())),
+        (_, false) => return collation::resolve(written, &created, path, may_use),
+    };
+    let stored = collation::resolve(written, &created, path, may_use)?;
+    if let Some(resolver) = binder
+        .definition
+        .resolver_mut()
+        .filter(|_| !collation::is_built_in(&stored))
+    {
+        let name = collation::full_name(&stored);
+        resolver
+            .edits
+            .names
+            .insert(only, vec![ident(name.schema()), ident(&name)]);
+    }
+    Ok(stored)
+}
+
 /// Records that a string literal names an object, as in `'t'::regtype` or `nextval('s')`. Does nothing if `written` is
 /// not a string literal.
 pub(super) fn note_object_literal(binder: &mut Binder<'_>, registry: Registry, written: &Expr) {
@@ -486,7 +520,10 @@ fn stored_spelling(binder: &Binder<'_>, literal: ObjectLiteral) -> Option<Expr> 
         );
     }
     let name = catalog::named_relation(binder, &literal.text, 0).ok()?.1?;
-    let is_renamed = |rename: &&Rename| rename.table == name && rename.column.is_none();
+    // The expressions of a table are bound once more before its name changes, so their literals follow afterwards.
+    let is_renamed = |rename: &&Rename| {
+        rename.table == name && rename.column.is_none() && binder.definition.is_view()
+    };
     let name = match resolver.rename.as_ref().filter(is_renamed) {
         Some(rename) => rename.relation(),
         None if resolver.qualifies_public => name,

@@ -31,7 +31,7 @@ use super::{Binder, Template, document, lock};
 pub(super) struct Effects {
     /// Whether the statement reads the row counts of tables (`n_live_tup`). The rows must then be counted before it runs.
     pub shows_row_counts: bool,
-    /// Whether the statement's text has the name `set_config`. `None` until that matters.
+    /// Whether the statement, or a view or a routine that it has named so far, has the name `set_config`. `None` until that matters.
     pub names_set_config: Option<bool>,
     /// Whether row policies or a security barrier view hide rows from the statement's role.
     pub hides_rows: bool,
@@ -495,6 +495,11 @@ impl Binder<'_> {
             let mut expressions = rel.expressions_mut().into_iter();
             return expressions.try_for_each(|e| self.compute_subqueries_first(e, target));
         }
+        self.compute_first(rel)
+    }
+
+    /// Makes `rel` run before the statement, and replaces it by a read of its rows under the same column ids.
+    pub(super) fn compute_first(&mut self, rel: &mut Rel) -> Result<()> {
         let ids = rel.columns().into_iter().map(|(id, _)| id).collect();
         *rel = self
             .computed_first("subquery", Query::of(rel.clone()), Self::plain_read)?

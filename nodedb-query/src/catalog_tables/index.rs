@@ -141,8 +141,21 @@ impl Listed {
         }
     }
 
-    /// Returns the name that `pg_attribute` gives to the indexed column at this position of the table.
-    pub fn column_name(&self, snapshot: &Snapshot, column: usize) -> String {
+    /// Returns the names that `pg_attribute` gives to the columns of the index. A repeated name gets a number.
+    pub fn column_names(&self, snapshot: &Snapshot) -> Vec<String> {
+        let mut names = Vec::new();
+        for column in self.columns() {
+            let own = self.column_name(snapshot, column);
+            let numbered = (1..).map(|number: usize| format!("{own}{number}"));
+            let free = std::iter::once(own.clone())
+                .chain(numbered)
+                .find(|name| !names.contains(name));
+            names.extend(free);
+        }
+        names
+    }
+
+    fn column_name(&self, snapshot: &Snapshot, column: usize) -> String {
         let plain = collated(&self.table, column).map_or(column, |(plain, _)| plain);
         let own = &self.table.columns[plain];
         if !own.is_hidden {
@@ -227,7 +240,8 @@ pub(super) fn collated(table: &Collection, column: usize) -> Option<(usize, Stri
     let ast::Expr::Identifier(name) = operand else {
         return None;
     };
-    let collation = lowered(collation.0.last()?.as_ident()?);
+    let (schema, own) = nodedb_sql::name::relation(&collation).ok()?;
+    let collation = nodedb_expr::collation::stored_name(schema.as_deref(), &own);
     Some((table.column(&lowered(&name))?, collation))
 }
 

@@ -146,6 +146,7 @@ pub fn index(
         properties,
     };
     refuse_composite(collection, &index)?;
+    refuse_repeated(&index)?;
     index.options = (contract.check_index)(collection, &index)?;
     inverted::check_class_options(create, &index)?;
     inverted::check_extensions(collection, &index, catalog)?;
@@ -180,6 +181,15 @@ pub(in crate::ddl) fn refuse_composite(table: &Collection, index: &Index) -> Res
     refuse(
         index.method == "btree" && index.columns.iter().any(is_row),
         "an index on a composite value",
+    )
+}
+
+/// Fails with 0A000 if an index that is not ordered has a column twice.
+fn refuse_repeated(index: &Index) -> Result<()> {
+    let different = std::collections::BTreeSet::from_iter(&index.columns);
+    refuse(
+        index.method != "btree" && different.len() < index.columns.len(),
+        &format!("a repeated column with access method \"{}\"", index.method),
     )
 }
 
@@ -351,13 +361,6 @@ fn index_columns(
                 computed(collection, name, text, data_type)
             }
         };
-        if columns.contains(&position) {
-            let name = &collection.columns[position].name;
-            return Err(Failure::new(
-                SqlState::DuplicateColumn,
-                format!("column \"{name}\" appears twice in the index"),
-            ));
-        }
         columns.push(position);
         let class = column.operator_class.as_ref().map(qualified).transpose()?;
         classes.push(class.map_or(String::new(), |(_, name)| name));
@@ -496,7 +499,7 @@ mod tests {
         for (text, code) in [
             ("CREATE UNIQUE INDEX i ON t USING hnsw (v)", "0A000"),
             ("CREATE INDEX i ON t (a) WHERE a", "42804"),
-            ("CREATE INDEX i ON t (lower(s), (lower(s)))", "42701"),
+            ("CREATE INDEX i ON t USING fulltext (s, s)", "0A000"),
             ("CREATE INDEX i ON t (b)", "42703"),
             ("CREATE INDEX i ON u (b)", "42P01"),
             ("CREATE INDEX i ON t USING other (a)", "42704"),

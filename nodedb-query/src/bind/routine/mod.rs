@@ -74,6 +74,11 @@ pub(super) struct RoutineState {
 }
 
 impl RoutineState {
+    /// Whether the binder is in the body of a function that it tries to inline.
+    pub fn is_inlining(&self) -> bool {
+        !self.inlining.is_empty()
+    }
+
     pub fn has_called(&self) -> bool {
         !self.called.is_empty()
     }
@@ -424,6 +429,7 @@ impl Binder<'_> {
             return Err(denied(routine.kind.name(), &routine.name));
         }
         self.note_called(routine.id);
+        super::set_config::note_settings_in(self, &routine.source);
         self.note_owner(&routine.access, &routine.name);
         if let (Some(resolver), [only]) =
             (self.definition.resolver_mut(), &name_parts(written)?[..])
@@ -720,6 +726,7 @@ impl Binder<'_> {
             routine,
             parameters,
             columns: fields_of(returns),
+            domain_owner: None,
             returns,
             collation: None,
             compiled: Compiled::default(),
