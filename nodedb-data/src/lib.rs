@@ -16,5 +16,6 @@ pub mod row_set;
 pub mod rows;
 pub mod set;
 pub mod shard;
+mod simd;
 pub mod store;
 pub mod wal;

@@ -270,7 +270,9 @@ impl State {
         let mut done = 0;
         for (table, index) in &parts {
             while self.build_step(table, index, &mut done).await? {
-                self.catch_up(table, index, CATCH_UP_ROWS, reply).await?;
+                if !index.method.borrow().catches_up_last() {
+                    self.catch_up(table, index, CATCH_UP_ROWS, reply).await?;
+                }
                 self.measure(table);
                 self.check_build(table)?;
                 if reply.is_cancelled() {

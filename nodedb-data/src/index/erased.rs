@@ -237,8 +237,9 @@ pub trait DynIndexMethod {
     ) -> Poll<Result<()>>;
     fn work(&mut self, budget: &Budget) -> Step<()>;
     fn is_behind(&self) -> bool;
+    fn catches_up_last(&self) -> bool;
     fn catch_up(&mut self, budget: &Budget) -> Step<bool>;
-    fn graph_size(&self) -> (u64, u64);
+    fn begin_sample(&self) -> (u64, u64);
     fn dismantle(&mut self, budget: &Budget) -> Step<()>;
     fn poll_prepare_save(&mut self, turn: &Turn<'_>) -> Poll<()>;
     fn save(&mut self) -> Option<IndexSnapshot>;
@@ -482,6 +483,10 @@ impl<E: IndexMethod> DynIndexMethod for Erased<E> {
         })
     }
 
+    fn catches_up_last(&self) -> bool {
+        self.method.as_ref().is_ok_and(E::catches_up_last)
+    }
+
     fn is_behind(&self) -> bool {
         self.method.as_ref().is_ok_and(E::is_behind)
     }
@@ -490,8 +495,8 @@ impl<E: IndexMethod> DynIndexMethod for Erased<E> {
         self.step(|method| method.catch_up(budget))
     }
 
-    fn graph_size(&self) -> (u64, u64) {
-        self.method.as_ref().map_or((0, 0), E::graph_size)
+    fn begin_sample(&self) -> (u64, u64) {
+        self.method.as_ref().map_or((0, 0), E::begin_sample)
     }
 
     fn dismantle(&mut self, budget: &Budget) -> Step<()> {

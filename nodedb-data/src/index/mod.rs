@@ -128,24 +128,43 @@ pub struct Ranked {
     /// The number of candidate rows whose score was computed. The others were skipped because a bound on their score ruled
     /// them out.
     pub scored: u64,
-    /// The statistics of the HNSW graph search, if the ranking used the graph of a vector index.
+    /// The statistics of the approximate search, if the ranking used the graph or the lists of a vector index.
     pub walked: Option<Walked>,
 }
 
-/// The statistics of one search of an HNSW graph.
+/// The statistics of one approximate vector search, in an HNSW graph or in lists of one-bit codes.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct Walked {
     /// The share of rows that pass the vector search's filter, as a bucket from 0 (at least 70%) to 3 (under 5%). It is
     /// recorded because recall depends on that share.
     pub class: usize,
     pub effort: Effort,
-    /// The number of HNSW graph nodes whose distance the vector search estimated.
+    /// The number of rows whose distance the vector search estimated one by one.
     pub visits: u64,
-    /// The number of rows that pass the vector search's filter but are not in the HNSW graph yet, and so had to be scanned.
+    /// The number of lists that the vector search scanned.
+    pub lists: u64,
+    /// The number of one-bit codes that the vector search scanned.
+    pub codes: u64,
+    /// The number of rows that pass the vector search's filter but are not in the graph or the lists yet, and so were scanned.
     pub unlinked: u64,
     /// Whether the vector search gave up on the HNSW graph and scanned all rows instead. That happens if the graph search
     /// takes too long or finds too few rows.
     pub is_abandoned: bool,
+}
+
+impl Walked {
+    /// The statistics of a search that has not begun.
+    fn new(class: usize, effort: Effort, unlinked: u64) -> Walked {
+        Walked {
+            class,
+            effort,
+            visits: 0,
+            lists: 0,
+            codes: 0,
+            unlinked,
+            is_abandoned: false,
+        }
+    }
 }
 
 /// The position of a row in an index's order: its order-preserving key bytes and its row id.
@@ -422,8 +441,14 @@ pub trait IndexMethod: 'static {
         Ok(false)
     }
 
-    /// Returns the number of nodes in a vector index's HNSW graph, and the number of nodes added or removed since startup.
-    fn graph_size(&self) -> (u64, u64) {
+    /// Whether an index build should add all rows of a shard before it works on the [backlog](IndexMethod::is_behind).
+    fn catches_up_last(&self) -> bool {
+        false
+    }
+
+    /// Tells a vector index that its recall is being sampled. Returns the number of rows in its graph or lists, and the
+    /// number of rows added to or removed from them since startup.
+    fn begin_sample(&self) -> (u64, u64) {
         (0, 0)
     }
 

@@ -9,6 +9,7 @@
 mod columns;
 mod context;
 mod count;
+mod cutoff;
 mod evaluate;
 mod group;
 mod index_only;

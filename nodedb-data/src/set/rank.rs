@@ -24,6 +24,7 @@ use nodedb_types::vector::{Probe, check_dimensions};
 use nodedb_types::{Collection, DataType, Failure, Result, SqlState};
 
 use super::context::Context;
+use super::cutoff::Cutoff;
 use super::ordered::finish;
 use super::part::{Form, Part, index_of};
 use super::scan::Scan;
@@ -88,33 +89,18 @@ pub(super) struct Outcome {
 struct ScoredRows<'a> {
     sorter: Sorter<Scored>,
     scored: u64,
-    /// One part alone has as many rows as are wanted with this score or better ones.
-    sure: Option<f64>,
+    cutoff: Cutoff,
     /// A set for each part; besides those without a score, rows that its ranker held back
     /// because their scores are worse than what it gave.
     unscored: Vec<RowSet>,
     held: MemoryCharge<'a>,
     /// Rows that were ranked, and those of them that were scored, by how.
     hows: BTreeMap<&'static str, (u64, u64)>,
-    /// The searches of graphs, added up.
+    /// The approximate vector searches, added up.
     walked: Option<Walked>,
 }
 
 impl ScoredRows<'_> {
-    /// Takes note of the best `k` rows of a part, best first.
-    fn note(&mut self, ranked: &Ranked, k: usize, smallest_first: bool) {
-        let Some((kth, _)) = k.checked_sub(1).and_then(|at| ranked.rows.get(at)) else {
-            return;
-        };
-        let is_better = |sure: f64| match smallest_first {
-            true => *kth < sure,
-            false => *kth > sure,
-        };
-        if !kth.is_nan() && self.sure.is_none_or(is_better) {
-            self.sure = Some(*kth);
-        }
-    }
-
     fn count(&mut self, how: &'static str, rows: u64, scored: u64) {
         let count = self.hows.entry(how).or_default();
         *count = (count.0 + rows, count.1 + scored);
@@ -124,6 +110,8 @@ impl ScoredRows<'_> {
         match (&mut self.walked, walked) {
             (Some(all), Some(one)) => {
                 all.visits += one.visits;
+                all.lists += one.lists;
+                all.codes += one.codes;
                 all.unlinked += one.unlinked;
             }
             (all, one) => *all = all.or(one),
@@ -151,7 +139,7 @@ pub(super) async fn send(
         // All that a ranker gives may tie with the last one, so none is dropped here.
         sorter: Sorter::new(None),
         scored: 0,
-        sure: least,
+        cutoff: Cutoff::new(least),
         unscored: Vec::new(),
         held: MemoryCharge::new(cx),
         hows: BTreeMap::new(),
@@ -208,12 +196,13 @@ pub(super) async fn send(
     })
 }
 
-/// Searches of graphs for `EXPLAIN ANALYZE`.
+/// Describes approximate vector searches for `EXPLAIN ANALYZE`.
 fn describe(walked: Walked) -> String {
-    let mut text = format!(
-        "ef_search {}, {} nodes visited",
-        walked.effort.ef, walked.visits
-    );
+    let (ef, visits, codes) = (walked.effort.ef, walked.visits, walked.codes);
+    let mut text = match walked.lists {
+        0 => format!("ef_search {ef}, {visits} nodes visited"),
+        lists => format!("ef_search {ef}, {codes} codes in {lists} lists, {visits} reranked"),
+    };
     if walked.unlinked > 0 {
         text += &format!(", {} rows not yet linked", walked.unlinked);
     }
@@ -328,12 +317,12 @@ async fn rank_part(
             let k = limit.map_or(usize::MAX, |k| usize::try_from(k).unwrap_or(usize::MAX));
             let wanted = RankRequest {
                 k,
-                sure: found.sure,
+                sure: found.cutoff.score,
             };
             let ranked = set
                 .rank(cx, part, &method, &spec.rank, wanted, mark)
                 .await?;
-            found.note(&ranked, k, smallest_first);
+            found.cutoff.note(&ranked.rows, k, smallest_first);
             if remaining.is_some() {
                 set.keep_matching_changed(cx, part).await?;
                 rows = ranked.rows.len() as u64 + set.changed.len();

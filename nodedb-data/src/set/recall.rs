@@ -1,13 +1,15 @@
-//! Samples the recall of a vector index: ranks one query exactly, and by walks of growing effort until one of them
+//! Samples the recall of a vector index: ranks one query exactly, and by searches of growing effort until one of them
 //! finds all of the exact rows.
 //!
-//! Rows are compared by their distances, so any one of several rows with the same distance counts as found.
+//! Rows are compared by their distances, so any one of several rows with the same distance counts as found. Each effort has
+//! its own [`Cutoff`], as a real query has, because the rows of earlier shards shorten the search of later ones.
 
 use nodedb_bridge::op::IndexRank;
 use nodedb_bridge::op::vector::{EFFORT_STEPS, Rank, RecallSample, Search, ef_of_step};
 use nodedb_types::{IndexId, Result};
 
 use super::context::Context;
+use super::cutoff::Cutoff;
 use super::part::{Part, index_of};
 use super::scan::Scan;
 use super::send::MemoryCharge;
@@ -22,9 +24,11 @@ pub(super) async fn sample(
     k: u64,
 ) -> Result<RecallSample> {
     let mut sample = RecallSample::default();
+    // One for each step of effort, and one for the exact rows.
+    let mut cutoffs = vec![Cutoff::default(); EFFORT_STEPS + 1];
     for part in parts {
         let method = index_of(&*part.rows, index)?;
-        let (nodes, changes) = method.borrow().graph_size();
+        let (nodes, changes) = method.borrow().begin_sample();
         sample.nodes += nodes;
         sample.changes += changes;
         if nodes == 0 {
@@ -43,7 +47,7 @@ pub(super) async fn sample(
             allowed: &allowed,
             k,
         };
-        trial.add_to(&mut sample).await?;
+        trial.add_to(&mut sample, &mut cutoffs).await?;
     }
     Ok(sample)
 }
@@ -58,13 +62,16 @@ struct Trial<'a> {
 }
 
 impl Trial<'_> {
-    async fn ranked(&self, search: Search) -> Result<Ranked> {
+    async fn ranked(&self, search: Search, cutoff: &Cutoff) -> Result<Ranked> {
         let (method, k) = (self.method, self.k as usize);
         let rank = IndexRank::Vector(Rank {
             search,
             ..self.rank.clone()
         });
         let mut ranking = method.borrow().ranking(&rank)?;
+        if let Some(score) = cutoff.score {
+            method.borrow().confine(&mut ranking, score);
+        }
         let mut ranked = self
             .cx
             .drive(|turn| {
@@ -78,22 +85,32 @@ impl Trial<'_> {
         Ok(ranked)
     }
 
-    async fn add_to(&self, sample: &mut RecallSample) -> Result<()> {
-        let of_step = |step| self.ranked(Search::with_ef(ef_of_step(self.k, step)));
+    async fn add_to(&self, sample: &mut RecallSample, cutoffs: &mut [Cutoff]) -> Result<()> {
+        let of_step = |step| Search::with_ef(ef_of_step(self.k, step));
         let is_exact = |ranked: &Ranked| ranked.walked.is_none_or(|walked| walked.is_abandoned);
-        let mut found = of_step(0).await?;
+        let mut found = self.ranked(of_step(0), &cutoffs[0]).await?;
         if let Some(walked) = found.walked {
             sample.classes[walked.class] = true;
         }
         let exact = match is_exact(&found) {
             true => found.rows.clone(),
-            false => self.ranked(Search::Exact).await?.rows,
+            false => {
+                self.ranked(Search::Sample, &cutoffs[EFFORT_STEPS])
+                    .await?
+                    .rows
+            }
         };
         let mut rows: Vec<_> = exact.iter().map(|row| (row.0, EFFORT_STEPS)).collect();
-        for step in 0..EFFORT_STEPS {
-            if step > 0 {
-                found = of_step(step).await?;
+        for (step, cutoff) in cutoffs.iter_mut().enumerate() {
+            if step == EFFORT_STEPS || rows.iter().all(|(_, first)| *first < step) {
+                cutoff.note(&exact, self.k as usize, true);
+                self.cx.spend(1 + self.k as u32 / 8).await?;
+                continue;
             }
+            if step > 0 {
+                found = self.ranked(of_step(step), cutoff).await?;
+            }
+            cutoff.note(&found.rows, self.k as usize, true);
             // Both lists ascend.
             let mut distances = found.rows.iter().map(|row| row.0).peekable();
             for (exact, first) in &mut rows {
@@ -101,9 +118,6 @@ impl Trial<'_> {
                 if distances.next_if_eq(exact).is_some() || is_exact(&found) {
                     *first = step.min(*first);
                 }
-            }
-            if rows.iter().all(|(_, first)| *first <= step) {
-                break;
             }
         }
         sample.rows.extend(rows);

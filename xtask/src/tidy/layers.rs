@@ -40,7 +40,7 @@ const ORDERS: &[(&str, &str)] = &[
     ),
     (
         "nodedb-data",
-        "chunks fields pace row_set executor offload io inventory store wal index rows large \
+        "chunks fields pace simd row_set executor offload io inventory store wal index rows large \
          shard backup emit set core",
     ),
     (

@@ -25,8 +25,9 @@ fn open(metric: Metric, pages: Pages) -> Vectors {
         m: 6,
         ef_construction: 32,
     };
-    index.graph = Graph::new(options, &index.pages);
-    index.linker.rows_min = 1;
+    let mut linker = Linker::default();
+    linker.rows_min = 1;
+    index.structure = Structure::Graph(Box::new(Graph::new(options, &index.pages)), linker);
     index
 }
 
@@ -36,6 +37,13 @@ impl Model {
             index: open(metric, pages),
             rows: BTreeMap::new(),
             random: 0,
+        }
+    }
+
+    fn graph(&self) -> &Graph {
+        match &self.index.structure {
+            Structure::Graph(graph, _) => graph,
+            Structure::Lists(_) => unreachable!(),
         }
     }
 
@@ -75,7 +83,7 @@ impl Model {
 
     /// Every row is covered, and links lead only to nodes and to stale ones.
     fn check(&self) {
-        let (graph, sets) = (&self.index.graph, self.index.graph.sets());
+        let (graph, sets) = (self.graph(), self.graph().sets());
         assert!(self.rows.keys().all(|row| sets.covers(*row)));
         assert!(sets.moved.iter().all(|row| sets.stale.contains(row)));
         for row in sets.nodes.iter() {
@@ -151,7 +159,7 @@ fn the_graph_survives_writes_and_restarts_at_any_step() {
     model.fill(1800);
     for round in 0..nodedb_testing::by_level(600, 1500) {
         let id = match model.below(200) {
-            0 => model.index.graph.entry,
+            0 => model.graph().entry,
             _ => 1 + model.below(1800),
         };
         let vector = (model.below(10) > 0).then(|| model.vector());

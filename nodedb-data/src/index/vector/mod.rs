@@ -1,9 +1,9 @@
-//! The vector index (`hnsw`): the nearest rows inside an allowed set, by a scan or by a walk of a graph.
+//! The vector index (`hnsw`): the nearest rows inside an allowed set.
 //!
-//! It keeps three things of each row, all in pages of neighbouring rows ([`records`]): the vector, a code of a byte for
-//! each element ([`points`]), and its links ([`graph`]). A [`ranking`] chooses between an exact [`scan`] of the codes
-//! and a [`walk`]. Either way distances have the same bits as `nodedb_types::vector::distance`. The [`linker`] updates
-//! the graph in the background.
+//! It keeps the vector of each row and a code of a byte for each element ([`points`]), in pages of neighbouring rows
+//! ([`records`]). An exact [`scan`] needs only these. For approximate searches, background work maintains [`lists`] of
+//! one-bit codes, or a [`graph`] where such codes do not work. A [`ranking`] chooses the way for each query. Either way
+//! distances have the same bits as `nodedb_types::vector::distance`.
 //!
 //! A row whose vector is NULL has no entry and no score: the query task puts it last. A vector
 //! of zeros has no direction, so its cosine distance is NaN and it comes after all others.
@@ -15,6 +15,7 @@ mod graph;
 mod graph_tests;
 mod insertion;
 mod linker;
+mod lists;
 mod points;
 mod ranking;
 mod records;
@@ -40,6 +41,7 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use self::graph::Graph;
 use self::linker::Linker;
+use self::lists::{Coverage, Lists};
 use self::points::{Points, SCALE};
 use self::records::Records;
 use super::pages::Pages;
@@ -51,12 +53,12 @@ use crate::row_set::{BlockSet, RowSet};
 
 pub use self::ranking::VectorRanking;
 
-const VERSION: u16 = 3;
+const VERSION: u16 = 4;
 /// Pages of codes are so much larger. They are scanned, and finding a page costs as much as several codes.
 const CODE_PAGE_FACTOR: usize = 2;
 /// Bytes of a page of vectors, which are read one by one.
 const PAGE_BYTES: usize = 32 << 10;
-/// Parts of a snapshot before those of the graph: the directories of the vectors and of the codes.
+/// Parts of a snapshot before those of the graph or the lists: the directories of the vectors and of the codes.
 const POINT_PARTS: usize = 2;
 
 /// The vector index (`hnsw`) of one column of one table on one shard.
@@ -65,8 +67,33 @@ pub struct Vectors {
     elements: Elements,
     pages: Pages,
     points: Points,
-    graph: Graph,
-    linker: Linker,
+    structure: Structure,
+}
+
+/// What finds the candidates of an approximate search. It follows from the metric and the dimensions.
+enum Structure {
+    Lists(Box<Lists>),
+    Graph(Box<Graph>, Linker),
+}
+
+impl Structure {
+    fn new(metric: Metric, dimensions: usize, options: Options, pages: &Pages) -> Structure {
+        match Lists::suit(metric, dimensions) {
+            true => Structure::Lists(Box::new(Lists::new(metric, dimensions, pages))),
+            false => Structure::Graph(Box::new(Graph::new(options, pages)), Linker::default()),
+        }
+    }
+
+    /// Records that a commit has changed the vector of a row. `scale` describes the new one, if searches should find it.
+    fn note_change(&mut self, row: u32, scale: Option<&Scale>) {
+        match self {
+            Structure::Lists(lists) => lists.note_change(row, scale),
+            Structure::Graph(graph, linker) => {
+                linker.note_change(graph, row);
+                graph.note_change(row, scale.is_some());
+            }
+        }
+    }
 }
 
 /// What the column has.
@@ -81,11 +108,18 @@ enum Elements {
 /// The progress of `CHECK COLLECTION` while it hashes the entries of a vector index. It holds the next row id to hash.
 pub struct VectorHashScan {
     next: Option<u32>,
+    coverage: Coverage,
+    /// The rows that a search of the lists can find, once the lists have been read.
+    covered: Option<RowSet>,
 }
 
 impl Default for VectorHashScan {
     fn default() -> VectorHashScan {
-        VectorHashScan { next: Some(0) }
+        VectorHashScan {
+            next: Some(0),
+            coverage: Coverage::default(),
+            covered: None,
+        }
     }
 }
 
@@ -109,11 +143,11 @@ impl Vectors {
             halfvec::HALFVEC => (Elements::Halves, length as usize),
             _ => (Elements::Other, 1),
         };
-        let graph = Graph::new(Options::of(index)?, &pages);
+        let structure = Structure::new(metric_of(index), dimensions, Options::of(index)?, &pages);
         let empty = Vectors::new(column, metric_of(index), dimensions, PAGE_BYTES, pages);
         Ok(Vectors {
             elements,
-            graph,
+            structure,
             ..empty
         })
     }
@@ -137,8 +171,7 @@ impl Vectors {
                 vectors: Records::new([dimensions * 4], page_bytes, &pages),
                 codes: Records::new(code, CODE_PAGE_FACTOR * page_bytes, &pages),
             },
-            graph: Graph::new(Options::default(), &pages),
-            linker: Linker::default(),
+            structure: Structure::new(metric, dimensions, Options::default(), &pages),
             pages,
         }
     }
@@ -167,9 +200,20 @@ impl Vectors {
             self.points.dimensions as u32,
             self.points.vectors.page_rows(),
             self.points.codes.page_rows(),
-            self.graph.options.m as u32,
+            match &self.structure {
+                Structure::Lists(_) => 0,
+                Structure::Graph(graph, _) => graph.options.m as u32,
+            },
         ]
         .map(u32::to_le_bytes)
+    }
+
+    /// Whether approximate searches should find a vector. Lists also take those whose squared length overflows or
+    /// underflows, because only a vector of zeros has no cosine distance.
+    fn is_findable(&self, vector: &[u8], scale: &Scale) -> bool {
+        let mut elements = vector.as_chunks().0.iter().map(|x| f32::from_le_bytes(*x));
+        self.points.is_linkable(scale)
+            || matches!(self.structure, Structure::Lists(_)) && elements.any(|x| x != 0.0)
     }
 
     fn add_hashes(
@@ -178,16 +222,27 @@ impl Vectors {
         hashes: &mut Hashes,
         budget: &Budget,
     ) -> Step<()> {
+        if let (Structure::Lists(lists), None) = (&self.structure, &hash_scan.covered) {
+            hash_scan.covered = Some(lists.covered(&mut hash_scan.coverage, budget)?);
+        }
+        let covers = |row| match &self.structure {
+            Structure::Lists(_) => hash_scan
+                .covered
+                .as_ref()
+                .is_some_and(|rows| rows.contains(row)),
+            Structure::Graph(graph, _) => graph.sets().covers(row),
+        };
         while let Some(row) = hash_scan
             .next
             .and_then(|from| self.points.vectors.next_covered(from))
         {
             if let Some((vectors, slot)) = self.points.vectors.get(row)?
                 && let Some((codes, at)) = self.points.codes.get(row)?
-                && self.graph.sets().covers(row)
-                    == self
-                        .points
-                        .is_linkable(&Scale::from_bytes(codes.field(SCALE, at)))
+                && covers(row)
+                    == self.is_findable(
+                        vectors.field(0, slot),
+                        &Scale::from_bytes(codes.field(SCALE, at)),
+                    )
             {
                 mix(hashes, row, entry_hash(row, vectors.field(0, slot)));
             }
@@ -226,15 +281,15 @@ impl IndexMethod for Vectors {
         after: Option<&RowView<'_>>,
     ) -> Result<()> {
         let row = surrogate.get();
-        self.linker.note_change(&self.graph, row);
         let Some(vector) = after.map(|row| self.vector(row)).transpose()?.flatten() else {
-            self.graph.note_change(row, false);
+            self.structure.note_change(row, None);
             self.points.vectors.remove(row)?;
             return self.points.codes.remove(row);
         };
         let mut code = Halves::default();
         let scale = encode(&vector, squared_norm(&vector), &mut code);
-        self.graph.note_change(row, self.points.is_linkable(&scale));
+        self.structure
+            .note_change(row, self.is_findable(&vector, &scale).then_some(&scale));
         self.points.vectors.set(row, [&*vector])?;
         self.points.codes.set(
             row,
@@ -313,8 +368,9 @@ impl IndexMethod for Vectors {
         k: usize,
         turn: &Turn<'_>,
     ) -> Poll<Result<Ranked>> {
-        let index = (&self.points, &self.graph);
-        step::poll(turn, || ranking.run(index, allowed, k, turn))
+        step::poll(turn, || {
+            ranking.run(&self.points, &self.structure, allowed, k, turn)
+        })
     }
 
     fn score(&self, ranking: &VectorRanking, row: &RowView<'_>) -> Result<Option<f64>> {
@@ -336,19 +392,33 @@ impl IndexMethod for Vectors {
         step::poll(turn, || self.add_hashes(hash_scan, hashes, turn.budget))
     }
 
-    fn graph_size(&self) -> (u64, u64) {
-        (self.graph.sets().nodes.len(), self.graph.changes)
+    fn begin_sample(&self) -> (u64, u64) {
+        match &self.structure {
+            Structure::Lists(lists) => lists.begin_sample(),
+            Structure::Graph(graph, _) => (graph.sets().nodes.len(), graph.changes),
+        }
     }
 
     fn is_behind(&self) -> bool {
         let pool_bytes = self.pages.buffer_pool().limit();
-        self.linker.has_work(&self.points, &self.graph, pool_bytes)
+        match &self.structure {
+            Structure::Lists(lists) => lists.has_work(),
+            Structure::Graph(graph, linker) => linker.has_work(&self.points, graph, pool_bytes),
+        }
+    }
+
+    fn catches_up_last(&self) -> bool {
+        matches!(self.structure, Structure::Lists(_))
     }
 
     fn catch_up(&mut self, budget: &Budget) -> Step<bool> {
         let pool_bytes = self.pages.buffer_pool().limit();
-        self.linker
-            .run_job(&self.points, &mut self.graph, pool_bytes, budget)
+        match &mut self.structure {
+            Structure::Lists(lists) => lists.catch_up(&self.points, budget),
+            Structure::Graph(graph, linker) => {
+                linker.run_job(&self.points, graph, pool_bytes, budget)
+            }
+        }
     }
 
     fn work(&mut self, budget: &Budget) -> Step<()> {
@@ -362,17 +432,32 @@ impl IndexMethod for Vectors {
 
     fn save(&mut self) -> Result<Option<IndexSnapshot>> {
         let mut parts = vec![self.points.vectors.save(), self.points.codes.save()];
-        parts.extend(self.graph.save(&self.pages));
-        let header = [self.shape().as_flattened(), &self.graph.entry.to_le_bytes()].concat();
+        let entry = match &mut self.structure {
+            Structure::Lists(lists) => {
+                parts.extend(lists.save());
+                0
+            }
+            Structure::Graph(graph, _) => {
+                parts.extend(graph.save(&self.pages));
+                graph.entry
+            }
+        };
+        let header = [self.shape().as_flattened(), &entry.to_le_bytes()].concat();
         Ok(Some(IndexSnapshot::new(VERSION, &header, parts)))
     }
 
     fn load(&mut self, header: &[u8], parts: usize) -> Result<()> {
         let [shape @ .., a, b, c, d] = read_header::<20>(header, VERSION, parts)?;
-        if shape != self.shape().as_flattened() || parts != POINT_PARTS + graph::PARTS {
+        let own_parts = match &mut self.structure {
+            Structure::Lists(_) => lists::PARTS,
+            Structure::Graph(graph, _) => {
+                graph.entry = u32::from_le_bytes([a, b, c, d]);
+                graph::PARTS
+            }
+        };
+        if shape != self.shape().as_flattened() || parts != POINT_PARTS + own_parts {
             return Err(malformed("its vectors have another shape"));
         }
-        self.graph.entry = u32::from_le_bytes([a, b, c, d]);
         Ok(())
     }
 
@@ -380,11 +465,17 @@ impl IndexMethod for Vectors {
         match part.number {
             0 => self.points.vectors.load(part, budget),
             1 => self.points.codes.load(part, budget),
-            number => self.graph.load(number - POINT_PARTS, part, budget),
+            number => match &mut self.structure {
+                Structure::Lists(lists) => lists.load(number - POINT_PARTS, part, budget),
+                Structure::Graph(graph, _) => graph.load(number - POINT_PARTS, part, budget),
+            },
         }
     }
 
     fn bytes(&self) -> usize {
-        self.graph.sets().bytes()
+        match &self.structure {
+            Structure::Lists(lists) => lists.bytes(),
+            Structure::Graph(graph, _) => graph.sets().bytes(),
+        }
     }
 }

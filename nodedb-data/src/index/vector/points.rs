@@ -53,7 +53,7 @@ impl Points {
     }
 
     /// Copies the vector of a row. False if it has none.
-    fn read(&self, row: u32, vector: &mut [f32]) -> Step<bool> {
+    pub(super) fn read(&self, row: u32, vector: &mut [f32]) -> Step<bool> {
         let Some((page, slot)) = self.vectors.get(row)? else {
             return Ok(false);
         };

@@ -1,7 +1,7 @@
-//! A nearest-neighbour search on one shard: a walk of the graph or a scan, whichever costs less.
+//! A nearest-neighbour search on one shard: an exact scan, or a search of the lists or the graph if that costs less.
 //!
-//! A walk only chooses candidates. An exact [scan](super::scan) then ranks these together with the allowed rows that
-//! are not in the graph yet. So distances are exact, and new rows are found at once.
+//! These two only choose candidates. An exact [scan](super::scan) then ranks the candidates together with the allowed
+//! rows that background work has not reached yet. So distances are exact, and new rows are found at once.
 //!
 //! The size of the allowed set gives both costs beforehand. A filter that is correlated with the vectors can make a
 //! walk much longer, so it has a limit. After the limit, or with fewer than k rows, all allowed rows are scanned.
@@ -10,7 +10,9 @@ use nodedb_bridge::op::vector::{Effort, Search, filter_class};
 use nodedb_types::limits::VECTOR_WALK_VISITS_MAX;
 use nodedb_types::vector::{Metric, Probe};
 
+use super::Structure;
 use super::graph::Graph;
+use super::lists::ListSearch;
 use super::points::{Points, Ruler};
 use super::scan::ExactScan;
 use super::walk::{Goal, Walk};
@@ -41,6 +43,7 @@ enum Stage {
     /// A ranking may be made to score single rows only.
     New,
     Walk(Box<Walking>),
+    Lists(Box<ListSearch>),
     /// Of these candidates, or of all allowed rows.
     Scan(Box<ExactScan>, Option<RowSet>),
 }
@@ -77,23 +80,50 @@ impl VectorRanking {
 
     pub(super) fn run(
         &mut self,
-        index: (&Points, &Graph),
+        points: &Points,
+        structure: &Structure,
         allowed: &RowSet,
         k: usize,
         turn: &Turn<'_>,
     ) -> Step<Ranked> {
-        let (points, graph) = index;
         loop {
-            match &mut self.stage {
-                Stage::New => match self.plan(graph, allowed, k) {
+            match (&mut self.stage, structure) {
+                (Stage::New, Structure::Lists(lists)) => {
+                    match ListSearch::plan(
+                        lists,
+                        &self.probe,
+                        &self.search,
+                        allowed,
+                        k,
+                        self.confined,
+                    ) {
+                        Some(search) => {
+                            self.stage = Stage::Lists(Box::new(search));
+                            pay(turn.budget, ListSearch::planning_units(lists))?;
+                        }
+                        None => self.scan_all(allowed, k),
+                    }
+                }
+                (Stage::Lists(search), Structure::Lists(lists)) => {
+                    let candidates =
+                        search.run(lists, points, &self.probe, allowed, turn.budget)?;
+                    self.walked = Some(search.report);
+                    if candidates.is_some() {
+                        let scan = ExactScan::new(Some(search.code_probe()), self.confined);
+                        self.stage = Stage::Scan(Box::new(scan), candidates);
+                    } else {
+                        self.scan_all(allowed, k);
+                    }
+                }
+                (Stage::New, Structure::Graph(graph, _)) => match self.plan(graph, allowed, k) {
                     Some(walking) => {
                         self.stage = Stage::Walk(Box::new(walking));
                         pay(turn.budget, points.ruler_units() + graph.sets().units())?;
                     }
                     None => self.scan_all(allowed, k),
                 },
-                Stage::Walk(walking) => {
-                    let candidates = walking.run(index, allowed, k, turn)?;
+                (Stage::Walk(walking), Structure::Graph(graph, _)) => {
+                    let candidates = walking.run((points, graph), allowed, k, turn)?;
                     self.walked = Some(walking.report);
                     if candidates.is_some() {
                         let scan = ExactScan::new(walking.ruler.codes.take(), self.confined);
@@ -102,19 +132,26 @@ impl VectorRanking {
                         self.scan_all(allowed, k);
                     }
                 }
-                Stage::Scan(scan, candidates) => {
+                (Stage::Walk(_) | Stage::Lists(_), _) => {
+                    unreachable!("an index keeps its structure")
+                }
+                (Stage::Scan(scan, candidates), _) => {
+                    let (how, abandoned) = match structure {
+                        Structure::Graph(..) => ("walk", "abandoned walk and scan"),
+                        Structure::Lists(_) => ("list search", "abandoned list search and scan"),
+                    };
                     let rows = candidates.as_ref().unwrap_or(allowed);
                     let mut ranked = scan.run((points, &self.probe), rows, k, turn)?;
                     ranked.walked = self.walked;
                     match candidates {
-                        None if self.walked.is_some() => ranked.how = "abandoned walk and scan",
+                        None if self.walked.is_some() => ranked.how = abandoned,
                         None => {}
                         // Candidates were deleted meanwhile. The caller would take a short answer for all rows.
-                        Some(_) if ranked.seen < k as u64 => {
+                        Some(_) if ranked.seen < k as u64 && self.confined.is_none() => {
                             self.scan_all(allowed, k);
                             continue;
                         }
-                        Some(_) => (ranked.how, ranked.seen) = ("walk", allowed.len()),
+                        Some(_) => (ranked.how, ranked.seen) = (how, allowed.len()),
                     }
                     return Ok(ranked);
                 }
@@ -167,13 +204,7 @@ impl VectorRanking {
             walk: Walk::new(graph),
             ruler,
             visits_max: visits_max.min(VECTOR_WALK_VISITS_MAX),
-            report: Walked {
-                class,
-                effort: Effort { ef, recall },
-                visits: 0,
-                unlinked: unlinked.len(),
-                is_abandoned: false,
-            },
+            report: Walked::new(class, Effort { ef, recall }, unlinked.len()),
             unlinked,
         })
     }
