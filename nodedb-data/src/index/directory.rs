@@ -37,11 +37,11 @@ impl Directory {
     }
 
     /// Returns the index page for the range of row ids that begins at `first`, like `get`. It is faster if every page
-    /// covers `rows` row ids and there are no gaps, because it then needs no search.
+    /// covers `1 << shift` row ids and there are no gaps, because it then needs no search.
     #[inline]
-    pub fn get_spaced(&self, first: u32, rows: u32) -> Option<PageId> {
+    pub fn get_spaced(&self, first: u32, shift: u32) -> Option<PageId> {
         let entries = self.blocks.get(&block_of(first))?;
-        let at = first.checked_sub(entries.first()?.0)? / rows;
+        let at = first.checked_sub(entries.first()?.0)? >> shift;
         match entries.get(at as usize) {
             Some((found, page)) if *found == first => Some(*page),
             _ => self.get(first),

@@ -95,6 +95,8 @@ pub struct BufferPool {
     /// Bytes of pinned pages. They do not take the room of those that the same write needs beside
     /// them.
     pinned: Cell<usize>,
+    /// Bytes of pages that the vector graphs of this core need in memory. The graphs count them, to limit their growth.
+    pub graph_bytes: Cell<usize>,
     /// Pages that are being read.
     reads: Cell<usize>,
     /// The clock: every evictable page in memory, and entries of dropped pages.
@@ -145,6 +147,7 @@ impl BufferPool {
             held: Default::default(),
             dirty: Cell::new(0),
             pinned: Cell::new(0),
+            graph_bytes: Cell::new(0),
             reads: Cell::new(0),
             hand: RefCell::default(),
             entries: Cell::new(0),

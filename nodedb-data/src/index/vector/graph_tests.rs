@@ -25,7 +25,7 @@ fn open(metric: Metric, pages: Pages) -> Vectors {
         m: 6,
         ef_construction: 32,
     };
-    let mut linker = Linker::default();
+    let mut linker = Linker::new(index.pages.buffer_pool());
     linker.rows_min = 1;
     index.structure = Structure::Graph(Box::new(Graph::new(options, &index.pages)), linker);
     index
@@ -181,6 +181,21 @@ fn the_graph_survives_writes_and_restarts_at_any_step() {
     (1..=1800).for_each(|id| model.put(id, None));
     model.finish();
     assert_eq!(model.index.pages.count(), 0);
+}
+
+#[test]
+fn graphs_share_the_buffer_pool() {
+    let buffer_pool = testing::resident_pages().buffer_pool().clone();
+    // Room for 400 nodes.
+    buffer_pool.set_limit(400 * (DIMENSIONS + 8 * 6 + 32));
+    let models = [300, 100].map(|nodes| {
+        let mut model = Model::new(Metric::L2, Pages::new(&buffer_pool));
+        model.fill(400);
+        assert_eq!(model.graph().sets().nodes.len(), nodes);
+        model
+    });
+    drop(models);
+    assert_eq!(buffer_pool.graph_bytes.get(), 0);
 }
 
 #[test]

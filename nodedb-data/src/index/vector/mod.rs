@@ -80,7 +80,10 @@ impl Structure {
     fn new(metric: Metric, dimensions: usize, options: Options, pages: &Pages) -> Structure {
         match Lists::suit(metric, dimensions) {
             true => Structure::Lists(Box::new(Lists::new(metric, dimensions, pages))),
-            false => Structure::Graph(Box::new(Graph::new(options, pages)), Linker::default()),
+            false => Structure::Graph(
+                Box::new(Graph::new(options, pages)),
+                Linker::new(pages.buffer_pool()),
+            ),
         }
     }
 
@@ -400,10 +403,9 @@ impl IndexMethod for Vectors {
     }
 
     fn is_behind(&self) -> bool {
-        let pool_bytes = self.pages.buffer_pool().limit();
         match &self.structure {
             Structure::Lists(lists) => lists.has_work(),
-            Structure::Graph(graph, linker) => linker.has_work(&self.points, graph, pool_bytes),
+            Structure::Graph(graph, linker) => linker.has_work(graph),
         }
     }
 
@@ -412,12 +414,9 @@ impl IndexMethod for Vectors {
     }
 
     fn catch_up(&mut self, budget: &Budget) -> Step<bool> {
-        let pool_bytes = self.pages.buffer_pool().limit();
         match &mut self.structure {
             Structure::Lists(lists) => lists.catch_up(&self.points, budget),
-            Structure::Graph(graph, linker) => {
-                linker.run_job(&self.points, graph, pool_bytes, budget)
-            }
+            Structure::Graph(graph, linker) => linker.run_job(&self.points, graph, budget),
         }
     }
 
@@ -467,7 +466,11 @@ impl IndexMethod for Vectors {
             1 => self.points.codes.load(part, budget),
             number => match &mut self.structure {
                 Structure::Lists(lists) => lists.load(number - POINT_PARTS, part, budget),
-                Structure::Graph(graph, _) => graph.load(number - POINT_PARTS, part, budget),
+                Structure::Graph(graph, linker) => {
+                    graph.load(number - POINT_PARTS, part, budget)?;
+                    linker.measure(&self.points, graph);
+                    Ok(())
+                }
             },
         }
     }

@@ -144,6 +144,7 @@ impl<const N: usize> Content for RecordPage<N> {
 
 pub(super) struct Records<const N: usize> {
     lengths: [usize; N],
+    /// A power of two, so that finding a record takes no division.
     page_rows: u32,
     directory: Directory,
     pages: Pages,
@@ -156,7 +157,7 @@ impl<const N: usize> Records<N> {
         let rows = (page_bytes - 2 - 4 * N) / (2 + lengths.iter().sum::<usize>());
         Records {
             lengths,
-            page_rows: rows.clamp(1, PAGE_ROWS_MAX) as u32,
+            page_rows: 1 << rows.clamp(1, PAGE_ROWS_MAX).ilog2(),
             directory: Directory::default(),
             pages: pages.clone(),
         }
@@ -169,7 +170,7 @@ impl<const N: usize> Records<N> {
 
     /// Each page covers a range of row ids. Returns the first row id of the range that contains `row`.
     pub(super) fn first_of(&self, row: u32) -> u32 {
-        row - row % self.page_rows
+        row & !(self.page_rows - 1)
     }
 
     /// Returns the first row id at or after `from` for which a page exists. Each page covers a range of row ids.
@@ -182,7 +183,7 @@ impl<const N: usize> Records<N> {
     pub(super) fn page(&self, row: u32) -> Step<Option<Rc<RecordPage<N>>>> {
         let id = self
             .directory
-            .get_spaced(self.first_of(row), self.page_rows);
+            .get_spaced(self.first_of(row), self.page_rows.trailing_zeros());
         id.map(|id| self.pages.get(id)).transpose()
     }
 
@@ -193,7 +194,7 @@ impl<const N: usize> Records<N> {
         let page = self.page(row)?;
         let slot = page
             .as_ref()
-            .and_then(|page| page.slot(row % self.page_rows));
+            .and_then(|page| page.slot(row & (self.page_rows - 1)));
         Ok(page.zip(slot))
     }
 
