@@ -19,6 +19,7 @@
 //! **Data that grows with the rows lies in [`pages`]**, which may be evicted. After a page miss a
 //! step is `Pending` until the page is read ([`step`]).
 
+mod blobs;
 mod candidate;
 mod codec;
 mod directory;

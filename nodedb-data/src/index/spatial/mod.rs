@@ -20,7 +20,6 @@ mod ranking;
 #[cfg(test)]
 mod ranking_tests;
 mod run;
-mod shapes;
 #[cfg(test)]
 mod snapshot_tests;
 mod source;

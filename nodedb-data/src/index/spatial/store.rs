@@ -12,7 +12,7 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::bounds::Bounds;
 use super::points::{PointPage, chunk_of};
-use super::shapes::ShapePage;
+use crate::index::blobs::Blobs;
 use crate::index::codec::{Sets, read_set_entry, sets_part};
 use crate::index::directory::Directory;
 use crate::index::pages::Pages;
@@ -116,7 +116,7 @@ pub(super) struct Store {
     pages: Pages,
     is_geodetic: bool,
     points: Directory,
-    shapes: Directory,
+    shapes: Blobs,
     /// The ids in snapshots of `systems` and of the other sets; none once they have changed.
     ids: Option<[u64; 2]>,
     /// Rows that are not NULL, by the reference system of their geometry.
@@ -131,10 +131,10 @@ pub(super) struct Store {
 impl Store {
     pub(super) fn new(is_geodetic: bool, pages: Pages) -> Store {
         Store {
+            shapes: Blobs::new(&pages),
             pages,
             is_geodetic,
             points: Directory::default(),
-            shapes: Directory::default(),
             ids: None,
             systems: BTreeMap::new(),
             odd: RowSet::new(),
@@ -144,14 +144,8 @@ impl Store {
     }
 
     pub(super) fn get(&self, surrogate: u32) -> Step<Option<StoredValue>> {
-        if self.shaped.contains(surrogate)
-            && let Some((_, page)) = self.shapes.floor(surrogate)
-        {
-            return Ok(self
-                .pages
-                .get::<ShapePage>(page)?
-                .get(surrogate)
-                .map(StoredValue::Shape));
+        if self.shaped.contains(surrogate) {
+            return Ok(self.shapes.get(surrogate)?.map(StoredValue::Shape));
         }
         let point = self.points(surrogate)?.and_then(|page| page.get(surrogate));
         Ok(point.map(|point| StoredValue::Point(point, self.system_of(surrogate))))
@@ -180,13 +174,8 @@ impl Store {
 
     /// Pins the pages that a change of the row needs.
     pub(super) fn pin(&self, surrogate: u32) {
-        let shapes = self.shapes.floor(surrogate).map(|(_, page)| page);
-        for page in self
-            .points
-            .get(chunk_of(surrogate))
-            .into_iter()
-            .chain(shapes)
-        {
+        self.shapes.pin(surrogate);
+        if let Some(page) = self.points.get(chunk_of(surrogate)) {
             self.pages.pin(page);
         }
     }
@@ -247,24 +236,7 @@ impl Store {
         } else if !self.shaped.remove(surrogate) {
             return Ok(());
         }
-        let (first, page) = self.shapes.floor(surrogate).unwrap_or_else(|| {
-            let (first, page) = (surrogate >> 16 << 16, self.pages.add(ShapePage::default()));
-            self.shapes.insert(first, page);
-            (first, page)
-        });
-        let set = |page: &mut ShapePage| {
-            page.set(surrogate, ewkb.map(Rc::from));
-            page.is_empty()
-        };
-        if self.pages.change(page, set)? {
-            self.shapes.remove(first);
-            self.pages.remove(page);
-            return Ok(());
-        }
-        while let Some((first, right)) = self.pages.change(page, ShapePage::split)? {
-            self.shapes.insert(first, self.pages.add(right));
-        }
-        Ok(())
+        self.shapes.set(surrogate, ewkb).map(drop)
     }
 
     fn is_odd(&self, spatial_value: &SpatialValue<'_>) -> bool {
@@ -360,7 +332,7 @@ impl Store {
             .get_or_insert_with(|| [pages.part_id(), pages.part_id()]);
         [
             self.points.save(pages),
-            self.shapes.save(pages),
+            self.shapes.save(),
             sets_part(
                 systems,
                 self.systems
@@ -381,7 +353,7 @@ impl Store {
     ) -> Step<()> {
         match part.number {
             0 => return self.points.load(part, &self.pages, budget),
-            1 => return self.shapes.load(part, &self.pages, budget),
+            1 => return self.shapes.load(part, budget),
             _ => part.entries(budget, |reader| read_set_entry(reader, sets))?,
         }
         let mut sets = std::mem::take(sets);
