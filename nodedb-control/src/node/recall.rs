@@ -5,7 +5,7 @@
 //! Where no effort does, as before the first samples, the search is exact.
 //!
 //! Samples are kept apart by [`Kind`] and by the selectivity of the filter. They are taken often while there are few,
-//! and lose weight as the graph changes. They are kept in memory only.
+//! and lose weight as the index changes. They are kept in memory only.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -20,8 +20,10 @@ use nodedb_types::limits::VECTOR_RECALL_KINDS_MAX;
 const WEIGHT_MAX: f64 = 400.0;
 /// With n samples, (n / this)² queries pass before the next.
 const SAMPLES_PER_GAP: f64 = 20.0;
-/// Most queries between two samples that walk no graph.
+/// Most queries between two samples in which every shard scans.
 const IDLE_GAP_MAX: u32 = 256;
+/// After one change for so many indexed rows, a kind is sampled at its next query.
+const ROWS_PER_CHANGE: u64 = 8;
 /// The margin assumes that the next sample misses this share of its rows. Else a few perfect samples would pass.
 const ASSUMED_MISS: f64 = 0.3;
 
@@ -167,12 +169,19 @@ impl Recalls {
         let steps: Vec<usize> = best.map(|(_, step)| *step).collect();
 
         let mut kinds = self.kinds();
+        // Shards distrust old efforts only until the next sample of any kind. So the other kinds must follow at once.
+        for (other, of) in &mut kinds.measured {
+            let changes = sample.changes.saturating_sub(of.changes);
+            if other.index == kind.index && changes * ROWS_PER_CHANGE > sample.nodes {
+                of.left = 0;
+            }
+        }
         let Some(of) = kinds.measured.get_mut(&kind) else {
             return;
         };
         let changes = sample.changes.saturating_sub(of.changes);
         of.changes += changes;
-        // When half of the graph is new, the old samples say nothing.
+        // When half of the index is new, the old samples say nothing.
         let kept = (1.0 - 2.0 * changes as f64 / sample.nodes.max(1) as f64).max(0.0);
         let mut least = None::<f64>;
         for (samples, is_walked) in of.classes.iter_mut().zip(sample.classes) {
@@ -259,6 +268,10 @@ mod tests {
         assert_eq!(ef(0.85), [Some(10), None, None, None]);
         assert_eq!(ef(0.98)[0], Some(ef_of_step(10, 3)));
         assert_eq!(ef(0.9999)[0], None);
+        recalls.record(kind, 10, sample(1000));
+        assert!(!recalls.is_sample_due(kind));
+        recalls.record(Kind::new(IndexId(1), 10, 1), 10, sample(1600));
+        assert!(recalls.is_sample_due(kind), "another kind has seen changes");
         recalls.record(kind, 10, sample(1600));
         assert_eq!(ef(0.98)[0], None, "the graph has changed");
     }

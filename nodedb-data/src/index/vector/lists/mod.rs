@@ -71,7 +71,7 @@ pub(super) struct Lists {
     epoch: u64,
     rebuild: Option<Rebuild>,
     steps: u64,
-    /// The number of vectors that were added, removed or encoded anew since the server started.
+    /// The number of vectors that were removed, or got a code in the current generation, since the server started.
     changes: u64,
     /// The value of `changes` when recall was last sampled.
     sampled_changes: Cell<u64>,
@@ -120,7 +120,8 @@ impl Lists {
         };
         let needs_code =
             scale.is_some_and(|scale| (least..=SQUARED_NORM_MAX).contains(&scale.squared_norm()));
-        let changes = u64::from(self.rows.remove(row)) + u64::from(needs_code);
+        let removed = u64::from(self.rows.remove(row));
+        let changes = removed + u64::from(needs_code);
         self.irregular.remove(row);
         if needs_code {
             self.rows.insert(row);
@@ -131,7 +132,7 @@ impl Lists {
         if let Some(Rebuild::Encoding(next)) = &mut self.rebuild {
             next.note_change(row, needs_code, changes);
         }
-        self.changes += changes;
+        self.changes += removed;
         self.contents_ids = None;
     }
 
@@ -196,6 +197,7 @@ impl Lists {
             None => {
                 let is_far = self.current.encode_next(&self.space, points, &self.pages)?;
                 self.current.drift += u64::from(is_far) * FAR_DRIFT;
+                self.changes += 1;
                 self.contents_ids = None;
                 pay(budget, self.current.encoding_units(&self.space))
             }

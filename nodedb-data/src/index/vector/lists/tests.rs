@@ -236,7 +236,7 @@ fn the_lists_follow_another_distribution_across_restarts() {
     let mut model = Model::new(Metric::L2, testing::pages(), clustered);
     let mut last = None;
     for number in 1..=ROWS {
-        model.put(number, (number % 10 > 0).then(|| far(number)));
+        model.put(number, (!number.is_multiple_of(10)).then(|| far(number)));
         for _ in 0..8 {
             model
                 .index
