@@ -43,6 +43,7 @@ impl IndexOp {
 pub enum IndexRank {
     Text(text::Rank),
     Vector(vector::Rank),
+    Sparse(vector::SparseRank),
     Spatial(spatial::Rank),
 }
 
@@ -52,6 +53,7 @@ impl IndexRank {
         match self {
             IndexRank::Text(rank) => format!("bm25 of {}", rank.query),
             IndexRank::Vector(rank) => format!("nearest by {}", rank.metric.operator()),
+            IndexRank::Sparse(rank) => format!("nearest by {}", rank.metric.operator()),
             IndexRank::Spatial(rank) => format!("nearest to {}", spatial::shown(&rank.shape)),
         }
     }

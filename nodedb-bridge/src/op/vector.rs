@@ -1,14 +1,15 @@
 //! Contract of the vector index (`hnsw`): the nearest rows inside an allowed set.
 //!
-//! It ranks columns of `vector` and `halfvec`. An index of a `sparsevec` or a `bit` column has no entries, and queries
+//! It ranks columns of `vector`, `halfvec` and `sparsevec`. An index of a `bit` column has no entries, and queries
 //! compute the distance of every allowed row.
 
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 
+use nodedb_types::datatype::table::sparsevec::{SPARSEVEC, Sparse};
 use nodedb_types::schema::{Collection, Index};
 use nodedb_types::vector::{Metric, as_elements};
-use nodedb_types::{DataType, Failure, Result, SqlState};
+use nodedb_types::{DataType, Failure, Result, SqlState, Value};
 
 use super::{Argument, Call, Contract, IndexOptions, IndexRank};
 
@@ -23,16 +24,26 @@ pub struct Rank {
     pub search: Search,
 }
 
-/// The strategy of a vector search: exact, approximate through the HNSW graph, or a trial run that measures recall.
+/// Ranks rows by the distance between a `sparsevec` column and a constant, nearest first. The result is always exact.
+#[derive(Debug, Clone, PartialEq)]
+pub struct SparseRank {
+    pub column: usize,
+    pub metric: Metric,
+    /// The constant in its stored form. It has the dimensions of the column.
+    pub query: Arc<[u8]>,
+}
+
+/// The strategy of a vector search: exact, approximate, or a trial run that measures recall.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub enum Search {
     #[default]
     Exact,
-    /// An approximate vector search through the HNSW graph. How many candidates it needs depends on the fraction of rows
+    /// An approximate vector search through the lists or the graph. How much effort it needs depends on the fraction of rows
     /// that pass the filter, so the array has one entry per range of that fraction ([`filter_class`]). A shard scans its
     /// rows instead if the entry is `None`, or if a scan is cheaper.
     Walk(Arc<[Option<Effort>; FILTER_CLASSES]>),
     /// Measures the recall of the vector index instead of returning rows. The query's report has the [`RecallSample`].
+    /// An index that is given this strategy finds the rows with which the sample compares the approximate ones.
     Sample,
 }
 
@@ -41,7 +52,7 @@ pub enum Search {
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub struct Effort {
     /// The number of candidate neighbours that an HNSW vector search keeps. More candidates give better recall, but take
-    /// longer.
+    /// longer. A search of lists derives from it how many lists it reads and how many rows it reranks.
     pub ef: u32,
     /// The recall that was measured with this `ef`: the fraction of the true nearest rows that the vector search found.
     /// `EXPLAIN ANALYZE` shows it.
@@ -49,7 +60,7 @@ pub struct Effort {
 }
 
 impl Search {
-    /// Creates an HNSW search that keeps `ef` candidates, whatever the selectivity of the filter.
+    /// Creates an approximate search that keeps `ef` candidates, whatever the selectivity of the filter.
     pub fn with_ef(ef: u32) -> Search {
         Search::Walk(Arc::new(
             [Some(Effort { ef, recall: None }); FILTER_CLASSES],
@@ -68,7 +79,7 @@ pub fn filter_class(allowed: u64, rows: u64) -> usize {
     FILTER_PERCENTS.partition_point(|percent| allowed * 100 < rows * percent)
 }
 
-/// The number of steps in measuring a vector index's recall. Each step repeats the HNSW search with more candidates
+/// The number of steps in measuring a vector index's recall. Each step repeats the search with more candidates
 /// (`ef`).
 pub const EFFORT_STEPS: usize = 16;
 
@@ -80,19 +91,19 @@ pub fn ef_of_step(k: u64, step: usize) -> u32 {
 }
 
 /// A measurement of a vector index's recall, from one core or from all cores. The same query is answered exactly, and then
-/// by HNSW searches of increasing effort.
+/// by approximate searches of increasing effort.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct RecallSample {
-    /// The results of the exact vector search on each shard that has an HNSW graph, as (distance, step) pairs. The
+    /// The results of the exact vector search on each shard that has lists or a graph, as (distance, step) pairs. The
     /// approximate search is repeated in steps, with more candidates each time. `step` is the first one that found the row,
     /// or [`EFFORT_STEPS`] if none did.
     pub rows: Vec<(f64, usize)>,
     /// The ranges of filter selectivity for which recall was measured, with one entry per range of `FILTER_PERCENTS`. An
-    /// entry is true if some shard ran an HNSW search with a filter in that range.
+    /// entry is true if some shard ran an approximate search with a filter in that range.
     pub classes: [bool; FILTER_CLASSES],
-    /// The number of vectors in the index's HNSW graphs, summed over the measured shards.
+    /// The number of vectors in the index's lists or graphs, summed over the measured shards.
     pub nodes: u64,
-    /// The number of vectors that were added to or removed from the index's HNSW graphs since the server started.
+    /// The number of vectors that were added to or removed from the index's lists or graphs since the server started.
     pub changes: u64,
 }
 
@@ -252,21 +263,51 @@ pub fn metric_of(index: &Index) -> Metric {
 /// Converts a distance call into a nearest-first ranking, which needs no index. Returns `None` unless the call computes the
 /// distance between a column and a `vector` or `halfvec` constant.
 pub fn rank_of(call: &Call) -> Option<Rank> {
-    let metric = Metric::from_operator(&call.name)?;
-    let ([Argument::Column(column), Argument::Constant(query)]
-    | [Argument::Constant(query), Argument::Column(column)]) = &call.arguments[..]
-    else {
-        return None;
-    };
+    let (column, metric, query) = operands(call)?;
     Some(Rank {
-        column: *column,
+        column,
         metric,
         query: Arc::from(&*as_elements(query)?),
         search: Search::Exact,
     })
 }
 
-fn rank(_: &Collection, index: &Index, call: &Call) -> Result<Option<IndexRank>> {
+/// The column, the metric and the constant of a call that computes the distance between a column and a constant.
+fn operands(call: &Call) -> Option<(usize, Metric, &Value)> {
+    let ([Argument::Column(column), Argument::Constant(query)]
+    | [Argument::Constant(query), Argument::Column(column)]) = &call.arguments[..]
+    else {
+        return None;
+    };
+    Some((*column, Metric::from_operator(&call.name)?, query))
+}
+
+/// Returns the column of a vector index, if it has the type `sparsevec`.
+pub fn sparse_column(collection: &Collection, index: &Index) -> Option<usize> {
+    let is_sparse =
+        |column: &usize| collection.columns[*column].data_type.without_length() == SPARSEVEC;
+    index.columns.first().copied().filter(is_sparse)
+}
+
+/// A constant of other dimensions gets no ranking, so that the operator reports the error.
+fn sparse_rank(collection: &Collection, index: &Index, call: &Call) -> Option<SparseRank> {
+    let (column, metric, query) = operands(call)?;
+    let (query, dimensions) = (
+        Sparse::of(query).ok()?,
+        collection.columns[column].data_type.length()?,
+    );
+    let is_own = index.columns == [column] && metric_of(index) == metric;
+    (is_own && query.dimensions() == dimensions as usize).then(|| SparseRank {
+        column,
+        metric,
+        query: query.0.into(),
+    })
+}
+
+fn rank(collection: &Collection, index: &Index, call: &Call) -> Result<Option<IndexRank>> {
+    if sparse_column(collection, index).is_some() {
+        return Ok(sparse_rank(collection, index, call).map(IndexRank::Sparse));
+    }
     let is_own = |rank: &Rank| index.columns == [rank.column] && metric_of(index) == rank.metric;
     Ok(rank_of(call).filter(is_own).map(IndexRank::Vector))
 }

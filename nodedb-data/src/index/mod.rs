@@ -29,6 +29,7 @@ pub mod fault;
 pub mod ordered;
 pub mod pages;
 pub mod snapshot;
+mod sparse;
 pub mod spatial;
 pub mod step;
 #[cfg(test)]
@@ -43,7 +44,7 @@ use std::rc::Rc;
 use std::task::Poll;
 
 use nodedb_bridge::op::key_ranges::KeyRanges;
-use nodedb_bridge::op::vector::Effort;
+use nodedb_bridge::op::vector::{Effort, metric_of, sparse_column};
 use nodedb_bridge::op::{IndexOp, IndexRank};
 use nodedb_bridge::plan::{Direction, TextStatistics};
 use nodedb_types::limits::CHUNK_IDS;
@@ -81,6 +82,9 @@ fn make(index: &Index, collection: &Collection, pages: Pages) -> Result<SharedIn
         "btree" => erased::share(ordered::Composite::open(index, collection, pages)),
         "gin" | "gist" => erased::share(ordered::Inverted::open(index, collection, pages)?),
         "fulltext" => erased::share(text::FullText::open(index, collection, pages)?),
+        "hnsw" if let Some(column) = sparse_column(collection, index) => {
+            erased::share(sparse::SparseVectors::new(column, metric_of(index), pages))
+        }
         "hnsw" => erased::share(vector::Vectors::open(index, collection, pages)?),
         "rtree" => erased::share(spatial::SpatialIndex::open(index, collection, pages)?),
         other => Err(Failure::new(
@@ -497,7 +501,7 @@ pub trait IndexMethod: 'static {
 /// relevance.
 pub fn smallest_first(rank: &IndexRank) -> bool {
     match rank {
-        IndexRank::Vector(_) | IndexRank::Spatial(_) => true,
+        IndexRank::Vector(_) | IndexRank::Sparse(_) | IndexRank::Spatial(_) => true,
         IndexRank::Text(_) => false,
     }
 }

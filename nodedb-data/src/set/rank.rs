@@ -481,8 +481,8 @@ impl Scorer {
                 SqlState::UndefinedObject,
                 "a ranking by text needs a fulltext index",
             )),
-            IndexRank::Spatial(_) => Err(Failure::internal(
-                "a ranking by distance needs a spatial index",
+            IndexRank::Sparse(_) | IndexRank::Spatial(_) => Err(Failure::internal(
+                "a ranking by this distance needs an index",
             )),
         }
     }

@@ -23,6 +23,7 @@ use nodedb_expr::rel::recursion::is_in_recursion;
 use nodedb_expr::rel::{Query, Rel, Subquery, SubqueryKind};
 use nodedb_planner::plan::relational::RelationalPlan;
 use nodedb_types::arrow_map::value_at;
+use nodedb_types::datatype::table::sparsevec::SPARSEVEC;
 use nodedb_types::geo::{Geometry, SRID_WGS84};
 use nodedb_types::vector::Metric;
 use nodedb_types::{DataType, Failure, Result, SqlState, Value, budget, key};
@@ -108,7 +109,9 @@ fn subquery_of(e: &Expr) -> Option<&Subquery> {
 fn dimensions_of(e: &Expr) -> Option<usize> {
     match e {
         Expr::Cast { operand, .. } => dimensions_of(operand),
-        Expr::Column { data_type, .. } if data_type.is_dense_vector() => {
+        Expr::Column { data_type, .. }
+            if data_type.is_dense_vector() || data_type.without_length() == SPARSEVEC =>
+        {
             data_type.length().map(|n| n as usize)
         }
         _ => None,
@@ -445,6 +448,9 @@ fn like(data_type: DataType, dimensions: Option<usize>) -> Option<Value> {
         _ if data_type.is_dense_vector() => {
             let ones = Value::Vector(vec![1.0; dimensions?]);
             ones.coerce(&data_type.without_length()).ok()
+        }
+        _ if data_type.without_length() == SPARSEVEC => {
+            nodedb_types::text::parse(&format!("{{}}/{}", dimensions?), &SPARSEVEC).ok()
         }
         DataType::Geography(_) => place(SRID_WGS84).map(Value::Geography).ok(),
         DataType::Geometry(_) => place(0).map(Value::Geometry).ok(),

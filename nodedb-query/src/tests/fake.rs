@@ -841,6 +841,7 @@ fn score(order: &Order, row: &[Value]) -> Option<f64> {
             _ => None,
         },
         nodedb_bridge::op::IndexRank::Text(_) => Some(1.0),
+        nodedb_bridge::op::IndexRank::Sparse(_) => unreachable!("no sparse index is made here"),
         nodedb_bridge::op::IndexRank::Spatial(_) => unreachable!("no spatial index is made here"),
     }
 }

@@ -6,6 +6,7 @@ use nodedb_bridge::op::vector::type_of_class;
 use nodedb_sql::name::qualified;
 use nodedb_sql::statement::index::CreateIndex;
 use nodedb_types::comment::Comments;
+use nodedb_types::datatype::table::sparsevec::SPARSEVEC;
 use nodedb_types::properties::Exclusion;
 use nodedb_types::{Collection, Column, Failure, Index, Result, SqlState};
 
@@ -55,7 +56,7 @@ fn vector_notices(create: &CreateIndex) -> Vec<Failure> {
     let class = create.elements.first();
     let class = class.and_then(|element| qualified(element.operator_class.as_ref()?).ok());
     match class.and_then(|(_, class)| type_of_class(&class)) {
-        Some(of) if !of.is_dense_vector() => vec![
+        Some(of) if !of.is_dense_vector() && of != SPARSEVEC => vec![
             notice(format!("an index on type {} has no graph", of.plain_name()))
                 .with_detail("Searches are exact, and compute the distance of every matching row."),
         ],

@@ -8,7 +8,7 @@
 //! A row whose vector is NULL has no entry and no score: the query task puts it last. A vector
 //! of zeros has no direction, so its cosine distance is NaN and it comes after all others.
 //!
-//! The elements of a `halfvec` are widened to `f32`. An index of any other type than these two has no entries.
+//! The elements of a `halfvec` are widened to `f32`. An index of a `bit` column has no entries.
 
 mod graph;
 #[cfg(test)]
