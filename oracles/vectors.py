@@ -1,10 +1,15 @@
 """The recall of approximate vector search, compared with exact answers from numpy.
 
     vectors.py --ndb PATH [--rows 20000] [--queries 300] [--replacements 5] [--recall 0.98]
+               [--dimensions 1536] [--distribution far] [--then noise]
 
 The vectors are those of `--vectors`, or the embeddings of the atlas. Where more are needed, each is a mix of a real one
 and one of its neighbours. Queries are mixed from real vectors that are not in the table. Filters allow
 0.1 to 100 % of the rows, at random or correlated with the vectors: the rows that lie furthest in one direction.
+
+`--dimensions` cuts the vectors, or widens them by random features. `--distribution` makes them harder: `far` from the
+origin, with many `duplicates`, in a few tight `clusters`, or `noise` without any structure. With `--then`, all rows are
+finally replaced by those of another distribution, and the very next queries are measured.
 
 The filters are measured after a build that was killed and begun again, after each row was replaced several times, and
 after kill -9 while rows were being linked. Every answer must have as many rows as exist, rows that satisfy the filter,
@@ -43,16 +48,18 @@ INDEX = "CREATE INDEX items_v ON items USING hnsw (v vector_cosine_ops) WITH (m 
 class Embeddings:
     """Real embeddings, and any number of vectors that are distributed like them."""
 
-    def __init__(self, real, seed):
+    def __init__(self, real, seed, dimensions=None):
         self.random = np.random.default_rng(seed)
-        real = unit(self.random.permutation(real))
+        real = unit(self.random.permutation(real[:, :dimensions]))
+        if (dimensions or 0) > real.shape[1]:
+            real = unit(np.sin(real @ self.random.standard_normal((real.shape[1], dimensions), dtype=np.float32)))
         self.held_out, self.real = real[:HELD_OUT], real[HELD_OUT:]
 
     @staticmethod
     def of_atlas(data, seed, dimensions=None):
         column = pq.read_table(atlas_file(data, "packages"), columns=["embedding"])["embedding"]
         flat = column.combine_chunks().flatten().to_numpy(zero_copy_only=False)
-        return Embeddings(flat.reshape(len(column), -1)[:, :dimensions].astype(np.float32), seed)
+        return Embeddings(flat.reshape(len(column), -1).astype(np.float32), seed, dimensions)
 
     def mixed(self, count, of):
         """Each lies between one of `of` and the nearest of 16 others, with some noise."""
@@ -74,6 +81,23 @@ class Embeddings:
 
 def unit(vectors):
     return vectors / np.linalg.norm(vectors, axis=1, keepdims=True)
+
+
+def duplicated(source, vectors):
+    """A tenth are copies of one vector, and half are copies of 200 others."""
+    chance = source.random.random((len(vectors), 1))
+    copies = source.real[source.random.integers(1, 201, size=len(vectors))]
+    return np.where(chance < 0.1, source.real[0], np.where(chance < 0.6, copies, vectors))
+
+
+# Each changes vectors of an `Embeddings`, for rows and for queries.
+DISTRIBUTIONS = {
+    "plain": lambda _, vectors: vectors,
+    "far": lambda source, vectors: unit(vectors - 10 * source.real[1]),
+    "duplicates": duplicated,
+    "clusters": lambda source, vectors: unit(vectors + 10 * source.real[source.random.integers(8, size=len(vectors))]),
+    "noise": lambda source, vectors: unit(source.random.standard_normal(vectors.shape, dtype=np.float32)),
+}
 
 
 def binary(vector):
@@ -102,16 +126,23 @@ class Run:
     def __init__(self, options, folder):
         self.options, self.folder = options, folder
         if options.vectors:
-            self.source = Embeddings(np.load(options.vectors)[:, : options.dimensions].astype(np.float32), options.seed)
+            self.source = Embeddings(np.load(options.vectors).astype(np.float32), options.seed, options.dimensions)
         else:
             self.source = Embeddings.of_atlas(options.data, options.seed, options.dimensions)
         self.random = self.source.random
-        self.vectors = self.source.rows(options.rows)
+        self.distribution = options.distribution
+        self.vectors = self.distributed(self.source.rows(options.rows))
         self.direction = self.source.real[0]
         self.heights = np.sort(-self.vectors @ self.direction)
         self.ranks = {"random": self.random.integers(RANKS, size=options.rows), "correlated": self.rank(self.vectors)}
         self.passed = self.failed = 0
         self.server = None
+
+    def distributed(self, vectors):
+        return DISTRIBUTIONS[self.distribution](self.source, vectors)
+
+    def queries(self, count):
+        return self.distributed(self.source.queries(count))
 
     def rank(self, vectors):
         places = np.searchsorted(self.heights, -vectors @ self.direction)
@@ -162,7 +193,7 @@ class Run:
         self.check(seen, "the build showed no progress")
 
     def replace(self, ids, by_update):
-        self.vectors[ids] = self.source.mixed(len(ids), self.source.real)
+        self.vectors[ids] = self.distributed(self.source.mixed(len(ids), self.source.real))
         self.ranks["correlated"][ids] = self.rank(self.vectors[ids])
         if by_update:
             self.put("incoming", ids)
@@ -186,12 +217,25 @@ class Run:
                 self.wait_until_linked()
         self.check(np.mean(found) >= 0.9, f"{np.mean(found):.0%} of the new rows were found at once")
 
+    def change_distribution(self, distribution):
+        """The efforts that were measured on the old rows must not be used for the new ones."""
+        self.distribution = distribution
+        self.heights = np.sort(-self.queries(5000) @ self.direction)
+        self.replace_all(1)
+        self.db.execute(f"SET vector_recall = {self.options.recall}")
+        for where, bound in [("", RANKS), (f"WHERE random < {RANKS * 8 // 10}", RANKS * 8 // 10)]:
+            queries, what = self.queries(30), f"the first queries of {distribution} {where}"
+            recall = self.recall(self.ask(where, queries)[0], queries, self.ranks["random"] < bound, what)
+            # So few queries vary by more than a point.
+            self.check(recall >= self.options.recall - 0.03, f"{what}: recall {recall:.3f}")
+        self.measure(f"after all rows were replaced by {distribution}")
+
     def plan(self, query, where=""):
         sql = f"EXPLAIN ANALYZE SELECT id FROM items {where} ORDER BY v <=> %s LIMIT {K}"
         return "\n".join(line for (line,) in self.db.execute(sql, [query]))
 
     def is_linked(self):
-        """Whether every shard walks. Up to 1 % of the rows may wait for the next sweep."""
+        """Whether every shard uses its lists or graph. Up to 1 % of the rows may wait for the next sweep."""
         self.db.execute("SET hnsw.ef_search = 1")
         plan = self.plan(self.vectors[0])
         self.db.execute("RESET hnsw.ef_search")
@@ -227,16 +271,16 @@ class Run:
         return np.mean(recalls or [1])
 
     def measure(self, title):
-        print(f"{title}\n  filter            recall  walks  CPU of exact  plan", flush=True)
+        print(f"{title}\n  filter            recall  index  CPU of exact  plan", flush=True)
         count, target = self.options.queries, self.options.recall
         filters = [(column, percent) for column in self.ranks for percent in self.options.percents if percent < 100]
         for column, percent in [*filters, ("random", 100)]:
             what, bound = f"{column} {percent:g} %", int(percent * RANKS / 100)
             where = f"WHERE {column} < {bound}" if percent < 100 else ""
-            allowed, queries = self.ranks[column] < bound, self.source.queries(count)
+            allowed, queries = self.ranks[column] < bound, self.queries(count)
             self.db.execute(f"SET vector_recall = {target}")
             # The first samples are taken with other queries than those that are measured.
-            self.ask(where, self.source.queries(count))
+            self.ask(where, self.queries(count))
             answers, seconds = self.ask(where, queries)
             plans = [self.plan(query, where) for query in queries[:10]]
             self.db.execute("SET vector_recall = 1")
@@ -247,14 +291,14 @@ class Run:
             self.check(recall >= target - 0.01, f"{title}, {what}: recall {recall:.3f}")
             cost = seconds / len(queries) / (exact_seconds / len(some))
             self.check(cost <= 1.5 or not self.options.cost, f"{title}, {what}: {cost:.2f} times the exact scan")
-            walks = np.mean([bool(re.search(r"walk of", plan)) for plan in plans])
+            walks = np.mean([bool(re.search(r"(walk|list search) of", plan)) for plan in plans])
             shown = re.search(r"ef_search [^\n]*recall [\d.]+", "".join(plans))
             print(
                 f"  {what:17} {recall:.3f}   {walks:4.0%}   {cost:.2f}          {shown[0] if shown else ''}", flush=True
             )
         self.db.execute("RESET vector_recall")
         # With --cost the choice is judged by its cost: near 100,000 rows a walk and a scan cost the same.
-        self.check(walks > 0 or self.options.cost, f"{title}: no query without a filter used the graph")
+        self.check(walks > 0 or self.options.cost, f"{title}: no query without a filter used the lists or the graph")
         self.check(self.db.execute("SELECT * FROM ndb_vector_recall").fetchall(), "ndb_vector_recall is empty")
         self.check(not self.db.execute("CHECK COLLECTION items").fetchall(), f"{title}: CHECK COLLECTION")
 
@@ -277,9 +321,11 @@ class Run:
         self.start(1)
         self.wait_until_linked()
         self.measure("after kill -9 while rows were linked, on one core")
+        if self.options.then:
+            self.change_distribution(self.options.then)
         self.server.stop()
         self.start(4)
-        self.check(self.is_linked(), "a start lost the graph")
+        self.check(self.is_linked(), "a start lost the lists or the graph")
 
 
 def main():
@@ -290,9 +336,11 @@ def main():
     parser.add_argument("--serve", default=["--shards", "4"], type=str.split, help="more arguments of ndb serve")
     parser.add_argument("--seed", type=int, default=1)
     parser.add_argument(
-        "--rows", type=int, default=20_000, help="at least 11,000 with the default m, or no query uses the graph"
+        "--rows", type=int, default=20_000, help="at least 11,000 with the default m, or all queries scan"
     )
-    parser.add_argument("--dimensions", type=int, help="use only the first ones")
+    parser.add_argument("--dimensions", type=int, help="fewer than 64 are indexed by a graph, and others by lists")
+    parser.add_argument("--distribution", choices=DISTRIBUTIONS, default="plain")
+    parser.add_argument("--then", choices=DISTRIBUTIONS)
     parser.add_argument("--m", type=int, default=16)
     parser.add_argument("--ef-construction", type=int, default=64)
     parser.add_argument("--queries", type=int, default=300)
