@@ -44,6 +44,7 @@ WORDS = {
     "tamil": "மரம் மரங்கள் வீடு வீடுகள்",
     "turkish": "kitap kitaplar kapı KAPI kapılar İstanbul istanbul",
 }
+RESPELLED = {"french": ("œ", "oe"), "german": ("ß", "ss"), "russian": ("ё", "е")}
 SHORT = [
     {"analyzer": "english"},
     {"analyzer": "english", "stopwords": "the, of", "synonyms": "tv, television; nyc, new york", "boosts": "2.5, 1"},
@@ -81,7 +82,8 @@ class Analyzer:
     def normal(self, word):
         word = word.replace("I", "ı") if self.name == "turkish" else word
         word = word.replace("İ", "i").lower().replace("ς", "σ")
-        if "fold_accents" in self.options:
+        word = word.replace(*RESPELLED.get(self.name, ("", "")))
+        if "fold_accents" in self.options or self.name == "greek":
             word = "".join(c for c in unicodedata.normalize("NFD", word) if not unicodedata.combining(c)).replace(
                 "œ", "oe"
             )

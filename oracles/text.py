@@ -1,6 +1,7 @@
 """Full text as the specification says it: analysis, query grammar, matching and BM25.
 
-Analysis: runs of letters and digits, with the marks on them, are tokens, in NFC and in lower case;
+Analysis: runs of letters and digits, with the marks on them, are tokens, in NFKC and in lower case,
+without soft hyphens and the possessive 's, and with œ and æ as two letters;
 English stem (Snowball 3); no stop words. In scripts without spaces each character makes a token
 with the one behind it, and the last one alone. All columns of a row are one document; no phrase
 runs from one into another. (Words of more than 200 bytes, which are hashed, are not modelled.)
@@ -10,6 +11,7 @@ A query is a tree of tuples: ("word", text), ("prefix", text), ("phrase", text),
 """
 
 import math
+import re
 import unicodedata
 from collections import Counter
 
@@ -36,10 +38,19 @@ def _is_unspaced(char):
     return char >= "\u3005" and char.isalpha() and not "\ua000" <= char < "\uac00"
 
 
+def _plain(char):
+    """The letters that a ligature, a wide letter or a soft hyphen stands for."""
+    letters = unicodedata.normalize("NFKC", char)
+    letters = letters if char.isalnum() and letters.isalnum() else char
+    return {"\xad": "", "ʼ": "'", "œ": "oe", "æ": "ae"}.get(letters.lower(), letters)
+
+
 def tokens(text):
     """(position, lower-case token) of each token."""
     found, word = [], ""
-    text = unicodedata.normalize("NFC", text) + "  "
+    if not text.isascii():
+        text = "".join(map(_plain, unicodedata.normalize("NFC", text)))
+    text = re.sub(r"(?<=[^\W_])['’‘´][sS](?![^\W_])", " ", text) + "  "
     for char, following in zip(text, text[1:]):
         is_unspaced = _is_unspaced(char)
         if not is_unspaced and (char.isalnum() or word and unicodedata.combining(char)):

@@ -11,6 +11,7 @@ pub mod analyze;
 pub mod compiled;
 pub mod fuzzy;
 pub mod highlight;
+mod language;
 mod parse;
 pub mod slop;
 pub mod words;

@@ -3,7 +3,8 @@
 //! A text goes through these steps. Documents and queries take the same ones.
 //!
 //! 1. It is cut into words ([`super::words`]). Under `keyword` it is one word.
-//! 2. With `fold_accents`, the words lose their accents.
+//! 2. A language drops elisions and possessives, and unifies spellings ([`super::language`]).
+//!    With `fold_accents`, the words lose their accents.
 //! 3. Under `ngram`, each character of a word begins a token. Otherwise the word is the token.
 //! 4. Stop words are left out. They keep their positions, and do not add to the length.
 //!
@@ -19,6 +20,7 @@ use nodedb_types::limits::{COLUMNS_MAX, ROW_BYTES_MAX};
 use nodedb_types::{DataType, Failure, Index, Result, SqlState, Value};
 use unicode_normalization::UnicodeNormalization;
 
+use super::language;
 use super::words::{self, Cursor, Kind, TOKEN_BYTES_MAX, Token};
 
 /// Longest list of stop words or synonyms, bytes. A core analyzes it in one piece.
@@ -408,16 +410,25 @@ impl Tokenizer {
     fn read_word(&mut self, text: &str, analyzer: &Analyzer) -> Option<Kind> {
         self.word
             .reserve(TOKEN_BYTES_MAX.saturating_sub(self.word.len()));
-        let kind;
+        let mut kind;
         (kind, self.span) = match analyzer.method {
             Method::Keyword => self.cursor.read_all(text, &mut self.word)?,
             _ => self.cursor.read(text, &mut self.word)?,
         };
+        if let (Method::Snowball(algorithm), Kind::Word) = (analyzer.method, kind)
+            && language::starts_with_apostrophe(&text[self.span.end..])
+        {
+            kind = self.read_apostrophe(text, algorithm);
+        }
         if kind != Kind::Word {
             return Some(kind);
         }
-        if analyzer.method == Method::Snowball(Algorithm::Turkish) {
-            self.lower_turkish(text);
+        match analyzer.method {
+            Method::Snowball(Algorithm::Turkish) => self.lower_turkish(text),
+            Method::Snowball(algorithm) if !self.word.is_ascii() => {
+                language::respell(algorithm, &mut self.word)
+            }
+            _ => {}
         }
         if analyzer.folds_accents && !self.word.is_ascii() {
             self.word = words::without_accents(&self.word);
@@ -432,11 +443,30 @@ impl Tokenizer {
         })
     }
 
+    /// Handles a word that an apostrophe joins to the next one. An elision is replaced by the next word, and an ending is
+    /// skipped. Neither takes a position. Returns the kind of the remaining word.
+    fn read_apostrophe(&mut self, text: &str, algorithm: Algorithm) -> Kind {
+        let (mut ahead, mut next) = (self.cursor, String::new());
+        let Some((kind, span)) = ahead.read(text, &mut next) else {
+            return Kind::Word;
+        };
+        if language::is_elision(algorithm, &self.word) {
+            (self.cursor, self.word, self.span) = (ahead, next, span);
+            return kind;
+        }
+        if kind == Kind::Word && language::is_ending(algorithm, &self.word, &next) {
+            self.cursor = ahead;
+        }
+        Kind::Word
+    }
+
     /// In Turkish the small letter of I is ı.
     fn lower_turkish(&mut self, text: &str) {
         let written = &text[self.span.clone()];
-        if written.contains('I') {
-            let dotless = written.nfc().map(|c| if c == 'I' { 'ı' } else { c });
+        if written.contains(['I', 'Ｉ']) {
+            let dotless = written
+                .nfc()
+                .map(|c| if matches!(c, 'I' | 'Ｉ') { 'ı' } else { c });
             Cursor::default().read(&dotless.collect::<String>(), &mut self.word);
         }
     }

@@ -1,7 +1,8 @@
 //! The tokenizer: cuts a text into words.
 //!
 //! A word is a run of letters and digits (Unicode's) with the marks that stand on them. It is read
-//! in the form NFC and in lower case, so neither the encoding of an accent nor case matter.
+//! in the form NFKC and in lower case, so case, ligatures, the width of letters and the encoding of
+//! accents do not matter. Invisible characters and optional vowel marks are left out.
 //!
 //! Chinese, Japanese, Thai and similar scripts have no spaces between words, and Korean words have
 //! endings. They are indexed as bigrams, and the last character of a run is a token by itself: 東京都
@@ -19,7 +20,7 @@ use std::ops::Range;
 use unicode_normalization::char::{
     canonical_combining_class, decompose_canonical, is_combining_mark,
 };
-use unicode_normalization::{IsNormalized, UnicodeNormalization, is_nfc_quick};
+use unicode_normalization::{IsNormalized, UnicodeNormalization, is_nfc_quick, is_nfkc_quick};
 use xxhash_rust::xxh3::xxh3_64;
 
 /// The maximum length in bytes of a lowercased token that is stored unchanged. A longer token is truncated and gets a hash
@@ -123,7 +124,7 @@ impl Cursor {
         if at < value.len() {
             push_hash(xxh3_64(&value.as_bytes()[at..]), word);
         }
-        Some((Kind::Word, start..start + value.len()))
+        (!word.is_empty()).then_some((Kind::Word, start..start + value.len()))
     }
 
     /// Goes on to the next letter or digit.
@@ -139,7 +140,7 @@ impl Cursor {
                 continue;
             }
             let next = text[self.at..].chars().next()?;
-            if next.is_alphanumeric() || is_unspaced(next) {
+            if is_letter(next) || is_unspaced(next) {
                 return Some(next);
             }
             self.at += next.len_utf8();
@@ -164,7 +165,7 @@ impl Cursor {
             word[from..].make_ascii_lowercase();
             self.at = plain_end;
             let next = text[self.at..].chars().next();
-            let goes_on = |c: char| c.is_alphanumeric() && !is_unspaced(c);
+            let goes_on = |c: char| is_letter(c) && !is_unspaced(c);
             if is_plain || !next.is_some_and(goes_on) {
                 break;
             }
@@ -210,7 +211,6 @@ pub(super) fn without_accents(word: &str) -> String {
             'æ' => plain.push_str("ae"),
             'œ' => plain.push_str("oe"),
             'þ' => plain.push_str("th"),
-            'ĳ' => plain.push_str("ij"),
             'ð' | 'đ' => plain.push('d'),
             'ħ' => plain.push('h'),
             'ı' => plain.push('i'),
@@ -228,16 +228,48 @@ fn read_character(text: &str, at: usize, to: &mut String) -> usize {
     let Some(letter) = chars.next() else {
         return at;
     };
-    let marks = chars.take(MARKS_MAX).take_while(|c| is_attached(*c));
+    let marks = chars
+        .take(MARKS_MAX)
+        .take_while(|c| is_attached(*c) || is_ignored(*c));
     let end = at + letter.len_utf8();
     let marks_end = end + marks.map(char::len_utf8).sum::<usize>();
-    let is_composed =
-        || letter < '\u{300}' || is_nfc_quick([letter].into_iter()) == IsNormalized::Yes;
-    match marks_end == end && is_composed() {
-        true => push_lower(letter, to),
-        false => text[at..marks_end].nfc().for_each(|c| push_lower(c, to)),
+    let is_normal = letter.is_ascii()
+        || matches!(letter, 'À'..='ı' | 'Ѐ'..='џ')
+        || is_nfkc_quick([letter].into_iter()) == IsNormalized::Yes;
+    let written = &text[at..marks_end];
+    if is_normal && marks_end == end {
+        push_lower(letter, to);
+    } else if is_normal || is_variant(letter) {
+        written.nfkc().for_each(|c| push_lower(c, to));
+    } else {
+        written.nfc().for_each(|c| push_lower(c, to));
     }
     marks_end
+}
+
+/// Whether a character can begin a word. Unicode counts the apostrophe ʼ and some optional marks as letters.
+fn is_letter(c: char) -> bool {
+    c.is_alphanumeric() && c != 'ʼ' && !is_ignored(c)
+}
+
+/// Whether a character is only another shape of letters or digits, as a ligature or a wide letter is. `½` is not.
+fn is_variant(c: char) -> bool {
+    let plain = || std::iter::once(c).nfkc();
+    matches!(c, '\u{3000}' | '\u{ff01}'..='\u{ff9f}')
+        || !is_unspaced(c) && plain().all(char::is_alphanumeric) && plain().any(is_letter)
+}
+
+/// Whether a character neither changes nor ends a word.
+fn is_ignored(c: char) -> bool {
+    matches!(c,
+        // The soft hyphen, joiners, direction marks and variation selectors.
+        '\u{ad}' | '\u{34f}' | '\u{61c}' | '\u{180b}'..='\u{180f}' | '\u{200c}'..='\u{200f}'
+            | '\u{202a}'..='\u{202e}' | '\u{2060}' | '\u{2066}'..='\u{2069}' | '\u{fe00}'..='\u{fe0f}'
+            | '\u{feff}' | '\u{e0100}'..='\u{e01ef}'
+            // The tatweel, which stretches Arabic words, and the presentation forms of Arabic vowel marks.
+            | '\u{640}' | '\u{fe70}'..='\u{fe7f}')
+        // The vowel and recitation marks of Hebrew, Arabic and Syriac.
+        || matches!(c, '\u{591}'..='\u{74a}' | '\u{8ca}'..='\u{8ff}') && is_combining_mark(c)
 }
 
 /// Characters whose place or form in NFC may depend on the one before them.
@@ -247,15 +279,22 @@ fn is_attached(c: char) -> bool {
     {
         return false;
     }
-    canonical_combining_class(c) != 0 || is_nfc_quick([c].into_iter()) == IsNormalized::Maybe
+    // The voicing marks of half-width katakana.
+    matches!(c, '\u{ff9e}' | '\u{ff9f}')
+        || canonical_combining_class(c) != 0
+        || is_nfc_quick([c].into_iter()) == IsNormalized::Maybe
 }
 
 /// Appends a character in lower case, one for one: final and other sigmas are the same letter, and
-/// so are i and the small letter of İ.
+/// so are i and the small letter of İ. Arabic digits become ASCII.
 fn push_lower(c: char, to: &mut String) {
     match c {
         'ς' => to.push('σ'),
         '\u{307}' if to.ends_with('i') => {}
+        // Stress marks on Cyrillic letters.
+        '\u{300}' | '\u{301}' if to.ends_with(|last| matches!(last, 'а'..='џ')) => {}
+        '٠'..='٩' | '۰'..='۹' => to.extend(char::from_digit(u32::from(c) % 16, 10)),
+        _ if is_ignored(c) => {}
         _ => to.extend(c.to_lowercase().next()),
     }
 }
@@ -409,7 +448,7 @@ mod tests {
         fn any_text_is_read_to_its_end(text in "\\PC{0,40}") {
             let tokens = texts(&text);
             prop_assert!(tokens.iter().all(|token| !token.is_empty() && token.len() <= 255));
-            prop_assert_eq!(tokens.is_empty(), !text.chars().any(|c| c.is_alphanumeric() || is_unspaced(c)));
+            prop_assert_eq!(tokens.is_empty(), !text.chars().any(|c| is_letter(c) || is_unspaced(c)));
         }
     }
 }

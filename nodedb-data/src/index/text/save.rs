@@ -15,7 +15,7 @@ use crate::index::snapshot::{IndexSnapshot, SnapshotPart};
 
 /// The format version of full-text index snapshots. It must change whenever an analyzer, a stemmer or a list of stop words
 /// changes, because the index stores the tokens and stems that they produce.
-pub(super) const VERSION: u16 = 4;
+pub(super) const VERSION: u16 = 5;
 
 pub(super) const SEALED: u8 = 0;
 pub(super) const RUN: u8 = 1;
