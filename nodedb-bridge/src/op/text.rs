@@ -17,10 +17,10 @@ pub mod slop;
 pub mod words;
 
 use std::fmt;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use nodedb_types::schema::{Collection, Index};
-use nodedb_types::{DataType, Failure, Result, SqlState, Value};
+use nodedb_types::{CollectionId, DataType, Failure, IndexId, Result, SqlState, Value};
 
 use super::set_query::{SetQuery, TextStatistics};
 use super::{Argument, Call, Contract, IndexOp, IndexOptions, IndexRank};
@@ -98,6 +98,18 @@ pub struct Rank {
     pub statistics: Option<Arc<TextStatistics>>,
     /// Restricts the BM25 statistics to some rows, such as those that a row policy allows. `None` means all rows.
     pub of: Option<Counted>,
+    /// The partitions whose statistics are added up, if the table is searched as one of them.
+    pub partitions: Option<Arc<PartitionStatistics>>,
+}
+
+/// The BM25 statistics of one query over a partitioned table. The rankings of all partitions share them, so their scores
+/// are comparable.
+#[derive(Debug, PartialEq)]
+pub struct PartitionStatistics {
+    /// Each partition with its full-text index and the rows that count, as in [`Rank::of`].
+    pub parts: Vec<(CollectionId, IndexId, Option<Counted>)>,
+    /// The sum over `parts`. The first ranking collects it.
+    pub total: OnceLock<Arc<TextStatistics>>,
 }
 
 /// A query that selects the rows over which BM25 statistics are counted, such as those that a row policy allows. Two
@@ -227,6 +239,7 @@ fn rank(collection: &Collection, index: &Index, call: &Call) -> Result<Option<In
             query,
             statistics: None,
             of: None,
+            partitions: None,
         })
     }))
 }

@@ -7,11 +7,13 @@ use arrow::array::RecordBatch;
 use futures::stream::LocalBoxStream;
 use futures::{StreamExt, TryStreamExt};
 use nodedb_bridge::op::{IndexRank, text};
-use nodedb_bridge::plan::{Get, GetRow, Order, Output, RankSpec, SetExpr, SetQuery};
+use nodedb_bridge::plan::{
+    Get, GetRow, Order, Output, RankSpec, SetExpr, SetQuery, TextStatistics,
+};
 use nodedb_bridge::reply::{Frame, ReplyReader};
 use nodedb_bridge::request::{Op, Statement};
 use nodedb_planner::plan::{Cost, GetPlan, Plan, Projection, SetPlan};
-use nodedb_types::{Failure, Result, ShardId, threshold};
+use nodedb_types::{CollectionId, Failure, IndexId, Result, ShardId, threshold};
 
 use super::ordered::Ordered;
 use super::{locate, recall, scan};
@@ -157,22 +159,29 @@ pub async fn with_statistics(
     else {
         return Ok(query);
     };
-    if rank.statistics.is_some() {
+    // A core that has the whole table computes the statistics itself, which saves a round.
+    let has_one_core =
+        context.worker.dispatcher.cores() == 1 || only_shard(context, query.collection).is_some();
+    if rank.statistics.is_some() || has_one_core && rank.partitions.is_none() {
         return Ok(query);
     }
-    let dispatcher = &context.worker.dispatcher;
-    let op = || Op::RankStatistics {
-        collection: query.collection,
-        index: *index,
-        rank: IndexRank::Text(rank.clone()),
+    let statistics = match &rank.partitions {
+        None => {
+            Arc::new(text_statistics(context, statement, query.collection, *index, rank).await?)
+        }
+        Some(partitions) if let Some(total) = partitions.total.get() => total.clone(),
+        Some(partitions) => {
+            let mut total = TextStatistics::default();
+            for (table, index, of) in &partitions.parts {
+                let rank = text::Rank {
+                    of: of.clone(),
+                    ..rank.clone()
+                };
+                total.merge(&text_statistics(context, statement, *table, *index, &rank).await?);
+            }
+            partitions.total.get_or_init(|| Arc::new(total)).clone()
+        }
     };
-    let (catalog, config) = (context.worker.catalog.load(), &context.worker.node.config);
-    let table = catalog.collection_by_id(query.collection);
-    let gathered = match table.and_then(|own| own.only_shard(config.key_seed, config.shards)) {
-        Some(shard) => Gathered::new(vec![dispatcher.send_to(shard, statement, op()).await]),
-        None => dispatcher.gather(statement, |_| op()).await,
-    };
-    let statistics = gathered.statistics().await?;
     let mut query = (*query).clone();
     if let Order::Rank(RankSpec {
         rank: IndexRank::Text(text::Rank {
@@ -181,9 +190,38 @@ pub async fn with_statistics(
         ..
     }) = &mut query.order
     {
-        *slot = Some(Arc::new(statistics));
+        *slot = Some(statistics);
     }
     Ok(Arc::new(query))
+}
+
+/// Returns the shard of a table with `shards = 1`.
+fn only_shard(context: &StatementContext, table: CollectionId) -> Option<ShardId> {
+    let (catalog, config) = (context.worker.catalog.load(), &context.worker.node.config);
+    catalog
+        .collection_by_id(table)?
+        .only_shard(config.key_seed, config.shards)
+}
+
+/// Collects the BM25 statistics of one table from its cores.
+async fn text_statistics(
+    context: &StatementContext,
+    statement: &Arc<Statement>,
+    collection: CollectionId,
+    index: IndexId,
+    rank: &text::Rank,
+) -> Result<TextStatistics> {
+    let dispatcher = &context.worker.dispatcher;
+    let op = || Op::RankStatistics {
+        collection,
+        index,
+        rank: IndexRank::Text(rank.clone()),
+    };
+    let gathered = match only_shard(context, collection) {
+        Some(shard) => Gathered::new(vec![dispatcher.send_to(shard, statement, op()).await]),
+        None => dispatcher.gather(statement, |_| op()).await,
+    };
+    gathered.statistics().await
 }
 
 /// Sends a set query to every core that can hold matching rows.

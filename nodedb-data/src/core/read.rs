@@ -5,7 +5,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use nodedb_bridge::op::IndexRank;
-use nodedb_bridge::plan::{Get, GetRow, ScanReport, SetQuery};
+use nodedb_bridge::plan::{Get, GetRow, Order, RankSpec, ScanReport, SetQuery};
 use nodedb_bridge::reply::Frame;
 use nodedb_bridge::request::Statement;
 use nodedb_types::limits::EXPRESSION_ROWS_MAX;
@@ -202,13 +202,31 @@ impl State {
         let mut tables = self
             .readable(statement, query.collection, query.shard, reply)
             .await?;
+        let context = Context::new(statement.clone(), self.clone(), reply.sink());
+        // The control plane leaves the statistics to a core that has the whole table.
+        let mut completed = None;
+        if let Order::Rank(RankSpec {
+            index: Some(index),
+            rank,
+        }) = &query.order
+            && matches!(rank, IndexRank::Text(text) if text.statistics.is_none())
+        {
+            let statistics = Box::pin(set::statistics(*index, rank, &tables, &context)).await?;
+            let copy = completed.insert(Box::new(query.clone()));
+            if let Order::Rank(RankSpec {
+                rank: IndexRank::Text(text),
+                ..
+            }) = &mut copy.order
+            {
+                text.statistics = Some(Arc::new(statistics));
+            }
+        }
         if let Some(shards) = &query.hints.shards
             && tables.iter().any(|rows| shards.contains(&rows.shard()))
         {
             tables.retain(|rows| shards.contains(&rows.shard()));
         }
-        let context = Context::new(statement.clone(), self.clone(), reply.sink());
-        set::run(query, tables, &context).await
+        set::run(completed.as_deref().unwrap_or(query), tables, &context).await
     }
 
     /// Handles `Op::RankStatistics`: replies with the full-text statistics of this core's shards, which are needed to rank

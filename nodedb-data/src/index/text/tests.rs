@@ -413,6 +413,7 @@ pub(super) fn rank(query: &Query, statistics: Option<TextStatistics>) -> IndexRa
         query: Arc::new(query.clone()),
         statistics: statistics.map(Arc::new),
         of: None,
+        partitions: None,
     })
 }
 

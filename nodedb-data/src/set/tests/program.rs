@@ -441,6 +441,7 @@ impl By {
                 query: Arc::new(text::Query::Word((*word).to_owned())),
                 statistics: Some(Arc::new(statistics())),
                 of: None,
+                partitions: None,
             }),
             other => panic!("{other:?}"),
         }
