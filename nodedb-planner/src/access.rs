@@ -29,23 +29,23 @@ pub mod selectivity;
 pub mod slice;
 mod source;
 pub(crate) mod stored_calls;
+mod text;
 mod text_prefix;
 
 use std::collections::HashSet;
 use std::sync::Arc;
 
-use nodedb_bridge::op::text::Counted;
-use nodedb_bridge::op::{Argument, CONTRACTS, Call, IndexRank, contract};
+use nodedb_bridge::op::{Argument, Call, IndexRank, contract};
 use nodedb_bridge::plan::{Direction, Get, Order, OutputColumn, RankSpec, SetQuery, Ties};
 use nodedb_expr::catalog::environment::Environment;
 use nodedb_expr::expr::Expr;
 use nodedb_expr::expr::compiled::{Compiled, positioned};
 use nodedb_expr::expr::fold::Given;
 use nodedb_expr::rel::{
-    AggregateCall, AggregateKind, ColumnId, Extra, Query, Rel, Scan, SortKey, hints, row_count,
+    AggregateCall, AggregateKind, ColumnId, Query, Rel, Scan, SortKey, hints, row_count, search,
 };
 use nodedb_types::datatype::table::string::VARCHAR;
-use nodedb_types::{DataType, Failure, Result, Value, key, vector};
+use nodedb_types::{DataType, Result, key, vector};
 
 use crate::plan::relational::RelationalPlan;
 use crate::plan::{GetPlan, Merge, MergeKey, Plan, Projection, SetPlan, shard_of};
@@ -59,10 +59,18 @@ pub use planned::{PlannedQuery, SourceQuery};
 pub(crate) use scan::ScanPlan;
 pub use scan::{ScanRequest, plan_scan};
 pub(crate) use source::Sources;
+pub(crate) use text::{extra_call, extra_rank};
 
 /// Fills in the parameters of a bound query and plans it.
 pub fn plan_query(mut query: Query, given: &Given<'_>) -> Result<Plan> {
-    fill_in(&mut query, given)?;
+    if fill_in_values(&mut query, given)? {
+        let unexpanded = query.rel.has_search().then(|| query.rel.clone());
+        expand_partitions(&mut query.rel, given)?;
+        // The executor expands a search, once it has evaluated the row policies and the words.
+        if let Some(rel) = unexpanded.filter(|_| chain_of(&query.rel).is_none()) {
+            query.rel = rel;
+        }
+    }
     joined_query::inline(&mut query.rel);
     stored_calls::read_from_indexes(&mut query.rel);
     if let Some(chain) = chain_of(&query.rel)
@@ -98,20 +106,30 @@ pub(crate) fn plan_chain(
 
 /// Substitutes the parameters and the other values that are fixed for one execution, and folds constants.
 pub(crate) fn fill_in(query: &mut Query, given: &Given<'_>) -> Result<()> {
+    if fill_in_values(query, given)? {
+        expand_partitions(&mut query.rel, given)?;
+    }
+    Ok(())
+}
+
+/// Replaces each scan of a partitioned table with scans of the partitions that can have its rows.
+pub(crate) fn expand_partitions(rel: &mut Rel, given: &Given<'_>) -> Result<()> {
+    partitions::expand(rel, given)?;
+    prepare_scans(rel, given).map(drop)
+}
+
+/// Like [`fill_in`], but leaves partitioned tables as they are. Returns whether the query reads one.
+fn fill_in_values(query: &mut Query, given: &Given<'_>) -> Result<bool> {
     query.rel.prune();
     if !given.environment.written.is_empty() {
         earlier_rows::fill_in(&mut query.rel, &given.environment.written)?;
     }
     query.rel.map_expressions(&mut |e| given.fold_node(e))?;
-    if prepare_scans(&mut query.rel, given)? {
-        partitions::expand(&mut query.rel)?;
-        prepare_scans(&mut query.rel, given)?;
-    }
-    Ok(())
+    prepare_scans(&mut query.rel, given)
 }
 
 /// Gives each scan what is fixed for one execution. Returns whether one is of a partitioned table.
-fn prepare_scans(rel: &mut Rel, given: &Given<'_>) -> Result<bool> {
+pub(crate) fn prepare_scans(rel: &mut Rel, given: &Given<'_>) -> Result<bool> {
     let shards = Some((given.environment.shards, given.environment.key_seed));
     let (mut folded, mut is_partitioned) = (Ok(()), false);
     let mut sets = None;
@@ -123,7 +141,7 @@ fn prepare_scans(rel: &mut Rel, given: &Given<'_>) -> Result<bool> {
             scan.hints.sets = Some(sets.clone());
         }
         for extra in &mut scan.extras {
-            if let Err(failure) = fix_search(extra, given) {
+            if let Err(failure) = text::fix_search(extra, given) {
                 folded = Err(failure);
             }
         }
@@ -136,19 +154,6 @@ fn prepare_scans(rel: &mut Rel, given: &Given<'_>) -> Result<bool> {
         }
     });
     folded.map(|()| is_partitioned)
-}
-
-/// Computes the text of a search that folding has left alone because it is long, slow or fails. An index needs it.
-fn fix_search(extra: &mut Extra, given: &Given<'_>) -> Result<()> {
-    if !extra.query.is_constant() {
-        let name = extra.function.name;
-        let what = format!("{name} with a query that calls a volatile function or a routine");
-        return Err(Failure::unsupported(what).with_hint("Pass the query as a parameter."));
-    }
-    if extra.query.constant().is_none() {
-        extra.query = Expr::Constant(given.value(&extra.query)?, extra.query.data_type());
-    }
-    Ok(())
 }
 
 /// Gives copies of a scan, which rules make, an id of their own: what the cores report is told apart
@@ -226,7 +231,7 @@ impl Chain {
 /// if the tree has another shape, such as a join.
 pub fn chain_of(rel: &Rel) -> Option<Chain> {
     match rel {
-        Rel::Scan(scan) if scan.collection.is_partitioned() => None,
+        Rel::Scan(scan) if needs_executor(scan) => None,
         Rel::Scan(scan) => Some(Chain {
             scan: scan.clone(),
             conjuncts: Vec::new(),
@@ -252,7 +257,7 @@ pub fn chain_of(rel: &Rel) -> Option<Chain> {
             let mut meaning = Vec::with_capacity(expressions.len());
             for (id, e) in expressions {
                 let e = chain.resolve(e.clone());
-                if e.has_subquery() || e.calls_routine() {
+                if e.has_subquery() || e.calls_routine() || e.any(is_deferred) {
                     return None;
                 }
                 meaning.push((*id, e));
@@ -362,6 +367,15 @@ impl Chain {
     }
 }
 
+/// Whether partitions must be expanded, or a row policy evaluated, before the cores can run a scan.
+fn needs_executor(scan: &Scan) -> bool {
+    scan.collection.is_partitioned() || scan.is_fenced && scan.has_score()
+}
+
+fn is_deferred(e: &Expr) -> bool {
+    search::deferred(e).is_some()
+}
+
 /// Not to be evaluated by a core.
 fn is_outside(e: &Expr) -> bool {
     use nodedb_expr::function::registry::TID_OF_ROW;
@@ -374,6 +388,7 @@ fn is_outside(e: &Expr) -> bool {
                 | Expr::Routine { .. }
                 | Expr::Column { outer: true, .. }
         ) || matches!(e, Expr::Call { function, .. } if std::ptr::eq(*function, &TID_OF_ROW))
+            || is_deferred(e)
     })
 }
 
@@ -605,7 +620,7 @@ pub(crate) fn rank_of(scan: &Scan, key: &SortKey) -> Result<Option<RankSpec>> {
         && let Some(extra) = scan.extras.iter().find(|e| e.column == *id && e.is_score())
     {
         // Best first is DESC for a score.
-        if !key.descending {
+        if !key.descending || key.nulls_first {
             return Ok(None);
         }
         return Ok(extra_rank(scan, extra)?.map(|rank| RankSpec {
@@ -655,48 +670,6 @@ fn check_dimensions(scan: &Scan, call: &Call) -> Result<()> {
         }
         _ => Ok(()),
     }
-}
-
-/// Builds the call that a text search passes to its index. Fails with 55000 if the index is invalid.
-pub(crate) fn extra_call(extra: &Extra) -> Result<Call> {
-    if extra.index.state == nodedb_types::schema::IndexState::Invalid {
-        return Err(extra.index.invalid());
-    }
-    let target = match extra.on_column {
-        Some(column) => Argument::Column(column),
-        None => Argument::Relation,
-    };
-    let query = extra.query.constant().cloned().unwrap_or(Value::Null);
-    Ok(Call {
-        name: extra.function.name.to_owned(),
-        arguments: vec![target, Argument::Constant(query)],
-    })
-}
-
-pub(crate) fn extra_rank(scan: &Scan, extra: &Extra) -> Result<Option<IndexRank>> {
-    let Some(contract) = CONTRACTS.iter().find(|c| {
-        c.method == extra.index.method || c.aliases.contains(&extra.index.method.as_str())
-    }) else {
-        return Ok(None);
-    };
-    if scan.is_fenced {
-        let what = match scan.collection.history_columns() {
-            None => "scoring a text search under a row policy with a subquery or a function call",
-            Some(_) => {
-                "scoring a text search with FOR SYSTEM_TIME, or under a row policy with a subquery or a function call"
-            }
-        };
-        return Err(Failure::unsupported(what));
-    }
-    let mut rank = (contract.rank)(&scan.collection, &extra.index, &extra_call(extra)?)?;
-    if let (Some(IndexRank::Text(rank)), Some(allowed)) = (&mut rank, &scan.allowed) {
-        // Scores are as if there were no other rows.
-        let mut sources = Sources::new(scan);
-        let set = sources.set_of_all(allowed.clone().conjuncts())?;
-        let rows = SetQuery::count(scan.collection.id, sources.list, set);
-        rank.of = Some(Counted(Arc::new(rows)));
-    }
-    Ok(rank)
 }
 
 /// Converts an expression to a [`Call`], which indexes can be asked to evaluate. The expression must be a comparison, list,

@@ -203,8 +203,12 @@ impl Names {
     }
 
     fn set_calls(&mut self, calls: &[(ColumnId, SetCall)]) {
-        for (id, call) in calls {
+        for (at, (id, call)) in calls.iter().enumerate() {
             let name = match &call.kind {
+                SetCallKind::Subplan(_) => {
+                    self.set(*id, format!("search.column{}", at + 1));
+                    continue;
+                }
                 SetCallKind::Routine(callee) => &*callee.routine.name,
                 SetCallKind::Ordinality => "ordinality",
                 SetCallKind::Series => "generate_series",

@@ -174,7 +174,7 @@ impl Lines<'_> {
             Rel::Recursive { name, .. } => self.named(depth, "Recursive", name),
             Rel::Working { name, .. } => self.named(depth, "Working Table", name),
             Rel::Walk(walk) => self.walk(walk, &tree.names, wanted, depth),
-            Rel::Expand { .. } => self.node(depth, "ProjectSet".to_owned()),
+            Rel::Expand { .. } => self.expansion(tree, rel, depth)?,
             Rel::Algorithm { call, .. } => {
                 let (name, graph) = (call.algorithm.name, &call.graph);
                 self.named(depth, "Graph Algorithm", format!("{name} on {graph}"));
@@ -202,6 +202,15 @@ impl Lines<'_> {
             self.rel(tree, input, wanted, depth + 1)?;
         }
         Ok(())
+    }
+
+    fn expansion(&mut self, tree: &Tree, rel: &Rel, depth: usize) -> Result<()> {
+        let Some(outline) = rel.subplan().and_then(|plan| tree.outline.of_subplan(plan)) else {
+            self.node(depth, "ProjectSet".to_owned());
+            return Ok(());
+        };
+        self.node(depth, "Search for Each Row".to_owned());
+        self.relational(outline, depth + 1)
     }
 
     fn join_method(&mut self, depth: usize, left: &Rel, on: &Expr) {

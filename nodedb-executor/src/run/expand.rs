@@ -42,7 +42,9 @@ pub(super) fn values_of(
     values_max: usize,
 ) -> nodedb_types::Result<Vec<Value>> {
     match kind {
-        SetCallKind::Routine(_) | SetCallKind::Ordinality => Ok(Vec::new()),
+        SetCallKind::Routine(_) | SetCallKind::Ordinality | SetCallKind::Subplan(_) => {
+            Ok(Vec::new())
+        }
         SetCallKind::Series => Series::new(returns, row)?.values(values_max),
         SetCallKind::Function(function) if function.is_strict && row.iter().any(Value::is_null) => {
             Ok(Vec::new())

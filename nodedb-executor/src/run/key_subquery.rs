@@ -24,8 +24,7 @@ use nodedb_expr::size::heap_bytes;
 use nodedb_planner::plan::relational::RelationalPlan;
 use nodedb_planner::relational::visible;
 use nodedb_types::arrow_map::value_at;
-use nodedb_types::vector::Metric;
-use nodedb_types::{DataType, Result, key};
+use nodedb_types::{DataType, Result, Value, key};
 
 use super::probe::known;
 use super::temporary::TemporaryFiles;
@@ -59,37 +58,9 @@ pub(super) fn replace(rel: &mut Rel, value: &mut Replacement<'_>) {
             *slot = done;
         }
     }
-    if let Rel::Limit {
-        input,
-        limit: Some(_),
-        ..
-    } = rel
-        && let Rel::Sort { input, keys } = &mut **input
-        && keys.first().is_some_and(|key| is_ranking(&key.expr, input))
-    {
-        replace_in_chain(input, value);
-    }
-}
-
-/// Whether the relation is a chain over one table, and the expression is a distance or a text score.
-fn is_ranking(e: &Expr, rel: &Rel) -> bool {
-    match rel {
-        Rel::Project { input, expressions } => {
-            let found = expressions
-                .iter()
-                .find(|(id, _)| e.as_column() == Some(*id));
-            is_ranking(found.map_or(e, |(_, meaning)| meaning), input)
-        }
-        Rel::Filter { input, .. } => is_ranking(e, input),
-        Rel::Limit { input, .. } if rel.is_barrier() => is_ranking(e, input),
-        Rel::Scan(scan) if !scan.is_fenced => match e {
-            Expr::Call { function, .. } => {
-                Metric::from_operator(function.name).is_some()
-                    || function.name.ends_with("distance")
-            }
-            _ => (scan.extras.iter()).any(|x| x.is_score() && e.as_column() == Some(x.column)),
-        },
-        _ => false,
+    let table = rel.top_k().and_then(|(rows, _)| rows.base_table());
+    if table.is_some_and(|scan| !scan.is_fenced) {
+        replace_in_chain(rel, value);
     }
 }
 
@@ -112,7 +83,7 @@ fn replace_in_chain(rel: &mut Rel, value: &mut Replacement<'_>) {
 }
 
 /// The operand and the query of the distinct keys, if a condition over `input` says that the one is among the other.
-fn membership(term: &Expr, input: &Rel) -> Option<(Expr, Subquery)> {
+pub(super) fn membership(term: &Expr, input: &Rel) -> Option<(Expr, Subquery)> {
     let Expr::Subquery(subquery) = term else {
         return None;
     };
@@ -126,27 +97,39 @@ fn membership(term: &Expr, input: &Rel) -> Option<(Expr, Subquery)> {
         _ => return None,
     };
     let data_type = key.data_type();
-    let mut rel = Rel::Distinct {
-        input: Box::new(Rel::Project {
-            input: Box::new(rel),
-            expressions: vec![(KEY, key)],
-        }),
-        on: None,
-        order: Vec::new(),
+    let mut keys = distinct_values(rel, key);
+    // Without its equality, an `EXISTS` would call routines for more rows.
+    let called = if subquery.kind == SubqueryKind::Exists {
+        term
+    } else {
+        &operand
     };
     let is_apart = key::is_key_type(&data_type)
         && !operand.has_subquery()
         && !term.is_volatile()
-        && !term.calls_routine()
-        && rel.outer_columns().is_empty()
-        && !is_in_recursion(&mut rel, &mut Vec::new());
-    let keys = Subquery {
-        kind: SubqueryKind::In,
-        rel,
-        columns: vec![(KEY, data_type)],
-        operand: None,
-    };
+        && !called.calls_routine()
+        && keys.rel.outer_columns().is_empty()
+        && !is_in_recursion(&mut keys.rel, &mut Vec::new());
     is_apart.then_some((operand, keys))
+}
+
+/// Builds the subquery `SELECT DISTINCT value FROM rows`.
+pub(super) fn distinct_values(rows: Rel, value: Expr) -> Subquery {
+    let columns = vec![(KEY, value.data_type())];
+    let input = Box::new(Rel::Project {
+        input: Box::new(rows),
+        expressions: vec![(KEY, value)],
+    });
+    Subquery {
+        kind: SubqueryKind::In,
+        rel: Rel::Distinct {
+            input,
+            on: None,
+            order: Vec::new(),
+        },
+        columns,
+        operand: None,
+    }
 }
 
 /// The query of an `EXISTS` without its equality with the columns of `outer`: the two sides of that, and the rest.
@@ -201,12 +184,12 @@ pub(super) async fn evaluate_all(
         let Some((shown, operand, keys)) = next else {
             return Ok(charges);
         };
-        let found = evaluate(keys, operand.data_type(), environment, context, files);
+        let found = evaluate(keys, environment, context, files);
         let term = match found.await {
             Ok(None) => None,
-            Ok(Some((set, charge))) => {
+            Ok(Some((values, charge))) => {
                 charges.push(charge);
-                Some(Expr::InSet(Box::new(operand), Arc::new(set)))
+                Some(is_among(operand, values)?)
             }
             Err(failure) if failure.is_of_values() => Some(known(Err(failure), DataType::Bool)),
             Err(failure) => return Err(failure),
@@ -215,14 +198,20 @@ pub(super) async fn evaluate_all(
     }
 }
 
-/// The keys as a set for operands of a type; `None` if they do not fit into memory.
-async fn evaluate(
+/// Builds `operand IN (values)`, without the NULLs among the values.
+pub(super) fn is_among(operand: Expr, mut values: Vec<Value>) -> Result<Expr> {
+    values.retain(|value| !value.is_null());
+    let set = ConstantSet::computed(values, operand.data_type())?;
+    Ok(Expr::InSet(Box::new(operand), Arc::new(set)))
+}
+
+/// Runs a subquery that [`distinct_values`] has built. Returns `None` if its values do not fit into memory.
+pub(super) async fn evaluate(
     keys: Subquery,
-    of: DataType,
     environment: &Environment,
     context: &RunContext,
     files: Option<&TemporaryFiles>,
-) -> Result<Option<(ConstantSet, Charge)>> {
+) -> Result<Option<(Vec<Value>, Charge)>> {
     let data_type = keys.columns[0].1;
     let column = ResultColumn {
         name: "key".to_owned(),
@@ -242,11 +231,11 @@ async fn evaluate(
         for row in 0..batch.num_rows() {
             let value = value_at(batch.column(0), row, &data_type)?;
             bytes += BYTES_PER_KEY + 3 * heap_bytes(&value);
-            values.extend((!value.is_null()).then_some(value));
+            values.push(value);
         }
         if charge.add(bytes).is_err() || charge.bytes() > context.account.limit() / MEMORY_SHARE {
             return Ok(None);
         }
     }
-    Ok(Some((ConstantSet::computed(values, of)?, charge)))
+    Ok(Some((values, charge)))
 }

@@ -48,9 +48,11 @@ mod small;
 mod sort;
 mod stop;
 mod stream;
+mod subplan;
 mod temporary;
 mod threads;
 mod variance;
+mod visible_rows;
 mod walk;
 mod window;
 

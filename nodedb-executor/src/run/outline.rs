@@ -4,20 +4,23 @@
 use std::convert::Infallible;
 use std::sync::{Arc, OnceLock};
 
+use futures::future::BoxFuture;
 use nodedb_bridge::plan::{Get, SetQuery};
 use nodedb_expr::catalog::environment::Environment;
 use nodedb_expr::expr::Expr;
+use nodedb_expr::rel::search::{Subplan, deferred, is_distance};
 use nodedb_expr::rel::{Rel, Scan};
 use nodedb_planner::access::grouped::grouped;
 use nodedb_planner::plan::relational::RelationalPlan;
 use nodedb_planner::plan::small::{Mode, Node};
-use nodedb_planner::relational::{self, Columns, Graph, Wanted, of_parts};
+use nodedb_planner::relational::{self, Columns, Graph, Wanted, of_parts, search};
 use nodedb_types::{DataType, Result, Value};
 
 use super::RunContext;
 use super::probe::{self, ahead, folded};
 use super::scan::{self, Read, ReadSource, Ready};
 use super::session::count_new_tables;
+use super::visible_rows::Evaluator;
 
 /// The description of a relational plan that `EXPLAIN` shows.
 pub struct Outline {
@@ -26,6 +29,8 @@ pub struct Outline {
     pub(crate) ahead: Vec<Planned>,
     /// See [`probe::Apart`], one per subquery.
     likes: Vec<Option<(Value, DataType)>>,
+    /// The searches that run for each row of another query.
+    subplans: Vec<(Arc<Subplan>, Outline)>,
     pub(crate) environment: Environment,
     pub(crate) parameters: Vec<Value>,
     /// The plan with which the small executor tries the query first.
@@ -59,8 +64,50 @@ pub(crate) enum Asked {
     Keys(Get),
 }
 
+/// Gives a search a dummy value for words or an outer vector that only a run would compute.
+fn with_dummy_operand(mut e: Expr) -> Expr {
+    let is_outer = |e: &Expr| matches!(e, Expr::Call { function, .. } if std::ptr::eq(*function, &probe::OUTER_VALUE));
+    let (is_text, is_distance) = (deferred(&e).is_some(), is_distance(&e));
+    if let (Expr::Call { arguments, .. }, true) = (&mut e, is_text || is_distance) {
+        let dimensions = arguments.iter().find_map(probe::dimensions_of);
+        for operand in arguments
+            .iter_mut()
+            .filter(|own| own.is_constant() && own.constant().is_none())
+        {
+            let dummy = match is_text {
+                true => Some("<query>".into()),
+                false => {
+                    probe::like(operand.data_type(), dimensions).filter(|_| operand.any(is_outer))
+                }
+            };
+            if let Some(value) = dummy {
+                *operand = Expr::Constant(value, operand.data_type());
+            }
+        }
+    }
+    e
+}
+
 impl Planned {
-    async fn new(mut rel: Rel, shown: &Columns, context: &RunContext) -> Result<Planned> {
+    fn subplans(&self) -> Vec<Arc<Subplan>> {
+        let parts = self.graph.parts.iter().map(|part| &part.rel);
+        let (mut pending, mut found) =
+            (Vec::from_iter(parts.chain([&self.graph.root])), Vec::new());
+        while let Some(rel) = pending.pop() {
+            found.extend(rel.subplan().cloned());
+            pending.extend(rel.inputs());
+        }
+        found
+    }
+
+    async fn new(
+        mut rel: Rel,
+        shown: &Columns,
+        environment: &Environment,
+        context: &RunContext,
+    ) -> Result<Planned> {
+        let Ok(()) = rel.map_expressions::<Infallible>(&mut |e| Ok(with_dummy_operand(e)));
+        search::prepare(&mut rel, environment)?;
         count_new_tables(&mut rel, context).await?;
         let graph = relational::plan(rel, context.foreign_keys_hold)?;
         let wanted: Wanted = shown.iter().map(|(id, _)| *id).collect();
@@ -87,16 +134,27 @@ impl Outline {
         let small = super::small::plan(&plan, mode, &[]);
         let mut rel = plan.query.rel;
         let (mut ahead, mut likes) = (Vec::new(), Vec::new());
-        for apart in probe::set_apart(&mut rel)? {
+        let environment = &plan.environment;
+        let mut policies = Evaluator::new(environment, context, None);
+        policies.explained = Some(Vec::new());
+        Box::pin(policies.evaluate_all(&mut rel)).await?;
+        for apart in probe::set_apart(&mut rel, policies.explained.unwrap_or_default())? {
             let data_type = apart.subquery.data_type();
             likes.push(apart.like.map(|like| (like, data_type)));
             let (rel, shown) = (apart.subquery.rel, &apart.subquery.columns);
-            ahead.push(Planned::new(rel, shown, context).await?);
+            ahead.push(Planned::new(rel, shown, environment, context).await?);
         }
         let shown = plan.query.columns.iter();
         let shown = shown.map(|(id, column)| (*id, column.data_type)).collect();
+        let query = Planned::new(rel, &shown, environment, context).await?;
+        let mut subplans = Vec::new();
+        for subplan in Vec::from_iter(ahead.iter().chain([&query]).flat_map(Planned::subplans)) {
+            let outline = Outline::for_any_row(&subplan, environment, context).await?;
+            subplans.push((subplan, outline));
+        }
         Ok(Outline {
-            query: Planned::new(rel, &shown, context).await?,
+            query,
+            subplans,
             ahead,
             likes,
             environment: plan.environment,
@@ -104,6 +162,34 @@ impl Outline {
             small,
             ran: OnceLock::new(),
         })
+    }
+
+    /// Describes a subplan, with placeholders for the values of the outer row.
+    fn for_any_row<'a>(
+        plan: &'a Subplan,
+        environment: &'a Environment,
+        context: &'a RunContext,
+    ) -> BoxFuture<'a, Result<Outline>> {
+        let values = Vec::from_iter(plan.parameters.iter().map(|(_, returns)| Expr::Call {
+            function: &probe::OUTER_VALUE,
+            arguments: Vec::new(),
+            returns: *returns,
+        }));
+        Box::pin(async move {
+            let query = search::instantiate(plan, &plan.columns, &values, environment)?;
+            Outline::new(
+                RelationalPlan::new(query, environment.clone()),
+                Mode::Off,
+                context,
+            )
+            .await
+        })
+    }
+
+    /// Returns the description of one of the plan's subplans.
+    pub(crate) fn of_subplan(&self, plan: &Arc<Subplan>) -> Option<&Outline> {
+        let found = self.subplans.iter().find(|(own, _)| Arc::ptr_eq(own, plan));
+        found.map(|(_, outline)| outline)
     }
 
     /// The relation with values in place of those that are not known yet, where an index may rank by

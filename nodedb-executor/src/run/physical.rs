@@ -41,6 +41,7 @@ use super::series::Series;
 use super::shared::SharedRows;
 use super::sort::sort;
 use super::stream::{renamed, source};
+use super::subplan::Runs;
 use super::window::windows;
 use super::{RunContext, partial};
 
@@ -255,7 +256,7 @@ impl Physical {
             Rel::Window { calls, .. } => window(self.input(rel, wanted, filters)?, calls, wanted),
             Rel::Expand { input, calls } => {
                 let input = self.rel(input, &of_inputs(rel, wanted)[0])?;
-                expanded(input, calls)
+                self.expansion(input, calls, wanted)
             }
             Rel::Sort { keys, .. } => ordered(self.input(rel, wanted, filters)?, keys, None),
             Rel::Limit {
@@ -413,6 +414,37 @@ impl Physical {
     /// The filters that come to the scan below a chain of operators.
     fn reached(&self, rel: &Rel, filters: &[KeyFilter]) -> ScanFilters {
         ScanFilters::new(rel, filters)
+    }
+
+    /// Adds the rows of set-returning calls, or of a subplan, to each input row.
+    fn expansion(
+        &self,
+        input: Built,
+        calls: &[(ColumnId, SetCall)],
+        wanted: &Wanted,
+    ) -> Result<Built> {
+        let Some(SetCallKind::Subplan(plan)) = calls.first().map(|(_, call)| &call.kind) else {
+            return expanded(input, calls);
+        };
+        let own = input.columns.iter().copied().enumerate();
+        let (kept, mut columns): (_, Columns) =
+            own.filter(|(_, own)| wanted.contains(&own.0)).unzip();
+        let found = calls
+            .iter()
+            .zip(&plan.columns)
+            .filter(|((id, _), _)| wanted.contains(id));
+        columns.extend(found.clone().map(|((id, call), _)| (*id, call.returns)));
+        let runs = Runs {
+            plan: plan.clone(),
+            arguments: input.all_over(&calls[0].1.arguments)?,
+            columns: found.map(|(_, own)| *own).collect(),
+            kept,
+            schema: schema_of(&columns),
+            context: self.context.clone(),
+            environment: self.environment.clone(),
+        };
+        let rows = runs.over(input.rows);
+        Ok(Built { rows, columns })
     }
 
     fn algorithm(&mut self, rel: &Rel) -> Result<Built> {

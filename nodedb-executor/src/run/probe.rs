@@ -56,6 +56,15 @@ static AHEAD: Function = Function::new(
 )
 .sees_null();
 
+/// Stands for a value of the outer row, in a subplan that is only shown. SQL cannot call it.
+pub(super) static OUTER_VALUE: Function = Function::new(
+    "outer_value",
+    &[],
+    Returns::Same,
+    Kernel::Row(|_| Err(Failure::internal("a subplan has no outer row"))),
+    "a value of the row for which a subplan runs",
+);
+
 fn fail(arguments: &[Value]) -> Result<Value> {
     let text = |at: usize| match arguments.get(at) {
         Some(Value::Text(text)) => Some(text.clone()),
@@ -105,7 +114,7 @@ fn subquery_of(e: &Expr) -> Option<&Subquery> {
 }
 
 /// Dimensions of a column, casts aside.
-fn dimensions_of(e: &Expr) -> Option<usize> {
+pub(super) fn dimensions_of(e: &Expr) -> Option<usize> {
     match e {
         Expr::Cast { operand, .. } => dimensions_of(operand),
         Expr::Column { data_type, .. } if data_type.is_dense_vector() => {
@@ -348,7 +357,8 @@ fn has_inner(subquery: &Subquery) -> bool {
     looked.is_ok() && found
 }
 
-async fn evaluate(
+/// Runs an uncorrelated scalar subquery and returns its value.
+pub(super) async fn evaluate(
     subquery: Subquery,
     environment: &Environment,
     context: &RunContext,
@@ -388,9 +398,8 @@ async fn evaluate(
 /// Extracts the subqueries that would be evaluated before the main query, for `EXPLAIN` without `ANALYZE`. Each is replaced
 /// with the placeholder call [`AHEAD`], which carries the subquery's number, counted from 1.
 ///
-/// Equal subqueries share a number. A subquery may refer to earlier ones.
-pub(super) fn set_apart(rel: &mut Rel) -> Result<Vec<Apart>> {
-    let mut found: Vec<(String, Apart)> = Vec::new();
+/// Equal subqueries share a number. A subquery may refer to earlier ones. `found` has those that are known already.
+pub(super) fn set_apart(rel: &mut Rel, mut found: Vec<(String, Apart)>) -> Result<Vec<Apart>> {
     replace(rel, &mut |subquery, dimensions| {
         let like = like(subquery.data_type(), dimensions);
         Some(stand_in(&mut found, subquery, like, subquery.data_type()))
@@ -411,7 +420,7 @@ pub(super) fn set_apart(rel: &mut Rel) -> Result<Vec<Apart>> {
 }
 
 /// The call of [`AHEAD`] for a subquery, which is added to `found` if it is not there.
-fn stand_in(
+pub(super) fn stand_in(
     found: &mut Vec<(String, Apart)>,
     subquery: &Subquery,
     like: Option<Value>,
@@ -439,7 +448,8 @@ pub(super) struct Apart {
     pub like: Option<Value>,
 }
 
-fn like(data_type: DataType, dimensions: Option<usize>) -> Option<Value> {
+/// Returns a dummy value by which an index can rank, if `data_type` is that of a vector or a place.
+pub(super) fn like(data_type: DataType, dimensions: Option<usize>) -> Option<Value> {
     let place = |srid| Geometry::point(0.0, 0.0, srid).map(|place| place.to_ewkb());
     match data_type {
         _ if data_type.is_dense_vector() => {

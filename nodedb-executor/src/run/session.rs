@@ -24,6 +24,7 @@ use super::error::unwrap;
 use super::memory::AccountPool;
 use super::physical::Physical;
 use super::temporary::TemporaryFiles;
+use super::visible_rows::Evaluator;
 use super::{Outline, Reports, RunContext, key_subquery, probe};
 
 /// Most memory that a sort keeps for merging what it has put aside: DataFusion's default.
@@ -67,9 +68,13 @@ async fn start(
     let (query, environment) = (&mut plan.query, &plan.environment);
     super::materialized::evaluate_all(&mut query.rel, environment, &context, files.as_ref())
         .await?;
+    let mut policies = Evaluator::new(environment, &context, files.as_ref());
+    Box::pin(policies.evaluate_all(&mut query.rel)).await?;
+    let mut held = policies.charges;
     probe::evaluate_subqueries(query, environment, &context, files.as_ref()).await?;
     let keys = key_subquery::evaluate_all(&mut query.rel, environment, &context, files.as_ref());
-    let held = keys.await?;
+    held.extend(keys.await?);
+    budget::scope(|| relational::search::prepare(&mut query.rel, environment))?;
     let mut task = task(&context.account, files.as_ref()).map_err(unwrap)?;
     if let Some(routines) = context.routines.clone() {
         let config = task

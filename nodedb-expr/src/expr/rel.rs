@@ -14,6 +14,7 @@ mod query;
 pub mod recursion;
 mod repeatable;
 mod scan;
+pub mod search;
 pub mod walk;
 
 use std::fmt;
@@ -362,6 +363,9 @@ pub enum SetCallKind {
     /// The column of `WITH ORDINALITY`. It numbers the rows that the set-returning functions produce, and starts again for
     /// each input row.
     Ordinality,
+    /// One column of a search that runs for each input row. The operator has one such call for each column of the
+    /// subplan, and no others. The first call has the arguments.
+    Subplan(Arc<search::Subplan>),
 }
 
 /// A subquery inside an expression, such as `(SELECT …)` or `x IN (SELECT …)`.

@@ -151,6 +151,7 @@ impl Rel {
     fn calls(&self, sought: Sought) -> bool {
         let is_sought = |kind: &SetCallKind| matches!(kind, SetCallKind::Routine(callee) if sought.includes(callee));
         matches!(self, Rel::Expand { calls, .. } if calls.iter().any(|(_, call)| is_sought(&call.kind)))
+            || self.subplan().is_some_and(|plan| plan.rel.calls(sought))
             || self.expressions().iter().any(|e| e.calls(sought))
             || self.inputs().iter().any(|input| input.calls(sought))
     }

@@ -73,6 +73,33 @@ pub static ERROR_OF: Function = row(
 )
 .sees_null();
 
+/// A text match whose query is not known when the statement is planned. Its arguments are the scan's column for the
+/// result, and the query. It is replaced before the statement runs: see [`crate::rel::search::deferred`].
+pub static DEFERRED_MATCH: Function = row(
+    "text_match",
+    &[Argument::Any; 2],
+    DataType::Bool,
+    not_replaced,
+    "whether a row matches a computed query",
+)
+.sees_null();
+
+/// Like [`DEFERRED_MATCH`], for a text score.
+pub static DEFERRED_SCORE: Function = row(
+    "bm25_score",
+    &[Argument::Any; 2],
+    DataType::Float8,
+    not_replaced,
+    "the score of a row for a computed query",
+)
+.sees_null();
+
+fn not_replaced(_: &[Value]) -> Result<Value> {
+    Err(Failure::unsupported(
+        "a text search with a computed query in this place",
+    ))
+}
+
 /// The set-returning function that splits a JSON value into the items to count for a search facet.
 ///
 /// An array yields its distinct elements. Any other value yields itself.

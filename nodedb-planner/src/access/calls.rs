@@ -5,11 +5,12 @@
 //! their operands qualify: below `CASE` or `OR`, an early call could recurse without end.
 //!
 //! `embed()` cannot recurse, so it qualifies anywhere in a condition, an order or a select list. A vector index then gets a constant.
+//! So do the words of a text search and the operands of a distance.
 
 use std::convert::Infallible;
 
 use nodedb_expr::expr::{ColumnId, Expr};
-use nodedb_expr::rel::{Rel, Subquery, SubqueryKind};
+use nodedb_expr::rel::{Rel, Subquery, SubqueryKind, search};
 use nodedb_expr::routine::{Internal, Language};
 
 /// The column of such a subquery. It is replaced by its value before it could meet another.
@@ -34,6 +35,9 @@ pub(super) fn compute_once(rel: &mut Rel) {
         let Ok(e) = taken.transform::<Infallible>(&mut |mut part| {
             if let Expr::Subquery(subquery) = &mut part {
                 compute_once(&mut subquery.rel);
+            }
+            if has_rows && (search::deferred(&part).is_some() || search::is_distance(&part)) {
+                return part.map_children(&mut |e| Ok(if is_fixed(&e) { subquery(e) } else { e }));
             }
             let is_embed = matches!(&part, Expr::Routine { callee, .. }
                 if callee.routine.language == Language::Internal(Internal::Embed));

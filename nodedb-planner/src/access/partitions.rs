@@ -3,6 +3,10 @@
 //! It runs once the parameters are known. Comparisons of the key with constants prune partitions; they stay in the plan as
 //! conditions. One partition is read like any table, and several as a `UNION ALL`.
 
+use std::sync::{Arc, OnceLock};
+
+use nodedb_bridge::op::text::PartitionStatistics;
+use nodedb_expr::expr::fold::Given;
 use nodedb_expr::expr::{ColumnId, Expr};
 use nodedb_expr::function::compare::CompareOp;
 use nodedb_expr::partition::{Child, Leaf, Level};
@@ -10,7 +14,7 @@ use nodedb_expr::rel::{Extra, JoinKind, Rel, Scan, SetKind};
 use nodedb_types::partition::{self, KeyRange, Strategy};
 use nodedb_types::{DataType, Failure, Result, Value, threshold};
 
-use super::{bare_column, within};
+use super::{bare_column, prepare_scans, text, within};
 
 /// The ids that are given here lie between those of the binder and those of the planner.
 const FIRST_ID: u32 = 1 << 28;
@@ -19,14 +23,17 @@ const COMBINATIONS_MAX: usize = 10_000;
 
 /// Replaces each scan of a partitioned table with scans of the partitions that remain after pruning. Fails with 0A000 if
 /// the table's partitions were not bound.
-pub(super) fn expand(rel: &mut Rel) -> Result<()> {
+pub(super) fn expand(rel: &mut Rel, given: &Given<'_>) -> Result<()> {
     let mut next = Ids {
         column: FIRST_ID,
         scan: 0,
     };
     rel.scans_mut(&mut |scan| next.scan = next.scan.max(scan.id));
     visit(rel, Vec::new(), &mut |scan, leaves| {
-        next.union(scan, leaves, scan.visible()).map(Some)
+        // Subqueries may be expanded apart, and `EXPLAIN ANALYZE` must tell their scans from these.
+        next.scan = next.scan.max(scan.id << u16::BITS);
+        let scan = next.with_statistics(scan, given)?;
+        next.union(&scan, leaves, scan.visible()).map(Some)
     })
 }
 
@@ -259,14 +266,8 @@ fn ranges(term: &Expr, key: &Expr, is_whole: bool) -> Option<Vec<KeyRange>> {
 }
 
 /// Rewrites a full-text search (`extra`) on a partitioned table (`root`) to use the index of the partition `leaf`.
-/// Fails if the partition lacks that index. Also fails for a relevance score, because scores of different partitions
-/// are not comparable.
+/// Fails if the partition lacks that index.
 pub fn leaf_extra(root: &Scan, leaf: &Leaf, extra: &Extra) -> Result<Extra> {
-    // Each partition has statistics of its own, so their scores are not comparable.
-    if extra.is_score() {
-        root.collection
-            .refuse_partitioned("the score of a text search")?;
-    }
     let at = root
         .indexes
         .iter()
@@ -297,6 +298,29 @@ struct Ids {
 }
 
 impl Ids {
+    /// Gives each text score of a partitioned table the statistics of all partitions. Those that are pruned count too, so
+    /// that a score does not depend on the query's conditions.
+    fn with_statistics(&mut self, root: &Scan, given: &Given<'_>) -> Result<Scan> {
+        let mut scan = root.clone();
+        for (at, extra) in scan.extras.iter_mut().enumerate() {
+            if !extra.is_score() || !text::is_countable(root, extra) {
+                continue;
+            }
+            let mut parts = Vec::new();
+            for leaf in root.partitions.iter().flat_map(|tree| &tree.leaves) {
+                let mut rows = self.leaf(root, leaf, &root.visible())?;
+                prepare_scans(&mut rows, given)?;
+                if let Some(own) = rows.base_table() {
+                    let counted = text::counted_rows(own, &own.extras[at])?;
+                    parts.push((own.collection.id, own.extras[at].index.id, counted));
+                }
+            }
+            let total = OnceLock::new();
+            extra.partitions = Some(Arc::new(PartitionStatistics { parts, total }));
+        }
+        Ok(scan)
+    }
+
     fn columns(&mut self, like: &[(ColumnId, DataType)]) -> Vec<(ColumnId, DataType)> {
         let first = self.column + 1;
         self.column += like.len() as u32;
@@ -379,6 +403,10 @@ impl Ids {
             root.allowed.clone().map(|allowed| allowed.replace(&own)),
             root.is_fenced,
         );
+        scan.hints.is_scored_only = root.hints.is_scored_only;
+        for extra in &mut scan.extras {
+            extra.counted = extra.counted.take().map(|counted| counted.replace(&own));
+        }
         let expressions = columns.iter().map(|(id, _)| *id).zip(values).collect();
         Ok(Rel::Project {
             input: Box::new(Rel::Scan(scan)),

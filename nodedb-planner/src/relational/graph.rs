@@ -55,6 +55,14 @@ impl Graph {
         }
     }
 
+    /// Creates an empty plan whose new column ids follow `next`.
+    pub(super) fn numbered_from(next: u32) -> Graph {
+        Graph {
+            next,
+            ..Graph::new(one_row())
+        }
+    }
+
     /// Allocates a new, unique column id.
     pub(super) fn fresh(&mut self) -> ColumnId {
         self.next += 1;

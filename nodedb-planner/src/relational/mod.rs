@@ -11,6 +11,8 @@
 //!    [`walk`] gets the vertices to start from.
 //! 5. [`calls`]: calls of routines move into projections and filters.
 //!
+//! Before these, [`search`] gives indexes the words and vectors that come from subqueries and from other rows.
+//!
 //! The result is a [`Graph`]: a tree beside which lie the parts that several operators read.
 //! [`demand`] tells which columns each operator must give. Every pass visits each operator a bounded
 //! number of times, and a plan that grows beyond [`OPERATORS_MAX`] is refused (54001), so planning
@@ -31,6 +33,7 @@ mod order;
 mod pull;
 pub mod pushdown;
 mod raising;
+pub mod search;
 pub mod set_operations;
 pub mod sides;
 mod size;
@@ -69,6 +72,7 @@ pub fn plan(mut rel: Rel, foreign_keys_hold: bool) -> Result<Graph> {
     late::postpone(&mut graph);
     flatten::flatten(&mut graph)?;
     unnest::unnest(&mut graph)?;
+    search::share_runs(&mut graph);
     check_size(&graph)?;
     if foreign_keys_hold {
         walk::drop_vertex_checks(&mut graph);
@@ -76,6 +80,7 @@ pub fn plan(mut rel: Rel, foreign_keys_hold: bool) -> Result<Graph> {
     set_operations::lower(&mut graph);
     graph.domains = domain::Domains::new(&graph);
     pushdown::conditions(&mut graph);
+    search::limit_branches(&mut graph);
     walk::drop_end_joins(&mut graph);
     calls::lift(&mut graph)?;
     check_size(&graph)?;

@@ -240,14 +240,21 @@ fn push_down(graph: &mut Graph, rel: Rel, conditions: Vec<Expr>) -> Rel {
             all.extend(conditions);
             filter(scan, all)
         }
-        mut other => {
-            for slot in other.inputs_mut() {
-                let input = std::mem::replace(slot, one_row());
-                *slot = push_down(graph, input, Vec::new());
-            }
-            filter(other, conditions)
-        }
+        other => opaque(graph, other, conditions),
     }
+}
+
+/// An operator that keeps conditions above it. Only a search for each row passes on those about its input.
+fn opaque(graph: &mut Graph, mut rel: Rel, conditions: Vec<Expr>) -> Rel {
+    let (mut down, here) = match rel.subplan() {
+        Some(_) => safely_sided(graph, conditions, rel.inputs()[0]),
+        None => (Vec::new(), conditions),
+    };
+    for slot in rel.inputs_mut() {
+        let input = std::mem::replace(slot, one_row());
+        *slot = push_down(graph, input, std::mem::take(&mut down));
+    }
+    filter(rel, here)
 }
 
 fn outer(

@@ -195,6 +195,8 @@ impl Binder<'_> {
             refuse_dependent(&left_scope, &right)?;
             let (again, _) = self.factor(&join.relation)?;
             super::asof::without_scans(&mut both);
+            self.statement.searches.note_closed(&left);
+            self.statement.searches.note_closed(&right);
             let rel = asof::join(&mut self.statement, kind, left, (right, again), on)?;
             return Ok((rel, both));
         }
@@ -353,6 +355,9 @@ impl Binder<'_> {
             }
         };
         lock::note_name(&mut self.statement, &mut rel, Some(&relation.name));
+        if relation.scan.is_none() {
+            self.statement.searches.note_derived(&rel);
+        }
         let scope = Scope {
             relations: vec![relation],
             merged: Vec::new(),

@@ -11,7 +11,6 @@ use sqlparser::ast;
 
 use super::Binder;
 use super::start::Start;
-use super::state::Levels;
 
 const TEXT: DataType = DataType::Text(None);
 
@@ -29,13 +28,13 @@ pub(super) fn call(
         let types: Vec<_> = given.iter().map(super::type_of).collect();
         return Err(undefined(function.name, &types));
     }
-    let Some(definition) = index_definition(&binder.levels, &given[0]) else {
+    let Some(definition) = index_definition(binder, &given[0]) else {
         let message = format!(
             "{} requires a text column of a table with a fulltext index",
             function.name
         );
         let failure = Failure::new(SqlState::UndefinedObject, message)
-            .with_hint("Call it in the query whose FROM clause names the table.");
+            .with_hint("A view or a subquery must return the column unchanged.");
         return Err(binder.at(failure, written[0].start()));
     };
     let mut arguments = Vec::new();
@@ -57,7 +56,7 @@ pub(super) fn call(
 }
 
 /// The arguments that describe the index for a text: one that has its column, or else the table's first.
-fn index_definition(levels: &Levels, of: &Expr) -> Option<Vec<Expr>> {
+fn index_definition(binder: &Binder<'_>, of: &Expr) -> Option<Vec<Expr>> {
     let mut first = None;
     of.visit(&mut |e| {
         if let Expr::Column { id, .. } = e {
@@ -65,13 +64,16 @@ fn index_definition(levels: &Levels, of: &Expr) -> Option<Vec<Expr>> {
         }
     });
     let id = first?;
-    let relations = levels
+    let relations = binder
+        .levels
         .scopes
         .iter()
         .rev()
         .flat_map(|scope| &scope.relations);
     let mut scans = relations.filter_map(|relation| relation.scan.as_ref());
-    let (scan, position) = scans.find_map(|scan| Some((scan, scan.position(id)?)))?;
+    let (scan, position) = scans
+        .find_map(|scan| Some((&**scan, scan.position(id)?)))
+        .or_else(|| binder.statement.searches.origin(id))?;
     let indexes = scan
         .indexes
         .iter()

@@ -269,6 +269,10 @@ pub(super) fn history_of(
     }
     if !correlated.is_empty() {
         // Scores would count the versions of all moments.
+        binder.statement.searches.refuse_scores(
+            scan.id,
+            "with a FOR SYSTEM_TIME that refers to an outer query",
+        );
         rel.scans_mut(&mut |own| own.is_fenced |= own.id == scan.id);
         rel = Rel::Filter {
             input: Box::new(rel),

@@ -80,7 +80,7 @@ impl Incremental {
         let mut binder = Binder::new(context, &[]);
         let query = view::query_of_view(&mut binder, view)?;
         binder.statement.permissions.check()?;
-        if !binder.statement.extras.is_empty() {
+        if !binder.statement.searches.extras.is_empty() {
             return Err(refused("a full-text search"));
         }
         let (mut scans, mut digest) = (Vec::new(), DefaultHasher::new());

@@ -90,6 +90,7 @@ mod statistics;
 mod stored;
 mod style;
 mod system_column;
+mod text_search;
 mod time;
 mod trial;
 mod type_name;

@@ -520,9 +520,8 @@ impl Binder<'_> {
             && !has_sets
             && !is_grouped
             && !is_distinct
-            && let Some(scan) = sole_scan
         {
-            keys.extend(Self::key_order(&scan, &keys));
+            search::break_ties(&self.statement, &mut rel, sole_scan.as_ref(), &mut keys);
         }
         self.finish_declared(rel, items, declared, keys, is_distinct, on)
     }
@@ -654,7 +653,11 @@ impl Binder<'_> {
         let mut keys = Vec::new();
         for item in order {
             let (expr, _) = self.order_expr(&item.expr, items)?;
-            keys.push(sort_key(expr, item)?);
+            let mut key = sort_key(expr, item)?;
+            // As in a ranking by the index, rows without a text come last.
+            key.nulls_first &=
+                item.options.nulls_first.is_some() || !self.statement.searches.is_score(&key.expr);
+            keys.push(key);
         }
         Ok(keys)
     }

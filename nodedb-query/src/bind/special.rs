@@ -1,7 +1,7 @@
 //! Syntax with rules of its own: types, casts, EXTRACT, TRIM, and the functions that are not in the
 //! table because they look at more than their arguments' values.
 
-use nodedb_bridge::op::text::{self, TextFunction};
+use nodedb_bridge::op::text;
 use nodedb_expr::aggregate::Aggregate;
 use nodedb_expr::coercion::{casts_explicitly, common_type};
 use nodedb_expr::expr::Expr;
@@ -11,7 +11,6 @@ use nodedb_expr::function::resolve::undefined;
 use nodedb_expr::function::set::is_set_function;
 use nodedb_expr::function::{absent, highlight, overloads};
 use nodedb_expr::name::schema_and_name;
-use nodedb_expr::rel::Extra;
 use nodedb_types::datatype::table::{time, timetz};
 use nodedb_types::{DataType, Failure, Result, SqlState, Value};
 use sqlparser::ast::{self, Spanned};
@@ -20,7 +19,6 @@ use sqlparser::tokenizer::Span;
 use super::aggregate::{is_plain_call, within_group};
 use super::name::fold_case;
 use super::populate::{self, Populate};
-use super::routine::callers;
 use super::select::search;
 use super::start::Start;
 use super::{
@@ -192,7 +190,7 @@ impl Binder<'_> {
         if let Some(function) = text::function_named(&name)
             && let [relation, query] = arguments[..]
         {
-            return self.index_call(function, relation, query);
+            return super::text_search::call(self, function, relation, query);
         }
         if let Some(function) = highlight::FUNCTIONS.iter().find(|f| f.name == name) {
             return super::highlight::call(self, function, &arguments);
@@ -374,147 +372,6 @@ impl Binder<'_> {
                 returns,
             },
         })
-    }
-
-    /// `text_match` and the like: the index of the relation or column that is named answers.
-    fn index_call(
-        &mut self,
-        function: &'static TextFunction,
-        target: &ast::Expr,
-        query: &ast::Expr,
-    ) -> Result<Expr> {
-        let name = function.name;
-        let span = target.start();
-        let (relation, column) = self.index_target(target)?;
-        let Some(scan) = relation.scan.clone() else {
-            return Err(self.at(
-                Failure::new(
-                    SqlState::WrongObjectType,
-                    format!("\"{}\" is not a collection", relation.name),
-                ),
-                span,
-            ));
-        };
-        let query = self.expr(query)?;
-        let query = self.coerce(query, DataType::Text(None))?;
-        if query.any(|e| matches!(e, Expr::Column { .. } | Expr::Subquery(_))) {
-            return Err(Failure::unsupported(format!(
-                "{name} with a query that differs from row to row"
-            )));
-        }
-        let position = column.and_then(|id| scan.position(id));
-        let fitting = scan.indexes.iter().filter(|index| {
-            index.method == "fulltext" && position.is_none_or(|column| index.columns == [column])
-        });
-        // The oldest, so that a new or renamed index does not change what a view finds.
-        let Some(index) = fitting.min_by_key(|index| index.id.0).cloned() else {
-            let columns: Vec<&str> = scan
-                .collection
-                .shown()
-                .filter(|(i, c)| match position {
-                    Some(wanted) => wanted == *i,
-                    None => matches!(c.data_type, DataType::Text(_)),
-                })
-                .map(|(_, c)| c.name.as_str())
-                .collect();
-            let table = &scan.collection.name;
-            let failure = Failure::new(
-                SqlState::UndefinedObject,
-                format!("{name} needs a fulltext index on \"{table}\""),
-            )
-            // reason: the hint is shown to the user and never parsed.
-            .with_hint(format!(
-                "CREATE INDEX ON {table} USING fulltext ({})",
-                columns.join(", ")
-            ));
-            return Err(self.at(failure, span));
-        };
-        callers::need_index(self, &scan.collection, Some(index.id));
-        let data_type = match function.is_score {
-            true => DataType::Float8,
-            false => DataType::Bool,
-        };
-        let known = self.statement.extras.get(&scan.id).and_then(|extras| {
-            extras
-                .iter()
-                .find(|e| e.function == function && e.index.id == index.id && e.query == query)
-        });
-        let id = match known {
-            Some(extra) => extra.column,
-            None => {
-                let column = self.column_id();
-                self.statement
-                    .extras
-                    .entry(scan.id)
-                    .or_default()
-                    .push(Extra {
-                        column,
-                        index,
-                        function,
-                        query,
-                        on_column: position,
-                    });
-                column
-            }
-        };
-        let outer = !self.is_local(&relation.name);
-        Ok(Expr::Column {
-            id,
-            data_type,
-            outer,
-        })
-    }
-
-    fn is_local(&self, relation: &str) -> bool {
-        self.levels
-            .scopes
-            .last()
-            .is_some_and(|s| s.relations.iter().any(|r| r.name == relation))
-    }
-
-    /// The relation, and the column if one is meant, that an index function names.
-    fn index_target(
-        &mut self,
-        target: &ast::Expr,
-    ) -> Result<(
-        super::name::NamedRelation,
-        Option<nodedb_expr::rel::ColumnId>,
-    )> {
-        if let ast::Expr::Identifier(ident) = target
-            && let Some(relation) = self.relation_in_scope(None, &fold_case(ident))
-        {
-            let relation = relation.clone();
-            self.statement.permissions.names_all(&relation.columns);
-            return Ok((relation, None));
-        }
-        let span = target.start();
-        let Expr::Column { id, .. } = self.expr(target)? else {
-            return Err(self.at(
-                Failure::new(
-                    SqlState::WrongObjectType,
-                    "the first argument must name a relation or one of its columns",
-                ),
-                span,
-            ));
-        };
-        let owner = self
-            .levels
-            .scopes
-            .iter()
-            .rev()
-            .flat_map(|s| &s.relations)
-            .find(|r| r.columns.iter().any(|c| c.id == id))
-            .cloned();
-        match owner {
-            Some(relation) => Ok((relation, Some(id))),
-            None => Err(self.at(
-                Failure::new(
-                    SqlState::WrongObjectType,
-                    "the first argument must name a relation or one of its columns",
-                ),
-                span,
-            )),
-        }
     }
 
     /// Returns the result column types of a set operation such as `UNION`. Each is the common type of the left and the

@@ -347,10 +347,14 @@ impl Binder<'_> {
                 key,
                 ..
             } => {
-                if let Some(extras) = self.statement.extras.get(&scan.id) {
+                if let Some(extras) = self.statement.searches.extras.get(&scan.id) {
                     scan.extras.clone_from(extras);
                 }
                 self.statement.attach_extras(rel);
+                for (_, value) in assignments.iter_mut().flatten() {
+                    self.statement.attach_extras_in(value);
+                    self.statement.searches.expose_for(value, rel);
+                }
                 if target.partitions.is_some() && self.statement.effects.is_statement {
                     self.compute_unrepeatable_first(rel, scan.id)?;
                     for (_, value) in assignments.iter_mut().flatten() {

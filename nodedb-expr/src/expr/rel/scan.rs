@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use nodedb_bridge::op::text::TextFunction;
+use nodedb_bridge::op::text::{PartitionStatistics, TextFunction};
 use nodedb_types::{Collection, DataType, Index, Value};
 
 use super::hints::ScanHints;
@@ -52,6 +52,11 @@ pub struct Extra {
     /// The position in the table of the column that a function such as `text_match` searches. `None` if the call names the
     /// whole table instead of one column.
     pub on_column: Option<usize>,
+    /// A condition on the rows that the statistics of a score count, in addition to [`Scan::allowed`]. A view with a
+    /// security barrier sets it.
+    pub counted: Option<Expr>,
+    /// The statistics of a score, if the scan reads one partition of the table that the statement names.
+    pub partitions: Option<Arc<PartitionStatistics>>,
 }
 
 impl Extra {
@@ -59,14 +64,43 @@ impl Extra {
         self.function.is_score
     }
 
+    pub fn data_type(&self) -> DataType {
+        match self.is_score() {
+            true => DataType::Float8,
+            false => DataType::Bool,
+        }
+    }
+
     pub fn is_equivalent(&self, other: &Extra) -> bool {
         self.function == other.function
             && self.index.id == other.index.id
             && self.query.is_equivalent(&other.query)
+            && self.counted == other.counted
     }
 }
 
 impl Scan {
+    /// Whether the statement asks for a text score of the scan's rows.
+    pub fn has_score(&self) -> bool {
+        self.extras.iter().any(Extra::is_score)
+    }
+
+    /// Whether no two rows have the same encoded key. Partitions may have primary keys that their table lacks.
+    pub fn has_unique_keys(&self) -> bool {
+        let mut leaves = self.partitions.iter().flat_map(|tree| &tree.leaves);
+        self.collection.has_key() || leaves.all(|leaf| !leaf.scan.collection.has_key())
+    }
+
+    /// Returns the columns that tell the rows apart, in the order in which a ranking breaks ties.
+    pub fn row_key(&self) -> Vec<(ColumnId, DataType)> {
+        let table = &self.collection;
+        let column = |at: &usize| (self.columns[*at], table.columns[*at].data_type.unrounded());
+        match table.has_key() {
+            true => table.key.iter().map(column).collect(),
+            false => self.row_identity().skip(3).collect(),
+        }
+    }
+
     /// Returns the position of the column `id` in the scanned collection's definition, or `None` if it is not one of that
     /// collection's columns.
     pub fn position(&self, id: ColumnId) -> Option<usize> {
@@ -95,13 +129,10 @@ impl Scan {
         let own = self.columns.iter().zip(&self.collection.columns);
         let own = own.map(|(id, c)| (*id, c.data_type.unrounded()));
         let identity = self.row_identity();
-        let extras = self.extras.iter().map(|extra| {
-            let data_type = match extra.is_score() {
-                true => DataType::Float8,
-                false => DataType::Bool,
-            };
-            (extra.column, data_type)
-        });
+        let extras = self
+            .extras
+            .iter()
+            .map(|extra| (extra.column, extra.data_type()));
         own.chain(identity).chain(extras).collect()
     }
 

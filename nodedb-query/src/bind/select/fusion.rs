@@ -11,7 +11,6 @@ use nodedb_types::limits::RANKINGS_MAX;
 
 use super::search::{
     self, Shape, Windows, aggregate_of, ascending, compared, filtered, null, own_scans, page_end,
-    sole_table,
 };
 use super::*;
 use crate::bind::record::call;
@@ -166,9 +165,7 @@ pub(super) fn fixed_argument(
 /// The direction follows from the kind of value, so other expressions are refused.
 fn ranking(binder: &mut Binder<'_>, e: &ast::Expr) -> Result<SortKey> {
     let expr = binder.typed(e)?;
-    let mut extras = binder.statement.extras.values().flatten();
-    let descending = matches!(&expr, Expr::Column { id, .. }
-            if extras.any(|extra| extra.column == *id && extra.is_score()));
+    let descending = binder.statement.searches.is_score(&expr);
     if !descending && !is_distance(&expr) {
         return Err(Failure::unsupported("this expression as a ranking of rrf").with_hint(
                 "Use a distance, such as embedding <=> $1, or a text score, such as bm25_score(t, $2).",
@@ -201,13 +198,25 @@ pub(super) fn bind(
         let what = "rrf anywhere but as the first, descending key of ORDER BY";
         return Err(Failure::unsupported(what).with_hint("Write ORDER BY rrf(…) DESC."));
     }
-    let scan = sole_table(rows).filter(|_| shape.is_plain).cloned();
+    let scan = rows.base_table().filter(|_| shape.is_plain).cloned();
     let Some(scan) = scan else {
         let what = "rrf in anything but a plain query of one table";
         return Err(Failure::unsupported(what).with_hint(
             "Put the query with rrf into a subquery. Join, group or deduplicate its result.",
         ));
     };
+    if !scan.has_unique_keys() {
+        return Err(Failure::unsupported(
+            "rrf over partitions with a primary key that their table lacks",
+        ));
+    }
+    for column in scan
+        .row_key()
+        .into_iter()
+        .chain([(scan.identity[3], DataType::Bytea)])
+    {
+        rows.expose(column, false);
+    }
     if shape.limits.is_computed() {
         return Err(Failure::unsupported("rrf with a computed LIMIT or OFFSET"));
     }

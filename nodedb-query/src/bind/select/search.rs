@@ -8,6 +8,7 @@
 use nodedb_expr::function::compare::CompareOp;
 use nodedb_expr::function::search::PAGE_END;
 use nodedb_expr::rel::recursion::is_in_recursion;
+use nodedb_expr::rel::search::is_distance;
 use nodedb_expr::rel::{Scan, WindowCall, WindowKind};
 use nodedb_planner::relational::visible;
 
@@ -103,6 +104,50 @@ pub(super) fn own_scans(rel: &mut Rel, f: &mut dyn FnMut(&mut Scan)) {
     }
 }
 
+/// Completes the order of a query with a limit, so that its pages neither repeat nor skip rows. `table` is the query's
+/// only table, if it has neither a view nor a policy. Other queries get further keys only for a ranking.
+pub(super) fn break_ties(
+    statement: &Statement,
+    rel: &mut Rel,
+    table: Option<&Scan>,
+    keys: &mut Vec<SortKey>,
+) {
+    let is_ranking =
+        |e: &Expr| statement.searches.is_score(e) || rel.ranking_of(e).is_some_and(is_distance);
+    if !keys.first().is_some_and(|first| is_ranking(&first.expr)) {
+        return keys.extend(table.map_or_else(Vec::new, |scan| Binder::key_order(scan, keys)));
+    }
+    let mut columns: Vec<(ColumnId, DataType)> = Vec::new();
+    own_scans(rel, &mut |scan| columns.extend(scan.row_key()));
+    let mut is_complete = true;
+    columns.retain(|column| {
+        let is_exposed = rel.expose(*column, false);
+        is_complete &= is_exposed;
+        is_exposed
+    });
+    // Rows of a union or a grouping have no key, but their first column often is one.
+    let first = rel.columns().into_iter().take(usize::from(!is_complete));
+    columns.extend(first.filter(|(_, of)| nodedb_types::key::is_key_type(of)));
+    for (id, data_type) in columns {
+        if keys.iter().all(|key| key.expr.as_column() != Some(id)) {
+            keys.push(ascending(Expr::column(id, data_type)));
+        }
+    }
+}
+
+/// Whether a query calls a volatile function outside of row policies. Copies of a scan share the result of its policy.
+fn is_volatile(rel: &Rel) -> bool {
+    let is_policy = matches!(rel, Rel::Filter { input, .. } if matches!(&**input, Rel::Scan(scan) if scan.is_fenced));
+    match rel {
+        _ if is_policy => false,
+        Rel::Expand { input, .. } if !input.is_volatile() => rel.is_volatile(),
+        _ => {
+            rel.expressions().into_iter().any(Expr::is_volatile)
+                || rel.inputs().into_iter().any(is_volatile)
+        }
+    }
+}
+
 /// The size of a tree with its subqueries, in expressions.
 fn size(rel: &Rel) -> usize {
     let mut nodes = OPERATOR_SIZE + rel.inputs().into_iter().map(size).sum::<usize>();
@@ -191,8 +236,8 @@ pub(super) fn copy_of_rows(statement: &mut Statement, rel: &mut Rel) -> Result<R
     let (mut copy, mut numbered) = (rel.clone(), Ok(()));
     own_scans(&mut copy, &mut |scan| match statement.relation_id() {
         Ok(id) => {
-            if let Some(extras) = statement.extras.get(&scan.id).cloned() {
-                statement.extras.insert(id, extras);
+            if let Some(extras) = statement.searches.extras.get(&scan.id).cloned() {
+                statement.searches.extras.insert(id, extras);
             }
             scan.id = id;
         }
@@ -213,7 +258,7 @@ pub(super) fn extended(statement: &Statement, mut rel: Rel, more: Vec<(ColumnId,
 }
 
 /// Builds a scalar subquery that computes `value` from the single row of `rel`, before the main query runs. Fails with
-/// 0A000 if the subquery would be volatile, correlated or part of a recursion. `what` names the feature in that error.
+/// 0A000 if the subquery would be volatile or part of a recursion. `what` names the feature in that error.
 pub(super) fn scalar(binder: &mut Binder<'_>, rel: Rel, value: Expr, what: &str) -> Result<Expr> {
     let column = (binder.column_id(), value.data_type());
     let mut rel = Rel::Project {
@@ -221,16 +266,19 @@ pub(super) fn scalar(binder: &mut Binder<'_>, rel: Rel, value: Expr, what: &str)
         expressions: vec![(column.0, value)],
     };
     binder.count_expressions(size(&rel))?;
-    if rel.is_volatile() {
+    if is_volatile(&rel) {
         return Err(Failure::unsupported(format!(
             "{what} with a volatile function"
         )));
     }
-    // A copy has the column ids of the original, so it must never be joined to it.
+    // A copy has the column ids of the original, so it must never be joined to it. A correlated
+    // query runs as a subplan for that reason.
     binder.statement.attach_extras(&mut rel);
-    if !rel.outer_columns().is_empty() || is_in_recursion(&mut rel, &mut Vec::new()) {
+    let mut has_table = false;
+    own_scans(&mut rel, &mut |_| has_table = true);
+    if !has_table && !rel.outer_columns().is_empty() || is_in_recursion(&mut rel, &mut Vec::new()) {
         return Err(Failure::unsupported(format!(
-            "{what} in a correlated or recursive query"
+            "{what} in this correlated or recursive query"
         )));
     }
     Ok(Expr::Subquery(Box::new(Subquery {

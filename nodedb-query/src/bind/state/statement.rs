@@ -3,7 +3,7 @@
 use std::collections::HashMap;
 
 use nodedb_expr::expr::Expr;
-use nodedb_expr::rel::{ColumnId, Extra, Rel};
+use nodedb_expr::rel::{ColumnId, Rel};
 use nodedb_sql::extension::Overriding;
 use nodedb_types::{CollectionId, Failure, Result, SchemaVersion, SqlState, budget};
 use sqlparser::ast;
@@ -13,6 +13,7 @@ use super::parameters::Parameters;
 use crate::bind::permit::Permissions;
 use crate::bind::record::Rows;
 use crate::bind::routine::RoutineState;
+use crate::bind::text_search::Searches;
 use crate::bind::variable::VariableState;
 use crate::bind::with::Effects;
 
@@ -82,8 +83,7 @@ pub(in crate::bind) struct Statement {
     pub with_clauses: usize,
     /// The CTEs that were found to need a single evaluation, by the position of their names.
     pub materialized: std::collections::HashSet<sqlparser::tokenizer::Span>,
-    /// Maps each scan id to the per-row values that an index must supply for that scan, such as `bm25_score`.
-    pub extras: HashMap<u32, Vec<Extra>>,
+    pub searches: Searches,
     /// A cache of bound `DEFAULT` expressions, by table and column position. With it, a multi-row `INSERT` binds each
     /// default only once.
     pub defaults: HashMap<(CollectionId, usize), Expr>,
@@ -134,14 +134,6 @@ impl Statement {
 
     /// Adds to each scan in `rel` the per-row values that an index must supply for it, such as `bm25_score`.
     pub fn attach_extras(&self, rel: &mut Rel) {
-        let extras = &self.extras;
-        if extras.is_empty() {
-            return;
-        }
-        rel.scans_mut(&mut |scan| {
-            if let Some(wanted) = extras.get(&scan.id) {
-                scan.extras.clone_from(wanted);
-            }
-        });
+        self.searches.attach(rel);
     }
 }

@@ -261,6 +261,7 @@ impl Binder<'_> {
         let searches = nodedb_planner::relational::visible(&joined).into_iter();
         let is_search = |id: ColumnId| {
             self.statement
+                .searches
                 .extras
                 .values()
                 .flatten()

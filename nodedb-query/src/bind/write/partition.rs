@@ -128,6 +128,11 @@ impl Destination<'_> {
         else {
             return Err(Failure::internal("a write that changes no rows"));
         };
+        // Each partition is written by a plan of its own, which has only that partition's statistics.
+        if root.has_score() {
+            root.collection
+                .refuse_partitioned("a text score of the rows that are written")?;
+        }
         let extras = root
             .extras
             .iter()

@@ -180,7 +180,7 @@ impl Binder<'_> {
                 || *id == scan.identity[3]
                 || command == Command::Delete && scan.identity.contains(id)
         };
-        let mut searches = self.statement.extras.values().flatten();
+        let mut searches = self.statement.searches.extras.values().flatten();
         match searches.find(|x| read.iter().any(|(id, _)| *id == x.column)) {
             Some(search) => Err(Failure::unsupported(format!(
                 "{} in RETURNING",

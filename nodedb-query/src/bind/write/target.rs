@@ -494,6 +494,11 @@ impl Binder<'_> {
         };
         self.reads(Relation::View(view.clone()), &level.columns, true);
         target.views.insert(0, level);
+        let searches = &mut self.statement.searches;
+        searches.note_derived(&Rel::Scan(target.scan.clone()));
+        if view.options.is_barrier() {
+            searches.refuse_scores(target.scan.id, "in a write through a security barrier");
+        }
         target.relation = named(view.name.to_string(), columns, None)?;
         target.relation.schema = Some(view.name.schema().to_owned());
         Ok(target)

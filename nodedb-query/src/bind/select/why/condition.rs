@@ -184,7 +184,12 @@ fn searched_columns(
     scan: &Scan,
     truth: ColumnId,
 ) -> Vec<(Option<String>, Expr)> {
-    let extras = statement.extras.get(&scan.id).into_iter().flatten();
+    let extras = statement
+        .searches
+        .extras
+        .get(&scan.id)
+        .into_iter()
+        .flatten();
     let asked = extras.filter(|extra| extra.column == truth);
     let positions: Vec<usize> = asked
         .flat_map(|extra| extra.index.columns.clone())

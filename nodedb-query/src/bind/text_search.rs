@@ -1,0 +1,517 @@
+//! Binds `text_match`, `bm25_score` and their forms for search boxes.
+//!
+//! A call becomes a column of the scan whose index answers it. A view, a subquery or a CTE can be searched if it returns
+//! all columns of such an index unchanged, so a search tells nothing about columns that a view hides. Above `UNION ALL`,
+//! each branch is searched.
+
+use std::collections::{BTreeMap, HashMap};
+use std::sync::Arc;
+
+use nodedb_bridge::op::text::TextFunction;
+use nodedb_expr::expr::Expr;
+use nodedb_expr::function::search::{DEFERRED_MATCH, DEFERRED_SCORE};
+use nodedb_expr::rel::search::deferred;
+use nodedb_expr::rel::{ColumnId, Extra, Rel, Scan, SetKind};
+use nodedb_planner::relational::for_subqueries;
+use nodedb_planner::relational::search::columns_used;
+use nodedb_types::{DataType, Failure, Index, Result, SqlState, Value};
+use sqlparser::ast;
+
+use super::Binder;
+use super::name::{NamedRelation, fold_case};
+use super::routine::callers;
+use super::start::Start;
+
+const TEXT: DataType = DataType::Text(None);
+
+/// The text searches of a statement, and what its views and subqueries offer to them.
+#[derive(Default)]
+pub(super) struct Searches {
+    /// Maps each scan id to the per-row values that an index must supply for that scan, such as `bm25_score`.
+    pub extras: HashMap<u32, Vec<Extra>>,
+    /// The query of each search, by its column.
+    queries: BTreeMap<ColumnId, Expr>,
+    /// The scans with a full-text index inside views and subqueries. The flag says whether a search can reach the scan.
+    inner: BTreeMap<u32, (Arc<Scan>, bool)>,
+    unions: Vec<Union>,
+    /// By scan id: the condition of the rows that a score counts, or the reason why the scan has no scores.
+    counted: HashMap<u32, Result<Expr, &'static str>>,
+}
+
+/// A `UNION ALL` inside a view or a subquery.
+struct Union {
+    /// Each column, with the columns of the two branches.
+    columns: Vec<(ColumnId, [ColumnId; 2])>,
+    /// The columns that searches have added.
+    added: Vec<((ColumnId, DataType), [ColumnId; 2])>,
+}
+
+/// One call of a search function.
+struct Search {
+    function: &'static TextFunction,
+    query: Expr,
+    returns: DataType,
+    /// Whether it names a column, and not a relation.
+    is_of_column: bool,
+    /// Whether only the executor can compute the query.
+    is_deferred: bool,
+}
+
+fn text_indexes(scan: &Scan) -> impl Iterator<Item = &Arc<Index>> {
+    scan.indexes
+        .iter()
+        .filter(|index| index.method == "fulltext")
+}
+
+impl Searches {
+    /// Records the tables that can be searched through a view, a subquery or a CTE.
+    pub(super) fn note_derived(&mut self, rel: &Rel) {
+        self.note(rel, true);
+    }
+
+    /// Records that no search can reach the tables of `rel` any more.
+    pub(super) fn note_closed(&mut self, rel: &Rel) {
+        self.note(rel, false);
+    }
+
+    fn note(&mut self, rel: &Rel, is_open: bool) {
+        let is_union = matches!(
+            rel,
+            Rel::SetOperation {
+                kind: SetKind::Union,
+                all: true,
+                ..
+            }
+        );
+        for input in rel.inputs() {
+            self.note(input, is_open && (is_union || rel.passes_columns(true)));
+        }
+        match rel {
+            Rel::Scan(scan) if text_indexes(scan).next().is_some() => {
+                self.inner
+                    .insert(scan.id, (Arc::new(scan.clone()), is_open));
+            }
+            Rel::SetOperation {
+                left,
+                right,
+                columns,
+                ..
+            } if !self.inner.is_empty()
+                && columns
+                    .first()
+                    .is_some_and(|(id, _)| self.branches(*id).is_none()) =>
+            {
+                let sides = left.columns().into_iter().zip(right.columns());
+                let columns = columns
+                    .iter()
+                    .zip(sides)
+                    .map(|(own, (l, r))| (own.0, [l.0, r.0]));
+                self.unions.push(Union {
+                    columns: columns.collect(),
+                    added: Vec::new(),
+                });
+            }
+            _ => {}
+        }
+    }
+
+    /// Records the query of a view with a security barrier. Scores above it count only the rows that it returns (S1).
+    pub(super) fn note_barrier(&mut self, rel: &Rel) {
+        self.note_shown(rel, rel.base_table().map(|_| Vec::new()));
+    }
+
+    fn note_shown(&mut self, rel: &Rel, mut terms: Option<Vec<Expr>>) {
+        match (rel, &mut terms) {
+            (Rel::Scan(scan), _) if text_indexes(scan).next().is_some() => {
+                let is_of_row = |e: &Expr| {
+                    columns_used(e)
+                        .iter()
+                        .all(|(id, _)| scan.columns.contains(id))
+                };
+                match terms.take().map(Expr::all).filter(is_of_row) {
+                    Some(_) if matches!(self.counted.get(&scan.id), Some(Err(_))) => {}
+                    Some(shown) => drop(self.counted.insert(scan.id, Ok(shown))),
+                    None => self.refuse_scores(
+                        scan.id,
+                        "through a security barrier that does more than filter one table",
+                    ),
+                }
+            }
+            // Row policies restrict the statistics by themselves.
+            (Rel::Filter { input, .. }, _) if matches!(&**input, Rel::Scan(scan) if scan.is_fenced || scan.allowed.is_some()) =>
+                {}
+            (Rel::Filter { predicate, .. }, Some(all)) => all.insert(0, predicate.clone()),
+            // The conditions above an inner barrier must not see the rows that it hides.
+            (Rel::Limit { input, .. }, Some(all))
+                if !matches!(**input, Rel::Filter { .. })
+                    && !all.iter().all(Expr::is_leakproof) =>
+            {
+                terms = None
+            }
+            _ => {}
+        }
+        for input in rel.inputs() {
+            self.note_shown(input, terms.clone());
+        }
+    }
+
+    /// Makes later text scores of a scan fail with 0A000. `why` completes the words "a text score".
+    pub(super) fn refuse_scores(&mut self, scan: u32, why: &'static str) {
+        self.counted.insert(scan, Err(why));
+    }
+
+    /// For a column of a union, returns the union's position and the columns of its branches.
+    fn branches(&self, id: ColumnId) -> Option<(usize, [ColumnId; 2])> {
+        self.unions.iter().enumerate().find_map(|(at, union)| {
+            let added = union.added.iter().map(|(own, sides)| (own.0, *sides));
+            Some((
+                at,
+                union
+                    .columns
+                    .iter()
+                    .copied()
+                    .chain(added)
+                    .find(|(own, _)| *own == id)?
+                    .1,
+            ))
+        })
+    }
+
+    /// Returns the scan and the position of the table column that a column of a view or a subquery shows. For a union,
+    /// it is that of the first branch.
+    pub(super) fn origin(&self, id: ColumnId) -> Option<(&Scan, usize)> {
+        match self.branches(id) {
+            Some((_, [left, _])) => self.origin(left),
+            None => self
+                .inner
+                .values()
+                .find_map(|(scan, _)| Some((&**scan, scan.position(id)?))),
+        }
+    }
+
+    /// Whether an expression is a text score.
+    pub(super) fn is_score(&self, e: &Expr) -> bool {
+        e.data_type() == DataType::Float8
+            && match e {
+                Expr::Column { id, .. } => self.queries.contains_key(id),
+                other => deferred(other).is_some(),
+            }
+    }
+
+    /// Adds the searches to the scans of `rel`, and carries their columns to the operators that use them.
+    pub(super) fn attach(&self, rel: &mut Rel) {
+        if self.extras.is_empty() {
+            return;
+        }
+        rel.scans_mut(&mut |scan| {
+            if let Some(wanted) = self.extras.get(&scan.id) {
+                scan.extras.clone_from(wanted);
+            }
+        });
+        self.widen_unions(rel);
+        rel.expose_where_used(&Vec::from_iter(self.queries.keys().copied()), true);
+    }
+
+    /// Makes the searches that `e` refers to visible above `rel`.
+    pub(super) fn expose_for(&self, e: &Expr, rel: &mut Rel) {
+        for id in self.queries.keys() {
+            if let Some(column) = columns_used(e).into_iter().find(|own| own.0 == *id) {
+                rel.expose(column, true);
+            }
+        }
+    }
+
+    fn widen_unions(&self, rel: &mut Rel) {
+        rel.inputs_mut()
+            .into_iter()
+            .for_each(|input| self.widen_unions(input));
+        for_subqueries(rel, &mut |subquery| self.widen_unions(&mut subquery.rel));
+        if let Rel::SetOperation {
+            left,
+            right,
+            columns,
+            ..
+        } = rel
+            && let Some((at, _)) = columns.first().and_then(|(id, _)| self.branches(*id))
+        {
+            let union = &self.unions[at];
+            if columns.len() == union.columns.len() + union.added.len() {
+                return;
+            }
+            columns.truncate(union.columns.len());
+            columns.extend(union.added.iter().map(|(own, _)| *own));
+            for (side, branch) in [left, right].into_iter().enumerate() {
+                let own = branch.columns().into_iter().take(union.columns.len());
+                let own = own.map(|(id, of)| (id, Expr::column(id, of)));
+                let added = union
+                    .added
+                    .iter()
+                    .map(|((id, of), sides)| (*id, Expr::column(sides[side], *of)));
+                **branch = Rel::Project {
+                    expressions: own.chain(added).collect(),
+                    input: branch.clone(),
+                };
+            }
+        }
+    }
+}
+
+/// Binds a call of a search function on the relation or column `target`.
+pub(super) fn call(
+    binder: &mut Binder<'_>,
+    function: &'static TextFunction,
+    target: &ast::Expr,
+    query: &ast::Expr,
+) -> Result<Expr> {
+    let (relation, column) = target_of(binder, target)?;
+    let query = binder.expr(query)?;
+    let query = binder.coerce(query, TEXT)?;
+    if query.is_volatile() {
+        let what = format!(
+            "{} with a query that calls a volatile function",
+            function.name
+        );
+        return Err(Failure::unsupported(what).with_hint("Pass the query as a parameter."));
+    }
+    let (call, returns) = match function.is_score {
+        true => (&DEFERRED_SCORE, DataType::Float8),
+        false => (&DEFERRED_MATCH, DataType::Bool),
+    };
+    let is_deferred = query.any(|e| {
+        matches!(
+            e,
+            Expr::Column { .. } | Expr::Subquery(_) | Expr::Routine { .. } | Expr::Volatile { .. }
+        )
+    });
+    let search = Search {
+        function,
+        query,
+        returns,
+        is_of_column: column.is_some(),
+        is_deferred,
+    };
+    let id = match (&relation.scan, column) {
+        (Some(scan), Some(column)) => search.of_scan(binder, scan, &[column]),
+        (Some(scan), None) => search.of_scan(binder, scan, &scan.columns),
+        (None, _) => {
+            let shown = relation
+                .columns
+                .iter()
+                .map(|own| underlying(binder, own.id));
+            let shown = Vec::from_iter(shown.filter(|id| column.is_none_or(|only| only == *id)));
+            search.of_derived(binder, &relation.name, &shown)
+        }
+    };
+    let id = id.map_err(|failure| binder.at(failure, target.start()))?;
+    let mut local = binder
+        .levels
+        .scopes
+        .last()
+        .into_iter()
+        .flat_map(|scope| &scope.relations);
+    let outer = !local.any(|own| own.name == relation.name);
+    let column = Expr::Column {
+        id,
+        data_type: returns,
+        outer,
+    };
+    Ok(match is_deferred {
+        true => Expr::Call {
+            function: call,
+            arguments: vec![column, search.query],
+            returns,
+        },
+        false => column,
+    })
+}
+
+/// Returns the full-text index over some of the columns `shown`. It is the oldest, so that a new or renamed index does not
+/// change what a view finds.
+fn index_within<'s>(scan: &'s Scan, shown: &[ColumnId]) -> Option<&'s Arc<Index>> {
+    let is_shown = |at: &usize| shown.contains(&scan.columns[*at]);
+    text_indexes(scan)
+        .filter(|index| index.columns.iter().all(is_shown))
+        .min_by_key(|index| index.id.0)
+}
+
+impl Search {
+    /// Adds the search to a scan, and returns its column.
+    fn of_scan(
+        &self,
+        binder: &mut Binder<'_>,
+        scan: &Scan,
+        shown: &[ColumnId],
+    ) -> Result<ColumnId> {
+        let index = index_within(scan, shown).ok_or_else(|| self.missing_index(scan, shown))?;
+        callers::need_index(binder, &scan.collection, Some(index.id));
+        let statement = &mut binder.statement;
+        let counted = statement
+            .searches
+            .counted
+            .get(&scan.id)
+            .filter(|_| self.function.is_score);
+        let mut counted = counted
+            .cloned()
+            .transpose()
+            .map_err(|why| Failure::unsupported(format!("a text score {why}")))?;
+        counted
+            .iter_mut()
+            .for_each(|e| statement.attach_extras_in(e));
+        let mut known = statement
+            .searches
+            .extras
+            .get(&scan.id)
+            .into_iter()
+            .flatten();
+        if let Some(same) = known.find(|own| {
+            own.function == self.function
+                && own.index.id == index.id
+                && own.counted == counted
+                && statement.searches.queries.get(&own.column) == Some(&self.query)
+        }) {
+            return Ok(same.column);
+        }
+        let column = statement.column_id();
+        let extra = Extra {
+            column,
+            index: index.clone(),
+            function: self.function,
+            query: match self.is_deferred {
+                true => Expr::Constant(Value::Null, TEXT),
+                false => self.query.clone(),
+            },
+            on_column: self.is_of_column.then(|| index.columns[0]),
+            counted,
+            partitions: None,
+        };
+        statement
+            .searches
+            .extras
+            .entry(scan.id)
+            .or_default()
+            .push(extra);
+        statement
+            .searches
+            .queries
+            .insert(column, self.query.clone());
+        Ok(column)
+    }
+
+    /// Adds the search to the table behind the columns `shown` of the view or subquery `name`, and returns its column.
+    fn of_derived(
+        &self,
+        binder: &mut Binder<'_>,
+        name: &str,
+        shown: &[ColumnId],
+    ) -> Result<ColumnId> {
+        let (searches, function) = (&binder.statement.searches, self.function.name);
+        let scans = searches
+            .inner
+            .values()
+            .filter(|(scan, _)| index_within(scan, shown).is_some());
+        let scans = Vec::from_iter(scans.cloned());
+        let branches = Vec::from_iter(shown.iter().filter_map(|id| searches.branches(*id)));
+        let id = match (&scans[..], branches.first()) {
+            ([(scan, true)], _) => self.of_scan(binder, scan, shown)?,
+            ([_], _) => {
+                let what = format!(
+                    "{function} above a grouping, a set operation, an ASOF JOIN or a materialized CTE"
+                );
+                return Err(Failure::unsupported(what).with_hint("Search inside the subquery."));
+            }
+            ([], None) => {
+                let message = format!("\"{name}\" does not return the columns of a fulltext index");
+                return Err(Failure::new(SqlState::WrongObjectType, message).with_hint(
+                    "A view or a subquery must return all columns of the index unchanged.",
+                ));
+            }
+            ([], Some((union, _))) if branches.iter().all(|(own, _)| own == union) => {
+                if self.is_deferred {
+                    return Err(Failure::unsupported(format!(
+                        "{function} of a union with a computed query"
+                    )));
+                }
+                let [left, right] = [0, 1].map(|side| {
+                    let shown = Vec::from_iter(branches.iter().map(|(_, own)| own[side]));
+                    self.of_derived(binder, name, &shown)
+                });
+                self.of_union(binder, *union, [left?, right?])
+            }
+            _ => {
+                let message = format!("\"{name}\" has the fulltext indexes of several tables");
+                return Err(Failure::new(SqlState::AmbiguousColumn, message)
+                    .with_hint("Name a column instead."));
+            }
+        };
+        Ok(id)
+    }
+
+    /// Returns the column of a union that unites the searches of its two branches.
+    fn of_union(&self, binder: &mut Binder<'_>, union: usize, sides: [ColumnId; 2]) -> ColumnId {
+        let (id, searches) = (binder.column_id(), &mut binder.statement.searches);
+        let added = &mut searches.unions[union].added;
+        if let Some((known, _)) = added.iter().find(|(_, own)| *own == sides) {
+            return known.0;
+        }
+        added.push(((id, self.returns), sides));
+        searches.queries.insert(id, self.query.clone());
+        id
+    }
+
+    fn missing_index(&self, scan: &Scan, shown: &[ColumnId]) -> Failure {
+        let columns = scan
+            .collection
+            .shown()
+            .filter(|(at, own)| match self.is_of_column {
+                true => shown.contains(&scan.columns[*at]),
+                false => matches!(own.data_type, DataType::Text(_)),
+            });
+        let columns = Vec::from_iter(columns.map(|(_, own)| own.name.as_str())).join(", ");
+        let (name, table) = (self.function.name, &scan.collection.name);
+        let message = format!("{name} needs a fulltext index on \"{table}\"");
+        // reason: the hint is shown to the user and never parsed.
+        let hint = format!("CREATE INDEX ON {table} USING fulltext ({columns})");
+        Failure::new(SqlState::UndefinedObject, message).with_hint(hint)
+    }
+}
+
+/// Returns the table column that a column of a written view stands for, and any other column itself.
+fn underlying(binder: &Binder<'_>, id: ColumnId) -> ColumnId {
+    match binder.statement.columns.merged_values.get(&id) {
+        Some(Expr::Column { id, .. }) => *id,
+        _ => id,
+    }
+}
+
+/// Returns the relation that a search names, and the column if it names one.
+fn target_of(
+    binder: &mut Binder<'_>,
+    target: &ast::Expr,
+) -> Result<(NamedRelation, Option<ColumnId>)> {
+    if let ast::Expr::Identifier(ident) = target
+        && let Some(relation) = binder.relation_in_scope(None, &fold_case(ident)).cloned()
+    {
+        binder.statement.permissions.names_all(&relation.columns);
+        return Ok((relation, None));
+    }
+    if let Expr::Column { id, .. } = binder.expr(target)? {
+        let mut relations = binder
+            .levels
+            .scopes
+            .iter()
+            .rev()
+            .flat_map(|scope| &scope.relations);
+        if let Some(owner) = relations.find(|own| {
+            own.columns
+                .iter()
+                .any(|column| underlying(binder, column.id) == id)
+        }) {
+            return Ok((owner.clone(), Some(id)));
+        }
+    }
+    let message = "the first argument must name a relation or one of its columns";
+    Err(binder.at(
+        Failure::new(SqlState::WrongObjectType, message),
+        target.start(),
+    ))
+}
