@@ -463,7 +463,7 @@ class Run:
     def ask_past(self, sql, moment):
         """Asks in one of the ways to name a moment. `{past}` stands for the clause."""
         # Scores and graphs refuse a moment with a subquery.
-        takes_subquery = "bm25" not in sql and "GRAPH_TABLE" not in sql
+        takes_subquery = "GRAPH_TABLE" not in sql
         way = self.rng.choice(["literal", "parameter", "setting"] + ["subquery"] * takes_subquery)
         if way == "setting":
             self.reader.execute("SELECT set_config('system_time', %s, false)", [str(moment)])
