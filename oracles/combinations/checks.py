@@ -13,6 +13,7 @@ from .connection import GUEST, OWNER, SUPERUSER, Difference, literal
 from .draw import Statement
 from .live import Subscriber
 from .node import ROLES, ConnectedServer
+from .reprints import reprinted_dump
 from .statements import attempt
 
 RELATIONS = (
@@ -29,13 +30,18 @@ CATALOG = [
     "c.relrowsecurity, c.relforcerowsecurity " + RELATIONS.format(""),
     "SELECT c.relname, a.attname, format_type(a.atttypid, a.atttypmod), a.attnotnull, a.attidentity, a.attgenerated, "
     "a.attacl::text, col_description(c.oid, a.attnum) " + ATTRIBUTES + " AND c.relkind <> 'i'",
-    "SELECT table_name, column_name, lower(column_default) FROM information_schema.columns WHERE column_default IS NOT NULL",
+    "SELECT table_name, column_name, column_default FROM information_schema.columns WHERE column_default IS NOT NULL",
     "SELECT c.relname, k.conname, pg_get_constraintdef(k.oid) " + CONSTRAINTS,
     "SELECT indexdef FROM pg_indexes",
     "SELECT * FROM pg_policies",
     "SELECT pg_get_triggerdef(oid), tgenabled FROM pg_trigger",
     "SELECT pg_get_functiondef(oid), pg_get_userbyid(proowner), has_function_privilege('public', oid, 'EXECUTE'), "
-    f"has_function_privilege('{GUEST}', oid, 'EXECUTE') FROM pg_proc WHERE pronamespace <> 11",
+    f"has_function_privilege('{GUEST}', oid, 'EXECUTE') FROM pg_proc WHERE pronamespace <> 11 AND prokind <> 'a'",
+    "SELECT aggfnoid::text, aggtransfn::text, aggfinalfn::text, agginitval FROM pg_aggregate "
+    "JOIN pg_proc p ON p.oid = aggfnoid WHERE pronamespace <> 11",
+    "SELECT collname, colliculocale, collisdeterministic FROM pg_collation WHERE collnamespace <> 11",
+    "SELECT table_name, column_name, collation_name FROM information_schema.columns WHERE collation_name LIKE '% %'",
+    "SELECT pg_get_statisticsobjdef(oid) FROM pg_statistic_ext",
     "SELECT enumtypid::regtype::text, enumlabel, enumsortorder FROM pg_enum",
     "SELECT typname, typnotnull, typdefault, pg_get_constraintdef(k.oid) "
     "FROM pg_type t LEFT JOIN pg_constraint k ON contypid = t.oid WHERE typtype = 'd'",
@@ -120,11 +126,6 @@ def same_in_incremental_views(round_):
         agree("the incremental view", query, node.run(query, owner), node.run(f"SELECT * FROM {name}"))
 
 
-def without_public(value):
-    """A dump qualifies calls, and the catalog then shows them as written (docs/reference/differences.md)."""
-    return value and value.replace('public."value ', '"value ')
-
-
 class Fingerprint:
     """What a server answers, and which writes it accepts. A copy of the server must do the same."""
 
@@ -141,10 +142,7 @@ class Fingerprint:
 
     def _ask(self, connection):
         for sql, role in self._reads:
-            answer = connection.run(sql, role)
-            if sql in CATALOG and answer.rows:
-                answer.rows = [tuple(map(without_public, row)) for row in answer.rows]
-            yield sql, answer
+            yield sql, connection.run(sql, role)
         for sql in self._writes:
             connection.must("BEGIN")
             answer = connection.run(sql)
@@ -191,8 +189,6 @@ def comparable(dump):
 
     An index with an expression or a condition rewrites its table. That changes the order of rows if the table has no key,
     as the guide on databases says, so such rows are sorted.
-
-    As in PostgreSQL, a restored `BETWEEN` or `IN` is printed with other parentheses and casts, so these are removed.
     """
 
     def ordered(copy):
@@ -206,8 +202,7 @@ def comparable(dump):
     dump = re.sub(
         r"^(?P<head>COPY (?P<table>.*?) \(.*\) FROM stdin;\n)(?P<rows>(?:(?!\\\.$).*\n)*)", ordered, dump, flags=re.M
     )
-    lines = [line for line in dump.split("\n") if not line.startswith(("\\restrict", "\\unrestrict"))]
-    return [line if "\t" in line else re.sub(r"[()]|::text(\[\])?", "", line) for line in lines]
+    return [line for line in dump.split("\n") if not line.startswith(("\\restrict", "\\unrestrict"))]
 
 
 def same_after_pg_dump(round_):
@@ -223,7 +218,8 @@ def same_after_pg_dump(round_):
         )
         if done.returncode:
             raise Difference(f"psql cannot restore what pg_dump wrote: {done.stderr}\n{dump}")
-        if changed := list(difflib.unified_diff(comparable(dump), comparable(pg_dump(copy)), lineterm="")):
+        expected, found = comparable(reprinted_dump(dump)), comparable(pg_dump(copy))
+        if changed := list(difflib.unified_diff(expected, found, lineterm="")):
             raise Difference("the restored database gives another pg_dump:\n" + "\n".join(changed))
         for table in round_.schema.tables:
             # It also leaves out the undeclared fields of documents.

@@ -1,5 +1,6 @@
 """Statements that create, change and drop objects. Each function returns SQL or a `Statement`."""
 
+from . import queries
 from .connection import GUEST, literal, quote
 from .draw import NothingFits, Statement, listed
 from .schema import ENGINES, EXPIRY_COLUMN, FIELDS, SECRET, SECRET_COLUMN, TYPES, Column
@@ -114,7 +115,7 @@ def create_partitioned_table(draw):
     key = columns[0]
     key.type = draw.choice(["integer", "text", "date"] + ["colour", "numeric(8,2)"] * (strategy != "HASH"))
     items = [column_definition(draw, column) for column in columns] + [f"{SECRET_COLUMN} text DEFAULT '{SECRET}'"]
-    if draw.chance(0.5):
+    if draw.chance(0.7):
         items.append(f"PRIMARY KEY ({key.sql})")
     sql = reference = f"CREATE TABLE {table.sql} ({', '.join(items)}) PARTITION BY {strategy} ({key.sql});"
     model = f"COMMENT ON TABLE {table.sql} IS '{table.kind}';"
@@ -257,7 +258,8 @@ def add_key(draw):
     table = draw.table()
     columns = draw.some(draw.columns(table, fields=False, ordered=True), 2)
     kind = draw.choice(["UNIQUE", "UNIQUE", "UNIQUE NULLS NOT DISTINCT", "PRIMARY KEY"])
-    return add_constraint(draw, table, f"{kind} ({listed(columns)})")
+    timing = draw.maybe(draw.choice([" DEFERRABLE", " DEFERRABLE INITIALLY DEFERRED"]), 0.2)
+    return add_constraint(draw, table, f"{kind} ({listed(columns)}){timing}")
 
 
 def unforced_table(draw):
@@ -291,6 +293,18 @@ def add_referring_column(draw):
     )
 
 
+def refer_to_partitions(draw):
+    """A foreign key to a partitioned table, and rows that refer to one of its rows."""
+    (parent, key), table = draw.partitioned(), draw.table()
+    name, unique = quote(draw.new_name(table.columns)), quote(draw.numbered("constraint"))
+    start = "" if [key] in parent.keys() else f"ALTER TABLE {parent.sql} ADD CONSTRAINT {unique} UNIQUE ({key.sql}); "
+    return (
+        f"{start}ALTER TABLE {table.sql} ADD {name} {key.type} CONSTRAINT {quote(draw.numbered('constraint'))} "
+        f"REFERENCES {parent.sql} ({key.sql}) ON DELETE {draw.choice(ACTIONS)} ON UPDATE {draw.choice(ACTIONS)}; "
+        f"UPDATE {table.sql} SET {name} = (SELECT min(p.{key.sql}) FROM {parent.sql} p)"
+    )
+
+
 def drop_constraint(draw):
     table = draw.table()
     return f"ALTER TABLE {table.sql} DROP CONSTRAINT {quote(draw.pick(table.constraints)[0])}{draw.maybe(' CASCADE')}"
@@ -310,6 +324,14 @@ def create_ordered_index(draw):
         items.append((function or "{}").format(column.sql) + draw.choice(["", "", " DESC", " NULLS FIRST"]))
     where = draw.maybe(f" WHERE {draw.condition(table)}", 0.3)
     return f"CREATE {draw.maybe('UNIQUE ', 0.25)}INDEX {quote(draw.numbered('btree'))} ON {table.sql} ({', '.join(items)}){where}"
+
+
+def create_hash_index(draw):
+    table = draw.table()
+    column = draw.pick(
+        c for c in draw.columns(table, fields=False) if c.type in ("text", "character varying", "integer")
+    )
+    return f"CREATE INDEX {quote(draw.numbered('hash'))} ON {table.sql} USING hash ({column.sql})"
 
 
 def create_engine_index(draw):
@@ -416,6 +438,18 @@ def create_clause_view(draw):
             f"SELECT {key.sql}, (count(*) OVER ({frame}))::integer AS other FROM {left.sql}",
         ]
     )
+
+
+def create_function_view(draw):
+    """A view over functions in FROM, or over a recursive query."""
+    query = draw.choice([queries.unnested, queries.rows_from, queries.recursive])(draw)
+    return f"CREATE VIEW {draw.new_relation('view').sql} AS {query}"
+
+
+def set_view_default(draw):
+    view = draw.pick(draw.schema.views)
+    column = draw.column(view)
+    return f"ALTER VIEW {view.sql} ALTER {column.sql} SET DEFAULT {draw.value(column, 0)}"
 
 
 def replace_view(draw):

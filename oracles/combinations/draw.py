@@ -75,6 +75,11 @@ class Draw(random.Random):
         tables = self.schema.tables + [relation for relation, _ in self.schema.triggers if relation.kind != "view"][:3]
         return self.pick(t for t in tables if not engines or t.kind in engines)
 
+    def partitioned(self):
+        """A partitioned table and its partition key, which is its first column."""
+        table = self.pick(table for table in self.schema.tables if table.is_partitioned)
+        return table, table.columns[0]
+
     def columns(self, relation, fields=True, ordered=False, written=False):
         return [
             c

@@ -3,7 +3,7 @@
 from .connection import GUEST, literal, quote
 from .definitions import add_constraint
 from .draw import listed
-from .schema import TYPES
+from .schema import TYPES, Column
 from .writes import row, targets
 
 # An immutable expression over a text, by the extension that it needs.
@@ -11,6 +11,11 @@ EXTENSIONS = {
     "pgcrypto": "encode(digest({}, 'sha1'), 'hex')",
     "uuid-ossp": "uuid_generate_v5(uuid_ns_dns(), {})::text",
 }
+COLLATIONS = [
+    'FROM "C"',
+    "(provider = icu, locale = 'de')",
+    "(provider = icu, locale = 'und-u-ks-level2', deterministic = false)",
+]
 
 
 def new_routine(draw, kind):
@@ -35,6 +40,9 @@ def dependent(draw, table, column, call, is_immutable):
             add_constraint(draw, table, f"CHECK ({test})"),
             f"ALTER TABLE {table.sql} ADD {name} {column.type} GENERATED ALWAYS AS ({value}) STORED",
             f"CREATE INDEX {quote(draw.numbered('btree'))} ON {table.sql} (({value}))",
+            f"CREATE UNIQUE INDEX {quote(draw.numbered('btree'))} ON {table.sql} (({value}))",
+            f"CREATE INDEX {quote(draw.numbered('btree'))} ON {table.sql} ({column.sql}) WHERE {test}",
+            f"ALTER TABLE {table.sql} ALTER {column.sql} TYPE {column.type} USING {value}",
         ]
     return draw.choice(uses)
 
@@ -57,18 +65,29 @@ def use_aggregate(draw):
     table = draw.table()
     column = draw.column(table, fields=False, ordered=True)
     step, name = new_routine(draw, "step"), new_routine(draw, "fold")
+    body = draw.choice(["RETURN $1 + 1", "LANGUAGE plpgsql AS 'BEGIN RETURN $1 + 1; END'"])
+    call, end = draw.choice(
+        [
+            (f"{name}({draw.maybe('DISTINCT ')}{column.sql})", draw.maybe(f" GROUP BY {column.sql}")),
+            (f"{name}({column.sql}) FILTER (WHERE {draw.condition(table)})", ""),
+            (f"{name}({column.sql}) OVER (ORDER BY {column.sql})", ""),
+        ]
+    )
     return (
-        f"CREATE FUNCTION {step}(bigint, {column.type}) RETURNS bigint IMMUTABLE STRICT RETURN $1 + 1; "
-        f"CREATE AGGREGATE {name}({column.type}) (sfunc = {step}, stype = bigint, initcond = 0); "
-        f"CREATE VIEW {draw.new_relation('view').sql} AS SELECT {name}({column.sql}) AS other FROM {table.sql}"
+        f"CREATE FUNCTION {step}(bigint, {column.type}) RETURNS bigint IMMUTABLE{draw.maybe(' STRICT')} {body}; "
+        f"CREATE AGGREGATE {name}({column.type}) "
+        f"(sfunc = {step}, stype = bigint, initcond = 0{draw.maybe(', finalfunc = int8um')}); "
+        f"CREATE VIEW {draw.new_relation('view').sql} AS SELECT {call} AS other FROM {table.sql}{end}"
     )
 
 
 def use_collation(draw):
+    """A new collation and a column that has it."""
     table, name = draw.table(), quote(draw.numbered("collation"))
+    column = Column(draw.new_name(table.columns), "text")
     return (
-        f'CREATE COLLATION {name} FROM "C"; '
-        f"ALTER TABLE {table.sql} ADD {quote(draw.new_name(table.columns))} text COLLATE {name}"
+        f"CREATE COLLATION {name} {draw.choice(COLLATIONS)}; "
+        f"ALTER TABLE {table.sql} ADD {column.sql} text COLLATE {name} DEFAULT {draw.value(column)}"
     )
 
 
@@ -126,6 +145,8 @@ def change_user_type(draw):
             f"ALTER TYPE pair RENAME ATTRIBUTE n TO {name}",
             f"ALTER TYPE pair DROP ATTRIBUTE colour, ADD ATTRIBUTE {name} text",
             f"ALTER DOMAIN digit ADD CONSTRAINT {name} CHECK (VALUE <> {draw.randint(0, 8)})",
+            f"ALTER TYPE pair DROP ATTRIBUTE colour, ADD ATTRIBUTE {name} colour",
+            f"ALTER TYPE pair ALTER ATTRIBUTE n TYPE {draw.choice(['bigint', 'digit'])}",
             "ALTER DOMAIN digit DROP CONSTRAINT digit_check",
             f"ALTER DOMAIN digit SET DEFAULT {draw.randint(0, 8)}",
             "ALTER DOMAIN digit SET NOT NULL",

@@ -99,8 +99,10 @@ def within_distance(draw):
         f"ST_DWithin({column}, ST_Point(1, 1), {reach})",
         f"ST_CoveredBy({column}, ST_Buffer(ST_Point(1, 1), {reach}))",
         f"{column} && ST_MakeEnvelope(1, 1, {reach}, {reach})",
+        f"{column} @ ST_MakeEnvelope(0, 0, {reach}, {reach})",
+        f"{column} &&& ST_3DMakeBox('POINT(0 0 0)', ST_MakePoint(5, 5, {reach}))",
     ]
-    return Statement(f"{start} WHERE {conditions[reach % 3]}", "")
+    return Statement(f"{start} WHERE {draw.choice(conditions)}", "")
 
 
 def nearest(draw):
@@ -146,8 +148,65 @@ def described(draw):
     )
 
 
+def by_hash(draw):
+    table, name = indexed(draw, "hash")
+    column = draw.pick(c for c in table.columns if name in (c.sql, c.name))
+    return f"{shown(draw, table)} WHERE {column.sql} IN ({draw.value(column)}, {draw.value(column)})"
+
+
+def array_of(draw, table):
+    """An array from the row `t`, which is a column or is made of one, and the type of its elements."""
+    column = draw.pick(
+        c for c in draw.columns(table, fields=False) if TYPES[c.type].is_ordered or c.type.endswith("[]")
+    )
+    array = f"t.{column.sql}" if column.type.endswith("[]") else f"ARRAY[t.{column.sql}, NULL]"
+    return array, column.type.removesuffix("[]")
+
+
+def unnested(draw):
+    table = draw.table()
+    array, type_ = array_of(draw, table)
+    return (
+        f"SELECT u.element::{type_}, u.place FROM {table.sql} t {draw.maybe('LEFT ')}JOIN LATERAL unnest({array}) "
+        f"WITH ORDINALITY u (element, place) ON {draw.condition(table, 't.', fields=False)}"
+    )
+
+
+def rows_from(draw):
+    table = draw.table()
+    array, type_ = array_of(draw, table)
+    return (
+        f"SELECT u.element::{type_}, u.place FROM {table.sql} t, "
+        f"ROWS FROM (unnest({array}), generate_series(1, {draw.randint(0, 3)})) u (element, place)"
+    )
+
+
+def recursive(draw):
+    """Walks from one column's value to that of another, until a value repeats."""
+    table = draw.table()
+    source = draw.column(table, fields=False, ordered=True)
+    edges = f"SELECT DISTINCT {source.sql}, {draw.matching(source, table).sql} FROM {table.sql}"
+    return (
+        f"WITH RECURSIVE edges (tail, head) AS ({edges}), walk (node, steps) AS (SELECT head, 0 FROM edges UNION ALL "
+        "SELECT head, steps + 1 FROM walk JOIN edges ON tail = node WHERE steps < 3) "
+        f"{draw.maybe('SEARCH DEPTH FIRST BY node SET place ')}CYCLE node SET is_cycle USING trail "
+        "SELECT steps, is_cycle FROM walk"
+    )
+
+
+def typed(draw):
+    relation = draw.pick(draw.schema.tables + draw.schema.views)
+    return f"SELECT DISTINCT pg_typeof({draw.column(relation, fields=False, ordered=True).sql}) FROM {relation.sql}"
+
+
+def without_index(draw):
+    """Every round runs all of QUERIES with and without indexes. One of these is enough for that."""
+    return draw.choice([unnested, rows_from, recursive, typed, described, sampled])(draw)
+
+
 QUERIES = [
-    described,
+    by_hash,
+    without_index,
     fused,
     faceted,
     grouping_sets,
@@ -156,7 +215,6 @@ QUERIES = [
     by_keys,
     counted,
     locked,
-    sampled,
     first_rows,
     grouped,
     text_search,

@@ -7,7 +7,7 @@ from collections import Counter
 from . import consumers, firings
 from .attacks import keep_secret
 from .checks import CHECKS, Fingerprint
-from .connection import ANY_ROLE, GUEST, OWNER, Answer, Difference, literal, quote
+from .connection import ANY_ROLE, GUEST, OWNER, SUPERUSER, Answer, Difference, literal, quote
 from .definitions import create_partitioned_table
 from .draw import Draw
 from .queries import query
@@ -31,8 +31,9 @@ REFUSALS = [
     ("22003", "An old version of a row"),
     ("22001", "An old version of a row"),
 ]
-# Errors with which PostgreSQL refuses what NodeDB may accept. The statement is skipped.
-REFERENCE_REFUSALS = ["0A000", "55006"]
+# Errors with which PostgreSQL refuses what NodeDB may accept. The statement is skipped. The last is for conflicting
+# collations, which NodeDB refuses only where text is ordered.
+REFERENCE_REFUSALS = ["0A000", "55006", "42P22"]
 
 CLEAN_UP = [
     f"DROP OWNED BY {quote(OWNER)} CASCADE",
@@ -133,7 +134,11 @@ class Round:
             found = Answer(code="0A000", message="PostgreSQL refuses it")
         else:
             found = self.node.connection.run(statement.sql, role, statement.data)
-        notes = [role == GUEST and "as the guest", statement.data and repr(statement.data), found.code]
+        notes = [
+            {GUEST: "as the guest", SUPERUSER: "as a superuser"}.get(role),
+            statement.data and repr(statement.data),
+            found.code,
+        ]
         self.log(statement.sql, ", ".join(filter(None, notes)))
         if role == GUEST:
             keep_secret(statement.sql, found)

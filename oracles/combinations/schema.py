@@ -71,6 +71,8 @@ class Type:
 
 
 TEXTS = ["red", "red green", "Blue", "green blue", "", "it's", 'a\\b\t"c"', "größe", "1", "2"]
+# Two of them fit into the key of an ordered index. They differ only behind the first kilobyte.
+LONG_TEXTS = ["-" * 1100 + end for end in "12"]
 TYPES = {
     "integer": Type([str(n) for n in range(-1, 9)], 6, casts=("bigint", "text", "numeric(8,2)"), function="abs({})"),
     "bigint": Type(["0", "1", "2", "3", "5000000000"], 2, casts=("integer", "text"), function="({} % 3)"),
@@ -81,11 +83,19 @@ TYPES = {
     "inet": Type(["10.0.0.1", "10.0.0.1/8", "::1", "2001:db8::/32"], function="broadcast({})"),
     "macaddr": Type(["08:00:2b:01:02:03", "ff:00:00:00:00:01"], function="trunc({})"),
     "double precision": Type(["0", "0.1", "-2.5", "1e+300", "NaN"]),
-    "text": Type(TEXTS, 6, casts=("character varying(12)", "integer"), function="lower({})"),
+    "text": Type(TEXTS * 2 + LONG_TEXTS, 6, casts=("character varying(12)", "integer"), function="lower({})"),
     "character varying(12)": Type(TEXTS),
-    "character varying": Type(TEXTS, casts=("text", "name")),
+    "character varying": Type(TEXTS + LONG_TEXTS, casts=("text", "name")),
     "name": Type(TEXTS, casts=("text",)),
     "oid": Type(["0", "1", "2", "4294967295"], casts=("bigint", "text")),
+    "oid[]": Type(["{}", "{1,4294967295}", "{NULL}"], is_ordered=False),
+    "name[]": Type(["{}", "{red,Blue}", "{NULL}"], is_ordered=False),
+    "character varying(12)[]": Type(["{}", '{red,"red green"}', "{NULL}"], is_ordered=False),
+    # Their order is that of OIDs, which differ between the servers.
+    "regclass": Type(["pg_class", "pg_type", "firings"], is_ordered=False),
+    "regtype": Type(["integer", "text[]", "varchar"], is_ordered=False),
+    "regnamespace": Type(["public", "pg_catalog"], is_ordered=False),
+    "interval hour to minute": Type(["01:30:45", "01:30", "-00:05", "2 days"]),
     "boolean": Type(["true", "false"], function="(NOT {})"),
     "date": Type(["2024-02-29", "2024-03-01", "1999-12-31"], function="({} + 1)"),
     "timestamp with time zone": Type(["2024-02-29 12:00:00+00", "2025-01-01 00:00:00.5+00"], casts=("date",)),
@@ -121,6 +131,8 @@ TYPES = {
             "POINT Z (1 2 3)",
             "LINESTRING(0 0,3 3)",
             "LINESTRING M (0 1 7,2 2 8)",
+            "POLYGON ZM ((0 0 1 2,4 0 3 4,4 4 5 6,0 0 1 2))",
+            "POINT Z EMPTY",
         ],
         2,
         is_ordered=False,
@@ -175,6 +187,7 @@ class Index:
     # SQL and type of each column or expression.
     items: list
     condition: str | None
+    is_unique: bool
 
     @property
     def method(self):
@@ -231,7 +244,7 @@ RELATIONS = """
         array(SELECT json_build_array(i.relname,
                   array(SELECT json_build_array(pg_get_indexdef(i.oid, attnum, true), format_type(atttypid, atttypmod))
                         FROM pg_attribute WHERE attrelid = i.oid ORDER BY attnum),
-                  pg_get_expr(indpred, indrelid))
+                  pg_get_expr(indpred, indrelid), indisunique)
               FROM pg_index JOIN pg_class i ON i.oid = indexrelid WHERE indrelid = c.oid
                   AND NOT EXISTS (SELECT FROM pg_constraint WHERE conindid = i.oid AND contype <> 'f')
                   AND NOT i.relispartition ORDER BY i.relname),

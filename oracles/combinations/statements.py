@@ -4,7 +4,7 @@ from collections.abc import Callable
 from dataclasses import dataclass
 
 from . import definitions, objects, queries, triggers, writes
-from .connection import GUEST, OWNER
+from .connection import GUEST, OWNER, SUPERUSER
 from .draw import NothingFits, Statement
 
 
@@ -47,10 +47,12 @@ STATEMENTS = [
     Kind(definitions.add_key, 1.5, may_reset=True),
     Kind(definitions.add_foreign_key, 2),
     Kind(definitions.add_referring_column, 3, may_reset=True),
+    Kind(definitions.refer_to_partitions, 3, may_reset=True),
     Kind(definitions.drop_constraint, 1),
     Kind(definitions.rename_constraint, 0.5),
     Kind(definitions.change_twice, 0.7, may_reset=True),
     Kind(definitions.create_ordered_index, 3, may_reset=True),
+    Kind(definitions.create_hash_index, 0.7, may_reset=True),
     Kind(definitions.create_engine_index, 3),
     Kind(definitions.drop_index, 0.7),
     Kind(definitions.create_sequence, 0.4),
@@ -58,6 +60,8 @@ STATEMENTS = [
     Kind(definitions.create_function, 1),
     Kind(definitions.create_join_view, 1),
     Kind(definitions.create_clause_view, 1),
+    Kind(definitions.create_function_view, 1),
+    Kind(definitions.set_view_default, 0.7),
     Kind(definitions.create_materialized_view, 0.7),
     Kind(definitions.create_incremental_view, 1.2),
     Kind(definitions.refresh, 1),
@@ -78,9 +82,9 @@ STATEMENTS = [
     Kind(triggers.rename_trigger, 0.3),
     Kind(triggers.drop_trigger, 0.3),
     Kind(triggers.replace_trigger_function, 0.4),
-    Kind(objects.use_function, 1.5, may_reset=True),
-    Kind(objects.use_aggregate, 0.5),
-    Kind(objects.use_collation, 0.3, may_reset=True),
+    Kind(objects.use_function, 3, may_reset=True),
+    Kind(objects.use_aggregate, 1),
+    Kind(objects.use_collation, 1, may_reset=True),
     Kind(objects.create_statistics, 0.3),
     Kind(objects.create_procedure, 1),
     Kind(objects.call_procedure, 3, (OWNER, GUEST)),
@@ -95,8 +99,12 @@ STATEMENTS = [
     Kind(writes.insert_select, 2, BOTH),
     Kind(writes.upsert, 3, BOTH),
     Kind(writes.upsert_all, 1.5, BOTH),
+    Kind(writes.upsert_stored, 2, BOTH),
+    Kind(writes.upsert_by_index, 3, BOTH),
     Kind(writes.update_by_subquery, 1, BOTH),
-    Kind(writes.write_current, 0.5, BOTH),
+    Kind(writes.update_by_correlated_subquery, 1.5, BOTH),
+    Kind(writes.write_current, 1, BOTH),
+    Kind(writes.write_unchecked, 1.5, (SUPERUSER,)),
     Kind(writes.copy, 5, BOTH),
     Kind(writes.update, 8, BOTH),
     Kind(writes.delete, 3, BOTH),
@@ -105,8 +113,11 @@ STATEMENTS = [
     Kind(writes.block, 1.5, BOTH),
     Kind(writes.write_view, 3, BOTH),
     Kind(writes.merge, 1.5, BOTH),
+    Kind(writes.merge_into_partitions, 3, BOTH),
+    Kind(writes.move_row, 3, BOTH),
     Kind(writes.expire, 3),
     Kind(writes.use_sequence, 2),
+    Kind(queries.without_index, 2, (OWNER, GUEST)),
     Kind(queries.query, 5, (OWNER, GUEST)),
 ]
 

@@ -183,8 +183,10 @@ def table_trigger(draw):
 
 
 def switch_trigger(draw):
-    """Not ALL: in PostgreSQL that includes the foreign keys."""
+    """Not ALL, which includes the foreign keys and so needs a superuser."""
     table, name = draw.pick((r, name) for r, name in draw.schema.triggers if r.kind != "view")
+    if draw.chance(0.4):
+        return f"ALTER TABLE {table.sql} ENABLE {draw.choice(['REPLICA', 'ALWAYS'])} TRIGGER {quote(name)}"
     return f"ALTER TABLE {table.sql} {draw.choice(['DISABLE', 'ENABLE'])} TRIGGER {draw.choice([quote(name), 'USER'])}"
 
 

@@ -1,6 +1,6 @@
 """Statements that change rows or sequences. Their results do not depend on the order of rows."""
 
-from .connection import literal
+from .connection import literal, quote
 from .draw import Statement, listed
 from .schema import EXPIRY_COLUMN
 
@@ -19,8 +19,8 @@ def returning(draw, table):
     return draw.maybe(f" RETURNING {draw.choice([shown, shown, f'(SELECT {shown})'])}", 0.3)
 
 
-def insert(draw):
-    table = draw.table()
+def insert(draw, table=None):
+    table = table or draw.table()
     columns = targets(draw, table)
     rows = ", ".join(row(draw, columns) for _ in range(draw.randint(1, 6)))
     conflict = draw.maybe(" ON CONFLICT DO NOTHING", 0.8)
@@ -80,6 +80,31 @@ def upsert_all(draw):
     )
 
 
+def upsert_stored(draw):
+    """An upsert of stored rows, so that it meets conflicts. It names its constraint, and has a condition."""
+    table = draw.table()
+    name, _, key = draw.pick(constraint for constraint in table.constraints if constraint[1] in "pu")
+    columns = draw.columns(table, written=True, fields=False)
+    changed, known = draw.pick(columns), " AND ".join(f"{quote(own)} IS NOT NULL" for own in key)
+    value = draw.choice(["DEFAULT", draw.value(changed), f"(SELECT t.{changed.sql})"])
+    return (
+        f"INSERT INTO {table.sql} AS t ({listed(columns)}) SELECT {listed(columns)} FROM {table.sql} WHERE {known} "
+        f"ON CONFLICT ON CONSTRAINT {quote(name)} DO UPDATE SET {changed.sql} = {value} "
+        f"WHERE {draw.condition(table, draw.choice(['t.', 'excluded.']), fields=False, written=True)}{returning(draw, table)}"
+    )
+
+
+def upsert_by_index(draw):
+    """The conflict target repeats the expressions and the condition of a unique index."""
+    table, index = draw.pick((t, index) for t in draw.schema.tables for index in t.indexes if index.is_unique)
+    columns, changed = targets(draw, table), draw.column(table, written=True)
+    return (
+        f"INSERT INTO {table.sql} AS t ({listed(columns)}) VALUES {row(draw, columns)} "
+        f"ON CONFLICT ({', '.join(sql for sql, _ in index.items)}) WHERE {index.condition or 'true'} "
+        f"DO UPDATE SET {changed.sql} = excluded.{changed.sql}"
+    )
+
+
 def update_by_subquery(draw):
     table = draw.table()
     columns = draw.some(draw.columns(table, written=True, fields=False), 2)
@@ -87,12 +112,48 @@ def update_by_subquery(draw):
     return f"UPDATE {table.sql} SET ({listed(columns)}) = (SELECT {values}) WHERE {draw.condition(table)}"
 
 
+def update_by_correlated_subquery(draw):
+    """The subquery finds no row for some rows, which then get NULL."""
+    table, source = draw.table(), draw.table()
+    columns = draw.some(draw.columns(table, written=True, fields=False, ordered=True), 2)
+    values = [f"s.{draw.matching(column, source).sql}" for column in columns]
+    return (
+        f"UPDATE {table.sql} t SET ({listed(columns)}) = (SELECT {', '.join(values)} FROM {source.sql} s "
+        f"WHERE {values[0]} = t.{columns[0].sql} ORDER BY {values[-1]} LIMIT 1) WHERE {draw.condition(table)}"
+    )
+
+
 def write_current(draw):
-    """Deletes the rows of a cursor, one by one, and undoes all if one of them must stay."""
+    """Changes or deletes the rows of a cursor, one by one."""
     table = draw.table()
+    column = draw.column(table, written=True)
+    write = draw.choice([f"DELETE FROM {table.sql}", f"UPDATE {table.sql} SET {column.sql} = {draw.value(column)}"])
     return (
         f"DO $block$ DECLARE found_rows CURSOR FOR SELECT 1 FROM {table.sql} WHERE {draw.condition(table)} FOR UPDATE; "
-        f"BEGIN FOR found_row IN found_rows LOOP DELETE FROM {table.sql} WHERE CURRENT OF found_rows; END LOOP; END $block$"
+        f"BEGIN FOR found_row IN found_rows LOOP {write} WHERE CURRENT OF found_rows; END LOOP; END $block$"
+    )
+
+
+def write_unchecked(draw):
+    """A write without triggers and foreign keys, as tools load rows.
+
+    If there are foreign keys, the rows are counted and the write is undone: `pg_dump` cannot copy a row without a parent.
+    """
+    table = draw.table()
+    write = draw.choice([insert, update, delete])(draw, table)
+    start, end = draw.choice(
+        [
+            ("SET LOCAL session_replication_role = replica", "SET LOCAL session_replication_role = origin"),
+            (f"ALTER TABLE {table.sql} DISABLE TRIGGER ALL", f"ALTER TABLE {table.sql} ENABLE TRIGGER ALL"),
+        ]
+    )
+    if not any(kind == "f" for other in draw.schema.tables for _, kind, _ in other.constraints):
+        return f"{start}; {write}; {end}; {table.select()}"
+    counts = ", ".join(f"(SELECT count(*) FROM {other.sql})" for other in draw.schema.tables)
+    return (
+        f"DO $block$ BEGIN {start}; EXECUTE {literal(write)}; RAISE SQLSTATE 'U0001' USING MESSAGE = ROW({counts})::text; "
+        "EXCEPTION WHEN SQLSTATE 'U0001' THEN PERFORM set_config('round.counts', SQLERRM, true); END $block$; "
+        "SELECT current_setting('round.counts')"
     )
 
 
@@ -105,17 +166,18 @@ def copy(draw):
         return "\\N" if text is None else text.replace("\\", "\\\\").replace("\t", "\\t")
 
     lines = ["\t".join(map(cell, columns)) + "\n" for _ in range(draw.randint(1, 3))]
-    return Statement(f"COPY {table.sql} ({listed(columns)}) FROM STDIN", data="".join(lines))
+    where = draw.maybe(f" WHERE {draw.comparison(draw.choice(columns))}", 0.2)
+    return Statement(f"COPY {table.sql} ({listed(columns)}) FROM STDIN{where}", data="".join(lines))
 
 
-def update(draw):
-    table = draw.table()
+def update(draw, table=None):
+    table = table or draw.table()
     changes = ", ".join(f"{c.sql} = {draw.value(c)}" for c in draw.some(draw.columns(table, written=True), 2))
     return f"UPDATE {table.sql} SET {changes} WHERE {draw.condition(table)}{returning(draw, table)}"
 
 
-def delete(draw):
-    table = draw.table()
+def delete(draw, table=None):
+    table = table or draw.table()
     where = draw.subquery(table) if draw.chance(0.2) else draw.condition(table)
     return f"DELETE FROM {table.sql} WHERE {where}{returning(draw, table)}"
 
@@ -168,6 +230,24 @@ def merge(draw):
     return (
         f"MERGE INTO {table.sql} t USING (SELECT ({draw.value(key, 0)})::{key.type} AS k) s ON t.{key.sql} = s.k "
         f"WHEN MATCHED THEN {action} WHEN NOT MATCHED THEN INSERT ({key.sql}) VALUES (s.k)"
+    )
+
+
+def move_row(draw):
+    """Gives the rows with the least partition key another one, which often belongs to another partition."""
+    table, key = draw.partitioned()
+    least = f"(SELECT min(p.{key.sql}) FROM {table.sql} p)"
+    return f"UPDATE {table.sql} SET {key.sql} = {draw.value(key)} WHERE {key.sql} = {least}{returning(draw, table)}"
+
+
+def merge_into_partitions(draw):
+    table, key = draw.partitioned()
+    changed = draw.column(table, written=True)
+    keys = f"SELECT {key.sql} FROM {table.sql} UNION SELECT ({draw.value(key, 0)})::{key.type}"
+    return (
+        f"MERGE INTO {table.sql} t USING ({keys}) s (k) ON t.{key.sql} = s.k "
+        f"WHEN MATCHED AND {draw.condition(table, 't.')} THEN UPDATE SET {changed.sql} = {draw.value(changed)} "
+        f"WHEN NOT MATCHED THEN INSERT ({key.sql}) VALUES (s.k)"
     )
 
 
