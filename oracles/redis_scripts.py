@@ -401,6 +401,53 @@ def atomicity(server):
     yield "pending entries are kept", ask("XPENDING", "moves", "g")[0], 7
 
 
+def large_values(server):
+    """Scans, random items and empty ranges of values that are too large for a key operation."""
+    ask = connect(server)
+    names = [b"", b"\xff" * 400, *(b"%s%d" % (b"y" * 300 * (n % 50 == 0), n) for n in range(8200))]
+    ask("SADD", "set", *names)
+    ask("HSET", "hash", *(word for name in names for word in (name, 7)))
+    ask("ZADD", "zset", *(word for name in names for word in (7, name)))
+    for key, scan, choose, extra in [
+        ("set", "SSCAN", "SRANDMEMBER", []),
+        ("hash", "HSCAN", "HRANDFIELD", ["WITHVALUES"]),
+        ("zset", "ZSCAN", "ZRANDMEMBER", ["WITHSCORES"]),
+    ]:
+        cursor, pages, step = 0, [], 1 + len(extra)
+        while cursor != b"0":
+            cursor, page = ask(scan, key, cursor, "COUNT", 2000)
+            pages.append(page[::step])
+        yield f"the pages of {scan}", list(map(len, pages)), [2000] * 4 + [202]
+        yield f"the items of {scan}", {name for page in pages for name in page} ^ set(names), set()
+        yield f"{scan} with a pattern", ask(scan, key, 0, "MATCH", "1")[1], [b"1", b"7"][:step]
+        for count in (0, 2, -2, 9):
+            chosen = ask(choose, key, count, *extra)
+            yield f"{choose} {count}", (len(chosen), set(chosen) - set(names)), (abs(count) * step, set())
+    popped = {ask("SPOP", "set") for _ in range(30)}
+    yield "SPOP removes what it returns", set(names) - set(ask("SMEMBERS", "set")), popped
+    middle = sorted(names)[len(names) // 2]
+    yield "SPOP takes from both halves", (len(popped), min(popped) < middle < max(popped)), (30, True)
+    ask("ZREM", "zset", *(name for name in names if len(name) > 9))
+    for ends in (["+", "-"], ["[1", "-"], ["+", "[5"]):
+        yield f"ZLEXCOUNT {ends}", ask("ZLEXCOUNT", "zset", *ends), 0
+
+
+def deletions(server):
+    """A stream does not expire in a script, and the items of deleted keys are removed."""
+    ask = connect(server)
+    ask("XGROUP", "CREATE", "brief", "g", 0, "MKSTREAM")
+    script = "redis.call('pexpire', 'brief', 2) for i = 1, 1e6 do end return redis.call('xpending', 'brief', 'g')[1]"
+    yield "the groups of a stream that expires in a script", ask("EVAL", script, 0), 0
+    ask("SELECT", 5)
+    ask("EVAL", "for i = 1, 300 do redis.call('hset', i, 'f', 1) redis.call('del', i) end", 0)
+    ask("HSET", 1, "kept", 1)
+    sql(server, "UPDATE redis.db5_dropped SET dropped_at = '2000-01-01'")
+    fails_until_done, deadline = "SELECT 1 / (count(*) = 1)::int FROM redis.db5_items", time.monotonic() + 60
+    while sql(server, fails_until_done) != 200 and time.monotonic() < deadline:
+        time.sleep(0.1)
+    yield "the items of deleted keys", (sql(server, fails_until_done), ask("HKEYS", 1)), (200, [b"kept"])
+
+
 def privileges(server):
     sql(server, "CREATE USER worker PASSWORD 'secret'")
     sql(server, "GRANT USAGE ON SCHEMA redis TO worker")
@@ -473,7 +520,7 @@ def main():
         elif skips := os.environ.get("NODEDB_TEST_SKIPS"):
             with open(skips, "a", encoding="utf-8") as file:
                 file.write("redis_scripts\tthere is no redis-server\n")
-        for check in (atomicity, privileges, limits):
+        for check in (atomicity, large_values, deletions, privileges, limits):
             results += check(server)
     failed = [result for result in results if result[1] != result[2]]
     for what, own, wanted in failed[:40]:

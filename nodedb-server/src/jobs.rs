@@ -12,7 +12,7 @@ use nodedb_control::background::{
 };
 use nodedb_event::scheduler::{Cadence, Scheduler};
 use nodedb_protocol::http::ReplyCleanup;
-use nodedb_protocol::resp::collect::RespTables;
+use nodedb_protocol::resp::collect::{ItemCleanup, RespTables};
 use nodedb_services::analyze::AutoAnalyze;
 use nodedb_services::group::progress::GroupProgress;
 use nodedb_services::retention::Retention;
@@ -48,6 +48,12 @@ fn list(config: &Config) -> Vec<(&'static str, Cadence, Box<dyn BackgroundJob>)>
             "expiry",
             Cadence::pausing(SECOND).throttled(50),
             InEachDatabase::new(|| Expiry::new(&RespTables)),
+        ),
+        // It is not throttled, because it must keep up with the clients that delete keys.
+        (
+            "redis_cleanup",
+            Cadence::pausing(SECOND),
+            InEachDatabase::new(|| ItemCleanup),
         ),
         (
             "topic_retention",

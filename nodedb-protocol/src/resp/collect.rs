@@ -1,4 +1,5 @@
-//! The RESP part of the expiry job (`nodedb_services::retention::expiry`). It deletes expired keys, and the items of deleted keys.
+//! Background work on the tables of Redis keys: their part in the expiry job (`nodedb_services::retention::expiry`), and
+//! the job that deletes the items of deleted keys.
 
 use std::sync::Arc;
 
@@ -7,11 +8,12 @@ use arrow::datatypes::Int64Type;
 use bytes::Bytes;
 use futures::future::LocalBoxFuture;
 use nodedb_bridge::key_operation::KeyOperation;
-use nodedb_control::background::JobContext;
+use nodedb_control::background::{BackgroundJob, JobContext};
 use nodedb_control::catalog::Snapshot;
 use nodedb_control::node::activity::{Origin, Protocol};
 use nodedb_control::session::Session;
 use nodedb_services::retention::expiry::KeyTables;
+use nodedb_sql::statement::transaction::Modes;
 use nodedb_types::{Collection, CollectionId, DataType, DatabaseId, Result, SqlState, Value, key};
 
 use super::command::Step;
@@ -22,8 +24,10 @@ use super::shared::Shared;
 use super::words::Call;
 use super::{generic, notify};
 
-/// Keys whose items are deleted in one go.
-const KEYS_MAX: i64 = 256;
+/// The most keys of one database whose items a run deletes.
+const KEYS_MAX: i64 = 16_384;
+/// The most keys whose items one transaction deletes.
+const BATCH_MAX: usize = 64;
 
 /// Gives the expiry job access to the tables that store Redis keys and their items.
 pub struct RespTables;
@@ -60,13 +64,17 @@ impl KeyTables for RespTables {
             }
         })
     }
+}
 
-    fn delete_items<'a>(
-        &self,
-        context: &'a JobContext,
-        catalog: &'a Snapshot,
-    ) -> LocalBoxFuture<'a, Result<()>> {
-        Box::pin(dropped(context, catalog))
+/// The background job that deletes the items, such as hash fields, of keys that were deleted or replaced.
+pub struct ItemCleanup;
+
+impl BackgroundJob for ItemCleanup {
+    fn run<'a>(&'a mut self, context: &'a JobContext) -> LocalBoxFuture<'a, Result<()>> {
+        Box::pin(async move {
+            let catalog = context.worker.catalog.load();
+            dropped(context, &catalog).await
+        })
     }
 }
 
@@ -125,26 +133,46 @@ async fn dropped_of(
         session.include(table);
     }
     let dropped = Query::DroppedKeys.run(&mut session, database, vec![Value::Int8(KEYS_MAX)]);
+    // Each locked key costs a wait, so a run ends after a few of them.
+    let mut locked = 0;
     for batch in dropped.await? {
         let keys = batch.column(0).as_binary::<i32>();
         let ids = batch.column(1).as_primitive::<Int64Type>();
-        for row in 0..batch.num_rows() {
-            if context.must_stop() {
-                return Ok(());
-            }
-            let which = [
+        let of_row = |row| {
+            [
                 Value::Bytea(keys.value(row).to_vec()),
                 Value::Int8(ids.value(row)),
-            ];
-            for table in [Table::Items, Table::Scores, Table::Dropped] {
-                let deletion = Query::DeleteKey(table);
-                match deletion.run(&mut session, database, which.to_vec()).await {
-                    // The next pass tries this key again.
-                    Err(failure) if failure.code() == SqlState::LockNotAvailable => break,
-                    done => done?,
-                };
+            ]
+        };
+        let all: Vec<[Value; 2]> = (0..batch.num_rows()).map(of_row).collect();
+        let mut parts: Vec<_> = all.chunks(BATCH_MAX).collect();
+        while let Some(part) = parts.pop().filter(|_| !context.must_stop()) {
+            match delete_items(&mut session, database, part).await {
+                // One of the keys is locked, or together they are too large.
+                Err(_) if part.len() > 1 => parts.extend(part.chunks(1)),
+                // The next run tries this key again.
+                Err(failure) if failure.code() == SqlState::LockNotAvailable => locked += 1,
+                done => done?,
+            }
+            if locked == BATCH_MAX {
+                return Ok(());
             }
         }
     }
     Ok(())
+}
+
+/// Deletes all rows of dropped keys in one transaction. Each key is given by its name and its internal id.
+async fn delete_items(session: &mut Session, database: usize, keys: &[[Value; 2]]) -> Result<()> {
+    session.begin_block(Modes::default())?;
+    for table in [Table::Items, Table::Scores, Table::Dropped] {
+        for key in keys {
+            let deletion = Query::DeleteKey(table).run(session, database, key.to_vec());
+            if let Err(failure) = deletion.await {
+                session.roll_back_block().await;
+                return Err(failure);
+            }
+        }
+    }
+    session.commit_block().await
 }

@@ -19,7 +19,7 @@ use super::blocking::{self, Blocked};
 use super::clients::{self, Listing};
 use super::command::{LARGE, Unit, fits, named};
 use super::database::{DATABASES, Databases, Group, Watched, error_of};
-use super::keys::{Entry, Halt};
+use super::keys::Halt;
 use super::memory::{Held, Memory, footprint};
 use super::pubsub::{self, Subscriber};
 use super::query::Query;
@@ -247,21 +247,6 @@ impl Client {
             Some(tables) => tables.check(writes).map(|()| true),
             None => Ok(false),
         }
-    }
-
-    /// Reads the row that stores a Redis key. A string's value is left out. Inside a transaction, this also locks the key.
-    /// The inner `Err` is an error reply for the client.
-    pub(super) async fn entry(
-        &mut self,
-        key: &Bytes,
-    ) -> Result<Result<Option<Entry>, Reply>, Failure> {
-        let Some(session) = self.session.as_mut() else {
-            return Err(Failure::internal("a client without a session"));
-        };
-        let entry = self
-            .databases
-            .entry(session, self.database, key, &self.shown);
-        entry.await
     }
 
     /// Creates the [`Call`] for a Redis request, and gives it a new unique number (its seed). `is_together` means that the

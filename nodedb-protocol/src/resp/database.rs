@@ -15,7 +15,7 @@ use nodedb_types::{Failure, Result, SqlState};
 
 use super::command::{NoRows, Step, Unit};
 use super::generic;
-use super::keys::{DROPPED_COLUMNS, Entry, ITEM_COLUMNS, KEY_COLUMNS, SCORE_COLUMNS};
+use super::keys::{DROPPED_COLUMNS, ITEM_COLUMNS, KEY_COLUMNS, SCORE_COLUMNS};
 use super::query::{SCHEMA, Table};
 use super::reply::{Reply, Version};
 use super::shared::Shared;
@@ -305,26 +305,6 @@ impl Databases {
         let answer = answers.await?.pop().unwrap_or_default();
         let bytes = answer.first_chunk::<8>();
         Ok(bytes.map_or(0, |bytes| u64::from_le_bytes(*bytes)))
-    }
-
-    /// Reads the row that stores a Redis key. A string's value is left out. Inside a transaction, this also locks the key.
-    /// The inner `Err` is an error reply for the client.
-    pub async fn entry(
-        &mut self,
-        session: &mut Session,
-        database: usize,
-        key: &Bytes,
-        command: &Arc<str>,
-    ) -> Result<Result<Option<Entry>, Reply>> {
-        let step = Step::new(generic::row, about(key, 0));
-        let steps = [&step];
-        let answers = self.run_steps(session, database, &steps, command, false);
-        let answer = answers.await?.pop().unwrap_or_default();
-        Ok(match answer.split_first() {
-            None => Ok(None),
-            Some((b'-', _)) => Err(Reply::Raw(answer)),
-            Some((_, row)) => Ok(Some(Entry::decode(row)?)),
-        })
     }
 
     /// Runs `WATCH` for one key, and returns the key with its current version.

@@ -6,7 +6,7 @@ use nodedb_types::Value;
 
 use super::connection::Client;
 use super::keys::{Answer, Entry, Halt, Keys, Kind, fail};
-use super::query::Query;
+use super::query::{Query, Table};
 use super::reply::Reply;
 use super::server::check_subcommand;
 use super::strings::moment;
@@ -236,7 +236,13 @@ pub async fn memory(client: &mut Client, words: &[Bytes]) -> Answer {
                 Value::Bytea(vec![u8::MAX; 300]),
                 Value::Int8(samples),
             ];
-            let (database, query) = (client.database, Query::Items { descends: false });
+            let (database, query) = (
+                client.database,
+                Query::Items {
+                    table: Table::Items,
+                    descends: false,
+                },
+            );
             let batches = client.query(database, query, parameters).await?;
             let columns = batches.iter().flat_map(|batch| batch.columns());
             let cells = columns.flat_map(|column| column.as_binary::<i32>().iter().flatten());

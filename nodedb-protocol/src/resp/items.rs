@@ -2,6 +2,7 @@
 //!
 //! Each is a function of the items, ordered by name or score. It returns the reply and the items to delete.
 
+use bytes::Bytes;
 use nodedb_types::budget;
 
 use super::keys::{Answer, fail};
@@ -51,11 +52,11 @@ pub fn members(items: &[Item], _: &Call) -> Answer<Done> {
 }
 
 /// Random numbers of one command.
-struct Random(u64);
+pub struct Random(pub u64);
 
 impl Random {
-    /// One below `bound`, which is not 0.
-    fn below(&mut self, bound: usize) -> usize {
+    /// Returns a random number below `bound`, which must not be 0.
+    pub fn below(&mut self, bound: usize) -> usize {
         // SplitMix64 (Steele, Lea and Flood, 2014).
         self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
         let mut mixed = self.0;
@@ -147,37 +148,62 @@ pub fn pop_random(items: &[Item], call: &Call) -> Answer<Done> {
     Ok((Reply::Set(reply), places))
 }
 
-/// Implements `HSCAN`, `SSCAN` and `ZSCAN`. All matching items are returned in one reply.
-pub fn scan(items: &[Item], call: &Call) -> Answer<Done> {
-    if std::str::from_utf8(call.word(2))
-        .ok()
-        .and_then(|text| text.parse::<u64>().ok())
-        .is_none()
-    {
-        return fail("ERR invalid cursor");
-    }
-    let mut pattern = None;
-    for option in call.rest(3).chunks(2) {
-        match option {
-            [word, value] if is(word, "match") => pattern = Some(value),
-            [word, value] if is(word, "count") => match exact_integer(value) {
-                Some(1..) => {}
-                Some(_) => return syntax(),
-                None => return fail("ERR value is not an integer or out of range"),
-            },
-            _ => return syntax(),
-        }
-    }
-    let fits = |item: &&Item| pattern.is_none_or(|pattern| matches(pattern, &item.name));
-    let found = items.iter().filter(fits).flat_map(|item| {
-        let second = match call.word(0).first() {
-            Some(b'h' | b'H') => Some(value(item)),
-            Some(b'z' | b'Z') => Some(Reply::text(super::reply::shown(item.score))),
-            _ => None,
+/// The arguments of `HSCAN`, `SSCAN` or `ZSCAN`.
+pub struct Scan {
+    /// The name of the command.
+    name: Bytes,
+    pub cursor: u64,
+    pattern: Option<Bytes>,
+    /// The number of items that the client wants examined, or 0.
+    pub count: i64,
+}
+
+impl Scan {
+    pub fn parse(call: &Call) -> Answer<Scan> {
+        let cursor = std::str::from_utf8(call.word(2)).ok();
+        let Some(cursor) = cursor.and_then(|text| text.parse().ok()) else {
+            return fail("ERR invalid cursor");
         };
-        [Some(name(item)), second].into_iter().flatten()
-    });
-    kept(super::scan::scanned(0, found.collect()))
+        let (name, mut pattern, mut count) = (call.words[0].clone(), None, 0);
+        for option in call.rest(3).chunks(2) {
+            match option {
+                [word, value] if is(word, "match") => pattern = Some(value.clone()),
+                [word, value] if is(word, "count") => match exact_integer(value) {
+                    Some(given @ 1..) => count = given,
+                    Some(_) => return syntax(),
+                    None => return fail("ERR value is not an integer or out of range"),
+                },
+                _ => return syntax(),
+            }
+        }
+        Ok(Scan {
+            name,
+            cursor,
+            pattern,
+            count,
+        })
+    }
+
+    /// Returns the elements of the reply for those of `items` that match the pattern.
+    pub fn shown<'i>(&self, items: impl Iterator<Item = &'i Item>) -> Vec<Reply> {
+        let pattern = self.pattern.as_ref();
+        let fits = |item: &&Item| pattern.is_none_or(|pattern| matches(pattern, &item.name));
+        let found = items.filter(fits).flat_map(|item| {
+            let second = match self.name.first() {
+                Some(b'h' | b'H') => Some(value(item)),
+                Some(b'z' | b'Z') => Some(Reply::text(super::reply::shown(item.score))),
+                _ => None,
+            };
+            [Some(name(item)), second].into_iter().flatten()
+        });
+        found.collect()
+    }
+}
+
+/// Implements `HSCAN`, `SSCAN` and `ZSCAN` for a small value. All matching items are returned in one reply.
+pub fn scan(items: &[Item], call: &Call) -> Answer<Done> {
+    let found = Scan::parse(call)?.shown(items.iter());
+    kept(super::scan::scanned(0, found))
 }
 
 /// What of a sorted set a command is about.

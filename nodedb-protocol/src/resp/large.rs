@@ -18,14 +18,59 @@ use super::keys::{Halt, Kind};
 use super::lists::Search;
 use super::multi_key::{Answer, ask_for};
 use super::parts::ITEMS_MAX;
-use super::query::Query;
-use super::ranks::{self, Found};
+use super::query::{Query, Table};
 use super::reply::{OK, Reply, joined};
 use super::words::{Call, exact_integer, is, range};
-use super::{large_streams, together};
+use super::{large_streams, pages, ranks, together};
 
 /// Items that one command removes.
 const REMOVED_MAX: usize = 500;
+
+/// A large hash, set or sorted set.
+pub struct Container {
+    pub key: Value,
+    /// The id that links the key to the rows of its items.
+    pub id: i64,
+    /// The table that has its items.
+    pub table: Table,
+    pub length: i64,
+    /// Whether it is a sorted set with members whose names are shortened in the primary key.
+    pub has_long_names: bool,
+}
+
+impl Container {
+    /// Returns `None` unless the key exists and has the type `kind`.
+    async fn open(client: &mut Client, key: &Bytes, kind: Kind) -> Result<Option<Container>> {
+        let key = Value::Bytea(key.to_vec());
+        let parameters = vec![key.clone(), kind.name().into()];
+        let found = client.query(client.database, Query::Container, parameters);
+        let found = found.await?;
+        let columns = [0, 1, 2].map(|column| ranks::integer(&found, column));
+        let [Some(id), Some(length), Some(shortened)] = columns else {
+            return Ok(None);
+        };
+        let table = match kind {
+            Kind::Sorted => Table::Scores,
+            _ => Table::Items,
+        };
+        Ok(Some(Container {
+            key,
+            id,
+            table,
+            length,
+            has_long_names: shortened > 0,
+        }))
+    }
+}
+
+/// The result of querying a large value on behalf of a Redis command.
+pub enum Found {
+    Reply(Reply),
+    /// The items that the Redis command needs. The caller gets the reply by running the `Call` on only these items.
+    Members(Vec<Item>, Call),
+    /// No query could narrow down the items that the Redis command needs. The caller must read the whole value.
+    All,
+}
 
 /// Runs a Redis command on a large value, and returns the reply. A value is large if it has more items, such as hash
 /// fields or list elements, than a core handles in a single operation.
@@ -66,17 +111,25 @@ async fn within(client: &mut Client, words: &[Bytes]) -> Result<Reply> {
     };
     let call = client.call(words.to_vec(), false);
     // Errors in its words come first.
-    if let Err(error) = done(&[], &call)? {
-        return Ok(error);
-    }
-    let found = match kind {
-        Kind::Sorted => ranks::find(client, &call).await?,
+    let without_items = match done(&[], &call)? {
+        Ok((reply, _)) => reply,
+        Err(error) => return Ok(error),
+    };
+    let Some(container) = Container::open(client, &words[1], kind).await? else {
+        return Ok(without_items);
+    };
+    let found = match &words[0].to_ascii_lowercase()[..] {
+        b"hscan" | b"sscan" | b"zscan" => return pages::scan(client, &container, &call).await,
+        b"spop" | b"srandmember" | b"hrandfield" | b"zrandmember" => {
+            pages::sample(client, &container, &call).await?
+        }
+        _ if kind == Kind::Sorted => ranks::find(client, &container, &call).await?,
         _ => Found::All,
     };
     let (items, call) = match found {
         Found::Reply(reply) => return Ok(reply),
         Found::Members(members, call) => (members, call),
-        Found::All => (all(client, kind, &words[1]).await?, call),
+        Found::All => (all(client, container).await?, call),
     };
     let items = Arc::new(items);
     let own = items.clone();
@@ -98,13 +151,13 @@ async fn within(client: &mut Client, words: &[Bytes]) -> Result<Reply> {
 }
 
 /// The items of a key, in their order.
-async fn all(client: &mut Client, kind: Kind, key: &Bytes) -> Result<Vec<Item>> {
-    let is_sorted = kind == Kind::Sorted;
+async fn all(client: &mut Client, container: Container) -> Result<Vec<Item>> {
+    let is_sorted = container.table == Table::Scores;
     let query = match is_sorted {
         true => Query::AllMembers,
         false => Query::AllItems,
     };
-    let key = vec![Value::Bytea(key.to_vec())];
+    let key = vec![container.key, Value::Int8(container.id)];
     let batches = client.query(client.database, query, key).await?;
     let mut all = Vec::new();
     for batch in &batches {

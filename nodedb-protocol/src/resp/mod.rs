@@ -13,6 +13,7 @@
 //! | `strings`, `hashes`, `lists`, `sets`, `sorted`, `streams`, `generic` | what these commands do, each as a key operation on a core |
 //! | `items` | commands on all items of a value |
 //! | `large` | the same where there are many, and long lists |
+//! | `pages` | scans and random items of a large value |
 //! | `ranks` | the same for sorted sets, by an index |
 //! | `large_streams` | the same for streams, by that index too |
 //! | [`groups`] | consumer groups of streams |
@@ -53,6 +54,7 @@ mod lists;
 mod memory;
 pub mod multi_key;
 mod notify;
+mod pages;
 mod parts;
 mod payload;
 pub mod pubsub;

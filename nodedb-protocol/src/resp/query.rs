@@ -51,27 +51,27 @@ pub enum Query {
     FirstKeys,
     /// Reads the next page of Redis keys, with their types. `$1` is the page size, and `$2` is the key to continue after.
     NextKeys,
-    /// Reads the name and value of every item, such as a hash field, that is stored under the Redis key `$1`.
+    /// Reads the name and value of every item, such as a hash field, of the Redis key `$1` with the internal id `$2`.
     AllItems,
-    /// Reads the name and score of every member of the Redis sorted set whose key is `$1`.
+    /// Reads the name and score of every member of the Redis sorted set `$1` with the internal id `$2`.
     AllMembers,
     /// Reads up to `$5` entries of a Redis stream, with entry ids from `$3` to `$4`. `$1` is the stream's key, and `$2`
     /// is its internal id.
     Entries {
         descends: bool,
     },
-    /// Reads the shortened name, the whole name and the value of up to `$5` items, whose names are at least `$3` and less
+    /// Reads the shortened name, the whole name and the value or score of up to `$5` items, whose names are at least `$3` and less
     /// than `$4`. `$1` is their key, and `$2` is its internal id.
     Items {
+        table: Table,
         descends: bool,
     },
     /// Counts a range of items, which has the parameters `$1` to `$4` of [`Query::Items`].
-    CountItems,
+    CountItems(Table),
     /// Deletes a range of items, which has the parameters `$1` to `$4` of [`Query::Items`].
     DeleteItems,
-    /// Reads the metadata of the sorted set `$1`: its id, its length and its number of overlong member names. A name is
-    /// overlong if it does not fit in a primary key.
-    SortedSet,
+    /// Reads the columns `id`, `length` and `first` of the key `$1`, if its type is `$2`.
+    Container,
     /// Queries the members of a Redis sorted set. `Filter` selects the members, and `Output` says what to return about
     /// them. `$1` is the set's key, and `$2` is its internal id.
     Members(Output, Filter),
@@ -166,30 +166,35 @@ impl Query {
         let keys = relation(Table::Keys);
         let all_of_key = |column: &str, table: Table| {
             sql!(
-                r#"SELECT coalesce(i."whole", i."item"), i.{} FROM {} k JOIN {} i ON i."key" = k."key" AND i."id" = k."id" WHERE k."key" = $1 AND i."key" = $1"#,
+                r#"SELECT coalesce("whole", "item"), {} FROM {} WHERE "key" = $1 AND "id" = $2"#,
                 Sql::name(column),
-                keys,
                 relation(table),
             )
         };
-        let items = || {
+        let items = |table: Table| {
             sql!(
                 r#"FROM {} WHERE "key" = $1 AND "id" = $2 AND "item" >= $3 AND "item" < $4"#,
-                relation(Table::Items)
+                relation(table)
             )
         };
         match self {
-            Query::Items { descends } => {
+            Query::Items { table, descends } => {
+                let last = if table == Table::Scores {
+                    "score"
+                } else {
+                    "value"
+                };
                 let direction = sql!(if descends { "DESC" } else { "ASC" });
                 sql!(
-                    r#"SELECT "item", "whole", "value" {} ORDER BY "item" {} LIMIT $5"#,
-                    items(),
+                    r#"SELECT "item", "whole", {} {} ORDER BY "item" {} LIMIT $5"#,
+                    Sql::name(last),
+                    items(table),
                     direction
                 )
             }
             Query::Library(statement) => statement.sql(),
-            Query::CountItems => sql!("SELECT count(*) {}", items()),
-            Query::DeleteItems => sql!("DELETE {}", items()),
+            Query::CountItems(table) => sql!("SELECT count(*) {}", items(table)),
+            Query::DeleteItems => sql!("DELETE {}", items(Table::Items)),
             Query::CountKeys => sql!("SELECT count(*), count(expires_at) FROM {}", keys),
             Query::AllKeys => sql!(r#"SELECT "key" FROM {}"#, keys),
             Query::FirstKeys => sql!(
@@ -211,8 +216,8 @@ impl Query {
                     direction,
                 )
             }
-            Query::SortedSet => sql!(
-                r#"SELECT "id", "length", "first" FROM {} WHERE "key" = $1"#,
+            Query::Container => sql!(
+                r#"SELECT "id", "length", "first" FROM {} WHERE "key" = $1 AND "type" = $2"#,
                 keys
             ),
             Query::Members(output, filter) => members(&relation(Table::Scores), output, filter),

@@ -14,52 +14,19 @@ use nodedb_types::{Result, Value};
 use super::connection::Client;
 use super::items::{By, Item, asked, score_of};
 use super::keys::{Answer, KEPT_BYTES};
+use super::large::{Container, Found};
 use super::query::Comparison::{AtLeast, AtMost, Equal, Greater, Less};
 use super::query::{Filter, Output, Query};
 use super::reply::Reply;
 use super::words::{Call, exact_integer, range};
 
-/// A sorted set.
-struct Set {
-    key: Value,
-    id: i64,
-    length: i64,
-    has_long_names: bool,
-}
-
-/// The result of querying a large sorted set on behalf of a Redis command.
-pub enum Found {
-    Reply(Reply),
-    /// A query has found the sorted set members that the Redis command needs. The caller gets the reply by running the
-    /// `Call` on only these members.
-    Members(Vec<Item>, Call),
-    /// No query could narrow down the members that the Redis command needs. The caller must read the whole sorted set.
-    All,
-}
-
-fn integer(batches: &[RecordBatch], column: usize) -> Option<i64> {
+/// Returns a column of the first row of a query's result.
+pub fn integer(batches: &[RecordBatch], column: usize) -> Option<i64> {
     let batch = batches.iter().find(|batch| batch.num_rows() > 0)?;
     Some(batch.column(column).as_primitive::<Int64Type>().value(0))
 }
 
-impl Set {
-    /// Returns `None` if the set does not exist.
-    async fn open(client: &mut Client, key: &Bytes) -> Result<Option<Set>> {
-        let key = Value::Bytea(key.to_vec());
-        let found = client.query(client.database, Query::SortedSet, vec![key.clone()]);
-        let found = found.await?;
-        let [id, length, shortened] = [0, 1, 2].map(|column| integer(&found, column));
-        let (Some(id), Some(length), Some(shortened)) = (id, length, shortened) else {
-            return Ok(None);
-        };
-        Ok(Some(Set {
-            key,
-            id,
-            length,
-            has_long_names: shortened > 0,
-        }))
-    }
-
+impl Container {
     /// Runs a query on its members.
     async fn query(
         &self,
@@ -212,11 +179,8 @@ fn by_name(score: f64, low: &[u8], high: &[u8]) -> Condition {
 
 /// Uses SQL queries to read just the members of a large sorted set that a Redis command such as `ZRANGE` needs. For
 /// some commands, such as `ZRANK`, it computes the reply directly. The command's arguments must already be validated.
-pub async fn find(client: &mut Client, call: &Call) -> Result<Found> {
+pub async fn find(client: &mut Client, set: &Container, call: &Call) -> Result<Found> {
     let name = call.word(0).to_ascii_lowercase();
-    let Some(set) = Set::open(client, &call.words[1]).await? else {
-        return Ok(Found::All);
-    };
     let (by, descends) = match &name[..] {
         b"zrank" | b"zrevrank" if !set.has_long_names => {
             let rank = set.rank(client, &call.words[2]).await?;
@@ -246,8 +210,11 @@ pub async fn find(client: &mut Client, call: &Call) -> Result<Found> {
     };
     let [low, high] = asked.bounds.map(|at| call.word(at));
     let condition = match asked.by {
-        By::Rank => return by_rank(client, &set, call, asked.descends).await,
+        By::Rank => return by_rank(client, set, call, asked.descends).await,
         By::Score => by_score(low, high).ok(),
+        By::Name if low == b"+" || high == b"-" => {
+            return Ok(Found::Members(Vec::new(), call.clone()));
+        }
         By::Name if set.has_long_names => None,
         By::Name => {
             let score = set.only_score(client).await?;
@@ -270,7 +237,12 @@ pub async fn find(client: &mut Client, call: &Call) -> Result<Found> {
 }
 
 /// Members from one rank to another; the command then asks for their ranks among those that it gets.
-async fn by_rank(client: &mut Client, set: &Set, call: &Call, descends: bool) -> Result<Found> {
+async fn by_rank(
+    client: &mut Client,
+    set: &Container,
+    call: &Call,
+    descends: bool,
+) -> Result<Found> {
     let bound = |at: usize| exact_integer(call.word(at)).unwrap_or(0);
     let places = range(bound(2), bound(3), set.length as usize);
     let (start, count) = (places.start as i64, places.len() as i64);

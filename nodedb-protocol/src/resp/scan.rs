@@ -20,9 +20,12 @@ use super::words::{exact_integer, is, matches};
 const CURSORS_MAX: u64 = 10_000;
 /// Keys that one `SCAN` looks at, unless it says how many.
 const COUNT: i64 = 10;
-const COUNT_MAX: i64 = 10_000;
+/// The most keys or items that one step of a scan looks at.
+pub(super) const COUNT_MAX: i64 = 10_000;
+/// The error for a cursor that the server does not know.
+pub(super) const EXPIRED: &str = "ERR the cursor has expired, start the scan again";
 
-/// Maps each Redis `SCAN` cursor to the key at which the scan resumes. Only the role that received a cursor can use
+/// Maps each cursor of `SCAN` and its like to the key or item at which the scan resumes. Only the role that received a cursor can use
 /// it.
 #[derive(Default)]
 pub struct Cursors(Mutex<Positions>);
@@ -35,7 +38,8 @@ struct Positions {
 }
 
 impl Cursors {
-    fn remember(&self, role: Claimant, key: &[u8]) -> u64 {
+    /// Returns a new cursor that stands for the name of a key or an item.
+    pub(super) fn remember(&self, role: Claimant, key: &[u8]) -> u64 {
         let mut positions = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let Positions { last, by_role } = &mut *positions;
         *last += 1;
@@ -52,7 +56,8 @@ impl Cursors {
         *last
     }
 
-    fn find(&self, role: Claimant, cursor: u64) -> Option<Bytes> {
+    /// Returns the name that a cursor stands for, unless the cursor has expired.
+    pub(super) fn find(&self, role: Claimant, cursor: u64) -> Option<Bytes> {
         let positions = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let own = positions.by_role.get(&role)?;
         let at = own
@@ -209,11 +214,7 @@ async fn scan(client: &mut Client, words: &[Bytes]) -> Result<Reply> {
         0 => None,
         cursor => match cursors.find(role, cursor) {
             Some(place) => Some(place),
-            None => {
-                return Ok(Reply::error(
-                    "ERR the cursor has expired, start the scan again",
-                ));
-            }
+            None => return Ok(Reply::error(EXPIRED)),
         },
     };
     let database = client.database;

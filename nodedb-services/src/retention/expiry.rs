@@ -93,13 +93,6 @@ pub trait KeyTables: Sync {
         collection: &'a Collection,
         answers: Vec<Box<[u8]>>,
     ) -> LocalBoxFuture<'a, ()>;
-
-    /// Deletes the items, such as Redis hash fields, whose key no longer exists.
-    fn delete_items<'a>(
-        &self,
-        context: &'a JobContext,
-        catalog: &'a Snapshot,
-    ) -> LocalBoxFuture<'a, Result<()>>;
 }
 
 /// The background job that deletes expired rows.
@@ -121,7 +114,7 @@ impl BackgroundJob for Expiry {
         Box::pin(async move {
             let catalog = context.worker.catalog.load();
             self.skipped = collect_all(context, self.keys, &catalog, &self.skipped).await;
-            self.keys.delete_items(context, &catalog).await
+            Ok(())
         })
     }
 }

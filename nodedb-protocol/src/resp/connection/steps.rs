@@ -9,10 +9,10 @@ use super::Client;
 use crate::resp::command::{Function, Step, Steps, Unit};
 use crate::resp::generic;
 use crate::resp::items::Item;
-use crate::resp::keys::Answer;
+use crate::resp::keys::{Answer, Entry};
 use crate::resp::memory::{Held, detached};
 use crate::resp::parts::ITEMS_MAX;
-use crate::resp::reply::Version;
+use crate::resp::reply::{Reply, Version};
 use crate::resp::shared::Shared;
 use crate::resp::together::decoded;
 use crate::resp::waiters::signalled_keys;
@@ -86,6 +86,20 @@ impl Client {
         let reply = self.run_units(&[unit]).await?.concat().concat();
         self.hold_part(reply.len())?;
         decoded(reply)
+    }
+
+    /// Reads the row that stores a Redis key. A string's value is left out. Inside a transaction, this also locks the key.
+    /// The inner `Err` is an error reply for the client.
+    pub async fn entry(&mut self, key: &Bytes) -> Result<Result<Option<Entry>, Reply>> {
+        let step = Step::new(generic::row, self.internal_call(key, []));
+        let mut unit = Unit::of(std::iter::once(step).collect());
+        unit.writes = false;
+        let answer = self.run_units(&[unit]).await?.concat().concat();
+        Ok(match answer.split_first() {
+            None => Ok(None),
+            Some((b'-', _)) => Err(Reply::Raw(answer.into())),
+            Some((_, row)) => Ok(Some(Entry::decode(row)?)),
+        })
     }
 
     /// Locks keys until the transaction ends. All clients lock them in the same order, which avoids deadlocks.

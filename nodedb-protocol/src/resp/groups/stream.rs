@@ -16,7 +16,7 @@ use crate::resp::items::Item;
 use crate::resp::keys::{Answer, Entry, Halt, Kind, wrong_type};
 use crate::resp::large_streams;
 use crate::resp::parts::ITEMS_MAX;
-use crate::resp::query::Query;
+use crate::resp::query::{Query, Table};
 use crate::resp::streams::{self, Id, Range, State, decode_id};
 
 /// All ids of entries.
@@ -185,7 +185,14 @@ impl<'a> Stream<'a> {
     ) -> Answer<Vec<T>> {
         let mut all = Vec::new();
         for batch in self
-            .query(Query::Items { descends }, names, Some(most))
+            .query(
+                Query::Items {
+                    table: Table::Items,
+                    descends,
+                },
+                names,
+                Some(most),
+            )
             .await?
         {
             let [names, wholes, values] =
@@ -198,7 +205,9 @@ impl<'a> Stream<'a> {
     }
 
     pub async fn count(&mut self, names: Names) -> Answer<i64> {
-        let batches = self.query(Query::CountItems, names, None).await?;
+        let batches = self
+            .query(Query::CountItems(Table::Items), names, None)
+            .await?;
         let batch = batches.iter().find(|batch| batch.num_rows() > 0);
         Ok(batch.map_or(0, |batch| {
             batch.column(0).as_primitive::<Int64Type>().value(0)
