@@ -290,7 +290,7 @@ pub fn shown_for(function: &Function) -> Option<&'static str> {
     let is_any = |a: &Argument| matches!(a, Argument::Any | Argument::Array);
     let takes_any = function.arguments.iter().any(is_any);
     match function.returns {
-        _ if function.name == "row_to_json" => Some("session_json"),
+        _ if matches!(function.name, "row_to_json" | "st_asgeojson") => Some("session_json"),
         _ if !takes_any => None,
         Is(DataType::Text(_)) => Some("session_text"),
         Is(returns) if returns.is_json() => Some("session_json"),

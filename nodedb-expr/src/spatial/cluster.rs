@@ -2,9 +2,8 @@
 //!
 //! Clusters are numbered from 0, in the order of their first rows.
 
-use geo::{LineString, MultiLineString};
 use nodedb_types::geo::prepared::Prepared;
-use nodedb_types::geo::{Dimensions, Geometry, Kind, Shape, bounds, planar};
+use nodedb_types::geo::{Dimensions, Geometry, Kind, bounds, planar};
 use nodedb_types::value::{Array, Element};
 use nodedb_types::{DataType, Result, Value, budget};
 
@@ -114,16 +113,7 @@ fn by_density(shapes: &[&Geometry], reach: f64, least: usize) -> Result<Vec<Opti
         .map(|one| Prepared::new(one))
         .collect::<Result<_>>()?;
     let boxes: Vec<_> = shapes.iter().filter_map(|one| bounds_of(one)).collect();
-    // The search tree groups its segments in their order. So the diagonals of the boxes are sorted into strips.
-    let mut order: Vec<usize> = (0..shapes.len()).collect();
-    budget::spend(order.len() * 32);
-    order.sort_by(|a, b| boxes[*a][0].total_cmp(&boxes[*b][0]));
-    for strip in order.chunks_mut(3 * shapes.len().isqrt() + 1) {
-        strip.sort_by(|a, b| boxes[*a][1].total_cmp(&boxes[*b][1]));
-    }
-    let diagonal = |[x0, y0, x1, y1]: bounds::Bounds| LineString::from(vec![(x0, y0), (x1, y1)]);
-    let diagonals = order.iter().map(|at| diagonal(boxes[*at])).collect();
-    let tree = Prepared::of_shape(&Shape::MultiLineString(MultiLineString(diagonals)), 0)?;
+    let tree = Prepared::of_boxes(boxes.iter().copied())?;
     let (mut labels, mut is_visited) = (vec![None; shapes.len()], vec![false; shapes.len()]);
     for first in 0..shapes.len() {
         let mut pending = vec![first];
@@ -133,10 +123,14 @@ fn by_density(shapes: &[&Geometry], reach: f64, least: usize) -> Result<Vec<Opti
             }
             let (mut candidates, mut near) = (Vec::new(), Vec::new());
             tree.near(&bounds::widened(boxes[at], reach), |position, _| {
-                candidates.push(order[position]);
+                candidates.push(position);
                 false
             });
             for other in candidates {
+                // A shape that has a cluster matters only for the count.
+                if near.len() >= least && labels[other].is_some() {
+                    continue;
+                }
                 near.extend(
                     planar::is_within(&prepared[at], &prepared[other], reach)?.then_some(other),
                 );

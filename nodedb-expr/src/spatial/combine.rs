@@ -71,7 +71,7 @@ impl Combination {
                 let whole = Tree::collected(shapes);
                 let (lines, whole) = (repair::linework(&whole), whole.geometry(srid, dimensions)?);
                 Parts::measurable(&whole)?;
-                let faces = repair::polygon_trees(Graph::new(&lines).polygons());
+                let faces = repair::polygon_trees(Graph::new(&lines).polygons()?);
                 repair::elevated(&Tree::collection(Kind::GeometryCollection, faces), &whole)?
             }
         };

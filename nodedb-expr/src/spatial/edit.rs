@@ -124,6 +124,9 @@ pub(crate) fn segmentized(
         for pair in path.windows(2) {
             let (a, b) = (&pair[0], &pair[1]);
             let count = match is_geodetic {
+                true if arc(a, b) > std::f64::consts::PI - 1e-14 => {
+                    return Err(invalid("an edge between antipodal points has no direction"));
+                }
                 true => (arc(a, b) * RADIUS / longest).log2().ceil().exp2(),
                 false => (a.distance(b) / longest).ceil(),
             };

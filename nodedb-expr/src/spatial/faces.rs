@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use geo::coordinate_position::{CoordPos, coord_pos_relative_to_ring};
 use geo::{Area, Coord, LineString, Polygon};
 use nodedb_types::geo::bounds;
+use nodedb_types::geo::prepared::Prepared;
 use nodedb_types::{Result, budget};
 
 use super::clip::{self, FillRule, OverlayRule};
@@ -45,12 +46,12 @@ impl Graph {
     }
 
     /// All faces, as polygons whose outer rings run clockwise.
-    pub(crate) fn polygons(&self) -> Vec<Polygon> {
+    pub(crate) fn polygons(&self) -> Result<Vec<Polygon>> {
         let polygon = |face: &Face| {
             let mut rings = face.iter().map(|ring| self.line(ring.iter().rev()));
             Some(Polygon::new(rings.next()?, rings.collect()))
         };
-        self.faces().iter().filter_map(polygon).collect()
+        Ok(self.faces()?.iter().filter_map(polygon).collect())
     }
 
     /// Returns the area that the edges enclose, and removes the edges of its boundary. A face that exactly fills a hole of
@@ -58,7 +59,7 @@ impl Graph {
     pub(crate) fn take_area(&mut self, repeats: bool) -> Result<Vec<Polygon>> {
         let mut boundary = Vec::new();
         loop {
-            let (rings, mut odd) = (self.filled_rings(), BTreeSet::new());
+            let (rings, mut odd) = (self.filled_rings()?, BTreeSet::new());
             for ring in &rings {
                 for (at, a) in budget::ticking(ring.iter().enumerate()) {
                     let side = edge(*a, ring[(at + 1) % ring.len()]);
@@ -97,20 +98,20 @@ impl Graph {
     }
 
     /// The rings of the faces that are not holes.
-    fn filled_rings(&self) -> Vec<Ring> {
+    fn filled_rings(&self) -> Result<Vec<Ring>> {
         let sorted = |ring: &Ring| ring.iter().copied().collect::<BTreeSet<usize>>();
         let (mut holes, mut filled) = (BTreeSet::new(), Vec::new());
-        for face in self.faces().into_iter().rev() {
+        for face in self.faces()?.into_iter().rev() {
             if !holes.contains(&sorted(&face[0])) {
                 holes.extend(face[1..].iter().map(sorted));
                 filled.extend(face);
             }
         }
-        filled
+        Ok(filled)
     }
 
     /// The faces, in the order of the areas of their outer rings.
-    fn faces(&self) -> Vec<Face> {
+    fn faces(&self) -> Result<Vec<Face>> {
         let (mut faces, mut outlines): (Vec<(f64, Face)>, Vec<Ring>) = (Vec::new(), Vec::new());
         for mut rings in self.traces() {
             let areas = rings.iter().map(|ring| self.signed_area(ring));
@@ -124,23 +125,26 @@ impl Graph {
         }
         faces.sort_by(|a, b| a.0.total_cmp(&b.0));
         let shells = faces.iter().map(|(_, face)| self.line(face[0].iter()));
-        let shells: Vec<_> = shells
-            .map(|shell| (bounds::around(shell.0.iter().copied()), shell))
-            .collect();
+        let shells: Vec<LineString> = shells.collect();
+        let box_of = |shell: &LineString| bounds::around(shell.0.iter().copied());
+        let boxes = Prepared::of_boxes(shells.iter().map(box_of))?;
         // The outline of a connected part is a hole of the smallest face around it.
         for outline in outlines {
             let c = self.points[outline[0]];
-            let around = budget::ticking(&shells).position(|(area, shell)| {
-                bounds::has(area, c) && {
-                    budget::spend(shell.0.len());
-                    coord_pos_relative_to_ring(c, shell) == CoordPos::Inside
-                }
+            let mut candidates = BTreeSet::new();
+            boxes.near(&bounds::between(c, c), |at, _| {
+                candidates.insert(at);
+                false
+            });
+            let around = candidates.into_iter().find(|at| {
+                budget::spend(shells[*at].0.len());
+                coord_pos_relative_to_ring(c, &shells[*at]) == CoordPos::Inside
             });
             if let Some(at) = around {
                 faces[at].1.push(outline);
             }
         }
-        faces.into_iter().map(|(_, face)| face).collect()
+        Ok(faces.into_iter().map(|(_, face)| face).collect())
     }
 
     /// For each walk around a face or around a connected part, its rings.

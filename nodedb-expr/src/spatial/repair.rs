@@ -3,6 +3,7 @@
 use geo::{Coord, LineString, MultiPolygon, Polygon};
 use nodedb_types::geo::bounds::{self, Bounds};
 use nodedb_types::geo::prepared::{Location, Prepared};
+use nodedb_types::geo::split::{Meeting, meeting};
 use nodedb_types::geo::{Geometry, Kind, Shape};
 use nodedb_types::{Result, budget};
 
@@ -10,7 +11,7 @@ use super::clip::{self, FillRule, OverlayRule};
 use super::faces::Graph;
 use super::tree::{Path, Tree, Vertex, flat_line};
 use super::validity::defect;
-use super::{Parts, bounds_of, edit, elevation, invalid, linear, measure, overlay, vertices};
+use super::{Parts, bounds_of, edit, elevation, invalid, linear, measure, overlay};
 
 /// How often a subdivision halves a box at most.
 const HALVINGS_MAX: usize = 50;
@@ -337,11 +338,31 @@ pub(crate) fn subdivided(geometry: &Geometry, vertices_max: i32) -> Result<Vec<G
             pending.extend(pieces.into_iter().map(|piece| (piece, depth + 1)));
         }
     }
-    let finished = |(part, depth): (Tree, usize)| match part.kind == Kind::Polygon && depth > 0 {
-        true => elevated(&part, geometry),
-        false => part.like(geometry),
+    // Polygons lose their Z when they are cut. All get it back together, because that indexes the whole geometry.
+    let is_cut = |(part, depth): &(Tree, usize)| part.kind == Kind::Polygon && *depth > 0;
+    let cut = found
+        .iter()
+        .filter(|own| is_cut(own))
+        .map(|(part, _)| part.clone());
+    let cut = elevated(
+        &Tree::collection(Kind::MultiPolygon, cut.collect()),
+        geometry,
+    )?;
+    let mut restored = Tree::of(&cut).members.into_iter();
+    let finished = |own: &(Tree, usize)| match is_cut(own).then(|| restored.next()).flatten() {
+        Some(part) => part.like(&cut),
+        None => own.0.like(geometry),
     };
-    found.into_iter().map(finished).collect()
+    found.iter().map(finished).collect()
+}
+
+/// Whether a segment of `line` runs along a segment of `other`.
+fn runs_along(line: &Prepared, other: &Prepared) -> bool {
+    line.near(other.bounds(), |_, s| {
+        other.near(&s.bounds(), |_, t| {
+            s.a != s.b && t.a != t.b && matches!(meeting(s, t), Some(Meeting::Overlap(..)))
+        })
+    })
 }
 
 /// `ST_Split`: cuts lines at points, lines or the rings of polygons, and polygons along lines.
@@ -351,17 +372,18 @@ pub(crate) fn split(geometry: &Geometry, blade: &Geometry) -> Result<Geometry> {
     let cuts = linework(&Tree::of(blade));
     let by_points = matches!(blade.kind(), Kind::Point | Kind::MultiPoint);
     let by_lines = matches!(blade.kind(), Kind::LineString | Kind::MultiLineString);
+    let edges = Prepared::new(blade)?;
     for leaf in tree.leaves() {
         match leaf.kind {
             Kind::LineString if by_points => {
-                let points: Vec<Coord> = vertices(blade.shape()).collect();
-                pieces.extend(
-                    split_at(&leaf.paths[0], &points)
-                        .into_iter()
-                        .map(Tree::line),
-                );
+                pieces.extend(split_at(&leaf.paths[0], &edges).into_iter().map(Tree::line));
             }
-            Kind::LineString => {
+            Kind::LineString if blade.kind() != Kind::GeometryCollection => {
+                if runs_along(&Prepared::of_shape(&leaf.shape(), 0)?, &edges) {
+                    return Err(invalid(
+                        "a line cannot be split by a shape that runs along it",
+                    ));
+                }
                 let cuts =
                     Geometry::of_shape(Shape::MultiLineString(cuts.iter().cloned().collect()), 0)?;
                 let rest = overlay::difference(&Geometry::of_shape(leaf.shape(), 0)?, &cuts)?;
@@ -373,7 +395,7 @@ pub(crate) fn split(geometry: &Geometry, blade: &Geometry) -> Result<Geometry> {
                 let is_inside =
                     |face: &Tree| own.locate(measure::inner_point(face).1) == Location::Interior;
                 pieces.extend(
-                    polygon_trees(graph.polygons())
+                    polygon_trees(graph.polygons()?)
                         .into_iter()
                         .filter(is_inside),
                 );
@@ -394,7 +416,7 @@ pub(crate) fn split(geometry: &Geometry, blade: &Geometry) -> Result<Geometry> {
 }
 
 /// Cuts a path at the points that lie on it.
-fn split_at(path: &[Vertex], points: &[Coord]) -> Vec<Path> {
+fn split_at(path: &[Vertex], points: &Prepared) -> Vec<Path> {
     let (mut pieces, mut open) = (Vec::new(), vec![path[0]]);
     for pair in path.windows(2) {
         let (a, b, length) = (&pair[0], &pair[1], pair[0].distance(&pair[1]));
@@ -404,7 +426,12 @@ fn split_at(path: &[Vertex], points: &[Coord]) -> Vec<Path> {
             let is_on = share <= 1.0 && foot.distance(&Vertex::flat(*c)) <= length * 1e-14;
             is_on.then_some((share, Vertex::new(*c, [foot.z, foot.m])))
         };
-        let mut cuts: Vec<_> = budget::ticking(points).filter_map(on_segment).collect();
+        let around = bounds::widened(bounds::between(a.xy(), b.xy()), length * 1e-14);
+        let mut cuts: Vec<(f64, Vertex)> = Vec::new();
+        points.near(&around, |_, point| {
+            cuts.extend(on_segment(&point.a));
+            false
+        });
         cuts.sort_by(|a, b| a.0.total_cmp(&b.0));
         for (_, cut) in cuts {
             open.push(cut);

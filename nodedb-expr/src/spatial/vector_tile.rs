@@ -192,10 +192,10 @@ impl Layer {
             }
         }
         let (mut feature, mut tags) = (Vec::new(), Vec::new());
-        for ((name, _), value) in properties() {
+        for ((name, of), value) in properties() {
             match value {
                 Value::Jsonb(document) => self.tag_members(document, &mut tags)?,
-                value => self.tag(name, value, &mut tags),
+                value => self.tag(name, &value.clone().padded(of), &mut tags),
             }
         }
         if let Some(id) = id_at
@@ -207,7 +207,14 @@ impl Layer {
         if !tags.is_empty() {
             put_bytes_field(2, &tags, &mut feature);
         }
-        let leaves = Tree::of(&Geometry::from_ewkb(ewkb)?).highest_leaves();
+        let tree = Tree::of(&Geometry::from_ewkb(ewkb)?);
+        if tree.kind == Kind::GeometryCollection && !tree.is_empty() {
+            return Err(
+                invalid("a feature of a tile cannot be a geometry collection")
+                    .with_hint("Convert it with ST_AsMVTGeom, or split it with ST_Dump."),
+            );
+        }
+        let leaves = tree.highest_leaves();
         if let Some(first) = leaves.first() {
             put_number_field(3, first.kind.code().into(), &mut feature);
             put_bytes_field(4, &commands(&leaves), &mut feature);

@@ -1,7 +1,8 @@
 //! A planar shape as a list of segments under a tree of boxes.
 //!
 //! Neighbouring segments of a line lie close together, so the tree groups them in their order and is built in
-//! one pass. Points are located and segments are compared by exact orientation tests. Every search counts its
+//! one pass. The parts of a shape come in any order, so many parts are first arranged by their places.
+//! Points are located and segments are compared by exact orientation tests. Every search counts its
 //! work ([`budget`]), so it can be interrupted. Invalid shapes get an answer too: a point is inside a polygon if a
 //! ray from it crosses the rings an odd number of times.
 
@@ -22,6 +23,8 @@ use crate::sqlstate::SqlState;
 const COORDINATE_MAX: f64 = 1e140;
 /// Children of a node of the tree.
 const FANOUT: usize = 8;
+/// The most points, lines and rings that the tree takes in their given order.
+const UNARRANGED_MAX: u32 = 64;
 
 /// Whether a point is in the interior, on the boundary or in the exterior of a shape. The variants are in the same
 /// order as the rows of a DE-9IM intersection matrix.
@@ -141,6 +144,8 @@ pub struct Prepared {
     /// The least and the greatest role of its segments.
     roles: (Role, Role),
     segments: Vec<Segment>,
+    /// For each leaf of the tree, its position in `segments`. Empty if both have the same order.
+    leaves: Vec<u32>,
     /// The boxes of the tree, those above the segments first.
     levels: Vec<Vec<Bounds>>,
     /// The boundary of the lines: points at which an odd number of them end. Sorted.
@@ -228,7 +233,51 @@ impl Builder {
     }
 }
 
+/// Returns the positions of `segments` in an order in which parts that lie close together are neighbours. The segments of a
+/// chain keep their order, and the rings of a polygon stay together.
+fn arranged(segments: &[Segment]) -> Vec<u32> {
+    budget::reserve(segments.len() * size_of::<u32>());
+    let (mut chains, mut start) = (Vec::new(), 0);
+    for chain in budget::ticking(segments.chunk_by(|s, t| s.chain == t.chain)) {
+        chains.push(start..start + chain.len() as u32);
+        start += chain.len() as u32;
+    }
+    let first = |chain: &Range<u32>| &segments[chain.start as usize];
+    // A ring without length is a point between the other rings of its polygon.
+    chains.sort_by_key(|chain| first(chain).polygon);
+    let parts = chains.chunk_by_mut(|a, b| first(a).polygon == first(b).polygon);
+    let mut parts: Vec<_> = parts.collect();
+    arrange(&mut parts, &|part| first(&part[0]).a);
+    for rings in &mut parts {
+        arrange(&mut rings[1..], &|ring| first(ring).a);
+    }
+    parts
+        .iter()
+        .flat_map(|part| part.iter().cloned().flatten())
+        .collect()
+}
+
+/// Orders items like the leaves of a k-d tree: each half lies on one side of a cut across the longer axis.
+fn arrange<T>(items: &mut [T], place: &impl Fn(&T) -> Coord) {
+    if items.len() > 2 {
+        budget::spend(items.len());
+        let [x0, y0, x1, y1] = bounds::around(items.iter().map(place));
+        let key = |c: Coord| if x1 - x0 >= y1 - y0 { c.x } else { c.y };
+        let half = items.len().next_power_of_two() / 2;
+        items.select_nth_unstable_by(half, |a, b| key(place(a)).total_cmp(&key(place(b))));
+        let (lower, upper) = items.split_at_mut(half);
+        arrange(lower, place);
+        arrange(upper, place);
+    }
+}
+
 impl Prepared {
+    /// Indexes boxes, which must not be empty. A search reports each by its position among them, as its diagonal.
+    pub fn of_boxes(boxes: impl Iterator<Item = Bounds>) -> Result<Prepared> {
+        let diagonal = |[x0, y0, x1, y1]: Bounds| LineString::from(vec![(x0, y0), (x1, y1)]);
+        Prepared::of_shape(&Shape::MultiLineString(boxes.map(diagonal).collect()), 0)
+    }
+
     /// Indexes the segments of a geometry. Fails with 22003 for coordinates that are too large.
     pub fn new(geometry: &Geometry) -> Result<Prepared> {
         Prepared::of_shape(geometry.shape(), geometry.srid())
@@ -248,7 +297,15 @@ impl Prepared {
         };
         let above = |group: &[Bounds]| group.iter().copied().fold(bounds::EMPTY, bounds::union);
         let mut levels: Vec<Vec<Bounds>> = Vec::new();
-        if segments.len() > FANOUT {
+        let mut leaves = Vec::new();
+        if segments.len() > FANOUT && builder.chains > crate::threshold(UNARRANGED_MAX, 1) {
+            leaves = arranged(&segments);
+            let groups = leaves.chunks(FANOUT).map(|group| {
+                let boxes = group.iter().map(|at| segments[*at as usize].bounds());
+                boxes.fold(bounds::EMPTY, bounds::union)
+            });
+            levels.push(groups.collect());
+        } else if segments.len() > FANOUT {
             levels.push(segments.chunks(FANOUT).map(all).collect());
         }
         while let Some(top) = levels.last().filter(|top| top.len() > FANOUT) {
@@ -266,6 +323,7 @@ impl Prepared {
             roles: segments.iter().fold((Role::Ring, Role::Point), widen),
             ends: odd.map(|same| same[0]).collect(),
             segments,
+            leaves,
             levels,
         })
     }
@@ -311,8 +369,9 @@ impl Prepared {
         found.is_ok()
     }
 
-    /// Calls `visit` with the index and the value of each segment whose bounding box satisfies `is_wanted`, in order. Stops
-    /// and returns true as soon as `visit` returns true.
+    /// Calls `visit` with the index and the value of each segment whose bounding box satisfies `is_wanted`. Stops
+    /// and returns true as soon as `visit` returns true. The segments of a chain come in their order, and those of a
+    /// polygon come together.
     ///
     /// `is_wanted` also prunes the tree of bounding boxes. So if it accepts a box, it must accept every enclosing box.
     pub fn search(
@@ -333,8 +392,10 @@ impl Prepared {
     ) -> bool {
         budget::spend(FANOUT / 2);
         let Some(below) = level.checked_sub(1) else {
-            let mut segments = nodes.clone().zip(&self.segments[nodes.start..]);
-            return segments.any(|(at, s)| is_wanted(&s.bounds()) && visit(at, s));
+            return (nodes.start..nodes.end.min(self.segments.len())).any(|leaf| {
+                let at = self.leaves.get(leaf).map_or(leaf, |at| *at as usize);
+                is_wanted(&self.segments[at].bounds()) && visit(at, &self.segments[at])
+            });
         };
         let mut boxes = nodes.clone().zip(&self.levels[below][nodes.start..]);
         boxes.any(|(at, bounds)| {

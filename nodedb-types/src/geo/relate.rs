@@ -161,6 +161,7 @@ fn locate_on(shape: &Prepared, s: &Segment, c: Coord, is_rounded: bool) -> Locat
             }
             false
         });
+        bordering.sort_unstable();
         match shape.locate_in_area(c, |t| bordering.binary_search(&t.polygon).is_err()) {
             _ if left && right => return Interior,
             Exterior if left || right => return Boundary,

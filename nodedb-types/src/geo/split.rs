@@ -223,6 +223,9 @@ impl<'a, const N: usize> Splitter<'a, N> {
                 false
             });
         }
+        // `cover` takes the first line, and searches among the numbers of polygons.
+        self.overlaps
+            .sort_unstable_by_key(|overlap| overlap.segment);
     }
 
     /// `vertices`: the ends of the piece that are exact and touch nothing of the shape. They tell where the piece
@@ -258,7 +261,7 @@ impl<'a, const N: usize> Splitter<'a, N> {
             None if !bordering.is_empty() && !prepared.is_mixed() => false,
             None => {
                 let c = vertices[0].or(vertices[1]).unwrap_or(middle);
-                // Segments are visited in their order, so the list is sorted.
+                // The overlaps are sorted by segment, so this list is sorted too.
                 let counts = |t: &Segment| bordering.binary_search(&t.polygon).is_err();
                 prepared.locate_in_area(c, counts) != Location::Exterior
             }

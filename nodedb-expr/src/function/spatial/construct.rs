@@ -31,8 +31,7 @@ fn voronoi(values: &[Value], wants_lines: bool) -> Result<Value> {
     if values.iter().take(2).any(Value::is_null) {
         return Ok(Value::Null);
     }
-    let given = values.strip_suffix(&[Value::Null]).unwrap_or(values);
-    let rest = &mut given.iter();
+    let rest = &mut values.iter();
     let g: Geometry = next(rest)?.ok_or_else(|| wrong_arguments(values))?;
     let tolerance: f64 = next(rest)?.unwrap_or(0.0);
     let extent: Option<Geometry> = next(rest)?;

@@ -73,6 +73,12 @@ impl Entry {
         self
     }
 
+    /// Makes NULL for an optional argument mean its default.
+    const fn null_is_default(mut self) -> Entry {
+        self.function = self.function.sees_null();
+        self
+    }
+
     fn overloads(&'static self) -> Vec<Function> {
         let (own, mut all) = (self.function.arguments, Vec::new());
         let on_globe = |of: &Argument| if *of == GEOMETRY { GEOGRAPHY } else { *of };
@@ -195,7 +201,9 @@ macro_rules! function {
                 <$returns as super::Sql>::TYPE,
                 |values| {
                     let _rest = &mut values.iter();
-                    $(let $argument: $of = super::next(_rest)?.ok_or_else(|| $crate::function::wrong_arguments(values))?;)*
+                    $(let Some($argument) = super::next::<$of>(_rest)? else {
+                        return Ok(nodedb_types::Value::Null);
+                    };)*
                     $($(let $optional: $optional_of = match super::next(_rest)? {
                         Some(given) => given,
                         None => $default,
@@ -212,9 +220,12 @@ macro_rules! function {
 }
 use function;
 
-/// Reads the next argument of a call, if there is one.
+/// Reads the next argument of a call, unless it is omitted or NULL.
 fn next<T: FromSql>(rest: &mut std::slice::Iter<'_, Value>) -> Result<Option<T>> {
-    rest.next().map(T::read).transpose()
+    rest.next()
+        .filter(|value| !value.is_null())
+        .map(T::read)
+        .transpose()
 }
 
 /// A shape without Z and M, in the reference system of another.

@@ -124,7 +124,7 @@ pub(super) static FUNCTIONS: &[Entry] = &[
     function!("st_asgml", "the same in the version 2 or 3",
         |version: i32, g: Geometry| [digits: i32 = 15, options: i32 = 0, prefix: String = "gml".to_owned(), id: String = String::new()] -> Option<String> {
             gml(version, &g, [digits, options], [&prefix, &id])?
-        }).or_geography(),
+        }).null_is_default().or_geography(),
     function!("st_askml", "KML in WGS 84 with so many digits and a prefix",
         |g: Geometry| [digits: i32 = 15, prefix: String = String::new()] -> Option<String> { kml(&g, digits, &prefix)? }).or_geography(),
     function!("st_assvg", "SVG path data; 1 for relative moves, and so many digits",
@@ -134,5 +134,5 @@ pub(super) static FUNCTIONS: &[Entry] = &[
     function!("st_asmvtgeom", "in the coordinates of the vector tile with these bounds; its extent, a margin, and whether to clip",
         |g: Geometry, area: Box2d| [extent: i32 = vector_tile::EXTENT, margin: i32 = 256, clips: bool = true] -> Option<Geometry> {
             vector_tile::placed(&g, area.0, extent, clips.then_some(margin))?
-        }),
+        }).null_is_default(),
 ];
