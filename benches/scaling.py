@@ -118,6 +118,11 @@ CASES = {
     "own rows, serializable": Case(
         FILLED, "UPDATE t SET v = -v WHERE v = {i}", begin="BEGIN ISOLATION LEVEL SERIALIZABLE"
     ),
+    "cursor, current row": Case(
+        FILLED,
+        "FETCH c; UPDATE t SET v = -v WHERE CURRENT OF c",
+        begin="BEGIN; DECLARE c CURSOR FOR SELECT * FROM t FOR UPDATE",
+    ),
     "row locks": Case(FILLED, "SELECT * FROM t WHERE id = {i} FOR UPDATE"),
     "savepoints, released": Case(table(), f"SAVEPOINT s; {INSERT}; RELEASE s"),
     "savepoints, nested": Case(table(), f"SAVEPOINT s; {INSERT}"),
@@ -134,6 +139,19 @@ CASES = {
     "VALUES, deferrable unique": Case(table("UNIQUE DEFERRABLE"), "({i}, {i})", "INSERT INTO t VALUES {}"),
     "VALUES, trigger": Case(trigger(AFTER_ROW, LOG), "({i}, {i})", "INSERT INTO t VALUES {}"),
     "VALUES, update": Case(FILLED, "({i}, -{i})", "UPDATE t SET v = n.v FROM (VALUES {}) n (id, v) WHERE t.id = n.id"),
+    "VALUES, upsert of keys": Case(
+        FILLED, "({i}, {i})", "INSERT INTO t VALUES {} ON CONFLICT (id) DO UPDATE SET id = (SELECT -excluded.v)"
+    ),
+    "VALUES, running aggregate": Case(
+        table("", "CREATE AGGREGATE total (int) (sfunc = int84pl, stype = bigint, initcond = 0)"),
+        "({i})",
+        "SELECT total(i) OVER (ORDER BY i) FROM (VALUES {}) n (i)",
+    ),
+    "VALUES, scattered polygons": Case(
+        table(),
+        "({i})",
+        "SELECT ST_IsValid(ST_Collect(ST_Square(1, i * 7919 % 1009 * 2, i * 613 % 1013 * 2))) FROM (VALUES {}) n (i)",
+    ),
     "IN, key": Case(FILLED, "{i}", "SELECT * FROM t WHERE id IN ({})"),
     "IN, index": Case(FILLED, "{i}", "SELECT * FROM t WHERE v IN ({})"),
     "IN, no index": Case(FILLED, "{i}", "SELECT * FROM t WHERE v + 1 NOT IN ({})"),

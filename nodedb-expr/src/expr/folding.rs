@@ -2,6 +2,9 @@
 //!
 //! The query collects the arguments of a group or a frame with `array_agg`, which also applies `DISTINCT`, `ORDER BY` and
 //! `FILTER`. The session then folds that array, because a transition function may run statements.
+//!
+//! Frames that all begin with their partition are folded in one pass. The call then gets the array of the whole partition
+//! and an array with the length of each frame, and returns an array with a result for each distinct length.
 
 use std::sync::Arc;
 

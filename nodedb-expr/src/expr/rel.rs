@@ -234,6 +234,14 @@ pub enum WindowKind {
     NthValue,
     Cluster(crate::spatial::cluster::Clustering),
     Aggregate(AggregateKind),
+    /// For the first row of a partition, `array_agg` over the whole partition. NULL for the other rows.
+    Gather,
+    /// Hands out the elements of the array that is the first argument of a partition's first row. A row gets the next
+    /// element if its second argument differs from that of the previous row, and otherwise the same one.
+    Scatter,
+    /// A user-defined aggregate over frames that begin with the partition. Its arguments are the aggregated value and a
+    /// call of the aggregate without arguments. The binder rewrites it to `Gather` and `Scatter`.
+    Running,
     /// A call of `rrf` (reciprocal rank fusion), which combines several rankings. Like `Facet`, it is rewritten by the
     /// binder and never appears in a plan.
     Fusion,

@@ -478,12 +478,7 @@ impl Binder<'_> {
             items.extend(hidden);
         }
         rel = search::bind(self, rel, &mut windows, &mut keys, &shape)?;
-        if !windows.is_empty() {
-            rel = Rel::Window {
-                input: Box::new(rel),
-                calls: windows,
-            };
-        }
+        rel = super::routine::running::with_windows(self, rel, windows);
         if let Some(predicate) = qualify {
             rel = Rel::Filter {
                 input: Box::new(rel),

@@ -148,7 +148,9 @@ pub(super) fn of(call: &Call) -> Result<Box<dyn Function>> {
         WindowKind::Cluster(how) => {
             Box::new(super::cluster::Clusters::new(how, call.arguments.clone()))
         }
-        WindowKind::Fusion | WindowKind::Facet => {
+        WindowKind::Gather => Box::new(super::gather::Gather::new(call)?),
+        WindowKind::Scatter => Box::new(super::gather::Scatter::new(call)?),
+        WindowKind::Running | WindowKind::Fusion | WindowKind::Facet => {
             return Err(wrap(Failure::internal("a call that the binder has left")));
         }
         WindowKind::Aggregate(_) => match &call.aggregate {

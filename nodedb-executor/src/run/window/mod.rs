@@ -17,6 +17,7 @@ mod aggregate;
 mod cluster;
 mod frame;
 mod function;
+mod gather;
 mod numbers;
 mod output;
 mod program;

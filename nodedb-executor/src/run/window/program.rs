@@ -220,8 +220,10 @@ impl Collector {
 }
 
 fn aggregate_of(call: &WindowCall) -> Option<AggregateCall> {
-    let WindowKind::Aggregate(kind) = call.kind else {
-        return None;
+    let kind = match call.kind {
+        WindowKind::Aggregate(kind) => kind,
+        WindowKind::Gather => AggregateKind::ArrayAgg,
+        _ => return None,
     };
     Some(AggregateCall {
         kind,

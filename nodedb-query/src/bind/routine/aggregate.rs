@@ -325,10 +325,7 @@ pub(super) fn call(
     let folding = folding(binder, &callee, actual, has_rows)?;
     callee.compiled.get_or_try(|| Ok(folding))?;
     binder.statement.calls.routines = true;
-    Ok(Some(Expr::Routine {
-        callee: Arc::new(callee),
-        arguments: vec![collected],
-    }))
+    Ok(Some(super::running::result(binder, callee, collected)))
 }
 
 /// The aggregate that a call means. `None` if it means a function or a built-in aggregate.

@@ -20,6 +20,7 @@ mod inline;
 mod overload;
 pub mod plpgsql;
 pub(super) mod reach;
+pub(super) mod running;
 pub(super) mod statement;
 
 use std::sync::Arc;

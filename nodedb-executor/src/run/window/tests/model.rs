@@ -257,7 +257,9 @@ impl Part<'_> {
         let first = peers.clone().next().expect("itself");
         let frame = self.frame(row, call.frame.as_ref());
         match call.kind {
-            WindowKind::Cluster(_) => unreachable!("the tests generate no clustering"),
+            WindowKind::Cluster(_) | WindowKind::Gather | WindowKind::Scatter => {
+                unreachable!("the tests do not generate it")
+            }
             WindowKind::RowNumber => Value::Int8(row as i64 + 1),
             WindowKind::Rank => Value::Int8(first as i64 + 1),
             WindowKind::DenseRank => Value::Int8(self.group(row) + 1),
@@ -291,7 +293,9 @@ impl Part<'_> {
                     None => argument(2, row).unwrap_or(Value::Null),
                 }
             }
-            WindowKind::Fusion | WindowKind::Facet => unreachable!("no plan has one"),
+            WindowKind::Running | WindowKind::Fusion | WindowKind::Facet => {
+                unreachable!("no plan has one")
+            }
             WindowKind::FirstValue => value(frame.first().copied()),
             WindowKind::LastValue => value(frame.last().copied()),
             WindowKind::NthValue => match argument(1, row).as_ref().and_then(whole) {
