@@ -12,6 +12,7 @@ use nodedb_query::Place;
 use nodedb_sql::name::{fold, ident, lowered};
 use nodedb_sql::print::Edits;
 use nodedb_sql::statement::collation::{Action, CollationStatement, Source};
+use nodedb_types::schema::View;
 use nodedb_types::{Collection, Failure, RelationName, Result, SqlState};
 use sqlparser::ast::{Expr, ObjectName};
 
@@ -215,6 +216,16 @@ impl Edit for Renamed<'_> {
     fn table(&self, table: &mut Collection) {
         for column in &mut table.columns {
             self.declare(&mut column.collation);
+        }
+    }
+
+    fn view(&self, view: &mut View) {
+        for stored in view
+            .collations
+            .values_mut()
+            .filter(|own| self.old.is_stored_as(own))
+        {
+            *stored = qualified(self.to);
         }
     }
 
