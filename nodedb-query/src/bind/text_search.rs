@@ -20,6 +20,7 @@ use sqlparser::ast;
 use super::Binder;
 use super::name::{NamedRelation, fold_case};
 use super::routine::callers;
+use super::select::search::expression_size;
 use super::start::Start;
 
 const TEXT: DataType = DataType::Text(None);
@@ -371,6 +372,8 @@ impl Search {
         }) {
             return Ok(same.column);
         }
+        // Each score has a copy of the barrier's condition, which can contain further scores.
+        let copied = counted.as_ref().map_or(0, expression_size);
         let column = statement.column_id();
         let extra = Extra {
             column,
@@ -394,6 +397,7 @@ impl Search {
             .searches
             .queries
             .insert(column, self.query.clone());
+        binder.count_expressions(copied)?;
         Ok(column)
     }
 

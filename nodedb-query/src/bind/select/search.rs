@@ -151,12 +151,23 @@ fn is_volatile(rel: &Rel) -> bool {
 /// The size of a tree with its subqueries, in expressions.
 fn size(rel: &Rel) -> usize {
     let mut nodes = OPERATOR_SIZE + rel.inputs().into_iter().map(size).sum::<usize>();
-    for e in rel.expressions() {
-        e.visit(&mut |part| match part {
-            Expr::Subquery(subquery) => nodes += size(&subquery.rel),
-            _ => nodes += 1,
-        });
+    if let Rel::Scan(scan) = rel {
+        let counted = scan.extras.iter().filter_map(|own| own.counted.as_ref());
+        nodes += counted.map(expression_size).sum::<usize>();
     }
+    for e in rel.expressions() {
+        nodes += expression_size(e);
+    }
+    nodes
+}
+
+/// The size of an expression with its subqueries.
+pub(in crate::bind) fn expression_size(e: &Expr) -> usize {
+    let mut nodes = 0;
+    e.visit(&mut |part| match part {
+        Expr::Subquery(subquery) => nodes += size(&subquery.rel),
+        _ => nodes += 1,
+    });
     nodes
 }
 
