@@ -359,10 +359,10 @@ pub(super) fn default_of(
         return Ok(known.clone());
     }
     let bound = resolve::unresolved(binder, |binder| {
-        let mut bound = stored_default(binder, text)?;
-        if let Some(domain) = &domain {
-            bound = domain::with_owner(binder, bound, domain)?;
-        }
+        let bound = match &domain {
+            Some(own) => domain::as_owner(binder, own, |binder| stored_default(binder, text))?,
+            None => stored_default(binder, text)?,
+        };
         binder.assigned(collection, target, bound)
     })?;
     let place = (collection.id, target);

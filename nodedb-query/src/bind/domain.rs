@@ -265,8 +265,9 @@ pub(super) fn in_domain(
         checks.flat_map(|(own, domain)| domain.checks.iter().map(move |check| (own, check)))
     {
         let bind = |binder: &mut Binder<'_>| condition(binder, &check.condition, id, data_type);
-        let condition = binder.nested(|binder| resolve::unresolved(binder, bind))?;
-        let condition = with_owner(binder, condition, own)?;
+        let condition = as_owner(binder, own, |binder| {
+            binder.nested(|binder| resolve::unresolved(binder, bind))
+        })?;
         if shared.is_some() && condition.any(|part| matches!(part, Expr::With(..))) {
             return Err(Failure::unsupported(
                 "a cast of this expression to this domain",
@@ -283,10 +284,22 @@ pub(super) fn in_domain(
     ))
 }
 
+/// Runs `bind` for a constraint or the default of a domain, so that a schema change lends it no privileges (S3).
+pub(super) fn as_owner<'a>(
+    binder: &mut Binder<'a>,
+    domain: &UserType,
+    bind: impl FnOnce(&mut Binder<'a>) -> Result<Expr>,
+) -> Result<Expr> {
+    binder.statement.routines.authors.push(domain.access.owner);
+    let bound = bind(binder);
+    binder.statement.routines.authors.pop();
+    with_owner(binder, bound?, domain)
+}
+
 /// Gives the calls in a constraint or a default of a domain its owner, so that a schema change does not run them with more
 /// privileges than that role has (S3). A built-in function cannot run as another role. So if it has side effects, such a
 /// schema change fails with 42501.
-pub(super) fn with_owner(binder: &Binder<'_>, e: Expr, domain: &UserType) -> Result<Expr> {
+fn with_owner(binder: &Binder<'_>, e: Expr, domain: &UserType) -> Result<Expr> {
     let (context, owner) = (binder.context, domain.access.owner);
     if !(e.calls_routine() || e.has_effects()) || context.catalog.authority(owner).is_superuser {
         return Ok(e);

@@ -7,9 +7,11 @@ use std::sync::Arc;
 
 use nodedb_expr::coercion::casts_on_assignment;
 use nodedb_expr::expr::{ColumnId, Expr};
+use nodedb_expr::name::denied;
 use nodedb_expr::routine::{Callee, Form, Language, Routine};
 use nodedb_sql::parse::Statement;
 use nodedb_sql::query::is_bare_select;
+use nodedb_types::access::{Access, ObjectKind, Privilege};
 use nodedb_types::name::{PUBLIC, SearchPath};
 use nodedb_types::{DataType, Failure, Result, SqlState, Value};
 use sqlparser::ast::{self, SelectItem, SetExpr};
@@ -41,6 +43,12 @@ pub(super) fn inlined(
         || inlining.len() >= DEPTH_MAX
         || inlining.contains(&routine.id)
         || !arguments.iter().all(is_copied)
+        || !authors_have(
+            binder,
+            &routine.access,
+            ObjectKind::Routine,
+            Privilege::Execute,
+        )
     {
         return Ok(None);
     }
@@ -85,6 +93,38 @@ pub(super) fn inlined(
     Ok(Some(collation::as_call(&binder.statement, body, arguments)))
 }
 
+/// Whether the roles that wrote the current expression have a privilege. Always true outside of a schema change.
+///
+/// A schema change binds with the privileges of its own role, but runs calls as the owner of their domain or table (S3). So
+/// what an author may not use must stay a call, which is checked when it runs.
+fn authors_have(
+    binder: &Binder<'_>,
+    access: &Access,
+    kind: ObjectKind,
+    privilege: Privilege,
+) -> bool {
+    let (context, state) = (binder.context, &binder.statement.routines);
+    context.session.schema_change_us.is_none()
+        || state.is_unchecked
+        || state.authors.iter().all(|role| {
+            let author = context.catalog.authority(*role);
+            access.allows(kind, &author).has(privilege)
+        })
+}
+
+/// Fails if a quoted body names a routine in a schema that [its authors](authors_have) may not use. It is then not inlined.
+pub(super) fn check_schema(binder: &Binder<'_>, named: &Routine) -> Result<()> {
+    let (state, schema) = (&binder.statement.routines, named.name.schema());
+    if state.is_inlining()
+        && !state.is_resolved
+        && let Some(access) = binder.context.catalog.schema_access(schema)
+        && !authors_have(binder, &access, ObjectKind::Schema, Privilege::Usage)
+    {
+        return Err(denied("schema", schema));
+    }
+    Ok(())
+}
+
 /// Whether `failure` shows that a body names a type, a label or an attribute that does not exist. A body with a subquery
 /// is never inlined, and may name a table that changes later.
 fn is_broken(routine: &Routine, failure: &Failure) -> bool {
@@ -120,6 +160,11 @@ fn body_expression(
     (inner.statement.expressions, inner.depth) = (binder.statement.expressions, binder.depth);
     inner.statement.routines.inlining =
         [&binder.statement.routines.inlining[..], &[routine.id]].concat();
+    inner.statement.routines.authors = [
+        &binder.statement.routines.authors[..],
+        &[routine.access.owner],
+    ]
+    .concat();
     inner.statement.routines.is_resolved = routine.form != Form::Quoted;
     inner.statement.routines.is_of_row = binder.statement.routines.is_of_row;
     inner.statement.effects.names_set_config = Some(set_config::may_change_settings(binder));

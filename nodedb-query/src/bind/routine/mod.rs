@@ -41,7 +41,7 @@ use nodedb_sql::{extension, name, parse};
 use nodedb_types::access::{ObjectKind, Privilege};
 use nodedb_types::datatype::RowType;
 use nodedb_types::name::{OWN_TEMPORARY, PUBLIC};
-use nodedb_types::{CollectionId, DataType, Failure, RelationName, Result, SqlState};
+use nodedb_types::{CollectionId, DataType, Failure, RelationName, Result, RoleId, SqlState};
 use sqlparser::ast::{self, FunctionArg, FunctionArgExpr, FunctionArgOperator};
 use sqlparser::tokenizer::{Location, Span};
 
@@ -59,6 +59,8 @@ const KEYWORDS: [&str; 7] = [
 pub(super) struct RoutineState {
     /// The functions whose bodies are being inlined.
     inlining: Vec<CollectionId>,
+    /// The owners of those functions, and of the domains whose constraints or defaults are being bound.
+    pub authors: Vec<RoleId>,
     /// An expression over one row is bound: a check, a generated column or a part of an index.
     is_of_row: bool,
     /// That expression is only compared with others, so it needs no privileges.
@@ -429,6 +431,7 @@ impl Binder<'_> {
         if is_evaluated && !allowed.has(Privilege::Execute) {
             return Err(denied(routine.kind.name(), &routine.name));
         }
+        inline::check_schema(self, routine)?;
         self.note_called(routine.id);
         super::set_config::note_settings_in(self, &routine.source);
         self.note_owner(&routine.access, &routine.name);
