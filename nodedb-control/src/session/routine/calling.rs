@@ -18,7 +18,7 @@ use nodedb_query::Bound;
 use nodedb_types::arrow_map::value_at;
 use nodedb_types::{Failure, Result, RoleId, Value};
 
-use super::restricted::{Restricted, domain_owner};
+use super::restricted::{Restricted, check_may_call, domain_owner};
 use crate::execute::read;
 use crate::node::cancel::Deadline;
 use crate::session::compute::Planner;
@@ -210,6 +210,12 @@ async fn serve(
         (Some(role), Some(call)) => domain_owner(session, &call.callee, role)?.or(owner),
         _ => owner,
     };
+    // The binder has checked the statement's role, not the owner. A load must restore the rows that other roles wrote.
+    if let (Some(owner), Some(call)) = (owner, calls.first())
+        && !session.is_loading()
+    {
+        check_may_call(session, owner, &call.callee.routine)?;
+    }
     if owner.is_some() {
         calls.iter_mut().for_each(|call| call.role = None);
     }

@@ -102,16 +102,20 @@ pub(super) fn domain_owner(
     let Some(owner) = callee.domain_owner else {
         return Ok(None);
     };
-    let (catalog, routine) = (session.catalog(), &callee.routine);
-    let who = catalog.authority(role);
+    let who = session.catalog().authority(role);
     if !who.is_superuser && !who.has_role(owner) {
         return Ok(None);
     }
-    let allowed = routine
-        .access
-        .allows(ObjectKind::Routine, &catalog.authority(owner));
+    check_may_call(session, owner, &callee.routine)?;
+    Ok(Some(owner))
+}
+
+/// Fails with 42501 if `role` lacks the `EXECUTE` privilege on a routine.
+pub(super) fn check_may_call(session: &Session, role: RoleId, routine: &Routine) -> Result<()> {
+    let who = session.catalog().authority(role);
+    let allowed = routine.access.allows(ObjectKind::Routine, &who);
     match allowed.has(Privilege::Execute) {
-        true => Ok(Some(owner)),
+        true => Ok(()),
         false => Err(denied(routine.kind.name(), &routine.name)),
     }
 }
