@@ -4,6 +4,7 @@ use std::collections::{HashMap, HashSet};
 
 use md5::{Digest, Md5};
 use nodedb_types::budget::{self, ticking};
+use nodedb_types::datatype::table::bpchar;
 use nodedb_types::{DataType, Failure, Result, SqlState, Value};
 
 use super::{Argument, BYTEA, Function, INT4, INT8, TEXT, TEXT_TYPE, arguments, row};
@@ -24,6 +25,7 @@ pub(super) fn as_text(value: &Value) -> String {
     match value {
         Value::Text(s) => s.clone(),
         Value::Bool(b) => if *b { "true" } else { "false" }.to_owned(),
+        other if let Some(Value::Text(trimmed)) = bpchar::trimmed(other) => trimmed,
         other => shown(other),
     }
 }

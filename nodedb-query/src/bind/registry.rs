@@ -201,7 +201,7 @@ pub(super) fn looked_up_as(
     let to = registry.data_type();
     let Expr::Unknown(Unknown::Text(name, position)) = e else {
         return match type_of(&e) {
-            None | Some(DataType::Text(_) | DataType::Char(_)) => {
+            None | Some(DataType::Text(_) | DataType::Char(_) | DataType::BPCHAR) => {
                 looked_up_later(binder, e, to, must_exist)
             }
             Some(_) => {
