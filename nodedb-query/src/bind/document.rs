@@ -241,6 +241,15 @@ pub(super) fn step_into(binder: &mut Binder<'_>, value: Expr, step: Expr) -> Res
     }
 }
 
+/// Returns the type to read a document field as, beside a value of type `other`. It has no length or scale, which would
+/// truncate or round the field.
+pub(super) fn type_beside(other: DataType) -> DataType {
+    match other {
+        DataType::Text(_) | DataType::Char(_) | DataType::Numeric(_) => other.without_modifier(),
+        _ => other,
+    }
+}
+
 /// Reads a document field as type `to`. The result is NULL if the field holds a value of another type.
 pub(super) fn field_as(binder: &mut Binder<'_>, e: Expr, to: DataType) -> Result<Expr> {
     if to == DataType::Jsonb {
@@ -421,7 +430,7 @@ pub(super) fn unified_fields(binder: &mut Binder<'_>, items: Vec<Expr>) -> Resul
         number if is_number(number) && !matches!(number, DataType::Float4 | DataType::Float8) => {
             DataType::Numeric(None)
         }
-        other => other,
+        other => type_beside(other),
     };
     let read = |e| match is_field(&binder.statement, &e) {
         true => field_as(binder, e, to),

@@ -490,7 +490,7 @@ impl Binder<'_> {
         }
         let left = match type_of(&right) {
             Some(DataType::Array(element)) if document::is_field(&self.statement, &left) => {
-                document::field_as(self, left, element.into())?
+                document::field_as(self, left, document::type_beside(element.into()))?
             }
             Some(DataType::Array(element)) if left.is_unknown() => {
                 let to = match left {

@@ -110,11 +110,16 @@ impl Binder<'_> {
             document::is_field(&self.statement, &operand),
             document::is_field(&self.statement, &inner),
         ) {
-            (true, false) => (document::field_as(self, operand, inner.data_type())?, inner),
+            (true, false) => {
+                let to = document::type_beside(inner.data_type());
+                let operand = document::field_as(self, operand, to)?;
+                (operand, self.coerce(inner, to)?)
+            }
             (false, true) => {
                 let operand = self.resolve_unknown(operand)?;
-                let inner = document::field_as(self, inner, operand.data_type())?;
-                (operand, inner)
+                let to = document::type_beside(operand.data_type());
+                let inner = document::field_as(self, inner, to)?;
+                (self.coerce_exactly(operand, to)?, inner)
             }
             _ => self
                 .unify_operands(op, operand, inner)
