@@ -411,6 +411,19 @@ pub(super) fn over(
     })
 }
 
+/// Runs `bind` for a check, a generated column or an index of `table`. A schema change then inlines only the functions
+/// that the table's owner may call (S3).
+fn as_rule<'a>(
+    binder: &mut Binder<'a>,
+    table: &Collection,
+    bind: impl FnOnce(&mut Binder<'a>) -> Result<Expr>,
+) -> Result<Expr> {
+    binder.statement.routines.authors.push(table.access.owner);
+    let bound = binder.of_row(false, bind);
+    binder.statement.routines.authors.pop();
+    bound
+}
+
 /// Binds an already parsed expression that may refer only to the columns of a collection.
 pub(super) fn over_tree(
     binder: &mut Binder<'_>,
@@ -419,7 +432,9 @@ pub(super) fn over_tree(
     written: &ast::Expr,
 ) -> Result<Expr> {
     binder.levels.scopes.push(own_scope(collection, relation));
-    let bound = binder.of_row(false, |b| b.defining(relation, |b| b.expr(written)));
+    let bound = as_rule(binder, collection, |b| {
+        b.defining(relation, |b| b.expr(written))
+    });
     binder.levels.scopes.pop();
     bound
 }
@@ -521,7 +536,7 @@ pub(super) fn checks_of(
         let written = parse::expression(&check.condition)?;
         binder.levels.scopes.push(own_scope(collection, relation));
         let bound = binder.defining(relation, |binder| {
-            binder.of_row(false, |b| {
+            as_rule(binder, collection, |b| {
                 b.clause_condition(&written, "CHECK", "check constraints")
             })
         });

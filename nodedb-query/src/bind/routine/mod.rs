@@ -59,7 +59,7 @@ const KEYWORDS: [&str; 7] = [
 pub(super) struct RoutineState {
     /// The functions whose bodies are being inlined.
     inlining: Vec<CollectionId>,
-    /// The owners of those functions, and of the domains whose constraints or defaults are being bound.
+    /// The owners of those functions, and of the tables and domains whose rules are being bound.
     pub authors: Vec<RoleId>,
     /// An expression over one row is bound: a check, a generated column or a part of an index.
     is_of_row: bool,
