@@ -171,7 +171,7 @@ impl fmt::Display for Query {
 fn check_index(collection: &Collection, index: &Index) -> Result<IndexOptions> {
     for &column in &index.columns {
         let column = &collection.columns[column];
-        if !matches!(column.data_type, DataType::Text(_) | DataType::Char(_)) {
+        if !column.data_type.is_string() {
             return Err(Failure::new(
                 SqlState::DatatypeMismatch,
                 format!(

@@ -575,6 +575,17 @@ impl Binder<'_> {
         }
         self.cast_output(&mut step, &types)?;
         clauses.add_columns(self, &working, [&mut start, &mut step], &mut names)?;
+        self.recursion(working, [start, step], names, all)
+    }
+
+    /// Builds the recursion of two terms whose columns have the same types. `all` is set for `UNION ALL`.
+    fn recursion(
+        &mut self,
+        working: String,
+        [start, step]: [Query; 2],
+        names: Vec<(String, DataType)>,
+        all: bool,
+    ) -> Result<Query> {
         let columns: Vec<(ColumnId, DataType)> = start
             .columns
             .iter()

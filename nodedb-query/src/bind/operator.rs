@@ -523,7 +523,10 @@ impl Binder<'_> {
             }
         };
         let undefined = || self.at(undefined("=", &[Some(own), Some(element)]), span);
-        let compared = comparison_type(own, element).ok_or_else(undefined)?;
+        let compared = match (left.data_type(), element) {
+            (DataType::BPCHAR, DataType::BPCHAR) => element,
+            _ => comparison_type(own, element).ok_or_else(undefined)?,
+        };
         let elements = Element::of(compared).ok_or_else(undefined)?;
         let mut both = [
             self.coerce(left, compared)?,

@@ -107,7 +107,7 @@ impl FullText {
     ) -> Result<FullText> {
         let columns = index.columns.iter();
         let columns = columns.map(|column| (*column, collection.columns[*column].data_type));
-        let is_text = |of: &DataType| matches!(of, DataType::Text(_) | DataType::Char(_));
+        let is_text = |of: &DataType| of.is_string();
         if let Some((_, other)) = columns.clone().find(|(_, of)| !is_text(of)) {
             let (name, other) = (&index.name, other.name());
             let message = format!("fulltext index \"{name}\" requires text, not type {other}");
@@ -130,8 +130,9 @@ impl FullText {
     /// The indexed columns, empty ones for NULL; none when all are NULL.
     fn texts<'a>(&self, row: &RowView<'a>) -> Result<Option<Vec<&'a str>>> {
         let (mut texts, mut known) = (Vec::with_capacity(self.columns.len()), false);
-        for (column, data_type) in &self.columns {
-            texts.push(match row.column(*column, data_type)? {
+        for (column, _) in &self.columns {
+            // All string types are stored as text.
+            texts.push(match row.column(*column, &DataType::Text(None))? {
                 ValueRef::Text(text) => {
                     known = true;
                     text
