@@ -29,11 +29,12 @@ REFUSALS = [
     ("42701", "appears twice in foreign key"),
     ("22P02", "An old version of a row"),
     ("22003", "An old version of a row"),
+    # The default of a column does not fit its new type. The error about a row has no position.
+    ("22001", "LINE 1: ALTER TABLE"),
     ("22001", "An old version of a row"),
 ]
-# Errors with which PostgreSQL refuses what NodeDB may accept. The statement is skipped. The last is for conflicting
-# collations, which NodeDB refuses only where text is ordered.
-REFERENCE_REFUSALS = ["0A000", "55006", "42P22"]
+# Errors with which PostgreSQL refuses what NodeDB may accept. The statement is skipped.
+REFERENCE_REFUSALS = [("0A000", ""), ("55006", ""), ("42P22", ""), ("42P16", "cannot change collation of view")]
 
 CLEAN_UP = [
     f"DROP OWNED BY {quote(OWNER)} CASCADE",
@@ -49,8 +50,8 @@ def cores_of(number):
     return CORES[number // SLOW_EVERY % len(CORES)]
 
 
-def is_refusal(answer):
-    return any(answer.code == code and re.search(pattern, answer.message) for code, pattern in REFUSALS)
+def is_refusal(answer, refusals=REFUSALS):
+    return any(answer.code == code and re.search(pattern, answer.message) for code, pattern in refusals)
 
 
 class Round:
@@ -130,7 +131,7 @@ class Round:
                 self.reference.end("BEGIN")
             text = (statement.reference or statement.sql).replace("vector(3)", '"vector(3)"')
             expected = self.reference.run(text, role, statement.data)
-        if expected and expected.code in REFERENCE_REFUSALS:
+        if expected and is_refusal(expected, REFERENCE_REFUSALS):
             found = Answer(code="0A000", message="PostgreSQL refuses it")
         else:
             found = self.node.connection.run(statement.sql, role, statement.data)

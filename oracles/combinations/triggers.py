@@ -33,11 +33,14 @@ def some_events(draw):
 
 
 def listed_events(draw, table, events):
-    """UPDATE sometimes gets a list of columns."""
+    """UPDATE sometimes gets a list of columns.
+
+    It has no generated column. In PostgreSQL every update changes these if the table has a BEFORE UPDATE row trigger.
+    """
 
     def event(name):
         if name == "UPDATE" and draw.chance(0.3):
-            return f"UPDATE OF {listed(draw.some(draw.columns(table, fields=False), 2))}"
+            return f"UPDATE OF {listed(draw.some(draw.columns(table, fields=False, written=True), 2))}"
         return name
 
     return " OR ".join(map(event, events))

@@ -167,6 +167,9 @@ def copy(draw):
 
     lines = ["\t".join(map(cell, columns)) + "\n" for _ in range(draw.randint(1, 3))]
     where = draw.maybe(f" WHERE {draw.comparison(draw.choice(columns))}", 0.2)
+    # Only PostgreSQL checks the domains of a row that the condition skips.
+    if any(column.type in ("digit", "digit[]", "pair") for column in table.columns):
+        where = ""
     return Statement(f"COPY {table.sql} ({listed(columns)}) FROM STDIN{where}", data="".join(lines))
 
 

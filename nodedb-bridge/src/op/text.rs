@@ -20,7 +20,7 @@ use std::fmt;
 use std::sync::{Arc, OnceLock};
 
 use nodedb_types::schema::{Collection, Index};
-use nodedb_types::{CollectionId, DataType, Failure, IndexId, Result, SqlState, Value};
+use nodedb_types::{CollectionId, Failure, IndexId, Result, SqlState, Value};
 
 use super::set_query::{SetQuery, TextStatistics};
 use super::{Argument, Call, Contract, IndexOp, IndexOptions, IndexRank};

@@ -380,14 +380,19 @@ fn dependents_of(
     }));
     all.extend(crate::ddl::trigger::dependents(table, at));
     all.extend(embedding::dependents(table, at));
-    let own = Address::part(&table.name, Part::Default, &table.columns[at].name);
+    // So do the defaults of the same column in the partitions.
+    let default_in = |of: &RelationName| Address::part(of, Part::Default, &table.columns[at].name);
+    let (catalog, mut own) = (ddl.catalog(), vec![default_in(&table.name)]);
+    for partition in catalog.descendants(table) {
+        own.push(default_in(&partition.name));
+    }
     for sequence in sequences {
-        let edges = edges_to(&ddl.catalog(), &Address::Sequence(sequence.clone()));
+        let edges = edges_to(&catalog, &Address::Sequence(sequence.clone()));
         all.extend(
             edges
                 .into_iter()
                 .map(|edge| edge.dependent)
-                .filter(|d| *d != own),
+                .filter(|d| !own.contains(d)),
         );
     }
     all

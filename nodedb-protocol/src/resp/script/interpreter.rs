@@ -136,8 +136,14 @@ pub fn run(invocation: Arc<Invocation>, host: Host, meter: Meter, seed: u64, ver
             other => Failure::internal(format!("the interpreter of a script failed: {other}")),
         }),
     };
-    // The connection may be gone. The state is freed afterwards, so that the script's locks do not wait for that.
-    let _ = state.host.events.send(Event::Done(outcome));
+    // The state is usually freed last, so that the script's locks do not wait for that. But a script that was stopped may
+    // hold all the memory of its role, which the client's next command needs.
+    let events = state.host.events.clone();
+    if outcome.is_err() {
+        drop((created, state));
+    }
+    // The connection may be gone.
+    let _ = events.send(Event::Done(outcome));
 }
 
 fn evaluate(vm: Vm<'_>, invocation: &Invocation, version: Version) -> Result<Outcome> {
