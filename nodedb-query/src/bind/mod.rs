@@ -408,6 +408,11 @@ impl<'a> Binder<'a> {
         let pin = (collection.table_id(), collection.version);
         if !self.statement.schema_versions.contains(&pin) {
             self.statement.schema_versions.push(pin);
+            // An internal statement has the text of the table's rules in it.
+            let routines = &mut self.statement.routines;
+            if routines.ignores_session_path {
+                routines.authors.insert(0, collection.access.owner);
+            }
             if let Some(literals) = &mut self.statement.parameters.literals {
                 literals.note_table(collection);
             }
