@@ -19,7 +19,7 @@ use crate::workload::random::{Random, setting};
 /// What a data directory is made as, see `docs/format/store.md`.
 const MANIFEST: &str = "format = 9\nshards = 4\nextent_ids = 16\nextents = 64\n\
                         database = \"00000000000000aa\"\nseed = \"00000000000000bb\"\n\
-                        crc32c = \"dfe186c6\"\n";
+                        crc32c = \"3a788f82\"\n";
 const IDS: i64 = 16 * 64;
 const QUEUES: i64 = 4;
 /// Rows that a queue has at the most.

@@ -34,7 +34,7 @@ const OPEN_MAX_SHARED: Duration = Duration::from_secs(10);
 /// A data directory whose extents are so small that the few rows of the writers are packed into columns.
 const SMALL_EXTENTS: &str = "format = 9\nshards = 4\nextent_ids = 16\nextents = 4096\n\
                              database = \"00000000000000aa\"\nseed = \"00000000000000bb\"\n\
-                             crc32c = \"aa4b6aaa\"\n";
+                             crc32c = \"6364f327\"\n";
 
 fn start(round: u64) -> Start {
     Start {

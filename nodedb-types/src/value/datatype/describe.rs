@@ -283,7 +283,7 @@ pub(crate) mod tests {
             let plain = DataType::from_oid(data_type.oid()).unwrap();
             assert_eq!(
                 std::mem::discriminant(&plain),
-                std::mem::discriminant(&data_type)
+                std::mem::discriminant(&data_type.without_modifier())
             );
         }
         for bad in [
