@@ -37,6 +37,13 @@ impl AggregateCall {
     }
 }
 
+impl WindowCall {
+    /// Whether two calls have the same function, arguments and window.
+    pub fn is_equivalent(&self, other: &WindowCall) -> bool {
+        Pairs::default().window(self, other)
+    }
+}
+
 /// Whether two constants are the same value and shown the same way: NaN is itself, while 1.0 and 1.00
 /// are two, and so are 0 and -0, or 30 days and a month. The other kinds of values compare their stored bytes.
 fn is_same_value(a: &Value, b: &Value) -> bool {

@@ -160,11 +160,17 @@ impl Binder<'_> {
             super::declared::pass_domain(self, &Expr::column(id, returns), bound.arguments.first());
         }
         let keyed_type = bound.arguments.first().and_then(collation::keyed_type);
-        self.levels
-            .current
-            .windows
-            .get_or_insert_with(Vec::new)
-            .push((id, bound));
+        // With `DISTINCT`, a call in `ORDER BY` must be found equal to that of the select list.
+        let calls = self.levels.current.windows.get_or_insert_default();
+        nodedb_types::budget::spend(calls.len());
+        let is_repeatable = !bound.expressions().any(Expr::is_volatile);
+        let known = calls
+            .iter()
+            .find(|(_, own)| is_repeatable && own.is_equivalent(&bound));
+        let id = known.map(|(id, _)| *id).unwrap_or_else(|| {
+            calls.push((id, bound));
+            id
+        });
         let value = Expr::column(id, returns);
         Ok(if let Some(of) = keyed_type {
             collation::text_of_key(value, of)
