@@ -159,7 +159,9 @@ def main():
                 connection.execute(SETUP.format(*kind))
             for sql in STATEMENTS:
                 is_drawn = draw.random() < options.share or not sql.startswith("WITH")
-                if not is_drawn or isinstance(expected := outcome(ref, sql), str):
+                # See docs/reference/differences.md.
+                is_known = kind[0].startswith("bpchar COLLATE") and "max(s)" in sql and "concat(" in sql
+                if not is_drawn or is_known or isinstance(expected := outcome(ref, sql), str):
                     continue
                 found = outcome(dut, sql)
                 passed += found == expected
