@@ -157,8 +157,9 @@ impl Gathered {
 /// Adds the rows of an entry, and returns the units that this takes beyond finding it.
 fn add(builder: &mut RowSetBuilder, block: u32, rows: &Postings) -> u32 {
     match rows {
-        Postings::One(only) => {
-            builder.block(block as u16).insert(*only);
+        Postings::Few(..) => {
+            let block = builder.block(block as u16);
+            rows.inline().iter().for_each(|row| block.insert(*row));
             0
         }
         Postings::Many(rows) => {

@@ -215,7 +215,7 @@ impl Leaf {
                 (at, self.node.item_mut(at).insert(row))
             }
             Err(at) => {
-                self.node.insert(at, key, Postings::One(row));
+                self.node.insert(at, key, Postings::one(row));
                 (at, true)
             }
         };
@@ -231,7 +231,7 @@ impl Leaf {
         };
         self.count_out(at);
         match self.node.item_mut(at) {
-            Postings::Many(rows) if rows.len() > 1 => {
+            rows if rows.len() > 1 => {
                 rows.remove(row);
                 self.count_in(at);
             }
