@@ -18,7 +18,12 @@ use nodedb_types::limits::VECTOR_RECALL_KINDS_MAX;
 
 /// The weight of all samples of a class. Beyond it, older ones fade.
 const WEIGHT_MAX: f64 = 400.0;
-/// With n samples, (n / this)² queries pass before the next.
+/// A sample costs many searches. So the first queries are all sampled, until there are this many samples.
+const FIRST_SAMPLES: f64 = 32.0;
+/// After that, the queries between two samples are this multiple of the samples, up to the second number.
+const GAP_PER_SAMPLE: f64 = 3.0;
+const GAP_MAX: f64 = 400.0;
+/// The gap is shorter while searches are exact, and after a sample that missed the target by far: (samples / this)².
 const SAMPLES_PER_GAP: f64 = 20.0;
 /// Most queries between two samples in which every shard scans.
 const IDLE_GAP_MAX: u32 = 256;
@@ -183,15 +188,24 @@ impl Recalls {
         of.changes += changes;
         // When half of the index is new, the old samples say nothing.
         let kept = (1.0 - 2.0 * changes as f64 / sample.nodes.max(1) as f64).max(0.0);
-        let mut least = None::<f64>;
+        let (mut least, mut is_settled, target) = (None::<f64>, true, of.last.1);
         for (samples, is_walked) in of.classes.iter_mut().zip(sample.classes) {
             samples.fade(kept);
             if is_walked && !steps.is_empty() {
                 samples.add(&steps);
+                let ef = samples.effort(k, target).map_or(0, |effort| effort.ef);
+                let found = steps
+                    .iter()
+                    .filter(|step| ef_of_step(k, **step) <= ef)
+                    .count();
+                is_settled &= ef > 0
+                    && found as f64 / steps.len() as f64 > f64::from(target) - ASSUMED_MISS / 3.0;
                 least = Some(least.map_or(samples.weight, |least| least.min(samples.weight)));
             }
         }
         of.gap = match least {
+            Some(..FIRST_SAMPLES) => 0,
+            Some(weight) if is_settled => GAP_MAX.min(GAP_PER_SAMPLE * weight) as u32,
             Some(weight) => (weight / SAMPLES_PER_GAP).powi(2) as u32,
             None => (2 * of.gap + 1).min(IDLE_GAP_MAX),
         };
@@ -264,7 +278,7 @@ mod tests {
                 sampled += 1;
             }
         }
-        assert!((100..300).contains(&sampled), "{sampled}");
+        assert!((60..120).contains(&sampled), "{sampled}");
         assert_eq!(ef(0.85), [Some(10), None, None, None]);
         assert_eq!(ef(0.98)[0], Some(ef_of_step(10, 3)));
         assert_eq!(ef(0.9999)[0], None);

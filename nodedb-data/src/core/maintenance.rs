@@ -264,6 +264,10 @@ impl State {
         let (mut more, mut has_share) = (false, self.recovered.get());
         // Catching up may take minutes, and must not hold up the merges of the other indexes.
         let mut indexes = table.indexes();
+        // Until its build has added all rows, such an index would do work in vain.
+        indexes.retain(|index| {
+            index.built.get() == u32::MAX || !index.method.borrow().catches_up_last()
+        });
         indexes.sort_by_key(|index| index.method.borrow().is_behind());
         for index in indexes {
             let is_behind = index.method.borrow().is_behind();

@@ -288,10 +288,8 @@ impl State {
                 }
             }
             self.catch_up(table, index, table.rows(), reply).await?;
-            // Concurrent writes may have left more.
-            if index.method.borrow().is_behind() {
-                self.maintenance.merge_later(table);
-            }
+            // Merges are left, and perhaps the rows of concurrent writes.
+            self.maintenance.merge_later(table);
         }
         reply.send(Frame::Progress { done, total: done }).await
     }
@@ -308,9 +306,7 @@ impl State {
     pub(super) async fn build_part(&self, table: &Rc<Table>, part: &TableIndex) -> Result<()> {
         while !table.is_dropped() && self.build_step(table, part, &mut 0).await? {}
         self.measure(table);
-        if part.method.borrow().is_behind() {
-            self.maintenance.merge_later(table);
-        }
+        self.maintenance.merge_later(table);
         Ok(())
     }
 

@@ -153,6 +153,28 @@ pub fn read_block_head(reader: &mut Reader<'_>) -> Result<(u16, usize)> {
     Ok((reader.u16()?, usize::from(reader.u16()?) + 1))
 }
 
+/// Like [`read_ids`], but returns only the ids that are in `wanted`. If these are few, it looks them up without decoding
+/// the others.
+pub fn read_ids_among(reader: &mut Reader<'_>, len: usize, wanted: &BlockSet) -> Result<BlockSet> {
+    if len <= LIST_MAX && len < 8 * wanted.len() {
+        let mut ids = read_ids(reader, len)?;
+        ids.intersect(wanted);
+        return Ok(ids);
+    }
+    let bytes = reader.take(ids_bytes(len))?;
+    let is_there = |low: &u16| match len <= LIST_MAX {
+        true => bytes
+            .as_chunks()
+            .0
+            .binary_search_by_key(low, |own| u16::from_le_bytes(*own))
+            .is_ok(),
+        false => bytes[usize::from(low / 8)] >> (low % 8) & 1 == 1,
+    };
+    Ok(BlockSet::from_ascending(
+        wanted.iter().filter(is_there).collect(),
+    ))
+}
+
 /// Decodes one block of a set of row ids. `len` is the number of ids, from the block's header. The caller must have
 /// read that header already.
 pub fn read_ids(reader: &mut Reader<'_>, len: usize) -> Result<BlockSet> {

@@ -201,6 +201,7 @@ pub trait DynIndexMethod {
     ) -> Step<bool>;
     fn ranking(&self, rank: &IndexRank) -> Result<Ranking>;
     fn confine(&self, ranking: &mut Ranking, score: f64);
+    fn defer_scores(&self, ranking: &mut Ranking);
     fn restrict(&self, ranking: &mut Ranking, source: &Source) -> bool;
     fn poll_rank(
         &self,
@@ -393,6 +394,12 @@ impl<E: IndexMethod> DynIndexMethod for Erased<E> {
 
     fn ranking(&self, rank: &IndexRank) -> Result<Ranking> {
         Ok(Ranking(Box::new(self.valid()?.ranking(rank)?)))
+    }
+
+    fn defer_scores(&self, ranking: &mut Ranking) {
+        if let Ok(method) = &self.method {
+            method.defer_scores(own_mut(&mut *ranking.0));
+        }
     }
 
     fn confine(&self, ranking: &mut Ranking, score: f64) {

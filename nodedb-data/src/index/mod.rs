@@ -35,7 +35,7 @@ pub mod step;
 #[cfg(test)]
 pub mod testing;
 pub mod text;
-mod top;
+pub(crate) mod top;
 pub mod vector;
 
 use std::cell::RefCell;
@@ -125,6 +125,9 @@ pub struct Ranked {
     /// The top-k rows of the search as (score, row id), best first. All rows that tie with the k-th are included, in any
     /// order. Rows without a score are left out, and rows whose distance or relevance is NaN come last.
     pub rows: Vec<(f64, u32)>,
+    /// After [`IndexMethod::defer_scores`]: rows that may be among the best and were not scored, each with a lower bound of
+    /// its distance, by ascending row id. If such a row is also in `rows`, it has an upper bound there.
+    pub deferred: Vec<(f64, u32)>,
     /// The name of the algorithm with which the index found the best rows, such as `scan`. It is used only for display.
     pub how: &'static str,
     /// The number of candidate rows among which the search picked the best ones. `scored` says how many of them had their
@@ -319,6 +322,12 @@ pub trait IndexMethod: 'static {
     /// rows that are at least as good. The call is optional, and must come before the first `poll_rank`.
     fn confine(&self, ranking: &mut Self::Ranking, score: f64) {
         let _ = (ranking, score);
+    }
+
+    /// Lets a search by distance leave the scores of its best rows to the caller ([`Ranked::deferred`]), which reads these
+    /// rows anyway. The call is optional, and must come before the first `poll_rank`.
+    fn defer_scores(&self, ranking: &mut Self::Ranking) {
+        let _ = ranking;
     }
 
     /// Tries to make the search `ranking` apply the predicate `source` itself, so that the set of matching rows need not be

@@ -22,6 +22,7 @@ use super::snapshot::malformed;
 use super::step::{Step, pay};
 use crate::pace::Budget;
 use crate::row_set::RowSet;
+use crate::simd::prefetch_shared;
 use crate::store::buffer_pool::{BufferPool, PageKind, PageMiss};
 use crate::store::page_table::{PageTable, Pageable};
 
@@ -135,6 +136,32 @@ impl Pages {
     pub fn get<T: Content>(&self, id: PageId) -> Step<Rc<T>> {
         let page = self.0.page_table.borrow().read(id.0)?.clone();
         Ok(self.decoded(id, page)?)
+    }
+
+    /// Calls `see` for those of some pages that are decoded and in memory, each with the value beside its id.
+    ///
+    /// Finding a page takes several dependent cache misses. This follows all pages level by level, so their misses
+    /// overlap. Use it to prefetch before calls of [`Pages::get`].
+    pub fn peek_each<T: Content, V: Copy>(
+        &self,
+        pages: &[(PageId, V)],
+        mut see: impl FnMut(&T, V),
+    ) {
+        let table = self.0.page_table.borrow();
+        pages.iter().for_each(|(id, _)| table.prefetch(id.0));
+        for is_last_pass in [false, true] {
+            for (id, value) in pages {
+                if let Some(page) = table.peek(id.0)
+                    && let Page::Decoded(content) = &*page
+                    && let Some(content) = (&**content as &dyn Any).downcast_ref::<T>()
+                {
+                    match is_last_pass {
+                        false => prefetch_shared(content),
+                        true => see(content, *value),
+                    }
+                }
+            }
+        }
     }
 
     /// Begins to read a page that will be asked for soon.

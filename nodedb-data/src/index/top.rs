@@ -35,7 +35,7 @@ impl PartialEq for Score {
 
 impl Eq for Score {}
 
-pub(in crate::index) struct Top {
+pub(crate) struct Top {
     k: usize,
     /// Larger scores are not wanted.
     bound: Option<Score>,
@@ -49,7 +49,7 @@ pub(in crate::index) struct Top {
 
 impl Top {
     /// Creates a collector for the `k` smallest scores. Scores above `bound` are left out.
-    pub(in crate::index) fn new(k: usize, bound: Option<f64>) -> Top {
+    pub(crate) fn new(k: usize, bound: Option<f64>) -> Top {
         Top {
             k,
             bound: bound.map(Score),
@@ -59,7 +59,7 @@ impl Top {
         }
     }
 
-    pub(in crate::index) fn offer(&mut self, score: f64, surrogate: u32) {
+    pub(crate) fn offer(&mut self, score: f64, surrogate: u32) {
         if self.bound.is_some_and(|bound| Score(score) > bound) {
             return;
         }
@@ -86,24 +86,24 @@ impl Top {
     }
 
     /// Returns the k-th smallest score, or `None` if fewer than k rows have been collected.
-    pub(in crate::index) fn kth(&self) -> Option<f64> {
+    pub(crate) fn kth(&self) -> Option<f64> {
         let worst = self.best.peek().filter(|_| self.best.len() >= self.k);
         worst.map(|(score, _)| score.0)
     }
 
     /// Iterates over the rows that have been collected so far, in any order.
-    pub(in crate::index) fn rows(&self) -> impl Iterator<Item = u32> {
+    pub(crate) fn rows(&self) -> impl Iterator<Item = u32> {
         let best = self.best.iter().map(|(_, row)| *row);
         best.chain(self.ties.iter().map(|(_, row)| *row))
     }
 
     /// Whether a cut-off score is known: either `k` rows have been collected, or a bound was given.
-    pub(in crate::index) fn has_bound(&self) -> bool {
+    pub(crate) fn has_bound(&self) -> bool {
         self.bound.is_some() || self.best.len() >= self.k
     }
 
     /// Whether rows with this score or a larger one cannot be in the result. Once that is true for a score, it stays true.
-    pub(in crate::index) fn is_beyond(&self, score: f64) -> bool {
+    pub(crate) fn is_beyond(&self, score: f64) -> bool {
         if self.bound.is_some_and(|bound| Score(score) > bound) {
             return true;
         }
@@ -112,7 +112,7 @@ impl Top {
     }
 
     /// Returns the collected rows, best first. No row may be offered after the first call.
-    pub(in crate::index) fn poll_sorted(&mut self, turn: &Turn<'_>) -> Poll<Vec<(f64, u32)>> {
+    pub(crate) fn poll_sorted(&mut self, turn: &Turn<'_>) -> Poll<Vec<(f64, u32)>> {
         loop {
             if !self.ties.is_empty() {
                 let from = self.ties.len().saturating_sub(TIES_PER_UNIT);

@@ -8,11 +8,14 @@
 //! A ranker may test a condition on its own index itself, as it ranks. If that condition would be
 //! evaluated last, its set is not built at all.
 //!
+//! A vector index gives only bounds for its best rows. After all shards, these rows are scored from the table, the most
+//! promising first. So few more rows are read than are sent.
+//!
 //! Equal scores are ordered by key, which costs reading the rows that are equal. Rows without a
 //! score come last, by key.
 
-use std::cmp::Ordering;
-use std::collections::BTreeMap;
+use std::cmp::{Ordering, Reverse};
+use std::collections::{BTreeMap, BinaryHeap};
 use std::rc::Rc;
 
 use nodedb_bridge::op::IndexRank;
@@ -30,13 +33,16 @@ use super::part::{Form, Part, index_of};
 use super::scan::Scan;
 use super::send::{MemoryCharge, Sender};
 use super::sorter::Sorter;
+use crate::index::top::Top;
 use crate::index::{Ranked, Ranking, SharedIndex, Walked, smallest_first};
 use crate::pace::BLOCK_OPERATION;
 use crate::row_set::RowSet;
-use crate::rows::Mark;
+use crate::rows::{Mark, PREFETCHED_ROWS, Version};
 
 /// Memory of a row in a sort by key, beside the key's bytes.
 const ENTRY_BYTES: usize = 64;
+/// The most groups of a shard's best rows that are prefetched before they are sent.
+const PREFETCHES_MAX: usize = 4;
 
 /// A row with a score. Better is less.
 #[derive(Clone, Copy)]
@@ -82,7 +88,27 @@ impl Eq for Scored {}
 /// The summary of a top-k ranking over a core's shards: the number of matching rows and the strategy used.
 pub(super) struct Outcome {
     pub(super) set_rows: u64,
-    pub(super) how: String,
+    pub(super) method: Method,
+}
+
+/// How the rows were ranked, as in [`ScoredRows`].
+pub(super) struct Method {
+    hows: BTreeMap<&'static str, (u64, u64)>,
+    walked: Option<Walked>,
+}
+
+impl Method {
+    /// The description for `EXPLAIN ANALYZE`.
+    pub(super) fn describe(self) -> String {
+        let hows = self
+            .hows
+            .into_iter()
+            .map(|(how, (rows, scored))| match rows == scored {
+                true => format!("{how} of {rows} rows"),
+                false => format!("{how} of {rows} rows ({scored} scored)"),
+            });
+        Vec::from_iter(hows.chain(self.walked.map(describe))).join("; ")
+    }
 }
 
 /// Scored rows of all parts, and those that may have no score.
@@ -90,6 +116,8 @@ struct ScoredRows<'a> {
     sorter: Sorter<Scored>,
     scored: u64,
     cutoff: Cutoff,
+    /// Rows whose scores are deferred, with lower bounds of them. They count as unscored so far.
+    deferred: Vec<(Scored, &'static str)>,
     /// A set for each part; besides those without a score, rows that its ranker held back
     /// because their scores are worse than what it gave.
     unscored: Vec<RowSet>,
@@ -140,6 +168,7 @@ pub(super) async fn send(
         sorter: Sorter::new(None),
         scored: 0,
         cutoff: Cutoff::new(least),
+        deferred: Vec::new(),
         unscored: Vec::new(),
         held: MemoryCharge::new(cx),
         hows: BTreeMap::new(),
@@ -149,14 +178,20 @@ pub(super) async fn send(
     for (at, part) in parts.iter().enumerate() {
         set_rows += rank_part(cx, at, part, spec, sender.limit(), &mut found).await?;
     }
-    let mut hows: Vec<String> = std::mem::take(&mut found.hows)
-        .into_iter()
-        .map(|(how, (rows, scored))| match rows == scored {
-            true => format!("{how} of {rows} rows"),
-            false => format!("{how} of {rows} rows ({scored} scored)"),
-        })
-        .collect();
-    hows.extend(found.walked.map(describe));
+    if !found.deferred.is_empty() {
+        score_deferred(
+            cx,
+            parts,
+            spec,
+            sender.limit().unwrap_or(u64::MAX),
+            &mut found,
+        )
+        .await?;
+    }
+    let method = Method {
+        hows: std::mem::take(&mut found.hows),
+        walked: found.walked,
+    };
     let scored = found.scored;
     let unscored = std::mem::take(&mut found.unscored);
     let mut sorted = finish(cx, found.sorter).await?.peekable();
@@ -190,10 +225,42 @@ pub(super) async fn send(
         );
         send_equal(cx, parts, &unscored, None, sender).await?;
     }
-    Ok(Outcome {
-        set_rows,
-        how: hows.join("; "),
-    })
+    Ok(Outcome { set_rows, method })
+}
+
+/// Scores the deferred rows that may be among the best `k`.
+async fn score_deferred(
+    cx: &Context,
+    parts: &[Part],
+    spec: &RankSpec,
+    k: u64,
+    found: &mut ScoredRows<'_>,
+) -> Result<()> {
+    let scorer = Scorer::of_columns(&spec.rank, &parts[0].collection)?;
+    let (mut deferred, mut best) = (
+        std::mem::take(&mut found.deferred),
+        Top::new(k as usize, found.cutoff.score),
+    );
+    deferred.retain(|(row, _)| !best.is_beyond(row.score));
+    let mut deferred = BinaryHeap::from_iter(deferred.into_iter().map(Reverse));
+    while let Some(Reverse((next, how))) = deferred
+        .pop()
+        .filter(|next| !best.is_beyond(next.0.0.score))
+    {
+        let see = |_: Version<'_>, row: &RowView<'_>| {
+            let Some(score) = scorer.score(row)? else {
+                return Ok(());
+            };
+            best.offer(score, next.row);
+            found.unscored[next.part].remove(next.row);
+            found.count(how, 0, 1);
+            found.add(cx, Scored { score, ..next })
+        };
+        parts[next.part]
+            .read_each(cx, [next.row], scorer.units(), see)
+            .await?;
+    }
+    Ok(())
 }
 
 /// Describes approximate vector searches for `EXPLAIN ANALYZE`.
@@ -272,6 +339,14 @@ fn restrict(part: &Part, method: &SharedIndex, ranking: &mut Ranking) -> Option<
     (is_last_tested && !part.needs_whole_set).then(|| SetExpr::And(others.to_vec()))
 }
 
+/// Asks the processor to load the first of a part's best rows into its cache.
+fn prefetch(part: &Part, rows: &[(f64, u32)]) {
+    for some in rows.chunks(PREFETCHED_ROWS).take(PREFETCHES_MAX) {
+        part.rows
+            .prefetch(&Vec::from_iter(some.iter().map(|(_, row)| *row)));
+    }
+}
+
 /// Ranks one part. Returns the size of its set, or of what was found of it if it was not built.
 async fn rank_part(
     cx: &Context,
@@ -327,9 +402,25 @@ async fn rank_part(
                 set.keep_matching_changed(cx, part).await?;
                 rows = ranked.rows.len() as u64 + set.changed.len();
             }
+            prefetch(part, &ranked.rows);
+            found
+                .held
+                .add(ranked.deferred.len() * size_of::<(Scored, &str)>())?;
+            found.deferred.extend(
+                ranked
+                    .deferred
+                    .iter()
+                    .map(|(bound, row)| (scored(*bound, *row), ranked.how)),
+            );
             for (score, row) in ranked.rows {
-                set.steady.remove(row);
-                found.add(cx, scored(score, row))?;
+                if ranked
+                    .deferred
+                    .binary_search_by_key(&row, |own| own.1)
+                    .is_err()
+                {
+                    set.steady.remove(row);
+                    found.add(cx, scored(score, row))?;
+                }
                 cx.spend(1).await?;
             }
             found.count(ranked.how, ranked.seen, ranked.scored);
@@ -426,6 +517,10 @@ impl MatchingRows {
             if let Some(sure) = sure {
                 method.borrow().confine(&mut ranking, sure);
             }
+            // Reading one row of a columnar table decodes all its columns.
+            if !part.collection.engine.has_columns() {
+                method.borrow().defer_scores(&mut ranking);
+            }
             restrict(part, method, &mut ranking);
             let allowed = &self.steady;
             let mut ranked = cx
@@ -442,6 +537,7 @@ impl MatchingRows {
             self.changed.union(&late);
             let given = ranked.rows.len();
             ranked.rows.retain(|(_, row)| !late.contains(*row));
+            ranked.deferred.retain(|(_, row)| !late.contains(*row));
             if ranked.rows.len() == given || given < k {
                 return Ok(ranked);
             }

@@ -323,7 +323,7 @@ async fn rows(
             let outcome = Box::pin(rank::send(cx, parts, spec, sender)).await?;
             Ok(Totals {
                 set_rows: Some(outcome.set_rows),
-                ranking: Some(outcome.how),
+                ranking: query.explain.then(|| outcome.method.describe()),
                 ..Totals::default()
             })
         }

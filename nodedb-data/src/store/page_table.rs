@@ -16,6 +16,8 @@
 use std::cell::{Cell, Ref, RefCell, RefMut};
 use std::rc::Rc;
 
+use nodedb_types::simd::cache::prefetch;
+
 use super::buffer_pool::{BufferPool, PageKind, PageMiss, PageRead, PooledPage};
 use super::extent::{Extent, OwnedExtent, PendingFreeList};
 
@@ -343,6 +345,14 @@ impl<L> PageTable<L> {
     fn entry(&self, number: u32) -> Option<&PageEntry<L>> {
         let (group, at) = split(number);
         self.groups.get(group)?.as_ref()?.entries.get(at)?.as_ref()
+    }
+
+    /// Asks the processor to load a page's frame into its cache.
+    pub fn prefetch(&self, number: u32) {
+        if let Some(entry) = self.entry(number) {
+            prefetch(std::slice::from_ref(&entry.frame.content));
+            prefetch(std::slice::from_ref(&entry.frame.is_used));
+        }
     }
 
     pub fn contains(&self, number: u32) -> bool {

@@ -129,7 +129,7 @@ impl SparseRanking {
             how: "postings",
             seen: search.seen,
             scored: search.scored,
-            walked: None,
+            ..Ranked::default()
         })
     }
 }

@@ -8,11 +8,15 @@ use std::collections::HashMap;
 
 use nodedb_bridge::op::spatial::Op;
 use nodedb_types::geo::geography::{self, Circle, Prepared};
-use nodedb_types::geo::{Geometry, Kind, SRID_WGS84, bbox, bounds, planar, prepared, relate};
+use nodedb_types::geo::{
+    Geometry, Kind, SRID_WGS84, Shape, bbox, bounds, planar, point_of, prepared, relate,
+};
+use nodedb_types::simd::bands::Points;
 use nodedb_types::{Failure, Result, Value};
 
 use super::bounds::Bounds;
-use super::store::{LARGE, SpatialValue};
+use super::store::{LARGE, SpatialValue, Store};
+use crate::simd::regions::Region;
 
 /// A radius that surely holds all that geographies call touching, metres.
 const TOUCHING_M: f64 = 1e-3;
@@ -49,6 +53,32 @@ enum Relation {
     Candidate,
 }
 
+/// A fast test of points. It leaves those near the boundary undecided.
+#[derive(Clone, Copy)]
+pub(super) enum PointTest<'a> {
+    Geodetic(Prepared<'a>),
+    Planar(&'a Region),
+}
+
+impl PointTest<'_> {
+    /// Returns whether the predicate is certainly true for a point, and whether it is certainly false.
+    #[inline]
+    pub(super) fn decide(self, x: f64, y: f64) -> (bool, bool) {
+        match self {
+            PointTest::Geodetic(circle) => circle.decide(x, y),
+            PointTest::Planar(region) => region.decide(x, y),
+        }
+    }
+
+    /// Like [`PointTest::decide`], with one bit for each point.
+    pub(super) fn decide_row(self, points: &Points) -> (u64, u64) {
+        match self {
+            PointTest::Geodetic(circle) => circle.decide_row(points),
+            PointTest::Planar(region) => region.decide_row(points),
+        }
+    }
+}
+
 pub(super) struct Predicate {
     relation: Relation,
     shape: Geometry,
@@ -56,6 +86,8 @@ pub(super) struct Predicate {
     plane: Option<prepared::Prepared>,
     /// Of a geography within a distance of a point.
     circle: Option<Circle>,
+    /// Where a planar predicate is true for points, if that is a disc or a rectangle.
+    region: Option<Region>,
     is_geodetic: bool,
     /// Outside of these it is false.
     boxes: Vec<[f64; 4]>,
@@ -113,6 +145,7 @@ impl Predicate {
             (None, _) => units * STEPS_PER_UNIT,
         };
         Ok(Predicate {
+            region: region(relation, &shape, ewkb).filter(|_| !is_geodetic),
             relation,
             shape,
             plane,
@@ -131,6 +164,10 @@ impl Predicate {
             shape: Geometry::point(0.0, 0.0, srid)?,
             plane: None,
             circle: None,
+            region: match boxes {
+                [only] if !is_geodetic => Some(Region::Rectangle(*only)),
+                _ => None,
+            },
             is_geodetic,
             boxes: boxes.to_vec(),
             units: 1,
@@ -179,11 +216,15 @@ impl Predicate {
         !was_prepared && circle.prepared().is_some()
     }
 
-    /// Returns the fast point-in-circle test, which gives a definite answer for most points. Returns `None` if the
-    /// predicate is not a within-distance test, or if its circle has not been prepared.
-    pub(super) fn prepared(&self) -> Option<Prepared<'_>> {
-        match self.relation {
-            Relation::DWithin(_) => self.circle.as_ref()?.prepared(),
+    /// Returns the fast test for the points of `store`, if there is one. That of a geography must have been prepared.
+    pub(super) fn point_test(&self, store: &Store) -> Option<PointTest<'_>> {
+        match (&self.region, self.relation) {
+            (Some(region), _) => store
+                .is_uniform(self.srid())
+                .then_some(PointTest::Planar(region)),
+            (None, Relation::DWithin(_)) => {
+                self.circle.as_ref()?.prepared().map(PointTest::Geodetic)
+            }
             _ => None,
         }
     }
@@ -195,8 +236,11 @@ impl Predicate {
 
     /// Returns the typical cost of testing one point exactly, when many points are tested. The unit is a step;
     /// [`STEPS_PER_UNIT`] steps make one work unit.
-    pub(super) fn steps(&self) -> u32 {
-        self.steps
+    pub(super) fn steps(&self, store: &Store) -> u32 {
+        match self.point_test(store) {
+            Some(PointTest::Planar(_)) if store.has_mostly_points() => 1,
+            _ => self.steps,
+        }
     }
 
     /// Whether a geometry inside `bounds` may match the predicate. False means that none does.
@@ -271,6 +315,29 @@ impl Predicate {
             Relation::Within => relate::Relation::Within.holds(&row, shape),
             Relation::Contains => relate::Relation::Contains.holds(&row, shape),
         }
+    }
+}
+
+/// Returns the region in which a planar relation to `shape` is true for points, if it is a disc or a rectangle.
+fn region(relation: Relation, shape: &Geometry, ewkb: &[u8]) -> Option<Region> {
+    match (relation, shape.shape()) {
+        (Relation::DWithin(radius), Shape::Point(_)) => {
+            Region::disc(point_of(ewkb)?.into(), radius)
+        }
+        (Relation::Intersects | Relation::Within, Shape::Polygon(polygon))
+            if polygon.interiors().is_empty() =>
+        {
+            let [a, b, c, d, _] = polygon.exterior().0[..] else {
+                return None;
+            };
+            let corners = [b.x_y(), d.x_y()];
+            let is_rectangle = a.x != c.x
+                && a.y != c.y
+                && corners.contains(&(a.x, c.y))
+                && corners.contains(&(c.x, a.y));
+            bbox(ewkb).filter(|_| is_rectangle).map(Region::Rectangle)
+        }
+        _ => None,
     }
 }
 

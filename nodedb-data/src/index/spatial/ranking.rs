@@ -196,7 +196,7 @@ impl SpatialRanking {
             how: search.how,
             seen: allowed.len(),
             scored: search.scored,
-            walked: None,
+            ..Ranked::default()
         })
     }
 }

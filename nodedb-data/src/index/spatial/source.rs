@@ -7,16 +7,15 @@
 //! * Otherwise the tree's candidates are collected once, in steps, and those of the block are
 //!   tested.
 //!
-//! The row's own geometry always decides. For a circle, points are classified 64 at a time; only
+//! The row's own geometry always decides. For a circle or a rectangle, points are classified 64 at a time; only
 //! points near its edge, and other shapes, are tested one by one.
 
-use nodedb_types::geo::geography::Prepared;
 use nodedb_types::simd::bands::{Points, ROW};
 use nodedb_types::threshold;
 
 use super::SpatialIndex;
 use super::points::{PointPage, chunk_of};
-use super::predicate::{PREPARE_UNITS, Predicate, SCATTERED, SINGLE, STEPS_PER_UNIT};
+use super::predicate::{PREPARE_UNITS, PointTest, Predicate, SCATTERED, SINGLE, STEPS_PER_UNIT};
 use super::store::Store;
 use super::tree::Walk;
 use crate::index::step::{Step, pay};
@@ -68,7 +67,8 @@ impl SpatialSource {
             .tree
             .estimate(predicate.boxes())
             .min(index.store.len());
-        let asking = |rows: u64| rows * u64::from(predicate.steps()) / u64::from(STEPS_PER_UNIT);
+        let asking =
+            |rows: u64| rows * u64::from(predicate.steps(&index.store)) / u64::from(STEPS_PER_UNIT);
         let walk_units = index.tree.walk_units(rows);
         let (all, proposed) = (asking(index.store.len()), walk_units + asking(rows));
         let proposals = match all <= proposed {
@@ -183,7 +183,7 @@ impl SpatialSource {
         budget: &Budget,
     ) -> Step<BlockSet> {
         let is_few = |wanted: &BlockSet| {
-            let steps = wanted.len() as u64 * u64::from(self.predicate.steps());
+            let steps = wanted.len() as u64 * u64::from(self.predicate.steps(&index.store));
             steps / u64::from(STEPS_PER_UNIT) <= self.gather_units()
         };
         if let Some(wanted) = wanted.filter(|wanted| is_few(wanted)) {
@@ -256,8 +256,8 @@ impl BlockCheck {
             let Some(from) = self.from else {
                 return Ok(());
             };
-            let steps = match predicate.prepared() {
-                Some(circle) => self.decide(from, most, circle, store)?,
+            let steps = match predicate.point_test(store) {
+                Some(test) => self.decide(from, most, test, store)?,
                 None => {
                     self.rows.ids_from(from, most, &mut self.left);
                     let last = self.left.last().filter(|_| self.left.len() == most);
@@ -294,10 +294,10 @@ impl BlockCheck {
         }
     }
 
-    /// Decides the points about which a prepared circle is sure, of the next rows from `from` on,
+    /// Decides the points about which a fast test is sure, of the next rows from `from` on,
     /// about `most` of one chunk; the others of them that may have a geometry are left. Gives the
     /// steps that it took.
-    fn decide(&mut self, from: u16, most: usize, circle: Prepared<'_>, store: &Store) -> Step<u32> {
+    fn decide(&mut self, from: u16, most: usize, test: PointTest<'_>, store: &Store) -> Step<u32> {
         let block = u32::from(self.block) << 16;
         let chunk = |word: usize| chunk_of(block | (word * ROW) as u32);
         let mut next = self.rows.next_word(from);
@@ -308,7 +308,7 @@ impl BlockCheck {
             next.filter(|(word, _)| asked < most && chunk(*word) == first)
         {
             asked += wanted.count_ones() as usize;
-            steps += self.decide_word(word, wanted, circle, page.as_deref(), has_shapes);
+            steps += self.decide_word(word, wanted, test, page.as_deref(), has_shapes);
             next = u16::try_from((word + 1) * ROW)
                 .ok()
                 .and_then(|low| self.rows.next_word(low));
@@ -322,7 +322,7 @@ impl BlockCheck {
         &mut self,
         word: usize,
         wanted: u64,
-        circle: Prepared<'_>,
+        test: PointTest<'_>,
         page: Option<&PointPage>,
         has_shapes: bool,
     ) -> u32 {
@@ -336,11 +336,11 @@ impl BlockCheck {
             let (inside, outside) = match asked.count_ones() {
                 few @ ..=SCATTERED_MAX => {
                     steps += few * SCATTERED;
-                    decide_some(asked, points, circle)
+                    decide_some(asked, points, test)
                 }
                 _ => {
                     steps += STEPS_PER_UNIT;
-                    circle.decide_row(points)
+                    test.decide_row(points)
                 }
             };
             self.yes.insert_word(word, asked & inside);
@@ -352,11 +352,11 @@ impl BlockCheck {
     }
 }
 
-/// [`Prepared::decide_row`] for those points alone that have a bit.
-fn decide_some(asked: u64, points: &Points, circle: Prepared<'_>) -> (u64, u64) {
+/// [`PointTest::decide_row`] for those points alone that have a bit.
+fn decide_some(asked: u64, points: &Points, test: PointTest<'_>) -> (u64, u64) {
     bits(asked).fold((0, 0), |(inside, outside), at| {
         let [x, y] = points[at];
-        let (is_inside, is_outside) = circle.decide(x, y);
+        let (is_inside, is_outside) = test.decide(x, y);
         (
             inside | u64::from(is_inside) << at,
             outside | u64::from(is_outside) << at,

@@ -160,6 +160,16 @@ impl Store {
             .transpose()
     }
 
+    /// Whether all rows have the reference system `srid`, and no test of a row can fail for its coordinates.
+    pub(super) fn is_uniform(&self, srid: i32) -> bool {
+        self.odd.is_empty() && self.systems.keys().all(|own| *own == srid)
+    }
+
+    /// Whether at most one row in 64 has a shape other than a point.
+    pub(super) fn has_mostly_points(&self) -> bool {
+        64 * self.shaped.len() <= self.len()
+    }
+
     fn system_of(&self, surrogate: u32) -> i32 {
         if self.is_geodetic {
             return SRID_WGS84;

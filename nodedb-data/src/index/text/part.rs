@@ -24,6 +24,8 @@ use crate::row_set::RowSet;
 const FIND_UNITS: u32 = 3;
 /// Bytes of a posting in a record, about.
 const POSTING_BYTES: usize = 5;
+/// The number of records of postings that a tail keeps.
+const KEPT_RECORDS: usize = 8;
 
 pub(super) struct Part {
     /// The id under which index snapshots store this part of the full-text index.
@@ -146,6 +148,17 @@ impl Part {
         }
     }
 
+    /// Like [`Part::add_rows`], for a few rows that are known to be live in this part.
+    pub(super) fn add_rows_among(&self, id: u32, rows: &RowSet, to: &mut RowSet) -> Step<u32> {
+        match &self.body {
+            Body::Tail(tail) => Ok(tail.borrow().rows(id).add_live(rows, to)),
+            Body::Run(run) => {
+                run::add_rows(token(run, id)?.value(), rows, to)?;
+                Ok(FIND_UNITS + rows.len() as u32 / 16)
+            }
+        }
+    }
+
     /// Counts the rows that contain a token, including dead rows.
     pub(super) fn count_rows(&self, id: u32) -> Step<u64> {
         match &self.body {
@@ -217,6 +230,11 @@ fn postings_of_tail(tail: &Tail, prefix: &[u8], after: Option<u32>) -> Option<Re
     let ids = tail.stems.of_key(&prefix[..prefix.len() - 1]);
     let lists = || ids.iter().map(|id| tail.rows(*id).starting_at(from));
     let first = postings::window_of(lists().filter_map(|list| Some(list.first()?.row)).min()?);
+    // A ranking asks for each record twice: for the statistics, and for the scores.
+    let (key, mut kept) = (postings::key(prefix, first), tail.records.borrow_mut());
+    if let Some(record) = kept.iter().find(|record| record.key() == key) {
+        return Some(record.clone());
+    }
     let is_inside = |posting: &Posting| postings::window_of(posting.row) == first;
     let mut all = Vec::new();
     for list in lists() {
@@ -227,7 +245,9 @@ fn postings_of_tail(tail: &Tail, prefix: &[u8], after: Option<u32>) -> Option<Re
     }
     let mut value = Vec::new();
     postings::encode(&all, &mut value);
-    Some(Record::new(0, &postings::key(prefix, first), &value))
+    kept.truncate(KEPT_RECORDS - 1);
+    kept.push_front(Record::new(0, &key, &value));
+    kept.front().cloned()
 }
 
 fn record_of_tail(tail: &Tail, kind: Kind, after: Option<&[u8]>) -> Option<Record> {

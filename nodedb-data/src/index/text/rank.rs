@@ -173,7 +173,7 @@ impl TextRanking {
             how: "bm25",
             seen: allowed.len(),
             scored: run.best.scored,
-            walked: None,
+            ..Ranked::default()
         })
     }
 

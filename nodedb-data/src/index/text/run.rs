@@ -10,13 +10,15 @@
 use nodedb_types::Result;
 
 use super::table::Table;
-use crate::index::codec::{Reader, ids_bytes, read_block_head, read_ids};
+use crate::index::codec::{Reader, ids_bytes, read_block_head, read_ids, read_ids_among};
 use crate::index::pages::Pages;
 use crate::index::snapshot::malformed;
 use crate::row_set::RowSet;
 
 /// Up to so many rows of a block are taken one by one.
 const FEW: usize = 8;
+/// Up to so many wanted rows of a block are looked up one by one among the rows of a token.
+pub(super) const PROBED_MAX: usize = 1024;
 
 /// Identifies one of the four tables in a sorted run of the full-text index.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -95,10 +97,16 @@ pub(super) fn add_rows(value: &[u8], live: &RowSet, to: &mut RowSet) -> Result<(
             }
             continue;
         }
-        let mut ids = read_ids(&mut reader, len)?;
-        if let Some(live) = live.block(block) {
-            ids.intersect(live);
-            to.add_block(block, ids);
+        match live.block(block) {
+            None => _ = reader.take(ids_bytes(len))?,
+            Some(live) if live.len() <= PROBED_MAX => {
+                to.add_block(block, read_ids_among(&mut reader, len, live)?)
+            }
+            Some(live) => {
+                let mut ids = read_ids(&mut reader, len)?;
+                ids.intersect(live);
+                to.add_block(block, ids);
+            }
         }
     }
     Ok(())

@@ -10,6 +10,7 @@ use nodedb_bridge::op::text::slop::SlopSearch;
 
 use super::corpus::Corpus;
 use super::prepared::Prepared;
+use super::run::PROBED_MAX;
 use super::terms::{Terms, estimate_rows};
 use crate::index::step::{self, Stop};
 use crate::index::{Estimate, Truth};
@@ -23,8 +24,10 @@ const POSITIONS_PER_UNIT: usize = 32;
 const GATHERED_PER_UNIT: u64 = 8;
 /// Rows of the others that are put together for a unit.
 const JOINED_PER_UNIT: u64 = 128;
-/// Tokens of a row that the row-wise form reads for a unit.
-const TOKENS_PER_UNIT: u64 = 3;
+/// Looking one row up costs as much as gathering so many.
+const POSTINGS_PER_PROBE: usize = 16;
+/// The cost of reading and stemming one token when a row is tested without the index, in work units.
+const TOKEN_UNITS: u64 = 2;
 /// Rows of a step are brought down to those wanted at once where these are fewer by this factor.
 const WANTED_SHARE: usize = 4;
 /// Units for finding the tokens of a fuzzy word, about.
@@ -38,12 +41,17 @@ pub struct TextSource {
     terms: Terms,
     evaluation: Option<Evaluation>,
     estimate: Estimate,
+    /// The most wanted rows of a block for which only they are gathered, and how often that may still be done.
+    few_max: usize,
+    few_left: usize,
 }
 
 /// A block on its way.
 struct Evaluation {
     block: u16,
     wanted: Option<BlockSet>,
+    /// The terms for the wanted rows alone, if these are few.
+    terms: Option<Terms>,
     /// The next step.
     at: usize,
     stack: Vec<BlockSet>,
@@ -77,24 +85,41 @@ impl TextSource {
         let prefixes = prefixes.filter(|(term, _)| matches!(term, Term::Prefix(_)));
         let gathered: u64 = prefixes.map(|(_, rows)| rows).sum();
         let documents = corpus.documents().len().max(1);
-        let row = corpus.length() / documents / TOKENS_PER_UNIT;
+        let row = corpus.length() / documents * TOKEN_UNITS;
         let fuzzy = query
             .terms
             .iter()
             .filter(|term| matches!(term, Term::Fuzzy(_)));
+        let (postings, blocks) = (
+            of_terms.iter().sum::<u64>(),
+            corpus.documents().blocks().count(),
+        );
+        let few_max = match query.terms.iter().all(|term| matches!(term, Term::Stem(_))) {
+            true => PROBED_MAX
+                .min(postings as usize / (blocks * query.terms.len() * POSTINGS_PER_PROBE).max(1)),
+            false => 0,
+        };
+        // Few rows do not pay for all postings.
+        let (joined, deferred) = if few_max == 0 {
+            (postings, 0)
+        } else {
+            (0, postings)
+        };
         let estimate = Estimate {
             rows,
             setup: query.terms.len() as u64 * 2
                 + fuzzy.count() as u64 * FUZZY_UNITS.min(corpus.length())
                 + gathered / GATHERED_PER_UNIT
-                + of_terms.iter().sum::<u64>() / JOINED_PER_UNIT,
-            whole: rows / JOINED_PER_UNIT,
+                + joined / JOINED_PER_UNIT,
+            whole: (rows + deferred) / JOINED_PER_UNIT,
             row: row.clamp(10, 1 << 20) as u32,
         };
         TextSource {
             query: prepared,
             terms,
             evaluation: None,
+            few_max,
+            few_left: blocks,
             estimate,
         }
     }
@@ -138,6 +163,20 @@ impl TextSource {
         }
     }
 
+    /// Returns terms for the wanted rows of a block alone, if that is cheaper than gathering all rows.
+    fn terms_among(&mut self, corpus: &Corpus, block: u16, wanted: &BlockSet) -> Option<Terms> {
+        if wanted.len() > self.few_max || self.terms.is_begun() {
+            return None;
+        }
+        self.few_left = self.few_left.checked_sub(1)?;
+        Some(Terms::among(
+            &self.query.compiled.terms,
+            corpus,
+            block,
+            wanted,
+        ))
+    }
+
     pub(super) fn block(
         &mut self,
         corpus: &Corpus,
@@ -145,21 +184,27 @@ impl TextSource {
         wanted: Option<&BlockSet>,
         turn: &Turn<'_>,
     ) -> step::Step<Truth> {
-        self.terms.gather(corpus, turn.budget)?;
-        self.estimate.setup = 0;
         let evaluation = self.evaluation.take();
         let same = |e: &Evaluation| e.block == block && e.wanted.as_ref() == wanted;
         let mut evaluation = evaluation.filter(same).unwrap_or_else(|| Evaluation {
             block,
             wanted: wanted.cloned(),
+            terms: wanted.and_then(|wanted| self.terms_among(corpus, block, wanted)),
             at: 0,
             stack: Vec::new(),
             phrase: None,
         });
-        if let Err(stop) = evaluation.advance(&self.query.compiled, &self.terms, corpus, turn) {
+        let mut own = evaluation.terms.take();
+        let terms = own.as_mut().unwrap_or(&mut self.terms);
+        let gathered = terms.gather(corpus, turn.budget);
+        if let Err(stop) =
+            gathered.and_then(|()| evaluation.advance(&self.query.compiled, terms, corpus, turn))
+        {
+            evaluation.terms = own;
             self.evaluation = Some(evaluation);
             return Err(stop);
         }
+        self.estimate.setup = 0;
         let mut truth = Truth {
             yes: evaluation.stack.pop().unwrap_or_default(),
             unknown: corpus.nulls().block(block).cloned().unwrap_or_default(),

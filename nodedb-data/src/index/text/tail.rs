@@ -4,7 +4,8 @@
 //! also kept whole. The id of a token without documents is reused, so an id that a reader keeps
 //! across turns can be wrong only for rows that changed since.
 
-use std::collections::BTreeMap;
+use std::cell::RefCell;
+use std::collections::{BTreeMap, VecDeque};
 use std::ops::Bound;
 use std::rc::Rc;
 
@@ -14,6 +15,7 @@ use nodedb_bridge::op::text::analyze::Analyzer;
 
 use super::sorted::{Head, SortKey, Sorted};
 use super::stems::Stems;
+use super::table::Record;
 use crate::chunks::{Chunks, SplitMap};
 
 /// Heap bytes of a token beside its text and rows: its places in the dictionary and among the stems.
@@ -35,6 +37,8 @@ pub(super) struct Tail {
     document_bytes: usize,
     /// Bytes of the tokens' texts.
     text_bytes: usize,
+    /// The last records of postings that were made for queries. They are dropped when a posting changes.
+    pub(super) records: RefCell<VecDeque<Record>>,
 }
 
 #[derive(Clone, Default)]
@@ -89,11 +93,13 @@ impl Tail {
 
     /// Adds a posting to the token `id`, which records that a row's document contains the token.
     pub(super) fn link(&mut self, id: u32, posting: Posting) {
+        self.records.get_mut().clear();
         self.tokens[id as usize].rows.insert(posting);
     }
 
     /// Removes a row's posting from the token `id`. If no rows are left, drops the token and returns true.
     pub(super) fn unlink(&mut self, id: u32, surrogate: u32, analyzer: &Analyzer) -> bool {
+        self.records.get_mut().clear();
         let token = &mut self.tokens[id as usize];
         token.rows.remove(surrogate);
         if !token.rows.is_empty() {

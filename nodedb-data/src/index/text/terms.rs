@@ -1,6 +1,7 @@
 //! The terms of a query against the parts of an index: token ids, rows, frequencies, positions.
 //!
-//! The rows of each term are gathered into one set before they are used, a token at a time.
+//! The rows of each term are gathered into one set before they are used, a token at a time. If few rows are wanted, only
+//! those are gathered.
 
 use std::cell::RefCell;
 use std::ops::{Bound, Range};
@@ -63,6 +64,8 @@ pub(super) struct Terms {
     after: Option<Box<str>>,
     /// By term.
     rows: Vec<RowSet>,
+    /// If it is set, only these rows are gathered: for each part, those that are live in it.
+    among: Option<Vec<RowSet>>,
     /// The part of the last document that was shown, and its record.
     last: RefCell<(usize, Option<Record>)>,
 }
@@ -76,17 +79,48 @@ impl Terms {
         }
     }
 
+    /// Like [`Terms::new`], for terms that are right only for some rows of one block.
+    pub(super) fn among(list: &[Term], corpus: &Corpus, block: u16, wanted: &BlockSet) -> Terms {
+        let (mut parts, mut among) = (Vec::new(), Vec::new());
+        for part in corpus.parts() {
+            let (mut live, mut rows) = (wanted.clone(), RowSet::new());
+            live.intersect(part.live.borrow().block(block).unwrap_or(&BlockSet::new()));
+            if !live.is_empty() {
+                rows.add_block(block, live);
+                parts.push(part.clone());
+                among.push(rows);
+            }
+        }
+        Terms {
+            parts,
+            among: Some(among),
+            ..Terms::new(list)
+        }
+    }
+
+    /// Whether [`Terms::gather`] has been called.
+    pub(super) fn is_begun(&self) -> bool {
+        !self.parts.is_empty()
+    }
+
     /// Finds the tokens and the rows of all terms. It must finish before the other methods are called.
     pub(super) fn gather(&mut self, corpus: &Corpus, budget: &Budget) -> Step<()> {
-        if self.parts.is_empty() {
+        if self.parts.is_empty() && self.among.is_none() {
             self.parts = corpus.parts().to_vec();
         }
         let terms = self.list.len();
         loop {
             while let Some(ids) = self.ids.last().filter(|ids| self.gathered < ids.len()) {
                 let at = self.ids.len() - 1;
-                let units = self.parts[at / terms]
-                    .add_rows(ids.get(self.gathered), &mut self.rows[at % terms])?;
+                let (part, id, to) = (
+                    &self.parts[at / terms],
+                    ids.get(self.gathered),
+                    &mut self.rows[at % terms],
+                );
+                let units = match &self.among {
+                    Some(among) => part.add_rows_among(id, &among[at / terms], to)?,
+                    None => part.add_rows(id, to)?,
+                };
                 self.gathered += 1;
                 pay(budget, units)?;
             }

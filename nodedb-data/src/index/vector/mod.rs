@@ -364,6 +364,10 @@ impl IndexMethod for Vectors {
         ranking.confine(score);
     }
 
+    fn defer_scores(&self, ranking: &mut VectorRanking) {
+        ranking.defers_scores = true;
+    }
+
     fn poll_rank(
         &self,
         ranking: &mut VectorRanking,

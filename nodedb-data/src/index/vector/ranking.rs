@@ -35,6 +35,7 @@ pub struct VectorRanking {
     search: Search,
     /// Rows with larger scores are not wanted.
     confined: Option<f64>,
+    pub(super) defers_scores: bool,
     stage: Stage,
     walked: Option<Walked>,
 }
@@ -63,6 +64,7 @@ impl VectorRanking {
             probe,
             search,
             confined: None,
+            defers_scores: false,
             stage: Stage::New,
             walked: None,
         }
@@ -141,6 +143,7 @@ impl VectorRanking {
                         Structure::Lists(_) => ("list search", "abandoned list search and scan"),
                     };
                     let rows = candidates.as_ref().unwrap_or(allowed);
+                    scan.defers_scores = self.defers_scores;
                     let mut ranked = scan.run((points, &self.probe), rows, k, turn)?;
                     ranked.walked = self.walked;
                     match candidates {
@@ -160,7 +163,7 @@ impl VectorRanking {
     }
 
     fn scan_all(&mut self, allowed: &RowSet, k: usize) {
-        let scan = ExactScan::of_all(&self.probe, allowed, k, self.confined);
+        let scan = ExactScan::of_all(&self.probe, allowed, k, self.confined, self.defers_scores);
         self.stage = Stage::Scan(Box::new(scan), None);
         if let Some(walked) = &mut self.walked {
             walked.is_abandoned = true;

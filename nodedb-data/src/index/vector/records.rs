@@ -12,10 +12,11 @@
 use std::rc::Rc;
 
 use nodedb_types::Result;
+use nodedb_types::simd::cache::prefetch;
 
 use crate::index::codec::Reader;
 use crate::index::directory::Directory;
-use crate::index::pages::{Content, Pages};
+use crate::index::pages::{Content, PageId, Pages};
 use crate::index::snapshot::{LoadedPart, SnapshotPart, malformed};
 use crate::index::step::Step;
 use crate::pace::Budget;
@@ -23,6 +24,8 @@ use crate::row_set::RowSet;
 
 /// Rows of a page at the most.
 const PAGE_ROWS_MAX: usize = 1024;
+/// The number of records that are prefetched together.
+pub(super) const PREFETCHED: usize = 16;
 /// The slot of a row without a record.
 const NONE: u16 = u16::MAX;
 
@@ -180,11 +183,14 @@ impl<const N: usize> Records<N> {
     }
 
     #[inline]
+    fn page_id(&self, row: u32) -> Option<PageId> {
+        self.directory
+            .get_spaced(self.first_of(row), self.page_rows.trailing_zeros())
+    }
+
+    #[inline]
     pub(super) fn page(&self, row: u32) -> Step<Option<Rc<RecordPage<N>>>> {
-        let id = self
-            .directory
-            .get_spaced(self.first_of(row), self.page_rows.trailing_zeros());
-        id.map(|id| self.pages.get(id)).transpose()
+        self.page_id(row).map(|id| self.pages.get(id)).transpose()
     }
 
     /// Returns the page that holds a row's record, and the record's slot in that page. Returns `None` if the row has no
@@ -196,6 +202,25 @@ impl<const N: usize> Records<N> {
             .as_ref()
             .and_then(|page| page.slot(row & (self.page_rows - 1)));
         Ok(page.zip(slot))
+    }
+
+    /// Asks the processor to load some fields of the first [`PREFETCHED`] of `rows` into its cache.
+    pub(super) fn prefetch(&self, rows: impl Iterator<Item = u32>, fields: &[usize]) {
+        let (mut pages, mut count) = ([(PageId(0), 0); PREFETCHED], 0);
+        for row in rows.take(PREFETCHED) {
+            if let Some(id) = self.page_id(row) {
+                pages[count] = (id, row & (self.page_rows - 1));
+                count += 1;
+            }
+        }
+        self.pages
+            .peek_each(&pages[..count], |page: &RecordPage<N>, row| {
+                if let Some(slot) = page.slot(row) {
+                    fields
+                        .iter()
+                        .for_each(|field| prefetch(page.field(*field, slot)));
+                }
+            });
     }
 
     /// Starts to prefetch up to `count` pages that follow the page of row `from`. Pages that hold none of `rows` are

@@ -6,6 +6,9 @@
 //! row. The batch is done when the smallest bound is above the k-th best score. So few rows are
 //! scored, and the answer is the same as if all were.
 //!
+//! If the caller lets it, the scan takes an upper bound from the code in place of a score, and leaves the row to the
+//! caller. So it usually reads no vector, and their pages need not be in memory.
+//!
 //! Only rows that may be among the best are sorted. In the first batch, a sample picks some rows
 //! with small bounds, whose scores give the first threshold. A scan that is confined by a score
 //! has a threshold from the start.
@@ -18,7 +21,7 @@ use nodedb_types::vector::Probe;
 use nodedb_types::vector::code::{CodeProbe, Scale, half_bytes};
 
 use super::points::{COARSE, FINE, Points, SCALE};
-use super::records::RecordPage;
+use super::records::{PREFETCHED, RecordPage};
 use crate::index::step::{Step, paced, pay};
 use crate::index::top::Top;
 use crate::index::{Ranked, candidate};
@@ -28,7 +31,7 @@ use crate::row_set::RowSet;
 /// Rows whose coarse bounds are taken before the nearest of them are scored.
 const BATCH: usize = 2048;
 /// Pages of codes that a batch holds in memory.
-const BATCH_PAGES: usize = 32;
+const BATCH_PAGES: usize = 128;
 /// Pages of codes that are read ahead after a page miss.
 const PAGES_AHEAD: usize = 3;
 /// Bytes of coarse halves that a unit of work reads: they are asked for ahead, and little is done with each.
@@ -44,6 +47,11 @@ const AHEAD: usize = 16;
 const _: () = assert!(CHUNK.is_multiple_of(AHEAD));
 /// Bounds that are made close together, so that their bytes arrive together.
 const REFINED: usize = 8;
+/// Scores are deferred only if at most so many rows are wanted.
+const DEFERRING_WANTED_MAX: usize = 512;
+/// The most deferred rows, for each row wanted and besides. More mean that the codes cannot tell the rows apart.
+const DEFERRED_PER_WANTED: usize = 4;
+const DEFERRED_BESIDES: usize = 64;
 
 /// The state of a running exact nearest-neighbour scan.
 pub(super) struct ExactScan {
@@ -66,6 +74,10 @@ pub(super) struct ExactScan {
     /// Rows with larger scores are not wanted.
     confined: Option<f64>,
     top: Option<Top>,
+    pub defers_scores: bool,
+    /// The rows whose scores are deferred, with their lower bounds, and how many there may be.
+    deferred: Vec<(f64, u32)>,
+    deferred_max: usize,
     seen: u64,
     scored: u64,
 }
@@ -108,6 +120,9 @@ impl ExactScan {
             bounds: Vec::new(),
             confined,
             top: None,
+            defers_scores: false,
+            deferred: Vec::new(),
+            deferred_max: 0,
             seen: 0,
             scored: 0,
         }
@@ -119,8 +134,10 @@ impl ExactScan {
         allowed: &RowSet,
         k: usize,
         confined: Option<f64>,
+        defers_scores: bool,
     ) -> ExactScan {
-        let is_selective = (k as u64) < allowed.len() / 4;
+        let is_selective =
+            defers_scores && k <= DEFERRING_WANTED_MAX || (k as u64) < allowed.len() / 4;
         let codes = is_selective.then(|| CodeProbe::new(probe)).flatten();
         ExactScan::new(codes, confined)
     }
@@ -134,6 +151,9 @@ impl ExactScan {
         k: usize,
         turn: &Turn<'_>,
     ) -> Step<Ranked> {
+        if self.top.is_none() && self.defers_scores && k <= DEFERRING_WANTED_MAX {
+            self.deferred_max = DEFERRED_PER_WANTED * k + DEFERRED_BESIDES;
+        }
         let begin = || Top::new(k, self.confined);
         let mut top = self.top.take().unwrap_or_else(begin);
         let scored = self.score_all((index, probe), allowed, k, &mut top, turn);
@@ -141,6 +161,7 @@ impl ExactScan {
         self.top = Some(top);
         sorted.map(|rows| Ranked {
             rows,
+            deferred: std::mem::take(&mut self.deferred),
             how: "scan",
             seen: self.seen,
             scored: self.scored,
@@ -162,12 +183,21 @@ impl ExactScan {
             }
             let affordable =
                 turn.budget.left() as usize * UNIT_CODE_BYTES / half_bytes(index.dimensions).max(1);
-            self.next_rows(allowed, affordable.clamp(1, BATCH));
+            // Scattered rows fill the pages of a batch long before its rows.
+            let likely = BATCH.min(BATCH_PAGES + 2 * self.batch.len());
+            self.next_rows(allowed, affordable.clamp(1, likely));
             if self.batch.is_empty() {
+                self.deferred.retain(|(bound, _)| !top.is_beyond(*bound));
+                self.deferred.sort_unstable_by_key(|(_, row)| *row);
                 return Ok(());
             }
-            self.place_rows(index, allowed)?;
-            self.take_batch(k, top);
+            if self.codes.is_some() {
+                self.place_rows(index, allowed)?;
+                self.take_batch(k, top);
+            } else {
+                self.due.extend(self.batch.iter().rev());
+            }
+            self.next = self.batch.last().and_then(|last| last.checked_add(1));
             pay(
                 turn.budget,
                 code_units(index, self.batch.len()) + self.pages.len() as u32,
@@ -179,8 +209,12 @@ impl ExactScan {
     /// and None when the batch is done.
     fn step(&mut self, index: &Points, probe: &Probe, top: &mut Top) -> Step<Option<u32>> {
         if let Some(&row) = self.due.last() {
+            if self.due.len().is_multiple_of(PREFETCHED) {
+                index.vectors.prefetch(self.due.iter().rev().copied(), &[]);
+            }
             self.score(index, probe, row, top)?;
             self.due.pop();
+            self.seen = self.scored;
             return Ok(Some(index.units()));
         }
         if self
@@ -201,9 +235,36 @@ impl ExactScan {
             self.refine(top);
             return Ok(Some(code_units(index, REFINED * 2)));
         }
-        self.score(index, probe, nearest.item.at.row, top)?;
+        let (bound, at) = (nearest.bound, nearest.item.at);
+        if !self.defer(bound, at, top) {
+            self.score(index, probe, at.row, top)?;
+        }
         self.near.pop();
         Ok(Some(index.units()))
+    }
+
+    /// Tries to defer the score of a row whose distance is at least `bound`.
+    fn defer(&mut self, bound: f64, at: CodePosition, top: &mut Top) -> bool {
+        if self.deferred.len() == self.deferred_max {
+            self.deferred.retain(|(bound, _)| !top.is_beyond(*bound));
+            if 4 * self.deferred.len() > 3 * self.deferred_max {
+                self.deferred_max = 0;
+            }
+        }
+        let Some(codes) = self
+            .codes
+            .as_ref()
+            .filter(|_| self.deferred_max > 0 && bound.is_finite())
+        else {
+            return false;
+        };
+        let field = |field| at.field(field, &self.pages);
+        top.offer(
+            codes.upper_bound(field(COARSE), field(FINE), &Scale::from_bytes(field(SCALE))),
+            at.row,
+        );
+        self.deferred.push((bound, at.row));
+        true
     }
 
     fn score(&mut self, index: &Points, probe: &Probe, row: u32, top: &mut Top) -> Step<()> {
@@ -268,6 +329,11 @@ impl ExactScan {
         while self.pages.len() < BATCH_PAGES
             && let Some(&row) = self.batch.get(taken)
         {
+            if self.pages.len().is_multiple_of(PREFETCHED / 2) {
+                index
+                    .codes
+                    .prefetch(self.batch[taken..].iter().copied(), &[]);
+            }
             let found = match index.codes.page(row) {
                 Ok(found) => found,
                 Err(_) if taken > 0 => break,
@@ -287,7 +353,6 @@ impl ExactScan {
             self.pages.extend(found);
         }
         self.batch.truncate(taken);
-        self.next = self.batch.last().and_then(|last| last.checked_add(1));
         self.seen += self.placed.len() as u64;
         Ok(())
     }
@@ -295,8 +360,6 @@ impl ExactScan {
     /// Takes the bounds of the batch and lines up what comes first.
     fn take_batch(&mut self, k: usize, top: &Top) {
         let Some(codes) = &self.codes else {
-            let rows = self.placed.iter().rev();
-            self.due.extend(rows.map(|at| at.row));
             return;
         };
         take_bounds(&self.pages, codes, &self.placed, &mut self.bounds);

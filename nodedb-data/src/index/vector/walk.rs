@@ -9,10 +9,9 @@
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
 
-use nodedb_types::simd::cache::prefetch;
-
 use super::graph::Graph;
 use super::points::{COARSE, Code, Near, Points, Ruler, SCALE};
+use super::records::PREFETCHED;
 use crate::index::step::Step;
 
 /// Nodes whose codes are prefetched together and measured in one step.
@@ -134,6 +133,18 @@ impl Walk {
         ruler: &Ruler,
         goal: &Goal<impl Fn(u32) -> bool>,
     ) -> Step<u32> {
+        for rows in self
+            .unmeasured
+            .rchunks(PREFETCHED)
+            .take(BATCH.div_ceil(PREFETCHED))
+        {
+            match ruler.codes {
+                Some(_) => points
+                    .codes
+                    .prefetch(rows.iter().copied(), &[SCALE, COARSE]),
+                None => points.vectors.prefetch(rows.iter().copied(), &[0]),
+            }
+        }
         for &row in self.unmeasured.iter().rev().take(BATCH) {
             let code = match ruler.code(points, row) {
                 Ok(code) => code,
@@ -141,11 +152,6 @@ impl Walk {
                 Err(stop) => return Err(stop),
             };
             self.codes.push(code);
-        }
-        // In a loop of their own, more of these misses of the cache and of the TLB overlap.
-        for (page, slot) in self.codes.iter().flatten() {
-            prefetch(page.field(SCALE, *slot));
-            prefetch(page.field(COARSE, *slot));
         }
         let mut units = 0;
         for at in 0..self.codes.len() {

@@ -146,7 +146,7 @@ impl IndexMethod for Flat {
             how: "scan",
             seen: allowed.len(),
             scored: allowed.len(),
-            walked: None,
+            ..Ranked::default()
         }))
     }
 

@@ -312,12 +312,31 @@ impl CodeProbe {
     /// The exact [`Probe::distance`] to the original vector is at least this bound, or NaN. The bound is never NaN.
     #[inline]
     pub fn lower_bound(&self, coarse: &[u8], fine: &[u8], of: &Scale) -> f64 {
+        self.bound(self.product(coarse, fine), (self.residual, of.residual), of)
+    }
+
+    /// Like [`CodeProbe::lower_bound`], for an upper bound. It is infinite if the code says nothing about its vector.
+    pub fn upper_bound(&self, coarse: &[u8], fine: &[u8], of: &Scale) -> f64 {
+        // The smallest inner product is the negated largest one of the negated query.
+        let product = -self.largest_product(
+            -self.product(coarse, fine),
+            (self.residual, of.residual),
+            of,
+        );
+        match of.residual.is_infinite() {
+            true => f64::INFINITY,
+            false => self.distance(product, self.slack, of),
+        }
+    }
+
+    /// `d·c`.
+    #[inline]
+    fn product(&self, coarse: &[u8], fine: &[u8]) -> f64 {
         let dot =
             |half: &[u8], query: &[Vec<i8>; 2]| i64::from((self.dot)(half, &query[0], &query[1]));
         let upper = 128 * dot(coarse, &self.a) + dot(coarse, &self.b);
         let lower = 128 * dot(fine, &self.a) + dot(fine, &self.b);
-        let product = 16 * upper + lower - 128 * self.sum;
-        self.bound(product as f64, (self.residual, of.residual), of)
+        (16 * upper + lower - 128 * self.sum) as f64
     }
 
     /// Estimates the distance from the query vector to a quantised vector, whose metadata is `of`. `coarse` holds the
@@ -361,28 +380,41 @@ impl CodeProbe {
     /// the vector.
     #[inline]
     fn bound(&self, product: f64, residuals: (f64, f32), of: &Scale) -> f64 {
+        let bound = self.distance(
+            self.largest_product(product, residuals, of),
+            -self.slack,
+            of,
+        );
+        match residuals.1.is_infinite() {
+            true => f64::NEG_INFINITY,
+            false => bound,
+        }
+    }
+
+    /// The largest inner product of the query with the vector brought to length one.
+    #[inline]
+    fn largest_product(&self, product: f64, residuals: (f64, f32), of: &Scale) -> f64 {
         let residual = f64::from(residuals.1);
         let up = 1.0 + self.slack;
-        // Of the vector brought to length one.
-        let product = self.scale * f64::from(of.scale) * product
+        self.scale * f64::from(of.scale) * product
             + self.norm * up * residual
             + residuals.0 * (up + residual)
-            + self.slack * self.norm * up * up;
+            + self.slack * self.norm * up * up
+    }
+
+    /// The distance for such an inner product. A Euclidean one is widened by `slack`, which has the sign of the direction.
+    #[inline]
+    fn distance(&self, product: f64, slack: f64, of: &Scale) -> f64 {
         let squared_norm = f64::from(of.squared_norm);
-        let bound = match self.metric {
+        match self.metric {
             Metric::Cosine => 1.0 - (product * self.inverse_norm).clamp(-1.0, 1.0),
             Metric::NegativeInner => -product * squared_norm.sqrt(),
             Metric::L2 => {
                 let squares = self.squared_norm + squared_norm;
-                let least =
-                    squares - 2.0 * product * squared_norm.sqrt() - 2.0 * self.slack * squares;
-                least.max(0.0).sqrt()
+                let squared = squares - 2.0 * product * squared_norm.sqrt() + 2.0 * slack * squares;
+                squared.max(0.0).sqrt()
             }
-            Metric::L1 => f64::NEG_INFINITY,
-        };
-        match residual.is_infinite() {
-            true => f64::NEG_INFINITY,
-            false => bound,
+            Metric::L1 => f64::INFINITY.copysign(slack),
         }
     }
 }
@@ -425,6 +457,11 @@ mod tests {
         assert!(
             bounds[0] <= distance || distance.is_nan(),
             "{metric:?} {bounds:?} {distance} {query:?} {v:?}"
+        );
+        let upper = codes.upper_bound(coarse, fine, &scale);
+        assert!(
+            distance <= upper || upper == f64::INFINITY,
+            "{metric:?} {upper} {distance} {query:?} {v:?}"
         );
         Some((bounds[1], distance))
     }

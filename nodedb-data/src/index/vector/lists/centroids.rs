@@ -6,9 +6,9 @@
 //! The mean of a wide cluster is short, and therefore near to everything. So lists are chosen by the distance to the mean
 //! stretched to the length of its vectors. For unit vectors that is spherical k-means.
 
-use nodedb_types::Result;
 use nodedb_types::simd::distance::{bytes_of, l2_squared};
 use nodedb_types::vector::squared_norm;
+use nodedb_types::{Result, threshold};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::space::Space;
@@ -20,13 +20,15 @@ use crate::pace::Budget;
 use crate::row_set::RowSet;
 
 /// The most bytes of centroids of a shard. One step compares a vector with all of them.
-const BYTES_MAX: usize = 2 << 20;
+const BYTES_MAX: usize = 4 << 20;
 /// The most lists of a shard. A search sorts them in one step.
 const LISTS_MAX: usize = 2048;
 /// Passes over samples, after the one that picks the first centroids.
-const PASSES: u64 = 6;
+const PASSES: u64 = 5;
 /// The sampled rows of a pass, for each list.
-const SAMPLES_PER_LIST: u64 = 48;
+const SAMPLES_PER_LIST: u64 = 32;
+/// With fewer rows in a list, opening it would cost more than scanning it.
+const LIST_ROWS_MIN: u64 = 64;
 
 pub(super) struct Centroid {
     pub mean: Vec<f32>,
@@ -41,17 +43,30 @@ impl Centroid {
         Centroid { mean, norm, length }
     }
 
+    fn stretch(&self) -> f32 {
+        if self.norm > 0.0 {
+            self.length / self.norm
+        } else {
+            1.0
+        }
+    }
+
+    /// The mean, stretched to the length of its vectors.
+    pub(super) fn stretched(&self) -> Vec<f32> {
+        let stretch = self.stretch();
+        self.mean.iter().map(|x| x * stretch).collect()
+    }
+
     /// Returns the squared distances from a vector of length `norm` to the stretched mean and to the mean itself.
     #[inline]
     pub(super) fn distances(&self, vector: &[f32], norm: f32) -> (f32, f32) {
         let squares = l2_squared(vector, bytes_of(&self.mean));
-        let stretch = if self.norm > 0.0 {
-            self.length / self.norm
-        } else {
-            1.0
-        };
+
         let across = squares - (norm - self.norm).powi(2);
-        (stretch * across + (norm - self.length).powi(2), squares)
+        (
+            self.stretch() * across + (norm - self.length).powi(2),
+            squares,
+        )
     }
 
     pub(super) fn write(&self, out: &mut Vec<u8>) {
@@ -70,7 +85,7 @@ impl Centroid {
 }
 
 /// Returns the list to which a rotated vector belongs, and its squared distance from the mean of that list.
-pub(super) fn nearest(centroids: &[Centroid], vector: &[f32]) -> (usize, f32) {
+fn nearest(centroids: &[Centroid], vector: &[f32]) -> (usize, f32) {
     let norm = squared_norm(vector).sqrt();
     let (mut best, mut least) = ((0, 0.0), f32::INFINITY);
     for (list, centroid) in centroids.iter().enumerate() {
@@ -83,7 +98,7 @@ pub(super) fn nearest(centroids: &[Centroid], vector: &[f32]) -> (usize, f32) {
 }
 
 /// The cost of rotating a vector and comparing it with all centroids, in work units.
-pub(super) fn comparing_units(space: &Space, centroids: &[Centroid]) -> u32 {
+fn comparing_units(space: &Space, centroids: &[Centroid]) -> u32 {
     space.units() + (centroids.len() * (space.width + 64) / 768) as u32
 }
 
@@ -124,6 +139,9 @@ impl Sum {
 pub(super) struct Training {
     /// The result. It is empty if all rows were deleted.
     pub centroids: Vec<Centroid>,
+    /// The number of rows at the beginning, and of the vectors that were added or removed since then.
+    pub rows: u64,
+    pub drift: u64,
     lists: u64,
     sums: Vec<Sum>,
     pass: u64,
@@ -141,7 +159,11 @@ impl Training {
         let lists_max = LISTS_MAX.min(BYTES_MAX / (4 * space.width));
         Training {
             centroids: Vec::new(),
-            lists: (rows.isqrt() / 2).clamp(1, lists_max as u64),
+            lists: (2 * rows.isqrt())
+                .min(rows.div_ceil(threshold(LIST_ROWS_MIN, 4)))
+                .clamp(1, lists_max as u64),
+            rows,
+            drift: 0,
             sums: Vec::new(),
             pass: 0,
             after: None,

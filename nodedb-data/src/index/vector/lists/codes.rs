@@ -18,6 +18,7 @@
 //! | 384 + 4 × w | for each block of 32 codes: their rows, their offsets, their factors, and their signs |
 
 use nodedb_types::Result;
+use nodedb_types::simd::cache::prefetch;
 use nodedb_types::vector::{Metric, squared_norm};
 
 use crate::index::codec::Reader;
@@ -26,6 +27,7 @@ use crate::simd::signs::{BLOCK_CODES, Block, Column, ENTRY_MAX, Query, set_signs
 
 /// A page takes no further block once it has so many bytes.
 const PAGE_BYTES: usize = 28 << 10;
+const PREFETCHED_BYTES: usize = 1024;
 /// The bytes of the rows, offsets and factors of a block.
 const COLUMNS_BYTES: usize = 3 * size_of::<Column>();
 /// The standard error of `s·p`, as a share of `|p|`.
@@ -62,7 +64,7 @@ impl Code {
 }
 
 /// Some codes of one list. Codes are only appended. The unused places of the last block have the row id 0.
-#[derive(Clone)]
+#[derive(Clone, Default)]
 pub(super) struct CodePage {
     codes: usize,
     width: usize,
@@ -89,6 +91,11 @@ impl CodePage {
     /// The cost of scanning the page, in work units.
     pub(super) fn units(&self) -> u32 {
         2 + (self.bytes.len() / 1536) as u32
+    }
+
+    /// Asks the processor to load the first codes into its cache. The kernel prefetches the others.
+    pub(super) fn prefetch(&self) {
+        prefetch(&self.bytes[..self.bytes.len().min(PREFETCHED_BYTES)]);
     }
 
     pub(super) fn is_full(&self) -> bool {

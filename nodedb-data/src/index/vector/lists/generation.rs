@@ -1,23 +1,36 @@
 //! One set of centroids, with the lists of codes that were encoded against them.
+//!
+//! A vector has a code in the list of its nearest centroid, and mostly a second one. A query misses the first list if it
+//! resembles the vector in the very way in which the vector differs from that centroid. So the second list is the nearest
+//! one in that direction. This follows Sun et al., "SOAR" (2023), with a shifted vector in place of their loss function.
 
 use std::rc::Rc;
 
-use super::centroids::{Centroid, comparing_units, nearest};
+use nodedb_types::vector::Metric;
+
+use super::centroids::{Centroid, Training};
 use super::codes::{Code, CodePage};
+use super::order::{CentroidCodes, ListOrder};
 use super::space::Space;
 use crate::index::pages::{PageList, Pages};
 use crate::index::step::Step;
 use crate::index::vector::points::Points;
+use crate::pace::Budget;
 use crate::row_set::RowSet;
 
 /// A vector is far from its centroid if their squared distance is so many times the usual one.
 const FAR_VARIANCES: f32 = 4.0;
+/// A vector gets no second code if that squared distance is at most this share of the usual one.
+const NEAR_VARIANCES: f32 = 0.25;
+/// To choose its second list, a vector is moved away from its centroid by this multiple of their distance.
+const SHIFT: f32 = 1.5;
 
 /// Centroids and their lists. The default has none, and stands for a shard without lists.
 #[derive(Default)]
 pub(super) struct Generation {
     pub centroids: Rc<Vec<Centroid>>,
-    /// The pages of each centroid's list.
+    pub centroid_codes: CentroidCodes,
+    /// The pages of each centroid's list. A new generation adds them one by one.
     pub lists: Vec<PageList>,
     /// The rows whose present vector has no code here yet.
     pub waiting: RowSet,
@@ -32,22 +45,22 @@ pub(super) struct Generation {
 }
 
 impl Generation {
-    /// Creates empty lists, for which all `rows` wait.
-    pub(super) fn new(
-        centroids: Vec<Centroid>,
-        variance: f32,
-        rows: &RowSet,
-        pages: &Pages,
-    ) -> Generation {
+    /// Takes the centroids of a finished training. All `rows` wait.
+    pub(super) fn new(training: &mut Training, rows: &RowSet) -> Generation {
         Generation {
-            lists: centroids.iter().map(|_| PageList::new(pages)).collect(),
-            centroids: Rc::new(centroids),
+            centroids: Rc::new(std::mem::take(&mut training.centroids)),
             waiting: rows.clone(),
-            codes: 0,
-            trained_rows: rows.len(),
-            drift: 0,
-            variance,
+            trained_rows: training.rows,
+            drift: training.drift,
+            variance: training.variance(),
+            ..Generation::default()
         }
+    }
+
+    /// Adds the list of the next centroid.
+    pub(super) fn push_list(&mut self, list: PageList) {
+        self.centroid_codes.push_next(&self.centroids);
+        self.lists.push(list);
     }
 
     pub(super) fn exists(&self) -> bool {
@@ -63,33 +76,66 @@ impl Generation {
         };
     }
 
-    /// The cost of [`Generation::encode_next`], in work units.
-    pub(super) fn encoding_units(&self, space: &Space) -> u32 {
-        space.units() + comparing_units(space, &self.centroids)
+    /// Returns the list that is nearest to a rotated vector, and their squared distance. The list `except` is left out.
+    fn nearest(
+        &self,
+        vector: Vec<f32>,
+        except: Option<usize>,
+        budget: &Budget,
+    ) -> Option<(usize, f32)> {
+        let read_units = 1 + vector.len() as u32 / 768;
+        let mut order = ListOrder::new(&self.centroid_codes, vector, Metric::L2);
+        let found =
+            std::iter::from_fn(|| order.take(&self.centroids)).find(|(at, _)| Some(*at) != except);
+        budget.spend(self.centroid_codes.units() + order.reads * read_units);
+        found
     }
 
-    /// Appends the code of the first waiting row to its list. Returns whether the vector is far from its centroid.
+    /// Appends the codes of the first waiting row to their lists. Returns whether the vector is far from its centroid.
     pub(super) fn encode_next(
         &mut self,
         space: &Space,
         points: &Points,
         pages: &Pages,
+        budget: &Budget,
     ) -> Step<bool> {
         let Some(row) = self.waiting.next_after(None) else {
             return Ok(false);
         };
         let mut is_far = false;
-        if let Some(vector) = space.read(points, row)? {
-            let (at, squares) = nearest(&self.centroids, &vector);
-            let code = Code::new(space.metric, &vector, &self.centroids[at].mean);
-            let list = &mut self.lists[at];
-            let last = list.ids().last().map(|id| pages.get::<CodePage>(*id));
-            if last.transpose()?.is_none_or(|page| page.is_full()) {
-                list.push(CodePage::new(space.width));
+        if let Some(vector) = space.read(points, row)?
+            && let Some((first, squares)) = self.nearest(vector.clone(), None, budget)
+        {
+            let mut chosen = vec![first];
+            if squares > NEAR_VARIANCES * self.variance {
+                let both = vector.iter().zip(&self.centroids[first].mean);
+                let shifted = both.map(|(x, c)| x + SHIFT * (x - c)).collect();
+                chosen.extend(self.nearest(shifted, Some(first), budget).map(|(at, _)| at));
             }
-            let last = list.ids()[list.ids().len() - 1];
-            pages.change(last, |page: &mut CodePage| page.push(row, &code))?;
-            self.codes += 1;
+            // Nothing changes before both pages are in memory.
+            let mut has_room = Vec::new();
+            for at in &chosen {
+                let last = self.lists[*at]
+                    .ids()
+                    .last()
+                    .map(|id| pages.get::<CodePage>(*id));
+                has_room.push(last.transpose()?.is_some_and(|page| !page.is_full()));
+            }
+            let mut chosen = Vec::from_iter(chosen.into_iter().zip(has_room));
+            // A new page may displace one that was just read.
+            chosen.sort_by_key(|(_, has_room)| !has_room);
+            for (at, has_room) in chosen {
+                let (code, list) = (
+                    Code::new(space.metric, &vector, &self.centroids[at].mean),
+                    &mut self.lists[at],
+                );
+                if !has_room {
+                    list.push(CodePage::new(space.width));
+                }
+                let last = list.ids()[list.ids().len() - 1];
+                pages.change(last, |page: &mut CodePage| page.push(row, &code))?;
+                self.codes += 1;
+            }
             is_far = squares > FAR_VARIANCES * self.variance;
         }
         self.waiting.remove(row);

@@ -4,7 +4,7 @@
 //! [`search`] scans the lists nearest to the query. A commit changes only sets of rows. Background work does the rest:
 //!
 //! 1. A new vector *waits*. Queries scan such rows.
-//! 2. Its code is appended to the list of the nearest centroid.
+//! 2. Its code is appended to the list of the nearest centroid, and another to a second list.
 //! 3. When the vector is deleted or replaced, its code stays. That is harmless, because a code only proposes a row id,
 //!    which a search then tests against the allowed set and measures by its present vector.
 //! 4. After as many changes as there are rows, a new [`generation`] of centroids and lists is built beside the current
@@ -15,6 +15,7 @@
 mod centroids;
 mod codes;
 mod generation;
+mod order;
 mod search;
 mod snapshot;
 mod space;
@@ -32,7 +33,7 @@ use self::codes::CodePage;
 use self::generation::Generation;
 use self::space::Space;
 use super::points::Points;
-use crate::index::pages::Pages;
+use crate::index::pages::{PageList, Pages};
 use crate::index::step::{Step, pay};
 use crate::pace::{BLOCK_OPERATION, Budget};
 use crate::row_set::{RowSet, RowSetBuilder};
@@ -129,8 +130,10 @@ impl Lists {
             self.irregular.insert(row);
         }
         self.current.note_change(row, needs_code, changes);
-        if let Some(Rebuild::Encoding(next)) = &mut self.rebuild {
-            next.note_change(row, needs_code, changes);
+        match &mut self.rebuild {
+            Some(Rebuild::Encoding(next)) => next.note_change(row, needs_code, changes),
+            Some(Rebuild::Training(training)) => training.drift += changes,
+            None => {}
         }
         self.changes += removed;
         self.contents_ids = None;
@@ -185,6 +188,10 @@ impl Lists {
         if !self.wants_lists() {
             return self.replace_current(Generation::default(), budget);
         }
+        // A load can outrun the training, whose result would then be outdated at once.
+        self.rebuild.take_if(
+            |rebuild| matches!(rebuild, Rebuild::Training(old) if 2 * old.rows < self.rows.len()),
+        );
         if self.rebuild.is_none() && self.is_outdated() {
             self.rebuild = Some(Rebuild::Training(Training::new(
                 &self.space,
@@ -195,24 +202,29 @@ impl Lists {
         let is_current_due = waiting > 0 && self.steps.is_multiple_of(STEPS_PER_CURRENT);
         match self.rebuild.as_mut().filter(|_| !is_current_due) {
             None => {
-                let is_far = self.current.encode_next(&self.space, points, &self.pages)?;
+                let is_far = self
+                    .current
+                    .encode_next(&self.space, points, &self.pages, budget)?;
                 self.current.drift += u64::from(is_far) * FAR_DRIFT;
                 self.changes += 1;
                 self.contents_ids = None;
-                pay(budget, self.current.encoding_units(&self.space))
+                pay(budget, 3 * self.space.units())
             }
             Some(Rebuild::Training(training)) => {
                 if training.step(&self.space, points, &self.rows, budget)? {
                     return Ok(());
                 }
-                let centroids = std::mem::take(&mut training.centroids);
-                let next = Generation::new(centroids, training.variance(), &self.rows, &self.pages);
+                let next = Generation::new(training, &self.rows);
                 self.rebuild = next.exists().then_some(Rebuild::Encoding(next));
                 pay(budget, self.set_units())
             }
+            Some(Rebuild::Encoding(next)) if next.lists.len() < next.centroids.len() => {
+                next.push_list(PageList::new(&self.pages));
+                pay(budget, self.space.units())
+            }
             Some(Rebuild::Encoding(next)) if next.waiting.len() > waiting => {
-                next.encode_next(&self.space, points, &self.pages)?;
-                pay(budget, next.encoding_units(&self.space))
+                next.encode_next(&self.space, points, &self.pages, budget)?;
+                pay(budget, 3 * self.space.units())
             }
             Some(Rebuild::Encoding(next)) => {
                 let next = std::mem::take(next);

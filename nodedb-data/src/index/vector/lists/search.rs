@@ -7,9 +7,12 @@
 //! The search ends when some lists in a row, its *patience*, have not improved the result. Lists count by their allowed
 //! rows. So it goes on where the filter excludes the neighbourhood of the query, and where the vectors form no clusters.
 //!
+//! Rows that pass are collected over several lists, and measured with the most promising first. So fewer are measured,
+//! and their cache misses overlap.
+//!
 //! The margin and the patience both grow with `ef`.
 
-use std::collections::BinaryHeap;
+use std::collections::{BinaryHeap, VecDeque};
 
 use nodedb_bridge::op::vector::{Effort, Search, filter_class};
 use nodedb_types::simd::cache::prefetch;
@@ -17,13 +20,14 @@ use nodedb_types::vector::code::{CodeProbe, Scale};
 use nodedb_types::vector::{Metric, Probe, squared_norm};
 
 use super::Lists;
-use super::centroids::comparing_units;
 use super::codes::{CodePage, Estimator};
+use super::order::ListOrder;
 use crate::index::Walked;
 use crate::index::candidate::Candidate;
 use crate::index::step::{Step, pay};
 use crate::index::top::Top;
-use crate::index::vector::points::{COARSE, Code, FINE, Points, SCALE};
+use crate::index::vector::points::{COARSE, FINE, Points, SCALE};
+use crate::index::vector::records::PREFETCHED;
 use crate::pace::Budget;
 use crate::row_set::RowSet;
 use crate::simd::signs::{BLOCK_CODES, kernel};
@@ -33,11 +37,18 @@ const ALLOWED_MIN: u64 = 512;
 const ALLOWED_PER_WANTED_MIN: u64 = 16;
 /// With more listed rows for each allowed one, an exact scan is cheaper.
 const LISTED_PER_ALLOWED_MAX: u64 = 32;
+/// Below this share of allowed rows, the costs of both ways are compared. They are counted in scanned one-bit codes: that
+/// of opening a list, and that of one row in an exact scan.
+const SCANNED_SHARE_MAX: f32 = 0.2;
+const OPENING_CODES: f32 = 300.0;
+const SCANNING_CODES: f32 = 8.0;
+/// The usual number of lists that a search opens, as a multiple of its patience.
+const OPENED_PER_PATIENCE: f32 = 1.5;
 /// A measured effort is not trusted after one change for so many rows, until recall has been sampled again.
 const ROWS_PER_UNSAMPLED_CHANGE: u64 = 8;
 /// The patience in lists, and the margin in standard errors, when `ef` is the number of rows wanted.
-const PATIENCE: f32 = 3.0;
-const MARGIN: f32 = 1.2;
+const PATIENCE: f32 = 4.0;
+const MARGIN: f32 = 0.9;
 /// What each doubling of `ef` adds to the margin.
 const MARGIN_STEP: f32 = 0.35;
 /// The margin of a search of all lists. It misses fewer than one row in 30,000.
@@ -48,8 +59,11 @@ const FILTER_EXPONENT: f32 = 0.2;
 const LIST_WEIGHT_MAX: f32 = 2.0;
 /// One of so many codes is tested to estimate the allowed rows of a list.
 const SAMPLED_CODES: usize = 8;
-/// Rows whose 8-bit codes are prefetched together.
-const BATCH: usize = 8;
+/// Lists whose first pages are prefetched together.
+const LISTS_AHEAD: usize = 4;
+/// The rows that have passed are measured when they are so many times the rows wanted, within the second limit.
+const PASSED_PER_WANTED: usize = 16;
+const PASSED_MAX: usize = 2048;
 /// The likely error of a distance from an 8-bit code, as a share of it, above which the vector is read.
 const TOLERANCE: f64 = 0.01;
 /// Covers the relative rounding errors of the rotation and of exact distances.
@@ -102,13 +116,10 @@ impl Nearest {
     }
 
     /// Measures a row. Returns whether it improves the result.
-    fn measure(
-        &mut self,
-        points: &Points,
-        probe: &Probe,
-        row: u32,
-        (page, slot): &Code,
-    ) -> Step<bool> {
+    fn measure(&mut self, points: &Points, probe: &Probe, row: u32) -> Step<bool> {
+        let Some((page, slot)) = &points.codes.get(row)? else {
+            return Ok(false);
+        };
         let (coarse, fine) = (page.field(COARSE, *slot), page.field(FINE, *slot));
         let (scale, cutoff) = (Scale::from_bytes(page.field(SCALE, *slot)), self.cutoff());
         let mut bound = self.codes.lower_bound(coarse, fine, &scale);
@@ -135,9 +146,8 @@ struct OpenList {
     /// The squared distance from the query to its centroid.
     squares: f32,
     next_page: usize,
-    /// The estimated number of its codes so far whose rows are allowed.
-    allowed: usize,
-    has_improved: bool,
+    /// The position of the search that this list can reach at most.
+    end: f32,
 }
 
 /// The state of a running search of one shard's lists.
@@ -150,17 +160,22 @@ pub struct ListSearch {
     norm: f64,
     eligible: Eligible,
     is_filtered: bool,
-    /// The lists that are left, the nearest last: what they are sorted by, and as in [`OpenList`].
-    order: Vec<(f32, usize, f32)>,
+    order: ListOrder,
+    /// The next lists, with their squared distances.
+    ahead: VecDeque<(usize, f32)>,
     open: Option<OpenList>,
     /// The mean number of allowed codes in a list.
     list_codes: f32,
     patience: f32,
-    /// The patience that has been used up since the last improvement.
-    idle: f32,
-    /// The rows of the last page that have passed, with the values of their codes.
-    passed: BinaryHeap<Candidate<u32>>,
-    batch: Vec<(u32, Code)>,
+    /// The *position*: the allowed codes so far, in mean lists. The second is that of the last row that improved the result.
+    position: f32,
+    improved_at: f32,
+    /// The rows that have passed, by the likely lower bounds of their squared distances, with the bits of their positions.
+    passed: BinaryHeap<Candidate<(u32, u32)>>,
+    passed_max: usize,
+    /// Whether the rows that have passed are being measured, and those of them that are prefetched, the next one last.
+    is_measuring: bool,
+    batch: Vec<(u32, u32)>,
     nearest: Nearest,
     /// The result. It begins with the allowed rows that have no code.
     candidates: RowSet,
@@ -191,6 +206,13 @@ impl ListSearch {
         }
         let class = filter_class(listed.len(), rows);
         let (effort, multiple) = effort_of(lists, search, class, k)?;
+        let share = listed.len() as f32 / rows as f32;
+        let patience = PATIENCE * multiple / share.powf(FILTER_EXPONENT);
+        let opened = (OPENED_PER_PATIENCE * patience).min(current.lists.len() as f32);
+        let cost = opened * (OPENING_CODES + current.codes as f32 / current.lists.len() as f32);
+        if share < SCANNED_SHARE_MAX && cost > SCANNING_CODES * listed.len() as f32 {
+            return None;
+        }
         let codes = CodeProbe::new(probe)?;
         let mut candidates = current.waiting.clone();
         candidates.union(&lists.irregular);
@@ -198,11 +220,11 @@ impl ListSearch {
         let scale = scale_of(lists, probe);
         let vector = lists.space.rotate(probe.query(), scale);
         let norm = squared_norm(&vector).sqrt();
-        let share = listed.len() as f32 / rows as f32;
         norm.is_normal().then(|| ListSearch {
             report: Walked::new(class, effort, candidates.len()),
             epoch: lists.epoch,
-            order: order_of(lists, &vector, norm),
+            order: ListOrder::new(&current.centroid_codes, vector.clone(), probe.metric()),
+            ahead: VecDeque::new(),
             estimator: Estimator::new(
                 vector,
                 MARGIN_MAX.min(MARGIN + MARGIN_STEP * multiple.log2()),
@@ -213,10 +235,13 @@ impl ListSearch {
             is_filtered: listed.len() < rows,
             open: None,
             list_codes: share * current.codes as f32 / current.lists.len() as f32,
-            patience: PATIENCE * multiple / share.powf(FILTER_EXPONENT),
-            idle: 0.0,
+            patience,
+            position: 0.0,
+            improved_at: 0.0,
+            passed_max: PASSED_MAX.min(k * PASSED_PER_WANTED),
+            is_measuring: false,
             passed: BinaryHeap::new(),
-            batch: Vec::with_capacity(BATCH),
+            batch: Vec::with_capacity(PREFETCHED),
             nearest: Nearest {
                 codes,
                 top: Top::new(k, confined),
@@ -229,7 +254,7 @@ impl ListSearch {
 
     /// The cost of [`ListSearch::plan`], in work units.
     pub fn planning_units(lists: &Lists) -> u32 {
-        2 * (comparing_units(&lists.space, &lists.current.centroids) + lists.set_units())
+        lists.current.centroid_codes.units() + 2 * (lists.space.units() + lists.set_units())
     }
 
     /// The query, prepared for 8-bit codes.
@@ -251,7 +276,11 @@ impl ListSearch {
         }
         self.eligible.fill(allowed, budget)?;
         loop {
-            self.measure_passed(points, probe, budget)?;
+            self.is_measuring |= self.passed.len() >= self.passed_max;
+            if self.is_measuring {
+                self.measure_passed(points, probe, budget)?;
+            }
+            let reads = self.order.reads;
             let units = match &mut self.open {
                 Some(open) if open.next_page < lists.current.lists[open.list].ids().len() => {
                     let page = lists.current.lists[open.list].get(open.next_page)?;
@@ -259,8 +288,12 @@ impl ListSearch {
                     self.scan(&page, probe.metric())
                 }
                 _ => match self.open_next(lists) {
-                    true => 2 * points.units(),
-                    false => break,
+                    true => (2 + self.order.reads - reads) * points.units(),
+                    false if self.passed.is_empty() => break,
+                    false => {
+                        self.is_measuring = true;
+                        1
+                    }
                 },
             };
             pay(budget, units)?;
@@ -274,15 +307,25 @@ impl ListSearch {
         Ok(Some(std::mem::take(&mut self.candidates)))
     }
 
-    /// Goes on to the next list. Returns false if the search is over.
+    /// Goes on to the next list. Returns false if none is left, or if the patience is used up.
     fn open_next(&mut self, lists: &Lists) -> bool {
-        match self.open.take() {
-            Some(done) if done.has_improved || !self.nearest.top.has_bound() => self.idle = 0.0,
-            Some(done) => self.idle += LIST_WEIGHT_MAX.min(done.allowed as f32 / self.list_codes),
-            None => {}
+        let has_rows = self.nearest.top.has_bound() || !self.passed.is_empty();
+        if has_rows && self.position >= self.improved_at + self.patience {
+            return false;
         }
-        let Some((_, list, squares)) = self.order.pop().filter(|_| self.idle < self.patience)
-        else {
+        if self.ahead.is_empty() {
+            let next = std::iter::from_fn(|| self.order.take(&lists.current.centroids));
+            self.ahead.extend(next.take(LISTS_AHEAD));
+            let pages = self
+                .ahead
+                .iter()
+                .flat_map(|(list, _)| lists.current.lists[*list].ids().iter().take(2));
+            let pages = Vec::from_iter(pages.map(|id| (*id, ())));
+            lists
+                .pages
+                .peek_each(&pages, |page: &CodePage, ()| page.prefetch());
+        }
+        let Some((list, squares)) = self.ahead.pop_front() else {
             return false;
         };
         self.estimator
@@ -291,14 +334,13 @@ impl ListSearch {
             list,
             squares,
             next_page: 0,
-            allowed: 0,
-            has_improved: false,
+            end: self.position + LIST_WEIGHT_MAX,
         });
         self.report.lists += 1;
         true
     }
 
-    /// The largest value of a code of the open list whose row may be among the best.
+    /// The largest squared distance, as codes estimate it, of a row that may be among the best.
     fn limit(&self, metric: Metric) -> f64 {
         let cutoff = self.nearest.cutoff();
         let squares = match metric {
@@ -308,15 +350,19 @@ impl ListSearch {
             }
             Metric::L2 | Metric::L1 => (cutoff + ROUNDING * self.norm).powi(2),
         };
-        let centroid = self.open.as_ref().map_or(0.0, |open| open.squares);
-        squares + 4.0 * ROUNDING * squares.abs() - f64::from(centroid)
+
+        squares + 4.0 * ROUNDING * squares.abs()
     }
 
     /// Collects the allowed rows of a page whose codes pass. Returns the units of work.
     fn scan(&mut self, page: &CodePage, metric: Metric) -> u32 {
-        self.estimator.query.limit = self.limit(metric) as f32;
+        let (squares, end): (f64, f32) = self
+            .open
+            .as_ref()
+            .map_or((0.0, 0.0), |open| (open.squares.into(), open.end));
+        self.estimator.query.limit = (self.limit(metric) - squares) as f32;
         let (kernel, mut values) = (kernel(), [0.0; BLOCK_CODES]);
-        let mut passed = std::mem::take(&mut self.passed).into_vec();
+
         let (mut sampled, mut tested) = (0, 0);
         for (rows, block) in page.blocks() {
             prefetch(rows);
@@ -330,59 +376,56 @@ impl ListSearch {
             }
             while mask != 0 {
                 let at = mask.trailing_zeros() as usize;
-                let (bound, item) = (values[at].into(), u32::from_le_bytes(rows[at]));
-                if self.eligible.test(item, false) {
-                    passed.push(Candidate { bound, item });
+                let row = u32::from_le_bytes(rows[at]);
+                if self.eligible.test(row, false) {
+                    self.passed.push(Candidate {
+                        bound: squares + f64::from(values[at]),
+                        item: (row, self.position.to_bits()),
+                    });
                 }
                 (mask, tested) = (mask & (mask - 1), tested + 1);
             }
         }
-        if let Some(open) = &mut self.open {
-            open.allowed += if self.is_filtered {
-                sampled * SAMPLED_CODES
-            } else {
-                page.codes()
-            };
-        }
-        self.passed = passed.into();
+        let allowed = if self.is_filtered {
+            sampled * SAMPLED_CODES
+        } else {
+            page.codes()
+        };
+        self.position = end.min(self.position + allowed as f32 / self.list_codes);
         self.report.codes += page.codes() as u64;
-        page.units() + tested / 8
+        page.units() + tested / 4
     }
 
     /// Measures the rows that have passed, the most promising first, as long as they may be among the best.
     fn measure_passed(&mut self, points: &Points, probe: &Probe, budget: &Budget) -> Step<()> {
         loop {
-            while let Some((row, code)) = self.batch.last() {
-                if self.nearest.measure(points, probe, *row, code)?
-                    && let Some(open) = &mut self.open
-                {
-                    open.has_improved = true;
+            while let Some(&(row, position)) = self.batch.last() {
+                if self.nearest.measure(points, probe, row)? {
+                    self.improved_at = self.improved_at.max(f32::from_bits(position));
                 }
                 self.batch.pop();
                 self.report.visits += 1;
                 pay(budget, 1 + points.units())?;
             }
             let limit = self.limit(probe.metric());
-            while self.batch.len() < BATCH
+            while self.batch.len() < PREFETCHED
                 && let Some(next) = self.passed.peek().filter(|next| next.bound <= limit)
             {
-                // A row may have obsolete codes too, and is measured once.
-                if let Some(code) = points.codes.get(next.item)?
-                    && self.eligible.test(next.item, true)
-                {
-                    self.batch.push((next.item, code));
+                // A row may have several codes, and is measured once.
+                if self.eligible.test(next.item.0, true) {
+                    self.batch.push(next.item);
                 }
                 self.passed.pop();
             }
             if self.batch.is_empty() {
                 self.passed.clear();
+                self.is_measuring = false;
                 return Ok(());
             }
-            for (_, (page, slot)) in &self.batch {
-                for field in [SCALE, COARSE, FINE] {
-                    prefetch(page.field(field, *slot));
-                }
-            }
+            points.codes.prefetch(
+                self.batch.iter().map(|(row, _)| *row),
+                &[SCALE, COARSE, FINE],
+            );
             self.batch.reverse();
         }
     }
@@ -415,25 +458,10 @@ fn effort_of(lists: &Lists, search: &Search, class: usize, k: usize) -> Option<(
 
 /// The factor that makes a query as long as the listed vectors, where the metric allows it. Estimates are best then.
 fn scale_of(lists: &Lists, probe: &Probe) -> f32 {
-    let (centroids, norm) = (&lists.current.centroids, squared_norm(probe.query()).sqrt());
-    let lengths = centroids.iter().map(|centroid| centroid.length);
+    let norm = squared_norm(probe.query()).sqrt();
     match probe.metric() {
         Metric::Cosine => 1.0 / norm,
-        Metric::NegativeInner => lengths.sum::<f32>() / centroids.len() as f32 / norm,
+        Metric::NegativeInner => lists.current.centroid_codes.length() / norm,
         Metric::L2 | Metric::L1 => 1.0,
     }
-}
-
-/// Sorts the lists for a rotated query of length `norm`, the most promising last.
-fn order_of(lists: &Lists, vector: &[f32], norm: f32) -> Vec<(f32, usize, f32)> {
-    let mut order = Vec::with_capacity(lists.current.lists.len());
-    for (list, centroid) in lists.current.centroids.iter().enumerate() {
-        let (mut distance, squares) = centroid.distances(vector, norm);
-        if lists.space.metric == Metric::NegativeInner {
-            distance -= centroid.length.powi(2);
-        }
-        order.push((distance, list, squares));
-    }
-    order.sort_unstable_by(|a, b| b.0.total_cmp(&a.0));
-    order
 }

@@ -61,7 +61,10 @@ impl Lists {
         }
         match at {
             0 => part.entries(budget, |reader| self.read_centroid(reader)),
-            1 => part.entries(budget, |reader| self.read_list(reader)),
+            1 => part.entries(budget, |reader| {
+                budget.spend(self.space.units());
+                self.read_list(reader)
+            }),
             2 => part.entries(budget, |reader| self.read_rows(reader)),
             _ => Ok(self.read_counts(&mut part.reader)?),
         }
@@ -77,7 +80,7 @@ impl Lists {
     fn read_list(&mut self, reader: &mut Reader<'_>) -> Result<()> {
         let mut list = PageList::new(&self.pages);
         (0..reader.u32()?).try_for_each(|_| list.adopt(reader))?;
-        self.current.lists.push(list);
+        self.current.push_list(list);
         Ok(())
     }
 

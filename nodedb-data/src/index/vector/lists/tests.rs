@@ -13,7 +13,7 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::codes::{Code, Estimator};
 use super::*;
-use crate::index::pages::PageList;
+
 use crate::index::testing::{self, Driven};
 use crate::index::vector::{Structure, Vectors};
 use crate::index::{Hashes, IndexMethod, Ranked, mix};
@@ -312,15 +312,25 @@ fn an_effort_from_before_many_changes_reads_all_lists() {
             .unwrap()
             .codes
     };
-    assert_eq!(codes(), u64::from(ROWS));
+    assert!(codes() > u64::from(ROWS));
     model.index.begin_sample();
     assert!(codes() < u64::from(ROWS / 2));
+}
+
+#[test]
+fn a_load_that_outruns_the_training_gets_lists_for_all_its_rows() {
+    let mut model = Model::new(Metric::L2, testing::resident_pages(), clustered);
+    model.lists().current.drift = u64::from(2 * ROWS);
+    model.index.maintenance(&Budget::new(1)).unwrap();
+    (ROWS..3 * ROWS).for_each(|number| model.put(number, Some(clustered(number))));
+    model.finish();
+    assert!(model.lists().current.lists.len() > 90);
 }
 
 #[test]
 fn the_check_finds_lost_codes() {
     let mut model = Model::new(Metric::L2, testing::resident_pages(), clustered);
     let lists = model.lists();
-    lists.current.lists[0] = PageList::new(&lists.pages);
+    lists.current.lists[..20].fill_with(|| PageList::new(&lists.pages));
     assert!(!model.is_consistent());
 }
