@@ -80,33 +80,7 @@ fn a_sleeper_sees_the_request_or_is_woken() {
     });
 }
 
-#[test]
-fn a_wake_ahead_of_the_request_does_not_lose_the_second() {
-    loom::model(|| {
-        let shared = Arc::new(Shared::default());
-        let core = {
-            let shared = shared.clone();
-            thread::spawn(move || {
-                loop {
-                    shared.waiting.announce();
-                    if shared.ring.pop() {
-                        return true;
-                    }
-                    if shared.woken.swap(0, Ordering::Acquire) == 0 {
-                        return false; // It sleeps, until `woken` is set.
-                    }
-                }
-            })
-        };
-        if shared.waiting.take_early() {
-            shared.woken.fetch_add(1, Ordering::Release);
-        }
-        assert!(shared.ring.push());
-        shared.wake();
-        let found = core.join().expect("no panic");
-        assert!(found || shared.woken.load(Ordering::Relaxed) > 0);
-    });
-}
+
 
 #[test]
 fn a_writer_without_credit_finds_room_or_is_woken() {

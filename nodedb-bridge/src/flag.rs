@@ -27,12 +27,7 @@ impl Waiting {
     /// Clears the flag and returns whether the caller must wake the waiting thread. Call it after adding work.
     pub(crate) fn take(&self) -> bool {
         fence(Ordering::SeqCst);
-        self.take_early()
-    }
 
-    /// Clears the flag before work is added, and returns whether the caller must wake the waiting thread. The caller must
-    /// still call [`Waiting::take`] after adding the work.
-    pub(crate) fn take_early(&self) -> bool {
         // The load spares the other side's cache line while it does not wait.
         self.0.load(Ordering::Relaxed) && self.0.swap(false, Ordering::AcqRel)
     }

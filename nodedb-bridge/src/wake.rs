@@ -6,7 +6,7 @@
 use std::io;
 use std::os::fd::{AsRawFd, FromRawFd, OwnedFd, RawFd};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicI32, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicI32, AtomicUsize, Ordering};
 
 use crate::flag::Waiting;
 use crate::schedule;
@@ -16,8 +16,7 @@ use crate::schedule;
 #[derive(Debug)]
 pub struct Wake {
     sleeping: Waiting,
-    /// It was woken for what has not been sent yet.
-    ahead: AtomicBool,
+
     /// The sleeping thread, if it may be moved to another processor; else 0.
     owner: AtomicI32,
     /// The processor that it was last kept on, or [`ANYWHERE`].
@@ -40,7 +39,7 @@ impl Wake {
         let event = unsafe { OwnedFd::from_raw_fd(fd) };
         Ok(Arc::new(Wake {
             sleeping: Waiting::default(),
-            ahead: AtomicBool::new(false),
+
             owner: AtomicI32::new(0),
             kept_on: AtomicUsize::new(ANYWHERE),
             event,
@@ -61,23 +60,6 @@ impl Wake {
             self.place(processor, all);
             self.force();
         }
-    }
-
-    /// Wakes this handle's thread early, before a message for it is sent, and pins it to the CPU `processor`.
-    ///
-    /// [`Wake::was_ahead`] tells the thread that it was woken early. If it goes back to sleep, the message wakes it again.
-    pub fn notify_ahead(&self, processor: usize) {
-        if self.sleeping.take_early() {
-            self.ahead.store(true, Ordering::Relaxed);
-            self.place(Some(processor), &[]);
-            self.force();
-        }
-    }
-
-    /// Whether `notify_ahead` woke this handle's thread early, for a message that may not have been sent yet. The thread
-    /// calls this after waking. The call resets the answer to false.
-    pub fn was_ahead(&self) -> bool {
-        self.ahead.load(Ordering::Relaxed) && self.ahead.swap(false, Ordering::Relaxed)
     }
 
     fn place(&self, processor: Option<usize>, all: &[usize]) {
@@ -133,21 +115,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_a_sleeper_is_woken_ahead() {
-        let wake = Wake::new().unwrap();
-        wake.notify_ahead(0);
-        assert!(!wake.was_ahead(), "it does not sleep");
-        wake.prepare_sleep();
-        wake.notify_ahead(0);
-        wake.notify_ahead(0);
-        assert!(wake.was_ahead());
-        assert!(!wake.was_ahead(), "told once");
-        wake.prepare_sleep();
-        wake.notify();
-        assert!(!wake.was_ahead());
-    }
 
-    #[test]
     fn a_sleeper_is_moved_and_let_go() {
         std::thread::spawn(|| {
             let wake = Wake::new().unwrap();

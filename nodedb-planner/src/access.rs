@@ -85,6 +85,25 @@ pub fn plan_query(mut query: Query, given: &Given<'_>) -> Result<Plan> {
     Ok(Plan::Relational(Box::new(plan)))
 }
 
+/// Plans a ranking of the small executor for one execution. The rankings of a fusion share their rows through `sets`.
+/// Returns `None` unless the cores can rank.
+pub fn plan_ranking(
+    mut query: Query,
+    given: &Given<'_>,
+    sets: &hints::SharedSets,
+) -> Result<Option<SetPlan>> {
+    fill_in_values(&mut query, given)?;
+    stored_calls::read_from_indexes(&mut query.rel);
+    let Some(mut chain) = chain_of(&query.rel) else {
+        return Ok(None);
+    };
+    chain.scan.hints.sets = chain.scan.hints.is_copied.then(|| sets.clone());
+    Ok(match short_path(&query, &chain, given)? {
+        Some(Plan::Set(plan)) if matches!(plan.query.order, Order::Rank(_)) => Some(plan),
+        _ => None,
+    })
+}
+
 /// Plans a filtered table scan ([`Chain`]) that has no order, limit or count. The plan returns `columns`.
 pub(crate) fn plan_chain(
     chain: &Chain,

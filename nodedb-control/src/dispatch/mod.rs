@@ -131,21 +131,6 @@ impl Dispatcher {
         }
     }
 
-    /// Wakes the sleeping data-plane threads ahead of a query, so that they are ready when its requests arrive. An idle CPU
-    /// takes 20 to 50 µs to wake, about as long as it takes to read and plan a query. The thread assigned to the caller's
-    /// own CPU is skipped, since that CPU is not idle.
-    pub fn wake_ahead(&self) {
-        let Some(processors) = self.0.processors.get() else {
-            return;
-        };
-        let here = schedule::here();
-        for (channel, own) in self.0.channels.iter().zip(processors) {
-            if Some(*own) != here {
-                channel.wake.notify_ahead(*own);
-            }
-        }
-    }
-
     /// What is sent next is for several cores.
     fn keep_apart(&self) {
         if self.0.channels.len() > 1 {

@@ -8,6 +8,7 @@ pub mod export;
 mod locate;
 pub mod nested;
 pub mod ordered;
+mod ranking;
 pub mod read;
 mod recall;
 pub mod scan;

@@ -6,17 +6,16 @@ use std::task::Poll;
 use arrow::array::RecordBatch;
 use futures::stream::LocalBoxStream;
 use futures::{StreamExt, TryStreamExt};
-use nodedb_bridge::op::{IndexRank, text};
-use nodedb_bridge::plan::{
-    Get, GetRow, Order, Output, RankSpec, SetExpr, SetQuery, TextStatistics,
-};
+
+use nodedb_bridge::plan::{Get, GetRow, Output, SetExpr, SetQuery};
 use nodedb_bridge::reply::{Frame, ReplyReader};
 use nodedb_bridge::request::{Op, Statement};
 use nodedb_planner::plan::{Cost, GetPlan, Plan, Projection, SetPlan};
-use nodedb_types::{CollectionId, Failure, IndexId, Result, ShardId, threshold};
+use nodedb_types::{Failure, Result, ShardId, threshold};
 
 use super::ordered::Ordered;
-use super::{locate, recall, scan};
+use super::ranking::send_completed;
+use super::{locate, scan};
 use crate::dispatch::collect::{Gathered, broken_off, unexpected};
 use crate::transaction::StatementContext;
 
@@ -136,94 +135,6 @@ pub async fn ask_keys(
     readers
 }
 
-/// Completes a search query with the data that its ranking needs at run time. A full-text search gets the term
-/// statistics of all cores, so that scores do not depend on where rows are stored. A vector search gets the setting for
-/// how much of the index to search.
-pub async fn with_statistics(
-    context: &StatementContext,
-    statement: &Arc<Statement>,
-    query: Arc<SetQuery>,
-) -> Result<Arc<SetQuery>> {
-    if let Order::Rank(RankSpec {
-        index: Some(index),
-        rank: IndexRank::Vector(_),
-    }) = query.order
-    {
-        let effort = recall::with_effort(context, statement, index, query);
-        return Ok(Box::pin(effort).await);
-    }
-    let Order::Rank(RankSpec {
-        index: Some(index),
-        rank: IndexRank::Text(rank),
-    }) = &query.order
-    else {
-        return Ok(query);
-    };
-    // A core that has the whole table computes the statistics itself, which saves a round.
-    let has_one_core =
-        context.worker.dispatcher.cores() == 1 || only_shard(context, query.collection).is_some();
-    if rank.statistics.is_some() || has_one_core && rank.partitions.is_none() {
-        return Ok(query);
-    }
-    let statistics = match &rank.partitions {
-        None => {
-            Arc::new(text_statistics(context, statement, query.collection, *index, rank).await?)
-        }
-        Some(partitions) if let Some(total) = partitions.total.get() => total.clone(),
-        Some(partitions) => {
-            let mut total = TextStatistics::default();
-            for (table, index, of) in &partitions.parts {
-                let rank = text::Rank {
-                    of: of.clone(),
-                    ..rank.clone()
-                };
-                total.merge(&text_statistics(context, statement, *table, *index, &rank).await?);
-            }
-            partitions.total.get_or_init(|| Arc::new(total)).clone()
-        }
-    };
-    let mut query = (*query).clone();
-    if let Order::Rank(RankSpec {
-        rank: IndexRank::Text(text::Rank {
-            statistics: slot, ..
-        }),
-        ..
-    }) = &mut query.order
-    {
-        *slot = Some(statistics);
-    }
-    Ok(Arc::new(query))
-}
-
-/// Returns the shard of a table with `shards = 1`.
-fn only_shard(context: &StatementContext, table: CollectionId) -> Option<ShardId> {
-    let (catalog, config) = (context.worker.catalog.load(), &context.worker.node.config);
-    catalog
-        .collection_by_id(table)?
-        .only_shard(config.key_seed, config.shards)
-}
-
-/// Collects the BM25 statistics of one table from its cores.
-async fn text_statistics(
-    context: &StatementContext,
-    statement: &Arc<Statement>,
-    collection: CollectionId,
-    index: IndexId,
-    rank: &text::Rank,
-) -> Result<TextStatistics> {
-    let dispatcher = &context.worker.dispatcher;
-    let op = || Op::RankStatistics {
-        collection,
-        index,
-        rank: IndexRank::Text(rank.clone()),
-    };
-    let gathered = match only_shard(context, collection) {
-        Some(shard) => Gathered::new(vec![dispatcher.send_to(shard, statement, op()).await]),
-        None => dispatcher.gather(statement, |_| op()).await,
-    };
-    gathered.statistics().await
-}
-
 /// Sends a set query to every core that can hold matching rows.
 pub async fn ask(
     context: &StatementContext,
@@ -237,6 +148,15 @@ pub async fn ask(
         .dispatcher
         .send_to_owners(shards, statement, op)
         .await
+}
+
+/// Like [`ask`], for a query that may rank its rows by distance or text score.
+pub async fn ask_ranked(
+    context: &StatementContext,
+    statement: &Arc<Statement>,
+    query: &Arc<SetQuery>,
+) -> Result<Vec<ReplyReader>> {
+    send_completed(context, statement, query, ask).await
 }
 
 /// Records a set query in the statistics and the read set, and returns the shards to ask. `None` stands for all.
@@ -260,18 +180,14 @@ async fn ask_together(
 ) -> Gathered {
     let (dispatcher, op) = (&context.worker.dispatcher, || Op::Query(query.clone()));
     match begin_query(context, statement, query).await {
-        None => {
-            // Waking ahead trades CPU time for latency, which pays only for a search.
-            context.asked_all.set(matches!(query.order, Order::Rank(_)));
-            dispatcher.gather(statement, |_| op()).await
-        }
+        None => dispatcher.gather(statement, |_| op()).await,
         shards => Gathered::new(dispatcher.send_to_owners(shards, statement, op).await),
     }
 }
 
 async fn set_rows(context: StatementContext, plan: SetPlan) -> Result<Rows> {
     let (statement, guard) = context.snapshot();
-    let query = with_statistics(&context, &statement, plan.query).await?;
+    let query = plan.query;
     let computer = context.computer();
     if matches!(query.output, Output::Count) {
         let gathered = ask_together(&context, &statement, &query).await;
@@ -285,7 +201,7 @@ async fn set_rows(context: StatementContext, plan: SetPlan) -> Result<Rows> {
     let Some(merge) = plan.merge else {
         let mut source = Unordered {
             is_core_by_core: plan.limit.is_none() && matches!(query.set, SetExpr::All),
-            readers: ask(&context, &statement, &query).await,
+            readers: ask_ranked(&context, &statement, &query).await?,
             failed: None,
             cut: Cut {
                 skip: plan.offset,
@@ -317,7 +233,7 @@ async fn set_rows(context: StatementContext, plan: SetPlan) -> Result<Rows> {
         left: plan.limit.unwrap_or(u64::MAX),
     };
     let Some(few) = few else {
-        let readers = ask(&context, &statement, &query).await;
+        let readers = ask_ranked(&context, &statement, &query).await?;
         let mut source = Ordered::new(merge, readers);
         // The first rows decide whether the plan still fits the schema.
         let first = source.next().await?;
@@ -342,7 +258,7 @@ async fn set_rows(context: StatementContext, plan: SetPlan) -> Result<Rows> {
             });
         return Ok(rows.try_flatten().boxed_local());
     };
-    let gathered = ask_together(&context, &statement, &query).await;
+    let gathered = send_completed(&context, &statement, &query, ask_together).await?;
     let parts = gathered.batches(&statement.account).await?;
     let merged = merge.merge(parts, usize::try_from(few).ok())?;
     let kept = merged.into_iter().filter_map(|batch| cut.apply(batch));

@@ -108,6 +108,10 @@ impl Host for Direct<'_> {
         })
     }
 
+    fn send_ranked(&self, query: Arc<SetQuery>) -> LocalBoxFuture<'_, Result<Vec<ReplyReader>>> {
+        Box::pin(async move { read::ask_ranked(self.0, self.1, &query).await })
+    }
+
     fn yield_now(&self) -> LocalBoxFuture<'_, ()> {
         Box::pin(self.0.worker.runtime.yield_now())
     }
@@ -198,12 +202,7 @@ pub async fn relational(
         while let Some((ask, answer)) = waiting.next().await {
             let opened = match ask {
                 Ask::Query(query) => {
-                    match read::with_statistics(&statement_context, &statement, (*query).into())
-                        .await
-                    {
-                        Ok(query) => Ok(read::ask(&statement_context, &statement, &query).await),
-                        Err(failure) => Err(failure),
-                    }
+                    read::ask_ranked(&statement_context, &statement, &(*query).into()).await
                 }
                 Ask::Count(tables) => {
                     // If a table cannot be read, its scan reports that.

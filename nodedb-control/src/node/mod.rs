@@ -22,6 +22,7 @@ pub mod registry;
 pub mod restored;
 pub mod statistics;
 pub mod sync;
+pub mod text_statistics;
 pub mod topics;
 pub mod transactions;
 pub mod upcall;
@@ -341,6 +342,7 @@ pub struct WorkerState {
     /// slice, evaluation yields to the worker's other tasks and resets it to 0.
     pub computed_ns: std::cell::Cell<u64>,
     pub counted: statistics::Cache,
+    pub text_statistics: text_statistics::RecentStatistics,
 }
 
 impl Worker {
@@ -357,6 +359,7 @@ impl Worker {
             routines: std::cell::OnceCell::new(),
             batches: Batches::default(),
             computed_ns: std::cell::Cell::new(0),
+            text_statistics: text_statistics::RecentStatistics::default(),
             counted: statistics::Cache::default(),
         });
         Rc::new(Worker { catalog, state })

@@ -385,9 +385,9 @@ async fn run_set(context: &StatementContext, plan: SetPlan) -> Result<Analyzed> 
     let (statement, _guard) = context.snapshot();
     let mut query = plan.query;
     Arc::make_mut(&mut query).explain = true;
-    let query = read::with_statistics(context, &statement, query).await?;
+
     let dispatcher = &context.worker.dispatcher;
-    let readers = read::ask(context, &statement, &query).await;
+    let readers = read::ask_ranked(context, &statement, &query).await?;
     let parts = readers.into_iter().map(|reader| async move {
         let (mut batches, mut count) = (Vec::new(), 0);
         let report = dispatcher

@@ -122,8 +122,7 @@ pub struct Session {
     registered: Registered,
     /// Overrides `statement_timeout` for one statement, in nanoseconds.
     timeout_ns: Option<u64>,
-    /// The last statement ranked rows on all cores.
-    asked_all: Rc<Cell<bool>>,
+
     block: transaction::Block,
     sequences: Arc<Remembered>,
     locks: Arc<SessionLocks>,
@@ -221,7 +220,7 @@ impl Session {
             },
             registered,
             timeout_ns: None,
-            asked_all: Rc::default(),
+
             block: transaction::Block::default(),
             sequences: Arc::default(),
             locks,
@@ -240,14 +239,6 @@ impl Session {
         session.settings_changed();
         session.check_role()?;
         Ok(session)
-    }
-
-    /// Wakes the cores in advance if the last statement ranked rows on all of them, as the next one probably will. Call
-    /// it when input from the client arrives. The cores are woken only once, even if the input arrives in several pieces.
-    pub fn expect(&self) {
-        if self.asked_all.take() {
-            self.worker.dispatcher.wake_ahead();
-        }
     }
 
     /// Looks names up where the settings say, and before that among these temporary tables.
@@ -834,7 +825,6 @@ impl Session {
         schema_versions: SchemaVersions,
         deadline: &Deadline,
     ) -> StatementContext {
-        self.asked_all.set(false);
         let lock_timeouts = self.settings.lock_timeouts();
         let next = || {
             self.transaction()
@@ -850,7 +840,7 @@ impl Session {
             schema_versions,
             catalog_version: self.catalog_version(),
             policies: Epoch::UNCHECKED,
-            asked_all: self.asked_all.clone(),
+
             command: self.inner.reads_as().or_else(next),
             lock_timeouts,
             reading: crate::transaction::ReadOptions::of(&self.settings),

@@ -2,7 +2,6 @@
 
 use std::any::Any;
 use std::borrow::Cow;
-use std::cell::Cell;
 use std::rc::Rc;
 use std::sync::Arc;
 
@@ -72,9 +71,7 @@ pub struct StatementContext {
     /// The value of the change counter of row policies when the statement's plan was last validated. It is used to detect
     /// that a policy of the statement's tables has changed since.
     pub policies: Epoch,
-    /// Set when the statement ranks rows on all cores. The session then expects the next statement to do so too, and
-    /// wakes the cores as soon as more input arrives from the client.
-    pub asked_all: Rc<Cell<bool>>,
+
     /// The statement's transaction and its command number in that transaction. `None` outside of a transaction.
     pub command: Option<Command>,
     pub lock_timeouts: LockTimeouts,

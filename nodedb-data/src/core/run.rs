@@ -27,10 +27,7 @@ use crate::io::uring::UringIo;
 
 /// How long a core spins before it parks, where it may.
 const SPIN_NS: u64 = 20_000;
-/// How long a core that was woken ahead of a request looks out for it.
-const AHEAD_NS: u64 = 100_000;
-/// Pauses of the processor between two looks, together about a microsecond.
-const SPINS: usize = 16;
+
 /// How long a busy core works before it offers a shared processor to others, unless it has answered.
 const OFFER_AFTER_NS: u64 = 50_000;
 /// Longest time that a stopping core waits for its last writes.
@@ -213,21 +210,6 @@ fn run(
             core.io().wait(Some(Duration::from_millis(1)));
         }
         wake.awake();
-        if wake.was_ahead() {
-            look_out(&core, time.monotonic_ns() + AHEAD_NS, || {
-                time.monotonic_ns()
-            });
-        }
-    }
-}
-
-/// Spins until there is news or the time has come. It does not yield: that would put it behind
-/// other threads, and workers preempt it anyway.
-fn look_out(core: &Core, until_ns: u64, now_ns: impl Fn() -> u64) {
-    while !core.has_news() && core.io().in_flight() == 0 && now_ns() < until_ns {
-        for _ in 0..SPINS {
-            std::hint::spin_loop();
-        }
     }
 }
 

@@ -151,6 +151,13 @@ impl Names {
             .for_each(|input| self.add_small(input));
         match node {
             Node::Read(read) => self.scan(&read.scan),
+            Node::Ranking(ranking) => {
+                self.scan(&ranking.scan);
+                let rows = ranking.query.rel.top_k().map(|(rows, _)| rows);
+                if let Some(chain) = rows.and_then(nodedb_planner::access::chain_of) {
+                    self.set_all(&chain.meaning);
+                }
+            }
             Node::Values { columns, .. } => self.number("", columns),
             Node::Recursive { name, columns, .. } => self.number(&format!("{name}."), columns),
             Node::Table(_, ids) | Node::Working(ids) => {

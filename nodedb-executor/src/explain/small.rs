@@ -3,8 +3,9 @@
 use nodedb_bridge::plan::Source;
 use nodedb_expr::expr::Expr;
 use nodedb_expr::expr::fold::Given;
+use nodedb_planner::access::plan_ranking;
 use nodedb_planner::access::selectivity::sampled_rows;
-use nodedb_planner::plan::small::{Needs, Node, Read, Step};
+use nodedb_planner::plan::small::{Needs, Node, Ranking, Read, Step};
 use nodedb_planner::small::{Request, Requests};
 use nodedb_types::Result;
 
@@ -17,6 +18,8 @@ struct Writer<'a, 'l> {
     lines: &'a mut Lines<'l>,
     given: &'a Given<'a>,
     names: Names,
+    /// The numbers of the rankings that were shown.
+    rankings: Vec<u32>,
 }
 
 pub(super) fn explain(
@@ -32,6 +35,7 @@ pub(super) fn explain(
         lines,
         given,
         names,
+        rankings: Vec::new(),
     }
     .node(plan, false, depth + 1)
 }
@@ -50,6 +54,7 @@ impl Writer<'_, '_> {
     fn node(&mut self, node: &Node, mut has_goal: bool, depth: usize) -> Result<()> {
         match node {
             Node::Read(read) => self.read(read, has_goal, depth)?,
+            Node::Ranking(ranking) => self.ranking(ranking, depth)?,
             Node::Values { columns, rows } if columns.is_empty() && rows.len() == 1 => {
                 self.lines.node(depth, "Result".to_owned())
             }
@@ -133,6 +138,34 @@ impl Writer<'_, '_> {
         }
     }
 
+    fn ranking(&mut self, ranking: &Ranking, depth: usize) -> Result<()> {
+        let scan = &ranking.scan;
+        if let Some(at) = self
+            .rankings
+            .iter()
+            .position(|known| *known == ranking.number)
+        {
+            self.lines
+                .named(depth, "Rows", format!("of ranking {}", at + 1));
+            return Ok(());
+        }
+        self.rankings.push(ranking.number);
+        self.lines
+            .on_table(depth, "Set Query", &scan.collection, Some(&*scan.name));
+        if let Some(plan) = plan_ranking(ranking.query.clone(), self.given, &Default::default())? {
+            let runs = self.lines.analyzed.into_iter().flat_map(|run| &run.runs);
+            let runs = Vec::from_iter(runs.filter(|run| run.scan_id == Some(scan.id)));
+            self.lines.limits(plan.limit, plan.offset, depth);
+            self.lines.query(
+                &scan.collection,
+                &plan.query,
+                (!runs.is_empty()).then_some(&runs[..]),
+                depth,
+            );
+        }
+        Ok(())
+    }
+
     /// The requests that were sent hold values of the outer rows, which the role may not be allowed to read. So only the
     /// names of their indexes are shown.
     fn read(&mut self, read: &Read, has_goal: bool, depth: usize) -> Result<()> {
@@ -180,8 +213,11 @@ impl Writer<'_, '_> {
         } else {
             &[]
         };
-        self.lines
-            .estimate(sampled_rows(&read.scan, &all), comparable, depth);
+        self.lines.estimate(
+            sampled_rows(&read.scan, &all).filter(|_| !read.scan.hints.is_copied),
+            comparable,
+            depth,
+        );
         let is_as_sent = read.optional.is_empty() && !runs.is_empty();
         if let Some(query) = &query {
             self.lines

@@ -162,6 +162,9 @@ fn fused_score(arguments: &[Evaluated], rows: usize, _: &DataType) -> Result<Arr
     let Some((keys, fixed)) = arguments.split_first() else {
         return Err(Failure::internal("a fused score without a key"));
     };
+    if rows == 0 {
+        return Ok(Arc::new(Float64Array::new_null(0)));
+    }
     let types = [DataType::Float8, WEIGHTS].into_iter();
     let fixed = fixed.iter().zip(types.chain(std::iter::repeat(KEYS)));
     let fixed = fixed.map(|(argument, data_type)| argument.value(0, &data_type));

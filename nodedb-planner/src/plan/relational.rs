@@ -15,7 +15,11 @@ use super::small::CachedQuery;
 const PARAMETER_BYTES_MAX: usize = 4 << 10;
 
 pub(crate) fn are_small(parameters: &[Value]) -> bool {
-    parameters.iter().map(heap_bytes).sum::<usize>() <= PARAMETER_BYTES_MAX
+    // The length of a vector does not affect the plan.
+    let others = parameters
+        .iter()
+        .filter(|value| !matches!(value, Value::Vector(_)));
+    others.map(heap_bytes).sum::<usize>() <= PARAMETER_BYTES_MAX
 }
 
 /// One execution of a query with its cached plan for the small executor. The query is planned again only if the small

@@ -97,6 +97,7 @@ impl CachedQuery {
 /// An operator of the small executor, with its inputs.
 pub enum Node {
     Read(Box<Read>),
+    Ranking(Arc<Ranking>),
     Values {
         columns: Vec<(ColumnId, DataType)>,
         rows: Vec<Vec<Expr>>,
@@ -144,7 +145,9 @@ impl Node {
     pub fn inputs(&self) -> Vec<&Node> {
         match self {
             Node::Read(read) => read.policy.iter().map(|plan| &*plan.node).collect(),
-            Node::Values { .. } | Node::Table(..) | Node::Working(_) => Vec::new(),
+            Node::Ranking(_) | Node::Values { .. } | Node::Table(..) | Node::Working(_) => {
+                Vec::new()
+            }
             Node::Append { branches, .. } => branches.iter().collect(),
             Node::Recursive { start, step, .. } => vec![start, step],
             Node::Limit { input, .. } | Node::Materialized { input, .. } => vec![input],
@@ -214,6 +217,15 @@ pub enum Step {
     Expand(Vec<(ColumnId, SetCall)>),
 }
 
+/// The best rows of one table by a distance or a text score. It refers to no outer row, and runs once in an execution.
+pub struct Ranking {
+    /// Identifies its rows in an execution. It differs from the numbers of CTEs.
+    pub number: u32,
+    pub scan: Scan,
+    /// The limit, with the order and the conditions below it.
+    pub query: Query,
+}
+
 /// A read of one table. Its access path is chosen when the values of the outer rows are known.
 pub struct Read {
     pub scan: Scan,
@@ -237,6 +249,26 @@ pub struct Read {
     /// The first set query without a row goal and the first with one, if later requests can reuse them.
     pub(crate) kept: [OnceLock<Option<Box<KeptFetch>>>; 2],
     pub(crate) kept_get: OnceLock<KeptGet>,
+}
+
+impl Read {
+    /// Creates a read of all columns, without conditions or an order.
+    pub(crate) fn new(scan: Scan, rows_each: f64) -> Read {
+        Read {
+            columns: scan.visible(),
+            scan,
+            conditions: Vec::new(),
+            lookups: Vec::new(),
+            optional: Vec::new(),
+            policy: None,
+            is_seek: false,
+            has_few_rows: false,
+            rows_each,
+            order: Vec::new(),
+            kept: Default::default(),
+            kept_get: Default::default(),
+        }
+    }
 }
 
 /// The output of a [`Read`] by primary key, and the expressions that compute the read's columns from it.

@@ -13,6 +13,7 @@ mod grouping;
 mod join;
 mod operators;
 mod parts;
+mod ranking;
 mod read;
 mod request;
 mod sampled;
@@ -29,7 +30,7 @@ use nodedb_types::vector::Metric;
 
 use crate::plan::kept::{PLAN_BYTES_MAX, if_small};
 use crate::plan::relational::RelationalPlan;
-use crate::plan::small::{CachedQuery, Mode, Needs, Node, Overflow, Step};
+use crate::plan::small::{CachedQuery, Mode, Needs, Node, Overflow, Ranking, Step};
 use crate::plan::stamp::Stamp;
 pub use parts::{Part, parts};
 pub use request::{Fetch, Request, Requests};
@@ -86,6 +87,7 @@ fn plan_query(query: &Query, mode: Mode, overflows: &[Overflow]) -> Option<Arc<N
         recursion: None,
         tables: 0,
         fenced: BTreeSet::new(),
+        rankings: Vec::new(),
     };
     planner.check(&query.rel, 0)?;
     if mode == Mode::Auto && planner.tables == 0 {
@@ -108,6 +110,7 @@ struct Planner<'a> {
     tables: usize,
     /// The ids of the scans below security barriers.
     fenced: BTreeSet<u32>,
+    rankings: Vec<Arc<Ranking>>,
 }
 
 /// What an operator's parent asks of it.
@@ -202,6 +205,15 @@ impl Planned {
     }
 }
 
+/// The work of planning one node of an expression.
+fn fuel_of(e: &Expr) -> usize {
+    1 + match e {
+        Expr::Constant(value, _) => heap_bytes(value) / 16,
+        Expr::InSet(_, set) => 4 * set.values().len(),
+        _ => 0,
+    }
+}
+
 fn runs(sorted_by: &[SortKey]) -> Needs {
     match sorted_by {
         [] => Needs::All,
@@ -220,13 +232,18 @@ impl Planner<'_> {
         (self.fuel > 0).then_some(())
     }
 
-    /// Refuses large trees, searches, and calls that must not be repeated.
+    /// Refuses large trees, searches other than [`ranking`] supports, and calls that must not be repeated.
     fn check(&mut self, rel: &Rel, depth: usize) -> Option<()> {
         self.spend(FUEL_PER_OPERATOR)?;
         let is_supported = match rel {
+            Rel::Limit { .. } if ranking::ranked_scan(rel).is_some() => {
+                self.tables += 1;
+                return self.check_size(rel);
+            }
             Rel::Scan(scan) => {
                 self.tables += 1;
-                scan.extras.is_empty() && !scan.hints.is_copied && !scan.collection.is_partitioned()
+                (scan.extras.is_empty() || scan.hints.is_copied)
+                    && !scan.collection.is_partitioned()
             }
             Rel::Values { rows, .. } => self.spend(4 * rows.len()).is_some(),
             // Copies of a correlated CTE can get different constants, and must not share their rows.
@@ -246,8 +263,20 @@ impl Planner<'_> {
         expressions.try_for_each(|e| self.check_expression(e, depth))
     }
 
+    /// Spends the fuel for a ranking, whose expressions the cores evaluate.
+    fn check_size(&mut self, rel: &Rel) -> Option<()> {
+        let mut fuel = FUEL_PER_OPERATOR;
+        for e in rel.expressions() {
+            e.visit(&mut |part| fuel += fuel_of(part));
+        }
+        self.spend(fuel)?;
+        rel.inputs()
+            .into_iter()
+            .try_for_each(|input| self.check_size(input))
+    }
+
     fn check_expression(&mut self, e: &Expr, depth: usize) -> Option<()> {
-        self.spend(1)?;
+        self.spend(fuel_of(e))?;
         match e {
             _ if depth > 2 * DEPTH_MAX => return None,
             Expr::Volatile { .. } | Expr::Routine { .. } => return None,
@@ -255,8 +284,7 @@ impl Planner<'_> {
             Expr::Call { function, .. } if Metric::from_operator(function.name).is_some() => {
                 return None;
             }
-            Expr::Constant(value, _) => self.spend(heap_bytes(value) / 16)?,
-            Expr::InSet(_, set) => self.spend(4 * set.values().len())?,
+
             Expr::Subquery(subquery) => self.check(&subquery.rel, depth + 1)?,
             _ => {}
         }

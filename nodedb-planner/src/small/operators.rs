@@ -145,6 +145,9 @@ impl Planner<'_> {
     /// Plans an operator that no condition can pass.
     fn whole(&mut self, rel: &Rel, wanted: Ids) -> Option<Planned> {
         match rel {
+            _ if let Some(scan) = super::ranking::ranked_scan(rel) => {
+                Some(self.ranking(rel, scan, &wanted))
+            }
             Rel::Limit {
                 input,
                 limit,

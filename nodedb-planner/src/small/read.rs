@@ -62,6 +62,11 @@ impl Planner<'_> {
         let hides = |term: &&Term| self.fenced.contains(&scan.id) && !term.expr.runs_on_cores();
         let policy = Vec::from_iter(demand.terms.iter().filter(hides).cloned());
         self.with_subqueries(&own, &Ids::new(), demand, &|planner, demand| {
+            if scan.hints.is_copied {
+                return planner
+                    .fused_rows(scan, &own, demand)
+                    .filter(|_| policy.is_empty());
+            }
             let (planned, above) = match policy.is_empty() {
                 true => planner.read(scan, &own, demand)?,
                 false => planner.read_visible(scan, &own, demand.clone(), &policy)?,
@@ -171,18 +176,10 @@ impl Planner<'_> {
             .iter()
             .for_each(|key| add_uses(&key.expr, &mut wanted));
         let mut read = Read {
-            scan: scan.clone(),
-            columns: scan.visible(),
-            conditions: Vec::new(),
-            lookups: Vec::new(),
-            optional: Vec::new(),
-            policy: None,
             is_seek,
-            rows_each: rows,
             has_few_rows: rows <= FEW_ROWS_MAX,
             order,
-            kept: Default::default(),
-            kept_get: Default::default(),
+            ..Read::new(scan.clone(), rows)
         };
         for (at, (term, e)) in inside.into_iter().zip(conditions).enumerate() {
             if !is_correlated(&term) {

@@ -117,6 +117,7 @@ impl<'a> Requests<'a> {
     ) -> Result<Option<Fetch>> {
         self.conjuncts.truncate(self.shared);
         for e in lookups {
+            let e = super::ranking::with_key_set(&self.read.scan, e)?;
             let e = match &e {
                 Expr::InList(_, list) if !self.read.is_seek || list.len() > LISTED_MAX => {
                     self.given.fold_node(e)?

@@ -403,15 +403,12 @@ impl Connection<'_> {
                 None if session.receives_notifications() => {
                     Box::pin(notifications::next_frame(socket, session)).await?
                 }
-                None => socket.frame_after(|| session.expect()).await?,
+                None => socket.frame().await?,
                 // reason: a client that is idle in a transaction holds locks.
-                Some(most) => {
-                    match tokio::time::timeout(most, socket.frame_after(|| session.expect())).await
-                    {
-                        Ok(frame) => frame?,
-                        Err(_) => return Err(End::Broken(idle_in_transaction())),
-                    }
-                }
+                Some(most) => match tokio::time::timeout(most, socket.frame()).await {
+                    Ok(frame) => frame?,
+                    Err(_) => return Err(End::Broken(idle_in_transaction())),
+                },
             };
             self.idle.set(false);
             let kind = frame.kind;

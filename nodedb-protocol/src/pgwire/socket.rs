@@ -176,12 +176,6 @@ impl Socket {
 
     /// Reads the next message. The output is flushed before it waits for input.
     pub async fn frame(&mut self) -> Result<Frame, End> {
-        self.frame_after(|| ()).await
-    }
-
-    /// Reads the client's next pgwire message, without decoding it. Calls `on_input` each time more bytes have arrived from
-    /// the network.
-    pub async fn frame_after(&mut self, on_input: impl Fn()) -> Result<Frame, End> {
         loop {
             let held = self.input.len();
             if let Some(frame) = frame::frame(&mut self.input).map_err(End::Broken)? {
@@ -198,7 +192,6 @@ impl Socket {
             }
             self.flush().await?;
             self.fill().await?;
-            on_input();
         }
     }
 

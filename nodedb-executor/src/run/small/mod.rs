@@ -12,6 +12,7 @@ mod keys;
 mod node;
 mod parts;
 mod policy;
+mod ranking;
 mod read;
 mod rows;
 mod step;
@@ -27,10 +28,12 @@ use datafusion_common::DataFusionError;
 use futures::future::LocalBoxFuture;
 use futures::stream::{self, LocalBoxStream, StreamExt};
 use nodedb_bridge::account::{Charge, MemoryAccount};
+use nodedb_bridge::plan::SetQuery;
 use nodedb_bridge::reply::ReplyReader;
 use nodedb_expr::batch::{arrow_failure, batch_of, result_schema};
 use nodedb_expr::expr::fold::Given;
 use nodedb_expr::rel::Query;
+use nodedb_expr::rel::hints::SharedSets;
 use nodedb_planner::plan::relational::{CachedPlan, RelationalPlan};
 use nodedb_planner::plan::small::{Mode, Node, Overflow};
 use nodedb_planner::small::{self, Request};
@@ -57,6 +60,9 @@ const PLANS_MAX: usize = 3;
 pub trait Host {
     /// Sends a request at the statement's snapshot, and returns the reply of each core that was asked.
     fn send(&self, request: Request) -> LocalBoxFuture<'_, Vec<ReplyReader>>;
+
+    /// Like [`Host::send`], for a query that ranks its rows by distance or text score.
+    fn send_ranked(&self, query: Arc<SetQuery>) -> LocalBoxFuture<'_, Result<Vec<ReplyReader>>>;
 
     /// Lets the worker's other tasks run.
     fn yield_now(&self) -> LocalBoxFuture<'_, ()>;
@@ -145,8 +151,9 @@ struct Run<'a> {
     work: Cell<usize>,
     memory: RefCell<Charge>,
     scans: RefCell<Vec<ScanRun>>,
-    /// The columns and the number of rows of each materialized CTE.
+    /// The columns and the number of rows of each materialized CTE and each ranking.
     ctes: RefCell<BTreeMap<u32, (Vec<ArrayRef>, usize)>>,
+    sets: SharedSets,
 }
 
 impl<'a> Run<'a> {
@@ -157,6 +164,7 @@ impl<'a> Run<'a> {
             memory: RefCell::new(Charge::new(context.account.clone())),
             scans: RefCell::default(),
             ctes: RefCell::default(),
+            sets: SharedSets::default(),
         }
     }
 

@@ -36,6 +36,7 @@ impl Run<'_> {
         async move {
             let rows = match node {
                 Node::Read(read) => Box::pin(self.read(read, scope, goal)).await?,
+                Node::Ranking(ranking) => Box::pin(self.ranking(ranking, scope)).await?,
                 Node::Values { columns, rows } => {
                     Box::pin(self.values(columns, rows, scope)).await?
                 }
@@ -338,7 +339,7 @@ impl Run<'_> {
 }
 
 /// Gives every outer row a copy of the same `rows` rows.
-fn for_each_outer(
+pub(super) fn for_each_outer(
     scope: Scope<'_>,
     ids: &[ColumnId],
     arrays: Vec<ArrayRef>,
