@@ -7,7 +7,7 @@ use nodedb_types::datatype::Physical;
 use nodedb_types::datatype::table::{citext, network, range};
 use nodedb_types::numeric::Numeric;
 use nodedb_types::schema::{Collection, ColumnOrder, Index};
-use nodedb_types::{DataType, Failure, Result, SqlState, Value, budget, key, threshold};
+use nodedb_types::{DataType, Failure, Result, ShardId, SqlState, Value, budget, key, threshold};
 
 use super::key_ranges::{self, KeyRanges};
 use super::sorted_keys::SortedKeys;
@@ -44,6 +44,8 @@ pub struct List {
     /// The first few values, which `EXPLAIN` shows.
     first: Vec<Value>,
     bytes: SortedKeys,
+    /// The keys that each shard can have, if they are values of the table's `shard_by` column.
+    by_shard: Option<Arc<[SortedKeys]>>,
 }
 
 impl List {
@@ -55,6 +57,7 @@ impl List {
         Ok(List {
             first: values,
             bytes,
+            by_shard: None,
         })
     }
 
@@ -64,11 +67,23 @@ impl List {
         List {
             first: Vec::new(),
             bytes,
+            by_shard: None,
         }
     }
 
     pub fn bytes(&self) -> &SortedKeys {
         &self.bytes
+    }
+
+    /// Assigns each key to its shard, and returns the shards that have a key. The list must be a condition on the only
+    /// `shard_by` column of `table`. `shards` and `seed` are the data directory's shard count and hash seed.
+    pub fn split(&mut self, table: &Collection, shards: u16, seed: u64) -> Vec<ShardId> {
+        let owner = |key: &[u8]| table.shard_of_prefix(key, seed, shards);
+        let lists = self
+            .by_shard
+            .insert(self.bytes.by_shard(shards, &owner).into());
+        let owners = (0..shards).filter(|shard| !lists[usize::from(*shard)].is_empty());
+        owners.map(ShardId).collect()
     }
 }
 
@@ -153,6 +168,15 @@ impl Op {
                 Ok(KeyRanges::Prefixes(SortedKeys::of_bytes(keys)))
             }
         }
+    }
+
+    /// Returns the part of a list that `shard` must look up, or `None` unless [`List::split`] has divided the list.
+    pub fn of_shard(&self, shard: ShardId) -> Option<Op> {
+        let Op::Listed(list) = self else {
+            return None;
+        };
+        let own = list.by_shard.as_ref()?.get(usize::from(shard.0))?;
+        Some(Op::Listed(List::of_sorted(own.clone())))
     }
 
     /// Formats the predicate as SQL.

@@ -169,12 +169,20 @@ impl Part {
             let form = match source {
                 SourcePlan::Index { index, op } => {
                     let method = index_of(&*rows, *index)?;
-                    let source = RefCell::new(method.borrow().source(op)?);
+                    let own = match op {
+                        IndexOp::Ordered(op) => op.of_shard(rows.shard()).map(IndexOp::Ordered),
+                        _ => None,
+                    };
+                    let source = RefCell::new(method.borrow().source(own.as_ref().unwrap_or(op))?);
                     Form::Index { method, source }
                 }
                 SourcePlan::Keys(op) => {
                     let is_whole = collection.key.len() == 1;
-                    Form::Keys(RefCell::new(Keys::new(op, is_whole)?))
+                    let own = op.of_shard(rows.shard());
+                    Form::Keys(RefCell::new(Keys::new(
+                        own.as_ref().unwrap_or(op),
+                        is_whole,
+                    )?))
                 }
                 SourcePlan::KeyList(list) => {
                     let own = list.of_shard(rows.shard());

@@ -23,7 +23,7 @@ use nodedb_expr::coercion::is_integer;
 use nodedb_expr::expr::{ColumnId, Expr};
 use nodedb_expr::rel::{JoinKind, Rel, Scan, SetKind};
 use nodedb_planner::access::lookup::{FEW_KEYS, Lookup, covers};
-use nodedb_planner::access::routing::{ROUTED_VALUES_MAX, shards_of_values};
+use nodedb_planner::access::routing::{ROUTED_VALUES_MAX, shards_of_values, split_lists};
 use nodedb_planner::access::slice::tiles_of_keys;
 use nodedb_planner::relational::{counted_rows, visible};
 use nodedb_types::{DataType, Result, ShardId, key};
@@ -332,7 +332,9 @@ impl ScanFilters {
             let test = KeyTest::new(bitmap, at, scan.collection.columns[at].name.clone());
             add_conjunct(query, Source::Expression(Arc::new(test)));
         }
-        Ok(())
+        scan.shards.map_or(Ok(()), |(shards, seed)| {
+            split_lists(scan, query, shards, seed)
+        })
     }
 }
 

@@ -7,11 +7,11 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use nodedb_bridge::op::IndexOp;
-use nodedb_bridge::op::ordered::{self, Op};
-use nodedb_bridge::plan::{Hints, SetExpr, SetQuery, Source};
+use nodedb_bridge::op::ordered::{self, List, Op};
+use nodedb_bridge::plan::{Hints, Order, SetExpr, SetQuery, Source};
 use nodedb_expr::expr::Expr;
 use nodedb_expr::rel::Scan;
-use nodedb_types::{Index, IndexId, ShardId, Value, key};
+use nodedb_types::{Index, IndexId, Result, ShardId, Value, key};
 
 use super::expression_index::partial;
 use super::path::Conditions;
@@ -65,6 +65,48 @@ pub fn shards_of_values(scan: &Scan, alternatives: &[Vec<&Op>]) -> Option<Vec<Sh
         }
     }
     Some(all.into_iter().collect())
+}
+
+/// Divides the lists of `shard_by` values that `query` looks up among the shards, so that each shard looks up only its own
+/// values, and only these shards are asked. `shards` and `seed` are the data directory's shard count and hash seed.
+pub fn split_lists(scan: &Scan, query: &mut SetQuery, shards: u16, seed: u64) -> Result<()> {
+    // An ordered scan has its own copy of the list.
+    let ([column], Order::Any) = (scan.collection.shard_columns(), &query.order) else {
+        return Ok(());
+    };
+    let begins_with_it = |id: IndexId| {
+        let mut indexes = scan.indexes.iter();
+        indexes.any(|index| {
+            index.id == id
+                && index.method == ordered::CONTRACT.method
+                && index.columns.first() == Some(column)
+        })
+    };
+    for term in query.set.terms() {
+        let SetExpr::Source(at) = term else { continue };
+        let op = match &mut query.sources[*at] {
+            Source::Keys(op) if scan.collection.key.first() == Some(column) => op,
+            Source::Index {
+                index,
+                op: IndexOp::Ordered(op),
+            } if begins_with_it(*index) => op,
+            _ => continue,
+        };
+        if let Op::In(values) = op
+            && values.len() > 1
+        {
+            *op = Op::Listed(List::new(std::mem::take(values))?);
+        }
+        if let Op::Listed(list) = op {
+            let (mut owners, planned) = (
+                list.split(&scan.collection, shards, seed),
+                &query.hints.shards,
+            );
+            owners.retain(|shard| planned.as_ref().is_none_or(|all| all.contains(shard)));
+            query.hints.shards = Some(owners);
+        }
+    }
+    Ok(())
 }
 
 /// The partial unique indexes whose conditions are among `conjuncts`.

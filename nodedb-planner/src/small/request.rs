@@ -10,6 +10,7 @@ use nodedb_types::{Failure, Result};
 
 use super::operators::references;
 use super::term::{is_false, simplified};
+use crate::access::routing::split_lists;
 use crate::access::{Chain, chain_of, get_of, get_with, plan_scan};
 use crate::plan::kept::{KeptQuery, REQUEST_BYTES_MAX, if_small};
 use crate::plan::small::{KeptFetch, Read};
@@ -107,6 +108,17 @@ impl<'a> Requests<'a> {
         }))
     }
 
+    fn routed(&self, mut query: SetQuery) -> Result<Request> {
+        let environment = self.given.environment;
+        split_lists(
+            &self.read.scan,
+            &mut query,
+            environment.shards,
+            environment.key_seed,
+        )?;
+        Ok(Request::Query(Arc::new(query)))
+    }
+
     /// Plans the request for the rows that also satisfy the folded `lookups`, or returns `None` if no row can. Each core returns
     /// the first `goal` rows in the read's order if it can, and otherwise any rows up to one more than `rows_max`.
     pub fn fetch(
@@ -135,7 +147,7 @@ impl<'a> Requests<'a> {
             && let Some(query) = kept.query.query(&self.conjuncts, limit(goal))?
         {
             return Ok(Some(Fetch {
-                request: Request::Query(Arc::new(query)),
+                request: self.routed(query)?,
                 expressions: kept.expressions.clone(),
                 has_goal: goal.is_some(),
             }));
@@ -162,7 +174,7 @@ impl<'a> Requests<'a> {
                     kept(goal).set(query.map(|query| Box::new(KeptFetch { query, expressions })));
             }
             return Ok(Some(Fetch {
-                request: Request::Query(Arc::new(planned.query)),
+                request: self.routed(planned.query)?,
                 expressions,
                 has_goal: goal.is_some(),
             }));
