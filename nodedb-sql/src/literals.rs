@@ -13,6 +13,7 @@ use sqlparser::ast::{
     UnaryOperator, Value,
 };
 
+use crate::extension;
 use crate::normalize::{Kind, next};
 use crate::tokens::LineStarts;
 
@@ -53,7 +54,7 @@ impl<'a> Scanned<'a> {
 }
 
 /// Finds the literals of an SQL statement. Returns `None` if the text has no statement or several, or has a parameter,
-/// braces or a NUL character.
+/// a document in braces or a NUL character.
 pub fn scan(text: &str) -> Option<Scanned<'_>> {
     if text.contains('\0') {
         return None;
@@ -71,7 +72,8 @@ pub fn scan(text: &str) -> Option<Scanned<'_>> {
                 continue;
             }
             _ if at > end => return None,
-            (Kind::Parameter, _) | (_, b'{') => return None,
+            (Kind::Parameter, _) => return None,
+            (_, b'{') if !is_quantifier(&bytes[at + 1..]) => return None,
             (_, b';') => {
                 end = at;
                 false
@@ -87,6 +89,14 @@ pub fn scan(text: &str) -> Option<Scanned<'_>> {
     }
     let text = text[first?..end].trim_ascii_end();
     Some(Scanned { text, literals })
+}
+
+/// Whether the text after an opening brace has the bounds of a graph pattern's quantifier, as in `{1,3}`.
+fn is_quantifier(rest: &[u8]) -> bool {
+    let end = rest
+        .iter()
+        .position(|b| !matches!(b, b'0'..=b'9' | b',' | b' '));
+    end.is_some_and(|end| rest[end] == b'}' && rest[..end].iter().any(u8::is_ascii_digit))
 }
 
 fn is_plain_number(piece: &str, after: Option<&u8>) -> bool {
@@ -235,7 +245,27 @@ impl Walk<'_> {
             TableFactor::NestedJoin {
                 table_with_joins, ..
             } => self.joins(table_with_joins),
+            TableFactor::Table {
+                args: Some(ast::TableFunctionArgs { args, .. }),
+                ..
+            }
+            | TableFactor::Function { args, .. } => self.pattern(args),
             _ => {}
+        }
+    }
+
+    /// Visits the conditions of a graph pattern, if these are the arguments of `GRAPH_TABLE`.
+    fn pattern(&mut self, arguments: &mut [ast::FunctionArg]) {
+        if let [ast::FunctionArg::Unnamed(ast::FunctionArgExpr::Expr(argument))] = arguments
+            && let Some(mut table) = extension::graph_table(argument)
+        {
+            for path in &mut table.paths {
+                let edges = path.edges.iter_mut().map(|edge| &mut edge.element);
+                let elements = path.vertices.iter_mut().chain(edges);
+                self.all(elements.flat_map(|element| &mut element.condition));
+            }
+            self.all(&mut table.condition);
+            *argument = extension::graph_table_argument(table);
         }
     }
 
