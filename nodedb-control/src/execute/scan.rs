@@ -113,6 +113,10 @@ impl Host for Direct<'_> {
     }
 }
 
+fn foreign_keys_hold(context: &StatementContext) -> bool {
+    (context.command.as_ref()).is_none_or(Command::sees_foreign_keys_hold)
+}
+
 /// Runs a query with its cached plan for the small executor. Returns `None` if the query must be planned again.
 pub async fn cached(context: &StatementContext, plan: &CachedPlan) -> Result<Option<Rows>> {
     let mode = context.reading.small_executor;
@@ -125,6 +129,7 @@ pub async fn cached(context: &StatementContext, plan: &CachedPlan) -> Result<Opt
         host: &Direct(context, &statement),
         account: &statement.account,
         mode,
+        foreign_keys_hold: foreign_keys_hold(context),
         reports: None,
     };
     Ok(Box::pin(run_cached(plan, &small))
@@ -146,6 +151,7 @@ pub async fn relational(
         host: &Direct(&statement_context, &statement),
         account: &statement.account,
         mode: statement_context.reading.small_executor,
+        foreign_keys_hold: foreign_keys_hold(&statement_context),
         reports: explain.as_ref(),
     };
     // A select list alone needs no lookups.
@@ -181,8 +187,7 @@ pub async fn relational(
         scans: Arc::new(Port { asks }),
         account: statement.account.clone(),
         explain: explain.clone(),
-        foreign_keys_hold: (statement_context.command.as_ref())
-            .is_none_or(Command::sees_foreign_keys_hold),
+        foreign_keys_hold: small.foreign_keys_hold,
     };
     if !is_inline
         && is_tried

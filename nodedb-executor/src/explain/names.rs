@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use nodedb_expr::expr::{ColumnId, Expr};
+use nodedb_expr::rel::walk::Walk;
 use nodedb_expr::rel::{
     AggregateCall, AggregateKind, Rel, Scan, SetCall, SetCallKind, SortKey, WindowCall, WindowKind,
 };
@@ -122,16 +123,7 @@ impl Names {
                     self.set(*id, self.get(*own));
                 }
             }
-            Rel::Walk(walk) => {
-                for end in &walk.ends {
-                    for (id, _) in &end.columns {
-                        self.set(*id, format!("the walk's key of ({})", end.name));
-                    }
-                }
-                self.number("walk.", &walk.arrays);
-                self.set(walk.length, "walk.length".to_owned());
-                self.set(walk.cost, "walk.cost".to_owned());
-            }
+            Rel::Walk(walk) => self.walk(walk),
             Rel::Values { columns, .. } => self.number("", columns),
             Rel::Recursive { name, columns, .. } | Rel::Working { name, columns } => {
                 self.number(&format!("{name}."), columns);
@@ -151,6 +143,12 @@ impl Names {
             .for_each(|input| self.add_small(input));
         match node {
             Node::Read(read) => self.scan(&read.scan),
+            Node::Walk(node) => {
+                self.walk(&node.walk);
+                for id in node.lookups.iter().flat_map(|read| &read.plan.uses) {
+                    self.set(*id, "a key of the frontier".to_owned());
+                }
+            }
             Node::Values { columns, .. } => self.number("", columns),
             Node::Recursive { name, columns, .. } => self.number(&format!("{name}."), columns),
             Node::Table(_, ids) | Node::Working(ids) => {
@@ -187,6 +185,17 @@ impl Names {
             Step::Expand(calls) => self.set_calls(calls),
             Step::Filter(_) | Step::Join { .. } | Step::Sort(_) | Step::Distinct(_) => {}
         }
+    }
+
+    fn walk(&mut self, walk: &Walk) {
+        for end in &walk.ends {
+            for (id, _) in &end.columns {
+                self.set(*id, format!("the walk's key of ({})", end.name));
+            }
+        }
+        self.number("walk.", &walk.arrays);
+        self.set(walk.length, "walk.length".to_owned());
+        self.set(walk.cost, "walk.cost".to_owned());
     }
 
     fn scan(&mut self, scan: &Scan) {

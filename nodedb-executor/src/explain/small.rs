@@ -50,6 +50,17 @@ impl Writer<'_, '_> {
     fn node(&mut self, node: &Node, mut has_goal: bool, depth: usize) -> Result<()> {
         match node {
             Node::Read(read) => self.read(read, has_goal, depth)?,
+            Node::Walk(own) => {
+                let is_known = own.ends.each_ref().map(|key| !key.is_empty());
+                self.lines
+                    .walk(&own.walk, is_known, &self.names, &own.wanted, depth);
+                self.list(
+                    depth,
+                    "Key",
+                    own.ends.iter().flatten().map(|key| &key.outer),
+                );
+                has_goal = false;
+            }
             Node::Values { columns, rows } if columns.is_empty() && rows.len() == 1 => {
                 self.lines.node(depth, "Result".to_owned())
             }

@@ -173,7 +173,7 @@ impl Lines<'_> {
             }
             Rel::Recursive { name, .. } => self.named(depth, "Recursive", name),
             Rel::Working { name, .. } => self.named(depth, "Working Table", name),
-            Rel::Walk(walk) => self.walk(walk, &tree.names, wanted, depth),
+            Rel::Walk(walk) => self.walk(walk, walk.seeded_ends(), &tree.names, wanted, depth),
             Rel::Expand { .. } => self.expansion(tree, rel, depth)?,
             Rel::Algorithm { call, .. } => {
                 let (name, graph) = (call.algorithm.name, &call.graph);

@@ -7,7 +7,15 @@ use super::Lines;
 use super::names::Names;
 
 impl Lines<'_> {
-    pub(super) fn walk(&mut self, walk: &Walk, names: &Names, wanted: &Wanted, depth: usize) {
+    /// `is_known` says which ends of the pattern the walk starts from.
+    pub(super) fn walk(
+        &mut self,
+        walk: &Walk,
+        is_known: [bool; 2],
+        names: &Names,
+        wanted: &Wanted,
+        depth: usize,
+    ) {
         let [left, right] = walk.ends.each_ref().map(|end| &end.name);
         let [before, after] = walk.direction.arrows();
         let (min, max) = (names.show(&walk.min), names.show_all(&walk.max));
@@ -21,11 +29,10 @@ impl Lines<'_> {
             (Some(Selector::AnyCheapest), _) => "one cheapest path",
         };
         self.detail(depth, format!("Search: {search} ({})", walk.mode.words()));
-        let is_known = |side: usize| walk.seeds.iter().any(|seed| !seed.keys[side].is_empty());
-        let start = match (is_known(0), is_known(1)) {
-            (true, true) => "both ends are known".to_owned(),
-            (true, false) => format!("({left})"),
-            (false, _) => format!("({right})"),
+        let start = match is_known {
+            [true, true] => "both ends are known".to_owned(),
+            [true, false] => format!("({left})"),
+            [false, _] => format!("({right})"),
         };
         self.detail(depth, format!("Start: {start}"));
         let hop = "Hop: the sets of edges are narrowed to the keys of the frontier";

@@ -85,8 +85,15 @@ pub(super) fn stream_of<F>(
 where
     F: Future<Output = Result<()>> + Send + 'static,
 {
+    local_stream_of(start)
+}
+
+/// Like [`stream_of`], for a function that borrows or that must stay on its thread.
+pub(super) fn local_stream_of<F: Future<Output = Result<()>>>(
+    start: impl FnOnce(Arc<Emitter>) -> F,
+) -> impl Stream<Item = Result<RecordBatch>> + Unpin {
     let emitter = Arc::new(Emitter::default());
-    let mut running = Some(start(emitter.clone()).boxed());
+    let mut running = Some(Box::pin(start(emitter.clone())));
     stream::poll_fn(move |context| {
         let Some(function) = &mut running else {
             return Poll::Ready(None);

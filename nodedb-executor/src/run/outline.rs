@@ -131,7 +131,7 @@ impl Outline {
         mode: Mode,
         context: &RunContext,
     ) -> Result<Outline> {
-        let small = super::small::plan(&plan, mode, &[]);
+        let small = super::small::plan(&plan, mode, &[], context.foreign_keys_hold);
         let mut rel = plan.query.rel;
         let (mut ahead, mut likes) = (Vec::new(), Vec::new());
         let environment = &plan.environment;

@@ -4,6 +4,7 @@
 //! columns of the outer row. The root has one outer row without columns. A node may be given a *row goal*, and then
 //! returns only that many rows for each outer row. Plans may contain parameters.
 
+use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::sync::{Arc, OnceLock, RwLock};
 
@@ -11,6 +12,7 @@ use arrow::datatypes::SchemaRef;
 use nodedb_bridge::plan::OutputColumn;
 use nodedb_expr::batch::result_schema;
 use nodedb_expr::expr::{ColumnId, Expr};
+use nodedb_expr::rel::walk::{Walk, WalkInput};
 use nodedb_expr::rel::{AggregateCall, Query, Scan, SetCall, SortKey, VirtualRef, WindowCall};
 use nodedb_types::DataType;
 
@@ -21,6 +23,12 @@ use super::stamp::Stamp;
 const CACHED_WORK_MAX: usize = 5000;
 /// After a costly run of a cached plan, this many executions do not use it.
 const CUSTOM_PLANS: u32 = 1000;
+/// The same two limits for a query with a graph pattern. Its work varies with the degrees of its vertices, whatever the plan.
+const PATTERN_WORK_MAX: usize = 100_000;
+const PATTERN_CUSTOM_PLANS: u32 = 4;
+
+/// A plan with the statistics that it was made from.
+type Slot = RwLock<Option<(Stamp, Option<Arc<Node>>)>>;
 
 /// The value of the setting `small_executor`, which says when the small executor is tried.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -37,7 +45,11 @@ pub struct CachedQuery {
     pub query: Query,
     /// Set by the first execution, and again when statistics change much. The plan is `None` if
     /// the query cannot be planned without the values of its parameters.
-    pub(crate) plan: RwLock<Option<(Stamp, Option<Arc<Node>>)>>,
+    ///
+    /// The second plan relies on foreign keys. Only a query with a graph pattern has one.
+    pub(crate) plans: [Slot; 2],
+    /// Whether the query has a graph walk or a vertex that a foreign key proves. Set before the first plan.
+    pub(crate) has_pattern: OnceLock<bool>,
     has_succeeded: AtomicBool,
     /// The number of executions that are still to be planned with their own values.
     custom_plans: AtomicU32,
@@ -46,10 +58,10 @@ pub struct CachedQuery {
 
 impl CachedQuery {
     pub fn new(query: Query) -> Arc<CachedQuery> {
-        let plan = RwLock::new(None);
         Arc::new(CachedQuery {
             query,
-            plan,
+            plans: Default::default(),
+            has_pattern: OnceLock::new(),
             has_succeeded: AtomicBool::new(false),
             custom_plans: AtomicU32::new(0),
             schema: OnceLock::new(),
@@ -58,7 +70,8 @@ impl CachedQuery {
 
     /// Whether `plan` is the plan that is cached for this query.
     pub fn has_plan(&self, plan: &Arc<Node>) -> bool {
-        matches!(self.plan.read().as_deref(), Ok(Some((_, Some(own)))) if Arc::ptr_eq(own, plan))
+        self.plans.iter().any(|slot| {
+            matches!(slot.read().as_deref(), Ok(Some((_, Some(own)))) if Arc::ptr_eq(own, plan))})
     }
 
     /// Whether the last execution that tried the cached plan got its result from that plan at a low cost.
@@ -69,11 +82,15 @@ impl CachedQuery {
     /// Records an execution of the cached plan. `work` is the small executor's count, or `None` if it gave up. The cached
     /// plan guesses the values of parameters. So if it was costly, the next executions get plans for their own values.
     pub fn note_run(&self, work: Option<usize>, has_parameters: bool) {
-        let is_doubtful = has_parameters && work.is_none_or(|work| work > CACHED_WORK_MAX);
+        let (work_max, custom_plans) = match self.has_pattern.get() {
+            Some(true) => (PATTERN_WORK_MAX, PATTERN_CUSTOM_PLANS),
+            _ => (CACHED_WORK_MAX, CUSTOM_PLANS),
+        };
+        let is_doubtful = has_parameters && work.is_none_or(|work| work > work_max);
         self.has_succeeded
             .store(work.is_some() && !is_doubtful, Ordering::Relaxed);
         if is_doubtful {
-            self.custom_plans.store(CUSTOM_PLANS, Ordering::Relaxed);
+            self.custom_plans.store(custom_plans, Ordering::Relaxed);
         }
     }
 
@@ -97,6 +114,7 @@ impl CachedQuery {
 /// An operator of the small executor, with its inputs.
 pub enum Node {
     Read(Box<Read>),
+    Walk(Box<GraphWalk>),
     Values {
         columns: Vec<(ColumnId, DataType)>,
         rows: Vec<Vec<Expr>>,
@@ -144,6 +162,7 @@ impl Node {
     pub fn inputs(&self) -> Vec<&Node> {
         match self {
             Node::Read(read) => read.policy.iter().map(|plan| &*plan.node).collect(),
+            Node::Walk(walk) => walk.lookups.iter().map(|own| &*own.plan.node).collect(),
             Node::Values { .. } | Node::Table(..) | Node::Working(_) => Vec::new(),
             Node::Append { branches, .. } => branches.iter().collect(),
             Node::Recursive { start, step, .. } => vec![start, step],
@@ -164,6 +183,23 @@ pub struct Subplan {
     pub node: Box<Node>,
     /// The columns of the outer rows that the plan refers to.
     pub uses: Vec<ColumnId>,
+}
+
+/// The paths of a quantified edge pattern, from or between the vertices that each outer row gives.
+pub struct GraphWalk {
+    pub walk: Walk,
+    /// The output columns that are used. They include the keys in `ends`.
+    pub wanted: BTreeSet<ColumnId>,
+    /// For the left and the right end of the pattern, the value of each key column. Empty if that end is not known.
+    pub ends: [Vec<Equality>; 2],
+    pub lookups: Vec<FrontierRead>,
+}
+
+/// Reads edges or vertices for a [`GraphWalk`]. The outer rows of `plan` are the keys of the walk's frontier.
+pub struct FrontierRead {
+    pub input: WalkInput,
+    pub plan: Subplan,
+    pub columns: Vec<(ColumnId, DataType)>,
 }
 
 /// An equality between an expression over an operator's own columns and one over its outer row.

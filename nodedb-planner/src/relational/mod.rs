@@ -81,7 +81,9 @@ pub fn plan(mut rel: Rel, foreign_keys_hold: bool) -> Result<Graph> {
     graph.domains = domain::Domains::new(&graph);
     pushdown::conditions(&mut graph);
     search::limit_branches(&mut graph);
-    walk::drop_end_joins(&mut graph);
+    if foreign_keys_hold {
+        walk::drop_end_joins(&mut graph);
+    }
     calls::lift(&mut graph)?;
     check_size(&graph)?;
     Ok(graph)

@@ -5,7 +5,7 @@
 //!    together with these, so that they can narrow an end.
 //! 3. When all conditions are in place, [`seed`] shares the rows of the more selective end and makes them the start of
 //!    the walk. If both ends are selective the walk gets both, and compares their real sizes.
-//! 4. [`drop_end_joins`] removes the join with an end that gives only its key, if a foreign key proves that it exists.
+//! 4. [`drop_end_joins`] removes the join with a vertex that gives only its key, if a foreign key proves that it exists.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -14,7 +14,7 @@ use nodedb_expr::function::compare::CompareOp;
 use nodedb_expr::rel::walk::{Seed, Walk, WalkEnd};
 use nodedb_expr::rel::{JoinKind, Rel};
 
-use super::graph::{Graph, Named, filter, join, kept, one_row, visible};
+use super::graph::{Graph, Named, any_scan, filter, join, kept, one_row, visible};
 use super::{Wanted, of_inputs, order};
 
 /// The second end is read first, too, if it has no more rows than this, or than [`SECOND_END_FACTOR`] times the first.
@@ -32,8 +32,7 @@ fn is_open(walk: &Walk) -> bool {
 pub(super) fn drop_vertex_checks(graph: &mut Graph) {
     fn drop_in(rel: &mut Rel) {
         if let Rel::Walk(walk) = rel {
-            let proven = walk.vertices.iter_mut().filter(|t| t.has_foreign_keys);
-            proven.for_each(|table| table.visible = None);
+            walk.trust_foreign_keys();
         }
         rel.inputs_mut().into_iter().for_each(drop_in);
     }
@@ -251,11 +250,12 @@ fn has_end(rel: &Rel, end: &WalkEnd) -> bool {
     columns.all(|(id, _)| shows(rel, id))
 }
 
-/// Removes joins whose only purpose is to check that a graph walk's end vertex exists, if the vertex is already known to
-/// exist.
+/// Removes joins whose only purpose is to check that the vertex at the end of a walk or an edge exists. Call it only if the
+/// foreign keys hold in the statement's snapshot.
 pub(super) fn drop_end_joins(graph: &mut Graph) {
     let parts = graph.parts.iter_mut().map(|part| &mut part.rel);
-    for rel in parts.chain([&mut graph.root]).filter(|rel| rel.has_walk()) {
+    let has_references = |rel: &&mut Rel| any_scan(rel, &|scan| !scan.hints.references.is_empty());
+    for rel in parts.chain([&mut graph.root]).filter(has_references) {
         let wanted = visible(rel).into_iter().map(|(id, _)| id).collect();
         drop_in_tree(rel, &wanted);
     }
@@ -269,9 +269,9 @@ fn drop_in_tree(rel: &mut Rel, wanted: &Wanted) {
         on,
     } = rel
     {
-        let found = match end_from_walk(left, right, on, wanted) {
+        let found = match proven_end(left, right, on, wanted) {
             Some(found) => Some((left, found)),
-            None => end_from_walk(right, left, on, wanted).map(|found| (right, found)),
+            None => proven_end(right, left, on, wanted).map(|found| (right, found)),
         };
         if let Some((paths, (key, others))) = found {
             let input = Box::new(std::mem::replace(&mut **paths, one_row()));
@@ -285,38 +285,25 @@ fn drop_in_tree(rel: &mut Rel, wanted: &Wanted) {
     }
 }
 
-/// The key columns of a table as expressions over a walk, and the other conditions of their join.
+/// The key columns of a vertex as expressions over a walk or an edge, and the conditions that remain of their join.
 type Replacement = (Vec<(ColumnId, Expr)>, Vec<Expr>);
 
-/// What replaces the join of `paths` with `table`, if that is a whole table of which only an end's key is needed.
-fn end_from_walk(paths: &Rel, table: &Rel, on: &Expr, wanted: &Wanted) -> Option<Replacement> {
-    matches!(table, Rel::Scan(_)).then_some(())?;
-    let walk = paths.joined_walk(&|walk| walk.ends.iter().any(|end| has_end(table, end)))?;
-    let end = walk.ends.iter().find(|end| has_end(table, end))?;
-    walk.vertices[end.table].visible.is_none().then_some(())?;
-    let (mut others, mut key) = (on.clone().conjuncts(), Vec::new());
-    for (own, (id, data_type)) in end.key.iter().zip(&end.columns) {
-        let (column, to) = (own.as_column()?, own.without_widening().data_type());
-        // Equal numerics and floats can be written differently.
-        nodedb_expr::function::compare::is_its_key(to).then_some(())?;
-        let is_link = |term: &Expr| term.equated() == Some((*id, column));
-        others.remove(others.iter().position(is_link)?);
-        let operand = Box::new(Expr::column(*id, *data_type));
-        let explicit = false;
-        key.push(match to == *data_type {
-            true => (column, *operand),
-            false => (
-                column,
-                Expr::Cast {
-                    operand,
-                    to,
-                    explicit,
-                },
-            ),
-        });
-    }
-    let mut needed = wanted.clone();
-    needed.extend(others.iter().flat_map(Expr::columns).map(|(id, _)| id));
-    needed.retain(|id| shows(table, *id) && key.iter().all(|(own, _)| own != id));
-    needed.is_empty().then_some((key, others))
+/// What replaces the join of `paths` with `table`, if that is a whole table of which only a proven key is needed.
+fn proven_end(paths: &Rel, table: &Rel, on: &Expr, wanted: &Wanted) -> Option<Replacement> {
+    let Rel::Scan(scan) = table else {
+        return None;
+    };
+    scan.hints.references.iter().find_map(|reference| {
+        let ((links, mut others), key) = (
+            reference.split_links(on.clone().conjuncts())?,
+            reference.key(),
+        );
+        others.extend(links.into_iter().filter(|_| reference.is_nullable));
+        let mut needed = wanted.clone();
+        needed.extend(others.iter().flat_map(Expr::columns).map(|(id, _)| id));
+        needed.retain(|id| shows(table, *id) && key.iter().all(|(own, _)| own != id));
+        // A runtime filter would not pass a narrowing cast on its way to the scan of an edge.
+        let is_cheaper = paths.has_walk() || key.iter().all(|(_, e)| e.as_column().is_some());
+        (needed.is_empty() && is_cheaper).then_some((key, others))
+    })
 }

@@ -9,16 +9,18 @@ use nodedb_expr::rel::{JoinKind, Rel};
 
 use super::estimate::WEAK_ROWS;
 use super::term::{self, Ids, Term, free, ids, keys_without, terms};
+use super::walk::known_ends;
 use super::{COST_MAX, Demand, Planned, Planner};
 use crate::plan::small::{Mode, Needs, Node, Step, Subplan};
 use crate::relational::pushdown::is_never_true_of_nulls;
 use crate::relational::{constants, visible};
 
 /// An input of neighbouring inner joins.
-struct Member<'r> {
-    rel: &'r Rel,
-    own: Ids,
-    free: Ids,
+#[derive(Clone)]
+pub(super) struct Member<'r> {
+    pub rel: &'r Rel,
+    pub own: Ids,
+    pub free: Ids,
 }
 
 impl Planned {
@@ -62,6 +64,14 @@ impl<'r> Member<'r> {
                 .is_some_and(|(_, value)| value.is_constant() && value.runs_on_cores())
         });
         all
+    }
+
+    /// Whether the member can be planned under `terms`. A graph walk needs the key of one of its ends.
+    fn can_start(&self, terms: &[Term]) -> bool {
+        match self.rel {
+            Rel::Walk(walk) => known_ends(walk, &mut terms.to_vec()).is_some(),
+            _ => true,
+        }
     }
 
     /// The outer columns that the member's plan under `terms` refers to.
@@ -140,7 +150,8 @@ impl Planner<'_> {
         let mut members = Vec::new();
         gather(rel, &mut members, &mut demand.terms);
         if members.len() > 1 {
-            return self.inner(&members, demand);
+            let reduced = self.without_vertices(&members, &demand);
+            return reduced.or_else(|| self.inner(&members, demand));
         }
         let (Rel::Join {
             kind: JoinKind::Left,
@@ -171,7 +182,7 @@ impl Planner<'_> {
         self.filter(left.join(right, uses, true), &above)
     }
 
-    fn inner(&mut self, members: &[Member<'_>], mut demand: Demand) -> Option<Planned> {
+    pub(super) fn inner(&mut self, members: &[Member<'_>], mut demand: Demand) -> Option<Planned> {
         let all: Ids = members
             .iter()
             .flat_map(|member| &member.own)
@@ -185,8 +196,10 @@ impl Planner<'_> {
         let borrowed = policies.len();
         demand.terms.splice(0..0, policies);
         self.spend(demand.terms.len().pow(2))?;
-        let is_sharded = |own: &Member<'_>| constants::are_wanted(std::slice::from_ref(own.rel));
-        propagate(&mut demand.terms, &all, members.iter().any(is_sharded));
+        let widens = |own: &Member<'_>| {
+            matches!(own.rel, Rel::Walk(_)) || constants::are_wanted(std::slice::from_ref(own.rel))
+        };
+        propagate(&mut demand.terms, &all, members.iter().any(widens));
         demand.terms.drain(..borrowed);
         for term in &demand.terms {
             let touched = members
@@ -206,7 +219,9 @@ impl Planner<'_> {
                 let mut own = demand.clone();
                 own.terms.retain(|term| term.uses.is_disjoint(&others));
                 own.order = keys_without(&demand.order, &others);
-                starts.push((at, self.ordered(member.rel, own)?));
+                if member.can_start(&own.terms) {
+                    starts.push((at, self.ordered(member.rel, own)?));
+                }
             }
         }
         starts.sort_by(|(_, a), (_, b)| a.total.total_cmp(&b.total));
@@ -256,10 +271,17 @@ impl Planner<'_> {
                 };
                 if member.free.is_disjoint(&missing) {
                     let terms: Vec<Term> = demand.terms.iter().filter(is_ready).cloned().collect();
-                    candidates.push((at, member.uses(&terms), terms));
+                    if member.can_start(&terms) {
+                        candidates.push((at, member.uses(&terms), terms));
+                    }
                 }
             }
-            if candidates.iter().any(|(_, uses, _)| !uses.is_disjoint(all)) {
+            // A search for the best paths ends much earlier if both of its ends are read first.
+            let is_search =
+                |own: &&Member<'_>| matches!(own.rel, Rel::Walk(walk) if walk.selector.is_some());
+            if !rest.iter().any(is_search)
+                && candidates.iter().any(|(_, uses, _)| !uses.is_disjoint(all))
+            {
                 candidates.retain(|(_, uses, _)| !uses.is_disjoint(all));
             }
             let mut best: Option<(usize, Ids, Planned)> = None;

@@ -18,6 +18,8 @@ mod request;
 mod sampled;
 mod subquery;
 mod term;
+mod vertex;
+mod walk;
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, PoisonError};
@@ -49,21 +51,31 @@ const DEPTH_MAX: usize = 48;
 const FIRST_ID: u32 = 1 << 30;
 
 /// Returns the plan with which the small executor should try a query, or `None` if it should not. `overflows` are the
-/// reads at which earlier plans of this execution gave up.
-pub fn plan(of: &RelationalPlan, mode: Mode, overflows: &[Overflow]) -> Option<Arc<Node>> {
+/// reads at which earlier plans of this execution gave up. `foreign_keys_hold` says that the plan may rely on foreign keys.
+pub fn plan(
+    of: &RelationalPlan,
+    mode: Mode,
+    overflows: &[Overflow],
+    foreign_keys_hold: bool,
+) -> Option<Arc<Node>> {
     if mode == Mode::Off {
         return None;
     }
     let cached = of.cached.as_deref().filter(|_| overflows.is_empty());
     cached
-        .and_then(cached_plan)
-        .or_else(|| plan_query(&of.query, mode, overflows))
+        .and_then(|cached| cached_plan(cached, foreign_keys_hold))
+        .or_else(|| plan_query(&of.query, mode, overflows, foreign_keys_hold))
 }
 
 /// Returns the small executor's plan for all values of a query's parameters, or `None` if there is no such plan. The first
 /// call makes the plan.
-pub fn cached_plan(cached: &CachedQuery) -> Option<Arc<Node>> {
-    if let Some((stamp, plan)) = &*cached.plan.read().unwrap_or_else(PoisonError::into_inner)
+pub fn cached_plan(cached: &CachedQuery, foreign_keys_hold: bool) -> Option<Arc<Node>> {
+    let has_pattern = *cached
+        .has_pattern
+        .get_or_init(|| walk::has_pattern(&cached.query.rel));
+    let foreign_keys_hold = foreign_keys_hold && has_pattern;
+    let slot = &cached.plans[usize::from(foreign_keys_hold)];
+    if let Some((stamp, plan)) = &*slot.read().unwrap_or_else(PoisonError::into_inner)
         && stamp.is_current()
     {
         return plan.clone();
@@ -71,16 +83,22 @@ pub fn cached_plan(cached: &CachedQuery) -> Option<Arc<Node>> {
     // Planning may be interrupted, so it runs outside of the lock. Any thread's result is as good.
     let stamp = Stamp::of(&cached.query.rel);
     let plan = if_small(PLAN_BYTES_MAX, || {
-        plan_query(&cached.query, Mode::Auto, &[])
+        plan_query(&cached.query, Mode::Auto, &[], foreign_keys_hold)
     });
-    *cached.plan.write().unwrap_or_else(PoisonError::into_inner) = Some((stamp, plan.clone()));
+    *slot.write().unwrap_or_else(PoisonError::into_inner) = Some((stamp, plan.clone()));
     plan
 }
 
-fn plan_query(query: &Query, mode: Mode, overflows: &[Overflow]) -> Option<Arc<Node>> {
+fn plan_query(
+    query: &Query,
+    mode: Mode,
+    overflows: &[Overflow],
+    foreign_keys_hold: bool,
+) -> Option<Arc<Node>> {
     let mut planner = Planner {
         mode,
         overflows,
+        foreign_keys_hold,
         fuel: FUEL,
         last_id: FIRST_ID,
         recursion: None,
@@ -92,7 +110,9 @@ fn plan_query(query: &Query, mode: Mode, overflows: &[Overflow]) -> Option<Arc<N
         return None;
     }
     let demand = Demand::of(query.columns.iter().map(|(id, _)| *id).collect());
-    let planned = planner.rel(&query.rel, demand)?;
+    let mut marked = query.rel.has_walk().then(|| query.rel.clone());
+    marked.iter_mut().for_each(|rel| rel.mark_walks(false));
+    let planned = planner.rel(marked.as_ref().unwrap_or(&query.rel), demand)?;
     let is_wanted = mode == Mode::On || planned.total < COST_MAX;
     (is_wanted && planned.depth <= DEPTH_MAX).then(|| Arc::new(planned.node))
 }
@@ -100,6 +120,7 @@ fn plan_query(query: &Query, mode: Mode, overflows: &[Overflow]) -> Option<Arc<N
 struct Planner<'a> {
     mode: Mode,
     overflows: &'a [Overflow],
+    foreign_keys_hold: bool,
     fuel: usize,
     last_id: u32,
     /// The name of the innermost recursion around the current operator.

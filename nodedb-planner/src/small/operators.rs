@@ -99,6 +99,7 @@ impl Planner<'_> {
                 self.rel(input, demand)
             }
             Rel::Project { input, expressions } => self.project(input, expressions, &demand),
+            Rel::Walk(walk) => self.walk(walk, demand),
             Rel::Join { .. } => self.join(rel, demand),
             Rel::Sort { input, keys } => self.sort(input, keys, demand),
             Rel::Limit { input, .. } if rel.is_barrier() => {

@@ -34,7 +34,7 @@ pub fn parts(query: &Query) -> Vec<Part> {
 }
 
 /// Counts the operators of a tree, and of its subqueries, that pass a test.
-fn count(rel: &Rel, test: fn(&Rel) -> bool) -> usize {
+pub(super) fn count(rel: &Rel, test: fn(&Rel) -> bool) -> usize {
     let mut all = usize::from(test(rel));
     for e in rel.expressions() {
         e.visit(&mut |part| {

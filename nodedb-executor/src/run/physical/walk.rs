@@ -2,34 +2,55 @@
 
 use std::sync::Arc;
 
+use arrow::array::ArrayRef;
 use datafusion_common::Result;
+use datafusion_execution::{SendableRecordBatchStream, TaskContext};
+use datafusion_physical_plan::execution_plan::reset_plan_states;
+use futures::StreamExt;
+use nodedb_bridge::account::MemoryAccount;
 use nodedb_expr::batch::{rows_only, single};
 use nodedb_expr::expr::{ColumnId, Expr, eval};
-use nodedb_expr::rel::walk::{Direction, Walk};
+use nodedb_expr::rel::walk::Walk;
 use nodedb_expr::rel::{JoinKind, Rel};
-use nodedb_planner::relational::{Columns, Wanted, of_inputs};
-use nodedb_types::{DataType, Failure, SqlState, Value};
+use nodedb_planner::relational::{Wanted, of_inputs};
+use nodedb_types::{DataType, Failure};
 
 use super::{Built, Physical, joined};
+use crate::run::emitter::{Emitter, stream_of};
 use crate::run::error::wrap;
 use crate::run::join::JoinMode;
 use crate::run::key_filter::{KeyFilter, below};
+use crate::run::operator::{Input, operator};
 use crate::run::recursion::Working;
-use crate::run::scan::schema_of;
 use crate::run::walk::lookup::{LookupJoin, lookup_join};
-use crate::run::walk::{self, EdgeRead, KeyedRead, Shown, WalkPlan};
+use crate::run::walk::{self, Reader, WalkPlan, positions_of};
 
 /// A guess at the number of keys of a hop.
 const FRONTIER_KEYS: f64 = 100.0;
 
-impl Built {
-    fn position_of(&self, column: ColumnId) -> Result<usize> {
-        let found = self.columns.iter().position(|(id, _)| *id == column);
-        found.ok_or_else(|| wrap(Failure::internal("a walk lacks a column")))
+/// The inputs of a walk as subplans. A lookup gets its keys through a runtime filter for each key column.
+struct Subplans {
+    seeds: Vec<Input>,
+    lookups: Vec<(Input, Vec<KeyFilter>)>,
+    account: Arc<MemoryAccount>,
+}
+
+/// Runs the subplans for one execution of a walk.
+struct SubplanReader(Arc<Subplans>, Arc<TaskContext>);
+
+impl Reader for SubplanReader {
+    type Rows = SendableRecordBatchStream;
+
+    fn seed(&self, seed: usize) -> Result<Self::Rows> {
+        reset_plan_states(self.0.seeds[seed].clone())?.execute(0, self.1.clone())
     }
 
-    fn positions_of(&self, columns: &[ColumnId]) -> Result<Vec<usize>> {
-        columns.iter().map(|id| self.position_of(*id)).collect()
+    fn look_up(&self, lookup: usize, keys: Vec<ArrayRef>) -> Result<Self::Rows> {
+        let (rows, filters) = &self.0.lookups[lookup];
+        for (filter, keys) in filters.iter().zip(keys) {
+            filter.set(vec![keys], &self.0.account);
+        }
+        reset_plan_states(rows.clone())?.execute(0, self.1.clone())
     }
 }
 
@@ -65,7 +86,7 @@ impl Physical {
         let mut own = Vec::new();
         for (a, b) in on.clone().conjuncts().iter().filter_map(Expr::equated) {
             for (key, column) in [(a, b), (b, a)] {
-                let key = paths.position_of(key).ok();
+                let key = paths.columns.iter().position(|(id, _)| *id == key);
                 if let Some(key) = key.filter(|_| is_table && inner[1 - at].contains(&column)) {
                     own.push((
                         KeyFilter::new(column, paths.columns[key].1, FRONTIER_KEYS),
@@ -104,102 +125,42 @@ impl Physical {
         }
         // The inputs are read to their end, whatever is above.
         self.is_limited = false;
-        let (min, max) = bounds(walk).map_err(wrap)?;
-        let mut seeds = Vec::new();
+        let account = self.context.account.clone();
+        let value_of = |e: &Expr| single(&eval::evaluate(e, &rows_only(1)?)?, &DataType::Int8);
+        let mut plan = WalkPlan::new(walk, wanted, &value_of, account.clone())?;
+        let (mut seeds, mut lookups) = (Vec::new(), Vec::new());
         for seed in &walk.seeds {
             let built = self.exact(&seed.rel)?;
-            let [left, right] = seed.keys.each_ref().map(|key| built.positions_of(key));
-            seeds.push((built.rows, [left?, right?]));
+            let [left, right] = seed
+                .keys
+                .each_ref()
+                .map(|key| positions_of(&built.columns, key));
+            plan.seeds.push([left?, right?]);
+            seeds.push(built.rows);
         }
-        let mut vertices = Vec::new();
-        for table in &walk.vertices {
-            let read = table.visible.as_ref().map(|rel| {
-                let key: Vec<ColumnId> = rel.columns().into_iter().map(|(id, _)| id).collect();
-                let wanted = key.iter().copied().collect();
-                self.keyed_read(rel, (&key, &table.key_types), &wanted)
-            });
-            let read = read.transpose()?.map(|(read, _)| read);
-            vertices.push((table.key_types.clone(), read));
+        for lookup in walk.lookups(walk.seeded_ends(), wanted) {
+            let filter = |(id, of): &(ColumnId, DataType)| KeyFilter::new(*id, *of, FRONTIER_KEYS);
+            let filters = Vec::from_iter(lookup.key.iter().map(filter));
+            let built = self.narrowed(lookup.rel, &lookup.columns, &filters)?;
+            plan.add_lookup(walk, lookups.len(), lookup.input, &built.columns)?;
+            lookups.push((built.rows, filters));
         }
-        let (columns, shown) = shown(walk, wanted);
-        let edge_keys = walk.edges.iter().filter(|_| walk.needs_edge_keys());
-        let edge_keys = edge_keys.map(|table| {
-            let columns = table.rel.columns();
-            let type_of = |key: &ColumnId| columns.iter().find(|c| c.0 == *key).map(|c| c.1);
-            table.key.iter().filter_map(type_of).collect()
-        });
-        let rows = walk::walk(WalkPlan {
-            mode: walk.mode,
-            selector: walk.selector_for(|id| wanted.contains(id)),
-            min,
-            max,
-            is_undirected: walk.direction == Direction::Any,
-            reads: [
-                self.edge_reads(walk, 0, wanted)?,
-                self.edge_reads(walk, 1, wanted)?,
-            ],
-            vertices,
-            edge_keys: edge_keys.collect(),
-            ends: walk.ends.each_ref().map(|end| end.table),
-            seeds,
-            shown,
-            schema: schema_of(&columns),
-            account: self.context.account.clone(),
+        let (columns, schema) = (plan.columns.clone(), plan.schema.clone());
+        let (plan, subplans) = (
+            Arc::new(plan),
+            Arc::new(Subplans {
+                seeds,
+                lookups,
+                account,
+            }),
+        );
+        let rows = operator("Walk", Vec::new(), schema, move |_, task| {
+            let (plan, reader) = (plan.clone(), SubplanReader(subplans.clone(), task));
+            let run =
+                |emitter: Arc<Emitter>| async move { walk::run(&plan, reader, &emitter).await };
+            Ok(stream_of(run).boxed())
         });
         Ok(Built { rows, columns })
-    }
-
-    fn keyed_read(
-        &mut self,
-        rel: &Rel,
-        (key, types): (&[ColumnId], &[DataType]),
-        wanted: &Wanted,
-    ) -> Result<(KeyedRead, Built)> {
-        let filter = |(id, of): (&ColumnId, &DataType)| KeyFilter::new(*id, *of, FRONTIER_KEYS);
-        let filters: Vec<KeyFilter> = key.iter().zip(types).map(filter).collect();
-        let built = self.narrowed(rel, wanted, &filters)?;
-        let (rows, key) = (built.rows.clone(), built.positions_of(key)?);
-        Ok((KeyedRead { rows, filters, key }, built))
-    }
-
-    /// The reads of the search from one end. There are none if it cannot start there.
-    fn edge_reads(&mut self, walk: &Walk, side: usize, wanted: &Wanted) -> Result<Vec<EdgeRead>> {
-        let is_seeded = walk.seeds.iter().any(|seed| !seed.keys[side].is_empty());
-        let entries = match walk.direction {
-            Direction::Any if side == 0 => vec![0, 1],
-            Direction::Right if is_seeded => vec![side],
-            Direction::Left if is_seeded => vec![1 - side],
-            _ => Vec::new(),
-        };
-        let mut reads = Vec::new();
-        for (at, table) in walk.edges.iter().enumerate() {
-            for entry in &entries {
-                let (from, to) = (&table.ends[*entry], &table.ends[1 - entry]);
-                let key = (&from.1[..], &walk.vertices[from.0].key_types[..]);
-                let columns = walk.edge_columns(table, wanted);
-                let (read, built) = self.keyed_read(&table.rel, key, &columns)?;
-                let mut elements = Vec::new();
-                for ([a, b], (array, _)) in table.elements.iter().zip(&walk.arrays) {
-                    if wanted.contains(array) {
-                        elements.push([built.position_of(*a)?, built.position_of(*b)?]);
-                    }
-                }
-                reads.push(EdgeRead {
-                    read,
-                    table: at,
-                    is_from_destination: *entry == 1,
-                    tables: [from.0, to.0],
-                    to: built.positions_of(&to.1)?,
-                    key: match walk.needs_edge_keys() {
-                        true => built.positions_of(&table.key)?,
-                        false => Vec::new(),
-                    },
-                    cost: table.cost.map(|id| built.position_of(id)).transpose()?,
-                    elements,
-                });
-            }
-        }
-        Ok(reads)
     }
 }
 
@@ -210,47 +171,5 @@ fn is_table(rel: &Rel) -> bool {
         Rel::Filter { input, .. } | Rel::Project { input, .. } => is_table(input),
         Rel::Limit { input, .. } => rel.is_barrier() && is_table(input),
         _ => false,
-    }
-}
-
-/// The wanted columns of a walk.
-fn shown(walk: &Walk, wanted: &Wanted) -> (Columns, Vec<Shown>) {
-    let keys = walk.ends.iter().enumerate().flat_map(|(side, end)| {
-        (0..end.columns.len()).map(move |column| Shown::Key { side, column })
-    });
-    let all = walk
-        .columns()
-        .into_iter()
-        .zip(keys.chain([Shown::Length, Shown::Cost]));
-    let (mut columns, mut shown): (Columns, Vec<_>) =
-        all.filter(|((id, _), _)| wanted.contains(id)).unzip();
-    let arrays = walk.arrays.iter().filter(|(id, _)| wanted.contains(id));
-    for (at, array) in arrays.enumerate() {
-        if let DataType::Array(element) = array.1 {
-            columns.push(*array);
-            shown.push(Shown::Array(at, element));
-        }
-    }
-    (columns, shown)
-}
-
-/// The least and the most edges of a path. Fails with 22023 for bounds that make no sense.
-fn bounds(walk: &Walk) -> nodedb_types::Result<(u32, u32)> {
-    let invalid = |message: &str| Failure::new(SqlState::InvalidParameterValue, message);
-    let bound = |e: &Expr| match single(&eval::evaluate(e, &rows_only(1)?)?, &DataType::Int8)? {
-        Value::Int8(count) if (0..=i32::MAX.into()).contains(&count) => Ok(count as u32),
-        _ => Err(invalid(
-            "a bound of a quantifier must be between 0 and 2147483647",
-        )),
-    };
-    let (min, max) = (
-        bound(&walk.min)?,
-        walk.max.as_ref().map_or(Ok(u32::MAX), bound)?,
-    );
-    match min <= max {
-        true => Ok((min, max)),
-        false => Err(invalid(
-            "the lower bound of a quantifier must not exceed its upper bound",
-        )),
     }
 }

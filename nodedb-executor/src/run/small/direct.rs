@@ -12,6 +12,7 @@ use nodedb_expr::rel::{AggregateCall, AggregateKind};
 use nodedb_types::{DataType, Value, budget};
 
 use super::Outcome;
+use super::keys::Keys;
 use super::rows::{Rows, Scope};
 use crate::run::aggregate::ExactSum;
 use crate::run::collect::{Collected, is_collecting};
@@ -35,6 +36,11 @@ pub(super) fn aggregate(
     Ok(Some(match (call.kind, of, call.returns) {
         _ if call.filter.is_some() => return Ok(None),
         (kind, ..) if is_collecting(kind) => collected(call, rows, groups, scope)?,
+        (Count, Some(Int2 | Int4 | Int8 | Text(_) | DataType::Uuid), _)
+            if call.distinct && call.order.is_empty() && call.arguments.len() == 1 =>
+        {
+            count_distinct(&argument()?, groups)?
+        }
         _ if call.distinct || !call.order.is_empty() || call.arguments.len() > 1 => {
             return Ok(None);
         }
@@ -77,6 +83,22 @@ pub(super) fn aggregate(
         }
         _ => return Ok(None),
     }))
+}
+
+/// Counts the distinct values of each group, for a type whose equal values have equal bits.
+fn count_distinct(
+    values: &ArrayRef,
+    groups: impl Iterator<Item = Range<usize>>,
+) -> Outcome<ArrayRef> {
+    let keys = Keys::of(std::slice::from_ref(values))?;
+    let counts = groups.map(|own| {
+        let known = own.filter(|at| values.is_valid(*at));
+        let mut own = Vec::from_iter(known.map(|at| keys.row(at as u32)));
+        own.sort_unstable();
+        own.dedup();
+        own.len() as i64
+    });
+    Ok(Arc::new(Int64Array::from_iter_values(counts)))
 }
 
 fn exact(

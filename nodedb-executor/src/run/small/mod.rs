@@ -15,6 +15,7 @@ mod policy;
 mod read;
 mod rows;
 mod step;
+mod walk;
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -67,6 +68,8 @@ pub struct SmallContext<'a> {
     pub host: &'a dyn Host,
     pub account: &'a Arc<MemoryAccount>,
     pub mode: Mode,
+    /// Whether the rows that the statement sees satisfy all foreign keys that cannot be deferred.
+    pub foreign_keys_hold: bool,
     /// Collects the statistics of the reads for `EXPLAIN ANALYZE`.
     pub reports: Option<&'a Reports>,
 }
@@ -203,8 +206,13 @@ impl<'a> Run<'a> {
 }
 
 /// Plans a query for the small executor. A query whose planning exceeds the worker's limits has no such plan.
-pub(super) fn plan(of: &RelationalPlan, mode: Mode, overflows: &[Overflow]) -> Option<Arc<Node>> {
-    budget::scope(|| Ok(small::plan(of, mode, overflows))).ok()?
+pub(super) fn plan(
+    of: &RelationalPlan,
+    mode: Mode,
+    overflows: &[Overflow],
+    foreign_keys_hold: bool,
+) -> Option<Arc<Node>> {
+    budget::scope(|| Ok(small::plan(of, mode, overflows, foreign_keys_hold))).ok()?
 }
 
 /// Tries to run a query with the small executor. Returns `None` if the general executor must run it; nothing but reads
@@ -216,7 +224,7 @@ pub async fn run_small(
     let run = Run::new(context);
     let (mut overflows, mut mode) = (Vec::new(), context.mode);
     while overflows.len() < PLANS_MAX
-        && let Some(plan) = plan(of, mode, &overflows)
+        && let Some(plan) = plan(of, mode, &overflows, context.foreign_keys_hold)
     {
         let cached = of.cached.as_ref().filter(|cached| cached.has_plan(&plan));
         let given = Given::new(&of.parameters, &of.environment);
@@ -255,7 +263,9 @@ pub async fn run_cached(
     context: &SmallContext<'_>,
 ) -> Result<Option<SmallResult>> {
     let cached = &of.query;
-    if let Ok(Some(plan)) = budget::scope(|| Ok(small::cached_plan(cached))) {
+    if let Ok(Some(plan)) =
+        budget::scope(|| Ok(small::cached_plan(cached, context.foreign_keys_hold)))
+    {
         let (run, given) = (
             Run::new(context),
             Given::new(&of.parameters, &of.environment),

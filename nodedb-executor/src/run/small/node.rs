@@ -36,6 +36,7 @@ impl Run<'_> {
         async move {
             let rows = match node {
                 Node::Read(read) => Box::pin(self.read(read, scope, goal)).await?,
+                Node::Walk(walk) => Box::pin(self.walk(walk, scope, goal)).await?,
                 Node::Values { columns, rows } => {
                     Box::pin(self.values(columns, rows, scope)).await?
                 }

@@ -4,19 +4,17 @@
 //! key proves it. A vertex that is missing or hidden by a policy has no edges (law S1).
 
 use std::ops::Range;
-use std::sync::Arc;
 
 use arrow::array::types::Float64Type;
 use arrow::array::{Array, ArrayRef, AsArray, RecordBatch, UInt32Array};
 use arrow::compute::{interleave, take};
 use datafusion_common::Result;
-use datafusion_execution::TaskContext;
 use futures::TryStreamExt;
 use nodedb_bridge::account::Charge;
 use nodedb_types::{Failure, SqlState};
 
 use super::key_map::KeyMap;
-use super::{EdgeRead, NONE, WalkPlan, bytes_of, columns_at, hold};
+use super::{EdgeRead, NONE, Reader, WalkPlan, bytes_of, columns_at, hold};
 use crate::run::error::wrap;
 
 /// Values of [`Edges::start`] before the edges are known, and while they are read.
@@ -74,9 +72,9 @@ struct Hop {
     invalid: Vec<(usize, Option<f64>)>,
 }
 
-pub(super) struct Adjacency<'a> {
+pub(super) struct Adjacency<'a, R> {
     plan: &'a WalkPlan,
-    pub task: Arc<TaskContext>,
+    pub reader: R,
     vertices: Vec<Vertex>,
     keys: Vec<Keys>,
     /// By edge. An edge's number is its position here.
@@ -92,8 +90,8 @@ pub(super) struct Adjacency<'a> {
     charge: Charge,
 }
 
-impl<'a> Adjacency<'a> {
-    pub(super) fn new(plan: &'a WalkPlan, task: Arc<TaskContext>) -> Result<Self> {
+impl<'a, R: Reader> Adjacency<'a, R> {
+    pub(super) fn new(plan: &'a WalkPlan, reader: R) -> Result<Self> {
         let keys = plan.vertices.iter().map(|(types, _)| {
             let (numbers, chunks) = (KeyMap::new(types)?, Vec::new());
             Ok(Keys { numbers, chunks })
@@ -103,7 +101,7 @@ impl<'a> Adjacency<'a> {
             |r: &EdgeRead| r.cost.is_some() || !r.key.is_empty() || !r.elements.is_empty();
         Ok(Adjacency {
             plan,
-            task,
+            reader,
             vertices: Vec::new(),
             keys: keys.collect::<Result<_>>()?,
             targets: Vec::new(),
@@ -186,10 +184,12 @@ impl<'a> Adjacency<'a> {
         Ok(interleave(&arrays, &places)?)
     }
 
-    /// Registers vertices that were read from their table, marks them as visible, and returns their numbers.
-    pub(super) fn add_visible(&mut self, table: usize, keys: &[ArrayRef]) -> Result<Vec<u32>> {
+    /// Registers the vertices that searches start from, and returns their numbers.
+    pub(super) fn add_seeds(&mut self, table: usize, keys: &[ArrayRef]) -> Result<Vec<u32>> {
         let numbers = self.add(table, keys, |_| true)?;
-        self.mark_visible(&numbers);
+        if !self.plan.checks_seeds {
+            self.mark_visible(&numbers);
+        }
         self.charge(0)?;
         Ok(numbers)
     }
@@ -271,7 +271,7 @@ impl<'a> Adjacency<'a> {
             let (Some(read), Some(keys)) = (read, self.keys_in(table, &unknown)?) else {
                 continue;
             };
-            let mut rows = read.open(keys, &plan.account, &self.task)?;
+            let mut rows = self.reader.look_up(read.lookup, keys)?;
             while let Some(batch) = rows.try_next().await? {
                 let found = self.add(table, &columns_at(&batch, &read.key), |_| false)?;
                 self.mark_visible(&found);
@@ -297,7 +297,7 @@ impl<'a> Adjacency<'a> {
             let Some(keys) = self.keys_in(read.tables[0], &vertices)? else {
                 continue;
             };
-            let mut rows = read.read.open(keys, &plan.account, &self.task)?;
+            let mut rows = self.reader.look_up(read.read.lookup, keys)?;
             while let Some(batch) = rows.try_next().await? {
                 self.add_edges(list, read, batch, &mut hop)?;
                 self.charge(bytes_of(&hop.ends) + bytes_of(&hop.details) + bytes_of(&hop.invalid))?;

@@ -16,7 +16,7 @@ use crate::run::key;
 type Map<K> = HashMap<K, u32, Seed>;
 
 pub(super) enum KeyMap {
-    Integers(Map<i64>),
+    Integers(Integers),
     Rows {
         types: Vec<DataType>,
         converter: RowConverter,
@@ -25,10 +25,55 @@ pub(super) enum KeyMap {
     },
 }
 
+/// The numbers of integer keys. Serial keys are small, so a large walk finds most of them in an array.
+#[derive(Default)]
+pub(super) struct Integers {
+    /// The number of each key from 0 up to this array's length, or [`NONE`].
+    dense: Vec<u32>,
+    /// The numbers of all other keys.
+    sparse: Map<i64>,
+    count: usize,
+}
+
+impl Integers {
+    /// Extends the array to the largest of `keys`, unless most of it would stay empty.
+    fn prepare(&mut self, keys: &[i64]) {
+        /// The most slots of the array for each key, before its length is rounded up.
+        const SLOTS_PER_KEY: usize = 16;
+        let useful = self.dense.len()..SLOTS_PER_KEY * (self.count + keys.len());
+        let largest = keys.iter().max().and_then(|key| usize::try_from(*key).ok());
+        if let Some(largest) = largest.filter(|key| useful.contains(key)) {
+            self.dense.resize((largest + 1).next_power_of_two(), NONE);
+            let covered = 0..self.dense.len() as i64;
+            for (key, number) in self.sparse.extract_if(|key, _| covered.contains(key)) {
+                self.dense[key as usize] = number;
+            }
+        }
+    }
+
+    /// Returns the number of a key. A key without one gets the result of `unknown`, unless that is [`NONE`].
+    #[inline]
+    fn number(&mut self, key: i64, unknown: impl FnOnce() -> u32) -> u32 {
+        let slot = usize::try_from(key).ok().and_then(|at| self.dense.get_mut(at));
+        let known = slot.as_deref().or_else(|| self.sparse.get(&key));
+        if let Some(known) = known.filter(|number| **number != NONE) {
+            return *known;
+        }
+        let new = unknown();
+        match slot {
+            _ if new == NONE => return NONE,
+            Some(slot) => *slot = new,
+            None => self.sparse.extend([(key, new)]),
+        }
+        self.count += 1;
+        new
+    }
+}
+
 impl KeyMap {
     pub(super) fn new(types: &[DataType]) -> Result<KeyMap> {
         if types == [DataType::Int8] {
-            return Ok(KeyMap::Integers(Map::default()));
+            return Ok(KeyMap::Integers(Integers::default()));
         }
         let fields = types.iter().map(|t| SortField::new(key::type_of_key(t)));
         Ok(KeyMap::Rows {
@@ -55,16 +100,11 @@ impl KeyMap {
         match self {
             KeyMap::Integers(numbers) => {
                 let values = keys[0].as_primitive::<Int64Type>().values();
-                for (row, number) in rows {
-                    *number = numbers.get(&values[row]).copied().unwrap_or_else(|| {
-                        let new = unknown(row);
-                        if new != NONE {
-                            numbers.insert(values[row], new);
-                        }
-                        new
-                    });
-                }
-            }
+numbers.prepare(values);
+for (row, number) in rows {
+*number = numbers.number(values[row], || unknown(row));
+}
+}
             KeyMap::Rows {
                 types,
                 converter,
@@ -91,7 +131,7 @@ impl KeyMap {
 
     pub(super) fn bytes(&self) -> usize {
         match self {
-            KeyMap::Integers(numbers) => numbers.capacity() * 20,
+            KeyMap::Integers(numbers) => numbers.sparse.capacity() * 20 + numbers.dense.capacity() * 4,
             KeyMap::Rows {
                 numbers, key_bytes, ..
             } => numbers.capacity() * 40 + key_bytes,

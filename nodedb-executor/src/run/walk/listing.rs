@@ -12,7 +12,7 @@ use nodedb_bridge::account::Charge;
 use nodedb_expr::rel::walk::{PathMode, Selector};
 
 use super::output::{Shown, Step};
-use super::{NONE, Targets, Walker, bytes_of, hold, in_order};
+use super::{NONE, Reader, Targets, Walker, bytes_of, hold, in_order};
 
 /// Hops that read only the next few vertices, which is enough for a small `LIMIT`. Then all within reach are read.
 const SMALL_HOPS_MAX: usize = 8;
@@ -70,7 +70,7 @@ fn edges_of<'p>(path: &'p [Frame], last: &'p Frame) -> impl DoubleEndedIterator<
     edges.filter(|edge| *edge != NONE)
 }
 
-impl Walker<'_> {
+impl<R: Reader> Walker<'_, R> {
     pub(super) async fn list(
         &mut self,
         side: usize,

@@ -1,6 +1,6 @@
 //! The walk operator: the paths of a quantified edge pattern.
 //!
-//! A hop is one run of each edge table's subplan, with the keys of the frontier as a runtime filter. So snapshots, own
+//! A hop is one lookup of the frontier's keys in each edge table, which a [`Reader`] runs. So snapshots, own
 //! writes, row policies and `SERIALIZABLE` work as for any scan. [`adjacency`] keeps the edges that were read until the
 //! operator ends, with vertices as dense numbers. The searches run on these numbers:
 //!
@@ -18,29 +18,22 @@ mod key_map;
 mod listing;
 pub(super) mod lookup;
 mod output;
+mod plan;
 mod search;
 
-use std::sync::Arc;
-
 use arrow::array::{ArrayRef, RecordBatch};
-use arrow::datatypes::SchemaRef;
 use datafusion_common::Result;
-use datafusion_execution::{SendableRecordBatchStream, TaskContext};
-use datafusion_physical_plan::execution_plan::reset_plan_states;
-use futures::{StreamExt, TryStreamExt};
-use nodedb_bridge::account::{Charge, MemoryAccount};
+use futures::{Stream, TryStreamExt};
+use nodedb_bridge::account::Charge;
 use nodedb_expr::rel::walk::{PathMode, Selector};
-use nodedb_types::DataType;
 
-use super::emitter::{self, Emitter};
+use super::emitter::Emitter;
 use super::error::wrap;
-use super::key_filter::KeyFilter;
-use super::operator::{Input, operator};
 use adjacency::Adjacency;
 use output::Paths;
+use plan::EdgeRead;
+pub(super) use plan::{WalkPlan, positions_of};
 use search::Tree;
-
-pub(super) use output::Shown;
 
 /// No vertex, node or link.
 const NONE: u32 = u32::MAX;
@@ -51,88 +44,25 @@ const GROUP_MAX: usize = 4096;
 /// With no more targets than this, each one is searched for from both ends.
 const TWO_SIDED_TARGETS_MAX: usize = 4;
 
-/// A subplan that is run repeatedly to read the rows for a set of keys. It may also return rows with other keys.
-pub(super) struct KeyedRead {
-    pub rows: Input,
-    /// The runtime filters through which the graph walk tells the subplan `rows` which keys to read. There is one filter
-    /// for each key column.
-    pub filters: Vec<KeyFilter>,
-    /// The positions of the lookup key's columns in the output of the subplan `rows`.
-    pub key: Vec<usize>,
-}
+/// The interface through which a graph walk reads its inputs. Each executor implements it.
+pub(super) trait Reader {
+    type Rows: Stream<Item = Result<RecordBatch>> + Unpin;
 
-/// Describes how a graph walk reads one edge table, by source key or by destination key. Columns are given by their
-/// positions in the rows that are read.
-pub(super) struct EdgeRead {
-    pub read: KeyedRead,
-    pub table: usize,
-    pub is_from_destination: bool,
-    /// The vertex table that the graph walk leaves and the one that it reaches when it follows these edges, as positions in
-    /// `WalkPlan::vertices`.
-    pub tables: [usize; 2],
-    pub to: Vec<usize>,
-    /// The positions of the edge table's key columns in the rows that are read. Empty except for an undirected `TRAIL`
-    /// search, which reads each edge in both directions and recognizes it by its key.
-    pub key: Vec<usize>,
-    pub cost: Option<usize>,
-    /// For each array that the graph walk outputs, the position of the column that supplies an edge's element of that
-    /// array. Each entry has two positions, one for each direction in which a path can follow the edge. See
-    /// [`nodedb_expr::rel::walk::EdgeTable::elements`].
-    pub elements: Vec<[usize; 2]>,
-}
+    /// Reads the keys of the start vertices that the seed at this position in [`WalkPlan::seeds`] supplies.
+    fn seed(&self, seed: usize) -> Result<Self::Rows>;
 
-/// The execution plan of a walk. Side 0 is the search from the left end of the pattern, and side 1 is the search from the
-/// right end.
-pub(super) struct WalkPlan {
-    pub mode: PathMode,
-    pub selector: Option<Selector>,
-    pub min: u32,
-    /// The maximum number of edges in a path, or `u32::MAX` if there is no bound.
-    pub max: u32,
-    /// Whether the graph walk may follow edges in either direction. If so, a search reads the same edges whichever end of
-    /// the pattern it starts from, and only `reads[0]` is used.
-    pub is_undirected: bool,
-    pub reads: [Vec<EdgeRead>; 2],
-    /// The key types of each vertex table, with a subplan that reads the keys of its visible rows.
-    ///
-    /// The subplan is `None` if the walk need not check the visibility of these vertices.
-    pub vertices: Vec<(Vec<DataType>, Option<KeyedRead>)>,
-    /// The types of each edge table's key columns. Empty except for an undirected `TRAIL` search, which reads each edge in
-    /// both directions and recognizes it by its key.
-    pub edge_keys: Vec<Vec<DataType>>,
-    /// The vertex tables of the graph pattern's left and right vertex, as positions in `vertices`.
-    pub ends: [usize; 2],
-    /// The subplans that return the keys of the vertices from which the graph walk starts. Each is paired with the
-    /// positions of those keys in its output: `[0]` for the pattern's left vertex, and `[1]` for its right vertex. A
-    /// subplan may supply keys for one of them or for both.
-    pub seeds: Vec<(Input, [Vec<usize>; 2])>,
-    pub shown: Vec<Shown>,
-    pub schema: SchemaRef,
-    pub account: Arc<MemoryAccount>,
-}
+    /// Runs the lookup at this position for some keys, which are given by column. It may also return rows with other keys.
+    fn look_up(&self, lookup: usize, keys: Vec<ArrayRef>) -> Result<Self::Rows>;
 
-pub(super) fn walk(plan: WalkPlan) -> Input {
-    let (schema, plan) = (plan.schema.clone(), Arc::new(plan));
-    operator("Walk", Vec::new(), schema, move |_, task| {
-        let plan = plan.clone();
-        let run =
-            |emitter: Arc<Emitter>| async move { Walker::new(&plan, task, &emitter)?.run().await };
-        Ok(emitter::stream_of(run).boxed())
-    })
-}
-
-impl KeyedRead {
-    fn open(
-        &self,
-        keys: Vec<ArrayRef>,
-        account: &Arc<MemoryAccount>,
-        task: &Arc<TaskContext>,
-    ) -> Result<SendableRecordBatchStream> {
-        for (filter, keys) in self.filters.iter().zip(keys) {
-            filter.set(vec![keys], account);
-        }
-        reset_plan_states(self.rows.clone())?.execute(0, task.clone())
+    /// Reports steps of a search. An error ends the walk.
+    fn spend(&self, _steps: usize) -> Result<()> {
+        Ok(())
     }
+}
+
+/// Runs a graph walk, and hands its paths to `emitter`.
+pub(super) async fn run<R: Reader>(plan: &WalkPlan, reader: R, emitter: &Emitter) -> Result<()> {
+    Walker::new(plan, reader, emitter)?.run().await
 }
 
 fn columns_at(batch: &RecordBatch, positions: &[usize]) -> Vec<ArrayRef> {
@@ -209,10 +139,10 @@ impl Starts {
 }
 
 /// A walk that is running.
-struct Walker<'a> {
+struct Walker<'a, R> {
     plan: &'a WalkPlan,
     emitter: &'a Emitter,
-    graph: Adjacency<'a>,
+    graph: Adjacency<'a, R>,
     trees: [Tree; 2],
     found: Paths,
     /// The vertices or edges on the path of a depth-first search.
@@ -222,12 +152,12 @@ struct Walker<'a> {
     charge: Charge,
 }
 
-impl<'a> Walker<'a> {
-    fn new(plan: &'a WalkPlan, task: Arc<TaskContext>, emitter: &'a Emitter) -> Result<Self> {
+impl<'a, R: Reader> Walker<'a, R> {
+    fn new(plan: &'a WalkPlan, reader: R, emitter: &'a Emitter) -> Result<Self> {
         Ok(Walker {
             plan,
             emitter,
-            graph: Adjacency::new(plan, task)?,
+            graph: Adjacency::new(plan, reader)?,
             trees: Default::default(),
             found: Paths::new(plan),
             is_used: Vec::new(),
@@ -265,14 +195,14 @@ impl<'a> Walker<'a> {
         /// A vertex, its place among the sources, and room to grow.
         const BYTES_PER_ROW: usize = 48;
         let mut ends = [None, None];
-        for (rows, keys) in &self.plan.seeds {
-            let mut rows = reset_plan_states(rows.clone())?.execute(0, self.graph.task.clone())?;
+        for (seed, keys) in self.plan.seeds.iter().enumerate() {
+            let mut rows = self.graph.reader.seed(seed)?;
             let mut vertices = [Vec::new(), Vec::new()];
             while let Some(batch) = rows.try_next().await? {
                 charge.add(batch.num_rows() * BYTES_PER_ROW).map_err(wrap)?;
                 for side in (0..2).filter(|side| !keys[*side].is_empty()) {
                     let keys = columns_at(&batch, &keys[side]);
-                    vertices[side].extend(self.graph.add_visible(self.plan.ends[side], &keys)?);
+                    vertices[side].extend(self.graph.add_seeds(self.plan.ends[side], &keys)?);
                 }
             }
             let Some(side) = keys.iter().position(Vec::is_empty).map(|other| 1 - other) else {
@@ -378,6 +308,7 @@ impl<'a> Walker<'a> {
     /// Charges the memory of the searches, emits rows, and lets the statement be cancelled.
     async fn pause(&mut self) -> Result<()> {
         self.flush().await?;
+        self.graph.reader.spend(self.steps)?;
         self.emitter.worked(std::mem::take(&mut self.steps)).await;
         Ok(())
     }

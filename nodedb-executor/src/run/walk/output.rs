@@ -9,8 +9,8 @@ use nodedb_types::arrow_map::value_at;
 use nodedb_types::value::{Array, Element};
 use nodedb_types::{DataType, Value, budget};
 
-use super::WalkPlan;
 use super::adjacency::Adjacency;
+use super::{Reader, WalkPlan};
 use crate::run::error::wrap;
 
 /// A batch is full with so many paths, or with so many edges in its arrays.
@@ -81,7 +81,7 @@ impl Paths {
     pub(super) fn take(
         &mut self,
         plan: &WalkPlan,
-        graph: &Adjacency<'_>,
+        graph: &Adjacency<'_, impl Reader>,
     ) -> Result<Option<RecordBatch>> {
         if self.lengths.is_empty() {
             return Ok(None);
@@ -109,7 +109,7 @@ impl Paths {
         &self,
         at: usize,
         of: Element,
-        graph: &Adjacency<'_>,
+        graph: &Adjacency<'_, impl Reader>,
     ) -> nodedb_types::Result<ArrayRef> {
         let (mut steps, mut arrays) = (self.steps.iter(), Vec::with_capacity(self.lengths.len()));
         for length in &self.lengths {

@@ -11,7 +11,7 @@ use nodedb_expr::rel::walk::{PathMode, Selector};
 
 use super::adjacency::Adjacency;
 use super::output::Step;
-use super::{NONE, Targets, Walker, bytes_of, in_order};
+use super::{NONE, Reader, Targets, Walker, bytes_of, in_order};
 
 /// The last edge of a path to a node.
 #[derive(Clone, Copy)]
@@ -77,7 +77,7 @@ impl Tree {
     }
 
     /// Adds the paths that extend a node of the level before by one edge. Returns the number of edges.
-    fn extend(&mut self, parent: usize, graph: &Adjacency<'_>, rule: &Rule) -> usize {
+    fn extend(&mut self, parent: usize, graph: &Adjacency<'_, impl Reader>, rule: &Rule) -> usize {
         let (from, depth) = (self.nodes[parent], self.depth);
         let edges = graph.edges(rule.side, from.vertex);
         for edge in edges.clone() {
@@ -141,7 +141,7 @@ struct Rule {
     cost_max: Option<f64>,
 }
 
-impl Walker<'_> {
+impl<R: Reader> Walker<'_, R> {
     fn rule(&self, side: usize, min: u32) -> Rule {
         Rule {
             side,

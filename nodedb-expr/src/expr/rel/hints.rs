@@ -7,6 +7,7 @@ use std::fmt;
 use std::sync::{Arc, Mutex, PoisonError};
 
 use nodedb_bridge::plan::SharedSet;
+use nodedb_types::DataType;
 
 use crate::expr::rel::Scan;
 use crate::expr::{ColumnId, Expr};
@@ -65,4 +66,49 @@ pub struct ScanHints {
     pub sets: Option<SharedSets>,
     /// The table's statistics, as far as the statement's role may know them.
     pub statistics: Option<ScanStatistics>,
+    /// If the scan reads a vertex of a graph pattern: the edges and walks whose foreign keys prove that it exists.
+    pub references: Vec<VertexReference>,
+}
+
+/// Columns of an edge or a graph walk that hold the key of a vertex. While foreign keys hold, the scan of the vertex has
+/// exactly one row for each of their values without NULL. A join with that scan is then needed only for its other columns.
+#[derive(Clone, Debug)]
+pub struct VertexReference {
+    /// Each key column of the vertex, followed by the column that refers to it.
+    pub columns: Vec<[(ColumnId, DataType); 2]>,
+    /// Whether a referring column can be NULL.
+    pub is_nullable: bool,
+}
+
+impl VertexReference {
+    /// Splits conditions into the equalities that join the vertex with this reference, and the others. Returns `None` if
+    /// an equality is missing.
+    pub fn split_links(&self, mut others: Vec<Expr>) -> Option<(Vec<Expr>, Vec<Expr>)> {
+        let mut links = Vec::new();
+        for [(key, _), (own, _)] in &self.columns {
+            let is_link =
+                |e: &Expr| [Some((*own, *key)), Some((*key, *own))].contains(&e.equated());
+            links.push(others.remove(others.iter().position(is_link)?));
+        }
+        Some((links, others))
+    }
+
+    /// Returns the key columns of the vertex as expressions over the referring columns.
+    pub fn key(&self) -> Vec<(ColumnId, Expr)> {
+        let defined = |&[(key, to), (own, from)]: &[(ColumnId, DataType); 2]| {
+            let (operand, explicit) = (Box::new(Expr::column(own, from)), false);
+            match from == to {
+                true => (key, *operand),
+                false => (
+                    key,
+                    Expr::Cast {
+                        operand,
+                        to,
+                        explicit,
+                    },
+                ),
+            }
+        };
+        self.columns.iter().map(defined).collect()
+    }
 }

@@ -88,7 +88,75 @@ pub struct Seed {
     pub keys: [Vec<ColumnId>; 2],
 }
 
+/// What a graph walk looks up by the keys of vertices.
+#[derive(Clone, Copy, Debug)]
+pub enum WalkInput {
+    /// The visible vertices of the table at this position in [`Walk::vertices`].
+    Vertices(usize),
+    /// The edges of the table at position `table` in [`Walk::edges`], for the search from the end `side` of the pattern.
+    /// They are looked up by their source if `entry` is 0, and by their destination if it is 1.
+    Edges {
+        side: usize,
+        table: usize,
+        entry: usize,
+    },
+}
+
+/// A relation that a graph walk reads repeatedly, each time for other values of `key`.
+pub struct WalkLookup<'a> {
+    pub input: WalkInput,
+    pub rel: &'a Rel,
+    pub key: Vec<(ColumnId, DataType)>,
+    /// The columns of `rel` that the walk needs.
+    pub columns: BTreeSet<ColumnId>,
+}
+
 impl Walk {
+    /// Lists the lookups of a graph walk whose output columns `wanted` are used. `is_known` says from which ends of the
+    /// pattern a search may start.
+    pub fn lookups(&self, is_known: [bool; 2], wanted: &BTreeSet<ColumnId>) -> Vec<WalkLookup<'_>> {
+        let mut all = Vec::new();
+        let entries = match self.direction {
+            Direction::Any => [(0, 0), (0, 1)],
+            Direction::Right => [(0, 0), (1, 1)],
+            Direction::Left => [(0, 1), (1, 0)],
+        };
+        let is_used =
+            |(side, _): &(usize, usize)| self.direction == Direction::Any || is_known[*side];
+        for (table, edges) in self.edges.iter().enumerate() {
+            for (side, entry) in entries.into_iter().filter(is_used) {
+                let (from, key) = &edges.ends[entry];
+                let types = self.vertices[*from].key_types.iter().copied();
+                all.push(WalkLookup {
+                    input: WalkInput::Edges { side, table, entry },
+                    rel: &edges.rel,
+                    key: key.iter().copied().zip(types).collect(),
+                    columns: self.edge_columns(edges, wanted),
+                });
+            }
+        }
+        for (table, vertices) in self.vertices.iter().enumerate() {
+            all.extend(vertices.visible.iter().map(|rel| WalkLookup {
+                input: WalkInput::Vertices(table),
+                rel,
+                key: rel.columns(),
+                columns: rel.columns().into_iter().map(|(id, _)| id).collect(),
+            }));
+        }
+        all
+    }
+
+    /// Whether the seeds supply keys for the left end of the pattern, and for its right end.
+    pub fn seeded_ends(&self) -> [bool; 2] {
+        [0, 1].map(|side| self.seeds.iter().any(|seed| !seed.keys[side].is_empty()))
+    }
+
+    /// Removes the lookups of vertices that foreign keys prove. Call it only if these hold in the statement's snapshot.
+    pub fn trust_foreign_keys(&mut self) {
+        let proven = self.vertices.iter_mut().filter(|t| t.has_foreign_keys);
+        proven.for_each(|table| table.visible = None);
+    }
+
     /// Returns the walk's inputs: the seeds, the edge tables, and then the vertex tables whose visibility is checked.
     pub(super) fn inputs(&self) -> Vec<&Rel> {
         let seeds = self.seeds.iter().map(|seed| &seed.rel);

@@ -9,6 +9,7 @@
 mod group;
 pub(super) mod path;
 mod pattern;
+mod reference;
 mod walk;
 
 use std::sync::Arc;
@@ -361,9 +362,10 @@ fn joined_parts(
     binder: &mut Binder<'_>,
     all: &Match<'_>,
     branch: &Branch,
-    parts: Parts,
+    mut parts: Parts,
     mut conditions: Vec<Expr>,
 ) -> Result<Rel> {
+    reference::note_all(all, branch, &mut parts)?;
     let mut links = Vec::new();
     for (at, hop) in all.pattern.hops.iter().enumerate() {
         links.extend(link_conditions(binder, hop, at, branch, &parts)?);

@@ -5,13 +5,12 @@ use nodedb_expr::expr::Expr;
 use nodedb_expr::rel::walk::{EdgeTable, VertexTable, Walk, WalkEnd};
 use nodedb_expr::rel::{ColumnId, Rel, Scan};
 use nodedb_expr::type_name::array_type;
-use nodedb_types::schema::ReferenceTiming;
-use nodedb_types::trigger::Timing;
 use nodedb_types::{DataType, Failure, Result, SqlState};
 use sqlparser::ast;
 
 use super::pattern::{Branch, Hop};
-use super::{Match, Parts, columns_in, filtered, scan_of};
+use super::reference::is_proven;
+use super::{Match, Parts, filtered, scan_of};
 use crate::bind::name::NamedColumn;
 use crate::bind::property_graph::{self, ElementRows};
 use crate::bind::state::Clause;
@@ -203,18 +202,10 @@ fn vertex_table(
     references: Vec<(Option<&Scan>, &[Expr])>,
 ) -> Result<VertexTable> {
     let rows = property_graph::element_rows(binder, &all.graph, table, &|_| false)?;
-    // Only in the graph's own tables is a foreign key never switched off.
-    let is_own = |scan: &Scan| {
-        all.graph
-            .definition
-            .view
-            .reads
+    let has_foreign_keys = matches!(rows.rel, Rel::Scan(_))
+        && references
             .iter()
-            .any(|(name, _)| *name == scan.collection.name)
-    };
-    let has_foreign_keys = matches!(&rows.rel, Rel::Scan(vertices) if references.iter().all(|(edges, key)| {
-        edges.is_some_and(|edges| is_own(edges) && is_own(vertices) && has_foreign_key((edges, key), (vertices, &rows.key)))
-    }));
+            .all(|(edges, key)| is_proven(all, *edges, key, &rows));
     let key = cast_key(binder, &rows.key)?;
     Ok(VertexTable {
         key_types: key.iter().map(Expr::data_type).collect(),
@@ -249,29 +240,6 @@ pub(super) fn array_of<'a>(
     }
     open.walk.arrays.push(array);
     Ok(Expr::column(array.0, array.1))
-}
-
-/// Whether a foreign key that cannot be deferred leads from these columns of the edges to the key of the vertices.
-fn has_foreign_key(edges: (&Scan, &[Expr]), vertices: (&Scan, &[Expr])) -> bool {
-    let position = |scan: &Scan, e: &Expr| scan.position(*columns_in(e).first()?);
-    let pairs = edges.1.iter().zip(vertices.1);
-    let pairs = pairs.map(|(from, to)| position(edges.0, from).zip(position(vertices.0, to)));
-    let Some(pairs) = pairs.collect::<Option<Vec<_>>>() else {
-        return false;
-    };
-    // Such a trigger can skip a cascade, and so keep an edge whose vertex is deleted.
-    let mut triggers = edges.0.collection.triggers.iter();
-    if triggers.any(|trigger| trigger.timing == Timing::Before && trigger.is_per_row) {
-        return false;
-    }
-    edges.0.collection.references.iter().any(|reference| {
-        let mut own = reference.columns.iter().zip(&reference.to_columns);
-        reference.to == vertices.0.collection.id
-            && reference.timing == ReferenceTiming::Always
-            && reference.is_valid
-            && reference.columns.len() == pairs.len()
-            && own.all(|(from, to)| pairs.contains(&(*from, *to)))
-    })
 }
 
 fn mismatch(what: &str, wanted: &str, found: &Expr) -> Failure {
