@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use nodedb_expr::expr::{ColumnId, Expr};
+use nodedb_expr::rel::walk::Walk;
 use nodedb_expr::rel::{
     AggregateCall, AggregateKind, Rel, Scan, SetCall, SetCallKind, SortKey, WindowCall, WindowKind,
 };
@@ -122,16 +123,7 @@ impl Names {
                     self.set(*id, self.get(*own));
                 }
             }
-            Rel::Walk(walk) => {
-                for end in &walk.ends {
-                    for (id, _) in &end.columns {
-                        self.set(*id, format!("the walk's key of ({})", end.name));
-                    }
-                }
-                self.number("walk.", &walk.arrays);
-                self.set(walk.length, "walk.length".to_owned());
-                self.set(walk.cost, "walk.cost".to_owned());
-            }
+            Rel::Walk(walk) => self.walk(walk),
             Rel::Values { columns, .. } => self.number("", columns),
             Rel::Recursive { name, columns, .. } | Rel::Working { name, columns } => {
                 self.number(&format!("{name}."), columns);
@@ -156,6 +148,12 @@ impl Names {
                 let rows = ranking.query.rel.top_k().map(|(rows, _)| rows);
                 if let Some(chain) = rows.and_then(nodedb_planner::access::chain_of) {
                     self.set_all(&chain.meaning);
+                }
+            }
+            Node::Walk(node) => {
+                self.walk(&node.walk);
+                for id in node.lookups.iter().flat_map(|read| &read.plan.uses) {
+                    self.set(*id, "a key of the frontier".to_owned());
                 }
             }
             Node::Values { columns, .. } => self.number("", columns),
@@ -194,6 +192,17 @@ impl Names {
             Step::Expand(calls) => self.set_calls(calls),
             Step::Filter(_) | Step::Join { .. } | Step::Sort(_) | Step::Distinct(_) => {}
         }
+    }
+
+    fn walk(&mut self, walk: &Walk) {
+        for end in &walk.ends {
+            for (id, _) in &end.columns {
+                self.set(*id, format!("the walk's key of ({})", end.name));
+            }
+        }
+        self.number("walk.", &walk.arrays);
+        self.set(walk.length, "walk.length".to_owned());
+        self.set(walk.cost, "walk.cost".to_owned());
     }
 
     fn scan(&mut self, scan: &Scan) {

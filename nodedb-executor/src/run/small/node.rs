@@ -37,6 +37,7 @@ impl Run<'_> {
             let rows = match node {
                 Node::Read(read) => Box::pin(self.read(read, scope, goal)).await?,
                 Node::Ranking(ranking) => Box::pin(self.ranking(ranking, scope)).await?,
+                Node::Walk(walk) => Box::pin(self.walk(walk, scope, goal)).await?,
                 Node::Values { columns, rows } => {
                     Box::pin(self.values(columns, rows, scope)).await?
                 }
