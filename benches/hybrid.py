@@ -13,6 +13,7 @@ table shows the share of rows that it really keeps.
 Recall is measured against each server's own exact answer. pgvector uses iterative scans, and gets the least effort that
 reaches the target, or else searches exactly. PostgreSQL has no BM25, so it ranks by the simpler `ts_rank`. CPU time is that
 of all of a server's processes, so beside the writer it includes the writes. Commits are durable on both servers.
+Each round repeats the same queries, so their pages are in memory. `vectors.py` asks many more.
 """
 
 import argparse
@@ -20,11 +21,13 @@ import collections
 import concurrent.futures
 import contextlib
 import itertools
+import json
 import math
 import os
 import pathlib
 import re
 import statistics
+import tempfile
 import threading
 import time
 
@@ -74,9 +77,9 @@ class Data:
             lines.append(f"{key}\t{random.integers(VALUES)}\t{topic}\t{body}\t{place}\t{vector.round(5).tolist()}\n")
         return "".join(lines)
 
-    def questions(self, count):
+    def questions(self):
         """Pairs of a vector that is in no row, and up to three words of the package nearest to it."""
-        for vector in atlas.read_questions(self.folder)[:count]:
+        for vector in atlas.read_questions(self.folder):
             nearest = self.packages[np.argmax(self.vectors @ vector)]
             words = re.findall("[a-z]{4,}", f"{nearest['summary']} {nearest['description']}".lower())
             yield str(vector.tolist()), words[:3]
@@ -86,7 +89,7 @@ class System:
     """A server with the table. A subclass has its dialect."""
 
     def __init__(self, server):
-        self.server, self.rows = server, 0
+        self.server, self.rows, self.common_share = server, 0, None
         self.db = self.connect()
 
     def connect(self):
@@ -109,6 +112,18 @@ class System:
             copy.write(lines)
         self.rows += lines.count("\n")
 
+    def prepare(self, data, rows):
+        """Loads and indexes the table, unless an earlier run has left it. The rows of that run's writer are deleted."""
+        if self.db.execute("SELECT to_regclass('items')").fetchone()[0]:
+            self.db.execute(f"DELETE FROM items WHERE id >= {rows}")
+            self.rows = rows
+        else:
+            self.db.execute(self.schema)
+            for first in range(0, rows, 10_000):
+                self.append(self.db, data.lines(first, min(10_000, rows - first)))
+            self.build()
+        self.common_share = self.share(self.has_common_word())
+
     def build(self):
         for index in [*INDEXES, self.text_index]:
             before, began = self.cpu_since({}), time.perf_counter()
@@ -117,7 +132,6 @@ class System:
             print(f"{self.name}, {index}: {time.perf_counter() - began:.1f} s, {cpu_s:.1f} s of CPU", flush=True)
         self.db.execute("VACUUM ANALYZE items")
         self.db.execute("CHECKPOINT")
-        self.common_share = self.share(self.has_common_word())
 
     def print_sizes(self):
         maps = (pathlib.Path(f"/proc/{pid}/smaps_rollup").read_text() for pid in self.processes())
@@ -158,9 +172,8 @@ class System:
         before = self.cpu_since({})
         for vector, words in questions:
             began = time.perf_counter()
-            answers.append(
-                set(self.db.execute(sql, {"vector": vector, "words": self.either.join(words)}, prepare=True))
-            )
+            rows = self.db.execute(sql, {"vector": vector, "words": self.either.join(words)}, prepare=True)
+            answers.append([key for (key,) in rows])
             seconds.append(time.perf_counter() - began)
         return answers, seconds, sum(self.cpu_since(before).values())
 
@@ -200,8 +213,7 @@ class Peer(System):
     name, either = "PostgreSQL", " | "
     schema = f"""CREATE EXTENSION vector; CREATE EXTENSION postgis;
         CREATE TABLE items ({COLUMNS}, words tsvector GENERATED ALWAYS AS (to_tsvector('english', body)) STORED)
-            WITH (toast_tuple_target = 8160);
-        SET hnsw.iterative_scan = strict_order"""
+            WITH (toast_tuple_target = 8160)"""
     text_index = "gin (words)"
     matches, score = "words @@ to_tsquery('english', {})", "ts_rank(words, to_tsquery('english', %(words)s))"
     fusion = """WITH near AS (SELECT id, {distance} AS value {rows} ORDER BY 2 LIMIT 100),
@@ -219,7 +231,7 @@ class Peer(System):
 
 def recall(answers, exact):
     wanted = sum(map(len, exact))
-    return sum(len(a & b) for a, b in zip(answers, exact)) / wanted if wanted else 1
+    return sum(len({*a} & {*b}) for a, b in zip(answers, exact)) / wanted if wanted else 1
 
 
 def figures(rounds, exact=None):
@@ -229,12 +241,24 @@ def figures(rounds, exact=None):
     return Figures(found, 1e3 * statistics.median(cpu_s) / len(seconds[0]), *1e3 * np.percentile(seconds, [50, 99]))
 
 
+def tune(peer, case, questions, options):
+    """The peer's exact answers, and its least effort that reaches the recall. A later run reads them from a file."""
+    file = options.folder / f"{'-'.join(map(str, [*case, len(questions), options.recall]))}.json"
+    if not file.exists():
+        exact = peer.ask(case, None, questions)[0]
+        efforts = [] if case.ranking == "text" else EFFORTS
+        enough = (own for own in efforts if recall(peer.ask(case, own, questions)[0], exact) >= options.recall)
+        file.write_text(json.dumps([exact, next(enough, None)]))
+    return json.loads(file.read_text())
+
+
 def compare(ours, peer, case, questions, options):
     """The effort and the figures of each system."""
-    exact = {system: system.ask(case, None, questions)[0] for system in (ours, peer)}
-    enough = (own for own in EFFORTS if recall(peer.ask(case, own, questions)[0], exact[peer]) >= options.recall)
-    efforts = {ours: options.recall, peer: next(enough, None)}
-    # The first round warms the caches, and lets NodeDB sample its recall.
+    exact, efforts = {ours: ours.ask(case, None, questions)[0]}, {ours: options.recall}
+    exact[peer], efforts[peer] = tune(peer, case, questions, options)
+    # NodeDB tunes itself, by sampling the recall of its first queries.
+    ours.ask(case, options.recall, options.all_questions)
+    # The first round warms the caches.
     rounds = [[system.ask(case, efforts[system], questions) for system in exact] for _ in range(1 + options.rounds)]
     return efforts, [figures(own, exact[system]) for system, own in zip(exact, zip(*rounds[1:]))]
 
@@ -278,14 +302,9 @@ def plot(results, options):
 def run(ours, peer, options):
     data, systems = Data(options.data), (ours, peer)
     for system in systems:
-        system.db.execute(system.schema)
-    for first in range(0, options.rows, 10_000):
-        lines = data.lines(first, min(10_000, options.rows - first))
-        for system in systems:
-            system.append(system.db, lines)
-    for system in systems:
-        system.build()
-    questions, efforts, results = list(data.questions(options.queries)), {}, {}
+        system.prepare(data, options.rows)
+    options.all_questions = list(data.questions())
+    questions, efforts, results = options.all_questions[: options.queries], {}, {}
     filters = [(100, 0, None), *itertools.product(options.percents, (1, 2, 3), ("tenant", "topic"))]
     print_header("Without writes")
     for case in (Case(ranking, *own) for ranking in options.rankings for own in filters):
@@ -326,16 +345,22 @@ def main():
     parser.add_argument("--writes", type=int, default=1000, help="rows a second; 0 skips that part")
     parser.add_argument("--memory", default="4GB")
     parser.add_argument("--plot", metavar="FILE")
+    parser.add_argument("--keep", metavar="DIR", help="keep the data and the tuning there for later runs")
     options = parser.parse_args()
     os.environ["PATH"] = os.path.abspath(options.postgres) + os.pathsep + os.environ["PATH"]
     # Parallel workers end with their statement, so their CPU time could not be read.
     settings = ["max_parallel_workers=0", "jit=off", "random_page_cost=1.1", "work_mem=64MB"]
+    settings += ["hnsw.iterative_scan=strict_order", "max_wal_size=2GB"]
     settings += [f"shared_buffers={options.memory}", f"maintenance_work_mem={options.memory}"]
-    with (
-        Server(options.ndb, options=["--memory", options.memory]) as server,
-        Postgres(settings=settings, initdb_options=["--encoding=UTF8", "--locale=C.UTF-8"]) as postgres,
-    ):
-        run(NodeDB(server), Peer(postgres), options)
+    initdb = ["--encoding=UTF8", "--locale=C.UTF-8"]
+    with tempfile.TemporaryDirectory() as temporary:
+        options.folder = pathlib.Path(f"{options.keep}/{options.rows}" if options.keep else temporary)
+        options.folder.mkdir(parents=True, exist_ok=True)
+        with (
+            Server(options.ndb, options.folder / "nodedb", options=["--memory", options.memory]) as server,
+            Postgres(options.folder / "postgres", settings, initdb) as postgres,
+        ):
+            run(NodeDB(server), Peer(postgres), options)
 
 
 if __name__ == "__main__":
