@@ -5,6 +5,7 @@
 //! and the block as [`crate::index::codec`] describes it.
 
 use nodedb_types::Result;
+use nodedb_types::simd::cache::prefetch;
 
 use super::postings::Postings;
 use crate::index::codec::{Reader, ids_bytes, read_block_head};
@@ -21,6 +22,10 @@ pub(super) const BEHIND: u32 = 1 << 16;
 /// because every encoded value begins with a small tag byte.
 pub(super) const FIRST: Key<'static> = (&[], 0);
 pub(super) const LAST: Key<'static> = (&[u8::MAX], 0);
+
+/// The number of keys that [`Node::rank_from`] loads together, and the number of next keys that it tries first.
+const FANOUT: usize = 8;
+const NEAR: usize = 4;
 
 pub(super) fn key_of(value: &[u8], row: u32) -> Key<'_> {
     (value, row >> 16)
@@ -90,15 +95,26 @@ impl<T> Node<T> {
             .binary_search_by(|entry| entry.compare(&self.values, key))
     }
 
-    /// The position of the first key that is at least `key`, from the position `from` on. This is an exponential search, so
-    /// it is fast if that key is near.
+    /// The position of the first key that is at least `key`, from the position `from` on.
+    ///
+    /// It is made for a node that is not in the processor's cache. A binary search would wait for memory twice in each
+    /// step. This one loads evenly spaced keys together, and then continues between two of them.
     pub(super) fn rank_from(&self, from: usize, key: Key<'_>) -> usize {
         let is_less = |entry: &Entry<T>| entry.compare(&self.values, key).is_lt();
-        let (mut low, mut step) = (from, 2);
-        while self.entries.get(low + step - 1).is_some_and(is_less) {
-            (low, step) = (low + step, 2 * step);
+        let (mut low, mut high) = (from, self.len());
+        if self.entries.get(from + NEAR).is_some_and(|e| !is_less(e)) {
+            return from + self.entries[from..from + NEAR].partition_point(is_less);
         }
-        low + self.entries[low..self.len().min(low + step - 1)].partition_point(is_less)
+        while low < high {
+            let step = (high - low).div_ceil(FANOUT);
+            let probes = self.entries[low + step - 1..high].iter().step_by(step);
+            for entry in probes.clone() {
+                prefetch(entry.key(&self.values).0.get(..1).unwrap_or_default());
+            }
+            low += step * probes.take_while(|entry| is_less(entry)).count();
+            high = high.min(low + step - 1);
+        }
+        low
     }
 
     /// The number of keys in the node that are smaller than `key`.
@@ -110,7 +126,7 @@ impl<T> Node<T> {
     pub(super) fn is_before(&self, key: Key<'_>) -> bool {
         self.entries
             .last()
-            .is_none_or(|last| last.key(&self.values) < key)
+            .is_none_or(|last| last.compare(&self.values, key).is_lt())
     }
 
     pub(super) fn insert(&mut self, at: usize, (value, block): Key<'_>, item: T) {

@@ -12,6 +12,7 @@ use crate::index::ordered::node::{Key, Node};
 use crate::index::ordered::postings::Postings;
 use crate::index::step::{Step, pay};
 use crate::pace::{Budget, INDEX_STEP};
+use crate::store::node::compare;
 
 pub(in crate::index::ordered) struct ListWalk {
     keys: SortedCursor,
@@ -74,13 +75,19 @@ impl ListWalk {
         let Some(low) = self.low() else {
             return Ok(LeafEnd::BeforeKey);
         };
-        let (mut at, mut first_row) = match (node.search(low), &self.from) {
-            (Ok(at), Some((_, _, row))) => (at, *row),
-            (Ok(at) | Err(at), _) => (at, 0),
+        let mut at = node.rank_from(0, low);
+        let mut first_row = match &self.from {
+            Some((_, _, row)) if at < node.len() && node.key(at) == low => *row,
+            _ => 0,
         };
         while at < node.len() {
             let (value, block) = node.key(at);
-            if self.keys.key().is_some_and(|key| value.starts_with(key)) {
+            let begins_it = |key: &[u8]| {
+                value
+                    .get(..key.len())
+                    .is_some_and(|own| compare(own, key).is_eq())
+            };
+            if self.keys.key().is_some_and(begins_it) {
                 let from = std::mem::take(&mut first_row);
                 if let Visit::StopAt(row) = see((value, block), node.item(at), from)? {
                     self.from = Some((value.to_vec(), block + (row >> 16), row as u16));
@@ -93,7 +100,7 @@ impl ListWalk {
             budget.examine(1);
             pay(budget, INDEX_STEP)?;
             match self.keys.key() {
-                Some(key) if key <= value => {}
+                Some(key) if compare(key, value).is_le() => {}
                 Some(key) if !node.is_before((key, 0)) => at = node.rank_from(at, (key, 0)),
                 _ => return Ok(LeafEnd::BeforeKey),
             }
