@@ -2,6 +2,7 @@
 """A graph with skewed degrees: PageRank beside igraph, and neighbourhoods and shortest paths beside PostgreSQL, in turn.
 
     python3 benches/graph.py --ndb target/release/ndb [--edges 1000000] [--starts 200] [--rounds 5] [--text-keys] [--kuzu]
+    python3 benches/graph.py --ndb target/release/ndb --hops [--shard-by-source]
 
 There are ten edges for each vertex, and both ends of an edge are drawn from a power law. Both servers have foreign keys
 and indexes on (source, destination) and on the reverse. Times are CPU times of all threads and processes, medians over
@@ -12,6 +13,8 @@ the rounds, and all answers are compared.
 * Neighbourhoods and paths: the sum over random starts, with prepared statements. Each target can be reached from its
   start. PostgreSQL has fresh statistics and a visibility map, and runs without JIT and parallel workers. It gets two
   recursive queries for each question, and the cheaper one counts.
+* --hops measures only the neighbourhoods of one and of three hops, in about a minute, and needs no igraph. PostgreSQL
+  also gets a plain query without recursion, and the cheapest form counts.
 
 Needs initdb and postgres of PostgreSQL 15, and `pip install psycopg numpy igraph`; for --kuzu also `kuzu`.
 """
@@ -26,7 +29,6 @@ import time
 # Idle threads of OpenMP spin, which would count as CPU time of igraph.
 os.environ["OMP_NUM_THREADS"] = os.environ["OPENBLAS_NUM_THREADS"] = "1"
 
-import igraph
 import numpy as np
 import psycopg
 
@@ -55,6 +57,12 @@ PG_NEIGHBOURS = [
     BY_ROWS.replace("GOES_ON", "depth < HOPS") + "SELECT count(*) FROM (SELECT DISTINCT id FROM walk) ids",
     BY_LEVELS.replace("GOES_ON", "depth < HOPS") + "SELECT max(cardinality(seen)) FROM walk",
 ]
+PG_PLAIN = {
+    1: "SELECT count(DISTINCT dst) FROM edge WHERE src = %(start)s",
+    3: """WITH one AS (SELECT dst FROM edge WHERE src = %(start)s),
+        two AS (SELECT dst FROM edge WHERE src IN (TABLE one))
+        SELECT count(*) FROM (TABLE one UNION TABLE two UNION SELECT dst FROM edge WHERE src IN (TABLE two)) ids""",
+}
 PG_SHORTEST = [
     BY_ROWS.replace("GOES_ON", "true") + "SELECT depth FROM walk WHERE id = %(target)s LIMIT 1",
     BY_LEVELS.replace("GOES_ON", "%(target)s <> ALL (frontier)") + "SELECT max(depth) FROM walk",
@@ -72,10 +80,10 @@ def draw_edges(count, random):
     return vertices, pairs[:count].tolist()
 
 
-def load(server, key_type, keys, edges):
+def load(server, key_type, keys, edges, edge_options=""):
     db = psycopg.connect(host="127.0.0.1", port=server.port, user=server.user, dbname=server.database, autocommit=True)
     db.execute(f"CREATE TABLE vertex (id {key_type} PRIMARY KEY)")
-    db.execute(f"CREATE TABLE edge (src {key_type} NOT NULL, dst {key_type} NOT NULL)")
+    db.execute(f"CREATE TABLE edge (src {key_type} NOT NULL, dst {key_type} NOT NULL) {edge_options}")
     for table, rows in [("vertex", [f"{key}\n" for key in keys]), ("edge", [f"{a}\t{b}\n" for a, b in edges])]:
         for start in range(0, len(rows), 100_000):
             with db.cursor().copy(f"COPY {table} FROM STDIN") as copy:
@@ -124,6 +132,8 @@ def in_turn(contenders, rounds):
 
 
 def pagerank(options, clock, db, keys, edges):
+    import igraph
+
     def peer():
         if options.text_keys:
             graph = igraph.Graph.TupleList(edges, directed=True)
@@ -139,7 +149,26 @@ def pagerank(options, clock, db, keys, edges):
     )
 
 
+def one_and_three_hops(rounds, own, theirs, starts):
+    """`own` and `theirs` are the clock and the connection of each server."""
+    print("| CPU time of a statement | mean answer | NodeDB | PostgreSQL, plain | recursive | ratio |")
+    print("|---|---|---|---|---|---|")
+    for hops, plain in PG_PLAIN.items():
+        some = starts if hops == 1 else starts[: max(1, len(starts) // 5)]
+
+        def contender(server, text):
+            (clock, db), sql = server, text.replace("HOPS", str(hops))
+            return clock, lambda: [db.execute(sql, {"start": one}, prepare=True).fetchone()[0] for one in some]
+
+        contenders = [contender(own, NEIGHBOURS), contender(theirs, plain), contender(theirs, PG_NEIGHBOURS[0])]
+        times, answers = in_turn(contenders, rounds)
+        cells = " | ".join(f"{seconds / len(some) * 1e6:,.0f} µs" for seconds in times)
+        print(f"| within {hops} | {statistics.mean(answers):.1f} | {cells} | {times[0] / min(times[1:]):.2f} |")
+
+
 def draw_pairs(count, vertices, pairs, keys, random):
+    import igraph
+
     graph, found = igraph.Graph(vertices, pairs, directed=True), []
     while len(found) < count:
         start = int(random.integers(vertices))
@@ -158,6 +187,8 @@ def main():
     parser.add_argument("--seed", type=int, default=1)
     parser.add_argument("--text-keys", action="store_true")
     parser.add_argument("--kuzu", action="store_true")
+    parser.add_argument("--hops", action="store_true")
+    parser.add_argument("--shard-by-source", action="store_true")
     options = parser.parse_args()
     random = np.random.default_rng(options.seed)
     vertices, pairs = draw_edges(options.edges, random)
@@ -170,12 +201,16 @@ def main():
     servers = [MeasuredServer(options.ndb)]
     clock = lambda server: functools.partial(cpu_seconds, server.pid)
     try:
-        own = load(servers[0], key_type, keys, edges)
-        pagerank(options, clock(servers[0]), own, keys, edges)
+        own = load(servers[0], key_type, keys, edges, "WITH (shard_by = 'src')" if options.shard_by_source else "")
+        if not options.hops:
+            pagerank(options, clock(servers[0]), own, keys, edges)
         if not options.starts:
             return
         servers.append(measured_postgres())
         theirs = load(servers[1], key_type, keys, edges)
+        if options.hops:
+            starts = [keys[at] for at in random.integers(vertices, size=options.starts)]
+            return one_and_three_hops(options.rounds, (clock(servers[0]), own), (clock(servers[1]), theirs), starts)
         folder = tempfile.TemporaryDirectory(prefix="peer-kuzu-")
         kuzu = options.kuzu and load_kuzu(folder.name, options.text_keys, keys, edges)
         starts = draw_pairs(options.starts, vertices, pairs, keys, random)

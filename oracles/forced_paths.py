@@ -22,9 +22,18 @@ IN_BOTH_MODES = [
     "lookups.py --queries 600 --sharded",
     "excluded_rows.py --index",
     "policies.py --queries 400 --cores 4",
+    "graph_patterns.py --patterns 600",
+    "graph_patterns.py --patterns 600 --sharded",
 ]
 # These compare the paths with one another by themselves.
-ONCE = ["keys.py --share 0.3", "shared_plans.py", "access_paths.py", "access_paths.py --low-thresholds", "sharding.py"]
+ONCE = [
+    "keys.py --share 0.3",
+    "shared_plans.py",
+    "access_paths.py",
+    "access_paths.py --low-thresholds",
+    "sharding.py",
+    "small_patterns.py",
+]
 
 
 def main():
@@ -36,7 +45,8 @@ def main():
     failed = 0
     with Server(options.ndb, cores=4) as server, Postgres(initdb_options=["--locale=C.UTF-8"]) as postgres:
         binary, reference = ["--ndb", options.ndb], ["--ref", postgres.url()]
-        targets = {"policies.py": binary, "access_paths.py": binary + reference, "sharding.py": binary + reference}
+        with_own_server = ["access_paths.py", "sharding.py", "graph_patterns.py", "small_patterns.py"]
+        targets = {"policies.py": binary} | dict.fromkeys(with_own_server, binary + reference)
         for run in runs:
             print(f"== {run}", flush=True)
             program, *arguments = run.split()

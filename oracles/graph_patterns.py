@@ -44,15 +44,18 @@ def ends_of(table, prefix):
     return [f"{prefix}{column}" for column in VERTICES[EDGES[table][prefix == "d"]]]
 
 
-def schema(reader, engine):
-    """The tables of both servers."""
+def schema(reader, engine, is_sharded=False):
+    """The tables of both servers. `is_sharded` places the edges by their source."""
     for table, key in VERTICES.items():
         columns = ", ".join(f"{column} {TYPES[column]}" for column in key)
         yield f"CREATE TABLE {table} (uid int, n int, {columns}, PRIMARY KEY ({', '.join(key)})){engine}"
     for table in EDGES:
         types = TYPES | {"pid": {"safe": "int REFERENCES p", "pp": "bigint"}.get(table, "int"), "cx": "numeric"}
         columns = ", ".join(f"{column} {types[column[1:]]}" for prefix in "sd" for column in ends_of(table, prefix))
-        yield f"CREATE TABLE {table} (eid int {'' if table in KEYLESS else 'PRIMARY KEY'}, w int, {columns}){engine}"
+        key = "" if table in KEYLESS else "UNIQUE NOT NULL" if is_sharded else "PRIMARY KEY"
+        yield f"CREATE TABLE {table} (eid int {key}, w int, {columns}){engine}"
+        if is_sharded:
+            yield f"ALTER TABLE {table} SET (shard_by = '{', '.join(ends_of(table, 's'))}')"
     for table in [*VERTICES, *EDGES]:
         yield f"GRANT ALL ON {table} TO {reader}"
         yield f"ALTER TABLE {table} ENABLE ROW LEVEL SECURITY"
@@ -79,7 +82,9 @@ def property_graph():
 
     vertices = [f"{table} {labels(table, ', '.join(['uid', 'n', *key]))}" for table, key in VERTICES.items()]
     edges = [
-        f"{table} SOURCE {end(table, 's')} DESTINATION {end(table, 'd')} {labels(table, 'eid, w')}" for table in EDGES
+        f"{table} {'' if table in KEYLESS else 'KEY (eid)'} "
+        f"SOURCE {end(table, 's')} DESTINATION {end(table, 'd')} {labels(table, 'eid, w')}"
+        for table in EDGES
     ]
     return f"CREATE PROPERTY GRAPH g VERTEX TABLES ({', '.join(vertices)}) EDGE TABLES ({', '.join(edges)})"
 
@@ -369,6 +374,8 @@ class Run:
 
     def ask(self, sql):
         """The rows from NodeDB. Half of the statements have their integers as parameters."""
+        executor = self.options.small_executor or self.draw.choice(["on", "off", "auto"])
+        self.db.execute(f"SET small_executor = {executor}")
         parameters = []
         if self.draw.random() < 0.5:
 
@@ -377,7 +384,7 @@ class Run:
                 return f"{found[1]}${len(parameters)}"
 
             sql = PARAMETERS.sub(parameter, sql)
-        self.sql = f"{sql}  -- {parameters}"
+        self.sql = f"{sql}  -- {parameters}, small_executor = {executor}"
         return psycopg.RawCursor(self.db).execute(sql, parameters).fetchall()
 
     def judge(self, oracle, expected, found):
@@ -528,7 +535,7 @@ class Run:
         self.db = self.connect()
         for sql in [
             f"CREATE ROLE {self.reader}",
-            *schema(self.reader, f" WITH (engine = '{engine}')"),
+            *schema(self.reader, f" WITH (engine = '{engine}')", self.options.sharded),
             property_graph(),
         ]:
             self.db.execute(sql)
@@ -571,6 +578,8 @@ def main():
     parser.add_argument(
         "--servers", default="1:document_strict,2:columnar,4:document_strict", help="cores and engine of each"
     )
+    parser.add_argument("--small-executor", choices=["on", "off", "auto"], help="default: drawn for each statement")
+    parser.add_argument("--sharded", action="store_true", help="place the edges by their source")
     parser.add_argument("--failures", type=int, default=5, help="stop after so many")
     options = parser.parse_args()
     run, servers = Run(options), options.servers.split(",")

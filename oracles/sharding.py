@@ -145,6 +145,10 @@ class Trial:
         return counts
 
     def check(self, most, sql):
+        self.count_cores(most, sql)
+        self.compare(sql)
+
+    def count_cores(self, most, sql):
         """Background jobs send requests too, so a core counts only if every run asks it."""
         asked = set(range(self.server.cores))
         for _ in range(4):
@@ -156,7 +160,6 @@ class Trial:
             if len(asked) <= most:
                 break
         self.expect(len(asked) <= most, f"{sql}\n  asks {len(asked)} cores, and not at most {most}")
-        self.compare(sql)
 
     def run(self, statements, executor="auto"):
         self.own.execute(f"SET small_executor = {executor}")
@@ -182,6 +185,32 @@ def old_snapshots(trial):
             trial.expect(len(answer(old, sql)) == rows, f"{sql}\n  is wrong at an old snapshot")
         old.execute("ROLLBACK")
     trial.compare("DROP INDEX tenants_name_idx")
+
+
+def frontiers(trial):
+    """Edges that are placed by their source are read only on the cores of a frontier's vertices."""
+    trial.own.execute("""
+        CREATE TABLE stops (id bigint PRIMARY KEY);
+        CREATE TABLE legs (src int REFERENCES stops, dst int REFERENCES stops) WITH (shard_by = 'src');
+        INSERT INTO stops SELECT generate_series(1, 63);
+        INSERT INTO legs SELECT g / 2, g FROM generate_series(2, 63) g;
+        CREATE PROPERTY GRAPH tree VERTEX TABLES (stops)
+            EDGE TABLES (legs SOURCE KEY (src) REFERENCES stops (id) DESTINATION KEY (dst) REFERENCES stops (id));
+        ANALYZE stops, legs""")
+    ends = "SELECT id FROM GRAPH_TABLE (tree MATCH {} WHERE a.id = 1 COLUMNS (b.id))".format
+    for executor in ("off", "auto"):
+        trial.own.execute(f"SET small_executor = {executor}")
+        for most, sql, expected in [
+            (1, ends("(a)->(b)"), [2, 3]),
+            (3, ends("(a)->()->(b)"), range(4, 8)),
+            (3, ends("(a)->{1,2}(b)"), range(2, 8)),
+            (7, ends("ANY SHORTEST (a)->{1,3}(b)"), range(2, 16)),
+            (3, ends("ANY CHEAPEST (a)-[e COST 1]->{1,2}(b)"), range(2, 8)),
+            (7, f"SELECT id FROM stops WHERE id IN ({ends('(a)->{1,2}(b)')})", range(2, 8)),
+        ]:
+            trial.count_cores(most, sql)
+            trial.expect(sorted(row[0] for row in trial.own.execute(sql)) == list(expected), f"{sql}\n  is wrong")
+    trial.own.execute("DROP PROPERTY GRAPH tree; DROP TABLE legs, stops")
 
 
 def types(trial):
@@ -234,6 +263,7 @@ def main():
         trial.script(SCHEMA)
         trial.run(READS, "off")
         old_snapshots(trial)
+        frontiers(trial)
         trial.run(WRITES)
         trial.tenants.reverse()
         trial.restart(32)

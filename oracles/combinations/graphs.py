@@ -3,7 +3,7 @@
 The graph and a view of its paths stay, so the checks after a dump, a restore and a kill compare them too.
 """
 
-from .connection import GUEST, OWNER, Difference, quote
+from .connection import GUEST, OWNER, Difference, literal, quote
 from .draw import NothingFits, Statement
 
 GRAPH, KEYS, PATHS = (quote(name) for name in ('gra"ph', "graph keys", "graph paths"))
@@ -42,6 +42,9 @@ def same_from_graph(round_):
     if round_.compare(Statement(create, ""), OWNER).code:
         return
 
+    if draw.chance(0.5):
+        round_.compare(Statement(f"ALTER TABLE {edges.sql} SET (shard_by = {literal(source.sql)})", ""), OWNER)
+
     def matches(hops):
         return f"GRAPH_TABLE ({GRAPH} MATCH (a)-[]->{hops}(b) COLUMNS (a.k AS first, b.k AS last))"
 
@@ -57,6 +60,13 @@ def same_from_graph(round_):
         shown = draw.choice(["first, last", "DISTINCT first, last", "count(DISTINCT last)"])
         statement = Statement(f"SELECT {shown} FROM {matches(hops)}", f"{walks} SELECT {shown} FROM w WHERE n >= {low}")
         round_.compare(statement, draw.choice([OWNER, GUEST]))
+        # A pattern with given start vertices can run in the small executor.
+        few = f"JOIN (SELECT {key.sql} FROM {vertices} ORDER BY 1 LIMIT {draw.choice([1, 3])}) AS s (k) ON first = s.k"
+        own, theirs = (
+            f"SELECT {shown} FROM {matches(hops)} {few}",
+            f"{walks} SELECT {shown} FROM w {few} WHERE n >= {low}",
+        )
+        round_.compare(Statement(own, theirs), draw.choice([OWNER, GUEST]))
     created = node.run(f"CREATE VIEW {PATHS} AS SELECT * FROM {matches('{1,2}')}", OWNER)
     if created.code:
         raise Difference(f"a view of a graph pattern cannot be created: {created}")

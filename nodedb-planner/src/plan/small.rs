@@ -23,7 +23,7 @@ use super::stamp::Stamp;
 const CACHED_WORK_MAX: usize = 5000;
 /// After a costly run of a cached plan, this many executions do not use it.
 const CUSTOM_PLANS: u32 = 1000;
-/// The same two limits for a query with a graph pattern. Its work varies with the degrees of its vertices, whatever the plan.
+/// The work limit and the number of custom plans for a graph pattern, whose work varies with the degrees of its vertices.
 const PATTERN_WORK_MAX: usize = 100_000;
 const PATTERN_CUSTOM_PLANS: u32 = 4;
 
