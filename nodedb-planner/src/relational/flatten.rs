@@ -13,7 +13,8 @@
 //! refers to both sides is computed for the pairs of an inner join first.
 //!
 //! A row may not reach a subquery in `CASE`, `COALESCE`, `AND` or `OR`, or under an aggregate's `FILTER`. If the subquery
-//! is correlated and can raise a data error, its join has the condition that the row reaches it.
+//! is correlated and can raise a data error, its join has the condition that the row reaches it. A volatile part of
+//! that condition is computed once, as a column.
 
 use nodedb_expr::expr::{ColumnId, Expr};
 use nodedb_expr::function::compare::CompareOp;
@@ -65,9 +66,9 @@ impl Path {
         }
     }
 
-    /// A condition that is true for all rows that reach the part. It repeats no volatile call.
+    /// A condition that is true for all rows that reach the part.
     fn condition(&self) -> Option<Expr> {
-        let exits = self.exits.iter().take_while(|e| !e.is_volatile());
+        let exits = self.exits.iter();
         let branches: Vec<_> = exits.map(|e| (e.clone(), Expr::bool(false))).collect();
         (!branches.is_empty()).then(|| Expr::Case {
             branches,
@@ -77,13 +78,37 @@ impl Path {
     }
 }
 
+/// Whether an expression has a subquery that can raise a data error, by itself or in its operand.
+fn has_raising_subquery(e: &Expr) -> bool {
+    e.any(|part| matches!(part, Expr::Subquery(_)) && raises(part))
+}
+
+/// Returns an expression with the value of `e` that can be repeated. A volatile one becomes a column of `input`, which
+/// is computed for the rows that `path` leads to it.
+fn repeatable(graph: &mut Graph, input: &mut Rel, e: Expr, path: &Path) -> Expr {
+    if !e.is_volatile() {
+        return e;
+    }
+    let (id, data_type, mut value) = (graph.fresh(), e.data_type(), path.closed(e));
+    if let Some(is_reached) = path.condition() {
+        only_if(is_reached, &mut value);
+    }
+    *input = extend(std::mem::replace(input, one_row()), vec![(id, value)]);
+    Expr::column(id, data_type)
+}
+
 fn is_not_true(e: Expr) -> Expr {
     Expr::Same(Box::new(e), Box::new(Expr::bool(true))).negate()
 }
 
 /// Puts the `FILTER` of each aggregate around those of its arguments that have a subquery.
-fn filter_arguments(rel: &mut Rel) {
-    let apply = |filter: &Option<Expr>, arguments: &mut [Expr]| {
+fn filter_arguments(graph: &mut Graph, rel: &mut Rel, input: &mut Rel) {
+    let mut apply = |filter: &mut Option<Expr>, arguments: &mut [Expr]| {
+        if arguments.iter().any(has_raising_subquery)
+            && let Some(own) = filter.take_if(|e| !e.has_subquery())
+        {
+            *filter = Some(repeatable(graph, input, own, &Path::default()));
+        }
         if let Some(filter) = filter.as_ref().filter(|e| !e.is_volatile()) {
             for e in arguments.iter_mut().filter(|e| e.has_subquery()) {
                 only_if(filter.clone(), e);
@@ -93,12 +118,12 @@ fn filter_arguments(rel: &mut Rel) {
     match rel {
         Rel::Aggregate { aggregates, .. } => {
             for (_, call) in aggregates {
-                apply(&call.filter, &mut call.arguments);
+                apply(&mut call.filter, &mut call.arguments);
             }
         }
         Rel::Window { calls, .. } => {
             for (_, call) in calls {
-                apply(&call.filter, &mut call.arguments);
+                apply(&mut call.filter, &mut call.arguments);
             }
         }
         _ => {}
@@ -180,8 +205,8 @@ impl Flattener<'_> {
             )),
             other => {
                 let mut rel = self.inputs(other)?;
-                filter_arguments(&mut rel);
                 let mut input = take_input(&mut rel)?;
+                filter_arguments(self.graph, &mut rel, &mut input);
                 for slot in rel.expressions_mut() {
                     if slot.has_subquery() {
                         let taken = std::mem::replace(slot, Expr::bool(true));
@@ -290,6 +315,12 @@ impl Flattener<'_> {
             Expr::Coalesce(..) => Some(|item| Expr::IsNull(Box::new(item)).negate()),
             _ => None,
         };
+        // The operands before this position may decide whether a subquery that can fail is reached.
+        let raising = e
+            .children()
+            .enumerate()
+            .filter(|(_, own)| has_raising_subquery(own));
+        let (deciding, mut at) = (raising.last().map_or(0, |(at, _)| at), 0);
         let attached = match e {
             Expr::Case {
                 branches,
@@ -298,7 +329,10 @@ impl Flattener<'_> {
             } => {
                 let mut done = Vec::with_capacity(branches.len());
                 for (condition, result) in branches {
-                    let condition = self.attach_at(input, condition, path)?;
+                    let mut condition = self.attach_at(input, condition, path)?;
+                    if 2 * done.len() < deciding {
+                        condition = repeatable(self.graph, input, condition, path);
+                    }
                     let is_taken = path.closed(condition.clone());
                     path.exits.push(is_not_true(is_taken.clone()));
                     done.push((condition, self.attach_at(input, result, path)?));
@@ -312,7 +346,10 @@ impl Flattener<'_> {
                 }
             }
             Expr::With(value, body) => {
-                let value = self.attach_at(input, *value, path)?;
+                let mut value = self.attach_at(input, *value, path)?;
+                if deciding > 0 {
+                    value = repeatable(self.graph, input, value, path);
+                }
                 let shared = path.closed(value.clone());
                 let around = path.shared.replace(shared);
                 let body = self.attach_at(input, *body, path)?;
@@ -320,7 +357,11 @@ impl Flattener<'_> {
                 Expr::With(Box::new(value), Box::new(body))
             }
             other => other.map_children::<Failure>(&mut |child| {
-                let child = self.attach_at(input, child, path)?;
+                let mut child = self.attach_at(input, child, path)?;
+                if exit.is_some() && at < deciding {
+                    child = repeatable(self.graph, input, child, path);
+                }
+                at += 1;
                 let exit = exit.map(|exit| exit(path.closed(child.clone())));
                 path.exits.extend(exit);
                 Ok(child)
@@ -481,6 +522,10 @@ impl Flattener<'_> {
         for term in with {
             match sides(self.graph, &term) {
                 (true, true) => pairs.push(term),
+                // Its volatile parts may become columns, and each pair of rows needs its own values.
+                _ if term.is_volatile() && term.children().any(has_raising_subquery) => {
+                    pairs.push(term)
+                }
                 (false, true) => plain.push(self.attach(&mut right, term)?),
                 (_, false) => plain.push(self.attach(&mut left, term)?),
             }
