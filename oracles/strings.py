@@ -53,6 +53,22 @@ CREATE FUNCTION in_declarations(k int) RETURNS bool[] LANGUAGE plpgsql AS $$
     END $$;
 CREATE FUNCTION in_case(a {1}) RETURNS bool LANGUAGE plpgsql AS $$
     BEGIN CASE a WHEN 'a' THEN RETURN true; ELSE RETURN false; END CASE; END $$;
+CREATE FUNCTION assigned(k int) RETURNS SETOF {1} LANGUAGE plpgsql AS $$
+    DECLARE a t; b {0}; c {1} := (SELECT s FROM t WHERE n = k); d {1}[];
+    BEGIN
+        RETURN NEXT c; SELECT * INTO a FROM t WHERE n = k; RETURN NEXT a.s; b := a.s; RETURN NEXT b;
+        c := b; RETURN NEXT c; SELECT b INTO c; RETURN NEXT c; d[1] := b; RETURN NEXT d[1];
+        FOREACH c IN ARRAY ARRAY[b] LOOP RETURN NEXT c; END LOOP;
+        FOR c IN SELECT b LOOP RETURN NEXT c; END LOOP;
+        RETURN QUERY SELECT b;
+    END $$;
+CREATE FUNCTION all_columns() RETURNS TABLE (n int, s {1}) LANGUAGE plpgsql AS 'BEGIN RETURN QUERY TABLE t; END';
+CREATE FUNCTION later(a anyelement, b anyelement) RETURNS anyelement STRICT LANGUAGE sql AS 'SELECT CASE WHEN b > a THEN b ELSE a END';
+CREATE FUNCTION earlier(a {3}, b {3}, k int) RETURNS {3} LANGUAGE plpgsql AS 'BEGIN RETURN CASE WHEN a <= b THEN a ELSE coalesce(b, a) END; END';
+CREATE AGGREGATE latest(anyelement) (sfunc = later, stype = anyelement);
+CREATE AGGREGATE earliest({3}, int) (sfunc = earlier, stype = {3});
+CREATE AGGREGATE largest(text) (sfunc = text_larger, stype = text);
+CREATE AGGREGATE gathered(anycompatible) (sfunc = array_append, stype = anycompatiblearray);
 CREATE FUNCTION mark() RETURNS trigger LANGUAGE plpgsql AS $$
     BEGIN IF NEW.s = 'a' THEN NEW.n := -NEW.n; END IF; RETURN NEW; END $$;
 CREATE TABLE marked (LIKE t);
@@ -131,6 +147,14 @@ USES = [
 STATEMENTS = [
     *(f"WITH RECURSIVE x (n, s) AS ({route}) {use}" for route, use in itertools.product(ROUTES, USES)),
     "SELECT n, in_declarations(n) FROM t ORDER BY n",
+    "SELECT n, ARRAY(SELECT assigned(n))::text FROM t ORDER BY n",
+    "SELECT * FROM all_columns() ORDER BY n",
+    "SELECT mode() WITHIN GROUP (ORDER BY s), percentile_disc(0.5) WITHIN GROUP (ORDER BY s) FROM t WHERE n BETWEEN 3 AND 6",
+    "SELECT (percentile_disc(ARRAY[0, 1]) WITHIN GROUP (ORDER BY s))::text FROM t WHERE n BETWEEN 3 AND 6",
+    "SELECT latest(s ORDER BY n), earliest(s, n ORDER BY n), earliest(s, n ORDER BY n) < 'B' FROM t WHERE n BETWEEN 3 AND 6",
+    "SELECT latest(s) OVER w, earliest(s, n) OVER w FROM t WINDOW w AS (ORDER BY n) ORDER BY n",
+    "SELECT largest(s), gathered(s ORDER BY n)::text FROM t",
+    "SELECT latest(DISTINCT s ORDER BY s) FROM t",
 ]
 
 
@@ -156,7 +180,7 @@ def main():
         for kind in KINDS:
             for connection in ref, dut:
                 connection.execute("DROP SCHEMA IF EXISTS strings CASCADE")
-                connection.execute(SETUP.format(*kind))
+                connection.execute(SETUP.format(*kind, kind[1].replace("folded", "text")))
             for sql in STATEMENTS:
                 is_drawn = draw.random() < options.share or not sql.startswith("WITH")
                 # See docs/reference/differences.md.

@@ -10,7 +10,7 @@ use nodedb_types::{DataType, Result, Value};
 use sqlparser::tokenizer::Span;
 
 use super::operator::without_negation;
-use super::{Binder, record, type_of};
+use super::{Binder, collation, record, type_of};
 
 /// Unlike `GREATEST` and `LEAST`, these return NULL if an argument is NULL.
 static LARGER: Function = internal("larger", &[Argument::Same, Argument::Same], |v, _| {
@@ -45,13 +45,26 @@ pub(super) fn call(binder: &mut Binder<'_>, name: &str, given: &[Expr]) -> Resul
         Operation::Call("+") if operands.len() == 1 => operands.remove(0),
         Operation::Call(symbol) => apply(binder, symbol, operands)?,
         Operation::Compare(op) => binder.compare(op, operands.remove(0), operands.remove(0))?,
-        Operation::Larger => record::call(&LARGER, operands, function.returns),
-        Operation::Smaller => record::call(&SMALLER, operands, function.returns),
+        Operation::Larger => extreme(binder, &LARGER, operands, function.returns)?,
+        Operation::Smaller => extreme(binder, &SMALLER, operands, function.returns)?,
         Operation::Add(number) => {
             operands.push(Expr::Constant(Value::Int4(number), DataType::Int4));
             apply(binder, "+", operands)?
         }
     }))
+}
+
+/// Calls [`LARGER`] or [`SMALLER`] under the collation of the operands.
+fn extreme(
+    binder: &Binder<'_>,
+    function: &'static Function,
+    mut operands: Vec<Expr>,
+    returns: DataType,
+) -> Result<Expr> {
+    Ok(match collation::apply(&binder.statement, &mut operands)? {
+        true => collation::text_of_key(record::call(function, operands, DataType::Bytea), returns),
+        false => record::call(function, operands, returns),
+    })
 }
 
 /// Calls a built-in function or operator, which may be a negated one such as `!~`.

@@ -243,10 +243,8 @@ impl Machine<'_> {
             }
             _ => {}
         }
-        let mut values = row.values.into_iter().flatten();
-        for target in targets {
-            self.assign(target, values.next().unwrap_or(Value::Null))
-                .await?;
+        for (target, value) in targets.iter().zip(row.into_fields()) {
+            self.assign(target, value?).await?;
         }
         Ok(())
     }

@@ -13,7 +13,7 @@ use nodedb_sql::plpgsql::Slot;
 use nodedb_types::datatype::table::pseudo::RECORD;
 use nodedb_types::text::Style;
 use nodedb_types::value::Record;
-use nodedb_types::{DataType, Failure, Result, SqlState, Value};
+use nodedb_types::{DataType, Failure, Result, SqlState, Value, budget};
 
 use super::compiled::{Compiled, Layout, VariableType};
 
@@ -39,7 +39,29 @@ pub(super) enum Content {
     Row(Row),
 }
 
+/// Prepares a value of the type `of` for an assignment. A `char(n)` becomes a `bpchar`, because only its type knows its
+/// trailing blanks.
+#[inline]
+pub(super) fn with_blanks(value: Value, of: DataType) -> Result<Value> {
+    match of {
+        DataType::Char(_) => budget::scope(|| value.padded(&of).coerce(&DataType::BPCHAR)),
+        _ => Ok(value),
+    }
+}
+
 impl Row {
+    /// Returns the fields for an assignment ([`with_blanks`]), followed by any number of NULLs.
+    pub fn into_fields(self) -> impl Iterator<Item = Result<Value>> {
+        let (layout, values) = (self.layout, self.values.into_iter().flatten());
+        let fields = values.enumerate().map(move |(at, value)| {
+            match layout.as_ref().and_then(|own| own.fields.get(at)) {
+                Some(field) => with_blanks(value, field.data_type),
+                None => Ok(value),
+            }
+        });
+        fields.chain(std::iter::repeat_with(|| Ok(Value::Null)))
+    }
+
     /// Converts a composite value or NULL to a row. Fails with 42804 for a scalar.
     pub fn of_value(value: Value) -> Result<Row> {
         match value {
@@ -73,12 +95,11 @@ impl Row {
     pub fn converted(self, to: &Rc<Layout>, style: &Style) -> Result<Row> {
         let is_same = self.layout.as_ref().is_some_and(|own| own.of == to.of);
         let values = match self.values {
-            Some(values) if !is_same => {
-                let values = values.into_iter().chain(std::iter::repeat(Value::Null));
-                let values = values.zip(to.fields.iter());
+            Some(_) if !is_same => {
+                let values = self.into_fields().zip(to.fields.iter());
                 Some(
                     values
-                        .map(|(value, to)| assigned(value, &to.data_type, style))
+                        .map(|(value, to)| assigned(value?, &to.data_type, style))
                         .collect::<Result<_>>()?,
                 )
             }

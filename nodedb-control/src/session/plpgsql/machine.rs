@@ -17,7 +17,7 @@ use nodedb_types::{DataType, Failure, Result, SqlState, Value};
 
 use super::compiled::{Compiled, VariableType};
 use super::cursor::RowReader;
-use super::frame::{Content, Frame, Row};
+use super::frame::{Content, Frame, Row, with_blanks};
 use super::result::Output;
 use crate::node::cancel::Deadline;
 use crate::session::Session;
@@ -171,7 +171,7 @@ impl<'a> Machine<'a> {
                     VariableType::Operand => {
                         self.frame.set_operand(target.slot, value, data_type)?
                     }
-                    _ => self.assign(target, value).await?,
+                    _ => self.assign(target, with_blanks(value, data_type)?).await?,
                 }
                 Ok(Flow::Next)
             }
@@ -287,7 +287,12 @@ impl<'a> Machine<'a> {
 
     pub async fn operand(&mut self, operand: Operand) -> Result<Content> {
         match operand {
-            Operand::Variable(slot) => Ok(self.frame.get(slot).clone()),
+            Operand::Variable(slot) => match self.frame.get(slot).clone() {
+                Content::Scalar(value) => {
+                    with_blanks(value, self.frame.type_of(slot)).map(Content::Scalar)
+                }
+                other => Ok(other),
+            },
             Operand::Expression(id) => self.value(id).await.map(Content::Scalar),
         }
     }
@@ -411,7 +416,7 @@ impl<'a> Machine<'a> {
                 let start = *next;
                 *next += Dimension::elements(inner)?.max(1);
                 let element = match inner {
-                    [] => array.get(start)?,
+                    [] => with_blanks(array.get(start)?, array.element().into())?,
                     _ => {
                         let items = (start..*next)
                             .map(|at| array.get(at))

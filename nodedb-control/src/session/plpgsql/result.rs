@@ -198,17 +198,18 @@ impl<'a> Machine<'a> {
         checked.map_err(|failure| ready.failed(failure))?;
         self.row_count = 0;
         loop {
-            let mut row = rows
+            let row = rows
                 .next_row()
                 .await
                 .map_err(|failure| ready.failed(failure))?;
             let style = self.session.style();
-            let value = match (&mut row.values, &layout, returns) {
+            let value = match (&row.values, &layout, returns) {
                 (None, ..) => break,
                 (_, Some(layout), _) => row.converted(layout, style)?.to_value()?,
                 (_, None, DataType::Record(_)) => row.to_value()?,
-                (Some(values), None, _) => {
-                    assigned(values.pop().unwrap_or(Value::Null), &returns, style)?
+                (_, None, _) => {
+                    let only = row.into_fields().next().transpose()?;
+                    assigned(only.unwrap_or(Value::Null), &returns, style)?
                 }
             };
             self.add_row(value)?;

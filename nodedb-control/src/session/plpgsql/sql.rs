@@ -176,7 +176,8 @@ impl Machine<'_> {
     }
 
     pub async fn value(&mut self, id: SqlId) -> Result<Value> {
-        Ok(self.evaluate(id).await?.0)
+        let (value, data_type) = self.evaluate(id).await?;
+        super::frame::with_blanks(value, data_type)
     }
 
     /// Evaluates the PL/pgSQL expression `id` as a condition, as for `IF` or `WHILE`. NULL counts as false.

@@ -1,7 +1,7 @@
 //! `f(direct arguments) WITHIN GROUP (ORDER BY keys)`, as a function of the array of the keys.
 
 use nodedb_expr::aggregate::ordered_set::{FINISH, ORDERED_SETS, direction};
-use nodedb_expr::coercion::{casts_implicitly, common_type, plain};
+use nodedb_expr::coercion::{casts_implicitly, common_type, in_array, plain};
 use nodedb_expr::expr::Expr;
 use nodedb_expr::function::resolve::undefined;
 use nodedb_expr::rel::{AggregateCall, AggregateKind, SortKey};
@@ -116,7 +116,7 @@ fn collect_values(
     let value = value.ok_or(undefined)?;
     Ok(AggregateCall {
         kind: AggregateKind::ArrayAgg,
-        returns: array_type(plain(value.data_type()))?,
+        returns: array_type(element_type(&value))?,
         arguments: vec![value],
         distinct: false,
         filter: call
@@ -126,6 +126,14 @@ fn collect_values(
             .transpose()?,
         order,
     })
+}
+
+/// The type under which the values of a key are collected. Strings keep their trailing blanks.
+fn element_type(key: &Expr) -> DataType {
+    match key.data_type() {
+        padded if padded.is_blank_padded() => in_array(padded),
+        other => plain(other),
+    }
 }
 
 /// The keys as a row. They and the direct arguments get their common types.
@@ -163,7 +171,7 @@ fn ordered_value(
     key: Expr,
     finish: &mut Finish,
 ) -> Result<Option<Expr>> {
-    let own = plain(key.data_type());
+    let own = element_type(&key);
     let mut interpolated = [DataType::Float8, DataType::Interval].into_iter();
     let element = match name {
         "percentile_cont" => interpolated.find(|to| casts_implicitly(own, *to)),

@@ -27,7 +27,7 @@ use sqlparser::tokenizer::Span;
 use super::define::{check_types, declared_type, invalid};
 use super::overload::{self, Actual, Candidate, Given, Wanted};
 use super::{built_in, has_built_in_meaning, inline};
-use crate::bind::{Binder, operator_function};
+use crate::bind::{Binder, collation, operator_function};
 use crate::context::BindContext;
 
 /// The type that stands for `anyelement` while a polymorphic definition is checked.
@@ -163,7 +163,7 @@ fn support(
     let role = binder.context.session.role;
     if schema.is_none()
         && routines.iter().any(|(_, own)| own.access.owner != role)
-        && built_in_call(binder, &name, &samples).is_ok()
+        && built_in_call(binder, &name, &samples, None).is_ok()
     {
         routines.retain(|(_, own)| own.access.owner == role);
     }
@@ -201,7 +201,7 @@ fn support(
             &Vec::from_iter(samples.into_iter().map(Some)),
         ));
     }
-    let (value, is_strict) = built_in_call(binder, &name, &samples)?;
+    let (value, is_strict) = built_in_call(binder, &name, &samples, None)?;
     let found = Support {
         name: RelationName::new(PG_CATALOG, &*name),
         id: None,
@@ -237,13 +237,21 @@ fn parameters(types: &[DataType]) -> Vec<Expr> {
 }
 
 /// A call of a built-in function with parameters of these types, and whether the function is strict.
-fn built_in_call(binder: &mut Binder<'_>, name: &str, types: &[DataType]) -> Result<(Expr, bool)> {
+fn built_in_call(
+    binder: &mut Binder<'_>,
+    name: &str,
+    types: &[DataType],
+    collation: Option<&String>,
+) -> Result<(Expr, bool)> {
     // The parameters are not those of the statement.
     let known = Vec::from_iter(types.iter().copied().map(Some));
     if ["greatest", "least"].contains(&name) {
         return Err(undefined(name, &known));
     }
     let binder = &mut Binder::new(binder.context, &known);
+    for at in 0..types.len() {
+        collation::declare_parameter(binder, at, collation);
+    }
     let operator = operator_function::call(binder, name, &parameters(types))?;
     let is_operator = operator.is_some();
     let value = match operator {
@@ -260,8 +268,13 @@ fn built_in_call(binder: &mut Binder<'_>, name: &str, types: &[DataType]) -> Res
     Ok((value, is_strict))
 }
 
-/// Prepares a transition function or a final function for arguments of these types.
-fn step(binder: &mut Binder<'_>, support: &Support, types: &[DataType]) -> Result<Step> {
+/// Prepares a transition function or a final function for arguments of these types and this collation.
+fn step(
+    binder: &mut Binder<'_>,
+    support: &Support,
+    types: &[DataType],
+    collation: Option<&String>,
+) -> Result<Step> {
     let broken = || Failure::internal(format!("an aggregate cannot call {}", support.name));
     let simple = |value: &Expr| {
         let is_plain = !value.is_volatile() && !value.calls_routine();
@@ -270,7 +283,7 @@ fn step(binder: &mut Binder<'_>, support: &Support, types: &[DataType]) -> Resul
             .map(|own| Code::Expression(Arc::new(own)))
     };
     let Some(id) = support.id else {
-        let (value, is_strict) = built_in_call(binder, &support.name, types)?;
+        let (value, is_strict) = built_in_call(binder, &support.name, types, collation)?;
         return Ok(Step {
             is_strict,
             code: simple(&value).ok_or_else(|| {
@@ -280,7 +293,8 @@ fn step(binder: &mut Binder<'_>, support: &Support, types: &[DataType]) -> Resul
     };
     let routine = binder.context.catalog.routine(id).ok_or_else(broken)?;
     binder.note_owner(&routine.access, &routine.name);
-    let callee = instance(binder, &routine, types)?.ok_or_else(broken)?;
+    let mut callee = instance(binder, &routine, types)?.ok_or_else(broken)?;
+    callee.collation = collation.cloned();
     let inlined = inline::inlined(binder, &callee, &parameters(types))?;
     Ok(Step {
         is_strict: routine.attributes.is_strict,
@@ -304,9 +318,8 @@ pub(super) fn call(
     );
     let arguments = if is_star { &[][..] } else { &list.args[..] };
     // They are bound here for their types, and again within `array_agg`.
-    let given = binder
-        .without_sets(|binder| binder.written_arguments(arguments, Binder::expr))?
-        .given;
+    let super::Written { values, given } =
+        binder.without_sets(|binder| binder.written_arguments(arguments, Binder::expr))?;
     let Some((routine, actual)) = choose(binder, &call.name, routines, &given)? else {
         return Ok(None);
     };
@@ -319,13 +332,15 @@ pub(super) fn call(
     }
     binder.note_routine(&call.name, &routine)?;
     check_owner(binder, &routine)?;
-    let callee = binder.callee(routine, actual)?;
+    let mut callee = binder.callee(routine, actual)?;
+    callee.collation = collation::common_name(&binder.statement, &values);
     let has_rows = !matches!(callee.parameters[..], [only] if Element::of(only).is_some());
     let collected = binder.function(&collecting(call, list, (&given, &callee), has_rows)?)?;
     let folding = folding(binder, &callee, actual, has_rows)?;
     callee.compiled.get_or_try(|| Ok(folding))?;
     binder.statement.calls.routines = true;
-    Ok(Some(super::running::result(binder, callee, collected)))
+    let result = super::running::result(binder, callee, collected);
+    Ok(Some(collation::as_call(&binder.statement, result, &values)))
 }
 
 /// The aggregate that a call means. `None` if it means a function or a built-in aggregate.
@@ -414,6 +429,10 @@ fn collecting(
                 from == *to || plain(from) == *to && nodedb_expr::coercion::passes_as_plain(from)
             }) {
                 true => value,
+                // The cast would leave a `char(n)` as it is. As the common type, `bpchar` gets its blanks.
+                false if *to == DataType::BPCHAR && matches!(from, Some(DataType::Char(_))) => {
+                    sql!("COALESCE({}, CAST(NULL AS {}))", value, Sql::data_type(to))
+                }
                 false => sql!("CAST({} AS {})", value, Sql::data_type(to)),
             },
         );
@@ -435,11 +454,23 @@ fn collecting(
             "DISTINCT with ORDER BY in this aggregate",
         ));
     }
+    // `DISTINCT` needs the same conversion in the order.
+    let (element, mut list) = (element.expr()?, list.clone());
+    if let (
+        [FunctionArg::Unnamed(FunctionArgExpr::Expr(only))],
+        [ast::FunctionArgumentClause::OrderBy(keys)],
+    ) = (&list.args[..], &mut list.clauses[..])
+        && list.duplicate_treatment == Some(ast::DuplicateTreatment::Distinct)
+    {
+        for key in keys.iter_mut().filter(|key| key.expr == *only) {
+            key.expr = element.clone();
+        }
+    }
     Ok(ast::Function {
         name: vec![name::ident(PG_CATALOG), name::ident("array_agg")].into(),
         args: ast::FunctionArguments::List(ast::FunctionArgumentList {
-            args: vec![FunctionArg::Unnamed(FunctionArgExpr::Expr(element.expr()?))],
-            ..list.clone()
+            args: vec![FunctionArg::Unnamed(FunctionArgExpr::Expr(element))],
+            ..list
         }),
         ..call.clone()
     })
@@ -493,12 +524,12 @@ fn folding(
         state,
         has_rows,
         transition: (!appends)
-            .then(|| step(binder, &own.transition, &types))
+            .then(|| step(binder, &own.transition, &types, callee.collation.as_ref()))
             .transpose()?,
         finish: own
             .finish
             .as_ref()
-            .map(|finish| step(binder, finish, &types[..=extra]))
+            .map(|finish| step(binder, finish, &types[..=extra], callee.collation.as_ref()))
             .transpose()?,
         extra,
     })
