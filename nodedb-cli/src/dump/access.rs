@@ -30,10 +30,10 @@ const SCHEMAS: &str = "SELECT nspname, quote_ident(nspname), pg_get_userbyid(nsp
 const STREAMS: &str = "SELECT s.name, pg_get_userbyid(c.relowner), array_to_string(s.acl, E'\\n') \
      FROM ndb_streams s JOIN pg_class c ON c.oid = s.relid \
      WHERE s.acl IS NOT NULL AND c.relpersistence <> 't' ORDER BY s.name";
-/// OID, kind and signature as SQL says them, owner, privileges and comment.
+/// OID, kind and signature as SQL says them, owner, privileges, comment, and whether it is `SECURITY DEFINER`.
 const ROUTINES: &str = "SELECT p.oid, CASE p.prokind WHEN 'p' THEN 'PROCEDURE ' ELSE 'FUNCTION ' END || \
      quote_ident(n.nspname) || '.' || quote_ident(p.proname) || '(' || pg_get_function_identity_arguments(p.oid) || ')', \
-     pg_get_userbyid(p.proowner), array_to_string(p.proacl, E'\\n'), d.description \
+     pg_get_userbyid(p.proowner), array_to_string(p.proacl, E'\\n'), d.description, p.prosecdef \
      FROM pg_proc p JOIN pg_namespace n ON n.oid = p.pronamespace \
      LEFT JOIN pg_description d ON d.objoid = p.oid AND d.classoid = 1255 \
      WHERE n.nspname <> 'pg_catalog' ORDER BY 2";
@@ -159,6 +159,19 @@ fn write_relations(relations: &[&Row], out: &mut Script) -> Result<()> {
     Ok(())
 }
 
+/// Returns the roles besides its `owner` that may call a routine with the privileges `list`, as SQL. `None` if all may.
+pub fn callers(owner: &str, list: Option<&str>) -> Result<Option<Vec<String>>> {
+    let items = list.map(read).transpose()?;
+    let roles = items.map(|all| {
+        Vec::from_iter(
+            all.iter()
+                .filter(|item| item.to != owner)
+                .map(|item| grantee(&item.to)),
+        )
+    });
+    Ok(roles.filter(|all| all.iter().all(|role| role != "PUBLIC")))
+}
+
 fn write_routine(routine: &Row, dump: &Dump, out: &mut Script) -> Result<()> {
     let (object, owner) = (routine.text(1), routine.text(2));
     if let Some(comment) = routine.field(4) {
@@ -169,6 +182,12 @@ fn write_routine(routine: &Row, dump: &Dump, out: &mut Script) -> Result<()> {
     }
     if dump.no_privileges {
         return Ok(());
+    }
+    // The grants that came with the definition lack their grantors and options.
+    for role in
+        callers(owner, routine.field(3).filter(|_| routine.text(5) == "t"))?.unwrap_or_default()
+    {
+        writeln!(out, "\nREVOKE ALL ON {object} FROM {role};")?;
     }
     let kind = ObjectKind::Routine;
     let known = named(&Access::default().whole(kind), owner);

@@ -5,13 +5,13 @@ use std::collections::BTreeSet;
 use anyhow::Result;
 use tokio_postgres::Client;
 
-use super::{Dump, Row, Script, ask};
+use super::{Dump, Row, Script, access, ask, quoted};
 
-/// OID, definition, the name as a call has it, and for a `SECURITY DEFINER` routine the statement that gives it its owner.
-/// Last, whether it is in PL/pgSQL or not immutable.
+/// OID, definition, the name as a call has it, and for a `SECURITY DEFINER` routine its kind and signature.
+/// Then whether it is in PL/pgSQL or not immutable, its owner, and its privileges.
 const ROUTINES: &str = "SELECT p.oid, pg_get_functiondef(p.oid), quote_ident(p.proname), CASE WHEN p.prosecdef THEN \
-     format('ALTER ROUTINE %I.%I(%s) OWNER TO %I', n.nspname, p.proname, pg_get_function_identity_arguments(p.oid), \
-     pg_get_userbyid(p.proowner)) END, p.provolatile <> 'i' OR l.lanname <> 'sql' \
+     format('ROUTINE %I.%I(%s)', n.nspname, p.proname, pg_get_function_identity_arguments(p.oid)) END, \
+     p.provolatile <> 'i' OR l.lanname <> 'sql', pg_get_userbyid(p.proowner), array_to_string(p.proacl, E'\\n') \
      FROM pg_proc p JOIN pg_language l ON l.oid = p.prolang \
      JOIN pg_namespace n ON n.oid = p.pronamespace WHERE n.nspname !~ '^pg_' ORDER BY p.oid";
 /// A routine, an object that it requires, and whether that is an index.
@@ -26,6 +26,7 @@ pub struct Routines {
     /// OIDs of tables, views and routines.
     written: BTreeSet<String>,
     has_owners: bool,
+    has_privileges: bool,
     /// The histories, periods and indexes of all tables are written.
     has_indexes: bool,
 }
@@ -51,6 +52,7 @@ impl Routines {
             dependencies: ask(client, DEPENDENCIES).await?,
             written: BTreeSet::new(),
             has_owners: !dump.no_owner,
+            has_privileges: !dump.no_privileges,
             has_indexes: false,
         })
     }
@@ -109,11 +111,22 @@ impl Routines {
         while let Some(at) = self.waiting.iter().position(|r| self.is_ready(r)) {
             let routine = self.waiting.remove(at);
             let definition = routine.text(1).trim_end().trim_end_matches(';');
-            match routine.field(3).filter(|_| self.has_owners) {
-                // Nobody may call it with the rights of the role that loads, also not if the load fails later (S3).
-                Some(owner) => {
-                    for statement in ["BEGIN", definition, owner] {
+            match routine.field(3) {
+                // Nobody may gain rights by calling it during the load, or after a load that has failed (S3).
+                Some(object) => {
+                    for statement in ["BEGIN", definition] {
                         writeln!(out, "{statement};")?;
+                    }
+                    if self.has_owners {
+                        writeln!(out, "ALTER {object} OWNER TO {};", quoted(routine.text(5)))?;
+                    }
+                    if self.has_privileges
+                        && let Some(callers) = access::callers(routine.text(5), routine.field(6))?
+                    {
+                        writeln!(out, "REVOKE ALL ON {object} FROM PUBLIC;")?;
+                        for role in callers {
+                            writeln!(out, "GRANT EXECUTE ON {object} TO {role};")?;
+                        }
                     }
                     writeln!(out, "COMMIT;\n")?;
                 }

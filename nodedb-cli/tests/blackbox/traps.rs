@@ -117,3 +117,31 @@ async fn a_redis_command_does_not_write_through_a_view() {
     assert!(matches!(redis.ask("FLUSHDB").await, Reply::Error(_)));
     assert_eq!(texts(&client, "SELECT n FROM victim").await.len(), 1);
 }
+
+#[tokio::test]
+async fn a_load_lets_no_rule_call_a_revoked_function() {
+    let folders = ["revoked-from", "revoked-to"].map(Folder::new);
+    let ((from, source), (to, target)) =
+        (with_traps(&folders[0]).await, with_traps(&folders[1]).await);
+    let schema = "DROP OWNED BY eve; GRANT CREATE ON SCHEMA public TO eve;
+        CREATE FUNCTION secret() RETURNS int IMMUTABLE SECURITY DEFINER RETURN 42;
+        CREATE FUNCTION granted() RETURNS int IMMUTABLE SECURITY DEFINER RETURN 7;
+        REVOKE ALL ON FUNCTION secret, granted FROM PUBLIC; GRANT ALL ON FUNCTION granted TO eve;
+        SET ROLE eve;
+        CREATE FUNCTION try() RETURNS int IMMUTABLE LANGUAGE plpgsql
+            AS 'BEGIN RETURN public.secret(); EXCEPTION WHEN insufficient_privilege THEN RETURN 0; END';
+        CREATE TABLE a (n int, loot int GENERATED ALWAYS AS (try() + granted()) STORED); INSERT INTO a VALUES (1);
+        RESET ROLE;
+        CREATE TABLE b (n int, loot int GENERATED ALWAYS AS (secret()) STORED); INSERT INTO b VALUES (1);
+        ALTER TABLE b OWNER TO eve";
+    source.batch_execute(schema).await.expect("a schema");
+    let file = folders[0].path().join("1.sql");
+    assert!(dump::ndb(&from, "dump", &file).status.success());
+    let said = text(&dump::ndb(&to, "load", &file).stderr);
+    assert!(
+        said.contains("permission denied for function secret"),
+        "{said}"
+    );
+    let loot = texts(&target, "SELECT loot FROM a UNION ALL SELECT loot FROM b").await;
+    assert_eq!(loot, [[Some("7".to_owned())]]);
+}
