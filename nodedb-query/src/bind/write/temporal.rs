@@ -109,5 +109,6 @@ pub(super) fn portion(
     // The inserts fire these, and may compute generated columns and checks with routines.
     trigger::triggers(binder, table, &[Event::Insert], &[], false)?;
     define::checks_of(binder, table, &target.table)?;
+    define::generated_of(binder, table, &target.table)?;
     Ok(Some([from, to]))
 }
