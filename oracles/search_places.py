@@ -11,6 +11,7 @@ name its index. Texts and vectors have many ties.
 
 import argparse
 import collections
+import copy
 import itertools
 import math
 import random
@@ -39,12 +40,15 @@ CREATE FUNCTION vector_of(n int) RETURNS vector STABLE LANGUAGE plpgsql AS 'BEGI
 CREATE FUNCTION is_odd(n int) RETURNS bool STABLE LANGUAGE plpgsql AS 'BEGIN RETURN coalesce(n, 1) % 2 = 1; END';
 CREATE FUNCTION is_third(n int) RETURNS bool VOLATILE LANGUAGE plpgsql AS 'BEGIN RETURN n % 3 = 0; END';
 CREATE FUNCTION shared() RETURNS SETOF int STABLE SECURITY DEFINER LANGUAGE sql AS 'SELECT doc FROM shares';
+CREATE TABLE members AS SELECT n AS doc, role FROM generate_series(0, 99) n, generate_series(0, n % 3) role;
 CREATE ROLE ada
 """
 VIEWS = """
 CREATE VIEW {t}_view WITH (security_invoker) AS SELECT v, body, shop, id FROM {t} WHERE id > 9;
 CREATE VIEW {t}_barrier WITH (security_invoker, security_barrier) AS SELECT * FROM {t} WHERE id + 1 > 10;
-CREATE VIEW {t}_listed WITH (security_invoker, security_barrier) AS SELECT * FROM {t} WHERE id IN (SELECT generate_series(10, 99))
+CREATE VIEW {t}_listed WITH (security_invoker, security_barrier) AS SELECT * FROM {t} WHERE id IN (SELECT generate_series(10, 99));
+CREATE VIEW {t}_joined WITH (security_invoker, security_barrier) AS SELECT t.* FROM {t} t JOIN members ON doc = id WHERE doc > 9 AND role = 0;
+CREATE VIEW {t}_matched WITH (security_invoker, security_barrier) AS SELECT * FROM {t} WHERE id > 9 OR text_match(body, 'absent')
 """
 # The FROM item, the least id that it shows, and the least id that its scores count.
 PLACES = {
@@ -58,7 +62,20 @@ PLACES = {
         0,
     ),
     "cte": ("(WITH c AS (SELECT * FROM {t}_view) SELECT * FROM c)", 10, 0),
+    "barrier with a match": ("{t}_matched", 10, 10),
 }
+# Here the executor may sort.
+UNRANKED_PLACES = {
+    "barrier with a join": ("{t}_joined", 10, 10),
+    "shared cte": ("(WITH c AS (SELECT * FROM {t} LIMIT 99) SELECT b.* FROM c a JOIN c b ON a.id = b.id)", 0, 0),
+    "grouping": ("(SELECT id, body, v, count(*) FROM {t} JOIN members ON doc = id GROUP BY 1, 2, 3)", 0, 0),
+    "distinct": ("(SELECT DISTINCT id, body, v FROM {t}, generate_series(1, 2))", 0, 0),
+    "union all": ("(SELECT * FROM {t} WHERE id < 30 UNION ALL SELECT * FROM {t} WHERE id >= 30)", 0, 0),
+    "union": ("(SELECT * FROM {t} WHERE id < 40 UNION SELECT * FROM {t} WHERE id >= 20)", 0, 0),
+    "intersect": ("(TABLE {t} INTERSECT SELECT * FROM {t} WHERE id > 9)", 10, 0),
+    "except": ("(TABLE {t} UNION ALL TABLE {t} EXCEPT SELECT * FROM {t} WHERE id < 10)", 10, 0),
+}
+PLACES |= UNRANKED_PLACES
 # The words, the vector, and what follows the searched relation in FROM.
 SOURCES = {
     "constant": ("'milk green'", "'[3, 2]'", ""),
@@ -83,7 +100,7 @@ TERMS = [
     "is_odd({n})",
     "is_third(id + shop)",
     "{n} > 1",
-    "CASE WHEN shop > 0 THEN id - shop IN (SELECT doc FROM shares) END",
+    "CASE WHEN shop > 0 THEN id / shop IN (SELECT doc FROM shares) END",
 ]
 
 
@@ -117,6 +134,12 @@ class Model:
         for ranking in self.nearest(v), [x for x in self.best(words, self.rows) if x[1]]:
             scores.update({id: 1 / (60 + rank) for rank, (id, _) in enumerate(ranking, 1)})
         return sorted(scores.items(), key=lambda x: (-x[1], x[0]))
+
+    def fused_members(self, words, v):
+        """A row has as many members with a role above 0 as the remainder of its id says."""
+        members = copy.copy(self)
+        members.rows = [row for row in self.rows if row.id % 3]
+        return [pair for pair in members.fused(words, v) for _ in range(pair[0] % 3)]
 
     def facet(self, words):
         counts = collections.Counter(row.id % 3 for row in self.matches(words))
@@ -161,6 +184,19 @@ FEATURES = {
         "fulltext",
         lambda m, w, v: m.fused(w, v)[:5],
     ),
+    **{
+        f"fusion of members by {link}": (
+            f"SELECT id, rrf(d.v <-> {{v}}, {SCORE}) FROM {{d}}, members WHERE {link} AND role > 0 ORDER BY 2 DESC LIMIT 7",
+            "fulltext",
+            lambda m, w, v: m.fused_members(w, v)[:7],
+        )
+        for link in ("doc = id", "doc BETWEEN id AND id")
+    },
+    "two scores": (
+        f"SELECT id, {SCORE}, bm25_score(d, 'cup') FROM {{d}} WHERE bm25_score(d, 'pot') = 0 ORDER BY id",
+        None,
+        lambda m, w, v: [(row.id, m.score(row, w), m.score(row, "cup")) for row in m.rows if m.score(row, "pot") == 0],
+    ),
     "facet": (
         f"SELECT id, facet(id % 3) OVER () FROM {{d}} WHERE {MATCH} ORDER BY {SCORE} DESC LIMIT 2",
         None,
@@ -183,6 +219,14 @@ JOINS = [
     (f"asks a, {{d}} WHERE {MATCH} OR d.id < 0", ""),
     ("asks a, {d} WHERE EXISTS (SELECT FROM asks b WHERE b.id = a.id AND text_match(d, b.words))", ""),
 ]
+
+
+def is_refused(place, source):
+    """Whether docs/guides/text.md lists a combination as refused. `source` is a key of SOURCES or an item of JOINS."""
+    if place == "shared cte":
+        return source != "constant"
+    needs_key = source in JOINS and ("d" in source[1] or "EXISTS" in source[0])
+    return needs_key and place in UNRANKED_PLACES and "barrier" not in place
 
 
 class Oracle:
@@ -227,11 +271,15 @@ class Oracle:
         item, shown, counted = PLACES[place]
         model = Model([row for row in rows if row.id >= shown], [row for row in rows if row.id >= counted])
         item = item.format(t=table) + " d"
+        if is_refused(place, source):
+            return None
         if feature == "join":
             return self.join(model, item, *source)
         (query, index, answer), (words, vector, other) = FEATURES[feature], SOURCES[source]
         # Without a primary key, a policy may stay a barrier. Conditions that can fail are then tested above the scan.
         if self.policy and "PRIMARY" not in TABLES[table] and "barrier" in place:
+            index = None
+        if place in UNRANKED_PLACES or "rrf" in query and source == "join":
             index = None
         hidden = next((row.id for row in reversed(self.rows) if row not in rows), -1)
         sql = query.format(d=item + other, w=words, v=vector, hidden=hidden)
@@ -245,6 +293,18 @@ class Oracle:
         pairs += [(id, None, None) for id, *_ in ASKS if "a" in preserved and all(x[0] != id for x in pairs)]
         pairs += [(None, id, None) for id, *_ in model.rows if "d" in preserved and all(x[1] != id for x in pairs)]
         self.check(f"SELECT a.id, d.id, {SCORE} FROM {clauses}".format(d=item, w="a.words"), pairs, False)
+
+    def write(self, table, source):
+        """Scores of the written rows count the whole table as it was before the statement."""
+        (words, _, other), model = SOURCES[source], Model(self.rows, self.rows)
+        score, scores = SCORE.format(w=words), model.best(ASKS[1][1], self.rows)
+        found = [(id, int(value * 100)) for id, value in scores if value and value > 0.9]
+        update = f"UPDATE {table} d SET shop = floor({score} * 100), body = 'milk' {other.replace(',', 'FROM', 1)}"
+        delete = f"DELETE FROM {table} d {other.replace(',', 'USING', 1)}"
+        for start, shown, expected in (update, "id, shop", found), (delete, "id", [row[:1] for row in found]):
+            self.run("BEGIN")
+            self.check(f"{start} WHERE {score} > 0.9 RETURNING {shown}", expected, False)
+            self.run("ROLLBACK")
 
     def condition(self, table, depth):
         if depth == 0 or self.rng.random() < 0.3:
@@ -272,14 +332,15 @@ def main():
     parser.add_argument("--seed", type=int, default=1)
     options = parser.parse_args()
     rng = random.Random(options.seed)
-    # Fusion takes a query of one table.
-    searches = [pair for pair in itertools.product(FEATURES, SOURCES) if pair != ("fusion", "join")]
+    searches = list(itertools.product(FEATURES, SOURCES))
     searches += [("join", join) for join in JOINS]
     with Server(options.ndb) as server, psycopg.connect(server.url(), autocommit=True) as connection:
         oracle = Oracle(connection, rng)
         for table, place, search in itertools.product(TABLES, PLACES, searches):
             if rng.random() < options.share:
                 oracle.case(oracle.rows, table, place, *search)
+        for table, source in itertools.product(TABLES, ["constant", "subquery", "join"]):
+            oracle.write(table, source)
         for table in itertools.islice(itertools.cycle(TABLES), options.policies):
             oracle.under_policy(table, searches)
     print(f"hybrid: {oracle.passed} passed {oracle.failed} failed")

@@ -369,7 +369,8 @@ impl Chain {
 
 /// Whether partitions must be expanded, or a row policy evaluated, before the cores can run a scan.
 fn needs_executor(scan: &Scan) -> bool {
-    scan.collection.is_partitioned() || scan.is_fenced && scan.has_score()
+    let mut scores = scan.extras.iter().filter(|own| own.is_score());
+    scan.collection.is_partitioned() || scores.any(|own| !text::is_countable(scan, own))
 }
 
 fn is_deferred(e: &Expr) -> bool {

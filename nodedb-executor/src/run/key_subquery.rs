@@ -205,6 +205,15 @@ pub(super) fn is_among(operand: Expr, mut values: Vec<Value>) -> Result<Expr> {
     Ok(Expr::InSet(Box::new(operand), Arc::new(set)))
 }
 
+/// Like [`is_among`], for a plan that is only shown. `values` stands for the result of a subquery.
+pub(super) fn explained(operand: Expr, values: Expr) -> Result<Expr> {
+    match operand.data_type() {
+        // The cores take hidden keys only as constants.
+        DataType::Bytea if operand.as_column().is_some() => is_among(operand, Vec::new()),
+        _ => Ok(Expr::InList(Box::new(operand), vec![values])),
+    }
+}
+
 /// Runs a subquery that [`distinct_values`] has built. Returns `None` if its values do not fit into memory.
 pub(super) async fn evaluate(
     keys: Subquery,

@@ -405,7 +405,7 @@ pub(super) fn set_apart(rel: &mut Rel, mut found: Vec<(String, Apart)>) -> Resul
     let keys_apart = |rel: &mut Rel, found: &mut Vec<(String, Apart)>| {
         key_subquery::replace(rel, &mut |operand, keys| {
             let keys = stand_in(found, keys, None, operand.data_type());
-            Some(Expr::InList(Box::new(operand.clone()), vec![keys]))
+            key_subquery::explained(operand.clone(), keys).ok()
         });
     };
     for at in 0..found.len() {

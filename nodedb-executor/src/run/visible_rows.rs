@@ -386,13 +386,7 @@ impl<'a> Evaluator<'a> {
     ) -> Result<Option<Expr>> {
         if let Some(found) = &mut self.explained {
             let values = probe::stand_in(found, &query, None, operand.data_type());
-            return match operand.data_type() {
-                // The cores take hidden keys only as constants.
-                DataType::Bytea if operand.as_column().is_some() => {
-                    is_among(operand, Vec::new()).map(Some)
-                }
-                _ => Ok(Some(Expr::InList(Box::new(operand), vec![values]))),
-            };
+            return key_subquery::explained(operand, values).map(Some);
         }
         let found = key_subquery::evaluate(query, self.environment, self.context, self.files);
         let Some((values, charge)) = found.await? else {

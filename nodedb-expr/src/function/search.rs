@@ -51,6 +51,18 @@ pub static FUSED_KEYS: Function = row(
 .variadic()
 .sees_null();
 
+/// The function that computes a fused score from a row's ranks. Its arguments are `(k, weights, rank…)`. A rank is NULL if
+/// the ranking lacks the row, and the score is NULL if all rankings do.
+pub static SCORE_OF_RANKS: Function = row(
+    "rrf_of_ranks",
+    &[Argument::Any],
+    DataType::Float8,
+    score_of_ranks,
+    "the fused score for some ranks",
+)
+.variadic()
+.sees_null();
+
 /// The function that computes how many top rows a search needs in order to satisfy `LIMIT` and `OFFSET`. Its arguments
 /// are `(limit, offset, minimum)`. It returns `max(limit + offset, minimum)`, or NULL if there is no limit.
 pub static PAGE_END: Function = row(
@@ -124,8 +136,8 @@ fn not_negative(value: &Value, what: &str) -> Result<f64> {
     }
 }
 
-/// The score of each key, from `(k, weights, ranking…)`. A ranking without rows is NULL.
-fn fuse(arguments: &[Value]) -> Result<HashMap<Vec<u8>, f64>> {
+/// Checks the arguments `(k, weights, ranking…)`, and fills in their defaults.
+fn weighted(arguments: &[Value]) -> Result<(f64, Vec<Value>, &[Value])> {
     let [k, weights, rankings @ ..] = arguments else {
         return Err(wrong_arguments(arguments));
     };
@@ -142,6 +154,24 @@ fn fuse(arguments: &[Value]) -> Result<HashMap<Vec<u8>, f64>> {
         return Err(invalid("rrf needs one weight for each ranking")
             .with_detail(format!("Rankings: {rankings}. Weights: {weights}.")));
     }
+    Ok((k, weights, rankings))
+}
+
+fn score_of_ranks(arguments: &[Value]) -> Result<Value> {
+    let (k, weights, ranks) = weighted(arguments)?;
+    let mut score = None;
+    for (rank, weight) in ranks.iter().zip(&weights) {
+        let weight = not_negative(weight, "a weight")?;
+        if let Value::Int8(rank) = rank {
+            *score.get_or_insert(0.0) += weight / (k + *rank as f64);
+        }
+    }
+    Ok(score.map_or(Value::Null, Value::Float8))
+}
+
+/// The score of each key, from `(k, weights, ranking…)`. A ranking without rows is NULL.
+fn fuse(arguments: &[Value]) -> Result<HashMap<Vec<u8>, f64>> {
+    let (k, weights, rankings) = weighted(arguments)?;
     let mut scores = HashMap::new();
     for (ranking, weight) in rankings.iter().zip(&weights) {
         let weight = not_negative(weight, "a weight")?;

@@ -45,13 +45,20 @@ pub fn plan_scan(chain: &Chain, shown: &[Expr]) -> Result<Option<ScanPlan>> {
     let Some((order, ranked)) = order_of(chain, &indexed, &keys, shown)? else {
         return Ok(None);
     };
-    // A score needs a ranking by it. Another order, or a limit, is left to the executor.
+    // A score needs a ranking by it. Another order, a limit or a second score is left to the executor.
     let is_other_score = |(id, _): (ColumnId, DataType)| {
         let mut extras = chain.scan.extras.iter();
         extras.any(|extra| extra.column == id && extra.is_score())
             && ranked.as_ref().and_then(bare_column) != Some(id)
     };
-    if (limited || !keys.is_empty()) && shown.iter().flat_map(Expr::columns).any(is_other_score) {
+    let mut scores = shown
+        .iter()
+        .flat_map(Expr::columns)
+        .filter(|own| is_other_score(*own));
+    if scores
+        .next()
+        .is_some_and(|first| limited || !keys.is_empty() || scores.any(|own| own != first))
+    {
         return Ok(None);
     }
     let request = ScanRequest {

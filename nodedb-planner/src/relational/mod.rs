@@ -81,6 +81,7 @@ pub fn plan(mut rel: Rel, foreign_keys_hold: bool) -> Result<Graph> {
     graph.domains = domain::Domains::new(&graph);
     pushdown::conditions(&mut graph);
     search::limit_branches(&mut graph);
+    search::separate_scores(&mut graph);
     walk::drop_end_joins(&mut graph);
     calls::lift(&mut graph)?;
     check_size(&graph)?;

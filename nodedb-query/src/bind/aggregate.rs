@@ -708,7 +708,7 @@ impl Binder<'_> {
             .map_or(&[][..], |s| &s.relations[..]);
         let scan: Option<&Scan> = relations
             .iter()
-            .find(|r| r.columns.iter().any(|c| c.id == id))
+            .find(|r| self.statement.searches.belongs_to(r, id))
             .and_then(|r| r.scan.as_deref());
         let keyed = scan.filter(|scan| {
             let mut key = scan.collection.key.iter();
@@ -729,7 +729,7 @@ impl Binder<'_> {
         let own = |id: &ColumnId| {
             relations
                 .iter()
-                .any(|r| r.columns.iter().any(|c| c.id == *id))
+                .any(|r| self.statement.searches.belongs_to(r, *id))
         };
         let mut used = Vec::new();
         e.visit(&mut |part| {

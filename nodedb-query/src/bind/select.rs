@@ -3,6 +3,7 @@
 mod facet;
 mod foreign;
 mod fusion;
+mod joined_fusion;
 mod label;
 mod limit;
 mod output;
@@ -274,7 +275,7 @@ impl Binder<'_> {
             return Ok(());
         }
         // Literals of a bare select list or VALUES take the type as if written so.
-        let mut expressions = Vec::new();
+        let mut expressions: Vec<(ColumnId, Expr)> = Vec::new();
         for ((id, column), to) in query.columns.iter_mut().zip(types) {
             let source = literal_text(&query.rel, *id);
             let e = match source {
@@ -291,7 +292,11 @@ impl Binder<'_> {
             if column.data_type != *to {
                 column.shown_as = Some(or_plain(None, *to));
             }
-            *id = self.column_of(&e);
+            // A text search recognizes an unchanged column by its id.
+            let is_unchanged = column.data_type == *to && matches!(e, Expr::Column { .. });
+            if !is_unchanged || expressions.iter().any(|(own, _)| own == id) {
+                *id = self.column_of(&e);
+            }
             column.data_type = *to;
             expressions.push((*id, e));
         }
@@ -480,6 +485,7 @@ impl Binder<'_> {
         let shape = search::Shape {
             has_where: select.selection.is_some(),
             is_plain: !is_grouped && !is_distinct && qualify.is_none() && sets.is_empty(),
+            is_distinct,
             limits: tail.limits,
         };
         if has_row_keys(select) && shape.is_plain && windows.is_empty() {

@@ -1,10 +1,13 @@
 //! Binds `text_match`, `bm25_score` and their forms for search boxes.
 //!
 //! A call becomes a column of the scan whose index answers it. A view, a subquery or a CTE can be searched if it returns
-//! all columns of such an index unchanged, so a search tells nothing about columns that a view hides. Above `UNION ALL`,
-//! each branch is searched.
+//! all columns of such an index unchanged, so a search tells nothing about columns that a view hides. Above `UNION`,
+//! each branch is searched. Above `INTERSECT` and `EXCEPT`, the first one is.
 
-use std::collections::{BTreeMap, HashMap};
+mod barrier;
+pub(super) mod shared;
+
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 
 use nodedb_bridge::op::text::TextFunction;
@@ -34,13 +37,18 @@ pub(super) struct Searches {
     queries: BTreeMap<ColumnId, Expr>,
     /// The scans with a full-text index inside views and subqueries. The flag says whether a search can reach the scan.
     inner: BTreeMap<u32, (Arc<Scan>, bool)>,
+    /// Pairs of the first column of a relation and the column of a search that names it.
+    targets: BTreeSet<(ColumnId, ColumnId)>,
     unions: Vec<Union>,
+    /// The CTEs that are computed once for several references, by id.
+    shared: BTreeMap<u32, shared::Cte>,
     /// By scan id: the condition of the rows that a score counts, or the reason why the scan has no scores.
     counted: HashMap<u32, Result<Expr, &'static str>>,
 }
 
-/// A `UNION ALL` inside a view or a subquery.
+/// A set operation inside a view or a subquery.
 struct Union {
+    kind: SetKind,
     /// Each column, with the columns of the two branches.
     columns: Vec<(ColumnId, [ColumnId; 2])>,
     /// The columns that searches have added.
@@ -48,6 +56,7 @@ struct Union {
 }
 
 /// One call of a search function.
+#[derive(Clone, PartialEq)]
 struct Search {
     function: &'static TextFunction,
     query: Expr,
@@ -76,16 +85,15 @@ impl Searches {
     }
 
     fn note(&mut self, rel: &Rel, is_open: bool) {
-        let is_union = matches!(
+        let is_widened = matches!(
             rel,
             Rel::SetOperation {
                 kind: SetKind::Union,
-                all: true,
                 ..
-            }
+            } | Rel::Materialized { .. }
         );
         for input in rel.inputs() {
-            self.note(input, is_open && (is_union || rel.passes_columns(true)));
+            self.note(input, is_open && (is_widened || rel.passes_columns(true)));
         }
         match rel {
             Rel::Scan(scan) if text_indexes(scan).next().is_some() => {
@@ -93,6 +101,7 @@ impl Searches {
                     .insert(scan.id, (Arc::new(scan.clone()), is_open));
             }
             Rel::SetOperation {
+                kind,
                 left,
                 right,
                 columns,
@@ -108,51 +117,12 @@ impl Searches {
                     .zip(sides)
                     .map(|(own, (l, r))| (own.0, [l.0, r.0]));
                 self.unions.push(Union {
+                    kind: *kind,
                     columns: columns.collect(),
                     added: Vec::new(),
                 });
             }
             _ => {}
-        }
-    }
-
-    /// Records the query of a view with a security barrier. Scores above it count only the rows that it returns (S1).
-    pub(super) fn note_barrier(&mut self, rel: &Rel) {
-        self.note_shown(rel, rel.base_table().map(|_| Vec::new()));
-    }
-
-    fn note_shown(&mut self, rel: &Rel, mut terms: Option<Vec<Expr>>) {
-        match (rel, &mut terms) {
-            (Rel::Scan(scan), _) if text_indexes(scan).next().is_some() => {
-                let is_of_row = |e: &Expr| {
-                    columns_used(e)
-                        .iter()
-                        .all(|(id, _)| scan.columns.contains(id))
-                };
-                match terms.take().map(Expr::all).filter(is_of_row) {
-                    Some(_) if matches!(self.counted.get(&scan.id), Some(Err(_))) => {}
-                    Some(shown) => drop(self.counted.insert(scan.id, Ok(shown))),
-                    None => self.refuse_scores(
-                        scan.id,
-                        "through a security barrier that does more than filter one table",
-                    ),
-                }
-            }
-            // Row policies restrict the statistics by themselves.
-            (Rel::Filter { input, .. }, _) if matches!(&**input, Rel::Scan(scan) if scan.is_fenced || scan.allowed.is_some()) =>
-                {}
-            (Rel::Filter { predicate, .. }, Some(all)) => all.insert(0, predicate.clone()),
-            // The conditions above an inner barrier must not see the rows that it hides.
-            (Rel::Limit { input, .. }, Some(all))
-                if !matches!(**input, Rel::Filter { .. })
-                    && !all.iter().all(Expr::is_leakproof) =>
-            {
-                terms = None
-            }
-            _ => {}
-        }
-        for input in rel.inputs() {
-            self.note_shown(input, terms.clone());
         }
     }
 
@@ -190,6 +160,14 @@ impl Searches {
         }
     }
 
+    /// Whether `id` is a column of a relation, or a search that names the relation.
+    pub(super) fn belongs_to(&self, relation: &NamedRelation, id: ColumnId) -> bool {
+        relation
+            .columns
+            .iter()
+            .any(|own| own.id == id || self.targets.contains(&(own.id, id)))
+    }
+
     /// Whether an expression is a text score.
     pub(super) fn is_score(&self, e: &Expr) -> bool {
         e.data_type() == DataType::Float8
@@ -209,7 +187,7 @@ impl Searches {
                 scan.extras.clone_from(wanted);
             }
         });
-        self.widen_unions(rel);
+        self.widen(rel);
         rel.expose_where_used(&Vec::from_iter(self.queries.keys().copied()), true);
     }
 
@@ -222,24 +200,33 @@ impl Searches {
         }
     }
 
-    fn widen_unions(&self, rel: &mut Rel) {
+    /// Adds the columns of searches to the unions and the shared CTEs of a tree.
+    fn widen(&self, rel: &mut Rel) {
         rel.inputs_mut()
             .into_iter()
-            .for_each(|input| self.widen_unions(input));
-        for_subqueries(rel, &mut |subquery| self.widen_unions(&mut subquery.rel));
+            .for_each(|input| self.widen(input));
+        for_subqueries(rel, &mut |subquery| self.widen(&mut subquery.rel));
+        if let Rel::Materialized { cte, input } = rel
+            && let Some(known) = self.shared.get(cte)
+        {
+            known.widen(input);
+        }
         if let Rel::SetOperation {
             left,
             right,
             columns,
+            all,
             ..
         } = rel
             && let Some((at, _)) = columns.first().and_then(|(id, _)| self.branches(*id))
         {
             let union = &self.unions[at];
-            if columns.len() == union.columns.len() + union.added.len() {
+            let width = union.columns.len() + union.added.len();
+            if columns.len() == width && left.columns().len() == width {
                 return;
             }
             columns.truncate(union.columns.len());
+            let compared = columns.clone();
             columns.extend(union.added.iter().map(|(own, _)| *own));
             for (side, branch) in [left, right].into_iter().enumerate() {
                 let own = branch.columns().into_iter().take(union.columns.len());
@@ -252,6 +239,11 @@ impl Searches {
                     expressions: own.chain(added).collect(),
                     input: branch.clone(),
                 };
+            }
+            // The searches must not tell equal rows apart.
+            if !*all && !union.added.is_empty() {
+                *all = true;
+                *rel = rel.clone().grouped_by(&compared);
             }
         }
     }
@@ -304,6 +296,8 @@ pub(super) fn call(
         }
     };
     let id = id.map_err(|failure| binder.at(failure, target.start()))?;
+    let target = relation.columns.first().map(|first| (first.id, id));
+    binder.statement.searches.targets.extend(target);
     let mut local = binder
         .levels
         .scopes
@@ -351,13 +345,10 @@ impl Search {
             .counted
             .get(&scan.id)
             .filter(|_| self.function.is_score);
-        let mut counted = counted
+        let counted = counted
             .cloned()
             .transpose()
             .map_err(|why| Failure::unsupported(format!("a text score {why}")))?;
-        counted
-            .iter_mut()
-            .for_each(|e| statement.attach_extras_in(e));
         let mut known = statement
             .searches
             .extras
@@ -415,11 +406,19 @@ impl Search {
             .filter(|(scan, _)| index_within(scan, shown).is_some());
         let scans = Vec::from_iter(scans.cloned());
         let branches = Vec::from_iter(shown.iter().filter_map(|id| searches.branches(*id)));
-        let id = match (&scans[..], branches.first()) {
-            ([(scan, true)], _) => self.of_scan(binder, scan, shown)?,
+        let (id, read) = match (&scans[..], branches.first()) {
+            ([(scan, true)], _) => {
+                let indexed = index_within(scan, shown)
+                    .into_iter()
+                    .flat_map(|index| index.columns.iter());
+                (
+                    self.of_scan(binder, scan, shown)?,
+                    Vec::from_iter(indexed.map(|at| scan.columns[*at])),
+                )
+            }
             ([_], _) => {
                 let what = format!(
-                    "{function} above a grouping, a set operation, an ASOF JOIN or a materialized CTE"
+                    "{function} above grouping sets, INTERSECT ALL, EXCEPT ALL or an ASOF JOIN"
                 );
                 return Err(Failure::unsupported(what).with_hint("Search inside the subquery."));
             }
@@ -430,16 +429,21 @@ impl Search {
                 ));
             }
             ([], Some((union, _))) if branches.iter().all(|(own, _)| own == union) => {
-                if self.is_deferred {
-                    return Err(Failure::unsupported(format!(
-                        "{function} of a union with a computed query"
-                    )));
+                let read = Vec::from_iter(
+                    shown
+                        .iter()
+                        .copied()
+                        .filter(|id| searches.branches(*id).is_some()),
+                );
+                let kind = searches.unions[*union].kind;
+                let [left, right] =
+                    [0, 1].map(|side| Vec::from_iter(branches.iter().map(|(_, own)| own[side])));
+                let mut id = self.of_derived(binder, name, &left)?;
+                if kind == SetKind::Union {
+                    let sides = [id, self.of_derived(binder, name, &right)?];
+                    id = self.of_union(binder, *union, sides);
                 }
-                let [left, right] = [0, 1].map(|side| {
-                    let shown = Vec::from_iter(branches.iter().map(|(_, own)| own[side]));
-                    self.of_derived(binder, name, &shown)
-                });
-                self.of_union(binder, *union, [left?, right?])
+                (id, read)
             }
             _ => {
                 let message = format!("\"{name}\" has the fulltext indexes of several tables");
@@ -447,6 +451,7 @@ impl Search {
                     .with_hint("Name a column instead."));
             }
         };
+        shared::note_search(binder, self, name, &read)?;
         Ok(id)
     }
 

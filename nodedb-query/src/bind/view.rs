@@ -182,7 +182,7 @@ pub(super) fn bind(
     let mut relation = named(view.name.to_string(), columns.collect(), alias)?;
     relation.schema = alias.is_none().then(|| view.name.schema().to_owned());
     if view.options.is_barrier() {
-        binder.statement.searches.note_barrier(&bound.rel);
+        binder.statement.note_barrier(&bound.rel);
     }
     Ok(match view.options.is_barrier() {
         true => (bound.rel.barrier(), relation),

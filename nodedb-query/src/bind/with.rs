@@ -274,6 +274,8 @@ impl Binder<'_> {
                 cte.name
             )));
         }
+        let name = cte.name.clone();
+        super::text_search::shared::note_reference(self, id, &name, &query.rel)?;
         query.rel = Rel::Materialized {
             cte: id,
             input: Box::new(query.rel),

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use nodedb_types::DataType;
 use nodedb_types::vector::Metric;
 
-use super::{Rel, Scan, SetCallKind};
+use super::{AggregateCall, AggregateKind, JoinKind, Rel, Scan, SetCallKind, SetKind};
 use crate::expr::{ColumnId, Expr};
 use crate::function::search::{DEFERRED_MATCH, DEFERRED_SCORE};
 
@@ -132,7 +132,8 @@ impl Rel {
     /// Makes a column of a scan or another operator below this relation visible above it. Returns false if no such column
     /// can be reached.
     ///
-    /// `is_derived` says that the relation's own columns determine the value. Only then can it pass `DISTINCT`.
+    /// `is_derived` says that the column is a text search of the relation's own columns. Only then can it pass a grouping,
+    /// `DISTINCT`, `INTERSECT` or `EXCEPT`.
     pub fn expose(&mut self, column: Column, is_derived: bool) -> bool {
         let (id, data_type) = column;
         match self {
@@ -146,6 +147,10 @@ impl Rel {
                 is_below
             }
             Rel::Expand { calls, .. } if calls.iter().any(|(own, _)| *own == id) => true,
+            Rel::Aggregate { .. } | Rel::Distinct { on: None, .. } | Rel::SetOperation { .. } => {
+                self.columns().iter().any(|(own, _)| *own == id)
+                    || self.passes_columns(is_derived) && self.expose_in_groups(column)
+            }
             _ if self.passes_columns(is_derived) => self
                 .inputs_mut()
                 .into_iter()
@@ -154,10 +159,115 @@ impl Rel {
         }
     }
 
+    /// Exposes a text search above an operator that merges equal rows. The operator becomes a grouping.
+    fn expose_in_groups(&mut self, (id, data_type): Column) -> bool {
+        let own = self.columns();
+        if !self
+            .inputs_mut()
+            .swap_remove(0)
+            .expose((id, data_type), true)
+        {
+            return false;
+        }
+        match self {
+            Rel::Distinct { input, .. } => *self = (**input).clone().grouped_by(&own),
+            Rel::SetOperation {
+                kind, left, right, ..
+            } => {
+                let values = |side: &Rel| {
+                    side.columns()
+                        .into_iter()
+                        .map(|(id, of)| Expr::column(id, of))
+                };
+                let same = values(left)
+                    .zip(values(right))
+                    .take(own.len())
+                    .map(|(l, r)| Expr::Same(Box::new(l), Box::new(r)));
+                let rows = Rel::Join {
+                    kind: if *kind == SetKind::Except {
+                        JoinKind::Anti
+                    } else {
+                        JoinKind::Semi
+                    },
+                    on: Expr::all(same.collect()),
+                    left: left.clone(),
+                    right: right.clone(),
+                };
+                let renamed = own.iter().map(|(id, _)| *id).zip(values(left));
+                let expressions = renamed.chain([(id, Expr::column(id, data_type))]).collect();
+                *self = Rel::Project {
+                    input: Box::new(rows),
+                    expressions,
+                }
+                .grouped_by(&own);
+            }
+            _ => {}
+        }
+        let Rel::Aggregate {
+            input,
+            keys,
+            aggregates,
+            ..
+        } = self
+        else {
+            return false;
+        };
+        let is_determined = input.any_operator(&|rel| {
+            let Rel::Scan(scan) = rel else { return false };
+            let is_key = |at: &usize| {
+                matches!(scan.collection.columns[*at].data_type, DataType::Text(_))
+                    && keys.iter().any(|(own, _)| *own == scan.columns[*at])
+            };
+            scan.extras
+                .iter()
+                .any(|own| own.column == id && own.index.columns.iter().all(is_key))
+        });
+        let (value, is_match) = (Expr::column(id, data_type), data_type == DataType::Bool);
+        if is_match && is_determined {
+            // A condition on a key reaches the index.
+            keys.push((id, value));
+        } else {
+            // Equal texts from different tables can have different results.
+            let best = AggregateCall {
+                kind: if is_match {
+                    AggregateKind::BoolOr
+                } else {
+                    AggregateKind::Max
+                },
+                arguments: vec![value],
+                distinct: false,
+                filter: None,
+                order: Vec::new(),
+                returns: data_type,
+            };
+            aggregates.push((id, best));
+        }
+        true
+    }
+
+    /// Builds `GROUP BY columns` without aggregates.
+    pub fn grouped_by(self, columns: &[Column]) -> Rel {
+        Rel::Aggregate {
+            input: Box::new(self),
+            keys: columns
+                .iter()
+                .map(|(id, of)| (*id, Expr::column(*id, *of)))
+                .collect(),
+            sets: None,
+            aggregates: Vec::new(),
+        }
+    }
+
     /// Whether [`Rel::expose`] can carry a column of an input through this operator.
     pub fn passes_columns(&self, is_derived: bool) -> bool {
         match self {
             Rel::Distinct { on, .. } => is_derived || on.is_some(),
+            Rel::Aggregate {
+                keys, sets: None, ..
+            } => is_derived && !keys.is_empty(),
+            Rel::SetOperation {
+                kind, all: false, ..
+            } => is_derived && *kind != SetKind::Union,
             Rel::Project { .. }
             | Rel::Filter { .. }
             | Rel::Sort { .. }

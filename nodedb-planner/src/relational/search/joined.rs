@@ -13,7 +13,7 @@ use nodedb_expr::expr::{ColumnId, Expr};
 use nodedb_expr::function::compare::CompareOp;
 use nodedb_expr::rel::search::{Subplan, deferred};
 use nodedb_expr::rel::{JoinKind, Rel, Scan, Subquery, SubqueryKind};
-use nodedb_types::{DataType, Failure, Result};
+use nodedb_types::DataType;
 
 use super::{for_each_row, for_trees, project, reads};
 use crate::relational::graph::{
@@ -24,7 +24,7 @@ use crate::relational::graph::{
 const QUERY: (ColumnId, DataType) = (ColumnId(u32::MAX - 2), DataType::Text(None));
 
 /// Tells the scan of a subplan from the table's own in `EXPLAIN ANALYZE`. The ids of the binder are smaller.
-const COPY_ID_BIT: u32 = 1 << 14;
+pub(super) const COPY_ID_BIT: u32 = 1 << 14;
 
 /// The text searches of a query that have no constant query, by their columns.
 pub(super) struct Searches {
@@ -36,10 +36,11 @@ pub(super) struct Searches {
 
 impl Searches {
     /// Finds the searches of a query. Each call gets its row's key as further arguments, so that the key stays visible to it.
-    pub(super) fn new(rel: &mut Rel) -> Result<Searches> {
+    /// Calls that the key cannot reach are left out.
+    pub(super) fn new(rel: &mut Rel) -> Searches {
         let (mut scans, mut all, mut keys) = (
             BTreeMap::<ColumnId, Scan>::new(),
-            BTreeMap::new(),
+            BTreeMap::<ColumnId, (Scan, Expr)>::new(),
             Vec::new(),
         );
         rel.scans_mut(&mut |scan| {
@@ -67,14 +68,27 @@ impl Searches {
             }
             Ok(e)
         });
-        if !keys.is_empty() && !rel.expose_where_used(&keys, false).is_empty() {
-            let what = "a text search above DISTINCT with a query that differs from row to row";
-            return Err(Failure::unsupported(what).with_hint("Select the table's primary key too."));
+        if !keys.is_empty() {
+            let lost = rel.expose_where_used(&keys, false);
+            all.retain(|_, (scan, _)| !scan.row_key().iter().any(|own| lost.contains(own)));
+            let Ok(()) = rel.map_expressions::<Infallible>(&mut |mut e| {
+                if deferred(&e).is_some_and(|(id, _)| !all.contains_key(&id))
+                    && let Expr::Call { arguments, .. } = &mut e
+                {
+                    arguments.truncate(2);
+                }
+                Ok(e)
+            });
         }
-        Ok(Searches {
+        Searches {
             all,
             scores: Vec::new(),
-        })
+        }
+    }
+
+    /// Whether the search with the column `id` can find its rows by key.
+    pub(super) fn has_key(&self, id: ColumnId) -> bool {
+        self.all.contains_key(&id)
     }
 
     /// Replaces the searches of a tree by subplans.
@@ -226,7 +240,7 @@ fn source_of<'r>(rel: &'r mut Rel, query: &Expr) -> &'r mut Rel {
 }
 
 /// The conditions that a row of `scan` has the key in the first of `columns`.
-fn same_row(scan: &Scan, columns: &Columns) -> Vec<Expr> {
+pub(super) fn same_row(scan: &Scan, columns: &Columns) -> Vec<Expr> {
     let equal = |(own, found): (&_, &_)| {
         Expr::Compare(
             CompareOp::Eq,

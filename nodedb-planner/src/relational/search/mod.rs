@@ -5,12 +5,15 @@
 //! | an uncorrelated subquery or a routine | an ordinary search, after the executor has computed the value |
 //! | a row of an outer query | a [`Subplan`] that runs for each such row ([`lateral`]) |
 //! | any other row | a subplan that returns the keys of the table's rows, and a join on them ([`joined`]) |
+//! | any other row, and the searched rows have no key | a lateral join ([`keyless`]) |
 //!
-//! [`branches`] moves a top-k ranking into the partitions of a table.
+//! [`branches`] moves a top-k ranking into the partitions of a table. [`scores`] lets a table have several text scores.
 
 mod branches;
 mod joined;
+mod keyless;
 mod lateral;
+mod scores;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -22,11 +25,12 @@ use nodedb_expr::rel::search::{Subplan, deferred};
 use nodedb_expr::rel::{Query, Rel, SetCall, SetCallKind};
 use nodedb_types::{Failure, Result};
 
-use super::graph::{Columns, Graph, Named, kept, one_row};
+use super::graph::{Columns, Graph, Named, for_subqueries, kept, one_row};
 use crate::access::{expand_partitions, prepare_scans};
 
 pub(super) use branches::limit_branches;
 pub(super) use joined::share_runs;
+pub(super) use scores::separate_scores;
 
 /// The ids that are given here lie between those of partitions and those of the other passes.
 const FIRST_ID: u32 = 1 << 29;
@@ -38,8 +42,11 @@ pub fn prepare(rel: &mut Rel, environment: &Environment) -> Result<()> {
     if rel.has_search() {
         let mut graph = Graph::numbered_from(FIRST_ID);
         fill_in_queries(rel, &given)?;
-        let mut searches = joined::Searches::new(rel)?;
+        let mut searches = joined::Searches::new(rel);
         lateral::isolate(&mut graph, rel);
+        if keyless::correlate(rel, &|id| searches.has_key(id))? {
+            lateral::isolate(&mut graph, rel);
+        }
         if rel.any_operator(&|own| lateral::has_correlated_copy(&graph, own)) {
             return Err(Failure::unsupported(
                 "rrf or facet in this correlated query",
@@ -94,14 +101,34 @@ fn fill_in_queries(rel: &mut Rel, given: &Given<'_>) -> Result<()> {
         let column = e.children().next().cloned();
         Ok(column.unwrap_or(e))
     })?;
-    rel.scans_mut(&mut |scan| {
-        for extra in &mut scan.extras {
-            if let Some(query) = queries.get(&extra.column) {
-                extra.query = query.clone();
+    if !queries.is_empty() {
+        pass_to_scans(rel, &mut queries);
+    }
+    Ok(())
+}
+
+/// Gives the scans of a tree the `queries` for their columns. The branches of a union have other ids for these.
+fn pass_to_scans(rel: &mut Rel, queries: &mut BTreeMap<ColumnId, Expr>) {
+    match rel {
+        Rel::Scan(scan) => {
+            for extra in &mut scan.extras {
+                if let Some(query) = queries.get(&extra.column) {
+                    extra.query = query.clone();
+                }
             }
         }
-    });
-    Ok(())
+        Rel::Project { expressions, .. } => {
+            for (id, e) in expressions {
+                let renamed = e.as_column().zip(queries.get(id).cloned());
+                queries.extend(renamed);
+            }
+        }
+        _ => {}
+    }
+    for_subqueries(rel, &mut |own| pass_to_scans(&mut own.rel, queries));
+    for input in rel.inputs_mut() {
+        pass_to_scans(input, queries);
+    }
 }
 
 fn project(input: Rel, expressions: Vec<(ColumnId, Expr)>) -> Rel {

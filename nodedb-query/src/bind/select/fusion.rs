@@ -177,18 +177,14 @@ fn ranking(binder: &mut Binder<'_>, e: &ast::Expr) -> Result<SortKey> {
     })
 }
 
-/// Removes the `rrf` call from `windows` and turns its rankings into subqueries over `rows`, the rows that pass the
-/// `WHERE` clause. Adds the table's key to `keys` to break ties.
-pub(super) fn bind(
-    binder: &mut Binder<'_>,
-    rows: &mut Rel,
+/// Removes the `rrf` call from `windows`. `keys` is the order of the query.
+pub(super) fn take_call(
     windows: &mut Windows,
-    keys: &mut Vec<SortKey>,
-    shape: &Shape<'_>,
-) -> Result<Option<Fusion>> {
+    keys: &[SortKey],
+) -> Result<Option<(ColumnId, WindowCall)>> {
     let calls = windows.extract_if(.., |(_, call)| call.kind == WindowKind::Fusion);
     let mut calls: Windows = calls.collect();
-    let Some((id, mut fused)) = calls.pop() else {
+    let Some((id, fused)) = calls.pop() else {
         return Ok(None);
     };
     let is_order = keys
@@ -198,18 +194,55 @@ pub(super) fn bind(
         let what = "rrf anywhere but as the first, descending key of ORDER BY";
         return Err(Failure::unsupported(what).with_hint("Write ORDER BY rrf(…) DESC."));
     }
-    let scan = rows.base_table().filter(|_| shape.is_plain).cloned();
-    let Some(scan) = scan else {
-        let what = "rrf in anything but a plain query of one table";
-        return Err(Failure::unsupported(what).with_hint(
-            "Put the query with rrf into a subquery. Join, group or deduplicate its result.",
+    Ok(Some((id, fused)))
+}
+
+/// Returns the table of a query that only filters and ranks its rows. Other queries need [`super::joined_fusion`].
+pub(super) fn plain_table<'r>(rows: &'r Rel, shape: &Shape<'_>) -> Option<&'r Scan> {
+    let is_plain = shape.is_plain && !shape.limits.is_computed() && !search::is_volatile(rows);
+    rows.base_table()
+        .filter(|scan| is_plain && scan.has_unique_keys())
+}
+
+/// Removes the depth from the arguments of an `rrf` call, and returns it with its default. NULL stands for all rows.
+pub(super) fn take_depth(fused: &mut WindowCall, limits: &Limits) -> Expr {
+    let depths = fused.arguments.pop().into_iter();
+    let depths = depths.chain([page_end(limits, DEPTH_DEFAULT)]);
+    Expr::Coalesce(depths.collect(), DataType::Int8)
+}
+
+/// Removes the `rrf` call from `windows` and turns its rankings into subqueries over `rows`, the rows that pass the
+/// `WHERE` clause. Adds the table's key to `keys` to break ties.
+pub(super) fn bind(
+    binder: &mut Binder<'_>,
+    rows: &mut Rel,
+    windows: &mut Windows,
+    keys: &mut Vec<SortKey>,
+    shape: &Shape<'_>,
+) -> Result<Option<Fusion>> {
+    let Some((id, fused)) = take_call(windows, keys)? else {
+        return Ok(None);
+    };
+    let Some(scan) = plain_table(rows, shape).cloned() else {
+        return Err(Failure::unsupported(
+            "explaining rrf in anything but a plain query of one table",
         ));
     };
-    if !scan.has_unique_keys() {
-        return Err(Failure::unsupported(
-            "rrf over partitions with a primary key that their table lacks",
-        ));
+    if !shape.limits.with_ties {
+        keys.extend(Binder::key_order(&scan, keys));
     }
+    of_table(binder, rows, &scan, id, fused, shape.limits).map(Some)
+}
+
+/// Turns the rankings of the `rrf` call `fused` into subqueries over `rows`, which only filters the table `scan`.
+pub(super) fn of_table(
+    binder: &mut Binder<'_>,
+    rows: &mut Rel,
+    scan: &Scan,
+    id: ColumnId,
+    mut fused: WindowCall,
+    limits: &Limits,
+) -> Result<Fusion> {
     for column in scan
         .row_key()
         .into_iter()
@@ -217,26 +250,18 @@ pub(super) fn bind(
     {
         rows.expose(column, false);
     }
-    if shape.limits.is_computed() {
-        return Err(Failure::unsupported("rrf with a computed LIMIT or OFFSET"));
-    }
-    if !shape.limits.with_ties {
-        keys.extend(Binder::key_order(&scan, keys));
-    }
-    let depths = fused.arguments.pop().into_iter();
-    let depths = depths.chain([page_end(shape.limits, DEPTH_DEFAULT)]);
-    let depth = Expr::Coalesce(depths.collect(), DataType::Int8);
+    let depth = take_depth(&mut fused, limits);
     let mut rankings = Vec::new();
     for order in fused.order {
-        let keys = best_keys(binder, rows, &scan, &order, depth.clone())?;
+        let keys = best_keys(binder, rows, scan, &order, depth.clone())?;
         rankings.push((order, keys));
     }
-    Ok(Some(Fusion {
+    Ok(Fusion {
         id,
         key: Expr::column(scan.identity[3], DataType::Bytea),
         options: fused.arguments,
         rankings,
-    }))
+    })
 }
 
 /// The keys of the best rows of one ranking, as an array.

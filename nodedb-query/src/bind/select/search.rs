@@ -13,7 +13,7 @@ use nodedb_expr::rel::{Scan, WindowCall, WindowKind};
 use nodedb_planner::relational::visible;
 
 use super::*;
-use super::{facet, fusion};
+use super::{facet, fusion, joined_fusion};
 use crate::bind::record::call;
 use crate::bind::state::Statement;
 
@@ -25,9 +25,9 @@ pub(super) type Windows = Vec<(ColumnId, WindowCall)>;
 /// The properties of the enclosing `SELECT` that rank fusion (`rrf`) depends on.
 pub(super) struct Shape<'a> {
     pub has_where: bool,
-    /// Whether the query has no grouping, `DISTINCT`, `QUALIFY` or set-returning function. Only such a query may use rank
-    /// fusion (`rrf`).
+    /// Whether the query has no grouping, `DISTINCT`, `QUALIFY` or set-returning function.
     pub is_plain: bool,
+    pub is_distinct: bool,
     pub limits: &'a Limits,
 }
 
@@ -117,6 +117,11 @@ pub(super) fn break_ties(
     if !keys.first().is_some_and(|first| is_ranking(&first.expr)) {
         return keys.extend(table.map_or_else(Vec::new, |scan| Binder::key_order(scan, keys)));
     }
+    add_row_keys(rel, keys);
+}
+
+/// Adds the keys of the tables in `rel` to the order `keys`.
+pub(super) fn add_row_keys(rel: &mut Rel, keys: &mut Vec<SortKey>) {
     let mut columns: Vec<(ColumnId, DataType)> = Vec::new();
     own_scans(rel, &mut |scan| columns.extend(scan.row_key()));
     let mut is_complete = true;
@@ -135,8 +140,38 @@ pub(super) fn break_ties(
     }
 }
 
+/// Builds `operand IN (SELECT value FROM rows)`.
+pub(super) fn among(statement: &mut Statement, operand: Expr, value: Expr, rows: Rel) -> Expr {
+    let rel = Rel::Project {
+        input: Box::new(rows),
+        expressions: vec![(statement.column_id(), value)],
+    };
+    Expr::Subquery(Box::new(Subquery {
+        kind: SubqueryKind::In,
+        columns: rel.columns(),
+        rel,
+        operand: Some(operand),
+    }))
+}
+
+/// Builds the condition that a row of `scan` is part of one of `rows`, which read a copy of that scan. Returns `None` if
+/// they do not keep its key.
+pub(in crate::bind) fn key_among(
+    statement: &mut Statement,
+    scan: &Scan,
+    mut rows: Rel,
+) -> Option<Expr> {
+    let (id, data_type) = match scan.row_key()[..] {
+        [only] => only,
+        _ => (scan.identity[3], DataType::Bytea),
+    };
+    let key = Expr::column(id, data_type);
+    (scan.has_unique_keys() && rows.expose((id, data_type), false))
+        .then(|| among(statement, key.clone(), key, rows))
+}
+
 /// Whether a query calls a volatile function outside of row policies. Copies of a scan share the result of its policy.
-fn is_volatile(rel: &Rel) -> bool {
+pub(in crate::bind) fn is_volatile(rel: &Rel) -> bool {
     let is_policy = matches!(rel, Rel::Filter { input, .. } if matches!(&**input, Rel::Scan(scan) if scan.is_fenced));
     match rel {
         _ if is_policy => false,
@@ -222,11 +257,14 @@ pub(super) fn bind(
             .with_hint("Search first, and lock the rows by key in a second statement."));
     }
     let facets = facet::facets(binder, &mut rel, windows)?;
-    if let Some(fusion) = fusion::bind(binder, &mut rel, windows, keys, shape)? {
-        if !windows.is_empty() {
-            return Err(Failure::unsupported("a window function beside rrf")
-                .with_hint("Put the query with rrf into a subquery."));
-        }
+    let is_fusion = |(_, call): &(ColumnId, WindowCall)| call.kind == WindowKind::Fusion;
+    if windows.iter().any(is_fusion) && !windows.iter().all(is_fusion) {
+        return Err(Failure::unsupported("a window function beside rrf")
+            .with_hint("Put the query with rrf into a subquery."));
+    }
+    if fusion::plain_table(&rel, shape).is_none() {
+        rel = joined_fusion::bind(binder, rel, windows, keys, shape)?;
+    } else if let Some(fusion) = fusion::bind(binder, &mut rel, windows, keys, shape)? {
         // The rankings have applied the WHERE clause.
         let table = match rel {
             Rel::Filter { input, .. } if shape.has_where => *input,

@@ -214,6 +214,7 @@ fn subject(
     let shape = Shape {
         has_where: select.selection.is_some(),
         is_plain,
+        is_distinct: false,
         limits,
     };
     let fusion = fusion::bind(binder, &mut rows, &mut windows, &mut keys, &shape)?;

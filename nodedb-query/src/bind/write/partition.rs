@@ -18,8 +18,9 @@ use nodedb_expr::catalog::environment::Environment;
 use nodedb_expr::expr::compiled::positioned;
 use nodedb_expr::expr::fold::Given;
 use nodedb_expr::expr::{ColumnId, Expr};
+use nodedb_expr::function::compare::CompareOp;
 use nodedb_expr::partition::{Child, Leaf, Level, Partitions, has_same_key, take};
-use nodedb_expr::rel::Scan;
+use nodedb_expr::rel::{JoinKind, Rel, Scan};
 use nodedb_planner::access::{self, partitions};
 use nodedb_planner::plan::partition::{PartitionedWrite, Routed, Router, Separated};
 use nodedb_planner::plan::trigger::{Input, Triggers};
@@ -115,6 +116,46 @@ impl Destination<'_> {
         }))
     }
 
+    /// Returns this leaf's share of `rows`, which come from the partitioned table. A text score must read that table,
+    /// because its statistics count all partitions.
+    fn rows_among(&self, rows: Rel) -> Rel {
+        let equal = |left, right| Expr::Compare(CompareOp::Eq, Box::new(left), Box::new(right));
+        let oid = self
+            .root
+            .partitions
+            .iter()
+            .map(|tree| Expr::column(tree.oid, DataType::Int8));
+        let rows = Rel::Filter {
+            input: Box::new(rows),
+            predicate: Expr::all(oid.map(|oid| equal(oid.clone(), self.own(oid))).collect()),
+        };
+        // The partitioned table lacks the leaf's hidden columns.
+        let hidden = self
+            .scan
+            .columns
+            .iter()
+            .zip(self.leaf.scan.visible())
+            .filter(|(id, _)| !self.root.columns.contains(id));
+        let mut expressions =
+            Vec::from_iter(hidden.map(|(id, (from, of))| (*id, Expr::column(from, of))));
+        if expressions.is_empty() {
+            return rows;
+        }
+        let key = |scan: &Scan| Expr::column(scan.identity[3], DataType::Bytea);
+        let leaf = self.leaf.scan.clone();
+        let on = equal(key(self.root), key(&leaf));
+        expressions.push((leaf.identity[3], key(&leaf)));
+        Rel::Join {
+            kind: JoinKind::Inner,
+            left: Box::new(rows),
+            right: Box::new(Rel::Project {
+                input: Box::new(Rel::Scan(leaf)),
+                expressions,
+            }),
+            on,
+        }
+    }
+
     /// An `UPDATE` or a `DELETE` of this leaf.
     fn change(&self, of_root: &WriteKind) -> Result<WriteKind> {
         let WriteKind::Change {
@@ -128,11 +169,6 @@ impl Destination<'_> {
         else {
             return Err(Failure::internal("a write that changes no rows"));
         };
-        // Each partition is written by a plan of its own, which has only that partition's statistics.
-        if root.has_score() {
-            root.collection
-                .refuse_partitioned("a text score of the rows that are written")?;
-        }
         let extras = root
             .extras
             .iter()
@@ -145,7 +181,7 @@ impl Destination<'_> {
             },
         );
         rel.scans_mut(&mut |found| {
-            if found.id == root.id {
+            if found.id == root.id && !root.has_score() {
                 // With these, no other condition is evaluated on a row that policies hide.
                 let allowed = found.allowed.take().map(|allowed| self.own(allowed));
                 *found = Scan {
@@ -156,12 +192,15 @@ impl Destination<'_> {
             }
         });
         let Ok(()) = rel.map_expressions::<Infallible>(&mut |e| {
-            Ok(if matches!(e, Expr::Column { .. }) {
+            Ok(if matches!(e, Expr::Column { .. }) && !root.has_score() {
                 self.own(e)
             } else {
                 e
             })
         });
+        if root.has_score() {
+            rel = self.rows_among(rel);
+        }
         let assignments = assignments
             .as_deref()
             .map(|all| self.assignments(all))

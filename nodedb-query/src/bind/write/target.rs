@@ -501,7 +501,7 @@ impl Binder<'_> {
         let searches = &mut self.statement.searches;
         searches.note_derived(&Rel::Scan(target.scan.clone()));
         if view.options.is_barrier() {
-            searches.refuse_scores(target.scan.id, "in a write through a security barrier");
+            self.statement.note_written_barrier(&target.rows());
         }
         target.relation = named(view.name.to_string(), columns, None)?;
         target.relation.schema = Some(view.name.schema().to_owned());
