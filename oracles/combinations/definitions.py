@@ -3,7 +3,7 @@
 from . import queries
 from .connection import GUEST, literal, quote
 from .draw import NothingFits, Statement, listed
-from .schema import ENGINES, EXPIRY_COLUMN, FIELDS, SECRET, SECRET_COLUMN, TYPES, Column
+from .schema import ENGINES, EXPIRY_COLUMN, FIELDS, SECRET, SECRET_COLUMN, TYPES, VECTORS, Column
 
 ACTIONS = ["NO ACTION", "RESTRICT", "CASCADE", "CASCADE", "SET NULL", "SET DEFAULT"]
 
@@ -336,7 +336,8 @@ def create_hash_index(draw):
 
 def create_engine_index(draw):
     """A text, spatial or vector index. Its name starts with its method."""
-    methods = {"text": ("fulltext", ""), "geometry": ("rtree", ""), "vector(3)": ("hnsw", " vector_l2_ops")}
+    methods = {"text": ("fulltext", ""), "geometry": ("rtree", "")}
+    methods |= {name: ("hnsw", f" {operators}") for name, operators in VECTORS.items()}
     table = draw.table()
     column = draw.pick(c for c in draw.columns(table, fields=False) if c.type in methods)
     method, operators = methods[column.type]
@@ -351,7 +352,7 @@ def create_engine_index(draw):
                 " WITH (stopwords = true, synonyms = 'l''eau, water; tv, television')",
             ]
         )
-    if method == "hnsw":
+    if column.type.startswith("vector"):
         method, options = draw.choice(
             [("hnsw", ""), ("hnsw", " WITH (m = 4, ef_construction = 8)"), ("ivfflat", " WITH (lists = 2)")]
         )

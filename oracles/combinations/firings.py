@@ -4,7 +4,7 @@ import json
 from collections import Counter
 
 from .connection import ANY_ROLE, OWNER, Difference, quote
-from .schema import SECRET_COLUMN
+from .schema import SECRET_COLUMN, VECTORS
 
 CREATE_LOG = f"""
     CREATE TABLE firings (nspname text, relname text, event text, old_row jsonb, new_row jsonb);
@@ -32,7 +32,7 @@ def comparable(text, relation, has_fields):
     for column in relation.columns:
         if column.is_field and not has_fields:
             row.pop(column.name, None)
-        elif (column.is_volatile or column.type in ("geometry", "vector(3)")) and row.get(column.name) is not None:
+        elif (column.is_volatile or column.type in ("geometry", *VECTORS)) and row.get(column.name) is not None:
             row[column.name] = "a value"
     return json.dumps({name: value for name, value in row.items() if value is not None}, sort_keys=True)
 

@@ -4,7 +4,7 @@ import re
 
 from .connection import literal, quote
 from .draw import Statement
-from .schema import TYPES, WORDS, Column
+from .schema import TYPES, VECTORS, WORDS, Column
 
 
 def shown(draw, relation):
@@ -105,18 +105,44 @@ def within_distance(draw):
     return Statement(f"{start} WHERE {draw.choice(conditions)}", "")
 
 
+def ranking(draw, table, index):
+    """A distance or a text score that an index can rank by."""
+    column, type_ = index.items[0]
+    if index.method == "fulltext":
+        return f"bm25_score({quote(table.name)}, '{draw.choice(WORDS)}')"
+    values = TYPES[draw.pick(name for name in VECTORS if name in type_)].values
+    return f"{quote(table.name)}.{column} <-> {literal(draw.choice(values))}"
+
+
+def ranking_index(draw, *methods):
+    return draw.pick((t, index) for t in draw.schema.tables for index in t.indexes if index.method in methods)
+
+
 def nearest(draw):
-    table, column = indexed(draw, "hnsw")
-    distance = f"{column} <-> {literal(draw.choice(TYPES['vector(3)'].values))}"
+    table, index = ranking_index(draw, "hnsw")
+    distance = ranking(draw, table, index)
     return Statement(f"SELECT {distance} FROM {table.sql} ORDER BY {distance} LIMIT 2", "")
 
 
+def ranked_text(draw):
+    """The rows that have a word come first, and only they have a score above 0."""
+    table, column = indexed(draw, "fulltext")
+    name, word, rows = quote(table.name), draw.choice(WORDS), f"FROM {table.sql} WHERE {draw.condition(table)}"
+    best = f"SELECT bm25_score({name}, '{word}') AS score {rows} ORDER BY 1 DESC LIMIT 3"
+    return Statement(
+        f"SELECT count(*) FROM ({best}) AS best WHERE score > 0",
+        f"SELECT least(count(*), 3) {rows} AND {column} ILIKE '%{word}%' AND to_jsonb({name}.*) IS NOT NULL",
+    )
+
+
 def fused(draw):
-    table, column = indexed(draw, "hnsw")
-    near, far = (f"{column} <-> {literal(draw.choice(TYPES['vector(3)'].values))}" for _ in range(2))
+    methods = "hnsw", "fulltext"
+    table, first = ranking_index(draw, *methods)
+    second = draw.pick(index for index in table.indexes if index.method in methods)
+    rankings = ", ".join(ranking(draw, table, index) for index in (first, second))
     # Scores depend on how ties are ranked, and a reload changes that in a table without a key.
-    best = f"SELECT 1 FROM {table.sql} ORDER BY rrf({near}, {far}) DESC LIMIT 3"
-    return Statement(f"SELECT count(*) FROM ({best}) AS best", "")
+    rows = table.sql + draw.maybe(", generate_series(1, 2) AS twice")
+    return Statement(f"SELECT count(*) FROM (SELECT 1 FROM {rows} ORDER BY rrf({rankings}) DESC LIMIT 3) AS best", "")
 
 
 def faceted(draw):
@@ -218,6 +244,7 @@ QUERIES = [
     first_rows,
     grouped,
     text_search,
+    ranked_text,
     within_distance,
     nearest,
 ]

@@ -11,7 +11,7 @@ from .connection import ANY_ROLE, GUEST, OWNER, SUPERUSER, Answer, Difference, l
 from .definitions import create_partitioned_table
 from .draw import Draw
 from .queries import query
-from .schema import SCHEMAS, USER_TYPES, Schema
+from .schema import SCHEMAS, USER_TYPES, VECTORS, Schema
 from .statements import OPENING, attempt, kind_of, random_kind
 from .streams import Follower
 from .versions import Past
@@ -129,7 +129,9 @@ class Round:
         if statement.reference != "":
             if is_alone:
                 self.reference.end("BEGIN")
-            text = (statement.reference or statement.sql).replace("vector(3)", '"vector(3)"')
+            text = statement.reference or statement.sql
+            for name in VECTORS:
+                text = text.replace(name, quote(name))
             expected = self.reference.run(text, role, statement.data)
         if expected and is_refusal(expected, REFERENCE_REFUSALS):
             found = Answer(code="0A000", message="PostgreSQL refuses it")

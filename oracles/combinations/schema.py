@@ -123,6 +123,14 @@ TYPES = {
     "digit": Type([str(n) for n in range(-1, 9)], casts=("integer", "text")),
     "digit[]": Type(["{}", "{1,2}", "{NULL,3}", "{-1}"], is_ordered=False),
     "vector(3)": Type(["[1,0,0]", "[0,1,0]", "[1,2,3]", "[0.5,0.5,0]"], 2, is_ordered=False, casts=()),
+    # From this length on, an index has lists of codes instead of a graph.
+    "vector(64)": Type(
+        [f"[{','.join(str(at * step % 7 - 3) for at in range(64))}]" for step in range(1, 6)],
+        2,
+        is_ordered=False,
+        casts=(),
+    ),
+    "sparsevec(9)": Type(["{}/9", "{1:1}/9", "{1:2,9:-1}/9", "{3:0.5,9:4}/9"], 2, is_ordered=False, casts=()),
     "geometry": Type(
         [
             "POINT(0 0)",
@@ -140,6 +148,8 @@ TYPES = {
         shown="ST_AsText({})",
     ),
 }
+# The operator class of each vector type.
+VECTORS = {"vector(3)": "vector_l2_ops", "vector(64)": "vector_l2_ops", "sparsevec(9)": "sparsevec_l2_ops"}
 
 # Each round creates these on both servers.
 USER_TYPES = {
@@ -150,6 +160,8 @@ USER_TYPES = {
 
 MODEL = """
     CREATE DOMAIN "vector(3)" AS text;
+    CREATE DOMAIN "vector(64)" AS text;
+    CREATE DOMAIN "sparsevec(9)" AS text;
     CREATE DOMAIN geometry AS text;
     CREATE FUNCTION st_astext(geometry) RETURNS text LANGUAGE sql AS 'SELECT $1';
 """

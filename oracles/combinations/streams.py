@@ -12,7 +12,9 @@ def canonical(text, table):
     row = json.loads(text)
     row.update(row.pop("document", None) or {})
     # Events and to_jsonb write a geometry in different forms. Events have the OID of a reg value, not its name.
-    shapes = {column.name for column in table.columns if column.type.startswith(("geometry", "vector", "reg"))}
+    shapes = {
+        column.name for column in table.columns if column.type.startswith(("geometry", "vector", "sparsevec", "reg"))
+    }
     return json.dumps(
         {name: name in shapes or value for name, value in row.items() if value is not None}, sort_keys=True
     )

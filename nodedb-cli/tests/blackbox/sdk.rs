@@ -100,6 +100,62 @@ async fn a_fetch_has_the_rights_and_policies_of_its_caller() {
 }
 
 #[tokio::test]
+async fn a_search_under_a_policy_with_a_subquery_survives_a_kill() {
+    let folder = Folder::new("sdk-policy");
+    let policy = [
+        "CREATE TABLE shares AS SELECT n AS doc, 'reader' AS who FROM generate_series(2, 4) n",
+        "CREATE TABLE shown (LIKE docs INCLUDING ALL)",
+        "INSERT INTO shown SELECT * FROM docs WHERE id > 1",
+        "CREATE ROLE reader LOGIN PASSWORD 'secret'",
+        "GRANT SELECT ON docs, shares, shown TO reader",
+        "ALTER TABLE docs ENABLE ROW LEVEL SECURITY",
+        "CREATE POLICY shared ON docs USING (id IN (SELECT doc FROM shares WHERE who = current_user))",
+    ];
+    for statements in [[DOCS, &policy].concat(), Vec::new()] {
+        let (server, client) = start(&folder, &statements).await;
+        client.execute("SET ROLE reader", &[]).await.unwrap();
+        let answers = async |table: &str| {
+            let (near, best) = (
+                || Ranking::nearest("v", "<->", vec![0.0f32, 0.0]),
+                || Ranking::best_match("red"),
+            );
+            let all = || {
+                Query::over(table)
+                    .columns(["id"])
+                    .facet("kind", None, "kinds")
+                    .limit(2)
+            };
+            let mut native = Vec::new();
+            for query in [
+                all().rank_by(near(), "score"),
+                all().rank_by(best(), "score"),
+                all().fuse([near(), best()], "score"),
+            ] {
+                native.extend(rows(&client, query).await.unwrap());
+            }
+            let sql = format!(
+                "SELECT id, bm25_score(d, 'red'), highlight(body, 'red'), count(*) OVER () FROM {table} d
+                 ORDER BY rrf(v <-> '[0,0]', bm25_score(d, 'red')) DESC LIMIT 2"
+            );
+            let login =
+                "Authorization: Basic cmVhZGVyOnNlY3JldA==\r\nContent-Type: application/json\r\n";
+            let body = serde_json::json!({ "sql": sql }).to_string();
+            let reply =
+                crate::http::request(&server, "POST /v1/query", login, body.as_bytes()).await;
+            let web = reply.json()["rows"].clone();
+            assert_eq!(
+                (native.len(), web.as_array().map(Vec::len)),
+                (6, Some(2)),
+                "{reply:?}"
+            );
+            (native, web)
+        };
+        assert_eq!(answers("docs").await, answers("shown").await);
+        server.kill();
+    }
+}
+
+#[tokio::test]
 async fn a_search_says_what_sql_says() {
     let folder = Folder::new("sdk-search");
     let (_server, client) = start(&folder, DOCS).await;
