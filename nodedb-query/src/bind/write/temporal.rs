@@ -60,10 +60,8 @@ pub(super) fn portion(
         }
         binder.assigned(table, at, value)
     };
-    let (from, to) = (
-        bound(&from, period.columns[0])?,
-        bound(&to, period.columns[1])?,
-    );
+    let from = bound(&from, period.columns[0])?;
+    let to = bound(&to, period.columns[1])?;
     let [start, end] = period
         .columns
         .map(|at| Expr::column(scan.columns[at], table.columns[at].data_type.unrounded()));
