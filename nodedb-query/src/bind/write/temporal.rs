@@ -60,10 +60,8 @@ pub(super) fn portion(
         }
         binder.assigned(table, at, value)
     };
-    let (from, to) = (
-        bound(&from, period.columns[0])?,
-        bound(&to, period.columns[1])?,
-    );
+    let from = bound(&from, period.columns[0])?;
+    let to = bound(&to, period.columns[1])?;
     let [start, end] = period
         .columns
         .map(|at| Expr::column(scan.columns[at], table.columns[at].data_type.unrounded()));
@@ -109,5 +107,6 @@ pub(super) fn portion(
     // The inserts fire these, and may compute generated columns and checks with routines.
     trigger::triggers(binder, table, &[Event::Insert], &[], false)?;
     define::checks_of(binder, table, &target.table)?;
+    define::generated_of(binder, table, &target.table)?;
     Ok(Some([from, to]))
 }
