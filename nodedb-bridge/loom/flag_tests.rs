@@ -80,8 +80,6 @@ fn a_sleeper_sees_the_request_or_is_woken() {
     });
 }
 
-
-
 #[test]
 fn a_writer_without_credit_finds_room_or_is_woken() {
     loom::model(|| {

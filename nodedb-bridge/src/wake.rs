@@ -16,7 +16,6 @@ use crate::schedule;
 #[derive(Debug)]
 pub struct Wake {
     sleeping: Waiting,
-
     /// The sleeping thread, if it may be moved to another processor; else 0.
     owner: AtomicI32,
     /// The processor that it was last kept on, or [`ANYWHERE`].
@@ -39,7 +38,6 @@ impl Wake {
         let event = unsafe { OwnedFd::from_raw_fd(fd) };
         Ok(Arc::new(Wake {
             sleeping: Waiting::default(),
-
             owner: AtomicI32::new(0),
             kept_on: AtomicUsize::new(ANYWHERE),
             event,
@@ -115,7 +113,6 @@ mod tests {
     use super::*;
 
     #[test]
-
     fn a_sleeper_is_moved_and_let_go() {
         std::thread::spawn(|| {
             let wake = Wake::new().unwrap();

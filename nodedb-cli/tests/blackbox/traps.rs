@@ -119,7 +119,7 @@ async fn a_redis_command_does_not_write_through_a_view() {
 }
 
 #[tokio::test]
-async fn a_load_lets_no_rule_call_a_revoked_function() {
+async fn a_load_lets_no_routine_call_a_revoked_function() {
     let folders = ["revoked-from", "revoked-to"].map(Folder::new);
     let ((from, source), (to, target)) =
         (with_traps(&folders[0]).await, with_traps(&folders[1]).await);
@@ -137,11 +137,12 @@ async fn a_load_lets_no_rule_call_a_revoked_function() {
     source.batch_execute(schema).await.expect("a schema");
     let file = folders[0].path().join("1.sql");
     assert!(dump::ndb(&from, "dump", &file).status.success());
-    let said = text(&dump::ndb(&to, "load", &file).stderr);
-    assert!(
-        said.contains("permission denied for function secret"),
-        "{said}"
-    );
-    let loot = texts(&target, "SELECT loot FROM a UNION ALL SELECT loot FROM b").await;
-    assert_eq!(loot, [[Some("7".to_owned())]]);
+    // The owner of `b` has this value already, so the load restores it.
+    assert!(dump::ndb(&to, "load", &file).status.success());
+    let loot = texts(
+        &target,
+        "SELECT loot FROM a UNION ALL SELECT loot FROM b ORDER BY 1",
+    )
+    .await;
+    assert_eq!(loot, ["7", "42"].map(|value| [Some(value.to_owned())]));
 }

@@ -385,7 +385,6 @@ async fn run_set(context: &StatementContext, plan: SetPlan) -> Result<Analyzed> 
     let (statement, _guard) = context.snapshot();
     let mut query = plan.query;
     Arc::make_mut(&mut query).explain = true;
-
     let dispatcher = &context.worker.dispatcher;
     let readers = read::ask_ranked(context, &statement, &query).await?;
     let parts = readers.into_iter().map(|reader| async move {

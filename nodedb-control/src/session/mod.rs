@@ -122,7 +122,6 @@ pub struct Session {
     registered: Registered,
     /// Overrides `statement_timeout` for one statement, in nanoseconds.
     timeout_ns: Option<u64>,
-
     block: transaction::Block,
     sequences: Arc<Remembered>,
     locks: Arc<SessionLocks>,
@@ -220,7 +219,6 @@ impl Session {
             },
             registered,
             timeout_ns: None,
-
             block: transaction::Block::default(),
             sequences: Arc::default(),
             locks,
@@ -840,7 +838,6 @@ impl Session {
             schema_versions,
             catalog_version: self.catalog_version(),
             policies: Epoch::UNCHECKED,
-
             command: self.inner.reads_as().or_else(next),
             lock_timeouts,
             reading: crate::transaction::ReadOptions::of(&self.settings),

@@ -71,7 +71,6 @@ pub struct StatementContext {
     /// The value of the change counter of row policies when the statement's plan was last validated. It is used to detect
     /// that a policy of the statement's tables has changed since.
     pub policies: Epoch,
-
     /// The statement's transaction and its command number in that transaction. `None` outside of a transaction.
     pub command: Option<Command>,
     pub lock_timeouts: LockTimeouts,

@@ -27,7 +27,6 @@ use crate::io::uring::UringIo;
 
 /// How long a core spins before it parks, where it may.
 const SPIN_NS: u64 = 20_000;
-
 /// How long a busy core works before it offers a shared processor to others, unless it has answered.
 const OFFER_AFTER_NS: u64 = 50_000;
 /// Longest time that a stopping core waits for its last writes.

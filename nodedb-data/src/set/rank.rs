@@ -146,6 +146,35 @@ impl ScoredRows<'_> {
         }
     }
 
+    /// Adds the result of an index, and removes the rows that it has scored from `unscored`.
+    async fn add_ranked(
+        &mut self,
+        cx: &Context,
+        ranked: Ranked,
+        unscored: &mut RowSet,
+        scored: impl Fn(f64, u32) -> Scored,
+    ) -> Result<()> {
+        let deferred = &ranked.deferred;
+        self.held
+            .add(deferred.len() * size_of::<(Scored, &str)>())?;
+        self.deferred.extend(
+            deferred
+                .iter()
+                .map(|(bound, row)| (scored(*bound, *row), ranked.how)),
+        );
+        for (score, row) in ranked.rows {
+            if deferred.binary_search_by_key(&row, |own| own.1).is_err() {
+                unscored.remove(row);
+                self.add(cx, scored(score, row))?;
+            }
+            cx.spend(1).await?;
+        }
+        self.count(ranked.how, ranked.seen, ranked.scored);
+        cx.examine(ranked.scored + ranked.walked.map_or(0, |walked| walked.visits));
+        self.count_walk(ranked.walked);
+        Ok(())
+    }
+
     fn add(&mut self, cx: &Context, item: Scored) -> Result<()> {
         self.scored += 1;
         self.held.add(size_of::<Scored>())?;
@@ -404,28 +433,8 @@ async fn rank_part(
             }
             prefetch(part, &ranked.rows);
             found
-                .held
-                .add(ranked.deferred.len() * size_of::<(Scored, &str)>())?;
-            found.deferred.extend(
-                ranked
-                    .deferred
-                    .iter()
-                    .map(|(bound, row)| (scored(*bound, *row), ranked.how)),
-            );
-            for (score, row) in ranked.rows {
-                if ranked
-                    .deferred
-                    .binary_search_by_key(&row, |own| own.1)
-                    .is_err()
-                {
-                    set.steady.remove(row);
-                    found.add(cx, scored(score, row))?;
-                }
-                cx.spend(1).await?;
-            }
-            found.count(ranked.how, ranked.seen, ranked.scored);
-            cx.examine(ranked.scored + ranked.walked.as_ref().map_or(0, |walked| walked.visits));
-            found.count_walk(ranked.walked);
+                .add_ranked(cx, ranked, &mut set.steady, scored)
+                .await?;
             Scorer::Index { method, ranking }
         }
         None => {

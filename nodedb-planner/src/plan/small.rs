@@ -262,6 +262,11 @@ pub struct Ranking {
     pub query: Query,
 }
 
+impl Ranking {
+    /// The largest limit of a ranking, including its offset.
+    pub const ROWS_MAX: usize = 1024;
+}
+
 /// A read of one table. Its access path is chosen when the values of the outer rows are known.
 pub struct Read {
     pub scan: Scan,

@@ -305,7 +305,6 @@ impl Planner<'_> {
             Expr::Call { function, .. } if Metric::from_operator(function.name).is_some() => {
                 return None;
             }
-
             Expr::Subquery(subquery) => self.check(&subquery.rel, depth + 1)?,
             _ => {}
         }

@@ -6,8 +6,10 @@ use nodedb_expr::catalog::ResultColumn;
 use nodedb_expr::expr::Expr;
 use nodedb_expr::expr::list::ConstantSet;
 use nodedb_expr::function::search::FUSED_KEYS;
+use nodedb_expr::rel::search::is_distance;
 use nodedb_expr::rel::{Query, Rel, Scan};
-use nodedb_types::{DataType, Result};
+use nodedb_types::vector::Metric;
+use nodedb_types::{DataType, Result, Value};
 
 use super::term::{Ids, free};
 use super::{Demand, Planned, Planner};
@@ -19,20 +21,30 @@ const ROWS: f64 = 10.0;
 
 /// If `rel` is a top-k ranking that the cores can run on their own, returns its scan.
 pub(super) fn ranked_scan(rel: &Rel) -> Option<&Scan> {
-    let (rows, _) = rel.top_k()?;
+    let (rows, ranking) = rel.top_k()?;
     let scan = rows.base_table()?;
     let mut counted = scan
         .extras
         .iter()
         .filter_map(|extra| extra.counted.as_ref());
     let has_subquery = |rel: &Rel| rel.expressions().into_iter().any(Expr::has_subquery);
-    let is_plain = counted.all(Expr::runs_on_cores)
+    let is_large = |e: &Expr| matches!(e.constant(), Some(Value::Int8(rows)) if *rows > Ranking::ROWS_MAX as i64);
+    // The cores return the nearest rows first, or the highest scores.
+    let is_best_first = matches!(rel.inputs()[..], [Rel::Sort { keys, .. }] if keys[0].descending != is_distance(ranking));
+    let is_plain = is_best_first
+        && !rel.expressions().into_iter().any(is_large)
+        && counted.all(Expr::runs_on_cores)
         && !rel.any_operator(&has_subquery)
         && !rel.is_volatile()
         && !rel.calls_routine()
         && free(rel).is_empty()
         && chain_of(rows).is_some();
-    is_plain.then_some(scan)
+    // Other distances are mostly sorted, which a read with a sort above it can do.
+    let is_operator = match ranking {
+        Expr::Call { function, .. } => Metric::from_operator(function.name).is_some(),
+        _ => true,
+    };
+    (is_plain && is_operator).then_some(scan)
 }
 
 /// Whether two rankings are copies of each other. `rrf` has each of its rankings twice.

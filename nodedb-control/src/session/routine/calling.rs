@@ -210,10 +210,9 @@ async fn serve(
         (Some(role), Some(call)) => domain_owner(session, &call.callee, role)?.or(owner),
         _ => owner,
     };
-    // The binder has checked the statement's role, not the owner. A load must restore the rows that other roles wrote, so
-    // it refuses only a routine that would lend the owner further privileges.
+    // The binder has checked the statement's role, not the owner. A load must restore the rows that other roles wrote.
     if let (Some(owner), Some(call)) = (owner, calls.first())
-        && (!session.is_loading() || call.callee.routine.attributes.is_security_definer)
+        && !session.is_loading()
     {
         check_may_call(session, owner, &call.callee.routine)?;
     }

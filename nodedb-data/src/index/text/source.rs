@@ -204,7 +204,9 @@ impl TextSource {
             self.evaluation = Some(evaluation);
             return Err(stop);
         }
-        self.estimate.setup = 0;
+        if own.is_none() {
+            self.estimate.setup = 0;
+        }
         let mut truth = Truth {
             yes: evaluation.stack.pop().unwrap_or_default(),
             unknown: corpus.nulls().block(block).cloned().unwrap_or_default(),

@@ -176,7 +176,14 @@ impl Tail {
     /// The approximate heap memory in bytes of the tail (the in-memory part of the full-text index). Its postings take
     /// about twice as much memory as its documents.
     pub(super) fn bytes(&self) -> usize {
-        self.tokens() * TOKEN_BYTES
+        let records: usize = self
+            .records
+            .borrow()
+            .iter()
+            .map(|own| own.value().len())
+            .sum();
+        records
+            + self.tokens() * TOKEN_BYTES
             + 2 * self.text_bytes
             + self.documents.len() * DOCUMENT_BYTES
             + self.document_bytes * 3

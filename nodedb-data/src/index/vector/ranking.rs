@@ -111,7 +111,11 @@ impl VectorRanking {
                         search.run(lists, points, &self.probe, allowed, turn.budget)?;
                     self.walked = Some(search.report);
                     if candidates.is_some() {
-                        let scan = ExactScan::new(Some(search.code_probe()), self.confined);
+                        let scan = ExactScan::new(
+                            Some(search.code_probe()),
+                            self.confined,
+                            self.defers_scores,
+                        );
                         self.stage = Stage::Scan(Box::new(scan), candidates);
                     } else {
                         self.scan_all(allowed, k);
@@ -128,7 +132,11 @@ impl VectorRanking {
                     let candidates = walking.run((points, graph), allowed, k, turn)?;
                     self.walked = Some(walking.report);
                     if candidates.is_some() {
-                        let scan = ExactScan::new(walking.ruler.codes.take(), self.confined);
+                        let scan = ExactScan::new(
+                            walking.ruler.codes.take(),
+                            self.confined,
+                            self.defers_scores,
+                        );
                         self.stage = Stage::Scan(Box::new(scan), candidates);
                     } else {
                         self.scan_all(allowed, k);
@@ -143,7 +151,7 @@ impl VectorRanking {
                         Structure::Lists(_) => ("list search", "abandoned list search and scan"),
                     };
                     let rows = candidates.as_ref().unwrap_or(allowed);
-                    scan.defers_scores = self.defers_scores;
+
                     let mut ranked = scan.run((points, &self.probe), rows, k, turn)?;
                     ranked.walked = self.walked;
                     match candidates {

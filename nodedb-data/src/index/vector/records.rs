@@ -166,6 +166,12 @@ impl<const N: usize> Records<N> {
         }
     }
 
+    /// The number of full pages that would fill the buffer pool.
+    pub(super) fn pool_pages(&self) -> usize {
+        self.pages.buffer_pool().limit()
+            / (self.page_rows as usize * self.lengths.iter().sum::<usize>())
+    }
+
     /// The number of rows that one page can hold.
     pub(super) fn page_rows(&self) -> u32 {
         self.page_rows

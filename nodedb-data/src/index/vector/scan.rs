@@ -32,6 +32,8 @@ use crate::row_set::RowSet;
 const BATCH: usize = 2048;
 /// Pages of codes that a batch holds in memory.
 const BATCH_PAGES: usize = 128;
+/// With a small buffer pool, a batch holds at most one in so many of its pages.
+const POOL_SHARE: usize = 64;
 /// Pages of codes that are read ahead after a page miss.
 const PAGES_AHEAD: usize = 3;
 /// Bytes of coarse halves that a unit of work reads: they are asked for ahead, and little is done with each.
@@ -74,7 +76,7 @@ pub(super) struct ExactScan {
     /// Rows with larger scores are not wanted.
     confined: Option<f64>,
     top: Option<Top>,
-    pub defers_scores: bool,
+    defers_scores: bool,
     /// The rows whose scores are deferred, with their lower bounds, and how many there may be.
     deferred: Vec<(f64, u32)>,
     deferred_max: usize,
@@ -107,7 +109,11 @@ struct BoundedRow {
 }
 
 impl ExactScan {
-    pub(super) fn new(codes: Option<CodeProbe>, confined: Option<f64>) -> ExactScan {
+    pub(super) fn new(
+        codes: Option<CodeProbe>,
+        confined: Option<f64>,
+        defers_scores: bool,
+    ) -> ExactScan {
         ExactScan {
             codes,
             next: Some(0),
@@ -120,7 +126,7 @@ impl ExactScan {
             bounds: Vec::new(),
             confined,
             top: None,
-            defers_scores: false,
+            defers_scores,
             deferred: Vec::new(),
             deferred_max: 0,
             seen: 0,
@@ -139,7 +145,7 @@ impl ExactScan {
         let is_selective =
             defers_scores && k <= DEFERRING_WANTED_MAX || (k as u64) < allowed.len() / 4;
         let codes = is_selective.then(|| CodeProbe::new(probe)).flatten();
-        ExactScan::new(codes, confined)
+        ExactScan::new(codes, confined, defers_scores)
     }
 
     /// Continues the exact nearest-neighbour scan until the turn's budget is used up. Once all allowed rows are ranked,
@@ -214,6 +220,7 @@ impl ExactScan {
             }
             self.score(index, probe, row, top)?;
             self.due.pop();
+            // Without codes, every row that has a vector is scored.
             self.seen = self.scored;
             return Ok(Some(index.units()));
         }
@@ -326,7 +333,8 @@ impl ExactScan {
     /// pages.
     fn place_rows(&mut self, index: &Points, allowed: &RowSet) -> Step<()> {
         let mut taken = 0;
-        while self.pages.len() < BATCH_PAGES
+        let pages_max = (index.codes.pool_pages() / POOL_SHARE).clamp(PREFETCHED, BATCH_PAGES);
+        while self.pages.len() < pages_max
             && let Some(&row) = self.batch.get(taken)
         {
             if self.pages.len().is_multiple_of(PREFETCHED / 2) {

@@ -246,6 +246,8 @@ pub async fn run_small(
             );
         }
         let scans = run.scans.take();
+        // The next plan numbers its rankings anew.
+        run.ctes.take();
         match outcome {
             Ok(result) => {
                 if let Some(reports) = context.reports {

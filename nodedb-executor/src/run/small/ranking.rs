@@ -12,9 +12,6 @@ use super::rows::{Rows, Scope};
 use super::{Abort, Outcome, Run, attempt, within};
 use crate::run::ScanRun;
 
-/// The largest limit of a ranking, including its offset.
-const RANKED_ROWS_MAX: usize = 1024;
-
 impl Run<'_> {
     pub(super) async fn ranking(&self, ranking: &Ranking, scope: Scope<'_>) -> Outcome<Rows> {
         let columns = Vec::from_iter(
@@ -61,7 +58,7 @@ impl Run<'_> {
             .as_ref()
             .zip(plan.query.limit)
             .ok_or(Abort::TooLarge)?;
-        within(limit as usize, threshold(RANKED_ROWS_MAX, 100))?;
+        within(limit as usize, threshold(Ranking::ROWS_MAX, 100))?;
         let (mut query, mut streams) = (plan.query.clone(), Vec::new());
         if self.context.reports.is_some() {
             std::sync::Arc::make_mut(&mut query).explain = true;

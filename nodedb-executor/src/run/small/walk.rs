@@ -27,7 +27,8 @@ struct Lookups<'a> {
     starts: &'a RecordBatch,
 }
 
-/// Converts the reason for giving up into an error that ends a walk. No client sees it unless it is a final failure.
+/// Converts the reason for giving up into an error that ends a walk. No client sees it unless it is a final failure. No other
+/// small plan is tried, because each would meet the same frontier.
 fn ending(abort: Abort) -> DataFusionError {
     wrap(match abort {
         Abort::Failed(failure) => failure,

@@ -225,7 +225,7 @@ pub(super) fn bind(
     };
     let Some(scan) = plain_table(rows, shape).cloned() else {
         return Err(Failure::unsupported(
-            "explaining rrf in anything but a plain query of one table",
+            "EXPLAIN WHY of rrf in anything but a plain query of one table",
         ));
     };
     if !shape.limits.with_ties {

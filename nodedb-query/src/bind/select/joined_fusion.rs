@@ -45,7 +45,7 @@ pub(super) fn bind(
     // The others are columns of an outer query.
     read.retain(|column| rows.expose(*column, true));
     if !limits.with_ties && !shape.is_distinct {
-        keys.extend(key_order(&mut rows, &read));
+        keys.extend(tie_order(&mut rows, &read));
         search::add_row_keys(&mut rows, keys);
     }
     if !limits.is_computed()
@@ -76,12 +76,12 @@ fn reads(e: &Expr, columns: &Columns) -> bool {
 
 /// Returns an order that tells apart the rows of those `FROM` items that have one of the columns `read`. An item without
 /// keys, such as a union, is ordered by its columns.
-fn key_order(rows: &mut Rel, read: &Columns) -> Vec<SortKey> {
+fn tie_order(rows: &mut Rel, read: &Columns) -> Vec<SortKey> {
     if matches!(rows, Rel::Join { .. } | Rel::Filter { .. }) {
         return rows
             .inputs_mut()
             .into_iter()
-            .flat_map(|input| key_order(input, read))
+            .flat_map(|input| tie_order(input, read))
             .collect();
     }
     if !visible(rows).iter().any(|(id, _)| has(read, *id)) {
@@ -95,7 +95,7 @@ fn key_order(rows: &mut Rel, read: &Columns) -> Vec<SortKey> {
     });
     if key.is_empty() || !key.iter().all(|column| rows.expose(*column, false)) {
         key = rows.columns();
-        key.retain(|(_, of)| nodedb_types::key::is_key_type(of));
+        key.retain(|(_, of)| nodedb_types::key::is_key_type(of) || of.is_dense_vector());
     }
     key.into_iter()
         .map(|(id, of)| ascending(Expr::column(id, of)))
@@ -127,7 +127,7 @@ fn by_windows(
             expr: value.clone(),
             ..ranking
         }];
-        order.extend(key_order(&mut rows, &columns_used(&ranking.expr)));
+        order.extend(tie_order(&mut rows, &columns_used(&ranking.expr)));
         let kind = WindowKind::DenseRank;
         calls.push((
             rank_id,

@@ -75,7 +75,10 @@ impl Statement {
                 .all(|(id, _)| scan.columns.contains(id))
         };
         let mut shown = terms.map(Expr::all).filter(is_of_row).or_else(|| {
-            let rows = view.filter(|own| !is_volatile(own))?.clone();
+            // The copy must choose the same rows as the view.
+            let rows = view
+                .filter(|own| !is_volatile(own) && own.is_repeatable())?
+                .clone();
             key_among(self, scan, rows)
         });
         // Searches that are bound later must not reach the copy.

@@ -21,7 +21,7 @@ use crate::row_set::RowSet;
 
 /// The most bytes of centroids of a shard. One step compares a vector with all of them.
 const BYTES_MAX: usize = 4 << 20;
-/// The most lists of a shard. A search sorts them in one step.
+/// The most lists of a shard. A search estimates all their distances in one step.
 const LISTS_MAX: usize = 2048;
 /// Passes over samples, after the one that picks the first centroids.
 const PASSES: u64 = 5;

@@ -20,6 +20,8 @@ const MARGIN: f32 = 0.75;
 const MEAN_SAMPLES: usize = 32;
 /// Centroids that are prefetched together.
 const BATCH: usize = 4;
+/// The most bytes of centroids that are read to find one list. It bounds a step where the codes tell little.
+const READ_BYTES_MAX: usize = 1 << 20;
 
 /// The codes of the first centroids of a generation. They are not saved, but computed again at a start.
 #[derive(Default)]
@@ -116,7 +118,9 @@ impl ListOrder {
 
     /// Takes the nearest list. Returns its number, and the squared distance from the vector to its mean.
     pub(super) fn take(&mut self, centroids: &[Centroid]) -> Option<(usize, f32)> {
+        let reads_max = self.reads + (READ_BYTES_MAX / (4 * self.vector.len())) as u32;
         while let Some(bound) = self.unread.peek()
+            && self.reads < reads_max
             && self
                 .read
                 .peek()

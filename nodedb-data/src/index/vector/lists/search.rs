@@ -362,7 +362,6 @@ impl ListSearch {
             .map_or((0.0, 0.0), |open| (open.squares.into(), open.end));
         self.estimator.query.limit = (self.limit(metric) - squares) as f32;
         let (kernel, mut values) = (kernel(), [0.0; BLOCK_CODES]);
-
         let (mut sampled, mut tested) = (0, 0);
         for (rows, block) in page.blocks() {
             prefetch(rows);

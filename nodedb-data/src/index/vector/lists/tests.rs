@@ -13,7 +13,6 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::codes::{Code, Estimator};
 use super::*;
-
 use crate::index::testing::{self, Driven};
 use crate::index::vector::{Structure, Vectors};
 use crate::index::{Hashes, IndexMethod, Ranked, mix};
@@ -325,6 +324,35 @@ fn a_load_that_outruns_the_training_gets_lists_for_all_its_rows() {
     (ROWS..3 * ROWS).for_each(|number| model.put(number, Some(clustered(number))));
     model.finish();
     assert!(model.lists().current.lists.len() > 90);
+}
+
+#[test]
+fn deferred_scores_enclose_the_nearest_rows() {
+    let distributions: [Distribution; 4] = [clustered, far, duplicated, extreme];
+    for (metric, distribution) in [Metric::L2, Metric::Cosine, Metric::NegativeInner]
+        .into_iter()
+        .flat_map(|metric| distributions.map(|own| (metric, own)))
+    {
+        let (model, query) = (
+            Model::new(metric, testing::resident_pages(), distribution),
+            distribution(100_010),
+        );
+        let (mut ranking, all) = (model.ranking(&query, Search::Exact), model.all());
+        model.index.defer_scores(&mut ranking);
+        let found = drive(|turn| model.index.poll_rank(&mut ranking, &all, K, turn));
+        assert!(found.deferred.len() <= 4 * K + 64);
+        for (score, row) in model.rank(&query, &all, Search::Exact).rows {
+            let is_deferred = found
+                .deferred
+                .iter()
+                .any(|own| own.1 == row && own.0 <= score);
+            assert!(
+                is_deferred || found.rows.contains(&(score, row)),
+                "{metric:?} {row}"
+            );
+            assert!(score <= found.rows[K - 1].0, "{metric:?} {row}");
+        }
+    }
 }
 
 #[test]
