@@ -351,6 +351,8 @@ def main():
     # Parallel workers end with their statement, so their CPU time could not be read.
     settings = ["max_parallel_workers=0", "jit=off", "random_page_cost=1.1", "work_mem=64MB"]
     settings += ["hnsw.iterative_scan=strict_order", "max_wal_size=2GB"]
+    # A generic plan would parse the text query again for each row.
+    settings += ["plan_cache_mode=force_custom_plan"]
     settings += [f"shared_buffers={options.memory}", f"maintenance_work_mem={options.memory}"]
     initdb = ["--encoding=UTF8", "--locale=C.UTF-8"]
     with tempfile.TemporaryDirectory() as temporary:

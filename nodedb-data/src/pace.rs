@@ -44,6 +44,9 @@ pub const ROWS_PER_UNIT: u32 = 2;
 /// Tells whether something has arrived that should not wait for the end of the turn.
 type Arrivals = Box<dyn Fn() -> bool>;
 
+/// A computation that is too long for a turn. It stores its result where the step that needs it will find it.
+pub type SlowWork = Box<dyn FnOnce() + Send>;
+
 /// The amount of work that a core may still do in its current turn, in units of about 100 ns of CPU time. All tasks of
 /// the core share this budget.
 pub struct Budget {
@@ -55,6 +58,7 @@ pub struct Budget {
     look_at: Cell<u32>,
     arrivals: Option<Arrivals>,
     examined: Cell<u64>,
+    slow_work: Cell<Option<SlowWork>>,
 }
 
 impl fmt::Debug for Budget {
@@ -75,6 +79,7 @@ impl Budget {
             look_at: Cell::new(0),
             arrivals: None,
             examined: Cell::new(0),
+            slow_work: Cell::new(None),
         }
     }
 
@@ -153,6 +158,16 @@ impl Budget {
     /// steps to find its own share.
     pub fn examined(&self) -> u64 {
         self.examined.get()
+    }
+
+    /// Leaves work for the query whose step is about to fail for it. The query offloads the work and repeats the step.
+    pub fn leave_slow_work(&self, work: SlowWork) {
+        self.slow_work.set(Some(work));
+    }
+
+    /// Takes the work that a failed step has left.
+    pub fn take_slow_work(&self) -> Option<SlowWork> {
+        self.slow_work.take()
     }
 
     pub fn left(&self) -> u32 {

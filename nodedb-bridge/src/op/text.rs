@@ -52,6 +52,23 @@ pub enum Query {
     Not(Box<Query>),
 }
 
+impl Query {
+    /// Returns the total length of the query's words and phrases, in bytes.
+    pub fn text_bytes(&self) -> usize {
+        match self {
+            Query::Word(text)
+            | Query::Prefix(text)
+            | Query::Phrase(text)
+            | Query::Fuzzy(text, _)
+            | Query::Near(text, _) => text.len(),
+            Query::Boost(_, inner) | Query::In(_, _, inner) | Query::Not(inner) => {
+                inner.text_bytes()
+            }
+            Query::And(all) | Query::Or(all) => all.iter().map(Query::text_bytes).sum(),
+        }
+    }
+}
+
 /// Describes a SQL function for full-text search, such as `text_match`. Its arguments are the collection or column to
 /// search, and the query text.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -11,7 +11,7 @@
 use std::sync::Arc;
 
 use nodedb_bridge::op::{IndexRank, text};
-use nodedb_bridge::plan::{Order, RankSpec, SetQuery, TextStatistics};
+use nodedb_bridge::plan::{Order, RankSpec, SetExpr, SetQuery, TextStatistics};
 use nodedb_bridge::request::{Op, Statement};
 use nodedb_types::{CollectionId, IndexId, Result, ShardId};
 
@@ -44,6 +44,7 @@ pub(super) async fn send_completed<T>(
             index: Some(index),
             rank: IndexRank::Text(rank),
         }) if rank.statistics.is_none() => {
+            note_counted(context, query.collection, rank);
             if let Some(partitions) = &rank.partitions {
                 with_statistics(
                     query,
@@ -84,6 +85,16 @@ pub(super) async fn send_completed<T>(
     Ok(send(context, statement, &completed).await)
 }
 
+/// Adds the rows that BM25 statistics count to the read set of a serializable transaction. Every score depends on them.
+fn note_counted(context: &StatementContext, table: CollectionId, rank: &text::Rank) {
+    if let Some(reads) = context.reads() {
+        reads.note_set(&match &rank.of {
+            Some(counted) => counted.0.clone(),
+            None => Arc::new(SetQuery::count(table, Vec::new(), SetExpr::All)),
+        });
+    }
+}
+
 fn with_statistics(query: &SetQuery, statistics: Arc<TextStatistics>) -> Arc<SetQuery> {
     let mut query = query.clone();
     if let Order::Rank(spec) = &mut query.order
@@ -110,6 +121,7 @@ async fn of_partitions(
             of: of.clone(),
             ..rank.clone()
         };
+        note_counted(context, *table, &rank);
         let counting = count(context, statement, *table, *index, &rank).await;
         total.merge(&counting.statistics().await?);
     }

@@ -164,23 +164,38 @@ impl Context {
     }
 
     /// Calls `step` repeatedly until it returns `Ready`, over as many turns as that takes. Fails if the query is cancelled
-    /// or times out in between.
+    /// or times out in between. A step that fails for [slow work](Budget::leave_slow_work) is repeated after that work.
     pub async fn drive<T>(&self, mut step: impl FnMut(&Turn<'_>) -> Poll<Result<T>>) -> Result<T> {
         let mut first = true;
-        self.budget()
-            .drive(|turn| {
-                if !std::mem::take(&mut first) {
-                    self.check()?;
-                }
-                let before = turn.budget.examined();
-                let polled = step(turn);
-                self.examine(turn.budget.examined() - before);
-                if turn.budget.is_spent() {
-                    self.publish_examined();
-                }
-                polled
-            })
-            .await
+        loop {
+            let done = self
+                .budget()
+                .drive(|turn| {
+                    if !std::mem::take(&mut first) {
+                        self.check()?;
+                    }
+                    let before = turn.budget.examined();
+                    let polled = step(turn);
+                    self.examine(turn.budget.examined() - before);
+                    if turn.budget.is_spent() {
+                        self.publish_examined();
+                    }
+                    polled
+                })
+                .await;
+            let Some(work) = done
+                .is_err()
+                .then(|| self.budget().take_slow_work())
+                .flatten()
+            else {
+                return done;
+            };
+            Box::pin(self.task().offload(|| {
+                work();
+                Ok(())
+            }))
+            .await??;
+        }
     }
 
     /// Sends a reply frame. It first waits until the reader has granted flow-control credit.

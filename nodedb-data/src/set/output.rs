@@ -143,6 +143,13 @@ impl Batcher {
         truth: impl Fn(usize) -> Result<Option<bool>>,
     ) -> Result<()> {
         let (is_large, row) = (self.is_large(row), &row.inline());
+        // A text match may interrupt this call, which must not have added a cell by then.
+        let mut truths = Vec::new();
+        for cell in self.cells.iter().rev() {
+            if let Cell::Truth(source) = cell {
+                truths.push(truth(*source)?);
+            }
+        }
         for (at, cell) in self.cells.iter().enumerate() {
             let value = match cell {
                 Cell::Column(column, data_type) => {
@@ -155,7 +162,10 @@ impl Batcher {
                 // Timestamps stay below 2^63 until the year 4199.
                 Cell::Version => ValueRef::Int8(version.version.0 as i64),
                 Cell::Shard => ValueRef::Int4(i32::from(shard.0)),
-                Cell::Truth(source) => truth(*source)?.map_or(ValueRef::Null, ValueRef::Bool),
+                Cell::Truth(_) => truths
+                    .pop()
+                    .flatten()
+                    .map_or(ValueRef::Null, ValueRef::Bool),
                 Cell::Score => score.map_or(ValueRef::Null, ValueRef::Float8),
                 Cell::Deferred(_) if is_large => ValueRef::Null,
                 Cell::Deferred(slot) => {

@@ -164,53 +164,83 @@ pub(super) fn truth_at(values: &BooleanArray, row: usize) -> Option<bool> {
 
 impl Part {
     pub(super) fn new(query: &SetQuery, rows: Rc<dyn Rows>) -> Result<Part> {
+        let leaves = query
+            .sources
+            .iter()
+            .map(|source| Part::new_leaf(source, &*rows));
+        Part::of_leaves(query, leaves.collect::<Result<_>>()?, rows)
+    }
+
+    /// As [`Part::new`], but charges the work. It may yield after each text query, since a long one takes a whole turn.
+    pub(super) async fn prepare(
+        query: &SetQuery,
+        rows: Rc<dyn Rows>,
+        cx: &Context,
+    ) -> Result<Part> {
+        let mut leaves = Vec::with_capacity(query.sources.len());
+        for source in &query.sources {
+            leaves.push(Part::new_leaf(source, &*rows)?);
+            if let SourcePlan::Index {
+                op: IndexOp::Text(op),
+                ..
+            } = source
+            {
+                cx.spend(op.query.text_bytes() as u32).await?;
+            }
+        }
+        let part = Part::of_leaves(query, leaves, rows)?;
+        cx.spend(part.setup_units()).await?;
+        Ok(part)
+    }
+
+    fn new_leaf(source: &SourcePlan, rows: &dyn Rows) -> Result<Leaf> {
         let collection = rows.collection();
-        let leaf = |source: &SourcePlan| {
-            let form = match source {
-                SourcePlan::Index { index, op } => {
-                    let method = index_of(&*rows, *index)?;
-                    let own = match op {
-                        IndexOp::Ordered(op) => op.of_shard(rows.shard()).map(IndexOp::Ordered),
-                        _ => None,
-                    };
-                    let source = RefCell::new(method.borrow().source(own.as_ref().unwrap_or(op))?);
-                    Form::Index { method, source }
-                }
-                SourcePlan::Keys(op) => {
-                    let is_whole = collection.key.len() == 1;
-                    let own = op.of_shard(rows.shard());
-                    Form::Keys(RefCell::new(Keys::new(
-                        own.as_ref().unwrap_or(op),
-                        is_whole,
-                    )?))
-                }
-                SourcePlan::KeyList(list) => {
-                    let own = list.of_shard(rows.shard());
-                    Form::Keys(RefCell::new(Keys::of_list(own)))
-                }
-                SourcePlan::Expression(expression) => {
-                    Form::Expression(Expression::new(expression, &collection)?)
-                }
-            };
-            Ok(Leaf {
-                form,
-                counts_matches: matches!(source, SourcePlan::Index { op, .. } if !matches!(op, IndexOp::Ordered(_))),
-                exact: match source {
-                    SourcePlan::Index {
-                        op: IndexOp::Spatial(op),
-                        ..
-                    } if !matches!(op, spatial::Op::Candidates { .. }) => Some(op.clone()),
+        let form = match source {
+            SourcePlan::Index { index, op } => {
+                let method = index_of(rows, *index)?;
+                let own = match op {
+                    IndexOp::Ordered(op) => op.of_shard(rows.shard()).map(IndexOp::Ordered),
                     _ => None,
-                },
-                tally: Cell::default(),
-                unwanted: Cell::default(),
-                cpu_ns: Cell::default(),
-            })
+                };
+                let source = RefCell::new(method.borrow().source(own.as_ref().unwrap_or(op))?);
+                Form::Index { method, source }
+            }
+            SourcePlan::Keys(op) => {
+                let is_whole = collection.key.len() == 1;
+                let own = op.of_shard(rows.shard());
+                Form::Keys(RefCell::new(Keys::new(
+                    own.as_ref().unwrap_or(op),
+                    is_whole,
+                )?))
+            }
+            SourcePlan::KeyList(list) => {
+                let own = list.of_shard(rows.shard());
+                Form::Keys(RefCell::new(Keys::of_list(own)))
+            }
+            SourcePlan::Expression(expression) => {
+                Form::Expression(Expression::new(expression, &collection)?)
+            }
         };
-        let leaves = query.sources.iter().map(leaf).collect::<Result<Vec<_>>>()?;
+        Ok(Leaf {
+            form,
+            counts_matches: matches!(source, SourcePlan::Index { op, .. } if !matches!(op, IndexOp::Ordered(_))),
+            exact: match source {
+                SourcePlan::Index {
+                    op: IndexOp::Spatial(op),
+                    ..
+                } if !matches!(op, spatial::Op::Candidates { .. }) => Some(op.clone()),
+                _ => None,
+            },
+            tally: Cell::default(),
+            unwanted: Cell::default(),
+            cpu_ns: Cell::default(),
+        })
+    }
+
+    fn of_leaves(query: &SetQuery, leaves: Vec<Leaf>, rows: Rc<dyn Rows>) -> Result<Part> {
         let mut part = Part {
+            collection: rows.collection(),
             rows,
-            collection,
             leaves,
             set: SetExpr::Nothing,
             examined: Cell::new(0),

@@ -111,9 +111,7 @@ async fn parts_of(query: &SetQuery, shards: Vec<Rc<dyn Rows>>, cx: &Context) -> 
     let wanted = wanted.filter(|rows| query.shard.is_none_or(|shard| rows.shard() == shard));
     let mut parts = Vec::new();
     for rows in wanted {
-        let mut part = Part::new(query, rows)?;
-        // Making a long text query ready takes most of a turn.
-        cx.spend(part.setup_units()).await?;
+        let mut part = Part::prepare(query, rows, cx).await?;
         // A scan that stops at a limit may read far fewer rows than any of its predicates has.
         let rows_max = query.limit.map_or(u64::MAX, |_| MEASURED_UNDER_LIMIT_MAX);
         part.measure_keys(cx, &query.order, rows_max).await?;
@@ -418,8 +416,7 @@ pub async fn has_changed(
     let wanted = shards.into_iter();
     let wanted = wanted.filter(|rows| query.shard.is_none_or(|shard| rows.shard() == shard));
     for rows in wanted {
-        let part = Part::new(query, rows)?;
-        before.spend(part.setup_units()).await?;
+        let part = Part::prepare(query, rows, before).await?;
         let mut from = Some(0);
         while let Some(first) = from {
             let Some(block) = part.rows.next_changed_block(before.snapshot(), first)? else {

@@ -87,16 +87,14 @@ async fn correct(
             true => counted.subtract(&own),
             false => counted.merge(&own),
         }
-        // A unit for each token that was analyzed.
-        cx.spend(ROW_READ + own.tokens as u32).await?;
+        cx.spend(ROW_READ).await?;
     }
     Ok(())
 }
 
 /// The rows of a set in one shard.
 async fn rows_of(query: &SetQuery, rows: Rc<dyn Rows>, cx: &Context) -> Result<RowSet> {
-    let part = Part::new(query, rows)?;
-    cx.spend(part.setup_units()).await?;
+    let part = Part::prepare(query, rows, cx).await?;
     let (mut scan, mut found) = (Scan::new(&part, cx, false), RowSet::new());
     while let Some(piece) = scan.next().await? {
         let block = piece.block;

@@ -10,6 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use futures::StreamExt;
+use nodedb_bridge::account::Charge;
 use nodedb_expr::batch::{rows_only, single};
 use nodedb_expr::catalog::ResultColumn;
 use nodedb_expr::catalog::environment::Environment;
@@ -21,6 +22,7 @@ use nodedb_expr::function::search::{ERROR_OF, FUSED_KEYS, KEYS};
 use nodedb_expr::function::{Argument, Function, Kernel, Returns};
 use nodedb_expr::rel::recursion::is_in_recursion;
 use nodedb_expr::rel::{Query, Rel, Subquery, SubqueryKind};
+use nodedb_expr::size::heap_bytes;
 use nodedb_planner::plan::relational::RelationalPlan;
 use nodedb_types::arrow_map::value_at;
 use nodedb_types::datatype::table::sparsevec::SPARSEVEC;
@@ -253,13 +255,14 @@ fn settled(e: &Expr) -> Option<Expr> {
 }
 
 /// Evaluates the uncorrelated scalar subqueries of a query, innermost first, and replaces them with their values.
+/// Returns the charge for their memory.
 pub(super) async fn evaluate_subqueries(
     query: &mut Query,
     environment: &Environment,
     context: &RunContext,
     files: Option<&TemporaryFiles>,
-) -> Result<()> {
-    let mut has_json = false;
+) -> Result<Charge> {
+    let (mut has_json, mut charge) = (false, Charge::new(context.account.clone()));
     loop {
         // By what they are: one that stands in several places has one value.
         let mut seen = BTreeSet::new();
@@ -278,9 +281,10 @@ pub(super) async fn evaluate_subqueries(
             if has_json {
                 constants::lift(&mut query.rel);
             }
-            return Ok(());
+            return Ok(charge);
         }
         let mut outcomes: BTreeMap<String, Outcome> = BTreeMap::new();
+        let mut originals = Charge::new(context.account.clone());
         for (shown, mut subquery) in innermost {
             if has_json {
                 constants::lift(&mut subquery.rel);
@@ -290,12 +294,18 @@ pub(super) async fn evaluate_subqueries(
                 outcome => outcome,
             };
             has_json |= matches!(outcome, Ok(Value::Jsonb(_)));
+            originals.add(outcome.as_ref().map_or(0, heap_bytes))?;
             outcomes.insert(shown, outcome);
         }
+        let mut has_room = Ok(());
         replace(&mut query.rel, &mut |subquery, _| {
-            let outcome = outcomes.get(&format!("{subquery:?}")).cloned();
-            outcome.map(|outcome| known(outcome, subquery.data_type()))
+            let outcome = outcomes
+                .get(&format!("{subquery:?}"))
+                .filter(|_| has_room.is_ok())?;
+            has_room = charge.add(outcome.as_ref().map_or(0, heap_bytes));
+            Some(known(outcome.clone(), subquery.data_type()))
         })?;
+        has_room?;
     }
 }
 

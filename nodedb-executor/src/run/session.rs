@@ -71,7 +71,7 @@ async fn start(
     let mut policies = Evaluator::new(environment, &context, files.as_ref());
     Box::pin(policies.evaluate_all(&mut query.rel)).await?;
     let mut held = policies.charges;
-    probe::evaluate_subqueries(query, environment, &context, files.as_ref()).await?;
+    held.push(probe::evaluate_subqueries(query, environment, &context, files.as_ref()).await?);
     let keys = key_subquery::evaluate_all(&mut query.rel, environment, &context, files.as_ref());
     held.extend(keys.await?);
     budget::scope(|| relational::search::prepare(&mut query.rel, environment))?;

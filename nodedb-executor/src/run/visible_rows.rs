@@ -17,6 +17,7 @@ use nodedb_expr::expr::fold::Given;
 use nodedb_expr::expr::{ColumnId, Expr};
 use nodedb_expr::function::registry::PARTITION_KEY;
 use nodedb_expr::rel::{Extra, JoinKind, Rel, Scan, Subquery, SubqueryKind};
+use nodedb_expr::size::heap_bytes;
 use nodedb_planner::relational::for_subqueries;
 use nodedb_planner::relational::search::columns_used;
 use nodedb_types::{DataType, Failure, Result, SqlState, Value, budget};
@@ -42,7 +43,7 @@ pub(super) struct Evaluator<'a> {
     environment: &'a Environment,
     context: &'a RunContext,
     files: Option<&'a TemporaryFiles>,
-    /// The memory of the sets.
+    /// The memory of the values and sets.
     pub charges: Vec<Charge>,
     /// If it is set, subqueries are collected here for `EXPLAIN`, and do not run.
     pub explained: Option<Vec<(String, Apart)>>,
@@ -244,10 +245,12 @@ impl<'a> Evaluator<'a> {
         if rest.is_empty() {
             return Ok(Some(plain));
         }
-        let (mut rows, rest) = (
-            filtered(table, [before, plain.clone()].concat()),
-            Expr::all(rest),
-        );
+        // The cores reorder conditions, so one that can fail must not stand beside those that hide rows (S1).
+        let mut rows = match before.is_empty() || plain.iter().all(Expr::is_leakproof) {
+            true => filtered(table, [before, plain.clone()].concat()),
+            false => filtered(filtered(table, before).barrier(), plain.clone()),
+        };
+        let rest = Expr::all(rest);
         // Equal values of these types cannot be told apart.
         let is_exact = |(id, of): &(ColumnId, DataType)| {
             scan.columns.contains(id)
@@ -374,6 +377,9 @@ impl<'a> Evaluator<'a> {
             return Ok(probe::stand_in(found, &query, None, data_type));
         }
         let value = probe::evaluate(query, self.environment, self.context, self.files).await?;
+        let mut charge = Charge::new(self.context.account.clone());
+        charge.add(heap_bytes(&value))?;
+        self.charges.push(charge);
         Ok(Expr::Constant(value, data_type))
     }
 

@@ -290,7 +290,7 @@ impl Binder<'_> {
             );
             return Err(self.at(failure, span));
         }
-        if level::outer_owner(&self.levels, arguments.iter()).is_some() {
+        if level::outer_owner(&self.levels, &self.statement.searches, arguments.iter()).is_some() {
             let failure = Failure::unsupported("GROUPING of an outer query");
             return Err(self.at(failure, span));
         }
@@ -339,10 +339,15 @@ impl Binder<'_> {
         if bound.kind == AggregateKind::ArrayAgg {
             super::declared::pass_domain(self, &Expr::column(id, returns), bound.arguments.first());
         }
-        let owner = level::outer_owner(&self.levels, bound.expressions());
+        let owner = level::outer_owner(&self.levels, &self.statement.searches, bound.expressions());
         let outer = owner.is_some();
         let grouping = match owner {
-            Some(owner) => level::grouping_around(&mut self.levels, owner, &mut bound)?,
+            Some(owner) => level::grouping_around(
+                &mut self.levels,
+                &self.statement.searches,
+                owner,
+                &mut bound,
+            )?,
             None => self.levels.current.grouping.as_mut(),
         };
         let Some(grouping) = grouping else {

@@ -133,3 +133,50 @@ fn rollback_to_releases_the_table_locks_taken_after_the_savepoint() {
     });
     node.stop().expect("stops");
 }
+
+#[test]
+fn a_serializable_score_depends_on_every_document() {
+    let folder = Folder::new();
+    let node = open(&folder, 2);
+    block_on(async {
+        let (a, b) = (connect(&node).await, connect(&node).await);
+        run(&a, "CREATE TABLE d (id int PRIMARY KEY, g int, b text)").await;
+        run(&a, "CREATE INDEX ON d USING fulltext (b)").await;
+        run(&a, "INSERT INTO d VALUES (1, 1, 'cat')").await;
+        for (client, id) in [(&a, 2), (&b, 3)] {
+            run(client, "BEGIN ISOLATION LEVEL SERIALIZABLE").await;
+            run(client, "SELECT bm25_score(d, 'cat') FROM d WHERE g = 1").await;
+            run(client, &format!("INSERT INTO d VALUES ({id}, 2, 'cat')")).await;
+        }
+        run(&a, "COMMIT").await;
+        assert_eq!(code(b.batch_execute("COMMIT").await), "40001");
+    });
+    node.stop().expect("stops");
+}
+
+#[test]
+fn a_new_graph_and_a_write_without_foreign_keys_exclude_each_other() {
+    let folder = Folder::new();
+    let node = open(&folder, 2);
+    block_on(async {
+        let (a, b) = (connect(&node).await, connect(&node).await);
+        let write = "SET session_replication_role = replica; INSERT INTO e VALUES (1, 1)";
+        let create = "CREATE PROPERTY GRAPH g VERTEX TABLES (v) \
+            EDGE TABLES (e SOURCE KEY (s) REFERENCES v (id) DESTINATION KEY (t) REFERENCES v (id))";
+        for (first, second, expected) in [(write, create, "23503"), (create, write, "0A000")] {
+            run(&a, "CREATE TABLE v (id int PRIMARY KEY)").await;
+            run(
+                &a,
+                "CREATE TABLE e (s int REFERENCES v, t int REFERENCES v)",
+            )
+            .await;
+            run(&a, &format!("BEGIN; {first}")).await;
+            let mut waiting = pin!(b.batch_execute(second));
+            assert!(timeout(WAITS, &mut waiting).await.is_err());
+            run(&a, "COMMIT").await;
+            assert_eq!(code(waiting.await), expected);
+            run(&a, "DROP TABLE v, e CASCADE").await;
+        }
+    });
+    node.stop().expect("stops");
+}

@@ -87,7 +87,7 @@ impl Phrase {
         let mut starts = found.positions[self.words[0].1].clone();
         self.keep_starts(&mut starts);
         for (offset, term) in &self.words[1..] {
-            budget::spend(starts.len());
+            budget::spend(starts.len() + found.positions[*term].len() / 8);
             keep_followed(&mut starts, *offset, &found.positions[*term]);
         }
         starts
@@ -473,6 +473,7 @@ impl Compiled {
         let mut has_stem =
             |wanted: &str| **stem.get_or_insert_with(|| analyzer.stem(token)) == *wanted;
         for (_, term) in any.chain(same) {
+            budget::tick();
             let selects = match &self.terms[*term] {
                 Term::Prefix(prefix) => token.starts_with(&**prefix),
                 Term::Stem(wanted) => has_stem(wanted),
@@ -492,6 +493,7 @@ impl Compiled {
     pub(super) fn slop_search(&self, phrase: &Phrase, found: &Occurrences) -> SlopSearch {
         let mut search = SlopSearch::new(phrase, self.columns);
         for (_, term) in &phrase.words {
+            budget::reserve(size_of_val(&found.positions[*term][..]));
             search.push(phrase, found.positions[*term].clone());
         }
         search

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 use std::rc::Rc;
 
-use nodedb_types::{Result, budget};
+use nodedb_types::{Failure, Result, SqlState, budget};
 
 use super::Query;
 use super::analyze::{Analyzer, Tokenizer};
@@ -91,6 +91,11 @@ impl Highlighter {
 
     fn words(&self, text: &str) -> Vec<Word> {
         let columns = self.analyzer.columns;
+        if text.len() > (u32::MAX / 2 / columns) as usize {
+            let message =
+                format!("the text is too long to highlight with an index of {columns} columns");
+            budget::fail(Failure::new(SqlState::ProgramLimitExceeded, message));
+        }
         let mut texts = vec![""; columns as usize];
         texts[self.column.unwrap_or(0)] = text;
         let found = self.query.occurrences(&texts, &self.analyzer);

@@ -20,6 +20,8 @@ use super::Query;
 /// Terms and operators of a query that are looked at, and how deep they may be nested.
 const TERMS_MAX: usize = 1024;
 const DEPTH_MAX: usize = 48;
+/// The bytes of a query that are looked at. A core analyzes them in one step.
+const BYTES_MAX: usize = 128 << 10;
 /// Work of reading one token, in the units of [`budget`].
 const TOKEN_UNITS: usize = 8;
 /// A larger number behind `~` or `^` counts as this one. So products of boosts are finite.
@@ -59,6 +61,15 @@ pub fn parse(text: &str, columns: &[&str]) -> Result<Query> {
             "a text query with OR or NOT may have at most {TERMS_MAX} terms"
         )));
     }
+    match (text.len() > BYTES_MAX, is_plain) {
+        (true, true) => return parse(beginning(text), columns),
+        (true, false) => {
+            return Err(too_complex(format!(
+                "a text query with OR or NOT may have at most {BYTES_MAX} bytes"
+            )));
+        }
+        (false, _) => {}
+    }
     let matched = matched_parentheses(&tokens);
     let mut groups = vec![Group::default()];
     for (token, is_matched) in tokens.into_iter().zip(matched) {
@@ -95,7 +106,7 @@ pub fn parse(text: &str, columns: &[&str]) -> Result<Query> {
 
 /// Parses a query in the syntax of web search engines. Only the first [`TERMS_MAX`] terms of a very long text are used.
 pub fn parse_web(text: &str) -> Query {
-    let mut lexer = Lexer::new(text);
+    let mut lexer = Lexer::new(beginning(text));
     let mut terms: Vec<Vec<Query>> = Vec::new();
     let mut is_or = false;
     for _ in 0..TERMS_MAX {
@@ -117,6 +128,17 @@ pub fn parse_web(text: &str) -> Query {
         true => Query::Or(terms),
         false => one_or(terms, Query::And),
     }
+}
+
+/// Cuts a text to [`BYTES_MAX`], between two words if possible.
+fn beginning(text: &str) -> &str {
+    if text.len() <= BYTES_MAX {
+        return text;
+    }
+    let start = &text[..text.floor_char_boundary(BYTES_MAX)];
+    start
+        .rsplit_once(char::is_whitespace)
+        .map_or(start, |(words, _)| words)
 }
 
 fn too_complex(message: impl Into<String>) -> Failure {

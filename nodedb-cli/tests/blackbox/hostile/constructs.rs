@@ -154,6 +154,7 @@ const AMPLIFIERS: &[&str] = &[
     "SELECT time_bucket_gapfill('1 microsecond', t, '2000-01-01', '2100-01-01'), count(*) FROM (SELECT now() t) x GROUP BY 1",
     "SELECT count(pg_try_advisory_lock(g)) FROM generate_series(1, 100000000) g",
     "INSERT INTO samples SELECT g, repeat('a', 400000) FROM generate_series(1, 100000) g",
+    "SELECT count(*) FROM samples WHERE text_match(samples, repeat('!', 30000000))",
 ];
 
 /// Statements that leave something with the session; `@` is a megabyte.

@@ -277,9 +277,22 @@ async fn carry_out(
         Operation::AlterConstraint { name, timing } => {
             let (name, mut changed) = (name::fold(&name)?, Collection::clone(&collection));
             let key = changed.references.iter_mut().find(|key| key.name == name);
-            key.ok_or_else(|| no_constraint(ddl, &collection, &name, "foreign key"))?
-                .timing = timing;
-            ddl.replace(changed).await.map(|()| Outcome::Done)
+            let key = key.ok_or_else(|| no_constraint(ddl, &collection, &name, "foreign key"))?;
+            key.timing = timing;
+            let to = ddl
+                .catalog()
+                .collection_by_id(key.to)
+                .map(|to| to.name.clone());
+            ddl.replace(changed).await?;
+            // A graph relies on a key from the moment that it cannot be deferred.
+            if let Some(to) = to
+                && ddl.catalog().is_in_graph(&collection.name)
+            {
+                let tables = [collection.name.clone(), to];
+                stop.unless(Box::pin(super::unchecked::check_between(ddl, &tables)))
+                    .await??;
+            }
+            Ok(Outcome::Done)
         }
         Operation::SetSchema(_)
         | Operation::Owner(_)

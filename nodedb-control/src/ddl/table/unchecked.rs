@@ -10,6 +10,7 @@ use nodedb_types::{Collection, Failure, RelationName, Result, SqlState};
 
 use super::alter::first_orphan;
 use crate::ddl::change::DdlContext;
+use crate::transaction::locks::table;
 
 /// Switches the foreign keys of a locked table on or off, and returns its new definition. Fails with 42501 if the table
 /// has or is the target of a foreign key, and the role is no superuser.
@@ -40,9 +41,13 @@ pub(in crate::ddl) async fn switch(
     ddl.catalog().require(&table.name).cloned()
 }
 
-/// Fails with 23503 if a row of one of `tables` violates a valid foreign key to one of them.
+/// Fails with 23503 if a row of one of `tables` violates a valid foreign key to one of them. It first waits for the
+/// transactions that have written to them without foreign keys.
 pub(in crate::ddl) async fn check_between(ddl: &DdlContext, tables: &[RelationName]) -> Result<()> {
     let catalog = ddl.catalog();
+    for of in tables.iter().filter_map(|name| catalog.collection(name)) {
+        table::take(&ddl.context, &ddl.command, table::unchecked_writes(of.id)).await?;
+    }
     for of in tables.iter().filter_map(|name| catalog.collection(name)) {
         for key in of.references.iter().filter(|key| key.is_valid) {
             if let Some(to) = catalog.collection_by_id(key.to)

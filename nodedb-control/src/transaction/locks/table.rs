@@ -126,6 +126,12 @@ pub(super) async fn with_lock_timeout<T>(
 /// The flag bit in a lock id that marks a lock on a definition or a schema, as opposed to a table.
 pub(crate) const OF_DEFINITIONS: u32 = 1 << 30;
 
+/// Returns the id of the lock that writes to `table` share while they ignore its foreign keys. A new property graph takes
+/// it exclusively, because it relies on them. The id lies among those of hashed names.
+pub(crate) fn unchecked_writes(table: CollectionId) -> CollectionId {
+    CollectionId(OF_DEFINITIONS | 3 << 28 | table.0 & ((1 << 28) - 1))
+}
+
 /// Such an id may occur in several databases, so each database scatters them in its own way. Two may share a lock.
 fn in_database(context: &StatementContext, id: CollectionId) -> CollectionId {
     let database = context.worker.database().0 - DatabaseId::DEFAULT.0;

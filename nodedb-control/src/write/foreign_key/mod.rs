@@ -31,7 +31,7 @@ use crate::dispatch::route::{Pace, into_requests};
 use crate::execute::nested::{RunAs, Writer, as_stored};
 use crate::transaction::deadlock::unless_deadlocked;
 use crate::transaction::locks::table;
-use crate::transaction::{Command, StatementContext};
+use crate::transaction::{Command, StatementContext, locks};
 
 pub(super) use keys::Keys;
 pub(crate) use keys::compared;
@@ -92,6 +92,15 @@ pub(super) async fn enforce(
 ) -> Result<()> {
     let table = &written.collection;
     if are_ignored(context, table) {
+        let own = StatementContext {
+            command: Some(command.clone()),
+            ..context.clone()
+        };
+        Box::pin(locks::table::share(
+            &own,
+            locks::table::unchecked_writes(table.id),
+        ))
+        .await?;
         return refuse_graph(&command.transaction.catalog(), table);
     }
     for reference in table

@@ -27,6 +27,7 @@ mod prepared;
 mod rank;
 #[cfg(test)]
 mod rank_tests;
+mod row_wise;
 mod rows;
 mod run;
 pub(crate) mod save;
@@ -80,7 +81,7 @@ const RUNS_MAX: usize = 16;
 /// The full-text index of one shard.
 pub struct FullText {
     columns: Vec<(usize, DataType)>,
-    analyzer: Rc<Analyzer>,
+    analyzer: Arc<Analyzer>,
     last_query: RefCell<Option<Rc<Prepared>>>,
     apply_units: u32,
     state: RefCell<State>,
@@ -115,7 +116,7 @@ impl FullText {
         }
         Ok(FullText {
             columns: columns.collect(),
-            analyzer: Rc::new(Analyzer::of(index)?),
+            analyzer: Arc::new(Analyzer::of(index)?),
             last_query: RefCell::default(),
             apply_units: limits.apply_units,
             state: RefCell::new(State {
@@ -142,6 +143,10 @@ impl FullText {
             });
         }
         Ok(known.then_some(texts))
+    }
+
+    fn budget(&self) -> &Budget {
+        self.pages.buffer_pool().budget()
     }
 
     fn prepare(&self, query: &Arc<Query>) -> Result<Rc<Prepared>> {
@@ -269,8 +274,9 @@ impl IndexMethod for FullText {
 
     fn matches(&self, source: &TextSource, row: &RowView<'_>) -> Result<Option<bool>> {
         let texts = self.texts(row)?;
-        let query = &source.query.compiled;
-        Ok(texts.map(|texts| query.holds(&query.occurrences(&texts, &self.analyzer))))
+        texts
+            .map(|texts| source.row_wise.get(&source.query, &texts, self.budget()))
+            .transpose()
     }
 
     fn ranking(&self, rank: &IndexRank) -> Result<TextRanking> {
@@ -302,7 +308,9 @@ impl IndexMethod for FullText {
 
     fn score(&self, ranking: &TextRanking, row: &RowView<'_>) -> Result<Option<f64>> {
         let texts = self.texts(row)?;
-        texts.map(|texts| ranking.score(&texts)).transpose()
+        texts
+            .map(|texts| ranking.score(&texts, self.budget()))
+            .transpose()
     }
 
     fn poll_statistics(
@@ -316,9 +324,9 @@ impl IndexMethod for FullText {
 
     fn row_statistics(&self, ranking: &TextRanking, row: &RowView<'_>) -> Result<TextStatistics> {
         let texts = self.texts(row)?;
-        Ok(texts.map_or_else(TextStatistics::default, |texts| {
-            ranking.statistics_of(&texts)
-        }))
+        texts.map_or(Ok(TextStatistics::default()), |texts| {
+            ranking.statistics_of(&texts, self.budget())
+        })
     }
 
     fn row_hash(&self, surrogate: Surrogate, row: &RowView<'_>) -> Result<u64> {

@@ -3,7 +3,6 @@
 //! A statement asks a shard for the same query up to four times: for the statistics, the predicate,
 //! the ranking, and the scores of changed rows. So the index keeps the last one.
 
-use std::rc::Rc;
 use std::sync::Arc;
 
 use nodedb_bridge::op::text::Query;
@@ -15,8 +14,8 @@ use super::postings;
 
 pub(super) struct Prepared {
     pub(super) written: Arc<Query>,
-    pub(super) compiled: Compiled,
-    pub(super) analyzer: Rc<Analyzer>,
+    pub(super) compiled: Arc<Compiled>,
+    pub(super) analyzer: Arc<Analyzer>,
     /// The [key prefixes](postings::key_prefix) under which the postings of the query's scored terms are stored. It is
     /// `None` if the postings do not have the frequencies of every such term.
     pub(super) keys: Option<Vec<Vec<u8>>>,
@@ -30,7 +29,7 @@ pub(super) enum Required {
 }
 
 impl Prepared {
-    pub(super) fn new(query: &Arc<Query>, analyzer: &Rc<Analyzer>) -> Result<Prepared> {
+    pub(super) fn new(query: &Arc<Query>, analyzer: &Arc<Analyzer>) -> Result<Prepared> {
         let compiled = Compiled::new(query, analyzer)?;
         let key = |scored: &Scored| match (&compiled.terms[scored.term], scored.column) {
             (Term::Stem(stem), None) => Some(postings::key_prefix(stem)),
@@ -39,7 +38,7 @@ impl Prepared {
         Ok(Prepared {
             written: query.clone(),
             keys: compiled.scored.iter().map(key).collect(),
-            compiled,
+            compiled: Arc::new(compiled),
             analyzer: analyzer.clone(),
         })
     }

@@ -16,6 +16,7 @@ use super::bm25::Weights;
 use super::corpus::Corpus;
 use super::max_score::{Best, MaxScore, Request};
 use super::prepared::{Prepared, Required};
+use super::row_wise::RowWise;
 use super::statistics::{Counting, ROW_UNITS};
 use super::terms::Terms;
 use crate::index::Ranked;
@@ -38,6 +39,8 @@ pub struct TextRanking {
     terms: Option<Terms>,
     counting: Counting,
     run: Option<Run>,
+    /// Finds a row's length, and for each scored term its frequency if the row has the term.
+    row_wise: RowWise<(u32, Vec<Option<u32>>)>,
 }
 
 /// A ranking in progress.
@@ -69,6 +72,13 @@ impl TextRanking {
             terms: None,
             counting: Counting::default(),
             run: None,
+            row_wise: RowWise::new(|query, analyzer, found| {
+                let frequencies = query.scored.iter().map(|one| {
+                    let positions = &found.positions[one.term];
+                    (!positions.is_empty()).then(|| one.frequency(positions, analyzer))
+                });
+                (found.length, frequencies.collect())
+            }),
             query,
         })
     }
@@ -88,24 +98,26 @@ impl TextRanking {
     }
 
     /// Computes the score of a row from the texts of its columns. A NULL column is an empty text.
-    pub(super) fn score(&self, columns: &[&str]) -> Result<f64> {
-        let (query, analyzer) = (&self.query.compiled, &*self.query.analyzer);
-        let found = query.occurrences(columns, analyzer);
-        let scored = query.scored.iter();
-        let frequencies = scored.map(|one| one.frequency(&found.positions[one.term], analyzer));
-        Ok(self.weights()?.score(found.length, frequencies))
+    pub(super) fn score(&self, columns: &[&str], budget: &Budget) -> Result<f64> {
+        let (length, frequencies) = self.row_wise.get(&self.query, columns, budget)?;
+        Ok(self.weights()?.score(
+            length,
+            frequencies.into_iter().map(Option::unwrap_or_default),
+        ))
     }
 
     /// Computes the BM25 statistics of a single document from the texts of its columns.
-    pub(super) fn statistics_of(&self, columns: &[&str]) -> TextStatistics {
-        let query = &self.query.compiled;
-        let found = query.occurrences(columns, &self.query.analyzer);
-        let holds = |term: usize| u64::from(!found.positions[term].is_empty());
-        TextStatistics {
+    pub(super) fn statistics_of(
+        &self,
+        columns: &[&str],
+        budget: &Budget,
+    ) -> Result<TextStatistics> {
+        let (length, frequencies) = self.row_wise.get(&self.query, columns, budget)?;
+        Ok(TextStatistics {
             documents: 1,
-            tokens: u64::from(found.length),
-            document_frequency: query.scored.iter().map(|one| holds(one.term)).collect(),
-        }
+            tokens: length.into(),
+            document_frequency: frequencies.iter().map(|own| own.is_some().into()).collect(),
+        })
     }
 
     /// Computes this shard's BM25 statistics: the number of documents, the number of tokens, and the document frequency of

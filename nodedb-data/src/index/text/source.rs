@@ -10,6 +10,7 @@ use nodedb_bridge::op::text::slop::SlopSearch;
 
 use super::corpus::Corpus;
 use super::prepared::Prepared;
+use super::row_wise::RowWise;
 use super::run::PROBED_MAX;
 use super::terms::{Terms, estimate_rows};
 use crate::index::step::{self, Stop};
@@ -38,6 +39,7 @@ const LEAVES_MAX: usize = 64;
 /// The state of a `text_match` predicate that has been prepared for one full-text index.
 pub struct TextSource {
     pub(super) query: Rc<Prepared>,
+    pub(super) row_wise: RowWise<bool>,
     terms: Terms,
     evaluation: Option<Evaluation>,
     estimate: Estimate,
@@ -116,6 +118,7 @@ impl TextSource {
         };
         TextSource {
             query: prepared,
+            row_wise: RowWise::new(|query, _, found| query.holds(found)),
             terms,
             evaluation: None,
             few_max,

@@ -59,6 +59,7 @@ impl Lookups<'_> {
 
 impl<'a> Reader for Lookups<'a> {
     type Rows = LocalBoxStream<'a, Result<RecordBatch>>;
+    const IS_ON_WORKER: bool = true;
 
     fn seed(&self, _: usize) -> Result<Self::Rows> {
         Ok(stream::iter([Ok(self.starts.clone())]).boxed_local())

@@ -47,6 +47,8 @@ const TWO_SIDED_TARGETS_MAX: usize = 4;
 /// The interface through which a graph walk reads its inputs. Each executor implements it.
 pub(super) trait Reader {
     type Rows: Stream<Item = Result<RecordBatch>> + Unpin;
+    /// Whether the walk runs on a worker, and so must give up on slow computations.
+    const IS_ON_WORKER: bool = false;
 
     /// Reads the keys of the start vertices that the seed at this position in [`WalkPlan::seeds`] supplies.
     fn seed(&self, seed: usize) -> Result<Self::Rows>;

@@ -7,7 +7,7 @@ use datafusion_common::Result;
 use nodedb_expr::batch::{array_of, batch_of};
 use nodedb_types::arrow_map::value_at;
 use nodedb_types::value::{Array, Element};
-use nodedb_types::{DataType, Value, budget};
+use nodedb_types::{DataType, Failure, SqlState, Value, budget};
 
 use super::adjacency::Adjacency;
 use super::{Reader, WalkPlan};
@@ -78,10 +78,10 @@ impl Paths {
     }
 
     /// Removes the paths collected so far and returns them as a batch, or `None` if there are none.
-    pub(super) fn take(
+    pub(super) fn take<R: Reader>(
         &mut self,
         plan: &WalkPlan,
-        graph: &Adjacency<'_, impl Reader>,
+        graph: &Adjacency<'_, R>,
     ) -> Result<Option<RecordBatch>> {
         if self.lengths.is_empty() {
             return Ok(None);
@@ -91,6 +91,17 @@ impl Paths {
                 Shown::Key { side, column } => graph.key_column(&self.ends[side], column)?,
                 Shown::Length => Arc::new(Int32Array::from(self.lengths.clone())),
                 Shown::Cost => Arc::new(Float64Array::from(self.costs.clone())),
+                Shown::Array(at, of) if R::IS_ON_WORKER => {
+                    let too_large = || {
+                        Err(Failure::new(
+                            SqlState::ProgramLimitExceeded,
+                            "the paths are too large",
+                        ))
+                    };
+                    budget::attempt(|| self.arrays(at, of, graph))
+                        .unwrap_or_else(too_large)
+                        .map_err(wrap)?
+                }
                 Shown::Array(at, of) => {
                     budget::scope(|| self.arrays(at, of, graph)).map_err(wrap)?
                 }
@@ -117,7 +128,8 @@ impl Paths {
                 let (column, row) = graph.element(at, step.side.into(), step.edge);
                 value_at(column, row, &of.into())
             });
-            let items = items.collect::<nodedb_types::Result<Vec<Value>>>()?;
+            let items = budget::ticking(items).collect::<nodedb_types::Result<Vec<Value>>>()?;
+            budget::reserve(items.iter().map(nodedb_expr::size::heap_bytes).sum());
             let array = Array::new(of, &items)?;
             budget::reserve(array.bytes().len());
             arrays.push(Value::Array(array));

@@ -42,7 +42,7 @@ pub struct Scan {
 }
 
 /// A per-row value that only an index can supply, such as the result of `text_match` or `bm25_score`.
-#[derive(Clone, Debug)]
+#[derive(Debug)]
 pub struct Extra {
     pub column: ColumnId,
     pub index: Arc<Index>,
@@ -57,6 +57,20 @@ pub struct Extra {
     pub counted: Option<Expr>,
     /// The statistics of a score, if the scan reads one partition of the table that the statement names.
     pub partitions: Option<Arc<PartitionStatistics>>,
+}
+
+/// The planner copies a scan for each partition and each score, and a query may be long. So a copy checks the limits (P5).
+impl Clone for Extra {
+    fn clone(&self) -> Extra {
+        nodedb_types::budget::tick();
+        Extra {
+            index: self.index.clone(),
+            query: self.query.clone(),
+            counted: self.counted.clone(),
+            partitions: self.partitions.clone(),
+            ..*self
+        }
+    }
 }
 
 impl Extra {

@@ -8,12 +8,13 @@
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
+use std::rc::Rc;
 
 use nodedb_expr::expr::{ColumnId, Expr};
 use nodedb_expr::function::compare::CompareOp;
 use nodedb_expr::rel::search::{Subplan, deferred};
 use nodedb_expr::rel::{JoinKind, Rel, Scan, Subquery, SubqueryKind};
-use nodedb_types::DataType;
+use nodedb_types::{DataType, budget};
 
 use super::{for_each_row, for_trees, project, reads};
 use crate::relational::graph::{
@@ -26,10 +27,13 @@ const QUERY: (ColumnId, DataType) = (ColumnId(u32::MAX - 2), DataType::Text(None
 /// Tells the scan of a subplan from the table's own in `EXPLAIN ANALYZE`. The ids of the binder are smaller.
 pub(super) const COPY_ID_BIT: u32 = 1 << 14;
 
+/// The work of copying a scan, in the units of [`budget`].
+const COPY_UNITS: usize = 1000;
+
 /// The text searches of a query that have no constant query, by their columns.
 pub(super) struct Searches {
     /// Each search's scan and call.
-    all: BTreeMap<ColumnId, (Scan, Expr)>,
+    all: BTreeMap<ColumnId, (Rc<Scan>, Expr)>,
     /// The scores that the subplan of a match returns, each with its column there.
     scores: Vec<(ColumnId, (ColumnId, DataType))>,
 }
@@ -39,8 +43,8 @@ impl Searches {
     /// Calls that the key cannot reach are left out.
     pub(super) fn new(rel: &mut Rel) -> Searches {
         let (mut scans, mut all, mut keys) = (
-            BTreeMap::<ColumnId, Scan>::new(),
-            BTreeMap::<ColumnId, (Scan, Expr)>::new(),
+            BTreeMap::<ColumnId, Rc<Scan>>::new(),
+            BTreeMap::<ColumnId, (Rc<Scan>, Expr)>::new(),
             Vec::new(),
         );
         rel.scans_mut(&mut |scan| {
@@ -48,7 +52,11 @@ impl Searches {
                 .extras
                 .iter()
                 .filter(|x| x.query.constant().is_some_and(|own| own.is_null()));
-            scans.extend(open.map(|extra| (extra.column, scan.clone())));
+            let mut shared = None;
+            for extra in open {
+                let shared = shared.get_or_insert_with(|| Rc::new(scan.clone()));
+                scans.insert(extra.column, shared.clone());
+            }
         });
         let Ok(()) = rel.map_expressions::<Infallible>(&mut |mut e| {
             if let Some((id, _)) = deferred(&e)
@@ -253,6 +261,8 @@ pub(super) fn same_row(scan: &Scan, columns: &Columns) -> Vec<Expr> {
 
 /// Builds the subplan that returns the key and the search `value` of each row that satisfies the search `condition`.
 fn subplan(scan: &Scan, condition: Option<&Expr>, value: Option<&Expr>) -> Subplan {
+    // The subplan starts from a copy of the scan, with all its searches.
+    budget::spend(COPY_UNITS);
     let for_query = |call: &Expr| {
         let ((id, _), mut call) = (deferred(call)?, call.clone());
         if let Expr::Call {

@@ -2,6 +2,7 @@
 
 use super::*;
 use crate::bind::state::Levels;
+use crate::bind::text_search::Searches;
 
 /// Returns the columns that the expressions refer to, including outer references from their subqueries.
 pub(super) fn named_columns<'e>(list: impl Iterator<Item = &'e Expr>) -> Vec<ColumnId> {
@@ -18,19 +19,23 @@ pub(super) fn named_columns<'e>(list: impl Iterator<Item = &'e Expr>) -> Vec<Col
     used
 }
 
-fn columns_of(scope: &Scope) -> impl Iterator<Item = ColumnId> {
-    let columns = scope.relations.iter().flat_map(|r| &r.columns);
-    columns.map(|c| c.id)
+/// Whether `id` is a column of one of a scope's relations, or a text search of one.
+fn is_in(scope: &Scope, searches: &Searches, id: ColumnId) -> bool {
+    scope
+        .relations
+        .iter()
+        .any(|own| searches.belongs_to(own, id))
 }
 
 /// Determines which query an aggregate call belongs to, from the columns that its expressions (`list`) reference. Returns
 /// the scope of that outer query, or `None` if the call belongs to the current query.
 pub(super) fn outer_owner<'e>(
     levels: &Levels,
+    searches: &Searches,
     list: impl Iterator<Item = &'e Expr>,
 ) -> Option<usize> {
     let used = named_columns(list);
-    let has_one = |scope| columns_of(scope).any(|id| used.contains(&id));
+    let has_one = |scope| used.iter().any(|id| is_in(scope, searches, *id));
     // An aggregate inside the call counts as a column of its query.
     let has_call =
         |(_, grouping): &(usize, &Grouping)| grouping.calls.iter().any(|(id, _)| used.contains(id));
@@ -44,10 +49,11 @@ pub(super) fn outer_owner<'e>(
 /// of aggregates, or `None` if it cannot have aggregates at this point.
 pub(super) fn grouping_around<'l>(
     levels: &'l mut Levels,
+    searches: &Searches,
     owner: usize,
     call: &mut AggregateCall,
 ) -> Result<Option<&'l mut Grouping>> {
-    let own: Vec<ColumnId> = columns_of(&levels.scopes[owner]).collect();
+    let scope = &levels.scopes[owner];
     let order = call.order.iter_mut().map(|key| &mut key.expr);
     for e in call
         .arguments
@@ -57,7 +63,7 @@ pub(super) fn grouping_around<'l>(
     {
         let taken = std::mem::replace(e, Expr::bool(true));
         *e = taken.replace(&|part| match part {
-            Expr::Column { id, data_type, .. } if own.contains(id) => {
+            Expr::Column { id, data_type, .. } if is_in(scope, searches, *id) => {
                 Some(Expr::column(*id, *data_type))
             }
             _ => None,

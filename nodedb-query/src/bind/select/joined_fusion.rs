@@ -87,7 +87,9 @@ fn tie_order(rows: &mut Rel, read: &Columns) -> Vec<SortKey> {
     if !visible(rows).iter().any(|(id, _)| has(read, *id)) {
         return Vec::new();
     }
-    let mut key = Columns::new();
+    let (mut key, mut read) = (Columns::new(), read.clone());
+    add_operands(rows, &mut read);
+    let read = &read;
     own_scans(rows, &mut |scan| {
         if scan.visible().iter().any(|(id, _)| has(read, *id)) {
             key.extend(scan.row_key());
@@ -100,6 +102,22 @@ fn tie_order(rows: &mut Rel, read: &Columns) -> Vec<SortKey> {
     key.into_iter()
         .map(|(id, of)| ascending(Expr::column(id, of)))
         .collect()
+}
+
+/// Adds the columns from which the projections in `rel` compute those in `read`.
+fn add_operands(rel: &Rel, read: &mut Columns) {
+    if let Rel::Project { expressions, .. } = rel {
+        for (id, e) in expressions {
+            if has(read, *id) {
+                let mut used = columns_used(e);
+                used.retain(|(own, _)| !has(read, *own));
+                read.extend(used);
+            }
+        }
+    }
+    rel.inputs()
+        .into_iter()
+        .for_each(|input| add_operands(input, read));
 }
 
 fn by_windows(

@@ -11,6 +11,11 @@ use super::text_indexes;
 use crate::bind::select::search::{is_volatile, key_among};
 use crate::bind::state::Statement;
 
+/// Whether `rel` is the filter with the row policies of its table.
+fn is_policy(rel: &Rel) -> bool {
+    matches!(rel, Rel::Filter { input, .. } if matches!(&**input, Rel::Scan(scan) if scan.is_fenced || scan.allowed.is_some()))
+}
+
 impl Statement {
     /// Records the query of a view with a security barrier.
     pub(in crate::bind) fn note_barrier(&mut self, view: &Rel) {
@@ -48,12 +53,13 @@ impl Statement {
             // Another reference may compute the scores.
             (Rel::Materialized { .. }, _) => view = None,
             // Row policies restrict the statistics by themselves.
-            (Rel::Filter { input, .. }, _) if matches!(&**input, Rel::Scan(scan) if scan.is_fenced || scan.allowed.is_some()) =>
-                {}
+            _ if is_policy(rel) => {}
             (Rel::Filter { predicate, .. }, Some(all)) => all.insert(0, predicate.clone()),
             // The conditions above an inner barrier must not see the rows that it hides.
             (Rel::Limit { input, .. }, Some(all))
-                if !matches!(**input, Rel::Filter { .. })
+                if !(view.is_some()
+                    && is_policy(input)
+                    && input.base_table().is_some_and(|scan| scan.is_fenced))
                     && !all.iter().all(Expr::is_leakproof) =>
             {
                 terms = None

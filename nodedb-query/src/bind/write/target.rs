@@ -498,8 +498,10 @@ impl Binder<'_> {
         };
         self.reads(Relation::View(view.clone()), &level.columns, true);
         target.views.insert(0, level);
-        let searches = &mut self.statement.searches;
-        searches.note_derived(&Rel::Scan(target.scan.clone()));
+        if command != Command::Insert {
+            let searches = &mut self.statement.searches;
+            searches.note_derived(&Rel::Scan(target.scan.clone()));
+        }
         if view.options.is_barrier() {
             self.statement.note_written_barrier(&target.rows());
         }
