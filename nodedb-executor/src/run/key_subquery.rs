@@ -24,9 +24,9 @@ use nodedb_expr::size::heap_bytes;
 use nodedb_planner::plan::relational::RelationalPlan;
 use nodedb_planner::relational::visible;
 use nodedb_types::arrow_map::value_at;
-use nodedb_types::{DataType, Result, Value, key};
+use nodedb_types::{DataType, Result, Value, budget, key};
 
-use super::probe::known;
+use super::probe::{identity, known};
 use super::temporary::TemporaryFiles;
 use super::{RunContext, session};
 
@@ -173,14 +173,17 @@ pub(super) async fn evaluate_all(
     let mut terms: BTreeMap<String, Option<Expr>> = BTreeMap::new();
     loop {
         let mut next = None;
-        replace(rel, &mut |operand, keys| {
-            let shown = format!("{operand:?} {keys:?}");
-            let term = terms.get(&shown).cloned();
-            if term.is_none() && next.is_none() {
-                next = Some((shown, operand.clone(), keys.clone()));
-            }
-            term.flatten()
-        });
+        budget::scope(|| {
+            replace(rel, &mut |operand, keys| {
+                let shown = identity(&(operand, keys));
+                let term = terms.get(&shown).cloned();
+                if term.is_none() && next.is_none() {
+                    next = Some((shown, operand.clone(), keys.clone()));
+                }
+                term.flatten()
+            });
+            Ok(())
+        })?;
         let Some((shown, operand, keys)) = next else {
             return Ok(charges);
         };

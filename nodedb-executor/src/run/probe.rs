@@ -7,6 +7,7 @@
 //! is `IN` below a ranking ([`super::key_subquery`]).
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::fmt::{self, Write};
 use std::sync::Arc;
 
 use futures::StreamExt;
@@ -254,6 +255,22 @@ fn settled(e: &Expr) -> Option<Expr> {
     Some(Expr::InSet(operand.clone(), Arc::new(set.ok()?)))
 }
 
+/// Returns a text that is the same for equal parts of a plan. It repeats their constants, so it can be very long. Inside a
+/// [`budget::scope`] it stays within the statement's memory.
+pub(super) fn identity(part: &impl fmt::Debug) -> String {
+    struct Text(String);
+    impl Write for Text {
+        fn write_str(&mut self, more: &str) -> fmt::Result {
+            budget::reserve(more.len());
+            self.0.write_str(more)
+        }
+    }
+    let mut text = Text(String::new());
+    // Writing to a string cannot fail.
+    let _ = write!(text, "{part:?}");
+    text.0
+}
+
 /// Evaluates the uncorrelated scalar subqueries of a query, innermost first, and replaces them with their values.
 /// Returns the charge for their memory.
 pub(super) async fn evaluate_subqueries(
@@ -268,14 +285,16 @@ pub(super) async fn evaluate_subqueries(
         let mut seen = BTreeSet::new();
         // In the order of the statement, which matters to calls with effects.
         let mut innermost: Vec<(String, Subquery)> = Vec::new();
-        replace(&mut query.rel, &mut |subquery, _| {
-            if !has_inner(subquery) {
-                let shown = format!("{subquery:?}");
-                if seen.insert(shown.clone()) {
-                    innermost.push((shown, subquery.clone()));
+        budget::scope(|| {
+            replace(&mut query.rel, &mut |subquery, _| {
+                if !has_inner(subquery) {
+                    let shown = identity(subquery);
+                    if seen.insert(shown.clone()) {
+                        innermost.push((shown, subquery.clone()));
+                    }
                 }
-            }
-            None
+                None
+            })
         })?;
         if innermost.is_empty() {
             if has_json {
@@ -300,7 +319,7 @@ pub(super) async fn evaluate_subqueries(
         let mut has_room = Ok(());
         replace(&mut query.rel, &mut |subquery, _| {
             let outcome = outcomes
-                .get(&format!("{subquery:?}"))
+                .get(&identity(subquery))
                 .filter(|_| has_room.is_ok())?;
             has_room = charge.add(outcome.as_ref().map_or(0, heap_bytes));
             Some(known(outcome.clone(), subquery.data_type()))

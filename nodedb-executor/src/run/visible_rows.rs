@@ -155,12 +155,15 @@ impl<'a> Evaluator<'a> {
     pub(super) async fn evaluate_all(&mut self, rel: &mut Rel) -> Result<()> {
         let (mut distinct, mut places) = (Vec::<(String, Guarded)>::new(), Vec::new());
         if rel.has_search() {
-            visit(rel, None, &mut |_, own| {
-                let shown = format!("{:?}", (own.scan.visible(), &own.policy, &own.narrowing));
-                let known = distinct.iter().position(|(known, _)| *known == shown);
-                places.push(known.unwrap_or(distinct.len()));
-                distinct.extend(known.is_none().then_some((shown, own)));
-            });
+            budget::scope(|| {
+                visit(rel, None, &mut |_, own| {
+                    let shown = probe::identity(&(own.scan.visible(), &own.policy, &own.narrowing));
+                    let known = distinct.iter().position(|(known, _)| *known == shown);
+                    places.push(known.unwrap_or(distinct.len()));
+                    distinct.extend(known.is_none().then_some((shown, own)));
+                });
+                Ok(())
+            })?;
         }
         if places.is_empty() {
             return Ok(());

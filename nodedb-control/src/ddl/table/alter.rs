@@ -275,24 +275,9 @@ async fn carry_out(
             validate(ddl, &collection, &name::fold(&name)?).await
         }
         Operation::AlterConstraint { name, timing } => {
-            let (name, mut changed) = (name::fold(&name)?, Collection::clone(&collection));
-            let key = changed.references.iter_mut().find(|key| key.name == name);
-            let key = key.ok_or_else(|| no_constraint(ddl, &collection, &name, "foreign key"))?;
-            key.timing = timing;
-            let to = ddl
-                .catalog()
-                .collection_by_id(key.to)
-                .map(|to| to.name.clone());
-            ddl.replace(changed).await?;
-            // A graph relies on a key from the moment that it cannot be deferred.
-            if let Some(to) = to
-                && ddl.catalog().is_in_graph(&collection.name)
-            {
-                let tables = [collection.name.clone(), to];
-                stop.unless(Box::pin(super::unchecked::check_between(ddl, &tables)))
-                    .await??;
-            }
-            Ok(Outcome::Done)
+            let name = name::fold(&name)?;
+            let set = super::unchecked::set_timing(ddl, &collection, &name, timing, stop);
+            Box::pin(set).await.map(|()| Outcome::Done)
         }
         Operation::SetSchema(_)
         | Operation::Owner(_)
@@ -640,7 +625,12 @@ async fn using_index(
 }
 
 /// The error for a name that no constraint of the `wanted` kinds has.
-fn no_constraint(ddl: &DdlContext, table: &Collection, name: &str, wanted: &str) -> Failure {
+pub(super) fn no_constraint(
+    ddl: &DdlContext,
+    table: &Collection,
+    name: &str,
+    wanted: &str,
+) -> Failure {
     let what = format!("constraint \"{name}\" of relation \"{}\"", table.name);
     match constraint::check_name_is_free(table, &ddl.catalog(), name) {
         Ok(()) => Failure::new(SqlState::UndefinedObject, format!("{what} does not exist")),

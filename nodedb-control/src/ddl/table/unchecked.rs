@@ -6,10 +6,12 @@
 
 use std::sync::Arc;
 
+use nodedb_types::schema::ReferenceTiming;
 use nodedb_types::{Collection, Failure, RelationName, Result, SqlState};
 
-use super::alter::first_orphan;
+use super::alter::{first_orphan, no_constraint};
 use crate::ddl::change::DdlContext;
+use crate::ddl::stop::Stop;
 use crate::transaction::locks::table;
 
 /// Switches the foreign keys of a locked table on or off, and returns its new definition. Fails with 42501 if the table
@@ -41,6 +43,27 @@ pub(in crate::ddl) async fn switch(
     ddl.catalog().require(&table.name).cloned()
 }
 
+/// `ALTER CONSTRAINT` on a locked table. A graph relies on a foreign key once it cannot be deferred, so the key is checked.
+pub(super) async fn set_timing(
+    ddl: &DdlContext,
+    table: &Collection,
+    name: &str,
+    timing: ReferenceTiming,
+    stop: &mut Stop,
+) -> Result<()> {
+    let (mut changed, catalog) = (table.clone(), ddl.catalog());
+    let key = changed.references.iter_mut().find(|key| key.name == name);
+    let key = key.ok_or_else(|| no_constraint(ddl, table, name, "foreign key"))?;
+    key.timing = timing;
+    let to = catalog.collection_by_id(key.to);
+    ddl.replace(changed).await?;
+    if let Some(to) = to.filter(|_| catalog.is_in_graph(&table.name)) {
+        let tables = [table.name.clone(), to.name.clone()];
+        stop.unless(Box::pin(check_between(ddl, &tables))).await??;
+    }
+    Ok(())
+}
+
 /// Fails with 23503 if a row of one of `tables` violates a valid foreign key to one of them. It first waits for the
 /// transactions that have written to them without foreign keys.
 pub(in crate::ddl) async fn check_between(ddl: &DdlContext, tables: &[RelationName]) -> Result<()> {
@@ -52,7 +75,7 @@ pub(in crate::ddl) async fn check_between(ddl: &DdlContext, tables: &[RelationNa
         for key in of.references.iter().filter(|key| key.is_valid) {
             if let Some(to) = catalog.collection_by_id(key.to)
                 && tables.contains(&to.name)
-                && key.timing == nodedb_types::schema::ReferenceTiming::Always
+                && key.timing == ReferenceTiming::Always
                 && first_orphan(&ddl.reader(), of, to, key).await?.is_some()
             {
                 let message = format!(

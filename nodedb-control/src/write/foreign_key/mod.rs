@@ -68,7 +68,18 @@ pub(super) fn are_ignored(context: &StatementContext, table: &Collection) -> boo
 }
 
 /// Fails with 0A000 if a property graph relies on the foreign keys of `table`, which a write is about to ignore.
-fn refuse_graph(catalog: &Snapshot, table: &Collection) -> Result<()> {
+/// No graph can be created over the table until the transaction ends.
+async fn refuse_graph(
+    context: &StatementContext,
+    command: &Command,
+    table: &Collection,
+) -> Result<()> {
+    let own = StatementContext {
+        command: Some(command.clone()),
+        ..context.clone()
+    };
+    locks::table::share(&own, locks::table::unchecked_writes(table.id)).await?;
+    let catalog = command.transaction.catalog();
     let has_keys =
         || !table.references.is_empty() || catalog.references_to(table.id).next().is_some();
     match catalog.is_in_graph(&table.name) && has_keys() {
@@ -92,16 +103,7 @@ pub(super) async fn enforce(
 ) -> Result<()> {
     let table = &written.collection;
     if are_ignored(context, table) {
-        let own = StatementContext {
-            command: Some(command.clone()),
-            ..context.clone()
-        };
-        Box::pin(locks::table::share(
-            &own,
-            locks::table::unchecked_writes(table.id),
-        ))
-        .await?;
-        return refuse_graph(&command.transaction.catalog(), table);
+        return Box::pin(refuse_graph(context, command, table)).await;
     }
     for reference in table
         .references

@@ -56,13 +56,12 @@ impl Statement {
             _ if is_policy(rel) => {}
             (Rel::Filter { predicate, .. }, Some(all)) => all.insert(0, predicate.clone()),
             // The conditions above an inner barrier must not see the rows that it hides.
-            (Rel::Limit { input, .. }, Some(all))
-                if !(view.is_some()
-                    && is_policy(input)
-                    && input.base_table().is_some_and(|scan| scan.is_fenced))
-                    && !all.iter().all(Expr::is_leakproof) =>
-            {
-                terms = None
+            (Rel::Limit { input, .. }, Some(all)) => {
+                let is_fenced = input.base_table().is_some_and(|scan| scan.is_fenced);
+                let is_of_policy = view.is_some() && is_policy(input) && is_fenced;
+                if !is_of_policy && !all.iter().all(Expr::is_leakproof) {
+                    terms = None
+                }
             }
             _ => {}
         }
