@@ -92,6 +92,11 @@ pub trait Rows {
     /// Starts to load rows into the CPU cache, so that their cache misses overlap. It does nothing for rows that are adjacent.
     fn prefetch(&self, _ids: &[u32]) {}
 
+    /// Returns the number of the page that holds a row, if that page must be read from disk first.
+    fn page_on_disk(&self, _id: u32) -> Option<u32> {
+        None
+    }
+
     /// Returns those of a block's `rows` that are in [`Rows::alive`].
     fn alive_among(&self, block: u16, mut rows: BlockSet) -> BlockSet {
         rows.intersect(&self.alive(block));

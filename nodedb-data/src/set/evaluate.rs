@@ -24,6 +24,11 @@ use crate::index::Truth;
 use crate::pace::{BLOCK_OPERATION, ROW_READ};
 use crate::row_set::BlockSet;
 
+/// So many rows show how many pages of a block's rows are on disk. Fewer rows count as being in memory.
+const SAMPLED_ROWS: u64 = 16;
+/// The cost of reading a page from disk, in work units.
+const PAGE_READ: u64 = 1000;
+
 /// Selects the row versions against which the predicates of a set expression are evaluated.
 #[derive(Clone, Copy)]
 pub(super) enum EvaluatedState<'a> {
@@ -211,9 +216,9 @@ impl Part {
             let rows = wanted.cloned().unwrap_or_else(|| self.alive(scope));
             return Box::pin(self.row_wise(cx, leaf, scope.block, &rows)).await;
         };
-        let (all, from_ns) = (self.rows.rows_alive(), cx.metered_ns());
+        let from_ns = cx.metered_ns();
         let truth = match leaf.form() {
-            Form::Index { method, source } if !is_cheaper_by_row(leaf, wanted, all) => {
+            Form::Index { method, source } if !self.chooses_rows(leaf, scope.block, wanted) => {
                 let mut truth = cx
                     .drive(|turn| {
                         let source = &mut source.borrow_mut();
@@ -236,7 +241,7 @@ impl Part {
                 }
                 truth
             }
-            Form::Keys(keys) if !is_cheaper_by_row(leaf, wanted, all) => {
+            Form::Keys(keys) if !self.chooses_rows(leaf, scope.block, wanted) => {
                 cx.drive(|turn| {
                     let keys = &mut keys.borrow_mut();
                     keys.poll_block(&*self.rows, scope.block, turn)
@@ -264,15 +269,24 @@ impl Part {
         }
         Ok(truth)
     }
-}
 
-/// A small set drives: few rows are asked one by one where the source would first have to gather
-/// much.
-fn is_cheaper_by_row(leaf: &Leaf, wanted: Option<&BlockSet>, all: u64) -> bool {
-    let Some(wanted) = wanted else {
-        return false;
-    };
-    let estimate = leaf.estimate(all);
-    let by_row = wanted.len() as u64 * u64::from(ROW_READ + estimate.row);
-    by_row < estimate.setup
+    /// Decides whether to test the `wanted` rows one by one. That goes on until it has cost as much as preparing the
+    /// source's set would, so the total is at most twice that of the better choice.
+    fn chooses_rows(&self, leaf: &Leaf, block: u16, wanted: Option<&BlockSet>) -> bool {
+        let Some(wanted) = wanted else {
+            return false;
+        };
+        let (estimate, rows) = (leaf.estimate(self.rows.rows_alive()), wanted.len() as u64);
+        let mut total = leaf.spent_by_row.get() + rows * u64::from(ROW_READ + estimate.row);
+        if total < estimate.setup && rows > SAMPLED_ROWS {
+            let sample = wanted.surrogates(block).take(SAMPLED_ROWS as usize);
+            let mut pages = Vec::from_iter(sample.filter_map(|id| self.rows.page_on_disk(id)));
+            pages.dedup();
+            total += pages.len() as u64 * PAGE_READ * rows / SAMPLED_ROWS;
+        }
+        if total < estimate.setup {
+            leaf.spent_by_row.set(total);
+        }
+        total < estimate.setup
+    }
 }

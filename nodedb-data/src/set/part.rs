@@ -63,6 +63,8 @@ pub(super) struct Leaf {
     pub(super) counts_matches: bool,
     /// Its condition, if its index answers that for all rows but those with an out-of-line shape.
     pub(super) exact: Option<spatial::Op>,
+    /// The estimated work units of testing its rows one by one so far.
+    pub(super) spent_by_row: Cell<u64>,
     /// Rows found true, and blocks answered.
     tally: Cell<(u64, u64)>,
     /// In a metered query: rows found true that were out of question already, and CPU time in nanoseconds.
@@ -231,6 +233,7 @@ impl Part {
                 } if !matches!(op, spatial::Op::Candidates { .. }) => Some(op.clone()),
                 _ => None,
             },
+            spent_by_row: Cell::default(),
             tally: Cell::default(),
             unwanted: Cell::default(),
             cpu_ns: Cell::default(),

@@ -427,6 +427,10 @@ impl View {
 }
 
 impl Rows for View {
+    fn page_on_disk(&self, id: u32) -> Option<u32> {
+        self.table.page_on_disk(id)
+    }
+
     fn shard(&self) -> ShardId {
         self.table.shard
     }

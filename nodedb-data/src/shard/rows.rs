@@ -52,6 +52,11 @@ impl Rows for Table {
         rows
     }
 
+    fn page_on_disk(&self, id: u32) -> Option<u32> {
+        let location = self.locations.borrow().get(Surrogate::new(id)?);
+        self.log.borrow().segment_on_disk(location)
+    }
+
     fn prefetch(&self, ids: &[u32]) {
         if !matches!(ids, [first, .., last] if first.abs_diff(*last) as usize > 4 * ids.len()) {
             return;

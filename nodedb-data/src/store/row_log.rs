@@ -485,6 +485,13 @@ impl RowLog {
         self.segments.read(segment_of(location))
     }
 
+    /// Returns the number of the segment that holds the version at `location`, if that segment is not in memory.
+    pub fn segment_on_disk(&self, location: Location) -> Option<u32> {
+        location
+            .segment()
+            .filter(|n| self.segments.contains(*n) && self.segments.peek(*n).is_none())
+    }
+
     /// Prefetches the start of a row version into the processor's cache, if its segment is in memory.
     pub fn prefetch(&self, location: Location) {
         if let Some(segment) = location.segment().and_then(|n| self.segments.peek(n)) {
