@@ -19,7 +19,7 @@ use nodedb_types::limits::VECTOR_RECALL_KINDS_MAX;
 /// The weight of all samples of a class. Beyond it, older ones fade.
 const WEIGHT_MAX: f64 = 400.0;
 /// A sample costs many searches. So the first queries are all sampled, until there are this many samples.
-const FIRST_SAMPLES: f64 = 32.0;
+const FIRST_SAMPLES: f64 = 48.0;
 /// After that, the queries between two samples are this multiple of the samples, up to the second number.
 const GAP_PER_SAMPLE: f64 = 3.0;
 const GAP_MAX: f64 = 400.0;
@@ -29,7 +29,9 @@ const SAMPLES_PER_GAP: f64 = 20.0;
 const IDLE_GAP_MAX: u32 = 256;
 /// After one change for so many indexed rows, a kind is sampled at its next query.
 const ROWS_PER_CHANGE: u64 = 8;
-/// The margin assumes that the next sample misses this share of its rows. Else a few perfect samples would pass.
+/// The margin for chance, in standard errors of the mean recall.
+const STANDARD_ERRORS: f64 = 2.0;
+/// The margin also assumes that the next sample misses this share of its rows. Else a few perfect samples would pass.
 const ASSUMED_MISS: f64 = 0.3;
 
 /// A group of similar vector searches, for which recall (the fraction of the true nearest rows found) is measured
@@ -96,7 +98,8 @@ impl Samples {
         steps.find_map(|(step, (sum, squares))| {
             let mean = sum / self.weight;
             let variance = (squares / self.weight - mean * mean).max(0.0);
-            let margin = (variance / self.weight).sqrt() + ASSUMED_MISS / self.weight;
+            let margin =
+                STANDARD_ERRORS * (variance / self.weight).sqrt() + ASSUMED_MISS / self.weight;
             (mean - margin >= f64::from(target)).then(|| Effort {
                 ef: ef_of_step(k, step),
                 recall: Some(mean as f32),

@@ -3,6 +3,7 @@
 mod activity;
 mod advisory;
 mod audit;
+mod conditions;
 mod conflicts;
 mod constraints;
 mod consumers;

@@ -361,7 +361,13 @@ fn equal_parameters_make_one_ranking() {
         let row = client.query_one(inner, &[&river, &river]).await;
         assert_eq!(row.expect("one ranking").get::<_, i64>(0), 2);
         let other = client.query(ranked, &[&river, &river, &"stone"]).await;
-        assert_eq!(code(other), "0A000");
+        let ids = Vec::from_iter(
+            other
+                .expect("two rankings")
+                .iter()
+                .map(|row| row.get::<_, i32>(0)),
+        );
+        assert_eq!(ids, [1, 2], "no match has a stone, so the key decides");
     });
     node.stop().expect("stops");
 }

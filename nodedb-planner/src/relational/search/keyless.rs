@@ -11,7 +11,7 @@ use nodedb_expr::rel::search::deferred;
 use nodedb_expr::rel::{JoinKind, Rel};
 use nodedb_types::{Failure, Result};
 
-use super::{is_within, project, reads};
+use super::{is_repeatable_under_policies, is_within, project, reads};
 use crate::relational::graph::{filter, for_subqueries, kept, one_row, substituted, visible};
 
 /// Moves each search for which `has_key` is false into the side of the join that it searches. Returns whether there was
@@ -64,7 +64,7 @@ fn place(rel: &mut Rel, call: &Expr, is_required: bool) -> bool {
         let fits = |asking: &Rel, searched: &Rel| {
             is_within(query, &visible(asking))
                 && reads(&result, &visible(searched))
-                && searched.is_repeatable()
+                && is_repeatable_under_policies(searched)
         };
         let is_lateral = |left: &Rel, right: &Rel| {
             right

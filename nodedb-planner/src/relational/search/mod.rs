@@ -90,6 +90,24 @@ pub fn columns_used(e: &Expr) -> Columns {
     used.into_iter().collect()
 }
 
+/// As [`Rel::is_repeatable`], but row policies do not count. Every evaluation of a policy yields rows that the user may see.
+pub fn is_repeatable_under_policies(rel: &Rel) -> bool {
+    fn remove_policies(rel: &mut Rel) {
+        if let Rel::Filter { input, predicate } = rel
+            && matches!(&**input, Rel::Scan(scan) if scan.is_fenced)
+        {
+            *predicate = Expr::bool(true);
+        }
+        rel.inputs_mut().into_iter().for_each(remove_policies);
+        for_subqueries(rel, &mut |own| remove_policies(&mut own.rel));
+    }
+    rel.is_repeatable() || {
+        let mut bare = rel.clone();
+        remove_policies(&mut bare);
+        bare.is_repeatable()
+    }
+}
+
 /// Turns each text search whose query has become a constant into a column of its scan.
 fn fill_in_queries(rel: &mut Rel, given: &Given<'_>) -> Result<()> {
     let mut queries = BTreeMap::new();

@@ -5,10 +5,10 @@
 
 use nodedb_expr::expr::Expr;
 use nodedb_expr::rel::{Rel, Scan, SetKind};
-use nodedb_planner::relational::search::columns_used;
+use nodedb_planner::relational::search::{columns_used, is_repeatable_under_policies};
 
 use super::text_indexes;
-use crate::bind::select::search::{is_volatile, key_among};
+use crate::bind::select::search::key_among;
 use crate::bind::state::Statement;
 
 /// Whether `rel` is the filter with the row policies of its table.
@@ -82,7 +82,7 @@ impl Statement {
         let mut shown = terms.map(Expr::all).filter(is_of_row).or_else(|| {
             // The copy must choose the same rows as the view.
             let rows = view
-                .filter(|own| !is_volatile(own) && own.is_repeatable())?
+                .filter(|own| is_repeatable_under_policies(own))?
                 .clone();
             key_among(self, scan, rows)
         });
