@@ -61,14 +61,14 @@ pub fn parse(text: &str, columns: &[&str]) -> Result<Query> {
             "a text query with OR or NOT may have at most {TERMS_MAX} terms"
         )));
     }
-    match (text.len() > BYTES_MAX, is_plain) {
-        (true, true) => return parse(beginning(text), columns),
-        (true, false) => {
-            return Err(too_complex(format!(
+    if text.len() > BYTES_MAX {
+        let (start, is_whole) = beginning(text);
+        return match is_whole || is_plain {
+            true => parse(&start, columns),
+            false => Err(too_complex(format!(
                 "a text query with OR or NOT may have at most {BYTES_MAX} bytes"
-            )));
-        }
-        (false, _) => {}
+            ))),
+        };
     }
     let matched = matched_parentheses(&tokens);
     let mut groups = vec![Group::default()];
@@ -106,7 +106,10 @@ pub fn parse(text: &str, columns: &[&str]) -> Result<Query> {
 
 /// Parses a query in the syntax of web search engines. Only the first [`TERMS_MAX`] terms of a very long text are used.
 pub fn parse_web(text: &str) -> Query {
-    let mut lexer = Lexer::new(beginning(text));
+    if text.len() > BYTES_MAX {
+        return parse_web(&beginning(text).0);
+    }
+    let mut lexer = Lexer::new(text);
     let mut terms: Vec<Vec<Query>> = Vec::new();
     let mut is_or = false;
     for _ in 0..TERMS_MAX {
@@ -130,15 +133,19 @@ pub fn parse_web(text: &str) -> Query {
     }
 }
 
-/// Cuts a text to [`BYTES_MAX`], between two words if possible.
-fn beginning(text: &str) -> &str {
-    if text.len() <= BYTES_MAX {
-        return text;
+/// Returns the words of a text that fit into [`BYTES_MAX`] with one space after each, and whether those are all.
+fn beginning(text: &str) -> (String, bool) {
+    let mut start = String::new();
+    for word in text.split_whitespace() {
+        if start.len() + word.len() >= BYTES_MAX {
+            if start.is_empty() {
+                start.push_str(&word[..word.floor_char_boundary(BYTES_MAX)]);
+            }
+            return (start, false);
+        }
+        start.extend([word, " "]);
     }
-    let start = &text[..text.floor_char_boundary(BYTES_MAX)];
-    start
-        .rsplit_once(char::is_whitespace)
-        .map_or(start, |(words, _)| words)
+    (start, true)
 }
 
 fn too_complex(message: impl Into<String>) -> Failure {
