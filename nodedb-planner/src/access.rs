@@ -199,6 +199,7 @@ fn number_copies(query: &mut Query) {
 
 /// A query on one table, flattened from a chain of operators into a scan with its conditions, order and limit. All
 /// expressions refer to the scan's columns.
+#[derive(Clone)]
 pub struct Chain {
     pub scan: Scan,
     pub conjuncts: Vec<Expr>,
@@ -755,9 +756,13 @@ pub(crate) fn merge_keys(
             output.len() - 1
         })
     };
+    let (last, data_type) = match scan.hints.is_key_hidden && !matches!(order, Order::Key(_)) {
+        true => (OutputColumn::Surrogate, DataType::Int8),
+        false => (OutputColumn::Key, DataType::Bytea),
+    };
     let key = |place: &mut dyn FnMut(OutputColumn) -> usize, descending: bool| MergeKey {
-        column: place(OutputColumn::Key),
-        data_type: DataType::Bytea,
+        column: place(last.clone()),
+        data_type,
         descending,
         nulls_first: false,
     };

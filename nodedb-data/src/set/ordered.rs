@@ -6,6 +6,8 @@
 //! Order bytes are complemented for a descending order. No key is a prefix of another, so this
 //! reverses the order, and one comparison serves both directions.
 
+use std::borrow::Cow;
+
 use nodedb_bridge::op::key_ranges;
 use nodedb_bridge::op::ordered::Op;
 use nodedb_bridge::plan::{Direction, Ties};
@@ -20,7 +22,7 @@ use super::send::{MemoryCharge, Sender};
 use super::sorter::{Sorted, Sorter};
 use super::walk;
 use crate::row_set::BlockSet;
-use crate::rows::PREFETCHED_ROWS;
+use crate::rows::{PREFETCHED_ROWS, Version};
 
 /// The source of a query's sort order: the primary key or an ordered index.
 #[derive(Clone, Copy)]
@@ -48,6 +50,14 @@ fn sort_key(
         key_ranges::encode(&value.to_owned(), order, &mut bytes)?;
     }
     Ok(bytes)
+}
+
+/// Returns the bytes that order a row among rows that are equal otherwise.
+pub(super) fn tie_bytes<'v>(part: &Part, version: &Version<'v>) -> Cow<'v, [u8]> {
+    match part.hints.breaks_ties_by_id {
+        true => Cow::Owned(version.surrogate.get().to_be_bytes().into()),
+        false => Cow::Borrowed(version.key),
+    }
 }
 
 /// A row in its place: order bytes, bytes that break ties, position of its part, surrogate.
@@ -210,7 +220,7 @@ impl<'a> Gather<'a> {
             } = by
             {
                 tie = sort_key(part, row, columns.iter().copied())?;
-                tie.extend_from_slice(version.key);
+                tie.extend_from_slice(&tie_bytes(part, &version));
             }
             let order = turn(order, direction);
             if !sorter.wants(|worst| (&*order, &*tie).cmp(&(&*worst.0, &*worst.1))) {

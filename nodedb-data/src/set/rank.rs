@@ -28,7 +28,7 @@ use nodedb_types::{Collection, DataType, Failure, Result, SqlState};
 
 use super::context::Context;
 use super::cutoff::Cutoff;
-use super::ordered::finish;
+use super::ordered::{finish, tie_bytes};
 use super::part::{Form, Part, index_of};
 use super::scan::Scan;
 use super::send::{MemoryCharge, Sender};
@@ -238,12 +238,24 @@ pub(super) async fn send(
             continue;
         }
         let mut equal = vec![RowSet::new(); parts.len()];
+        // 0 and -0 tie, but each row keeps its sign.
+        let mut negated = equal.clone();
         equal[first.part].insert(first.row);
         while let Some(next) = sorted.next_if(|next| next.compare(&first).is_eq()) {
             equal[next.part].insert(next.row);
+            if next.score.is_sign_negative() != first.score.is_sign_negative() {
+                negated[next.part].insert(next.row);
+            }
             cx.spend(1).await?;
         }
-        send_equal(cx, parts, &equal, Some(first.score), sender).await?;
+        let score = |at: usize, row| {
+            Some(if negated[at].contains(row) {
+                -first.score
+            } else {
+                first.score
+            })
+        };
+        send_equal(cx, parts, &equal, &score, sender).await?;
     }
     // If more rows are wanted, all rows with a score have been returned, so no ranker has held one
     // back.
@@ -252,7 +264,7 @@ pub(super) async fn send(
             scored + unscored.iter().map(RowSet::len).sum::<u64>(),
             set_rows
         );
-        send_equal(cx, parts, &unscored, None, sender).await?;
+        send_equal(cx, parts, &unscored, &|_, _| None, sender).await?;
     }
     Ok(Outcome { set_rows, method })
 }
@@ -313,7 +325,7 @@ async fn send_equal(
     cx: &Context,
     parts: &[Part],
     rows: &[RowSet],
-    score: Option<f64>,
+    score: &dyn Fn(usize, u32) -> Option<f64>,
     sender: &mut Sender<'_>,
 ) -> Result<()> {
     let mut sorter = Sorter::<(Box<[u8]>, usize, u32)>::new(sender.limit());
@@ -322,9 +334,10 @@ async fn send_equal(
     for (at, (part, set)) in parts.iter().zip(rows).enumerate() {
         read += set.len();
         part.read_each(cx, set.iter(), 1, |version, _| {
-            if sorter.wants(|worst| version.key.cmp(&worst.0)) {
-                held.add(version.key.len() + ENTRY_BYTES)?;
-                let entry = (version.key.into(), at, version.surrogate.get());
+            let tie = tie_bytes(part, &version);
+            if sorter.wants(|worst| (*tie).cmp(&worst.0)) {
+                held.add(tie.len() + ENTRY_BYTES)?;
+                let entry = (tie.into(), at, version.surrogate.get());
                 let (units, dropped) = sorter.push(entry);
                 cx.budget().spend(units);
                 if let Some((key, ..)) = dropped {
@@ -338,7 +351,7 @@ async fn send_equal(
     // Each of them was read for its key, and those that are sent are not counted again.
     let before = sender.fetched;
     for (_, at, row) in finish(cx, sorter).await? {
-        sender.row(&parts[at], row, score).await?;
+        sender.row(&parts[at], row, score(at, row)).await?;
     }
     sender.fetched = before + read;
     Ok(())

@@ -29,6 +29,7 @@ impl KeptQuery {
         let scan = &chain.scan;
         let is_plain = scan.extras.is_empty()
             && !scan.hints.is_copied
+            && !scan.hints.is_key_hidden
             && !is_array(&scan.collection)
             && chain.conjuncts.iter().all(|e| is_steady(scan, e))
             && query

@@ -32,7 +32,7 @@ pub(super) struct Wanted<'a> {
     first: Option<usize>,
     /// Without the terms that cannot change the order.
     terms: Vec<Term>,
-    /// Whether the hidden key of a table without a primary key follows the terms.
+    /// Whether the row id, or the hidden key of a table without a primary key, follows the terms.
     ends_with_row_key: bool,
 }
 
@@ -51,7 +51,9 @@ impl<'a> Wanted<'a> {
     /// Returns `None` if one of `keys` is not a column of the scanned table, or has a type that indexes cannot sort.
     pub(super) fn new(scan: &'a Scan, conjuncts: &[Expr], keys: &[SortKey]) -> Option<Wanted<'a>> {
         let conditions = Conditions::new(scan, conjuncts, None);
-        let (mut terms, mut ends_with_row_key) = (Vec::<Term>::new(), false);
+        let is_by_id = scan.hints.is_key_hidden;
+        let last = scan.identity[if is_by_id { 0 } else { 3 }];
+        let (mut terms, mut ends_with_row_key) = (Vec::<Term>::new(), is_by_id);
         for key in keys {
             let is_known = |column: &usize| {
                 conditions.is_fixed(*column) || terms.iter().any(|term| term.0 == *column)
@@ -60,7 +62,7 @@ impl<'a> Wanted<'a> {
                 break;
             }
             let id = bare_column(&key.expr).filter(|_| key::is_in_order(&key.expr.data_type()))?;
-            if id == scan.identity[3] && !key.descending {
+            if id == last && !key.descending {
                 ends_with_row_key = true;
                 break;
             }
@@ -178,6 +180,7 @@ impl<'a> Wanted<'a> {
                 .all(|(column, order)| key.next() == Some(column) && !order.descending)
         };
         let end = (walk.terms..self.terms.len()).find(is_by_key);
+        let end = end.filter(|_| !self.scan.hints.is_key_hidden);
         &self.terms[walk.terms..end.unwrap_or(self.terms.len())]
     }
 

@@ -404,6 +404,7 @@ impl Ids {
             root.is_fenced,
         );
         scan.hints.is_scored_only = root.hints.is_scored_only;
+        scan.hints.is_key_hidden = root.hints.is_key_hidden;
         for extra in &mut scan.extras {
             extra.counted = extra.counted.take().map(|counted| counted.replace(&own));
         }

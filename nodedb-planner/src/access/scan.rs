@@ -35,6 +35,18 @@ pub struct ScanRequest<'a> {
 /// Plans a single-table query as one set query. `shown` is its select list. Returns `None` if the cores cannot produce
 /// the requested row order.
 pub fn plan_scan(chain: &Chain, shown: &[Expr]) -> Result<Option<ScanPlan>> {
+    let is_sorted = |(id, _): &(ColumnId, DataType)| {
+        chain
+            .order
+            .iter()
+            .any(|key| bare_column(&key.expr) == Some(*id))
+    };
+    // Only the query of a view can name a hidden key. Its order has no ties.
+    if chain.scan.hints.is_key_hidden && chain.scan.row_key().iter().all(is_sorted) {
+        let mut chain = chain.clone();
+        chain.scan.hints.is_key_hidden = false;
+        return plan_scan(&chain, shown);
+    }
     let limited = chain.limit.is_some();
     let indexed = IndexedExpressions::of(&chain.scan, &chain.conjuncts);
     let keys = chain.order.iter().map(|key| SortKey {
@@ -73,13 +85,11 @@ pub fn plan_scan(chain: &Chain, shown: &[Expr]) -> Result<Option<ScanPlan>> {
     Ok(Some(planned))
 }
 
-/// Whether the ORDER BY `terms` sort rows in primary key order. Terms after the whole key are ignored, because they cannot
+/// Whether the ORDER BY `terms` sort rows as the cores sort ties. Terms after the whole key are ignored, because they cannot
 /// affect the order.
 fn is_by_key(scan: &Scan, terms: &[SortKey]) -> bool {
-    let columns = scan.collection.key.iter().map(|k| scan.columns[*k]);
-    let hidden = (!scan.collection.has_key()).then(|| scan.identity[3]);
-    let mut terms = terms.iter().zip(columns.chain(hidden));
-    terms.all(|(term, id)| bare_column(&term.expr) == Some(id) && !term.descending)
+    let mut terms = terms.iter().zip(scan.tie_columns());
+    terms.all(|(term, (id, _))| bare_column(&term.expr) == Some(id) && !term.descending)
 }
 
 /// The order of a set query for ORDER BY terms, and the expression that is its score.
@@ -285,6 +295,7 @@ impl ScanRequest<'_> {
 pub(super) fn hints_of(scan: &Scan, conjuncts: &[Expr]) -> Hints {
     Hints {
         shared: shared_set(scan, conjuncts),
+        breaks_ties_by_id: scan.hints.is_key_hidden,
         ..super::routing::hints(scan, conjuncts)
     }
 }

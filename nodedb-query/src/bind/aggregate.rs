@@ -630,7 +630,9 @@ impl Binder<'_> {
             }
             for (at, (id, data_type)) in loose.into_iter().enumerate() {
                 // What depends on a grouped primary key is one value per group.
-                if self.depends_on_key(id, &in_all_sets) {
+                if self.depends_on_key(id, &in_all_sets)
+                    || self.statement.searches.depends_on(id, &in_all_sets, &input)
+                {
                     for set in keys.sets.iter_mut().flatten() {
                         set.push(named.len());
                     }

@@ -626,6 +626,7 @@ impl Binder<'_> {
         let collection = &scan.collection;
         let of_key = |at: &usize| (scan.columns[*at], collection.columns[*at].data_type);
         let columns: Vec<_> = match collection.has_key() {
+            _ if scan.hints.is_key_hidden => scan.tie_columns(),
             true => collection.key.iter().map(of_key).collect(),
             false => vec![(scan.identity[3], DataType::Bytea)],
         };

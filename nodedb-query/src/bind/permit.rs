@@ -8,12 +8,13 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use nodedb_expr::name::denied;
-use nodedb_expr::rel::ColumnId;
+use nodedb_expr::rel::{ColumnId, Rel};
 use nodedb_types::access::{Access, Authority, ObjectKind, Part, Privilege};
 use nodedb_types::schema::View;
 use nodedb_types::{Collection, Failure, RelationName, Result, RoleId};
 
 use super::name::{NamedColumn, NamedRelation};
+use super::select::search::own_scans;
 use super::{Binder, variable};
 
 /// Proof that the privilege check of a statement has passed.
@@ -187,6 +188,34 @@ impl Binder<'_> {
                 is_written,
             });
         }
+    }
+
+    /// Marks the scans in `rel` whose primary key the role cannot read through `relation`. `columns` are the relation's.
+    pub(super) fn hide_keys(&self, relation: &Relation, columns: &[ColumnId], rel: &mut Rel) {
+        let (access, who) = (relation.access(), self.who());
+        let reads_all = access
+            .allows(ObjectKind::Table, &who)
+            .has(Privilege::Select);
+        let hides_nothing = match relation {
+            Relation::Table(table) => reads_all || who.unrestricted_tables.contains(&table.name),
+            Relation::View(view) => view.options.is_invoker() || access.is_owned_by(&who),
+        };
+        if hides_nothing {
+            return;
+        }
+        let may = |at| {
+            reads_all
+                || access
+                    .allows_part(Part::Column(at), &who)
+                    .has(Privilege::Select)
+        };
+        let is_shown = |id: &ColumnId| columns.iter().position(|own| own == id).is_some_and(may);
+        own_scans(rel, &mut |scan| {
+            scan.hints.is_key_hidden |= match scan.collection.has_key() {
+                true => !scan.row_key().iter().all(|(id, _)| is_shown(id)),
+                false => !scan.has_unique_keys(),
+            };
+        });
     }
 
     /// Runs `bind` to bind an expression from a relation's own definition. References to that relation's columns need no

@@ -72,7 +72,9 @@ impl Binder<'_> {
             }
             resolve::note_relation(self, (name, alias), &collection.name, &mut relation)?;
             if let Some(scan) = &relation.scan {
-                self.reads(Relation::Table(collection), &scan.columns, false);
+                let table = Relation::Table(collection);
+                self.hide_keys(&table, &scan.columns, &mut rel);
+                self.reads(table, &scan.columns, false);
             }
             let rel = policy::seen(self, rel, PolicyCommand::Select)?;
             if let Some(scan) = relation
@@ -91,7 +93,9 @@ impl Binder<'_> {
             }
             resolve::note_relation(self, (name, alias), &view.name, &mut relation)?;
             let columns: Vec<ColumnId> = relation.columns.iter().map(|c| c.id).collect();
-            self.reads(Relation::View(view), &columns, false);
+            let view = Relation::View(view);
+            self.hide_keys(&view, &columns, &mut rel);
+            self.reads(view, &columns, false);
             return Ok((rel, relation));
         }
         if let Some(rows) = catalog_tables::sequence_table(&relation, &self.context.catalog) {

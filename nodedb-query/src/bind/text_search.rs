@@ -14,7 +14,7 @@ use nodedb_bridge::op::text::TextFunction;
 use nodedb_expr::expr::Expr;
 use nodedb_expr::function::search::{DEFERRED_MATCH, DEFERRED_SCORE};
 use nodedb_expr::rel::search::deferred;
-use nodedb_expr::rel::{ColumnId, Extra, Rel, Scan, SetKind};
+use nodedb_expr::rel::{ColumnId, Extra, JoinKind, Rel, Scan, SetKind};
 use nodedb_planner::relational::for_subqueries;
 use nodedb_planner::relational::search::columns_used;
 use nodedb_types::{DataType, Failure, Index, Result, SqlState, Value};
@@ -166,6 +166,27 @@ impl Searches {
             .columns
             .iter()
             .any(|own| own.id == id || self.targets.contains(&(own.id, id)))
+    }
+
+    /// Whether `id` is a search in `rows` that reads only the columns `grouped`, and so has one result for each group.
+    pub(super) fn depends_on(&self, id: ColumnId, grouped: &[ColumnId], rows: &Rel) -> bool {
+        // A row that an outer join adds has no result, unlike a row whose text is NULL.
+        let adds_rows =
+            |rel: &Rel| matches!(rel, Rel::Join { kind, .. } if *kind != JoinKind::Inner);
+        !rows.any_operator(&adds_rows)
+            && rows.any_operator(&|rel| {
+                let Rel::Scan(scan) = rel else { return false };
+                let is_grouped = |at: &usize| {
+                    matches!(scan.collection.columns[*at].data_type, DataType::Text(_))
+                        && grouped.contains(&scan.columns[*at])
+                };
+                let mut extras = self.extras.get(&scan.id).into_iter().flatten();
+                extras.any(|own| {
+                    own.column == id
+                        && own.index.columns.iter().all(is_grouped)
+                        && self.queries.get(&id) == Some(&own.query)
+                })
+            })
     }
 
     /// Whether an expression is a text score.

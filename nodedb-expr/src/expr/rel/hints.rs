@@ -61,6 +61,9 @@ pub struct ScanHints {
     /// Whether the cores may omit rows that have no search score, because the query would discard them anyway. It applies
     /// only to a ranked scan with a limit. See [`nodedb_bridge::plan::Hints::is_scored_only`].
     pub is_scored_only: bool,
+    /// Whether a view or a column privilege hides a part of the primary key from the statement's role. Ties are then
+    /// broken by row id, because the order of the key would tell about its values.
+    pub is_key_hidden: bool,
     /// A cache of the rows that match the scan's conditions. The binder duplicates scans for `rrf` and facets, and the
     /// copies share this cache. It is created for each execution, and is `None` for a scan without copies.
     pub sets: Option<SharedSets>,

@@ -105,7 +105,15 @@ impl Scan {
         self.collection.has_key() || leaves.all(|leaf| !leaf.scan.collection.has_key())
     }
 
-    /// Returns the columns that tell the rows apart, in the order in which a ranking breaks ties.
+    /// Returns the columns by which an order breaks ties: the key, or the row id and the partition if the key is hidden.
+    pub fn tie_columns(&self) -> Vec<(ColumnId, DataType)> {
+        match self.hints.is_key_hidden {
+            true => self.row_identity().step_by(self.identity.len()).collect(),
+            false => self.row_key(),
+        }
+    }
+
+    /// Returns the columns that tell the rows apart.
     pub fn row_key(&self) -> Vec<(ColumnId, DataType)> {
         let table = &self.collection;
         let column = |at: &usize| (self.columns[*at], table.columns[*at].data_type.unrounded());

@@ -201,7 +201,12 @@ pub(super) fn take_call(
 pub(super) fn plain_table<'r>(rows: &'r Rel, shape: &Shape<'_>) -> Option<&'r Scan> {
     let is_plain = shape.is_plain && !shape.limits.is_computed() && !search::is_volatile(rows);
     rows.base_table()
-        .filter(|scan| is_plain && scan.has_unique_keys())
+        .filter(|scan| is_plain && scan.has_unique_keys() && !shows_hidden_order(scan, shape))
+}
+
+/// Whether a read of the best rows by their keys would leave their ties in the order of a hidden key.
+pub(super) fn shows_hidden_order(scan: &Scan, shape: &Shape<'_>) -> bool {
+    scan.hints.is_key_hidden && (shape.limits.with_ties || shape.is_distinct)
 }
 
 /// Removes the depth from the arguments of an `rrf` call, and returns it with its default. NULL stands for all rows.
@@ -244,7 +249,7 @@ pub(super) fn of_table(
     limits: &Limits,
 ) -> Result<Fusion> {
     for column in scan
-        .row_key()
+        .tie_columns()
         .into_iter()
         .chain([(scan.identity[3], DataType::Bytea)])
     {
@@ -275,10 +280,18 @@ fn best_keys(
     let mut rows = search::copy_of_rows(&mut binder.statement, rows)?;
     own_scans(&mut rows, &mut |scan| scan.hints.is_scored_only = true);
     let key = Expr::column(scan.identity[3], DataType::Bytea);
-    let items = [order.expr.clone(), key.clone()].map(|e| (String::new(), e));
+    let mut items = vec![order.expr.clone(), key.clone()];
     let mut keys = vec![order.clone()];
     keys.extend(Binder::key_order(scan, &keys));
-    let sorted = binder.finish_select(rows, items.into(), keys, false, None)?;
+    let mut ties = keys[1..].to_vec();
+    crate::bind::collation::collate_keys(&binder.statement, &mut ties)?;
+    // The encoded key sorts as its columns do, unless they have a collation.
+    match scan.hints.is_key_hidden || ties.iter().any(|tie| tie.expr.as_column().is_none()) {
+        true => items.extend(keys[1..].iter().map(|tie| tie.expr.clone())),
+        false => ties = vec![ascending(key.clone())],
+    }
+    let items = items.into_iter().map(|e| (String::new(), e)).collect();
+    let sorted = binder.finish_select(rows, items, keys, false, None)?;
     let value = Expr::column(sorted.columns[0].0, DataType::Float8);
     let best = Rel::Limit {
         input: Box::new(sorted.rel),
@@ -291,7 +304,7 @@ fn best_keys(
         ..order.clone()
     };
     let list = AggregateCall {
-        order: vec![by_value, ascending(key.clone())],
+        order: std::iter::once(by_value).chain(ties).collect(),
         ..aggregate_of(AggregateKind::ArrayAgg, vec![key], KEYS)
     };
     search::total(binder, best, list, "rrf")

@@ -16,6 +16,7 @@ use super::search::{
     Shape, Windows, ascending, compared, extended, filtered, is_null, null, own_scans,
 };
 use super::*;
+use crate::bind::collation;
 use crate::bind::record::call;
 use crate::bind::state::Statement;
 
@@ -50,6 +51,7 @@ pub(super) fn bind(
     }
     if !limits.is_computed()
         && let Some((scan, mut table)) = ranked_table(statement, &mut rows, &read)?
+        && !fusion::shows_hidden_order(&scan, shape)
     {
         let fusion = fusion::of_table(binder, &mut table, &scan, id, fused, limits)?;
         // Later steps may remove rows, so that the page needs more of them.
@@ -92,7 +94,7 @@ fn tie_order(rows: &mut Rel, read: &Columns) -> Vec<SortKey> {
     let read = &read;
     own_scans(rows, &mut |scan| {
         if scan.visible().iter().any(|(id, _)| has(read, *id)) {
-            key.extend(scan.row_key());
+            key.extend(scan.tie_columns());
         }
     });
     if key.is_empty() || !key.iter().all(|column| rows.expose(*column, false)) {
@@ -146,6 +148,7 @@ fn by_windows(
             ..ranking
         }];
         order.extend(tie_order(&mut rows, &columns_used(&ranking.expr)));
+        collation::collate_keys(&binder.statement, &mut order)?;
         let kind = WindowKind::DenseRank;
         calls.push((
             rank_id,

@@ -95,7 +95,7 @@ pub(super) fn sole_table(rel: &Rel) -> Option<&Scan> {
 }
 
 /// Calls `f` for each scan in a relational tree, except for the scans in subqueries.
-pub(super) fn own_scans(rel: &mut Rel, f: &mut dyn FnMut(&mut Scan)) {
+pub(in crate::bind) fn own_scans(rel: &mut Rel, f: &mut dyn FnMut(&mut Scan)) {
     if let Rel::Scan(scan) = rel {
         f(scan);
     }
@@ -123,7 +123,7 @@ pub(super) fn break_ties(
 /// Adds the keys of the tables in `rel` to the order `keys`.
 pub(super) fn add_row_keys(rel: &mut Rel, keys: &mut Vec<SortKey>) {
     let mut columns: Vec<(ColumnId, DataType)> = Vec::new();
-    own_scans(rel, &mut |scan| columns.extend(scan.row_key()));
+    own_scans(rel, &mut |scan| columns.extend(scan.tie_columns()));
     let mut is_complete = true;
     columns.retain(|column| {
         let is_exposed = rel.expose(*column, false);
