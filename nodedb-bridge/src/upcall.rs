@@ -28,6 +28,8 @@ pub enum Upcall {
         table: String,
         why: String,
     },
+    /// A read has found a damaged page of a table. Sent once for each page.
+    Damaged { table: String, why: String },
     /// Reports that a core refuses writes until restart, after a failed disk write or sync (W1). `why` is the error.
     ReadOnly { core: CoreId, why: Failure },
 }

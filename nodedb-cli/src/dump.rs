@@ -324,3 +324,16 @@ pub async fn ask(client: &Client, sql: &str) -> Result<Vec<Row>> {
 pub fn literal(text: &str) -> String {
     format!("'{}'", text.replace('\'', "''"))
 }
+
+impl Dump {
+    /// The options for a whole dump of the database at `url`.
+    pub fn of_everything(url: String, file: PathBuf) -> Dump {
+        Dump {
+            file: Some(file),
+            url,
+            postgres: false,
+            no_owner: false,
+            no_privileges: false,
+        }
+    }
+}

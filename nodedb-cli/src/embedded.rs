@@ -20,8 +20,13 @@ impl Embedded {
     /// Starts a node inside this process, listening on free ports of 127.0.0.1. Creates `data_dir` if it does not exist.
     pub async fn open(data_dir: &Path) -> Result<Embedded> {
         // What would be a line of a server's log is of interest here only when something is wrong.
+        Embedded::open_logging(data_dir, LevelFilter::WARN).await
+    }
+
+    /// Like [`Embedded::open`], with the least level of the lines that the node logs.
+    pub async fn open_logging(data_dir: &Path, level: LevelFilter) -> Result<Embedded> {
         log::start(&LogConfig {
-            level: LevelFilter::WARN,
+            level,
             ..LogConfig::default()
         })
         .map_err(|failure| explained(&failure))?;

@@ -16,6 +16,7 @@ mod load;
 mod login;
 mod manual;
 mod render;
+mod salvage;
 mod script;
 mod serve;
 mod shell;
@@ -85,6 +86,8 @@ enum Command {
     Check(backup::Check),
     /// Write the schema and all rows as SQL, which psql reads, too
     Dump(dump::Dump),
+    /// Dump what can be read of a damaged data directory, and list what is lost
+    Salvage(salvage::Salvage),
     /// Run a file of SQL with rows in it, as ndb dump writes it
     Load(script::Load),
     /// Write types and typed calls for the tables, in TypeScript, Python or Rust
@@ -244,6 +247,7 @@ fn run_client(cli: Cli) -> Result<Exit> {
             Some(Command::Restore(wanted)) => backup::restore(&wanted),
             Some(Command::Check(wanted)) => backup::check(&wanted),
             Some(Command::Import(import)) => import_file(import).await,
+            Some(Command::Salvage(wanted)) => salvage::run(&wanted).await,
             Some(Command::Demo(demo)) => run_demo(demo).await,
             Some(_) => unreachable!("it needs no runtime"),
             None => {

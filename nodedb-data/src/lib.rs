@@ -14,6 +14,7 @@ mod offload;
 pub mod pace;
 pub mod row_set;
 pub mod rows;
+pub mod salvage;
 pub mod set;
 pub mod shard;
 mod simd;

@@ -42,6 +42,7 @@ pub fn of_cores() -> core::Faults {
         release_decisions_early: is_planted("release_decisions_early"),
         in_index: index_fault(),
         fail_updates: is_planted("fail_updates"),
+        no_preload: is_planted("no_preload"),
         ..core::Faults::default()
     }
 }

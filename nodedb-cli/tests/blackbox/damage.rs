@@ -269,11 +269,7 @@ async fn a_table_that_cannot_apply_a_record_is_set_aside_until_it_is_dropped() {
 
 #[tokio::test]
 async fn a_table_that_cannot_be_loaded_keeps_its_blocks() {
-    for what in [
-        "rows of table \"lost\"",
-        "of the keys of \"lost\"",
-        "of the row locations of \"lost\"",
-    ] {
+    for what in ["rows of table \"lost\"", "of the row locations of \"lost\""] {
         let folder = Folder::new("unloaded");
         let data = folder.path().join("data");
         let server = start(&data, "2", "").expect("a start");
@@ -352,6 +348,7 @@ async fn a_damaged_index_is_built_again_and_its_table_works() {
     rows(&client, "CREATE INDEX by_n ON t (n)").await;
     assert!(server.terminate().success());
     damage(&data, "of the index \"by_n\"");
+    damage(&data, "of the keys of \"t\"");
     for cores in ["1", "4"] {
         let server = start(&data, cores, "").expect("a start");
         let client = server.connect().await;

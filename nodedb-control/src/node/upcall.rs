@@ -17,6 +17,7 @@ pub fn answer(worker: &Worker, upcall: Upcall) {
                 "a table is set aside and cannot be used: {why}"
             );
         }
+        Upcall::Damaged { table, why } => tracing::error!(table, "a table is damaged: {why}"),
         Upcall::ReadOnly { core, why } => {
             worker.node.counters.read_only.store(1, Ordering::Relaxed);
             let (core, detail) = (core.0, why.detail());

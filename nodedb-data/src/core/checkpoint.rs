@@ -35,6 +35,9 @@ const UNITS_PER_US: u64 = 10;
 /// Pause before a round is tried again, and between two looks at the other cores' recovery.
 const RETRY_NS: u64 = 100_000_000;
 
+/// A replay reads pages one after the other. So many take a second or two on an SSD.
+const REPLAY_READS_MAX: u64 = 8192;
+
 /// With less log than this no checkpoint is made for want of space, bytes.
 const LOG_BYTES_MIN: u64 = 1 << 20;
 
@@ -48,6 +51,10 @@ pub struct Checkpoint {
     replay_units: Cell<u64>,
     /// Bytes that the log had then.
     log_bytes: Cell<u64>,
+    /// Rows that were updated or deleted since then. About every second one makes a replay read a page.
+    rewritten: Cell<u64>,
+    /// The buffer pool's count of pages that had become dirty then.
+    dirtied: Cell<u64>,
     is_wanted: Cell<bool>,
     is_running: Cell<bool>,
     wanted: Signal,
@@ -100,6 +107,11 @@ impl Checkpoint {
         self.replay_units.set(so_far + u64::from(units));
     }
 
+    /// Counts an applied update or deletion.
+    pub fn note_rewritten(&self) {
+        self.rewritten.update(|rows| rows + 1);
+    }
+
     /// Returns the estimated CPU work of replaying the WAL since the last checkpoints, in pace units.
     pub fn replay_units(&self) -> u64 {
         self.replay_units.get()
@@ -125,7 +137,10 @@ impl State {
         let log_bytes = self.wal().stats().bytes - checkpoint.log_bytes.get();
         // On a small disk the log must be released before it takes the space that checkpoints need.
         let share = (self.wal().free_bytes() / 4).max(LOG_BYTES_MIN);
-        let due = checkpoint.replay_units.get() >= self.config.checkpoint_units
+        let reads = checkpoint.rewritten.get() / 2 + self.buffer_pool.stats().dirtied
+            - checkpoint.dirtied.get();
+        let due = reads >= REPLAY_READS_MAX && self.buffer_pool.exceeds_preload()
+            || checkpoint.replay_units.get() >= self.config.checkpoint_units
             || log_bytes >= self.config.checkpoint_log_bytes.min(share)
             || self.buffer_pool.wants_checkpoint();
         if due {
@@ -209,6 +224,8 @@ impl State {
             let round = checkpoint.begun.get() + 1;
             checkpoint.begun.set(round);
             let units = checkpoint.replay_units.replace(0);
+            checkpoint.rewritten.set(0);
+            checkpoint.dirtied.set(self.buffer_pool.stats().dirtied);
             let log_bytes = checkpoint.log_bytes.replace(self.wal().stats().bytes);
             let (before, began_ns) = (checkpoint.stats.get(), self.timers.now_ns());
             let ended = self.checkpoint_round().await;

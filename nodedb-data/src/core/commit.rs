@@ -673,6 +673,9 @@ impl State {
         if table.is_dropped() {
             return Ok(1);
         }
+        if effect.op != EventOp::Insert {
+            self.checkpoint.note_rewritten();
+        }
         self.indexes_ready(table).await;
         loop {
             self.apply_allowed().await;

@@ -17,12 +17,16 @@ use nodedb_types::{Failure, Result, SqlState};
 
 use super::commit::Part;
 use super::state::State;
+use super::transaction::Transaction;
 use crate::shard::effect::RowEffect;
 use crate::shard::table::Table;
-use crate::store::buffer_pool::PageKind;
+use crate::store::buffer_pool::{Loan, PageKind};
 
 /// Fixed memory of a row in one index, bytes, roughly.
 const ENTRY_BYTES: usize = 4;
+/// What a row of a transaction takes at the peak of its commit, beside its contents: its write intent, its entries in the
+/// lists of the commit and in the history, and the allocator's overhead. Measured with rows of 60 bytes.
+pub const COMMIT_ROW_BYTES: usize = 704;
 /// Fewer bytes of pages are not worth holding up a writer.
 const WRITE_OUT_BYTES_MIN: usize = 256 << 10;
 
@@ -61,11 +65,21 @@ impl State {
             .set_limit(left.clamp(least, config.buffer_pool_bytes_max));
     }
 
+    /// Makes room in the buffer pool for `bytes` more that a transaction uses and its account does not know of.
+    pub fn lend_to(&self, transaction: &Transaction, bytes: usize) {
+        let mut loan = transaction.loan.borrow_mut();
+        let loan = loan.get_or_insert_with(|| Loan::of(&self.buffer_pool.lent_bytes));
+        loan.set(loan.bytes() + bytes);
+        if self.buffer_pool.wants_checkpoint() {
+            self.want_checkpoint();
+        }
+    }
+
     /// Whether the buffer pool has so many dirty pages that they must be written to disk before more pages are changed.
     pub fn has_too_much_unwritten(&self) -> bool {
         let (dirty, unwritable) = (self.buffer_pool.dirty(), &self.fixed_memory.unwritable);
         unwritable.set(unwritable.get().min(dirty));
-        let quarter = (self.buffer_pool.limit() / 4).max(WRITE_OUT_BYTES_MIN);
+        let quarter = (self.buffer_pool.capacity() / 4).max(WRITE_OUT_BYTES_MIN);
         dirty > 3 * quarter && dirty - unwritable.get() > quarter
     }
 

@@ -20,6 +20,7 @@ mod columnar;
 pub mod commit;
 mod compaction;
 pub mod config;
+mod damage;
 mod ffi;
 mod gather;
 mod invalid;
@@ -185,6 +186,7 @@ impl Core {
             shards,
             catalog: RefCell::default(),
             set_aside: ends.set_aside,
+            damaged_pages: RefCell::default(),
             wal: OnceCell::new(),
             to_apply: RefCell::default(),
             to_apply_signal: crate::executor::Signal::default(),
@@ -208,6 +210,7 @@ impl Core {
             replication: (ends.replica).map(|ends| replica::Replication::new(config.core, ends)),
             config,
         });
+        state.watch_for_damage();
         state.spawner.spawn(recover::recover(state.clone()));
         Core {
             executor,
@@ -581,6 +584,7 @@ fn report(state: &State, turns: Turns) -> CoreReport {
         indexes: state.known_indexes(),
         emitting: emitting(state),
         set_aside: state.set_aside.collections().collect(),
+        damaged: state.damaged_tables(),
         rows: tables.filter(|t| !t.id.is_system()).map(|t| t.rows()).sum(),
         requests: turns.requests,
         turns_cpu: turns.cpu,

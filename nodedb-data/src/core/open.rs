@@ -535,6 +535,8 @@ impl Writer<'_> {
         let mut rows = rows.borrow_mut();
         if rows.get(key).is_none() {
             transaction.charge(bytes)?;
+            self.state
+                .lend_to(transaction, super::memory::COMMIT_ROW_BYTES - ROW_BYTES);
             rows.lock(key, newest, self.transaction_ref.command);
         }
         if is_whole {

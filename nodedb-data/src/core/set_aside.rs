@@ -23,15 +23,10 @@ use crate::shard::Shard;
 use crate::shard::effect::RowEffect;
 use crate::shard::manifest::SetAsideMark;
 use crate::shard::schema_codec::{SchemaRecord, indexed_collection, placeholder};
-use crate::shard::set_aside::is_of_table;
+use crate::shard::set_aside::{FOLDER, HEADER, is_of_table};
 use crate::shard::table::Table;
 use crate::store::file::spend_bytes;
 use crate::wal::{Chain, ChainReader, Position, RecordKind};
-
-/// The folder of the copied records in a data directory.
-const FOLDER: &str = "set-aside";
-/// A file of copied records begins with its magic and the version 1.
-const HEADER: &[u8] = b"NDBASIDE\x01\0\0\0";
 
 impl State {
     /// Takes a table out of service because a committed record cannot be applied to it.

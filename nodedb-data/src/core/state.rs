@@ -70,6 +70,8 @@ pub struct State {
     pub catalog: RefCell<BTreeMap<CollectionId, Arc<Collection>>>,
     /// The tables that any core of the node has taken out of service after a failure.
     pub set_aside: Arc<SetAsideList>,
+    /// The pages of tables that have failed their checksums since the start.
+    pub damaged_pages: RefCell<Vec<(ShardId, crate::store::extent::Extent, CollectionId)>>,
     /// The timestamp at which an index was last added on this core. Pending rows validated before this time must be
     /// checked again, because the new index may reject them.
     pub index_added_ts: Cell<CommitTs>,

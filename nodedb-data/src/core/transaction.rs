@@ -49,6 +49,7 @@ use crate::shard::intent::{
 use crate::shard::own::{OwnRows, Undone};
 use crate::shard::payload::PreparedAt;
 use crate::shard::table::Table;
+use crate::store::buffer_pool::Loan;
 use crate::store::row_log::pieces::Reservation;
 use crate::wal::{ChainId, Position, RecordKind};
 use load::LoadState;
@@ -81,6 +82,8 @@ pub struct Transaction {
     prepared_at: RefCell<Vec<PreparedAt>>,
     account: Option<Arc<MemoryAccount>>,
     charged: Cell<usize>,
+    /// The memory that the buffer pool has given up for its rows.
+    pub loan: RefCell<Option<Loan>>,
     /// Whether a client writes to this transaction statement by statement, so that it must track the rows that it has
     /// locked and written. False, for example, for a transaction recovered from the WAL.
     pub is_open: bool,
@@ -196,6 +199,7 @@ impl Transaction {
             prepared_at: RefCell::default(),
             account,
             charged: Cell::new(0),
+            loan: RefCell::default(),
             is_open: false,
             own: RefCell::default(),
             indexes_seen: IndexesSeen::default(),
@@ -406,6 +410,7 @@ impl State {
             }
             let bytes = row.key.len() + row.row.as_ref().map_or(0, |r| r.len()) + 64;
             transaction.charge(bytes)?;
+            self.lend_to(&transaction, super::memory::COMMIT_ROW_BYTES);
             let schema = table.collection().version;
             let staged = Staged { table, schema, row };
             transaction.staged.borrow_mut().push(staged);

@@ -219,8 +219,7 @@ pub trait IndexMethod: 'static {
     /// Updates the index for a changed table row. An insert passes only `after`, an update passes both, and a delete passes
     /// only `before`.
     ///
-    /// It must be idempotent: during an index build, `before` may be missing from the index and `after` may be in it
-    /// already.
+    /// Each change is applied once. An index that is being built gets only the changes of rows that the build has passed.
     fn apply(
         &mut self,
         surrogate: Surrogate,

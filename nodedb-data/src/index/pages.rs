@@ -164,6 +164,18 @@ impl Pages {
         }
     }
 
+    pub fn is_in_memory(&self, id: PageId) -> bool {
+        self.0.page_table.borrow().peek(id.0).is_some()
+    }
+
+    /// Replaces a page in memory without making it dirty. After an eviction it has its stored content again.
+    pub fn replace_until_evicted(&self, id: PageId, content: Rc<impl Content>) {
+        self.0
+            .page_table
+            .borrow()
+            .convert(id.0, Page::Decoded(content));
+    }
+
     /// Begins to read a page that will be asked for soon.
     pub fn read_ahead(&self, id: PageId) {
         let miss = self.0.page_table.borrow().read(id.0).err();
@@ -325,7 +337,11 @@ impl Pages {
     /// Reads a 4-byte page id from the index snapshot that is being loaded, and marks that page as in use. Unmarked pages
     /// are freed after the load. Fails with XX001 if the page does not exist or is already marked.
     pub fn adopt(&self, reader: &mut Reader<'_>) -> Result<PageId> {
-        let id = reader.u32()?;
+        self.adopt_id(reader.u32()?)
+    }
+
+    /// Like [`Pages::adopt`], for an id that has been read.
+    pub fn adopt_id(&self, id: u32) -> Result<PageId> {
         match self.0.unreferenced.borrow_mut().remove(id) {
             true => Ok(PageId(id)),
             false => Err(malformed("a directory names a page that is not there")),

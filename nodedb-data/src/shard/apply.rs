@@ -386,6 +386,7 @@ impl Table {
     /// a checkpoint may still refer to it.
     pub fn free(&self, max: usize) -> Released {
         assert!(self.is_dropped(), "only a dropped table is freed");
+        self.log.borrow_mut().close(self.id);
         let trimmed = self.trim(CommitTs(u64::MAX), None, max);
         if trimmed.more {
             return trimmed;

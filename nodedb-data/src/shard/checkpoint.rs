@@ -19,7 +19,7 @@ use super::Shard;
 use super::manifest::{
     self, ColumnsEntry, IndexEntry, Manifest, Root, SetAsideMark, SnapshotEntry, TableEntry,
 };
-use super::set_aside::is_of_table;
+use super::set_aside::{damaged_table, is_of_table};
 use super::table::{Table, TableIndex};
 use crate::executor::Signal;
 use crate::index::pages::Page;
@@ -35,7 +35,7 @@ use crate::store::key_index::KeyIndex;
 use crate::store::key_page::{KeyPagesSnapshot, PageId, PageStore};
 use crate::store::location::{Chunk, LocationTable};
 use crate::store::page_table::PageTable;
-use crate::store::row_log::{RowLog, Segment};
+use crate::store::row_log::{Location, RowLog, Segment};
 use crate::wal::{ChainId, Position};
 
 /// Bytes of a part that are gathered before they are written.
@@ -511,9 +511,18 @@ pub async fn read_root(file: &StoreFile, database: u64) -> Result<Option<Root>> 
     Ok(newest)
 }
 
+fn of_manifest(failure: Failure) -> Failure {
+    match failure.code() {
+        SqlState::DataCorrupted => {
+            failure.with_detail("The block is part of the shard's manifest, which all tables need.")
+        }
+        _ => failure,
+    }
+}
+
 /// Reads and decodes the manifest of the checkpoint that `root` describes.
 pub async fn read_manifest(reader: &mut ExtentReader<'_>, root: &Root) -> Result<Manifest> {
-    let bytes = reader.get_all(&root.manifest).await?;
+    let bytes = reader.get_all(&root.manifest).await.map_err(of_manifest)?;
     let manifest = Manifest::decode(&bytes);
     manifest.map_err(|failure| damaged(root.shard, failure.message()))
 }
@@ -548,7 +557,8 @@ pub async fn load(
     let segments = PageTable::new(&shard.buffer_pool, PageKind::Rows);
     let (segments, damaged_rows) = reader
         .get_shared_pages(&manifest.segments, segments)
-        .await?;
+        .await
+        .map_err(of_manifest)?;
     *shard.log.borrow_mut() = RowLog::from_snapshot(segments, manifest.next_segment);
     let (mut parts, mut dropped) = (Parts::new(), Vec::new());
     for entry in &manifest.tables {
@@ -612,6 +622,9 @@ impl LoadTable<'_, '_> {
                 return Ok(table);
             }
             Err(failure) if is_of_table(&failure) && !entry.collection.id.is_system() => failure,
+            Err(failure) if is_of_table(&failure) => {
+                return Err(damaged_table(&entry.collection, &failure));
+            }
             Err(failure) => return Err(failure),
         };
         let (groups, extents) = entry.extents();
@@ -633,7 +646,7 @@ impl LoadTable<'_, '_> {
     }
 
     /// Sets a user's table aside if the segment of this row is damaged.
-    fn check_segment(&self, table: &Table, location: crate::store::row_log::Location) {
+    fn check_segment(&self, table: &Table, location: Location) {
         if self.damaged_rows.is_empty() || table.id.is_system() || table.is_set_aside() {
             return;
         }
@@ -649,19 +662,17 @@ impl LoadTable<'_, '_> {
         parts: &mut Parts,
         file: &StoreFile,
     ) -> Result<Rc<Table>> {
-        let pages = self.key_pages(&entry.pages).await?;
-        let root = PageId(entry.keys_root);
-        if !pages.holds(root) {
-            return Err(damaged(self.shard.id, "a key index has no root"));
-        }
-        let keys = KeyIndex::at(root, entry.keys_len as usize);
+        let keys = self.keys(entry).await?;
+        let has_keys = keys.is_some();
         let buffer_pool = &self.shard.buffer_pool;
         let locations = PageTable::new(buffer_pool, PageKind::Locations);
         let locations = self.reader.get_pages(&entry.locations, locations).await?;
         let log = self.shard.log.clone();
         let table = Table::new(self.shard.share, entry.collection.clone(), log, buffer_pool);
-        *table.pages.borrow_mut() = pages;
-        *table.keys.borrow_mut() = keys;
+        if let Some((pages, keys)) = keys {
+            *table.pages.borrow_mut() = pages;
+            *table.keys.borrow_mut() = keys;
+        }
         table.emit.set(entry.emit);
         table.history.borrow_mut().begin_at(self.clock);
         let locations = LocationTable::from_snapshot(locations, self.shard.share);
@@ -681,6 +692,8 @@ impl LoadTable<'_, '_> {
         self.rows(&table, locations).await?;
         if entry.dropped {
             table.set_dropped();
+        } else if !has_keys {
+            table.rebuild_keys(self.budget).await?;
         }
         for index in &entry.indexes {
             table.add_index(index.definition.clone());
@@ -713,8 +726,11 @@ impl LoadTable<'_, '_> {
         let added = table.find_index(id);
         let added = added.expect("it was added");
         if let Some(cause) = invalid_cause(&index_snapshot.header) {
-            added.method.borrow_mut().invalidate(cause);
-            added.built.set(u32::MAX);
+            // An index that had a damaged page is built from the rows.
+            if cause.code() != SqlState::DataCorrupted {
+                added.method.borrow_mut().invalidate(cause);
+                added.built.set(u32::MAX);
+            }
             self.skip_index_snapshot(index_snapshot, file).await?;
             return Ok(());
         }
@@ -738,10 +754,22 @@ impl LoadTable<'_, '_> {
         Ok(())
     }
 
-    async fn key_pages(&mut self, tables: &[(u32, Extent)]) -> Result<PageStore> {
+    /// Loads a key index. Returns `None` if it is damaged.
+    async fn keys(&mut self, entry: &TableEntry) -> Result<Option<(PageStore, KeyIndex)>> {
+        let (count, root) = (self.reader.count(), PageId(entry.keys_root));
         let pages = PageTable::new(&self.shard.buffer_pool, PageKind::Keys);
-        let pages = KeyPagesSnapshot(self.reader.get_pages(tables, pages).await?);
-        Ok(PageStore::from_snapshot(pages))
+        let pages = self.reader.get_pages(&entry.pages, pages).await;
+        match pages.map(|pages| PageStore::from_snapshot(KeyPagesSnapshot(pages))) {
+            Ok(pages) if pages.holds(root) => {
+                Ok(Some((pages, KeyIndex::at(root, entry.keys_len as usize))))
+            }
+            Err(failure) if !is_of_table(&failure) => Err(failure),
+            _ => self
+                .reader
+                .keep(count, &entry.pages, Vec::new())
+                .await
+                .map(|()| None),
+        }
     }
 
     async fn columns(&mut self, entry: &ColumnsEntry) -> Result<Columns> {
@@ -781,7 +809,7 @@ impl LoadTable<'_, '_> {
             self.columnar_rows(table, columns).await;
         }
         let (mut next, mut over) = (Some(0), Vec::new());
-        let log = self.shard.log.clone();
+        let (log, mut last) = (self.shard.log.clone(), Location::NONE);
         while let Some(from) = next {
             let (mut seen, mut lost) = (0, false);
             next = locations.walk(from, |surrogate, location| {
@@ -794,6 +822,7 @@ impl LoadTable<'_, '_> {
                 } else {
                     lost |= !log.borrow().could_hold(location);
                     self.check_segment(table, location);
+                    last.0 = last.0.max(location.0);
                     table.alive.borrow_mut().insert(surrogate.get());
                 }
                 seen += 1;
@@ -806,8 +835,11 @@ impl LoadTable<'_, '_> {
                 self.budget.turn().await;
             }
         }
+        if !last.is_none() {
+            log.borrow_mut().reopen(table.id, last);
+        }
         for surrogate in over {
-            locations.set(surrogate, crate::store::row_log::Location::NONE);
+            locations.set(surrogate, Location::NONE);
         }
         *table.locations.borrow_mut() = locations;
         Ok(())

@@ -2,12 +2,23 @@
 //!
 //! The table stays in the shard and in its checkpoints, as far as it has come, but it is neither read nor changed.
 
+use std::cell::RefCell;
 use std::rc::Rc;
 
-use nodedb_types::{Failure, Result, SqlState};
+use nodedb_types::limits::CHUNK_IDS;
+use nodedb_types::{Collection, Failure, Result, SqlState};
 
 use super::manifest::{SetAsideMark, TableEntry};
 use super::table::Table;
+use crate::pace::{Budget, ROW_READ};
+use crate::store::columns::Columns;
+use crate::store::extent::Extent;
+use crate::store::file::damaged;
+
+/// The folder of a data directory with the log records that such tables have skipped.
+pub const FOLDER: &str = "set-aside";
+/// A file in [`FOLDER`] begins with its magic and the version 1.
+pub const HEADER: &[u8] = b"NDBASIDE\x01\0\0\0";
 
 /// Characters of a reason that a checkpoint keeps.
 const REASON_CHARS_MAX: usize = 500;
@@ -28,6 +39,24 @@ pub fn is_of_table(failure: &Failure) -> bool {
     !matches!(failure.code(), SqlState::IoError | SqlState::DiskFull)
 }
 
+/// What an operator can do about damage.
+pub const DAMAGE_HINT: &str = "Restore a backup, or save the readable rows with ndb salvage. In a cluster, remove this node, wipe its data directory and join it again.";
+
+/// Creates the XX001 error that names the table to which a damaged page belongs.
+pub fn damaged_table(table: &Collection, cause: &Failure) -> Failure {
+    let kind = if table.id.is_system() {
+        "catalog table"
+    } else {
+        "table"
+    };
+    Failure::new(
+        SqlState::DataCorrupted,
+        format!("{kind} \"{}\" is damaged", table.name),
+    )
+    .with_detail(format!("A read failed: {}.", cause.message()))
+    .with_hint(DAMAGE_HINT)
+}
+
 impl SetAsideMark {
     /// Creates the record that a damaged table is set aside (out of service), with the message of `failure` as the reason.
     pub fn new(failure: &Failure) -> SetAsideMark {
@@ -39,6 +68,70 @@ impl SetAsideMark {
 }
 
 impl Table {
+    /// Whether the page at `extent` is part of the table's key index or columns.
+    pub fn has_page_at(&self, extent: Extent) -> bool {
+        let is_column = |columns: &RefCell<Columns>| {
+            columns
+                .borrow()
+                .snapshot()
+                .parts
+                .number_at(extent)
+                .is_some()
+        };
+        self.pages.borrow().snapshot().0.number_at(extent).is_some()
+            || self.columns.as_ref().is_some_and(is_column)
+    }
+
+    /// Fills the empty key index of a loaded table from its rows. No page can be written yet, so this fails with XX001 if the
+    /// index does not fit into the buffer pool.
+    pub(super) async fn rebuild_keys(&self, budget: &Budget) -> Result<()> {
+        let mut next = Some(0);
+        while let Some(id) = next.and_then(|from| self.alive_from(from, 1).pop()) {
+            next = id.get().checked_add(1);
+            if self.buffer_pool.dirty() > self.buffer_pool.limit() {
+                return Err(damaged(
+                    self.shard,
+                    "a key index needs more memory to be rebuilt",
+                ));
+            }
+            if !self
+                .columns
+                .as_ref()
+                .is_some_and(|columns| columns.borrow().has_key_of(id))
+            {
+                let key = self
+                    .paged(|own| own.latest(id, |version| version.key.to_vec()))
+                    .await?;
+                let key = key.expect("a live row has a version");
+                self.paged(|own| {
+                    own.keys
+                        .borrow_mut()
+                        .insert(&mut own.pages.borrow_mut(), &key, id.get())
+                })
+                .await?;
+            }
+            budget.spend(2 * ROW_READ);
+            budget.turn().await;
+        }
+        Ok(())
+    }
+
+    /// Whether the newest version of a row lies in this segment of the row log.
+    pub async fn has_row_in(&self, segment: u32, budget: &Budget) -> bool {
+        let (mut next, mut is_found) = (Some(0), false);
+        while let Some(from) = next.filter(|_| !is_found) {
+            let mut seen = 0;
+            next = self.locations.borrow().walk(from, |_, location| {
+                is_found |= location.segment() == Some(segment);
+                seen += 1;
+                seen < CHUNK_IDS
+            });
+            budget.spend(seen / 16 + 1);
+            budget.turn().await;
+        }
+        is_found
+    }
+
     pub fn is_set_aside(&self) -> bool {
         self.set_aside.borrow().is_some()
     }
@@ -103,6 +196,6 @@ impl Table {
         };
         Failure::new(SqlState::DataCorrupted, message)
             .with_detail(detail)
-            .with_hint("Drop the table, and load its rows from a restored backup. In a cluster, replace this node.")
+            .with_hint(DAMAGE_HINT)
     }
 }

@@ -109,7 +109,7 @@ pub struct Table {
     /// The last `SchemaStep::Watch`: its sequence number, and whether live queries read the table.
     watched: Cell<(u64, bool)>,
     pub log: Rc<RefCell<RowLog>>,
-    buffer_pool: Rc<BufferPool>,
+    pub(super) buffer_pool: Rc<BufferPool>,
     pub(super) pages: RefCell<PageStore>,
     pub(super) keys: RefCell<KeyIndex>,
     pub(super) locations: RefCell<LocationTable>,
@@ -118,7 +118,7 @@ pub struct Table {
     pub(super) alive: RefCell<RowSet>,
     pub(super) changes: RefCell<Changes>,
     pub(super) history: RefCell<History>,
-    pub(super) ids: RefCell<IdAllocator>,
+    pub(crate) ids: RefCell<IdAllocator>,
     pub intents: RefCell<WriteIntents>,
     pub(super) indexes: RefCell<Vec<TableIndex>>,
     /// How many indexes have been added in this run.

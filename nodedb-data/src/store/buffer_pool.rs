@@ -17,7 +17,7 @@
 //! dirty ones too, and clean ones are evicted at once. So the tests run every path through a page
 //! miss.
 
-use std::cell::{Cell, RefCell};
+use std::cell::{Cell, OnceCell, RefCell};
 use std::collections::VecDeque;
 use std::fmt;
 use std::future::Future;
@@ -25,7 +25,7 @@ use std::pin::Pin;
 use std::rc::{Rc, Weak};
 use std::task::{Context, Poll, Waker};
 
-use nodedb_types::Result;
+use nodedb_types::{Failure, Result, ShardId, SqlState};
 
 use super::extent::{Extent, PendingFreeList};
 use super::file::{damaged, spend_extent};
@@ -43,12 +43,17 @@ const STALE_ENTRIES_MAX: usize = 1024;
 /// With so many reads under way, no page is read ahead.
 const READS_AHEAD_MAX: usize = 32;
 
+/// A start preloads pages until it has read this many bytes for a core, which takes a second or two.
+const PRELOAD_BYTES_MAX: usize = 768 << 20;
+/// A read of a short page takes about as long as one of this many bytes.
+const READ_BYTES_MIN: usize = 64 << 10;
+
 /// The kind of data in a page, for memory accounting and eviction.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum PageKind {
     Rows,
     Keys,
-    /// Pages of the map from a row id to the place where the row is stored, with 8 bytes per row. They are never evicted.
+    /// Pages of the map from a row id to the place where the row is stored, with 4 to 8 bytes per row. They are never evicted.
     Locations,
     Indexes,
 }
@@ -73,6 +78,43 @@ pub struct BufferPoolStats {
     pub read: u64,
     /// Pages dropped from memory.
     pub evicted: u64,
+    /// The number of times that a clean page became dirty.
+    pub dirtied: u64,
+}
+
+/// Is told of a page that fails its checksum, and returns the result of the read. `Ok` makes the reader repeat its step.
+pub type DamageHandler =
+    Box<dyn Fn(ShardId, Extent, Failure) -> Pin<Box<dyn Future<Output = Result<()>>>>>;
+
+/// Bytes of memory that count towards a total until this is dropped.
+pub struct Loan {
+    total: Rc<Cell<usize>>,
+    bytes: usize,
+}
+
+impl Loan {
+    /// Creates a loan of 0 bytes.
+    pub fn of(total: &Rc<Cell<usize>>) -> Loan {
+        Loan {
+            total: total.clone(),
+            bytes: 0,
+        }
+    }
+
+    pub fn bytes(&self) -> usize {
+        self.bytes
+    }
+
+    pub fn set(&mut self, bytes: usize) {
+        self.total.update(|total| total - self.bytes + bytes);
+        self.bytes = bytes;
+    }
+}
+
+impl Drop for Loan {
+    fn drop(&mut self) {
+        self.set(0);
+    }
 }
 
 /// Starts a task of the core.
@@ -97,6 +139,13 @@ pub struct BufferPool {
     pinned: Cell<usize>,
     /// Bytes of pages that the vector graphs of this core need in memory. The graphs count them, to limit their growth.
     pub graph_bytes: Cell<usize>,
+    /// Bytes that large transactions use beyond what their accounts are charged. The pool shrinks by as much.
+    pub lent_bytes: Rc<Cell<usize>>,
+    /// Bytes of index entries that wait for their pages. The ordered indexes count them, to limit their total.
+    pub buffered_bytes: Rc<Cell<usize>>,
+    pub on_damage: OnceCell<DamageHandler>,
+    /// Bytes that the start has read ahead of their use.
+    preloaded: Cell<usize>,
     /// Pages that are being read.
     reads: Cell<usize>,
     /// The clock: every evictable page in memory, and entries of dropped pages.
@@ -148,6 +197,10 @@ impl BufferPool {
             dirty: Cell::new(0),
             pinned: Cell::new(0),
             graph_bytes: Cell::new(0),
+            lent_bytes: Rc::default(),
+            buffered_bytes: Rc::default(),
+            on_damage: OnceCell::new(),
+            preloaded: Cell::new(0),
             reads: Cell::new(0),
             hand: RefCell::default(),
             entries: Cell::new(0),
@@ -174,8 +227,16 @@ impl BufferPool {
         self.dirty.get()
     }
 
+    /// The most bytes of evictable pages while nothing is lent.
     pub fn limit(&self) -> usize {
         self.limit.get()
+    }
+
+    /// The most bytes of evictable pages now.
+    pub fn capacity(&self) -> usize {
+        self.limit()
+            .saturating_sub(self.lent_bytes.get())
+            .max(self.limit() / 4)
     }
 
     pub fn set_limit(&self, limit: usize) {
@@ -199,17 +260,34 @@ impl BufferPool {
 
     /// Whether dirty pages fill more than half of the pool, so that a checkpoint should write them.
     pub fn wants_checkpoint(&self) -> bool {
-        self.dirty.get() > self.limit() / 2
+        self.dirty.get() > self.capacity() / 2
     }
 
-    /// Whether the buffer pool has room to preload more pages of this kind at startup.
-    pub fn has_room(&self, kind: PageKind) -> bool {
-        !kind.is_evictable() || self.faults.is_none() && self.bytes() < self.limit()
+    /// Decides whether a start reads a page of `bytes` bytes now, and counts it if so. Evictable pages are read while there
+    /// is room, up to a fixed amount, so the time of a start does not grow with the memory.
+    pub fn preloads(&self, kind: PageKind, bytes: usize) -> bool {
+        if !kind.is_evictable() {
+            return true;
+        }
+        self.preloaded.update(|sum| sum + bytes.max(READ_BYTES_MIN));
+        self.faults.is_none()
+            && self.bytes() < self.limit()
+            && self.preloaded.get() <= PRELOAD_BYTES_MAX
+    }
+
+    /// Makes [`BufferPool::preloads`] refuse all further evictable pages.
+    pub fn end_preload(&self) {
+        self.preloaded.set(PRELOAD_BYTES_MAX);
+    }
+
+    /// Whether a start would have to read the pages that it replays changes into one by one.
+    pub fn exceeds_preload(&self) -> bool {
+        self.stats().read > 0 || self.entries.get() > PRELOAD_BYTES_MAX / READ_BYTES_MIN
     }
 
     fn is_over(&self) -> bool {
         let dirty = self.dirty.get();
-        let limit = self.limit();
+        let limit = self.capacity();
         let room = limit.saturating_sub(dirty).max(limit / 4);
         (self.bytes() - dirty).saturating_sub(self.pinned.get()) > room.max(CLEAN_BYTES_MIN)
     }
@@ -315,6 +393,10 @@ impl BufferPool {
         self.stats.set(stats);
     }
 
+    pub(super) fn note_dirtied(&self) {
+        self.count(|stats| stats.dirtied += 1);
+    }
+
     pub(super) fn note_evicted(&self) {
         self.count(|stats| stats.evicted += 1);
     }
@@ -396,7 +478,12 @@ async fn read(page: &dyn PooledPage, extent: Extent, pending_free: &PendingFreeL
     let buffer_pool = page.buffer_pool();
     spend_extent(&buffer_pool.budget, extent).await;
     let file = pending_free.file().expect("what is stored is in a file");
-    let buf = file.read(extent).await?;
+    let buf = match (file.read(extent).await, buffer_pool.on_damage.get()) {
+        (Err(cause), Some(handler)) if cause.code() == SqlState::DataCorrupted => {
+            return handler(file.shard, extent, cause).await;
+        }
+        (read, _) => read?,
+    };
     let right = page.fill(&buf[..extent.bytes as usize]);
     file.io.recycle(buf);
     buffer_pool.count(|stats| stats.read += 1);

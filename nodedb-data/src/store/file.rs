@@ -234,6 +234,7 @@ impl StoreFile {
 
     /// Writes the root block of checkpoint number `sequence`, from which recovery finds the checkpoint, and syncs it. The
     /// file has two root blocks. Checkpoints alternate between them, so the previous root survives a failed write.
+    /// The other block then gets a copy, so that one damaged block loses no checkpoint.
     pub async fn write_root(&self, sequence: u64, root: &[u8]) -> Result<(), IoError> {
         assert!(!self.is_unsynced.get(), "a root names what is durable");
         assert!(root.len() <= BLOCK_BYTES, "a root fits one block");
@@ -241,7 +242,14 @@ impl StoreFile {
         buf.fill(0);
         buf[..root.len()].copy_from_slice(root);
         let offset = sequence % 2 * BLOCK_BYTES as u64;
-        let (written, buf) = self.io.write_synced(self.file, offset, buf).await;
+        let (written, mut buf) = self.io.write_synced(self.file, offset, buf).await;
+        if written.is_ok() {
+            // The checkpoint counts even if this fails, and the next root goes to this block first.
+            (_, buf) = self
+                .io
+                .write(self.file, BLOCK_BYTES as u64 - offset, buf)
+                .await;
+        }
         self.io.recycle(buf);
         written
     }
@@ -687,7 +695,18 @@ impl<'a> ExtentReader<'a> {
         let offset = u64::from(extent.block) * BLOCK_BYTES as u64;
         let loaded = self.start..self.start + self.window.len() as u64;
         if !(loaded.contains(&offset) && offset + len as u64 <= loaded.end) {
-            self.fill(offset, len.max(WINDOW_BYTES)).await?;
+            // Reading ahead pays only while the extents follow each other.
+            let is_sequential = (loaded.start..=loaded.end).contains(&offset);
+            let ahead = if is_sequential {
+                2 * self.window.len()
+            } else {
+                0
+            };
+            self.fill(
+                offset,
+                (extent.blocks() as usize * BLOCK_BYTES).max(ahead.min(WINDOW_BYTES)),
+            )
+            .await?;
         }
         let at = (offset - self.start) as usize;
         let stored = self.window.get(at..at + len).filter(|b| extent.holds(b));
@@ -768,7 +787,7 @@ impl<'a> ExtentReader<'a> {
         let nonsense = || damaged(shard, "a page table has an invalid entry");
         let extent = Extent::decode(extent).ok_or_else(nonsense)?;
         let note = u32::from_le_bytes(note.try_into().expect("four bytes are left"));
-        let page = if page_table.wants() {
+        let page = if page_table.preloads(extent) {
             let page = self.get(extent).await;
             let page = page.and_then(|bytes| L::of_bytes(bytes).ok_or_else(nonsense));
             match (page, &mut self.damaged) {

@@ -104,13 +104,14 @@ impl Fills {
         }
     }
 
-    /// Takes the first row log segment that needs compaction because less than half of its bytes are live. It skips `last`,
-    /// the segment that is still growing.
-    pub fn take_sparse(&mut self, last: Option<u32>) -> Option<u32> {
-        let mut sparse = self.sparse.iter().copied();
-        let found = sparse.find(|&segment| Some(segment) != last)?;
-        self.sparse.remove(&found);
-        Some(found)
+    /// Takes the first row log segment that needs compaction because less than half of its bytes are live.
+    pub fn take_sparse(&mut self) -> Option<u32> {
+        self.sparse.pop_first()
+    }
+
+    /// Asks for the compaction of a segment, however full it is.
+    pub fn mark_sparse(&mut self, segment: u32) {
+        self.sparse.insert(segment);
     }
 
     /// The total size in bytes of the row versions that are still needed, over all segments of the shard's row store.
@@ -135,17 +136,17 @@ mod tests {
         }
         assert_eq!(fills.live_bytes(), 300);
         assert_eq!(fills.release(3, 50), 50);
-        assert_eq!(fills.take_sparse(None), None);
+        assert_eq!(fills.take_sparse(), None);
         assert_eq!((fills.release(3, 1), fills.release(900, 60)), (49, 40));
-        assert_eq!(fills.take_sparse(Some(3)), Some(900));
-        assert_eq!(fills.take_sparse(None), Some(3));
+        assert_eq!(fills.take_sparse(), Some(3));
+        assert_eq!(fills.take_sparse(), Some(900));
         assert_eq!(fills.release(3, 9), 40);
-        assert_eq!(fills.take_sparse(None), None);
-        // The last one is looked at again when it is closed.
+        assert_eq!(fills.take_sparse(), None);
+        // An open one is looked at again when it is closed.
         fills.release(4, 80);
-        assert_eq!(fills.take_sparse(Some(4)), None);
+        assert_eq!(fills.take_sparse(), Some(4));
         fills.close(4);
-        assert_eq!(fills.take_sparse(Some(5)), Some(4));
+        assert_eq!(fills.take_sparse(), Some(4));
         fills.release(4, 20);
         fills.remove(4);
         assert_eq!((fills.get(4), fills.live_bytes()), (Fill::default(), 80));

@@ -1,4 +1,4 @@
-//! The location table: maps a surrogate to its row's newest version, 8 bytes per row.
+//! The location table: maps a surrogate to its row's newest version, in 4 to 8 bytes per row.
 //!
 //! It is never evicted. A start reads all of it anyway to find the live rows, and superseding or
 //! releasing a version then never waits for a page.
@@ -7,14 +7,16 @@
 //! to its last used id, and none when it is empty. On disk it is its locations in order, 8 bytes
 //! each, with zeros for unused ids.
 
+mod slots;
+
 use std::cell::Ref;
 use std::ops::Range;
 use std::rc::Rc;
 
 use nodedb_types::Surrogate;
 use nodedb_types::limits::CHUNK_IDS;
-use nodedb_types::simd::cache::prefetch;
 
+use self::slots::Slots;
 use super::buffer_pool::{BufferPool, PageKind};
 use super::ids::ShardIds;
 use super::page_table::{PageTable, Pageable};
@@ -28,7 +30,7 @@ const CHUNK_MIN: usize = 8;
 /// row ids of the shard, but allocates memory only up to the last occupied slot.
 #[derive(Clone, Default)]
 pub struct Chunk {
-    locations: Vec<Location>,
+    locations: Slots,
     /// The number of the chunk's locations that are not [`Location::NONE`].
     used: usize,
 }
@@ -36,14 +38,14 @@ pub struct Chunk {
 impl Pageable for Chunk {
     fn encode(&self, out: &mut Vec<u8>) {
         let last = self.locations.iter().rposition(|l| !l.is_none());
-        let locations = &self.locations[..last.map_or(1, |l| l + 1)];
         debug_assert_eq!(
-            locations.iter().filter(|l| !l.is_none()).count(),
+            self.locations.iter().filter(|l| !l.is_none()).count(),
             self.used,
             "a chunk counts its locations"
         );
-        locations
+        self.locations
             .iter()
+            .take(last.map_or(1, |l| l + 1))
             .for_each(|l| out.extend_from_slice(&l.0.to_le_bytes()));
     }
 
@@ -55,19 +57,20 @@ impl Pageable for Chunk {
             return None;
         }
         let locations = words.iter().map(|w| Location(u64::from_le_bytes(*w)));
-        let locations: Vec<Location> = locations.collect();
+        let locations = Slots::packed(locations, words.len());
         let used = locations.iter().filter(|l| !l.is_none()).count();
         Some(Chunk { locations, used })
     }
 
     fn memory(&self) -> usize {
-        self.locations.capacity() * size_of::<Location>()
+        self.locations.memory()
     }
 }
 
 impl Chunk {
+    #[inline(always)]
     fn get(&self, slot: usize) -> Location {
-        self.locations.get(slot).copied().unwrap_or_default()
+        self.locations.get(slot)
     }
 
     /// Gives the location that was there.
@@ -78,10 +81,10 @@ impl Chunk {
         );
         if slot >= self.locations.len() {
             let len = (slot + 1).next_power_of_two().max(CHUNK_MIN);
-            self.locations.reserve_exact(len - self.locations.len());
-            self.locations.resize(len, Location::NONE);
+            self.locations = Slots::packed(self.locations.iter(), len);
         }
-        let old = std::mem::replace(&mut self.locations[slot], location);
+        let old = self.get(slot);
+        self.locations.set(slot, location);
         self.used += usize::from(!location.is_none());
         self.used -= usize::from(!old.is_none());
         old
@@ -220,7 +223,7 @@ impl LocationTable {
         if let Some((number, slot)) = self.split(surrogate)
             && let Some(chunk) = self.chunks.peek(number)
         {
-            prefetch(chunk.locations.get(slot..=slot).unwrap_or_default());
+            chunk.locations.prefetch(slot);
         }
     }
 
@@ -287,9 +290,12 @@ impl LocationTable {
     pub fn take_some(&mut self, max: usize) -> Option<Vec<Location>> {
         let number = self.chunks.numbers().next()?;
         let mut chunk = self.chunks.change(number);
-        let held = chunk.locations.iter_mut().filter(|l| !l.is_none());
-        let taken: Vec<Location> = held.take(max).map(std::mem::take).collect();
-        chunk.used -= taken.len();
+        let held = Vec::from_iter(
+            (0..CHUNK)
+                .filter(|slot| !chunk.get(*slot).is_none())
+                .take(max),
+        );
+        let taken = Vec::from_iter(held.into_iter().map(|slot| chunk.set(slot, Location::NONE)));
         let is_empty = chunk.used == 0;
         drop(chunk);
         self.used -= taken.len() as u64;
@@ -309,7 +315,7 @@ impl LocationTable {
         let (first, skipped) = split(from);
         for (number, chunk) in self.chunks.iter_from(first) {
             let skipped = if number == first { skipped } else { 0 };
-            for (slot, &location) in chunk.locations.iter().enumerate().skip(skipped) {
+            for (slot, location) in chunk.locations.iter().enumerate().skip(skipped) {
                 let ordinal = u64::from(number) * u64::from(CHUNK_IDS) + slot as u64;
                 if !location.is_none()
                     && let Some(surrogate) = self.share.id(ordinal)
@@ -421,7 +427,7 @@ mod tests {
         for ordinal in 1024..1030 {
             table.set(id(ordinal), Location(8));
         }
-        assert_eq!(buffer_pool.held(PageKind::Locations), CHUNK_MIN * 8);
+        assert_eq!(buffer_pool.held(PageKind::Locations), CHUNK_MIN * 4 + 8);
         assert_eq!(table.first_free(1024..1030), None);
         assert_eq!(table.first_free(1025..2048), Some(1030));
         assert_eq!(table.first_free(5..9), Some(5));
@@ -441,6 +447,6 @@ mod tests {
             table.set(id(ordinal), Location(8));
         }
         assert_eq!(table.first_free(1024..2048), None);
-        assert_eq!(buffer_pool.held(PageKind::Locations), CHUNK * 8);
+        assert_eq!(buffer_pool.held(PageKind::Locations), CHUNK * 4 + 8);
     }
 }

@@ -369,6 +369,16 @@ impl<L> PageTable<L> {
         self.entry(number)?.frame.extent()
     }
 
+    /// Returns the number of the page that is stored at `extent`. It searches all pages.
+    pub fn number_at(&self, extent: Extent) -> Option<u32> {
+        let mut entries = self.entries_from(0);
+        Some(
+            entries
+                .find(|(_, entry)| entry.frame.extent() == Some(extent))?
+                .0,
+        )
+    }
+
     /// Iterates over the non-empty page groups with their numbers, in ascending order.
     pub fn groups(&self) -> impl Iterator<Item = (u32, &Rc<Group<L>>)> {
         let numbered = self.groups.iter().enumerate();
@@ -476,6 +486,9 @@ impl<L: Pageable> PageTable<L> {
             .entry_mut(number)
             .as_mut()
             .expect("a page in use exists");
+        if entry.frame.is_stored() && entry.frame.kind.is_evictable() {
+            entry.frame.buffer_pool.note_dirtied();
+        }
         if Rc::strong_count(&entry.frame) > 1 {
             let old = &entry.frame;
             old.set_pinned(false);
@@ -490,7 +503,7 @@ impl<L: Pageable> PageTable<L> {
     }
 
     /// Replaces the page `number` in memory with another form of the same content, such as its decoded form. The page does
-    /// not become dirty, so `page` must encode to the same bytes as the old form.
+    /// not become dirty, so the caller must be able to derive `page` from the stored bytes again.
     pub fn convert(&self, number: u32, page: L) {
         let frame = &self.entry(number).expect("a page in use exists").frame;
         debug_assert!(
@@ -515,10 +528,9 @@ impl<L: Pageable> PageTable<L> {
         entry.frame.charge(memory.unwrap_or(0));
     }
 
-    /// Whether the buffer pool has room for another page of this page table. Startup asks this to decide whether to read a
-    /// page now or leave it on disk.
-    pub fn wants(&self) -> bool {
-        self.buffer_pool.has_room(self.kind)
+    /// Decides whether a start reads the page at `extent` now, or leaves it on disk. See [`BufferPool::preloads`].
+    pub fn preloads(&self, extent: Extent) -> bool {
+        self.buffer_pool.preloads(self.kind, extent.bytes as usize)
     }
 
     /// Creates a clean [`PageFrame`] for a checkpointed page, for use with [`PageTable::restore`].

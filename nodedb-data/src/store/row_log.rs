@@ -1,6 +1,7 @@
 //! The row log: the append-only store of all row versions of a shard.
 //!
-//! Segments of 64 KiB are filled in order; a longer version has a segment of its own. A version's
+//! Each table fills segments of 64 KiB of its own, so a damaged block affects one table. A longer version has a segment
+//! of its own. A version's
 //! bytes are live until [`RowLog::release`]. A full segment without live bytes is freed, and one
 //! with few is compacted ([`super::fill`]). Each version points to the row's previous one, so a
 //! reader at an old snapshot walks this MVCC version chain from the newest. [`super::location`]
@@ -35,6 +36,7 @@
 pub mod pieces;
 
 use std::cell::Ref;
+use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 
 use nodedb_types::row::stub::is_stub;
@@ -42,7 +44,7 @@ use nodedb_types::simd::cache::prefetch;
 use nodedb_types::{ActorId, CollectionId, CommitTs, SchemaVersion, ShardId, Surrogate};
 
 use super::buffer_pool::{BufferPool, PageKind, PageMiss};
-use super::extent::EXTENT_BYTES_MAX;
+use super::extent::{BLOCK_BYTES, EXTENT_BYTES_MAX};
 use super::fill::{Fill, Fills};
 use super::page_table::{PageTable, Pageable};
 
@@ -223,6 +225,17 @@ impl Segment {
         }
     }
 
+    /// Iterates over all versions, dead ones too, with their locations. `number` is the number of this segment.
+    pub fn versions(&self, number: u32) -> impl Iterator<Item = (Location, Version<'_>)> {
+        let mut offset = 0;
+        std::iter::from_fn(move || {
+            let version = Version::decode(self.0.get(offset..).filter(|rest| !rest.is_empty())?);
+            let location = Location::new(number, offset, version.stored_bytes(), version.deleted);
+            offset += location.bytes();
+            Some((location, version))
+        })
+    }
+
     /// Returns the row version that is stored at `location`, which must lie in this segment of the shard's row store.
     #[inline(always)]
     pub fn version(&self, location: Location) -> Version<'_> {
@@ -290,6 +303,9 @@ pub struct RowLog {
     fills: Fills,
     /// The number of the next segment.
     next: u32,
+    /// The segment that each table appends to, and the set of these segments.
+    open: BTreeMap<CollectionId, u32>,
+    open_numbers: BTreeSet<u32>,
     unused: Rc<pieces::Unused>,
 }
 
@@ -329,6 +345,8 @@ impl RowLog {
             fills,
             next,
             unused: Rc::default(),
+            open: BTreeMap::new(),
+            open_numbers: BTreeSet::new(),
         }
     }
 
@@ -338,10 +356,18 @@ impl RowLog {
         (self.segments.clone(), self.next)
     }
 
-    /// The segment that versions are appended to, with room for `len` bytes.
-    fn open_segment(&mut self, len: usize) -> u32 {
+    /// Lets a loaded table go on appending to the segment of `location`, so that a restart leaves no short segments behind.
+    pub fn reopen(&mut self, table: CollectionId, location: Location) {
+        let number = segment_of(location);
+        if !pieces::is_piece(&self.segments, number + 1) && self.open_numbers.insert(number) {
+            self.open.insert(table, number);
+        }
+    }
+
+    /// The segment that a table's versions are appended to, with room for `len` bytes.
+    fn open_segment(&mut self, table: CollectionId, len: usize) -> u32 {
         let mut capacity = 0;
-        if let Some(last) = self.last() {
+        if let Some(&last) = self.open.get(&table) {
             // One that is not in memory counts as full.
             let used = self.segments.peek(last).map(|s| s.0.len());
             if used.is_some_and(|used| used + len <= SEGMENT_BYTES) {
@@ -351,7 +377,13 @@ impl RowLog {
             if used.is_some_and(|used| used > SEGMENT_BYTES / 2) && len < SEGMENT_BYTES / 8 {
                 capacity = SEGMENT_BYTES;
             }
-            self.close(last);
+            self.close(table);
+            // A table that is rarely written would otherwise take a block for each row.
+            if used.is_none()
+                && (1..BLOCK_BYTES / 2).contains(&(self.fills.get(last).live as usize))
+            {
+                self.fills.mark_sparse(last);
+            }
         }
         let number = self.next;
         assert!(
@@ -361,19 +393,21 @@ impl RowLog {
         self.next = number.checked_add(1).expect("segments have 32-bit numbers");
         let segment = Segment(Vec::with_capacity(capacity));
         self.segments.put(number, segment, 0);
+        self.open.insert(table, number);
+        self.open_numbers.insert(number);
         number
     }
 
-    /// No more versions are appended to the segment.
-    fn close(&mut self, number: u32) {
+    /// Ends appending to a table's current segment, so that it can be compacted or freed.
+    pub fn close(&mut self, table: CollectionId) {
+        let Some(number) = self.open.remove(&table) else {
+            return;
+        };
+        self.open_numbers.remove(&number);
         match self.fills.get(number).live {
             0 => self.remove(number),
             _ => self.fills.close(number),
         }
-    }
-
-    fn last(&self) -> Option<u32> {
-        self.next.checked_sub(1)
     }
 
     fn remove(&mut self, number: u32) {
@@ -395,12 +429,17 @@ impl RowLog {
         if is_stub(version.row) {
             return self.put_stub(version);
         }
-        self.put(version.stored_bytes(), version.deleted, |out| {
-            version.encode(out);
-        })
+        self.put(
+            version.collection,
+            version.stored_bytes(),
+            version.deleted,
+            |out| {
+                version.encode(out);
+            },
+        )
     }
 
-    /// Appends several versions and pushes their locations onto `locations`. None of them may be a tombstone.
+    /// Appends versions of one table and pushes their locations onto `locations`. None of them may be a tombstone.
     pub fn append_all<'a>(
         &mut self,
         versions: impl Iterator<Item = Version<'a>>,
@@ -413,7 +452,7 @@ impl RowLog {
                 versions.next();
                 continue;
             }
-            let number = self.open_segment(first.stored_bytes());
+            let number = self.open_segment(first.collection, first.stored_bytes());
             let mut segment = self.segments.change(number);
             let begun = segment.0.len();
             while let Some(version) = versions.next_if(|version| {
@@ -434,8 +473,14 @@ impl RowLog {
     }
 
     /// Appends what `write` writes: a version of `len` bytes, padding included.
-    fn put(&mut self, len: usize, deleted: bool, write: impl FnOnce(&mut Vec<u8>)) -> Location {
-        let number = self.open_segment(len);
+    fn put(
+        &mut self,
+        table: CollectionId,
+        len: usize,
+        deleted: bool,
+        write: impl FnOnce(&mut Vec<u8>),
+    ) -> Location {
+        let number = self.open_segment(table, len);
         let mut segment = self.segments.change(number);
         let offset = segment.0.len();
         segment.make_room(len);
@@ -523,14 +568,16 @@ impl RowLog {
     }
 
     fn release_bytes(&mut self, number: u32, len: usize) {
-        if self.fills.release(number, len as u32) == 0 && self.last() != Some(number) {
+        if self.fills.release(number, len as u32) == 0 && !self.open_numbers.contains(&number) {
             self.remove(number);
         }
     }
 
     /// Returns the number of the next segment that is worth compacting. Each segment is returned only once.
     pub fn take_sparse(&mut self) -> Option<u32> {
-        self.fills.take_sparse(self.last())
+        // An open segment is looked at again when it is closed.
+        std::iter::from_fn(|| self.fills.take_sparse())
+            .find(|number| !self.open_numbers.contains(number))
     }
 
     /// Identifies the row version that starts at byte `offset` of `segment`, even if that version is dead. Compaction uses
@@ -559,7 +606,12 @@ impl RowLog {
     pub fn relocate(&mut self, location: Location) -> Result<Location, PageMiss> {
         debug_assert!(!location.is_deletion(), "compaction moves only live rows");
         let bytes = self.read(location)?.0.to_vec();
-        let moved = self.put(bytes.len(), false, |out| out.extend_from_slice(&bytes));
+        let moved = self.put(
+            Version::decode(&bytes).collection,
+            bytes.len(),
+            false,
+            |out| out.extend_from_slice(&bytes),
+        );
         self.discard(location, location.bytes());
         Ok(moved)
     }
@@ -576,6 +628,12 @@ impl RowLog {
     /// segment is not on disk.
     pub fn extent_of(&self, location: Location) -> Option<super::extent::Extent> {
         self.segments.extent(location.segment()?)
+    }
+
+    /// Returns the segment whose versions need the page at `extent`, either as their own bytes or as a large value.
+    pub fn segment_at(&self, extent: super::extent::Extent) -> Option<u32> {
+        let number = self.segments.number_at(extent)?;
+        (0..=number).rfind(|n| !pieces::is_piece(&self.segments, *n))
     }
 
     /// The total size in bytes of the row versions that are still needed: the current ones, and old ones kept for

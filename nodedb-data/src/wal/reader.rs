@@ -161,6 +161,20 @@ impl ChainReader {
         self.finish().await
     }
 
+    /// Moves on to the next valid frame after [`ChainReader::next`] has failed at a damaged one. Returns false if there is
+    /// none. The records in between are lost, so only a salvage may call this.
+    pub async fn skip_damage(&mut self) -> Result<bool, WalError> {
+        let (here, end) = (self.at, self.chain.end);
+        let found = self.find_later(|header| {
+            header.previous_end > here && end.is_none_or(|end| header.end() <= end)
+        });
+        let Some(header) = found.await? else {
+            return Ok(false);
+        };
+        self.at = header.previous_end;
+        Ok(true)
+    }
+
     /// The position at which the last frame read ends. After [`ChainReader::next`] has returned `None`, this is the end of
     /// the WAL chain.
     pub fn end(&self) -> Position {
@@ -226,6 +240,18 @@ impl ChainReader {
     /// Whether a valid frame behind the present position names it as durable.
     async fn is_named_durable_later(&mut self) -> Result<bool, WalError> {
         let here = self.at;
+        Ok(self
+            .find_later(|header| header.durable > here)
+            .await?
+            .is_some())
+    }
+
+    /// The header of the first wanted valid frame from the present position on.
+    async fn find_later(
+        &mut self,
+        is_wanted: impl Fn(&FrameHeader) -> bool,
+    ) -> Result<Option<FrameHeader>, WalError> {
+        let here = self.at;
         let later = self
             .chain
             .segments
@@ -241,14 +267,14 @@ impl ChainReader {
             let mut place = Position::new(segment, first);
             while self.load(place, FRAME_ALIGNMENT).await?.is_some() {
                 if let Some(header) = self.valid_at(place).await?
-                    && header.durable > here
+                    && is_wanted(&header)
                 {
-                    return Ok(true);
+                    return Ok(Some(header));
                 }
                 place = place.plus(FRAME_ALIGNMENT);
             }
         }
-        Ok(false)
+        Ok(None)
     }
 
     /// The version of the next frame, if another release has written it. A chain is of one version,

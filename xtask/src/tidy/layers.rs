@@ -21,7 +21,7 @@ const ORDERS: &[(&str, &str)] = &[
     (
         "nodedb-cli",
         "allocator ffi load render split exit files backup login serve cluster config doctor dump \
-         embedded shell demo generate manual script transfer",
+         embedded salvage shell demo generate manual script transfer",
     ),
     (
         "nodedb-client",
@@ -41,7 +41,7 @@ const ORDERS: &[(&str, &str)] = &[
     (
         "nodedb-data",
         "chunks fields pace simd row_set executor offload io inventory store wal index rows large \
-         shard backup emit set core",
+         shard backup salvage emit set core",
     ),
     (
         "nodedb-event",
@@ -70,7 +70,7 @@ const ORDERS: &[(&str, &str)] = &[
     ),
     (
         "nodedb-server",
-        "data_dir local_models planted time backup log processors config certificate jobs memory \
+        "data_dir local_models planted time backup salvage log processors config certificate jobs memory \
          sockets temporary traces planes cluster embedded node",
     ),
     (

@@ -58,6 +58,9 @@ pub async fn recover(state: Rc<State>) {
             }
             state.spawner.spawn(after_beginning(state.clone()));
         }
+        Err(failure) if failure.code() == SqlState::DataCorrupted && failure.hint().is_none() => {
+            state.break_with(failure.with_hint(crate::shard::set_aside::DAMAGE_HINT));
+        }
         Err(failure) => state.break_with(failure),
     }
 }

@@ -197,6 +197,9 @@ impl State {
                 }
                 let units = applied??;
                 self.checkpoint.note_units(units);
+                if effect.op != EventOp::Insert {
+                    self.checkpoint.note_rewritten();
+                }
                 self.spend_large(units).await;
             }
             if self.recovered.get() {

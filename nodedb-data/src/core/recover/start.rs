@@ -39,6 +39,9 @@ impl Start {
     /// Loads this core's shards from their checkpoints. For the shards of other cores it reads only the checkpoint's root
     /// record, which tells where their WAL replay must begin.
     pub async fn load(state: &State, dir: &Path) -> Result<Start> {
+        if state.config.faults.no_preload {
+            state.buffer_pool.end_preload();
+        }
         let mut start = Start::default();
         for shard in (0..state.config.shards).map(ShardId) {
             let file = StoreFile::open(&state.io, dir, shard).await?;

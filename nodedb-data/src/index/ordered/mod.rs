@@ -286,8 +286,13 @@ impl IndexMethod for Ordered {
         before: Option<&RowView<'_>>,
         after: Option<&RowView<'_>>,
     ) -> Result<()> {
-        for row in before.into_iter().chain(after) {
+        if let Some(row) = before {
             self.pin_entry(surrogate.get(), &self.order(row)?);
+        }
+        if let Some(row) = after
+            && let Order::Value(bytes) = self.order(row)?
+        {
+            self.content.values.pin_for_new(&bytes, surrogate.get());
         }
         Ok(())
     }

@@ -136,6 +136,14 @@ impl<T> Node<T> {
             block: block as u16,
             item,
         };
+        // Doubling would leave a third of the buffer pool unused.
+        if self.entries.len() == self.entries.capacity() {
+            self.entries.reserve_exact(self.entries.len() / 4 + 4);
+        }
+        if self.values.len() + value.len() > self.values.capacity() {
+            self.values
+                .reserve_exact(self.values.len() / 4 + value.len());
+        }
         self.values.extend_from_slice(value);
         self.entries.insert(at, entry);
     }
@@ -194,6 +202,8 @@ pub(super) struct Leaf {
     pub(super) bytes: usize,
     /// Heap bytes of the postings.
     heap: usize,
+    /// Whether this copy in memory includes the entries of its insert buffer.
+    pub(super) has_buffered: bool,
 }
 
 impl Leaf {
@@ -305,6 +315,9 @@ impl Content for Leaf {
 
     fn decode(reader: &mut Reader<'_>) -> Result<Leaf> {
         let mut leaf = Leaf::default();
+        // An entry takes at least 8 bytes beside its value.
+        leaf.node.entries.reserve_exact(reader.left() / 8);
+        leaf.node.values.reserve_exact(reader.left());
         while !reader.is_at_end() {
             let value = read_value(reader)?;
             let (block, len) = read_block_head(reader)?;
@@ -314,6 +327,8 @@ impl Content for Leaf {
             }
             leaf.push(key, Postings::decode(reader, len)?);
         }
+        leaf.node.entries.shrink_to_fit();
+        leaf.node.values.shrink_to_fit();
         Ok(leaf)
     }
 

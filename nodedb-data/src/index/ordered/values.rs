@@ -6,8 +6,10 @@
 //! merges with the next one when both are small and in memory.
 //!
 //! Each branch is a part of the snapshot. For each leaf it has the length of the key's value (2
-//! bytes), the value, the block (2), the page (4) and the rows (4).
+//! bytes), the value, the block (2), the page (4) and the rows (4). Each entry of the leaf's insert [`buffer`]
+//! follows in the same form, with the page 2^32 − 1 and its row id in place of the rows.
 
+mod buffer;
 mod listed;
 
 use std::cell::OnceCell;
@@ -16,18 +18,23 @@ use std::rc::Rc;
 use nodedb_bridge::plan::Direction;
 use nodedb_types::Result;
 
+use self::buffer::InsertBuffer;
 pub(super) use self::listed::{ListWalk, Visit};
 use super::node::{BEHIND, FIRST, Key, LAST, Leaf, Node, key_of, read_value, write_value};
 use super::postings::Postings;
 use crate::index::pages::{PageId, Pages};
 use crate::index::snapshot::{LoadedPart, SnapshotPart, malformed};
 use crate::index::step::Step;
+use crate::store::buffer_pool::Loan;
 use crate::store::extent::BLOCK_BYTES;
 
 /// The maximum size of a B+tree leaf, in bytes. A leaf with a single entry may be larger.
 pub(super) const LEAF_BYTES: usize = BLOCK_BYTES;
 /// A branch has a leaf for so many bytes of a leaf.
 const BYTES_PER_CHILD: usize = 32;
+
+/// Marks a buffered entry in a snapshot.
+const NO_PAGE: u32 = u32::MAX;
 
 /// Sums of the first of many numbers, in logarithmic time (Fenwick, 1994). Place i has the sum of as many
 /// numbers up to its own as its lowest bit says; places count from 1.
@@ -64,10 +71,12 @@ impl Sums {
     }
 }
 
-#[derive(Clone, Copy)]
+#[derive(Clone)]
 struct Child {
     page: PageId,
+    /// The rows of the leaf and of its buffer.
     rows: u32,
+    buffer: InsertBuffer,
 }
 
 #[derive(Default)]
@@ -118,12 +127,15 @@ pub(super) struct Values {
     /// Memory of the branches, until a leaf comes or goes.
     bytes: OnceCell<usize>,
     rows: u64,
+    /// Memory of the insert buffers.
+    buffered: Loan,
 }
 
 impl Values {
     pub(super) fn new(leaf_bytes: usize, pages: Pages) -> Values {
         Values {
             leaf_bytes,
+            buffered: Loan::of(&pages.buffer_pool().buffered_bytes),
             pages,
             branches: Vec::new(),
             sums: OnceCell::new(),
@@ -138,12 +150,13 @@ impl Values {
     }
 
     pub(super) fn heap_bytes(&self) -> usize {
-        *self.bytes.get_or_init(|| {
-            self.branches
-                .iter()
-                .map(|branch| branch.leaves.heap_bytes())
-                .sum()
-        })
+        self.buffered.bytes()
+            + *self.bytes.get_or_init(|| {
+                self.branches
+                    .iter()
+                    .map(|branch| branch.leaves.heap_bytes())
+                    .sum()
+            })
     }
 
     /// The leaf in which a key is or would be; `None` when there are no leaves.
@@ -159,8 +172,8 @@ impl Values {
         })
     }
 
-    fn child(&self, at: Position) -> Child {
-        *self.branches[at.branch].leaves.item(at.leaf)
+    fn child(&self, at: Position) -> &Child {
+        self.branches[at.branch].leaves.item(at.leaf)
     }
 
     fn lower_bound(&self, at: Position) -> Key<'_> {
@@ -168,7 +181,7 @@ impl Values {
     }
 
     fn leaf(&self, at: Position) -> Step<Rc<Leaf>> {
-        self.pages.get(self.child(at).page)
+        Ok(self.with_buffered(at, self.pages.get(self.child(at).page)?))
     }
 
     fn after(&self, Position { branch, leaf }: Position) -> Option<Position> {
@@ -331,7 +344,7 @@ impl Values {
         }
     }
 
-    /// Adds an index entry. The leaf that receives it must be pinned.
+    /// Adds an index entry. The caller has called [`Values::pin`] or [`Values::pin_for_new`] for it.
     ///
     /// A row change must insert its new entries before it removes the old ones. A removal may delete a leaf, and that
     /// leaf's key range then passes to a leaf that is not pinned.
@@ -348,13 +361,27 @@ impl Values {
             let first = leaves.remove(0);
             leaves.insert(0, FIRST, first);
         }
+        if self.pages.is_in_memory(self.child(at).page) {
+            let at = self.merge_buffer(at, key)?;
+            let insert = |leaf: &mut Leaf| (leaf.insert(key, row as u16), leaf.bytes);
+            let (is_new, bytes) = self.pages.change(self.child(at).page, insert)?;
+            self.note(at, i32::from(is_new));
+            if bytes > self.leaf_bytes {
+                self.split_if_full(at, key)?;
+            }
+        } else {
+            self.buffer(at, value, row);
+        }
+        Ok(())
+    }
+
+    /// Makes a leaf dirty, and splits it if it is too large. `grown` is the key whose entry has just grown.
+    fn split_if_full(&mut self, at: Position, grown: Key<'_>) -> Result<()> {
         let is_last = self.after(at).is_none();
-        let (is_new, right) = self.pages.change(self.child(at).page, |leaf: &mut Leaf| {
-            let is_new = leaf.insert(key, row as u16);
+        let right = self.pages.change(self.child(at).page, |leaf: &mut Leaf| {
             let is_full = leaf.bytes > self.leaf_bytes && leaf.node.len() > 1;
-            (is_new, is_full.then(|| leaf.split(key, is_last)))
+            is_full.then(|| leaf.split(grown, is_last))
         })?;
-        self.note(at, i32::from(is_new));
         if let Some((right, (value, block))) = right {
             self.branches[at.branch].change().item_mut(at.leaf).rows -=
                 right.rows(FIRST, LAST) as u32;
@@ -377,6 +404,7 @@ impl Values {
         let child = Child {
             rows: leaf.rows(FIRST, LAST) as u32,
             page: self.pages.add(leaf),
+            buffer: InsertBuffer::default(),
         };
         let branch = &mut self.branches[at.branch];
         let leaves = branch.change();
@@ -395,6 +423,7 @@ impl Values {
         let Some(at) = self.locate(key) else {
             return Ok(());
         };
+        let at = self.merge_buffer(at, key)?;
         let page = self.child(at).page;
         let remove = |leaf: &mut Leaf| (leaf.remove(key, row as u16), leaf.bytes);
         let (was_there, bytes) = self.pages.change(page, remove)?;
@@ -420,7 +449,10 @@ impl Values {
     fn remove_leaf(&mut self, at: Position) {
         self.bytes.take();
         let leaves = self.branches[at.branch].change();
-        self.pages.remove(leaves.remove(at.leaf).page);
+        let child = leaves.remove(at.leaf);
+        self.pages.remove(child.page);
+        self.buffered
+            .set(self.buffered.bytes() - child.buffer.memory());
         if leaves.len() == 0 {
             self.branches.remove(at.branch);
             self.sums.take();
@@ -437,15 +469,31 @@ impl Values {
                 out.extend((block as u16).to_le_bytes());
                 out.extend(child.page.0.to_le_bytes());
                 out.extend(child.rows.to_le_bytes());
+                for (value, row) in child.buffer.entries() {
+                    write_value(value, out);
+                    out.extend([0; 2]);
+                    out.extend(NO_PAGE.to_le_bytes());
+                    out.extend(row.to_le_bytes());
+                }
             })
         })
     }
 
     /// Loads one branch from a snapshot and appends it after all other branches.
     pub(super) fn load(&mut self, part: &mut LoadedPart<'_>) -> Result<()> {
-        let (reader, mut leaves) = (&mut part.reader, Node::default());
+        let (reader, mut leaves) = (&mut part.reader, Node::<Child>::default());
         while leaves.len() == 0 || !reader.is_at_end() {
             let key = (read_value(reader)?, u32::from(reader.u16()?));
+            let (page, rows) = (reader.u32()?, reader.u32()?);
+            if page == NO_PAGE
+                && let Some(last) = leaves.len().checked_sub(1)
+            {
+                leaves
+                    .item_mut(last)
+                    .buffer
+                    .push(key.0, rows, &mut self.buffered);
+                continue;
+            }
             if !leaves.is_before(key)
                 || self
                     .branches
@@ -455,8 +503,9 @@ impl Values {
                 return Err(malformed("the leaves are not in order"));
             }
             let child = Child {
-                page: self.pages.adopt(reader)?,
-                rows: reader.u32()?,
+                page: self.pages.adopt_id(page)?,
+                rows,
+                buffer: InsertBuffer::default(),
             };
             leaves.insert(leaves.len(), key, child);
         }

@@ -406,11 +406,19 @@ impl Columns {
 
     /// Whether columnar storage holds a version of this row that readers may still need.
     pub fn contains(&self, surrogate: Surrogate) -> bool {
-        let Some((id_range, ordinal)) = self.ordinal(surrogate) else {
-            return false;
-        };
-        let head = self.state.heads.peek(id_range);
-        head.is_some_and(|head| head.0.iter().any(|row_group| row_group.contains(ordinal)))
+        self.row_group_of(surrogate).is_some()
+    }
+
+    /// Returns the first page of the row group that holds a version of this row.
+    pub fn row_group_of(&self, surrogate: Surrogate) -> Option<u32> {
+        let (id_range, ordinal) = self.ordinal(surrogate)?;
+        let head = self.state.heads.peek(id_range)?;
+        Some(
+            head.0
+                .iter()
+                .find(|row_group| row_group.contains(ordinal))?
+                .page,
+        )
     }
 
     /// Whether a lookup by key must find this row in columnar storage, because it has no entry in the key index. This

@@ -23,7 +23,7 @@ use crate::store::page_table::PageTable;
 /// cut into pieces of this size. The last piece may be shorter.
 pub const PIECE_BYTES: usize = SEGMENT_BYTES;
 /// The note of a segment that is a piece.
-const PIECE: u32 = u32::MAX;
+pub const PIECE: u32 = u32::MAX;
 /// Pieces that are read ahead after a page miss.
 const READ_AHEAD: usize = 8;
 
@@ -85,11 +85,9 @@ impl RowLog {
     /// segments for the `bytes` bytes of values that are stored outside the row.
     pub fn reserve(&mut self, bytes: usize) -> Reservation {
         assert!(bytes > 0, "a stub has an out-of-line value");
-        if let Some(last) = self.last() {
-            self.close(last);
-        }
+
         let place = self.next;
-        // The last number stays unused, so that no version is appended to a piece.
+        // The last number stays unused, and marks the end of the pieces.
         let numbers = bytes.div_ceil(PIECE_BYTES) as u32 + 2;
         self.next = place
             .checked_add(numbers)

@@ -121,8 +121,12 @@ impl IndexMethod for Composite {
         before: Option<&RowView<'_>>,
         after: Option<&RowView<'_>>,
     ) -> Result<()> {
-        for row in before.into_iter().chain(after) {
-            self.content.values.pin(&self.entry(row)?, surrogate.get());
+        let values = &self.content.values;
+        if let Some(row) = before {
+            values.pin(&self.entry(row)?, surrogate.get());
+        }
+        if let Some(row) = after {
+            values.pin_for_new(&self.entry(row)?, surrogate.get());
         }
         Ok(())
     }

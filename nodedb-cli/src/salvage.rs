@@ -1,0 +1,134 @@
+//! `ndb salvage`: dumps what can be read of a damaged data directory, and lists what cannot.
+//!
+//! The readable rows are copied into a new data directory. A node in this process opens that, and each database is dumped.
+
+use std::fs::{self, File};
+use std::io::{BufWriter, Write};
+use std::os::unix::fs::DirBuilderExt;
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context, Result};
+use clap::Args;
+use nodedb_server::log::LevelFilter;
+use nodedb_server::salvage::{Losses, LostRows, copy_readable};
+
+use crate::dump::{self, Dump};
+use crate::embedded::Embedded;
+use crate::exit::Exit;
+
+#[derive(Args)]
+pub struct Salvage {
+    /// The data directory of a stopped server. Its data is only read
+    data_dir: PathBuf,
+    /// A new folder for the dumps and the report
+    output: PathBuf,
+}
+
+/// The exit code is 1 if something is lost.
+pub async fn run(salvage: &Salvage) -> Result<Exit> {
+    let Salvage { data_dir, output } = salvage;
+    let made = fs::DirBuilder::new().mode(0o700).create(output);
+    made.with_context(|| format!("cannot make the new folder {}", output.display()))?;
+    eprintln!("copying the readable rows");
+    let copy = output.join("data");
+    // The folder stays only if something was written to it.
+    let losses = copy_readable(data_dir, &copy).inspect_err(|_| drop(fs::remove_dir(output)))?;
+
+    let path = output.join("report.txt");
+    report(&losses, true, BufWriter::new(File::create(&path)?))?;
+    report(&losses, false, std::io::stdout())?;
+    // Its warnings would be about the indexes and the log that the copy lacks.
+    let node = Embedded::open_logging(&copy, LevelFilter::OFF).await;
+    let node = node.context("the catalog cannot be used, so only a backup can help")?;
+    let dumped = dump_all(&node, output).await;
+    node.close()?;
+    writeln!(std::io::stdout(), "wrote {}", path.display())?;
+    Ok(
+        match dumped? && losses.rows.is_empty() && losses.unknown.is_empty() {
+            true => Exit::Good,
+            false => Exit::CommandFailed,
+        },
+    )
+}
+
+/// Returns whether all databases were dumped.
+async fn dump_all(node: &Embedded, output: &Path) -> Result<bool> {
+    let role = format!("salvage_{:x}", getrandom::u32()?);
+    let password = format!("{:016x}{:016x}", getrandom::u64()?, getrandom::u64()?);
+    node.client()
+        .execute(
+            &format!("CREATE ROLE {role} SUPERUSER LOGIN PASSWORD '{password}'"),
+            &[],
+        )
+        .await?;
+    let url = |database: &str| {
+        format!(
+            "postgres://{role}:{password}@{}/{database}",
+            node.addresses().pg
+        )
+    };
+    let list = "SELECT datname FROM pg_catalog.pg_database ORDER BY 1";
+    let databases = dump::ask(&dump::connect(&url("nodedb")).await?, list).await?;
+    let mut is_complete = true;
+    for name in databases
+        .iter()
+        .map(|row| row.text(0))
+        .filter(|name| *name != "template0")
+    {
+        let name = escaped(name);
+        let file = output.join(format!("{name}.sql"));
+        match dump::run(&Dump::of_everything(url(&name), file.clone())).await {
+            Ok(_) => writeln!(std::io::stdout(), "wrote {}", file.display())?,
+            Err(error) => {
+                eprintln!("cannot dump the database {name}: {error:#}");
+                is_complete = false;
+            }
+        }
+    }
+    node.client()
+        .execute(&format!("DROP ROLE {role}"), &[])
+        .await?;
+    Ok(is_complete)
+}
+
+/// Percent-encodes a name for a URL and for a file.
+fn escaped(name: &str) -> String {
+    let byte = |byte: u8| match byte.is_ascii_alphanumeric() || b"_-".contains(&byte) {
+        true => char::from(byte).to_string(),
+        false => format!("%{byte:02X}"),
+    };
+    name.bytes().map(byte).collect()
+}
+
+fn report(losses: &Losses, with_keys: bool, mut out: impl Write) -> Result<()> {
+    for line in &losses.damage {
+        writeln!(out, "damaged: {line}")?;
+    }
+    for line in &losses.unknown {
+        writeln!(out, "possibly lost: {line}")?;
+    }
+    for LostRows { table, keys } in losses.rows.values() {
+        let kind = match table.history_columns() {
+            _ if table.id.is_system() => "the catalog table",
+            Some(_) => "the history of table",
+            None => "table",
+        };
+        writeln!(
+            out,
+            "lost: {} rows of {kind} \"{}\"",
+            keys.len(),
+            table.name
+        )?;
+        let known = keys
+            .iter()
+            .flatten()
+            .filter(|_| with_keys && table.has_key());
+        for key in known.filter_map(|key| table.shown_key(&table.key, key).ok()) {
+            writeln!(out, "  {}", key.replace('\n', "\\n"))?;
+        }
+    }
+    if losses.rows.is_empty() && losses.unknown.is_empty() {
+        writeln!(out, "no row is lost")?;
+    }
+    Ok(out.flush()?)
+}

@@ -1,0 +1,206 @@
+#!/usr/bin/env python3
+"""Flips one bit in a stopped data directory, and checks that the damage stays local.
+
+The directory has every engine and kind of index, and was stopped in order or by kill -9. A bit is in use if `ndb check`
+notices its change. In every second trial a debug build reads no page at its start, so a statement finds the damage.
+
+* No answer is wrong. At most one table fails, with XX001 and its name, and none fails for a damaged index.
+* The start fails only for damage to the catalog, a manifest or the log.
+* `ndb salvage` dumps only right rows, and reports as many lost rows as are missing.
+
+    python3 oracles/damage.py --ndb target/debug/ndb [--trials 200] [--seed 1]
+"""
+
+import argparse
+import collections
+import pathlib
+import random
+import re
+import shutil
+import subprocess
+import sys
+import tempfile
+import time
+
+import psycopg
+
+from server import NotReady, Server
+
+BLOCK = 8192
+SCHEMA = """
+CREATE TYPE mood AS ENUM ('calm', 'busy');
+CREATE TABLE people (id int PRIMARY KEY, gone int, n int, email text UNIQUE, mood mood);
+CREATE INDEX ON people (n); CREATE INDEX ON people (mood, n); ALTER TABLE people DROP COLUMN gone;
+CREATE TABLE notes (id int PRIMARY KEY, n int, body text, v vector(3), place geometry, tags int[]);
+CREATE INDEX ON notes USING fulltext (body); CREATE INDEX ON notes USING hnsw (v vector_l2_ops);
+CREATE INDEX ON notes USING rtree (place); CREATE INDEX ON notes USING gin (tags);
+CREATE TABLE facts (id int PRIMARY KEY, n int, label text) WITH (engine = 'columnar', shards = 1);
+CREATE TABLE lines (id int, n int);
+CREATE TABLE pairs (id int PRIMARY KEY, n int) WITH (engine = 'kv');
+CREATE TABLE files (id int PRIMARY KEY, n int, content text)
+"""
+# The rest of a row after `id` and `n`.
+VALUES = {
+    "people": ", md5(i::text), (ARRAY['calm', 'busy'])[1 + i % 2]::mood",
+    "notes": ", 'w' || i % 7 || ' ' || md5(i::text), ARRAY[i, i % 5, 1]::vector, ST_MakePoint(i % 50, i / 50), ARRAY[i % 9]",
+    "facts": ", 'label ' || i % 30",
+    "lines": "",
+    "pairs": "",
+    "files": ", repeat(md5(i::text), CASE WHEN i % 300 = 1 THEN 17000 ELSE 1 END)",
+}
+QUERIES = [(table, f"SELECT * FROM {table} ORDER BY id") for table in VALUES]
+QUERIES += [(table, f"SELECT count(*), sum(n) FROM {table} WHERE id BETWEEN 20 AND 90") for table in VALUES]
+QUERIES += [
+    ("people", "SELECT id FROM people WHERE n BETWEEN 3 AND 5 ORDER BY id"),
+    ("people", "SELECT id FROM people WHERE mood = 'busy' AND n = 7 ORDER BY id"),
+    ("people", "SELECT id FROM people WHERE email = md5('12')"),
+    ("notes", "SELECT id FROM notes WHERE text_match(body, 'w3') ORDER BY id"),
+    ("notes", "SELECT id FROM notes ORDER BY v <-> '[40,1,1]' LIMIT 5"),
+    ("notes", "SELECT id FROM notes WHERE ST_DWithin(place, ST_MakePoint(9, 2), 2) ORDER BY id"),
+    ("notes", "SELECT id FROM notes WHERE tags @> '{4}' ORDER BY id"),
+]
+QUERIES += [(table, f"UPDATE {table} SET n = -1 WHERE id = 12 RETURNING id") for table in VALUES]
+
+
+def change(db, first, last):
+    """The tables are written in turn, so that their rows would share blocks if they could."""
+    for table, values in VALUES.items():
+        db.execute(f"INSERT INTO {table} SELECT i, i % 40{values} FROM generate_series({first}, {last}) i")
+        db.execute(f"UPDATE {table} SET n = n + 1 WHERE id % 23 = {first % 23}")
+        db.execute(f"DELETE FROM {table} WHERE id % 97 = {first % 97 + 1}")
+
+
+def answers(server):
+    """The rows or the error of each query."""
+    with psycopg.connect(server.url(), autocommit=True) as db:
+        db.execute("SET vector_recall = 1")
+        for _, query in QUERIES:
+            try:
+                yield db.execute(query).fetchall()
+            except psycopg.Error as error:
+                yield error
+
+
+def run(*command):
+    done = subprocess.run(command, capture_output=True, text=True, timeout=600)
+    return done.returncode, done.stdout + done.stderr
+
+
+def dumped_rows(dump):
+    blocks = re.findall(r"^COPY public\.(\w+) [^\n]*\n(.*?)^\\\.$", dump, re.M | re.S)
+    return collections.Counter((table, row) for table, rows in blocks for row in rows.splitlines())
+
+
+def make_originals(ndb, folder):
+    """Makes the directories `killed` and `stopped`, which have equal rows. Returns these rows and the answers."""
+    with Server(ndb, folder / "work", 2, ["--shards", "4"]) as server:
+        with psycopg.connect(server.url(), autocommit=True) as db:
+            db.execute(SCHEMA)
+            db.execute(f"INSERT INTO facts SELECT i, i{VALUES['facts']} FROM generate_series(1001, 5400) i")
+            # An idle table is converted to columns after half a second.
+            time.sleep(1.5)
+            for first in range(1, 300, 100):
+                change(db, first, first + 99)
+            db.execute("CHECKPOINT")
+            change(db, 301, 350)
+        rows = dumped_rows(run(ndb, "dump", "--url", server.url())[1])
+        for name, end in ("killed", server.kill), ("stopped", server.stop):
+            end()
+            shutil.copytree(server.data_dir, folder / name)
+            server.start()
+        return rows, list(answers(server))
+
+
+def flip(ndb, data, r):
+    """Flips a bit that is in use, and returns what `ndb check` says. All blocks of the store are equally likely."""
+    pattern = r.choices(["store/*", "wal/wal-*", "manifest"], [85, 14, 1])[0]
+    while True:
+        path = r.choice(sorted(data.glob(pattern)))
+        content = path.read_bytes()
+        start = r.randrange(0, len(content.rstrip(b"\0")) or 1, BLOCK)
+        if used := len(content[start : start + BLOCK].rstrip(b"\0")):
+            at = start + r.randrange(used)
+            path.write_bytes(content[:at] + bytes([content[at] ^ 1 << r.randrange(8)]) + content[at + 1 :])
+            status, said = run(ndb, "check", data)
+            if status:
+                return said
+            path.write_bytes(content)
+
+
+def serve(ndb, data, found, expected, trial):
+    """Returns the outcome of a start on the damaged directory."""
+    try:
+        server = Server(ndb, data, [1, 2, 4][trial % 3], environment={"NODEDB_TEST_FAULT": "no_preload" * (trial % 2)})
+    except NotReady as refusal:
+        last = str(refusal).split("error", 1)[-1]
+        part = re.search(r"catalog|manifest|\blog\b", last)
+        assert part, f"the start has failed: {refusal}"
+        return f"no start: {part[0]}"
+    with server:
+        failed = set()
+        for (table, query), wanted, got in zip(QUERIES, expected, answers(server), strict=True):
+            if isinstance(got, psycopg.errors.DataCorrupted) and f'"{table}' in str(got) and "the index" not in found:
+                failed.add(table)
+            # A text search needs its index, which the next start builds.
+            elif not (trial % 2 and "text_match" in query and getattr(got, "sqlstate", "") == "55000"):
+                assert got == wanted, f"{query}: {str(got)[:300]}"
+        assert len(failed) <= 1, f"several tables fail: {failed}"
+        assert server.stop() == 0, server.tail()
+        if "the index" in found:
+            server.environment = None
+            server.start()
+            assert not any(isinstance(got, psycopg.Error) for got in answers(server)), "an index was not rebuilt"
+            server.stop()
+    return "one table fails" if failed else "all works"
+
+
+def salvage(ndb, data, rows):
+    output = data.with_name("salvaged")
+    shutil.rmtree(output, ignore_errors=True)
+    status, said = run(ndb, "salvage", data, output)
+    if re.search(r"catalog|manifest|all rows of shard 0", said):
+        assert status, said
+        return "salvage: catalog or manifest"
+    assert (output / "nodedb.sql").exists(), said
+    if "possibly lost" in said:
+        return "salvage: unknown losses"
+    # The trial may have updated row 12.
+    saved = dumped_rows((output / "nodedb.sql").read_text().replace("\n12\t-1", "\n12\t12"))
+    assert not saved - rows, f"wrong rows: {str(list(saved - rows))[:300]}\n{said}"
+    missing = collections.Counter(table for table, _ in rows - saved)
+    reported = {table: int(count) for count, table in re.findall(r'lost: (\d+) rows of table "(\w+)"', said)}
+    assert missing == reported and status == bool(missing), f"missing: {missing}\n{said}"
+    return "salvage: listed losses" if missing else "salvage: all rows"
+
+
+def main():
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawTextHelpFormatter)
+    parser.add_argument("--ndb", required=True)
+    parser.add_argument("--trials", type=int, default=200)
+    parser.add_argument("--salvage-every", type=int, default=1, help="salvages in every n-th trial")
+    parser.add_argument("--seed", type=int, default=random.randrange(10**6))
+    args = parser.parse_args()
+    r, outcomes, failures = random.Random(args.seed), collections.Counter(), 0
+    with tempfile.TemporaryDirectory() as name:
+        folder = pathlib.Path(name)
+        (rows, expected), data = make_originals(args.ndb, folder), folder / "data"
+        assert rows and not any(isinstance(got, psycopg.Error) for got in expected), str(expected)[-2000:]
+        for trial in range(args.trials):
+            shutil.rmtree(data, ignore_errors=True)
+            data.with_suffix(".log").unlink(missing_ok=True)
+            shutil.copytree(folder / (state := r.choice(["killed", "stopped"])), data)
+            found = flip(args.ndb, data, r)
+            try:
+                outcomes[serve(args.ndb, data, found, expected, trial)] += 1
+                if trial % args.salvage_every == 0:
+                    outcomes[salvage(args.ndb, data, rows)] += 1
+            except (AssertionError, psycopg.Error) as failure:
+                failures += 1
+                print(f"seed {args.seed}, trial {trial}, {state}: {found}  {failure}\n", flush=True)
+    print("; ".join(f"{outcome} {count}" for outcome, count in sorted(outcomes.items())))
+    print(f"damage: {args.trials - failures} passed {failures} failed")
+    return failures > 0
+
+
+if __name__ == "__main__":
+    sys.exit(main())
