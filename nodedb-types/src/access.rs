@@ -306,10 +306,16 @@ impl Access {
         if who.is_superuser {
             return kind.all();
         }
-        match &self.whole {
+        let own = match &self.whole {
             Some(whole) => granted(whole, who),
             None if who.has_role(self.owner) => kind.all(),
             None => kind.of_public(),
+        };
+        match kind {
+            _ if !who.has_role(RoleId::READ_ALL_DATA) => own,
+            ObjectKind::Table | ObjectKind::Sequence => own.with(Privilege::Select),
+            ObjectKind::Schema => own.with(Privilege::Usage),
+            _ => own,
         }
     }
 
@@ -427,6 +433,12 @@ impl Authority {
     /// Whether this authority has the rights of `role`.
     pub fn has_role(&self, role: RoleId) -> bool {
         self.roles.binary_search(&role).is_ok()
+    }
+
+    /// Whether this authority may read the metrics and the statistics of all roles and databases, as a superuser or
+    /// through `pg_read_all_stats`. Members of `pg_monitor` may.
+    pub fn reads_all_stats(&self) -> bool {
+        self.is_superuser || self.has_role(RoleId::READ_ALL_STATS)
     }
 }
 

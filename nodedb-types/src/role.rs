@@ -16,6 +16,24 @@ impl RoleId {
     pub const OWNER: RoleId = RoleId(10);
     /// The lowest id of a role that a user creates.
     pub const MADE_MIN: u32 = 16_384;
+
+    /// The predefined role `pg_monitor`, a member of the next three. These ids are the same as in PostgreSQL.
+    pub const MONITOR: RoleId = RoleId(3373);
+    /// The predefined role `pg_read_all_settings`, which may read the settings of the server.
+    pub const READ_ALL_SETTINGS: RoleId = RoleId(3374);
+    /// The predefined role `pg_read_all_stats`, which may read the metrics and the statistics of all roles and databases.
+    pub const READ_ALL_STATS: RoleId = RoleId(3375);
+    /// The predefined role `pg_stat_scan_tables`. No function of NodeDB requires it.
+    pub const STAT_SCAN_TABLES: RoleId = RoleId(3377);
+    /// The predefined role `pg_signal_backend`, which may cancel and terminate the sessions of all but superusers.
+    pub const SIGNAL_BACKEND: RoleId = RoleId(4200);
+    /// The predefined role `pg_read_all_data`, which has `SELECT` on all relations and `USAGE` on all schemas.
+    pub const READ_ALL_DATA: RoleId = RoleId(6181);
+
+    /// Whether this is one of the roles `pg_…` that every node has.
+    pub fn is_predefined(self) -> bool {
+        (RoleId::MONITOR.0..RoleId::MADE_MIN).contains(&self.0)
+    }
 }
 
 /// The name of the built-in superuser, whose id is [`RoleId::OWNER`].

@@ -236,7 +236,7 @@ pub(super) async fn reassign(
         let message = "permission denied to reassign objects";
         return Err(Failure::new(SqlState::InsufficientPrivilege, message));
     }
-    if from == RoleId::OWNER {
+    if from == RoleId::OWNER || from.is_predefined() {
         return Err(Failure::new(
             SqlState::DependentObjectsStillExist,
             "cannot reassign ownership of objects because they are required by the database system",
@@ -292,6 +292,11 @@ pub(super) async fn drop_owned(
     if role == RoleId::OWNER || !(who.is_superuser || who.has_role(role)) {
         let message = "permission denied to drop objects";
         return Err(Failure::new(SqlState::InsufficientPrivilege, message));
+    }
+    if role.is_predefined() {
+        let message =
+            "cannot drop the objects of this role because they are required by the database system";
+        return Err(Failure::new(SqlState::DependentObjectsStillExist, message));
     }
     let owned = || {
         let all = all_objects(&ddl.catalog()).into_iter();

@@ -23,9 +23,9 @@ struct Dependencies {
 }
 
 impl Dependencies {
-    /// As in PostgreSQL, nothing is recorded for the superuser that always exists.
+    /// As in PostgreSQL, nothing is recorded for the roles that always exist.
     fn add(&mut self, (class, oid): (&str, i64), column: i32, role: RoleId, kind: &str) {
-        if role != RoleId::PUBLIC && role != RoleId::OWNER {
+        if role != RoleId::PUBLIC && role != RoleId::OWNER && !role.is_predefined() {
             self.rows.push(row! {
                 dbid: self.database, classid: Layout::class(class), objid: oid, objsubid: column,
                 refclassid: Layout::class("pg_authid"), refobjid: i64::from(role.0), deptype: kind,

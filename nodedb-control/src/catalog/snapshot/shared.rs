@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use nodedb_types::access::Authority;
 use nodedb_types::database::Database;
-use nodedb_types::role::{OWNER, Right, Role};
+use nodedb_types::role::{Membership, OWNER, Right, Role};
 use nodedb_types::{DatabaseId, Failure, Result, RoleId, SqlState};
 
 use super::Snapshot;
@@ -13,8 +13,18 @@ use super::Snapshot;
 /// The id of the predefined role `pg_run_redis_scripts`. Its members may run Lua scripts over the Redis protocol.
 pub const RUN_REDIS_SCRIPTS: RoleId = RoleId(9001);
 
-/// The roles that every node has without a row in its catalog. They cannot log in, and cannot be changed or dropped.
-const PREDEFINED: [(RoleId, &str); 1] = [(RUN_REDIS_SCRIPTS, "pg_run_redis_scripts")];
+/// The roles that every node has without a row in its catalog, each with the roles that it is a member of. They cannot
+/// log in, and cannot be changed or dropped.
+#[rustfmt::skip]
+const PREDEFINED: [(RoleId, &str, &[RoleId]); 7] = [
+    (RoleId::MONITOR, "pg_monitor", &[RoleId::READ_ALL_SETTINGS, RoleId::READ_ALL_STATS, RoleId::STAT_SCAN_TABLES]),
+    (RoleId::READ_ALL_DATA, "pg_read_all_data", &[]),
+    (RoleId::READ_ALL_SETTINGS, "pg_read_all_settings", &[]),
+    (RoleId::READ_ALL_STATS, "pg_read_all_stats", &[]),
+    (RUN_REDIS_SCRIPTS, "pg_run_redis_scripts", &[]),
+    (RoleId::SIGNAL_BACKEND, "pg_signal_backend", &[]),
+    (RoleId::STAT_SCAN_TABLES, "pg_stat_scan_tables", &[]),
+];
 
 #[derive(Clone, Debug)]
 pub(super) struct Shared {
@@ -26,18 +36,24 @@ pub(super) struct Shared {
 
 impl Default for Shared {
     fn default() -> Shared {
-        let roles = PREDEFINED.map(|(id, name)| {
+        let membership = |&of: &RoleId| Membership {
+            of,
+            by: RoleId::OWNER,
+            is_admin: false,
+        };
+        let roles = PREDEFINED.map(|(id, name, member_of)| {
             let role = Role {
                 id,
                 name: name.into(),
                 rights: vec![Right::Inherit],
+                member_of: member_of.iter().map(membership).collect(),
                 ..Role::owner()
             };
             (role.name.clone(), Arc::new(role))
         });
         Shared {
             roles: roles.into(),
-            role_names: PREDEFINED.map(|(id, name)| (id, Arc::from(name))).into(),
+            role_names: PREDEFINED.map(|(id, name, _)| (id, Arc::from(name))).into(),
             databases: Database::built_in()
                 .map(|known| (known.id, Arc::new(known)))
                 .into(),
@@ -103,6 +119,12 @@ impl Snapshot {
             authority.bypasses_policies = authority.is_superuser || role.has(Right::BypassRls);
         }
         authority
+    }
+
+    /// Whether `who` may cancel the statements and terminate the sessions of the role `of`.
+    pub fn may_signal(&self, who: &Authority, of: RoleId) -> bool {
+        let has_right = who.has_role(of) || who.has_role(RoleId::SIGNAL_BACKEND);
+        who.is_superuser || has_right && !self.authority(of).is_superuser
     }
 
     /// Returns all roles, sorted by name.
