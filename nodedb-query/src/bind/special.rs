@@ -4,7 +4,7 @@
 use nodedb_bridge::op::text;
 use nodedb_expr::aggregate::Aggregate;
 use nodedb_expr::coercion::{casts_explicitly, common_type};
-use nodedb_expr::expr::Expr;
+use nodedb_expr::expr::{Expr, Unknown};
 use nodedb_expr::function::compare::{CompareOp, require_comparison};
 use nodedb_expr::function::extreme::{GREATEST, LEAST};
 use nodedb_expr::function::resolve::undefined;
@@ -264,9 +264,11 @@ impl Binder<'_> {
                 {
                     return Ok(call);
                 }
-                if overloads(&name).is_empty()
-                    && let [_] = bound[..]
-                    && let Some(cast) = self.type_call(&name, &bound[0])?
+                // With an untyped literal, as in `pg_lsn('0/0')`, the cast comes before the functions of that name.
+                if let [argument] = &bound[..]
+                    && (overloads(&name).is_empty()
+                        || matches!(argument, Expr::Unknown(Unknown::Text(..))))
+                    && let Some(cast) = self.type_call(&name, argument)?
                 {
                     return Ok(cast);
                 }
@@ -400,5 +402,5 @@ impl Binder<'_> {
 
 /// The type whose name can be used as a function.
 fn cast_called(name: &str) -> Option<DataType> {
-    DataType::from_spelling(name).filter(|_| name.chars().all(char::is_alphanumeric))
+    DataType::from_spelling(name).filter(|_| name.chars().all(|c| c.is_alphanumeric() || c == '_'))
 }
