@@ -16,6 +16,7 @@
 //!   methods.
 //! * [`account`], [`examined`]: the memory that a statement holds, and the rows that it examines.
 //! * [`trace`]: the spans that follow a statement across the planes.
+//! * [`latency`], [`reloadable`]: histograms for the metrics, and the values of settings that reload.
 //! * [`schedule`], [`offload`]: thread priorities, and threads for long computations.
 //! * [`share`], [`threads`], [`descriptors`]: fair shares of what all clients use.
 
@@ -29,12 +30,14 @@ pub mod expression;
 mod ffi;
 mod flag;
 pub mod key_operation;
+pub mod latency;
 pub mod live;
 pub mod offload;
 pub mod op;
 pub mod outbound;
 pub mod plan;
 pub mod port;
+pub mod reloadable;
 pub mod reply;
 pub mod report;
 pub mod request;

@@ -5,6 +5,8 @@ use std::sync::Arc;
 
 use nodedb_types::{Collection, CollectionId, Index};
 
+use crate::latency::Latencies;
+
 /// A core's state, as asked for by `Op::Report`.
 #[derive(Debug, Clone, Default)]
 pub struct CoreReport {
@@ -28,6 +30,7 @@ pub struct CoreReport {
     /// The total CPU time of all turns, in nanoseconds.
     pub turns_cpu_ns: u64,
     pub turns_wall_ns: u64,
+    pub activity: ActivityReport,
     /// The size of the existing WAL segments in bytes. It covers the log that a restart reads, the log that streams retain,
     /// and segments prepared in advance.
     pub wal_bytes: u64,
@@ -40,6 +43,17 @@ pub struct CoreReport {
     pub checkpoints: CheckpointReport,
     /// The error that has made the core read-only until restart, if there was one.
     pub read_only: Option<nodedb_types::Failure>,
+}
+
+/// What a core has logged since startup, and how long its requests have waited for the disk and for locks.
+#[derive(Debug, Clone, Default)]
+pub struct ActivityReport {
+    pub wal_records: u64,
+    /// The bytes written to the WAL, including padding.
+    pub wal_written_bytes: u64,
+    /// The time to write and sync each commit group.
+    pub wal_syncs: Latencies,
+    pub row_lock_waits: Latencies,
 }
 
 /// A core's memory use in bytes, by component. Evicted data is not counted.

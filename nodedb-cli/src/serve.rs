@@ -84,7 +84,7 @@ pub fn explained(failure: &Failure) -> anyhow::Error {
     anyhow::anyhow!(text)
 }
 
-/// Serves until SIGINT or SIGTERM. SIGHUP reads the certificate for TLS again.
+/// Serves until SIGINT or SIGTERM. SIGHUP reloads the configuration and the certificate for TLS.
 pub fn run(settings: &Settings) -> Result<()> {
     let config = Config {
         has_tls: true,
@@ -155,7 +155,7 @@ async fn run_until_told(node: &Node) -> Result<()> {
                 if had_terminal && !has_terminal() {
                     return Ok(());
                 }
-                node.reload_certificate();
+                node.reload();
             }
         }
     }

@@ -343,6 +343,11 @@ impl Handle {
         CommitTs(self.shared.progress.closed.load(Ordering::SeqCst))
     }
 
+    /// Returns how long this node's writes to the Raft log have taken, each with its sync.
+    pub fn log_syncs(&self) -> nodedb_bridge::latency::Latencies {
+        self.shared.log.syncs()
+    }
+
     /// Returns an upper bound on the cluster's commit timestamps. It covers the Raft entries committed since this node
     /// started.
     pub fn ceiling(&self) -> CommitTs {

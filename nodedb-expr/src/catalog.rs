@@ -244,11 +244,18 @@ pub enum Counted<'a> {
 /// Identifies a system view whose rows come from the running node, such as `pg_locks` or `pg_cursors`.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum StateView {
+    Checkpoints,
     Cursors,
     Locks,
     PreparedStatements,
+    Replication,
+    /// The rows of `pg_settings` for the settings of the server.
+    ServerSettings,
+    /// The row of `pg_stat_database` for what all databases share.
+    SharedByDatabases,
     Statements,
     StatementsInfo,
+    Wal,
 }
 
 /// The interface through which statements read files on the server as tables, and write rows to files.
@@ -307,6 +314,22 @@ pub trait Sessions: Send + Sync {
 
     /// When the node began to serve, in microseconds since 1970.
     fn started_us(&self) -> i64 {
+        0
+    }
+
+    /// When the node last read its configuration, in microseconds since 1970.
+    fn configured_us(&self) -> i64 {
+        0
+    }
+
+    /// Reads the server's configuration again. Returns false if the node has none. Fails with 42501 unless `_by` is a
+    /// superuser.
+    fn reload(&self, _by: RoleId) -> Result<bool> {
+        Ok(false)
+    }
+
+    /// The bytes that all cores have written to the WAL since the start.
+    fn wal_written_bytes(&self) -> u64 {
         0
     }
 

@@ -148,6 +148,23 @@ fn name_in(mut subject: &[u8]) -> Option<&str> {
     found
 }
 
+/// Returns when a DER certificate expires, in microseconds since 1970 (RFC 5280, 4.1.2.5).
+pub(super) fn expiry_us(mut certificate: &[u8]) -> Option<i64> {
+    let mut signed = element_of(&mut element_of(&mut certificate, SEQUENCE)?, SEQUENCE)?;
+    // The algorithm and the issuer are the only sequences before the validity.
+    let fields = std::iter::from_fn(|| element(&mut signed));
+    let (_, mut validity) = fields.filter(|(tag, _)| *tag == SEQUENCE).nth(2)?;
+    let (_not_before, (_, not_after)) = (element(&mut validity)?, element(&mut validity)?);
+    let digits = str::from_utf8(not_after).ok()?.strip_suffix('Z')?;
+    let (date, time) = digits.split_at_checked(digits.len().checked_sub(6)?)?;
+    let century = match date.len() {
+        6 if date < "50" => "20",
+        6 => "19",
+        _ => "",
+    };
+    nodedb_types::datetime::parse_timestamp(&format!("{century}{date} {time}")).ok()
+}
+
 /// Takes the first element off a DER encoding; gives its content if it has this tag.
 fn element_of<'a>(rest: &mut &'a [u8], wanted: u8) -> Option<&'a [u8]> {
     let (tag, content) = element(rest)?;

@@ -18,7 +18,7 @@ use tokio_rustls::rustls::server::{ClientHello, NoServerSessionStorage, Resolves
 use tokio_rustls::rustls::sign::CertifiedKey;
 use tokio_rustls::rustls::{self, ServerConfig};
 
-use crate::client_certificate::{Clients, verifier};
+use crate::client_certificate::{Clients, expiry_us, verifier};
 use nodedb_control::node::activity::Protocol;
 
 /// Identifiers of signatures in a certificate, with the hash functions for them: ECDSA and RSA.
@@ -111,6 +111,12 @@ impl Tls {
         let sum = digest(&SHA256, certificate);
         let bytes = sum.as_ref().iter().map(|byte| format!("{byte:02X}"));
         bytes.collect::<Vec<_>>().join(":")
+    }
+
+    /// The earliest time at which a certificate of the chain expires, in microseconds since 1970.
+    pub(super) fn expiry_us(&self) -> Option<i64> {
+        let current = self.certificate.current();
+        current.cert.iter().filter_map(|own| expiry_us(own)).min()
     }
 
     /// Returns the certificate's hash for channel binding (RFC 5929). It uses the hash function of the certificate's

@@ -11,6 +11,7 @@ mod ineffective;
 pub mod lock_timeouts;
 pub mod plpgsql;
 mod restrictions;
+pub mod server;
 mod style;
 
 use std::collections::BTreeMap;
@@ -33,7 +34,9 @@ use nodedb_types::{Failure, Result, SqlState};
 use accuracy::Accuracy;
 pub use fixed::refuse_unsupported;
 use lock_timeouts::LockTimeouts;
+pub use restrictions::check_may_set;
 use restrictions::{RESTRICTED_KINDS, TRUSTED_OWNERS, relation_kinds, role_names};
+use server::{SLOW_STATEMENTS, ServerSettings};
 
 /// The server version that clients see: the PostgreSQL release that NodeDB is compatible with, followed by NodeDB's own
 /// version.
@@ -116,6 +119,7 @@ const TABLE: &[Definition] = &[
     setting("lock_timeout", "0", false, Some(duration), "Longest wait for a lock."),
     setting("lc_collate", "C", false, None, "The default collation."),
     setting("lc_ctype", "C", false, None, "The classes of characters."),
+    setting(SLOW_STATEMENTS, "-1", false, Some(server::threshold), "Statements that take at least this long are logged; -1 logs none. Only a superuser can override the server's value."),
     setting("max_connections", "10000", false, None, "Maximum number of sessions on the node."),
     setting("max_function_args", "100", false, None, "PostgreSQL's limit, for clients that size buffers by it."),
     setting("max_identifier_length", "63", false, None, "Maximum length of a name, in bytes."),
@@ -199,6 +203,8 @@ pub struct Settings {
     is_read_only: bool,
     /// See [`Settings::show_transaction`].
     transaction: Option<Modes>,
+    /// The settings of the server, which apply unless the session has a value of its own.
+    pub server: Option<Arc<ServerSettings>>,
 }
 
 impl Settings {
@@ -225,6 +231,7 @@ impl Settings {
             isolation: Isolation::default(),
             is_read_only: false,
             transaction: None,
+            server: None,
         };
         Arc::make_mut(&mut settings.values)
             .insert("session_authorization".to_owned(), user.to_owned());
@@ -295,6 +302,7 @@ impl Settings {
             }
             (Some(modes), "transaction_read_only") => return switch(modes.is_read_only),
             (Some(modes), "transaction_deferrable") => return switch(modes.is_deferrable),
+            (_, SLOW_STATEMENTS) if let Some(value) = self.inherited_threshold() => return value,
             _ => {}
         }
         let definition = match definition.name {
@@ -333,7 +341,7 @@ impl Settings {
             Arc::make_mut(&mut self.own).insert(name, value.to_owned());
             return Ok(());
         }
-        let definition = definition(name)?;
+        let definition = definition(name).map_err(|unknown| self.unchangeable(name, unknown))?;
         let Some(check) = definition.check else {
             return Err(Failure::new(
                 SqlState::CantChangeRuntimeParam,
@@ -381,6 +389,9 @@ impl Settings {
             .map_or(definition.default, String::as_str)
             .to_owned();
         self.store(definition, initial);
+        self.inherit_if(definition.name, |own| {
+            !own.initial.contains_key(SLOW_STATEMENTS)
+        });
         Ok(())
     }
 
@@ -609,6 +620,9 @@ impl Settings {
                 self.store(definition, value);
             }
         }
+        self.inherit_if(SLOW_STATEMENTS, |_| {
+            !before.values.contains_key(SLOW_STATEMENTS)
+        });
     }
 
     /// Sets the setting `name` back to `value`, which it had earlier. The value is not validated again.
@@ -618,6 +632,7 @@ impl Settings {
             return;
         }
         self.store(known(name), value.to_owned());
+        self.inherit_if(name, Settings::has_threshold_of_server);
     }
 
     /// Whether `client_min_messages` lets a notice of this level through. `INFO` always passes.

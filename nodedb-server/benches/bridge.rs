@@ -132,7 +132,7 @@ fn measure(dir: &Path, spins: bool, length: Duration, outstanding: usize) -> Res
         load_bytes_min: limits::LOAD_BYTES_MIN,
         statement_memory_max: limits::STATEMENT_BYTES_MAX,
         statements_memory_max: limits::STATEMENT_BYTES_MAX,
-        logging: Default::default(),
+        settings: Default::default(),
     };
     let fatal = Box::new(|_: &Failure| std::process::abort());
     let node = Node::new(node_config, clock, None, fatal);

@@ -90,19 +90,21 @@ impl Certificate {
         Ok(Some(certificate))
     }
 
-    /// Reloads the certificate files for future connections. If the new certificate cannot be used, keeps the old one and
-    /// logs the reason.
-    pub(crate) fn reload(&self) {
+    /// Reloads the certificate files for future connections. If the new certificate cannot be used, keeps the old one,
+    /// logs the reason and returns false.
+    pub(crate) fn reload(&self) -> bool {
         let replace = |new: &[u8], key: &[u8], authorities: Option<&[u8]>| {
             self.tls.replace(new, key, authorities)
         };
-        match self.files.read(replace) {
+        let outcome = self.files.read(replace);
+        match &outcome {
             Ok(()) => self.log("the TLS certificate was reloaded"),
             Err(failure) => {
                 let detail = failure.detail();
                 tracing::error!(detail, "the old TLS certificate stays in use: {failure}");
             }
         }
+        outcome.is_ok()
     }
 
     fn log(&self, message: &str) {

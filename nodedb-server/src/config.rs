@@ -9,9 +9,10 @@ use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use nodedb_control::node::activity::Logging;
+use nodedb_bridge::reloadable::Reloadable;
 use nodedb_protocol::outbound::AllowList;
 use nodedb_query::settings::parse_duration;
+use nodedb_query::settings::server::Logging;
 use nodedb_types::name::similar;
 use nodedb_types::{Failure, Result, SqlState, limits};
 
@@ -90,6 +91,8 @@ pub struct Config {
     /// The unknown `NODEDB_*` environment variables, which were ignored. Each comes with a suggested correct name, if there
     /// is one.
     pub ignored: Vec<(String, Option<String>)>,
+    /// The configuration file, which a reload reads again.
+    pub file: Option<PathBuf>,
 }
 
 /// The settings for exporting OpenTelemetry traces.
@@ -112,6 +115,8 @@ pub struct Given {
     /// Where the value of a server setting came from: a command-line flag, the path of a configuration file, or the literal
     /// text `the environment`.
     pub origin: String,
+    /// The value as it was written, even for a secret.
+    pub(crate) written: String,
 }
 
 /// Settings whose values are never shown.
@@ -123,7 +128,7 @@ pub struct ConsumerConfig {
     /// The number of concurrent tasks that run each consumer.
     pub runners: u16,
     /// The non-public network destinations that webhooks and models may connect to. Public addresses are always allowed.
-    pub outbound_allow: AllowList,
+    pub outbound_allow: Reloadable<AllowList>,
 }
 
 /// How a node takes part in a cluster.
@@ -360,7 +365,7 @@ pub static SETTINGS: &[Setting] = &[
         name: "outbound_allow",
         help: "private hosts that webhooks and models may reach, such as localhost,10.1.0.0/16",
         default: "only public addresses",
-        set: |c, v| AllowList::parse(v).map(|list| c.consumers.outbound_allow = list),
+        set: |c, v| AllowList::parse(v).map(|list| c.consumers.outbound_allow = list.into()),
     },
     Setting {
         name: "consumer_runners",
@@ -502,7 +507,7 @@ fn number<T: std::str::FromStr>(text: &str) -> std::result::Result<T, String> {
 }
 
 /// `4GB`, `512MB`, `64kB` or plain bytes; units are powers of 1024, as PostgreSQL's.
-fn bytes(text: &str) -> std::result::Result<u64, String> {
+pub(crate) fn bytes(text: &str) -> std::result::Result<u64, String> {
     let text = text.trim();
     let digits = text.trim_end_matches(|c: char| c.is_ascii_alphabetic() || c == ' ');
     let unit = match text[digits.len()..].trim().to_ascii_lowercase().as_str() {
@@ -547,7 +552,7 @@ impl Default for Config {
             superuser_password: None,
             consumers: ConsumerConfig {
                 runners: 1,
-                outbound_allow: AllowList::default(),
+                outbound_allow: Reloadable::default(),
             },
             cluster: ClusterSettings {
                 port: CLUSTER_PORT,
@@ -562,6 +567,7 @@ impl Default for Config {
             traces: TraceConfig::default(),
             given: Vec::new(),
             ignored: Vec::new(),
+            file: None,
         }
     }
 }
@@ -592,6 +598,7 @@ impl Config {
             name: setting.name,
             value: if is_secret { "(hidden)" } else { value }.to_owned(),
             origin: origin.to_owned(),
+            written: value.to_owned(),
         });
         Ok(())
     }
@@ -606,6 +613,7 @@ impl Config {
         let mut config = Config::default();
         if let Some(path) = file {
             config.read_file(path)?;
+            config.file = Some(path.to_owned());
         }
         for (variable, value) in environment {
             let Some(name) = variable.strip_prefix("NODEDB_") else {
@@ -634,7 +642,7 @@ impl Config {
         Ok(config)
     }
 
-    fn read_file(&mut self, path: &Path) -> Result<()> {
+    pub(crate) fn read_file(&mut self, path: &Path) -> Result<()> {
         let shown = path.display();
         let text =
             std::fs::read_to_string(path).map_err(|e| bad(format!("cannot read {shown}: {e}")))?;
@@ -657,7 +665,7 @@ impl Config {
         Ok(())
     }
 
-    fn check(&self) -> Result<()> {
+    pub(crate) fn check(&self) -> Result<()> {
         if self.tls_cert.is_some() != self.tls_key.is_some() {
             return Err(bad("tls_cert and tls_key must be set together".to_owned())
                 .with_hint("Set both, or set neither to use a self-signed certificate."));

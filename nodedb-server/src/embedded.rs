@@ -14,6 +14,7 @@ use tokio::io::DuplexStream;
 use crate::config::Config;
 use crate::data_dir::{DataDir, random_word};
 use crate::planes::{Planes, Setup};
+use crate::process::Process;
 use crate::sockets::cannot;
 use crate::time::MachineTime;
 
@@ -49,6 +50,7 @@ impl EmbeddedNode {
                 .with_hint("Start it with ndb serve, and connect with its URL."));
         }
         let setup = Setup {
+            process: Process::new(config),
             config: config.clone(),
             files: None,
             tls: None,

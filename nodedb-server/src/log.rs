@@ -14,10 +14,10 @@ use std::fmt::Write as _;
 use std::fs::File;
 use std::io::{self, Write};
 use std::panic::PanicHookInfo;
-use std::path::PathBuf;
-use std::sync::OnceLock;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::mpsc::{Receiver, SyncSender, TrySendError, sync_channel};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
 
 use nodedb_bridge::clock::TimeSource;
@@ -73,27 +73,76 @@ static QUEUE: OnceLock<SyncSender<Entry>> = OnceLock::new();
 /// Lines that found the queue full.
 static LOST: AtomicU64 = AtomicU64::new(0);
 
+/// The position of the current level in [`LEVELS`]. An event reads the level and the format without a lock.
+static LEVEL: AtomicUsize = AtomicUsize::new(0);
+static IS_JSON: AtomicBool = AtomicBool::new(false);
+/// The log file and its path. `None` means standard error.
+static FILE: Mutex<Option<(PathBuf, Arc<File>)>> = Mutex::new(None);
+
+const LEVELS: [LevelFilter; 6] = [
+    LevelFilter::OFF,
+    LevelFilter::ERROR,
+    LevelFilter::WARN,
+    LevelFilter::INFO,
+    LevelFilter::DEBUG,
+    LevelFilter::TRACE,
+];
+
+fn level() -> LevelFilter {
+    LEVELS[LEVEL.load(Ordering::Relaxed)]
+}
+
+fn format() -> LogFormat {
+    match IS_JSON.load(Ordering::Relaxed) {
+        true => LogFormat::Json,
+        false => LogFormat::Text,
+    }
+}
+
+fn file() -> MutexGuard<'static, Option<(PathBuf, Arc<File>)>> {
+    FILE.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+fn open(path: &Path) -> Result<(PathBuf, Arc<File>)> {
+    let file = File::options().append(true).create(true).open(path);
+    let file = file.map_err(|e| cannot(&format!("cannot open {}", path.display()), &e))?;
+    Ok((path.to_owned(), Arc::new(file)))
+}
+
+/// Changes the level, the format and the file of the log. Changes nothing if the file cannot be opened.
+pub(crate) fn reconfigure(config: &LogConfig) -> Result<()> {
+    let opened = config.file.as_deref().map(open).transpose()?;
+    *file() = opened;
+    let level = LEVELS.iter().position(|own| *own == config.level);
+    LEVEL.store(level.unwrap_or(0), Ordering::Relaxed);
+    IS_JSON.store(config.format == LogFormat::Json, Ordering::Relaxed);
+    tracing::callsite::rebuild_interest_cache();
+    Ok(())
+}
+
+/// Opens the log file again by its path, because it may have been rotated. If that fails, the old file stays in use.
+pub(crate) fn reopen() {
+    let path = file().as_ref().map(|(path, _)| path.clone());
+    match path.as_deref().map(open).transpose() {
+        Ok(opened) => *file() = opened,
+        Err(failure) => tracing::error!("the old log file stays in use: {failure}"),
+    }
+}
+
 /// Starts logging for this process, including the logging of panics. Only the first call has an effect.
 pub fn start(config: &LogConfig) -> Result<()> {
-    let output: Box<dyn Write + Send> = match &config.file {
-        None => Box::new(io::stderr()),
-        Some(path) => {
-            let file = File::options().append(true).create(true).open(path);
-            Box::new(file.map_err(|e| cannot(&format!("cannot open {}", path.display()), &e))?)
-        }
-    };
+    if QUEUE.get().is_none() {
+        reconfigure(config)?;
+    }
     let (queue, lines) = sync_channel(LINES_MAX);
     if QUEUE.set(queue).is_err() {
         return Ok(());
     }
-    let format = config.format;
     std::thread::Builder::new()
         .name("log".to_owned())
-        .spawn(move || write(output, format, &lines))
+        .spawn(move || write(&lines))
         .map_err(|e| cannot("cannot start the log", &e))?;
     let log = Log {
-        level: config.level,
-        format,
         time: MachineTime::new(),
     };
     // Another subscriber of this process stays.
@@ -128,9 +177,13 @@ pub fn flush() {
     }
 }
 
-fn write(mut output: Box<dyn Write + Send>, format: LogFormat, lines: &Receiver<Entry>) {
+fn write(lines: &Receiver<Entry>) {
     let time = MachineTime::new();
     for entry in lines {
+        let mut output: Box<dyn Write> = match &*file() {
+            Some((_, opened)) => Box::new(opened.clone()),
+            None => Box::new(io::stderr()),
+        };
         // An error has nowhere to go when the log cannot be written.
         let flushed = match entry {
             Entry::Line(line) => {
@@ -146,7 +199,7 @@ fn write(mut output: Box<dyn Write + Send>, format: LogFormat, lines: &Receiver<
                 ..Fields::default()
             };
             fields.others.insert("events".to_owned(), lost.into());
-            let line = line(format, time.unix_ms(), Level::WARN.as_str(), fields);
+            let line = line(format(), time.unix_ms(), Level::WARN.as_str(), fields);
             let _ = output.write_all(line.as_bytes());
         }
         if let Some(done) = flushed {
@@ -178,8 +231,6 @@ fn panicked(info: &PanicHookInfo<'_>) {
 
 /// The subscriber.
 struct Log {
-    level: LevelFilter,
-    format: LogFormat,
     time: MachineTime,
 }
 
@@ -230,11 +281,11 @@ impl Visit for Fields {
 impl Subscriber for Log {
     fn enabled(&self, metadata: &Metadata<'_>) -> bool {
         // Libraries log for their own developers.
-        *metadata.level() <= self.level && metadata.target().starts_with("nodedb")
+        *metadata.level() <= level() && metadata.target().starts_with("nodedb")
     }
 
     fn max_level_hint(&self) -> Option<LevelFilter> {
-        Some(self.level)
+        Some(level())
     }
 
     fn new_span(&self, _: &Attributes<'_>) -> Id {
@@ -256,7 +307,7 @@ impl Subscriber for Log {
         let mut fields = Fields::default();
         event.record(&mut fields);
         let level = event.metadata().level().as_str();
-        let line = line(self.format, self.time.unix_ms(), level, fields);
+        let line = line(format(), self.time.unix_ms(), level, fields);
         if queue.try_send(Entry::Line(line)).is_err() {
             LOST.fetch_add(1, Ordering::Relaxed);
         }

@@ -7,6 +7,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use nodedb_cluster::admin::{self, is_member};
+use nodedb_control::node::monitor::Host;
 use nodedb_expr::catalog::Files;
 use nodedb_protocol::shared::Listening;
 use nodedb_types::{Failure, Result};
@@ -16,6 +17,7 @@ use crate::cluster::{self, Member};
 use crate::config::Config;
 use crate::data_dir::{self, DataDir, random_word};
 use crate::planes::{self, Planes, Setup};
+use crate::process::Process;
 use crate::sockets::{Addresses, Sockets};
 use crate::time::MachineTime;
 
@@ -23,7 +25,7 @@ use crate::time::MachineTime;
 pub struct Node {
     addresses: Addresses,
     own_url: String,
-    certificate: Option<Certificate>,
+    process: Arc<Process>,
     running: Option<Running>,
 }
 
@@ -46,6 +48,7 @@ impl Node {
             config: config.clone(),
             files,
             tls: None,
+            process: Process::new(config),
             time: Arc::new(MachineTime::new()),
             is_replica: config.cluster.join.is_some() || cluster::is_member(&config.data_dir),
         };
@@ -58,7 +61,7 @@ impl Node {
             return Ok(Node {
                 addresses,
                 own_url: format!("ndb://{}", addresses.native),
-                certificate,
+                process: setup.process.with_certificate(certificate),
                 running: Some(Running::Member(Member::start(setup, lock, sockets, peers)?)),
             });
         }
@@ -88,7 +91,7 @@ impl Node {
         Ok(Node {
             addresses: sockets.addresses,
             own_url: format!("ndb://{}?pass={pass}", sockets.addresses.native),
-            certificate,
+            process: setup.process.with_certificate(certificate),
             running: Some(Running::Alone(Box::new(planes))),
         })
     }
@@ -120,11 +123,10 @@ impl Node {
         }
     }
 
-    /// Reloads the TLS certificate for future connections. If that fails, keeps the old certificate and logs the reason.
-    pub fn reload_certificate(&self) {
-        if let Some(certificate) = &self.certificate {
-            certificate.reload();
-        }
+    /// Reads the configuration file and the TLS certificate again, and reopens the log file. What cannot be used is logged,
+    /// and changes nothing.
+    pub fn reload(&self) {
+        self.process.reload();
     }
 
     /// Stops the node: ends the sessions, lets the cores finish their work, and releases the data directory's lock. A

@@ -36,6 +36,7 @@ use nodedb_types::{CoreId, Failure, Result, SqlState, limits, threshold};
 use crate::backup::{self, NodeBackups};
 use crate::config::{Config, IoSetting};
 use crate::data_dir::DataDir;
+use crate::process::Process;
 use crate::processors::{self, Pinning};
 use crate::sockets::{Addresses, cannot, near};
 use crate::{jobs, log, memory, temporary};
@@ -55,6 +56,7 @@ pub(crate) struct Setup {
     pub config: Config,
     pub files: Option<Arc<dyn Files>>,
     pub tls: Option<Tls>,
+    pub process: Arc<Process>,
     pub time: Arc<dyn TimeSource>,
     pub is_replica: bool,
 }
@@ -155,7 +157,7 @@ impl Planes {
         let mut template = core_template(&data_dir, &layout, config)?;
         template.offload = Some(offload.clone());
         let cores = start_cores(&layout, io, &template, core_ends, &shared)?;
-        let facts = facts(config, manifest.shards, manifest.key_seed()?, &layout);
+        let facts = facts(setup, manifest.shards, manifest.key_seed()?, &layout);
         let executor = executor(config, layout.cores)?;
         let tenure = replica.clone();
         let unknown = move |failure: &Failure| {
@@ -167,6 +169,7 @@ impl Planes {
         let node = nodedb_control::node::Node::new(facts, clock, Some(executor), Box::new(unknown));
         // The node was just made, so nobody has plugged anything in.
         let _ = node.offload.set(offload);
+        setup.process.attach(&node);
         let row_ids = u64::from(manifest.extent_ids) * u64::from(manifest.extents);
         let _ = node.audit.row_ids.set(row_ids);
         connect_consumers(&node, config, log_hold);
@@ -385,7 +388,8 @@ fn depths(config: &Config, cores: u16) -> Depths {
     }
 }
 
-fn facts(config: &Config, shards: u16, key_seed: u64, layout: &Layout) -> NodeConfig {
+fn facts(setup: &Setup, shards: u16, key_seed: u64, layout: &Layout) -> NodeConfig {
+    let config = &setup.config;
     let memory = statements_memory(config);
     NodeConfig {
         cores: layout.cores,
@@ -395,7 +399,7 @@ fn facts(config: &Config, shards: u16, key_seed: u64, layout: &Layout) -> NodeCo
         statement_memory_max: (4 * limits::STATEMENT_BYTES_MAX).min(memory),
         statements_memory_max: memory,
         load_bytes_min: threshold(limits::LOAD_BYTES_MIN, 1),
-        logging: config.logging,
+        settings: setup.process.settings.clone(),
     }
 }
 

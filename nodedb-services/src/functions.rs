@@ -94,6 +94,9 @@ pub(crate) async fn run_event_function(
                 Value::Interval(time) => (time.span() * 1000).clamp(0, WAIT_NS_MAX) as u64,
                 _ => 0,
             };
+            if wait_ns > 0 {
+                session.activity().note_subscribed();
+            }
             let member = Member::new(session, deadline, (name(group)?, limit), reading)?;
             match function {
                 F::ConsumeTopic => member.consume_topic(name(source)?, wait_ns).await?,

@@ -279,6 +279,11 @@ impl RaftLog {
         self.0.progress.is_disk_full.load(Ordering::Relaxed)
     }
 
+    /// Returns how long the writes to the Raft log have taken, each with its sync.
+    pub fn syncs(&self) -> nodedb_bridge::latency::Latencies {
+        self.0.progress.syncs.load()
+    }
+
     /// Returns how long the current write to the Raft log has been running.
     pub fn busy_for(&self) -> Duration {
         lock(&self.0.progress.busy_since).map_or(Duration::ZERO, |since| since.elapsed())

@@ -11,6 +11,8 @@ use std::sync::mpsc::Receiver;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
+use nodedb_bridge::latency::SharedLatencies;
+
 use super::{segment, synced};
 use crate::types::lock;
 
@@ -40,6 +42,8 @@ pub struct Progress {
     /// The durable end: the segment in the high 32 bits, the offset in the low ones.
     synced: AtomicU64,
     pub busy_since: Mutex<Option<Instant>>,
+    /// The time to write and sync each batch of entries.
+    pub syncs: SharedLatencies,
     pub is_disk_full: AtomicBool,
     /// Whether the Raft log has been closed. If so, the writer thread stops waiting for free space when the disk is full.
     pub is_closed: AtomicBool,
@@ -81,7 +85,7 @@ impl Writer {
     }
 
     fn write(&mut self, batch: &[Job]) -> io::Result<()> {
-        let mut end = None;
+        let (begun, mut end) = (Instant::now(), None);
         for write in batch.iter().flat_map(|job| &job.writes) {
             let (segment, bytes) = self.progress.synced();
             let previous = end.unwrap_or(u64::from(segment) << 32 | u64::from(bytes));
@@ -103,6 +107,9 @@ impl Writer {
         }
         if let Some(end) = end {
             self.sync()?;
+            self.progress
+                .syncs
+                .record(begun.elapsed().as_micros() as u64);
             // On a full disk it keeps an earlier end.
             let _ = synced::write(&self.synced, end);
             self.progress.synced.store(end, Ordering::Release);

@@ -45,7 +45,7 @@ pub async fn run(
         Action::Rename(to) => rename(ddl, &name, &fold(&to)?, stop).await?,
         Action::Set(setting) => {
             let change = |database: &mut Database| {
-                owns(database).and_then(|()| store_setting(&mut database.settings, &setting))
+                owns(database).and_then(|()| store_setting(ddl, &mut database.settings, &setting))
             };
             redefine(ddl, &name, change, stop).await?;
         }
@@ -90,7 +90,8 @@ pub(super) async fn set_for_all_roles(
         let message = "must be superuser to alter settings globally";
         return Err(Failure::new(SqlState::InsufficientPrivilege, message));
     }
-    let change = |database: &mut Database| store_setting(&mut database.global_settings, &setting);
+    let change =
+        |database: &mut Database| store_setting(ddl, &mut database.global_settings, &setting);
     redefine(ddl, nodedb_types::database::DEFAULT_DATABASE, change, stop).await?;
     Ok(Outcome::Done)
 }
@@ -166,11 +167,22 @@ fn is_fixed_option(name: &str, value: &str) -> Result<bool> {
 }
 
 /// Applies a `SET` or `RESET` to the stored settings of a database or a role. The session must have validated the value.
-pub(super) fn store_setting(all: &mut StoredSettings, setting: &StoredSetting) -> Result<()> {
+/// Only a superuser can store or remove a setting that only a superuser may set.
+pub(super) fn store_setting(
+    ddl: &DdlContext,
+    all: &mut StoredSettings,
+    setting: &StoredSetting,
+) -> Result<()> {
+    let may_set =
+        |name: &str| nodedb_query::settings::check_may_set(name, || ddl.who().is_superuser);
+    if let StoredSetting::Reset(Some(name)) | StoredSetting::Set { name, .. } = setting {
+        may_set(name)?;
+    }
     match setting {
         StoredSetting::Reset(name) => all.retain(|(known, _)| {
             name.as_ref()
                 .is_some_and(|name| !known.eq_ignore_ascii_case(name))
+                || may_set(known).is_err()
         }),
         StoredSetting::Set { name, value } => match all.iter_mut().find(|(known, _)| known == name)
         {
@@ -306,9 +318,7 @@ async fn vacate(
     };
     if is_forced {
         let (who, catalog) = (ddl.who(), ddl.catalog());
-        let may_end =
-            |role| who.is_superuser || who.has_role(role) && !catalog.authority(role).is_superuser;
-        if !others().all(|session| may_end(session.role)) {
+        if !others().all(|session| catalog.may_signal(&who, session.role)) {
             let message = "permission denied to terminate the session of another role";
             return Err(Failure::new(SqlState::InsufficientPrivilege, message));
         }

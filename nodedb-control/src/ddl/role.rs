@@ -35,6 +35,11 @@ fn taken(name: &str) -> Failure {
     Failure::new(SqlState::DuplicateObject, message)
 }
 
+fn required(name: &str) -> Failure {
+    let message = format!("cannot drop role {name} because it is required by the database system");
+    Failure::new(SqlState::DependentObjectsStillExist, message)
+}
+
 /// Fails with 42939 for a name that means something else.
 fn check_name(name: &str) -> Result<()> {
     let failure = |message: String| Err(Failure::new(SqlState::ReservedName, message));
@@ -313,7 +318,7 @@ pub async fn set(
     let database = database
         .map(|name| catalog.database_named(&name).map(|found| found.id))
         .transpose()?;
-    super::database::store_setting(role.settings.entry(database).or_default(), setting)?;
+    super::database::store_setting(ddl, role.settings.entry(database).or_default(), setting)?;
     role.settings.retain(|_, own| !own.is_empty());
     // Roles have no owner, so the quota of the catalog does not count them (B2).
     let all = role.settings.values().flatten();
@@ -378,6 +383,13 @@ pub async fn drop_roles(
     let mut notices = Vec::new();
     for name in names {
         let may = |role: &Role| check_may(ddl, role, None, "permission denied to drop role");
+        if let Some(role) = ddl
+            .catalog()
+            .role(name)
+            .filter(|own| own.id.is_predefined())
+        {
+            return may(&role).and(Err(required(name)));
+        }
         let role = match held(ddl, name, may, stop).await {
             Err(failure) if if_exists && failure.code() == SqlState::UndefinedObject => {
                 let message = format!("{}, skipping", failure.message());
@@ -394,9 +406,7 @@ pub async fn drop_roles(
             ));
         }
         if role.id == RoleId::OWNER {
-            let message =
-                format!("cannot drop role {name} because it is required by the database system");
-            return Err(Failure::new(SqlState::DependentObjectsStillExist, message));
+            return Err(required(name));
         }
         ddl.end_role(role.id, stop).await?;
         let dependents = owner::dependents(ddl, role.id);

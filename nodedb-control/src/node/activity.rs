@@ -1,4 +1,4 @@
-//! The current activity of a session, for the server log and `pg_stat_activity`.
+//! The current activity of a session, for the server log, the metrics and `pg_stat_activity`.
 //!
 //! The session's worker writes it, and any thread may read it. [`Running`] lasts until a statement's last row.
 
@@ -7,6 +7,8 @@ use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use nodedb_bridge::clock::Clock;
+use nodedb_bridge::latency::Latencies;
+use nodedb_query::settings::server::ServerSettings;
 use nodedb_types::DatabaseId;
 use nodedb_types::database::Database;
 use nodedb_types::role::Role;
@@ -14,15 +16,28 @@ use nodedb_types::{Failure, RoleId, SessionId, SqlState, TxnId, Value, text};
 
 use nodedb_sql::parse::without_secrets;
 
+use super::Worker;
 use super::listed::Listed;
+use super::monitor::Monitor;
+use super::statistics::DatabaseCounters;
 
-/// The settings that control which statements are logged, and in how much detail.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Logging {
-    /// Statements that take at least this many nanoseconds are logged. `None` turns off the logging of slow statements.
-    pub slow_ns: Option<u64>,
-    /// Whether the log includes the parameter values of statements.
-    pub parameters: bool,
+/// Where a session reports its statements: the node's statistics, and the log as the server's settings configure it.
+#[derive(Default)]
+pub struct Recipients {
+    settings: Arc<ServerSettings>,
+    monitor: Arc<Monitor>,
+    /// `None` for a session without a client. Only the errors of such a session are counted.
+    database: Option<Arc<DatabaseCounters>>,
+}
+
+impl Recipients {
+    pub fn of(worker: &Worker, origin: Origin) -> Recipients {
+        Recipients {
+            settings: worker.node.config.settings.clone(),
+            monitor: worker.node.monitor.clone(),
+            database: origin.client.map(|_| worker.database_counters()),
+        }
+    }
 }
 
 /// Most bytes of a statement or of its parameters in a line of the log.
@@ -64,6 +79,15 @@ pub enum Protocol {
 }
 
 impl Protocol {
+    /// All protocols, in the order of their declaration.
+    pub const ALL: [Protocol; 5] = [
+        Protocol::Postgres,
+        Protocol::Native,
+        Protocol::Http,
+        Protocol::Resp,
+        Protocol::Points,
+    ];
+
     pub fn name(self) -> &'static str {
         match self {
             Protocol::Postgres => "postgres",
@@ -86,7 +110,7 @@ pub struct Activity {
     pub begun_us: i64,
     pub listed: Listed,
     clock: Arc<Clock>,
-    logging: Logging,
+    recipients: Recipients,
     present: Mutex<Present>,
 }
 
@@ -100,11 +124,61 @@ pub struct Present {
     pub is_active: bool,
     pub statement_us: i64,
     pub changed_us: i64,
-    begun_ns: u64,
+    /// Whether the statement waits for events. See [`Activity::note_subscribed`].
+    is_subscribed: bool,
+    /// When the open transaction block began.
+    transaction_us: Option<i64>,
+    /// Whether the transaction block has failed.
+    has_failed: bool,
+    /// The session's own `log_min_duration_statement`, which overrides that of the server.
+    slow_ns: Option<u64>,
+    unflushed: Unflushed,
+    /// The moment up to which the session's time has been counted.
+    counted_us: i64,
     /// The transactions whose row locks it waits for.
     row_lock_holders: Vec<TxnId>,
     /// Kept where they may have to be logged.
     parameters: Option<Arc<[Value]>>,
+}
+
+/// What a session has measured since the last [`Activity::flush`].
+#[derive(Clone, Default)]
+struct Unflushed {
+    statements: Latencies,
+    rows: u64,
+    session_us: u64,
+    active_us: u64,
+    idle_in_transaction_us: u64,
+}
+
+impl Present {
+    /// The column `state` of `pg_stat_activity`.
+    pub fn state(&self) -> &'static str {
+        match self.transaction_us {
+            _ if self.is_active => "active",
+            _ if self.has_failed => "idle in transaction (aborted)",
+            Some(_) => "idle in transaction",
+            None => "idle",
+        }
+    }
+
+    /// When the session's transaction began, if it has one. A statement outside of a block is a transaction too.
+    pub fn transaction_begun_us(&self) -> Option<i64> {
+        let statement_us = (self.is_active && !self.is_subscribed).then_some(self.statement_us);
+        self.transaction_us.or(statement_us)
+    }
+
+    /// Counts the time up to `now_us` for the current state. Call it before the state changes.
+    fn count_time(&mut self, now_us: i64) {
+        let passed_us = u64::try_from(now_us - self.counted_us).unwrap_or(0);
+        self.counted_us = now_us;
+        self.unflushed.session_us += passed_us;
+        if self.is_active {
+            self.unflushed.active_us += passed_us;
+        } else if self.transaction_us.is_some() || self.has_failed {
+            self.unflushed.idle_in_transaction_us += passed_us;
+        }
+    }
 }
 
 impl Activity {
@@ -113,7 +187,7 @@ impl Activity {
         (role, database): (&Role, &Database),
         origin: Origin,
         clock: Arc<Clock>,
-        logging: Logging,
+        recipients: Recipients,
     ) -> Activity {
         let begun_us = now_us(&clock);
         Activity {
@@ -126,9 +200,10 @@ impl Activity {
             begun_us,
             listed: Listed::default(),
             clock,
-            logging,
+            recipients,
             present: Mutex::new(Present {
                 changed_us: begun_us,
+                counted_us: begun_us,
                 ..Present::default()
             }),
         }
@@ -149,6 +224,11 @@ impl Activity {
         }
     }
 
+    /// Sets the duration from which on this session's statements are logged. With `None` the server's setting applies.
+    pub fn set_slow_ns(&self, slow_ns: Option<u64>) {
+        self.lock().slow_ns = slow_ns;
+    }
+
     /// Marks the session as waiting for the row locks of these transactions, until the returned guard is dropped.
     pub fn wait_for_rows(self: Arc<Self>, holders: Vec<TxnId>) -> RowLockWait {
         self.lock().row_lock_holders = holders;
@@ -161,21 +241,57 @@ impl Activity {
 
     /// Records the start of a statement. Dropping the returned guard records its end.
     pub fn run(self: &Arc<Self>, statement: &Arc<str>, parameters: &Arc<[Value]>) -> Running {
-        let now = now_us(&self.clock);
+        let (now, logging) = (now_us(&self.clock), self.recipients.settings.logging());
         let mut present = self.lock();
+        present.count_time(now);
         present.statement = statement.clone();
-        present.parameters = self.logging.parameters.then(|| parameters.clone());
-        present.is_active = true;
+        present.parameters = logging.parameters.then(|| parameters.clone());
+        (present.is_active, present.is_subscribed) = (true, false);
         (present.statement_us, present.changed_us) = (now, now);
-        if self.logging.slow_ns.is_some() {
-            present.begun_ns = self.clock.time().monotonic_ns();
-        }
         drop(present);
-        Running(self.clone())
+        Running {
+            activity: self.clone(),
+            begun_us: now,
+            rows: 0,
+            is_subscribed: false,
+        }
     }
 
-    /// Logs a failed statement. The level is error if the server caused the failure, and info otherwise.
+    /// Marks the running statement as one that waits for events, such as a live query. Its duration is up to the client,
+    /// so it counts neither as latency nor as a transaction.
+    pub fn note_subscribed(&self) {
+        self.lock().is_subscribed = true;
+    }
+
+    /// Records the state of the session's transaction block: since when it is open, and whether it has failed.
+    pub fn note_transaction(&self, begun_us: Option<i64>, has_failed: bool) {
+        let mut present = self.lock();
+        if !present.is_active {
+            present.count_time(now_us(&self.clock));
+        }
+        (present.transaction_us, present.has_failed) = (begun_us, has_failed);
+    }
+
+    /// Adds what the session has measured so far to the statistics of the node and of its database.
+    pub(super) fn flush(&self) {
+        let Some(database) = &self.recipients.database else {
+            return;
+        };
+        let mut present = self.lock();
+        present.count_time(now_us(&self.clock));
+        let own = std::mem::take(&mut present.unflushed);
+        self.recipients.monitor.statements[self.origin.protocol as usize].merge(&own.statements);
+        database.returned.add(own.rows);
+        database.session_us.add(own.session_us);
+        database.active_us.add(own.active_us);
+        database
+            .idle_in_transaction_us
+            .add(own.idle_in_transaction_us);
+    }
+
+    /// Counts and logs a failed statement. The level is error if the server caused the failure, and info otherwise.
     pub fn failed(&self, statement: &str, failure: &Failure) {
+        self.recipients.monitor.errors.count(failure.code());
         let (session, user) = (self.session.0, &*self.user);
         // A long text is not searched to its end, so its message counts as secret too.
         let shown = match statement.floor_char_boundary(SEARCHED_BYTES_MAX) {
@@ -230,9 +346,10 @@ impl Activity {
         );
     }
 
-    fn ended(&self) {
+    fn ended(&self, running: &Running) {
         let now = now_us(&self.clock);
         let mut present = self.lock();
+        present.count_time(now);
         (present.is_active, present.changed_us) = (false, now);
         let parameters = present.parameters.take();
         let statement = present.statement.clone();
@@ -240,20 +357,20 @@ impl Activity {
         if statement.len() > SHOWN_BYTES_MAX {
             present.statement = cut(&statement).into();
         }
-        let Some(slow_ns) = self.logging.slow_ns else {
-            return;
-        };
-        let took_ns = self
-            .clock
-            .time()
-            .monotonic_ns()
-            .saturating_sub(present.begun_ns);
-        if took_ns >= slow_ns {
+        present.unflushed.rows += running.rows;
+        let took_us = u64::try_from(now - running.begun_us).unwrap_or(0);
+        if !present.is_subscribed && !running.is_subscribed {
+            present.unflushed.statements.record(took_us);
+        }
+        let slow_ns = present
+            .slow_ns
+            .or(self.recipients.settings.logging().slow_ns);
+        if slow_ns.is_some_and(|ns| took_us >= ns / 1000) {
             drop(present);
             tracing::warn!(
                 session = self.session.0,
                 user = &*self.user,
-                duration_ms = took_ns as f64 / 1e6,
+                duration_ms = took_us as f64 / 1e3,
                 statement = cut(&statement),
                 parameters = parameters.as_deref().map(shown),
                 "slow statement"
@@ -320,18 +437,36 @@ impl Drop for Connected {
 }
 
 /// A guard for a running statement. Dropping it records the end of the statement.
-pub struct Running(Arc<Activity>);
+pub struct Running {
+    activity: Arc<Activity>,
+    begun_us: i64,
+    /// The number of rows that the statement has returned so far.
+    pub rows: u64,
+    is_subscribed: bool,
+}
 
 impl Running {
+    /// Like [`Activity::note_subscribed`], for a statement during which the session runs others.
+    pub fn note_subscribed(&mut self) {
+        self.is_subscribed = true;
+        self.activity.note_subscribed();
+    }
+
     pub fn failed(&self, failure: &Failure) {
-        let statement = self.0.present().statement;
-        self.0.failed(&statement, failure);
+        let statement = self.activity.present().statement;
+        self.activity.failed(&statement, failure);
     }
 }
 
 impl Drop for Running {
     fn drop(&mut self) {
-        self.0.ended();
+        self.activity.ended(self);
+    }
+}
+
+impl Drop for Activity {
+    fn drop(&mut self) {
+        self.flush();
     }
 }
 

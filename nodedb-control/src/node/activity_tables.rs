@@ -1,7 +1,7 @@
 //! `pg_stat_activity` and `pg_stat_ssl`: one row per session.
 //!
-//! An HTTP request has a session of its own, so it is listed while it runs. `xact_start` is the start of the statement.
-//! The other columns about transactions, and those about client certificates, are NULL.
+//! An HTTP request has a session of its own, so it is listed while it runs.
+//! The columns with transaction ids, and those about client certificates, are NULL.
 
 use std::sync::Arc;
 
@@ -19,6 +19,7 @@ use nodedb_types::{Collection, DataType, Engine, Result, SessionId, Value};
 use super::activity::{Activity, Encryption, cut, now_us};
 use super::cluster::Role;
 use super::consumers::ConsumerTable;
+use super::monitor;
 use super::recall_table::RecallTable;
 use super::registry::Registry;
 use crate::catalog::Snapshot;
@@ -103,13 +104,17 @@ impl SessionTables for Registry {
         });
         let table = |table| database(catalog.database_id()).table(table, catalog);
         match of {
-            Counted::Database(id) if id != catalog.database_id() && !reader.who.is_superuser => {
+            Counted::Database(id)
+                if id != catalog.database_id() && !reader.who.reads_all_stats() =>
+            {
                 Fields::new()
             }
             Counted::Database(id) => {
                 let is_client =
                     |own: &&Arc<Activity>| own.database == id && own.origin.client.is_some();
-                database(id).fields(self.activities().iter().filter(is_client).count())
+                let sessions = self.activities();
+                let clients = sessions.iter().filter(is_client).inspect(|own| own.flush());
+                database(id).fields(clients.count(), node.started_us)
             }
             Counted::Table(own) => {
                 let has_index =
@@ -118,7 +123,9 @@ impl SessionTables for Registry {
                 // The numbers of rows would count those that policies hide, also the policies of a table above a partition.
                 let mut tables =
                     std::iter::successors(Some(own), |of| Some(&**catalog.parent(of)?));
-                if tables.any(|of| of.policies.hold_for(&of.access, &reader.who)) {
+                if !reader.who.reads_all_stats()
+                    && tables.any(|of| of.policies.hold_for(&of.access, &reader.who))
+                {
                     let counts = fields
                         .iter_mut()
                         .filter(|(name, _)| name.starts_with("n_") || name.contains("autoanalyze"));
@@ -154,6 +161,11 @@ impl SessionTables for Registry {
                 let activity = self.activity(SessionId(u64::from(process_id as u32)));
                 activity.map_or_else(Vec::new, |own| own.listed.rows(view))
             }
+            StateView::Checkpoints => vec![monitor::checkpoints(&node)],
+            StateView::Wal => vec![monitor::wal(&node)],
+            StateView::Replication => monitor::replication(&node, &reader.who),
+            StateView::ServerSettings => node.config.settings.rows(&reader.who),
+            StateView::SharedByDatabases => vec![monitor::shared_by_databases(&node, &reader.who)],
             StateView::Locks => super::locks::view::rows(&node, &reader.who, &reader.snapshot),
             StateView::Statements => statements.rows(&reader.who, &reader.snapshot),
             StateView::StatementsInfo => vec![statements.info()],
@@ -190,9 +202,9 @@ struct ActivityTable {
 }
 
 impl ActivityTable {
-    fn row(&self, activity: &Activity) -> [Value; COLUMNS.len()] {
-        let mut row = activity_row(activity);
-        if !self.reader.is_superuser && !self.reader.has_role(activity.role) {
+    fn row(&self, activity: &Activity, lock: Option<&str>) -> [Value; COLUMNS.len()] {
+        let mut row = activity_row(activity, lock);
+        if !self.reader.reads_all_stats() && !self.reader.has_role(activity.role) {
             for ((name, _), value) in COLUMNS.iter().zip(&mut row) {
                 match *name {
                     "datid" | "datname" | "pid" | "usesysid" | "usename" => {}
@@ -211,7 +223,13 @@ impl VirtualTable for ActivityTable {
     }
 
     fn rows(&self) -> Result<RecordBatch> {
-        rows(&self.sessions, &COLUMNS, |activity| self.row(activity))
+        let node = self.sessions.node();
+        let waiting = node
+            .map(|node| super::locks::view::waiting(&node))
+            .unwrap_or_default();
+        rows(&self.sessions, &COLUMNS, |activity| {
+            self.row(activity, waiting.get(&activity.session).copied())
+        })
     }
 }
 
@@ -229,7 +247,7 @@ impl VirtualTable for EncryptionTable {
     fn rows(&self) -> Result<RecordBatch> {
         rows(&self.sessions, &ENCRYPTION_COLUMNS, |activity| {
             let mut row = encryption_row(activity);
-            if !self.reader.is_superuser && !self.reader.has_role(activity.role) {
+            if !self.reader.reads_all_stats() && !self.reader.has_role(activity.role) {
                 row[1..].fill(Value::Null);
             }
             row
@@ -285,13 +303,15 @@ fn encryption_row(activity: &Activity) -> [Value; ENCRYPTION_COLUMNS.len()] {
     ]
 }
 
-fn activity_row(activity: &Activity) -> [Value; COLUMNS.len()] {
+/// `lock` is the kind of lock that the session waits for.
+fn activity_row(activity: &Activity, lock: Option<&str>) -> [Value; COLUMNS.len()] {
     let present = activity.present();
     let text = |text: &str| Value::Text(text.to_owned());
     let client = activity.origin.client;
     let has_run = !present.statement.is_empty();
     let only = |shown: bool, value: Value| if shown { value } else { Value::Null };
-    let is_idle = !present.is_active;
+    let for_client = (!present.is_active).then_some(("Client", "ClientRead"));
+    let (wait_type, wait_event) = lock.map(|kind| ("Lock", kind)).or(for_client).unzip();
     [
         Value::Int8(activity.database.oid().into()),
         text(&activity.database_name),
@@ -304,12 +324,14 @@ fn activity_row(activity: &Activity) -> [Value; COLUMNS.len()] {
         Value::Null,
         client.map_or(Value::Null, |client| Value::Int4(client.port().into())),
         Value::TimestampTz(activity.begun_us),
-        only(present.is_active, Value::TimestampTz(present.statement_us)),
+        present
+            .transaction_begun_us()
+            .map_or(Value::Null, Value::TimestampTz),
         only(has_run, Value::TimestampTz(present.statement_us)),
         Value::TimestampTz(present.changed_us),
-        only(is_idle, text("Client")),
-        only(is_idle, text("ClientRead")),
-        text(if is_idle { "idle" } else { "active" }),
+        wait_type.into(),
+        wait_event.into(),
+        text(present.state()),
         Value::Null,
         Value::Null,
         Value::Null,

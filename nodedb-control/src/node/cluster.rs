@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use arrow::array::RecordBatch;
 use futures::future::BoxFuture;
+use nodedb_bridge::latency::Latencies;
 use nodedb_bridge::replica::{Difference, NodeInfo, Replica};
 use nodedb_expr::catalog::{ResultColumn, VirtualTable};
 use nodedb_types::{CollectionId, CommitTs, DataType, DatabaseId, Result, Value};
@@ -21,6 +22,10 @@ pub trait Raft: Send + Sync {
     fn nodes(&self) -> Vec<NodeInfo>;
     /// The closed timestamp: this follower has applied all commits up to it.
     fn closed(&self) -> CommitTs;
+    /// How long this node's writes to the Raft log have taken. The histogram is empty if the log is not on a disk.
+    fn log_syncs(&self) -> Latencies {
+        Latencies::default()
+    }
     /// An upper bound for the timestamps of all Raft entries that were committed since this node started.
     fn ceiling(&self) -> CommitTs;
     /// Waits until this follower has applied every commit acknowledged before the call.

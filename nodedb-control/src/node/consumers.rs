@@ -342,7 +342,8 @@ impl VirtualTable for ConsumerTable {
         let now_ms = consumers.time.get().map_or(0, |time| time.unix_ms());
         let mut builder = BatchBuilder::new(&COLUMNS.map(|(name, of)| (name.to_owned(), of)));
         for (definition, progress) in consumers.list(&self.catalog) {
-            if !self.reader.is_superuser && !self.reader.has_role(definition.owner) {
+            let is_own = self.reader.is_superuser || self.reader.has_role(definition.owner);
+            if !is_own && !self.reader.reads_all_stats() {
                 continue;
             }
             let owner = self.catalog.role_by_id(definition.owner);
@@ -360,7 +361,13 @@ impl VirtualTable for ConsumerTable {
                 Value::Int8(progress.events as i64),
                 Value::Int8(progress.failures as i64),
                 Value::Int8(i64::from(progress.dead_letters)),
-                progress.error.as_ref().map(Failure::message).into(),
+                // A message may quote the values of a row.
+                progress
+                    .error
+                    .as_ref()
+                    .filter(|_| is_own)
+                    .map(Failure::message)
+                    .into(),
                 Value::Int8(progress.dropped as i64),
             ];
             for (at, value) in row.iter().enumerate() {

@@ -14,6 +14,7 @@ pub mod listed;
 pub mod live;
 pub mod locks;
 pub mod model;
+pub mod monitor;
 pub mod notifications;
 pub mod polls;
 pub mod recall;
@@ -44,6 +45,7 @@ use nodedb_bridge::trace::Tracer;
 use nodedb_expr::catalog::environment::{Environment, RowIds};
 use nodedb_expr::catalog::{Connection, Files, SessionInfo, Sessions, Signal};
 use nodedb_query::plans::PlanCache;
+use nodedb_query::settings::server::ServerSettings;
 use nodedb_types::limits::KEPT_SHARE_OF_NODE;
 use nodedb_types::{
     ActorId, CollectionId, CommitTs, DatabaseId, Failure, Result, RoleId, SchemaVersion, SessionId,
@@ -55,7 +57,6 @@ use crate::catalog::policy_changes::PolicyChanges;
 use crate::catalog::{Catalogs, Published, audit, stream_history};
 use crate::dispatch::Dispatcher;
 use crate::shutdown::Shutdown;
-use activity::Logging;
 use batches::Batches;
 use cancel::Deadline;
 use job::Jobs;
@@ -65,7 +66,7 @@ use locks::victims::Victims;
 use polls::Polls;
 use registry::Registry;
 
-/// The settings that stay fixed while a node runs.
+/// The configuration of the control plane.
 #[derive(Clone)]
 pub struct NodeConfig {
     pub cores: u16,
@@ -81,7 +82,8 @@ pub struct NodeConfig {
     /// The number of bytes that a `COPY` buffers before it starts streaming rows to the cores. Each request to a core then
     /// holds about half this size.
     pub load_bytes_min: usize,
-    pub logging: Logging,
+    /// The settings as sessions see them. A reload of the configuration changes some.
+    pub settings: Arc<ServerSettings>,
 }
 
 /// The state that all workers of a node share.
@@ -112,6 +114,7 @@ pub struct Node {
     pub relations: TableLocks,
     pub counters: Counters,
     pub statistics: statistics::Statistics,
+    pub monitor: Arc<monitor::Monitor>,
     pub polls: Arc<Polls>,
     pub shutdown: Shutdown,
     /// The threads that run relational plans. If `None`, such a plan runs on the thread that reads its result.
@@ -209,6 +212,7 @@ impl Node {
             relations: TableLocks::default(),
             counters: Counters::default(),
             statistics: statistics::Statistics::default(),
+            monitor: Arc::default(),
             polls: Arc::default(),
             shutdown: Shutdown::default(),
             executor,
@@ -241,9 +245,8 @@ impl Sessions for Node {
     }
 
     fn signal(&self, by: RoleId, process_id: i32, signal: Signal) -> Result<bool> {
-        let who = self.catalogs.shared().authority(by);
-        let is_superuser = |role| self.catalogs.shared().authority(role).is_superuser;
-        let may = |of| who.is_superuser || who.has_role(of) && !is_superuser(of);
+        let catalog = self.catalogs.shared();
+        let may = |of| catalog.may_signal(&catalog.authority(by), of);
         self.sessions.signal(process_id, signal, may)
     }
 
@@ -278,6 +281,27 @@ impl Sessions for Node {
 
     fn started_us(&self) -> i64 {
         self.started_us
+    }
+
+    fn configured_us(&self) -> i64 {
+        self.config.settings.loaded_us()
+    }
+
+    fn reload(&self, by: RoleId) -> Result<bool> {
+        if !self.catalogs.shared().authority(by).is_superuser {
+            let message = "permission denied for function pg_reload_conf";
+            return Err(Failure::new(SqlState::InsufficientPrivilege, message));
+        }
+        Ok(self
+            .monitor
+            .host
+            .get()
+            .inspect(|host| host.reload())
+            .is_some())
+    }
+
+    fn wal_written_bytes(&self) -> u64 {
+        self.monitor.cores.wal_bytes.get().cast_unsigned()
     }
 
     fn notification_queue_usage(&self) -> f64 {

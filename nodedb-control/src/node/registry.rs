@@ -226,7 +226,7 @@ mod tests {
         let time: Arc<dyn TimeSource> = Arc::new(Stopped);
         let clock = Arc::new(Clock::new(time));
         let activity = |id| {
-            let (origin, logging) = Default::default();
+            let (origin, recipients) = Default::default();
             Activity::new(
                 id,
                 (
@@ -235,7 +235,7 @@ mod tests {
                 ),
                 origin,
                 clock,
-                logging,
+                recipients,
             )
         };
         let session = registry.enter(Claimant::Superuser, vec![1, 2, 3, 4], activity);

@@ -40,6 +40,7 @@ pub fn answer(worker: &Worker, upcall: Upcall) {
             outcome,
             took_ns,
         } => {
+            worker.node.monitor.checkpoint_us.add(took_ns / 1000);
             let (core, duration_ms) = (core.0, took_ns as f64 / 1e6);
             match outcome {
                 Ok((shards, bytes)) => {

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use nodedb_bridge::expression::RowTest;
 use nodedb_expr::name::denied;
 use nodedb_query::BindContext;
-use nodedb_query::settings::{REPLICATION_ROLE, SESSION_USER};
+use nodedb_query::settings::{REPLICATION_ROLE, SESSION_USER, check_may_set};
 use nodedb_sql::name;
 use nodedb_sql::parse::{Parsed, Statement};
 use nodedb_sql::statement::Class;
@@ -213,7 +213,8 @@ impl Session {
     pub fn check_role(&self) -> Result<()> {
         self.may_become(self.settings.session_user())?;
         if self.settings.is_replica() {
-            check_sets_replication_role(&self.catalog(), self.activity().role)?;
+            let who = self.catalog().authority(self.activity().role);
+            check_may_set(REPLICATION_ROLE, || who.is_superuser)?;
         }
         match self.settings.role() {
             Some(name) => self.may_take(name).map(drop),
@@ -267,7 +268,15 @@ impl Session {
         }
         let application = self.settings.get("application_name").unwrap_or_default();
         self.registered.activity.set_application(&application);
+        self.registered
+            .activity
+            .set_slow_ns(self.settings.slow_ns());
         self.shared_settings = super::shown(&self.settings);
+    }
+
+    /// A number that grows whenever a setting of the session or of the server changes.
+    pub(super) fn settings_version(&self) -> u64 {
+        self.settings_version + self.settings.reloads()
     }
 
     /// Resets a session setting to its default.
@@ -282,11 +291,9 @@ impl Session {
     /// Sets a session setting. The setting `role` accepts only roles that the login role is a member of.
     pub(super) fn set_setting(&mut self, name: &str, value: &str) -> Result<()> {
         self.may_change(name)?;
-        if name.eq_ignore_ascii_case(REPLICATION_ROLE) {
-            // The `SET` clause of a `SECURITY DEFINER` routine is applied before its role becomes the current one.
-            let role = self.definer.as_ref().map_or(self.info.role, |(id, _)| *id);
-            check_sets_replication_role(&self.catalog(), role)?;
-        }
+        // The `SET` clause of a `SECURITY DEFINER` routine is applied before its role becomes the current one.
+        let role = self.definer.as_ref().map_or(self.info.role, |(id, _)| *id);
+        check_may_set(name, || self.catalog().authority(role).is_superuser)?;
         if name.eq_ignore_ascii_case("role") && value != "none" {
             self.may_take(value)?;
         }
@@ -402,13 +409,4 @@ impl Session {
         }
         Ok(tables)
     }
-}
-
-/// Fails with 42501 unless `role` may set `session_replication_role`.
-fn check_sets_replication_role(catalog: &crate::catalog::Snapshot, role: RoleId) -> Result<()> {
-    if catalog.authority(role).is_superuser {
-        return Ok(());
-    }
-    let message = format!("permission denied to set parameter \"{REPLICATION_ROLE}\"");
-    Err(Failure::new(SqlState::InsufficientPrivilege, message))
 }

@@ -95,6 +95,18 @@ impl Sessions for Watched {
         Sessions::started_us(&*self.0)
     }
 
+    fn configured_us(&self) -> i64 {
+        self.0.configured_us()
+    }
+
+    fn reload(&self, _: RoleId) -> Result<bool> {
+        Err(Mode::Confined.refusal("pg_reload_conf()"))
+    }
+
+    fn wal_written_bytes(&self) -> u64 {
+        self.0.wal_written_bytes()
+    }
+
     fn blockers(&self, process_id: i32) -> Vec<i32> {
         self.0.blockers(process_id)
     }

@@ -3,7 +3,7 @@
 use std::rc::Rc;
 use std::sync::Arc;
 
-use nodedb_query::settings::Settings;
+use nodedb_query::settings::{Settings, check_may_set};
 use nodedb_sql::name::fold;
 use nodedb_sql::statement::database::{Action, DatabaseStatement, StoredSetting};
 use nodedb_sql::statement::role::RoleStatement;
@@ -59,6 +59,7 @@ impl Session {
             .map(|(name, value)| (&**name, &**value))
             .collect();
         for (name, value) in parameters {
+            check_may_set(name, || role.has(Right::Superuser))?;
             settings.push((name, value));
         }
         let mut session = Session::without_connect_check(worker, origin, role, settings, secret)?;

@@ -79,14 +79,6 @@ struct Measured {
     rows: u64,
 }
 
-impl Measured {
-    fn add_rows(&mut self, tag: &Tag, rows: usize) {
-        if let Tag::Rows(_) = tag {
-            self.rows += rows as u64;
-        }
-    }
-}
-
 impl Drop for Measured {
     fn drop(&mut self) {
         if let Some(measurement) = self.statistics.take() {
@@ -240,7 +232,7 @@ impl Execution {
     pub fn take_row(&mut self) -> Option<Box<[u8]>> {
         match std::mem::replace(&mut self.rows, Rows::None) {
             Rows::Row(row) => {
-                self.measured.add_rows(&self.tag, 1);
+                self.count_rows(1);
                 Some(row)
             }
             other => {
@@ -297,9 +289,18 @@ impl Execution {
             self.cursor = None;
         }
         let batch = next?.map(|batch| self.pad_first(batch)).transpose()?;
-        self.measured
-            .add_rows(&self.tag, batch.as_ref().map_or(0, RecordBatch::num_rows));
+        self.count_rows(batch.as_ref().map_or(0, RecordBatch::num_rows));
         Ok(batch)
+    }
+
+    /// Counts rows that the statement returns, for the statistics.
+    fn count_rows(&mut self, rows: usize) {
+        if let Tag::Rows(_) = self.tag {
+            self.measured.rows += rows as u64;
+        }
+        if let Some(running) = &mut self.running {
+            running.rows += rows as u64;
+        }
     }
 
     /// Pads as many rows as fit into a batch, and keeps the others for the next call.

@@ -90,10 +90,10 @@ use sqlparser::ast;
 use crate::catalog::policy_changes::Epoch;
 use crate::catalog::{Snapshot, system};
 use crate::execute::{export, read};
-use crate::node::activity::{Activity, Origin};
+use crate::node::activity::{Activity, Origin, Recipients};
 use crate::node::cancel::{self, Deadline};
 use crate::node::registry::Registered;
-use crate::node::{Counters, Worker};
+use crate::node::{Counters, Worker, monitor};
 use crate::persist::{audit, follower};
 use crate::transaction::locks::advisory::SessionLocks;
 use crate::transaction::sequence_calls::{Calls, Remembered};
@@ -163,15 +163,11 @@ impl Session {
         let node = &worker.node;
         let claimant = Claimant::of_role(role);
         worker.runtime.work_for(claimant);
+        settings.server = Some(node.config.settings.clone());
+        let recipients = Recipients::of(worker, origin);
         let registered = node.sessions.enter(claimant, secret, |id| {
-            let (clock, logging) = (node.clock.clone(), node.config.logging);
-            Activity::new(
-                id,
-                (role, &worker.catalog.load().database()),
-                origin,
-                clock,
-                logging,
-            )
+            let (clock, database) = (node.clock.clone(), worker.catalog.load().database());
+            Activity::new(id, (role, &database), origin, clock, recipients)
         })?;
         if origin.client.is_some() {
             registered.cancel.attach_to_task();
@@ -370,7 +366,7 @@ impl Session {
             parameters,
             columns,
             catalog_version,
-            settings_version: self.settings_version,
+            settings_version: self.settings_version(),
             role: self.info.role,
             style: self.info.style.clone(),
             path: self.info.path.clone(),
@@ -536,6 +532,9 @@ impl Session {
             let parameters = prepared.values(parameters);
             if let Kind::Bound(bound) | Kind::Explain { bound, .. } = &prepared.kind {
                 self.check_objects(bound)?;
+                if bound.shows_core_counters() {
+                    Box::pin(deadline.guard(monitor::collect_cores(&self.worker))).await??;
+                }
                 if let Some(examined) = &deadline.examined {
                     examined.note_reader(self.info.role, bound.hides_rows());
                 }
@@ -569,10 +568,8 @@ impl Session {
                 }
                 Kind::Bound(bound) if bound.calls_routines() || bound.takes_locks_in_parts() => {
                     let columns = prepared.columns.clone();
-                    Box::pin(calling::run_calling(
-                        self, bound, columns, parameters, &deadline,
-                    ))
-                    .await
+                    let run = calling::run_calling(self, bound, columns, parameters, &deadline);
+                    Box::pin(run).await
                 }
                 Kind::Bound(bound) => {
                     let columns = prepared.columns.clone();
@@ -638,7 +635,7 @@ impl Session {
             && prepared.row_security == self.info.row_security
             && prepared.is_replica == self.info.is_replica
             && prepared.system_time == self.info.system_time
-            && (!shows_settings || prepared.settings_version == self.settings_version)
+            && (!shows_settings || prepared.settings_version == self.settings_version())
     }
 
     /// Fails with 40001 if a schema change has rewritten or populated one of the statement's tables since the transaction

@@ -155,8 +155,9 @@ impl Session {
         let span = self.trace_command("COMMIT");
         let deadline = self.deadline();
         let committed = self.commit(&deadline).await;
-        if let (Some(mut span), Err(failure)) = (span, &committed) {
-            span.fail(failure);
+        if let Err(failure) = &committed {
+            self.worker.node.monitor.errors.count(failure.code());
+            span.into_iter().for_each(|mut span| span.fail(failure));
         }
         committed
     }
@@ -202,6 +203,14 @@ impl Session {
         if !keeps && let Some(transaction) = self.block.transaction.take() {
             transaction.abort_later();
         }
+        self.show_block();
+    }
+
+    /// Tells `pg_stat_activity` and the metrics the state of the transaction block.
+    fn show_block(&self) {
+        let begun_us = self.transaction().map(|open| open.now_us);
+        self.activity()
+            .note_transaction(begun_us, self.block.has_failed);
     }
 
     /// Fails with 25P02 if the transaction has failed, unless the statement ends it or rolls back to a savepoint.
@@ -269,6 +278,7 @@ impl Session {
             .as_ref()
             .map(|transaction| transaction.id);
         self.locks.owner.set_txn(txn);
+        self.show_block();
         self.show_modes();
     }
 
@@ -287,6 +297,7 @@ impl Session {
         }
         self.named.end_transaction(undoes);
         self.locks.owner.set_txn(None);
+        self.show_block();
         if let Some(transaction) = block.transaction {
             transaction.abort_later();
         }
@@ -563,6 +574,7 @@ impl Session {
             self.settings_changed();
         }
         self.block.has_failed = false;
+        self.show_block();
         Ok(())
     }
 

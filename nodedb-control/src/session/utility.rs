@@ -96,9 +96,9 @@ pub(super) fn set_config_columns(set: &SetConfig) -> Arc<[ResultColumn]> {
 }
 
 /// The columns of `SHOW`, for one setting or for all.
-fn show_columns(name: Option<&str>) -> Result<Arc<[ResultColumn]>> {
+fn show_columns(settings: &Settings, name: Option<&str>) -> Result<Arc<[ResultColumn]>> {
     Ok(match name {
-        Some(name) => columns(&[(&Settings::canonical_name(name)?, TEXT)]),
+        Some(name) => columns(&[(&settings.shown_name(name)?, TEXT)]),
         None => columns(&[("name", TEXT), ("setting", TEXT), ("description", TEXT)]),
     })
 }
@@ -132,7 +132,9 @@ impl Session {
         Ok(match &parsed.statement {
             Statement::ExplainAlter(_) => Some(explain_columns(ExplainFormat::Text)),
             Statement::Setting(statement) => match &**statement {
-                SettingStatement::Show(name) => Some(show_columns(name.as_deref())?),
+                SettingStatement::Show(name) => {
+                    Some(show_columns(&self.settings, name.as_deref())?)
+                }
                 _ => None,
             },
             Statement::Maintenance(statement) => match **statement {
@@ -432,14 +434,14 @@ impl Session {
     }
 
     fn show(&self, name: Option<&str>) -> Result<Execution> {
-        let columns = show_columns(name)?;
+        let columns = show_columns(&self.settings, name)?;
         let values = match name {
             None => {
                 let all = self.settings.all().into_iter();
                 all.map(|s| vec![text(s.name), text(s.value), text(s.description)])
                     .collect()
             }
-            Some(name) => vec![vec![text(self.settings.get(name)?)]],
+            Some(name) => vec![vec![text(self.settings.show(name, || self.who())?)]],
         };
         let batches = rows(&columns, values)?;
         Ok(Execution::ready(columns, Tag::Plain("SHOW"), batches))

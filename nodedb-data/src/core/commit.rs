@@ -358,7 +358,7 @@ impl State {
         }
     }
 
-    /// Awaits a flush. A cluster node gives up the lead if it takes too long (R6).
+    /// Awaits a flush and records its duration. A cluster node gives up the lead if it takes too long (R6).
     async fn timed<T>(&self, flush: impl Future<Output = T>) -> T {
         let note = |since_ns| {
             if let Some(replication) = &self.replication {
@@ -366,9 +366,14 @@ impl State {
                 since.store(since_ns, Ordering::Relaxed);
             }
         };
-        note(self.timers.now_ns());
+        let (begun_ns, flushes) = (self.timers.now_ns(), self.wal().stats().flushes);
+        note(begun_ns);
         let flushed = flush.await;
         note(0);
+        if self.wal().stats().flushes > flushes {
+            let took_ns = self.timers.now_ns().saturating_sub(begun_ns);
+            self.wal().syncs.record(took_ns / 1000);
+        }
         flushed
     }
 

@@ -8,6 +8,7 @@ use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use nodedb_bridge::latency::SharedLatencies;
 use nodedb_bridge::plan::LockWait;
 use nodedb_types::{CollectionId, TxnId};
 
@@ -24,6 +25,8 @@ pub struct LockWaits {
     by_id: RefCell<BTreeMap<u64, (TxnId, TxnId)>>,
     queues: RefCell<BTreeSet<Place>>,
     next: Cell<u64>,
+    /// The durations of the waits that have ended.
+    pub durations: SharedLatencies,
 }
 
 /// Records, for deadlock detection, that a transaction is waiting for a row lock of the transaction `holder`. Dropping

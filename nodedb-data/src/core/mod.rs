@@ -585,6 +585,12 @@ fn report(state: &State, turns: Turns) -> CoreReport {
         requests: turns.requests,
         turns_cpu: turns.cpu,
         turns_wall: turns.wall,
+        activity: nodedb_bridge::report::ActivityReport {
+            wal_records: state.wal().stats().records,
+            wal_written_bytes: state.wal().stats().bytes,
+            wal_syncs: state.wal().syncs.load(),
+            row_lock_waits: state.lock_waits.durations.load(),
+        },
         turns_cpu_ns: turns.cpu_ns,
         turns_wall_ns: turns.wall_ns,
         wal_bytes: state.wal().bytes_live(),

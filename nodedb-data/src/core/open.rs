@@ -348,10 +348,9 @@ impl Writer<'_> {
         lock: Lock,
         waiting_for: LockWaiting,
     ) -> Result<Option<LockableRow>> {
-        let state = self.state;
-        let transaction = self.transaction();
+        let (state, transaction) = (self.state, self.transaction());
         let mut waiting: Vec<LockWaitGuard<'_>> = Vec::new();
-        let (mut late_at, mut ticket) = (None, None);
+        let (mut late_at, mut ticket, mut timer) = (None, None, None);
         loop {
             // Many may wait for one row and be woken together.
             state.spend(LOOK_UNITS).await;
@@ -414,6 +413,7 @@ impl Writer<'_> {
                 let message = "canceling statement due to lock timeout";
                 return Err(Failure::new(SqlState::LockNotAvailable, message));
             }
+            timer.get_or_insert_with(|| state.lock_waits.durations.start(|| state.timers.now_ns()));
             // One owner is in the way as a rule, and changes of other rows need not wake this task.
             let holder = table.intents.borrow().sole_owner(key);
             let holder = holder.filter(|_| !table.intents.borrow().admits(key, lock));

@@ -24,6 +24,8 @@ use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
+use nodedb_bridge::latency::SharedLatencies;
+
 use super::chain::Chain;
 use super::codec::{
     ChainEnd, FRAME_ALIGNMENT, FRAME_HEADER_BYTES, FrameHeader, Position, Record, RecordHeader,
@@ -49,6 +51,8 @@ pub struct Wal<T> {
     /// Notified when the commit group has room again, when a segment is requested or ready, and when the WAL ends.
     pub(super) changed: Signal,
     flushing: Cell<bool>,
+    /// The durations of the flushes. The task that flushes records them, because the WAL has no clock.
+    pub syncs: SharedLatencies,
 }
 
 pub(super) struct State<T> {
@@ -172,6 +176,7 @@ impl<T> Wal<T> {
             appended: Signal::default(),
             changed: Signal::default(),
             flushing: Cell::new(false),
+            syncs: SharedLatencies::default(),
         };
         match wal.begin().await {
             Ok(()) | Err(WalError::NoSpace) => Ok(Rc::new(wal)),

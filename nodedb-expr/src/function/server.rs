@@ -2,11 +2,12 @@
 
 use std::net::SocketAddr;
 
+use nodedb_types::datatype::table::counter::PG_LSN;
 use nodedb_types::datatype::table::network::INET;
 use nodedb_types::value::Element;
 use nodedb_types::{DataType, Result, Value};
 
-use super::{Argument, Function, INT4, TEXT_TYPE, row, stable};
+use super::{Argument, Function, INT4, Kernel, Returns, TEXT_TYPE, row, stable};
 use crate::catalog::Connection;
 use crate::catalog::environment::Environment;
 
@@ -30,6 +31,13 @@ fn started(_: &[Value], environment: &Environment) -> Result<Value> {
     Ok(Value::TimestampTz(environment.sessions.started_us()))
 }
 
+fn wal_position(_: &[Value], environment: &Environment) -> Result<Value> {
+    Ok(Value::Int8(
+        environment.sessions.wal_written_bytes().cast_signed(),
+    ))
+}
+
+const WAL_POSITION: &str = "the bytes that the node has logged since its start, for monitoring";
 const I: DataType = DataType::Int4;
 
 #[rustfmt::skip]
@@ -40,7 +48,11 @@ pub(super) static FUNCTIONS: &[Function] = &[
     stable("inet_server_port", &[], I, |_, e| port(connection(e).and_then(|own| own.server)), "the port to which the client has connected"),
     stable("current_query", &[], TEXT_TYPE, |_, e| Ok(connection(e).map(|own| own.statement.to_string()).into()), "the statement that the client has sent"),
     stable("pg_postmaster_start_time", &[], DataType::TimestampTz, started, "when the node began to serve"),
-    stable("pg_conf_load_time", &[], DataType::TimestampTz, started, "when the node read its configuration, which it does at its start"),
+    stable("pg_conf_load_time", &[], DataType::TimestampTz, |_, e| Ok(Value::TimestampTz(e.sessions.configured_us())), "when the node last read its configuration"),
+    Function::new("pg_reload_conf", &[], Returns::Is(DataType::Bool), Kernel::Session(|_, by, node| node.reload(by).map(Value::Bool)), "reads the configuration file and the certificates again, as SIGHUP does"),
+    stable("pg_current_wal_lsn", &[], PG_LSN, wal_position, WAL_POSITION),
+    stable("pg_current_wal_flush_lsn", &[], PG_LSN, wal_position, WAL_POSITION),
+    stable("pg_current_wal_insert_lsn", &[], PG_LSN, wal_position, WAL_POSITION),
     row("pg_is_wal_replay_paused", &[], DataType::Bool, |_| Ok(false.into()), "false: a follower never pauses"),
     row("pg_jit_available", &[], DataType::Bool, |_| Ok(false.into()), "false: queries are not compiled to machine code"),
     row("pg_column_compression", &[Argument::Any], TEXT_TYPE, |_| Ok(Value::Null), "NULL: values are not compressed one by one"),

@@ -1,15 +1,16 @@
 //! `/metrics` in Prometheus' text format, from one table.
 
+mod health;
+
 use std::fmt::Write;
 use std::sync::atomic::Ordering;
 
 use nodedb_bridge::replica::NodeInfo;
 use nodedb_bridge::report::CoreReport;
-use nodedb_bridge::request::Op;
-use nodedb_control::node::Worker;
 use nodedb_control::node::cluster::Cluster;
 use nodedb_control::node::consumers::Progress;
 use nodedb_control::node::live::Live;
+use nodedb_control::node::{Worker, monitor};
 use nodedb_types::Result;
 
 /// Upper bounds of the classes of `CoreReport::turns_cpu` and of `Polls`, in seconds.
@@ -102,13 +103,9 @@ pub async fn text(worker: &Worker) -> Result<String> {
         "Wall time of one poll of a worker's task.",
     );
     histogram(&mut out, "ndb_poll_seconds", "", &node.polls.counts());
-    let statement = worker.system_statement(node.clock.now());
-    let readers = worker
-        .dispatcher
-        .broadcast(&statement, |_| Op::Report)
-        .await;
-    let reports = readers.into_iter().map(|r| worker.dispatcher.report(r));
-    cores(&mut out, &futures::future::try_join_all(reports).await?);
+    let reports = monitor::collect_cores(worker).await?;
+    cores(&mut out, &reports);
+    health::write(&mut out, node, &reports);
     consumers(&mut out, worker);
     if let Some(cluster) = node.cluster() {
         nodes(&mut out, cluster);
@@ -155,7 +152,7 @@ fn nodes(out: &mut String, cluster: &Cluster) {
     }
 }
 
-/// One series per consumer. Its label is the id, because names are not for every reader of the metrics.
+/// One series per consumer. The label `id` tells consumers with the same name apart.
 fn consumers(out: &mut String, worker: &Worker) {
     type Metric = (
         &'static str,
@@ -178,26 +175,35 @@ fn consumers(out: &mut String, worker: &Worker) {
     let all: Vec<_> = catalogs
         .iter()
         .flat_map(|catalog| {
-            let mut own = node.sessions.consumers.list(catalog);
-            if catalog.database_id() != nodedb_types::DatabaseId::DEFAULT {
-                for (consumer, _) in &mut own {
-                    consumer.name = format!("{}/{}", catalog.database().name, consumer.name);
-                }
-            }
-            own
+            let database = escaped(&catalog.database().name);
+            let own = node.sessions.consumers.list(catalog).into_iter();
+            own.map(move |(consumer, progress)| {
+                let (name, kind, id) =
+                    (escaped(&consumer.name), consumer.kind.name(), consumer.id.0);
+                let labels = format!(
+                    "database=\"{database}\",consumer=\"{name}\",kind=\"{kind}\",id=\"{id}\""
+                );
+                (labels, progress)
+            })
         })
         .collect();
     let now_ms = node.clock.time().unix_ms();
     for (name, kind, help, value) in METRICS {
         head(out, name, kind, help);
-        for (consumer, progress) in &all {
-            let (id, of, value) = (consumer.id.0, consumer.kind.name(), value(progress, now_ms));
+        for (labels, progress) in &all {
             line(
                 out,
-                &format!("{name}{{consumer=\"{id}\",kind=\"{of}\"}} {value}"),
+                &format!("{name}{{{labels}}} {}", value(progress, now_ms)),
             );
         }
     }
+}
+
+/// Escapes a name for use as the value of a label.
+fn escaped(name: &str) -> String {
+    name.replace('\\', "\\\\")
+        .replace('"', "\\\"")
+        .replace('\n', "\\n")
 }
 
 fn live_queries(out: &mut String, live: &Live) {

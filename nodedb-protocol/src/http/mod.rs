@@ -46,7 +46,7 @@ use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
 use futures::channel::oneshot;
 use nodedb_types::limits::MESSAGE_BYTES_MAX;
-use nodedb_types::role::{Right, Role};
+use nodedb_types::role::Role;
 use nodedb_types::{Failure, SqlState};
 use tokio::net::TcpListener;
 use tokio::sync::mpsc;
@@ -290,10 +290,17 @@ fn readiness(cluster: &Cluster) -> Result<String, String> {
 }
 
 async fn metrics(State(server): State<Server>, Extension(role): Extension<Arc<Role>>) -> Response {
-    if !role.has(Right::Superuser) {
+    if !server
+        .node
+        .catalogs
+        .shared()
+        .authority(role.id)
+        .reads_all_stats()
+    {
         // They tell how many rows there are.
-        let message = "must be superuser to read the metrics";
-        let failure = Failure::new(SqlState::InsufficientPrivilege, message);
+        let message = "permission denied to read the metrics";
+        let failure = Failure::new(SqlState::InsufficientPrivilege, message)
+            .with_hint("Grant pg_monitor to this role.");
         return problem(StatusCode::FORBIDDEN, &failure);
     }
     let (tx, rx) = oneshot::channel();

@@ -3,19 +3,19 @@
 //! There is no wildcard. On a server without a password, every request is the superuser's.
 
 use std::str::FromStr;
-use std::sync::Arc;
 
 use axum::extract::{Request, State};
 use axum::http::{HeaderValue, Method, StatusCode, header};
 use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
+use nodedb_bridge::reloadable::Reloadable;
 
 /// Seconds for which a browser may keep the answer to a preflight request.
 const PREFLIGHT_SECONDS: &str = "600";
 
 /// The origins that CORS allows, in the form that browsers send, such as `https://app.example.com`.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Origins(Arc<[String]>);
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct Origins(Reloadable<Vec<String>>);
 
 impl FromStr for Origins {
     type Err = String;
@@ -23,7 +23,8 @@ impl FromStr for Origins {
     /// Reads a list that is separated by commas.
     fn from_str(list: &str) -> Result<Origins, String> {
         let all = list.split(',').map(str::trim).filter(|one| !one.is_empty());
-        all.map(normalized).collect::<Result<_, _>>().map(Origins)
+        let all: Vec<String> = all.map(normalized).collect::<Result<_, _>>()?;
+        Ok(Origins(all.into()))
     }
 }
 
@@ -46,8 +47,13 @@ fn normalized(written: &str) -> Result<String, String> {
 }
 
 impl Origins {
+    /// Replaces the list with that of `new`, also for all clones.
+    pub fn replace(&self, new: &Origins) {
+        self.0.set(new.0.get());
+    }
+
     pub(super) fn allow(&self, origin: &HeaderValue) -> bool {
-        self.0.iter().any(|allowed| origin == allowed)
+        self.0.get().iter().any(|allowed| origin == allowed)
     }
 }
 

@@ -119,7 +119,8 @@ impl Connection {
         session: &mut Session,
         (prepared, values): (Rc<Prepared>, Arc<[Value]>),
     ) -> std::result::Result<std::convert::Infallible, Stop> {
-        let _running = session.activity().run(&prepared.parsed.text, &values);
+        let mut running = session.activity().run(&prepared.parsed.text, &values);
+        running.note_subscribed();
         let mut live = LiveQueries::new(session)?;
         let (_, first) = live.add(prepared, values).await?;
         let mut encoder = Encoder::new(&first.columns)?;

@@ -18,6 +18,7 @@ use hyper::header::{CONTENT_TYPE, HOST, LOCATION, RETRY_AFTER, USER_AGENT};
 use hyper::{Method, Uri};
 use hyper_util::rt::TokioIo;
 use nodedb_bridge::outbound::{Answer, Client, Outbound, Request, undelivered};
+use nodedb_bridge::reloadable::Reloadable;
 use nodedb_types::{Failure, Result, SqlState};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
@@ -38,13 +39,13 @@ const ADDRESS_WAIT: Duration = Duration::from_secs(3);
 pub struct Http(Arc<Shared>);
 
 struct Shared {
-    allowed: AllowList,
+    allowed: Reloadable<AllowList>,
     /// The system's root certificates are read at the first use.
     tls: OnceLock<Option<TlsConnector>>,
 }
 
 impl Http {
-    pub fn new(allowed: AllowList) -> Http {
+    pub fn new(allowed: Reloadable<AllowList>) -> Http {
         let tls = OnceLock::new();
         Http(Arc::new(Shared { allowed, tls }))
     }
@@ -58,7 +59,7 @@ impl Http {
         };
         let target = Target::parse(url).map_err(|failure| invalid(failure.message()))?;
         AllowList::parse(&target.host)
-            .map(Http::new)
+            .map(|list| Http::new(list.into()))
             .map_err(|why| invalid(&why))
     }
 }
@@ -121,7 +122,9 @@ impl Outbound for Http {
     fn check(&self, url: &str) -> Result<()> {
         let target = Target::parse(url)?;
         match target.host.parse::<IpAddr>() {
-            Ok(address) if !self.0.allowed.allows(&target.host, address) => Err(target.refused()),
+            Ok(address) if !self.0.allowed.get().allows(&target.host, address) => {
+                Err(target.refused())
+            }
             _ => Ok(()),
         }
     }
@@ -133,6 +136,7 @@ impl Outbound for Http {
     fn client(&self) -> Box<dyn Client> {
         Box::new(HttpClient {
             shared: self.0.clone(),
+            allowed: self.0.allowed.get(),
             connection: None,
         })
     }
@@ -140,6 +144,8 @@ impl Outbound for Http {
 
 struct HttpClient {
     shared: Arc<Shared>,
+    /// The list against which the address of `connection` was checked.
+    allowed: Arc<AllowList>,
     /// That of the last request, if it can take another.
     connection: Option<Connection>,
 }
@@ -160,6 +166,10 @@ impl Client for HttpClient {
     fn send<'a>(&'a mut self, request: &'a Request<'a>) -> LocalBoxFuture<'a, Result<Answer>> {
         Box::pin(async move {
             let target = Target::parse(request.url)?;
+            let allowed = self.shared.allowed.get();
+            if allowed != self.allowed {
+                (self.allowed, self.connection) = (allowed, None);
+            }
             // The receiver may have closed the old connection, so a failure on it does not count.
             if let Some(old) = self.connection.take().filter(|old| old.url == request.url)
                 && let Ok(answer) = self.exchange(old, &target, request).await
@@ -292,7 +302,7 @@ impl Shared {
         let resolved = resolved
             .map_err(|_| undelivered(format!("could not resolve the host name \"{host}\"")))?;
         let addresses: Vec<SocketAddr> = resolved
-            .filter(|address| self.allowed.allows(host, address.ip()))
+            .filter(|address| self.allowed.get().allows(host, address.ip()))
             .collect();
         let (last, others) = addresses.split_last().ok_or_else(|| target.refused())?;
         for address in others {

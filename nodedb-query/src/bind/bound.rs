@@ -41,7 +41,7 @@ impl Bound {
         let is_one_row = matches!(&**input, Rel::Values { columns, rows } if columns.is_empty() && rows.len() == 1);
         match (&expressions[..], &query.columns[..]) {
             ([(_, e)], [_]) if is_one_row && !self.calls.sequences && !self.calls.routines => {
-                SimpleExpression::of(e)
+                SimpleExpression::of(e).filter(|_| !self.shows_core_counters)
             }
             _ => None,
         }
@@ -77,6 +77,11 @@ impl Bound {
     /// they show the session's settings.
     pub fn is_of_session(&self) -> bool {
         self.reads_catalog
+    }
+
+    /// Whether the statement reads counters that the cores keep. They must be collected before it runs.
+    pub fn shows_core_counters(&self) -> bool {
+        self.shows_core_counters
     }
 
     /// Whether the statement reads a view that shows the row counts of tables. The rows must be counted before it runs.

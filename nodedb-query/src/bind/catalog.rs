@@ -125,6 +125,10 @@ fn current_setting(binder: &mut Binder<'_>, arguments: &[&ast::Expr]) -> Result<
     }
     binder.statement.reads_catalog = true;
     let mut settings = binder.context.catalog.settings();
+    let is_wanted = |own: &nodedb_expr::catalog::Setting| matches!(&name, Expr::Unknown(Unknown::Text(wanted, _)) if own.name.eq_ignore_ascii_case(wanted));
+    if !settings.iter().any(is_wanted) {
+        settings.extend(crate::settings::server::visible(&*binder.context.catalog));
+    }
     if let Expr::Unknown(Unknown::Text(wanted, _)) = &name {
         settings.retain(|setting| setting.name.eq_ignore_ascii_case(wanted));
         if settings.is_empty() && arguments.len() == 1 {
@@ -168,6 +172,7 @@ fn privilege_call(binder: &mut Binder<'_>, name: &str, arguments: &[&ast::Expr])
 
 /// Returns the catalog lookup that `function` needs when it runs, or `None` if it does not read the catalog.
 pub(super) fn access_lookup(binder: &mut Binder<'_>, function: &Function) -> Option<SharedLookup> {
+    binder.statement.effects.shows_core_counters |= function.name.starts_with("pg_current_wal_");
     let Kernel::Access(_) = function.kernel else {
         return None;
     };

@@ -186,6 +186,7 @@ pub struct Bound {
     hides_rows: bool,
     view: Option<nodedb_types::RelationName>,
     owners: permit::Owners,
+    shows_core_counters: bool,
     calls: Calls,
     notifies: bool,
     procedure: Option<ProcedureCall>,
@@ -327,6 +328,7 @@ fn finish_statement(mut binder: Binder<'_>, parts: Parts) -> Result<Bound> {
         hides_rows: state.effects.hides_rows,
         view: state.effects.view,
         owners: state.effects.owners,
+        shows_core_counters: state.effects.shows_core_counters,
         calls: Calls {
             routines: state.calls.routines || procedure.is_some(),
             ..state.calls

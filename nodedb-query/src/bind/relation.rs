@@ -223,10 +223,15 @@ impl Binder<'_> {
         alias: Option<&ast::TableAlias>,
     ) -> Result<(Rel, NamedRelation)> {
         let own = found.name.strip_prefix("pg_catalog.");
-        if own.is_some_and(catalog_tables::is_secret) && !self.who().is_superuser {
+        if own.is_some_and(catalog_tables::is_secret)
+            && !self.who().is_superuser
+            && !self.who().has_role(nodedb_types::RoleId::READ_ALL_DATA)
+        {
             let message = format!("permission denied for table {name}");
             return Err(Failure::new(SqlState::InsufficientPrivilege, message));
         }
+        self.statement.effects.shows_core_counters |=
+            own.is_some_and(catalog_tables::has_core_counters);
         let columns: Vec<NamedColumn> = found
             .table
             .columns()

@@ -74,6 +74,7 @@ pub(crate) use privilege::Lookup;
 pub(crate) use routine::{RoutineName, routine_oid};
 pub use search::{find_relation, is_system_relation};
 pub(crate) use sequence::sequence_table;
+pub(crate) use statistics::has_core_counters;
 pub(crate) use stored::DefinitionBinder;
 
 /// The catalog version, session and binder from which the rows of the system catalog tables are built.

@@ -59,12 +59,13 @@ pub(super) fn is_extension_view(name: &str) -> bool {
     OF_EXTENSION.iter().any(|layout| *layout.name == *name)
 }
 
-/// Whether the `pg_catalog` table `name` contains password verifiers. Only superusers may read such a table.
+/// Whether the `pg_catalog` table `name` contains password verifiers. Only superusers and members of
+/// `pg_read_all_data` may read such a table.
 pub(crate) fn is_secret(name: &str) -> bool {
     ["pg_authid", "pg_shadow"].contains(&name)
 }
 
-fn state(snapshot: &Snapshot, view: StateView) -> Vec<Row> {
+pub(super) fn state(snapshot: &Snapshot, view: StateView) -> Vec<Row> {
     snapshot.catalog.state(view, snapshot.session.process_id)
 }
 

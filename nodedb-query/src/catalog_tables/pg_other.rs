@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use nodedb_expr::catalog::Setting;
+use nodedb_expr::catalog::{Setting, StateView};
 use nodedb_expr::collation;
 use nodedb_expr::oid::{OWNER_OID, PG_CATALOG_OID, table_oid};
 use nodedb_types::access::{Access, ObjectKind, Part, Privilege};
@@ -16,6 +16,7 @@ use super::layout::Layout;
 use super::lookup::namespace_names;
 use super::{NULL, Row, Snapshot, Table, Values, int, list_or_null, named, oid, table_of, text};
 use crate::settings::description::Description;
+use crate::settings::server;
 
 pub(super) static TABLES: &[Table] = &[
     table_of("pg_namespace", "oid, nspname, nspowner, nspacl", namespaces),
@@ -198,22 +199,41 @@ fn users(snapshot: &Snapshot) -> Vec<Values> {
         .collect()
 }
 
+/// The settings of the session, without those that applications have made up, and then those of the server.
 fn settings(snapshot: &Snapshot) -> Vec<Row> {
+    let mut of_server = super::monitoring::state(snapshot, StateView::ServerSettings);
     let row = |setting: Setting| {
         let own = Description::of(&setting.name)?;
-        let is_set = own.context == "user" && setting.value != own.default;
+        let value = own.without_unit(&setting.value);
+        let has = |row: &Row, column, wanted: &str| server::text_of(row, column) == Some(wanted);
+        let shared = of_server
+            .iter()
+            .position(|row| has(row, "name", &setting.name));
+        let shared = shared.map(|at| of_server.remove(at));
+        let is_set = shared.is_some() || own.context != "internal" && setting.value != own.default;
         let default = own.without_unit(if is_set { own.default } else { &setting.value });
+        let reset = shared
+            .as_ref()
+            .and_then(|row| server::text_of(row, "setting"))
+            .unwrap_or(&default);
+        let source = match &shared {
+            Some(row) if value == reset => server::text_of(row, "source"),
+            _ => Some(if is_set { "session" } else { "default" }),
+        };
         Some(row! {
-            name: &*setting.name, setting: own.without_unit(&setting.value), unit: own.unit(), category: "Settings",
-            short_desc: setting.description, context: own.context, vartype: own.kind,
-            source: if is_set { "session" } else { "default" }, boot_val: &*default, reset_val: &*default, pending_restart: false,
+            name: &*setting.name, setting: value, unit: own.unit(), category: "Settings", short_desc: setting.description,
+            context: own.context, vartype: own.kind, source: source, enumvals: own.labels(), boot_val: &*default,
+            reset_val: reset, pending_restart: false,
         })
     };
-    let all = snapshot.catalog.settings().into_iter();
-    // Not those that applications have made up.
-    all.filter(|setting| !setting.name.contains('.'))
+    let mut rows: Vec<Row> = snapshot
+        .catalog
+        .settings()
+        .into_iter()
         .filter_map(row)
-        .collect()
+        .collect();
+    rows.append(&mut of_server);
+    rows
 }
 
 fn streams(snapshot: &Snapshot) -> Vec<Values> {

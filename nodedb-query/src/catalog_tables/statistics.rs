@@ -3,11 +3,12 @@
 
 use std::sync::Arc;
 
-use nodedb_expr::catalog::Counted;
+use nodedb_expr::catalog::{Counted, StateView};
 use nodedb_expr::oid::{sequence_oid, table_oid};
 use nodedb_types::Collection;
 use nodedb_types::database::Database;
 
+use super::monitoring::state;
 use super::{Row, Snapshot, Table, index, named};
 
 pub(super) static TABLES: &[Table] = &[
@@ -27,12 +28,20 @@ pub(super) static TABLES: &[Table] = &[
     named("pg_stat_archiver", |_| {
         vec![row! { archived_count: 0, failed_count: 0 }]
     }),
-    named("pg_stat_bgwriter", |_| vec![Row::new()]),
+    named("pg_stat_bgwriter", |own| state(own, StateView::Checkpoints)),
     named("pg_stat_recovery_prefetch", |_| vec![Row::new()]),
-    named("pg_stat_wal", |_| vec![Row::new()]),
+    named("pg_stat_wal", |own| state(own, StateView::Wal)),
     named("pg_stat_database", databases),
     named("pg_stat_database_conflicts", conflicts),
+    named("pg_stat_replication", |own| {
+        state(own, StateView::Replication)
+    }),
 ];
+
+/// Whether the view `name` of `pg_catalog` shows counters that the cores keep.
+pub(crate) fn has_core_counters(name: &str) -> bool {
+    ["pg_stat_bgwriter", "pg_stat_database", "pg_stat_wal"].contains(&name)
+}
 
 fn relation(oid: i64, name: &nodedb_types::RelationName) -> Row {
     row! { relid: oid, schemaname: name.schema(), relname: &**name }
@@ -91,6 +100,7 @@ fn databases(snapshot: &Snapshot) -> Vec<Row> {
     let all = snapshot.catalog.databases();
     all.iter()
         .map(|own| [database_row(own), counters(own)].concat())
+        .chain(state(snapshot, StateView::SharedByDatabases))
         .collect()
 }
 

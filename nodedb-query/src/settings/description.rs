@@ -1,5 +1,6 @@
 //! The units and types of settings, as `SHOW` and `pg_settings` report them.
 
+use super::restrictions::OF_SUPERUSERS;
 use super::{Checked, Refusal, definition};
 
 /// Units with their sizes, the largest first.
@@ -44,12 +45,48 @@ static UNITS: [Unit; 5] = [
     Unit { name: "s", size: 1e6, family: TIME, settings: "tcp_keepalives_idle tcp_keepalives_interval" },
 ];
 
-const ENUMS: &str = "archive_mode backslash_quote bytea_output client_min_messages compute_query_id constraint_exclusion \
-    default_toast_compression default_transaction_isolation force_parallel_mode IntervalStyle log_error_verbosity \
-    log_min_error_statement log_min_messages log_statement password_encryption plan_cache_mode session_replication_role \
-    stats_fetch_consistency synchronous_commit track_functions transaction_isolation wal_level xmlbinary xmloption";
+const ISOLATION_LEVELS: &str = "serializable,repeatable read,read committed,read uncommitted";
+const LOG_LEVELS: &str =
+    "debug5,debug4,debug3,debug2,debug1,info,notice,warning,error,log,fatal,panic";
+
+/// The settings of the type `enum`, each with the values that NodeDB accepts.
+#[rustfmt::skip]
+const ENUMS: &[(&str, &str)] = &[
+    ("archive_mode", "always,on,off"),
+    ("backslash_quote", "safe_encoding,on"),
+    ("bytea_output", "escape,hex"),
+    ("client_min_messages", "debug5,debug4,debug3,debug2,debug1,log,notice,warning,error"),
+    ("compute_query_id", "auto,regress,on,off"),
+    ("constraint_exclusion", "partition,on,off"),
+    ("default_shards", "1,all"),
+    ("default_toast_compression", "pglz,lz4"),
+    ("default_transaction_isolation", ISOLATION_LEVELS),
+    ("follower_reads", "off,on,stale"),
+    ("force_parallel_mode", "off,on,regress"),
+    ("hnsw.iterative_scan", "off,relaxed_order,strict_order"),
+    ("IntervalStyle", "postgres,postgres_verbose,sql_standard,iso_8601"),
+    ("log_error_verbosity", "terse,default,verbose"),
+    ("log_min_error_statement", LOG_LEVELS),
+    ("log_min_messages", LOG_LEVELS),
+    ("log_statement", "none,ddl,mod,all"),
+    ("password_encryption", "scram-sha-256"),
+    ("plan_cache_mode", "auto,force_generic_plan,force_custom_plan"),
+    ("session_replication_role", "origin,replica,local"),
+    ("small_executor", "auto,on,off"),
+    ("stats_fetch_consistency", "none"),
+    ("synchronous_commit", "local,remote_write,remote_apply,on,off"),
+    ("track_functions", "none,pl,all"),
+    ("transaction_isolation", ISOLATION_LEVELS),
+    ("wal_compression", "on,off"),
+    ("wal_level", "minimal,replica,logical"),
+    ("xmlbinary", "base64,hex"),
+    ("xmloption", "content,document"),
+];
+
 /// The ends of the names of settings that may have fractions.
-const REALS: [&str; 6] = [
+const REALS: [&str; 8] = [
+    "_bias",
+    "_seed",
     "_cost",
     "_fraction",
     "_multiplier",
@@ -63,6 +100,15 @@ impl Unit {
         UNITS
             .iter()
             .find(|unit| unit.settings.split(' ').any(|known| known == setting))
+    }
+
+    /// Writes a number of this unit in the largest unit that divides it.
+    fn format(&self, count: f64) -> String {
+        let (total, mut units) = (count * self.size, self.family.iter());
+        match units.find(|(_, size)| total > 0.0 && total % size == 0.0) {
+            Some((name, size)) => format!("{}{name}", total / size),
+            None => count.to_string(),
+        }
     }
 
     /// Converts a value such as `4MB` to a number of this unit. `None` if the value has a unit of another kind.
@@ -90,27 +136,25 @@ pub(super) fn with_unit(setting: &str, value: String) -> Checked {
     } else {
         count.round()
     };
-    let total = count * unit.size;
-    Ok(
-        match unit
-            .family
-            .iter()
-            .find(|(_, size)| total > 0.0 && total % size == 0.0)
-        {
-            Some((name, size)) => format!("{}{name}", total / size),
-            None => count.to_string(),
-        },
-    )
+    Ok(unit.format(count))
+}
+
+/// Writes a number of `unit`, such as `B` or `ms`, in the largest unit that divides it. Other values stay as they are.
+pub(super) fn in_largest_unit(value: &str, unit: Option<&str>) -> String {
+    let unit = UNITS.iter().find(|own| Some(own.name) == unit);
+    let count = unit.zip(value.parse::<f64>().ok());
+    count.map_or_else(|| value.to_owned(), |(unit, count)| unit.format(count))
 }
 
 /// What `pg_settings` tells about a setting besides its value.
 pub struct Description {
     unit: Option<&'static Unit>,
+    labels: Option<&'static str>,
     /// The value that it has unless something sets it.
     pub default: &'static str,
     /// `bool`, `enum`, `integer`, `real` or `string`.
     pub kind: &'static str,
-    /// `user` if a session can set it, and `internal` otherwise.
+    /// `user` if any session can set it, `superuser` if only a superuser can, and `internal` otherwise.
     pub context: &'static str,
 }
 
@@ -119,8 +163,9 @@ impl Description {
     pub fn of(name: &str) -> Option<Description> {
         let own = definition(name).ok()?;
         let (unit, is_number) = (Unit::of(own.name), own.default.parse::<f64>().is_ok());
+        let labels = ENUMS.iter().find(|(known, _)| *known == own.name);
         let kind = match own.default {
-            _ if ENUMS.split(' ').any(|known| known == own.name) => "enum",
+            _ if labels.is_some() => "enum",
             "on" | "off" => "bool",
             _ if REALS.iter().any(|end| own.name.ends_with(end))
                 || is_number && own.default.contains('.') =>
@@ -130,17 +175,23 @@ impl Description {
             _ if is_number || unit.is_some() => "integer",
             _ => "string",
         };
-        let context = if own.check.is_some() {
-            "user"
-        } else {
-            "internal"
+        let context = match own.check {
+            Some(_) if OF_SUPERUSERS.contains(&own.name) => "superuser",
+            Some(_) => "user",
+            None => "internal",
         };
         Some(Description {
             unit,
+            labels: labels.map(|(_, labels)| *labels),
             default: own.default,
             kind,
             context,
         })
+    }
+
+    /// The values of a setting of the type `enum`.
+    pub fn labels(&self) -> Option<Vec<&'static str>> {
+        self.labels.map(|labels| labels.split(',').collect())
     }
 
     /// The unit of the numbers that [`Description::without_unit`] returns.

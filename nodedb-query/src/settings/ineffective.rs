@@ -79,7 +79,6 @@ pub(super) static TABLE: &[Definition] = &[
     kept("log_executor_stats", "off", on_or_off),
     kept("log_lock_waits", "off", on_or_off),
     kept("log_min_duration_sample", "-1", quantity),
-    kept("log_min_duration_statement", "-1", quantity),
     kept("log_min_error_statement", "error", log_level),
     kept("log_min_messages", "warning", log_level),
     kept("log_parameter_max_length", "-1", quantity),

@@ -1,9 +1,28 @@
-//! The settings with which a tool keeps its session from running the code of other roles (S3).
+//! The settings with which a tool keeps its session from running the code of other roles (S3), and those that only a
+//! superuser may set.
 
+use nodedb_types::{Failure, Result, SqlState};
+
+use super::server::SLOW_STATEMENTS;
 use super::{Checked, REPLICATION_ROLE, Refusal, Settings, schemas};
 
 pub(super) const RESTRICTED_KINDS: &str = "restrict_nonsystem_relation_kind";
 pub(super) const TRUSTED_OWNERS: &str = "trusted_owners";
+
+/// The settings that only a superuser may set.
+pub(super) const OF_SUPERUSERS: [&str; 2] = [REPLICATION_ROLE, SLOW_STATEMENTS];
+
+/// Fails with 42501 if only a superuser may set the setting `name`, and the role that sets it is none.
+pub fn check_may_set(name: &str, is_superuser: impl FnOnce() -> bool) -> Result<()> {
+    let is_restricted = OF_SUPERUSERS
+        .iter()
+        .any(|own| own.eq_ignore_ascii_case(name));
+    if !is_restricted || is_superuser() {
+        return Ok(());
+    }
+    let message = format!("permission denied to set parameter \"{name}\"");
+    Err(Failure::new(SqlState::InsufficientPrivilege, message))
+}
 
 pub(super) fn relation_kinds(value: &str) -> Checked {
     let kinds = value.to_lowercase();

@@ -3,6 +3,7 @@
 use std::io;
 
 use futures::future::BoxFuture;
+use nodedb_bridge::latency::Latencies;
 use nodedb_bridge::replica::{Difference, NodeInfo};
 use nodedb_cluster::Handle;
 use nodedb_control::node::cluster::Raft;
@@ -28,6 +29,10 @@ impl Raft for Port {
 
     fn closed(&self) -> CommitTs {
         self.0.closed()
+    }
+
+    fn log_syncs(&self) -> Latencies {
+        self.0.log_syncs()
     }
 
     fn ceiling(&self) -> CommitTs {

@@ -241,6 +241,7 @@ fn settings_page(node: &Node) -> Page {
         [
             code(&flag),
             setting.default.to_owned(),
+            setting.class().name().to_owned(),
             setting.help.to_owned(),
         ]
     });
@@ -264,9 +265,9 @@ fn settings_page(node: &Node) -> Page {
         .text(
             "These are options of `ndb serve`. The flag `--data-dir` overrides the environment variable \
              `NODEDB_DATA_DIR`, which overrides the key `data_dir` in the configuration file. \
-             See [Operating](../guides/operating.md#settings).",
+             The class says [when a change takes effect](../guides/operating.md#changing-settings).",
         )
-        .table(["flag", "default", "description"], server)
+        .table(["flag", "default", "class", "description"], server)
         .text("## Session")
         .text(
             "`SHOW` reads these settings and `SET` changes them. Some are read-only, and a value that \

@@ -180,7 +180,7 @@ impl Machine {
             statements_memory_max: 256 << 20,
             // Every COPY is a load, and each of its messages a request.
             load_bytes_min: 0,
-            logging: Default::default(),
+            settings: Default::default(),
         };
         let over = Arc::new(AtomicBool::new(false));
         let fatal = over.clone();

@@ -4,4 +4,4 @@
 pub mod advisory;
 pub mod table;
 pub mod victims;
-pub(super) mod view;
+pub mod view;

@@ -3,6 +3,8 @@
 //! Row locks are on the cores. As in PostgreSQL they are not listed, and a session that waits for one is shown as
 //! waiting for its holder's transaction. That is known from its first check for a deadlock on.
 
+use std::collections::HashMap;
+
 use nodedb_expr::catalog::{AdvisoryKey, Fields};
 use nodedb_expr::oid::table_oid;
 use nodedb_types::access::Authority;
@@ -45,6 +47,19 @@ fn requests(node: &Node) -> Vec<Request> {
     all
 }
 
+/// Returns the sessions that wait for a lock, each with PostgreSQL's name for that wait event.
+pub fn waiting(node: &Node) -> HashMap<SessionId, &'static str> {
+    let event = |target| match target {
+        Target::Table(_) => "relation",
+        Target::Transaction(_) => "transactionid",
+        Target::Advisory(_) => "advisory",
+    };
+    let awaited = requests(node).into_iter().filter(|own| !own.is_granted);
+    awaited
+        .map(|own| (own.session, event(own.target)))
+        .collect()
+}
+
 /// Returns the process ids of the sessions that block the given session. A session blocks it by holding a conflicting lock.
 /// A session that waits for an exclusive lock also blocks requests for the same lock in shared mode.
 pub(in crate::node) fn blockers(node: &Node, process_id: i32) -> Vec<i32> {
@@ -70,11 +85,11 @@ pub(in crate::node) fn blockers(node: &Node, process_id: i32) -> Vec<i32> {
     found
 }
 
-/// Returns the rows of `pg_locks` that a role sees in a database. Only a superuser sees the locks of other databases.
+/// Returns the rows of `pg_locks` that a role sees in a database. The locks of other databases need `pg_read_all_stats`.
 pub(in crate::node) fn rows(node: &Node, reader: &Authority, catalog: &Snapshot) -> Vec<Fields> {
     let row = |request: Request| {
         let database = node.sessions.activity(request.session)?.database;
-        if database != catalog.database_id() && !reader.is_superuser {
+        if database != catalog.database_id() && !reader.reads_all_stats() {
             return None;
         }
         let of_database = ("database", Value::from(i64::from(database.oid())));

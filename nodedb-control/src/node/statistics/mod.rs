@@ -43,11 +43,21 @@ impl Counter {
         self.0.store(events, Ordering::Relaxed);
     }
 
-    fn get(&self) -> i64 {
+    /// Sets the counter to `events` unless it is higher already.
+    pub fn raise(&self, events: u64) {
+        self.0.fetch_max(events, Ordering::Relaxed);
+    }
+
+    pub fn get(&self) -> i64 {
         self.0.load(Ordering::Relaxed) as i64
     }
 
-    fn value(&self) -> Value {
+    /// The value of a counter of microseconds, in milliseconds.
+    pub(super) fn milliseconds(&self) -> Value {
+        Value::Float8(self.get() as f64 / 1e3)
+    }
+
+    pub(super) fn value(&self) -> Value {
         self.get().into()
     }
 }
@@ -89,6 +99,12 @@ pub struct DatabaseCounters {
     pub rollbacks: Counter,
     pub deadlocks: Counter,
     pub sessions: Counter,
+    /// The rows that queries have returned to clients.
+    pub returned: Counter,
+    /// The time that the sessions of clients have lasted, in microseconds.
+    pub session_us: Counter,
+    pub active_us: Counter,
+    pub idle_in_transaction_us: Counter,
     pub written: Written,
     /// By the id that a table was created with.
     tables: Mutex<HashMap<CollectionId, Arc<TableCounters>>>,
@@ -126,18 +142,34 @@ impl DatabaseCounters {
         tables.entry(table.first_id()).or_default().clone()
     }
 
-    /// The columns of `pg_stat_database`.
-    pub(super) fn fields(&self, connected: usize) -> Fields {
+    /// The columns of `pg_stat_database`. Blocks and temporary files are not counted by database. Their columns are 0,
+    /// because postgres_exporter skips a row in which they are NULL.
+    pub(super) fn fields(&self, connected: usize, started_us: i64) -> Fields {
         vec![
             ("numbackends", Value::Int4(connected as i32)),
             ("xact_commit", self.commits.value()),
             ("xact_rollback", self.rollbacks.value()),
+            ("blks_read", Value::Int8(0)),
+            ("blks_hit", Value::Int8(0)),
+            ("tup_returned", self.returned.value()),
+            ("tup_fetched", self.returned.value()),
             ("tup_inserted", self.written.inserted.value()),
             ("tup_updated", self.written.updated.value()),
             ("tup_deleted", self.written.deleted.value()),
             ("conflicts", Value::Int8(0)),
+            ("temp_files", Value::Int8(0)),
+            ("temp_bytes", Value::Int8(0)),
             ("deadlocks", self.deadlocks.value()),
+            ("blk_read_time", Value::Float8(0.0)),
+            ("blk_write_time", Value::Float8(0.0)),
+            ("session_time", self.session_us.milliseconds()),
+            ("active_time", self.active_us.milliseconds()),
+            (
+                "idle_in_transaction_time",
+                self.idle_in_transaction_us.milliseconds(),
+            ),
             ("sessions", self.sessions.value()),
+            ("stats_reset", Value::TimestampTz(started_us)),
         ]
     }
 }

@@ -109,7 +109,7 @@ impl Statements {
 
     /// Returns the rows of `pg_stat_statements` that a role sees in a database. A superuser sees all. Other roles see no
     /// rows of other databases, and no query text or examined rows of other roles. A role that a row policy restricts sees
-    /// no examined rows at all.
+    /// no examined rows at all. `pg_read_all_stats` shows all rows and texts, but no more examined rows.
     pub(in crate::node) fn rows(&self, reader: &Authority, catalog: &Snapshot) -> Vec<Fields> {
         let (database, is_restricted) = (catalog.database_id(), is_restricted(reader, catalog));
         let mut all = Vec::new();
@@ -117,18 +117,19 @@ impl Statements {
             let part = lock(part);
             let seen = part
                 .iter()
-                .filter(|(key, _)| reader.is_superuser || key.database == database);
+                .filter(|(key, _)| reader.reads_all_stats() || key.database == database);
             all.extend(seen.map(|(key, entry)| (*key, entry.clone())));
         }
         let row = |(key, entry): (Key, Entry)| {
-            let is_shown = reader.is_superuser || reader.role == key.role;
+            let is_own = reader.role == key.role;
+            let is_shown = reader.reads_all_stats() || is_own;
             let text = if is_shown {
                 &entry.text
             } else {
                 "<insufficient privilege>"
             };
             let calls = entry.calls as f64;
-            let is_counted = reader.is_superuser || is_shown && !is_restricted && !entry.is_secret;
+            let is_counted = reader.is_superuser || is_own && !is_restricted && !entry.is_secret;
             vec![
                 ("userid", i64::from(key.role.0).into()),
                 ("dbid", i64::from(key.database.oid()).into()),

@@ -40,7 +40,7 @@ pub(super) async fn run_internal(
             return configure(session, name, value, is_local);
         }
         (Internal::CurrentSetting, [Value::Text(name), Value::Bool(missing_ok)]) => {
-            return match session.settings.get(name) {
+            return match session.settings.show(name, || session.who()) {
                 Err(_) if *missing_ok => Ok(Value::Null),
                 found => found.map(Value::Text),
             };

@@ -131,6 +131,8 @@ impl StatementLocks {
         let (node, key) = (self.mine.node.clone(), (self.mine.database, missing.key));
         let work = wait(node, owner.clone(), key, missing.is_shared);
         let work = with_lock_timeout(context, async { Ok(work.await) });
+        let waits = &self.mine.node.monitor.advisory_lock_waits;
+        let _stopwatch = waits.start(|| context.worker.runtime.now_ns());
         let held = unless_in_cycle(context, name, context.lock_timeouts, work).await;
         if name == owner.name() {
             // It waits no longer, and there is no transaction that would end.

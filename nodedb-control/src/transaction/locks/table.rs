@@ -94,10 +94,12 @@ async fn enter(
     };
     // An exclusive request blocks others while it waits. If the wait is dropped, this releases them.
     let request = is_exclusive.then(held);
+    let (now_ns, mut stopwatch) = (|| node.clock.time().monotonic_ns(), None);
     while let Err(mut waiting) = node
         .relations
         .enter(collection, (who, session), is_exclusive)
     {
+        stopwatch.get_or_insert_with(|| node.monitor.table_lock_waits.start(now_ns));
         // Nobody else drops the other end.
         let _ = (&mut waiting.left).await;
     }

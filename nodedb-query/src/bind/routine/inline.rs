@@ -211,6 +211,7 @@ fn body_expression(
     binder.statement.calls.routines |= inner.statement.calls.routines;
     binder.statement.calls.sequences |= inner.statement.calls.sequences;
     binder.statement.calls.locks |= inner.statement.calls.locks;
+    binder.statement.effects.shows_core_counters |= inner.statement.effects.shows_core_counters;
     binder.statement.reads_catalog |= inner.statement.reads_catalog;
     binder.statement.has_passing_constants |= inner.statement.has_passing_constants;
     binder.statement.effects.shows_row_counts |= inner.statement.effects.shows_row_counts;
