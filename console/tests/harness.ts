@@ -112,5 +112,10 @@ export const TOUR: Record<string, (tab: Tab) => Promise<unknown>> = {
   },
   graph: async ({ click, see }) => (await click("zlib1g"), await see("installed_kib")),
   events: ({ see }) => see("There are no change streams"),
-  server: async ({ see }) => (await see("Last minute"), await see("not part of a cluster")),
+  server: async ({ see }) => (
+    await see("Last minute"),
+    await see("Disk syncs"),
+    await see("Largest objects"),
+    await see("not part of a cluster")
+  ),
 };

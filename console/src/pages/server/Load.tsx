@@ -1,40 +1,15 @@
-// Load and memory, from `/v1/metrics`. Rates are differences between two readings.
+// Load, latency, backups and memory, from `/v1/metrics`. Rates are differences between two readings.
 
 import { useQuery } from "@tanstack/react-query";
-import { request } from "../../api/http";
-import { bytes, count, percent, sum } from "../../format";
+import { bytes, count, duration, percent } from "../../format";
 import { hueAt } from "../../shell/theme";
 import { Bar, Card, Figures } from "../../ui/controls";
 import { List } from "../../ui/List";
 import { Loaded, Note } from "../../ui/states";
+import { Backups, Latency } from "./Health";
+import { rates, read, select, total, type Reading } from "./metrics";
 
 const [EVERY_MS, READINGS_KEPT] = [1500, 41];
-
-interface Reading {
-  seconds: number;
-  samples: { name: string; labels: Record<string, string>; value: number }[];
-}
-
-async function read(): Promise<Reading> {
-  const text = await (await request("/v1/metrics")).text();
-  const samples = [...text.matchAll(/^ndb_(\w+)(?:\{(.*)\})? (\S+)$/gm)].map(([, name, labels = "", value]) => ({
-    name: name!,
-    labels: Object.fromEntries([...labels.matchAll(/(\w+)="([^"]*)"/g)].map(([, key, text]) => [key, text])),
-    value: Number(value),
-  }));
-  return { seconds: performance.now() / 1000, samples };
-}
-
-const select = ({ samples }: Reading, name: string, labels: Record<string, string> = {}) =>
-  samples.filter(
-    (sample) => sample.name === name && Object.entries(labels).every(([key, text]) => sample.labels[key] === text),
-  );
-const total = (...selection: Parameters<typeof select>) => sum(select(...selection).map(({ value }) => value));
-
-const rates = (readings: Reading[], of: (reading: Reading) => number) =>
-  readings
-    .slice(1)
-    .map((reading, at) => Math.max(0, of(reading) - of(readings[at]!)) / (reading.seconds - readings[at]!.seconds));
 
 export function Load() {
   const history = useQuery({
@@ -73,9 +48,15 @@ export function Load() {
                 "Statements per second": rate("statements_total"),
                 "Rows written per second": rate("rows_written_total"),
                 Sessions: count(total(now, "sessions")),
-                "On disk": bytes(total(now, "store_bytes") + total(now, "wal_bytes")),
+                "Oldest transaction": duration(Math.round(total(now, "oldest_transaction_seconds") * 1000)),
+                "Process memory": bytes(total(now, "process_resident_bytes")),
+                "Free disk": bytes(total(now, "disk_free_bytes")),
               }}
             />
+            <div className="columns">
+              <Latency now={now} since={readings[0]!} />
+              <Backups now={now} />
+            </div>
             <div className="columns">
               <Card title="Cores">
                 <List

@@ -1,4 +1,4 @@
-// The Server page: load, statements, jobs and nodes.
+// The Server page: load, sizes, statements, jobs and nodes.
 
 import { useMutation } from "@tanstack/react-query";
 import { refresh } from "../../api/cache";
@@ -10,10 +10,14 @@ import { Badge, Button, Card, PageHead } from "../../ui/controls";
 import { List, type ListColumn } from "../../ui/List";
 import { Empty, ErrorNote, Loaded, Note } from "../../ui/states";
 import { Load } from "./Load";
+import { Space } from "./Space";
 import "./server.css";
 
 const EVERY_MS = 2000;
 const OWN = [`%${OWN_MARK}%`];
+
+/** A session that is idle in a transaction has no statement to cancel. */
+const isIdle = (state: string) => state.startsWith("idle");
 
 function Watched<T>({
   title,
@@ -41,6 +45,8 @@ export default function ServerPage() {
     mutationFn: (statement: Statement) => execute(statement),
     onSuccess: () => void refresh(),
   });
+  const monitors = useRecords<{ may: boolean }>({ sql: "SELECT pg_has_role('pg_read_all_stats', 'USAGE') AS may" })
+    .data?.[0]?.may;
   const measuring = useRecords<{ schema: string }>({
     sql: "SELECT extnamespace::regnamespace::text AS schema FROM pg_extension WHERE extname = 'pg_stat_statements'",
   }).data;
@@ -50,13 +56,17 @@ export default function ServerPage() {
         <span className="muted">NodeDB {version}</span>
       </PageHead>
       <div className="page-body">
-        {superuser ? <Load /> : <Note>Only a superuser sees load, memory and the statements of other roles.</Note>}
+        {monitors && <Load />}
+        {monitors && <Space />}
+        {monitors === false && (
+          <Note>Only superusers and members of pg_monitor see load, sizes and the statements of other roles.</Note>
+        )}
         <ErrorNote error={action.error} />
         <Watched<{ pid: number; usename: string; state: string; ms: number; query: string }>
           title="Running statements"
           empty="No statement is running."
           statement={{
-            sql: `SELECT pid, usename, coalesce(wait_event, state) AS state, query, (extract(epoch FROM now() - query_start) * 1000)::float8 AS ms FROM pg_stat_activity
+            sql: `SELECT pid, usename, CASE wait_event_type WHEN 'Lock' THEN 'waiting for a lock' ELSE state END AS state, query, (extract(epoch FROM now() - query_start) * 1000)::float8 AS ms FROM pg_stat_activity
               WHERE state <> 'idle' AND pid <> pg_backend_pid() AND NOT (usename = current_user AND query LIKE $1 AND query_start > now() - interval '2 seconds') ORDER BY query_start LIMIT 100`,
             params: OWN,
           }}
@@ -68,13 +78,18 @@ export default function ServerPage() {
             {
               title: "",
               style: "number",
-              cell: ({ pid }) => (
+              cell: ({ pid, state }) => (
                 <Button
                   isSmall
                   variant="danger"
-                  onClick={() => action.mutate({ sql: "SELECT pg_cancel_backend($1)", params: [pid] })}
+                  onClick={() =>
+                    action.mutate({
+                      sql: isIdle(state) ? "SELECT pg_terminate_backend($1)" : "SELECT pg_cancel_backend($1)",
+                      params: [pid],
+                    })
+                  }
                 >
-                  Cancel
+                  {isIdle(state) ? "End session" : "Cancel"}
                 </Button>
               ),
             },

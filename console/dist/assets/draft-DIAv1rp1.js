@@ -1,4 +1,4 @@
-import{J as e,i as t}from"./index-BJW0f3Hs.js";import{r}from"./values-CuOLmOai.js";import{n,r as i,t as a}from"./store-CgELMTcI.js";import{r as o}from"./catalog-GuJiQlXD.js";var s=[{title:`One question over every engine`,sql:`-- Packages that use zlib, mention profiling and are near Berlin, nearest in meaning first
+import{J as e,i as t}from"./index-BTqcCBjX.js";import{r}from"./values-CuOLmOai.js";import{n,r as i,t as a}from"./store-CgELMTcI.js";import{r as o}from"./catalog-Ck60163Q.js";var s=[{title:`One question over every engine`,sql:`-- Packages that use zlib, mention profiling and are near Berlin, nearest in meaning first
 WITH hits AS (
   SELECT id, name, location, embedding <=> (SELECT embedding FROM packages WHERE name = 'liblldb-13') AS distance
   FROM packages

@@ -1,0 +1,74 @@
+// Latencies and the age of the backups, from readings of the metrics.
+
+import { count, duration, moment } from "../../format";
+import { Badge, Card } from "../../ui/controls";
+import { List } from "../../ui/List";
+import { Empty } from "../../ui/states";
+import { durations, select, total, type Reading } from "./metrics";
+
+const HISTOGRAMS = {
+  Statements: "statement_seconds",
+  "Disk syncs": "fsync_seconds",
+  "Lock waits": "lock_wait_seconds",
+};
+// The thresholds of the alert rules.
+const [BACKUP_AGE_MS_MAX, ARCHIVE_LAG_MS_MAX] = [26 * 3600e3, 300e3];
+
+const quantile = ({ events, quantileMs }: ReturnType<typeof durations>, share: number) =>
+  events ? duration(quantileMs(share)) : "–";
+
+export function Latency({ now, since }: { now: Reading; since: Reading }) {
+  const rows = Object.entries(HISTOGRAMS).map(([title, name]) => ({
+    title,
+    all: durations(now, undefined, name),
+    recent: durations(now, since, name),
+  }));
+  return (
+    <Card title="Latency" aside={`since ${moment(total(now, "start_timestamp_seconds") * 1000)}`}>
+      <List
+        label="Latency"
+        rows={rows}
+        columns={[
+          { title: "Of", cell: ({ title }) => title },
+          { title: "Count", style: "number", cell: ({ all }) => count(all.events) },
+          { title: "Median", style: "number", cell: ({ all }) => quantile(all, 0.5) },
+          { title: "p99", style: "number", cell: ({ all }) => quantile(all, 0.99) },
+          { title: "Recent p99", style: "number", cell: ({ recent }) => quantile(recent, 0.99) },
+        ]}
+      />
+    </Card>
+  );
+}
+
+export function Backups({ now }: { now: Reading }) {
+  const storedMs = total(now, "last_backup_timestamp_seconds") * 1000;
+  const ageMs = Math.max(0, Date.now() - storedMs);
+  const rows = [
+    ...(storedMs ? [{ title: `Stored up to ${moment(storedMs)}`, ms: ageMs, msMax: BACKUP_AGE_MS_MAX }] : []),
+    ...select(now, "archive_lag_seconds")
+      .filter(({ value }) => value > 0)
+      .map(({ value }) => ({ title: "Continuous archive", ms: value * 1000, msMax: ARCHIVE_LAG_MS_MAX })),
+  ];
+  return (
+    <Card title="Backups">
+      {rows.length ? (
+        <List
+          label="Backups"
+          rows={rows}
+          columns={[
+            { title: "Backup", style: "wide", cell: ({ title }) => title },
+            { title: "Behind by", style: "number", cell: ({ ms }) => duration(ms) },
+            {
+              title: "State",
+              cell: ({ ms, msMax }) => (
+                <Badge hue={ms > msMax ? "red" : "green"}>{ms > msMax ? "overdue" : "recent"}</Badge>
+              ),
+            },
+          ]}
+        />
+      ) : (
+        <Empty title="No backup is known">Run ndb backup, or turn on the continuous archive.</Empty>
+      )}
+    </Card>
+  );
+}

@@ -1,0 +1,65 @@
+// What takes the disk, from the view `ndb_space`.
+
+import { useRecords } from "../../api/query";
+import { bytes, percent, sum } from "../../format";
+import { hueAt } from "../../shell/theme";
+import { Bar, Card } from "../../ui/controls";
+import { List } from "../../ui/List";
+import { Loaded } from "../../ui/states";
+
+const [EVERY_MS, LARGEST_MAX] = [30_000, 8];
+
+export function Space() {
+  const kinds = useRecords<{ kind: string; size: number }>(
+    { sql: "SELECT kind, sum(bytes)::float8 AS size FROM ndb_space WHERE bytes > 0 GROUP BY kind ORDER BY size DESC" },
+    EVERY_MS,
+  );
+  const largest = useRecords<{ kind: string; database: string; name: string; size: number }>(
+    {
+      sql: `SELECT kind, database, name, bytes::float8 AS size FROM ndb_space
+        WHERE bytes > 0 AND database IS NOT NULL AND name IS NOT NULL ORDER BY size DESC LIMIT ${LARGEST_MAX}`,
+    },
+    EVERY_MS,
+  );
+  const all = sum((kinds.data ?? []).map(({ size }) => size));
+  return (
+    <div className="columns">
+      <Card title="Disk" aside={kinds.data && bytes(all)}>
+        <Loaded query={kinds}>
+          {(rows) => (
+            <List
+              label="Disk"
+              rows={rows.map((row, at) => ({ ...row, hue: hueAt(at) }))}
+              columns={[
+                { title: "Used for", cell: ({ kind }) => kind },
+                { title: "Size", style: "number", cell: ({ size }) => bytes(size) },
+                {
+                  title: "Share",
+                  style: "wide",
+                  cell: ({ size, hue }) => <Bar parts={[{ hue, share: size / all, title: percent(size / all) }]} />,
+                },
+              ]}
+            />
+          )}
+        </Loaded>
+      </Card>
+      <Card title="Largest objects">
+        <Loaded query={largest}>
+          {(rows) => (
+            <List
+              label="Largest objects"
+              rows={rows}
+              empty="No table takes space yet."
+              columns={[
+                { title: "Name", style: "wide", cell: ({ name }) => name },
+                { title: "Kind", cell: ({ kind }) => kind },
+                { title: "Database", cell: ({ database }) => database },
+                { title: "Size", style: "number", cell: ({ size }) => bytes(size) },
+              ]}
+            />
+          )}
+        </Loaded>
+      </Card>
+    </div>
+  );
+}
