@@ -145,6 +145,10 @@ impl Release<'_> {
         }
         self.copy("packaging/nodedb.service", &doc.join("examples"))?;
         self.copy("packaging/nodedb.toml", &doc.join("examples"))?;
+        for file in ["alerts.yml", "dashboard.json", "prometheus.yml"] {
+            let file = format!("packaging/monitoring/{file}");
+            self.copy(&file, &share.join("nodedb/monitoring"))?;
+        }
         let crates = licenses(self.workspace, metadata)?;
         let console = fs::read_to_string(self.workspace.join("console/dist/licenses.txt"))?;
         write(
