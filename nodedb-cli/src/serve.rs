@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use anyhow::{Context, Result};
 use clap::{Arg, ArgMatches, Args, Command, FromArgMatches};
-use nodedb_server::config::SETTINGS;
+use nodedb_server::config::{SETTINGS, SWITCHES};
 use nodedb_server::{Config, Node, log};
 use nodedb_types::Failure;
 use tokio::signal::unix::{SignalKind, signal};
@@ -34,12 +34,14 @@ impl Args for Settings {
             .value_parser(clap::value_parser!(PathBuf))
             .help("settings as TOML; flags and NODEDB_* override it");
         SETTINGS.iter().fold(command.arg(file), |command, setting| {
-            command.arg(
-                Arg::new(setting.name)
-                    .long(flag(setting.name))
-                    .value_name("VALUE")
-                    .help(format!("{} [default: {}]", setting.help, setting.default)),
-            )
+            let argument = Arg::new(setting.name)
+                .long(flag(setting.name))
+                .value_name("VALUE")
+                .help(format!("{} [default: {}]", setting.help, setting.default));
+            command.arg(match SWITCHES.contains(&setting.name) {
+                true => argument.num_args(0..=1).default_missing_value("on"),
+                false => argument,
+            })
         })
     }
 

@@ -12,13 +12,16 @@ use std::time::{Duration, Instant};
 
 use nodedb_bridge::replica::NodeInfo;
 use nodedb_types::{Failure, Result, SqlState};
-use openraft::{BasicNode, EntryPayload, Membership};
+use openraft::{EntryPayload, Membership};
 
 use crate::FOLDER;
 use crate::identity::{self, ADDRESS_FILE, Identity, Token, read_file, server_name};
 use crate::log::{self, RaftLog};
 use crate::node::{describe, failure, open_log};
+use crate::serve::replicas_unsupported;
+use crate::staging::create_folder;
 use crate::types::{Entry, LeaderId, LogId, Members, NodeId, Position, Vote};
+use crate::version::{NodeRecord, OLDEST, READ_REPLICAS};
 use crate::wire::{self, GREETING_BYTES_MAX, Hello, Purpose, Request, Response, within};
 
 /// How long a request waits for a leader.
@@ -85,20 +88,24 @@ fn new_folder(data_dir: &Path) -> io::Result<std::path::PathBuf> {
     if dir.try_exists()? {
         fs::remove_dir_all(&dir)?;
     }
-    fs::create_dir(&dir)?;
+    create_folder(&dir)?;
     File::open(data_dir)?.sync_all()?;
     Ok(dir)
 }
 
 /// A cluster of one node. It logs its address when it leads.
-fn alone(node: NodeId) -> Membership<NodeId, BasicNode> {
-    let nodes = BTreeMap::from([(node, BasicNode::default())]);
+fn alone(node: NodeId, version: u16) -> Membership<NodeId, NodeRecord> {
+    let record = NodeRecord {
+        version,
+        ..NodeRecord::default()
+    };
+    let nodes = BTreeMap::from([(node, record)]);
     Membership::new(vec![BTreeSet::from([node])], nodes).expect("the voter is a node")
 }
 
 /// Creates a new cluster with this data directory as node 1, and returns the join token. Fails with 55000 if the directory
-/// already belongs to a cluster.
-pub fn init(data_dir: &Path) -> Result<String> {
+/// already belongs to a cluster. `version` becomes the active cluster version.
+pub fn init(data_dir: &Path, version: u16) -> Result<String> {
     if is_member(data_dir) {
         let message = format!("{} already belongs to a cluster", data_dir.display());
         return Err(refused(message).with_hint("Run ndb cluster token to print its join token."));
@@ -114,7 +121,7 @@ pub fn init(data_dir: &Path) -> Result<String> {
         let log_id = Some(LogId::new(leader, 1));
         let saved = Position {
             log_id,
-            members: Arc::new(Members::new(log_id, alone(1))),
+            members: Arc::new(Members::new(log_id, alone(1, version))),
             last_node: 1,
             ..Position::default()
         };
@@ -156,7 +163,7 @@ pub fn recover(data_dir: &Path) -> Result<String> {
         });
         let entry = Entry {
             log_id: LogId::new(vote.leader_id, last.index + 1),
-            payload: EntryPayload::Membership(alone(node)),
+            payload: EntryPayload::Membership(alone(node, log.version())),
         };
         let (done, durable) = log::durable();
         log.add([entry], done);
@@ -205,32 +212,51 @@ async fn until_answered<F: Future<Output = io::Result<Response>>>(
     }
 }
 
-/// Joins an empty data directory to a cluster as a new node. `address` is an existing member, and `own_address` is where
-/// the others will reach the new node. The node receives its data after it is started.
-pub fn join(data_dir: &Path, address: &str, token: &str, own_address: &str) -> Result<()> {
+/// Fetches the cluster's CA certificate from a node. Also returns the highest cluster version that both sides support.
+async fn fetch_authority(address: &str, version_max: u16) -> io::Result<(Vec<u8>, u16)> {
+    let mut version = version_max;
+    loop {
+        let mut socket = wire::dial(address, Purpose::Authority.at(version)).await?;
+        match wire::receive(&mut socket, GREETING_BYTES_MAX).await {
+            Err(error) if error.kind() == io::ErrorKind::UnexpectedEof && version > OLDEST => {
+                version -= 1
+            }
+            fetched => return fetched.map(|authority| (authority, version)),
+        }
+    }
+}
+
+/// Joins an empty data directory to a cluster as a new node. `address` is an existing member. `own` describes the new node,
+/// with the highest cluster version that it supports. The node receives its data after it is started.
+pub fn join(data_dir: &Path, address: &str, token: &str, own: &NodeRecord) -> Result<()> {
     let token = Token::parse(token).ok_or_else(|| {
         Failure::new(SqlState::InvalidParameterValue, "the join token is invalid")
             .with_hint("Run ndb cluster token on any node of the cluster to print the token.")
     })?;
     let token = &token;
     let ask = |node, address: String| async move {
-        let fetch = async {
-            let mut socket = wire::dial(&address, Purpose::Authority).await?;
-            wire::receive(&mut socket, GREETING_BYTES_MAX).await
-        };
+        let fetch = fetch_authority(&address, own.version);
         // The node that was named as the leader may be gone.
-        let authority: Vec<u8> = within(wire::CONNECT_MAX, fetch).await?;
+        let (authority, version) = within(wire::CONNECT_MAX, fetch).await?;
         let Some(connector) = token.connector(&authority) else {
             let why = format!("the join token does not match the cluster at {address}");
             return Ok(Response::Refused(why));
         };
-        let hello = Hello::Join {
-            secret: token.secret,
-            address: own_address.to_owned(),
+        let (secret, own_address) = (token.secret, own.address.clone());
+        let hello = match own.is_replica {
+            true if version < READ_REPLICAS => return Ok(replicas_unsupported()),
+            true => Hello::JoinAsReplica {
+                secret,
+                address: own_address,
+            },
+            false => Hello::Join {
+                secret,
+                address: own_address,
+            },
         };
+        let preamble = Purpose::Requests.at(version);
         let name = server_name(token.cluster, node);
-        let mut stream =
-            wire::connect(&connector, &address, name, Purpose::Requests, &hello).await?;
+        let mut stream = wire::connect(&connector, &address, name, preamble, &hello).await?;
         wire::receive(&mut stream, GREETING_BYTES_MAX).await
     };
     let dir = new_folder(data_dir).map_err(|error| failure(&error))?;
@@ -252,9 +278,9 @@ fn ask(data_dir: &Path, request: &Request) -> Result<Response> {
             node: identity.node,
             address: None,
         };
+        let preamble = Purpose::Requests.at(OLDEST);
         let name = server_name(identity.cluster, node);
-        let mut stream =
-            wire::connect(connector, &address, name, Purpose::Requests, &hello).await?;
+        let mut stream = wire::connect(connector, &address, name, preamble, &hello).await?;
         wire::ask(&mut stream, request).await
     };
     block_on(until_answered((identity.node, address), ask))

@@ -18,12 +18,10 @@ use tokio::sync::{mpsc, oneshot};
 
 use crate::identity::random;
 use crate::link::{Body, Command, Link};
-use crate::shared::{Event, Shared};
+use crate::shared::{Event, LEASE, Shared};
 use crate::types::{Entry, LeaderId, NodeId, Position, lock};
 
-/// The leader's lease. A follower votes for no other node for this long after it has heard from its leader.
-pub const LEASE: Duration = Duration::from_millis(1000);
-/// The leader relies on less, because monotonic clocks drift.
+/// The leader relies on less than its lease, because monotonic clocks drift.
 const TRUSTED_LEASE: Duration = Duration::from_millis(950);
 const _: () = assert!(TRUSTED_LEASE.as_millis() < LEASE.as_millis());
 /// Pauses between two looks at the cores: while a task waits for them, and otherwise.
@@ -198,6 +196,8 @@ impl Driver {
             self.position.sequence = self.link.sequence();
             self.positions.push_back(self.position.clone());
         }
+        let replica = &self.link.ends().replica;
+        replica.activate_version(self.position.version());
         Ok(())
     }
 

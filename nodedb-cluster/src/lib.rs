@@ -11,6 +11,7 @@
 //! | `snapshot`, `staging` | copies a data directory to a node that the log cannot bring up to date |
 //! | `catch_up` | keeps the log that such a node needs |
 //! | `monitor`, `lag` | health, the truncation of the log, and changes of the members |
+//! | [`version`] | the versions of a cluster, for rolling upgrades |
 //! | [`admin`] | what `ndb cluster` does |
 
 pub mod admin;
@@ -29,6 +30,7 @@ mod serve;
 mod staging;
 mod transport;
 mod types;
+pub mod version;
 mod watch;
 mod wire;
 

@@ -15,10 +15,14 @@ use nodedb_bridge::replica::{Delivery, Digest, FromCore, RaftEnds};
 use nodedb_types::CommitTs;
 use serde::{Deserialize, Serialize};
 
+use crate::version::COMPRESSED_ENTRIES;
+
 /// An entry takes proposals until it has so many bytes.
 const ENTRY_BYTES: usize = 1 << 20;
 /// While an entry is in flight, the next one waits unless it has so many bytes. This is group commit.
 const EAGER_BYTES: usize = 256 << 10;
+/// Entries of these sizes are compressed. Smaller ones save little, and larger ones would delay heartbeats.
+const COMPRESSED_BYTES: std::ops::Range<usize> = 16 << 10..4 * ENTRY_BYTES;
 const IN_FLIGHT_MAX: usize = 4;
 /// Bytes of entries that a follower has delivered and its cores have not applied.
 const UNAPPLIED_BYTES_MAX: usize = 16 << 20;
@@ -55,6 +59,24 @@ pub enum Body {
     /// The Raft entry of a `CHECK CLUSTER`. It makes every node count and hash its rows at the same log position, so that
     /// the nodes can be compared.
     Check,
+    /// WAL records as in [`Body::Records`], compressed with Snappy. It needs cluster version 4.
+    Compressed(Blob),
+}
+
+impl Body {
+    /// Creates the body for WAL records. They are compressed if the cluster's active version allows that, and if it saves
+    /// at least an eighth.
+    fn of_records(records: Vec<u8>, active_version: u16) -> Body {
+        if active_version >= COMPRESSED_ENTRIES
+            && COMPRESSED_BYTES.contains(&records.len())
+            && let Ok(compressed) = snap::raw::Encoder::new().compress_vec(&records)
+            && compressed.len() <= records.len() / 8 * 7
+        {
+            // The copy has no spare capacity, which the cache of the log would not count.
+            return Body::Compressed(Blob(bytes::Bytes::copy_from_slice(&compressed)));
+        }
+        Body::Records(Blob(records.into()))
+    }
 }
 
 impl fmt::Display for Command {
@@ -305,20 +327,30 @@ impl Link {
                     self.deliver(core, Some(index), Delivery::Check { index });
                 }
             }
-            (Body::Records(_), Some(counts)) => {
+            (Body::Records(_) | Body::Compressed(_), Some(counts)) => {
                 self.clock.set_ceiling(CommitTs(self.sequence.ceiling));
                 self.report_committed(index, &counts);
             }
             (Body::Records(Blob(records)), None) if !records.is_empty() => {
-                for core in 0..self.delivered.len() {
-                    let records = records.clone();
-                    self.deliver(core, Some(index), Delivery::Records { index, records });
-                }
-                return records.len();
+                return self.deliver_records(index, records);
+            }
+            (Body::Compressed(Blob(compressed)), None) => {
+                let records = snap::raw::Decoder::new().decompress_vec(compressed);
+                let records = records.expect("TLS or the log's checksum has protected the entry");
+                return self.deliver_records(index, &records.into());
             }
             (Body::Records(_), None) => {}
         }
         0
+    }
+
+    /// Gives WAL records to all cores of a follower, and returns their size in bytes.
+    fn deliver_records(&mut self, index: u64, records: &bytes::Bytes) -> usize {
+        for core in 0..self.delivered.len() {
+            let records = records.clone();
+            self.deliver(core, Some(index), Delivery::Records { index, records });
+        }
+        records.len()
     }
 
     fn report_committed(&mut self, index: u64, counts: &[u32]) {
@@ -478,7 +510,8 @@ impl Link {
             true => Body::Check,
             false => {
                 std::mem::swap(&mut counts, &mut tenure.gathered_counts);
-                Body::Records(Blob(std::mem::take(&mut tenure.gathered).into()))
+                let records = std::mem::take(&mut tenure.gathered);
+                Body::of_records(records, self.ends.replica.active_version())
             }
         };
         tenure.number += 1;

@@ -1,5 +1,5 @@
-//! The periodic work of a node: asking the others for their status, truncating the log, and completing changes of the
-//! members.
+//! The periodic work of a node: asking the others for their status, truncating the log, completing changes of the
+//! members, and activating a new cluster version.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::ErrorKind;
@@ -7,15 +7,15 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use nodedb_types::{Failure, SqlState};
+use openraft::ChangeMembers;
 use openraft::async_runtime::WatchReceiver;
-use openraft::{BasicNode, ChangeMembers};
 use tokio::task::{AbortHandle, JoinHandle};
 
-use crate::driver::LEASE;
-use crate::shared::{Event, Shared};
+use crate::shared::{Event, LEASE, Shared};
 use crate::snapshot;
 use crate::transport::{Client, open_spare};
 use crate::types::{NodeId, lock};
+use crate::version::{NodeRecord, too_old};
 use crate::wire::{Member, Request, Response};
 
 const STATUS_EVERY: Duration = Duration::from_secs(1);
@@ -69,7 +69,7 @@ pub async fn run(shared: Arc<Shared>, log_bytes_max: u64) {
             tokio::spawn(change_members(shared.clone(), committed));
         }
         committed = shared.committed.borrow().index();
-        let is_settled = may_elect && members.iter().all(|m| m.is_voter && m.is_healthy());
+        let is_settled = may_elect && members.iter().all(|m| !m.is_learner() && m.is_healthy());
         // reason: it is periodic work.
         let pause = if is_settled {
             STATUS_EVERY
@@ -107,6 +107,10 @@ async fn poll(shared: Arc<Shared>, node: NodeId) {
     loop {
         let mut pause = STATUS_SOON;
         match client.ask(Request::Status).await {
+            Ok(Response::Status(status)) if status.release.active > shared.profile.version_max => {
+                let failure = too_old(status.release.active, shared.profile.version_max);
+                return shared.host.tell(Event::Failed(failure));
+            }
             Ok(Response::Status(status)) => {
                 if status.problem.is_none() {
                     pause = STATUS_EVERY;
@@ -161,7 +165,7 @@ async fn truncate_log(shared: &Shared, members: &[Member], bytes_max: u64) {
     let (log, holds) = (&shared.log, &shared.snapshots.holds);
     holds.advance(|node| {
         let member = members.iter().find(|member| member.id == node)?;
-        let needs_hold = shared.is_elected() && !(member.is_voter && member.is_healthy());
+        let needs_hold = shared.is_elected() && (member.is_learner() || !member.is_healthy());
         needs_hold.then(|| matched(shared, node).unwrap_or(0))
     });
     let removable = |index: u64| log.segment_end(index.min(saved)).unwrap_or(0);
@@ -178,7 +182,7 @@ async fn truncate_log(shared: &Shared, members: &[Member], bytes_max: u64) {
     }
 }
 
-async fn change(shared: &Shared, change: ChangeMembers<NodeId, BasicNode>) -> bool {
+async fn change(shared: &Shared, change: ChangeMembers<NodeId, NodeRecord>) -> bool {
     shared.raft().change_membership(change, false).await.is_ok()
 }
 
@@ -207,15 +211,23 @@ async fn change_members(shared: Arc<Shared>, committed: u64) {
         return;
     };
     let logged = shared.metrics(|metrics| metrics.membership_config.clone());
+    if logged.log_id() != shared.committed.borrow().members.log_id() {
+        // The last change is not committed, or the metrics do not show it yet.
+        return;
+    }
     if let [_, wanted] = &logged.get_joint_config()[..] {
         // An earlier leader was interrupted between the two steps of a change.
         change(&shared, ChangeMembers::ReplaceAllVoters(wanted.clone())).await;
         return;
     }
     let members = shared.members();
-    let has_moved = |m: &&Member| logged.get_node(&m.id).is_some_and(|n| n.addr != m.address);
+    let has_moved = |m: &&Member| {
+        logged
+            .get_node(&m.id)
+            .is_some_and(|n| n.address != m.record.address)
+    };
     let moved = members.iter().filter(has_moved);
-    let moved: BTreeMap<_, _> = moved.map(|m| (m.id, BasicNode::new(&m.address))).collect();
+    let moved: BTreeMap<_, _> = moved.map(|m| (m.id, m.record.clone())).collect();
     if !moved.is_empty() {
         change(&shared, ChangeMembers::SetNodes(moved)).await;
         return;
@@ -223,11 +235,39 @@ async fn change_members(shared: Arc<Shared>, committed: u64) {
     let has_caught_up = |m: &&Member| {
         let is_applied = m.status.iter().all(|status| status.lag_ms <= CAUGHT_UP_MS);
         let missing = matched(&shared, m.id).map(|index| committed.saturating_sub(index));
-        !m.is_voter && m.is_healthy() && is_applied && missing.is_some_and(|missing| missing <= 16)
+        m.is_learner()
+            && m.is_healthy()
+            && is_applied
+            && missing.is_some_and(|missing| missing <= 16)
     };
     if let Some(learner) = members.iter().find(has_caught_up)
         && change(&shared, ChangeMembers::AddVoterIds([learner.id].into())).await
     {
         tracing::info!(node = learner.id, "a node has caught up and is now a voter");
+        return;
+    }
+    activate_version(&shared).await;
+}
+
+/// Activates the highest cluster version that all members support (R8). A member with a problem prevents that, because it
+/// may have to go back to its old release. The caller holds the lock of membership changes.
+async fn activate_version(shared: &Shared) {
+    let members = shared.members();
+    let supported = |m: &Member| Some(m.status.as_ref().filter(|_| m.is_healthy())?.release.max);
+    let common = members.iter().map(supported).min().flatten();
+    let Some(version) = common.filter(|version| *version > shared.logged_version()) else {
+        return;
+    };
+    let raised = members.into_iter().map(|m| {
+        (
+            m.id,
+            NodeRecord {
+                version,
+                ..m.record
+            },
+        )
+    });
+    if change(shared, ChangeMembers::SetNodes(raised.collect())).await {
+        tracing::info!(version, "a new cluster version is active");
     }
 }

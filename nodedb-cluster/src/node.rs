@@ -8,21 +8,22 @@ use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use nodedb_bridge::clock::{Clock, TimeSource};
-use nodedb_bridge::replica::{Difference, NodeInfo, RaftEnds};
+use nodedb_bridge::replica::{Difference, NO_MAJORITY, NodeInfo, RaftEnds};
 use nodedb_types::{CommitTs, Failure, Result, SqlState};
 use openraft::{SnapshotPolicy, StepDownPolicy};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::runtime;
 use tokio::sync::{mpsc, oneshot, watch};
 
-use crate::driver::{Driver, LEASE, Order};
+use crate::driver::{Driver, Order};
 use crate::identity::{ADDRESS_FILE, Identity, write_file};
 use crate::link::{Faults, Link};
 use crate::log::RaftLog;
 use crate::machine::Machine;
-use crate::shared::{Cores, Event, Host, Raft, STATUS_AGE_MAX, Shared};
+use crate::shared::{Cores, Event, Host, LEASE, Profile, Raft, STATUS_AGE_MAX, Shared};
 use crate::transport::{Client, Network};
 use crate::types::{NodeId, lock};
+use crate::version::too_old;
 use crate::wire::{self, ClientAddresses, Hello, Member, Purpose, Request, Response, Stream};
 use crate::{check, monitor, serve, snapshot};
 
@@ -43,6 +44,10 @@ pub struct ClusterConfig {
     pub log_bytes_max: u64,
     pub time: Arc<dyn TimeSource>,
     pub faults: Faults,
+    /// The highest cluster version that the node supports.
+    pub version_max: u16,
+    /// Whether the node must be a read replica. A replica also stays one if this is false.
+    pub is_replica: bool,
 }
 
 /// The server's handle for controlling the Raft thread. Its methods block. The server calls them from the thread that
@@ -133,8 +138,11 @@ fn open(config: &ClusterConfig, host: Box<dyn Host>) -> io::Result<Shared> {
         view: Default::default(),
         tls: (identity.connector()?, identity.acceptor()?),
         identity,
-        address: config.address.clone(),
-        clients: config.clients.clone(),
+        profile: Profile {
+            address: config.address.clone(),
+            clients: config.clients.clone(),
+            version_max: config.version_max,
+        },
         data_dir: config.data_dir.clone(),
         time: config.time.clone(),
         host,
@@ -153,6 +161,27 @@ fn open(config: &ClusterConfig, host: Box<dyn Host>) -> io::Result<Shared> {
     })
 }
 
+/// Fails if the Raft log needs a higher cluster version than the node supports, or gives the node another role.
+fn check_log(shared: &Shared, config: &ClusterConfig) -> Result<()> {
+    if shared.log.version() > config.version_max {
+        return Err(too_old(shared.log.version(), config.version_max));
+    }
+    let members = shared.log.marks().saved.members;
+    if config.is_replica
+        && members
+            .get_node(&shared.id())
+            .is_some_and(|own| !own.is_replica)
+    {
+        let message = format!(
+            "node {} is a voter, and cannot become a read replica",
+            shared.id()
+        );
+        return Err(Failure::new(SqlState::ObjectNotInPrerequisiteState, message)
+            .with_hint("Start without --no-vote, or remove the node and join with an empty data directory."));
+    }
+    Ok(())
+}
+
 async fn start_tasks(shared: &Arc<Shared>, config: ClusterConfig) -> io::Result<()> {
     let settings = Arc::new(raft_config().validate().map_err(io::Error::other)?);
     let (network, machine) = (Network(shared.clone()), Machine(shared.clone()));
@@ -168,10 +197,11 @@ async fn start_tasks(shared: &Arc<Shared>, config: ClusterConfig) -> io::Result<
 
 impl Cluster {
     /// Starts Raft for a data directory that [`crate::admin::init`] or [`crate::admin::join`] has prepared. Fails with XX001 if its
-    /// log is damaged.
+    /// log is damaged, and with 55N01 if it needs a higher cluster version.
     pub fn start(config: ClusterConfig, host: Box<dyn Host>) -> Result<Cluster> {
+        let shared = Arc::new(open(&config, host).map_err(|error| failure(&error))?);
+        check_log(&shared, &config)?;
         let start = || {
-            let shared = Arc::new(open(&config, host)?);
             let mut builder = runtime::Builder::new_current_thread();
             let runtime = builder.enable_all().thread_name("ndb-raft-files").build()?;
             runtime.block_on(start_tasks(&shared, config))?;
@@ -442,9 +472,10 @@ pub fn describe(members: Vec<Member>) -> Vec<NodeInfo> {
         NodeInfo {
             id: member.id,
             role: match (member.is_leader, member.is_voter) {
-                (true, _) => "leader",
-                (false, true) => "follower",
-                (false, false) => "learner",
+                (true, _) if member.problem() != Some(NO_MAJORITY) => "leader",
+                (_, true) => "follower",
+                _ if member.record.is_replica => "replica",
+                _ => "learner",
             },
             pg: status.map(|status| status.clients.pg.clone()),
             http: status.map(|status| status.clients.http.clone()),
@@ -452,8 +483,10 @@ pub fn describe(members: Vec<Member>) -> Vec<NodeInfo> {
             lag_entries: recent.map(|status| status.committed.saturating_sub(status.applied)),
             lag_seconds: recent.map(|status| status.lag_ms as f64 / 1000.0),
             problem: member.problem().map(str::to_owned),
-            version: status.map(|status| status.version.clone()),
-            peer: member.address,
+            version: status.map(|status| status.release.name.clone()),
+            active_version: status.map(|status| status.release.active),
+            max_version: status.map(|status| status.release.max),
+            peer: member.record.address,
         }
     };
     members.into_iter().map(node).collect()

@@ -7,14 +7,13 @@ use std::time::Duration;
 
 use nodedb_bridge::descriptors::{self, Eviction, Opening, Openings};
 use nodedb_bridge::share::Claimant;
-use openraft::BasicNode;
 use tokio::net::{TcpListener, TcpStream};
 
-use crate::driver::LEASE;
 use crate::link::closed_timestamp;
-use crate::shared::{Event, LAGGING, Shared};
+use crate::shared::{Event, LAGGING, LEASE, Shared};
 use crate::transport::Client;
-use crate::types::{NodeId, invalid, lock};
+use crate::types::{NodeId, invalid, lock, version_needed};
+use crate::version::{NodeRecord, READ_REPLICAS, too_old};
 use crate::wire::{
     self, CONNECT_MAX, GREETING_BYTES_MAX, Hello, MESSAGE_BYTES_MAX, Purpose, Request, Response,
     Stream, within,
@@ -41,7 +40,7 @@ pub async fn accept(shared: Arc<Shared>, listener: TcpListener) {
         let shared = shared.clone();
         tokio::spawn(async move {
             let served = match within(CONNECT_MAX, open(&shared, socket, opening)).await {
-                Ok(Some((stream, hello))) => serve(&shared, stream, hello).await,
+                Ok(Some((stream, hello, version))) => serve(&shared, stream, hello, version).await,
                 other => other.map(drop),
             };
             if let Err(error) = served {
@@ -53,26 +52,26 @@ pub async fn accept(shared: Arc<Shared>, listener: TcpListener) {
     }
 }
 
-/// `None` if the connection needs nothing more from this thread.
+/// Returns the connection with its first message and its cluster version, or `None` if it needs nothing more from this thread.
 async fn open(
     shared: &Shared,
     mut socket: TcpStream,
     (opening, eviction): (Opening, Eviction),
-) -> io::Result<Option<(Stream, Hello)>> {
+) -> io::Result<Option<(Stream, Hello, u16)>> {
     socket.set_nodelay(true)?;
     let mut evicted = Box::pin(eviction.happened());
-    let purpose = tokio::select! {
-        purpose = wire::read_purpose(&mut socket) => purpose?,
+    let preamble = tokio::select! {
+        preamble = wire::read_preamble(&mut socket, shared.profile.version_max) => preamble?,
         () = &mut evicted => return Ok(None),
     };
-    match purpose {
+    match preamble.purpose {
         Purpose::Authority => wire::send(&mut socket, &shared.identity.authority).await?,
         Purpose::Relay => {
             let socket = descriptors::check(socket)?.into_std()?;
             shared.host.relay(socket, opening, evicted);
         }
         Purpose::Requests => tokio::select! {
-            greeted = greet(shared, socket) => return greeted.map(Some),
+            greeted = greet(shared, socket) => return greeted.map(|(stream, hello)| Some((stream, hello, preamble.version))),
             () = evicted => {}
         },
     }
@@ -99,12 +98,18 @@ pub async fn greet(shared: &Shared, socket: TcpStream) -> io::Result<(Stream, He
     Ok((stream.into(), hello))
 }
 
-async fn serve(shared: &Arc<Shared>, mut stream: Stream, hello: Hello) -> io::Result<()> {
+async fn serve(
+    shared: &Arc<Shared>,
+    mut stream: Stream,
+    hello: Hello,
+    version: u16,
+) -> io::Result<()> {
+    let is_replica = matches!(hello, Hello::JoinAsReplica { .. });
     let (node, address) = match hello {
         Hello::Member { node, address } => (node, address),
-        Hello::Join { secret, address } => {
+        Hello::Join { secret, address } | Hello::JoinAsReplica { secret, address } => {
             let response = match shared.identity.admits(&secret) {
-                true => admit(shared, address).await?,
+                true => admit(shared, address, version, is_replica).await?,
                 false => Response::Refused("the join token is wrong".to_owned()),
             };
             return wire::send(&mut stream, &response).await;
@@ -131,6 +136,18 @@ async fn answer(
 ) -> io::Result<Response> {
     use io::Error as E;
     let raft = shared.raft();
+    let needed = match &request {
+        Request::Append(append) => append.entries.iter().map(version_needed).max(),
+        Request::Snapshot(transfer) => Some(transfer.position.version()),
+        _ => None,
+    };
+    // This node went back to an older release just as the leader logged the new version.
+    if let Some(needed) = needed.filter(|needed| *needed > shared.profile.version_max) {
+        return Ok(Response::Refused(format!(
+            "node {} does not support cluster version {needed}",
+            shared.id()
+        )));
+    }
     Ok(match request {
         Request::Append(r) => Response::Append(raft.append_entries(r).await.map_err(E::other)?),
         // Before its restart this node may have extended a leader's lease, which openraft has forgotten.
@@ -183,8 +200,14 @@ async fn read_point(shared: &Shared) -> Response {
     }
 }
 
-/// Makes a new node a learner. The monitor makes it a voter when it has caught up.
-async fn admit(shared: &Shared, address: String) -> io::Result<Response> {
+/// Makes a new node a learner. The monitor makes it a voter when it has caught up, unless it is a read replica.
+/// `supported` is the highest cluster version that both nodes support.
+async fn admit(
+    shared: &Shared,
+    address: String,
+    supported: u16,
+    is_replica: bool,
+) -> io::Result<Response> {
     let _alone = shared.changing.lock().await;
     let members = shared.members();
     if shared.leading().is_none() {
@@ -194,16 +217,41 @@ async fn admit(shared: &Shared, address: String) -> io::Result<Response> {
         let why = format!("a cluster has at most {NODES_MAX} nodes");
         return Ok(Response::Refused(why));
     }
+    let version = shared.committed.borrow().version();
+    if shared.logged_version() != version {
+        return Ok(ask_leader(shared));
+    }
+    if supported < version {
+        return Ok(Response::Refused(
+            too_old(version, supported).message().to_owned(),
+        ));
+    }
+    if is_replica && version < READ_REPLICAS {
+        return Ok(replicas_unsupported());
+    }
     let last = shared.committed.borrow().last_node;
     let node = members.iter().fold(last, |last, m| last.max(m.id)) + 1;
-    let added = shared
-        .raft()
-        .add_learner(node, BasicNode::new(&address), false);
+    let record = NodeRecord {
+        address: address.clone(),
+        version,
+        is_replica,
+    };
+    let added = shared.raft().add_learner(node, record, false);
     if added.await.is_err() {
         return Ok(ask_leader(shared));
     }
-    tracing::info!(node, address, "a node has joined as a learner");
+    match is_replica {
+        true => tracing::info!(node, address, "a node has joined as a read replica"),
+        false => tracing::info!(node, address, "a node has joined as a learner"),
+    }
     Ok(Response::Joined(Box::new(shared.identity.issue(node)?)))
+}
+
+/// The refusal of a read replica by a cluster whose active version is too low.
+pub fn replicas_unsupported() -> Response {
+    Response::Refused(format!(
+        "a read replica needs cluster version {READ_REPLICAS}; upgrade all nodes first"
+    ))
 }
 
 async fn remove(shared: &Arc<Shared>, node: NodeId) -> Response {
@@ -277,6 +325,9 @@ async fn transfer(shared: &Arc<Shared>, to: Option<NodeId>) -> Response {
         return Response::Done;
     }
     let refused = |why: &str| Response::Refused(format!("node {to} is not a healthy voter: {why}"));
+    if member.record.is_replica {
+        return refused("it is a read replica");
+    }
     if let Some(problem) = member.problem() {
         return refused(problem);
     }

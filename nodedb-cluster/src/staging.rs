@@ -6,7 +6,7 @@
 
 use std::fs::{self, File, OpenOptions};
 use std::io;
-use std::os::unix::fs::FileExt;
+use std::os::unix::fs::{DirBuilderExt, FileExt, OpenOptionsExt};
 use std::path::{Component, Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
@@ -69,7 +69,7 @@ impl Staging {
         if saved.is_none() {
             discard(&data_dir)?;
             // A snapshot without checkpoints must replace this node's too.
-            fs::create_dir_all(incoming(&data_dir).join("store"))?;
+            create_folder(&incoming(&data_dir).join("store"))?;
         }
         Ok(Staging {
             data_dir,
@@ -92,10 +92,10 @@ impl Staging {
                 return Err(invalid(format!("invalid file name in a snapshot: {name}")));
             }
             let path = incoming(&self.data_dir).join(&name);
-            fs::create_dir_all(path.parent().expect("it is in the folder"))?;
+            create_folder(path.parent().expect("it is in the folder"))?;
             let mut options = OpenOptions::new();
-            let file = options.write(true).create(true).truncate(false).open(path);
-            self.open = Some((name, file?));
+            options.write(true).create(true).truncate(false).mode(0o600);
+            self.open = Some((name, options.open(path)?));
         }
         let (_, file) = self.open.as_ref().expect("it was just opened");
         file.write_all_at(&bytes, piece.offset)?;
@@ -135,6 +135,14 @@ impl Staging {
         self.sync_all()?;
         forget_progress(&self.data_dir)
     }
+}
+
+/// Creates a folder and its parents. Only the owner can enter them.
+pub fn create_folder(path: &Path) -> io::Result<()> {
+    fs::DirBuilder::new()
+        .recursive(true)
+        .mode(0o700)
+        .create(path)
 }
 
 /// Removes a file or a folder, if it exists.

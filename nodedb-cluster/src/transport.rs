@@ -10,7 +10,7 @@ use openraft::raft::{
     AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, TransferLeaderRequest,
     TransferLeaderResponse, VoteRequest, VoteResponse,
 };
-use openraft::{BasicNode, RaftNetworkFactory, RaftNetworkV2};
+use openraft::{RaftNetworkFactory, RaftNetworkV2};
 use tokio::sync::{mpsc, oneshot};
 
 use crate::machine::Snapshot;
@@ -18,6 +18,7 @@ use crate::pool::Pool;
 use crate::shared::Shared;
 use crate::snapshot;
 use crate::types::{NodeId, Position, Types, Vote, lock};
+use crate::version::NodeRecord;
 use crate::wire::{self, Purpose, Request, Response, within};
 
 /// The time for an answer. After that the connection is given up: TCP would take long to recover from a partition.
@@ -113,7 +114,7 @@ pub struct Network(pub Arc<Shared>);
 impl RaftNetworkFactory<Types> for Network {
     type Network = Client;
 
-    async fn new_client(&mut self, target: NodeId, _: &BasicNode) -> Client {
+    async fn new_client(&mut self, target: NodeId, _: &NodeRecord) -> Client {
         Client::new(&self.0, target)
     }
 }

@@ -6,14 +6,15 @@ use std::sync::Arc;
 use openraft::type_config::alias::{
     EntryOf, LeaderIdOf, LogIdOf, SnapshotMetaOf, StoredMembershipOf, VoteOf,
 };
-use openraft::{BasicNode, EntryPayload};
+use openraft::{EntryPayload, Membership};
 use serde::{Deserialize, Serialize};
 
-use crate::link::{Command, Sequence};
+use crate::link::{Body, Command, Sequence};
+use crate::version::{COMPRESSED_ENTRIES, FIRST, NodeRecord};
 
 openraft::declare_raft_types!(
     /// The type configuration for openraft. A node has a numeric id, and the address at which the others reach it.
-    pub Types: D = Command, R = (), NodeId = NodeId, Node = BasicNode
+    pub Types: D = Command, R = (), NodeId = NodeId, Node = NodeRecord
 );
 
 /// The id of a cluster node. Ids begin at 1 and are never reused.
@@ -74,11 +75,34 @@ impl Position {
         node <= self.last_node && self.members.get_node(&node).is_none()
     }
 
+    /// The cluster version that is active at this position.
+    pub fn version(&self) -> u16 {
+        version_of(self.members.membership())
+    }
+
     pub fn meta(&self) -> SnapshotMetaOf<Types> {
         SnapshotMetaOf::<Types> {
             last_log_id: self.log_id,
             last_membership: (*self.members).clone(),
         }
+    }
+}
+
+/// Returns the cluster version that a membership activates.
+pub fn version_of(members: &Membership<NodeId, NodeRecord>) -> u16 {
+    let versions = members.nodes().map(|(_, node)| node.version);
+    versions.fold(FIRST, u16::max)
+}
+
+/// Returns the cluster version that a node must support in order to store `entry`.
+pub fn version_needed(entry: &Entry) -> u16 {
+    match &entry.payload {
+        EntryPayload::Membership(members) => version_of(members),
+        EntryPayload::Normal(Command::Step { body, .. }) => match body {
+            Body::Records(_) | Body::Check => FIRST,
+            Body::Compressed(_) => COMPRESSED_ENTRIES,
+        },
+        EntryPayload::Normal(Command::Begin { .. }) | EntryPayload::Blank => FIRST,
     }
 }
 

@@ -17,10 +17,9 @@ use tokio_rustls::{TlsConnector, TlsStream};
 use crate::identity::Identity;
 use crate::link::Blob;
 use crate::types::{NodeId, Position, Types, Vote, decode, encode, invalid};
+use crate::version::{NodeRecord, OLDEST, Release};
 
 const MAGIC: [u8; 4] = *b"NDBC";
-/// Nodes with the same version understand each other's messages and WAL records.
-const VERSION: u16 = 3;
 /// The Raft group. All shards belong to one.
 const GROUP: u16 = 0;
 
@@ -43,6 +42,24 @@ pub enum Purpose {
     Relay = 3,
 }
 
+/// The first bytes of a connection between nodes.
+#[derive(Clone, Copy)]
+pub struct Preamble {
+    /// The cluster version of the messages that follow. A receiver that does not support it closes the connection.
+    pub version: u16,
+    pub purpose: Purpose,
+}
+
+impl Purpose {
+    /// Returns the preamble of a connection that has this purpose and uses a cluster version.
+    pub fn at(self, version: u16) -> Preamble {
+        Preamble {
+            version,
+            purpose: self,
+        }
+    }
+}
+
 /// The first message on a connection to a cluster node, after the TLS handshake. The sender either identifies itself as
 /// a member or asks to join.
 #[derive(Clone, Serialize, Deserialize)]
@@ -54,6 +71,11 @@ pub enum Hello {
         address: Option<String>,
     },
     Join {
+        secret: [u8; 16],
+        address: String,
+    },
+    /// Asks to join as a read replica. It needs cluster version 4.
+    JoinAsReplica {
         secret: [u8; 16],
         address: String,
     },
@@ -82,7 +104,7 @@ pub struct Status {
     /// How far the node's cores are behind the cluster, in milliseconds.
     pub lag_ms: u64,
     pub wall_ms: u64,
-    pub version: String,
+    pub release: Release,
 }
 
 /// A summary of one table's rows in one shard, which `CHECK CLUSTER` compares between nodes. The fields are the shard
@@ -145,7 +167,8 @@ pub enum Response {
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Member {
     pub id: NodeId,
-    pub address: String,
+    /// The member's record in the log, with the address that it gave last.
+    pub record: NodeRecord,
     pub is_voter: bool,
     pub is_leader: bool,
     /// The member's last reported status, if it has answered.
@@ -185,24 +208,25 @@ pub async fn within<T>(most: Duration, work: impl Future<Output = io::Result<T>>
     tokio::time::timeout(most, work).await?
 }
 
-/// Opens a TCP connection to the cluster node at `address`, and sends the connection's `purpose`.
-pub async fn dial(address: &str, purpose: Purpose) -> io::Result<TcpStream> {
+/// Opens a TCP connection to the cluster node at `address`, and sends the preamble.
+pub async fn dial(address: &str, preamble: Preamble) -> io::Result<TcpStream> {
     let mut socket = TcpStream::connect(address).await?;
     socket.set_nodelay(true)?;
-    let (version, group) = (VERSION.to_le_bytes(), GROUP.to_le_bytes());
-    let preamble = [&MAGIC[..], &version, &group, &[purpose as u8]].concat();
+    let (version, group) = (preamble.version.to_le_bytes(), GROUP.to_le_bytes());
+    let preamble = [&MAGIC[..], &version, &group, &[preamble.purpose as u8]].concat();
     socket.write_all(&preamble).await?;
     Ok(socket)
 }
 
-pub async fn read_purpose(socket: &mut TcpStream) -> io::Result<Purpose> {
+/// Reads the preamble of a connection. Fails unless its version is between [`OLDEST`] and `version_max`.
+pub async fn read_preamble(socket: &mut TcpStream, version_max: u16) -> io::Result<Preamble> {
     let mut preamble = [0; 9];
     socket.read_exact(&mut preamble).await?;
     let number = |at: usize| u16::from_le_bytes([preamble[at], preamble[at + 1]]);
     if preamble[..4] != MAGIC {
         return Err(invalid("the peer is not a cluster node"));
     }
-    if (number(4), number(6)) != (VERSION, GROUP) {
+    if !(OLDEST..=version_max).contains(&number(4)) || number(6) != GROUP {
         return Err(invalid(format!(
             "the peer uses unsupported protocol version {}",
             number(4)
@@ -210,7 +234,8 @@ pub async fn read_purpose(socket: &mut TcpStream) -> io::Result<Purpose> {
     }
     let purposes = [Purpose::Authority, Purpose::Requests, Purpose::Relay];
     let purpose = purposes.into_iter().find(|p| *p as u8 == preamble[8]);
-    purpose.ok_or_else(|| invalid("the peer requested an unknown connection type"))
+    let known = purpose.map(|purpose| purpose.at(number(4)));
+    known.ok_or_else(|| invalid("the peer requested an unknown connection type"))
 }
 
 /// Opens a TLS connection to the node `name` at `address`, and sends `hello`.
@@ -218,11 +243,11 @@ pub async fn connect(
     connector: &TlsConnector,
     address: &str,
     name: ServerName<'static>,
-    purpose: Purpose,
+    preamble: Preamble,
     hello: &Hello,
 ) -> io::Result<Stream> {
     let open = async {
-        let socket = dial(address, purpose).await?;
+        let socket = dial(address, preamble).await?;
         let mut stream = Stream::from(connector.connect(name, socket).await?);
         send(&mut stream, hello).await?;
         Ok(stream)

@@ -136,6 +136,8 @@ pub struct ClusterSettings {
     /// The address of any node of the cluster to join. It is used only if the data directory is empty.
     pub join: Option<String>,
     pub join_token: Option<String>,
+    /// Whether the node joins as a read replica, which never votes.
+    pub is_replica: bool,
     /// The size in bytes of the Raft log that is retained so that lagging nodes can catch up.
     pub raft_log: u64,
 }
@@ -219,6 +221,9 @@ pub static SETTINGS: &[Setting] = &[
         help: "host, or host:port, at which the other nodes of a cluster reach this one",
         default: "the address to listen on",
         set: |c, v| {
+            if v.contains(char::is_whitespace) {
+                return Err(format!("\"{v}\" is not a host name or an address"));
+            }
             c.cluster.advertise = Some(v.to_owned());
             Ok(())
         },
@@ -244,6 +249,12 @@ pub static SETTINGS: &[Setting] = &[
             c.cluster.join_token = Some(v.to_owned());
             Ok(())
         },
+    },
+    Setting {
+        name: "no_vote",
+        help: "on: join as a read replica, which never votes and never leads",
+        default: "off",
+        set: |c, v| on_or_off(v).map(|is_on| c.cluster.is_replica = is_on),
     },
     Setting {
         name: "raft_log",
@@ -476,16 +487,20 @@ pub static SETTINGS: &[Setting] = &[
         name: "log_parameters",
         help: "on: log the values of parameters with slow statements",
         default: "off",
-        set: |c, v| {
-            c.logging.parameters = match v {
-                "on" | "true" => true,
-                "off" | "false" => false,
-                _ => return Err(format!("\"{v}\" is not on or off")),
-            };
-            Ok(())
-        },
+        set: |c, v| on_or_off(v).map(|is_on| c.logging.parameters = is_on),
     },
 ];
+
+/// The settings that are on or off. Their flags mean `on` if no value follows.
+pub const SWITCHES: &[&str] = &["no_vote", "log_parameters"];
+
+fn on_or_off(text: &str) -> std::result::Result<bool, String> {
+    match text {
+        "on" | "true" => Ok(true),
+        "off" | "false" => Ok(false),
+        _ => Err(format!("\"{text}\" is not on or off")),
+    }
+}
 
 /// The port of a listener that is off unless it is asked for.
 fn port_or_off(text: &str) -> std::result::Result<Option<u16>, String> {
@@ -554,6 +569,7 @@ impl Default for Config {
                 advertise: None,
                 join: None,
                 join_token: None,
+                is_replica: false,
                 raft_log: 512 << 20,
             },
             backup_log: None,
@@ -645,6 +661,7 @@ impl Config {
             let value = match value {
                 toml::Value::String(text) => text,
                 toml::Value::Integer(n) => n.to_string(),
+                toml::Value::Boolean(is_on) if SWITCHES.contains(&&*name) => is_on.to_string(),
                 other => {
                     return Err(bad(format!(
                         "{shown}: {name} is a {}, not a text or number",

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use nodedb_cluster::admin::{self, is_member};
 use nodedb_expr::catalog::Files;
 use nodedb_protocol::shared::Listening;
-use nodedb_types::{Failure, Result};
+use nodedb_types::{Failure, Result, SqlState};
 
 use crate::certificate::Certificate;
 use crate::cluster::{self, Member};
@@ -63,6 +63,11 @@ impl Node {
             });
         }
         cluster::refuse_lost_identity(&config.data_dir)?;
+        if config.cluster.is_replica {
+            let message = "a read replica needs a cluster";
+            return Err(Failure::new(SqlState::InvalidParameterValue, message)
+                .with_hint("Specify --join and --join-token together with --no-vote."));
+        }
         let random = [random_word()?, random_word()?];
         let processors = crate::processors::count();
         let data_dir = DataDir::open(&config.data_dir, config.shards, processors, random)?;
@@ -173,5 +178,5 @@ pub fn init_cluster(data_dir: &Path, shards: Option<u16>) -> Result<String> {
         Node::open(&config)?.stop()?;
     }
     let _lock = data_dir::lock(data_dir)?;
-    admin::init(data_dir)
+    admin::init(data_dir, cluster::version_max()?)
 }

@@ -8,7 +8,7 @@
 
 use std::io;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU16, AtomicU64, Ordering};
 
 use bytes::Bytes;
 use nodedb_types::limits::REPLICA_RING;
@@ -85,6 +85,7 @@ pub struct Replica {
     /// No other node can lead before this time, in monotonic nanoseconds.
     lease_until_ns: AtomicU64,
     is_over: AtomicBool,
+    active_version: AtomicU16,
     /// By system collection: the newest commit that a follower has applied to it.
     changed: [AtomicU64; NOTED_COLLECTIONS],
 }
@@ -110,6 +111,17 @@ impl Replica {
     /// afterwards to wake the cores.
     pub fn end(&self) {
         self.is_over.store(true, Ordering::SeqCst);
+    }
+
+    /// The cluster's active version, as of the last Raft entry that was delivered to the cores. A record kind may be
+    /// written only if this is at least the version that introduced it (R8). The value never falls.
+    pub fn active_version(&self) -> u16 {
+        self.active_version.load(Ordering::SeqCst)
+    }
+
+    /// Raises the active version. The Raft entry that activates `version` must be committed.
+    pub fn activate_version(&self, version: u16) {
+        self.active_version.fetch_max(version, Ordering::SeqCst);
     }
 
     /// Whether all cores of this node have switched from follower to leader, and so accept writes.
@@ -188,6 +200,7 @@ pub fn wire(
             time,
             lease_until_ns: AtomicU64::new(0),
             is_over: AtomicBool::new(false),
+            active_version: AtomicU16::new(0),
             changed: std::array::from_fn(|_| AtomicU64::new(0)),
         }),
     };
@@ -206,11 +219,14 @@ pub fn wire(
     Ok(ends)
 }
 
+/// The problem of a node that was elected, but whose lease has run out.
+pub const NO_MAJORITY: &str = "it cannot reach a majority of the voters";
+
 /// A node of a cluster, as this node knows it.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct NodeInfo {
     pub id: u64,
-    /// The node's Raft role: `leader`, `follower` or `learner`.
+    /// The node's role: `leader`, `follower`, `learner` (it will vote when it has caught up) or `replica` (it never votes).
     pub role: &'static str,
     /// The address at which the other nodes reach this node.
     pub peer: String,
@@ -225,6 +241,10 @@ pub struct NodeInfo {
     /// The reason why the node cannot lead, or a note that it does not answer.
     pub problem: Option<String>,
     pub version: Option<String>,
+    /// The cluster version that the node knows to be active.
+    pub active_version: Option<u16>,
+    /// The highest cluster version that the node's program supports.
+    pub max_version: Option<u16>,
 }
 
 /// A mismatch between a node and the leader: their rows of one collection differ in one shard.

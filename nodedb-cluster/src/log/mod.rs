@@ -46,6 +46,8 @@ struct Place {
 #[derive(Default)]
 struct State {
     marks: Marks,
+    /// The highest cluster version that a record needs.
+    version: u16,
     /// The index of the first of `places`.
     first: u64,
     places: VecDeque<Place>,
@@ -151,6 +153,7 @@ impl State {
             (self.segment, self.bytes, self.is_open) = (self.segment + 1, 0, true);
             self.put(&start, progress, writes);
         }
+        self.version = self.version.max(record.version());
         let (segment, offset) = (self.segment, self.bytes);
         let is_start = matches!(record, Record::Start { .. });
         assert_eq!(offset == 0, is_start, "a segment has one start record");
@@ -195,6 +198,7 @@ impl State {
                     offset,
                     bytes,
                 };
+                state.version = state.version.max(record.version());
                 match record {
                     Record::Start { previous_bytes, .. }
                         if !is_first && before != Some(previous_bytes) =>
@@ -273,6 +277,11 @@ impl RaftLog {
 
     pub fn last_log_id(&self) -> Option<LogId> {
         lock(&self.0.state).last_log_id()
+    }
+
+    /// The highest cluster version that a record of the log needs, whether or not that record is committed.
+    pub fn version(&self) -> u16 {
+        lock(&self.0.state).version
     }
 
     pub fn is_disk_full(&self) -> bool {

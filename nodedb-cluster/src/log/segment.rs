@@ -2,17 +2,20 @@
 
 use std::fs::{self, File};
 use std::io;
+use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
 
-use crate::types::{Entry, LogId, Position, Vote, decode, encode, invalid};
+use crate::types::{Entry, LogId, Position, Vote, decode, encode, invalid, version_needed};
+use crate::version::{FIRST, NEWEST};
 
 /// The initial size of a Raft log segment file, in bytes. A shorter file is damaged. The last record may extend the file
 /// beyond this size.
 pub const SEGMENT_BYTES: u32 = 8 << 20;
 const MAGIC: [u8; 4] = *b"NDBR";
-const VERSION: u16 = 1;
+/// The version in a record's header is the cluster version that the record needs, minus this.
+const VERSION_OFFSET: u16 = FIRST - 1;
 /// The Raft group. All shards belong to one.
 const GROUP: u16 = 0;
 const HEADER_BYTES: usize = 20;
@@ -41,6 +44,17 @@ pub enum Record {
     Marks(Marks),
 }
 
+impl Record {
+    /// The cluster version that a program must support in order to read this record.
+    pub fn version(&self) -> u16 {
+        match self {
+            Record::Start { marks, .. } | Record::Marks(marks) => marks.saved.version(),
+            Record::Entry(entry) => version_needed(entry),
+            Record::Truncate(_) => FIRST,
+        }
+    }
+}
+
 pub fn path(dir: &Path, segment: u32) -> PathBuf {
     dir.join(format!("log-{segment:010}"))
 }
@@ -60,7 +74,9 @@ pub fn list(dir: &Path) -> io::Result<Vec<u32>> {
 /// Creates an empty segment file of the Raft log, with the number `segment`, and syncs it to disk.
 pub fn create(dir: &Path, segment: u32) -> io::Result<File> {
     let aside = dir.join("log.new");
-    let file = File::create(&aside)?;
+    let mut options = File::options();
+    options.write(true).create(true).truncate(true).mode(0o600);
+    let file = options.open(&aside)?;
     file.set_len(u64::from(SEGMENT_BYTES))?;
     file.sync_all()?;
     fs::rename(aside, path(dir, segment))?;
@@ -77,7 +93,7 @@ pub fn put(record: &Record, synced: u32, mut out: Vec<u8>) -> Vec<u8> {
     let bytes = &mut out[at..];
     let length = u32::try_from(bytes.len()).expect("an entry has a few MiB");
     bytes[0..4].copy_from_slice(&MAGIC);
-    bytes[8..10].copy_from_slice(&VERSION.to_le_bytes());
+    bytes[8..10].copy_from_slice(&(record.version() - VERSION_OFFSET).to_le_bytes());
     bytes[10..12].copy_from_slice(&GROUP.to_le_bytes());
     bytes[12..16].copy_from_slice(&length.to_le_bytes());
     bytes[16..20].copy_from_slice(&synced.to_le_bytes());
@@ -109,8 +125,11 @@ pub fn get(bytes: &[u8]) -> io::Result<Option<(Record, u32)>> {
         return Ok(None);
     };
     let version = u16::from_le_bytes([record[8], record[9]]);
-    if version != VERSION {
-        let message = format!("the Raft log has version {version}; this program reads {VERSION}");
+    let version = version.saturating_add(VERSION_OFFSET);
+    if !(FIRST..=NEWEST).contains(&version) {
+        let message = format!(
+            "it has cluster version {version}, and this program supports at most version {NEWEST}"
+        );
         return Err(io::Error::new(io::ErrorKind::Unsupported, message));
     }
     let decoded = decode(&record[HEADER_BYTES..])?;

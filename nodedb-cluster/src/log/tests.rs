@@ -231,7 +231,7 @@ async fn damage_is_not_taken_for_a_torn_end() {
 /// openraft's types are stored as serde sees them, so another version of it could change the format.
 #[test]
 fn the_bytes_of_version_1_stay_the_same() {
-    let nodes = [1, 2].map(|id| (id, openraft::BasicNode::new("")));
+    let nodes = [1, 2].map(|id| (id, crate::version::NodeRecord::default()));
     let members =
         openraft::Membership::new(vec![[1].into()], std::collections::BTreeMap::from(nodes));
     let members = members.expect("members");

@@ -11,7 +11,7 @@ use futures::future::BoxFuture;
 use nodedb_bridge::clock::{Clock, TimeSource};
 use nodedb_bridge::descriptors::Opening;
 use nodedb_bridge::event::LowMark;
-use nodedb_bridge::replica::Replica;
+use nodedb_bridge::replica::{NO_MAJORITY, Replica};
 use nodedb_types::Failure;
 use openraft::async_runtime::WatchReceiver;
 use openraft::{RaftMetrics, ServerState};
@@ -25,7 +25,8 @@ use crate::log::RaftLog;
 use crate::machine::Machine;
 use crate::pool::Pool;
 use crate::snapshot::{Install, SnapshotFiles};
-use crate::types::{NodeId, Position, Types, lock};
+use crate::types::{NodeId, Position, Types, lock, version_of};
+use crate::version::{NodeRecord, OLDEST, Release};
 use crate::wire::{self, ClientAddresses, Hello, Member, Purpose, Status, Stream};
 
 /// A node that has not answered for so long counts as unreachable.
@@ -36,6 +37,8 @@ const CLOCK_OFFSET_MS_MAX: u64 = 2_000;
 const STALL_MAX: Duration = Duration::from_secs(3);
 /// A follower whose cores are further behind does not lead.
 const LAG_MAX: Duration = Duration::from_secs(5);
+/// The leader's lease. A follower votes for no other node for this long after it has heard from its leader.
+pub const LEASE: Duration = Duration::from_millis(1000);
 pub const LAGGING: &str = "it lags behind the leader";
 
 pub type Raft = openraft::Raft<Types, Machine>;
@@ -119,13 +122,20 @@ pub struct View {
     pub reachable: Vec<NodeId>,
 }
 
+/// What a node tells the other nodes about itself. It is fixed while the node runs.
+pub struct Profile {
+    /// The address at which the other nodes reach this one.
+    pub address: String,
+    pub clients: ClientAddresses,
+    /// The highest cluster version that this node supports.
+    pub version_max: u16,
+}
+
 pub struct Shared {
     pub view: watch::Sender<View>,
     pub identity: Identity,
     pub tls: (TlsConnector, TlsAcceptor),
-    /// The address at which the other nodes reach this one.
-    pub address: String,
-    pub clients: ClientAddresses,
+    pub profile: Profile,
     pub data_dir: PathBuf,
     pub time: Arc<dyn TimeSource>,
     pub host: Box<dyn Host>,
@@ -180,10 +190,12 @@ impl Shared {
 
     pub fn address_of(&self, node: NodeId) -> Option<String> {
         if node == self.id() {
-            return Some(self.address.clone());
+            return Some(self.profile.address.clone());
         }
         let given = lock(&self.peers).get(&node).and_then(|p| p.address.clone());
-        given.or_else(|| self.metrics(|m| Some(m.membership_config.get_node(&node)?.addr.clone())))
+        given.or_else(|| {
+            self.metrics(|m| Some(m.membership_config.get_node(&node)?.address.clone()))
+        })
     }
 
     /// The leader with its address, if it is known and is another node.
@@ -193,24 +205,43 @@ impl Shared {
         Some((leader, self.address_of(leader)?))
     }
 
+    /// The cluster version of the newest membership in this node's log, which may not be committed yet.
+    pub fn logged_version(&self) -> u16 {
+        let logged = self.metrics(|metrics| version_of(metrics.membership_config.membership()));
+        logged.max(OLDEST)
+    }
+
     pub async fn connect(&self, node: NodeId, purpose: Purpose) -> io::Result<Stream> {
         let address = self.address_of(node).ok_or(io::ErrorKind::NotFound)?;
         let hello = Hello::Member {
             node: self.id(),
-            address: Some(self.address.clone()),
+            address: Some(self.profile.address.clone()),
         };
         let name = server_name(self.identity.cluster, node);
-        wire::connect(&self.tls.0, &address, name, purpose, &hello).await
+        let preamble = purpose.at(self.logged_version());
+        wire::connect(&self.tls.0, &address, name, preamble, &hello).await
     }
 
-    /// The median of the wall clocks of all reachable nodes, in milliseconds since 1970. With two nodes it is the earlier
-    /// clock.
-    pub fn cluster_time_ms(&self) -> u64 {
+    /// Maps the recent statuses of the other nodes, each with its age. Read replicas are left out, because they must not
+    /// affect which node leads.
+    fn peer_statuses<T>(&self, map: impl Fn(&Status, Duration) -> T) -> Vec<T> {
+        let members = self.committed.borrow().members.clone();
         let peers = lock(&self.peers);
-        let answers = peers.values().filter_map(|peer| peer.status.as_ref());
+        let counts = |id: &NodeId| members.get_node(id).is_none_or(|node| !node.is_replica);
+        let answers = peers
+            .iter()
+            .filter_map(|(id, peer)| peer.status.as_ref().filter(|_| counts(id)));
         let recent = answers.filter(|(_, at)| at.elapsed() < STATUS_AGE_MAX);
-        let others = recent.map(|(status, at)| status.wall_ms + at.elapsed().as_millis() as u64);
-        let mut all: Vec<u64> = others.chain([self.time.unix_ms()]).collect();
+        recent
+            .map(|(status, at)| map(status, at.elapsed()))
+            .collect()
+    }
+
+    /// The median of the wall clocks of this node and the reachable nodes that are not read replicas, in milliseconds
+    /// since 1970. With two nodes it is the earlier clock.
+    pub fn cluster_time_ms(&self) -> u64 {
+        let mut all = self.peer_statuses(|status, age| status.wall_ms + age.as_millis() as u64);
+        all.push(self.time.unix_ms());
         all.sort_unstable();
         all[(all.len() - 1) / 2]
     }
@@ -256,12 +287,23 @@ impl Shared {
 
     /// Whether a table is set aside here and not on some reachable node. One that all nodes lack is no reason to move the lead.
     fn lacks_a_table(&self, cores: &Cores) -> bool {
-        let peers = lock(&self.peers);
-        let answers = peers.values().filter_map(|peer| peer.status.as_ref());
-        let recent = answers.filter(|(_, at)| at.elapsed() < STATUS_AGE_MAX);
-        let mut others = recent.filter_map(|(status, _)| status.set_aside.as_ref());
-        others
-            .any(|other| (cores.replica.set_aside.collections()).any(|own| !other.contains(&own.0)))
+        let has_more = |other: &Vec<u32>| {
+            (cores.replica.set_aside.collections()).any(|own| !other.contains(&own.0))
+        };
+        self.peer_statuses(|status, _| status.set_aside.as_ref().is_some_and(has_more))
+            .contains(&true)
+    }
+
+    /// Whether Raft still counts this node as the leader, although no majority has answered within the lease.
+    fn has_lost_majority(&self) -> bool {
+        self.metrics(|metrics| {
+            let age = metrics
+                .last_quorum_acked
+                .map(|at| openraft::Instant::elapsed(&*at));
+            metrics.state == ServerState::Leader
+                && metrics.membership_config.voter_ids().ne([metrics.id])
+                && age > Some(LEASE)
+        })
     }
 
     pub fn status(&self) -> Status {
@@ -273,29 +315,38 @@ impl Shared {
         // if a writer waits between the two.
         let committed = self.committed.borrow().index();
         let applied = *self.progress.applied.borrow();
+        let active = self.committed.borrow().version();
+        let cut_off = self.has_lost_majority().then_some(NO_MAJORITY);
         Status {
-            clients: self.clients.clone(),
-            problem: self.problem().map(str::to_owned),
+            clients: self.profile.clients.clone(),
+            problem: cut_off.or_else(|| self.problem()).map(str::to_owned),
             set_aside: self.cores().map(set_aside),
             committed,
             applied,
             lag_ms: self.lag().as_millis() as u64,
             wall_ms: self.time.unix_ms(),
-            version: env!("CARGO_PKG_VERSION").to_owned(),
+            release: Release {
+                name: env!("CARGO_PKG_VERSION").to_owned(),
+                active,
+                max: self.profile.version_max,
+            },
         }
     }
 
     /// Returns all members of the cluster, sorted by node id.
     pub fn members(&self) -> Vec<Member> {
         let (members, leader) = self.metrics(|m| (m.membership_config.clone(), m.current_leader));
-        let member = |(&id, _)| {
+        let member = |(&id, logged): (&NodeId, &NodeRecord)| {
             let answer = match id == self.id() {
                 true => Some((self.status(), Instant::now())),
                 false => lock(&self.peers).get(&id).and_then(|p| p.status.clone()),
             };
             Member {
                 id,
-                address: self.address_of(id).unwrap_or_default(),
+                record: NodeRecord {
+                    address: self.address_of(id).unwrap_or_default(),
+                    ..*logged
+                },
                 is_voter: members.voter_ids().any(|voter| voter == id),
                 is_leader: leader == Some(id),
                 is_reachable: answer.iter().any(|(_, at)| at.elapsed() < STATUS_AGE_MAX),
@@ -343,6 +394,11 @@ impl Member {
             Some(status) => status.problem.as_deref(),
             None => Some("it does not answer"),
         }
+    }
+
+    /// Whether the member has joined to become a voter, and is not one yet.
+    pub fn is_learner(&self) -> bool {
+        !self.is_voter && !self.record.is_replica
     }
 
     pub fn is_healthy(&self) -> bool {

@@ -96,7 +96,7 @@ impl Cluster {
 }
 
 const TEXT: DataType = DataType::Text(None);
-const COLUMNS: [(&str, DataType); 10] = [
+const COLUMNS: [(&str, DataType); 12] = [
     ("id", DataType::Int8),
     ("role", TEXT),
     ("pg", TEXT),
@@ -107,6 +107,8 @@ const COLUMNS: [(&str, DataType); 10] = [
     ("lag_seconds", DataType::Float8),
     ("problem", TEXT),
     ("version", TEXT),
+    ("active_version", DataType::Int4),
+    ("max_version", DataType::Int4),
 ];
 
 /// The virtual table `ndb_nodes`. It is empty on a node without a cluster.
@@ -114,6 +116,7 @@ pub(super) struct NodeTable(pub Option<Arc<Cluster>>);
 
 fn row(node: NodeInfo) -> [Value; COLUMNS.len()] {
     let text = |text: Option<String>| text.map_or(Value::Null, Value::Text);
+    let number = |number: Option<u16>| number.map_or(Value::Null, |n| Value::Int4(n.into()));
     [
         Value::Int8(node.id as i64),
         Value::Text(node.role.to_owned()),
@@ -125,6 +128,8 @@ fn row(node: NodeInfo) -> [Value; COLUMNS.len()] {
         node.lag_seconds.map_or(Value::Null, Value::Float8),
         text(node.problem),
         text(node.version),
+        number(node.active_version),
+        number(node.max_version),
     ]
 }
 

@@ -281,7 +281,8 @@ fn readiness(cluster: &Cluster) -> Result<String, String> {
         "leader" => node.lag_entries.is_some(),
         _ => false,
     });
-    match own.and_then(|own| own.problem.as_ref()) {
+    let problem = own.and_then(|own| own.problem.as_deref());
+    match problem.filter(|problem| *problem != nodedb_bridge::replica::NO_MAJORITY) {
         Some(problem) => Err(format!("{role}: {problem}")),
         None if !has_leader => Err("the cluster has no leader".to_owned()),
         None if role == "learner" => Err("learner: it is catching up".to_owned()),

@@ -121,6 +121,8 @@ impl Member {
             log_bytes_max: config.cluster.raft_log,
             time: setup.time.clone(),
             faults: planted::of_raft(),
+            version_max: super::version_max()?,
+            is_replica: config.cluster.is_replica,
         };
         let (sender, messages) = mpsc::channel();
         let server = Server {

@@ -10,6 +10,7 @@ use std::net::{SocketAddr, TcpListener};
 use std::path::Path;
 
 use nodedb_cluster::admin;
+use nodedb_cluster::version::{NEWEST, NodeRecord, OLDEST};
 use nodedb_types::{Failure, Result, SqlState};
 
 use crate::config::Config;
@@ -22,6 +23,23 @@ pub use nodedb_cluster::admin::{
 
 pub use ffi::terminate;
 pub(crate) use member::Member;
+
+/// Returns the highest cluster version that this process supports. `NODEDB_TEST_CLUSTER_VERSION` lowers it, also in a
+/// release build, so that one binary can test a rolling upgrade.
+pub(crate) fn version_max() -> Result<u16> {
+    const CAP: &str = "NODEDB_TEST_CLUSTER_VERSION";
+    let Ok(cap) = std::env::var(CAP) else {
+        return Ok(NEWEST);
+    };
+    let cap = cap
+        .parse()
+        .ok()
+        .filter(|cap| (OLDEST..=NEWEST).contains(cap));
+    cap.ok_or_else(|| {
+        let message = format!("{CAP} must be from {OLDEST} to {NEWEST}");
+        Failure::new(SqlState::InvalidParameterValue, message)
+    })
+}
 
 /// Makes a stopped node the only member of a new cluster, after its old cluster has lost its majority. Returns the new join
 /// token.
@@ -80,7 +98,12 @@ pub(crate) fn bind_and_join(config: &Config) -> Result<PeerSocket> {
         Some(_) if is_member(dir) => admin::check_token(dir, token)?,
         Some(other) => {
             tracing::info!(through = other, "joining a cluster");
-            admin::join(dir, other, token, &address)?;
+            let own = NodeRecord {
+                address: address.clone(),
+                version: version_max()?,
+                is_replica: settings.is_replica,
+            };
+            admin::join(dir, other, token, &own)?;
         }
         None => {}
     }

@@ -30,7 +30,7 @@ const ORDERS: &[(&str, &str)] = &[
     ),
     (
         "nodedb-cluster",
-        "lag link watch types catch_up identity log wire pool staging raft check driver transport \
+        "lag version link watch types catch_up identity log wire pool staging raft check driver transport \
          monitor serve node admin",
     ),
     (

@@ -191,9 +191,13 @@ async fn write_during_a_join(fault: &str) -> Join {
     let leader = Server::launch(command.env("NODEDB_TEST_FAULT", fault)).expect("it starts");
     let client = leader.connect().await;
     rows(&client, "CREATE TABLE t (id INT PRIMARY KEY, b TEXT)").await;
+    // The Raft log compresses only what repeats within 64 KiB.
+    let hasher = std::hash::RandomState::new();
+    let word = |n| format!("{:016x}", std::hash::BuildHasher::hash_one(&hasher, n));
+    let noise: String = (0..5000).map(word).collect();
     let write = async |ids: std::ops::Range<u32>| {
         for id in ids {
-            let sql = format!("INSERT INTO t VALUES ({id}, repeat('0123456789', 40000))");
+            let sql = format!("INSERT INTO t VALUES ({id}, repeat('{noise}', 5))");
             rows(&client, &sql).await;
         }
     };

@@ -1,0 +1,129 @@
+//! Cluster versions, which let nodes of two releases work together (R8).
+//!
+//! A program supports the versions from [`OLDEST`] to [`NEWEST`]. The *active* version is part of the membership in the
+//! Raft log, so snapshots carry it, and it cannot change at the same time as the members.
+//!
+//! 1. Each node reports its highest version in its status ([`Release`]).
+//! 2. When all members are healthy and support a higher version, the leader logs the membership with that version.
+//! 3. Once that entry is committed, the leader writes the record kinds of the version.
+//! 4. From then on a program without the version is refused: at its start, when it joins, and when it gets entries.
+//!
+//! [`NodeRecord`] and [`Release`] are encoded as text: a value, and then attributes such as `version=4`, separated by
+//! spaces. A reader skips unknown attributes, so every release can read the versions of every other.
+
+use nodedb_types::{Failure, SqlState};
+use serde::{Deserialize, Serialize};
+
+/// The first version. Its text has no attributes.
+pub(crate) const FIRST: u16 = 3;
+/// The lowest cluster version that this program supports.
+pub const OLDEST: u16 = 3;
+/// The highest cluster version that this program supports.
+pub const NEWEST: u16 = 4;
+
+/// The version that introduced Raft entries with compressed WAL records.
+pub(crate) const COMPRESSED_ENTRIES: u16 = 4;
+/// The version that introduced read replicas. An older leader would make them voters.
+pub(crate) const READ_REPLICAS: u16 = 4;
+
+/// What the membership in the Raft log stores about one node.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(from = "String", into = "String")]
+pub struct NodeRecord {
+    /// The address at which the other nodes reach the node.
+    pub address: String,
+    /// The cluster's active version. It is equal in all records of a membership.
+    pub version: u16,
+    /// Whether the node is a read replica, which never becomes a voter.
+    pub is_replica: bool,
+}
+
+impl Default for NodeRecord {
+    fn default() -> NodeRecord {
+        NodeRecord::from(String::new())
+    }
+}
+
+impl From<String> for NodeRecord {
+    fn from(text: String) -> NodeRecord {
+        NodeRecord {
+            address: value(&text),
+            version: attribute(&text, "version").unwrap_or(FIRST),
+            is_replica: attribute(&text, "replica") == Some(1),
+        }
+    }
+}
+
+impl From<NodeRecord> for String {
+    fn from(node: NodeRecord) -> String {
+        let replica = if node.is_replica { " replica=1" } else { "" };
+        match node.version {
+            FIRST => node.address,
+            version => format!("{} version={version}{replica}", node.address),
+        }
+    }
+}
+
+/// The versions that a node reports in its status.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(from = "String", into = "String")]
+pub struct Release {
+    /// The version of the program, such as `0.1.0`.
+    pub name: String,
+    /// The cluster version whose activation the node knows to be committed.
+    pub active: u16,
+    /// The highest cluster version that the node supports.
+    pub max: u16,
+}
+
+impl From<String> for Release {
+    fn from(text: String) -> Release {
+        Release {
+            name: value(&text),
+            active: attribute(&text, "active").unwrap_or(FIRST),
+            max: attribute(&text, "max").unwrap_or(FIRST),
+        }
+    }
+}
+
+impl From<Release> for String {
+    fn from(Release { name, active, max }: Release) -> String {
+        format!("{name} active={active} max={max}")
+    }
+}
+
+fn value(text: &str) -> String {
+    text.split(' ').next().unwrap_or_default().to_owned()
+}
+
+fn attribute(text: &str, name: &str) -> Option<u16> {
+    let mut pairs = text.split(' ').skip(1).filter_map(|a| a.split_once('='));
+    pairs.find(|(known, _)| *known == name)?.1.parse().ok()
+}
+
+/// The failure (55N01) of a node whose highest version `max` is below the cluster's `active` version.
+pub(crate) fn too_old(active: u16, max: u16) -> Failure {
+    let message = format!(
+        "cluster version {active} is active, and this program supports at most version {max}"
+    );
+    Failure::new(SqlState::FormatVersion, message)
+        .with_hint("Start this node with the release that the other nodes run.")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn texts_of_older_and_newer_releases_are_read() {
+        for text in ["", "a:1", " version=4", "[::1]:1 version=4 replica=1"] {
+            assert_eq!(String::from(NodeRecord::from(text.to_owned())), text);
+        }
+        let versions = |text: &str| {
+            let release = Release::from(text.to_owned());
+            (release.active, release.max)
+        };
+        assert_eq!(versions("0.1.0"), (3, 3));
+        assert_eq!(versions("2.0.0 zone=b active=8 max=9 other"), (8, 9));
+    }
+}
