@@ -10,23 +10,26 @@ pub mod http;
 pub mod line;
 mod listener;
 pub mod native;
+mod network;
 pub mod otlp;
 pub mod outbound;
 pub mod pgwire;
 pub mod relayed;
 pub mod resp;
+pub mod sql_ports;
 pub mod text_file;
 pub mod tls;
 
 use listener::admission;
-pub use listener::{login, relay, shared, stream};
+pub use listener::{login, proxies, relay, shared, stream};
 
 use std::rc::Rc;
 use std::sync::Arc;
 
-use tokio::net::{TcpListener, TcpStream};
+use tokio::net::{TcpListener, TcpStream, UnixListener, UnixStream};
 
 use crate::stream::Stream;
+use nodedb_control::node::activity::Protocol;
 use nodedb_control::node::{Node, Worker};
 use nodedb_control::worker::pool::Pool;
 
@@ -41,13 +44,34 @@ where
     node.shutdown.unless_begun(accepting, || true).await;
 }
 
+/// Accepts the connections of a Unix socket until the node stops. `port` is the number in the socket's name.
+pub async fn accept_unix(listener: UnixListener, port: u16, pool: Pool, node: Arc<Node>) {
+    let next = || async { Ok((listener.accept().await?.0.into_std()?, stream::UNIX_CLIENT)) };
+    let accepting = async {
+        loop {
+            let (socket, admission, eviction) = admission::accept(next, &node).await;
+            // A refusal closes the connection.
+            let _ = pool.submit(Box::new(move |worker| {
+                Box::pin(async move {
+                    if let Ok(socket) = UnixStream::from_std(socket) {
+                        let stream = Stream::unix(socket, port, admission);
+                        let served = sql_ports::serve(stream, worker, Protocol::Postgres);
+                        admission::unless_evicted(eviction, std::pin::pin!(served)).await;
+                    }
+                })
+            }));
+        }
+    };
+    let _: Option<()> = node.shutdown.unless_begun(accepting, || true).await;
+}
+
 async fn accept_all<F, W>(listener: &TcpListener, pool: &Pool, node: &Node, serve: F)
 where
     F: Fn(Stream, Rc<Worker>) -> W + Clone + Send + 'static,
     W: Future<Output = ()> + 'static,
 {
     loop {
-        let (stream, admission, eviction) = admission::accept(listener, node).await;
+        let (stream, admission, eviction) = admission::accept(|| listener.accept(), node).await;
         let Ok(stream) = stream.into_std() else {
             continue;
         };

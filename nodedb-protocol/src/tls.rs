@@ -21,6 +21,9 @@ use tokio_rustls::rustls::{self, ServerConfig};
 use crate::client_certificate::{Clients, verifier};
 use nodedb_control::node::activity::Protocol;
 
+/// The name of PostgreSQL's protocol in a TLS handshake.
+pub(crate) const POSTGRES_ALPN: &[u8] = b"postgresql";
+
 /// Identifiers of signatures in a certificate, with the hash functions for them: ECDSA and RSA.
 const SIGNATURES: [(&[u8], &Algorithm); 6] = [
     (&[0x2A, 0x86, 0x48, 0xCE, 0x3D, 4, 3, 2], &SHA256),
@@ -176,14 +179,14 @@ fn acceptor(
     let mut config = config.with_cert_resolver(certificate);
     // A client that names another protocol is refused. So nobody can redirect a connection from one
     // port to another, which shows the same certificate.
-    let name: &[u8] = match protocol {
-        Protocol::Postgres => b"postgresql",
-        Protocol::Native => wire::ALPN,
-        Protocol::Http => b"http/1.1",
-        Protocol::Resp => b"redis",
-        Protocol::Points => b"nodedb-points",
+    let names: &[&[u8]] = match protocol {
+        Protocol::Postgres => &[POSTGRES_ALPN, wire::ALPN],
+        Protocol::Native => &[wire::ALPN, POSTGRES_ALPN],
+        Protocol::Http => &[b"http/1.1"],
+        Protocol::Resp => &[b"redis"],
+        Protocol::Points => &[b"nodedb-points"],
     };
-    config.alpn_protocols = vec![name.to_owned()];
+    config.alpn_protocols = names.iter().map(|name| name.to_vec()).collect();
     config.session_storage = Arc::new(NoServerSessionStorage {});
     config.send_tls13_tickets = 0;
     Ok(TlsAcceptor::from(Arc::new(config)))

@@ -68,7 +68,7 @@ impl Certificate {
             _ => {
                 let folder = data_dir.join("tls");
                 if !folder.exists()
-                    && let Err(failure) = make(&folder, config.listen)
+                    && let Err(failure) = make(&folder, config)
                 {
                     // A server must start on a full disk.
                     if failure.code() != SqlState::DiskFull {
@@ -113,10 +113,12 @@ impl Certificate {
 }
 
 /// Makes the folder with a new certificate and its key. Both are there afterwards, or neither.
-fn make(folder: &Path, listen: IpAddr) -> Result<()> {
+fn make(folder: &Path, config: &Config) -> Result<()> {
     // With a number, so that clients do not take the certificate of one server for that of another.
     let name = format!("NodeDB {:016x}", random_word()?);
-    let made = self_signed(name, names(listen));
+    let mut names = names(config.listen);
+    names.extend_from_slice(config.proxies.host_names());
+    let made = self_signed(name, names);
     let (certificate, key) =
         made.map_err(|e| Failure::internal(format!("cannot make a TLS certificate: {e}")))?;
     let aside = folder.with_extension("new");

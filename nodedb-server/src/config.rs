@@ -2,8 +2,8 @@
 //!
 //! All of them are in one table, [`SETTINGS`], from which the names of flags, variables and file
 //! keys follow. An unknown key is an error with a suggestion. An unknown variable is only a warning, because
-//! other programs set variables too. `NODEDB_TEST_*` are not settings, nor are `NODEDB_TOKEN` and `NODEDB_LIBRARY`,
-//! which clients use.
+//! other programs set variables too. `NODEDB_TEST_*` are not settings, nor are `NODEDB_URL`, `NODEDB_TOKEN` and
+//! `NODEDB_LIBRARY`, which clients use.
 
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
@@ -53,6 +53,9 @@ pub struct Config {
     pub resp_port: Option<u16>,
     /// The TCP port that accepts time-series data in InfluxDB line protocol. `None` disables the listener.
     pub points_port: Option<u16>,
+    /// The directory of the Unix socket. `None` disables the listener.
+    pub unix_socket_dir: Option<PathBuf>,
+    pub proxies: nodedb_protocol::proxies::Proxies,
     /// Whether clients may use TLS. It is false for a node that only its own process connects to.
     pub has_tls: bool,
     /// The PEM file with the TLS certificate. Set it together with `tls_key`, or set neither to let the server generate a
@@ -209,6 +212,27 @@ pub static SETTINGS: &[Setting] = &[
         help: "port for points in InfluxDB's line protocol over TCP; 0 picks a free one",
         default: "off",
         set: |c, v| port_or_off(v).map(|port| c.points_port = port),
+    },
+    Setting {
+        name: "unix_socket_dir",
+        help: "directory of a Unix socket for psql, drivers and ndb, such as /run/nodedb",
+        default: "none",
+        set: |c, v| {
+            c.unix_socket_dir = (!v.is_empty()).then(|| PathBuf::from(v));
+            Ok(())
+        },
+    },
+    Setting {
+        name: "trusted_proxies",
+        help: "proxies that may end TLS and name their clients, such as 127.0.0.1,10.1.0.0/16",
+        default: "none",
+        set: |c, v| c.proxies.set_trusted(v),
+    },
+    Setting {
+        name: "host_names",
+        help: "names by which clients reach the server, such as db.example.com, separated by commas",
+        default: "none",
+        set: |c, v| c.proxies.set_host_names(v),
     },
     Setting {
         name: "cluster_port",
@@ -548,6 +572,8 @@ impl Default for Config {
             native_port: 6433,
             resp_port: None,
             points_port: None,
+            unix_socket_dir: None,
+            proxies: Default::default(),
             has_tls: false,
             tls_cert: None,
             tls_key: None,
@@ -627,7 +653,7 @@ impl Config {
             let Some(name) = variable.strip_prefix("NODEDB_") else {
                 continue;
             };
-            if name.starts_with("TEST_") || name == "TOKEN" || name == "LIBRARY" {
+            if name.starts_with("TEST_") || ["URL", "TOKEN", "LIBRARY"].contains(&name) {
                 continue;
             }
             let name = name.to_ascii_lowercase();

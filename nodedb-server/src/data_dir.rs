@@ -22,6 +22,9 @@ use serde::{Deserialize, Serialize};
 /// directory or a backup of any other version is refused.
 pub const FORMAT: u32 = 9;
 
+/// The entries that a file system or a storage system puts into a new volume. A directory with only these counts as empty.
+const VOLUME_ENTRIES: [&str; 4] = ["lost+found", ".snapshot", ".snapshots", ".zfs"];
+
 /// The contents of a data directory's `manifest` file: the parameters that the directory was created with.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -175,8 +178,20 @@ impl DataDir {
 
 /// Locks a directory, and restricts its permissions to the owner.
 pub(crate) fn lock(path: &Path) -> Result<File> {
-    let closed = fs::set_permissions(path, fs::Permissions::from_mode(0o700));
-    closed.map_err(|e| io("cannot restrict access to", path, &e))?;
+    if let Err(error) = fs::set_permissions(path, fs::Permissions::from_mode(0o700)) {
+        // The root of a volume often belongs to root, and a group gives the server access.
+        let is_writable_by_all = |found: fs::Metadata| found.permissions().mode() & 0o002 != 0;
+        if error.kind() != ErrorKind::PermissionDenied
+            || fs::metadata(path).is_ok_and(is_writable_by_all)
+        {
+            return Err(io("cannot restrict access to", path, &error).with_hint(
+                "Make the server's user the owner of this directory, or specify a new directory inside it.",
+            ));
+        }
+        tracing::warn!(
+            "the data directory belongs to another user, so its permissions stay as they are"
+        );
+    }
     take_lock(path)
 }
 
@@ -262,7 +277,11 @@ fn refuse_foreign(path: &Path) -> Result<()> {
     let entries = fs::read_dir(path).map_err(|e| io("cannot read", path, &e))?;
     for entry in entries {
         let entry = entry.map_err(|e| io("cannot read", path, &e))?;
-        if !own.iter().any(|name| entry.file_name() == *name) {
+        if !own
+            .iter()
+            .chain(&VOLUME_ENTRIES)
+            .any(|name| entry.file_name() == *name)
+        {
             return Err(refused("is neither a data directory nor empty")
                 .with_hint("Specify a new directory, or one that ndb has created."));
         }
@@ -362,7 +381,9 @@ pub(crate) fn write_manifest(dir: &Path, manifest: &Manifest) -> Result<String> 
     text.push_str(&sum_line(&text));
     let (aside, path) = (dir.join("manifest.new"), dir.join("manifest"));
     let write = || -> std::io::Result<()> {
-        let mut file = File::create(&aside)?;
+        let mut options = OpenOptions::new();
+        options.write(true).create(true).truncate(true).mode(0o600);
+        let mut file = options.open(&aside)?;
         file.write_all(text.as_bytes())?;
         file.sync_all()?;
         fs::rename(&aside, &path)?;
@@ -383,6 +404,7 @@ pub(crate) fn sync_parent(path: &Path) -> Result<()> {
 }
 
 mod ffi;
+pub mod served;
 
 /// Runs asynchronous file I/O to completion on the calling thread.
 pub(crate) fn with_io<T>(

@@ -19,6 +19,7 @@ mod sockets;
 mod temporary;
 pub mod time;
 mod traces;
+mod unix_socket;
 
 pub use config::Config;
 pub use node::Node;

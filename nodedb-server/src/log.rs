@@ -13,6 +13,7 @@ use std::backtrace::Backtrace;
 use std::fmt::Write as _;
 use std::fs::File;
 use std::io::{self, Write};
+use std::os::unix::fs::OpenOptionsExt;
 use std::panic::PanicHookInfo;
 use std::path::PathBuf;
 use std::sync::OnceLock;
@@ -78,7 +79,12 @@ pub fn start(config: &LogConfig) -> Result<()> {
     let output: Box<dyn Write + Send> = match &config.file {
         None => Box::new(io::stderr()),
         Some(path) => {
-            let file = File::options().append(true).create(true).open(path);
+            // Logged statements and errors can contain data.
+            let file = File::options()
+                .append(true)
+                .create(true)
+                .mode(0o600)
+                .open(path);
             Box::new(file.map_err(|e| cannot(&format!("cannot open {}", path.display()), &e))?)
         }
     };

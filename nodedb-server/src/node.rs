@@ -14,10 +14,12 @@ use nodedb_types::{Failure, Result, SqlState};
 use crate::certificate::Certificate;
 use crate::cluster::{self, Member};
 use crate::config::Config;
+use crate::data_dir::served::Served;
 use crate::data_dir::{self, DataDir, random_word};
 use crate::planes::{self, Planes, Setup};
 use crate::sockets::{Addresses, Sockets};
 use crate::time::MachineTime;
+use crate::unix_socket::UnixSocket;
 
 /// A NodeDB node that runs in this process.
 pub struct Node {
@@ -25,10 +27,12 @@ pub struct Node {
     own_url: String,
     certificate: Option<Certificate>,
     running: Option<Running>,
+    served: Option<Served>,
 }
 
 enum Running {
-    Alone(Box<Planes>),
+    /// The socket is kept because its file is removed when it is dropped.
+    Alone(Box<Planes>, Option<UnixSocket>),
     Member(Member),
 }
 
@@ -60,6 +64,7 @@ impl Node {
                 own_url: format!("ndb://{}", addresses.native),
                 certificate,
                 running: Some(Running::Member(Member::start(setup, lock, sockets, peers)?)),
+                served: Served::publish(&config.data_dir, &addresses.url()),
             });
         }
         cluster::refuse_lost_identity(&config.data_dir)?;
@@ -94,7 +99,8 @@ impl Node {
             addresses: sockets.addresses,
             own_url: format!("ndb://{}?pass={pass}", sockets.addresses.native),
             certificate,
-            running: Some(Running::Alone(Box::new(planes))),
+            running: Some(Running::Alone(Box::new(planes), sockets.unix)),
+            served: Served::publish(&config.data_dir, &sockets.addresses.url()),
         })
     }
 
@@ -135,12 +141,14 @@ impl Node {
     /// Stops the node: ends the sessions, lets the cores finish their work, and releases the data directory's lock. A
     /// leader hands over its leadership.
     pub fn stop(mut self) -> Result<()> {
+        self.served = None;
         self.running.take().map_or(Ok(()), Running::stop)
     }
 }
 
 impl Drop for Node {
     fn drop(&mut self) {
+        self.served = None;
         // A caller that needs the outcome uses `stop`.
         let _ = self.running.take().map(Running::stop);
     }
@@ -150,7 +158,10 @@ impl Running {
     fn stop(self) -> Result<(), Failure> {
         tracing::info!("the server is stopping");
         let end = match self {
-            Running::Alone(planes) => planes.stop(),
+            Running::Alone(planes, socket) => {
+                drop(socket);
+                planes.stop()
+            }
             Running::Member(member) => member.stop(),
         };
         match &end {

@@ -174,6 +174,7 @@ impl Planes {
         if let Some(files) = &setup.files {
             let _ = node.files.set(files.clone());
         }
+        let _ = node.shared().proxies.set(setup.config.proxies.clone());
         if let Some(tls) = &setup.tls {
             let _ = node.shared().tls.set(tls.clone());
         }

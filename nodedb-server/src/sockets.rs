@@ -6,12 +6,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use nodedb_control::node::Worker;
+use nodedb_control::node::activity::Protocol;
 use nodedb_control::worker::pool::Pool;
 use nodedb_protocol::stream::Stream;
-use nodedb_protocol::{http, line, native, pgwire, resp};
+use nodedb_protocol::{http, line, resp, sql_ports};
 use nodedb_types::{Failure, Result, SqlState};
 
 use crate::config::Config;
+use crate::unix_socket::UnixSocket;
 
 /// The socket addresses at which clients reach a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -25,6 +27,11 @@ pub struct Addresses {
 }
 
 impl Addresses {
+    /// The URL at which `ndb` on this machine reaches the node. Its scheme uses TLS if the address is not loopback.
+    pub(crate) fn url(&self) -> String {
+        format!("postgres://{}", near(self.pg))
+    }
+
     /// The URL at which a browser on this machine reaches the console.
     pub fn console(&self) -> String {
         let address = near(self.http);
@@ -69,6 +76,7 @@ pub(crate) struct Sockets {
     native: TcpListener,
     resp: Option<TcpListener>,
     points: Option<TcpListener>,
+    pub unix: Option<UnixSocket>,
     replies_kept: Duration,
     origins: http::Origins,
 }
@@ -82,6 +90,8 @@ impl Sockets {
         let native = bind(config, config.native_port, "--native-port")?;
         let resp = optional(config.resp_port, "--resp-port")?;
         let points = optional(config.points_port, "--points-port")?;
+        let (directory, pg_port) = (config.unix_socket_dir.as_deref(), address_of(&pg)?.port());
+        let unix = directory.map(|directory| UnixSocket::bind(directory, pg_port));
         Ok(Sockets {
             addresses: Addresses {
                 pg: address_of(&pg)?,
@@ -95,6 +105,7 @@ impl Sockets {
             native,
             resp,
             points,
+            unix: unix.transpose()?,
             replies_kept: config.reply_retention,
             origins: config.http_allow_origin.clone(),
         })
@@ -103,8 +114,28 @@ impl Sockets {
     /// Starts accepting clients of all protocols on the workers of `pool`. If those workers stop, the sockets stay open,
     /// and new clients wait until this method is called with another pool.
     pub fn serve(&self, pool: &Pool, node: &Arc<nodedb_control::node::Node>) -> Result<()> {
-        accept(&self.pg, pool, node, pgwire::connection::serve)?;
-        accept(&self.native, pool, node, native::serve)?;
+        for (socket, usual) in [
+            (&self.pg, Protocol::Postgres),
+            (&self.native, Protocol::Native),
+        ] {
+            accept(socket, pool, node, move |stream, worker| {
+                sql_ports::serve(stream, worker, usual)
+            })?;
+        }
+        if let Some(unix) = &self.unix {
+            let socket = unix
+                .listener
+                .try_clone()
+                .map_err(|e| cannot("cannot set up a socket", &e))?;
+            let (port, workers, node) = (self.addresses.pg.port(), pool.clone(), node.clone());
+            pool.submit_to_first(Box::new(move |_| {
+                Box::pin(async move {
+                    let listener = tokio::net::UnixListener::from_std(socket)
+                        .expect("the worker's runtime can watch a socket");
+                    nodedb_protocol::accept_unix(listener, port, workers, node).await;
+                })
+            }))?;
+        }
         if let Some(socket) = &self.resp {
             accept(socket, pool, node, resp::serve)?;
         }

@@ -294,7 +294,7 @@ async fn the_sdk_verifies_the_server() {
     let unknown = unknown.expect("no authority has signed it");
     assert_eq!(unknown.code(), SqlState::IoError, "{unknown:?}");
     let trusted = certificate(&folder);
-    let wrong_port = format!("ndbs://{}?ca={}", server.pg, trusted.display());
+    let wrong_port = format!("ndbs://{}?ca={}", server.http, trusted.display());
     let misled = Sdk::connect(&wrong_port).await.err();
     let misled = misled.expect("another protocol");
     assert_eq!(misled.code(), SqlState::ProtocolViolation, "{misled:?}");

@@ -41,6 +41,18 @@ pub struct Origin {
     pub encryption: Option<Encryption>,
     /// The database that the client asked to connect to. `None` means the database of the `Worker` that opens the session.
     pub database: Option<DatabaseId>,
+    pub via: Via,
+}
+
+/// The way by which a client reaches the node.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Via {
+    #[default]
+    Direct,
+    /// A Unix socket. For limits and logins, the client has the loopback address.
+    UnixSocket,
+    /// A proxy. `is_secure` is false if the client's connection to the proxy is known to be neither encrypted nor local.
+    Proxy { is_secure: bool },
 }
 
 /// How a connection is encrypted.

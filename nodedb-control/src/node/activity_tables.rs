@@ -288,7 +288,8 @@ fn encryption_row(activity: &Activity) -> [Value; ENCRYPTION_COLUMNS.len()] {
 fn activity_row(activity: &Activity) -> [Value; COLUMNS.len()] {
     let present = activity.present();
     let text = |text: &str| Value::Text(text.to_owned());
-    let client = activity.origin.client;
+    let is_unix = activity.origin.via == super::activity::Via::UnixSocket;
+    let client = activity.origin.client.filter(|_| !is_unix);
     let has_run = !present.statement.is_empty();
     let only = |shown: bool, value: Value| if shown { value } else { Value::Null };
     let is_idle = !present.is_active;
@@ -302,7 +303,9 @@ fn activity_row(activity: &Activity) -> [Value; COLUMNS.len()] {
         text(&present.application),
         client.map_or(Value::Null, |client| text(&client.ip().to_string())),
         Value::Null,
-        client.map_or(Value::Null, |client| Value::Int4(client.port().into())),
+        client.map_or(only(is_unix, Value::Int4(-1)), |client| {
+            Value::Int4(client.port().into())
+        }),
         Value::TimestampTz(activity.begun_us),
         only(present.is_active, Value::TimestampTz(present.statement_us)),
         only(has_run, Value::TimestampTz(present.statement_us)),

@@ -269,9 +269,10 @@ impl Sessions for Node {
         let activity = self
             .sessions
             .activity(SessionId(u64::from(process_id as u32)))?;
+        let has_addresses = activity.origin.via != activity::Via::UnixSocket;
         Some(Connection {
-            client: activity.origin.client,
-            server: activity.origin.server,
+            client: activity.origin.client.filter(|_| has_addresses),
+            server: activity.origin.server.filter(|_| has_addresses),
             statement: activity.present().statement,
         })
     }

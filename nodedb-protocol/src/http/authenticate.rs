@@ -15,6 +15,7 @@ use nodedb_control::session::may_connect;
 use nodedb_types::role::OWNER;
 use nodedb_types::{DatabaseId, Failure, SqlState, access_token};
 
+use super::forwarded::is_forwarded;
 use super::listener::Certified;
 use super::{DATABASE_HEADER, Server, failed, problem, routes, sessions};
 use crate::admission::Admission;
@@ -66,13 +67,8 @@ pub(super) async fn authenticate(
         // Without a challenge and without the console: nobody should send a password now.
         return problem(StatusCode::FORBIDDEN, &failure);
     }
-    let is_open = || {
-        matches!(
-            login::demand(&server.node, OWNER, origin, None),
-            Ok(Demand::Nothing(_))
-        )
-    };
-    if is_forwarded(headers) && is_open() {
+    let is_proxied = is_forwarded(headers) || request.extensions().get::<PublicHost>().is_some();
+    if is_proxied && login::trusts_local_clients(&server.node) {
         let message = "requests through a proxy need a user and a password";
         let failure = Failure::new(SqlState::InvalidAuthorization, message)
             .with_hint("Set the superuser's password with ndb passwd.");
@@ -194,11 +190,9 @@ pub(super) fn check_connect(node: &Node, login: &Admitted) -> Result<(), Failure
     catalog.map_or(Ok(()), |catalog| may_connect(&catalog.load(), &login.role))
 }
 
-/// Whether a proxy says that it sends the request for somebody else.
-fn is_forwarded(headers: &HeaderMap) -> bool {
-    let names = ["forwarded", "via", "x-forwarded-for", "x-real-ip"];
-    names.iter().any(|name| headers.contains_key(*name))
-}
+/// Marks a request that names a server on the loopback address by one of its `host_names`. It has come through a proxy.
+#[derive(Clone)]
+pub(super) struct PublicHost;
 
 /// What a client that is not known may send, each in a header of its own.
 const CHALLENGES: [&str; 2] = [

@@ -23,6 +23,7 @@ use tokio::net::TcpListener;
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
 
+use super::forwarded;
 use crate::admission;
 use crate::login;
 use crate::relay::{self, Upstream};
@@ -30,7 +31,7 @@ use crate::shared::Listening;
 use crate::stream::Stream;
 use nodedb_bridge::descriptors::Eviction;
 use nodedb_control::node::Node;
-use nodedb_control::node::activity::{Origin, Protocol};
+use nodedb_control::node::activity::Protocol;
 use nodedb_types::limits::HTTP_HEAD_BYTES_MAX;
 
 /// How long a client may take for the head of a request, and be silent between two requests.
@@ -95,7 +96,7 @@ impl Listener {
     /// The next connection, of a client or of a follower.
     async fn accept(&mut self) -> (Stream, Eviction) {
         tokio::select! {
-            (socket, admission, eviction) = admission::accept(&self.socket, &self.node) => {
+            (socket, admission, eviction) = admission::accept(|| self.socket.accept(), &self.node) => {
                 (Stream::accepted(socket, admission), eviction)
             }
             Some(relayed) = self.relayed.recv() => relayed,
@@ -178,18 +179,19 @@ async fn connection(
         }
         None => return,
     };
-    let origin = Origin {
-        database: None,
-        protocol: Protocol::Http,
-        client: stream.client(),
-        server: stream.server(),
-        encryption: stream.encryption(),
-    };
+    let origin = stream.origin(node, Protocol::Http);
     let certified = Certified(stream.certified().map(Arc::from));
     let admission = stream.admission.clone();
+    let proxies = Arc::new(stream.proxies(node).clone());
     let answer = service_fn(move |mut request: Request<Incoming>| {
+        // The certificate of a proxy does not identify its clients.
+        let (origin, certified) = match forwarded::origin(&proxies, origin, request.headers()) {
+            Some(forwarded) => (forwarded, Certified(None)),
+            None => (origin, certified.clone()),
+        };
         request.extensions_mut().insert(ConnectInfo(origin));
-        request.extensions_mut().insert(certified.clone());
+        request.extensions_mut().insert(certified);
+        request.extensions_mut().insert(proxies.clone());
         request.extensions_mut().insert(admission.clone());
         request.extensions_mut().insert(scope);
         service.call(request)

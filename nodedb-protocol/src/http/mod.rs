@@ -14,6 +14,7 @@ mod cancel;
 mod console;
 mod decoded;
 mod events;
+mod forwarded;
 mod gzip;
 mod influx;
 mod listener;
@@ -51,6 +52,7 @@ use nodedb_types::{Failure, SqlState};
 use tokio::net::TcpListener;
 use tokio::sync::mpsc;
 
+use crate::proxies::Proxies;
 use crate::shared::Listening;
 use answer::answer;
 pub use body::failure_json;
@@ -156,6 +158,14 @@ async fn protect(mut response: Response) -> Response {
             .entry(name)
             .or_insert(header::HeaderValue::from_static(value));
     }
+    let headers = response.headers_mut();
+    if headers
+        .get(header::CONTENT_TYPE)
+        .is_some_and(|kind| kind == "text/event-stream")
+    {
+        // Otherwise nginx holds events back until its buffer is full.
+        headers.insert("x-accel-buffering", header::HeaderValue::from_static("no"));
+    }
     response
 }
 
@@ -163,13 +173,14 @@ fn hex(bytes: &[u8]) -> String {
     bytes.iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
-/// Lets a request pass that names this server by address or as localhost, that no page of another
+/// Lets a request pass that names this server by address, as localhost or by one of its host names, that no page of another
 /// site has sent, and that comes before the node stops.
 async fn check_host(
     State(server): State<Server>,
     ConnectInfo(client): ConnectInfo<Origin>,
     Extension(scope): Extension<Scope>,
-    request: Request,
+    Extension(proxies): Extension<Arc<Proxies>>,
+    mut request: Request,
     next: Next,
 ) -> Response {
     let path = request.uri().path();
@@ -203,7 +214,7 @@ async fn check_host(
     let foreign = origin.is_some_and(|origin| {
         let origin = origin.to_str().ok().and_then(|o| o.split_once("://"));
         !origin.is_some_and(|(scheme, from)| match is_local {
-            true => is_ours(scheme, from, address),
+            true => is_ours(scheme, from, address) || Some(from) == host && proxies.has_host(from),
             false => Some(from) == host,
         })
     });
@@ -216,12 +227,18 @@ async fn check_host(
     };
     match host {
         Some(host) if !is_local || is_ours(scheme, host, address) => next.run(request).await,
+        Some(host) if proxies.has_host(host) => {
+            request.extensions_mut().insert(authenticate::PublicHost);
+            next.run(request).await
+        }
         _ => {
             let failure = Failure::new(
                 SqlState::InvalidAuthorization,
                 "the Host header does not name this server",
             )
-            .with_hint(format!("use {scheme}://{address}"));
+            .with_hint(format!(
+                "Use {scheme}://{address}, or add the name to --host-names."
+            ));
             problem(StatusCode::MISDIRECTED_REQUEST, &failure)
         }
     }

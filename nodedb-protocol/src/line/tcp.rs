@@ -83,7 +83,6 @@ impl Incoming {
 }
 
 async fn run(stream: Stream, worker: &Rc<Worker>, idle: &Cell<bool>) -> Result<()> {
-    let client = stream.client();
     let node = &worker.node;
     let mut incoming = Incoming {
         stream,
@@ -97,13 +96,7 @@ async fn run(stream: Stream, worker: &Rc<Worker>, idle: &Cell<bool>) -> Result<(
     if !relay::is_served_here(node, &mut incoming.stream, Protocol::Points).await {
         return Ok(());
     }
-    let origin = Origin {
-        database: None,
-        protocol: Protocol::Points,
-        client,
-        server: incoming.stream.server(),
-        encryption: incoming.stream.encryption(),
-    };
+    let origin = incoming.stream.origin(node, Protocol::Points);
     login::check_encrypted(origin)?;
     let role = known(node, &mut incoming, origin).await?;
     incoming.stream.admission.log_in(node, &role)?;
@@ -136,7 +129,7 @@ async fn run(stream: Stream, worker: &Rc<Worker>, idle: &Cell<bool>) -> Result<(
         idle.set(true);
         incoming.bytes.drain(..end);
         if written.refused_count > 0 {
-            let client = client.map(|client| client.to_string());
+            let client = origin.client.map(|client| client.to_string());
             let count = written.refused_count;
             tracing::warn!(
                 client,

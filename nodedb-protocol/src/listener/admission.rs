@@ -9,6 +9,7 @@
 //! A relayed client that stops reading counts as an opening of the follower until it reads again.
 
 use std::net::{IpAddr, SocketAddr};
+use std::os::fd::AsRawFd;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -19,7 +20,6 @@ use nodedb_control::node::registry::too_many_clients;
 use nodedb_types::Result;
 use nodedb_types::limits::{CONNECTIONS_MAX, OPENING_BYTES, OPENINGS_MAX, OPENINGS_MIN};
 use nodedb_types::role::Role;
-use tokio::net::{TcpListener, TcpStream};
 
 use crate::shared::Listening;
 
@@ -99,15 +99,17 @@ impl Admission {
     }
 }
 
-/// Accepts the next connection of a listener. Dropping the future does not lose a connection.
-pub(crate) async fn accept(
-    listener: &TcpListener,
-    node: &Node,
-) -> (TcpStream, Admission, Eviction) {
+/// Accepts the next connection of a listener. `next` returns a socket with its client's address. Dropping the future does
+/// not lose a connection.
+pub(crate) async fn accept<S, F>(next: impl Fn() -> F, node: &Node) -> (S, Admission, Eviction)
+where
+    S: AsRawFd,
+    F: Future<Output = std::io::Result<(S, SocketAddr)>>,
+{
     loop {
         // Evicted connections close their sockets meanwhile.
         tokio::task::yield_now().await;
-        let Ok((socket, client)) = listener.accept().await else {
+        let Ok((socket, client)) = next().await else {
             // reason: out of file descriptors, or a client that is gone already; nothing tells when one is free again.
             tokio::time::sleep(Duration::from_millis(10)).await;
             continue;

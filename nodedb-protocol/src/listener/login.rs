@@ -23,7 +23,7 @@ use base64::engine::general_purpose::STANDARD;
 use nodedb_bridge::offload::Offload;
 use nodedb_bridge::share::Claimant;
 use nodedb_control::execute::bulk;
-use nodedb_control::node::activity::{Origin, Protocol, now_us};
+use nodedb_control::node::activity::{Origin, Protocol, Via, now_us};
 use nodedb_control::node::{Node, Worker};
 use nodedb_control::random::random;
 use nodedb_control::session::Session;
@@ -174,9 +174,14 @@ impl Logins {
     }
 }
 
-/// Fails with 28000 if a connection is neither local nor encrypted.
+/// Fails with 28000 if a connection is neither local nor encrypted. A trusted proxy is responsible for the encryption of its
+/// clients.
 pub fn check_encrypted(origin: Origin) -> Result<()> {
-    match is_local(origin) || origin.encryption.is_some() {
+    let is_secure = match origin.via {
+        Via::Proxy { is_secure } => is_secure,
+        Via::Direct | Via::UnixSocket => is_local(origin) || origin.encryption.is_some(),
+    };
+    match is_secure {
         true => Ok(()),
         false => Err(Failure::new(
             SqlState::InvalidAuthorization,
@@ -186,10 +191,15 @@ pub fn check_encrypted(origin: Origin) -> Result<()> {
     }
 }
 
-/// Whether a client is on this machine.
+/// Whether a client is on this machine, and does not come through a proxy.
 fn is_local(origin: Origin) -> bool {
     let address = origin.client.map(|client| client.ip().to_canonical());
-    address.is_some_and(|address| address.is_loopback())
+    address.is_some_and(|address| address.is_loopback()) && !matches!(origin.via, Via::Proxy { .. })
+}
+
+/// Whether the node lets local clients in without a password.
+pub(crate) fn trusts_local_clients(node: &Node) -> bool {
+    node.catalogs.shared().owner().password.is_none() && !node.is_on_network.load(Ordering::Relaxed)
 }
 
 /// Decides whether a client that logs in as `user` must give a password. `certified` is the user name in its TLS
@@ -198,8 +208,7 @@ pub fn demand(node: &Node, user: &str, origin: Origin, certified: Option<&str>) 
     let catalog = node.catalogs.shared();
     check_encrypted(origin)?;
     let owner = catalog.owner();
-    let is_open =
-        is_local(origin) && owner.password.is_none() && !node.is_on_network.load(Ordering::Relaxed);
+    let is_open = is_local(origin) && trusts_local_clients(node);
     let found = catalog.role(user);
     let now = now_us(&node.clock);
     let is_valid = |role: &Arc<Role>| role.valid_until.is_none_or(|until| now < until);

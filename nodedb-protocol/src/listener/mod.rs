@@ -2,6 +2,7 @@
 
 pub(crate) mod admission;
 pub mod login;
+pub mod proxies;
 pub mod relay;
 pub mod shared;
 pub mod stream;

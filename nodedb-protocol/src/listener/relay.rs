@@ -22,6 +22,7 @@ use tokio::net::TcpStream;
 use tokio::time::{Instant, sleep, timeout_at};
 
 use crate::admission::Admission;
+use crate::proxies::Proxies;
 use crate::shared::Listening;
 use crate::stream::Stream;
 
@@ -71,6 +72,12 @@ pub struct Introduction {
     pub(crate) encryption: Option<(u16, u16)>,
     pub(crate) certified: Option<String>,
     pub(crate) certificate_hash: Option<Vec<u8>>,
+    /// Whether the client has connected to a Unix socket. Older releases do not send this field and the next.
+    #[serde(default)]
+    pub(crate) is_unix: bool,
+    /// The follower's trusted proxies and host names.
+    #[serde(default)]
+    pub(crate) proxies: Proxies,
 }
 
 /// A follower's open connection to the leader, ready to relay one client's bytes.
@@ -99,7 +106,7 @@ pub async fn route(
             // reason: a leader that is stopped or cut off does not answer.
             let introduced = pin!(timeout_at(
                 deadline,
-                introduce(&**peers, leader, stream, protocol)
+                introduce(node, &**peers, leader, stream, protocol)
             ));
             if let Either::Left((Ok(Ok(tunnel)), _)) =
                 select(introduced, peers.leader_lost(leader)).await
@@ -124,6 +131,7 @@ pub fn no_leader() -> Failure {
 }
 
 async fn introduce(
+    node: &Node,
     peers: &dyn Peers,
     leader: u64,
     stream: &Stream,
@@ -136,6 +144,8 @@ async fn introduce(
         encryption: stream.encryption_numbers(),
         certified: stream.certified(),
         certificate_hash: stream.certificate_hash().map(<[u8]>::to_vec),
+        is_unix: stream.is_unix(),
+        proxies: stream.proxies(node).clone(),
     })?;
     let length = u16::try_from(introduction.len()).map_err(io::Error::other)?;
     let mut tunnel = peers.dial(leader).await?;

@@ -12,6 +12,7 @@ use tokio::sync::mpsc;
 use crate::admission::Connections;
 use crate::buffers::Buffers;
 use crate::login::Logins;
+use crate::proxies::Proxies;
 use crate::relay::Peers;
 use crate::stream::Stream;
 use crate::tls::Tls;
@@ -26,6 +27,8 @@ pub struct Shared {
     pub(crate) resp: OnceLock<Box<dyn Any + Send + Sync>>,
     /// The TLS configuration, which the server sets if it has a certificate. Without it, clients cannot use TLS.
     pub tls: OnceLock<Tls>,
+    /// The trusted proxies and the host names. The server sets them before it accepts clients.
+    pub proxies: OnceLock<Proxies>,
     /// The interface to the other nodes of the cluster. The server sets it if this node belongs to a cluster.
     pub peers: OnceLock<Box<dyn Peers>>,
     /// The channel that passes connections relayed by followers to the HTTP listener.
@@ -53,6 +56,7 @@ impl Listening for Node {
                 logins: Logins::default(),
                 resp: OnceLock::new(),
                 tls: OnceLock::new(),
+                proxies: OnceLock::new(),
                 peers: OnceLock::new(),
                 relayed_http: OnceLock::new(),
             })

@@ -10,7 +10,7 @@
 
 use std::io::{self, IoSlice};
 use std::mem;
-use std::net::SocketAddr;
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
@@ -18,20 +18,27 @@ use std::time::Duration;
 
 use bytes::{Buf, Bytes};
 use nodedb_bridge::replica::Replica;
-use tokio::io::{AsyncRead, AsyncWrite, DuplexStream, ReadBuf};
-use tokio::net::TcpStream;
+use nodedb_types::wire;
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, DuplexStream, ReadBuf};
+use tokio::net::{TcpStream, UnixStream};
 use tokio_rustls::rustls::{CipherSuite, ProtocolVersion};
 use tokio_rustls::server::TlsStream;
 
 use crate::admission::Admission;
 use crate::client_certificate::common_name;
+use crate::proxies::Proxies;
 use crate::relay::{Introduction, Tunnel};
-use crate::tls::Tls;
-use nodedb_control::node::activity::{Encryption, Protocol};
+use crate::shared::Listening;
+use crate::tls::{POSTGRES_ALPN, Tls};
+use nodedb_control::node::Node;
+use nodedb_control::node::activity::{Encryption, Origin, Protocol, Via};
 
 /// How long a handshake may take. A client that stops in the middle of it would hold a socket without
 /// being a session.
 const HANDSHAKE_MAX: Duration = Duration::from_secs(10);
+
+/// The address that stands for the clients of a Unix socket.
+pub(crate) const UNIX_CLIENT: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 0);
 
 pub struct Stream {
     transport: Transport,
@@ -40,11 +47,15 @@ pub struct Stream {
     /// The leader whose lease it checks.
     lease: Option<Arc<Replica>>,
     has_read: bool,
+    /// The address of a TCP client. It is read once, because a socket that was reset no longer has it.
+    peer: Option<SocketAddr>,
     pub(crate) admission: Admission,
 }
 
 enum Transport {
     Plain(TcpStream),
+    /// A Unix socket, and the port in its name. It is never encrypted.
+    Unix(UnixStream, u16),
     /// On the heap, because it is much larger than a plain connection.
     Tls(Box<Encrypted>),
     /// Through a follower.
@@ -71,6 +82,7 @@ macro_rules! on_transport {
     ($stream:expr, $method:ident($($argument:expr),*), $closed:expr) => {
         match &mut $stream.transport {
             Transport::Plain(socket) => Pin::new(socket).$method($($argument),*),
+            Transport::Unix(socket, _) => Pin::new(socket).$method($($argument),*),
             Transport::Tls(tls) => Pin::new(&mut tls.stream).$method($($argument),*),
             Transport::Relayed(relayed) => Pin::new(&mut relayed.0).$method($($argument),*),
             Transport::InProcess(pipe) => Pin::new(pipe).$method($($argument),*),
@@ -86,6 +98,7 @@ impl Stream {
             unread: Bytes::new(),
             lease: None,
             has_read: false,
+            peer: None,
             admission: Admission::default(),
         }
     }
@@ -95,7 +108,15 @@ impl Stream {
         let _ = socket.set_nodelay(true);
         Stream {
             admission,
+            peer: socket.peer_addr().ok(),
             ..Stream::over(Transport::Plain(socket))
+        }
+    }
+
+    pub(crate) fn unix(socket: UnixStream, port: u16, admission: Admission) -> Stream {
+        Stream {
+            admission,
+            ..Stream::over(Transport::Unix(socket, port))
         }
     }
 
@@ -118,20 +139,61 @@ impl Stream {
         match &self.transport {
             Transport::Plain(socket) => Some(socket),
             Transport::Tls(tls) => Some(tls.stream.get_ref().0),
-            Transport::Relayed(_) | Transport::InProcess(_) | Transport::Closed => None,
+            _ => None,
         }
     }
 
     /// The client's address.
     pub fn client(&self) -> Option<SocketAddr> {
-        let relayed = self.introduction().and_then(|known| known.client);
-        relayed.or_else(|| self.socket()?.peer_addr().ok())
+        match &self.transport {
+            Transport::Relayed(relayed) => relayed.1.client,
+            Transport::Unix(..) => Some(UNIX_CLIENT),
+            _ => self.peer,
+        }
     }
 
     /// The address that the client has connected to.
     pub(crate) fn server(&self) -> Option<SocketAddr> {
-        let relayed = self.introduction().and_then(|known| known.server);
-        relayed.or_else(|| self.socket()?.local_addr().ok())
+        match &self.transport {
+            Transport::Relayed(relayed) => relayed.1.server,
+            Transport::Unix(_, port) => Some(SocketAddr::new(UNIX_CLIENT.ip(), *port)),
+            _ => self.socket()?.local_addr().ok(),
+        }
+    }
+
+    /// Whether the client has connected to a Unix socket, of this node or of the follower that relays it.
+    pub(crate) fn is_unix(&self) -> bool {
+        matches!(self.transport, Transport::Unix(..))
+            || self.introduction().is_some_and(|known| known.is_unix)
+    }
+
+    /// The trusted proxies and host names of the node that the client has connected to.
+    pub(crate) fn proxies<'a>(&'a self, node: &'a Node) -> &'a Proxies {
+        match self.introduction() {
+            Some(introduction) => &introduction.proxies,
+            None => node.shared().proxies.get_or_init(Proxies::default),
+        }
+    }
+
+    /// Describes the connection as it is now, for logins and sessions.
+    pub(crate) fn origin(&self, node: &Node, protocol: Protocol) -> Origin {
+        let client = self.client();
+        let remote = client
+            .map(|client| client.ip().to_canonical())
+            .filter(|ip| !ip.is_loopback());
+        let via = match remote {
+            Some(peer) if self.proxies(node).trusts(peer) => Via::Proxy { is_secure: true },
+            None if self.is_unix() => Via::UnixSocket,
+            _ => Via::Direct,
+        };
+        Origin {
+            database: None,
+            protocol,
+            client,
+            server: self.server(),
+            encryption: self.encryption(),
+            via,
+        }
     }
 
     /// Makes the connection check the leader's lease after each read, so that it works only while `replica` is the leader.
@@ -171,6 +233,39 @@ impl Stream {
             [0x16] | [0x16, 3] | [0x16, 3, 1..=4] => self.encrypt(tls, protocol).await,
             _ => Ok(()),
         }
+    }
+
+    /// Opens the connection as [`Stream::open`] does, and returns whether the client speaks PostgreSQL's protocol or the
+    /// native one. Returns `usual` unless the TLS handshake or the client's first packet shows that.
+    pub(crate) async fn detect(
+        &mut self,
+        tls: Option<&Tls>,
+        usual: Protocol,
+    ) -> io::Result<Protocol> {
+        self.open(tls, usual).await?;
+        let mut first = [0; wire::HEADER_BYTES + 4];
+        let read = match &mut self.transport {
+            Transport::Plain(socket) => socket.peek(&mut first).await?,
+            Transport::Unix(socket, _) => {
+                let read = socket.read(&mut first).await?;
+                self.unread = Bytes::copy_from_slice(&first[..read]);
+                read
+            }
+            Transport::Tls(tls) => {
+                return Ok(match tls.stream.get_ref().1.alpn_protocol() {
+                    Some(wire::ALPN) => Protocol::Native,
+                    Some(POSTGRES_ALPN) => Protocol::Postgres,
+                    _ => usual,
+                });
+            }
+            _ => 0,
+        };
+        Ok(match first[..read] {
+            // A big-endian length, and then the major version 3, or 1234 for a special request.
+            [0, 0, _, _, 0, 3, ..] | [0, 0, _, _, 0x04, 0xD2, ..] => Protocol::Postgres,
+            _ if first.ends_with(&wire::MAGIC.to_le_bytes()) => Protocol::Native,
+            _ => usual,
+        })
     }
 
     /// Does the TLS handshake, as the server. When it fails, the connection is closed and the reason is

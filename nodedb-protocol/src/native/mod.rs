@@ -57,7 +57,6 @@ const AT_ONCE_BYTES: usize = 512 << 10;
 
 /// Serves one client of the native protocol until it disconnects or violates the protocol.
 pub async fn serve(mut stream: Stream, worker: Rc<Worker>) {
-    let client = stream.client();
     let opened = stream.open(worker.node.shared().tls.get(), Protocol::Native);
     // reason: a client that says nothing holds a connection.
     let opened = tokio::time::timeout(login::AUTHENTICATION_TIMEOUT, opened);
@@ -71,13 +70,7 @@ pub async fn serve(mut stream: Stream, worker: Rc<Worker>) {
     {
         return;
     }
-    let origin = Origin {
-        database: None,
-        protocol: Protocol::Native,
-        client,
-        server: stream.server(),
-        encryption: stream.encryption(),
-    };
+    let origin = stream.origin(&worker.node, Protocol::Native);
     let (certified, admission) = (stream.certified(), stream.admission.clone());
     let (read, write) = tokio::io::split(stream);
     let mut connection = Connection {

@@ -4,15 +4,14 @@
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
+use crate::network::{self, Network, contains};
+
 /// The private hosts and networks to which the server may open outbound connections.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct AllowList {
     names: Vec<String>,
     networks: Vec<Network>,
 }
-
-/// An address and the length of its prefix.
-type Network = (IpAddr, u32);
 
 const fn v4(a: u8, b: u8, c: u8, bits: u32) -> Network {
     (IpAddr::V4(Ipv4Addr::new(a, b, c, 0)), bits)
@@ -45,14 +44,6 @@ const NOT_PUBLIC: [Network; 16] = [
     v6(0x2002, 0, 16),
 ];
 
-fn contains((network, bits): &Network, address: IpAddr) -> bool {
-    match (network, address) {
-        (IpAddr::V4(a), IpAddr::V4(b)) => (a.to_bits() ^ b.to_bits()).leading_zeros() >= *bits,
-        (IpAddr::V6(a), IpAddr::V6(b)) => (a.to_bits() ^ b.to_bits()).leading_zeros() >= *bits,
-        _ => false,
-    }
-}
-
 impl AllowList {
     /// Reads host names, addresses and networks such as `10.0.0.0/8`, separated by commas.
     pub fn parse(text: &str) -> Result<AllowList, String> {
@@ -63,20 +54,9 @@ impl AllowList {
             .filter(|entry| !entry.is_empty())
         {
             let invalid = || format!("\"{entry}\" is not a host name, an address or a network");
-            let (host, bits) = entry
-                .split_once('/')
-                .map_or((entry, None), |(host, bits)| (host, Some(bits)));
-            if let Ok(address) = host.parse::<IpAddr>() {
-                let all = if address.is_ipv4() { 32 } else { 128 };
-                let bits = bits.map_or(Some(all), |bits| bits.parse().ok());
-                list.networks.push((
-                    address,
-                    bits.filter(|bits| *bits <= all).ok_or_else(invalid)?,
-                ));
-            } else if entry
-                .bytes()
-                .all(|byte| byte.is_ascii_alphanumeric() || b".-_".contains(&byte))
-            {
+            if let Some(network) = network::parse(entry) {
+                list.networks.push(network);
+            } else if network::is_host_name(entry) {
                 list.names.push(entry.to_owned());
             } else {
                 return Err(invalid());

@@ -20,7 +20,7 @@ use nodedb_control::shutdown::{self, FAREWELL};
 use nodedb_query::settings::FollowerReads;
 use nodedb_types::role::Role;
 use nodedb_types::scram::{BOUND_MECHANISM, MECHANISM};
-use nodedb_types::{Failure, Result, SqlState};
+use nodedb_types::{Failure, Result, SqlState, access_token};
 
 use super::copy::{copy, copy_to};
 use super::extended::{Extended, NextStep, execute};
@@ -52,13 +52,7 @@ pub async fn serve(stream: Stream, worker: Rc<Worker>) {
     let Ok(secret) = nodedb_control::random::random::<32>() else {
         return;
     };
-    let origin = Origin {
-        database: None,
-        protocol: Protocol::Postgres,
-        client: stream.client(),
-        server: stream.server(),
-        encryption: None,
-    };
+    let origin = stream.origin(&worker.node, Protocol::Postgres);
     let mut socket = Socket::new(stream, worker.node.shared().buffers.clone());
     let shutdown = &worker.node.shutdown;
     let started = in_time(start(&mut socket, &worker, origin, &secret));
@@ -269,6 +263,14 @@ async fn authenticate(
     parameters: &[(String, String)],
 ) -> Result<Arc<Role>, End> {
     let user = user(parameters).map_err(End::Broken)?;
+    // A role may have this name, and an ordinary password.
+    if user == access_token::USER && worker.node.catalogs.shared().role(user).is_none() {
+        login::check_encrypted(origin).map_err(End::Broken)?;
+        reply::authentication(&mut socket.out, &Authentication::Cleartext);
+        let token = frame::said(&socket.proof().await?).map_err(End::Broken)?;
+        let role = login::with_token(&worker.node, token.trim_end_matches('\0'), origin);
+        return role.await.map_err(End::Broken);
+    }
     let certified = socket.stream.certified();
     let demand = login::demand(&worker.node, user, origin, certified.as_deref());
     let asked = match demand.map_err(End::Broken)? {

@@ -34,8 +34,8 @@ pub async fn answer(socket: &mut Socket, tls: Option<&Tls>) -> Result<(), End> {
         // Data that arrives before the answer may come from a man in the middle.
         return Err(violation("received unencrypted data after SSL request"));
     }
-    // A connection is encrypted once.
-    let tls = tls.filter(|_| socket.stream.encryption().is_none());
+    // A connection is encrypted once, and a Unix socket never.
+    let tls = tls.filter(|_| socket.stream.encryption().is_none() && !socket.stream.is_unix());
     let answer = if tls.is_some() { b"S" } else { b"N" };
     socket.out.extend_from_slice(answer);
     socket.flush().await?;

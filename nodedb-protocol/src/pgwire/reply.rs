@@ -34,6 +34,8 @@ pub fn encoded(out: &mut BytesMut, text: &str, encoding: Encoding) {
 /// An authentication message from the server to the client.
 pub enum Authentication<'a> {
     Ok,
+    /// Asks for the password as it is. This is used only for access tokens.
+    Cleartext,
     /// Offers the SASL mechanisms from which the client may choose.
     Mechanisms(&'a [&'a str]),
     Challenge(&'a str),
@@ -43,6 +45,7 @@ pub enum Authentication<'a> {
 pub fn authentication(out: &mut BytesMut, said: &Authentication<'_>) {
     message(out, b'R', |out| match said {
         Authentication::Ok => out.put_u32(0),
+        Authentication::Cleartext => out.put_u32(3),
         Authentication::Mechanisms(names) => {
             out.put_u32(10);
             names.iter().for_each(|name| string(out, name));

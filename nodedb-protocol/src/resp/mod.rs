@@ -92,7 +92,7 @@ use crate::login;
 use crate::relay;
 use crate::shared::Listening;
 use crate::stream::Stream;
-use nodedb_control::node::activity::{Origin, Protocol};
+use nodedb_control::node::activity::Protocol;
 use nodedb_control::node::{Counters, Worker};
 use nodedb_control::shutdown::FAREWELL;
 
@@ -105,7 +105,6 @@ const READ_BYTES: usize = 16 << 10;
 
 /// Serves one Redis client until it disconnects or violates the protocol.
 pub async fn serve(mut stream: Stream, worker: Rc<Worker>) {
-    let client = stream.client();
     let opened = stream.open(worker.node.shared().tls.get(), Protocol::Resp);
     // reason: a client that says nothing holds a connection.
     let opened = tokio::time::timeout(login::AUTHENTICATION_TIMEOUT, opened);
@@ -116,13 +115,7 @@ pub async fn serve(mut stream: Stream, worker: Rc<Worker>) {
     if !relay::is_served_here(&worker.node, &mut stream, Protocol::Resp).await {
         return;
     }
-    let origin = Origin {
-        database: None,
-        protocol: Protocol::Resp,
-        client,
-        server: stream.server(),
-        encryption: stream.encryption(),
-    };
+    let origin = stream.origin(&worker.node, Protocol::Resp);
     Counters::add(&worker.node.counters.connections, 1);
     let client = Client::new(
         worker.clone(),

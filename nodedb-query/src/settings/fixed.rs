@@ -59,7 +59,7 @@ pub(super) static TABLE: &[Definition] = &[
     fact("track_activity_query_size", "4kB", "Length to which the statement of an idle session is cut."),
     fact("track_commit_timestamp", "off", "Commit times are not kept by transaction id."),
     single("transform_null_equals", "off", off),
-    fact("unix_socket_directories", "", "The server has no Unix sockets."),
+    fact("unix_socket_directories", "", "Always empty. The server's setting is unix_socket_dir."),
     fact("wal_block_size", "8192", SIZE),
     fact("wal_level", "minimal", REPLICATION),
     fact("wal_segment_size", "16MB", SIZE),

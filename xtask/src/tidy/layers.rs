@@ -61,8 +61,8 @@ const ORDERS: &[(&str, &str)] = &[
     ("nodedb-planner", "plan access relational small live"),
     (
         "nodedb-protocol",
-        "buffers client_certificate client_schema text_file tls listener outbound line otlp \
-         pgwire resp http native relayed",
+        "buffers client_certificate client_schema network text_file tls listener outbound line otlp \
+         pgwire resp http native relayed sql_ports",
     ),
     (
         "nodedb-query",
@@ -71,7 +71,7 @@ const ORDERS: &[(&str, &str)] = &[
     (
         "nodedb-server",
         "data_dir local_models planted time backup log processors config certificate jobs memory \
-         sockets temporary traces planes cluster embedded node",
+         unix_socket sockets temporary traces planes cluster embedded node",
     ),
     (
         "nodedb-services",
