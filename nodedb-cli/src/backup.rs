@@ -18,7 +18,7 @@ pub struct Backup {
     /// Where the backup goes: a new directory, or one with an earlier backup of the same node
     directory: PathBuf,
     /// The server, which must run on this machine
-    #[arg(long, default_value = crate::URL)]
+    #[arg(long, default_value = crate::URL, env = crate::URL_VARIABLE, hide_env_values = true)]
     pub url: String,
 }
 

@@ -1,14 +1,14 @@
 //! `ndb cluster`: creates a cluster, shows it, and changes its members.
 
 pub mod local;
+mod status;
 
 use std::io::Write;
 use std::path::PathBuf;
 
 use anyhow::Result;
 use clap::{Args, Subcommand};
-use comfy_table::{Table, presets};
-use nodedb_server::cluster::{self, NodeInfo};
+use nodedb_server::cluster;
 use nodedb_server::log;
 use nodedb_server::node::init_cluster;
 use nodedb_types::role::OWNER;
@@ -37,7 +37,11 @@ enum Action {
     /// Print the join token
     Token,
     /// Show the nodes, as the running node of this data directory knows them
-    Status,
+    Status {
+        /// Ask this server instead, which needs a login and a leader; NODEDB_URL is used if the data directory is no node's
+        #[arg(long)]
+        url: Option<String>,
+    },
     /// Remove a node permanently
     Remove {
         /// The node's number
@@ -68,7 +72,7 @@ pub fn run(arguments: Cluster) -> Result<()> {
         Action::Local(options) => local::run(&options)?,
         Action::Init { shards } => print_token(&init_cluster(dir, shards)?)?,
         Action::Token => writeln!(out, "{}", cluster::token(dir)?)?,
-        Action::Status => writeln!(out, "{}", table(cluster::status(dir)?).trim_fmt())?,
+        Action::Status { url } => status::print(dir, url.as_deref())?,
         Action::Remove { node } => {
             cluster::remove(dir, node)?;
             writeln!(out, "node {node} is removed")?;
@@ -92,26 +96,4 @@ fn print_token(token: &str) -> Result<()> {
          Start this node with ndb serve, and each new one with ndb serve --join ADDRESS:6434 --join-token TOKEN."
     )?;
     Ok(())
-}
-
-fn table(nodes: Vec<NodeInfo>) -> Table {
-    let mut table = Table::new();
-    table.load_preset(presets::NOTHING);
-    table.set_header([
-        "id", "role", "pg", "http", "native", "peer", "lag", "version", "problem",
-    ]);
-    for node in nodes {
-        table.add_row([
-            node.id.to_string(),
-            node.role.to_owned(),
-            node.pg.unwrap_or_default(),
-            node.http.unwrap_or_default(),
-            node.native.unwrap_or_default(),
-            node.peer,
-            (node.lag_seconds).map_or(String::new(), |lag| format!("{lag:.3} s")),
-            node.version.unwrap_or_default(),
-            node.problem.unwrap_or_default(),
-        ]);
-    }
-    table
 }

@@ -25,24 +25,21 @@ mod triggers;
 mod types;
 
 use std::io::Write;
+use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, anyhow, bail};
 use clap::Args;
 use futures::TryStreamExt;
 use nodedb_types::quote::quoted;
-use nodedb_types::role::OWNER;
-use tokio_postgres::config::Host;
 use tokio_postgres::error::SqlState;
-use tokio_postgres::{Client, Config, NoTls, SimpleQueryMessage};
+use tokio_postgres::{Client, SimpleQueryMessage};
 
 use crate::exit::Exit;
 use crate::login;
 use schema::{Schema, Table};
 use script::Script;
 
-/// The default URL of the server, for PostgreSQL's protocol.
-pub const URL: &str = "postgres://nodedb@127.0.0.1:6432/nodedb";
 /// The dump's session runs no code of a user (S3): it finds only `pg_catalog`, cannot write, and refuses a view that has
 /// taken the name of a table or a sequence. With the empty path, every name in a definition comes with its schema.
 /// Definitions are dumped as they are stored, so a load changes none of them.
@@ -55,8 +52,8 @@ const COPY_BYTES: usize = 8 << 20;
 pub struct Dump {
     /// The file to write; otherwise standard output
     file: Option<PathBuf>,
-    /// The server, over PostgreSQL's protocol
-    #[arg(long, default_value = URL)]
+    /// The server
+    #[arg(long, default_value = crate::URL, env = crate::URL_VARIABLE, hide_env_values = true)]
     url: String,
     /// Leave out what PostgreSQL does not know: tables with vectors or places, other indexes than
     /// btree, change streams, property graphs
@@ -68,40 +65,6 @@ pub struct Dump {
     /// Leave out privileges: GRANT, REVOKE and ALTER DEFAULT PRIVILEGES
     #[arg(long)]
     no_privileges: bool,
-}
-
-/// Connects over PostgreSQL's protocol.
-pub async fn connect(url: &str) -> Result<Client> {
-    if url.starts_with("ndb") {
-        bail!("this command needs a PostgreSQL URL: postgres://user@host:port/nodedb");
-    }
-    let (config, server) = configured(url, 6432)?;
-    let connected = config.connect(NoTls).await;
-    let (client, connection) = connected.with_context(|| format!("no connection to {server}"))?;
-    tokio::spawn(async move {
-        // The pending request gets the connection's error.
-        let _ = connection.await;
-    });
-    Ok(client)
-}
-
-/// Parses a URL into connection settings, and adds the user's stored password. Also returns the server's `host:port`.
-pub fn configured(url: &str, usual_port: u16) -> Result<(Config, String)> {
-    let mut config: Config = url.parse().context("invalid server address")?;
-    let host = match config.get_hosts().first() {
-        Some(Host::Tcp(host)) => host.clone(),
-        _ => "localhost".to_owned(),
-    };
-    let server = format!(
-        "{host}:{}",
-        config.get_ports().first().unwrap_or(&usual_port)
-    );
-    if config.get_password().is_none()
-        && let Some(password) = login::known(config.get_user().unwrap_or(OWNER), &server)
-    {
-        config.password(password);
-    }
-    Ok((config, server))
 }
 
 /// Formats the error of a failed statement for the user.
@@ -118,7 +81,7 @@ pub fn told(error: &tokio_postgres::Error) -> String {
 }
 
 pub async fn run(dump: &Dump) -> Result<Exit> {
-    let client = connect(&dump.url).await?;
+    let client = login::connect_postgres(&dump.url).await?;
     let Some(path) = &dump.file else {
         // Rows are written in large pieces.
         return write(&client, dump, &mut std::io::stdout().lock()).await;
@@ -147,7 +110,12 @@ pub async fn run(dump: &Dump) -> Result<Exit> {
 
 async fn write_file(client: &Client, dump: &Dump, path: &Path) -> Result<Exit> {
     let cannot = || format!("cannot write {}", path.display());
-    let file = std::fs::File::create(path).with_context(cannot)?;
+    // A dump has all rows, and the keys of models and webhooks. A file that an earlier dump has left may be readable by
+    // others, so it is not reused. If it cannot be removed, the next call fails.
+    let _ = std::fs::remove_file(path);
+    let mut options = std::fs::File::options();
+    options.write(true).create_new(true).mode(0o600);
+    let file = options.open(path).with_context(cannot)?;
     let mut out = std::io::BufWriter::new(file);
     let exit = write(client, dump, &mut out).await?;
     let file = out.into_inner().with_context(cannot)?;

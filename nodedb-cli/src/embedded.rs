@@ -4,7 +4,8 @@ use std::path::Path;
 use std::sync::Arc;
 
 use anyhow::Result;
-use nodedb_client::{Client, SqlState};
+use nodedb_client::Client;
+use nodedb_server::data_dir::served;
 use nodedb_server::log::{self, LevelFilter, LogConfig};
 use nodedb_server::{Addresses, Config, Node};
 
@@ -39,12 +40,12 @@ impl Embedded {
             ..Config::default()
         };
         let node = Node::open_with(&config, Some(Arc::new(LocalFiles))).map_err(|failure| {
-            match failure.code() {
-            SqlState::ObjectInUse => failure.with_hint(
-                "If a server is using the directory, connect with ndb sql, or with ndb import --url ndb://127.0.0.1:6433.",
-            ),
-            _ => failure,
-        }
+            match served::url(data_dir) {
+                Some(url) => failure.with_hint(format!(
+                    "A server is using the directory. Connect with ndb sql --url {url}."
+                )),
+                None => failure,
+            }
         })?;
         let client = Client::connect_exclusive(node.own_url()).await?;
         Ok(Embedded { node, client })

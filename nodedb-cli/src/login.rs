@@ -1,4 +1,4 @@
-//! Finds the credentials for a connection. The password comes from the URL, `PGPASSWORD`, `~/.pgpass` or a prompt. An
+//! Connects to the server of a URL, over either protocol. The password comes from the URL, `PGPASSWORD`, `~/.pgpass` or a prompt. An
 //! access token in `NODEDB_TOKEN` replaces user and password, unless the URL names a user.
 
 use std::io::{BufRead, IsTerminal, Write};
@@ -7,11 +7,14 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, bail};
 use clap::Args;
-use nodedb_client::{Client, Failure, SqlState};
+use nodedb_client::{Client, Failure, SqlState, Transport, Url};
 use nodedb_types::access_token;
+use nodedb_types::database::DEFAULT_DATABASE;
 use nodedb_types::quote::quoted;
 use nodedb_types::role::OWNER;
 use nodedb_types::scram::Verifier;
+use tokio_postgres::NoTls;
+use tokio_postgres::config::SslMode;
 
 use crate::exit::Exit;
 use crate::{URL, not_connected};
@@ -19,40 +22,24 @@ use crate::{URL, not_connected};
 /// The environment variable with an access token.
 const TOKEN: &str = "NODEDB_TOKEN";
 
-/// A URL without a password.
-#[derive(PartialEq, Eq, Debug)]
-struct Place<'a> {
-    scheme: &'a str,
-    user: &'a str,
-    /// Host and port, and options.
-    rest: &'a str,
+/// Returns the URL of `--url`, or else that of the environment.
+pub fn chosen_url(option: Option<&str>) -> Option<String> {
+    option
+        .map(str::to_owned)
+        .or_else(|| std::env::var(crate::URL_VARIABLE).ok())
 }
 
-/// `None` of a URL that has a password.
-fn place(url: &str) -> Option<Place<'_>> {
-    let (scheme, rest) = url.split_once("://").unwrap_or(("ndb", url));
-    let (user, rest) = rest.rsplit_once('@').unwrap_or(("", rest));
-    let has_password = user.contains(':') || rest.contains("pass=");
-    (!has_password).then_some(Place { scheme, user, rest })
-}
-
-fn with_password(place: &Place<'_>, password: &str) -> String {
-    let Place { scheme, user, rest } = place;
-    let plain = |byte: u8| byte.is_ascii_alphanumeric();
-    let bytes = password.bytes();
-    let encoded = bytes.map(|byte| match plain(byte) {
-        true => char::from(byte).to_string(),
-        false => format!("%{byte:02x}"),
-    });
-    format!("{scheme}://{user}:{}@{rest}", encoded.collect::<String>())
+/// Whether a text begins with the scheme of a server's URL.
+pub fn is_url(text: &str) -> bool {
+    matches!(
+        text.split_once("://"),
+        Some(("ndb" | "ndbs" | "postgres" | "postgresql", _))
+    )
 }
 
 /// The password that a file of PostgreSQL's form has for a user and a server: lines of
 /// `host:port:database:user:password`, where `*` stands for anything and `\` takes the meaning of `:`.
-fn kept(file: &str, user: &str, server: &str) -> Option<String> {
-    let server = server.split(['?', '/']).next().unwrap_or_default();
-    let (host, port) = server.rsplit_once(':').unwrap_or((server, "6433"));
-    let wanted = [host, port, "nodedb", user];
+fn kept(file: &str, wanted: [&str; 4]) -> Option<String> {
     file.lines()
         .filter(|line| !line.starts_with('#'))
         .find_map(|line| {
@@ -77,8 +64,12 @@ fn kept(file: &str, user: &str, server: &str) -> Option<String> {
         })
 }
 
-/// Returns the user's password for `server` (`host:port`) from `PGPASSWORD` or the password file.
-pub fn known(user: &str, server: &str) -> Option<String> {
+/// Returns the user's password from `PGPASSWORD`, or from the first line of the password file that fits one of the servers.
+pub fn known<'a>(
+    user: &str,
+    database: &str,
+    mut servers: impl Iterator<Item = (&'a str, u16)>,
+) -> Option<String> {
     let from_file = || {
         let home = std::env::var_os("HOME")?;
         let file = std::env::var_os("PGPASSFILE").map(PathBuf::from);
@@ -91,7 +82,12 @@ pub fn known(user: &str, server: &str) -> Option<String> {
             );
             return None;
         }
-        kept(&std::fs::read_to_string(file).ok()?, user, server)
+        let text = std::fs::read_to_string(file).ok()?;
+        servers.find_map(|(host, port)| {
+            let of = |database| kept(&text, [host, &port.to_string(), database, user]);
+            // A role has the same password in all databases.
+            of(database).or_else(|| of(DEFAULT_DATABASE))
+        })
     };
     std::env::var("PGPASSWORD").ok().or_else(from_file)
 }
@@ -106,12 +102,64 @@ fn asked(prompt: &str) -> std::io::Result<String> {
     Ok(line.trim_end_matches(['\r', '\n']).to_owned())
 }
 
-/// Connects to a server, with a password if one is known or needed.
+/// Connects to a server over the native protocol, with a password if one is known or needed.
 pub async fn connect(url: &str) -> Result<Client, Failure> {
-    let Some(place) = place(url) else {
-        return Client::connect_exclusive(url).await;
-    };
-    if place.user.is_empty()
+    with_credentials(url, Client::connect_exclusive_to).await
+}
+
+/// Connects as [`connect`] does, but over PostgreSQL's protocol.
+pub async fn connect_postgres(url: &str) -> Result<tokio_postgres::Client, Failure> {
+    with_credentials(url, async |url: &Url| {
+        url.connect_postgres(async |transport| start_postgres(url, transport).await)
+            .await
+    })
+    .await
+}
+
+async fn start_postgres(
+    url: &Url,
+    transport: Transport,
+) -> Result<tokio_postgres::Client, Failure> {
+    let mut config = tokio_postgres::Config::new();
+    config
+        .user(url.user())
+        .password(url.secret())
+        .dbname(url.database());
+    if let Some(options) = url.options() {
+        config.options(options);
+    }
+    // The transport does the encryption.
+    let started = config
+        .ssl_mode(SslMode::Disable)
+        .connect_raw(transport, NoTls);
+    let (client, connection) = started.await.map_err(|error| {
+        let Some(refusal) = error.as_db_error() else {
+            let message = format!("the connection failed: {:#}", anyhow::Error::new(error));
+            return Failure::new(SqlState::IoError, message);
+        };
+        let code = match refusal.code().code() {
+            "28P01" => SqlState::InvalidPassword,
+            "28000" => SqlState::InvalidAuthorization,
+            _ => SqlState::IoError,
+        };
+        let failure = Failure::new(code, refusal.message());
+        refusal.hint().into_iter().fold(failure, Failure::with_hint)
+    })?;
+    // The pending request gets the connection's error.
+    tokio::spawn(connection);
+    Ok(client)
+}
+
+/// Calls `open` with the URL and the credentials that are known. On a terminal it asks for a password that is missing.
+async fn with_credentials<T>(
+    url: &str,
+    open: impl AsyncFn(&Url) -> Result<T, Failure>,
+) -> Result<T, Failure> {
+    let url = Url::parse(url)?;
+    if !url.secret().is_empty() {
+        return open(&url).await;
+    }
+    if !url.names_user()
         && let Ok(token) = std::env::var(TOKEN)
     {
         if access_token::role_of(&token).is_none() {
@@ -119,23 +167,18 @@ pub async fn connect(url: &str) -> Result<Client, Failure> {
             let failure = Failure::new(SqlState::InvalidParameterValue, message);
             return Err(failure.with_hint("CREATE TOKEN makes one."));
         }
-        let user = access_token::USER;
-        return Client::connect_exclusive(&with_password(&Place { user, ..place }, &token)).await;
+        return open(&url.with_login(access_token::USER, &token)).await;
     }
-    let name = if place.user.is_empty() {
-        OWNER
-    } else {
-        place.user
-    };
-    if let Some(password) = known(name, place.rest) {
-        return Client::connect_exclusive(&with_password(&place, &password)).await;
+    let name = url.user();
+    if let Some(password) = known(name, url.database(), url.servers()) {
+        return open(&url.with_login(name, &password)).await;
     }
-    match Client::connect_exclusive(url).await {
+    match open(&url).await {
         Err(failure)
             if failure.code() == SqlState::InvalidPassword && std::io::stdin().is_terminal() =>
         {
             let password = asked(&format!("Password for user {name}: ")).map_err(|_| failure)?;
-            Client::connect_exclusive(&with_password(&place, &password)).await
+            open(&url.with_login(name, &password)).await
         }
         Err(failure) if failure.code() == SqlState::InvalidPassword => Err(failure.with_hint(
             "Set the password in PGPASSWORD, in ~/.pgpass, or in the URL: ndb://user:password@host.",
@@ -150,7 +193,7 @@ pub struct Passwd {
     #[arg(default_value = OWNER)]
     user: String,
     /// The server
-    #[arg(long, default_value = URL)]
+    #[arg(long, default_value = URL, env = crate::URL_VARIABLE, hide_env_values = true)]
     url: String,
 }
 
@@ -190,19 +233,9 @@ mod tests {
     #[test]
     fn passwords_of_a_file() {
         let file = "# a comment\nhost:1:nodedb:ada:a\\:b\\\\c\n*:*:*:bob:x:y\n";
-        assert_eq!(kept(file, "ada", "host:1").as_deref(), Some("a:b\\c"));
-        assert_eq!(kept(file, "ada", "host:2"), None);
-        assert_eq!(kept(file, "bob", "other").as_deref(), Some("x:y"));
-    }
-
-    #[test]
-    fn urls_get_a_password() {
-        assert_eq!(place("ndb://ada:x@host:1"), None);
-        let place = place("ndbs://ada@host:1?ca=f").expect("no password");
-        assert_eq!(with_password(&place, "a@b"), "ndbs://ada:a%40b@host:1?ca=f");
-        assert_eq!(
-            kept("host:1:*:ada:x", "ada", place.rest).as_deref(),
-            Some("x")
-        );
+        let of = |host, port, user| kept(file, [host, port, "nodedb", user]);
+        assert_eq!(of("host", "1", "ada").as_deref(), Some("a:b\\c"));
+        assert_eq!(of("host", "2", "ada"), None);
+        assert_eq!(of("other", "1", "bob").as_deref(), Some("x:y"));
     }
 }

@@ -45,6 +45,8 @@ use shell::Shell;
 const DATA_DIR: &str = "./ndb-data";
 const DEMO_DIR: &str = "./ndb-demo";
 const URL: &str = "ndb://127.0.0.1:6433";
+/// The environment variable that replaces `--url`.
+const URL_VARIABLE: &str = "NODEDB_URL";
 /// Exit code for wrong arguments, as for those that the parser of them finds.
 const MISUSED: u8 = 2;
 /// Exit code when the reader has closed the output (`| head`), as a shell gives it for a program
@@ -63,7 +65,7 @@ Exit codes: 0 all went well, 1 a command of the shell failed, 2 wrong arguments 
 struct Cli {
     #[command(subcommand)]
     command: Option<Command>,
-    /// Data directory of the embedded node that a plain `ndb` opens
+    /// Data directory of the embedded node that a plain `ndb` opens, or the URL of a server
     data_dir: Option<PathBuf>,
     #[command(flatten)]
     statements: Statements,
@@ -122,7 +124,7 @@ struct Statements {
 #[command(after_help = EXIT_CODES)]
 struct Sql {
     /// The server
-    #[arg(long, default_value = URL)]
+    #[arg(long, default_value = URL, env = URL_VARIABLE, hide_env_values = true)]
     url: String,
     #[command(flatten)]
     statements: Statements,
@@ -139,8 +141,8 @@ struct Import {
     /// The existing collection that receives the rows of a file
     #[arg(long)]
     into: Option<String>,
-    /// The server, as postgres://… for a whole database; without it an embedded node in ./ndb-data
-    #[arg(long)]
+    /// The server; by default the running one, or else an embedded node in ./ndb-data
+    #[arg(long, env = URL_VARIABLE, hide_env_values = true)]
     url: Option<String>,
     #[command(flatten)]
     placement: load::npy::Placement,
@@ -217,8 +219,21 @@ fn run(cli: Cli) -> Result<Exit> {
     done.map(|()| Exit::Good)
 }
 
+/// Returns the URL of the server that has `./ndb-data` open. Without that directory, returns the default URL if a server
+/// listens there.
+fn running_server() -> Option<String> {
+    if Path::new(DATA_DIR).exists() {
+        return nodedb_server::data_dir::served::url(Path::new(DATA_DIR));
+    }
+    let listening = std::net::TcpStream::connect(URL.trim_start_matches("ndb://"));
+    listening.is_ok().then(|| URL.to_owned())
+}
+
 /// The commands that connect to a node.
-fn run_client(cli: Cli) -> Result<Exit> {
+fn run_client(mut cli: Cli) -> Result<Exit> {
+    if let Some(Command::Import(import)) = &mut cli.command {
+        import.url = import.url.take().or_else(running_server);
+    }
     let mut runtime = tokio::runtime::Builder::new_multi_thread();
     runtime.worker_threads(1).enable_all();
     if let Some(Command::Import(Import { url: Some(_), .. })) = &cli.command {
@@ -229,10 +244,7 @@ fn run_client(cli: Cli) -> Result<Exit> {
     let runtime = runtime.build().context("cannot start")?;
     runtime.block_on(async {
         match cli.command {
-            Some(Command::Sql(sql)) => match login::connect(&sql.url).await {
-                Ok(client) => statements(client, sql.statements).await,
-                Err(failure) => Ok(not_connected(&failure)),
-            },
+            Some(Command::Sql(sql)) => statements_at(&sql.url, sql.statements).await,
             Some(Command::Backup(wanted)) => match login::connect(&wanted.url).await {
                 Ok(client) => backup::make(&client, &wanted).await,
                 Err(failure) => Ok(not_connected(&failure)),
@@ -247,6 +259,16 @@ fn run_client(cli: Cli) -> Result<Exit> {
             Some(Command::Demo(demo)) => run_demo(demo).await,
             Some(_) => unreachable!("it needs no runtime"),
             None => {
+                let url = match &cli.data_dir {
+                    Some(place) => place
+                        .to_str()
+                        .filter(|text| login::is_url(text))
+                        .map(str::to_owned),
+                    None => login::chosen_url(None),
+                };
+                if let Some(url) = url {
+                    return statements_at(&url, cli.statements).await;
+                }
                 let dir = cli.data_dir.unwrap_or_else(|| PathBuf::from(DATA_DIR));
                 let node = Embedded::open(&dir).await?;
                 let exit = statements(node.client().clone(), cli.statements).await?;
@@ -292,6 +314,13 @@ fn misused(wrong: &anyhow::Error) -> ExitCode {
     // Without a standard error there is nobody to tell.
     let _ = writeln!(std::io::stderr(), "ndb: {wrong:#}");
     ExitCode::from(MISUSED)
+}
+
+async fn statements_at(url: &str, wanted: Statements) -> Result<Exit> {
+    match login::connect(url).await {
+        Ok(client) => statements(client, wanted).await,
+        Err(failure) => Ok(not_connected(&failure)),
+    }
 }
 
 async fn statements(client: Client, statements: Statements) -> Result<Exit> {

@@ -26,6 +26,7 @@ pub struct Manual {
 #[rustfmt::skip]
 const ENVIRONMENT: &[(&str, &str)] = &[
     ("NODEDB_*", "A setting of the server, such as NODEDB_DATA_DIR. See ndb-serve(1)."),
+    ("NODEDB_URL", "The server of every command that has no --url."),
     ("NODEDB_TOKEN", "An access token, used unless the URL names a user."),
     ("PGPASSWORD, PGPASSFILE", "The password, or the file of passwords instead of ~/.pgpass."),
     ("PAGER", "Shows results that do not fit the terminal. The default is less."),

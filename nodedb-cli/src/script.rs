@@ -9,9 +9,9 @@ use clap::Args;
 use futures::SinkExt;
 use tokio_postgres::Client;
 
-use crate::dump::{URL, connect, told};
+use crate::dump::told;
 use crate::exit::Exit;
-use crate::split;
+use crate::{login, split};
 
 /// Bytes of rows that are sent at a time.
 const PIECE_BYTES: usize = 64 << 10;
@@ -22,8 +22,8 @@ const END: &[u8] = b"\\.";
 pub struct Load {
     /// The file; - is standard input
     file: PathBuf,
-    /// The server, over PostgreSQL's protocol
-    #[arg(long, default_value = URL)]
+    /// The server
+    #[arg(long, default_value = crate::URL, env = crate::URL_VARIABLE, hide_env_values = true)]
     url: String,
 }
 
@@ -37,7 +37,7 @@ pub async fn run(load: &Load) -> Result<Exit> {
             Box::new(file.with_context(|| format!("cannot read {}", load.file.display()))?)
         }
     };
-    let client = connect(&load.url).await?;
+    let client = login::connect_postgres(&load.url).await?;
     let mut script = Script {
         input: BufReader::with_capacity(1 << 20, input),
         line: 0,
@@ -48,7 +48,12 @@ pub async fn run(load: &Load) -> Result<Exit> {
     for (line, failure) in script.failed_refreshes.iter().chain(&stopped) {
         eprintln!("ndb: {}:{line}: {failure}", load.file.display());
     }
-    if stopped.is_some() {
+    if let Some((_, failure)) = stopped {
+        if failure.starts_with("role ") && failure.contains("(42704)") {
+            eprintln!(
+                "  A dump has no roles. Copy them first with pg_dumpall --roles-only, or dump with --no-owner --no-privileges."
+            );
+        }
         return Ok(Exit::StatementFailed);
     }
     writeln!(std::io::stdout(), "{} rows loaded", script.rows)?;

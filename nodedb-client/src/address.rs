@@ -3,19 +3,29 @@
 //!
 //! With TLS, `?ca=FILE` names a PEM file that holds the server's certificate or the CA that signed it. The default is
 //! the system's trusted roots. `cert=FILE&key=FILE` name a client certificate and its key, which can replace a password.
+//!
+//! `postgres://` URLs and their parameters mean what they mean to libpq. In every URL, a host that begins with `/` is the
+//! directory of a Unix socket.
 
+use std::collections::BTreeMap;
 use std::fmt;
 use std::path::PathBuf;
+use std::time::Duration;
 
 use nodedb_types::access_token;
 use nodedb_types::role::OWNER;
 use nodedb_types::{Failure, Result, SqlState};
 
 const DEFAULT_PORT: u16 = 6433;
+/// The port in the name of a server's Unix socket, by default.
+const DEFAULT_SOCKET_PORT: u16 = 6432;
+const POSTGRES_PORT: u16 = 5432;
 
 #[derive(Clone, PartialEq, Eq)]
 pub(crate) struct Address {
     pub(crate) user: String,
+    /// Whether the URL names the user. Otherwise the user is the superuser.
+    pub(crate) names_user: bool,
     pub(crate) password: String,
     /// The token that authenticates the connection, or an empty string. It is either an access token, or the token for
     /// connecting to a node that runs in this process.
@@ -27,6 +37,11 @@ pub(crate) struct Address {
     /// The certificates that verify the server. `None` for a connection without TLS.
     pub(crate) trusted: Option<Trusted>,
     pub(crate) identity: Option<Identity>,
+    /// Whether TLS is left out for a server on this machine, as with `sslmode=prefer`.
+    pub(crate) is_tls_optional: bool,
+    pub(crate) connect_timeout: Option<Duration>,
+    /// The session's settings, in the form of libpq's parameter `options`.
+    pub(crate) options: Option<String>,
 }
 
 /// The PEM files of the client's certificate chain and of its private key.
@@ -42,15 +57,38 @@ pub(crate) enum Trusted {
     /// The operating system's trusted root certificates.
     System,
     File(PathBuf),
+    /// The certificates of a file, without a check of the server's name (`sslmode=verify-ca`).
+    FileForAnyName(PathBuf),
+    /// The server is not verified (`sslmode=require`).
+    Anyone,
 }
 
 impl fmt::Display for Address {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}:{}", self.host, self.port)
+        match self.socket() {
+            Some(path) => f.write_str(&path),
+            None => write!(f, "{}:{}", self.host, self.port),
+        }
     }
 }
 
 impl Address {
+    /// The path of the Unix socket, if the host is a directory.
+    pub(crate) fn socket(&self) -> Option<String> {
+        let Address { host, port, .. } = self;
+        host.starts_with('/')
+            .then(|| format!("{host}/.s.PGSQL.{port}"))
+    }
+
+    /// Sets the user and the password. With the user `token`, the password can be an access token.
+    pub(crate) fn set_login(&mut self, user: &str, password: &str) {
+        (self.user, self.password) = (user.to_owned(), password.to_owned());
+        // A role may have this name, and an ordinary password.
+        if user == access_token::USER && access_token::role_of(password).is_some() {
+            self.pass = std::mem::take(&mut self.password);
+        }
+    }
+
     /// Whether the connection authenticates with an access token, which an eavesdropper could reuse.
     pub(crate) fn has_token(&self) -> bool {
         self.pass.starts_with(access_token::PREFIX)
@@ -72,84 +110,178 @@ impl Address {
 
     /// Parses a connection URL. Fails with 22023 if it is not a valid address.
     pub(crate) fn parse(url: &str) -> Result<Address> {
-        Address::read(url).ok_or_else(|| {
-            Failure::new(
-                SqlState::InvalidParameterValue,
-                format!(
-                    "\"{}\" is not a valid server address",
-                    without_password(url)
-                ),
-            )
-            .with_hint("Write ndb://USER@HOST:PORT, or ndbs://USER@HOST:PORT?ca=FILE for TLS.")
+        Address::read(url).map_err(|why| {
+            let message = format!(
+                "\"{}\" is not a valid server address",
+                without_password(url)
+            );
+            Failure::new(SqlState::InvalidParameterValue, message)
+                .with_detail(why)
+                .with_hint("Write ndb://USER@HOST:PORT, or ndbs://USER@HOST:PORT?ca=FILE for TLS.")
         })
     }
 
-    fn read(url: &str) -> Option<Address> {
-        let (rest, has_tls) = match url.split_once("://") {
-            Some(("ndb", rest)) => (rest, false),
-            Some(("ndbs", rest)) => (rest, true),
-            Some(_) => return None,
-            None => (url, false),
+    /// The error is a sentence that says what is wrong. It contains no value, which could be a part of a password.
+    fn read(url: &str) -> Result<Address, String> {
+        let (scheme, rest) = url.split_once("://").unwrap_or(("ndb", url));
+        let mut parts = Parts::of(rest).ok_or("The URL is malformed.")?;
+        let is_postgres = matches!(scheme, "postgres" | "postgresql");
+        let (trusted, is_tls_optional) = match scheme {
+            "ndb" => (None, false),
+            "ndbs" => (
+                Some(parts.file("ca").map_or(Trusted::System, Trusted::File)),
+                false,
+            ),
+            _ if is_postgres => parts.ssl_mode()?,
+            _ => return Err("The scheme must be ndb, ndbs or postgres.".to_owned()),
         };
-        let (rest, parameters) = rest.split_once('?').unwrap_or((rest, ""));
-        let (who, rest) = rest.rsplit_once('@').unwrap_or(("", rest));
-        let (user, password) = who.split_once(':').unwrap_or((who, ""));
-        let user = if user.is_empty() { OWNER } else { user };
-        let (rest, database) = rest.split_once('/').unwrap_or((rest, ""));
-        let database = Some(decoded(database)?).filter(|name| !name.is_empty());
-        let bracketed = rest.strip_prefix('[').and_then(|r| r.split_once(']'));
-        let (host, port) = match (bracketed, rest.rsplit_once(':')) {
-            (Some((host, "")), _) => (host, None),
-            (Some((host, port)), _) => (host, Some(port.strip_prefix(':')?)),
-            (None, Some((host, port))) => (host, Some(port)),
-            (None, None) => (rest, None),
+        let files = match scheme {
+            "ndb" => (None, None),
+            "ndbs" => (parts.file("cert"), parts.file("key")),
+            _ => (parts.file("sslcert"), parts.file("sslkey")),
         };
-        if host.is_empty() {
-            return None;
-        }
-        let mut trusted = has_tls.then_some(Trusted::System);
-        let (mut certificate, mut key) = (None, None);
-        let mut pass = String::new();
-        for parameter in parameters.split('&').filter(|p| !p.is_empty()) {
-            if let Some(given) = parameter.strip_prefix("pass=") {
-                pass = given.to_owned();
-                continue;
-            }
-            let (name, file) = parameter.split_once('=').filter(|(_, f)| !f.is_empty())?;
-            let (file, trusted) = (PathBuf::from(decoded(file)?), trusted.as_mut()?);
-            match name {
-                "ca" => *trusted = Trusted::File(file),
-                "cert" => certificate = Some(file),
-                "key" => key = Some(file),
-                _ => return None,
-            }
-        }
-        let identity = match (certificate, key) {
+        let identity = match files {
             (Some(certificate), Some(key)) => Some(Identity { certificate, key }),
             (None, None) => None,
-            _ => return None,
+            _ => return Err("A certificate and its key must be given together.".to_owned()),
         };
-        let (user, mut password) = (decoded(user)?, decoded(password)?);
-        // A role may have this name, and an ordinary password.
-        if user == access_token::USER && access_token::role_of(&password).is_some() {
-            pass = std::mem::take(&mut password);
-        }
-        Some(Address {
-            user,
-            password,
-            pass,
-            host: host.to_owned(),
-            database,
-            port: port.map_or(Some(DEFAULT_PORT), |port| port.parse().ok())?,
+        let host = parts.take("host").ok_or("The host is missing.")?;
+        let port = match parts.number("port")? {
+            Some(port) => port,
+            None if is_postgres => POSTGRES_PORT,
+            None if host.starts_with('/') => DEFAULT_SOCKET_PORT,
+            None => DEFAULT_PORT,
+        };
+        let seconds = parts
+            .number("connect_timeout")?
+            .filter(|seconds| *seconds > 0);
+        let (user, password) = (parts.take("user"), parts.take("password"));
+        let mut address = Address {
+            user: String::new(),
+            names_user: user.is_some(),
+            password: String::new(),
+            pass: parts.take("pass").unwrap_or_default(),
+            host,
+            port,
+            database: parts.take("dbname"),
             trusted,
+            is_tls_optional: is_tls_optional && identity.is_none(),
             identity,
-        })
+            connect_timeout: seconds.map(|seconds| Duration::from_secs(seconds.into())),
+            options: parts.take("options"),
+        };
+        address.set_login(
+            user.as_deref().unwrap_or(OWNER),
+            &password.unwrap_or_default(),
+        );
+        match parts
+            .0
+            .iter()
+            .find(|(name, value)| !has_no_effect(name, value))
+        {
+            Some((name, _)) => Err(format!("The parameter \"{name}\" is not supported here.")),
+            None => Ok(address),
+        }
     }
 }
 
-/// An address as it may be shown.
+/// Whether a parameter of libpq can be ignored, because it changes neither a result nor the security of a connection.
+fn has_no_effect(name: &str, value: &str) -> bool {
+    match name {
+        "application_name" | "tcp_user_timeout" | "sslnegotiation" => true,
+        "gssencmode" | "channel_binding" => value != "require",
+        // Every node relays its clients to the leader.
+        "target_session_attrs" => matches!(value, "any" | "read-write" | "primary"),
+        _ => name.starts_with("keepalives"),
+    }
+}
+
+/// The decoded parts and parameters of a URL that have not been used yet, under libpq's names.
+struct Parts(BTreeMap<String, String>);
+
+impl Parts {
+    /// Splits what follows the scheme. A parameter replaces the part of the same name.
+    fn of(rest: &str) -> Option<Parts> {
+        let (rest, parameters) = rest.split_once('?').unwrap_or((rest, ""));
+        let (who, rest) = rest.rsplit_once('@').unwrap_or(("", rest));
+        let (user, password) = who.split_once(':').unwrap_or((who, ""));
+        let (rest, database) = rest.split_once('/').unwrap_or((rest, ""));
+        let (host, port) = match rest.strip_prefix('[').and_then(|r| r.split_once(']')) {
+            Some((host, "")) => (host, ""),
+            Some((host, port)) => (host, port.strip_prefix(':')?),
+            None => rest.rsplit_once(':').unwrap_or((rest, "")),
+        };
+        if host.contains([' ', '=']) {
+            return None;
+        }
+        let mut parts = vec![
+            ("user", user),
+            ("password", password),
+            ("host", host),
+            ("port", port),
+            ("dbname", database),
+        ];
+        parts.retain(|(_, value)| !value.is_empty());
+        for parameter in parameters.split('&').filter(|p| !p.is_empty()) {
+            parts.push(
+                parameter
+                    .split_once('=')
+                    .filter(|(_, value)| !value.is_empty())?,
+            );
+        }
+        let mut all = BTreeMap::new();
+        for (name, value) in parts {
+            all.insert(name.to_owned(), decoded(value)?);
+        }
+        Some(Parts(all))
+    }
+
+    fn take(&mut self, name: &str) -> Option<String> {
+        self.0.remove(name)
+    }
+
+    fn file(&mut self, name: &str) -> Option<PathBuf> {
+        self.take(name).map(PathBuf::from)
+    }
+
+    fn number(&mut self, name: &str) -> Result<Option<u16>, String> {
+        let number = self.take(name).map(|text| text.parse()).transpose();
+        number.map_err(|_| format!("The {name} is not a number from 0 to 65535."))
+    }
+
+    /// Reads `sslmode` and `sslrootcert`. Returns how the server is verified, and whether TLS is optional.
+    fn ssl_mode(&mut self) -> Result<(Option<Trusted>, bool), String> {
+        let (mode, roots) = (self.take("sslmode"), self.take("sslrootcert"));
+        let mode = mode.as_deref().unwrap_or("prefer");
+        if ![
+            "disable",
+            "allow",
+            "prefer",
+            "require",
+            "verify-ca",
+            "verify-full",
+        ]
+        .contains(&mode)
+        {
+            return Err("The sslmode is unknown.".to_owned());
+        }
+        let trusted = match (mode, roots.as_deref()) {
+            ("disable", _) => return Ok((None, false)),
+            ("allow" | "prefer", None) => return Ok((Some(Trusted::Anyone), true)),
+            ("require", None) => Trusted::Anyone,
+            (_, None | Some("system")) => Trusted::System,
+            ("verify-full", Some(file)) => Trusted::File(file.into()),
+            (_, Some(file)) => Trusted::FileForAnyName(file.into()),
+        };
+        Ok((Some(trusted), false))
+    }
+}
+
+/// Returns the part of a URL that may be shown: without the login, and without the parameters.
 fn without_password(url: &str) -> &str {
-    url.rsplit_once('@').map_or(url, |(_, place)| place)
+    let before = url.split("password=").next().unwrap_or_default();
+    let place = before.rsplit_once('@').map_or(before, |(_, place)| place);
+    place.split('?').next().unwrap_or_default()
 }
 
 /// The text that a part of a URL stands for: `%20` is a space.
@@ -193,6 +325,12 @@ mod tests {
             ("h", plain("h", 6433)),
             ("ndb://[::1]:7/", plain("::1", 7)),
             ("ndb://[::1]", plain("::1", 6433)),
+            ("postgres://h", plain("h", 5432)),
+            ("postgresql://:7/x?host=/run", plain("/run", 7)),
+            ("ndb://%2Frun", plain("/run", 6432)),
+            ("postgres://h?sslmode=verify", None),
+            ("postgres://h?channel_binding=require", None),
+            ("ndb://h?sslmode=require", None),
             ("ndb://", None),
             ("ndb://h:x", None),
             ("ndb://[::1]7", None),
@@ -208,7 +346,7 @@ mod tests {
             ("ndbs://h:1?ca=%2", None),
         ] {
             let read = Address::read(url).map(|address| (address.host, address.port));
-            assert_eq!(read, expected, "{url}");
+            assert_eq!(read.ok(), expected, "{url}");
         }
     }
 

@@ -64,6 +64,8 @@ mod target;
 mod topic;
 mod transaction;
 pub mod typed;
+mod url;
+mod verifier;
 
 use std::ops::Deref;
 use std::sync::Arc;
@@ -85,6 +87,7 @@ pub use search::{FacetValue, Ranking, Step};
 pub use target::Dialer;
 pub use topic::Message;
 pub use transaction::Transaction;
+pub use url::{Transport, Url};
 
 use nodedb_types::wire::{self, Request};
 use servers::Servers;
@@ -119,6 +122,8 @@ impl Client {
     /// Connects to `ndb://host:port`, or with TLS to `ndbs://host:port`. The default port is 6433. The server's
     /// certificate is verified against the system's trusted roots, or against a PEM file given as `?ca=FILE`.
     ///
+    /// A `postgres://` URL works too, with libpq's `sslmode`. `ndb://?host=DIRECTORY` names a Unix socket.
+    ///
     /// To log in, put `user:password@` before the host, or use `token:` with an access token. A token is sent to other
     /// machines only over TLS. A client certificate that names the user also works: `?cert=FILE&key=FILE`.
     ///
@@ -136,7 +141,13 @@ impl Client {
     /// accepts `BEGIN`, `COMMIT` and `ROLLBACK` as statements. Requests from clones of the client are part of such a
     /// transaction.
     pub async fn connect_exclusive(url: &str) -> Result<Client> {
-        Client::open(Arc::new(Servers::new(url)?.exclusive())).await
+        Client::connect_exclusive_to(&Url::parse(url)?).await
+    }
+
+    /// Connects like [`Client::connect_exclusive`], with a URL that is already parsed.
+    pub async fn connect_exclusive_to(url: &Url) -> Result<Client> {
+        let servers = Servers::of(&url.0, target::Protocol::Native)?;
+        Client::open(Arc::new(servers.exclusive())).await
     }
 
     /// Connects like [`Client::connect_exclusive`] to a node that runs in this process. The host and the port of the URL

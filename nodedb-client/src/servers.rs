@@ -9,7 +9,7 @@ use nodedb_types::{Failure, Result, SqlState};
 
 use crate::address::Address;
 use crate::connection::Connection;
-use crate::target::{Dialer, Target};
+use crate::target::{Dialer, Protocol, Target};
 
 /// The time for one node of several. It is longer than a node waits for a leader.
 const ATTEMPT_MAX: Duration = Duration::from_secs(7);
@@ -25,7 +25,13 @@ pub(crate) struct Servers {
 impl Servers {
     /// Parses the servers of a URL. Fails with 22023 if an address is invalid or the certificates cannot be read.
     pub(crate) fn new(url: &str) -> Result<Servers> {
-        let targets = Address::parse_all(url)?.into_iter().map(Target::new);
+        Servers::of(&Address::parse_all(url)?, Protocol::Native)
+    }
+
+    pub(crate) fn of(addresses: &[Address], protocol: Protocol) -> Result<Servers> {
+        let targets = addresses
+            .iter()
+            .map(|address| Target::new(address.clone(), protocol));
         Ok(Servers {
             targets: targets.collect::<Result<_>>()?,
             preferred: AtomicUsize::new(0),
@@ -77,7 +83,7 @@ impl Servers {
 
     /// Connects to one of the servers, and sends it the expected schema if one is set.
     pub(crate) async fn open(&self) -> Result<Connection> {
-        let connection = self.open_any().await?;
+        let connection = self.open_any(Connection::open).await?;
         let schema = self.schema().clone();
         if let Some(schema) = schema {
             let request = Request::ExpectSchema { schema };
@@ -87,16 +93,22 @@ impl Servers {
     }
 
     /// Connects to the first server that answers. A refused login is final. Otherwise the last failure is returned.
-    async fn open_any(&self) -> Result<Connection> {
-        if let [only] = &self.targets[..] {
-            return Connection::open(only).await;
+    pub(crate) async fn open_any<'a, T, F>(&'a self, open: impl Fn(&'a Target) -> F) -> Result<T>
+    where
+        F: Future<Output = Result<T>>,
+    {
+        if let [only] = &self.targets[..]
+            && only.address.connect_timeout.is_none()
+        {
+            return open(only).await;
         }
         let first = self.preferred.load(Ordering::Relaxed);
         let mut last = None;
         for at in (first..self.targets.len()).chain(0..first) {
             let target = &self.targets[at];
+            let most = target.address.connect_timeout.unwrap_or(ATTEMPT_MAX);
             // reason: a machine that is gone does not refuse the connection.
-            let opened = tokio::time::timeout(ATTEMPT_MAX, Connection::open(target)).await;
+            let opened = tokio::time::timeout(most, open(target)).await;
             let silent = |_| {
                 let message = format!("{} does not answer", target.address);
                 Err(Failure::new(SqlState::IoError, message))

@@ -8,8 +8,8 @@ use std::path::Path;
 use std::sync::Arc;
 
 use nodedb_types::{Failure, Result, SqlState, wire};
-use tokio::io::{AsyncRead, AsyncWrite, DuplexStream};
-use tokio::net::TcpStream;
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, DuplexStream};
+use tokio::net::{TcpStream, UnixStream};
 use tokio_rustls::TlsConnector;
 use tokio_rustls::rustls::crypto::{self, CryptoProvider};
 use tokio_rustls::rustls::pki_types::pem::PemObject;
@@ -19,6 +19,17 @@ use tokio_rustls::rustls::{
 };
 
 use crate::address::{Address, Identity, Trusted};
+use crate::verifier::AnyName;
+
+/// The message of PostgreSQL's protocol that asks for TLS: its length and its code.
+const TLS_REQUEST: [u32; 2] = [8, 80_877_103];
+
+/// The protocol for which a connection is opened.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Protocol {
+    Native,
+    Postgres,
+}
 
 /// The reading half of a connection to the server.
 pub(crate) type Input = Box<dyn AsyncRead + Send + Unpin>;
@@ -39,44 +50,67 @@ pub(crate) struct Target {
     pub(crate) dialer: Option<Dialer>,
     /// `None` for connections without TLS.
     tls: Option<TlsConnector>,
+    protocol: Protocol,
 }
 
 impl Target {
     /// Creates a target for an address. Fails with 22023 if the certificates cannot be read.
-    pub(crate) fn new(address: Address) -> Result<Target> {
+    pub(crate) fn new(address: Address, protocol: Protocol) -> Result<Target> {
+        if address.options.is_some() && protocol == Protocol::Native {
+            return Err(Failure::unsupported(
+                "the URL parameter \"options\" with the native protocol",
+            )
+            .with_hint("Change the settings with SET."));
+        }
         let identity = address.identity.as_ref();
         let tls = address.trusted.as_ref();
         let tls = tls
-            .map(|trusted| connector(trusted, identity))
+            .map(|trusted| connector(trusted, identity, protocol))
             .transpose()?;
         Ok(Target {
             address,
             is_exclusive: false,
             dialer: None,
             tls,
+            protocol,
         })
     }
 
     /// Connects, and verifies the server when the connection has TLS. Fails with 58030, and with 28000 when a
-    /// token would be sent in plain text to another machine.
+    /// token would be sent to another machine that is not verified.
     pub(crate) async fn connect(&self) -> Result<(Input, Output)> {
         if let Some(dial) = &self.dialer {
             let (read, write) = tokio::io::split(dial()?);
             return Ok((Box::new(read), Box::new(write)));
         }
         let Address { host, port, .. } = &self.address;
-        let socket = TcpStream::connect((host.as_str(), *port)).await;
-        let socket = socket.map_err(|e| {
-            self.unreachable(&e)
+        let absent = |error: io::Error| {
+            self.unreachable(&error)
                 .with_hint("Check that the server is running. ndb serve prints its addresses when it is ready.")
-        })?;
+        };
+        if let Some(path) = self.address.socket() {
+            let (read, write) = UnixStream::connect(path)
+                .await
+                .map_err(absent)?
+                .into_split();
+            return Ok((Box::new(read), Box::new(write)));
+        }
+        let mut socket = TcpStream::connect((host.as_str(), *port))
+            .await
+            .map_err(absent)?;
         socket.set_nodelay(true).map_err(|e| self.unreachable(&e))?;
-        if self.tls.is_none() && self.address.has_token() && !is_near(&socket) {
-            let message = "cannot send a token to another machine without encryption";
+        let lack = match self.address.trusted {
+            None => Some("encryption"),
+            Some(Trusted::Anyone) => Some("verifying its certificate"),
+            Some(_) => None,
+        };
+        if let Some(lack) = lack.filter(|_| self.address.has_token() && !is_near(&socket)) {
+            let message = format!("cannot send a token to another machine without {lack}");
             return Err(Failure::new(SqlState::InvalidAuthorization, message)
                 .with_hint("write ndbs://token:TOKEN@HOST:PORT?ca=FILE"));
         }
-        let Some(tls) = &self.tls else {
+        let tls = self.negotiate(&mut socket).await;
+        let Some(tls) = tls.map_err(|e| self.unreachable(&e))? else {
             let (read, write) = socket.into_split();
             return Ok((Box::new(read), Box::new(write)));
         };
@@ -88,6 +122,26 @@ impl Target {
         let encrypted = Box::pin(tls.connect(name, socket)).await;
         let (read, write) = tokio::io::split(encrypted.map_err(|e| self.refused(&e))?);
         Ok((Box::new(read), Box::new(write)))
+    }
+
+    /// Returns the connector if a TLS handshake must follow. In PostgreSQL's protocol the server is asked first.
+    async fn negotiate(&self, socket: &mut TcpStream) -> io::Result<Option<&TlsConnector>> {
+        let is_optional = self.address.is_tls_optional;
+        let tls = self
+            .tls
+            .as_ref()
+            .filter(|_| !(is_optional && is_near(socket)));
+        if tls.is_none() || self.protocol == Protocol::Native {
+            return Ok(tls);
+        }
+        socket
+            .write_all(TLS_REQUEST.map(u32::to_be_bytes).as_flattened())
+            .await?;
+        match socket.read_u8().await? {
+            b'S' => Ok(tls),
+            b'N' if is_optional => Ok(None),
+            _ => Err(io::Error::other("the server does not offer TLS")),
+        }
     }
 
     fn unreachable(&self, error: &io::Error) -> Failure {
@@ -149,22 +203,38 @@ fn provider() -> CryptoProvider {
     crypto::ring::default_provider()
 }
 
-fn connector(trusted: &Trusted, identity: Option<&Identity>) -> Result<TlsConnector> {
-    let roots = match trusted {
-        Trusted::System => system_roots()?,
-        Trusted::File(path) => roots_of(path)?,
-    };
+fn connector(
+    trusted: &Trusted,
+    identity: Option<&Identity>,
+    protocol: Protocol,
+) -> Result<TlsConnector> {
     let config = ClientConfig::builder_with_provider(Arc::new(provider()))
         .with_safe_default_protocol_versions()
         .map_err(|e| Failure::internal(format!("TLS cannot be set up: {e}")))?;
-    let config = config.with_root_certificates(roots);
+    let any_name = |roots| {
+        let algorithms = provider().signature_verification_algorithms;
+        let verifier = Arc::new(AnyName { roots, algorithms });
+        config
+            .clone()
+            .dangerous()
+            .with_custom_certificate_verifier(verifier)
+    };
+    let config = match trusted {
+        Trusted::System => config.with_root_certificates(system_roots()?),
+        Trusted::File(path) => config.with_root_certificates(roots_of(path)?),
+        Trusted::FileForAnyName(path) => any_name(Some(roots_of(path)?)),
+        Trusted::Anyone => any_name(None),
+    };
     let mut config = match identity {
         Some(Identity { certificate, key }) => config
             .with_client_auth_cert(certificates_of(certificate)?, key_of(key)?)
             .map_err(|e| unreadable("the certificate", certificate, &e))?,
         None => config.with_no_client_auth(),
     };
-    config.alpn_protocols = vec![wire::ALPN.to_owned()];
+    config.alpn_protocols = vec![match protocol {
+        Protocol::Native => wire::ALPN.to_vec(),
+        Protocol::Postgres => b"postgresql".to_vec(),
+    }];
     Ok(TlsConnector::from(Arc::new(config)))
 }
 

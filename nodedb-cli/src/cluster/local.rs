@@ -4,6 +4,7 @@
 
 use std::fs::{self, OpenOptions};
 use std::io::{BufRead, BufReader, Write};
+use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
@@ -60,7 +61,11 @@ impl Process {
                 .args(["--join", address])
                 .env("NODEDB_JOIN_TOKEN", token);
         }
-        let errors = OpenOptions::new().create(true).append(true).open(&log)?;
+        let errors = OpenOptions::new()
+            .create(true)
+            .append(true)
+            .mode(0o600)
+            .open(&log)?;
         command
             .args(&options.serve)
             .stdin(Stdio::null())

@@ -44,9 +44,9 @@ pub struct Generate {
     /// Only this table or view, as NAME or SCHEMA.NAME; may be repeated
     #[arg(long = "table", value_name = "NAME")]
     tables: Vec<String>,
-    /// The server
-    #[arg(long, default_value = URL)]
-    url: String,
+    /// The server; by default that of NODEDB_URL, or ndb://127.0.0.1:6433
+    #[arg(long)]
+    url: Option<String>,
     /// A data directory that is not open, instead of a server
     #[arg(long, value_name = "DIR", conflicts_with = "url")]
     data_dir: Option<PathBuf>,
@@ -211,6 +211,7 @@ fn chosen(mut tables: Vec<Table>, names: &[String]) -> Result<Vec<Table>> {
 }
 
 pub async fn run(wanted: &Generate) -> Result<Exit> {
+    let url = login::chosen_url(wanted.url.as_deref());
     let tables = match &wanted.data_dir {
         Some(dir) if !dir.is_dir() => bail!("{} is not a data directory", dir.display()),
         Some(dir) => {
@@ -219,7 +220,7 @@ pub async fn run(wanted: &Generate) -> Result<Exit> {
             node.close()?;
             tables?
         }
-        None => match login::connect(&wanted.url).await {
+        None => match login::connect(url.as_deref().unwrap_or(URL)).await {
             Ok(client) => describe(&client).await?,
             Err(failure) => return Ok(not_connected(&failure)),
         },

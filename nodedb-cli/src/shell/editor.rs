@@ -227,7 +227,9 @@ fn has_secret(text: &str) -> bool {
             .split(['/', ' '])
             .next()
             .and_then(|host| host.rsplit_once('@'));
-        user.is_some_and(|(user, _)| user.contains(':')) || url.contains("pass=")
+        user.is_some_and(|(user, _)| user.contains(':'))
+            || url.contains("pass=")
+            || url.contains("password=")
     };
     names_secret && has_constant
         || text.contains(access_token::PREFIX)

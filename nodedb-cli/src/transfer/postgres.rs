@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use anyhow::{Context, Result, anyhow, bail};
 use futures::TryStreamExt;
+use nodedb_types::role::OWNER;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio_postgres::config::{Host, SslMode};
 use tokio_postgres::{Client, Config, NoTls};
@@ -14,7 +15,8 @@ use tokio_rustls::rustls;
 
 use super::target::count;
 use super::{Column, Plan, Sink, Source, Step, Table};
-use crate::dump::{Row, ask, configured, told};
+use crate::dump::{Row, ask, told};
+use crate::login;
 
 const PORT: u16 = 5432;
 /// The message that asks for TLS: its length and its code.
@@ -34,7 +36,7 @@ pub(super) struct Postgres {
 
 impl Postgres {
     pub async fn connect(url: &str) -> Result<Postgres> {
-        let (config, server) = configured(url, PORT)?;
+        let (config, server) = configured(url)?;
         let connected = match config.get_ssl_mode() {
             SslMode::Require => with_tls(config).await,
             _ => config
@@ -88,6 +90,24 @@ impl Postgres {
         }
         done
     }
+}
+
+/// Parses a URL into connection settings, and adds the user's stored password. Also returns the server's `host:port`.
+fn configured(url: &str) -> Result<(Config, String)> {
+    let mut config: Config = url.parse().context("invalid server address")?;
+    let host = match config.get_hosts().first() {
+        Some(Host::Tcp(host)) => host.clone(),
+        _ => "localhost".to_owned(),
+    };
+    let port = config.get_ports().first().copied().unwrap_or(PORT);
+    let user = config.get_user().unwrap_or(OWNER);
+    let database = config.get_dbname().unwrap_or(user);
+    if config.get_password().is_none()
+        && let Some(password) = login::known(user, database, std::iter::once((&*host, port)))
+    {
+        config.password(password);
+    }
+    Ok((config, format!("{host}:{port}")))
 }
 
 /// The server's certificate must be valid for its name, by the system's authorities or those of `SSL_CERT_FILE`.

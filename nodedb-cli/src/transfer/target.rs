@@ -9,7 +9,7 @@ use tokio_postgres::Client;
 
 use super::digest::{Digest, Fractions};
 use super::{Column, Report, Sink, Step, Table};
-use crate::dump::{ask, connect, literal, told};
+use crate::dump::{ask, literal, told};
 
 /// Bytes of rows in one `COPY`, about: each is a statement that must fit the server's memory.
 const COPY_BYTES: usize = 8 << 20;
@@ -26,7 +26,7 @@ pub(super) struct Target(Client);
 
 impl Target {
     pub async fn connect(url: &str) -> Result<Target> {
-        let client = connect(url).await?;
+        let client = crate::login::connect_postgres(url).await?;
         let settings = "SET search_path = ''; SET TimeZone = 'UTC'; SET DateStyle = 'ISO, MDY'; \
             SET IntervalStyle = postgres; SET check_function_bodies = off; SET statement_timeout = 0; \
             SET trusted_owners = ''";

@@ -25,8 +25,8 @@ const ORDERS: &[(&str, &str)] = &[
     ),
     (
         "nodedb-client",
-        "address query target connection live servers channel cell copy fetch search topic \
-         transaction typed",
+        "address verifier query target connection live servers channel cell copy fetch search topic \
+         transaction typed url",
     ),
     (
         "nodedb-cluster",

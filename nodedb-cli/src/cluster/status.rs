@@ -1,0 +1,90 @@
+//! `ndb cluster status`: the nodes of a cluster, from the node of a data directory or from a URL.
+
+use std::io::Write;
+use std::path::Path;
+
+use anyhow::{Result, ensure};
+use comfy_table::{Table, presets};
+use nodedb_server::cluster::{self, NodeInfo};
+use nodedb_types::Value;
+
+use crate::login;
+
+const HEADER: [&str; 11] = [
+    "id", "role", "pg", "http", "native", "peer", "lag", "version", "active", "max", "problem",
+];
+/// The columns of [`HEADER`].
+const QUERY: &str = "SELECT id, role, pg, http, native, peer, lag_seconds, version, active_version, max_version, \
+    problem FROM pg_catalog.ndb_nodes ORDER BY id";
+
+pub fn print(data_dir: &Path, url: Option<&str>) -> Result<()> {
+    let url = login::chosen_url(url).filter(|_| url.is_some() || !cluster::is_member(data_dir));
+    let (rows, has_leader) = match url {
+        Some(url) => {
+            let runtime = tokio::runtime::Builder::new_current_thread()
+                .enable_all()
+                .build()?;
+            (runtime.block_on(rows_at(&url))?, true)
+        }
+        None => {
+            let nodes = cluster::status(data_dir)?;
+            // A node that does not answer has no lag.
+            let has_leader = nodes
+                .iter()
+                .any(|node| node.role == "leader" && node.lag_seconds.is_some());
+            (nodes.into_iter().map(row).collect(), has_leader)
+        }
+    };
+    let mut table = Table::new();
+    table
+        .load_preset(presets::NOTHING)
+        .set_header(HEADER)
+        .add_rows(rows);
+    writeln!(std::io::stdout(), "{}", table.trim_fmt())?;
+    if !has_leader {
+        writeln!(std::io::stderr(), "the cluster has no leader")?;
+    }
+    Ok(())
+}
+
+fn seconds(lag: f64) -> String {
+    format!("{lag:.3} s")
+}
+
+async fn rows_at(url: &str) -> Result<Vec<Vec<String>>> {
+    let client = login::connect(url).await?;
+    let rows = client.sql(QUERY, &[]).await?.collect().await?;
+    ensure!(
+        !rows.is_empty(),
+        "the server at {} is not part of a cluster",
+        client.server()
+    );
+    let cell = |value: &Value| match value {
+        Value::Text(text) => text.clone(),
+        Value::Int4(number) => number.to_string(),
+        Value::Int8(number) => number.to_string(),
+        Value::Float8(lag) => seconds(*lag),
+        _ => String::new(),
+    };
+    Ok(rows
+        .iter()
+        .map(|row| row.values().iter().map(cell).collect())
+        .collect())
+}
+
+fn row(node: NodeInfo) -> Vec<String> {
+    let cells = [
+        Some(node.id.to_string()),
+        Some(node.role.to_owned()),
+        node.pg,
+        node.http,
+        node.native,
+        Some(node.peer),
+        node.lag_seconds.map(seconds),
+        node.version,
+        node.active_version.map(|version| version.to_string()),
+        node.max_version.map(|version| version.to_string()),
+        node.problem,
+    ];
+    cells.map(Option::unwrap_or_default).into()
+}
