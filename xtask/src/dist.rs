@@ -144,6 +144,8 @@ impl Release<'_> {
             self.copy(file, &doc)?;
         }
         self.copy("packaging/nodedb.service", &doc.join("examples"))?;
+        self.copy("packaging/nginx.conf", &doc.join("examples"))?;
+        self.copy("packaging/kubernetes.yaml", &doc.join("examples"))?;
         self.copy("packaging/nodedb.toml", &doc.join("examples"))?;
         let crates = licenses(self.workspace, metadata)?;
         let console = fs::read_to_string(self.workspace.join("console/dist/licenses.txt"))?;

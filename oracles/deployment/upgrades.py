@@ -1,0 +1,123 @@
+"""Three nodes go from cluster version 3 to 4 under load, one at a time, and lose no commit."""
+
+import itertools
+import struct
+import threading
+import time
+from pathlib import Path
+
+import psycopg
+
+from .site import connect, eventually, leader, ready, same, sql, until
+
+CAP = {"NODEDB_TEST_CLUSTER_VERSION": "3"}
+# Enough for a compressed Raft entry.
+BODY = "repeat(md5(id::text), 400)"
+
+
+class Load:
+    """Writers that insert pairs of rows, each through one node, and note which commits were acknowledged."""
+
+    def __init__(self, nodes):
+        self.ids, self.acknowledged, self.errors, self.is_over = itertools.count(1), {}, [], threading.Event()
+        self.threads = [threading.Thread(target=self.write, args=[node], daemon=True) for node in nodes]
+        for thread in self.threads:
+            thread.start()
+
+    def write(self, node):
+        while not self.is_over.wait(0.05):
+            try:
+                with connect(node.pg, sslmode="disable") as connection:
+                    while not self.is_over.wait(0.03):
+                        n = next(self.ids)
+                        connection.execute(f"INSERT INTO t SELECT id, {BODY} FROM (VALUES ({n}), (-{n})) v (id)")
+                        self.acknowledged[n] = time.monotonic()
+            except psycopg.OperationalError:
+                continue
+            except psycopg.Error as error:
+                self.errors.append(error)
+
+    def advance(self, commits):
+        wanted = len(self.acknowledged) + commits
+        until("more commits", lambda: len(self.acknowledged) >= wanted)
+
+    def stop(self):
+        self.is_over.set()
+        for thread in self.threads:
+            thread.join()
+        same(self.errors, [])
+
+
+def new_records(node):
+    """The sizes of the records in a node's Raft log that need cluster version 4. See docs/format/raft.md."""
+    sizes = []
+    for segment in Path(node.data_dir, "raft").glob("log-*"):
+        try:
+            data, at = segment.read_bytes(), 0
+        except FileNotFoundError:
+            continue
+        while data[at : at + 4] == b"NDBR":
+            version, _, size = struct.unpack_from("<HHI", data, at + 8)
+            sizes += [size] * (version > 1)
+            at += size
+    return sizes
+
+
+def check(site):
+    old = {"binary": site.old} if site.old else CAP
+    first, second, third = nodes = site.cluster(3, **old)
+    eventually(first, "CREATE TABLE IF NOT EXISTS t (id INT PRIMARY KEY, body TEXT)", [])
+    load, commits = Load(nodes), 150 if site.is_long else 15
+
+    def start(node, is_new):
+        node.ndb, node.environment = (site.binary, {}) if is_new else (site.old or site.binary, CAP)
+        node.start()
+        ready(*nodes)
+        load.advance(commits)
+
+    def restart(node, is_new):
+        same(node.stop(), 0)
+        start(node, is_new)
+
+    def lead(node):
+        transfer = ["cluster", "transfer", node.fields["node"], "--data-dir", node.data_dir]
+        until("the transfer", lambda: site.run(*transfer).returncode == 0)
+        load.advance(commits)
+
+    load.advance(commits)
+    restart(third, True)
+    # A node can go back, also after it has led.
+    lead(third)
+    restart(third, False)
+    restart(third, True)
+    restart(second, True)
+    lead(second)
+    versions = "SELECT active_version, max_version FROM ndb_nodes ORDER BY id"
+    eventually(second, versions, [(3, 3), (3, 4), (3, 4)])
+    site.refused("needs cluster version 4", "serve", "--data-dir", "early", "--no-vote", *site.joining(second))
+    # An absent node holds the version back too.
+    first.kill()
+    if site.is_long:
+        eventually(second, "SELECT problem FROM ndb_nodes WHERE id = 1", [("it does not answer",)])
+    load.advance(commits)
+    same([new_records(node) for node in nodes], [[], [], []])
+
+    start(first, True)
+    eventually(first, versions, [(4, 4)] * 3)
+    # Memberships and marks are smaller.
+    until("compressed entries", lambda: all(max(new_records(node), default=0) > 1000 for node in nodes))
+    victim = leader(nodes)
+    victim.kill()
+    same(site.refused("version", "serve", "--data-dir", victim.data_dir, "--cluster-port", "0", **old).returncode, 4)
+    start(victim, True)
+    site.refused("cluster version 4 is active", "serve", "--data-dir", "late", *site.joining(first), **old)
+    load.stop()
+
+    for node in nodes:
+        rows = until("the rows", lambda: sql(node, f"SELECT id, body = {BODY} FROM t", options="-c follower_reads=on"))
+        ids = {id_ for id_, is_right in rows if is_right}
+        same((len(ids), set(load.acknowledged) - ids), (len(rows), set()))
+        same({-id_ for id_ in ids}, ids)
+    eventually(first, "CHECK CLUSTER", [])
+    pause = max(b - a for a, b in itertools.pairwise(sorted(load.acknowledged.values())))
+    print(f"  {len(load.acknowledged)} acknowledged commits are on all nodes; the longest pause was {pause:.1f} s")
