@@ -68,7 +68,7 @@ async fn dump_all(node: &Embedded, output: &Path) -> Result<bool> {
         )
     };
     let list = "SELECT datname FROM pg_catalog.pg_database ORDER BY 1";
-    let databases = dump::ask(&dump::connect(&url("nodedb")).await?, list).await?;
+    let databases = dump::ask(&crate::login::connect_postgres(&url("nodedb")).await?, list).await?;
     let mut is_complete = true;
     for name in databases
         .iter()

@@ -2,8 +2,8 @@
 //!
 //! All of them are in one table, [`SETTINGS`], from which the names of flags, variables and file
 //! keys follow. An unknown key is an error with a suggestion. An unknown variable is only a warning, because
-//! other programs set variables too. `NODEDB_TEST_*` are not settings, nor are `NODEDB_TOKEN` and `NODEDB_LIBRARY`,
-//! which clients use.
+//! other programs set variables too. `NODEDB_TEST_*` are not settings, nor are `NODEDB_URL`, `NODEDB_TOKEN` and
+//! `NODEDB_LIBRARY`, which clients use.
 
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
@@ -54,6 +54,9 @@ pub struct Config {
     pub resp_port: Option<u16>,
     /// The TCP port that accepts time-series data in InfluxDB line protocol. `None` disables the listener.
     pub points_port: Option<u16>,
+    /// The directory of the Unix socket. `None` disables the listener.
+    pub unix_socket_dir: Option<PathBuf>,
+    pub proxies: nodedb_protocol::proxies::Proxies,
     /// Whether clients may use TLS. It is false for a node that only its own process connects to.
     pub has_tls: bool,
     /// The PEM file with the TLS certificate. Set it together with `tls_key`, or set neither to let the server generate a
@@ -141,6 +144,8 @@ pub struct ClusterSettings {
     /// The address of any node of the cluster to join. It is used only if the data directory is empty.
     pub join: Option<String>,
     pub join_token: Option<String>,
+    /// Whether the node joins as a read replica, which never votes.
+    pub is_replica: bool,
     /// The size in bytes of the Raft log that is retained so that lagging nodes can catch up.
     pub raft_log: u64,
 }
@@ -214,6 +219,27 @@ pub static SETTINGS: &[Setting] = &[
         set: |c, v| port_or_off(v).map(|port| c.points_port = port),
     },
     Setting {
+        name: "unix_socket_dir",
+        help: "directory of a Unix socket for psql, drivers and ndb, such as /run/nodedb",
+        default: "none",
+        set: |c, v| {
+            c.unix_socket_dir = (!v.is_empty()).then(|| PathBuf::from(v));
+            Ok(())
+        },
+    },
+    Setting {
+        name: "trusted_proxies",
+        help: "proxies that may end TLS and name their clients, such as 127.0.0.1,10.1.0.0/16",
+        default: "none",
+        set: |c, v| c.proxies.set_trusted(v),
+    },
+    Setting {
+        name: "host_names",
+        help: "names by which clients reach the server, such as db.example.com, separated by commas",
+        default: "none",
+        set: |c, v| c.proxies.set_host_names(v),
+    },
+    Setting {
         name: "cluster_port",
         help: "port for the other nodes of a cluster; 0 picks a free one, and keeps it",
         default: "6434",
@@ -224,6 +250,9 @@ pub static SETTINGS: &[Setting] = &[
         help: "host, or host:port, at which the other nodes of a cluster reach this one",
         default: "the address to listen on",
         set: |c, v| {
+            if v.contains(char::is_whitespace) {
+                return Err(format!("\"{v}\" is not a host name or an address"));
+            }
             c.cluster.advertise = Some(v.to_owned());
             Ok(())
         },
@@ -249,6 +278,12 @@ pub static SETTINGS: &[Setting] = &[
             c.cluster.join_token = Some(v.to_owned());
             Ok(())
         },
+    },
+    Setting {
+        name: "no_vote",
+        help: "on: join as a read replica, which never votes and never leads",
+        default: "off",
+        set: |c, v| on_or_off(v).map(|is_on| c.cluster.is_replica = is_on),
     },
     Setting {
         name: "raft_log",
@@ -481,16 +516,20 @@ pub static SETTINGS: &[Setting] = &[
         name: "log_parameters",
         help: "on: log the values of parameters with slow statements",
         default: "off",
-        set: |c, v| {
-            c.logging.parameters = match v {
-                "on" | "true" => true,
-                "off" | "false" => false,
-                _ => return Err(format!("\"{v}\" is not on or off")),
-            };
-            Ok(())
-        },
+        set: |c, v| on_or_off(v).map(|is_on| c.logging.parameters = is_on),
     },
 ];
+
+/// The settings that are on or off. Their flags mean `on` if no value follows.
+pub const SWITCHES: &[&str] = &["no_vote", "log_parameters"];
+
+fn on_or_off(text: &str) -> std::result::Result<bool, String> {
+    match text {
+        "on" | "true" => Ok(true),
+        "off" | "false" => Ok(false),
+        _ => Err(format!("\"{text}\" is not on or off")),
+    }
+}
 
 /// The port of a listener that is off unless it is asked for.
 fn port_or_off(text: &str) -> std::result::Result<Option<u16>, String> {
@@ -538,6 +577,8 @@ impl Default for Config {
             native_port: 6433,
             resp_port: None,
             points_port: None,
+            unix_socket_dir: None,
+            proxies: Default::default(),
             has_tls: false,
             tls_cert: None,
             tls_key: None,
@@ -559,6 +600,7 @@ impl Default for Config {
                 advertise: None,
                 join: None,
                 join_token: None,
+                is_replica: false,
                 raft_log: 512 << 20,
             },
             backup_log: None,
@@ -619,7 +661,7 @@ impl Config {
             let Some(name) = variable.strip_prefix("NODEDB_") else {
                 continue;
             };
-            if name.starts_with("TEST_") || name == "TOKEN" || name == "LIBRARY" {
+            if name.starts_with("TEST_") || ["URL", "TOKEN", "LIBRARY"].contains(&name) {
                 continue;
             }
             let name = name.to_ascii_lowercase();
@@ -653,6 +695,7 @@ impl Config {
             let value = match value {
                 toml::Value::String(text) => text,
                 toml::Value::Integer(n) => n.to_string(),
+                toml::Value::Boolean(is_on) if SWITCHES.contains(&&*name) => is_on.to_string(),
                 other => {
                     return Err(bad(format!(
                         "{shown}: {name} is a {}, not a text or number",

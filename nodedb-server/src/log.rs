@@ -13,6 +13,7 @@ use std::backtrace::Backtrace;
 use std::fmt::Write as _;
 use std::fs::File;
 use std::io::{self, Write};
+use std::os::unix::fs::OpenOptionsExt;
 use std::panic::PanicHookInfo;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
@@ -104,7 +105,8 @@ fn file() -> MutexGuard<'static, Option<(PathBuf, Arc<File>)>> {
 }
 
 fn open(path: &Path) -> Result<(PathBuf, Arc<File>)> {
-    let file = File::options().append(true).create(true).open(path);
+    // Logged statements and errors can contain data.
+let file = File::options().append(true).create(true).mode(0o600).open(path);
     let file = file.map_err(|e| cannot(&format!("cannot open {}", path.display()), &e))?;
     Ok((path.to_owned(), Arc::new(file)))
 }

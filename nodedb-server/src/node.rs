@@ -10,16 +10,18 @@ use nodedb_cluster::admin::{self, is_member};
 use nodedb_control::node::monitor::Host;
 use nodedb_expr::catalog::Files;
 use nodedb_protocol::shared::Listening;
-use nodedb_types::{Failure, Result};
+use nodedb_types::{Failure, Result, SqlState};
 
 use crate::certificate::Certificate;
 use crate::cluster::{self, Member};
 use crate::config::Config;
+use crate::data_dir::served::Served;
 use crate::data_dir::{self, DataDir, random_word};
 use crate::planes::{self, Planes, Setup};
 use crate::process::Process;
 use crate::sockets::{Addresses, Sockets};
 use crate::time::MachineTime;
+use crate::unix_socket::UnixSocket;
 
 /// A NodeDB node that runs in this process.
 pub struct Node {
@@ -27,10 +29,12 @@ pub struct Node {
     own_url: String,
     process: Arc<Process>,
     running: Option<Running>,
+    served: Option<Served>,
 }
 
 enum Running {
-    Alone(Box<Planes>),
+    /// The socket is kept because its file is removed when it is dropped.
+    Alone(Box<Planes>, Option<UnixSocket>),
     Member(Member),
 }
 
@@ -63,9 +67,15 @@ impl Node {
                 own_url: format!("ndb://{}", addresses.native),
                 process: setup.process.with_certificate(certificate),
                 running: Some(Running::Member(Member::start(setup, lock, sockets, peers)?)),
+                served: Served::publish(&config.data_dir, &addresses.url()),
             });
         }
         cluster::refuse_lost_identity(&config.data_dir)?;
+        if config.cluster.is_replica {
+            let message = "a read replica needs a cluster";
+            return Err(Failure::new(SqlState::InvalidParameterValue, message)
+                .with_hint("Specify --join and --join-token together with --no-vote."));
+        }
         let random = [random_word()?, random_word()?];
         let processors = crate::processors::count();
         let data_dir = DataDir::open(&config.data_dir, config.shards, processors, random)?;
@@ -92,7 +102,8 @@ impl Node {
             addresses: sockets.addresses,
             own_url: format!("ndb://{}?pass={pass}", sockets.addresses.native),
             process: setup.process.with_certificate(certificate),
-            running: Some(Running::Alone(Box::new(planes))),
+            running: Some(Running::Alone(Box::new(planes), sockets.unix)),
+            served: Served::publish(&config.data_dir, &sockets.addresses.url()),
         })
     }
 
@@ -132,12 +143,14 @@ impl Node {
     /// Stops the node: ends the sessions, lets the cores finish their work, and releases the data directory's lock. A
     /// leader hands over its leadership.
     pub fn stop(mut self) -> Result<()> {
+        self.served = None;
         self.running.take().map_or(Ok(()), Running::stop)
     }
 }
 
 impl Drop for Node {
     fn drop(&mut self) {
+        self.served = None;
         // A caller that needs the outcome uses `stop`.
         let _ = self.running.take().map(Running::stop);
     }
@@ -147,7 +160,10 @@ impl Running {
     fn stop(self) -> Result<(), Failure> {
         tracing::info!("the server is stopping");
         let end = match self {
-            Running::Alone(planes) => planes.stop(),
+            Running::Alone(planes, socket) => {
+                drop(socket);
+                planes.stop()
+            }
             Running::Member(member) => member.stop(),
         };
         match &end {
@@ -175,5 +191,5 @@ pub fn init_cluster(data_dir: &Path, shards: Option<u16>) -> Result<String> {
         Node::open(&config)?.stop()?;
     }
     let _lock = data_dir::lock(data_dir)?;
-    admin::init(data_dir)
+    admin::init(data_dir, cluster::version_max()?)
 }

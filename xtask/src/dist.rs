@@ -144,6 +144,8 @@ impl Release<'_> {
             self.copy(file, &doc)?;
         }
         self.copy("packaging/nodedb.service", &doc.join("examples"))?;
+        self.copy("packaging/nginx.conf", &doc.join("examples"))?;
+        self.copy("packaging/kubernetes.yaml", &doc.join("examples"))?;
         self.copy("packaging/nodedb.toml", &doc.join("examples"))?;
         for file in ["alerts.yml", "dashboard.json", "prometheus.yml"] {
             let file = format!("packaging/monitoring/{file}");

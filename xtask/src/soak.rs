@@ -30,6 +30,7 @@ const STEPS: &[(&str, &str, &str)] = &[
     ("edges", "NODEDB_TEST_ALL_CASES", "1"),
     ("damage", "NODEDB_TEST_ALL_CASES", "1"),
     ("monitoring", "NODEDB_TEST_ALL_CASES", "1"),
+    ("deployment", "NODEDB_TEST_ALL_CASES", "1"),
     ("traps", "NODEDB_TEST_ALL_CASES", "1"),
     ("literals", "NODEDB_TEST_ALL_CASES", "1"),
     ("cost", "NODEDB_TEST_ALL_CASES", "1"),

@@ -307,7 +307,8 @@ fn encryption_row(activity: &Activity) -> [Value; ENCRYPTION_COLUMNS.len()] {
 fn activity_row(activity: &Activity, lock: Option<&str>) -> [Value; COLUMNS.len()] {
     let present = activity.present();
     let text = |text: &str| Value::Text(text.to_owned());
-    let client = activity.origin.client;
+    let is_unix = activity.origin.via == super::activity::Via::UnixSocket;
+    let client = activity.origin.client.filter(|_| !is_unix);
     let has_run = !present.statement.is_empty();
     let only = |shown: bool, value: Value| if shown { value } else { Value::Null };
     let for_client = (!present.is_active).then_some(("Client", "ClientRead"));
@@ -322,7 +323,9 @@ fn activity_row(activity: &Activity, lock: Option<&str>) -> [Value; COLUMNS.len(
         text(&present.application),
         client.map_or(Value::Null, |client| text(&client.ip().to_string())),
         Value::Null,
-        client.map_or(Value::Null, |client| Value::Int4(client.port().into())),
+        client.map_or(only(is_unix, Value::Int4(-1)), |client| {
+            Value::Int4(client.port().into())
+        }),
         Value::TimestampTz(activity.begun_us),
         present
             .transaction_begun_us()
