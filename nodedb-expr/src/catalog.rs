@@ -8,6 +8,7 @@
 mod cache;
 pub mod environment;
 pub mod lookup;
+pub mod pruning;
 
 use std::borrow::Cow;
 use std::collections::BTreeSet;
@@ -251,7 +252,7 @@ pub enum StateView {
     StatementsInfo,
 }
 
-/// The interface through which statements read files on the server as tables, and write rows to files.
+/// The interface through which statements read files on the server or in a bucket as tables, and write rows to files.
 pub trait Files: Send + Sync {
     /// Opens all files that match `path` as one table. The last part of the path may contain `*` and `?`. Fails with 58P01
     /// if no file matches, 42501 if a file may not be read, 0A000 for unsupported content, and 42804 if the files have
@@ -468,6 +469,12 @@ pub trait VirtualTable: Send + Sync {
     /// which must be in ascending order. Returns `None` if the table can only return all rows at once.
     fn pieces(&self, _columns: &[usize]) -> Option<Pieces> {
         None
+    }
+
+    /// Works like [`VirtualTable::pieces`], but may leave out rows for which `pruning` does not hold. The caller must still
+    /// test its condition.
+    fn pieces_where(&self, columns: &[usize], _pruning: &pruning::Pruning) -> Option<Pieces> {
+        self.pieces(columns)
     }
 
     /// Returns the table's number of rows, if it is known without reading them.
