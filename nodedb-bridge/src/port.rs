@@ -9,7 +9,6 @@
 //! The server plugs them together (P1).
 
 use std::future::poll_fn;
-use std::path::Path;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
@@ -385,29 +384,29 @@ pub trait Submit: Send + Sync {
     fn submit(&self, work: Work, stop: Arc<AtomicBool>) -> Result<Completion>;
 }
 
-/// Makes backups of this node. Calls block while they copy, so they run on a dedicated thread.
+/// Makes backups of this node.
 pub trait Backups: Send + Sync {
-    /// Prepares a backup to the directory `target`. The files that the backup needs are kept until it is dropped. The
-    /// backup ends early with 57014 once `cancelled` is set.
+    /// Makes a backup to `target`, a directory or a URL. The call blocks, so it runs on a dedicated thread. It ends early
+    /// with 57014 once `cancelled` is set. A failure leaves the earlier backups at the target intact.
     ///
-    /// Fails with 22023 if the path is relative or lies in the data directory. Fails with 55000 if the directory holds
-    /// anything but an earlier backup of this node. Fails with 55006 while another backup is running.
-    fn begin(&self, target: &Path, cancelled: Arc<AtomicBool>) -> Result<Box<dyn Backup>>;
+    /// Fails with 22023 if the path is relative or lies in the data directory. Fails with 55000 if the target holds
+    /// anything but an earlier backup of this node. Fails with 55006 while another backup to it is running.
+    fn make(&self, target: &str, cancelled: Arc<AtomicBool>) -> Result<BackupReport>;
+
+    /// Returns the figures for the metrics. It does not block.
+    fn status(&self) -> BackupStatus;
 }
 
-/// A backup in progress. Dropping it unfinished leaves the previous backup in the target directory intact. The files
-/// copied so far stay there until the next backup removes them.
-pub trait Backup: Send {
-    /// Whether the backup needs new checkpoints of all shards as its starting point. If so, every core must write them
-    /// before the backup continues.
-    fn needs_checkpoint(&self) -> bool;
-
-    /// Adds the shards' current checkpoints to the backup.
-    fn take_checkpoint(&mut self) -> Result<()>;
-
-    /// Copies all data up to the commit `until`, and completes the backup. Every core must already have logged its commits
-    /// up to that timestamp.
-    fn copy(&mut self, until: CommitTs) -> Result<BackupReport>;
+/// How far the backups and the archive of this node have come.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub struct BackupStatus {
+    /// A backup or the archive has every commit from before this Unix time, in milliseconds. It is 0 without any backup.
+    pub stored_ms: u64,
+    /// The archive has every commit that is older than this. It is 0 without an archive.
+    pub archive_lag_ms: u64,
+    pub archive_failures: u64,
+    /// How often a backup or the archive could not continue its log, and left a period that cannot be restored.
+    pub gaps: u64,
 }
 
 /// The summary of a finished backup.

@@ -1,4 +1,4 @@
-//! `ndb backup`, `ndb restore` and `ndb check`.
+//! `ndb backup`, `ndb restore`, `ndb backups` and `ndb check`.
 
 use std::io::Write;
 use std::path::{Path, PathBuf};
@@ -6,8 +6,8 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, Result, bail};
 use clap::Args;
 use nodedb_client::{Client, Row};
-use nodedb_server::backup::{self, Moment};
-use nodedb_server::data_dir::refuse_url;
+use nodedb_server::backup::{self, Keys, Moment, Storage, time_of};
+use nodedb_server::bucket::Location;
 use nodedb_types::Value;
 use nodedb_types::datetime::format_timestamptz;
 
@@ -15,17 +15,41 @@ use crate::exit::Exit;
 
 #[derive(Args)]
 pub struct Backup {
-    /// Where the backup goes: a new directory, or one with an earlier backup of the same node
+    /// Where the backup goes: a new directory or s3:// URL, or one with an earlier backup of the same node
     directory: PathBuf,
-    /// The server, which must run on this machine
+    /// The server, which writes the backup. For a directory it must run on this machine
     #[arg(long, default_value = crate::URL)]
     pub url: String,
 }
 
 #[derive(Args)]
-pub struct Restore {
-    /// The directory of the backup
+struct KeyFile {
+    /// The file with the key of an encrypted backup
+    #[arg(long, value_name = "FILE", env = "NODEDB_BACKUP_KEY_FILE")]
+    backup_key_file: Option<PathBuf>,
+}
+
+impl KeyFile {
+    fn storage(&self, location: &Path) -> Result<Storage> {
+        let keys = Keys::read(self.backup_key_file.as_deref())?;
+        Ok(Storage::new(Location::parse(location)?, keys))
+    }
+}
+
+#[derive(Args)]
+pub struct List {
+    /// The directory or the s3:// URL of the backup
     backup: PathBuf,
+    #[command(flatten)]
+    key: KeyFile,
+}
+
+#[derive(Args)]
+pub struct Restore {
+    /// The directory or the s3:// URL of the backup
+    backup: PathBuf,
+    #[command(flatten)]
+    key: KeyFile,
     /// The data directory to make: a new or an empty one
     #[arg(long, value_name = "DIR")]
     data_dir: PathBuf,
@@ -37,16 +61,21 @@ pub struct Restore {
 
 #[derive(Args)]
 pub struct Check {
-    /// A backup, or the data directory of a server that is stopped
+    /// The directory or the s3:// URL of a backup, or the data directory of a server that is stopped
     directory: PathBuf,
+    #[command(flatten)]
+    key: KeyFile,
 }
 
 /// Asks a server for a backup.
 pub async fn make(client: &Client, backup: &Backup) -> Result<Exit> {
-    refuse_url(&backup.directory)?;
-    // The server has another working directory.
-    let target = std::path::absolute(&backup.directory)
-        .context("could not determine the working directory")?;
+    let target = match Location::parse(&backup.directory)? {
+        // The server has another working directory.
+        Location::Local(path) => {
+            std::path::absolute(path).context("could not determine the working directory")?
+        }
+        Location::Bucket(_) => backup.directory.clone(),
+    };
     let Some(target) = target.to_str() else {
         bail!("the path {} is not UTF-8", target.display());
     };
@@ -77,7 +106,8 @@ pub fn restore(restore: &Restore) -> Result<Exit> {
         Some(text) => Moment::parse(text)?,
         None => Moment::Newest,
     };
-    let until = backup::restore(&restore.backup, &restore.data_dir, moment)?;
+    let storage = restore.key.storage(&restore.backup)?;
+    let until = backup::restore(&storage, &restore.data_dir, moment)?;
     writeln!(
         std::io::stdout(),
         "restored to commit {until}; serve it with ndb serve --data-dir {}",
@@ -90,9 +120,34 @@ pub fn restore(restore: &Restore) -> Result<Exit> {
     Ok(Exit::Good)
 }
 
+/// Runs `ndb backups`, which prints the periods that can be restored.
+pub fn list(list: &List) -> Result<Exit> {
+    let summaries = backup::summaries(&list.key.storage(&list.backup)?)?;
+    let mut out = std::io::stdout().lock();
+    let periods = summaries.iter().flat_map(|summary| summary.periods.clone());
+    for (since, until) in backup::joined(periods.collect()) {
+        let (from, to) = (time_of(since), time_of(until));
+        writeln!(
+            out,
+            "restorable from {from} to {to} (commits {since} to {until})"
+        )?;
+    }
+    for summary in &summaries {
+        let (location, bases, bytes) = (summary.location.display(), summary.bases, summary.bytes);
+        let until = summary.periods.iter().map(|(_, until)| *until).max();
+        let until = time_of(until.unwrap_or_default());
+        let s = if bases == 1 { "" } else { "s" };
+        writeln!(
+            out,
+            "{location}: {bases} full backup{s}, {bytes} bytes, up to {until}"
+        )?;
+    }
+    Ok(Exit::Good)
+}
+
 /// Runs `ndb check`, which reads every byte of a directory and prints the problems that it finds.
 pub fn check(check: &Check) -> Result<Exit> {
-    let found = backup::check(&check.directory)?;
+    let found = backup::check(&check.key.storage(&check.directory)?)?;
     let mut out = std::io::stdout().lock();
     for problem in &found.problems {
         writeln!(out, "{problem}")?;

@@ -79,6 +79,8 @@ enum Command {
     Import(Import),
     /// Back up a running server
     Backup(backup::Backup),
+    /// List the points in time to which a backup or an archive can be restored
+    Backups(backup::List),
     /// Restore a backup into a new data directory, at any point in time that it covers
     Restore(backup::Restore),
     /// Verify a backup or the data directory of a stopped server, and list the problems
@@ -241,6 +243,7 @@ fn run_client(cli: Cli) -> Result<Exit> {
             Some(Command::Load(wanted)) => script::run(&wanted).await,
             Some(Command::Generate(wanted)) => generate::run(&wanted).await,
             Some(Command::Passwd(wanted)) => login::passwd(&wanted).await,
+            Some(Command::Backups(wanted)) => backup::list(&wanted),
             Some(Command::Restore(wanted)) => backup::restore(&wanted),
             Some(Command::Check(wanted)) => backup::check(&wanted),
             Some(Command::Import(import)) => import_file(import).await,

@@ -1,124 +1,126 @@
-//! The file side of backups: target directories and their locks, restore, and verification.
+//! Backups in folders and buckets: restoring, listing and verifying them.
 //!
-//! `nodedb_data::backup` does the copying.
+//! `nodedb_data::backup` does the copying. A location holds one backup, or the archives of several nodes of a cluster.
 
-use std::fs::{self, File, TryLockError};
+mod archive;
+mod cores;
+mod encryption;
+mod node;
+pub mod settings;
+mod storage;
+
+use std::fs;
 use std::io::ErrorKind;
-use std::os::unix::fs::DirBuilderExt;
-use std::path::{Component, Path, PathBuf};
-use std::sync::Arc;
-use std::sync::atomic::AtomicBool;
+use std::path::{Path, PathBuf};
 
-use nodedb_bridge::port::{Backup, BackupReport, Backups};
 use nodedb_data::backup::check::{self, Findings};
-use nodedb_data::backup::make::{BackupWriter, Source};
 use nodedb_data::backup::mark::{self, Ends};
-use nodedb_data::backup::restore;
+use nodedb_data::backup::restore::Backup;
 use nodedb_data::core::run::IoChoice;
-use nodedb_types::datetime::parse_timestamptz;
+use nodedb_types::datetime::{format_timestamptz, parse_timestamptz};
 use nodedb_types::{CommitTs, Failure, Result, SqlState};
 
+use crate::bucket::Location;
 use crate::data_dir::{self, Manifest, refuse_url, with_io};
 
-/// Makes backups of a node that runs in this process.
-pub(crate) struct NodeBackups {
-    pub source: Source,
-    pub io: IoChoice,
-}
-
-/// A backup on its way.
-struct Running {
-    making: BackupWriter,
-    io: IoChoice,
-    /// Of the directory that it goes to.
-    _lock: File,
-}
+pub use encryption::Keys;
+pub(crate) use node::NodeBackups;
+pub use storage::Storage;
 
 /// Reads the WAL positions that the last backup of this data directory reached.
 pub(crate) fn mark(data_dir: &Path) -> Result<Ends> {
     with_io(IoChoice::Threads, async |io| mark::read(io, data_dir).await)
 }
 
-impl Backups for NodeBackups {
-    fn begin(&self, target: &Path, cancelled: Arc<AtomicBool>) -> Result<Box<dyn Backup>> {
-        let (target, lock) = open_target(target, &self.source.data_dir)?;
-        let source = self.source.clone();
-        let making = with_io(self.io, async |io| {
-            BackupWriter::begin(source, io, &target, cancelled).await
-        })?;
-        Ok(Box::new(Running {
-            making,
-            io: self.io,
-            _lock: lock,
-        }))
-    }
-}
-
-impl Backup for Running {
-    fn needs_checkpoint(&self) -> bool {
-        self.making.needs_checkpoint()
-    }
-
-    fn take_checkpoint(&mut self) -> Result<()> {
-        let making = &mut self.making;
-        with_io(self.io, async |io| making.take_checkpoint(io).await)
-    }
-
-    fn copy(&mut self, until: CommitTs) -> Result<BackupReport> {
-        let making = &mut self.making;
-        let report = with_io(self.io, async |io| making.copy(io, until).await)?;
-        if let Some((after, before)) = making.gap() {
-            tracing::warn!(
-                after = after.0,
-                before = before.0,
-                "this is a full backup; points in time between the previous backup and this one cannot be restored"
-            );
+/// Forgets which backups have this data directory's WAL, because that WAL is about to be replaced.
+pub(crate) fn forget(data_dir: &Path) -> Result<()> {
+    for path in [mark::MARK, node::HISTORY].map(|name| data_dir.join(name)) {
+        match fs::remove_file(&path) {
+            Err(e) if e.kind() != ErrorKind::NotFound => {
+                return Err(data_dir::io("cannot remove", &path, &e));
+            }
+            _ => {}
         }
-        Ok(report)
     }
+    Ok(())
 }
 
-fn refused(message: String) -> Failure {
-    Failure::new(SqlState::InvalidParameterValue, message)
+/// Formats the time of a commit timestamp, to the millisecond.
+pub fn time_of(commit: CommitTs) -> String {
+    let mut text = String::new();
+    format_timestamptz(commit.unix_ms() as i64 * 1000, &mut text);
+    text
 }
 
-/// The directory of a backup, made if it is missing, and its lock.
-fn open_target(target: &Path, data_dir: &Path) -> Result<(PathBuf, File)> {
-    refuse_url(target)?;
-    let shown = target.display();
-    let is_plain = !target.components().any(|part| part == Component::ParentDir);
-    if !target.is_absolute() || !is_plain {
-        let message = format!("\"{shown}\" is not an absolute path");
-        return Err(refused(message).with_hint("Specify an absolute path without \"..\"."));
-    }
-    let failed = |e: &std::io::Error| data_dir::io("cannot use", target, e);
-    // What exists of the path may lead somewhere else by a link.
-    let mut existing = target.ancestors().filter_map(|part| {
-        let real = fs::canonicalize(part).ok()?;
-        Some((real, target.strip_prefix(part).ok()?))
+fn with_time(commit: CommitTs) -> String {
+    format!("commit {commit} at {}", time_of(commit))
+}
+
+/// What one backup, or the archive of one node, contains.
+pub struct Summary {
+    pub location: PathBuf,
+    pub bases: usize,
+    pub bytes: u64,
+    /// The first and the last moment of each period that can be restored.
+    pub periods: Vec<(CommitTs, CommitTs)>,
+}
+
+/// Opens the backups at a location. Fails with 55000 if there is none, or if they are of different databases.
+fn open_all(storage: &Storage) -> Result<Vec<Backup>> {
+    let mut backups = storage.backups()?;
+    // The archive of a former node has an empty list while it is removed.
+    backups.retain(|backup| backup.contents.manifest().is_some());
+    let what = match backups.first().map(|first| first.contents.database) {
+        None => "is not a backup, or the backup is incomplete",
+        Some(first) if backups.iter().all(|other| other.contents.database == first) => {
+            return Ok(backups);
+        }
+        Some(_) => "contains backups of several databases; specify one of the folders in nodes/",
+    };
+    let message = format!("{} {what}", storage.location);
+    Err(Failure::new(
+        SqlState::ObjectNotInPrerequisiteState,
+        message,
+    ))
+}
+
+/// Describes the backups at a location. It reads only their main lists.
+pub fn summaries(storage: &Storage) -> Result<Vec<Summary>> {
+    let summary = |Backup { objects, contents }| Summary {
+        location: objects.location().to_owned(),
+        bases: contents.bases.len(),
+        bytes: contents.bytes(),
+        periods: contents.ranges(),
+    };
+    Ok(open_all(storage)?.into_iter().map(summary).collect())
+}
+
+/// Joins the periods that overlap, and returns them in their order.
+pub fn joined(mut periods: Vec<(CommitTs, CommitTs)>) -> Vec<(CommitTs, CommitTs)> {
+    periods.sort_unstable();
+    periods.dedup_by(|later, earlier| {
+        let overlaps = later.0 <= earlier.1;
+        if overlaps {
+            earlier.1 = earlier.1.max(later.1);
+        }
+        overlaps
     });
-    let (real, rest) = existing
-        .next()
-        .ok_or_else(|| refused(format!("could not resolve the path \"{shown}\"")))?;
-    let is_there = rest.as_os_str().is_empty();
-    let resolved = if is_there { real } else { real.join(rest) };
-    let own = fs::canonicalize(data_dir).map_err(|e| failed(&e))?;
-    if resolved.starts_with(&own) {
-        let message = format!("\"{shown}\" is inside the data directory");
-        return Err(refused(message).with_hint("Specify a directory on another disk."));
-    }
-    let mut make = fs::DirBuilder::new();
-    let made = make.mode(0o700).recursive(true).create(&resolved);
-    made.map_err(|e| failed(&e))?;
-    let lock = File::open(&resolved).map_err(|e| failed(&e))?;
-    match lock.try_lock() {
-        Ok(()) => Ok((resolved, lock)),
-        Err(TryLockError::WouldBlock) => Err(Failure::new(
-            SqlState::ObjectInUse,
-            format!("another backup is being written to \"{shown}\""),
-        )),
-        Err(TryLockError::Error(e)) => Err(failed(&e)),
-    }
+    periods
+}
+
+/// Returns the newest moment in an archive, or `None` if it is still empty. Fails if a server with this data directory
+/// could not continue it.
+pub fn newest_archived(storage: &Storage, data_dir: &Path) -> Result<Option<CommitTs>> {
+    let database = match fs::read_to_string(data_dir.join("manifest")) {
+        Ok(text) => data_dir::read_manifest(data_dir, &text)?.database_id()?,
+        Err(_) => 0,
+    };
+    storage.check_usable(database)?;
+    let ranges = storage
+        .backups()?
+        .into_iter()
+        .filter_map(|backup| backup.contents.range());
+    Ok(ranges.map(|(_, until)| until).max())
 }
 
 /// The point in time to which a backup is restored.
@@ -144,20 +146,18 @@ impl Moment {
         Ok(Moment::Time(micros.max(0)))
     }
 
-    fn commit(self, newest: CommitTs) -> CommitTs {
+    fn commit(self, periods: &[(CommitTs, CommitTs)]) -> CommitTs {
         match self {
-            Moment::Newest => newest,
+            Moment::Newest => periods.last().map_or(CommitTs(0), |(_, until)| *until),
             Moment::Commit(commit) => commit,
             Moment::Time(us) => {
                 let end =
                     CommitTs::at_unix_us(us.saturating_add(if us % 1000 == 0 { 1000 } else { 1 }));
                 let last = CommitTs(end.0 - 1);
-                // Nothing is known of the rest of the last millisecond.
-                if last.unix_ms() == newest.unix_ms() {
-                    last.min(newest)
-                } else {
-                    last
-                }
+                // Nothing is known of the rest of a period's last millisecond.
+                let mut ends = periods.iter().map(|(_, until)| *until);
+                let end = ends.rfind(|until| until.unix_ms() == last.unix_ms());
+                end.map_or(last, |end| last.min(end))
             }
         }
     }
@@ -165,16 +165,32 @@ impl Moment {
 
 /// Restores a backup into a new or empty data directory, and returns the last commit that was restored. Background jobs in
 /// the restored copy are held until `RESUME JOBS`.
-pub fn restore(backup: &Path, data_dir: &Path, to: Moment) -> Result<CommitTs> {
-    refuse_url(backup)?;
+pub fn restore(storage: &Storage, data_dir: &Path, to: Moment) -> Result<CommitTs> {
     refuse_url(data_dir)?;
     let database = crate::data_dir::random_word()?;
+    let backups = open_all(storage)?;
+    let periods = joined(
+        backups
+            .iter()
+            .flat_map(|backup| backup.contents.ranges())
+            .collect(),
+    );
+    let until = to.commit(&periods);
+    // The newest base needs the least log.
+    let base_time = |backup: &&Backup| backup.contents.base_for(until).map(|base| base.since);
+    let backup = backups
+        .iter()
+        .max_by_key(base_time)
+        .expect("there is a backup");
+    let stored = manifest_of(backup)?;
+    if base_time(&backup).is_none() {
+        let shown = |(since, until)| format!("from {} to {}", with_time(since), with_time(until));
+        let periods: Vec<String> = periods.into_iter().map(shown).collect();
+        let message = "the backup does not cover the requested point in time";
+        let detail = format!("The backup covers the time {}.", periods.join(", and "));
+        return Err(Failure::new(SqlState::InvalidParameterValue, message).with_detail(detail));
+    }
     with_io(IoChoice::Threads, async |io| {
-        let folder = backup;
-        let backup = restore::Backup::open(io, folder).await?;
-        let stored = manifest_of(&backup, folder).await?;
-        let until = to.commit(backup.range()?.1);
-        backup.base_for(until)?;
         let manifest = Manifest {
             database: format!("{database:016x}"),
             restored: true,
@@ -182,7 +198,7 @@ pub fn restore(backup: &Path, data_dir: &Path, to: Moment) -> Result<CommitTs> {
         };
         let _lock = data_dir::open_empty(data_dir)?;
         let restored = backup
-            .restore(data_dir, manifest.shards, database, until)
+            .restore(io, data_dir, manifest.shards, database, until)
             .await;
         // The manifest comes last: without it no server takes the folder for a data directory.
         match restored.and_then(|()| data_dir::write_manifest(data_dir, &manifest)) {
@@ -202,24 +218,45 @@ pub fn restore(backup: &Path, data_dir: &Path, to: Moment) -> Result<CommitTs> {
     })
 }
 
-/// Reads the manifest in the backup in `folder`. Fails with 55N01 if the backup is of a data directory of another format.
-async fn manifest_of(backup: &restore::Backup<'_>, folder: &Path) -> Result<Manifest> {
-    let bytes = backup.manifest().await?;
-    data_dir::read_manifest(folder, &String::from_utf8_lossy(&bytes))
+/// Reads the manifest in a backup. Fails with 55N01 if the backup is of a data directory of another format.
+fn manifest_of(backup: &Backup) -> Result<Manifest> {
+    let bytes = backup.manifest()?;
+    data_dir::read_manifest(backup.objects.location(), &String::from_utf8_lossy(&bytes))
 }
 
-/// Verifies a backup or a stopped data directory by reading every byte.
-pub fn check(dir: &Path) -> Result<Findings> {
-    refuse_url(dir)?;
-    if !dir.join("manifest").exists() {
-        return with_io(IoChoice::Threads, async |io| {
-            let findings = check::check_backup(io, dir).await?;
-            if findings.problems.is_empty() {
-                manifest_of(&restore::Backup::open(io, dir).await?, dir).await?;
-            }
-            Ok(findings)
-        });
+/// Verifies the backups at a location, or a stopped data directory, by reading every byte.
+pub fn check(storage: &Storage) -> Result<Findings> {
+    if let Location::Local(dir) = &storage.location
+        && dir.join("manifest").exists()
+    {
+        return check_data_dir(dir);
     }
+    let mut all = Findings::default();
+    for own in storage.with_nodes()? {
+        let findings = check::check_backup(&*own.for_reading()?)?.unwrap_or_default();
+        all.problems.extend(findings.problems);
+        all.files += findings.files;
+        all.bytes += findings.bytes;
+    }
+    if all.files == 0 {
+        let message = format!(
+            "{} is neither a data directory nor a backup",
+            storage.location
+        );
+        return Err(Failure::new(
+            SqlState::ObjectNotInPrerequisiteState,
+            message,
+        ));
+    }
+    if all.problems.is_empty() {
+        for backup in open_all(storage)? {
+            manifest_of(&backup)?;
+        }
+    }
+    Ok(all)
+}
+
+fn check_data_dir(dir: &Path) -> Result<Findings> {
     let (manifest, _lock) = match data_dir::open_stopped(dir) {
         // Without it nothing else is found.
         Err(failure) if failure.code() == SqlState::DataCorrupted => {
@@ -245,7 +282,11 @@ mod tests {
     #[test]
     fn a_moment_is_a_commit_or_a_time() {
         let newest = CommitTs(5000 << 16 | 7);
-        let commit = |text: &str| Moment::parse(text).expect(text).commit(newest);
+        let commit = |text: &str| {
+            Moment::parse(text)
+                .expect(text)
+                .commit(&[(CommitTs(1), newest)])
+        };
         assert_eq!(commit("42"), CommitTs(42));
         assert_eq!(
             commit("1970-01-01 00:00:01.5Z"),
@@ -253,7 +294,7 @@ mod tests {
         );
         assert_eq!(commit("1970-01-01T02:00:05+02:00"), newest);
         assert_eq!(commit("1970-01-01 00:00:01.500007Z").unix_us(), 1_500_007);
-        assert_eq!(Moment::Newest.commit(newest), newest);
+        assert_eq!(Moment::Newest.commit(&[(CommitTs(1), newest)]), newest);
         assert!(Moment::parse("yesterday evening").is_err());
     }
 
@@ -273,6 +314,7 @@ mod tests {
         let list = format!("{list}crc32c {}\n", sum(&list));
         fs::write(backup.join("data-manifest"), manifest).unwrap();
         fs::write(backup.join("backup.list"), list).unwrap();
+        let backup = Storage::new(Location::Local(backup), Keys::default());
         let restored = restore(&backup, &data, Moment::Newest).map(drop);
         for refused in [restored, check(&backup).map(drop)] {
             let failure = refused.unwrap_err();
@@ -281,29 +323,6 @@ mod tests {
             assert!(failure.hint().is_some_and(|hint| hint.starts_with("Dump")));
         }
         assert!(!data.exists());
-        fs::remove_dir_all(&root).unwrap();
-    }
-
-    #[test]
-    fn a_backup_goes_to_a_directory_of_its_own() {
-        let root = std::env::temp_dir().join(format!("ndb-target-{}", std::process::id()));
-        let data = root.join("data");
-        fs::create_dir_all(&data).unwrap();
-        std::os::unix::fs::symlink(&data, root.join("link")).unwrap();
-        let code = |path: &Path| open_target(path, &data).unwrap_err().code();
-        for wrong in [
-            PathBuf::from("backup"),
-            data.clone(),
-            data.join("b/c"),
-            root.join("link/b"),
-            root.join("x/../data/b"),
-        ] {
-            assert_eq!(code(&wrong), SqlState::InvalidParameterValue, "{wrong:?}");
-        }
-        let held = open_target(&root.join("b/c"), &data).unwrap();
-        assert_eq!(code(&root.join("b/c")), SqlState::ObjectInUse);
-        drop(held);
-        open_target(&root.join("b/c"), &data).unwrap();
         fs::remove_dir_all(&root).unwrap();
     }
 }

@@ -15,6 +15,7 @@ use nodedb_query::settings::parse_duration;
 use nodedb_types::name::similar;
 use nodedb_types::{Failure, Result, SqlState, limits};
 
+use crate::backup::settings::{BackupConfig, archive_location, period};
 use crate::log::{LevelFilter, LogConfig, LogFormat};
 
 /// One server setting. A setting named `pg_port` in the configuration file has the flag `--pg-port` and the environment
@@ -80,6 +81,7 @@ pub struct Config {
     /// The maximum number of WAL bytes to retain after a backup, for use by the next backup. 0 retains none, and `None`
     /// selects the default.
     pub backup_log: Option<u64>,
+    pub backups: BackupConfig,
     /// The configuration of the server log: what is logged, and where it is written.
     pub log: LogConfig,
     /// The settings for logging SQL statements.
@@ -391,6 +393,36 @@ pub static SETTINGS: &[Setting] = &[
         },
     },
     Setting {
+        name: "backup_key_file",
+        help: "file with the key that encrypts backups and the archive, as 64 hexadecimal digits",
+        default: "none; backups are not encrypted",
+        set: |c, v| {
+            c.backups.key_file = Some(PathBuf::from(v));
+            Ok(())
+        },
+    },
+    Setting {
+        name: "archive",
+        help: "s3:// URL or directory to which the server backs up continuously",
+        default: "none",
+        set: |c, v| archive_location(v).map(|location| c.backups.archive = location),
+    },
+    Setting {
+        name: "archive_every",
+        help: "interval at which the archive stores new commits, such as 1s or 5min",
+        default: "10s",
+        set: |c, v| period(v).map(|every| c.backups.archive_every = every),
+    },
+    Setting {
+        name: "archive_keep",
+        help: "how far back the archive can be restored, such as 14d; older files are removed",
+        default: "forever",
+        set: |c, v| {
+            c.backups.archive_keep = (v != "forever").then(|| period(v)).transpose()?;
+            Ok(())
+        },
+    },
+    Setting {
         name: "otlp_endpoint",
         help: "OpenTelemetry collector that gets traces over HTTP, such as http://localhost:4318",
         default: "none; nothing is traced",
@@ -557,6 +589,7 @@ impl Default for Config {
                 raft_log: 512 << 20,
             },
             backup_log: None,
+            backups: BackupConfig::default(),
             log: LogConfig::default(),
             logging: Logging::default(),
             traces: TraceConfig::default(),

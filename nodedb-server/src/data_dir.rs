@@ -405,8 +405,10 @@ pub fn refuse_url(place: &Path) -> Result<()> {
                 && scheme.chars().all(in_scheme) =>
         {
             // The rest of a URL may hold a password.
-            Err(Failure::unsupported(format!("a URL ({scheme}://) in place of a directory"))
-                .with_hint("Specify a local directory. To use other storage, copy the backup with that storage's own tools."))
+            Err(
+                Failure::unsupported(format!("a URL ({scheme}://) in place of a directory"))
+                    .with_hint("Specify a local directory."),
+            )
         }
         _ => Ok(()),
     }

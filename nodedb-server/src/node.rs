@@ -76,6 +76,7 @@ impl Node {
                 planes.set_superuser_password(password)?;
             }
             planes::check_listen(config, &planes.node)?;
+            planes.backups.start_archive(None)?;
             sockets.serve(&planes.pool, &planes.node)?;
             planes.node.shared().logins.pass()
         };

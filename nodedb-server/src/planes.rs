@@ -66,6 +66,7 @@ pub(crate) struct Planes {
     pub layout: Layout,
     /// The database files that a backup or a cluster snapshot copies.
     pub source: Source,
+    pub backups: Arc<NodeBackups>,
     /// The ring endpoints through which the Raft thread talks to the cores. `None` outside a cluster.
     pub raft_ends: Option<RaftEnds>,
     pub replica: Option<Arc<Replica>>,
@@ -131,6 +132,7 @@ impl Planes {
         nodedb_services::register();
         let (config, manifest) = (&setup.config, &data_dir.manifest);
         let layout = Layout::of(config, manifest.shards, processors::count())?;
+        let keys = backup::Keys::read(config.backups.key_file.as_deref())?;
         let clock = Arc::new(Clock::new(setup.time.clone()));
         clock.set_following(setup.is_replica);
         let all_workers = layout.workers + layout.event_workers;
@@ -178,18 +180,30 @@ impl Planes {
             let _ = node.shared().tls.set(tls.clone());
         }
         let (pool, workers) = start_workers(worker_ends, &node, &snapshots, &layout, depths)?;
+        let source = Source {
+            data_dir: template.data_dir,
+            manifest: data_dir.text.clone(),
+            database: template.database,
+            epoch: template.epoch,
+            shards: manifest.shards,
+            log_bytes_min: template.checkpoint_log_bytes,
+            log_ends: events.log_ends.clone(),
+            watermarks: shared.watermarks,
+            is_replica: setup.is_replica,
+        };
+        let backups = NodeBackups::new(
+            &config.backups,
+            keys,
+            source.clone(),
+            io,
+            pool.clone(),
+            node.clock.clone(),
+        )?;
+        let backups = Arc::new(backups);
+        let _ = node.backups.set(backups.clone());
         Ok(Planes {
-            source: Source {
-                data_dir: template.data_dir,
-                manifest: data_dir.text.clone(),
-                database: template.database,
-                epoch: template.epoch,
-                shards: manifest.shards,
-                log_bytes_min: template.checkpoint_log_bytes,
-                log_ends: events.log_ends.clone(),
-                watermarks: shared.watermarks,
-                is_replica: setup.is_replica,
-            },
+            source,
+            backups,
             node,
             pool,
             layout,
@@ -250,10 +264,6 @@ impl Planes {
         // Only this function sets them.
         let _ = node.streams.set(Arc::new(events.streams()));
         let _ = node.live.router.set(Arc::new(events.router()));
-        let _ = node.backups.set(Box::new(NodeBackups {
-            source: source.clone(),
-            io: self.io,
-        }));
         if self.data_dir.manifest.restored {
             node.sessions.consumers.held.hold(source.database);
         }
@@ -286,6 +296,9 @@ impl Planes {
             events.stop();
         }
         let ends: Vec<Result<()>> = self.cores.into_iter().map(CoreThread::stop).collect();
+        // A node of a cluster may be about to follow again, which must not wait for the store (O1).
+        self.backups
+            .stop_archive(self.replica.is_none() && ends.iter().all(Result::is_ok));
         ends.into_iter().collect()
     }
 }

@@ -13,6 +13,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::Result;
 use indicatif::HumanBytes;
+use nodedb_server::backup::{self, Keys, Storage};
 use nodedb_server::config::IoSetting;
 use nodedb_server::{Config, data_dir, memory, processors};
 
@@ -80,6 +81,7 @@ const CHECKS: &[(&str, Check)] = &[
     ("sync time", sync_time),
     ("clock", clock),
     ("clock source", clock_source),
+    ("archive", archive),
 ];
 
 /// Runs the diagnostic checks of `ndb doctor` and prints their findings. The exit code is 1 if a check finds an error.
@@ -134,6 +136,36 @@ fn io_uring(config: &Config) -> io::Result<Finding> {
         _ => "Use a newer kernel. With --io auto, slower threads are used.",
     };
     finding(level, format!("not available: {error}"), advice)
+}
+
+fn archive(config: &Config) -> io::Result<Finding> {
+    let newest = Keys::read(config.backups.key_file.as_deref()).and_then(|keys| {
+        let storage = config
+            .backups
+            .archive
+            .clone()
+            .map(|at| Storage::new(at, keys));
+        storage
+            .map(|storage| backup::newest_archived(&storage, &config.data_dir))
+            .transpose()
+    });
+    match newest {
+        Ok(None) => good("not configured".into()),
+        Ok(Some(None)) => good("reachable, and still empty".into()),
+        Ok(Some(Some(until))) => {
+            let stored = std::time::UNIX_EPOCH + Duration::from_millis(until.unix_ms());
+            let age = stored.elapsed().unwrap_or_default().as_secs();
+            good(format!(
+                "has the commits up to {}, {age} s ago",
+                backup::time_of(until)
+            ))
+        }
+        Err(failure) => finding(
+            Level::Error,
+            failure.message().to_owned(),
+            "Check --archive, --backup-key-file and the AWS_* variables. A restored copy needs a new archive.",
+        ),
+    }
 }
 
 fn open_files(_: &Config) -> io::Result<Finding> {

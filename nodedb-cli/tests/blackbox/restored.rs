@@ -208,7 +208,7 @@ async fn a_url_is_not_taken_for_a_directory() {
     let refused = server
         .connect()
         .await
-        .simple_query("BACKUP TO 's3://bucket/x'")
+        .simple_query("BACKUP TO 'ftp://bucket/x'")
         .await;
     assert_eq!(
         refused.expect_err("a URL").code().map(|code| code.code()),
@@ -221,9 +221,9 @@ async fn a_url_is_not_taken_for_a_directory() {
         &["restore", "/nowhere", "--data-dir"],
         &["check"],
     ] {
-        let (is_good, said) = ndb(arguments, Path::new("s3://bucket/x"));
+        let (is_good, said) = ndb(arguments, Path::new("ftp://bucket/x"));
         assert!(
-            !is_good && said.contains("a URL (s3://)"),
+            !is_good && said.contains("a URL (ftp://)"),
             "{arguments:?}: {said}"
         );
     }

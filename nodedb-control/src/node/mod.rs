@@ -128,7 +128,7 @@ pub struct Node {
     pub topics: topics::Wakeups,
     pub sync: sync::State,
     /// Makes backups. The server sets it at startup.
-    pub backups: OnceLock<Box<dyn Backups>>,
+    pub backups: OnceLock<Arc<dyn Backups>>,
     /// Lets queries read files on the server's machine as tables. The program that embeds the server supplies it.
     pub files: OnceLock<Arc<dyn Files>>,
     /// The tracer, which the server sets at startup if it exports traces.

@@ -1,14 +1,10 @@
-//! `BACKUP TO 'directory'`.
-//!
-//! The session asks the cores for checkpoints and waits until they have logged all commits up to the backup's
-//! timestamp. A separate thread copies the files (`port::Backups`).
+//! `BACKUP TO 'directory or URL'`. A separate thread makes the backup (`port::Backups`), and the session waits for it.
 
-use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use futures::channel::oneshot;
-use nodedb_bridge::port::{Backup, BackupReport};
+use nodedb_bridge::port::BackupReport;
 use nodedb_bridge::request::Op;
 use nodedb_bridge::schedule;
 use nodedb_expr::catalog::ResultColumn;
@@ -44,9 +40,7 @@ pub(super) async fn backup(
     directory: &str,
     deadline: &Deadline,
 ) -> Result<Execution> {
-    let report = deadline
-        .guard(make_backup(session, directory, deadline))
-        .await??;
+    let report = deadline.guard(make_backup(session, directory)).await??;
     let (until, copied_bytes) = (report.until.0, report.copied_bytes);
     tracing::info!(directory, until, copied_bytes, "a backup is complete");
     let moment = |ts: CommitTs| Value::TimestampTz(ts.unix_ms() as i64 * 1000);
@@ -62,30 +56,12 @@ pub(super) async fn backup(
     Ok(Execution::ready(columns, Tag::Plain("BACKUP"), batches))
 }
 
-async fn make_backup(
-    session: &Session,
-    directory: &str,
-    deadline: &Deadline,
-) -> Result<BackupReport> {
-    let node = session.worker.node.clone();
-    if node.backups.get().is_none() {
-        return Err(Failure::unsupported("a backup of this node"));
-    }
+async fn make_backup(session: &Session, directory: &str) -> Result<BackupReport> {
+    let backups = session.worker.node.backups.get().cloned();
+    let backups = backups.ok_or_else(|| Failure::unsupported("a backup of this node"))?;
     let wanted = Wanted(Arc::default());
-    let (target, cancelled) = (PathBuf::from(directory), wanted.0.clone());
-    let begin = move || {
-        let backups = node.backups.get().expect("it was there before");
-        backups.begin(&target, cancelled)
-    };
-    let mut backup = aside(begin).await??;
-    if backup.needs_checkpoint() {
-        ask_all(session, deadline, |_| Op::Checkpoint).await?;
-        backup = changed(backup, |backup| backup.take_checkpoint()).await?;
-    }
-    // Not before the checkpoints are taken: none of them may hold a later commit.
-    let until = session.worker.node.clock.now();
-    ask_all(session, deadline, |_| Op::WaitLogged { until }).await?;
-    aside(move || backup.copy(until)).await?
+    let (target, cancelled) = (directory.to_owned(), wanted.0.clone());
+    aside(move || backups.make(&target, cancelled)).await?
 }
 
 pub(super) async fn ask_all(
@@ -97,15 +73,6 @@ pub(super) async fn ask_all(
     let dispatcher = &session.worker.dispatcher;
     let readers = dispatcher.broadcast(&statement, op).await;
     dispatcher.all_done(readers).await
-}
-
-/// Does one step of a backup, which comes back.
-async fn changed(
-    mut backup: Box<dyn Backup>,
-    step: impl FnOnce(&mut dyn Backup) -> Result<()> + Send + 'static,
-) -> Result<Box<dyn Backup>> {
-    let step = move || step(&mut *backup).map(|()| backup);
-    aside(step).await?
 }
 
 /// Does blocking work on a thread of its own, which leaves the processors to others.

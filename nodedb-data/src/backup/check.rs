@@ -5,10 +5,11 @@ use std::path::Path;
 use std::rc::Rc;
 use std::sync::atomic::AtomicBool;
 
-use nodedb_types::{Failure, Lsn, Result, ShardId, SqlState};
+use nodedb_types::{Lsn, Result, ShardId, SqlState};
 
-use super::contents::{CONTENTS, Contents, Name, Sum};
-use super::file::{self, Reader, compare};
+use super::contents::Listed;
+use super::file::{self, Reader};
+use super::objects::{Objects, read_contents, read_pieces, read_sublist};
 use super::{check_wanted, damaged};
 use crate::inventory;
 use crate::io::{AlignedBuf, IoError, IoErrorKind, IoHandle};
@@ -19,7 +20,6 @@ use crate::store::extent::Extent;
 use crate::store::file::{OpenFile, path as shard_path};
 use crate::store::page_table::{ENTRY_BYTES, GROUP};
 use crate::store::row_log::Location;
-use crate::wal::codec::revise_frame;
 use crate::wal::{Chain, ChainReader, RecordKind, all_logged_ends, list_segments};
 
 /// The result of verifying a backup or a data directory.
@@ -53,77 +53,44 @@ impl Findings {
     }
 }
 
-/// Verifies a backup by reading every byte. Fails with 55000 if the directory is not a backup.
-pub async fn check_backup(io: &Rc<IoHandle>, dir: &Path) -> Result<Findings> {
-    let mut findings = Findings::default();
-    let list = dir.join(CONTENTS);
-    let Some(bytes) = file::read(io, &list).await? else {
-        let message = format!("{} is neither a data directory nor a backup", dir.display());
-        return Err(Failure::new(
-            SqlState::ObjectNotInPrerequisiteState,
-            message,
-        ));
+/// Verifies a backup by reading every byte. Returns `None` if there is no backup.
+pub fn check_backup(objects: &dyn Objects) -> Result<Option<Findings>> {
+    let mut findings = Findings {
+        files: 1,
+        ..Findings::default()
     };
-    findings.files = 1;
-    findings.bytes = bytes.len() as u64;
-    let Some(contents) = findings.note(Contents::decode(&list, &bytes))? else {
-        return Ok(findings);
+    let contents = match findings.note(read_contents(objects))? {
+        Some(Some((contents, _))) => contents,
+        Some(None) => return Ok(None),
+        None => return Ok(Some(findings)),
     };
-    for (name, sum) in &contents.files {
-        let path = dir.join(name.to_string());
-        let checked = check_listed(io, &path, *sum).await;
-        findings.files += 1;
-        findings.bytes += sum.bytes;
-        if findings.note(checked)?.is_none() {
-            let locations = locate_damage(io, &path, *name, contents.database).await?;
-            findings.add(&path, locations);
+    let mut files: Vec<Listed> = contents.listed().chain(contents.sublists()).collect();
+    for sublist in contents.sublists() {
+        match read_sublist(objects, sublist) {
+            // It is reported below, like any other file.
+            Err(failure) if failure.code() == SqlState::DataCorrupted => {}
+            list => files.extend(list?.listed()),
         }
     }
-    Ok(findings)
-}
-
-async fn check_listed(io: &Rc<IoHandle>, path: &Path, sum: Sum) -> Result<()> {
-    let reader = Reader::open(io, path).await?;
-    let mut reader = reader.ok_or_else(|| damaged(path, "the file is missing"))?;
-    let mut found = Sum { bytes: 0, crc: 0 };
-    loop {
-        let bytes = reader.next().await?;
-        if bytes.is_empty() {
-            break;
+    let mut newest = contents;
+    for file in files {
+        if newest.is_expired(file.name) {
+            continue;
         }
-        found.add(bytes);
-    }
-    reader.close().await?;
-    compare(path, sum, found)
-}
-
-/// Where a file of a backup is damaged, as far as its own format says so.
-async fn locate_damage(
-    io: &Rc<IoHandle>,
-    path: &Path,
-    name: Name,
-    database: u64,
-) -> Result<Vec<String>> {
-    match name {
-        Name::Manifest => Ok(Vec::new()),
-        Name::Shard { shard, .. } => match read_root(io, path, shard, database).await? {
-            Some((Some(root), _)) => {
-                check_shard(io, path, shard, &root, &AtomicBool::new(false)).await
-            }
-            Some((None, problems)) => Ok(problems),
-            None => Ok(Vec::new()),
-        },
-        Name::Log { .. } => {
-            let mut bytes = file::read(io, path).await?.unwrap_or_default();
-            let mut at = 0;
-            while let Some(frame) = revise_frame(&mut bytes[at..], database, |header| header.kind) {
-                at += frame.frame_bytes();
-            }
-            let is_whole = at == bytes.len();
-            let place = format!("the log frame at byte {at} is corrupt");
-            Ok((!is_whole).then_some(place).into_iter().collect())
+        let checked = read_pieces(objects, file).try_for_each(|piece| piece.map(drop));
+        // The retention of a running archive may have removed the file meanwhile.
+        if checked.is_err()
+            && let Some((contents, _)) = read_contents(objects)?
+        {
+            newest = contents;
+        }
+        if !newest.is_expired(file.name) {
+            findings.files += 1;
+            findings.bytes += file.sum.bytes;
+            findings.note(checked)?;
         }
     }
+    Ok(Some(findings))
 }
 
 /// The newest root of a shard's file, and what is wrong with its roots; `None` without a file.

@@ -1,111 +1,40 @@
-//! The list of a backup's files, with its runs and bases.
+//! The lists of a backup: its runs, its bases and its files. `docs/format/backup.md` has the lines.
 //!
-//! The list is text, one item per line:
-//!
-//! ```text
-//! nodedb backup 1
-//! database 00c0ffee00c0ffee
-//! run 1 until 116873540239851520
-//! shard 0 lsn 815
-//! base 1 run 1 since 116873540200000000 log 0
-//! file 4711 0badcafe base-000001-shard-000.data
-//! crc32c 89abcdef
-//! ```
-//!
-//! A **run** is gapless log up to a timestamp. A **base** is a checkpoint of every shard, from
-//! which the log of its run continues. `shard` lines name each shard's last record in the last run;
-//! by them the next backup knows whether it can continue the run. The last line is the checksum of
-//! all others.
+//! A **run** is gapless log up to a timestamp. A **base** is a checkpoint of every shard, from which the log of its run
+//! continues. The main list is rewritten by every backup, so it must stay short. The files of each base, and older log
+//! files, are therefore named by **sublists**, which are written once.
 
 use std::collections::BTreeMap;
-use std::fmt::{self, Write};
+use std::fmt;
 use std::path::Path;
 
 use nodedb_types::failure::OTHER_FORMAT_HINT;
 use nodedb_types::{CommitTs, CoreId, Failure, Lsn, Result, ShardId, SqlState};
 
 use super::damaged;
+use super::mark::Ends;
+use super::name::Name;
 use crate::wal::{ChainId, Position};
 
-/// The name of the file that lists the contents of a backup.
+/// The name of the main list of a backup.
 pub const CONTENTS: &str = "backup.list";
-/// The temporary name of a backup's list of contents while it is being written.
-pub const CONTENTS_NEW: &str = "backup.list.new";
-const VERSION: u32 = 1;
-
-/// The name of one file in a backup.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub enum Name {
-    /// The copy of the data directory's `manifest` file, which holds fixed parameters such as the number of shards.
-    Manifest,
-    /// A copy of a shard's file, as of the checkpoint of a base backup.
-    Shard { base: u32, shard: ShardId },
-    /// A backup file that holds a part of the WAL: consecutive frames copied from one WAL segment.
-    Log {
-        run: u32,
-        chain: ChainId,
-        from: Position,
-    },
-}
-
-impl fmt::Display for Name {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Name::Manifest => f.write_str("data-manifest"),
-            Name::Shard { base, shard } => write!(f, "base-{base:06}-shard-{:03}.data", shard.0),
-            Name::Log { run, chain, from } => write!(
-                f,
-                "run-{run:06}-wal-{:08}-{:05}-{:08}-{:08}.log",
-                chain.epoch,
-                chain.core.0,
-                from.segment(),
-                from.offset()
-            ),
-        }
-    }
-}
-
-impl Name {
-    /// Parses the name of a file in a backup. Returns `None` if it is not such a name.
-    pub fn parse(text: &str) -> Option<Name> {
-        let name = match text.split_once('-')? {
-            ("data", _) => Name::Manifest,
-            ("base", rest) => {
-                let (base, shard) = rest.strip_suffix(".data")?.split_once("-shard-")?;
-                Name::Shard {
-                    base: base.parse().ok()?,
-                    shard: ShardId(shard.parse().ok()?),
-                }
-            }
-            ("run", rest) => {
-                let (run, rest) = rest.strip_suffix(".log")?.split_once("-wal-")?;
-                let mut numbers = rest.split('-').map(str::parse::<u32>);
-                let mut next = || numbers.next()?.ok();
-                let chain = ChainId {
-                    epoch: next()?,
-                    core: CoreId(next()?.try_into().ok()?),
-                };
-                Name::Log {
-                    run: run.parse().ok()?,
-                    chain,
-                    from: Position::new(next()?, next()?),
-                }
-            }
-            _ => return None,
-        };
-        // Only the one way of writing each number is a name of ours.
-        (name.to_string() == text).then_some(name)
-    }
-}
+const VERSION: u32 = 2;
+const VERSION_MIN: u32 = 1;
 
 /// Length and checksum of a file.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Sum {
     pub bytes: u64,
     pub crc: u32,
 }
 
 impl Sum {
+    pub fn of(bytes: &[u8]) -> Sum {
+        let mut sum = Sum::default();
+        sum.add(bytes);
+        sum
+    }
+
     /// Extends the length and the checksum by bytes that are appended to the file.
     pub fn add(&mut self, bytes: &[u8]) {
         self.bytes += bytes.len() as u64;
@@ -113,12 +42,86 @@ impl Sum {
     }
 }
 
+/// A file of a backup, as a list names it.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Listed {
+    pub name: Name,
+    /// The random number that ends the file's name in a bucket, so that two writers never use the same name.
+    pub token: Option<u64>,
+    pub sum: Sum,
+}
+
+impl Listed {
+    pub fn file_name(&self) -> String {
+        self.name.with_token(self.token)
+    }
+
+    fn parse(words: &[&str]) -> Option<Listed> {
+        let [bytes, crc, name] = words else {
+            return None;
+        };
+        let (name, token) = Name::parse(name)?;
+        let sum = Sum {
+            bytes: bytes.parse().ok()?,
+            crc: u32::from_str_radix(crc, 16).ok()?,
+        };
+        Some(Listed { name, token, sum })
+    }
+}
+
+impl fmt::Display for Listed {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Sum { bytes, crc } = self.sum;
+        write!(f, "{bytes} {crc:08x} {}", self.file_name())
+    }
+}
+
+/// Consecutive frames of one WAL segment.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct LogPart {
+    pub chain: ChainId,
+    pub from: Position,
+    pub bytes: u32,
+}
+
+impl LogPart {
+    pub fn end(&self) -> Position {
+        Position::new(self.from.segment(), self.from.offset() + self.bytes)
+    }
+}
+
+/// A file that holds parts of the WAL, one after the other.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct LogFile {
+    pub file: Listed,
+    pub run: u32,
+    /// The run reached this timestamp without the file, so only a restore to a later moment needs it.
+    pub after: CommitTs,
+    pub parts: Vec<LogPart>,
+}
+
+impl LogFile {
+    /// The size of the frames without compression.
+    pub fn frame_bytes(&self) -> u64 {
+        self.parts.iter().map(|part| u64::from(part.bytes)).sum()
+    }
+}
+
+/// A sublist that names the log files of several backups.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct LogList {
+    pub file: Listed,
+    /// The lowest [`LogFile::after`] of its files.
+    pub after: CommitTs,
+    /// The total size of its files.
+    pub bytes: u64,
+}
+
 /// One gapless sequence of WAL records in a backup, called a run. The runs of a backup are numbered.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Run {
     pub number: u32,
-    /// Every commit up to this timestamp is covered by this sequence of backed-up WAL. So it is the latest point in time to
-    /// which the sequence can be replayed.
+    /// The latest moment that can be restored from this run.
     pub until: CommitTs,
 }
 
@@ -126,54 +129,75 @@ pub struct Run {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Base {
     pub number: u32,
-    /// Identifies the WAL to replay on top of this base backup. A backup stores WAL as numbered, gapless sequences (runs).
+    /// The run whose WAL is replayed on top of this base.
     pub run: u32,
     /// The earliest point in time that can be restored from this base.
     pub since: CommitTs,
-    /// The size in bytes of the backed-up WAL sequence `run` at the time when this base backup was taken. The growth of
-    /// that sequence since then decides when the next base backup is due.
-    pub log_bytes: u64,
+    /// The base needs the log files from this sequence number on. It has its own copy of the earlier log that it needs.
+    pub sequence: u64,
+    /// The total size of the files in `list`.
+    pub bytes: u64,
+    /// The sublist of its files. The files of a base of version 1 are in the main list.
+    pub list: Option<Listed>,
 }
 
-/// The list of a backup's contents: its base backups, its files, and its WAL runs (stretches of WAL without gaps).
-#[derive(Clone, PartialEq, Eq, Debug)]
+/// Where the last run ends, so that the next backup can continue it.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct LogEnd {
+    /// The position up to which each WAL chain is copied. A newer chain without an entry is copied from its beginning.
+    pub chains: Ends,
+    /// For each shard, the LSN of the last record in the copied WAL or in the checkpoint at which the copy began.
+    pub lsns: BTreeMap<ShardId, Lsn>,
+}
+
+/// The main list of a backup, or a sublist. A sublist has only `files` and `log`.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Contents {
     pub database: u64,
+    /// How often the list has been replaced.
+    pub sequence: u64,
+    /// The random id of the server start that wrote the list. It is 0 in version 1.
+    pub writer: u64,
+    /// The bytes of log that may still be added before a new base is due.
+    pub allowance: u64,
     pub runs: Vec<Run>,
-    /// For each shard, the LSN of its last record in the backup's newest gapless stretch of WAL.
-    pub lsns: BTreeMap<ShardId, Lsn>,
+    pub end: LogEnd,
     pub bases: Vec<Base>,
-    pub files: BTreeMap<Name, Sum>,
+    pub log_lists: Vec<LogList>,
+    /// The manifest, and pieces of the shards' files in their order.
+    pub files: Vec<Listed>,
+    pub log: Vec<LogFile>,
 }
 
 impl Contents {
     pub fn new(database: u64) -> Contents {
         Contents {
             database,
-            runs: Vec::new(),
-            lsns: BTreeMap::new(),
-            bases: Vec::new(),
-            files: BTreeMap::new(),
+            ..Contents::default()
         }
     }
 
-    /// The total size of the backup's files, in bytes.
+    /// The data files that this list names directly.
+    pub fn listed(&self) -> impl Iterator<Item = Listed> {
+        let log = self.log.iter().map(|log| log.file);
+        self.files.iter().copied().chain(log)
+    }
+
+    pub fn sublists(&self) -> impl Iterator<Item = Listed> {
+        let bases = self.bases.iter().filter_map(|base| base.list);
+        bases.chain(self.log_lists.iter().map(|list| list.file))
+    }
+
+    pub fn manifest(&self) -> Option<Listed> {
+        self.listed().find(|file| file.name == Name::Manifest)
+    }
+
+    /// The total size of the backup's data files, in bytes.
     pub fn bytes(&self) -> u64 {
-        self.files.values().map(|sum| sum.bytes).sum()
-    }
-
-    /// Returns the total size in bytes of the files of one WAL run (a stretch of backed-up WAL without gaps).
-    pub fn log_bytes(&self, number: u32) -> u64 {
-        let is_log = |name: &Name| matches!(name, Name::Log { run, .. } if *run == number);
-        let files = self.files.iter().filter(|(name, _)| is_log(name));
-        files.map(|(_, sum)| sum.bytes).sum()
-    }
-
-    /// Returns the total size in bytes of the shard files in the base backup with this number.
-    pub fn base_bytes(&self, number: u32) -> u64 {
-        let is_base = |name: &Name| matches!(name, Name::Shard { base, .. } if *base == number);
-        let files = self.files.iter().filter(|(name, _)| is_base(name));
-        files.map(|(_, sum)| sum.bytes).sum()
+        let own = self.listed().map(|file| file.sum.bytes);
+        own.chain(self.bases.iter().map(|base| base.bytes))
+            .chain(self.log_lists.iter().map(|list| list.bytes))
+            .sum()
     }
 
     /// The earliest and the latest point in time that the backup can be restored to.
@@ -194,49 +218,110 @@ impl Contents {
         self.runs.iter().filter_map(range).collect()
     }
 
+    fn reaches(&self, base: &Base, moment: CommitTs) -> bool {
+        let mut runs = self.runs.iter();
+        runs.any(|run| run.number == base.run && run.until >= moment)
+    }
+
     /// Returns the newest base backup from which replaying the WAL can reach the time `moment`, if there is one.
     pub fn base_for(&self, moment: CommitTs) -> Option<Base> {
-        let reaches = |base: &&Base| {
-            let mut runs = self.runs.iter();
-            base.since <= moment && runs.any(|r| r.number == base.run && r.until >= moment)
-        };
-        let bases = self.bases.iter().filter(reaches);
+        let bases = self.bases.iter();
+        let bases = bases.filter(|base| base.since <= moment && self.reaches(base, moment));
         bases.max_by_key(|base| base.since).copied()
     }
 
-    pub fn encode(&self) -> String {
-        let mut text = format!("nodedb backup {VERSION}\ndatabase {:016x}\n", self.database);
-        for run in &self.runs {
-            line(
-                &mut text,
-                format_args!("run {} until {}", run.number, run.until.0),
-            );
+    /// Removes the bases, runs and log that no moment from `horizon` on needs. The newest base always stays.
+    pub fn expire(&mut self, horizon: CommitTs) {
+        let needed = self.base_for(horizon).is_some();
+        while let [oldest, next, ..] = &self.bases[..]
+            && (!self.reaches(oldest, horizon) || next.run == oldest.run && next.since <= horizon)
+        {
+            self.bases.remove(0);
         }
-        for (shard, lsn) in &self.lsns {
-            line(&mut text, format_args!("shard {shard} lsn {lsn}"));
-        }
-        for base in &self.bases {
-            let (since, log) = (base.since.0, base.log_bytes);
-            line(
-                &mut text,
-                format_args!(
-                    "base {} run {} since {since} log {log}",
-                    base.number, base.run
-                ),
-            );
-        }
-        for (name, sum) in &self.files {
-            line(
-                &mut text,
-                format_args!("file {} {:08x} {name}", sum.bytes, sum.crc),
-            );
-        }
-        let crc = crc32c::crc32c(text.as_bytes());
-        line(&mut text, format_args!("crc32c {crc:08x}"));
-        text
+        let Some(&oldest) = self.bases.first() else {
+            return;
+        };
+        self.runs.retain(|run| run.number >= oldest.run);
+        let is_kept = |file: &Listed| !file.name.is_before(oldest.number, oldest.sequence);
+        self.files.retain(is_kept);
+        self.log.retain(|log| is_kept(&log.file));
+        self.log_lists.retain(|list| is_kept(&list.file));
+        assert_eq!(
+            self.base_for(horizon).is_some(),
+            needed,
+            "the horizon can still be restored"
+        );
     }
 
-    /// Parses a backup's list of contents. `path` is only used in error messages. Fails with 55N01 if another release has
+    /// Whether retention has removed a file. A sublist of the log may still name it.
+    pub fn is_expired(&self, name: Name) -> bool {
+        let oldest = self.bases.first();
+        oldest.is_some_and(|base| name.is_before(base.number, base.sequence))
+    }
+
+    /// Whether neither this main list nor any later one can name the file (O4). The file of an unfinished backup has a
+    /// higher number than the list, and counts as garbage only once another backup has taken that number.
+    pub fn is_garbage(&self, name: Name, token: Option<u64>) -> bool {
+        let is_listed = || {
+            let mut all = self.listed().chain(self.sublists());
+            all.any(|file| (file.name, file.token) == (name, token))
+        };
+        let in_sublists = self.log_lists.last().map(|list| list.file.name.sequence());
+        match (name, name.base()) {
+            _ if self.is_expired(name) => true,
+            (_, Some(number)) => self.bases.iter().any(|base| {
+                base.number == number && base.list.and_then(|list| list.token) != token
+            }),
+            (Name::Log { .. } | Name::PlainLog { .. }, _)
+                if Some(name.sequence()) <= in_sublists =>
+            {
+                false
+            }
+            _ => name.sequence() <= self.sequence && !is_listed(),
+        }
+    }
+
+    pub fn encode(&self) -> String {
+        let mut lines = vec![
+            format!("nodedb backup {VERSION}"),
+            format!("database {:016x}", self.database),
+            format!("sequence {}", self.sequence),
+            format!("writer {:016x}", self.writer),
+            format!("allowance {}", self.allowance),
+        ];
+        for run in &self.runs {
+            lines.push(format!("run {} until {}", run.number, run.until.0));
+        }
+        for (shard, lsn) in &self.end.lsns {
+            lines.push(format!("shard {shard} lsn {lsn}"));
+        }
+        for (&chain, &end) in &self.end.chains {
+            lines.push(format!("chain {}", position_text(chain, end)));
+        }
+        for base in &self.bases {
+            let files = match base.list {
+                Some(list) => format!("sequence {} bytes {} {list}", base.sequence, base.bytes),
+                None => "log 0".to_owned(),
+            };
+            let (number, run, since) = (base.number, base.run, base.since.0);
+            lines.push(format!("base {number} run {run} since {since} {files}"));
+        }
+        for LogList { file, after, bytes } in &self.log_lists {
+            lines.push(format!("list after {} bytes {bytes} {file}", after.0));
+        }
+        lines.extend(self.files.iter().map(|file| format!("file {file}")));
+        for log in &self.log {
+            let (run, after) = (log.run, log.after.0);
+            lines.push(format!("log run {run} after {after} {}", log.file));
+            for &LogPart { chain, from, bytes } in &log.parts {
+                lines.push(format!("part {bytes} {}", position_text(chain, from)));
+            }
+        }
+        let text = lines.join("\n") + "\n";
+        format!("{text}crc32c {:08x}\n", crc32c::crc32c(text.as_bytes()))
+    }
+
+    /// Parses a backup's list of contents. `path` is only used in error messages. Fails with 55N01 if a later release has
     /// written the list, and with XX001 if it is damaged.
     pub fn decode(path: &Path, bytes: &[u8]) -> Result<Contents> {
         let wrong = || damaged(path, "the list of the backup's files is damaged");
@@ -253,109 +338,138 @@ impl Contents {
         if last != format!("crc32c {:08x}\n", crc32c::crc32c(body.as_bytes())) {
             return Err(wrong());
         }
-        if version != VERSION {
+        if !(VERSION_MIN..=VERSION).contains(&version) {
             let message = format!(
-                "{} is a backup of format version {version}; this program reads version {VERSION}",
+                "{} is a backup of format version {version}; this program reads versions {VERSION_MIN} to {VERSION}",
                 path.display()
             );
             return Err(Failure::new(SqlState::FormatVersion, message).with_hint(OTHER_FORMAT_HINT));
         }
-        Contents::items(body).ok_or_else(wrong)
+        let mut contents = Contents::default();
+        for line in body.lines().skip(1) {
+            let words: Vec<&str> = line.split(' ').collect();
+            contents.add_line(&words).ok_or_else(wrong)?;
+        }
+        Ok(contents)
     }
 
-    fn items(body: &str) -> Option<Contents> {
-        let mut lines = body.lines().skip(1);
-        let database = lines.next()?.strip_prefix("database ")?;
-        let mut contents = Contents::new(u64::from_str_radix(database, 16).ok()?);
-        for line in lines {
-            let words: Vec<&str> = line.split(' ').collect();
-            match words[..] {
-                ["run", number, "until", until] => contents.runs.push(Run {
-                    number: number.parse().ok()?,
-                    until: CommitTs(until.parse().ok()?),
-                }),
-                ["shard", shard, "lsn", lsn] => {
-                    let lsn = Lsn(lsn.parse().ok()?);
-                    contents.lsns.insert(ShardId(shard.parse().ok()?), lsn);
-                }
-                ["base", number, "run", run, "since", since, "log", log] => {
-                    contents.bases.push(Base {
-                        number: number.parse().ok()?,
-                        run: run.parse().ok()?,
-                        since: CommitTs(since.parse().ok()?),
-                        log_bytes: log.parse().ok()?,
-                    });
-                }
-                ["file", bytes, crc, name] => {
-                    let sum = Sum {
-                        bytes: bytes.parse().ok()?,
-                        crc: u32::from_str_radix(crc, 16).ok()?,
-                    };
-                    contents.files.insert(Name::parse(name)?, sum);
-                }
-                _ => return None,
+    fn add_line(&mut self, words: &[&str]) -> Option<()> {
+        let moment = |word: &str| word.parse().ok().map(CommitTs);
+        match words {
+            ["database", id] => self.database = u64::from_str_radix(id, 16).ok()?,
+            ["sequence", number] => self.sequence = number.parse().ok()?,
+            ["writer", id] => self.writer = u64::from_str_radix(id, 16).ok()?,
+            ["allowance", bytes] => self.allowance = bytes.parse().ok()?,
+            ["run", number, "until", until] => self.runs.push(Run {
+                number: number.parse().ok()?,
+                until: moment(until)?,
+            }),
+            ["shard", shard, "lsn", lsn] => {
+                let lsn = Lsn(lsn.parse().ok()?);
+                self.end.lsns.insert(ShardId(shard.parse().ok()?), lsn);
             }
+            ["chain", end @ ..] => self.end.chains.extend([parse_position(end)?]),
+            ["base", number, "run", run, "since", since, files @ ..] => {
+                let (sequence, bytes, list) = match files {
+                    ["log", _] => ("0", "0", None),
+                    ["sequence", sequence, "bytes", bytes, list @ ..] => {
+                        (*sequence, *bytes, Some(Listed::parse(list)?))
+                    }
+                    _ => return None,
+                };
+                self.bases.push(Base {
+                    number: number.parse().ok()?,
+                    run: run.parse().ok()?,
+                    since: moment(since)?,
+                    sequence: sequence.parse().ok()?,
+                    bytes: bytes.parse().ok()?,
+                    list,
+                });
+            }
+            ["list", "after", after, "bytes", bytes, file @ ..] => self.log_lists.push(LogList {
+                file: Listed::parse(file)?,
+                after: moment(after)?,
+                bytes: bytes.parse().ok()?,
+            }),
+            ["file", file @ ..] => self.add_file(Listed::parse(file)?),
+            ["log", "run", run, "after", after, file @ ..] => self.log.push(LogFile {
+                file: Listed::parse(file)?,
+                run: run.parse().ok()?,
+                after: moment(after)?,
+                parts: Vec::new(),
+            }),
+            ["part", bytes, from @ ..] => {
+                let ((chain, from), bytes) = (parse_position(from)?, bytes.parse().ok()?);
+                let log = self.log.last_mut()?;
+                log.parts.push(LogPart { chain, from, bytes });
+            }
+            _ => return None,
         }
-        Some(contents)
+        Some(())
+    }
+
+    /// In version 1 a log file has one part, which its name describes.
+    fn add_file(&mut self, file: Listed) {
+        let Name::PlainLog { run, chain, from } = file.name else {
+            return self.files.push(file);
+        };
+        let bytes = file.sum.bytes as u32;
+        let part = LogPart { chain, from, bytes };
+        if self.runs.last().is_some_and(|last| last.number == run) {
+            self.end.chains.insert(chain, part.end());
+        }
+        self.log.push(LogFile {
+            file,
+            run,
+            after: CommitTs(0),
+            parts: vec![part],
+        });
     }
 }
 
-fn line(text: &mut String, items: fmt::Arguments<'_>) {
-    writeln!(text, "{items}").expect("a string takes all that is written");
+fn position_text(chain: ChainId, at: Position) -> String {
+    let (epoch, core) = (chain.epoch, chain.core.0);
+    format!("{epoch} {core} {} {}", at.segment(), at.offset())
+}
+
+fn parse_position(words: &[&str]) -> Option<(ChainId, Position)> {
+    let [epoch, core, segment, offset] = words else {
+        return None;
+    };
+    let chain = ChainId {
+        epoch: epoch.parse().ok()?,
+        core: CoreId(core.parse().ok()?),
+    };
+    let at = Position::new(segment.parse().ok()?, offset.parse().ok()?);
+    Some((chain, at))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
+    /// A backup of version 1 that was continued.
+    const LIST: &str = "nodedb backup 2
+database 4d
+sequence 9
+run 1 until 50
+run 2 until 90
+shard 0 lsn 5
+chain 3 1 4 8192
+base 1 run 1 since 10 log 4
+base 2 run 1 since 30 sequence 3 bytes 7 1 00 base-000002.list.000000000000000a
+base 3 run 2 since 70 sequence 8 bytes 7 1 00 base-000003.list.000000000000000b
+list after 20 bytes 7 1 00 log-0000000005.list
+file 1 00 data-manifest
+file 1 00 base-000001-shard-003.data
+file 4096 00 run-000001-wal-00000003-00001-00000004-00008192.log
+log run 2 after 80 1 00 log-0000000009-000000.data.000000000000000c
+part 4096 3 1 4 4096
+";
+
     fn contents() -> Contents {
-        let chain = ChainId {
-            epoch: 3,
-            core: CoreId(1),
-        };
-        let names = [
-            Name::Manifest,
-            Name::Shard {
-                base: 2,
-                shard: ShardId(3),
-            },
-            Name::Log {
-                run: 1,
-                chain,
-                from: Position::new(4, 8192),
-            },
-        ];
-        let sum = |(n, name)| {
-            (
-                name,
-                Sum {
-                    bytes: 1u64 << (20 * n),
-                    crc: n,
-                },
-            )
-        };
-        let base = |number, run, since| Base {
-            number,
-            run,
-            since: CommitTs(since),
-            log_bytes: 4,
-        };
-        Contents {
-            database: 77,
-            lsns: [(ShardId(0), Lsn(5)), (ShardId(1), Lsn(0))].into(),
-            runs: vec![
-                Run {
-                    number: 1,
-                    until: CommitTs(50),
-                },
-                Run {
-                    number: 2,
-                    until: CommitTs(90),
-                },
-            ],
-            bases: vec![base(1, 1, 10), base(2, 1, 30), base(3, 2, 70)],
-            files: (0..).zip(names).map(sum).collect(),
-        }
+        let text = format!("{LIST}crc32c {:08x}\n", crc32c::crc32c(LIST.as_bytes()));
+        Contents::decode(Path::new("b"), text.as_bytes()).unwrap()
     }
 
     #[test]
@@ -376,37 +490,49 @@ mod tests {
 
     #[test]
     fn a_moment_is_reached_from_the_newest_base_before_it() {
-        let base = |moment| contents().base_for(CommitTs(moment)).map(|b| b.number);
+        let base = |moment| {
+            contents()
+                .base_for(CommitTs(moment))
+                .map_or(0, |b| b.number)
+        };
         let moments = [9, 10, 29, 30, 50, 51, 69, 70, 90, 91];
-        let bases = [
-            None,
-            Some(1),
-            Some(1),
-            Some(2),
-            Some(2),
-            None,
-            None,
-            Some(3),
-            Some(3),
-            None,
-        ];
-        assert_eq!(moments.map(base), bases);
+        assert_eq!(moments.map(base), [0, 1, 1, 2, 2, 0, 0, 3, 3, 0]);
         assert_eq!(contents().range(), Some((CommitTs(10), CommitTs(90))));
         let ranges = [(10, 50), (70, 90)].map(|(a, b)| (CommitTs(a), CommitTs(b)));
         assert_eq!(contents().ranges(), ranges);
     }
 
     #[test]
-    fn names_of_other_files_are_none() {
-        for other in [
-            "data",
-            "data-x",
-            "base-1-shard-000.data",
-            "run-000001.log",
-            "wal",
-            "",
+    fn retention_keeps_every_moment_from_the_horizon_on() {
+        for (horizon, bases) in [(0, 3), (29, 3), (30, 2), (50, 2), (51, 1), (99, 1)] {
+            let mut kept = contents();
+            kept.expire(CommitTs(horizon));
+            assert_eq!(kept.bases.len(), bases, "{horizon}");
+            for moment in (horizon..100).map(CommitTs) {
+                assert_eq!(kept.base_for(moment), contents().base_for(moment));
+            }
+        }
+    }
+
+    #[test]
+    fn files_of_unfinished_backups_are_no_garbage() {
+        let mut kept = contents();
+        kept.expire(CommitTs(30));
+        for (text, is_garbage) in [
+            ("data-manifest", false),
+            ("base-000001-shard-003.data", true),
+            ("base-000002-shard-000.data.000000000000000a", false),
+            ("base-000002-shard-000.data.000000000000000f", true),
+            ("base-000004-shard-000.data.000000000000000f", false),
+            ("log-0000000002-000000.data", true),
+            ("log-0000000003-000000.data", false),
+            ("log-0000000005.list", false),
+            ("log-0000000009-000000.data.000000000000000c", false),
+            ("log-0000000009-000000.data.000000000000000f", true),
+            ("log-0000000010-000000.data.000000000000000f", false),
         ] {
-            assert_eq!(Name::parse(other), None, "{other}");
+            let (name, token) = Name::parse(text).unwrap();
+            assert_eq!(kept.is_garbage(name, token), is_garbage, "{text}");
         }
     }
 }

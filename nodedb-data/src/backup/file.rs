@@ -1,4 +1,4 @@
-//! Sequential writing and reading of a backup's files, with checksums.
+//! Sequential writing and reading of the files in a data directory, with checksums.
 
 use std::path::Path;
 use std::rc::Rc;
@@ -6,7 +6,6 @@ use std::rc::Rc;
 use nodedb_types::Result;
 
 use super::contents::Sum;
-use super::damaged;
 use crate::io::{AlignedBuf, FileId, IoError, IoErrorKind, IoHandle, OpenMode};
 
 /// The number of bytes that one read or write of a backup file transfers.
@@ -16,7 +15,7 @@ pub const WINDOW_BYTES: usize = 1 << 20;
 /// them too.
 const UNSYNCED_BYTES_MAX: u64 = 16 << 20;
 
-/// A new file of a backup, which is written sequentially with a running checksum.
+/// A new file, which is written sequentially with a running checksum.
 pub struct NewFile {
     io: Rc<IoHandle>,
     file: FileId,
@@ -191,29 +190,5 @@ pub async fn exists(io: &IoHandle, path: &Path) -> Result<bool> {
             ..
         }) => Ok(false),
         Err(error) => Err(error.into()),
-    }
-}
-
-/// Reads a whole file of a backup. Fails with XX001 if it is missing, or does not match the length and checksum in `sum`.
-pub async fn read_listed(io: &Rc<IoHandle>, path: &Path, sum: Sum) -> Result<Vec<u8>> {
-    let bytes = read(io, path).await?;
-    let bytes = bytes.ok_or_else(|| damaged(path, "the file is missing"))?;
-    let found = Sum {
-        bytes: bytes.len() as u64,
-        crc: crc32c::crc32c(&bytes),
-    };
-    compare(path, sum, found)?;
-    Ok(bytes)
-}
-
-/// Fails with XX001 if the length or checksum found for a file differs from the one that the backup lists.
-pub fn compare(path: &Path, listed: Sum, found: Sum) -> Result<()> {
-    if found.bytes != listed.bytes {
-        let what = format!("it has {} bytes instead of {}", found.bytes, listed.bytes);
-        return Err(damaged(path, what));
-    }
-    match found == listed {
-        true => Ok(()),
-        false => Err(damaged(path, "its checksum is wrong")),
     }
 }

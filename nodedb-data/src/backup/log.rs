@@ -1,19 +1,19 @@
 //! Copies the write-ahead log into a backup, and continues an earlier copy.
 //!
-//! Frames are copied unchanged, one file for each copied part of a segment. A shard's LSNs have no
+//! Frames are copied unchanged, and those of all cores share compressed files. A shard's LSNs have no
 //! gaps over all chains, and every record is checked. So an incremental backup notices when records
 //! are missing since the last one.
 
-use std::collections::BTreeMap;
-use std::path::Path;
 use std::rc::Rc;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use nodedb_types::{CoreId, Lsn, Result, ShardId};
+use nodedb_types::{CommitTs, CoreId, Failure, Result};
 
-use super::contents::{Contents, Name, Sum};
-use super::file::NewFile;
+use super::contents::{Listed, LogEnd, LogFile, LogPart};
 use super::make::Source;
+use super::name::Name;
+use super::objects::{self, Objects, Upload, piece_bytes};
 use super::{check_wanted, damaged};
 use crate::io::IoHandle;
 use crate::shard::manifest::Root;
@@ -22,82 +22,134 @@ use crate::wal::{
     Chain, ChainId, ChainReader, Frame, Position, RecordKind, all_logged_ends, list_segments,
 };
 
-/// The progress of copying a gapless stretch of WAL (a run) into a backup.
-pub struct LogCopy {
-    pub run: u32,
-    /// The position up to which each WAL chain has been copied into the backup. A chain is the log that one core writes
-    /// during one run of the server. A newer chain that has no entry yet is copied from its beginning.
-    pub ends: BTreeMap<ChainId, Position>,
-    /// For each shard, the LSN of the last WAL record that the backup is known to cover, either by the WAL copied so far or
-    /// by the checkpoints at which the copy started.
-    pub lsns: BTreeMap<ShardId, Lsn>,
-    /// The files that this copy has written, with their lengths and checksums.
-    pub files: Vec<(Name, Sum)>,
+/// Receives the frames that are copied, in the order of each chain.
+pub trait FrameSink {
+    fn add(&mut self, chain: ChainId, frame: &Frame) -> Result<()>;
 }
 
-/// The destination directory of a backup, with the flag that cancels the copy.
-pub struct Target<'a> {
-    pub io: &'a Rc<IoHandle>,
-    pub dir: &'a Path,
-    pub cancelled: &'a AtomicBool,
+/// Gathers frames into the log files of a backup.
+pub(super) struct LogFiles<'a> {
+    upload: &'a mut Upload,
+    /// Names the file with the given number.
+    name: &'a dyn Fn(u32) -> Name,
+    cancelled: Arc<AtomicBool>,
+    /// The frames that are not stored yet, and where they come from.
+    frames: Vec<u8>,
+    parts: Vec<LogPart>,
+    stored: Vec<(Listed, Vec<LogPart>)>,
 }
 
-impl LogCopy {
-    /// Prepares to continue copying the WAL from the point where an existing backup ends. `contents` is that backup's list
-    /// of contents. Returns `None` if it lists no WAL to continue from.
-    pub fn after(contents: &Contents) -> Option<LogCopy> {
-        let run = contents.runs.last()?.number;
-        let mut ends = BTreeMap::new();
-        for (name, sum) in &contents.files {
-            if let Name::Log {
-                run: of,
-                chain,
-                from,
-            } = name
-                && *of == run
-            {
-                let end = Position::new(from.segment(), from.offset() + sum.bytes as u32);
-                ends.entry(*chain)
-                    .and_modify(|known: &mut Position| *known = end.max(*known))
-                    .or_insert(end);
-            }
+impl<'a> LogFiles<'a> {
+    pub fn new(
+        upload: &'a mut Upload,
+        name: &'a dyn Fn(u32) -> Name,
+        cancelled: Arc<AtomicBool>,
+    ) -> LogFiles<'a> {
+        LogFiles {
+            upload,
+            name,
+            cancelled,
+            frames: Vec::new(),
+            parts: Vec::new(),
+            stored: Vec::new(),
         }
-        Some(LogCopy {
+    }
+
+    fn flush(&mut self) -> Result<()> {
+        assert!(
+            self.frames.len().is_multiple_of(FRAME_ALIGNMENT),
+            "a log file holds whole frames"
+        );
+        if !self.frames.is_empty() {
+            // The frame of a small commit is mostly padding.
+            let bytes = snap::raw::Encoder::new().compress_vec(&std::mem::take(&mut self.frames));
+            let bytes = bytes.map_err(|error| Failure::internal(error.to_string()))?;
+            let file = self
+                .upload
+                .put((self.name)(self.stored.len() as u32), bytes)?;
+            self.stored.push((file, std::mem::take(&mut self.parts)));
+        }
+        Ok(())
+    }
+
+    /// Stores the remaining frames, and returns all files as a list names them.
+    pub fn finish(mut self, run: u32, after: CommitTs) -> Result<Vec<LogFile>> {
+        self.flush()?;
+        let listed = |(file, parts)| LogFile {
+            file,
             run,
-            ends,
-            lsns: contents.lsns.clone(),
-            files: Vec::new(),
-        })
+            after,
+            parts,
+        };
+        Ok(self.stored.into_iter().map(listed).collect())
+    }
+}
+
+impl FrameSink for LogFiles<'_> {
+    fn add(&mut self, chain: ChainId, frame: &Frame) -> Result<()> {
+        check_wanted(&self.cancelled)?;
+        let (from, frame) = (frame.position(), frame.to_bytes());
+        if self.frames.len() + frame.len() > piece_bytes() {
+            self.flush()?;
+        }
+        let bytes = frame.len() as u32;
+        match self.parts.last_mut() {
+            Some(last) if (last.chain, last.end()) == (chain, from) => last.bytes += bytes,
+            _ => self.parts.push(LogPart { chain, from, bytes }),
+        }
+        self.frames.extend_from_slice(&frame);
+        Ok(())
+    }
+}
+
+/// Reads the frames of all parts of a log file.
+pub(super) fn read_frames(objects: &dyn Objects, log: &LogFile) -> Result<Vec<u8>> {
+    let bytes = objects::read(objects, log.file)?;
+    let frames = match log.file.name {
+        Name::PlainLog { .. } => Some(bytes),
+        _ => snap::raw::Decoder::new().decompress_vec(&bytes).ok(),
+    };
+    let frames = frames.filter(|frames| frames.len() as u64 == log.frame_bytes());
+    let path = objects.location().join(log.file.file_name());
+    frames.ok_or_else(|| damaged(&path, "it does not hold the listed parts of the log"))
+}
+
+/// The progress of copying a gapless stretch of WAL (a run) into a backup.
+pub struct LogCopy<'a> {
+    io: &'a Rc<IoHandle>,
+    source: &'a Source,
+    pub end: LogEnd,
+}
+
+impl<'a> LogCopy<'a> {
+    /// Prepares to continue copying the WAL from the point where an existing backup ends.
+    pub fn after(io: &'a Rc<IoHandle>, source: &'a Source, end: LogEnd) -> LogCopy<'a> {
+        LogCopy { io, source, end }
     }
 
     /// Prepares to copy the WAL that follows a base backup, whose shard checkpoints are `roots`. Each core's WAL is copied
-    /// from the first segment that recovery would read. `run` is the number of this WAL sequence within the backup.
-    pub fn from_base(run: u32, roots: &[Root]) -> LogCopy {
-        let mut ends = BTreeMap::new();
+    /// from the first segment that recovery would read.
+    pub fn from_base(io: &'a Rc<IoHandle>, source: &'a Source, roots: &[Root]) -> LogCopy<'a> {
+        let mut end = LogEnd::default();
         for root in roots {
             let from = Position::new(root.from.segment(), 0);
-            ends.entry(root.chain)
-                .and_modify(|known: &mut Position| *known = from.min(*known))
-                .or_insert(from);
+            let known = end.chains.entry(root.chain).or_insert(from);
+            *known = from.min(*known);
         }
-        LogCopy {
-            run,
-            ends,
-            lsns: BTreeMap::new(),
-            files: Vec::new(),
-        }
+        LogCopy { io, source, end }
     }
 
     /// Copies into the backup the WAL that is older than the backup's checkpoints but is still on disk. After a restore,
     /// change streams and consumers that were behind need it to catch up. Recovery does not need it, so it may have gaps.
     /// Panics if any WAL has been copied before.
-    pub async fn copy_retained(&mut self, source: &Source, target: &Target<'_>) -> Result<()> {
-        assert!(self.files.is_empty(), "nothing was copied before");
-        let (io, wal) = (target.io, source.data_dir.join("wal"));
+    pub async fn copy_retained(&mut self, sink: &mut dyn FrameSink) -> Result<()> {
+        assert!(self.end.lsns.is_empty(), "nothing was copied before");
+        let (io, source) = (self.io, self.source);
+        let wal = source.data_dir.join("wal");
         let mut chains = list_segments(io, &wal).await?;
         let ends = all_logged_ends(io, &wal, source.database, &chains).await?;
         for (&id, segments) in &mut chains {
-            let Some(&end) = self.ends.get(&id).or(ends.get(&id)) else {
+            let Some(&end) = self.end.chains.get(&id).or(ends.get(&id)) else {
                 continue;
             };
             let mut first = end.segment();
@@ -105,35 +157,40 @@ impl LogCopy {
                 first -= 1;
             }
             let from = Position::new(first, 0);
-            if let Some(start) = self.ends.get_mut(&id) {
+            if let Some(start) = self.end.chains.get_mut(&id) {
                 // `extend` copies it in one piece with the rest of this chain.
                 *start = from;
             } else if from < end && segments.contains(&end.segment()) {
                 let (segments, end) = (std::mem::take(segments), Some(end));
                 let chain = Chain { id, segments, end };
                 // Within one chain the records of a shard have no gaps.
-                self.lsns.clear();
-                if !self.copy_chain(source, target, &wal, chain, from).await? {
+                self.end.lsns.clear();
+                if !self.copy_chain(sink, chain, from).await? {
                     return Err(damaged(&wal, "records are missing in the log"));
                 }
             }
         }
-        self.lsns.clear();
+        self.end.lsns.clear();
         Ok(())
     }
 
     /// Copies into the backup the WAL that has become durable since the previous copy. Returns false if the backup's WAL
     /// would be incomplete: a needed segment has already been deleted, or the WAL ends before the checkpoints in `roots`.
-    pub async fn extend(
-        &mut self,
-        source: &Source,
-        target: &Target<'_>,
-        roots: &[Root],
-    ) -> Result<bool> {
-        let (io, wal) = (target.io, source.data_dir.join("wal"));
+    pub async fn extend(&mut self, sink: &mut dyn FrameSink, roots: &[Root]) -> Result<bool> {
+        let (io, source) = (self.io, self.source);
+        let wal = source.data_dir.join("wal");
+        // The ends are read from segments that the backup may not need any more.
+        let hold = source.watermarks.hold_log();
         let segments = list_segments(io, &wal).await?;
-        let ends = all_logged_ends(io, &wal, source.database, &segments).await?;
-        let last_epoch = self.ends.keys().map(|chain| chain.epoch).max().unwrap_or(0);
+        let last_epoch = self.last_epoch();
+        let ends = match last_epoch.cmp(&source.epoch) {
+            std::cmp::Ordering::Less => {
+                all_logged_ends(io, &wal, source.database, &segments).await?
+            }
+            std::cmp::Ordering::Equal => Default::default(),
+            std::cmp::Ordering::Greater => return Ok(false),
+        };
+        drop(hold);
         for (id, mut segments) in segments
             .into_iter()
             .filter(|(id, _)| id.epoch >= last_epoch)
@@ -143,8 +200,12 @@ impl LogCopy {
                 false => ends.get(&id).copied(),
             };
             let Some(end) = end else { return Ok(false) };
-            let from = self.ends.get(&id).copied().unwrap_or(Position::START);
-            if from >= end {
+            let from = self.end.chains.get(&id).copied().unwrap_or(Position::START);
+            if from > end {
+                // The data directory is an older copy of the one that was backed up.
+                return Ok(false);
+            }
+            if from == end {
                 continue;
             }
             if !segments.contains(&end.segment()) {
@@ -163,73 +224,47 @@ impl LogCopy {
                 segments,
                 end: Some(end),
             };
-            if !self.copy_chain(source, target, &wal, chain, from).await? {
+            if !self.copy_chain(sink, chain, from).await? {
                 return Ok(false);
             }
         }
+        let last_epoch = self.last_epoch();
+        self.end.chains.retain(|chain, _| chain.epoch == last_epoch);
         Ok(self.reaches(roots))
+    }
+
+    fn last_epoch(&self) -> u32 {
+        self.end
+            .chains
+            .keys()
+            .next_back()
+            .map_or(0, |chain| chain.epoch)
     }
 
     /// Copies a chain from a place up to its end. False when records are missing before it.
     async fn copy_chain(
         &mut self,
-        source: &Source,
-        target: &Target<'_>,
-        wal: &Path,
+        sink: &mut dyn FrameSink,
         chain: Chain,
         from: Position,
     ) -> Result<bool> {
-        let (id, database) = (chain.id, source.database);
-        let mut reader = ChainReader::new(target.io.clone(), wal, database, &chain, Some(from));
-        let mut open: Option<(Position, NewFile)> = None;
+        let (id, database) = (chain.id, self.source.database);
+        let wal = self.source.data_dir.join("wal");
+        let mut reader = ChainReader::new(self.io.clone(), &wal, database, &chain, Some(from));
         while let Some(frame) = reader.next().await? {
-            check_wanted(target.cancelled)?;
             if !self.follows(&frame) {
                 return Ok(false);
             }
-            let at = frame.position();
-            assert!(at >= from, "no frame is copied twice");
-            if let Some((from, file)) = open.take_if(|(from, _)| from.segment() != at.segment()) {
-                self.finish(id, from, file).await?;
-            }
-            let (_, file) = match &mut open {
-                Some(open) => open,
-                None => {
-                    let name = self.name(id, at).to_string();
-                    let file = NewFile::create(target.io, &target.dir.join(name)).await?;
-                    open.insert((at, file))
-                }
-            };
-            file.put(&frame.to_bytes()).await?;
-        }
-        if let Some((from, file)) = open {
-            self.finish(id, from, file).await?;
+            assert!(frame.position() >= from, "no frame is copied twice");
+            sink.add(id, &frame)?;
         }
         assert_eq!(
             Some(reader.end()),
             chain.end,
             "the chain is copied up to its end"
         );
-        self.ends.insert(id, reader.end());
+        self.end.chains.insert(id, reader.end());
         Ok(true)
-    }
-
-    fn name(&self, chain: ChainId, from: Position) -> Name {
-        Name::Log {
-            run: self.run,
-            chain,
-            from,
-        }
-    }
-
-    async fn finish(&mut self, chain: ChainId, from: Position, file: NewFile) -> Result<()> {
-        let sum = file.finish().await?;
-        assert!(
-            sum.bytes > 0 && sum.bytes.is_multiple_of(FRAME_ALIGNMENT as u64),
-            "a log file holds whole frames"
-        );
-        self.files.push((self.name(chain, from), sum));
-        Ok(())
     }
 
     /// Whether the records of a frame are the next ones of their shards.
@@ -243,7 +278,7 @@ impl LogCopy {
             if !is_numbered {
                 return true;
             }
-            let last = self.lsns.insert(header.shard, header.lsn);
+            let last = self.end.lsns.insert(header.shard, header.lsn);
             last.is_none_or(|last| header.lsn.0 == last.0 + 1)
         })
     }
@@ -252,7 +287,7 @@ impl LogCopy {
     /// shard without records in the run has is in that base.
     fn reaches(&mut self, roots: &[Root]) -> bool {
         roots.iter().all(|root| {
-            let last = self.lsns.entry(root.shard).or_insert(root.lsn);
+            let last = self.end.lsns.entry(root.shard).or_insert(root.lsn);
             *last >= root.lsn
         })
     }

@@ -3,28 +3,29 @@
 //! This runs on a thread of its own while the cores write the same files. It reads only extents
 //! that a checkpoint names, which are held meanwhile, and only the durable part of the log.
 
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64};
 
-use nodedb_bridge::port::BackupReport;
-use nodedb_types::{CommitTs, CoreId, Failure, Result, ShardId, SqlState};
+use nodedb_types::{CommitTs, Failure, Result, ShardId, SqlState, threshold};
 
-use super::check::check_shard;
-use super::contents::{Base, CONTENTS, CONTENTS_NEW, Contents, Name, Run, Sum};
-use super::file::{self, NewFile, Reader};
-use super::log::{LogCopy, Target};
-use super::restore::stream_retention;
-use super::{check_wanted, damaged, mark};
+use super::base::NewBase;
+use super::contents::{Base, CONTENTS, Contents, LogFile, LogList, Run};
+use super::log::{LogCopy, LogFiles};
+use super::name::Name;
+use super::objects::{Objects, Upload, read_contents};
+use super::{check_wanted, damaged, file, mark};
 use crate::io::IoHandle;
 use crate::shard::manifest::Root;
 use crate::store::extent::BLOCK_BYTES;
 use crate::store::file::{OpenFile, path as shard_path};
-use crate::wal::watermarks::{Hold, LogWatermarks};
+use crate::wal::watermarks::LogWatermarks;
 
-/// Space that a backup leaves on its disk, bytes: the node may write to the same one.
-const FREE_BYTES_MIN: u64 = 16 << 20;
+/// With so many parts of the log in the main list, they move to a sublist.
+const LISTED_PARTS_MAX: usize = 512;
+/// A log file counts as at least so many bytes towards the next base, because a restore needs a request for each.
+const LOG_FILE_BYTES_MIN: u64 = 64 << 10;
 
 /// What a backup needs to know about the running node that it copies, such as its data directory and how far each
 /// core's WAL is durable.
@@ -44,439 +45,281 @@ pub struct Source {
     pub log_ends: Vec<Arc<AtomicU64>>,
     pub watermarks: LogWatermarks,
     /// Whether the node is part of a cluster. If so, the backup may hold another node's WAL. This node then continues
-    /// the backup's WAL only after checking that the WAL is its own.
+    /// the backup's WAL only if the list names one of its own starts.
     pub is_replica: bool,
 }
 
-/// Writes a backup by copying a node's checkpoints and WAL into a target directory.
-pub struct BackupWriter {
-    source: Source,
-    target: PathBuf,
-    cancelled: Arc<AtomicBool>,
-    contents: Contents,
-    /// Of all shards: the checkpoints that it begins with, or those that there were.
-    roots: Vec<Root>,
-    /// The run that is continued, or the one that begins with a base.
-    log: Option<LogCopy>,
-    /// It begins with the checkpoints of all shards.
-    has_base: bool,
-    log_hold: Option<Hold>,
-    _extent_hold: Hold,
-}
-
-impl BackupWriter {
-    /// Prepares to write a backup into an existing directory. Nothing else may write to that directory. Removes the
-    /// leftovers of an unfinished backup. Fails with 55000 if the directory contains files that do not belong to a backup.
-    pub async fn begin(
-        source: Source,
-        io: &Rc<IoHandle>,
-        target: &Path,
-        cancelled: Arc<AtomicBool>,
-    ) -> Result<BackupWriter> {
-        let contents = open_target(io, target, source.database).await?;
-        let mut making = BackupWriter {
-            log_hold: Some(source.watermarks.hold_log()),
-            _extent_hold: source.watermarks.hold_extents(),
-            log: LogCopy::after(&contents),
-            source,
-            target: target.to_owned(),
-            cancelled,
-            contents,
-            roots: Vec::new(),
-            has_base: true,
-        };
-        making.go_on(io).await?;
-        Ok(making)
+impl Source {
+    pub(super) fn shard_path(&self, shard: ShardId) -> PathBuf {
+        shard_path(&self.data_dir.join("store"), shard)
     }
 
-    /// Continues the log of the last backup as far as it goes now. Where that is not possible, or
-    /// has become long, the backup begins with new checkpoints.
-    async fn go_on(&mut self, io: &Rc<IoHandle>) -> Result<()> {
-        if self.log.is_none() {
-            return Ok(());
-        }
-        // A node that has only followed so far may have no checkpoints to read.
-        if !self.is_own_run(io).await? {
-            self.log = None;
-            return Ok(());
-        }
-        self.read_roots(io).await?;
-        if !self.extend_log(io).await? {
-            self.drop_log(io).await;
-            return Ok(());
-        }
-        let log = self.log.as_ref().expect("it was there before");
-        let copied: u64 = log.files.iter().map(|(_, sum)| sum.bytes).sum();
-        let log_bytes = self.contents.log_bytes(log.run) + copied;
-        let last = self.contents.bases.last();
-        self.has_base = last.is_none_or(|base| {
-            let bytes = self.contents.base_bytes(base.number);
-            log_bytes - base.log_bytes > bytes.max(self.source.log_bytes_min)
-        });
-        Ok(())
-    }
-
-    /// Whether the run that is to be continued has this node's log: it ends where this node's last backup did.
-    async fn is_own_run(&self, io: &Rc<IoHandle>) -> Result<bool> {
-        if !self.source.is_replica {
-            return Ok(true);
-        }
-        let log = self.log.as_ref().expect("a run is continued");
-        let own = mark::read(io, &self.source.data_dir).await?;
-        let last = log.ends.keys().next_back().map(|chain| chain.epoch);
-        let mut newest = log.ends.iter().filter(|(id, _)| Some(id.epoch) == last);
-        Ok(newest.all(|(chain, end)| own.get(chain) == Some(end)))
-    }
-
-    async fn extend_log(&mut self, io: &Rc<IoHandle>) -> Result<bool> {
-        let target = Target {
-            io,
-            dir: &self.target,
-            cancelled: &self.cancelled,
-        };
-        let log = self.log.as_mut().expect("a run was begun");
-        log.extend(&self.source, &target, &self.roots).await
-    }
-
-    /// Removes what was copied of the log.
-    async fn drop_log(&mut self, io: &Rc<IoHandle>) {
-        let Some(log) = self.log.take() else { return };
-        let copied = log.files.iter().map(|(name, _)| *name);
-        self.remove(io, copied.collect()).await;
-    }
-
-    async fn remove(&self, io: &Rc<IoHandle>, names: Vec<Name>) {
-        for name in names {
-            // The next backup removes what this one cannot.
-            let _ = io.unlink(self.target.join(name.to_string())).await;
-        }
-    }
-
-    /// Whether the cores must write checkpoints before the copying begins. This is so when the backup will copy the shard
-    /// files (a base backup), and not only the WAL since the previous backup.
-    pub fn needs_checkpoint(&self) -> bool {
-        self.has_base
-    }
-
-    /// Returns the start and end of the period that cannot be restored because WAL is missing between the previous backup
-    /// and this one. Returns `None` if there is no gap. Call after [`BackupWriter::copy`].
-    pub fn gap(&self) -> Option<(CommitTs, CommitTs)> {
-        let [.., before, base] = &self.contents.bases[..] else {
-            return None;
-        };
-        let run = self.contents.runs.iter().find(|r| r.number == before.run)?;
-        (self.has_base && base.run != before.run).then_some((run.until, base.since))
-    }
-
-    /// Selects each shard's latest checkpoint as the full copy (base backup) that this backup will contain. The cores must
-    /// have written these checkpoints already. Panics unless `needs_checkpoint` is true.
-    pub async fn take_checkpoint(&mut self, io: &Rc<IoHandle>) -> Result<()> {
-        assert!(self.has_base, "checkpoints are taken only for a new base");
-        self.read_roots(io).await?;
-        if self
-            .roots
-            .iter()
-            .any(|r| r.chain.epoch != self.source.epoch)
-        {
-            return Err(Failure::internal(
-                "a shard without a checkpoint of this start",
-            ));
-        }
-        if self.log.is_none() {
-            let last = self.contents.runs.last();
-            let run = last.map_or(1, |run| run.number + 1);
-            let (shard, root) = (self.shard_path(ShardId::CATALOG), &self.roots[0]);
-            let has_streams = stream_retention(io, &shard, root).await? > 0;
-            let log = self.log.insert(LogCopy::from_base(run, &self.roots));
-            if has_streams {
-                let target = Target {
-                    io,
-                    dir: &self.target,
-                    cancelled: &self.cancelled,
-                };
-                log.copy_retained(&self.source, &target).await?;
-            }
-        }
-        Ok(())
-    }
-
-    async fn read_roots(&mut self, io: &Rc<IoHandle>) -> Result<()> {
-        self.roots.clear();
-        for shard in (0..self.source.shards).map(ShardId) {
+    /// Reads the root of each shard's newest checkpoint.
+    pub(super) async fn read_roots(&self, io: &Rc<IoHandle>) -> Result<Vec<Root>> {
+        let mut roots = Vec::new();
+        for shard in (0..self.shards).map(ShardId) {
             let path = self.shard_path(shard);
             let file = OpenFile::open(io, &path, shard).await?;
             let blocks = file.read_roots().await?;
             file.close().await?;
-            let root = Root::newest(&blocks, self.source.database, shard);
-            let root = root.ok_or_else(|| damaged(&path, "it has no checkpoint"))?;
-            self.roots.push(root);
+            let root = Root::newest(&blocks, self.database, shard);
+            roots.push(root.ok_or_else(|| damaged(&path, "it has no checkpoint"))?);
         }
-        Ok(())
+        assert!(!roots.is_empty(), "a node has shards");
+        Ok(roots)
     }
 
-    /// Copies the data up to the commit timestamp `until` and completes the backup. On failure, removes the files that it
-    /// has written.
-    pub async fn copy(&mut self, io: &Rc<IoHandle>, until: CommitTs) -> Result<BackupReport> {
-        let before = self.contents.clone();
-        let copied = self.copy_all(io, until).await;
-        if copied.is_err() {
-            self.drop_log(io).await;
-            let files = std::mem::replace(&mut self.contents, before).files;
-            let new = files.into_keys();
-            let new = new.filter(|name| !self.contents.files.contains_key(name));
-            self.remove(io, new.collect()).await;
-        }
-        copied
-    }
-
-    async fn copy_all(&mut self, io: &Rc<IoHandle>, until: CommitTs) -> Result<BackupReport> {
-        assert!(
-            self.log_hold.is_some(),
-            "the log is held until it is copied"
-        );
-        let before = self.contents.bytes();
-        if !self.extend_log(io).await? {
-            let wal = self.source.data_dir.join("wal");
-            return Err(damaged(&wal, "records are missing in the log"));
-        }
-        self.release_log_hold();
-        let log = self.log.as_ref().expect("a run was begun");
-        let (number, mut log_bytes) = (log.run, self.contents.log_bytes(log.run));
-        self.contents.files.extend(log.files.iter().copied());
-        if log_bytes == 0 {
-            // Most of a new run is older than its base, and no restore replays that.
-            log_bytes = self.contents.log_bytes(number);
-        }
-        self.contents.lsns = log.lsns.clone();
-        if self.has_base {
-            self.check_space(io).await?;
-            let last = self.contents.bases.last();
-            let base = last.map_or(1, |base| base.number + 1);
-            let roots = std::mem::take(&mut self.roots);
-            assert_eq!(
-                roots.len(),
-                usize::from(self.source.shards),
-                "a base has every shard"
-            );
-            for root in &roots {
-                self.copy_shard(io, base, root).await?;
-            }
-            let since = roots.iter().map(|root| root.clock).max();
-            self.contents.bases.push(Base {
-                number: base,
-                run: number,
-                since: since.ok_or_else(|| Failure::internal("a node without shards"))?,
-                log_bytes,
-            });
-        }
-        self.copy_manifest(io).await?;
-        match self
-            .contents
-            .runs
-            .last_mut()
-            .filter(|run| run.number == number)
-        {
-            Some(run) => run.until = until,
-            None => self.contents.runs.push(Run { number, until }),
-        }
-        self.write_contents(io).await?;
-        self.free_log(io).await;
-        let (since, until) = self.contents.range().expect("there is a base");
-        let bytes = self.contents.bytes();
-        Ok(BackupReport {
-            until,
-            since,
-            copied_bytes: bytes - before,
-            bytes,
-        })
-    }
-
-    /// Copies a shard's file with this root alone, and checks all that the root names.
-    async fn copy_shard(&mut self, io: &Rc<IoHandle>, base: u32, root: &Root) -> Result<()> {
-        assert_eq!(
-            root.database, self.source.database,
-            "the root was checked when it was read"
-        );
-        let source = self.shard_path(root.shard);
-        let reader = Reader::open(io, &source).await?;
-        let mut reader = reader.ok_or_else(|| damaged(&source, "the file is missing"))?;
-        let name = Name::Shard {
-            base,
-            shard: root.shard,
-        };
-        let mut file = self.create(io, name).await?;
-        // What is written behind this end from now on belongs to later checkpoints.
-        let mut left = reader.size().await?;
-        let mut is_first = true;
-        while left > 0 {
-            check_wanted(&self.cancelled)?;
-            let bytes = reader.next().await?;
-            if bytes.is_empty() {
-                return Err(damaged(&source, "the file has become shorter"));
-            }
-            if std::mem::take(&mut is_first) {
-                put_root(bytes, root)?;
-            }
-            let len = left.min(bytes.len() as u64);
-            file.put(&bytes[..len as usize]).await?;
-            left -= len;
-        }
-        reader.close().await?;
-        self.finish(name, file).await?;
-        let path = self.target.join(name.to_string());
-        let problems = check_shard(io, &path, root.shard, root, &self.cancelled).await?;
-        match problems.first() {
-            None => Ok(()),
-            Some(problem) => Err(damaged(&source, problem)),
-        }
-    }
-
-    async fn copy_manifest(&mut self, io: &Rc<IoHandle>) -> Result<()> {
-        let path = self.source.data_dir.join("manifest");
-        let bytes = file::read(io, &path).await?;
-        let bytes = bytes.ok_or_else(|| damaged(&path, "the file is missing"))?;
-        if bytes != self.source.manifest.as_bytes() {
-            return Err(damaged(
+    async fn check_manifest(&self, io: &Rc<IoHandle>) -> Result<()> {
+        let path = self.data_dir.join("manifest");
+        match file::read(io, &path).await? {
+            Some(bytes) if bytes == self.manifest.as_bytes() => Ok(()),
+            Some(_) => Err(damaged(
                 &path,
                 "the file has changed since the server read it",
-            ));
-        }
-        if self.contents.files.contains_key(&Name::Manifest) {
-            return Ok(());
-        }
-        let mut file = self.create(io, Name::Manifest).await?;
-        file.put(&bytes).await?;
-        self.finish(Name::Manifest, file).await
-    }
-
-    /// Completes the backup: before this it is not there, or the one before counts.
-    async fn write_contents(&self, io: &Rc<IoHandle>) -> Result<()> {
-        assert!(
-            !self.contents.bases.is_empty(),
-            "a complete backup has a base"
-        );
-        assert!(
-            self.contents.files.contains_key(&Name::Manifest),
-            "a complete backup has the manifest"
-        );
-        let (aside, list) = (self.target.join(CONTENTS_NEW), self.target.join(CONTENTS));
-        debug_assert!(
-            Contents::decode(&list, self.contents.encode().as_bytes())
-                .is_ok_and(|read| read == self.contents),
-            "the list reads back"
-        );
-        let mut file = NewFile::create(io, &aside).await?;
-        file.put(self.contents.encode().as_bytes()).await?;
-        file.finish().await?;
-        io.sync_dir(&*self.target).await?;
-        io.rename(aside, list).await?;
-        Ok(io.sync_dir(&*self.target).await?)
-    }
-
-    async fn create(&mut self, io: &Rc<IoHandle>, name: Name) -> Result<NewFile> {
-        // It is listed from here on, so that a failure removes it.
-        self.contents.files.insert(name, Sum { bytes: 0, crc: 0 });
-        NewFile::create(io, &self.target.join(name.to_string())).await
-    }
-
-    async fn finish(&mut self, name: Name, file: NewFile) -> Result<()> {
-        let sum = file.finish().await?;
-        self.contents.files.insert(name, sum);
-        Ok(())
-    }
-
-    /// All that is needed of the log is copied. It may go on losing its old segments, but for what
-    /// the next backup has to copy: that is what comes after the last complete backup, or after this
-    /// one where there was none.
-    fn release_log_hold(&mut self) {
-        let watermarks = &self.source.watermarks;
-        if watermarks.backed_up(CoreId(0)).is_none() {
-            watermarks.note_backed_up(&self.own_ends());
-        }
-        self.log_hold = None;
-    }
-
-    /// Up to where the chains of this start were copied.
-    fn own_ends(&self) -> mark::Ends {
-        let log = self.log.as_ref().expect("it was copied");
-        let of_now = log
-            .ends
-            .iter()
-            .filter(|(chain, _)| chain.epoch == self.source.epoch);
-        of_now.map(|(chain, end)| (*chain, *end)).collect()
-    }
-
-    /// What the backup has of the log may go; the rest is kept for the next one.
-    async fn free_log(&self, io: &Rc<IoHandle>) {
-        let ends = self.own_ends();
-        // Without the mark on disk the node keeps more than it has to, or the next backup begins
-        // with checkpoints: this one is complete all the same.
-        if mark::write(io, &self.source.data_dir, &ends).await.is_ok() {
-            self.source.watermarks.note_backed_up(&ends);
-        }
-    }
-
-    async fn check_space(&self, io: &Rc<IoHandle>) -> Result<()> {
-        let mut needed = 0;
-        for root in &self.roots {
-            let path = self.shard_path(root.shard);
-            if let Some(reader) = Reader::open(io, &path).await? {
-                needed += reader.size().await?;
-                reader.close().await?;
-            }
-        }
-        let free = io.free_space(&*self.target).await?;
-        if free >= needed + FREE_BYTES_MIN {
-            return Ok(());
-        }
-        let message = format!(
-            "there is no space for a backup in {}",
-            self.target.display()
-        );
-        Err(
-            Failure::new(SqlState::DiskFull, message).with_detail(format!(
-                "The backup needs {needed} bytes, but only {free} are free."
             )),
-        )
-    }
-
-    fn shard_path(&self, shard: ShardId) -> PathBuf {
-        shard_path(&self.source.data_dir.join("store"), shard)
+            None => Err(damaged(&path, "the file is missing")),
+        }
     }
 }
 
-/// Reads what an earlier backup has left in a folder, and removes what is not part of it.
-async fn open_target(io: &Rc<IoHandle>, target: &Path, database: u64) -> Result<Contents> {
-    let list = target.join(CONTENTS);
-    let contents = match file::read(io, &list).await? {
-        Some(bytes) => Contents::decode(&list, &bytes)?,
-        None => Contents::new(database),
-    };
-    let refused = |what: &str| {
-        let message = format!("{} {what}", target.display());
-        Failure::new(SqlState::ObjectNotInPrerequisiteState, message).with_hint(
-            "Specify a new directory, or one that contains an earlier backup of this node.",
-        )
-    };
-    if contents.database != database {
-        return Err(refused("contains a backup of another node"));
+/// The moment at which a backup ends.
+#[derive(Clone, Copy, Debug)]
+pub struct Cut {
+    /// The WAL holds every commit up to this timestamp.
+    pub until: CommitTs,
+    /// Every commit that was acknowledged before this time is at or below `until`.
+    pub unix_ms: u64,
+    /// False on a follower that could not catch up with a leader. Its WAL may already have held commits above `until`.
+    pub is_current: bool,
+}
+
+/// The requests of a backup to the running node. Calls block, and fail with 57014 once `cancelled` is set.
+pub trait Cores: Send + Sync {
+    /// Makes every core write checkpoints of its shards.
+    fn checkpoint(&self, cancelled: &AtomicBool) -> Result<()>;
+
+    /// Takes a timestamp, and waits until every core has logged the commits up to it. With `needs_all_tables`, fails with
+    /// XX001 if a table is set aside.
+    fn cut(&self, cancelled: &AtomicBool, needs_all_tables: bool) -> Result<Cut>;
+}
+
+/// The source and the destination of a backup.
+#[derive(Clone)]
+pub struct Task {
+    pub source: Source,
+    pub cores: Arc<dyn Cores>,
+    pub objects: Arc<dyn Objects>,
+    pub cancelled: Arc<AtomicBool>,
+    /// The random ids of the server starts that wrote this WAL, oldest first. The last one is the present start.
+    pub starts: Vec<u64>,
+    /// Whether the node retains the log that this destination lacks. It does that for only one destination.
+    pub retains_log: bool,
+}
+
+/// Adds to a backup. After a failure its list may be outdated, so the backup must be opened again.
+pub struct BackupWriter {
+    pub task: Task,
+    /// The main list, as it is stored.
+    pub contents: Contents,
+    /// Moments before this timestamp need not be kept.
+    pub horizon: CommitTs,
+    /// The size of the data files that this writer has added to the list.
+    pub copied_bytes: u64,
+    version: Option<String>,
+    /// Whether the list's timestamp covers all commits in the stored log. Then an idle node need not write another list.
+    is_settled: bool,
+}
+
+impl BackupWriter {
+    /// Reads the list of the earlier backups, if there are any. Fails with 55000 if they are of another database.
+    pub fn open(task: Task) -> Result<BackupWriter> {
+        let (contents, version) = read_contents(&*task.objects)?.unzip();
+        let contents = contents.unwrap_or_else(|| Contents::new(task.source.database));
+        if contents.database != task.source.database {
+            return Err(unusable(
+                &*task.objects,
+                "contains a backup of another node",
+            ));
+        }
+        Ok(BackupWriter {
+            task,
+            contents,
+            horizon: CommitTs(0),
+            copied_bytes: 0,
+            version,
+            is_settled: false,
+        })
     }
-    let (mut left, mut is_foreign) = (Vec::new(), false);
-    for name in io.list_dir(target).await? {
-        match Name::parse(&name) {
-            Some(own) if contents.files.contains_key(&own) => {}
-            Some(_) => left.push(name),
-            None if name == CONTENTS_NEW => left.push(name),
-            None => is_foreign |= name != CONTENTS,
+
+    /// Whether the last run was copied from this node's WAL. Other nodes of a cluster, and copies of the data directory,
+    /// have other records at the same positions.
+    pub fn is_own_run(&self) -> bool {
+        match self.contents.writer {
+            0 => !self.contents.runs.is_empty() && !self.task.source.is_replica,
+            writer => self.task.starts.contains(&writer),
         }
     }
-    if is_foreign && contents.files.is_empty() {
-        return Err(refused("is neither empty nor a backup"));
+
+    /// Whether the log since the last base has become longer than that base.
+    pub fn is_base_due(&self) -> bool {
+        self.contents.allowance == 0
     }
-    for name in left {
-        io.unlink(target.join(name)).await?;
+
+    /// Whether `new` is the next base of this backup. It is not if a write that seemed to fail has already added it.
+    pub fn lacks(&self, new: &NewBase) -> bool {
+        let last = self.contents.bases.last();
+        last.map_or(1, |base| base.number + 1) == new.base.number
     }
-    Ok(contents)
+
+    /// Continues the last run up to now, and adds the base `new` to it. Returns `None` and changes nothing if the node lacks
+    /// log that the run needs.
+    ///
+    /// With `is_periodic`, an idle node writes nothing, and a table that is set aside is no error: the earlier base and the
+    /// log still have its rows.
+    pub async fn continue_run(
+        &mut self,
+        io: &Rc<IoHandle>,
+        new: Option<&NewBase>,
+        is_periodic: bool,
+    ) -> Result<Option<Cut>> {
+        let (task, mut next) = (&self.task, self.contents.clone());
+        let Some(run) = next.runs.last_mut().filter(|_| self.is_own_run()) else {
+            return Ok(None);
+        };
+        let mut upload = Upload::begin(&task.objects)?;
+        // Periodic backups would hold the log nearly always. It is retained for them up to a limit instead.
+        let hold = (!is_periodic).then(|| task.source.watermarks.hold_log());
+        // The roots come first: the log must reach them.
+        let roots = task.source.read_roots(io).await?;
+        let cut = task.cores.cut(&task.cancelled, !is_periodic)?;
+        let sequence = next.sequence + 1;
+        let name = |piece| Name::Log { sequence, piece };
+        let mut files = LogFiles::new(&mut upload, &name, task.cancelled.clone());
+        let mut copy = LogCopy::after(io, &task.source, next.end.clone());
+        if !copy.extend(&mut files, &roots).await? {
+            return Ok(None);
+        }
+        let files = files.finish(run.number, run.until)?;
+        let is_idle = files.is_empty();
+        if !(is_periodic && is_idle && self.is_settled && new.is_none()) {
+            run.until = run.until.max(cut.until);
+        }
+        if let Some(new) = new {
+            assert_eq!(
+                new.base.run, run.number,
+                "the base was taken during this run"
+            );
+            run.until = run.until.max(new.cut.until);
+            self.add_base(&mut next, new.base, new.plain_bytes);
+        }
+        let cost = |log: &LogFile| log.frame_bytes().max(LOG_FILE_BYTES_MIN);
+        next.allowance = next.allowance.saturating_sub(files.iter().map(cost).sum());
+        next.log.extend(files);
+        next.end = copy.end;
+        self.commit(io, next, upload).await?;
+        drop(hold);
+        self.is_settled = is_idle && (self.is_settled || cut.is_current);
+        Ok(Some(cut))
+    }
+
+    /// Begins a new run with the base `new`. Returns the moment that the run reaches.
+    pub async fn begin_run(&mut self, io: &Rc<IoHandle>, new: &NewBase) -> Result<Cut> {
+        assert!(self.lacks(new), "a base is added once");
+        assert!(new.base.since <= new.cut.until, "the log reaches the base");
+        let mut next = self.contents.clone();
+        let number = next.runs.last().map_or(1, |run| run.number + 1);
+        let until = new.cut.until;
+        next.runs.push(Run { number, until });
+        next.end = new.end.clone();
+        let base = Base {
+            run: number,
+            sequence: next.sequence + 1,
+            ..new.base
+        };
+        self.add_base(&mut next, base, new.plain_bytes);
+        let upload = Upload::begin(&self.task.objects)?;
+        self.commit(io, next, upload).await?;
+        self.is_settled = false;
+        Ok(new.cut)
+    }
+
+    fn add_base(&self, next: &mut Contents, base: Base, plain_bytes: u64) {
+        assert!(
+            next.bases
+                .iter()
+                .all(|old| old.number < base.number && old.sequence <= base.sequence),
+            "bases are listed in their order"
+        );
+        next.bases.push(base);
+        next.allowance = plain_bytes.max(self.task.source.log_bytes_min);
+    }
+
+    /// Completes a backup by replacing the main list with `next`, unless nothing has changed. `upload` has the new files.
+    async fn commit(
+        &mut self,
+        io: &Rc<IoHandle>,
+        mut next: Contents,
+        mut upload: Upload,
+    ) -> Result<()> {
+        let (task, source) = (&self.task, &self.task.source);
+        source.check_manifest(io).await?;
+        if next.manifest().is_none() {
+            let manifest = source.manifest.clone().into_bytes();
+            next.files.push(upload.put(Name::Manifest, manifest)?);
+        }
+        let copied_bytes = next.bytes() - self.contents.bytes();
+        next.expire(self.horizon);
+        assert!(!next.bases.is_empty(), "a complete backup has a base");
+        next.writer = *task.starts.last().expect("the present start has an id");
+        if next == self.contents {
+            return Ok(());
+        }
+        next.sequence += 1;
+        let parts: usize = next.log.iter().map(|log| log.parts.len()).sum();
+        if parts >= threshold(LISTED_PARTS_MAX, 8) {
+            let mut list = Contents::new(next.database);
+            list.log = std::mem::take(&mut next.log);
+            let sequence = next.sequence;
+            next.log_lists.push(LogList {
+                file: upload.put(Name::LogList { sequence }, list.encode().into_bytes())?,
+                after: list
+                    .log
+                    .iter()
+                    .map(|log| log.after)
+                    .min()
+                    .unwrap_or_default(),
+                bytes: list.bytes(),
+            });
+        }
+        let text = next.encode().into_bytes();
+        debug_assert!(
+            Contents::decode(task.objects.location(), &text).is_ok_and(|read| read == next),
+            "the list reads back"
+        );
+        check_wanted(&task.cancelled)?;
+        upload.keep();
+        self.version = Some(
+            task.objects
+                .replace(CONTENTS, text, self.version.as_deref())?,
+        );
+        self.contents = next;
+        self.copied_bytes += copied_bytes;
+        let ends = &self.contents.end.chains;
+        if task.retains_log && ends.keys().all(|chain| chain.epoch == source.epoch) {
+            // With an older mark on disk the next start only retains more. A full disk must still be able to release log.
+            let _ = mark::write(io, &source.data_dir, ends).await;
+            source.watermarks.note_backed_up(ends);
+        }
+        Ok(())
+    }
+}
+
+/// Creates the 55000 error for a destination that holds something else. `what` follows its name in the message.
+pub fn unusable(objects: &dyn Objects, what: &str) -> Failure {
+    let message = format!("{} {what}", objects.location().display());
+    Failure::new(SqlState::ObjectNotInPrerequisiteState, message).with_hint(
+        "Specify a new directory or prefix, or one that contains an earlier backup of this node. A restored copy needs a new one.",
+    )
 }
 
 /// Writes a checkpoint's root record into `bytes`, the beginning of a shard's file. The file has two blocks for root

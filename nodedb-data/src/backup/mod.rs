@@ -6,8 +6,11 @@
 //!    overwritten, and no log is removed.
 //! 2. The roots of the shards are read. They are the backup's *base*.
 //! 3. The timestamp is taken, and each core waits until its log holds all commits up to it.
-//! 4. The log from the base up to there is copied, then the shards' files. So is the earlier log that change streams retain.
-//! 5. The copies are read back and checked. The list of files ([`contents`]) is written last.
+//! 4. The log from the base up to there is copied, with the earlier log that change streams retain. Then the shards'
+//!    files are checked and copied.
+//! 5. The list of files ([`contents`]) is written last.
+//!
+//! The files go to a folder or a bucket, through the port [`objects::Objects`].
 //!
 //! A later backup to the same directory is incremental: it copies only the new log. It takes a new
 //! base when the log has become long or a part of it is gone. So the directory can be restored to
@@ -20,12 +23,15 @@
 //!
 //! The format is in `docs/format/backup.md`.
 
+pub mod base;
 pub mod check;
 pub mod contents;
 pub(crate) mod file;
 pub(crate) mod log;
 pub mod make;
 pub mod mark;
+pub mod name;
+pub mod objects;
 pub mod restore;
 
 use std::path::Path;
@@ -42,7 +48,7 @@ pub fn damaged(path: &Path, what: impl std::fmt::Display) -> Failure {
 }
 
 /// Fails with 57014 once the backup has been cancelled.
-fn check_wanted(cancelled: &AtomicBool) -> Result<()> {
+pub fn check_wanted(cancelled: &AtomicBool) -> Result<()> {
     match cancelled.load(Ordering::Relaxed) {
         false => Ok(()),
         true => Err(Failure::new(

@@ -11,18 +11,21 @@
 
 use std::collections::BTreeMap;
 use std::num::NonZeroU64;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::rc::Rc;
+use std::sync::Arc;
 
-use nodedb_types::datetime::format_timestamptz;
-use nodedb_types::{CommitTs, Failure, Result, ShardId, SqlState};
+use nodedb_types::{CommitTs, Result, ShardId};
 
-use super::contents::{Base, CONTENTS, Contents, Name, Sum};
+use super::contents::{Base, Contents, Listed, LogFile, LogPart};
 use super::damaged;
-use super::file::{self, NewFile, Reader, compare};
+use super::file::{self, NewFile};
+use super::log::read_frames;
 use super::make::put_root;
+use super::name::Name;
+use super::objects::{self, Objects, read_contents, read_pieces, read_sublist};
 use crate::inventory;
-use crate::io::{Create, FileId, IoHandle, OpenMode};
+use crate::io::{Create, IoHandle, OpenMode};
 use crate::shard::manifest::{Manifest, Root};
 use crate::store::extent::BLOCK_BYTES;
 use crate::store::file::{OpenFile, open_dir as open_store, path as shard_path};
@@ -30,225 +33,206 @@ use crate::wal::codec::{FRAME_ALIGNMENT, FrameHeader, revise_frame};
 use crate::wal::{ChainId, Position, RecordHeader, RecordKind, open_dir as open_wal, segment_name};
 
 /// A backup that is to be restored.
-pub struct Backup<'a> {
-    io: &'a Rc<IoHandle>,
-    dir: &'a Path,
-    contents: Contents,
+pub struct Backup {
+    pub objects: Arc<dyn Objects>,
+    pub contents: Contents,
 }
 
 /// Where the restored part of each chain begins.
 type ChainStarts = BTreeMap<ChainId, Position>;
 
-impl<'a> Backup<'a> {
-    /// Opens a backup by reading its list of contents. Fails with 55000 if the directory holds no complete backup.
-    pub async fn open(io: &'a Rc<IoHandle>, dir: &'a Path) -> Result<Backup<'a>> {
-        let list = dir.join(CONTENTS);
-        let Some(bytes) = file::read(io, &list).await? else {
-            let message = format!(
-                "{} is not a backup, or the backup is incomplete",
-                dir.display()
-            );
-            return Err(Failure::new(
-                SqlState::ObjectNotInPrerequisiteState,
-                message,
-            ));
-        };
-        let contents = Contents::decode(&list, &bytes)?;
-        Ok(Backup { io, dir, contents })
-    }
-
-    /// The earliest and the latest point in time that the backup can be restored to.
-    pub fn range(&self) -> Result<(CommitTs, CommitTs)> {
-        let range = self.contents.range();
-        range.ok_or_else(|| damaged(self.dir, "the backup contains no checkpoint"))
+impl Backup {
+    /// Opens a backup by reading its main list. Returns `None` if there is no complete backup.
+    pub fn open(objects: Arc<dyn Objects>) -> Result<Option<Backup>> {
+        Ok(read_contents(&*objects)?.map(|(contents, _)| Backup { objects, contents }))
     }
 
     /// Reads the manifest of the data directory that was backed up.
-    pub async fn manifest(&self) -> Result<Vec<u8>> {
-        let (path, sum) = self.listed(Name::Manifest)?;
-        file::read_listed(self.io, &path, sum).await
-    }
-
-    /// Returns the newest base backup from which replaying the WAL can reach the time `moment`. Fails with 22023 if there
-    /// is none.
-    pub fn base_for(&self, moment: CommitTs) -> Result<Base> {
-        self.contents.base_for(moment).ok_or_else(|| {
-            let range =
-                |(since, until)| format!("from {} to {}", with_time(since), with_time(until));
-            let ranges: Vec<String> = self.contents.ranges().into_iter().map(range).collect();
-            let message = "the backup does not cover the requested point in time";
-            Failure::new(SqlState::InvalidParameterValue, message).with_detail(format!(
-                "The backup covers the time {}.",
-                ranges.join(", and ")
-            ))
-        })
+    pub fn manifest(&self) -> Result<Vec<u8>> {
+        let file = self.contents.manifest();
+        let file =
+            file.ok_or_else(|| damaged(self.objects.location(), "the backup has no manifest"))?;
+        objects::read(&*self.objects, file)
     }
 
     /// Restores the backup into `data_dir`, with all commits up to the timestamp `until`. It creates the folders `store`,
     /// `wal` and `inventory`. `database` is the id of the new data directory, which is written into the restored files.
+    /// Panics unless the backup covers `until`.
     pub async fn restore(
         &self,
+        io: &Rc<IoHandle>,
         data_dir: &Path,
         shards: u16,
         database: u64,
         until: CommitTs,
     ) -> Result<()> {
-        let base = self.base_for(until)?;
+        let base = self
+            .contents
+            .base_for(until)
+            .expect("the moment is covered");
         assert!(base.since <= until, "the base holds no later commit");
-        let store = open_store(self.io, data_dir).await?;
-        inventory::create(self.io, data_dir).await?;
+        let (files, log) = self.files_for(base, until)?;
+        let store = open_store(io, data_dir).await?;
+        inventory::create(io, data_dir).await?;
         let mut needed = ChainStarts::new();
         let mut retention_bytes = 0;
         for shard in (0..shards).map(ShardId) {
             let to = shard_path(&store, shard);
-            let root = self.restore_shard(base, shard, &to, database).await?;
-            inventory::add(self.io, &to).await?;
+            let root = self.restore_shard(io, &files, shard, &to, database).await?;
+            inventory::add(io, &to).await?;
             let from = needed.entry(root.chain).or_insert(root.from);
             *from = root.from.min(*from);
             // Every collection has a table in every shard.
             if shard == ShardId::CATALOG {
-                retention_bytes = stream_retention(self.io, &to, &root).await?;
+                retention_bytes = stream_retention(io, &to, &root).await?;
             }
         }
-        self.add_stream_log(base, retention_bytes, &mut needed);
-        self.io.sync_dir(store).await?;
-        let wal = open_wal(self.io, data_dir).await?;
-        self.restore_log(base, &needed, &wal, database, until)
+        add_stream_log(&log, retention_bytes, &mut needed);
+        io.sync_dir(store).await?;
+        let wal = open_wal(io, data_dir).await?;
+        self.restore_log(io, &log, &needed, &wal, database, until)
             .await?;
-        Ok(self.io.sync_dir(wal).await?)
+        Ok(io.sync_dir(wal).await?)
     }
 
-    fn listed(&self, name: Name) -> Result<(std::path::PathBuf, Sum)> {
-        let path = self.dir.join(name.to_string());
-        let sum = self.contents.files.get(&name).copied();
-        let sum = sum.ok_or_else(|| damaged(&path, "the backup does not list the file"))?;
-        Ok((path, sum))
+    /// Returns the pieces of a base's shards, and the log files that bring the base to `until`, in their order.
+    fn files_for(&self, base: Base, until: CommitTs) -> Result<(Vec<Listed>, Vec<LogFile>)> {
+        let (mut files, mut log) = match base.list {
+            Some(list) => read_sublist(&*self.objects, list).map(|own| (own.files, own.log))?,
+            None => (self.contents.files.clone(), Vec::new()),
+        };
+        files.retain(|file| file.name.base() == Some(base.number));
+        let is_within =
+            |file: Listed, after: CommitTs| file.name.sequence() >= base.sequence && after < until;
+        let is_needed = |log: &LogFile| log.run == base.run && is_within(log.file, log.after);
+        for list in &self.contents.log_lists {
+            if is_within(list.file, list.after) {
+                let listed = read_sublist(&*self.objects, list.file)?.log;
+                log.extend(listed.into_iter().filter(is_needed));
+            }
+        }
+        log.extend(
+            self.contents
+                .log
+                .iter()
+                .filter(|log| is_needed(log))
+                .cloned(),
+        );
+        Ok((files, log))
     }
 
-    /// Copies a shard's file; gives its root.
+    /// Puts a shard's file together from its pieces among `files`, and returns its root.
     async fn restore_shard(
         &self,
-        base: Base,
+        io: &Rc<IoHandle>,
+        files: &[Listed],
         shard: ShardId,
         to: &Path,
         database: u64,
     ) -> Result<Root> {
-        let name = Name::Shard {
-            base: base.number,
-            shard,
+        let without_root = || {
+            let what = format!("shard {shard} has no valid checkpoint header");
+            damaged(self.objects.location(), what)
         };
-        let (path, sum) = self.listed(name)?;
-        let reader = Reader::open(self.io, &path).await?;
-        let mut reader = reader.ok_or_else(|| damaged(&path, "the file is missing"))?;
-        let mut file = NewFile::create(self.io, to).await?;
-        let (mut found, mut root) = (Sum { bytes: 0, crc: 0 }, None);
-        loop {
-            let bytes = reader.next().await?;
-            if bytes.is_empty() {
-                break;
-            }
-            found.add(bytes);
+        let is_own =
+            |file: &&Listed| matches!(file.name, Name::Shard { shard: of, .. } if of == shard);
+        let (mut file, mut root) = (NewFile::create(io, to).await?, None);
+        let pieces = files.iter().filter(is_own);
+        for bytes in pieces.flat_map(|piece| read_pieces(&*self.objects, *piece)) {
+            let mut bytes = bytes?;
             if root.is_none() {
                 let blocks = [0, 1].map(|n| {
                     let block = bytes.get(n * BLOCK_BYTES..(n + 1) * BLOCK_BYTES);
                     block.unwrap_or_default().to_vec()
                 });
                 let old = Root::newest(&blocks, self.contents.database, shard);
-                let old =
-                    old.ok_or_else(|| damaged(&path, "the file has no valid checkpoint header"))?;
-                put_root(
-                    bytes,
-                    &Root {
-                        database,
-                        ..old.clone()
-                    },
-                )?;
-                root = Some(old);
+                let old = old.ok_or_else(without_root)?;
+                put_root(&mut bytes, root.insert(Root { database, ..old }))?;
             }
-            file.put(bytes).await?;
+            file.put(&bytes).await?;
         }
-        reader.close().await?;
-        compare(&path, sum, found)?;
         file.finish().await?;
-        root.ok_or_else(|| damaged(&path, "the file is empty"))
-    }
-
-    /// Extends `needed` back over the newest `retention_bytes` of log before the checkpoints. As in
-    /// a running node, a segment is left out only if that much certainly came after it: in its own
-    /// chain, or in chains of later starts.
-    fn add_stream_log(&self, base: Base, retention_bytes: u64, needed: &mut ChainStarts) {
-        let epoch = needed.keys().map(|chain| chain.epoch).max();
-        let mut segments: BTreeMap<(ChainId, u32), u64> = BTreeMap::new();
-        for (&name, sum) in &self.contents.files {
-            if let Name::Log { run, chain, from } = name
-                && run == base.run
-                && Some(chain.epoch) <= epoch
-                && needed
-                    .get(&chain)
-                    .is_none_or(|first| from.segment() < first.segment())
-            {
-                *segments.entry((chain, from.segment())).or_default() += sum.bytes;
-            }
-        }
-        let mut kept: BTreeMap<ChainId, u64> = BTreeMap::new();
-        for (&(chain, segment), bytes) in segments.iter().rev() {
-            let later = kept
-                .iter()
-                .filter(|(id, _)| **id == chain || id.epoch > chain.epoch);
-            if later.map(|(_, bytes)| bytes).sum::<u64>() < retention_bytes {
-                *kept.entry(chain).or_default() += bytes;
-                needed.insert(chain, Position::new(segment, 0));
-            }
-        }
+        root.ok_or_else(without_root)
     }
 
     async fn restore_log(
         &self,
-        base: Base,
+        io: &IoHandle,
+        log: &[LogFile],
         needed: &ChainStarts,
         wal: &Path,
         database: u64,
         until: CommitTs,
     ) -> Result<()> {
-        let mut segment: Option<Segment> = None;
-        let mut chains_left: Vec<ChainId> = needed.keys().copied().collect();
-        for (&name, &sum) in &self.contents.files {
-            let Name::Log { run, chain, from } = name else {
-                continue;
-            };
-            // Chains of later starts are needed whole, other chains only if they are listed.
-            let first = needed.get(&chain).map(|from| from.segment());
-            let is_later = needed.keys().all(|known| known.epoch < chain.epoch);
-            let is_needed = is_later || first.is_some_and(|first| from.segment() >= first);
-            if run != base.run || !is_needed {
-                continue;
-            }
-            chains_left.retain(|left| *left != chain);
-            let path = self.dir.join(name.to_string());
-            let mut bytes = file::read_listed(self.io, &path, sum).await?;
-            cut(&path, &mut bytes, from, database, until)?;
-            let is_same = |s: &mut Segment| s.chain == chain && s.number == from.segment();
-            let mut open = match segment.take_if(is_same) {
-                Some(open) => open,
-                None => {
-                    if let Some(over) = segment.take() {
-                        over.finish(self.io).await?;
-                    }
-                    Segment::create(self.io, wal, chain, from.segment()).await?
+        // Chains of later starts are needed whole, other chains only if they are listed.
+        let is_needed = |part: &LogPart| match needed.get(&part.chain) {
+            Some(first) => part.from.segment() >= first.segment(),
+            None => needed.keys().all(|known| known.epoch < part.chain.epoch),
+        };
+        let mut segments: BTreeMap<ChainId, Segment> = BTreeMap::new();
+        for log in log.iter().filter(|log| log.parts.iter().any(is_needed)) {
+            let path = self.objects.location().join(log.file.file_name());
+            let (mut frames, mut at) = (read_frames(&*self.objects, log)?, 0);
+            for part in &log.parts {
+                let bytes = &mut frames[at..][..part.bytes as usize];
+                at += bytes.len();
+                let (chain, number) = (part.chain, part.from.segment());
+                // The log of the run overlaps with the base's own copy.
+                let end = segments.get(&chain).map(|open| open.end);
+                if !is_needed(part) || end >= Some(part.end()) {
+                    continue;
                 }
-            };
-            if open.end != u64::from(from.offset()) {
-                return Err(damaged(&path, "the preceding part of the log is missing"));
+                cut(&path, bytes, part.from, database, until)?;
+                if end.map(Position::segment) != Some(number) {
+                    let next = Segment::create(io, wal, chain, number).await?;
+                    if let Some(over) = segments.insert(chain, next) {
+                        over.finish(io).await?;
+                    }
+                }
+                let open = segments.get_mut(&chain).expect("it was created");
+                let Some(known) = open.end.offset().checked_sub(part.from.offset()) else {
+                    return Err(damaged(&path, "the preceding part of the log is missing"));
+                };
+                open.put(io, &bytes[known as usize..]).await?;
+                assert_eq!(open.end, part.end(), "frames keep their positions");
             }
-            open.put(self.io, &bytes).await?;
-            segment = Some(open);
         }
-        if let Some(over) = segment {
-            over.finish(self.io).await?;
+        if let Some(chain) = needed.keys().find(|chain| !segments.contains_key(*chain)) {
+            return Err(damaged(
+                self.objects.location(),
+                format!("the log {chain} is missing"),
+            ));
         }
-        match chains_left.first() {
-            None => Ok(()),
-            Some(chain) => Err(damaged(self.dir, format!("the log {chain} is missing"))),
+        for last in segments.into_values() {
+            last.finish(io).await?;
+        }
+        Ok(())
+    }
+}
+
+/// Extends `needed` back over the newest `retention_bytes` of log before the checkpoints. As in
+/// a running node, a segment is left out only if that much certainly came after it: in its own
+/// chain, or in chains of later starts.
+fn add_stream_log(log: &[LogFile], retention_bytes: u64, needed: &mut ChainStarts) {
+    let epoch = needed.keys().map(|chain| chain.epoch).max();
+    let mut segments: BTreeMap<(ChainId, u32), u64> = BTreeMap::new();
+    // Only the base's own copy, and the files of version 1, have the beginnings of these segments.
+    let whole = log.iter().filter(|log| log.file.name.sequence() == 0);
+    for &LogPart { chain, from, bytes } in whole.flat_map(|log| &log.parts) {
+        let first = needed.get(&chain);
+        if Some(chain.epoch) <= epoch && first.is_none_or(|first| from.segment() < first.segment())
+        {
+            *segments.entry((chain, from.segment())).or_default() += u64::from(bytes);
+        }
+    }
+    let mut kept: BTreeMap<ChainId, u64> = BTreeMap::new();
+    for (&(chain, segment), bytes) in segments.iter().rev() {
+        let later = kept
+            .iter()
+            .filter(|(id, _)| **id == chain || id.epoch > chain.epoch);
+        if later.map(|(_, bytes)| bytes).sum::<u64>() < retention_bytes {
+            *kept.entry(chain).or_default() += bytes;
+            needed.insert(chain, Position::new(segment, 0));
         }
     }
 }
@@ -266,12 +250,11 @@ pub(super) async fn stream_retention(io: &Rc<IoHandle>, path: &Path, root: &Root
     Ok(kept.map_or(0, NonZeroU64::get))
 }
 
-/// A segment of the log that is being put together.
+/// A segment of the log that is being put together. Its file is open only during a write, because a run may have thousands
+/// of chains.
 struct Segment {
-    chain: ChainId,
-    number: u32,
-    file: FileId,
-    end: u64,
+    path: PathBuf,
+    end: Position,
 }
 
 impl Segment {
@@ -282,14 +265,11 @@ impl Segment {
         };
         let path = wal.join(segment_name(chain, number));
         let file = io.open(&*path, mode).await?;
+        io.close(file).await?;
         // No start looks at the entry before the manifest is written.
         inventory::add(io, &path).await?;
-        Ok(Segment {
-            chain,
-            number,
-            file,
-            end: 0,
-        })
+        let end = Position::new(number, 0);
+        Ok(Segment { path, end })
     }
 
     async fn put(&mut self, io: &IoHandle, bytes: &[u8]) -> Result<()> {
@@ -297,28 +277,24 @@ impl Segment {
             bytes.len().is_multiple_of(FRAME_ALIGNMENT),
             "the frames were checked when they were cut"
         );
+        let file = io.open(&*self.path, OpenMode::WRITE).await?;
         for part in bytes.chunks(file::WINDOW_BYTES) {
             let mut buf = io.buffer(part.len());
             buf.copy_from_slice(part);
-            let (written, buf) = io.write(self.file, self.end, buf).await;
+            let (written, buf) = io.write(file, u64::from(self.end.offset()), buf).await;
             io.recycle(buf);
             written?;
-            self.end += part.len() as u64;
+            self.end = Position::new(self.end.segment(), self.end.offset() + part.len() as u32);
         }
-        Ok(())
+        Ok(io.close(file).await?)
     }
 
     async fn finish(self, io: &IoHandle) -> Result<()> {
-        io.sync(self.file).await?;
-        Ok(io.close(self.file).await?)
+        assert!(self.end.offset() > 0, "a restored segment has frames");
+        let file = io.open(&*self.path, OpenMode::WRITE).await?;
+        io.sync(file).await?;
+        Ok(io.close(file).await?)
     }
-}
-
-/// A commit timestamp with the time at which it was given.
-fn with_time(commit: CommitTs) -> String {
-    let mut text = format!("commit {commit} at ");
-    format_timestamptz(commit.unix_ms() as i64 * 1000, &mut text);
-    text
 }
 
 /// Takes back what was committed after `until` from frames of the log, which begin at `from`.

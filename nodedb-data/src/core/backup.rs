@@ -31,10 +31,9 @@ impl State {
                 return Err(cancelled());
             }
         }
-        self.check_whole_for_backup()?;
         // The backup reads the log up to its published end after this answer.
         self.publish_low();
-        Ok(())
+        self.check_whole_for_backup()
     }
 
     /// Whether a commit up to this one is still on its way into the log, or may become one.

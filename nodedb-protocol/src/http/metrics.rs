@@ -110,10 +110,28 @@ pub async fn text(worker: &Worker) -> Result<String> {
     let reports = readers.into_iter().map(|r| worker.dispatcher.report(r));
     cores(&mut out, &futures::future::try_join_all(reports).await?);
     consumers(&mut out, worker);
+    backups(&mut out, worker);
     if let Some(cluster) = node.cluster() {
         nodes(&mut out, cluster);
     }
     Ok(out)
+}
+
+/// How far the backups and the archive of this node have come.
+fn backups(out: &mut String, worker: &Worker) {
+    let status = worker.node.backups.get().map(|backups| backups.status());
+    let status = status.unwrap_or_default();
+    #[rustfmt::skip]
+    let metrics = [
+        ("ndb_last_backup_timestamp_seconds", "gauge", "Unix time up to which a backup or the archive of this node has all commits; 0 without any.", status.stored_ms as f64 / 1000.0),
+        ("ndb_archive_lag_seconds", "gauge", "The archive has all commits that are older than this; 0 without an archive.", status.archive_lag_ms as f64 / 1000.0),
+        ("ndb_archive_failures_total", "counter", "Failed steps of the archive.", status.archive_failures as f64),
+        ("ndb_backup_gaps_total", "counter", "Full backups that left a period before them which cannot be restored.", status.gaps as f64),
+    ];
+    for (name, kind, help, value) in metrics {
+        head(out, name, kind, help);
+        line(out, &format!("{name} {value}"));
+    }
 }
 
 /// What `ndb_nodes` shows on this node.

@@ -21,7 +21,6 @@ use nodedb_control::persist::follower;
 use nodedb_control::shutdown::Stage;
 use nodedb_control::worker::pool::Pool;
 use nodedb_data::backup::make::Source;
-use nodedb_data::backup::mark::MARK;
 use nodedb_protocol::shared::Listening;
 use nodedb_types::{Failure, Result};
 use tokio::sync::watch;
@@ -232,9 +231,8 @@ impl Supervisor {
     }
 
     fn install(&self, snapshot: Install) -> Result<()> {
-        // It describes the log that is about to be replaced. Usually there is none.
-        let _ = std::fs::remove_file(self.setup.config.data_dir.join(MARK));
-        // So does the inventory. The next start makes one of the new files.
+        crate::backup::forget(&self.setup.config.data_dir)?;
+        // The inventory describes the files that are about to be replaced. The next start makes one of the new files.
         crate::data_dir::remove_inventory(&self.setup.config.data_dir)?;
         let installed = snapshot.run();
         installed.map_err(|e| cannot("cannot install the snapshot", &e))
@@ -267,6 +265,9 @@ impl Supervisor {
         })?;
         let sockets = self.sockets.as_ref().expect("the node has not stopped");
         sockets.serve(&planes.pool, node)?;
+        planes
+            .backups
+            .start_archive(Some(self.cluster.handle().id()))?;
         Ok(planes)
     }
 

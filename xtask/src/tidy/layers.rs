@@ -70,7 +70,7 @@ const ORDERS: &[(&str, &str)] = &[
     ),
     (
         "nodedb-server",
-        "data_dir local_models planted time backup log processors config certificate jobs memory \
+        "data_dir local_models planted time bucket backup log processors config certificate jobs memory \
          sockets temporary traces planes cluster embedded node",
     ),
     (

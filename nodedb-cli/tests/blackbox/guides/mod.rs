@@ -217,7 +217,8 @@ impl Place {
             ("ndb dump", "postgres://nodedb@127.0.0.1:6432/nodedb"),
             ("ndb load", "postgres://nodedb@127.0.0.1:6432/nodedb"),
         ];
-        let mut clients = clients.iter();
+        // `ndb backups` only begins like a client.
+        let mut clients = clients.iter().filter(|_| !command.contains("ndb backups"));
         let client = clients.find(|(c, _)| command.contains(c) && !command.contains("--url"));
         let command = match client {
             Some((client, url)) => command.replace(client, &format!("{client} --url {url}")),

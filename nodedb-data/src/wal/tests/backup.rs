@@ -1,15 +1,26 @@
 //! A backup copies the log while it grows.
 
+use std::cell::Cell;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::task::Poll;
 
 use super::*;
-use crate::backup::log::{LogCopy, Target};
+use crate::backup::log::{FrameSink, LogCopy};
 use crate::backup::make::Source;
 use crate::io::drive;
 use crate::io::tests::{TempDir, backends};
 use crate::wal::watermarks::LogWatermarks;
+
+/// Notes that a frame has arrived.
+struct Arrival<'a>(&'a Cell<bool>);
+
+impl FrameSink for Arrival<'_> {
+    fn add(&mut self, _: crate::wal::ChainId, _: &crate::wal::Frame) -> nodedb_types::Result<()> {
+        self.0.set(true);
+        Ok(())
+    }
+}
 
 /// Makes one record of shard 0 durable.
 async fn write(wal: &Wal<u64>, lsn: u64) {
@@ -32,11 +43,14 @@ async fn write(wal: &Wal<u64>, lsn: u64) {
 #[test]
 fn a_segment_that_begins_while_another_chain_is_copied_is_found() {
     let (_, io) = backends(None).into_iter().next().unwrap();
-    let (data, backup) = (TempDir::new("growing"), TempDir::new("growing-backup"));
+    let data = TempDir::new("growing");
     let begin = async {
-        let older = recover(&io, &data.0, 64 << 10).await.unwrap().wal;
-        write(&older, 1).await;
-        older.close().await.unwrap();
+        // The copy waits for the disk between the two older chains.
+        for lsn in [1, 2] {
+            let older = recover(&io, &data.0, 64 << 10).await.unwrap().wal;
+            write(&older, lsn).await;
+            older.close().await.unwrap();
+        }
         recover(&io, &data.0, 64 << 10).await.unwrap().wal
     };
     let wal = drive::run(&io, begin).unwrap();
@@ -51,27 +65,22 @@ fn a_segment_that_begins_while_another_chain_is_copied_is_found() {
         watermarks: LogWatermarks::new(1),
         is_replica: false,
     };
-    let target = Target {
-        io: &io,
-        dir: &backup.0,
-        cancelled: &AtomicBool::new(false),
-    };
-    let mut copy = LogCopy::from_base(1, &[]);
+    let has_arrived = Cell::new(false);
+    let mut sink = Arrival(&has_arrived);
+    let mut copy = LogCopy::from_base(&io, &source, &[]);
     let main = async {
-        let mut extending = std::pin::pin!(copy.extend(&source, &target, &[]));
-        // The segments are listed before the first file is written.
-        let has_listed =
-            std::future::poll_fn(
-                |context| match std::fs::read_dir(&backup.0).unwrap().next() {
-                    Some(_) => Poll::Ready(()),
-                    None => extending
-                        .as_mut()
-                        .poll(context)
-                        .map(|_| panic!("it has ended early")),
-                },
-            );
+        let mut extending = std::pin::pin!(copy.extend(&mut sink, &[]));
+        // The segments are listed before the first frame is copied.
+        let has_listed = std::future::poll_fn(|context| {
+            let progress = extending.as_mut().poll(context);
+            assert!(progress.is_pending(), "it has ended early");
+            match has_arrived.get() {
+                true => Poll::Ready(()),
+                false => Poll::Pending,
+            }
+        });
         has_listed.await;
-        for lsn in (2..).take_while(|_| wal.durable_end().segment() < 5) {
+        for lsn in (3..).take_while(|_| wal.durable_end().segment() < 5) {
             write(&wal, lsn).await;
         }
         source.log_ends[0].store(wal.durable_end().to_bits(), Ordering::SeqCst);

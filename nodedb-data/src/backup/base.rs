@@ -1,0 +1,174 @@
+//! Takes a base: copies a checkpoint of every shard, and the log that these checkpoints and the change streams need.
+//!
+//! A base needs nothing that the backup had before it. So it can be taken while another thread continues the run, and
+//! retention can remove everything that is older.
+
+use std::path::Path;
+use std::rc::Rc;
+use std::sync::Arc;
+
+use nodedb_types::{CommitTs, CoreId, Failure, Result, ShardId, SqlState};
+
+use super::check::check_shard;
+use super::contents::{Base, Contents, Listed, LogEnd, LogFile};
+use super::file::Reader;
+use super::log::{LogCopy, LogFiles};
+use super::make::{Cut, Task, put_root};
+use super::name::Name;
+use super::objects::{Upload, piece_bytes, remove_where};
+use super::restore::stream_retention;
+use super::{check_wanted, damaged};
+use crate::io::IoHandle;
+use crate::shard::manifest::Root;
+
+/// How often a follower asks for its closed timestamp while that is older than its checkpoints.
+const CUTS_MAX: usize = 30;
+
+/// A base whose files are stored, and which the main list does not name yet.
+#[derive(Clone)]
+pub struct NewBase {
+    pub(super) base: Base,
+    /// The moment that its own copy of the log reaches.
+    pub(super) cut: Cut,
+    pub(super) end: LogEnd,
+    /// The size of its files without compression.
+    pub(super) plain_bytes: u64,
+}
+
+/// Takes the next base of the backup whose main list is `contents`. On failure, removes the files that it has written.
+pub async fn take(io: &Rc<IoHandle>, task: &Task, contents: &Contents) -> Result<NewBase> {
+    let source = &task.source;
+    assert_eq!(
+        contents.database, source.database,
+        "the backup is of this database"
+    );
+    let number = contents.bases.last().map_or(1, |base| base.number + 1);
+    if task.objects.token()?.is_none() {
+        // Without other writers, such files are left from a base that was cut off.
+        remove_where(&*task.objects, |name, _| name.base() >= Some(number))?;
+    }
+    let mut upload = Upload::begin(&task.objects)?;
+    let (log_hold, _extent_hold) = (
+        source.watermarks.hold_log(),
+        source.watermarks.hold_extents(),
+    );
+    task.cores.checkpoint(&task.cancelled)?;
+    let roots = source.read_roots(io).await?;
+    if roots.iter().any(|root| root.chain.epoch != source.epoch) {
+        return Err(Failure::internal(
+            "a shard without a checkpoint of this start",
+        ));
+    }
+    let since = roots
+        .iter()
+        .map(|root| root.clock)
+        .max()
+        .unwrap_or_default();
+    let cut = cut_from(task, since)?;
+
+    let mut files = Contents::new(source.database);
+    let name = |piece| Name::BaseLog {
+        base: number,
+        piece,
+    };
+    let mut log = LogFiles::new(&mut upload, &name, Arc::clone(&task.cancelled));
+    let mut copy = LogCopy::from_base(io, source, &roots);
+    if stream_retention(io, &source.shard_path(ShardId::CATALOG), &roots[0]).await? > 0 {
+        copy.copy_retained(&mut log).await?;
+    }
+    if !copy.extend(&mut log, &roots).await? {
+        return Err(damaged(
+            &source.data_dir.join("wal"),
+            "records are missing in the log",
+        ));
+    }
+    files.log = log.finish(0, CommitTs(0))?;
+    // The next backup needs the log from here on, unless an earlier one has marked an earlier position.
+    if task.retains_log && source.watermarks.backed_up(CoreId(0)).is_none() {
+        source.watermarks.note_backed_up(&copy.end.chains);
+    }
+    drop(log_hold);
+
+    for root in &roots {
+        let path = source.shard_path(root.shard);
+        let problems = check_shard(io, &path, root.shard, root, &task.cancelled).await?;
+        if let Some(problem) = problems.first() {
+            return Err(damaged(&path, problem));
+        }
+        let shard = root.shard;
+        let put = |piece, bytes| {
+            check_wanted(&task.cancelled)?;
+            upload.put(
+                Name::Shard {
+                    base: number,
+                    shard,
+                    piece,
+                },
+                bytes,
+            )
+        };
+        files.files.extend(copy_shard(io, &path, root, put).await?);
+    }
+    let list = upload.put(Name::BaseList { base: number }, files.encode().into_bytes())?;
+    upload.keep();
+    let shard_bytes = files.files.iter().map(|file| file.sum.bytes);
+    Ok(NewBase {
+        base: Base {
+            number,
+            run: contents.runs.last().map_or(0, |run| run.number),
+            since,
+            sequence: contents.sequence + 1,
+            bytes: files.bytes(),
+            list: Some(list),
+        },
+        cut,
+        end: copy.end,
+        plain_bytes: shard_bytes
+            .chain(files.log.iter().map(LogFile::frame_bytes))
+            .sum(),
+    })
+}
+
+/// Returns a cut at `since` or later. A follower's checkpoints may hold commits that are not closed yet.
+fn cut_from(task: &Task, since: CommitTs) -> Result<Cut> {
+    for _ in 0..CUTS_MAX {
+        let cut = task.cores.cut(&task.cancelled, true)?;
+        if cut.until >= since {
+            return Ok(cut);
+        }
+    }
+    let message = "this follower cannot reach a leader, or is too far behind it";
+    Err(Failure::new(SqlState::CannotConnectNow, message))
+}
+
+/// Copies a shard's file with this root alone. `put` stores the piece with the given number.
+async fn copy_shard(
+    io: &Rc<IoHandle>,
+    path: &Path,
+    root: &Root,
+    mut put: impl FnMut(u32, Vec<u8>) -> Result<Listed>,
+) -> Result<Vec<Listed>> {
+    let reader = Reader::open(io, path).await?;
+    let mut reader = reader.ok_or_else(|| damaged(path, "the file is missing"))?;
+    // What is written behind this end from now on belongs to later checkpoints.
+    let mut left = reader.size().await?;
+    let (mut files, mut piece) = (Vec::new(), Vec::new());
+    while left > 0 {
+        let bytes = reader.next().await?;
+        if bytes.is_empty() {
+            return Err(damaged(path, "the file has become shorter"));
+        }
+        let len = left.min(bytes.len() as u64);
+        piece.extend_from_slice(&bytes[..len as usize]);
+        left -= len;
+        if left == 0 || piece.len() >= piece_bytes() {
+            if files.is_empty() {
+                put_root(&mut piece, root)?;
+            }
+            files.push(put(files.len() as u32, std::mem::take(&mut piece))?);
+        }
+    }
+    assert!(piece.is_empty(), "all bytes are stored");
+    reader.close().await?;
+    Ok(files)
+}

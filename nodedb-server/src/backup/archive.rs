@@ -1,0 +1,379 @@
+//! The continuous archive: an incremental backup that repeats by itself, with a retention.
+//!
+//! One thread stores the new log in each interval. Long work runs beside it, so that it does not delay the log: one thread
+//! takes a base, and one removes files. In a cluster each node writes an archive of its own, as a leader or as a follower.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::sync::mpsc::{self, Receiver, RecvTimeoutError, Sender};
+use std::thread::JoinHandle;
+use std::time::{Duration, Instant};
+
+use nodedb_bridge::port::BackupReport;
+use nodedb_bridge::schedule;
+use nodedb_data::backup::base::NewBase;
+use nodedb_data::backup::check_wanted;
+use nodedb_data::backup::contents::{CONTENTS, Contents};
+use nodedb_data::backup::make::{BackupWriter, Cut};
+use nodedb_data::backup::objects::{Objects, read_contents, remove_where};
+use nodedb_types::{CommitTs, Failure, Result, SqlState};
+
+use super::node::{NodeBackups, remove_garbage, report};
+use super::storage::{Storage, in_use};
+use crate::bucket::{Location, receive};
+
+/// How long a server that stops waits for the archive to store the rest of the log.
+const LAST_ROUND_MAX: Duration = Duration::from_secs(10);
+/// How long a server that stops waits for the archive's cancelled threads. Only a folder that hangs takes so long.
+const STOP_MAX: Duration = Duration::from_secs(1);
+/// The pause before a failed round is repeated, unless the interval is shorter. It doubles with each failure.
+const RETRY_PAUSE_MIN: Duration = Duration::from_secs(1);
+/// The pause before a failed base is taken again. It doubles with each failure, up to [`CLEANUP_EVERY`].
+const BASE_PAUSE_MIN: Duration = Duration::from_secs(2);
+/// Unneeded files are removed when a base expires, and at least this often.
+const CLEANUP_EVERY: Duration = Duration::from_secs(3600);
+/// Failures are logged at most this often.
+const WARN_EVERY: Duration = Duration::from_secs(60);
+
+/// A request to the archive's thread. There is at most one for each statement that waits.
+enum Order {
+    /// Stores the log now. The flag says whether this is like a periodic round, and not a `BACKUP`.
+    Store(bool, Sender<Result<BackupReport>>),
+    /// Ends the thread, which then drops the sender.
+    Stop(Sender<()>),
+}
+
+/// The handle of a running archive.
+pub(super) struct Archive {
+    orders: Sender<Order>,
+    cancelled: Arc<AtomicBool>,
+}
+
+impl Archive {
+    pub fn start(
+        backups: Arc<NodeBackups>,
+        location: Location,
+        node: Option<u64>,
+    ) -> Result<Archive> {
+        let storage = Storage::new(location, backups.keys.clone());
+        let ((orders, received), cancelled) = (mpsc::channel(), storage.cancelled.clone());
+        let archiver = Archiver {
+            backups,
+            storage,
+            node,
+            objects: None,
+            writer: None,
+            has_written: false,
+            new_base: None,
+            taking: None,
+            base_from: Instant::now(),
+            base_pause: BASE_PAUSE_MIN,
+            cleaning: None,
+            cleaned: None,
+            warned: None,
+        };
+        spawn(move || archiver.run(&received))?;
+        Ok(Archive { orders, cancelled })
+    }
+
+    fn order_round(&self, is_periodic: bool) -> Receiver<Result<BackupReport>> {
+        let (sender, result) = mpsc::channel();
+        // If the thread has ended, the receiver notices.
+        let _ = self.orders.send(Order::Store(is_periodic, sender));
+        result
+    }
+
+    /// Waits until the archive has everything that was committed before the call.
+    pub fn store_now(&self, cancelled: &AtomicBool) -> Result<BackupReport> {
+        receive(&self.order_round(false), &|| check_wanted(cancelled))?
+    }
+
+    pub fn stop(&self, stores_rest: bool) {
+        if stores_rest
+            && !matches!(
+                self.order_round(true).recv_timeout(LAST_ROUND_MAX),
+                Ok(Ok(_))
+            )
+        {
+            tracing::warn!("the archive lacks the last commits until the server starts again");
+        }
+        self.cancelled.store(true, Relaxed);
+        let (sender, ended) = mpsc::channel();
+        if self.orders.send(Order::Stop(sender)).is_ok() {
+            // Nothing is ever sent.
+            let _ = ended.recv_timeout(STOP_MAX);
+        }
+    }
+}
+
+fn spawn<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> Result<JoinHandle<T>> {
+    let thread = std::thread::Builder::new().name("ndb-archive".to_owned());
+    thread.spawn(work).map_err(|error| {
+        let message = format!("could not start a thread for the archive: {error}");
+        Failure::new(SqlState::InsufficientResources, message)
+    })
+}
+
+fn join<T>(thread: JoinHandle<Result<T>>) -> Result<T> {
+    let panicked = |_| Err(Failure::internal("a thread of the archive panicked"));
+    thread.join().unwrap_or_else(panicked)
+}
+
+/// The state of the archive's thread.
+struct Archiver {
+    backups: Arc<NodeBackups>,
+    /// The configured location. With a `node`, the archive is in that node's folder there.
+    storage: Storage,
+    node: Option<u64>,
+    objects: Option<Arc<dyn Objects>>,
+    /// `None` after a failure, because the list may or may not have been replaced.
+    writer: Option<BackupWriter>,
+    has_written: bool,
+    new_base: Option<NewBase>,
+    taking: Option<JoinHandle<Result<NewBase>>>,
+    /// No base is begun in the background before this time.
+    base_from: Instant,
+    base_pause: Duration,
+    cleaning: Option<JoinHandle<Result<()>>>,
+    /// When the last removal of files began, and the number of the oldest base at that time.
+    cleaned: Option<(Instant, u32)>,
+    warned: Option<Instant>,
+}
+
+impl Archiver {
+    fn run(mut self, orders: &Receiver<Order>) {
+        let every = self.backups.config.archive_every;
+        let (mut due, mut failures) = (Instant::now(), 0);
+        let ended = loop {
+            let (is_periodic, waiting) =
+                match orders.recv_timeout(due.saturating_duration_since(Instant::now())) {
+                    Ok(Order::Store(is_periodic, waiting)) => (is_periodic, Some(waiting)),
+                    Err(RecvTimeoutError::Timeout) => (true, None),
+                    Ok(Order::Stop(ended)) => break Some(ended),
+                    Err(RecvTimeoutError::Disconnected) => break None,
+                };
+            due = Instant::now() + every;
+            let stored = self.round(is_periodic);
+            match &stored {
+                Ok(_) if std::mem::take(&mut failures) > 0 => {
+                    tracing::info!("the archive works again")
+                }
+                Ok(_) => {}
+                Err(failure) => {
+                    self.note_failure("storing the log", failure);
+                    due = Instant::now() + every.min(RETRY_PAUSE_MIN * (1 << failures));
+                    failures = (failures + 1).min(8_u32);
+                }
+            }
+            // The statement may have been cancelled.
+            let _ = waiting.map(|waiting| waiting.send(stored));
+        };
+        // The threads are cancelled. They hold the lock of a folder until they end.
+        let _ = (self.taking.take().map(join), self.cleaning.take().map(join));
+        drop(self);
+        drop(ended);
+    }
+
+    fn note_failure(&mut self, step: &str, failure: &Failure) {
+        if matches!(
+            failure.code(),
+            SqlState::AdminShutdown | SqlState::QueryCanceled
+        ) {
+            return;
+        }
+        self.backups.archive_failures.fetch_add(1, Relaxed);
+        if self.warned.is_none_or(|at| at.elapsed() >= WARN_EVERY) {
+            self.warned = Some(Instant::now());
+            tracing::error!(
+                step,
+                code = failure.sqlstate(),
+                detail = failure.message(),
+                hint = failure.hint(),
+                "the archive has failed and will try again"
+            );
+        }
+    }
+
+    fn open(&mut self) -> Result<BackupWriter> {
+        let own = self.node.map(|id| self.storage.of_node(id));
+        let objects = match self.objects.take() {
+            // Another thread still has it, and with it the lock of a folder.
+            Some(objects) if Arc::strong_count(&objects) > 1 => objects,
+            old => {
+                drop(old);
+                own.as_ref()
+                    .unwrap_or(&self.storage)
+                    .for_writing(&self.backups.source.data_dir)?
+            }
+        };
+        self.objects = Some(objects.clone());
+        let writer = self.backups.open(&self.storage, objects)?;
+        if !writer.is_own_run() {
+            // The files of a base in progress may be gone with the list that it was meant for.
+            let _ = self.taking.take().map(join);
+            self.new_base = None;
+            // Two servers must not take the archive from each other in turns. The one that started later keeps it.
+            if self.has_written && !writer.contents.bases.is_empty() {
+                let hint =
+                    "Give each server its own archive. To take this one back, restart this server.";
+                return Err(in_use(writer.task.objects.location()).with_hint(hint));
+            }
+        }
+        Ok(writer)
+    }
+
+    /// Stores the log up to now.
+    fn round(&mut self, is_periodic: bool) -> Result<BackupReport> {
+        check_wanted(&self.storage.cancelled)?;
+        let mut writer = self.writer.take().map_or_else(|| self.open(), Ok)?;
+        let keep_ms = self
+            .backups
+            .config
+            .archive_keep
+            .map_or(u64::MAX, |keep| keep.as_millis() as u64);
+        writer.horizon = CommitTs(self.backups.now_ms().saturating_sub(keep_ms) << 16);
+        let sequence = writer.contents.sequence;
+        let cut = self.store(&mut writer, is_periodic)?;
+        self.backups.archived_ms.fetch_max(cut.unix_ms, Relaxed);
+        if writer.contents.sequence != sequence {
+            self.backups.save_history();
+        }
+        if !std::mem::replace(&mut self.has_written, true) {
+            tracing::info!(location = %writer.task.objects.location().display(), "the archive is up to date");
+        }
+        // Log can expire only up to a base, so each period of retention gets one.
+        let stored = report(&mut writer);
+        let since = writer
+            .contents
+            .bases
+            .last()
+            .map_or(stored.until, |base| base.since);
+        if writer.is_base_due() || stored.until.unix_ms().saturating_sub(since.unix_ms()) > keep_ms
+        {
+            self.begin_base(&writer)?;
+        }
+        self.clean_up(&writer)?;
+        self.writer = Some(writer);
+        Ok(stored)
+    }
+
+    fn store(&mut self, writer: &mut BackupWriter, is_periodic: bool) -> Result<Cut> {
+        if self.taking.as_ref().is_some_and(JoinHandle::is_finished) {
+            self.finish_base();
+        }
+        self.new_base.take_if(|new| !writer.lacks(new));
+        let cut = match self
+            .backups
+            .continue_run(writer, self.new_base.as_ref(), is_periodic)?
+        {
+            Some(cut) => cut,
+            None => {
+                self.finish_base();
+                let new = match self.new_base.take() {
+                    Some(new) => new,
+                    None => self.backups.take_base(&writer.task, &writer.contents)?,
+                };
+                self.backups.begin_run(writer, &new)?;
+                // The base may have taken long. The moment that is reported must not be older than the call.
+                let lost = || {
+                    Failure::new(
+                        SqlState::ObjectNotInPrerequisiteState,
+                        "the log since the base is not retained",
+                    )
+                    .with_hint("Raise --backup-log, or free some disk space.")
+                };
+                self.backups
+                    .continue_run(writer, None, is_periodic)?
+                    .ok_or_else(lost)?
+            }
+        };
+        self.new_base = None;
+        Ok(cut)
+    }
+
+    fn begin_base(&mut self, writer: &BackupWriter) -> Result<()> {
+        if self.taking.is_none() && Instant::now() >= self.base_from {
+            let (backups, task, contents) = (
+                self.backups.clone(),
+                writer.task.clone(),
+                writer.contents.clone(),
+            );
+            self.taking = Some(spawn(move || {
+                schedule::low_priority();
+                backups.take_base(&task, &contents)
+            })?);
+        }
+        Ok(())
+    }
+
+    /// Waits for the base that is being taken, if there is one.
+    fn finish_base(&mut self) {
+        match self.taking.take().map(join) {
+            None => {}
+            Some(Ok(new)) => (self.new_base, self.base_pause) = (Some(new), BASE_PAUSE_MIN),
+            Some(Err(failure)) => {
+                self.note_failure("taking a base", &failure);
+                self.base_from = Instant::now() + self.base_pause;
+                self.base_pause = CLEANUP_EVERY.min(self.base_pause * 2);
+            }
+        }
+    }
+
+    /// Begins to remove unneeded files, if that is due. The list no longer names them (O4).
+    fn clean_up(&mut self, writer: &BackupWriter) -> Result<()> {
+        if let Some(Err(failure)) = self
+            .cleaning
+            .take_if(|thread| thread.is_finished())
+            .map(join)
+        {
+            self.note_failure("removing expired files", &failure);
+        }
+        let every = CLEANUP_EVERY.min(self.backups.config.archive_keep.unwrap_or(CLEANUP_EVERY));
+        let oldest = writer.contents.bases.first().map_or(0, |base| base.number);
+        let is_recent = |(at, base): (Instant, u32)| base == oldest && at.elapsed() < every;
+        if self.cleaning.is_some() || self.cleaned.is_some_and(is_recent) {
+            return Ok(());
+        }
+        self.cleaned = Some((Instant::now(), oldest));
+        let (backups, storage, horizon) =
+            (self.backups.clone(), self.storage.clone(), writer.horizon);
+        let (objects, contents) = (writer.task.objects.clone(), writer.contents.clone());
+        self.cleaning = Some(spawn(move || {
+            schedule::low_priority();
+            remove_garbage(&*objects, &contents)?;
+            remove_former_nodes(&backups, &storage, horizon)
+        })?);
+        Ok(())
+    }
+}
+
+/// On a leader, removes the archives of nodes that have left the cluster, once all their moments are before `horizon`.
+fn remove_former_nodes(backups: &NodeBackups, storage: &Storage, horizon: CommitTs) -> Result<()> {
+    let members = backups.cores.run(&storage.cancelled, |worker| async move {
+        let cluster = worker.node.cluster().filter(|cluster| cluster.is_leading());
+        Ok(cluster.map(|cluster| cluster.raft.nodes()))
+    })?;
+    let Some(members) = members else {
+        return Ok(());
+    };
+    for id in storage.nodes()? {
+        let former = storage.of_node(id);
+        if members.iter().any(|member| member.id == id) {
+            continue;
+        }
+        let Some((contents, version)) = read_contents(&*former.for_reading()?)? else {
+            continue;
+        };
+        if contents.database == backups.source.database
+            && contents.runs.iter().all(|run| run.until < horizon)
+        {
+            let objects = former.for_writing(&backups.source.data_dir)?;
+            // The empty list stays until the files are gone, so that an interrupted removal is repeated.
+            let empty = Contents::new(contents.database).encode().into_bytes();
+            objects.replace(CONTENTS, empty, Some(&version))?;
+            remove_where(&*objects, |_, _| true)?;
+            objects.delete(&[format!("{CONTENTS}.probe"), CONTENTS.to_owned()])?;
+        }
+    }
+    Ok(())
+}

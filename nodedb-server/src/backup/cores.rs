@@ -1,0 +1,141 @@
+//! Sends the requests of a backup's thread to the cores, through a worker. It works on a leader and on a follower.
+
+use std::rc::Rc;
+use std::sync::atomic::AtomicBool;
+use std::sync::{OnceLock, mpsc};
+
+use futures::future::{AbortHandle, Abortable};
+use nodedb_bridge::request::Op;
+use nodedb_bridge::runtime;
+use nodedb_control::node::Worker;
+use nodedb_control::node::cluster::Role;
+use nodedb_control::shutdown;
+use nodedb_control::worker::pool::Pool;
+use nodedb_data::backup::check_wanted;
+use nodedb_data::backup::make::{Cores, Cut};
+use nodedb_types::{Result, SqlState};
+
+use crate::bucket::Pending;
+
+/// How long a follower waits to catch up with the leader. Then it cuts at what it has.
+const CATCH_UP_NS_MAX: u64 = 1_000_000_000;
+/// Pause between two looks at a node that is being promoted.
+const PROMOTION_POLL_NS: u64 = 20_000_000;
+/// A new leader's timestamps are less than this far ahead of its wall clock.
+const CLOCK_LEAD_MS_MAX: u64 = 3_000;
+
+pub(super) struct NodeCores {
+    pub pool: Pool,
+    /// Where the WAL ends, once the cores have stopped in order.
+    pub last_cut: OnceLock<Cut>,
+}
+
+impl NodeCores {
+    /// Runs `task` on a worker, and blocks until it has the result. Fails with 57P01 when the node stops.
+    pub fn run<T, F>(
+        &self,
+        cancelled: &AtomicBool,
+        task: impl FnOnce(Rc<Worker>) -> F + Send + 'static,
+    ) -> Result<T>
+    where
+        T: Send + 'static,
+        F: Future<Output = Result<T>> + 'static,
+    {
+        let ((sender, result), (handle, aborted)) = (mpsc::channel(), AbortHandle::new_pair());
+        self.pool.submit(Box::new(move |worker| {
+            Box::pin(async move {
+                let node = worker.node.clone();
+                tokio::select! {
+                    done = Abortable::new(task(worker), aborted) => {
+                        // The receiver may have stopped waiting.
+                        let _ = done.map(|done| sender.send(done));
+                    }
+                    () = node.shutdown.reached(shutdown::Stage::Stopping) => {}
+                }
+            })
+        }))?;
+        Pending::new(result, handle).wait(&|| check_wanted(cancelled))?
+    }
+}
+
+impl Cores for NodeCores {
+    fn checkpoint(&self, cancelled: &AtomicBool) -> Result<()> {
+        self.run(cancelled, |worker| async move {
+            // The checkpoints record the clock as the base's time, and the clock of an idle node stands still.
+            worker.node.clock.next();
+            let statement = worker.system_statement(worker.node.clock.now());
+            let readers = worker
+                .dispatcher
+                .broadcast(&statement, |_| Op::Checkpoint)
+                .await;
+            worker.dispatcher.all_done(readers).await
+        })
+    }
+
+    fn cut(&self, cancelled: &AtomicBool, needs_all_tables: bool) -> Result<Cut> {
+        if let Some(last) = self.last_cut.get().filter(|_| !needs_all_tables) {
+            return Ok(*last);
+        }
+        self.run(cancelled, move |worker| async move {
+            let cut = choose_cut(&worker).await;
+            let (statement, until) = (worker.system_statement(worker.node.clock.now()), cut.until);
+            for reader in worker
+                .dispatcher
+                .broadcast(&statement, |_| Op::WaitLogged { until })
+                .await
+            {
+                match worker.dispatcher.done(reader).await {
+                    Err(failure)
+                        if failure.code() == SqlState::DataCorrupted && !needs_all_tables => {}
+                    done => done?,
+                }
+            }
+            // At the end of a tenure the cores also pass commits whose outcome is unknown.
+            match worker
+                .node
+                .cluster()
+                .is_some_and(|cluster| cluster.replica.is_over())
+            {
+                true => Err(shutdown::stopping()),
+                false => Ok(cut),
+            }
+        })
+    }
+}
+
+/// A leader cuts at its clock, and a follower at its closed timestamp.
+async fn choose_cut(worker: &Worker) -> Cut {
+    let (clock, runtime) = (&worker.node.clock, &*worker.runtime);
+    loop {
+        let unix_ms = clock.time().unix_ms();
+        let current = |until| Cut {
+            until,
+            unix_ms,
+            is_current: true,
+        };
+        let Some(cluster) = worker
+            .node
+            .cluster()
+            .filter(|cluster| !cluster.is_leading())
+        else {
+            return current(clock.next());
+        };
+        if cluster.role() == Role::Following {
+            let deadline_ns = Some(runtime.now_ns() + CATCH_UP_NS_MAX);
+            if let Some(Ok(until)) =
+                runtime::until(runtime, deadline_ns, cluster.raft.read_point()).await
+            {
+                return current(until);
+            }
+            let until = cluster.raft.closed();
+            return Cut {
+                until,
+                unix_ms: unix_ms.min(until.unix_ms().saturating_sub(CLOCK_LEAD_MS_MAX)),
+                is_current: false,
+            };
+        }
+        runtime
+            .sleep_until(runtime.now_ns() + PROMOTION_POLL_NS)
+            .await;
+    }
+}

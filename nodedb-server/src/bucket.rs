@@ -1,0 +1,460 @@
+//! A blocking client for S3 and compatible object stores.
+//!
+//! Requests run on threads of this module, and the calling thread waits. So a core or a worker must never call it (O1). The
+//! endpoint and the credentials come only from the `AWS_*` variables of the process, and no message repeats them (O6).
+
+mod digest;
+mod url;
+
+use std::collections::BTreeMap;
+use std::ops::Range;
+use std::panic::AssertUnwindSafe;
+use std::sync::mpsc::{self, RecvTimeoutError};
+use std::sync::{Arc, LazyLock, Mutex, PoisonError};
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+use futures::future::{AbortHandle, BoxFuture, abortable};
+use futures::{FutureExt, StreamExt, TryStreamExt, stream};
+use nodedb_types::{Failure, Result, SqlState};
+use object_store::aws::{AmazonS3, AmazonS3Builder};
+use object_store::multipart::{MultipartStore, PartId};
+use object_store::path::Path as Key;
+use object_store::{
+    Error, GetOptions, ObjectMeta, ObjectStore, ObjectStoreExt, PutMode, RetryConfig, UpdateVersion,
+};
+use tokio::runtime::Runtime;
+
+pub use url::{Location, Url};
+
+/// A request is sent so many times at most. The pause before each repetition is twice the one before.
+const TRIES_MAX: u32 = 7;
+const FIRST_PAUSE: Duration = Duration::from_millis(25);
+/// A request is not repeated after so much time.
+const RETRY_TIME_MAX: Duration = Duration::from_secs(45);
+/// How often a waiting thread asks whether the result is still wanted.
+const WANTED_POLL: Duration = Duration::from_millis(20);
+/// Clients that are kept with their connections.
+const CLIENTS_MAX: usize = 64;
+/// S3 deletes at most so many objects in one request.
+const DELETED_MAX: usize = 1000;
+/// The size of the first parts of an upload. It doubles after each [`PARTS_PER_SIZE`], so that S3's 10,000 parts hold 8 TB.
+const PART_BYTES_MIN: usize = 8 << 20;
+const PARTS_PER_SIZE: usize = 1000;
+
+static RUNTIME: LazyLock<std::io::Result<Runtime>> = LazyLock::new(|| {
+    let mut runtime = tokio::runtime::Builder::new_multi_thread();
+    runtime.worker_threads(2).thread_name("ndb-objects");
+    runtime.on_thread_start(nodedb_bridge::schedule::low_priority);
+    runtime.enable_all().build()
+});
+
+/// Fails once the caller no longer needs the result of a request.
+pub type CheckWanted = Arc<dyn Fn() -> Result<()> + Send + Sync>;
+
+/// The result of a task that runs on another thread. Dropping this cancels the task.
+pub(crate) struct Pending<T> {
+    result: mpsc::Receiver<T>,
+    task: AbortHandle,
+}
+
+impl<T> Pending<T> {
+    pub fn new(result: mpsc::Receiver<T>, task: AbortHandle) -> Pending<T> {
+        Pending { result, task }
+    }
+
+    pub fn wait(self, check: &dyn Fn() -> Result<()>) -> Result<T> {
+        receive(&self.result, check)
+    }
+}
+
+impl<T> Drop for Pending<T> {
+    fn drop(&mut self) {
+        self.task.abort();
+    }
+}
+
+/// Blocks until a message arrives, or `check` fails. Fails with 57P01 if the sender is gone.
+pub(crate) fn receive<T>(result: &mpsc::Receiver<T>, check: &dyn Fn() -> Result<()>) -> Result<T> {
+    loop {
+        check()?;
+        match result.recv_timeout(WANTED_POLL) {
+            Ok(result) => return Ok(result),
+            Err(RecvTimeoutError::Timeout) => {}
+            Err(RecvTimeoutError::Disconnected) => return Err(nodedb_control::shutdown::stopping()),
+        }
+    }
+}
+
+/// One version of an object.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Entry {
+    pub key: String,
+    pub bytes: u64,
+    /// The object's ETag.
+    pub version: Option<String>,
+}
+
+impl From<ObjectMeta> for Entry {
+    fn from(object: ObjectMeta) -> Entry {
+        Entry {
+            key: object.location.into(),
+            bytes: object.size,
+            version: object.e_tag,
+        }
+    }
+}
+
+/// A bucket. Its methods repeat a request that fails, and then fail with 58030.
+#[derive(Clone)]
+pub struct Bucket {
+    name: String,
+    client: AmazonS3,
+    check: CheckWanted,
+}
+
+type Answer<T> = object_store::Result<T>;
+
+impl Bucket {
+    /// Prepares requests to the bucket of `url`, without sending one. A wait for a request ends when `check` fails.
+    pub fn open(url: &Url, check: CheckWanted) -> Result<Bucket> {
+        static CLIENTS: Mutex<BTreeMap<String, AmazonS3>> = Mutex::new(BTreeMap::new());
+        let mut clients = CLIENTS.lock().unwrap_or_else(PoisonError::into_inner);
+        let name = url.bucket.clone();
+        if !clients.contains_key(&name) {
+            check_environment(url)?;
+            // The library repeats neither a conditional PUT nor a request that was refused as damaged.
+            let retry = RetryConfig {
+                max_retries: 0,
+                ..RetryConfig::default()
+            };
+            let client = AmazonS3Builder::from_env()
+                .with_bucket_name(&name)
+                .with_allow_http(true)
+                .with_retry(retry)
+                .with_http_connector(digest::Connector)
+                .build();
+            if clients.len() >= CLIENTS_MAX {
+                clients.clear();
+            }
+            clients.insert(
+                name.clone(),
+                client.map_err(|e| failure(&url.to_string(), &e))?,
+            );
+        }
+        let client = clients[&name].clone();
+        Ok(Bucket {
+            name,
+            client,
+            check,
+        })
+    }
+
+    pub fn url(&self, key: &str) -> String {
+        format!("s3://{}/{key}", self.name)
+    }
+
+    /// Returns a task that sends a request until it gets a definite answer.
+    fn repeated<T, F, R>(&self, key: &str, request: R) -> BoxFuture<'static, Answer<T>>
+    where
+        T: Send + 'static,
+        F: Future<Output = Answer<T>> + Send + 'static,
+        R: Fn(AmazonS3, Key) -> F + Send + 'static,
+    {
+        let (client, key) = (self.client.clone(), Key::parse(key));
+        Box::pin(async move {
+            let (key, began) = (key?, Instant::now());
+            let mut tries = 0;
+            loop {
+                let sent = request(client.clone(), key.clone());
+                let answer = sent.await;
+                let is_definite = matches!(
+                    answer,
+                    Ok(_)
+                        | Err(Error::NotFound { .. }
+                            | Error::AlreadyExists { .. }
+                            | Error::Precondition { .. })
+                );
+                if is_definite || tries + 1 == TRIES_MAX || began.elapsed() > RETRY_TIME_MAX {
+                    return answer;
+                }
+                // reason: backoff for a store that is overloaded.
+                tokio::time::sleep(FIRST_PAUSE * (1 << tries)).await;
+                tries += 1;
+            }
+        })
+    }
+
+    fn wait<T: Send + 'static>(&self, task: BoxFuture<'static, T>) -> Result<T> {
+        (self.check)()?;
+        let runtime = RUNTIME.as_ref().map_err(|error| {
+            let message = format!("could not start the threads for object storage: {error}");
+            Failure::new(SqlState::InsufficientResources, message)
+        })?;
+        let (sender, result) = mpsc::channel();
+        let task = AssertUnwindSafe(task).catch_unwind();
+        // The receiver may have stopped waiting.
+        let (task, handle) = abortable(task.map(move |answer| drop(sender.send(answer))));
+        runtime.spawn(task);
+        let answer = Pending::new(result, handle).wait(&*self.check)?;
+        // The library panics on an endpoint or a credential that does not fit into a request.
+        answer.map_err(|_| inaccessible(&self.url(""), "the request is not valid"))
+    }
+
+    fn run<T, F, R>(&self, key: &str, request: R) -> Result<T>
+    where
+        T: Send + 'static,
+        F: Future<Output = Answer<T>> + Send + 'static,
+        R: Fn(AmazonS3, Key) -> F + Send + 'static,
+    {
+        let answer = self.wait(self.repeated(key, request))?;
+        answer.map_err(|error| failure(&self.url(key), &error))
+    }
+
+    /// Returns the size and the version of an object, or `None` if it does not exist.
+    pub fn entry(&self, key: &str) -> Result<Option<Entry>> {
+        let found = self.run(key, |client, key| async move {
+            existing(client.head(&key).await)
+        })?;
+        Ok(found.map(Entry::from))
+    }
+
+    /// Reads an object or a range of it, and returns the bytes and the version. Returns `None` if it does not exist.
+    pub fn get(
+        &self,
+        key: &str,
+        range: Option<Range<u64>>,
+    ) -> Result<Option<(Bytes, Option<String>)>> {
+        self.run(key, move |client, key| {
+            get(client, key, range.clone(), None).map(existing)
+        })
+    }
+
+    /// Reads ranges of objects, all at once. Fails if an object no longer has the version of its entry.
+    pub fn ranges(&self, ranges: &[(&Entry, Range<u64>)]) -> Result<Vec<Bytes>> {
+        let mut requests = Vec::new();
+        for (entry, range) in ranges {
+            let (range, version) = (range.clone(), entry.version.clone());
+            let request = move |client, key| get(client, key, Some(range.clone()), version.clone());
+            requests.push(self.repeated(&entry.key, request));
+        }
+        let answers = self.wait(futures::future::join_all(requests).boxed())?;
+        let both = answers.into_iter().zip(ranges);
+        both.map(|(answer, (entry, _))| match answer {
+            Ok((bytes, _)) => Ok(bytes),
+            Err(error) => Err(failure(&self.url(&entry.key), &error)),
+        })
+        .collect()
+    }
+
+    pub fn put(&self, key: &str, bytes: Bytes) -> Result<()> {
+        self.run(key, move |client, key| {
+            let bytes = bytes.clone();
+            async move { client.put(&key, bytes.into()).await.map(drop) }
+        })
+    }
+
+    /// Writes an object only if it has this version, or with `None` only if it does not exist. Returns the new version, or
+    /// `None` if the condition does not hold. That is also the answer to the repetition of a write whose reply was lost.
+    pub fn put_if(&self, key: &str, bytes: Bytes, version: Option<&str>) -> Result<Option<String>> {
+        let mode = version.map_or(PutMode::Create, |version| {
+            PutMode::Update(UpdateVersion {
+                e_tag: Some(version.to_owned()),
+                version: None,
+            })
+        });
+        self.run(key, move |client, key| {
+            let (bytes, mode) = (bytes.clone(), mode.clone());
+            async move {
+                match client.put_opts(&key, bytes.into(), mode.into()).await {
+                    Err(Error::AlreadyExists { .. } | Error::Precondition { .. }) => Ok(None),
+                    answer => answer.map(|done| Some(done.e_tag.unwrap_or_default())),
+                }
+            }
+        })
+    }
+
+    /// Returns the objects directly under a prefix, and the keys of the prefixes under it.
+    pub fn list(&self, prefix: &str) -> Result<(Vec<Entry>, Vec<String>)> {
+        let found = self.run(prefix, |client, key| async move {
+            client.list_with_delimiter(Some(&key)).await
+        })?;
+        let folders = found.common_prefixes.into_iter().map(String::from);
+        let objects = found.objects.into_iter().map(Entry::from);
+        Ok((objects.collect(), folders.collect()))
+    }
+
+    /// Removes the objects with these names under a prefix.
+    pub fn delete(&self, prefix: &str, names: &[String]) -> Result<()> {
+        for names in names.chunks(DELETED_MAX).map(<[String]>::to_vec) {
+            self.run(prefix, move |client, prefix| {
+                let keys = names
+                    .iter()
+                    .map(|name| Key::parse(format!("{prefix}/{name}")));
+                let keys: Vec<Answer<Key>> = keys.map(|key| key.map_err(Error::from)).collect();
+                let deleted = client.delete_stream(stream::iter(keys).boxed());
+                deleted.map(existing).try_collect::<Vec<_>>()
+            })?;
+        }
+        Ok(())
+    }
+
+    /// Begins to write an object whose size is not known yet.
+    pub fn upload(&self, key: &str) -> Upload {
+        Upload {
+            bucket: self.clone(),
+            key: key.to_owned(),
+            id: None,
+            parts: Vec::new(),
+            buffer: Vec::new(),
+        }
+    }
+}
+
+/// Finds the usual mistakes in the variables: an endpoint without a scheme, and a line break in a credential.
+fn check_environment(url: &Url) -> Result<()> {
+    for name in [
+        "ENDPOINT",
+        "ENDPOINT_URL",
+        "ENDPOINT_URL_S3",
+        "REGION",
+        "ACCESS_KEY_ID",
+        "SECRET_ACCESS_KEY",
+        "SESSION_TOKEN",
+    ] {
+        let Ok(value) = std::env::var(format!("AWS_{name}")) else {
+            continue;
+        };
+        let has_scheme = value.starts_with("https://") || value.starts_with("http://");
+        let what = if value.contains(char::is_control) {
+            "contains a line break or another control character"
+        } else if name.starts_with("ENDPOINT") && !has_scheme {
+            "must begin with https:// or http://"
+        } else {
+            continue;
+        };
+        return Err(inaccessible(
+            &url.to_string(),
+            &format!("AWS_{name} {what}"),
+        ));
+    }
+    Ok(())
+}
+
+async fn get(
+    client: AmazonS3,
+    key: Key,
+    range: Option<Range<u64>>,
+    if_match: Option<String>,
+) -> Answer<(Bytes, Option<String>)> {
+    let options = GetOptions {
+        range: range.map(Into::into),
+        if_match,
+        ..GetOptions::default()
+    };
+    let found = client.get_opts(&key, options).await?;
+    let version = found.meta.e_tag.clone();
+    Ok((found.bytes().await?, version))
+}
+
+fn existing<T>(answer: Answer<T>) -> Answer<Option<T>> {
+    match answer {
+        Err(Error::NotFound { .. }) => Ok(None),
+        answer => answer.map(Some),
+    }
+}
+
+fn failure(url: &str, error: &Error) -> Failure {
+    if matches!(error, Error::Precondition { .. }) {
+        let message = format!("\"{url}\" was replaced while it was read");
+        return Failure::new(SqlState::IoError, message);
+    }
+    let mut cause: &dyn std::error::Error = error;
+    while let Some(deeper) = cause.source() {
+        cause = deeper;
+    }
+    // The XML of a refusal may repeat the access key and the session token, so only its code is shown.
+    let text = cause.to_string();
+    let reason = text.split_once("<Code>").map_or(&*text, |(_, code)| code);
+    let reason = reason.split('<').next().unwrap_or_default();
+    inaccessible(url, reason.trim_end_matches([' ', ':', '\n']))
+}
+
+fn inaccessible(url: &str, reason: &str) -> Failure {
+    let message = format!("could not access \"{url}\": {reason}");
+    Failure::new(SqlState::IoError, message).with_hint(
+        "Check the bucket, and AWS_ENDPOINT_URL, AWS_REGION, AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY in the environment of the process.",
+    )
+}
+
+/// An object that is being written. It appears only when it is finished. Dropping this aborts the upload.
+pub struct Upload {
+    bucket: Bucket,
+    key: String,
+    /// The id of the multipart upload, once there is more than one part.
+    id: Option<String>,
+    parts: Vec<PartId>,
+    buffer: Vec<u8>,
+}
+
+impl Upload {
+    pub fn write(&mut self, mut bytes: &[u8]) -> Result<()> {
+        while !bytes.is_empty() {
+            let room = (PART_BYTES_MIN << (self.parts.len() / PARTS_PER_SIZE)) - self.buffer.len();
+            let (now, later) = bytes.split_at(room.min(bytes.len()));
+            self.buffer.extend_from_slice(now);
+            if !later.is_empty() {
+                self.send_part()?;
+            }
+            bytes = later;
+        }
+        Ok(())
+    }
+
+    fn send_part(&mut self) -> Result<()> {
+        let id = match &self.id {
+            Some(id) => id.clone(),
+            None => self.bucket.run(&self.key, |client, key| async move {
+                client.create_multipart(&key).await
+            })?,
+        };
+        self.id = Some(id.clone());
+        let (number, bytes) = (
+            self.parts.len(),
+            Bytes::from(std::mem::take(&mut self.buffer)),
+        );
+        self.parts
+            .push(self.bucket.run(&self.key, move |client, key| {
+                let (id, bytes) = (id.clone(), bytes.clone());
+                async move { client.put_part(&key, &id, number, bytes.into()).await }
+            })?);
+        Ok(())
+    }
+
+    pub fn finish(mut self) -> Result<()> {
+        let Some(id) = self.id.clone() else {
+            return self
+                .bucket
+                .put(&self.key, std::mem::take(&mut self.buffer).into());
+        };
+        self.send_part()?;
+        let parts = std::mem::take(&mut self.parts);
+        self.bucket.run(&self.key, move |client, key| {
+            let (id, parts) = (id.clone(), parts.clone());
+            async move { client.complete_multipart(&key, &id, parts).await }
+        })?;
+        self.id = None;
+        Ok(())
+    }
+}
+
+impl Drop for Upload {
+    fn drop(&mut self) {
+        if let (Some(id), Ok(runtime)) = (self.id.take(), &*RUNTIME) {
+            runtime.spawn(self.bucket.repeated(&self.key, move |client, key| {
+                let id = id.clone();
+                async move { client.abort_multipart(&key, &id).await }
+            }));
+        }
+    }
+}

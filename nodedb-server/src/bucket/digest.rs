@@ -1,0 +1,42 @@
+//! Adds `Content-MD5` to each upload, so that the store refuses a body that was damaged on the way.
+//!
+//! The signature has a SHA-256 of the body too, but not every store compares it: SeaweedFS 4.18 does not. Reading the object
+//! back would be too late for a backup's list, because the damaged list has replaced the good one by then.
+
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
+use md5::{Digest, Md5};
+use object_store::ClientOptions;
+use object_store::client::{
+    HttpClient, HttpConnector, HttpError, HttpRequest, HttpResponse, HttpResponseBody, HttpService,
+    ReqwestConnector,
+};
+
+#[derive(Debug)]
+pub(super) struct Connector;
+
+impl HttpConnector for Connector {
+    fn connect(&self, options: &ClientOptions) -> object_store::Result<HttpClient> {
+        let plain = ReqwestConnector::default().connect(options)?;
+        Ok(HttpClient::new(WithDigest(plain)))
+    }
+}
+
+#[derive(Debug)]
+struct WithDigest(HttpClient);
+
+#[async_trait::async_trait]
+impl HttpService for WithDigest {
+    async fn call(&self, mut request: HttpRequest) -> Result<HttpResponse, HttpError> {
+        // In object_store 0.13, `is_empty` is true for a payload that is not empty.
+        if request.method() == "PUT" && request.body().content_length() > 0 {
+            let body = HttpResponseBody::new(request.body().clone())
+                .bytes()
+                .await?;
+            let digest = STANDARD.encode(Md5::digest(&body));
+            let digest = digest.parse().expect("base64 is valid in a header");
+            request.headers_mut().insert("content-md5", digest);
+        }
+        self.0.execute(request).await
+    }
+}
