@@ -1,5 +1,5 @@
 //! Files as tables: `SELECT … FROM 'file.parquet'`, also CSV, TSV and NDJSON, compressed or not. `COPY … TO` writes
-//! Parquet and `.npy`.
+//! Parquet and `.npy`. A file is on the server's machine, or in a bucket ([`remote`]).
 //!
 //! A Parquet file has a schema. For text formats the schema is inferred from the first rows ([`text`]); a later row
 //! that does not fit fails the statement, with its row number. Columns of several files are matched by name and get a
@@ -8,39 +8,48 @@
 mod npy;
 mod output;
 mod parquet;
+mod remote;
+mod statistics;
 mod text;
 
 use std::fs::File;
+use std::io::Read;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use nodedb_server::text_file::sample::{Sample, Source, place_of};
-use nodedb_server::{FileWriter, Files, Pieces, ResultColumn, VirtualTable};
+use nodedb_server::bucket::{Location, Url};
+use nodedb_server::text_file::sample::{Sample, place_of};
+use nodedb_server::{FileWriter, Files, Pieces, Pruning, ResultColumn, VirtualTable};
 use nodedb_types::{DataType, Failure, Result, SqlState};
 
 use crate::load::parquet_values::Nanoseconds;
 use crate::load::source::{FileFormat, by_ending};
 
-/// Gives SQL statements access to files on the server's machine, as in `SELECT … FROM 'file.parquet'`.
+/// A statement keeps so many bytes of the footers that it has fetched for their columns. A scan fetches the others again.
+const FOOTER_BYTES_MAX: usize = 16 << 20;
+
+/// Gives SQL statements access to files on the server's machine and in buckets, as in `SELECT … FROM 'file.parquet'`.
 pub struct LocalFiles;
 
 impl LocalFiles {
     fn open(path: &str, nanos: Nanoseconds) -> Result<Arc<dyn VirtualTable>> {
-        let files = matching(path)?;
-        let (format, is_compressed) = format_of(&files[0])?;
+        let location = Location::parse(path)?;
+        let mut files = find(&location)?;
+        let (format, is_compressed) = format_of(&files[0].name())?;
         let format = Format {
             format,
             is_compressed,
             nanos,
         };
         for file in &files {
-            if format_of(file)? != (format.format, format.is_compressed) {
+            if format_of(&file.name())? != (format.format, format.is_compressed) {
                 let message = format!("\"{path}\" matches files of several formats");
                 return Err(Failure::unsupported(message));
             }
         }
-        let (columns, count) = format.survey(&files)?;
+        let (columns, count) = format.survey(&mut files)?;
         Ok(Arc::new(FileTable {
+            location,
             files: files.into(),
             format,
             columns,
@@ -59,12 +68,16 @@ impl Files for LocalFiles {
     }
 
     fn create(&self, path: &str, columns: &[ResultColumn]) -> Result<Box<dyn FileWriter>> {
-        let path = Path::new(path);
-        match by_ending(path) {
-            Ok((Some(FileFormat::Parquet), false)) => {
-                Ok(Box::new(parquet::Writer::create(path, columns)?))
+        match (by_ending(Path::new(path)), Location::parse(path)?) {
+            (Ok((Some(FileFormat::Parquet), false)), location) => {
+                Ok(Box::new(parquet::Writer::create(location, columns)?))
             }
-            Ok((Some(FileFormat::Npy), false)) => Ok(Box::new(npy::Writer::create(path, columns)?)),
+            (Ok((Some(FileFormat::Npy), false)), Location::Local(path)) => {
+                Ok(Box::new(npy::Writer::create(&path, columns)?))
+            }
+            (_, Location::Bucket(_)) => Err(Failure::unsupported(
+                "writing a file that is not Parquet to a bucket",
+            )),
             _ => Err(Failure::unsupported(
                 "writing a file that is not Parquet or .npy",
             )),
@@ -83,8 +96,73 @@ struct Format {
 /// Names and types of a table's columns.
 type Columns = Arc<[(String, DataType)]>;
 
+/// What a statement reads of each file.
+struct Scan {
+    columns: Columns,
+    /// Positions in `columns`.
+    wanted: Arc<[usize]>,
+    pruning: Pruning,
+}
+
+/// A file of a table.
+#[derive(Clone)]
+enum Input {
+    Local(PathBuf),
+    Bucket(remote::Object),
+}
+
+impl Input {
+    /// The path or the URL.
+    fn name(&self) -> PathBuf {
+        match self {
+            Input::Local(path) => path.clone(),
+            Input::Bucket(object) => object.bucket.url(&object.entry.key).into(),
+        }
+    }
+
+    fn object(&mut self) -> Option<&mut remote::Object> {
+        match self {
+            Input::Local(_) => None,
+            Input::Bucket(object) => Some(object),
+        }
+    }
+
+    /// Opens the file. The second result turns a decoder's failure into the one to report.
+    fn open(&self) -> Result<(Opened, impl Fn(Failure) -> Failure + Send + use<>)> {
+        let (opened, remote) = match self {
+            Input::Local(path) => (Opened::Local(open(path)?), None),
+            Input::Bucket(object) => {
+                let reader = remote::Reader::new(object);
+                (Opened::Bucket(reader.clone()), Some(reader))
+            }
+        };
+        let name = self.name();
+        Ok((opened, move |failure: Failure| match &remote {
+            Some(reader) => reader.cause(in_file(&name, &failure)),
+            None => in_file(&name, &failure),
+        }))
+    }
+}
+
+enum Opened {
+    Local(File),
+    Bucket(remote::Reader),
+}
+
+impl Opened {
+    fn sequential(self) -> Box<dyn Read + Send> {
+        match self {
+            Opened::Local(file) => Box::new(file),
+            Opened::Bucket(reader) => Box::new(reader.cursor(0)),
+        }
+    }
+}
+
+#[derive(Clone)]
 struct FileTable {
-    files: Arc<[PathBuf]>,
+    location: Location,
+    /// The files that there were when the table was opened, by name.
+    files: Arc<[Input]>,
     format: Format,
     columns: Columns,
     count: Option<u64>,
@@ -102,15 +180,22 @@ impl VirtualTable for FileTable {
     }
 
     fn pieces(&self, wanted: &[usize]) -> Option<Pieces> {
-        let (format, columns) = (self.format, self.columns.clone());
-        let wanted: Arc<[usize]> = wanted.into();
-        let files = self.files.clone();
-        let pieces = (0..files.len()).flat_map(move |at| {
-            let file = &files[at];
-            let read = format.read(file, &columns, &wanted);
-            read.unwrap_or_else(|failure| Box::new([Err(failure)].into_iter()))
-        });
-        Some(Box::new(pieces))
+        self.pieces_where(wanted, &Pruning::NONE)
+    }
+
+    fn pieces_where(&self, wanted: &[usize], pruning: &Pruning) -> Option<Pieces> {
+        let (table, scan) = (
+            self.clone(),
+            Scan {
+                columns: self.columns.clone(),
+                wanted: wanted.into(),
+                pruning: pruning.clone(),
+            },
+        );
+        // Nothing is read before the first piece is asked for.
+        Some(Box::new(
+            std::iter::once_with(move || table.read(scan)).flat_map(or_failure),
+        ))
     }
 
     fn count(&self) -> Option<u64> {
@@ -118,44 +203,80 @@ impl VirtualTable for FileTable {
     }
 }
 
+fn or_failure(pieces: Result<Pieces>) -> Pieces {
+    pieces.unwrap_or_else(|failure| Box::new([Err(failure)].into_iter()))
+}
+
+impl FileTable {
+    /// Reads the files that there are now. A prepared statement may have opened the table long ago.
+    fn read(self, scan: Scan) -> Result<Pieces> {
+        let files = find(&self.location)?.into_iter();
+        Ok(Box::new(files.flat_map(move |mut file| {
+            let known = self.files.binary_search_by_key(&file.name(), Input::name);
+            if let (Some(now), Ok(Input::Bucket(known))) =
+                (file.object(), known.map(|at| &self.files[at]))
+                && now.entry == known.entry
+            {
+                now.tail = known.tail.clone();
+            }
+            or_failure(self.format.read(file, &scan))
+        })))
+    }
+}
+
 impl Format {
     /// The columns of files, and the number of their rows where that is written in them.
-    fn survey(self, files: &[PathBuf]) -> Result<(Columns, Option<u64>)> {
+    fn survey(self, files: &mut [Input]) -> Result<(Columns, Option<u64>)> {
+        if self.format != FileFormat::Parquet {
+            let mut sample = Sample::default();
+            for file in files {
+                let (opened, explain) = file.open()?;
+                let lines = text::lines(opened.sequential(), self.is_compressed);
+                lines
+                    .and_then(|lines| sample.add(lines, text::text_format(self.format)))
+                    .map_err(explain)?;
+            }
+            return Ok((sample.columns().into(), None));
+        }
+        let (mut survey, mut footer_bytes) = (parquet::Survey::default(), 0);
+        for files in files.chunks_mut(remote::REQUESTS_MAX) {
+            remote::read_footers(files.iter_mut().filter_map(Input::object).collect())?;
+            for file in files {
+                match file.open()? {
+                    (Opened::Local(file), explain) => survey.add(file).map_err(explain)?,
+                    (Opened::Bucket(file), explain) => survey.add(file).map_err(explain)?,
+                }
+                let Some(object) = file.object() else {
+                    continue;
+                };
+                footer_bytes += object.tail.len();
+                if footer_bytes > FOOTER_BYTES_MAX {
+                    object.tail = Default::default();
+                }
+            }
+        }
+        let rows = survey.rows;
+        Ok((survey.columns(), Some(rows)))
+    }
+
+    fn read(self, mut file: Input, scan: &Scan) -> Result<Pieces> {
         if self.format == FileFormat::Parquet {
-            let mut survey = parquet::Survey::default();
-            for path in files {
-                let added = survey.add(open(path)?);
-                added.map_err(|failure| in_file(path, &failure))?;
+            remote::read_footers(Vec::from_iter(file.object()))?;
+        }
+        let (opened, explain) = file.open()?;
+        let pieces = match (self.format, opened) {
+            (FileFormat::Parquet, Opened::Local(file)) => {
+                parquet::read(file, scan, self.nanos, drop)
             }
-            let rows = survey.rows;
-            return Ok((survey.columns(), Some(rows)));
-        }
-        let mut sample = Sample::default();
-        for path in files {
-            let added = sample.add(self.lines(path)?, text::text_format(self.format));
-            added.map_err(|failure| in_file(path, &failure))?;
-        }
-        Ok((sample.columns().into(), None))
-    }
-
-    fn read(self, path: &Path, columns: &Columns, wanted: &Arc<[usize]>) -> Result<Pieces> {
-        let pieces = match self.format {
-            FileFormat::Parquet => parquet::read(open(path)?, columns, wanted, self.nanos),
-            _ => text::read(self.lines(path)?, self.format, columns, wanted),
+            (FileFormat::Parquet, Opened::Bucket(file)) => {
+                parquet::read(file.clone(), scan, self.nanos, |groups| file.expect(groups))
+            }
+            (format, opened) => text::lines(opened.sequential(), self.is_compressed)
+                .and_then(|lines| text::read(lines, format, &scan.columns, &scan.wanted)),
         };
-        let path = path.to_owned();
-        match pieces {
-            Ok(pieces) => {
-                Ok(Box::new(pieces.map(move |piece| {
-                    piece.map_err(|failure| in_file(&path, &failure))
-                })))
-            }
-            Err(failure) => Err(in_file(&path, &failure)),
-        }
-    }
-
-    fn lines(self, path: &Path) -> Result<Source> {
-        text::lines(open(path)?, self.is_compressed).map_err(|failure| in_file(path, &failure))
+        Ok(Box::new(
+            or_failure(pieces).map(move |piece| piece.map_err(&explain)),
+        ))
     }
 }
 
@@ -208,8 +329,38 @@ fn format_of(path: &Path) -> Result<(FileFormat, bool)> {
 }
 
 /// The files that a path means, by name: `*` and `?` in its last part stand for any characters and for one.
-fn matching(path: &str) -> Result<Vec<PathBuf>> {
-    let whole = Path::new(path);
+fn find(location: &Location) -> Result<Vec<Input>> {
+    let mut files = match location {
+        Location::Local(path) => in_folder(path)?.into_iter().map(Input::Local).collect(),
+        Location::Bucket(url) => in_bucket(url)?,
+    };
+    files.sort_by_cached_key(Input::name);
+    match files.is_empty() {
+        false => Ok(files),
+        true => Err(Failure::new(
+            SqlState::UndefinedFile,
+            format!("no file matches \"{location}\""),
+        )),
+    }
+}
+
+fn in_bucket(url: &Url) -> Result<Vec<Input>> {
+    let bucket = remote::bucket(url)?;
+    let (prefix, name) = url.key.rsplit_once('/').unwrap_or(("", &url.key));
+    let mut entries = match name.contains(['*', '?']) {
+        true => bucket.list(prefix)?.0,
+        false => Vec::from_iter(bucket.entry(&url.key)?),
+    };
+    entries.retain(|entry| is_like(&entry.key, &url.key));
+    let object = |entry| remote::Object {
+        bucket: bucket.clone(),
+        entry,
+        tail: Default::default(),
+    };
+    Ok(entries.into_iter().map(object).map(Input::Bucket).collect())
+}
+
+fn in_folder(whole: &Path) -> Result<Vec<PathBuf>> {
     let pattern = whole.file_name().and_then(|name| name.to_str());
     let Some(pattern) = pattern.filter(|name| name.contains(['*', '?'])) else {
         return Ok(vec![whole.to_owned()]);
@@ -230,14 +381,7 @@ fn matching(path: &str) -> Result<Vec<PathBuf>> {
             files.push(entry.path());
         }
     }
-    files.sort();
-    match files.is_empty() {
-        false => Ok(files),
-        true => {
-            let message = format!("no file matches \"{path}\"");
-            Err(Failure::new(SqlState::UndefinedFile, message))
-        }
-    }
+    Ok(files)
 }
 
 /// Whether a name matches a pattern. Takes time in the product of their lengths at the most.

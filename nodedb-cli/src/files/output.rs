@@ -1,10 +1,54 @@
 //! A file that gets its name only when it is complete and durable.
 
 use std::fs::File;
+use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use nodedb_server::bucket::{Location, Upload};
 use nodedb_types::{Failure, Result, SqlState};
+
+/// A file that is written sequentially, on this machine or in a bucket. Dropping this leaves no file behind.
+pub(super) enum Destination {
+    Local(Output, File),
+    Bucket(Upload),
+}
+
+impl Destination {
+    pub(super) fn create(location: &Location) -> Result<Destination> {
+        match location {
+            Location::Local(path) => {
+                Output::create(path).map(|(output, file)| Destination::Local(output, file))
+            }
+            Location::Bucket(url) => Ok(Destination::Bucket(
+                super::remote::bucket(url)?.upload(&url.key),
+            )),
+        }
+    }
+
+    pub(super) fn publish(self) -> Result<()> {
+        match self {
+            Destination::Local(output, file) => output.publish(&file),
+            Destination::Bucket(upload) => upload.finish(),
+        }
+    }
+}
+
+impl Write for Destination {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        match self {
+            Destination::Local(_, file) => file.write(bytes),
+            Destination::Bucket(upload) => match upload.write(bytes) {
+                Ok(()) => Ok(bytes.len()),
+                Err(failure) => Err(io::Error::other(failure.message().to_owned())),
+            },
+        }
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
 
 /// The temporary and final names of a file that is being written. Dropping this removes the file, unless it was published.
 pub(super) struct Output {

@@ -2,15 +2,15 @@
 //!
 //! Types that Parquet lacks are written as text: numerics without a scale, intervals, uuids, arrays and spatial types.
 
-use std::fs::File;
-use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::path::Path;
+use std::ops::Range;
+use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::sync::Arc;
 
 use arrow::array::{Array, ArrayRef, AsArray, RecordBatch, RecordBatchOptions, StringBuilder};
 use arrow::compute::cast;
 use arrow::datatypes::Decimal128Type;
 use arrow::datatypes::{DataType as Arrow, Field, Schema};
+use nodedb_server::bucket::Location;
 use nodedb_server::{FileWriter, Pieces, ResultColumn};
 use nodedb_types::arrow_map::{self, BatchBuilder, arrow_type, value_at};
 use nodedb_types::numeric::DECIMAL_NAN;
@@ -20,9 +20,10 @@ use parquet::arrow::arrow_reader::ParquetRecordBatchReaderBuilder as Builder;
 use parquet::arrow::{ArrowWriter, ProjectionMask};
 use parquet::basic::{Compression, ZstdLevel};
 use parquet::file::properties::WriterProperties;
+use parquet::file::reader::ChunkReader;
 
-use super::output::Output;
-use super::{Columns, places};
+use super::output::Destination;
+use super::{Columns, Scan, places, statistics};
 use crate::load::parquet_values::{self, Nanoseconds};
 use nodedb_server::text_file::sample::place_of;
 
@@ -32,7 +33,11 @@ const PIECE_ROWS: usize = 8192;
 /// Bytes that a piece should not exceed, unless it is a single row.
 const PIECE_BYTES: usize = 4 << 20;
 
-fn builder(file: File) -> Result<Builder<File>> {
+/// A row group that is written ends with so many rows or bytes. Readers skip whole groups, and the writer holds one in memory.
+const GROUP_ROWS_MAX: usize = 128 << 10;
+const GROUP_BYTES_MAX: usize = 64 << 20;
+
+fn builder<R: ChunkReader + 'static>(file: R) -> Result<Builder<R>> {
     decoded(|| parquet_values::open(file))
 }
 
@@ -40,12 +45,16 @@ fn builder(file: File) -> Result<Builder<File>> {
 fn decoded<T, E: std::fmt::Display>(step: impl FnOnce() -> Result<T, E>) -> Result<T> {
     match catch_unwind(AssertUnwindSafe(step)) {
         Ok(outcome) => outcome.map_err(|error| unread(&error)),
-        Err(_) => Err(unread(&"the file is damaged")),
+        Err(panic) if panic.is::<String>() || panic.is::<&str>() => {
+            Err(unread(&"the file is damaged"))
+        }
+        // The statement was cancelled while the decoder waited for a bucket.
+        Err(interrupt) => resume_unwind(interrupt),
     }
 }
 
 /// Rows to decode at a time, judged by the row group with the largest rows.
-fn batch_rows(builder: &Builder<File>, mask: &ProjectionMask) -> usize {
+fn batch_rows<R: ChunkReader + 'static>(builder: &Builder<R>, mask: &ProjectionMask) -> usize {
     let row_bytes = builder.metadata().row_groups().iter().map(|group| {
         let chunks = group.columns().iter().enumerate();
         let bytes = chunks
@@ -99,7 +108,7 @@ pub(super) struct Survey {
 }
 
 impl Survey {
-    pub(super) fn add(&mut self, file: File) -> Result<()> {
+    pub(super) fn add(&mut self, file: impl ChunkReader + 'static) -> Result<()> {
         let builder = builder(file)?;
         let rows = builder.metadata().file_metadata().num_rows();
         self.rows = self.rows.saturating_add(rows.try_into().unwrap_or(0));
@@ -144,14 +153,15 @@ fn common_type(a: DataType, b: DataType) -> Option<DataType> {
     wider(a, b).or_else(|| wider(b, a))
 }
 
-/// Reads the `wanted` columns of a Parquet file, which are given by their positions in `columns`. No other column is
-/// decoded.
+/// Reads the wanted columns of a Parquet file, in the row groups that the scan's condition does not exclude. `announce` first
+/// gets the ranges of the file that will be read, for each of these groups.
 pub(super) fn read(
-    file: File,
-    columns: &Columns,
-    wanted: &Arc<[usize]>,
+    file: impl ChunkReader + 'static,
+    scan: &Scan,
     nanos: Nanoseconds,
+    announce: impl FnOnce(Vec<Vec<Range<u64>>>),
 ) -> Result<Pieces> {
+    let (columns, wanted) = (&scan.columns, &scan.wanted);
     let builder = builder(file)?;
     let (names, own): (Vec<_>, Vec<_>) = parquet_values::columns(&builder).into_iter().unzip();
     let places = places(columns, wanted, &names)?;
@@ -170,6 +180,24 @@ pub(super) fn read(
     let ranks: Vec<usize> = places.iter().map(rank).collect();
     let mask = ProjectionMask::roots(builder.parquet_schema(), places);
     let rows = batch_rows(&builder, &mask);
+    let groups = decoded(|| {
+        let groups = statistics::row_groups(&builder, columns, &scan.pruning);
+        let chunks = groups.iter().map(|number| {
+            let chunks = builder
+                .metadata()
+                .row_group(*number)
+                .columns()
+                .iter()
+                .enumerate();
+            let ranges = chunks
+                .filter(|(leaf, _)| mask.leaf_included(*leaf))
+                .map(|(_, chunk)| chunk.byte_range());
+            ranges.map(|(start, bytes)| start..start + bytes).collect()
+        });
+        announce(chunks.collect());
+        Ok::<_, Failure>(groups)
+    })?;
+    let builder = builder.with_row_groups(groups);
     let mut reader = decoded(|| builder.with_projection(mask).with_batch_size(rows).build())?;
     let batches = std::iter::from_fn(move || decoded(|| reader.next().transpose()).transpose());
     let pieces = batches.flat_map(|batch| match batch {
@@ -197,12 +225,12 @@ pub(super) fn read(
     })))
 }
 
-/// A writer for a Parquet file. The file has a temporary name until it is complete.
+/// A writer for a Parquet file. The file appears only when it is complete.
 pub(super) struct Writer {
-    writer: Option<ArrowWriter<File>>,
+    writer: Option<ArrowWriter<Destination>>,
     types: Vec<DataType>,
     schema: Arc<Schema>,
-    output: Output,
+    location: Location,
 }
 
 /// Whether values are written as they travel, and not as text.
@@ -218,7 +246,7 @@ fn is_native(data_type: &DataType) -> bool {
 }
 
 impl Writer {
-    pub(super) fn create(path: &Path, columns: &[ResultColumn]) -> Result<Writer> {
+    pub(super) fn create(location: Location, columns: &[ResultColumn]) -> Result<Writer> {
         let fields = columns.iter().map(|column| {
             let data_type = match is_native(&column.data_type) {
                 true => arrow_type(&column.data_type),
@@ -227,16 +255,18 @@ impl Writer {
             Field::new(&column.name, data_type, true)
         });
         let schema = Arc::new(Schema::new(fields.collect::<Vec<_>>()));
-        let (output, file) = Output::create(path)?;
+        let file = Destination::create(&location)?;
         let compression = Compression::ZSTD(ZstdLevel::default());
         let properties = WriterProperties::builder()
             .set_compression(compression)
+            .set_max_row_group_row_count(Some(GROUP_ROWS_MAX))
+            .set_max_row_group_bytes(Some(GROUP_BYTES_MAX))
             .build();
         let mut writer = Writer {
             writer: None,
             types: columns.iter().map(|column| column.data_type).collect(),
             schema: schema.clone(),
-            output,
+            location,
         };
         let made = ArrowWriter::try_new(file, schema, Some(properties));
         writer.writer = Some(made.map_err(|error| Failure::unsupported(error.to_string()))?);
@@ -244,7 +274,7 @@ impl Writer {
     }
 
     fn failed(&self, error: &dyn std::fmt::Display) -> Failure {
-        let path = self.output.path.display();
+        let path = &self.location;
         Failure::new(
             SqlState::IoError,
             format!("cannot write \"{path}\": {error}"),
@@ -282,7 +312,7 @@ impl FileWriter for Writer {
         let writer = self.writer.take();
         let writer = writer.ok_or_else(|| Failure::internal("a file is finished twice"))?;
         let file = writer.into_inner().map_err(|error| self.failed(&error))?;
-        self.output.publish(&file)
+        file.publish()
     }
 }
 

@@ -3,8 +3,7 @@
 //! Column types are inferred from the first [`SAMPLE_ROWS`] rows ([`nodedb_server::text_file`]). A later value that its column's
 //! type cannot hold unchanged fails the statement.
 
-use std::fs::File;
-use std::io::{BufRead, BufReader};
+use std::io::{BufRead, BufReader, Read};
 use std::sync::Arc;
 
 use nodedb_server::Pieces;
@@ -22,7 +21,7 @@ use crate::load::source::FileFormat;
 const PIECE_ROWS: usize = 4096;
 const PIECE_BYTES: usize = 1 << 20;
 
-pub(super) fn lines(file: File, is_compressed: bool) -> Result<Source> {
+pub(super) fn lines(file: impl Read + Send + 'static, is_compressed: bool) -> Result<Source> {
     let plain: Box<dyn BufRead + Send> = match is_compressed {
         false => Box::new(BufReader::new(file)),
         true => {

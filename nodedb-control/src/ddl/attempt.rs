@@ -16,10 +16,12 @@ use std::collections::BTreeSet;
 use std::rc::Rc;
 use std::sync::Arc;
 
+use nodedb_expr::catalog::Files;
 use nodedb_types::limits::SCHEMA_CHANGE_ATTEMPTS_MAX;
 use nodedb_types::{CollectionId, DatabaseId, Failure, RelationName, Result, RoleId, SqlState};
 
 use super::change::DdlContext;
+use super::remote_files::RemoteFiles;
 use super::stop::Stop;
 use super::{locks, object};
 use crate::catalog::Snapshot;
@@ -125,6 +127,7 @@ pub(super) struct Attempt {
     is_outdated: Cell<bool>,
     /// Makes the cores keep the row versions from before the attempt. It also shows that the transaction has not ended.
     undo_point: Cursor,
+    files: Option<Arc<RemoteFiles>>,
 }
 
 /// The newest published catalog. That of a database which is being created does not follow the changes of roles itself.
@@ -149,13 +152,14 @@ pub async fn run<T>(
     task: impl AsyncFn(&DdlContext, &mut Stop) -> Result<T>,
 ) -> Result<T> {
     Arc::make_mut(&mut context.info).schema_change_us = Some(command.transaction.now_us);
-    let mut attempts = 1;
+    let (mut attempts, files) = (1, RemoteFiles::of(&context));
     loop {
         let attempt = Rc::new(Attempt {
             start: published(&context),
             current: RefCell::default(),
             is_outdated: Cell::new(false),
             undo_point: command.cursor(),
+            files: files.clone(),
         });
         let ddl = DdlContext {
             context,
@@ -177,13 +181,19 @@ pub async fn run<T>(
         // Types are locked last. Until then, the binder can meet a column whose type is gone.
         let has_lost_type =
             matches!(&outcome, Err(f) if f.code() == SqlState::Internal) && ddl.has_lost_type();
-        if !has_lost_type && !ddl.attempt.is_outdated.get() {
-            return outcome;
+        let has_opened_files = match &files {
+            Some(files) => Box::pin(files.open_wanted(&ddl.context)).await?,
+            None => false,
+        };
+        if !has_opened_files {
+            if !has_lost_type && !ddl.attempt.is_outdated.get() {
+                return outcome;
+            }
+            if attempts == SCHEMA_CHANGE_ATTEMPTS_MAX || !ddl.has_catalog_changed() {
+                return Err(ddl.outdated());
+            }
+            attempts += 1;
         }
-        if attempts == SCHEMA_CHANGE_ATTEMPTS_MAX || !ddl.has_catalog_changed() {
-            return Err(ddl.outdated());
-        }
-        attempts += 1;
         ddl.context.deadline.check()?;
         Box::pin(ddl.command.transaction.undo(&ddl.attempt.undo_point, true)).await?;
         (context, command) = (ddl.context, ddl.command.again());
@@ -194,6 +204,11 @@ pub async fn run<T>(
 }
 
 impl DdlContext {
+    /// The files that the schema change may read as tables. Opening one never waits for an object store.
+    pub(super) fn files(&self) -> Option<Arc<dyn Files>> {
+        Some(self.attempt.files.clone()?)
+    }
+
     /// Locks a definition until the transaction has ended and its catalog changes are published. If the definition has
     /// changed since this attempt of the statement began, the statement starts over. A definition that does not exist is
     /// not locked.

@@ -17,6 +17,7 @@ pub mod object;
 pub mod owner;
 pub mod policy;
 pub mod quota;
+mod remote_files;
 pub mod role;
 pub mod sequence;
 pub mod statement;

@@ -10,8 +10,8 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use arrow::array::RecordBatch;
-use nodedb_expr::catalog::SessionInfo;
 use nodedb_expr::catalog::environment::Environment;
+use nodedb_expr::catalog::{Files, SessionInfo};
 use nodedb_planner::plan::{Plan, WritePlan};
 use nodedb_query::plans::{Declared, Kind, Prepared};
 use nodedb_query::{BindContext, Bound};
@@ -60,6 +60,8 @@ pub struct RunAs {
     owned: Option<CollectionId>,
     /// It only predicts a result, so its calls of sequences and advisory locks have no effect.
     is_trial: bool,
+    /// Replaces the files of the node.
+    files: Option<Arc<dyn Files>>,
 }
 
 impl RunAs {
@@ -71,6 +73,7 @@ impl RunAs {
             tables: Vec::new(),
             owned: None,
             is_trial: false,
+            files: None,
         }
     }
 
@@ -82,6 +85,7 @@ impl RunAs {
             tables: vec![table.clone()],
             owned: None,
             is_trial: false,
+            files: None,
         }
     }
 
@@ -93,6 +97,7 @@ impl RunAs {
             tables: vec![table.name.clone()],
             owned: Some(table.first_id()),
             is_trial: false,
+            files: None,
         }
     }
 
@@ -102,6 +107,12 @@ impl RunAs {
     pub fn with_table(mut self, table: &RelationName) -> RunAs {
         self.tables.push(table.clone());
         self
+    }
+
+    /// Makes the nested statements open files through `files`.
+    #[must_use]
+    pub fn with_files(self, files: Option<Arc<dyn Files>>) -> RunAs {
+        RunAs { files, ..self }
     }
 
     #[must_use]
@@ -261,7 +272,11 @@ impl RunAs {
                 snapshot: catalog.clone(),
                 settings: (statement_context.settings)(),
                 sessions: statement_context.worker.node.sessions.clone(),
-                files: statement_context.worker.node.files.get().cloned(),
+                files: self
+                    .files
+                    .as_ref()
+                    .or(statement_context.worker.node.files.get())
+                    .cloned(),
                 who: self.authority(catalog),
             }),
             session: &self.session_info(catalog, statement_context),
@@ -406,6 +421,7 @@ mod tests {
             tables: Vec::new(),
             owned: None,
             is_trial: false,
+            files: None,
         };
         let all = [
             role(1),

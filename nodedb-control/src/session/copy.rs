@@ -1,11 +1,12 @@
 //! `COPY … FROM STDIN` and `COPY … TO STDOUT`, in text, CSV or PostgreSQL's binary format. [`file`] has
-//! `COPY … TO 'file'`.
+//! `COPY … TO 'file'`, and [`from_file`] the reverse.
 //!
 //! `COPY FROM` is atomic. Each row goes through a parameterized `INSERT`, so types, NOT NULL and keys behave the same. A
 //! small input is written when it ends; a large one is streamed to the cores ([`Load`]). Errors name the line.
 //! [`nodedb_query::copy`] validates the options and reads the formats.
 
 pub(super) mod file;
+pub(super) mod from_file;
 mod large;
 mod merge;
 
@@ -184,6 +185,9 @@ impl Session {
         let parse::Statement::Copy(copy) = &parsed.statement else {
             return Ok(None);
         };
+        if copy.file.is_some() {
+            return Ok(None);
+        }
         let begun = self
             .admit(&parsed.statement)
             .and_then(|()| self.begin_copy(copy, &parsed.text, read_binary));
@@ -201,7 +205,9 @@ impl Session {
         let catalog = self.catalog();
         match catalog.relation(&copy.relation) {
             Ok(name)
-                if catalog.is_extension_relation(&name) && catalog.collection(&name).is_none() =>
+                if copy.file.is_none()
+                    && catalog.is_extension_relation(&name)
+                    && catalog.collection(&name).is_none() =>
             {
                 self.admit(&parsed.statement).map(|()| true)
             }

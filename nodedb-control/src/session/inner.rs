@@ -292,6 +292,9 @@ impl Session {
             (Statement::Transaction(_), _) => {
                 return refused(format!("{} is not allowed in a routine", parsed.syntax.tag));
             }
+            (Statement::Copy(copy), _) if copy.file.is_some() => {
+                return refused("cannot COPY from a file in a routine".into());
+            }
             (Statement::Copy(_), _) => {
                 return refused("cannot COPY from the client in a routine".into());
             }

@@ -20,6 +20,7 @@ use nodedb_types::{DataType, Failure, Result, SqlState, Value};
 use sqlparser::ast;
 
 use super::copy::file;
+use super::copy::from_file::copy_from_file;
 use super::execution::{Execution, Tag};
 use super::routine::definition;
 use super::{
@@ -239,7 +240,9 @@ impl Session {
                 }
                 None => Err(Failure::unsupported("COPY over this protocol")),
             },
-            Statement::Copy(_) => Err(Failure::unsupported("COPY over this protocol")),
+            Statement::Copy(copy) => {
+                Box::pin(copy_from_file(self, copy, &parsed.text, &deadline)).await
+            }
         }
     }
 

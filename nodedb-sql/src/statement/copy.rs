@@ -12,11 +12,13 @@ use crate::grammar::{Grammar, ParseResult, unsupported};
 use crate::print::{Literal, Name, Print, Printer, items};
 use crate::sql;
 
-/// `COPY relation [(columns)] FROM STDIN [options]`.
+/// `COPY relation [(columns)] FROM { STDIN | 'file' } [options]`.
 #[derive(Debug, Clone, PartialEq)]
 pub struct CopyFrom {
     pub relation: ast::ObjectName,
     pub columns: Vec<ast::Ident>,
+    /// The server-side file to read. `None` receives the rows from the client.
+    pub file: Option<String>,
     /// The `COPY` options, with their names in lower case.
     pub options: Vec<(String, CopyValue)>,
     /// The `WHERE` condition. Rows for which it is not true are left out.
@@ -72,14 +74,19 @@ pub(super) fn copy(parser: &mut Parser) -> ParseResult<Statement> {
         );
     }
     parser.need("from")?;
-    if !parser.eat("stdin") {
-        return unsupported("COPY from anything but STDIN");
-    }
+    let file = match parser.eat("stdin") {
+        true => None,
+        false if parser.eat("program") || parser.eat("stdout") => {
+            return unsupported("COPY from anything but STDIN or a file");
+        }
+        false => Some(parser.string()?),
+    };
     let options = binary.into_iter().chain(options(parser)?).collect();
     let condition = parser.eat("where").then(|| parser.expr()).transpose()?;
     Ok(Statement::Copy(Box::new(CopyFrom {
         relation,
         columns,
+        file,
         options,
         condition,
     })))
@@ -217,8 +224,12 @@ impl Print for CopyFrom {
             "COPY ",
             &self.relation,
             items(" (", &self.columns, ")"),
-            " FROM STDIN",
+            " FROM ",
         ));
+        match &self.file {
+            Some(file) => out.put(Literal(file)),
+            None => out.put("STDIN"),
+        }
         put_options(&self.options, out);
         if let Some(condition) = &self.condition {
             out.put((" WHERE ", condition));

@@ -59,7 +59,7 @@ pub(super) fn create(parser: &mut Parser) -> ParseResult<Statement> {
         return unsupported(format!("{} in a schedule", syntax.tag));
     }
     let (_, statement) = super::statement(parser)?;
-    if matches!(&statement, Statement::Copy(_))
+    if matches!(&statement, Statement::Copy(copy) if copy.file.is_none())
         || matches!(&statement, Statement::CopyTo(copy) if copy.file.is_none())
     {
         return unsupported("COPY FROM STDIN or COPY TO STDOUT in a schedule");

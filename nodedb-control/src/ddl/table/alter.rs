@@ -389,7 +389,7 @@ impl DdlContext {
         who: Authority,
         bind: impl FnOnce(&BindContext<'_>) -> Result<T>,
     ) -> Result<T> {
-        self.bind_with(who, self.context.worker.node.files.get().cloned(), bind)
+        self.bind_with(who, self.files(), bind)
     }
 
     pub(crate) fn bind_with<T>(

@@ -305,7 +305,8 @@ pub(super) async fn copy(
         routines.restrict_to(run_as.role());
     }
     let policies = context.worker.node.policy_changes.epoch();
-    let planned = run_as.plan_over(catalog, &mut context, insert, Vec::new());
+    let with_files = run_as.clone().with_files(ddl.files());
+    let planned = with_files.plan_over(catalog, &mut context, insert, Vec::new());
     context.policies = policies;
     let Plan::Write(plan) = planned? else {
         return Err(Failure::internal("a write became a read"));

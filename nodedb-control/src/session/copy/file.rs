@@ -35,15 +35,24 @@ pub(in crate::session) async fn copy_to_file(
     let run = Box::pin(session.run_counted(&prepared, &parameters, deadline.clone()));
     let mut execution = run.await?;
     let columns = execution.columns.clone().unwrap_or_else(|| [].into());
+    let is_remote = path.starts_with("s3://");
     let (path, made) = (path.to_owned(), columns.clone());
     let file = File::write(move || files.create(&path, &made))?;
-    match file.write_all(&mut execution).await {
+    // The thread may wait for an object store.
+    match deadline
+        .guard(file.write_all(&mut execution))
+        .await
+        .flatten()
+    {
         Ok(rows) => {
-            file.finish().await?;
+            deadline.guard(file.finish()).await??;
             Ok(Execution::done(Tag::Changed("COPY", rows)))
         }
         Err(failure) => {
-            file.give_up().await;
+            // An unfinished upload is not visible, so its end need not be awaited.
+            if !is_remote {
+                file.give_up().await;
+            }
             Err(failure)
         }
     }
