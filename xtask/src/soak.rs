@@ -26,6 +26,7 @@ const LOOPS: &[(&str, &str, &str)] = &[
 const STEPS: &[(&str, &str, &str)] = &[
     ("combinations", "NODEDB_TEST_COMBINATIONS", "1000"),
     ("pgdiff", "NODEDB_TEST_ALL_CASES", "1"),
+    ("buckets", "NODEDB_TEST_ALL_CASES", "1"),
     ("pairs", "NODEDB_TEST_ALL_CASES", "1"),
     ("edges", "NODEDB_TEST_ALL_CASES", "1"),
     ("traps", "NODEDB_TEST_ALL_CASES", "1"),
