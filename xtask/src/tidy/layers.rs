@@ -70,7 +70,7 @@ const ORDERS: &[(&str, &str)] = &[
     ),
     (
         "nodedb-server",
-        "data_dir local_models planted time backup salvage log processors config certificate jobs memory \
+        "data_dir local_models planted time bucket backup salvage log processors config certificate jobs memory \
          unix_socket sockets temporary traces reload process planes cluster embedded node",
     ),
     (
