@@ -9,7 +9,6 @@ memory as shared buffers, and also has the page cache of the whole machine.
 """
 
 import argparse
-
 import subprocess
 import sys
 import time

@@ -106,7 +106,11 @@ fn file() -> MutexGuard<'static, Option<(PathBuf, Arc<File>)>> {
 
 fn open(path: &Path) -> Result<(PathBuf, Arc<File>)> {
     // Logged statements and errors can contain data.
-let file = File::options().append(true).create(true).mode(0o600).open(path);
+    let file = File::options()
+        .append(true)
+        .create(true)
+        .mode(0o600)
+        .open(path);
     let file = file.map_err(|e| cannot(&format!("cannot open {}", path.display()), &e))?;
     Ok((path.to_owned(), Arc::new(file)))
 }

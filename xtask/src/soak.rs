@@ -35,12 +35,20 @@ const STEPS: &[(&str, &str, &str)] = &[
     ("traps", "NODEDB_TEST_ALL_CASES", "1"),
     ("literals", "NODEDB_TEST_ALL_CASES", "1"),
     ("cost", "NODEDB_TEST_ALL_CASES", "1"),
+    ("long_run", "NODEDB_TEST_MINUTES", "45"),
 ];
 
-/// Runs every loop in its long form; false when one of them fails.
+/// Runs every loop in its long form, or only the test or step that the argument names. False when one of them fails.
 pub fn run(workspace: &Path) -> anyhow::Result<bool> {
+    let only = std::env::args().nth(2);
+    let is_wanted =
+        |(name, ..): &&(&str, &str, &str)| only.as_ref().is_none_or(|only| only == name);
+    anyhow::ensure!(
+        LOOPS.iter().chain(STEPS).any(|own| is_wanted(&own)),
+        "there is no such test or step"
+    );
     let mut all = true;
-    for (test, name, number) in LOOPS {
+    for (test, name, number) in LOOPS.iter().filter(is_wanted) {
         let number = std::env::var(name).unwrap_or_else(|_| (*number).to_owned());
         println!("== {test}: {name}={number}");
         let status = Command::new(env!("CARGO"))
@@ -52,7 +60,7 @@ pub fn run(workspace: &Path) -> anyhow::Result<bool> {
             .context("cannot run cargo")?;
         all &= status.success();
     }
-    for (step, name, number) in STEPS {
+    for (step, name, number) in STEPS.iter().filter(is_wanted) {
         let number = std::env::var(name).unwrap_or_else(|_| (*number).to_owned());
         println!("== {step}: {name}={number}");
         let status = Command::new(workspace.join(".ci/run"))

@@ -105,6 +105,7 @@ pub async fn text(worker: &Worker) -> Result<String> {
     histogram(&mut out, "ndb_poll_seconds", "", &node.polls.counts());
     let reports = monitor::collect_cores(worker).await?;
     cores(&mut out, &reports);
+    damaged_tables(&mut out, &reports);
     health::write(&mut out, node, &reports);
     consumers(&mut out, worker);
     backups(&mut out, worker);
@@ -267,6 +268,20 @@ type PerCore = (
     &'static str,
     fn(&CoreReport) -> u64,
 );
+
+fn damaged_tables(out: &mut String, reports: &[CoreReport]) {
+    let tables = reports
+        .iter()
+        .flat_map(|own| own.set_aside.iter().chain(&own.damaged));
+    let count = std::collections::BTreeSet::from_iter(tables).len();
+    head(
+        out,
+        "ndb_damaged_tables",
+        "gauge",
+        "Tables that are set aside, or in which a read has found a damaged block.",
+    );
+    line(out, &format!("ndb_damaged_tables {count}"));
+}
 
 fn cores(out: &mut String, reports: &[CoreReport]) {
     let plain: [PerCore; 15] = [
