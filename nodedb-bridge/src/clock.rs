@@ -124,6 +124,13 @@ impl Snapshots {
         CommitTs(held.unwrap_or(u64::MAX).min(now))
     }
 
+    /// Whether a snapshot at or before `ts` is in use.
+    pub fn any_until(&self, ts: CommitTs) -> bool {
+        self.slots
+            .iter()
+            .any(|slot| slot.load(Ordering::SeqCst) <= ts.0)
+    }
+
     /// Returns the slot in which thread `index` publishes its oldest snapshot. Only that thread may use the slot.
     pub fn slot(self: &Arc<Self>, index: usize) -> SnapshotSlot {
         assert!(index < self.slots.len());

@@ -42,6 +42,7 @@ pub mod runtime;
 pub mod schedule;
 pub mod set_aside;
 pub mod share;
+pub mod space;
 pub mod threads;
 pub mod trace;
 pub mod upcall;

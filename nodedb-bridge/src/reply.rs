@@ -31,6 +31,7 @@ use crate::account::Loan;
 use crate::flag::{Countdown, Queued, Waiting};
 use crate::plan::{LockWait, Locked, ScanReport, TextStatistics};
 use crate::report::CoreReport;
+use crate::space::{Retainer, SpaceReport};
 use crate::wake::Wake;
 
 /// One message in the stream with which a core replies to a request, such as a batch of rows or an error.
@@ -64,6 +65,10 @@ pub enum Frame {
     Waits(Vec<LockWait>),
     /// A report on the core, such as its state after recovery.
     Report(Box<CoreReport>),
+    /// The sizes of what the core stores.
+    Space(Box<SpaceReport>),
+    /// What has kept a step of `VACUUM` from removing all erased values.
+    Retained(Vec<Retainer>),
     /// The progress of an index build on this core: `done` out of `total` rows.
     Progress { done: u64, total: u64 },
     /// The last frame of a successful reply. It carries a set query's execution statistics, if they were requested.

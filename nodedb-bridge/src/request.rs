@@ -12,6 +12,7 @@ use crate::plan::{
     StageRows, TransactionRef, Undo, Validate, WriteBatch,
 };
 use crate::reply::ReplyWriter;
+use crate::space::VacuumStep;
 use crate::trace::Parent;
 
 /// The context that all requests of one statement share.
@@ -102,6 +103,10 @@ pub enum Op {
     /// Runs `CHECK COLLECTION` on this core's shards. Replies with `Batch` frames of findings, with the columns `shard
     /// int4, index text, problem text`. There are none if all is well.
     Check { collection: CollectionId },
+    /// Measures what the core stores. Replies with `Space`.
+    Space,
+    /// Runs a step of `VACUUM`. Replies with `Retained`.
+    Vacuum(VacuumStep),
     /// Asks for the core's state. Replies with `Report`.
     Report,
     /// Checkpoints the core's shards. Replies only with `End`, once each shard has a checkpoint that began after the
@@ -131,6 +136,8 @@ impl Op {
             Op::Finish(_) => "finish",
             Op::Schema(_) => "schema step",
             Op::Check { .. } => "check",
+            Op::Space => "space",
+            Op::Vacuum(_) => "vacuum",
             Op::Report => "report",
             Op::Checkpoint => "checkpoint",
             Op::WaitLogged { .. } => "wait for log",
@@ -168,6 +175,8 @@ impl Op {
             | Op::CommitDecision(_)
             | Op::Finish(_)
             | Op::Schema(_)
+            | Op::Space
+            | Op::Vacuum(_)
             | Op::Report
             | Op::Checkpoint
             | Op::WaitLogged { .. } => None,

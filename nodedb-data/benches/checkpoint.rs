@@ -70,6 +70,7 @@ impl Node {
             snapshots: snapshots.clone(),
             read_only: ReadOnlyFlag::default(),
             watermarks: LogWatermarks::new(1),
+            reserve: None,
         };
         let config = CoreConfig {
             epoch,

@@ -130,6 +130,28 @@ pub async fn read_piece<T>(
     }
 }
 
+/// Concatenates the ranges `kept` of the out-of-line values at `place`, and returns piece number `at` of the result.
+pub async fn piece_of_ranges(
+    rows: &dyn Rows,
+    budget: &Budget,
+    (place, at): (u32, usize),
+    kept: &[std::ops::Range<usize>],
+) -> Result<Vec<u8>> {
+    let (mut piece, mut skipped) = (Vec::new(), at * PIECE_BYTES);
+    for range in kept {
+        let mut from = range.start + skipped;
+        skipped = skipped.saturating_sub(range.len());
+        while from < range.end && piece.len() < PIECE_BYTES {
+            let offset = from % PIECE_BYTES;
+            let length = (range.end - from).min(PIECE_BYTES - offset.max(piece.len()));
+            let copy = |bytes: &[u8]| piece.extend_from_slice(&bytes[offset..offset + length]);
+            read_piece(rows, budget, (place, from / PIECE_BYTES), copy).await?;
+            from += length;
+        }
+    }
+    Ok(piece)
+}
+
 fn freed() -> Failure {
     Failure::new(SqlState::SnapshotTooOld, "snapshot too old")
         .with_hint("A large value was freed while the statement read it. Run the statement or transaction again.")

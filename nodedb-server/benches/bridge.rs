@@ -105,6 +105,7 @@ fn measure(dir: &Path, spins: bool, length: Duration, outstanding: usize) -> Res
         snapshots: snapshots.clone(),
         read_only: ReadOnlyFlag::default(),
         watermarks: LogWatermarks::new(1),
+        reserve: None,
     };
     let (tx, rx) = mpsc::channel();
     let core = CoreThread::start(

@@ -1,5 +1,6 @@
 //! Schema objects as the catalog keeps them and cores receive them.
 
+pub mod dropped;
 pub mod history;
 pub mod partition;
 pub mod properties;

@@ -38,7 +38,7 @@ impl State {
     }
 
     /// Whether a commit up to this one is still on its way into the log, or may become one.
-    fn is_open_until(&self, until: CommitTs) -> bool {
+    pub(super) fn is_open_until(&self, until: CommitTs) -> bool {
         let active = self.active.borrow();
         let mut bounds = active.iter().filter_map(|owner| owner.lower_bound());
         bounds.any(|bound| bound <= until)

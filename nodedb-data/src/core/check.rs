@@ -88,7 +88,7 @@ impl State {
     ) -> Result<()> {
         self.check_keys(table, reply, findings).await?;
         self.check_rows(table, reply, findings).await?;
-        for index in table.indexes() {
+        for index in table.indexes().into_iter().filter(TableIndex::is_current) {
             if let Err(cause) = index.check_valid() {
                 findings.push(Finding {
                     shard: table.shard,

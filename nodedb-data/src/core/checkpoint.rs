@@ -69,6 +69,10 @@ pub struct Checkpoint {
     /// The path of the WAL directory, and the WAL chains that earlier runs of the server have left in it. A chain is the
     /// log that one core wrote during one run.
     pub older: RefCell<(PathBuf, Vec<Chain>)>,
+    /// On core 0, the size in bytes of the WAL files that earlier runs have left.
+    pub older_bytes: Cell<u64>,
+    /// `VACUUM FULL` wants the segments of the current WAL chain with lower numbers to be removed.
+    pub switched_at: Cell<u32>,
     /// Every shard here has a checkpoint of this start.
     is_checkpointed: Cell<bool>,
     pub stats: Cell<CheckpointStats>,
@@ -212,6 +216,12 @@ impl State {
             let log_bytes = checkpoint.log_bytes.replace(self.wal().stats().bytes);
             let (before, began_ns) = (checkpoint.stats.get(), self.timers.now_ns());
             let ended = self.checkpoint_round().await;
+            if ended
+                .as_ref()
+                .is_err_and(|why| why.code() == SqlState::DiskFull)
+            {
+                self.make_room_for_checkpoint().await;
+            }
             self.note_written();
             let after = checkpoint.stats.get();
             self.upcall(Upcall::Checkpointed {
@@ -298,6 +308,9 @@ impl State {
                 self.report_invalid(&table);
             }
             let written = written?;
+            if self.is_out_of_space() {
+                shard.release_free_blocks(&self.budget, false).await?;
+            }
             // Indexes may now merge what was sealed for their snapshots, and free what the
             // snapshots shared.
             for table in shard.tables() {

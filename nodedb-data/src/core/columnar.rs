@@ -92,6 +92,7 @@ impl State {
     async fn convert_table(&self, table: &Table, id_ranges: &[u32], is_quiet: bool) -> bool {
         let mut was_due = false;
         for &id_range in id_ranges {
+            let _alone = self.maintenance.conversions.enter().await;
             let due = table.due(id_range, is_quiet);
             self.spend(COPY_UNITS).await;
             if due == RangeAction::Nothing && !is_quiet {
@@ -102,10 +103,11 @@ impl State {
             // Rows that cannot be read or converted stay in the row log. Reading such a row fails.
             let is_held_back = match due {
                 RangeAction::Nothing => Ok(false),
-                RangeAction::Tail => self.convert_id_range(table, id_range, None).await,
+                RangeAction::Tail => self.convert_id_range(table, id_range, None, &[]).await,
                 RangeAction::All => {
                     let first = table.first_ordinal(id_range);
-                    self.convert_id_range(table, id_range, Some(first)).await
+                    self.convert_id_range(table, id_range, Some(first), &[])
+                        .await
                 }
                 RangeAction::ToRowLog => self
                     .move_range_to_row_log(table, id_range)
@@ -120,17 +122,19 @@ impl State {
     }
 
     /// Converts the rows of an id range from an ordinal on, or those after its row groups. True
-    /// when some must be converted later.
-    async fn convert_id_range(
+    /// when some must be converted later. The columns `erased` become NULL.
+    pub(super) async fn convert_id_range(
         &self,
         table: &Table,
         id_range: u32,
         from: Option<u64>,
+        erased: &[usize],
     ) -> Result<bool> {
         let (mut from, mut rows_max, mut is_held_back) = (from, usize::MAX, false);
         loop {
             self.until_written().await;
             let mut conversion = table.begin_conversion(id_range, from, rows_max);
+            conversion.erase(erased);
             self.copy(table, &mut conversion).await?;
             let Some(encoded) = self.encode_row_group(&mut conversion).await else {
                 return Ok(is_held_back | conversion.is_held_back);

@@ -30,6 +30,7 @@ use crate::shard::intent::{IntentOwner, Phase};
 use crate::shard::schema_codec::SchemaRecord;
 use crate::shard::table::Table;
 use crate::wal::codec::{FRAME_HEADER_BYTES, RECORD_HEADER_BYTES};
+use crate::wal::reserve::Allowance;
 use crate::wal::{
     ChainId, Durable, FlushFailed, Position, Record, RecordHeader, RecordKind, WalError,
 };
@@ -205,10 +206,19 @@ impl State {
     }
 
     /// Waits until the WAL's next group commit has room for `bytes` bytes of records. The caller must then append them
-    /// without yielding first. Fails if they are too large for any group, if the node is read-only, or if the disk is full.
-    pub async fn reserve(&self, bytes: usize) -> Result<()> {
+    /// without yielding first. Fails if they are too large for any group, if the node is read-only, or if the disk is full
+    /// and `allowance` does not let them use the disk reserve.
+    pub async fn reserve(&self, bytes: usize, allowance: Allowance) -> Result<()> {
         loop {
             self.reserve_outcome(bytes).await?;
+            if self.may_use_reserve(allowance) {
+                self.wal().allow_reserve(allowance);
+                return Ok(());
+            }
+            if self.is_reserve_short() {
+                Box::pin(self.require_reserve()).await?;
+                continue;
+            }
             if !self.wal().is_full() {
                 return Ok(());
             }
@@ -372,12 +382,17 @@ impl State {
         flushed
     }
 
-    fn report_disk(&self, is_full: bool) {
+    /// Tells control and Raft that one reason to refuse writes for lack of space has begun or ended.
+    pub(super) fn report_disk(&self, is_full: bool) {
         let core = self.config.core;
         self.upcall(Upcall::DiskFull { core, is_full });
         if let Some(replication) = &self.replication {
             let flag = &replication.progress().is_disk_full;
-            flag.store(is_full, Ordering::Relaxed);
+            let is_short = core.0 == 0 && self.is_reserve_short();
+            flag.store(
+                is_full || is_short || self.wal().is_full(),
+                Ordering::Relaxed,
+            );
         }
     }
 

@@ -40,13 +40,16 @@ impl State {
     /// Waits until a checkpoint has written most of the dirty pages. Compaction calls this because the rows that it has
     /// moved cannot be evicted from memory until they are written.
     pub(super) async fn until_written(&self) {
-        while self.buffer_pool.wants_checkpoint() {
+        while self.buffer_pool.wants_checkpoint()
+            || self.is_out_of_space() && self.has_too_much_for_disk()
+        {
             self.want_checkpoint();
             self.pause().await;
         }
     }
 
-    async fn compact(&self, shard: &Shard, segment: u32) -> Result<()> {
+    /// Moves the newest versions of live rows out of a segment.
+    pub(super) async fn compact(&self, shard: &Shard, segment: u32) -> Result<()> {
         let (mut offset, mut spent) = (0, 0);
         loop {
             let (bytes, is_moved) = match shard.compact(segment, offset) {

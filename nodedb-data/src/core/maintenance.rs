@@ -9,6 +9,7 @@ use std::rc::Rc;
 
 use nodedb_types::{CommitTs, Result};
 
+use super::queue::Queue;
 use super::state::State;
 use crate::executor::Signal;
 use crate::index::SharedIndex;
@@ -64,6 +65,10 @@ pub struct Maintenance {
     pub columnar_changed: Signal,
     /// Signals that rows of a bulk load were applied to a table with columnar storage.
     pub loaded: Signal,
+    /// Lets one task at a time move rows into or out of row groups.
+    pub conversions: Queue,
+    /// Lets one `VACUUM FULL` at a time rewrite tables.
+    pub rewrites: Queue,
 }
 
 impl Maintenance {
@@ -94,6 +99,24 @@ impl Maintenance {
             .borrow_mut()
             .retain(|t| !Rc::ptr_eq(t, &table));
         self.dropped.borrow_mut().push_back(table);
+    }
+
+    /// Whether a dropped table or index has not been freed yet.
+    pub fn has_dropped(&self) -> bool {
+        !self.dropped.borrow().is_empty() || !self.dropped_indexes.borrow().is_empty()
+    }
+
+    /// Whether a dropped table or index without readers is being freed.
+    pub fn is_freeing(&self) -> bool {
+        self.dropped
+            .borrow()
+            .iter()
+            .any(|own| Rc::strong_count(own) == 1)
+            || self
+                .dropped_indexes
+                .borrow()
+                .iter()
+                .any(|own| Rc::strong_count(own) == 1)
     }
 
     /// Queues a dropped index, whose data is freed once no reader uses it.

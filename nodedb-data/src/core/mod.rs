@@ -21,6 +21,7 @@ pub mod commit;
 mod compaction;
 pub mod config;
 mod ffi;
+mod full_disk;
 mod gather;
 mod invalid;
 mod key_operation;
@@ -40,10 +41,12 @@ pub mod retention;
 pub mod run;
 pub mod schema;
 mod set_aside;
+mod space;
 pub mod state;
 mod trace;
 pub mod transaction;
 mod turns;
+mod vacuum;
 mod validate;
 mod write;
 
@@ -114,6 +117,8 @@ pub struct Shared {
     pub snapshots: Arc<Snapshots>,
     pub read_only: ReadOnlyFlag,
     pub watermarks: LogWatermarks,
+    /// The disk reserve. Without one, the cores do not watch the free space.
+    pub reserve: Option<Arc<crate::wal::reserve::Reserve>>,
 }
 
 /// The ring of each worker.
@@ -208,7 +213,9 @@ impl Core {
             replication: (ends.replica).map(|ends| replica::Replication::new(config.core, ends)),
             config,
         });
-        state.spawner.spawn(recover::recover(state.clone()));
+        state
+            .spawner
+            .spawn(recover::recover(state.clone(), shared.reserve));
         Core {
             executor,
             requests,
@@ -564,6 +571,8 @@ async fn answer(
         Op::Finish(finish) => state.finish_transaction(finish).await,
         Op::Schema(step) => state.schema(step, reply).await,
         Op::Check { collection } => state.check(statement, collection, reply).await,
+        Op::Space => state.report_space(reply).await,
+        Op::Vacuum(step) => Box::pin(vacuum::run(state, &step, reply)).await,
         Op::Report => {
             let report = Box::new(report(state, turns.get()));
             reply.send(Frame::Report(report)).await
@@ -587,7 +596,7 @@ fn report(state: &State, turns: Turns) -> CoreReport {
         turns_wall: turns.wall,
         turns_cpu_ns: turns.cpu_ns,
         turns_wall_ns: turns.wall_ns,
-        wal_bytes: state.wal().bytes_live(),
+        wal_bytes: state.wal().bytes_live() + state.checkpoint.older_bytes.get(),
         memory: memory(state),
         pages: page_report(&state.buffer_pool),
         checkpoints: state.checkpoint_report(),

@@ -183,7 +183,8 @@ impl State {
         };
         let bytes = shards.first().map_or(1, |s| draft(s).bytes());
         for chunk in shards.chunks((RECORDS_BYTES_MAX / bytes).max(1)) {
-            self.reserve(bytes * chunk.len()).await?;
+            self.reserve(bytes * chunk.len(), self.allowance_of_step(&record))
+                .await?;
             let drafts: Vec<Draft> = chunk.iter().map(draft).collect();
             let ticket = self.append(&drafts, WorkKind::Schema(chunk.to_vec(), record.clone()))?;
             self.finished(&ticket).await?;
@@ -312,7 +313,7 @@ impl State {
 
     /// Does the background work for the rows that a build has added, so that its progress includes it. The work is
     /// bounded, because concurrent writes add to it.
-    async fn catch_up(
+    pub(super) async fn catch_up(
         &self,
         table: &Table,
         index: &TableIndex,

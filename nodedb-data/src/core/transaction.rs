@@ -35,6 +35,7 @@ use nodedb_types::{
 
 use super::commit::{Draft, Part, Ticket, WorkKind};
 use super::config::PanicIn;
+use super::full_disk::allowance_of_parts;
 use super::gather::CheckedRow;
 use super::memory::Growth;
 use super::reply::Reply;
@@ -50,6 +51,7 @@ use crate::shard::own::{OwnRows, Undone};
 use crate::shard::payload::PreparedAt;
 use crate::shard::table::Table;
 use crate::store::row_log::pieces::Reservation;
+use crate::wal::reserve::Allowance;
 use crate::wal::{ChainId, Position, RecordKind};
 use load::LoadState;
 use recheck::IndexesSeen;
@@ -642,7 +644,11 @@ impl State {
                 transaction.actor.get(),
             )?);
         }
-        self.reserve(drafts.iter().map(Draft::bytes).sum()).await?;
+        self.reserve(
+            drafts.iter().map(Draft::bytes).sum(),
+            allowance_of_parts(&parts),
+        )
+        .await?;
         // From here to the append one turn.
         check_before_images(&parts)?;
         self.check_parts_usable(&parts)?;
@@ -777,7 +783,8 @@ impl State {
         for draft in &mut drafts {
             draft.commit_ts = decide.commit_ts;
         }
-        self.reserve(drafts.iter().map(Draft::bytes).sum()).await?;
+        self.reserve(drafts.iter().map(Draft::bytes).sum(), Allowance::Everything)
+            .await?;
         let decided = drafts.iter().map(|draft| draft.txn).collect();
         let ticket = self.append(&drafts, WorkKind::Decision(decided))?;
         self.finished(&ticket).await

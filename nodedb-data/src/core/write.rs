@@ -24,6 +24,7 @@ use nodedb_types::row::stub::is_stub;
 use nodedb_types::{CommitTs, Failure, Result, SchemaVersion, ShardId, SqlState, Surrogate};
 
 use super::commit::{Draft, Part, Ticket, WorkKind};
+use super::full_disk::allowance_of_parts;
 use super::gather::CheckedRow;
 use super::output::{Output, OutputRow};
 use super::reply::Reply;
@@ -38,6 +39,7 @@ use crate::shard::intent::{
 };
 use crate::shard::table::Table;
 use crate::wal::RecordKind;
+use crate::wal::reserve::Allowance;
 
 /// Units for checking a row.
 const CHECK_UNITS: u32 = 10;
@@ -216,7 +218,10 @@ impl State {
             return Err(needs_transaction());
         }
         let drafts = self.drafts(&parts, statement).await;
-        self.reserve(drafts.iter().map(Draft::bytes).sum()).await?;
+        // Schema changes are transactions. Other writes to system tables recur, and must not use up the reserve.
+        let allowance = allowance_of_parts(&parts).min(Allowance::Deletion);
+        self.reserve(drafts.iter().map(Draft::bytes).sum(), allowance)
+            .await?;
         // From here to the append one turn: what is checked now is true then.
         if dependencies.state() == DependencyState::Lost
             || plan.index_added_ts != self.index_added_ts.get()

@@ -108,7 +108,7 @@ impl From<IoError> for Failure {
                 .with_hint("Raise the limit of open files of the server's process.")
         } else if error.is_no_space() {
             Failure::new(SqlState::DiskFull, "the disk is full")
-                .with_hint("Free some disk space. Reads still work, and writes resume when space is available.")
+                .with_hint("Free some disk space, for example with DROP, TRUNCATE or a small DELETE, and then VACUUM. The view ndb_space shows what takes it.")
         } else {
             Failure::new(SqlState::IoError, "a file operation failed")
                 .with_detail(error.to_string())

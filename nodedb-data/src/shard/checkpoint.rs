@@ -5,6 +5,8 @@
 //! the dirty pages, then the manifest, and after a sync the root. [`load`] reads a shard from its
 //! newest valid root.
 
+mod space;
+
 use std::cell::{Cell, RefCell};
 use std::collections::HashMap;
 use std::num::NonZeroU64;
@@ -54,7 +56,9 @@ pub struct Store {
     /// The manifest of the last checkpoint.
     manifest: RefCell<Vec<OwnedExtent>>,
     /// The parts of index snapshots that it names.
-    parts: RefCell<Parts>,
+    parts: RefCell<Rc<Parts>>,
+    /// The indexes that were rebuilt since the last snapshot. Their ids in `parts` mean other content now.
+    rebuilt: RefCell<Vec<IndexId>>,
     is_written_to: Cell<bool>,
     written: Signal,
 }
@@ -113,6 +117,8 @@ struct TableSnapshot {
     locations: PageTable<Chunk>,
     columns: Option<columns::ColumnsSnapshot>,
     indexes: Vec<(Arc<Index>, Option<IndexSnapshot>, PageTable<Page>)>,
+    /// The pages of other copies of indexes. They are written only so that they can be evicted.
+    copies: Vec<PageTable<Page>>,
 }
 
 impl Table {
@@ -122,8 +128,12 @@ impl Table {
             dropped || self.has_columns() || self.keys.borrow().len() as u64 == self.rows(),
             "the key index has one entry for each live row"
         );
-        let mut indexes = Vec::new();
+        let (mut indexes, mut copies) = (Vec::new(), Vec::new());
         for index in self.indexes.borrow().iter().filter(|_| !dropped) {
+            if !index.is_current() {
+                copies.push(index.method.borrow().pages().save());
+                continue;
+            }
             // One that is not public yet becomes so by a record behind this checkpoint, or goes.
             let index_snapshot = match index.built.get() == u32::MAX {
                 true => index.method.borrow_mut().save(),
@@ -149,6 +159,7 @@ impl Table {
                 .as_ref()
                 .map(|columns| columns.borrow().snapshot()),
             indexes,
+            copies,
         }
     }
 }
@@ -163,6 +174,7 @@ impl Shard {
             self.applied_lsn.get() <= self.durable_lsn.get(),
             "a checkpoint holds only durable records"
         );
+        self.forget_rebuilt_parts();
         let (segments, next_segment) = self.log.borrow().snapshot();
         let mut dropping = self.dropping.borrow_mut();
         dropping.retain(|table| table.strong_count() > 0);
@@ -208,7 +220,7 @@ impl Shard {
 
     /// Empties an index, so that startup rebuilds it from the rows.
     pub fn reset_index(&self, table: &Table, id: IndexId) {
-        self.store.parts.borrow_mut().remove(&id);
+        Rc::make_mut(&mut self.store.parts.borrow_mut()).remove(&id);
         table.reset_index(id);
     }
 
@@ -289,22 +301,11 @@ impl Shard {
         budget: &Budget,
     ) -> Result<u64> {
         let mut writer = ExtentWriter::new(file, budget);
-        let old = self.store.parts.take();
+        let old = self.store.parts.borrow().clone();
         let mut parts = Parts::new();
-        let written = write_manifest(&mut writer, snapshot, &old, &mut parts).await;
-        let manifest = match written {
-            Ok(manifest) => manifest,
-            Err(failure) => {
-                *self.store.parts.borrow_mut() = old;
-                return Err(failure);
-            }
-        };
-        let ended = self.write_root(file, snapshot, &manifest).await;
-        if let Err(error) = ended {
-            *self.store.parts.borrow_mut() = old;
-            return Err(error);
-        }
-        *self.store.parts.borrow_mut() = parts;
+        let manifest = write_manifest(&mut writer, snapshot, &old, &mut parts).await?;
+        self.write_root(file, snapshot, &manifest).await?;
+        *self.store.parts.borrow_mut() = Rc::new(parts);
         *self.store.manifest.borrow_mut() = manifest;
         Ok(writer.written())
     }
@@ -402,6 +403,9 @@ async fn write_manifest(
                 definition: definition.clone(),
                 index_snapshot,
             });
+        }
+        for pages in &table.copies {
+            writer.put_pages(pages).await?;
         }
         let columns = match &table.columns {
             None => None,
@@ -574,7 +578,7 @@ pub async fn load(
     store.replay_from.set(Some((root.chain, root.from)));
     *store.manifest.borrow_mut() = root.manifest.iter().map(|&p| file.own(p)).collect();
     let index_snapshots = parts.len() as u64;
-    *store.parts.borrow_mut() = parts;
+    *store.parts.borrow_mut() = Rc::new(parts);
     *store.file.borrow_mut() = Some(Rc::new(file));
     Ok(LoadedShard {
         manifest,

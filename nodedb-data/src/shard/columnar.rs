@@ -89,6 +89,11 @@ pub struct CopyProgress {
 }
 
 impl Conversion {
+    /// Makes the conversion store NULL in these columns.
+    pub fn erase(&mut self, columns: &[usize]) {
+        self.builder.erased = columns.to_vec();
+    }
+
     pub fn rows(&self) -> &[CopiedRow] {
         &self.rows
     }

@@ -327,6 +327,12 @@ impl WriteIntents {
         })
     }
 
+    /// Iterates over the row versions that the write intents on `key` hold.
+    pub fn rows_of(&self, key: &[u8]) -> impl Iterator<Item = &[u8]> {
+        let intents = self.by_key.get(key).into_iter().flatten();
+        intents.filter_map(|intent| intent.after.row.as_deref())
+    }
+
     /// Returns the transactions that block `writer` from taking `lock` on the key.
     pub fn holders(&self, key: &[u8], writer: &Rc<IntentOwner>, lock: Lock) -> Vec<TxnId> {
         let sharers = self.sharers(key, writer, lock);

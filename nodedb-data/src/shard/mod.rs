@@ -15,7 +15,9 @@ pub mod payload;
 mod rows;
 pub mod schema_codec;
 pub mod set_aside;
+mod size;
 pub mod table;
+pub mod vacuum;
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;

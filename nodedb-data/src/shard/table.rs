@@ -43,9 +43,25 @@ pub struct TableIndex {
     /// The progress of the index build: all rows up to this row id are indexed. It is 0 before the build begins, and the
     /// largest id once the build is complete.
     pub built: Rc<Cell<u32>>,
+    pub role: IndexRole,
+}
+
+/// While `VACUUM FULL` rebuilds an index, a table has several copies of it. Writes maintain all of them.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum IndexRole {
+    /// The copy that new queries use and checkpoints name. It comes before the others in the table's list.
+    Current,
+    /// A copy that is being built.
+    Replacement,
+    /// A copy that is kept until its last reader has finished.
+    Retired,
 }
 
 impl TableIndex {
+    pub fn is_current(&self) -> bool {
+        self.role == IndexRole::Current
+    }
+
     /// Whether the index build has reached this row, so that changes to the row must update the index.
     pub fn covers(&self, surrogate: Surrogate) -> bool {
         surrogate.get() <= self.built.get()
@@ -616,12 +632,13 @@ impl Table {
         self.indexes.borrow_mut().push(empty);
     }
 
-    fn empty_index(&self, definition: Arc<Index>) -> TableIndex {
+    pub(super) fn empty_index(&self, definition: Arc<Index>) -> TableIndex {
         let pages = Pages::new(&self.buffer_pool);
         TableIndex {
             method: index::open(&definition, &self.collection(), pages),
             definition,
             built: Rc::new(Cell::new(0)),
+            role: IndexRole::Current,
         }
     }
 
@@ -641,7 +658,9 @@ impl Table {
             let cause = index.method.borrow_mut().take_new_cause()?;
             Some((index.definition.clone(), cause))
         };
-        self.indexes.borrow().iter().filter_map(new).collect()
+        let indexes = self.indexes.borrow();
+        let current = indexes.iter().filter(|index| index.is_current());
+        current.filter_map(new).collect()
     }
 
     /// Marks an index as public, so that queries may use it.
@@ -659,7 +678,9 @@ impl Table {
     pub fn drop_index(&self, id: IndexId) -> Option<SharedIndex> {
         let mut indexes = self.indexes.borrow_mut();
         let at = indexes.iter().position(|i| i.definition.id == id)?;
-        Some(indexes.remove(at).method)
+        let current = indexes.remove(at);
+        indexes.retain(|copy| copy.definition.id != id);
+        Some(current.method)
     }
 
     /// Removes and returns one index of a dropped table, or `None` if none is left.

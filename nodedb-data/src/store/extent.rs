@@ -251,6 +251,12 @@ impl BlockAllocator {
         Some((first, end - first))
     }
 
+    /// Returns the first run of free blocks that begins at or after `from` and lies before the last extent in use.
+    pub fn free_run(&self, from: u32) -> Option<std::ops::Range<u32>> {
+        let (&first, &len) = self.free.range(from..).next()?;
+        Some(first..first + len)
+    }
+
     /// Frees a run of blocks.
     pub fn put_back(&mut self, mut first: u32, mut len: u32) {
         assert!(first >= FIRST_BLOCK, "the roots are never freed");

@@ -5,6 +5,8 @@
 //! has a valid root with valid extents, and a torn root leaves the previous one. The bytes are in
 //! `docs/format/store.md`; `crate::shard::manifest` says what the extents mean.
 
+mod release;
+
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -144,9 +146,10 @@ pub struct StoreFile {
     given_back: Cell<u64>,
     /// Bytes that were freed since room was last given back at rest.
     freed: Cell<u64>,
-    /// First blocks of the extents that were written outside of a checkpoint, since the last one
-    /// began.
-    unnamed: RefCell<Option<BTreeSet<u32>>>,
+    /// Whether blocks may have been freed since the last call of [`StoreFile::release_all`].
+    has_unreleased: Cell<bool>,
+    /// First blocks of the extents that were allocated since a root was last written.
+    unnamed: RefCell<BTreeSet<u32>>,
     /// First blocks of the extents of tables and indexes that could not be loaded. They are not freed before the next start.
     kept: RefCell<BTreeSet<u32>>,
 }
@@ -214,6 +217,7 @@ impl StoreFile {
             is_unsynced: Cell::new(false),
             given_back: Cell::new(0),
             freed: Cell::new(0),
+            has_unreleased: Cell::new(true),
             unnamed: RefCell::default(),
             kept: RefCell::default(),
         }
@@ -237,6 +241,7 @@ impl StoreFile {
     pub async fn write_root(&self, sequence: u64, root: &[u8]) -> Result<(), IoError> {
         assert!(!self.is_unsynced.get(), "a root names what is durable");
         assert!(root.len() <= BLOCK_BYTES, "a root fits one block");
+        self.unnamed.take();
         let mut buf = self.io.buffer(BLOCK_BYTES);
         buf.fill(0);
         buf[..root.len()].copy_from_slice(root);
@@ -276,17 +281,15 @@ impl StoreFile {
 
     /// Takes the extents that have become unused since the previous checkpoint began. Call it at the start of a checkpoint.
     pub fn take_pending_free(&self) -> Vec<Extent> {
-        self.unnamed.take();
         self.pending_free.take()
     }
 
     /// Removes and returns the unused extents (runs of file blocks) that no checkpoint refers to, so the caller may free
     /// them at once. They arise when a dirty page is written between two checkpoints and then becomes outdated.
     ///
-    /// Call this each time before writing dirty pages outside a checkpoint.
+    /// A failed checkpoint leaves such extents too. Do not call this during a checkpoint.
     pub fn take_unnamed(&self) -> Vec<Extent> {
         let mut unnamed = self.unnamed.borrow_mut();
-        let unnamed = unnamed.get_or_insert_default();
         let (taken, named) = self
             .pending_free
             .take()
@@ -305,6 +308,7 @@ impl StoreFile {
     /// Frees these extents for reuse. No durable checkpoint may still refer to them.
     pub fn free(&self, extents: &[Extent]) {
         self.freed.update(|freed| freed + bytes_of(extents));
+        self.has_unreleased.set(true);
         let mut blocks = self.blocks.borrow_mut();
         let kept = self.kept.borrow();
         let unused = extents
@@ -383,9 +387,7 @@ impl StoreFile {
         extent.block = block.ok_or_else(|| {
             Failure::new(SqlState::ProgramLimitExceeded, "a shard's file is full")
         })?;
-        if let Some(unnamed) = &mut *self.unnamed.borrow_mut() {
-            unnamed.insert(extent.block);
-        }
+        self.unnamed.borrow_mut().insert(extent.block);
         Ok(OwnedExtent::new(extent, &self.pending_free))
     }
 }

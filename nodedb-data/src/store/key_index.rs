@@ -3,8 +3,10 @@
 //! Every operation runs within one turn. It reads the pages of its path first, and a [`PageMiss`]
 //! leaves the tree unchanged. Leaves are not chained: a scan continues by asking for the keys after
 //! its last one, so it holds no position that a split could move. A leaf is removed when it is
-//! empty, and pages are never merged. Keys are mostly added, and such B-trees stay well filled
+//! empty, and only `VACUUM FULL` merges pages. Keys are mostly added, and such B-trees stay well filled
 //! under random deletes.
+
+mod rewrite;
 
 use std::cell::Ref;
 use std::cmp::Ordering;

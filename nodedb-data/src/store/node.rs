@@ -197,16 +197,33 @@ pub fn remove(page: &mut Page, slot: usize) {
 pub fn remove_all(page: &mut Page, slots: Range<usize>) {
     let cells = count(page);
     debug_assert!(slots.end <= cells, "removed cells exist");
-    let bytes = |slot| CELL_HEADER + get_u16(page, cell(page, slot));
-    let dead = get_u16(page, 10) + slots.clone().map(bytes).sum::<usize>();
+    let mut dead = get_u16(page, 10);
+    for slot in slots.clone() {
+        let at = cell(page, slot);
+        let bytes = CELL_HEADER + get_u16(page, at);
+        // A split during `VACUUM FULL` must leave no copy of an erased key in a page that is already rewritten.
+        page[at..at + bytes].fill(0);
+        dead += bytes;
+    }
     let behind = SLOTS_AT + slots.end * 2..SLOTS_AT + cells * 2;
     page.copy_within(behind, SLOTS_AT + slots.start * 2);
     set_u16(page, 6, cells - slots.len());
     set_u16(page, 10, dead);
 }
 
+/// Whether removed cells have left gaps in the page.
+pub fn has_gaps(page: &Page) -> bool {
+    get_u16(page, 10) > 0
+}
+
+/// Whether the cells of two pages fit into one page of the maximum size.
+pub fn fit_together(a: &Page, b: &Page) -> bool {
+    let used = |page: &Page| page.len() - get_u16(page, 8) - get_u16(page, 10) + 2 * count(page);
+    SLOTS_AT + used(a) + used(b) <= PAGE_BYTES
+}
+
 /// Closes the gaps that removed cells left.
-fn compact(page: &mut Page) {
+pub fn compact(page: &mut Page) {
     let old: Box<Page> = (&*page).into();
     init(page, level(&old), first_child(&old));
     copy_cells(&old, page);

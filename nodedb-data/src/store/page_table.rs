@@ -16,10 +16,11 @@
 use std::cell::{Cell, Ref, RefCell, RefMut};
 use std::rc::Rc;
 
+use nodedb_bridge::space::Size;
 use nodedb_types::simd::cache::prefetch;
 
 use super::buffer_pool::{BufferPool, PageKind, PageMiss, PageRead, PooledPage};
-use super::extent::{Extent, OwnedExtent, PendingFreeList};
+use super::extent::{Extent, OwnedExtent, PendingFreeList, bytes_of};
 
 /// The number of consecutive page numbers that form a *page group*. A checkpoint stores one list of page locations per
 /// group, and this size lets the list fit into one disk block.
@@ -90,6 +91,17 @@ impl<L> PageFrame<L> {
     /// The extent that stores the page on disk, or `None` if the page is dirty.
     pub fn extent(&self) -> Option<Extent> {
         self.stored.borrow().as_ref().map(OwnedExtent::extent)
+    }
+
+    /// The blocks that the page takes on disk, or its memory if it is dirty.
+    pub fn size(&self) -> Size {
+        match self.extent() {
+            Some(extent) => Size::on_disk(bytes_of(&[extent])),
+            None => Size {
+                stored: 0,
+                unwritten: self.charged.get() as u64,
+            },
+        }
     }
 
     fn is_stored(&self) -> bool {
@@ -367,6 +379,17 @@ impl<L> PageTable<L> {
     /// Returns the extent that stores a page on disk, or `None` if the page is dirty or does not exist.
     pub fn extent(&self, number: u32) -> Option<Extent> {
         self.entry(number)?.frame.extent()
+    }
+
+    /// Returns the size of a page, which is zero if the page does not exist.
+    pub fn size(&self, number: u32) -> Size {
+        self.entry(number)
+            .map_or(Size::default(), |entry| entry.frame.size())
+    }
+
+    /// Returns the lowest page number that is `from` or higher.
+    pub fn next_number(&self, from: u32) -> Option<u32> {
+        self.entries_from(from).next().map(|(number, _)| number)
     }
 
     /// Iterates over the non-empty page groups with their numbers, in ascending order.

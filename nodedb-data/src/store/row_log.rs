@@ -33,6 +33,7 @@
 //! | 56 | | key, then row |
 
 pub mod pieces;
+mod usage;
 
 use std::cell::Ref;
 use std::rc::Rc;

@@ -44,7 +44,7 @@ impl From<WalError> for Failure {
     fn from(error: WalError) -> Failure {
         match error {
             WalError::NoSpace => Failure::new(SqlState::DiskFull, "the disk is full")
-                .with_hint("Free some disk space. Reads still work, and writes resume when space is available."),
+                .with_hint("Free some disk space, for example with DROP, TRUNCATE or a small DELETE, and then VACUUM. The view ndb_space shows what takes it."),
             WalError::TooLarge { bytes } => Failure::new(
                 SqlState::ProgramLimitExceeded,
                 "the statement changes too much data at once",

@@ -30,6 +30,7 @@ mod durable;
 mod error;
 mod group;
 mod reader;
+pub mod reserve;
 mod segment;
 mod signal;
 mod space;
@@ -43,7 +44,7 @@ pub use codec::{ChainEnd, ChainId, Position, Record, RecordHeader, RecordKind};
 pub use durable::Durable;
 pub use error::WalError;
 pub use reader::{ChainReader, Frame};
-pub use segment::{WalConfig, parse_segment_name, segment_name};
+pub use segment::{WalConfig, parse_segment_name, segment_name, spare_name};
 pub use writer::{FlushFailed, Refused, Wal, WalStats};
 
 #[cfg(test)]

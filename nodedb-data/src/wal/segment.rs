@@ -8,11 +8,13 @@
 //! first segment of a start, or takes the outcomes of decided transactions.
 
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use nodedb_types::CoreId;
 use nodedb_types::limits::{WAL_FRAME_BYTES_MAX, WAL_SEGMENT_BYTES_MAX};
 
 use super::codec::ChainId;
+use super::reserve::Reserve;
 use crate::inventory;
 use crate::io::{Create, FileId, IoError, IoErrorKind, IoHandle, OpenMode, Stage};
 
@@ -35,6 +37,8 @@ pub struct WalConfig {
     pub first_segment_bytes: u32,
     /// The maximum length of a segment, in bytes.
     pub segment_bytes_max: u32,
+    /// The space for new segments on a full disk.
+    pub reserve: Option<Arc<Reserve>>,
 }
 
 impl WalConfig {
@@ -46,6 +50,7 @@ impl WalConfig {
             chain,
             first_segment_bytes: WAL_FRAME_BYTES_MAX as u32,
             segment_bytes_max: WAL_SEGMENT_BYTES_MAX,
+            reserve: None,
         }
     }
 
@@ -172,7 +177,7 @@ impl WalConfig {
     }
 
     fn spare_path(&self) -> PathBuf {
-        self.dir.join(format!("spare-{:05}.log", self.chain.core.0))
+        self.dir.join(spare_name(self.chain.core))
     }
 
     /// Makes a file of zeros whose name is durable. What a failure left is removed again.
@@ -242,6 +247,11 @@ pub fn segment_name(chain: ChainId, segment: u32) -> String {
         "wal-{:08}-{:05}-{segment:08}.log",
         chain.epoch, chain.core.0
     )
+}
+
+/// Returns the file name of the spare WAL segment that a core keeps for a full disk.
+pub fn spare_name(core: CoreId) -> String {
+    format!("spare-{:05}.log", core.0)
 }
 
 /// Parses the name of a segment file into its chain and segment number. Returns `None` for other files.

@@ -7,6 +7,7 @@
 //! 1. A new write calls [`Wal::space`] first, which tries again and fails.
 //! 2. Outcomes of transactions are still logged ([`Wal::append_outcome`]): in the rest of the
 //!    current segment, then in the spare one.
+//! 3. Records that free space are logged too ([`Wal::allow_reserve`]), if necessary in the space of the [`Reserve`].
 //!
 //! So a decided transaction takes effect on a full disk too.
 
@@ -14,6 +15,7 @@ use std::rc::Rc;
 
 use super::codec::Position;
 use super::error::WalError;
+use super::reserve::{Allowance, Reserve};
 use super::segment::Prepared;
 use super::writer::{State, Wal};
 use crate::io::{FileId, IoError};
@@ -201,6 +203,51 @@ impl<T> Wal<T> {
     /// The free disk space in bytes, as measured when the last WAL segment was prepared.
     pub fn free_bytes(&self) -> u64 {
         self.state.borrow().free_bytes
+    }
+
+    pub fn reserve(&self) -> Option<&Reserve> {
+        self.config.reserve.as_deref()
+    }
+
+    /// Lets the records that are appended in this turn use the disk reserve.
+    pub fn allow_reserve(&self, allowance: Allowance) {
+        let state = &mut *self.state.borrow_mut();
+        state.allowance = state.allowance.max(allowance);
+    }
+
+    /// Frees a part of the disk reserve after `error`, if the waiting records may use it. Returns whether to try again.
+    pub(super) async fn take_reserve(&self, error: &WalError) -> bool {
+        let Some(reserve) = self.reserve().filter(|_| *error == WalError::NoSpace) else {
+            return false;
+        };
+        let allowance = match &*self.state.borrow() {
+            state if state.has_statements => state.allowance,
+            _ => Allowance::Everything,
+        };
+        allowance != Allowance::Nothing && reserve.take(&self.io, allowance).await
+    }
+
+    /// Makes the next flush begin a new segment. Returns the number of the first segment that has no frame yet.
+    pub fn switch_segment(&self) -> u32 {
+        let state = &mut *self.state.borrow_mut();
+        state.wants_switch = true;
+        state.durable.segment() + u32::from(state.durable != Position::START)
+    }
+
+    /// Whether this flush must begin a new segment. A segment without frames is never skipped.
+    pub(super) fn take_switch(&self) -> bool {
+        let state = &mut *self.state.borrow_mut();
+        std::mem::take(&mut state.wants_switch) && self.write_position(state).offset() > 0
+    }
+
+    /// The total size in bytes of this chain's existing segments with numbers below `segment`.
+    pub fn bytes_before(&self, segment: u32) -> u64 {
+        let state = self.state.borrow();
+        state
+            .segments
+            .range(..segment)
+            .map(|(_, bytes)| u64::from(*bytes))
+            .sum()
     }
 
     /// Waits until the next WAL segment is ready, and switches to it. If the disk is full, it uses the spare segment

@@ -32,6 +32,7 @@ use super::codec::{
 use super::durable::Durable;
 use super::error::WalError;
 use super::group::{Group, OpenFrame};
+use super::reserve::Allowance;
 use super::segment::WalConfig;
 use super::signal::Signal;
 use super::space::{NextSegment, Segment, Spare};
@@ -56,6 +57,10 @@ pub(super) struct State<T> {
     /// Whether the records that wait for the next flush include any besides transaction outcomes (commit or abort
     /// decisions).
     pub(super) has_statements: bool,
+    /// The highest allowance for the disk reserve among the records that wait for the next flush.
+    pub(super) allowance: Allowance,
+    /// Whether the next flush begins a new segment, even if the current one has room.
+    pub(super) wants_switch: bool,
     /// Somebody waits for what the group holds.
     is_urgent: bool,
     /// The position at which the last durable WAL frame ends. The next frame is written there.
@@ -148,6 +153,8 @@ impl<T> Wal<T> {
         let state = State {
             group: Group::new(config.frame_bytes_max()),
             has_statements: false,
+            allowance: Allowance::Nothing,
+            wants_switch: false,
             is_urgent: false,
             durable: Position::START,
             next_sequence: 1,
@@ -485,15 +492,22 @@ impl<T> Wal<T> {
         if self.state.borrow().group.is_empty() {
             return Ok(Vec::new());
         }
-        if !self.has_begun()
+        while !self.has_begun()
             && let Err(error) = self.begin().await
         {
-            return Err(self.abandon(error, Vec::new()));
-        }
-        let mut frames = self.take_frames();
-        if frames.is_empty() {
-            if let Err(error) = self.enter_next_segment().await {
+            if !self.take_reserve(&error).await {
                 return Err(self.abandon(error, Vec::new()));
+            }
+        }
+        let mut frames = match self.take_switch() {
+            true => Vec::new(),
+            false => self.take_frames(),
+        };
+        if frames.is_empty() {
+            while let Err(error) = self.enter_next_segment().await {
+                if !self.take_reserve(&error).await {
+                    return Err(self.abandon(error, Vec::new()));
+                }
             }
             frames = self.take_frames();
             assert!(!frames.is_empty(), "a frame fits an empty segment");
@@ -542,6 +556,9 @@ impl<T> Wal<T> {
         let taken = state.group.take_fitting(room as usize);
         state.is_urgent &= !state.group.is_empty();
         state.has_statements &= !state.group.is_empty();
+        if state.group.is_empty() {
+            state.allowance = Allowance::Nothing;
+        }
         taken
     }
 
@@ -683,6 +700,7 @@ impl<T> Wal<T> {
         }
         abandoned.extend(state.group.abandon(&self.io));
         state.has_statements = false;
+        state.allowance = Allowance::Nothing;
         FlushFailed { error, abandoned }
     }
 }

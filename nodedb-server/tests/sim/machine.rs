@@ -154,6 +154,7 @@ impl Machine {
             snapshots: snapshots.clone(),
             read_only: ReadOnlyFlag::default(),
             watermarks: LogWatermarks::new(cores),
+            reserve: None,
         };
         let cores_of = core_ends.into_iter().map(|ends| {
             let config = CoreConfig {

@@ -15,7 +15,7 @@ use super::tree::{File, Tree, is_test_file};
 const ORDERS: &[(&str, &str)] = &[
     (
         "nodedb-bridge",
-        "clock cron examined expression ffi flag key_operation outbound report schedule set_aside share \
+        "clock cron examined expression ffi flag key_operation outbound report schedule set_aside share space \
          runtime upcall account descriptors op threads trace wake event live offload plan port reply request wiring",
     ),
     (
@@ -71,7 +71,7 @@ const ORDERS: &[(&str, &str)] = &[
     (
         "nodedb-server",
         "data_dir local_models planted time backup log processors config certificate jobs memory \
-         sockets temporary traces planes cluster embedded node",
+         reserve sockets temporary traces planes cluster embedded node",
     ),
     (
         "nodedb-services",

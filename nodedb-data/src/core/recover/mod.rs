@@ -26,6 +26,7 @@ mod replay;
 mod start;
 
 use std::rc::Rc;
+use std::sync::Arc;
 
 use nodedb_bridge::plan::Outcome;
 use nodedb_types::schema::IndexState;
@@ -35,6 +36,7 @@ use crate::core::state::State;
 use crate::core::transaction::Transaction;
 use crate::shard::manifest::missing_for;
 use crate::shard::schema_codec::SchemaRecord;
+use crate::wal::reserve::Reserve;
 use crate::wal::{
     Chain, ChainEnd, ChainReader, Position, Wal, WalConfig, open_dir, scan_chains, segment_name,
 };
@@ -46,8 +48,8 @@ pub use in_doubt::InDoubt;
 pub use replay::gap;
 
 /// Runs crash recovery for the core. If it fails, the core stops.
-pub async fn recover(state: Rc<State>) {
-    match recover_all(&state).await {
+pub async fn recover(state: Rc<State>, reserve: Option<Arc<Reserve>>) {
+    match recover_all(&state, reserve).await {
         Ok(()) => {
             state.recovered.set(true);
             state.watermarks.note_recovered();
@@ -62,7 +64,7 @@ pub async fn recover(state: Rc<State>) {
     }
 }
 
-async fn recover_all(state: &Rc<State>) -> Result<()> {
+async fn recover_all(state: &Rc<State>, reserve: Option<Arc<Reserve>>) -> Result<()> {
     let config = &state.config;
     // Every core looks for itself: the end of a chain that one of them logs is final.
     inventory::refuse(&inventory::missing(&state.io, &config.data_dir).await?)?;
@@ -95,6 +97,7 @@ async fn recover_all(state: &Rc<State>) -> Result<()> {
     replay.finish();
     complete_inventory(state, &start, &dir, &chains).await?;
     let mut wal_config = WalConfig::new(dir.clone(), config.database, state.chain());
+    wal_config.reserve = reserve;
     if config.small_segments {
         wal_config.segment_bytes_max = wal_config.first_segment_bytes;
     }
@@ -104,6 +107,7 @@ async fn recover_all(state: &Rc<State>) -> Result<()> {
     state.spawner.spawn(state.clone().flush_loop());
     state.spawner.spawn(state.clone().apply_loop());
     state.spawner.spawn(state.clone().space_loop());
+    state.spawner.spawn(state.clone().reserve_loop());
     match &state.replication {
         Some(replication) => {
             state.wal().begun().await;

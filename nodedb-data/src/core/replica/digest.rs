@@ -2,13 +2,13 @@
 
 use nodedb_bridge::replica::{Digest, FromCore};
 use nodedb_types::row::RowView;
-use nodedb_types::row::stub::{is_stub, with_place};
+use nodedb_types::row::stub::{Reduced, is_stub, with_place, without};
 use nodedb_types::{Failure, Result};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::Replication;
 use crate::core::state::State;
-use crate::large::read_piece;
+use crate::large::piece_of_ranges;
 use crate::shard::Shard;
 use crate::shard::table::Table;
 use crate::store::row_log::pieces::PIECE_BYTES;
@@ -56,6 +56,8 @@ impl State {
             rows: 0,
             hash: 0,
         };
+        // Each node erases the values of dropped columns in its own time.
+        let dropped = table.collection().dropped_columns();
         let mut from = Some(0);
         while let Some(first) = from {
             let rows = table.alive_from(first, PIECE);
@@ -66,14 +68,16 @@ impl State {
                         // Not the commit timestamp: a columnar row forgets it.
                         let seed = xxh3_64_with_seed(version.key, surrogate.get().into());
                         let stub = is_stub(version.row).then(|| (version.row.to_vec(), seed));
-                        Ok((hash_cells(version.row, seed)?, version.row.len(), stub))
+                        let reduced = without(version.row, &dropped)?;
+                        let row = reduced.as_ref().map_or(version.row, |own| &own.row[..]);
+                        Ok((hash_cells(row, seed)?, version.row.len(), stub))
                     })
                 });
                 let Ok(Some(Ok::<_, Failure>((mut hash, bytes, stub)))) = read.await else {
                     continue;
                 };
                 if let Some((stub, seed)) = stub {
-                    let Ok(whole) = self.hash_large(table, &stub, seed).await else {
+                    let Ok(whole) = self.hash_large(table, &stub, &dropped, seed).await else {
                         continue;
                     };
                     hash = whole;
@@ -88,17 +92,32 @@ impl State {
     }
 
     /// The hash of a stub and its values. Their place differs from node to node.
-    async fn hash_large(&self, table: &Table, stub: &[u8], seed: u64) -> Result<u64> {
-        let (view, mut hash) = (
-            RowView::new(stub)?,
-            xxh3_64_with_seed(&with_place(stub, 0)?, seed),
-        );
-        for at in 0..view.out_of_line_bytes().div_ceil(PIECE_BYTES) {
+    async fn hash_large(
+        &self,
+        table: &Table,
+        stub: &[u8],
+        dropped: &[usize],
+        seed: u64,
+    ) -> Result<u64> {
+        let view = RowView::new(stub)?;
+        let Reduced { row, kept } = match without(stub, dropped)? {
+            Some(reduced) if reduced.kept.is_empty() => return hash_cells(&reduced.row, seed),
+            Some(reduced) => reduced,
+            None => Reduced {
+                row: with_place(stub, 0)?,
+                kept: view.out_of_line().map(|value| value.bytes).collect(),
+            },
+        };
+        let mut hash = xxh3_64_with_seed(&row, seed);
+        for at in 0..RowView::new(&row)?
+            .out_of_line_bytes()
+            .div_ceil(PIECE_BYTES)
+        {
             let piece = (view.place().unwrap_or_default(), at);
-            hash = read_piece(table, &self.budget, piece, |bytes| {
-                xxh3_64_with_seed(bytes, hash)
-            })
-            .await?;
+            hash = xxh3_64_with_seed(
+                &piece_of_ranges(table, &self.budget, piece, &kept).await?,
+                hash,
+            );
         }
         Ok(hash)
     }

@@ -11,7 +11,7 @@ use nodedb_types::schema::IndexState;
 use nodedb_types::{CommitTs, IndexId, Lsn, Result};
 
 use super::{OUTCOME_LSN_BYTES, Replication, followed, is_outcome};
-use crate::core::commit::FRAME_RECORDS_BYTES_MAX;
+use crate::core::commit::{FRAME_RECORDS_BYTES_MAX, Ticket};
 use crate::core::recover::gap;
 use crate::core::state::State;
 use crate::fields::{Fields, malformed};
@@ -128,6 +128,22 @@ impl State {
             replication.push_committed(followed(std::mem::take(own)));
             self.log_committed(replication);
         }
+    }
+
+    /// Appends a record that belongs to no shard to this node's WAL only.
+    pub(in crate::core) fn append_local(
+        &self,
+        replication: &Replication,
+        record: &Record<'_>,
+    ) -> Rc<Ticket> {
+        let mut own = Vec::new();
+        record.append_to(&mut own);
+        replication.unapplied_bytes.update(|all| all + own.len());
+        let work = followed(own);
+        let ticket = work.ticket.clone();
+        replication.push_committed(work);
+        self.log_committed(replication);
+        ticket
     }
 
     /// Applies replicated records on a follower, once they are durable in the WAL frame at `at`.

@@ -127,6 +127,7 @@ impl Machine {
             clock,
             read_only: ReadOnlyFlag::default(),
             watermarks: LogWatermarks::new(cores),
+            reserve: None,
         };
         let config = |core: CoreId| CoreConfig {
             epoch: self.epoch,

@@ -58,6 +58,7 @@ impl Server {
             clock: clock.clone(),
             read_only: ReadOnlyFlag::default(),
             watermarks: LogWatermarks::new(cores),
+            reserve: None,
         };
         let (told, ready) = channel();
         let start = |ends: nodedb_bridge::wiring::CoreEnds| {

@@ -10,6 +10,7 @@ use nodedb_types::{Failure, Result, ShardId, SqlState};
 use super::Transaction;
 use super::record::put_participants;
 use crate::core::commit::Part;
+use crate::core::full_disk::allowance_of;
 use crate::core::state::State;
 use crate::fields::malformed;
 use crate::large::{PIECE_UNITS, read_piece};
@@ -100,7 +101,13 @@ impl LargeRows<'_> {
 
     async fn append(&self, part: &Part, payload: Vec<u8>) -> Result<()> {
         self.state
-            .append_prepare(self.transaction, self.dependencies, part, payload)
+            .append_prepare(
+                self.transaction,
+                self.dependencies,
+                part,
+                payload,
+                allowance_of(part, &part.effects),
+            )
             .await
     }
 }

@@ -12,6 +12,7 @@ use super::large::{Incoming, LargeRows};
 use super::record::{fitting, put_participants, room_for_effects};
 use super::{Transaction, locked};
 use crate::core::commit::{Draft, Part, WorkKind};
+use crate::core::full_disk::allowance_of;
 use crate::core::state::State;
 use crate::fields::{Fields, malformed};
 use crate::shard::effect::{self, EFFECT_OVERHEAD, Piece, RowEffect};
@@ -19,6 +20,7 @@ use crate::shard::insert::{Inserts, RUN_ROWS_MAX};
 use crate::shard::intent::{Dependencies, DependencyState};
 use crate::shard::payload::participants;
 use crate::store::ids::IdRun;
+use crate::wal::reserve::Allowance;
 use crate::wal::{Chain, ChainReader, RecordKind};
 
 /// Bytes that cost a unit to copy, and to encode or decode row by row.
@@ -61,8 +63,14 @@ impl State {
                 rest = later;
                 let mut payload = begin(now.iter().map(RowEffect::encoded_bytes).sum());
                 self.encode(now, &mut payload).await;
-                self.append_prepare(transaction, dependencies, part, payload)
-                    .await?;
+                self.append_prepare(
+                    transaction,
+                    dependencies,
+                    part,
+                    payload,
+                    allowance_of(part, now),
+                )
+                .await?;
             }
             let bytes = |list: &Inserts| list.bytes() + list.count() * EFFECT_OVERHEAD;
             let bytes = part.loaded.iter().map(bytes).sum::<usize>().min(room);
@@ -89,7 +97,7 @@ impl State {
                     }
                 }
                 payload[count_at..][..4].copy_from_slice(&count.to_le_bytes());
-                self.append_prepare(transaction, dependencies, part, payload)
+                self.append_prepare(transaction, dependencies, part, payload, Allowance::Nothing)
                     .await?;
             }
         }
@@ -102,6 +110,7 @@ impl State {
         dependencies: &Dependencies,
         part: &Part,
         payload: Vec<u8>,
+        allowance: Allowance,
     ) -> Result<()> {
         self.spend(1).await;
         let mut draft = Draft {
@@ -112,7 +121,7 @@ impl State {
             ..Draft::new(RecordKind::Prepare, part.table.shard, payload)
         };
         let bytes = draft.bytes();
-        self.reserve(bytes).await?;
+        self.reserve(bytes, allowance).await?;
         if dependencies.state() == DependencyState::Lost {
             return Err(locked());
         }

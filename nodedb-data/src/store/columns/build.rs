@@ -34,6 +34,8 @@ pub struct RowGroupBuilder {
     ordinals: Vec<u32>,
     /// The least and the largest hidden key.
     hidden_keys: Option<(i64, i64)>,
+    /// The positions of the columns that are stored as NULL, whatever the rows hold.
+    pub erased: Vec<usize>,
     rows_max: usize,
     /// The most columns that a row was written with.
     width: usize,
@@ -57,6 +59,7 @@ impl RowGroupBuilder {
             has_key: collection.has_key(),
             ordinals: Vec::with_capacity(rows),
             hidden_keys: None,
+            erased: Vec::new(),
             rows_max,
             width: 0,
             largest: 0,
@@ -108,8 +111,10 @@ impl RowGroupBuilder {
         self.columns[BIRTH].push_numbers(versions().map(|v| v.birth.0 as i64));
         let mut cells = [None; PUSHED_MAX];
         for (at, column) in self.columns[OWN..].iter_mut().enumerate() {
+            let is_erased = self.erased.contains(&at);
             for (cell, view) in cells.iter_mut().zip(&views) {
                 *cell = match &added {
+                    _ if is_erased => None,
                     Some(added) if at >= view.columns() => added.column_bytes(at)?,
                     _ => view.column_bytes(at)?,
                 };

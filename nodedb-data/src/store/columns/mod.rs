@@ -436,6 +436,13 @@ impl Columns {
         row_groups.any(|row_group| row_group.page == page)
     }
 
+    /// Returns the first pages of an id range's row groups, which identify them.
+    pub fn row_groups(&self, id_range: u32) -> Vec<u32> {
+        let head = self.state.heads.peek(id_range);
+        let row_groups = head.iter().flat_map(|head| &head.0);
+        row_groups.map(|row_group| row_group.page).collect()
+    }
+
     /// Returns how full the columnar row groups for a range of row ids are: how many rows they store, how many of those are
     /// still needed, and where they end.
     pub fn fill(&self, id_range: u32) -> RangeUsage {

@@ -117,6 +117,45 @@ pub fn with_place(stub: &[u8], place: u32) -> Result<Vec<u8>> {
     Ok(placed)
 }
 
+/// A row in which some columns were set to NULL by [`without`].
+pub struct Reduced {
+    /// The encoded row. It is a stub with the place 0 unless `kept` is empty.
+    pub row: Vec<u8>,
+    /// The ranges of the original row's out-of-line bytes that make up the out-of-line bytes of `row`.
+    pub kept: Vec<Range<usize>>,
+}
+
+/// Sets `columns` of an encoded row or stub to NULL. Returns `None` if they are all NULL already.
+pub fn without(row: &[u8], columns: &[usize]) -> Result<Option<Reduced>> {
+    let view = RowView::new(row)?;
+    if columns
+        .iter()
+        .all(|at| matches!(view.cell(*at), Ok(Cell::Null)))
+    {
+        return Ok(None);
+    }
+    let inline = view.inline();
+    let mut row = assembled(view.columns(), |at| match columns.contains(&at) {
+        true => Ok(None),
+        false => inline.column_bytes(at),
+    })?;
+    let mut kept = Vec::new();
+    for value in view
+        .out_of_line()
+        .filter(|value| !columns.contains(&value.column))
+    {
+        if kept.is_empty() {
+            row[0] = VERSION;
+            row.extend([0; PLACE_BYTES]);
+        }
+        row.extend((value.column as u16).to_le_bytes());
+        row.extend((value.bytes.len() as u32).to_le_bytes());
+        row.push(value.first_byte);
+        kept.push(value.bytes);
+    }
+    Ok(Some(Reduced { row, kept }))
+}
+
 /// Builds the header for reassembling a large row, some of whose values are stored out of line. The caller
 /// completes the row by appending the bytes of each of `cells` in order. Returns the header and the complete row's
 /// length.
