@@ -196,12 +196,13 @@ LEFT_OUT = re.compile(
     r"pg_control_.*|brin_desummarize_range|pg_import_system_collations|pg_log_backend_memory_contexts|pgp_pub_.*|pgp_key_id|"
     r"pg_mcv_list_items|pg_tablespace_databases|pg_get_multixact_members|point)"
 )
-# What is still to be built: sizes and reloading.
-LATER = re.compile(r"pg_(column|database|indexes|relation|table|total_relation|tablespace)_size|pg_reload_conf")
+# What is still to be built: reloading.
+LATER = re.compile(r"pg_reload_conf")
 # The value depends on the server or on the moment. Only the type is compared, and whether there is a value.
 UNSTABLE = re.compile(
     r"random|gen_.*|uuid_generate_v(1|1mc|4)|.*_timestamp\(\)|now|timeofday|version|inet_(client|server)_.*|pg_backend_pid|"
     r"pg_conf_load_time|pg_postmaster_start_time|pg_export_snapshot|(txid|pg)_current.*|pgp_sym_encrypt.*|aclexplode|"
     r"pg_get_object_address|pg_get_keywords|pg_get_catalog_foreign_keys|age\((xid)\)|mxid_age|pg_jit_available|"
-    r"pg_collation_actual_version|pg_database_collation_actual_version|(txid|pg_xact)_status"
+    r"pg_collation_actual_version|pg_database_collation_actual_version|(txid|pg_xact)_status|"
+    r"pg_(column|database|indexes|relation|table|total_relation|tablespace)_size"
 )

@@ -410,6 +410,24 @@ impl Handle {
         }
     }
 
+    /// Begins a new segment of the Raft log, and waits until the periodic truncation has removed the earlier ones.
+    /// Returns false if they are still needed after a while.
+    pub async fn purge_log(&self) -> bool {
+        const PURGE_WAIT_MAX: Duration = Duration::from_secs(15);
+        let log = self.shared.log.clone();
+        let purged = async move {
+            let first = log.switch_segment();
+            while log.oldest_segment() < first {
+                // reason: the truncation is periodic work.
+                tokio::time::sleep(Duration::from_millis(100)).await;
+            }
+            // The writer removes the files before it confirms a later record.
+            log.change_marks(|_| {}).wait().await
+        };
+        let in_time = async move { wire::within(PURGE_WAIT_MAX, purged).await.is_ok() };
+        self.runtime.spawn(in_time).await.unwrap_or(false)
+    }
+
     /// Runs `CHECK CLUSTER` on the leader: compares every other node's rows with its own, and returns the differences.
     /// Commits wait while the leader hashes its rows.
     pub async fn check(&self) -> Result<Vec<Difference>> {

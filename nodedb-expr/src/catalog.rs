@@ -239,6 +239,9 @@ pub enum Counted<'a> {
     Table(&'a Collection),
     /// An index of a table. `None` stands for the primary key.
     Index(&'a Collection, Option<nodedb_types::IndexId>),
+    /// The sizes of an object in bytes, as the fields `relation`, `table` and `indexes`. There are none if the role may
+    /// not see them.
+    Space(&'a Counted<'a>),
 }
 
 /// Identifies a system view whose rows come from the running node, such as `pg_locks` or `pg_cursors`.

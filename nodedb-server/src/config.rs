@@ -69,6 +69,8 @@ pub struct Config {
     pub temp_file_limit: Option<u64>,
     /// The amount of WAL per core, in bytes, that triggers a checkpoint of the core's shards.
     pub checkpoint_log: Option<u64>,
+    /// The bytes that are held back for freeing a full disk. 0 holds back none, and `None` selects the default.
+    pub disk_reserve: Option<u64>,
     /// How long HTTP replies are kept to answer retries with the same `Idempotency-Key`.
     pub reply_retention: Duration,
     pub consumers: ConsumerConfig,
@@ -324,6 +326,15 @@ pub static SETTINGS: &[Setting] = &[
         },
     },
     Setting {
+        name: "disk_reserve",
+        help: "space that is held back so that DELETE, TRUNCATE, DROP and VACUUM work on a full disk; 0 holds back none",
+        default: "a sixteenth of the disk, from 16MB to 512MB",
+        set: |c, v| {
+            c.disk_reserve = Some(bytes(v)?);
+            Ok(())
+        },
+    },
+    Setting {
         name: "checkpoint_log",
         help: "WAL size per core that triggers a checkpoint, such as 256MB",
         default: "64MB, or less when replaying it would take long",
@@ -542,6 +553,7 @@ impl Default for Config {
             memory: None,
             temp_file_limit: None,
             checkpoint_log: None,
+            disk_reserve: None,
             reply_retention: Duration::from_secs(24 * 3600),
             http_allow_origin: Default::default(),
             superuser_password: None,

@@ -15,6 +15,7 @@ pub mod node;
 mod planes;
 mod planted;
 pub mod processors;
+mod reserve;
 mod sockets;
 mod temporary;
 pub mod time;

@@ -147,6 +147,7 @@ impl Planes {
         let shared = Shared {
             clock: clock.clone(),
             snapshots: snapshots.clone(),
+            reserve: Some(crate::reserve::open(&data_dir.path, config.disk_reserve)),
             read_only: ReadOnlyFlag::default(),
             watermarks: LogWatermarks::after_backup(layout.cores, backup::mark(&data_dir.path)?),
         };
@@ -169,6 +170,7 @@ impl Planes {
         let _ = node.offload.set(offload);
         let row_ids = u64::from(manifest.extent_ids) * u64::from(manifest.extents);
         let _ = node.audit.row_ids.set(row_ids);
+        let _ = node.space.data_dir.set(data_dir.path.clone());
         connect_consumers(&node, config, log_hold);
         let traces = crate::traces::start(&config.traces, &node)?;
         if let Some(files) = &setup.files {

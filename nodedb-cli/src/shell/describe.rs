@@ -35,7 +35,8 @@ const RELATIONS: Listing = Listing {
     columns: "n.nspname AS schema, c.relname AS name, CASE c.relkind WHEN 'r' THEN 'table' \
         WHEN 'p' THEN 'partitioned table' WHEN 'v' THEN 'view' WHEN 'm' THEN 'materialized view' \
         WHEN 'S' THEN 'sequence' ELSE 'index' END AS kind, pg_get_userbyid(c.relowner) AS owner",
-    details: "array_to_string(c.reloptions, ', ') AS options, obj_description(c.oid, 'pg_class') AS description",
+    details: "pg_size_pretty(pg_table_size(c.oid)) AS size, array_to_string(c.reloptions, ', ') AS options, \
+        obj_description(c.oid, 'pg_class') AS description",
     from: "pg_catalog.pg_class c JOIN pg_catalog.pg_namespace n ON n.oid = c.relnamespace",
     filter: "c.relkind IN ('r', 'p', 'v', 'm', 'S')",
     name: "c.relname",
@@ -57,7 +58,8 @@ pub(super) const MATERIALIZED_VIEWS: Listing = relations(Names::Views, "c.relkin
 pub(super) const SEQUENCES: Listing = relations(Names::Sequences, "c.relkind = 'S'");
 pub(super) const INDEXES: Listing = Listing {
     columns: "n.nspname AS schema, c.relname AS name, t.relname AS \"table\", m.amname AS method",
-    details: "pg_get_indexdef(c.oid) AS definition, obj_description(c.oid, 'pg_class') AS description",
+    details: "pg_size_pretty(pg_relation_size(c.oid)) AS size, pg_get_indexdef(c.oid) AS definition, \
+        obj_description(c.oid, 'pg_class') AS description",
     from: "pg_catalog.pg_class c JOIN pg_catalog.pg_namespace n ON n.oid = c.relnamespace \
         JOIN pg_catalog.pg_index i ON i.indexrelid = c.oid JOIN pg_catalog.pg_class t ON t.oid = i.indrelid \
         LEFT JOIN pg_catalog.pg_am m ON m.oid = c.relam",
@@ -160,7 +162,8 @@ pub(super) const SETTINGS: Listing = Listing {
 pub(super) const DATABASES: Listing = Listing {
     names: Names::Databases,
     columns: "d.datname AS name, pg_get_userbyid(d.datdba) AS owner",
-    details: "d.datconnlimit AS connection_limit, array_to_string(d.datacl, E'\\n') AS privileges",
+    details: "pg_size_pretty(pg_database_size(d.oid)) AS size, d.datconnlimit AS connection_limit, \
+        array_to_string(d.datacl, E'\\n') AS privileges",
     from: "pg_catalog.pg_database d",
     name: "d.datname",
     own: "true",

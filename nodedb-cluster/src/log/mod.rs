@@ -317,6 +317,18 @@ impl RaftLog {
         durable
     }
 
+    /// Makes the next record begin a new segment, and returns that segment's number.
+    pub fn switch_segment(&self) -> u32 {
+        let state = &mut *lock(&self.0.state);
+        state.is_open = false;
+        state.segment + 1
+    }
+
+    /// The number of the oldest segment that is neither removed nor about to be.
+    pub fn oldest_segment(&self) -> u32 {
+        lock(&self.0.state).oldest_segment
+    }
+
     /// Records in the Raft log's metadata that the cores' WALs hold all entries up to `position`.
     pub fn save(&self, position: Position) -> Durable {
         self.change_marks(|marks| {

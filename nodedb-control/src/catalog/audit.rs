@@ -7,6 +7,8 @@
 //!    before the log is read, and when the node stops.
 //! 3. A sealed row never changes. No statement can write the collection. Superusers read the sealed rows as
 //!    `pg_catalog.ndb_audit`, and `CHECK AUDIT` computes the hashes again.
+//! 4. `REMOVE AUDIT ROWS` deletes the oldest rows. Its own row has the last removed hash, which the oldest kept row must
+//!    follow.
 //!
 //! A crash before a row is sealed leaves it to the next start. [`Layout`] spreads the sealed rows over the shards, and
 //! leaves row ids for new rows, so the size of the log never fails a statement.
@@ -37,7 +39,12 @@ pub(crate) const COLUMNS: [(&str, DataType, bool); 11] = [
     ("hash", DataType::Bytea, false),
 ];
 pub(crate) const NUMBER: usize = 0;
+const COMMAND: usize = 6;
+const OBJECTS: usize = 7;
 pub(crate) const HASH: usize = COLUMNS.len() - 1;
+/// The command of a row which records that older rows were removed.
+pub const REMOVAL: &str = "REMOVE AUDIT ROWS";
+const BEFORE_HASH: &str = ", ending with hash ";
 
 /// The SQL predicate that selects the sealed audit rows, which have been numbered and added to the hash chain. Statements
 /// see only these rows.
@@ -113,7 +120,7 @@ impl Layout {
                 text(OWNER),
                 Value::Null,
                 text("server"),
-                text("REMOVE AUDIT ROWS"),
+                text(REMOVAL),
                 Value::Text(format!("rows {first} to {}", end - 1)),
                 Value::Int8(end - first),
                 text("the audit log is full"),
@@ -148,6 +155,30 @@ impl Last {
         }
     }
 
+    /// Describes the removal of the rows from `first` up to this one, for the column `objects`.
+    pub(crate) fn describe_removal(&self, first: i64) -> String {
+        let mut text = format!("rows {first} to {}{BEFORE_HASH}", self.number);
+        nodedb_types::text::format(&Value::Bytea(self.hash.to_vec()), &mut text);
+        text
+    }
+
+    /// Returns the last removed row, if `row` records a removal by a statement.
+    pub(crate) fn removed_by(row: &[Value]) -> Option<Last> {
+        let (Value::Text(command), Value::Text(objects)) = (&row[COMMAND], &row[OBJECTS]) else {
+            return None;
+        };
+        let (rows, hash) = objects
+            .rsplit_once(BEFORE_HASH)
+            .filter(|_| command == REMOVAL)?;
+        let Value::Bytea(hash) = nodedb_types::text::parse(hash, &DataType::Bytea).ok()? else {
+            return None;
+        };
+        Some(Last {
+            number: rows.rsplit_once(' ')?.1.parse().ok()?,
+            hash: hash[..].try_into().ok()?,
+        })
+    }
+
     /// Seals a row by giving it the next number and the next hash of the chain.
     pub(crate) fn seal(&mut self, row: &mut [Value]) {
         self.number += 1;
@@ -179,6 +210,8 @@ pub struct Log {
     pub(crate) last: futures::lock::Mutex<Option<Last>>,
     /// Whether a task is already scheduled to seal new audit rows, that is, to number them and add them to the hash chain.
     pub(crate) is_due: AtomicBool,
+    /// Keeps `REMOVE AUDIT ROWS` and `CHECK AUDIT` from running at the same time.
+    pub(crate) removing: futures::lock::Mutex<()>,
     /// The number of row ids that a table can use in this data directory, or 2^32 if unset. It determines how many rows the
     /// audit log can hold.
     pub row_ids: OnceLock<u64>,

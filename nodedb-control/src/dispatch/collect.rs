@@ -31,7 +31,7 @@ pub fn unexpected(frame: &Frame) -> Failure {
         Frame::Committed(_) => "a commit",
         Frame::Locked(_) => "locked rows",
         Frame::Waits(_) => "waits for locks",
-        Frame::Report(_) => "a report",
+        Frame::Report(_) | Frame::Space(_) | Frame::Retained(_) => "a report",
         Frame::Progress { .. } => "progress",
         Frame::End(_) => "the end",
         Frame::Failed(_) => "a failure",

@@ -12,4 +12,6 @@ mod ranking;
 pub mod read;
 mod recall;
 pub mod scan;
+pub mod space;
 pub mod topic;
+pub mod vacuum;

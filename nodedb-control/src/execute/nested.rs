@@ -230,6 +230,21 @@ impl RunAs {
         self.instantiate(catalog, context, &bound, &parameters)
     }
 
+    /// Like [`RunAs::plan_over`], for a statement with a user's query. That may show sizes, which are measured first.
+    pub async fn plan_query_over(
+        &self,
+        catalog: Arc<Snapshot>,
+        context: &mut StatementContext,
+        statement: &ast::Statement,
+    ) -> Result<Plan> {
+        self.check_owned(&catalog)?;
+        let bound = self.bind(nodedb_query::bind, &catalog, context, statement, &[])?;
+        if bound.shows_sizes() {
+            Box::pin(super::space::measure(&context.worker, &context.deadline)).await?;
+        }
+        self.instantiate(catalog, context, &bound, &[])
+    }
+
     /// Fails with 40001 if another relation has taken the name of the table whose owner it runs as (S3).
     fn check_owned(&self, catalog: &Snapshot) -> Result<()> {
         let (Some(id), Some(name)) = (self.owned, self.tables.first()) else {

@@ -85,6 +85,11 @@ impl SessionTables for Registry {
             "ndb_nodes" => Some(Arc::new(super::cluster::NodeTable(
                 self.cluster.get().cloned(),
             ))),
+            "ndb_space" => Some(Arc::new(super::space::SpaceTable {
+                node: Arc::downgrade(&self.node()?),
+                catalog: reader.snapshot.clone(),
+                reader: reader.who.clone(),
+            })),
             "ndb_vector_recall" => Some(Arc::new(RecallTable {
                 sessions: self,
                 catalog: reader.snapshot.clone(),
@@ -127,6 +132,7 @@ impl SessionTables for Registry {
                 fields
             }
             Counted::Index(own, index) => table(own).index_fields(index),
+            Counted::Space(of) => super::space::sizes(&node, *of, catalog, &reader.who),
         }
     }
 

@@ -28,6 +28,9 @@ pub trait Raft: Send + Sync {
     /// Returns a timestamp that is safe to read at and includes those commits. Fails with 57P03 after a timeout of some
     /// seconds.
     fn read_point(&self) -> BoxFuture<'_, Result<CommitTs>>;
+    /// Removes all present entries from the files of this node's Raft log. Returns false if some are still needed after
+    /// a while, because another node lacks them.
+    fn purge_log(&self) -> BoxFuture<'_, bool>;
     /// Compares the rows on every node with those on this node, the leader, and returns the differences.
     fn check(&self) -> BoxFuture<'_, Result<Vec<Difference>>>;
 }

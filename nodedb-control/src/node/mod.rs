@@ -20,6 +20,7 @@ pub mod recall;
 mod recall_table;
 pub mod registry;
 pub mod restored;
+pub mod space;
 pub mod statistics;
 pub mod sync;
 pub mod text_statistics;
@@ -99,6 +100,7 @@ pub struct Node {
     pub ids: futures::lock::Mutex<()>,
     pub jobs: Jobs,
     pub audit: audit::Log,
+    pub space: space::State,
     pub sessions: Arc<Registry>,
     /// Whether clients on other machines can reach the node. If so, the superuser must have a password.
     pub is_on_network: AtomicBool,
@@ -199,6 +201,7 @@ impl Node {
             ids: futures::lock::Mutex::new(()),
             jobs: Jobs::default(),
             audit: audit::Log::default(),
+            space: space::State::default(),
             sessions,
             is_on_network: AtomicBool::new(false),
             listeners: OnceLock::new(),

@@ -231,6 +231,13 @@ impl Recalls {
         }
     }
 
+    /// Discards the samples of indexes that were built anew.
+    pub fn forget_rebuilt(&self, indexes: &[IndexId]) {
+        self.kinds()
+            .measured
+            .retain(|kind, _| !indexes.contains(&kind.index));
+    }
+
     /// Returns the rows of `ndb_vector_recall`. The samples are grouped by kind of query and by filter selectivity, and
     /// each group gives one row. The row shows the search effort for the most recent query of its kind.
     pub(super) fn lines(&self) -> Vec<Line> {

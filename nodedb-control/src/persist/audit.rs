@@ -17,17 +17,17 @@ use arrow::array::{AsArray, RecordBatch};
 use arrow::datatypes::Int64Type;
 use nodedb_bridge::op::ordered;
 use nodedb_bridge::plan::{
-    Direction, KeyList, Order, Output, OutputColumn, SetExpr, SetQuery, Source,
+    Direction, KeyList, Order, Output, OutputColumn, RowWrite, SetExpr, SetQuery, Source,
 };
 use nodedb_bridge::reply::Frame;
 use nodedb_bridge::request::Op;
 use nodedb_bridge::runtime;
 use nodedb_types::arrow_map::value_at;
-use nodedb_types::{Result, ShardId, SqlState, Value, key};
+use nodedb_types::{Failure, Result, ShardId, SqlState, Value, key};
 
 use super::store;
 use crate::catalog::audit::{COLUMNS, Last, Layout, NUMBER, missing};
-use crate::catalog::system::{self, AUDIT};
+use crate::catalog::system::{self, AUDIT, COUNTERS};
 use crate::dispatch::collect::unexpected;
 use crate::node::Worker;
 use crate::shutdown;
@@ -52,6 +52,9 @@ const SEAL_AGAIN_NS: u64 = 1_000_000_000;
 
 /// All rows, in the order of their numbers.
 const ALL: (Direction, Option<u64>) = (Direction::Ascending, None);
+
+/// The key in `sys.counters` of the number before which `REMOVE AUDIT ROWS` has removed the rows.
+const REMOVED_BEFORE: &str = "audit rows removed before";
 
 /// Rows with these numbers.
 fn numbers(low: Bound<i64>, high: Bound<i64>) -> Source {
@@ -255,9 +258,64 @@ async fn deliver(worker: &Worker) -> Result<()> {
     store::write(worker, AUDIT, deletions).await
 }
 
+/// Returns the number of the oldest row that no statement has removed.
+async fn removed_before(worker: &Worker) -> Result<i64> {
+    let row = store::get(worker, COUNTERS, &Value::Text(REMOVED_BEFORE.to_owned())).await?;
+    row.map_or(Ok(1), |row| system::integer(&row[1]))
+}
+
+/// Prepares the removal of the rows before `first`. Returns their description for the log, and the write to
+/// `sys.counters` that must commit with it. Returns `None` if they are removed already.
+///
+/// Fails with 22023 if no row would be left, and with XX001 if the removal would hide a break of the chain.
+pub async fn plan_removal(worker: &Rc<Worker>, first: i64) -> Result<Option<(String, RowWrite)>> {
+    seal(worker).await?;
+    let (last, problem) = check(worker).await?;
+    if first > last.number.max(1) {
+        return Err(match problem {
+            Some(problem) => Failure::new(
+                SqlState::DataCorrupted,
+                format!("the audit log is damaged: {problem}"),
+            ),
+            None => Failure::new(
+                SqlState::InvalidParameterValue,
+                format!("the audit log has no row {first}"),
+            )
+            .with_hint("Give the number of the oldest row to keep."),
+        });
+    }
+    let oldest = layout(worker)
+        .first_kept(last.number)
+        .max(removed_before(worker).await?);
+    if first <= oldest {
+        return Ok(None);
+    }
+    let before = (
+        None,
+        numbers(Bound::Included(first - 1), Bound::Excluded(first)),
+    );
+    let end = read_sorted(worker, before, ALL)
+        .await?
+        .pop()
+        .and_then(|(_, row)| Last::of(&row));
+    let write = store::row_put(
+        COUNTERS,
+        &[Value::Text(REMOVED_BEFORE.to_owned()), Value::Int8(first)],
+    )?;
+    Ok(end.map(|end| (end.describe_removal(oldest), write)))
+}
+
+/// Deletes the rows whose removal is committed. After a crash, the first sealing does that.
+pub async fn finish_removal(worker: &Rc<Worker>) -> Result<()> {
+    seal(worker).await?;
+    remove_oldest(worker, 0).await
+}
+
 /// Deletes the rows that a log no longer keeps whose newest row is `last`.
 async fn remove_oldest(worker: &Worker, last: i64) -> Result<()> {
-    let first_kept = layout(worker).first_kept(last);
+    let first_kept = layout(worker)
+        .first_kept(last)
+        .max(removed_before(worker).await?);
     if first_kept == 1 {
         return Ok(());
     }
@@ -342,9 +400,14 @@ pub async fn check(worker: &Worker) -> Result<(Last, Option<String>)> {
     let newest_number = async || Result::Ok(newest(worker).await?.map_or(0, |(number, _)| number));
     let (layout, mut last) = (layout(worker), Last::NONE);
     let mut end = newest_number().await?;
+    // The oldest row after `REMOVE AUDIT ROWS`, until the record of that removal is found.
+    let (removed_before, mut unconfirmed) = (removed_before(worker).await?, None::<Vec<Value>>);
     // Cores hold the numbers of the rows that they put in order.
     while last.number < end {
-        let first = layout.first_kept(end).max(last.number + 1);
+        let first = layout
+            .first_kept(end)
+            .max(removed_before)
+            .max(last.number + 1);
         let part = numbers(
             Bound::Included(first),
             Bound::Excluded(first + CHECKED_AT_A_TIME),
@@ -362,14 +425,29 @@ pub async fn check(worker: &Worker) -> Result<(Last, Option<String>)> {
         }
         if first > last.number + 1 {
             // The predecessor of the oldest row was removed, so the chain starts at that row's hash.
-            match rows.next().and_then(|row| Last::of(row)) {
+            let row = rows.next();
+            unconfirmed = row.filter(|_| first == removed_before).cloned();
+            match row.and_then(|row| Last::of(row)) {
                 Some(oldest) if oldest.number == first => last = oldest,
                 _ => return Ok((last, Some(missing(first)))),
             }
         }
-        if let Some(problem) = rows.find_map(|row| last.follow(row)) {
-            return Ok((last, Some(problem)));
+        for row in rows {
+            if let Some(problem) = last.follow(row) {
+                return Ok((last, Some(problem)));
+            }
+            if let Some(mut removed) =
+                Last::removed_by(row).filter(|own| own.number + 1 == removed_before)
+                && let Some(problem) = unconfirmed
+                    .take()
+                    .and_then(|oldest| removed.follow(&oldest))
+            {
+                return Ok((removed, Some(problem)));
+            }
         }
     }
-    Ok((last, None))
+    Ok(match unconfirmed {
+        Some(_) => (Last::NONE, Some(missing(removed_before - 1))),
+        None => (last, None),
+    })
 }

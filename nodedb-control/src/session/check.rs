@@ -212,6 +212,7 @@ pub(super) async fn check_cluster(session: &Session, deadline: &Deadline) -> Res
 /// valid row.
 pub(super) async fn check_audit(session: &Session, deadline: &Deadline) -> Result<Execution> {
     let checked = async {
+        let _alone = session.worker.node.audit.removing.lock().await;
         audit::seal(&session.worker).await?;
         audit::check(&session.worker).await
     };

@@ -25,6 +25,7 @@ use crate::catalog::Snapshot;
 use crate::catalog::snapshot::SessionCatalog;
 use crate::execute::bulk;
 use crate::execute::compute::offload;
+use crate::execute::space;
 use crate::node::Worker;
 use crate::node::cancel::Deadline;
 use crate::transaction::sequence_calls::Calls;
@@ -352,7 +353,15 @@ impl<'a> Planner<'a> {
 
     /// Builds the statement's plan for this execution.
     pub async fn plan(&self, environment: &Environment) -> Result<Plan> {
+        self.measure_sizes().await?;
         self.plan_by(environment, Bound::instantiate).await
+    }
+
+    async fn measure_sizes(&self) -> Result<()> {
+        match self.bound.shows_sizes() {
+            true => Box::pin(space::measure(self.worker, self.deadline)).await,
+            false => Ok(()),
+        }
     }
 
     /// Plans the statement for a retry. It first releases the sequence values that the previous attempt has taken, if
@@ -368,6 +377,7 @@ impl<'a> Planner<'a> {
         let part = move |bound: &Bound, parameters: &[Value], environment: &Environment| {
             bound.instantiate_part(at, parameters, environment)
         };
+        self.measure_sizes().await?;
         // The parts before this one keep the values that they took, so nothing can be given back.
         match self.sequences {
             Some(_) => Box::pin(self.plan_aside(environment, part)).await,

@@ -64,6 +64,7 @@ pub mod transaction;
 pub mod transient;
 mod trigger;
 pub mod utility;
+mod vacuum;
 pub mod writable_cte;
 
 use std::cell::Cell;

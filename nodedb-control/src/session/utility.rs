@@ -23,7 +23,7 @@ use super::copy::file;
 use super::execution::{Execution, Tag};
 use super::routine::definition;
 use super::{
-    Session, access_token, backup, check, explain, plpgsql, services, set_config, temporary,
+    Session, access_token, backup, check, explain, plpgsql, services, set_config, temporary, vacuum,
 };
 use crate::catalog::consumer::shown;
 use crate::catalog::stream::list;
@@ -142,6 +142,7 @@ impl Session {
                 Maintenance::Backup(_) => Some(backup::backup_columns()),
                 Maintenance::Check(_) => Some(check::columns()),
                 Maintenance::CheckCluster => Some(check::cluster_columns()),
+                Maintenance::RemoveAudit(_) => None,
                 Maintenance::CheckAudit => Some(check::audit_columns()),
                 Maintenance::Describe(_) => Some(describe_columns()),
                 Maintenance::ShowJobs => Some(job_columns()),
@@ -260,9 +261,9 @@ impl Session {
         deadline: &Deadline,
     ) -> Result<Execution> {
         match statement {
-            // Compaction is automatic, so `VACUUM` only checks the names.
             Maintenance::Vacuum {
                 is_vacuum,
+                is_full,
                 is_analyze,
                 tables,
             } => {
@@ -274,7 +275,9 @@ impl Session {
                     .iter()
                     .map(|name| catalog.require(&catalog.relation(name)?).cloned());
                 let tables = found.collect::<Result<Vec<_>>>()?;
+                let mut notices = Vec::new();
                 if *is_vacuum {
+                    notices = Box::pin(vacuum::vacuum(self, &tables, *is_full, deadline)).await?;
                     self.count_maintenance(&tables, false);
                 }
                 if *is_analyze {
@@ -282,7 +285,7 @@ impl Session {
                     Box::pin(self.analyze(tables, deadline)).await?;
                 }
                 let tag = if *is_vacuum { "VACUUM" } else { "ANALYZE" };
-                Ok(Execution::done(Tag::Plain(tag)))
+                Ok(Execution::done(Tag::Plain(tag)).with_notices(notices))
             }
             Maintenance::Backup(directory) => {
                 self.check_alone("BACKUP")?;
@@ -295,6 +298,9 @@ impl Session {
             }
             Maintenance::Check(table) => check::check(self, table, deadline).await,
             Maintenance::CheckCluster => check::check_cluster(self, deadline).await,
+            Maintenance::RemoveAudit(first) => {
+                vacuum::remove_audit_rows(self, *first, deadline).await
+            }
             Maintenance::CheckAudit => check::check_audit(self, deadline).await,
             Maintenance::Describe(table) => self.describe(table),
             Maintenance::ResumeJobs => self.resume_jobs(deadline).await,

@@ -203,6 +203,13 @@ pub trait RowLookup {
     /// Returns the current counters of the database with this OID, as `pg_stat_database` shows them.
     fn database_counters(&self, oid: i64) -> Fields;
 
+    /// Returns the sizes of the relation with this OID, as [`super::Counted::Space`] describes them. `None` unless it is a
+    /// table or an index.
+    fn relation_sizes(&self, oid: i64) -> Option<Fields>;
+
+    /// Returns the size in bytes of the database with this OID. `None` if there is none or the role may not see it.
+    fn database_size(&self, oid: i64) -> Option<i64>;
+
     /// Whether names without a schema are looked up in the schema with this OID.
     fn searches(&self, schema: i64) -> bool;
 

@@ -11,7 +11,7 @@ use super::list::ConstantSet;
 use super::{Expr, State, eval, scalar};
 use crate::batch::{rows_only, single};
 use crate::catalog::environment::Environment;
-use crate::function::{Kernel, cast};
+use crate::function::{Kernel, cast, introspection};
 use crate::size::heap_bytes;
 use crate::volatility::Volatility;
 
@@ -183,6 +183,9 @@ impl Preparation {
         let is_left = match &e {
             Expr::Constant(..) | Expr::And(_) | Expr::Or(_) => true,
             Expr::Call { function, .. } if function.volatility == Volatility::Stable => true,
+            Expr::Access { function, .. } if introspection::reads_measurement(function.name) => {
+                true
+            }
             _ => may_be_long(&e.data_type()),
         };
         if is_left {

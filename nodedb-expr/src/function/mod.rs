@@ -422,6 +422,7 @@ static TABLES: &[&[Function]] = &[
     introspection::acl::FUNCTIONS,
     introspection::address::FUNCTIONS,
     introspection::counters::FUNCTIONS,
+    introspection::size::FUNCTIONS,
     introspection::internal::FUNCTIONS,
     introspection::keyword::FUNCTIONS,
     introspection::property::FUNCTIONS,

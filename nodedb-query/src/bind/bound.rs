@@ -31,6 +31,9 @@ impl Bound {
     /// Returns the expression of a statement of the form `SELECT expression`, or `None` if the statement does anything
     /// more.
     pub fn simple_expression(&self) -> Option<SimpleExpression> {
+        if self.shows_sizes || self.shows_row_counts {
+            return None;
+        }
         let Template::Query(planned) = &self.template else {
             return None;
         };
@@ -82,6 +85,11 @@ impl Bound {
     /// Whether the statement reads a view that shows the row counts of tables. The rows must be counted before it runs.
     pub fn shows_row_counts(&self) -> bool {
         self.shows_row_counts
+    }
+
+    /// Whether the statement calls a size function or reads `ndb_space`. The sizes must be measured before it runs.
+    pub fn shows_sizes(&self) -> bool {
+        self.shows_sizes
     }
 
     /// Whether row policies or a security barrier view hide rows from the statement's role. If so, information about the

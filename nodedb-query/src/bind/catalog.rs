@@ -43,13 +43,6 @@ fn looked_up(
     arguments: &[&ast::Expr],
 ) -> Result<Option<Expr>> {
     match name {
-        // Files hold rows of all collections, so bytes are not known of one: NULL, as of an
-        // object that there is not.
-        "pg_relation_size"
-        | "pg_total_relation_size"
-        | "pg_table_size"
-        | "pg_indexes_size"
-        | "pg_database_size" => constant_for(binder, arguments, Value::Null, DataType::Int8),
         "current_schema" if arguments.is_empty() => Ok(Some(current_schema(binder))),
         "pg_is_in_recovery" if arguments.is_empty() => Ok(Some(is_in_recovery(binder))),
         "current_schemas" => current_schemas(binder, arguments),
@@ -88,19 +81,6 @@ fn looked_up(
         }
         _ => Ok(None),
     }
-}
-
-/// The arguments are bound, for their errors and parameters, and a constant stands for the call.
-fn constant_for(
-    binder: &mut Binder<'_>,
-    arguments: &[&ast::Expr],
-    value: Value,
-    data_type: DataType,
-) -> Result<Option<Expr>> {
-    for e in arguments {
-        binder.typed(e)?;
-    }
-    Ok(Some(Expr::Constant(value, data_type)))
 }
 
 /// A setting of the session: its function is given all that its first argument may name.
@@ -172,6 +152,7 @@ pub(super) fn access_lookup(binder: &mut Binder<'_>, function: &Function) -> Opt
         return None;
     };
     binder.statement.effects.shows_row_counts |= function.name == introspection::LIVE_ROWS;
+    binder.statement.effects.shows_sizes |= introspection::shows_size(function.name);
     Some(shared_lookup(binder))
 }
 

@@ -254,6 +254,7 @@ impl Binder<'_> {
         self.statement.reads_catalog = true;
         self.statement.effects.shows_row_counts |=
             columns.iter().any(|column| column.name == "n_live_tup");
+        self.statement.effects.shows_sizes |= own == Some("ndb_space");
         let schema = found
             .name
             .split_once('.')

@@ -31,6 +31,8 @@ use super::{Binder, Template, document, lock};
 pub(super) struct Effects {
     /// Whether the statement reads the row counts of tables (`n_live_tup`). The rows must then be counted before it runs.
     pub shows_row_counts: bool,
+    /// Whether the statement reads the sizes of stored objects. They must then be measured before it runs.
+    pub shows_sizes: bool,
     /// Whether the statement, or a view or a routine that it has named so far, has the name `set_config`. `None` until that matters.
     pub names_set_config: Option<bool>,
     /// Whether row policies or a security barrier view hide rows from the statement's role.

@@ -18,6 +18,22 @@ type ByKey = Arc<HashMap<String, Vec<CatalogRow>>>;
 #[derive(Default)]
 pub(super) struct Grouped(Mutex<HashMap<(&'static str, &'static str), ByKey>>);
 
+impl Lookup {
+    /// Calls `read` with the table or index that has this OID, if there is one.
+    fn counted(&self, oid: i64, read: impl Fn(Counted<'_>) -> Fields) -> Option<Fields> {
+        let index = self.rows("pg_index", "indexrelid", &Value::Int8(oid)).pop();
+        let table = index.map_or(oid, |own| own.number("indrelid"));
+        let Object::Table(table) = self.relation(&Value::Int8(table)).ok()??.object else {
+            return None;
+        };
+        let indexes = super::index::of_table(&self.snapshot.catalog, &table);
+        Some(read(match indexes.iter().find(|own| own.oid == oid) {
+            Some(own) => Counted::Index(&table, (!own.is_primary).then_some(own.index.id)),
+            None => Counted::Table(&table),
+        }))
+    }
+}
+
 impl RowLookup for Lookup {
     fn rows(&self, table: &'static str, column: &'static str, key: &Value) -> Vec<CatalogRow> {
         let grouped = &self.computed.grouped.0;
@@ -39,18 +55,27 @@ impl RowLookup for Lookup {
     }
 
     fn relation_counters(&self, oid: i64) -> Fields {
-        let index = self.rows("pg_index", "indexrelid", &Value::Int8(oid)).pop();
-        let table = index.map_or(oid, |own| own.number("indrelid"));
-        let relation = self.relation(&Value::Int8(table)).ok().flatten();
-        let Some(Object::Table(table)) = relation.map(|own| own.object) else {
-            return Fields::new();
-        };
-        let catalog = &self.snapshot.catalog;
-        let indexes = super::index::of_table(catalog, &table);
-        catalog.counters(match indexes.iter().find(|own| own.oid == oid) {
-            Some(own) => Counted::Index(&table, (!own.is_primary).then_some(own.index.id)),
-            None => Counted::Table(&table),
+        let counters = |of: Counted<'_>| self.snapshot.catalog.counters(of);
+        self.counted(oid, counters).unwrap_or_default()
+    }
+
+    fn relation_sizes(&self, oid: i64) -> Option<Fields> {
+        self.counted(oid, |of| {
+            self.snapshot.catalog.counters(Counted::Space(&of))
         })
+    }
+
+    fn database_size(&self, oid: i64) -> Option<i64> {
+        let catalog = &self.snapshot.catalog;
+        let all = catalog.databases();
+        let found = all.iter().find(|own| i64::from(own.id.oid()) == oid)?;
+        match catalog
+            .counters(Counted::Space(&Counted::Database(found.id)))
+            .first()?
+        {
+            (_, Value::Int8(bytes)) => Some(*bytes),
+            _ => None,
+        }
     }
 
     fn database_counters(&self, oid: i64) -> Fields {

@@ -12,10 +12,11 @@ use super::layout::Layout;
 use super::monitoring;
 
 /// The relations of `pg_catalog` that the control plane provides.
-const PROVIDED: [&str; 6] = [
+const PROVIDED: &[&str] = &[
     "ndb_audit",
     "ndb_consumers",
     "ndb_nodes",
+    "ndb_space",
     "ndb_vector_recall",
     "pg_stat_activity",
     "pg_stat_ssl",

@@ -16,6 +16,7 @@ use nodedb_bridge::descriptors::Opening;
 use nodedb_cluster::{
     ClientAddresses, Cluster, ClusterConfig, Event, Host, Install, SnapshotFiles,
 };
+use nodedb_control::execute::vacuum;
 use nodedb_control::node::cluster::{self, Role};
 use nodedb_control::persist::follower;
 use nodedb_control::shutdown::Stage;
@@ -262,6 +263,7 @@ impl Supervisor {
         });
         planes.run(async |worker| {
             let runtime = worker.runtime.clone();
+            runtime.spawn(Box::pin(vacuum::follow_requests(worker.clone())));
             runtime.spawn(Box::pin(follower::follow(worker)));
             Ok(())
         })?;

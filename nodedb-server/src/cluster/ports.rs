@@ -38,6 +38,10 @@ impl Raft for Port {
         Box::pin(self.0.read_point())
     }
 
+    fn purge_log(&self) -> BoxFuture<'_, bool> {
+        Box::pin(self.0.purge_log())
+    }
+
     fn check(&self) -> BoxFuture<'_, Result<Vec<Difference>>> {
         Box::pin(self.0.check())
     }

@@ -62,6 +62,10 @@ impl Raft for Closed {
         0
     }
 
+    fn purge_log(&self) -> BoxFuture<'_, bool> {
+        Box::pin(async { true })
+    }
+
     fn term(&self) -> u64 {
         0
     }

@@ -14,6 +14,8 @@ pub enum Maintenance {
     Vacuum {
         /// Whether the statement is `VACUUM`.
         is_vacuum: bool,
+        /// Whether the statement is `VACUUM FULL`.
+        is_full: bool,
         /// Whether the statement is `ANALYZE` or `VACUUM ANALYZE`.
         is_analyze: bool,
         tables: Vec<ObjectName>,
@@ -23,6 +25,8 @@ pub enum Maintenance {
     /// `CHECK COLLECTION name`.
     Check(ObjectName),
     CheckAudit,
+    /// `REMOVE AUDIT ROWS BEFORE number`.
+    RemoveAudit(i64),
     CheckCluster,
     Checkpoint,
     Describe(ObjectName),
@@ -42,17 +46,19 @@ impl From<Maintenance> for Statement {
 /// Parses `VACUUM` or `ANALYZE`. Other options and column lists are accepted and ignored.
 pub(super) fn vacuum(parser: &mut Parser) -> ParseResult<Statement> {
     let is_vacuum = parser.sees("vacuum");
-    let mut is_analyze = !is_vacuum;
+    let (mut is_analyze, mut is_full) = (!is_vacuum, false);
     parser.skip();
     if parser.sees("(") {
         for (name, value) in options(parser)? {
-            is_analyze |= matches!(&*name, "analyze" | "analyse")
-                && !matches!(&*value.to_lowercase(), "false" | "off" | "0");
+            let is_on = !matches!(&*value.to_lowercase(), "false" | "off" | "0");
+            is_analyze |= is_on && matches!(&*name, "analyze" | "analyse");
+            is_full |= is_on && name == "full";
         }
     }
     let words = ["full", "freeze", "verbose", "analyze", "analyse"];
     while let Some(word) = words.iter().find(|word| parser.eat(word)) {
         is_analyze |= word.starts_with("analy");
+        is_full |= *word == "full";
     }
     let mut tables = Vec::new();
     if !parser.is_at_end() {
@@ -63,6 +69,7 @@ pub(super) fn vacuum(parser: &mut Parser) -> ParseResult<Statement> {
     }
     Ok(Maintenance::Vacuum {
         is_vacuum,
+        is_full: is_full && is_vacuum,
         is_analyze,
         tables,
     }
@@ -97,6 +104,14 @@ pub(super) fn check(parser: &mut Parser) -> ParseResult<Statement> {
     Ok(Maintenance::Check(parser.qualified_name()?).into())
 }
 
+pub(super) fn remove_audit(parser: &mut Parser) -> ParseResult<Statement> {
+    parser.need("remove audit rows before")?;
+    match parser.number().and_then(|number| number.parse().ok()) {
+        Some(first) => Ok(Maintenance::RemoveAudit(first).into()),
+        None => parser.unexpected("the number of a row"),
+    }
+}
+
 pub(super) fn describe(parser: &mut Parser) -> ParseResult<Statement> {
     parser.skip();
     let _ = parser.eat("table") || parser.eat("collection");
@@ -121,11 +136,14 @@ impl Print for Maintenance {
         match self {
             Maintenance::Vacuum {
                 is_vacuum,
+                is_full,
                 is_analyze,
                 tables,
             } => {
                 out.put((
                     match (is_vacuum, is_analyze) {
+                        (true, true) if *is_full => "VACUUM FULL ANALYZE",
+                        (true, false) if *is_full => "VACUUM FULL",
                         (true, true) => "VACUUM ANALYZE",
                         (true, false) => "VACUUM",
                         (false, _) => "ANALYZE",
@@ -137,6 +155,9 @@ impl Print for Maintenance {
             Maintenance::Check(table) => out.put(("CHECK COLLECTION ", table)),
             Maintenance::Checkpoint => out.put("CHECKPOINT"),
             Maintenance::CheckAudit => out.put("CHECK AUDIT"),
+            Maintenance::RemoveAudit(first) => {
+                out.put(("REMOVE AUDIT ROWS BEFORE ", &*first.to_string()))
+            }
             Maintenance::CheckCluster => out.put("CHECK CLUSTER"),
             Maintenance::Describe(table) => out.put(("DESCRIBE TABLE ", table)),
             Maintenance::ResumeJobs => out.put("RESUME JOBS"),

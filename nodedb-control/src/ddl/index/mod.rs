@@ -21,6 +21,7 @@ use nodedb_sql::stored::stored_expression;
 use nodedb_types::datatype::table::network::{CIDR, INET};
 use nodedb_types::datatype::table::range::Kind;
 use nodedb_types::properties::Exclusion;
+use nodedb_types::schema::dropped::VACANT;
 use nodedb_types::schema::{ColumnOrder, IndexState, Unique};
 use nodedb_types::{
     Collection, CollectionId, Column, DataType, Failure, Index, IndexId, RelationName, Result,
@@ -262,9 +263,6 @@ fn named_column(collection: &Collection, name: &str) -> Result<usize> {
         )
     })
 }
-
-/// The name of a hidden column whose indexes were dropped.
-const VACANT: &str = "........vacant........";
 
 /// Returns the position of the hidden column that stores an indexed expression. If there is no such column, it adds one,
 /// possibly at a vacant position. The caller must then rewrite all rows.

@@ -18,6 +18,7 @@ use nodedb_types::failure::Object;
 use nodedb_types::limits::{ADDED_DEFAULT_BYTES_MAX, NAME_BYTES_MAX};
 use nodedb_types::quote::quoted;
 use nodedb_types::schema::DOCUMENT;
+use nodedb_types::schema::dropped::DROPPED_PREFIX;
 use nodedb_types::{
     Collection, Column, DataType, Failure, RelationName, Result, SqlState, Value, row, threshold,
 };
@@ -288,8 +289,7 @@ async fn widen(ddl: &DdlContext, changed: Collection, at: usize) -> Result<()> {
 pub fn dropped(at: usize, data_type: DataType) -> Column {
     Column {
         is_hidden: true,
-        // As PostgreSQL calls them.
-        ..Column::new(format!("........pg.dropped.{}........", at + 1), data_type)
+        ..Column::new(format!("{DROPPED_PREFIX}{}........", at + 1), data_type)
     }
 }
 

@@ -305,7 +305,7 @@ pub(super) async fn copy(
         routines.restrict_to(run_as.role());
     }
     let policies = context.worker.node.policy_changes.epoch();
-    let planned = run_as.plan_over(catalog, &mut context, insert, Vec::new());
+    let planned = run_as.plan_query_over(catalog, &mut context, insert).await;
     context.policies = policies;
     let Plan::Write(plan) = planned? else {
         return Err(Failure::internal("a write became a read"));

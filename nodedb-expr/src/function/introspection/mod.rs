@@ -7,6 +7,7 @@ pub(super) mod counters;
 pub(super) mod internal;
 pub(super) mod keyword;
 pub(super) mod property;
+pub(super) mod size;
 pub(super) mod standard;
 
 use std::sync::OnceLock;
@@ -19,6 +20,7 @@ use super::{Argument, Function, Kernel, Returns};
 use crate::catalog::lookup::CatalogLookup;
 
 pub use counters::LIVE_ROWS;
+pub use size::shows_size;
 
 type Look = fn(&[Value], &dyn CatalogLookup) -> Result<Value>;
 
@@ -43,6 +45,15 @@ const fn look_rows(
 ) -> Function {
     let (returns, kernel) = (Returns::Of(returns), Kernel::Access(kernel));
     Function::new(name, arguments, returns, kernel, summary)
+}
+
+/// Whether a function returns a size or a counter. Such a result changes while the catalog stays the same, so a prepared
+/// statement must not keep it.
+pub fn reads_measurement(name: &str) -> bool {
+    shows_size(name)
+        || counters::FUNCTIONS
+            .iter()
+            .any(|function| function.name == name)
 }
 
 /// Whether this is a set-returning function whose implementation returns all its rows as one array.

@@ -214,6 +214,7 @@ fn body_expression(
     binder.statement.reads_catalog |= inner.statement.reads_catalog;
     binder.statement.has_passing_constants |= inner.statement.has_passing_constants;
     binder.statement.effects.shows_row_counts |= inner.statement.effects.shows_row_counts;
+    binder.statement.effects.shows_sizes |= inner.statement.effects.shows_sizes;
     binder
         .statement
         .effects

@@ -1,0 +1,176 @@
+//! The sizes of stored objects, for the size functions and the view `ndb_space`.
+//!
+//! A statement that shows sizes measures them before it is planned (`execute::space`). A size reveals how many rows
+//! exist, so a role sees it only if it may read all of them (S1).
+
+mod view;
+
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+
+use nodedb_bridge::space::{Size, SpaceReport};
+use nodedb_expr::catalog::{Counted, Fields};
+use nodedb_types::access::{Authority, ObjectKind, Privilege};
+use nodedb_types::{Collection, CollectionId, Index, Value};
+
+use super::Node;
+use crate::catalog::Snapshot;
+
+pub(super) use view::SpaceTable;
+pub use view::log_readers;
+
+/// What a node knows about its disk space.
+#[derive(Default)]
+pub struct State {
+    /// The server sets it at startup.
+    pub data_dir: OnceLock<PathBuf>,
+    /// The timestamp of the last request for `VACUUM FULL` that this node of a cluster has carried out, if it is known.
+    /// The lock is held during that work.
+    pub vacuuming: futures::lock::Mutex<Option<i64>>,
+    latest: Mutex<Arc<Measurement>>,
+}
+
+/// The sizes of everything that a node stores.
+#[derive(Default)]
+pub struct Measurement {
+    /// When the measuring began, in nanoseconds of the monotonic clock.
+    pub begun_ns: u64,
+    pub cores: SpaceReport,
+    /// The allocated bytes of each file and folder in the data directory.
+    pub files: BTreeMap<String, u64>,
+}
+
+impl State {
+    /// Keeps a measurement, unless a later one has finished first.
+    pub fn publish(&self, measurement: Measurement) {
+        let mut latest = self.latest.lock().unwrap_or_else(PoisonError::into_inner);
+        if latest.begun_ns <= measurement.begun_ns {
+            *latest = Arc::new(measurement);
+        }
+    }
+
+    fn latest(&self) -> Arc<Measurement> {
+        self.latest
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .clone()
+    }
+}
+
+/// Whether a role may see the sizes of all objects in all databases, and those of the node's own files.
+pub fn sees_all_sizes(who: &Authority) -> bool {
+    who.is_superuser
+}
+
+/// Whether a role may see the sizes of a table and its indexes. A partition follows the tables above it too.
+fn sees_size_of(table: &Collection, catalog: &Snapshot, who: &Authority) -> bool {
+    let tables = || std::iter::successors(Some(table), |own| Some(&**catalog.parent(own)?));
+    let may_read = |own: &Collection| {
+        own.access
+            .allows(ObjectKind::Table, who)
+            .has(Privilege::Select)
+    };
+    sees_all_sizes(who)
+        || tables().any(may_read) && !tables().any(|own| own.policies.hold_for(&own.access, who))
+}
+
+impl Measurement {
+    fn keys(&self, id: CollectionId) -> Size {
+        self.cores.keys.get(&id).copied().unwrap_or_default()
+    }
+
+    /// The rows and the keys of a collection.
+    fn collection(&self, id: CollectionId) -> Size {
+        self.cores.rows.get(&id).copied().unwrap_or_default() + self.keys(id)
+    }
+
+    fn primary_key(&self, table: &Collection) -> Size {
+        match table.has_primary_key() {
+            true => self.keys(table.id),
+            false => Size::default(),
+        }
+    }
+
+    /// The rows of a table. Hidden keys count as part of them.
+    fn rows(&self, table: &Collection) -> Size {
+        self.collection(table.id)
+            .saturating_sub(self.primary_key(table))
+    }
+
+    fn history(&self, table: &Collection) -> Size {
+        table
+            .properties
+            .versioning
+            .iter()
+            .map(|own| self.collection(own.history))
+            .sum()
+    }
+
+    /// An index, with its counterpart on the history and the entries that enforce uniqueness.
+    fn index(&self, index: &Index) -> Size {
+        let ids = [index.id].into_iter().chain(index.properties.history);
+        let pages = ids.filter_map(|id| self.cores.indexes.get(&id).copied());
+        pages
+            .chain(index.unique.map(|own| self.collection(own.entries)))
+            .sum()
+    }
+
+    fn indexes(&self, table: &Collection, catalog: &Snapshot) -> Size {
+        let others = catalog.indexes_of(table.id).map(|index| self.index(index));
+        self.primary_key(table) + others.sum::<Size>()
+    }
+
+    fn database(&self, catalog: &Snapshot) -> Size {
+        let tables = catalog.all_collections();
+        tables
+            .map(|own| self.rows(own) + self.history(own) + self.indexes(own, catalog))
+            .sum()
+    }
+}
+
+/// Returns the sizes of an object as [`Counted::Space`] describes them. `catalog` is the one that the reader sees.
+pub(super) fn sizes(node: &Node, of: Counted<'_>, catalog: &Snapshot, who: &Authority) -> Fields {
+    let (all, none) = (node.space.latest(), Size::default());
+    let owns = |id| {
+        catalog
+            .database_by_id(id)
+            .is_some_and(|own| own.access.is_owned_by(who))
+    };
+    let (relation, history, indexes) = match of {
+        Counted::Database(id) if sees_all_sizes(who) || owns(id) => match node.catalogs.get(id) {
+            _ if id == catalog.database_id() => (all.database(catalog), none, none),
+            other => (
+                other.map_or(none, |own| all.database(&own.load())),
+                none,
+                none,
+            ),
+        },
+        // Its rows are in its partitions.
+        Counted::Table(table) | Counted::Index(table, _) if table.is_partitioned() => {
+            (none, none, none)
+        }
+        Counted::Table(table) if sees_size_of(table, catalog, who) => (
+            all.rows(table),
+            all.history(table),
+            all.indexes(table, catalog),
+        ),
+        Counted::Index(table, id) if sees_size_of(table, catalog, who) => {
+            let index = catalog.indexes_of(table.id).find(|own| Some(own.id) == id);
+            (
+                index.map_or(all.primary_key(table), |own| all.index(own)),
+                none,
+                none,
+            )
+        }
+        _ => return Fields::new(),
+    };
+    let fields = [
+        ("relation", relation),
+        ("table", relation + history),
+        ("indexes", indexes),
+    ];
+    fields
+        .map(|(name, size)| (name, Value::Int8(size.total() as i64)))
+        .into()
+}

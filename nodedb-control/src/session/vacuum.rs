@@ -1,0 +1,208 @@
+//! The statements that free disk space: `VACUUM` and `REMOVE AUDIT ROWS`.
+//!
+//! `VACUUM FULL` warns of everything that may still hold erased values, so a run without warnings has removed them (W4).
+
+use std::sync::Arc;
+
+use nodedb_bridge::space::Retainer;
+use nodedb_types::{Collection, Failure, Result, SqlState};
+
+use super::Session;
+use super::execution::{Execution, Tag};
+use crate::catalog::audit::REMOVAL;
+use crate::catalog::consumer::shown;
+use crate::catalog::system;
+use crate::execute::analyze;
+use crate::execute::vacuum::{self, Retained, Scope};
+use crate::node::cancel::Deadline;
+use crate::node::space::{log_readers, sees_all_sizes};
+use crate::persist::audit;
+use crate::write::audit::By;
+
+/// Runs `VACUUM` on the `named` tables, or on the database if there are none. Returns the notices for the client.
+pub(super) async fn vacuum(
+    session: &Session,
+    named: &[Arc<Collection>],
+    is_full: bool,
+    deadline: &Deadline,
+) -> Result<Vec<Failure>> {
+    let (worker, catalog, who) = (&session.worker, session.catalog(), session.who());
+    let owns_all = catalog.database().access.is_owned_by(&who);
+    let (mut tables, mut notices) = (Vec::new(), Vec::new());
+    for table in named
+        .iter()
+        .chain(catalog.all_collections().filter(|_| named.is_empty()))
+    {
+        if owns_all || table.access.is_owned_by(&who) {
+            tables.push(table.clone());
+            tables.extend(catalog.descendants(table).into_iter().cloned());
+        } else {
+            let message = format!(
+                "skipping \"{}\" --- only table or database owner can vacuum it",
+                table.name
+            );
+            notices.push(Failure::new(SqlState::Warning, message));
+        }
+    }
+    tables.sort_by_key(|table| table.id);
+    tables.dedup_by_key(|table| table.id);
+    if tables.is_empty() && !owns_all {
+        return Ok(notices);
+    }
+    if !is_full {
+        return deadline
+            .guard(vacuum::plain(worker))
+            .await?
+            .map(|()| notices);
+    }
+    session.check_leading("VACUUM FULL")?;
+    let scopes = match named.is_empty() && owns_all {
+        true => vec![Scope::Database(worker.database())],
+        false => tables
+            .iter()
+            .map(|table| Scope::Table(table.first_id()))
+            .collect(),
+    };
+    let retained = deadline.guard(vacuum::full(worker, &scopes)).await??;
+    notices.extend(of_files(session, &retained));
+    notices.extend(deadline.guard(of_copies(session, &tables)).await??);
+    // The planner's statistics are only in memory, but `pg_stats` shows their values.
+    for table in tables {
+        // A table that is set aside or was dropped meanwhile cannot be sampled.
+        let _ = analyze::analyze(worker, &table, deadline).await;
+        deadline.check()?;
+    }
+    Ok(notices)
+}
+
+fn warning(place: &str, hint: &str) -> Failure {
+    Failure::new(
+        SqlState::Warning,
+        format!("erased values may remain {place}"),
+    )
+    .with_hint(hint)
+}
+
+/// Returns the warnings about files that could not be rewritten or removed.
+fn of_files(session: &Session, retained: &Retained) -> Vec<Failure> {
+    let (node, mut all) = (&session.worker.node, Vec::new());
+    for retainer in &retained.on_cores {
+        all.push(match retainer {
+            Retainer::Transaction => warning(
+                "for open transactions or running statements",
+                "Run VACUUM FULL again when they have ended. The view pg_stat_activity lists them.",
+            ),
+            Retainer::Streams => warning(
+                "in the WAL that change streams and consumers retain",
+                "They are removed when later writes exceed the retention. Or drop these objects, and run VACUUM FULL again.",
+            )
+            .with_detail(format!("The WAL is retained by {}.", readers(session))),
+            Retainer::Backup => warning(
+                "in backups, and in the files that are kept for the next backup",
+                "Make a backup in a new place, run VACUUM FULL again, and delete the older backups.",
+            ),
+            Retainer::SetAside => warning(
+                "in a table that is set aside",
+                "Restore the table or drop it, and delete its files in the folder set-aside.",
+            ),
+        });
+    }
+    if retained.in_raft_log {
+        all.push(warning(
+            "in the Raft log",
+            "They are removed when all nodes have caught up.",
+        ));
+    }
+    if node
+        .cluster()
+        .is_some_and(|cluster| cluster.raft.nodes().len() > 1)
+    {
+        let hint = "Each node runs VACUUM FULL in the background, and logs when it has completed.";
+        all.push(warning("on the other nodes of the cluster", hint));
+    }
+    all
+}
+
+/// Lists the streams and consumers that retain WAL. Those of other databases are named only for a privileged role.
+fn readers(session: &Session) -> String {
+    let (worker, mut names) = (&session.worker, Vec::new());
+    for catalog in worker.node.catalogs.snapshots() {
+        names.extend(log_readers(&catalog).into_iter().map(|own| {
+            match catalog.database_id() == worker.database() {
+                true => format!("{} {}", own.kind, own.name),
+                false if sees_all_sizes(&session.who()) => {
+                    format!("{} {} in database {}", own.kind, own.name, own.database)
+                }
+                false => "another database".to_owned(),
+            }
+        }));
+    }
+    names.dedup();
+    names.join(", ")
+}
+
+/// Returns the warnings about live rows in which the server has copied values of `tables`.
+async fn of_copies(session: &Session, tables: &[Arc<Collection>]) -> Result<Vec<Failure>> {
+    let mut all = Vec::new();
+    for table in tables {
+        let name = shown(&table.name);
+        if table.properties.versioning.is_some() {
+            let hint = "Use DELETE HISTORY, unless you have done so, and run VACUUM FULL again.";
+            all.push(warning(&format!("in the history of table {name}"), hint));
+        }
+        if table.is_audited {
+            let hint =
+                "It has the texts of statements. Use REMOVE AUDIT ROWS, and run VACUUM FULL again.";
+            all.push(warning(&format!("in the audit log of table {name}"), hint));
+        }
+    }
+    for view in session
+        .catalog()
+        .all_collections()
+        .filter(|own| own.materialized.is_some())
+    {
+        let hint = "If it has copied them, refresh it and run VACUUM FULL on it.";
+        all.push(warning(
+            &format!("in materialized view {}", shown(&view.name)),
+            hint,
+        ));
+    }
+    for (id, place) in [
+        (system::DEAD_LETTERS, "in the dead letters of consumers"),
+        (
+            system::REPLIES,
+            "in the replies that are stored for idempotency keys",
+        ),
+        (system::SYNC, "in the state of offline sync"),
+    ] {
+        if analyze::count(&session.worker, id).await? > 0 {
+            all.push(warning(
+                place,
+                "Run VACUUM FULL again when these rows have expired or were removed.",
+            ));
+        }
+    }
+    Ok(all)
+}
+
+/// Runs `REMOVE AUDIT ROWS BEFORE first`.
+pub(super) async fn remove_audit_rows(
+    session: &Session,
+    first: i64,
+    deadline: &Deadline,
+) -> Result<Execution> {
+    session.check_alone(REMOVAL)?;
+    session.check_writable(REMOVAL)?;
+    let worker = &session.worker;
+    let _alone = deadline.guard(worker.node.audit.removing.lock()).await?;
+    if let Some((rows, write)) = deadline.guard(audit::plan_removal(worker, first)).await?? {
+        let by = By::new(
+            session.statement_context([].into(), deadline),
+            session.activity(),
+        );
+        by.autocommit(REMOVAL, &rows, system::COUNTERS, write)
+            .await?;
+    }
+    deadline.guard(audit::finish_removal(worker)).await??;
+    Ok(Execution::done(Tag::Plain(REMOVAL)))
+}
