@@ -28,6 +28,7 @@ const STEPS: &[(&str, &str, &str)] = &[
     ("pgdiff", "NODEDB_TEST_ALL_CASES", "1"),
     ("pairs", "NODEDB_TEST_ALL_CASES", "1"),
     ("edges", "NODEDB_TEST_ALL_CASES", "1"),
+    ("space", "NODEDB_TEST_ALL_CASES", "1"),
     ("traps", "NODEDB_TEST_ALL_CASES", "1"),
     ("literals", "NODEDB_TEST_ALL_CASES", "1"),
     ("cost", "NODEDB_TEST_ALL_CASES", "1"),
