@@ -18,6 +18,7 @@ mod planted;
 mod process;
 pub mod processors;
 pub mod reload;
+mod reserve;
 pub mod salvage;
 mod sockets;
 mod temporary;

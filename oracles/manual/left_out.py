@@ -29,7 +29,7 @@ FEATURES = {
     "security labels": r"^security label",
     "server files, WAL, backups and replication": r"\bpg_(ls_|read_|stat_file|\w*wal|\w*backup|\w*replication)"
     r"|^copy .* (from|to) (program )?'",
-    SIZES: r"\bpg_\w*_size\b|\bpg_reload_conf|^alter system",
+    SIZES: r"\bpg_\w*_size\b|^alter system",
 }
 
 

@@ -22,6 +22,7 @@ mod compaction;
 pub mod config;
 mod damage;
 mod ffi;
+mod full_disk;
 mod gather;
 mod invalid;
 mod key_operation;
@@ -41,10 +42,12 @@ pub mod retention;
 pub mod run;
 pub mod schema;
 mod set_aside;
+mod space;
 pub mod state;
 mod trace;
 pub mod transaction;
 mod turns;
+mod vacuum;
 mod validate;
 mod write;
 
@@ -115,6 +118,8 @@ pub struct Shared {
     pub snapshots: Arc<Snapshots>,
     pub read_only: ReadOnlyFlag,
     pub watermarks: LogWatermarks,
+    /// The disk reserve. Without one, the cores do not watch the free space.
+    pub reserve: Option<Arc<crate::wal::reserve::Reserve>>,
 }
 
 /// The ring of each worker.
@@ -211,7 +216,9 @@ impl Core {
             config,
         });
         state.watch_for_damage();
-        state.spawner.spawn(recover::recover(state.clone()));
+        state
+            .spawner
+            .spawn(recover::recover(state.clone(), shared.reserve));
         Core {
             executor,
             requests,
@@ -567,6 +574,8 @@ async fn answer(
         Op::Finish(finish) => state.finish_transaction(finish).await,
         Op::Schema(step) => state.schema(step, reply).await,
         Op::Check { collection } => state.check(statement, collection, reply).await,
+        Op::Space => state.report_space(reply).await,
+        Op::Vacuum(step) => Box::pin(vacuum::run(state, &step, reply)).await,
         Op::Report => {
             let report = Box::new(report(state, turns.get()));
             reply.send(Frame::Report(report)).await
@@ -597,7 +606,7 @@ fn report(state: &State, turns: Turns) -> CoreReport {
         },
         turns_cpu_ns: turns.cpu_ns,
         turns_wall_ns: turns.wall_ns,
-        wal_bytes: state.wal().bytes_live(),
+        wal_bytes: state.wal().bytes_live() + state.checkpoint.older_bytes.get(),
         memory: memory(state),
         pages: page_report(&state.buffer_pool),
         checkpoints: state.checkpoint_report(),

@@ -34,9 +34,10 @@
 //! | 56 | | key, then row |
 
 pub mod pieces;
+mod usage;
 
 use std::cell::Ref;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::rc::Rc;
 
 use nodedb_types::row::stub::is_stub;
@@ -303,9 +304,9 @@ pub struct RowLog {
     fills: Fills,
     /// The number of the next segment.
     next: u32,
-    /// The segment that each table appends to, and the set of these segments.
+    /// The segment that each table appends to, and the table of each such segment.
     open: BTreeMap<CollectionId, u32>,
-    open_numbers: BTreeSet<u32>,
+    open_numbers: BTreeMap<u32, CollectionId>,
     unused: Rc<pieces::Unused>,
 }
 
@@ -346,7 +347,7 @@ impl RowLog {
             next,
             unused: Rc::default(),
             open: BTreeMap::new(),
-            open_numbers: BTreeSet::new(),
+            open_numbers: BTreeMap::new(),
         }
     }
 
@@ -359,7 +360,9 @@ impl RowLog {
     /// Lets a loaded table go on appending to the segment of `location`, so that a restart leaves no short segments behind.
     pub fn reopen(&mut self, table: CollectionId, location: Location) {
         let number = segment_of(location);
-        if !pieces::is_piece(&self.segments, number + 1) && self.open_numbers.insert(number) {
+        if !pieces::is_piece(&self.segments, number + 1) && !self.open_numbers.contains_key(&number)
+        {
+            self.open_numbers.insert(number, table);
             self.open.insert(table, number);
         }
     }
@@ -394,7 +397,7 @@ impl RowLog {
         let segment = Segment(Vec::with_capacity(capacity));
         self.segments.put(number, segment, 0);
         self.open.insert(table, number);
-        self.open_numbers.insert(number);
+        self.open_numbers.insert(number, table);
         number
     }
 
@@ -568,7 +571,7 @@ impl RowLog {
     }
 
     fn release_bytes(&mut self, number: u32, len: usize) {
-        if self.fills.release(number, len as u32) == 0 && !self.open_numbers.contains(&number) {
+        if self.fills.release(number, len as u32) == 0 && !self.open_numbers.contains_key(&number) {
             self.remove(number);
         }
     }
@@ -577,7 +580,7 @@ impl RowLog {
     pub fn take_sparse(&mut self) -> Option<u32> {
         // An open segment is looked at again when it is closed.
         std::iter::from_fn(|| self.fills.take_sparse())
-            .find(|number| !self.open_numbers.contains(number))
+            .find(|number| !self.open_numbers.contains_key(number))
     }
 
     /// Identifies the row version that starts at byte `offset` of `segment`, even if that version is dead. Compaction uses

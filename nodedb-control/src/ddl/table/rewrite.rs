@@ -306,7 +306,9 @@ pub(super) async fn copy(
     }
     let policies = context.worker.node.policy_changes.epoch();
     let with_files = run_as.clone().with_files(ddl.files());
-    let planned = with_files.plan_over(catalog, &mut context, insert, Vec::new());
+    let planned = with_files
+        .plan_query_over(catalog, &mut context, insert)
+        .await;
     context.policies = policies;
     let Plan::Write(plan) = planned? else {
         return Err(Failure::internal("a write became a read"));
