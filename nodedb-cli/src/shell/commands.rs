@@ -6,7 +6,6 @@ use std::time::{Duration, Instant, SystemTime};
 
 use clap::ValueEnum;
 use nodedb_client::{SqlState, Value};
-use nodedb_server::STATEMENTS;
 use nodedb_types::name::similar;
 
 use super::complete::Names;
@@ -128,7 +127,7 @@ pub static COMMANDS: &[Command] = &[
     row(&["\\timing", ".timer"], "[on|off]", Action::Set(Some("timing")), Argument::Words(SWITCH), "show the time of each statement"),
     row(&["\\c", "\\connect"], "[DATABASE|URL]", Action::Connect, Argument::Names(Names::Databases), "start a new session"),
     row(&["\\conninfo"], "", Action::ConnectionInfo, Argument::Nothing, "show the database, the user and the server"),
-    row(&["\\h", "\\help"], "[STATEMENT]", Action::StatementHelp, Argument::Statement, "list SQL statements"),
+    row(&["\\h", "\\help"], "[STATEMENT]", Action::StatementHelp, Argument::Statement, "list SQL statements, or show the syntax of one"),
     row(&["\\?", ".help"], "", Action::Help, Argument::Nothing, "list these commands"),
     row(&["\\q", "\\quit", ".quit", ".exit"], "", Action::Quit, Argument::Nothing, "quit"),
 ];
@@ -173,17 +172,11 @@ fn help() -> String {
 }
 
 fn statement_help(words: &str) -> Outcome<String> {
-    let wanted = words.to_lowercase();
-    let found = STATEMENTS.iter().filter(|s| s.words.starts_with(&wanted));
-    let line =
-        |s: &nodedb_server::Syntax| format!("{}\n    {}\n", s.words.to_uppercase(), s.summary);
-    let mut lines = Vec::from_iter(found.map(line));
-    lines.sort();
-    match lines.is_empty() {
-        true => refuse(format!(
-            "no statement begins with \"{words}\"\n  \\h lists all"
+    match super::help::about(words) {
+        Some(text) => Ok(text),
+        None => refuse(format!(
+            "no statement or clause has the words \"{words}\"\n  \\h lists all"
         )),
-        false => Ok(lines.concat()),
     }
 }
 

@@ -17,6 +17,7 @@ mod complete;
 mod copy;
 mod describe;
 mod editor;
+mod help;
 mod input;
 mod output;
 mod progress;

@@ -28,6 +28,7 @@ mod disk;
 mod dump;
 mod files;
 mod guides;
+mod help;
 mod hostile;
 mod http;
 mod ids;

@@ -29,6 +29,48 @@ const INTERNAL: &[&str] = &[
     "json_number", "json_scalar", "registered_", "row_count", "row_offset", "session_",
 ];
 
+/// NodeDB's own functions that the binder or the session implements, so that the table of functions lacks them.
+/// Each has its call, its result, a description and its guide.
+#[rustfmt::skip]
+const SPECIAL_FUNCTIONS: &[[&str; 4]] = &[
+    ["text_match(table or column, query)", "`boolean`", "whether the row matches a full-text query with operators", "text.md#matching"],
+    ["bm25_score(table or column, query)", "`double precision`", "the BM25 score of the row for a full-text query", "text.md#ranking"],
+    ["text_search(table or column, query)", "`boolean`", "whether the row matches a query in the syntax of web search engines", "text.md#search-boxes"],
+    ["text_search_score(table or column, query)", "`double precision`", "the BM25 score for a query of `text_search`", "text.md#search-boxes"],
+    ["highlight(column, query [, start, stop [, words]])", "`text`", "the text, or a fragment, with the words of a query marked", "text.md#highlighting"],
+    ["text_search_highlight(column, query [, start, stop [, words]])", "`text`", "`highlight` for a query of `text_search`", "text.md#highlighting"],
+    ["rrf(ranking, … [, weights => array] [, k => n] [, depth => n])", "`double precision`", "reciprocal rank fusion of distances and text scores; the first key of `ORDER BY`, descending", "hybrid-search.md#fusion"],
+    ["facet(value [, n]) OVER ()", "`jsonb`", "the counts of the values, or of the n most frequent, before `LIMIT`", "hybrid-search.md#facets"],
+    ["embed(model, text)", "`vector`", "the embedding of a text", "embeddings.md"],
+    ["time_bucket_gapfill(width, time [, zone] [, start, end])", "the type of `time`", "`time_bucket` that also adds the empty buckets", "time-series.md#gap-filling"],
+    ["locf(value [, prev => value] [, treat_null_as_missing => boolean])", "the type of `value`", "fills an empty bucket with the previous value", "time-series.md#gap-filling"],
+    ["interpolate(value)", "a number", "fills an empty bucket by linear interpolation", "time-series.md#gap-filling"],
+    ["array_cells(array [, first corner, last corner])", "rows of the array", "all cells of a box in a dense array", "arrays.md#dense-and-sparse"],
+    ["diff(table, from, to)", "rows of `key`, `change`, `fields`, `old_row`, `new_row`", "the changes of a system-versioned table between two moments", "history.md#what-has-changed"],
+    ["path_length(path)", "an integer", "the number of edges of a path in `GRAPH_TABLE`", "graph.md#paths-of-any-length"],
+    ["path_cost(path)", "`double precision`", "the cost of a cheapest path in `GRAPH_TABLE`", "graph.md#shortest-and-cheapest-paths"],
+    ["vertices(path)", "an array", "the keys of the vertices of a path in `GRAPH_TABLE`", "graph.md#paths-of-any-length"],
+    ["edges(path)", "an array", "the keys of the edges of a path in `GRAPH_TABLE`", "graph.md#paths-of-any-length"],
+    ["ndb_stream(stream [, since])", "rows of events", "reads a change stream", "streams.md#over-sql"],
+    ["ndb_stream_json(stream [, since])", "rows of `commit_ts`, `key`, `event`", "reads a change stream as JSON objects", "streams.md#several-tables-filters-and-snapshots"],
+    ["ndb_consume_stream(stream, group_name [, max_rows [, wait]])", "rows of events", "takes the next events for a consumer group", "topics.md#groups-on-change-streams"],
+    ["ndb_consume_topic(topic, group_name [, max_rows [, wait]])", "rows of messages", "takes the next messages for a consumer group", "topics.md#consuming"],
+    ["ndb_publish(topic, key, value)", "`void`", "publishes a message at the commit", "topics.md#publishing"],
+    ["pagerank(graph [, options])", "rows of `key`, `rank`", "PageRank of each vertex", "graph-algorithms.md#the-functions"],
+    ["bfs(graph, source [, options])", "rows of `key`, `depth`, `parent`", "breadth-first search", "graph-algorithms.md#the-functions"],
+    ["sssp(graph, source [, options])", "rows of `key`, `distance`, `parent`", "shortest weighted paths from a source", "graph-algorithms.md#the-functions"],
+    ["wcc(graph [, options])", "rows of `key`, `component`", "weakly connected components", "graph-algorithms.md#the-functions"],
+    ["scc(graph [, options])", "rows of `key`, `component`", "strongly connected components", "graph-algorithms.md#the-functions"],
+    ["label_propagation(graph [, options])", "rows of `key`, `community`", "communities by label propagation", "graph-algorithms.md#the-functions"],
+    ["louvain(graph [, options])", "rows of `key`, `community`", "communities of high modularity", "graph-algorithms.md#the-functions"],
+    ["triangles(graph [, options])", "rows of `key`, `triangles`", "the number of triangles at each vertex", "graph-algorithms.md#the-functions"],
+    ["lcc(graph [, options])", "rows of `key`, `coefficient`", "local clustering coefficients", "graph-algorithms.md#the-functions"],
+    ["kcore(graph [, options])", "rows of `key`, `core`", "the k-core number of each vertex", "graph-algorithms.md#the-functions"],
+    ["betweenness(graph [, options])", "rows of `key`, `centrality`", "betweenness centrality", "graph-algorithms.md#the-functions"],
+    ["closeness(graph [, options])", "rows of `key`, `centrality`", "closeness centrality", "graph-algorithms.md#the-functions"],
+    ["degree(graph [, options])", "rows of `key`, `in_degree`, `out_degree`, `degree`", "the number of edges at each vertex", "graph-algorithms.md#the-functions"],
+];
+
 #[test]
 fn the_reference_matches_the_tables() {
     let data = Folder::new();
@@ -130,18 +172,24 @@ fn functions_page() -> Page {
         ]
     });
     let aggregates = aggregates.chain(ordered_sets);
+    let special = SPECIAL_FUNCTIONS
+        .iter()
+        .map(|&[call, returns, summary, guide]| {
+            let description = format!("{summary} ([guide](../guides/{guide}))");
+            [code(call), returns.to_owned(), description]
+        });
     Page::new("Functions and operators")
         .text(
             "Overloads are resolved as in PostgreSQL. All arguments marked `T` have one common type. \
-             A function is immutable unless its description says otherwise.",
+             A scalar function is immutable unless its description says otherwise.",
         )
         .text(
-            "Constructs that the binder handles itself are not in these tables: window functions, \
-             [full-text search](../guides/text.md), [`rrf` and `facet`](../guides/hybrid-search.md), \
-             [gap filling](../guides/time-series.md#gap-filling), [graph algorithms](../guides/graph-algorithms.md), \
-             `COALESCE` and similar syntax, and most functions that read the catalog.",
+            "These parts of PostgreSQL work too, but are not listed: window functions, `COALESCE` and similar syntax, \
+             and most functions that read the catalog.",
         )
-        .text("## Functions")
+        .text("## Search, graphs, time and events")
+        .table(["function", "returns", "description"], special)
+        .text("## Scalar functions")
         .table(["function", "returns", "description"], rows(false))
         .text("## Operators")
         .table(["operator", "returns", "description"], rows(true))
@@ -196,7 +244,7 @@ fn statements_page() -> Page {
     });
     let upper = |words: &[&str]| code_list(words.iter().copied()).to_uppercase();
     Page::new("Statements")
-        .text("The leading words select a statement. The syntax is that of PostgreSQL 15, where it has the statement.")
+        .text("The leading words select a statement. [Syntax](syntax.md) has the forms that NodeDB adds to those of PostgreSQL 15.")
         .table(["statement", "command tag", "class", "description"], rows)
         .text("## Refused with 0A000")
         .text(&format!("These statements: {}.", upper(UNSUPPORTED)))
