@@ -197,8 +197,6 @@ LEFT_OUT = re.compile(
     r"pg_control_.*|brin_desummarize_range|pg_import_system_collations|pg_log_backend_memory_contexts|pgp_pub_.*|pgp_key_id|"
     r"pg_mcv_list_items|pg_tablespace_databases|pg_get_multixact_members|point)"
 )
-# What is still to be built: reloading.
-LATER = re.compile(r"pg_reload_conf")
 # The value depends on the server or on the moment. Only the type is compared, and whether there is a value.
 UNSTABLE = re.compile(
     r"random|gen_.*|uuid_generate_v(1|1mc|4)|.*_timestamp\(\)|now|timeofday|version|inet_(client|server)_.*|pg_backend_pid|"

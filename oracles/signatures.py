@@ -253,9 +253,6 @@ class Comparison:
                 self.compare(untyped, is_unstable, expected)
 
     def check_overload(self, overload):
-        if overload.matches(samples.LATER):
-            self.counts["overloads", "for later"] += 1
-            return
         if overload.is_left_out():
             self.compare(
                 overload.select([literal(None, name) for name in overload.type_lists()[0]]), False, Answer("0A000")
