@@ -17,6 +17,7 @@ mod lexer;
 mod modules;
 mod outside;
 mod ratchets;
+mod site;
 mod sql_text;
 mod tree;
 mod unsafety;
@@ -73,6 +74,8 @@ const RULES: &[(&str, Rule)] = &[
     ("declarations", words::declarations),
     ("paths outside", outside::check),
     ("links", docs::check),
+    ("table of contents", site::contents),
+    ("names of errors", site::error_names),
     ("length of the map", docs::length),
 ];
 
