@@ -51,10 +51,7 @@ pub struct Checkpoint {
     replay_units: Cell<u64>,
     /// Bytes that the log had then.
     log_bytes: Cell<u64>,
-    /// Rows that were updated or deleted since then. About every second one makes a replay read a page.
-    rewritten: Cell<u64>,
-    /// The buffer pool's count of pages that had become dirty then.
-    dirtied: Cell<u64>,
+    replay_reads: ReplayReads,
     is_wanted: Cell<bool>,
     is_running: Cell<bool>,
     wanted: Signal,
@@ -85,6 +82,15 @@ pub struct Checkpoint {
     pub stats: Cell<CheckpointStats>,
 }
 
+/// Estimates the pages that a replay of the log since the last round would read.
+#[derive(Default)]
+struct ReplayReads {
+    /// Rows that were updated or deleted. About every second one makes a replay read a page.
+    rewritten: Cell<u64>,
+    /// The buffer pool's count of pages that had become dirty when the round began.
+    dirtied: Cell<u64>,
+}
+
 /// A core's checkpoint counters since the server started.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub struct CheckpointStats {
@@ -113,7 +119,7 @@ impl Checkpoint {
 
     /// Counts an applied update or deletion.
     pub fn note_rewritten(&self) {
-        self.rewritten.update(|rows| rows + 1);
+        self.replay_reads.rewritten.update(|rows| rows + 1);
     }
 
     /// Returns the estimated CPU work of replaying the WAL since the last checkpoints, in pace units.
@@ -141,8 +147,8 @@ impl State {
         let log_bytes = self.wal().stats().bytes - checkpoint.log_bytes.get();
         // On a small disk the log must be released before it takes the space that checkpoints need.
         let share = (self.wal().free_bytes() / 4).max(LOG_BYTES_MIN);
-        let reads = checkpoint.rewritten.get() / 2 + self.buffer_pool.stats().dirtied
-            - checkpoint.dirtied.get();
+        let reads = checkpoint.replay_reads.rewritten.get() / 2 + self.buffer_pool.stats().dirtied
+            - checkpoint.replay_reads.dirtied.get();
         let due = reads >= REPLAY_READS_MAX && self.buffer_pool.exceeds_preload()
             || checkpoint.replay_units.get() >= self.config.checkpoint_units
             || log_bytes >= self.config.checkpoint_log_bytes.min(share)
@@ -228,8 +234,11 @@ impl State {
             let round = checkpoint.begun.get() + 1;
             checkpoint.begun.set(round);
             let units = checkpoint.replay_units.replace(0);
-            checkpoint.rewritten.set(0);
-            checkpoint.dirtied.set(self.buffer_pool.stats().dirtied);
+            checkpoint.replay_reads.rewritten.set(0);
+            checkpoint
+                .replay_reads
+                .dirtied
+                .set(self.buffer_pool.stats().dirtied);
             let log_bytes = checkpoint.log_bytes.replace(self.wal().stats().bytes);
             let (before, began_ns) = (checkpoint.stats.get(), self.timers.now_ns());
             let ended = self.checkpoint_round().await;

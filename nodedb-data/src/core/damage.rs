@@ -4,8 +4,11 @@
 //! the statement is planned again without it, and the next start builds it from the rows. If it belongs to a table, the
 //! statement fails with XX001 and the table's name. The table's other rows stay in use.
 
+use std::cell::RefCell;
 use std::rc::Rc;
+use std::sync::Arc;
 
+use nodedb_bridge::set_aside::SetAsideList;
 use nodedb_bridge::upcall::Upcall;
 use nodedb_types::{CollectionId, Failure, Result, ShardId};
 
@@ -17,6 +20,14 @@ use crate::store::extent::Extent;
 
 /// The most damaged pages whose tables a core remembers. The table of a further one is looked for at each read.
 const REMEMBERED_MAX: usize = 1024;
+
+/// The damage that a core knows of.
+pub struct Damage {
+    /// The tables that any core of the node has taken out of service after a failure.
+    pub set_aside: Arc<SetAsideList>,
+    /// The pages of tables that have failed their checksums since the start.
+    pub pages: RefCell<Vec<(ShardId, Extent, CollectionId)>>,
+}
 
 impl State {
     /// Makes the buffer pool report damaged pages to this core.
@@ -37,7 +48,7 @@ impl State {
 
     /// The existing tables in which a read of this core has found a damaged page. A table may appear several times.
     pub fn damaged_tables(&self) -> Vec<CollectionId> {
-        let pages = self.damaged_pages.borrow();
+        let pages = self.damage.pages.borrow();
         let tables = pages
             .iter()
             .filter_map(|(shard, _, id)| self.shards[shard].table(*id));
@@ -49,7 +60,8 @@ impl State {
         let is_this =
             |page: &&(ShardId, Extent, CollectionId)| (page.0, page.1) == (shard.id, extent);
         let known = self
-            .damaged_pages
+            .damage
+            .pages
             .borrow()
             .iter()
             .find(is_this)
@@ -64,7 +76,7 @@ impl State {
         let Some(table) = self.table_at(shard, extent).await else {
             return Err(cause);
         };
-        let mut pages = self.damaged_pages.borrow_mut();
+        let mut pages = self.damage.pages.borrow_mut();
         if pages.len() < REMEMBERED_MAX {
             pages.push((shard.id, extent, table.id));
             self.upcall(Upcall::Damaged {

@@ -9,7 +9,7 @@
 //! Checkpoints write dirty pages in the background, but begin only between commits. When they fall
 //! behind, the task that applies rows or builds an index writes the pages itself.
 
-use std::cell::Cell;
+use std::cell::{Cell, RefCell};
 
 use nodedb_bridge::event::EventOp;
 use nodedb_types::limits::BUFFER_POOL_BYTES_MIN;
@@ -29,6 +29,15 @@ const ENTRY_BYTES: usize = 4;
 pub const COMMIT_ROW_BYTES: usize = 704;
 /// Fewer bytes of pages are not worth holding up a writer.
 const WRITE_OUT_BYTES_MIN: usize = 256 << 10;
+
+/// The memory of a transaction's rows on this core.
+#[derive(Default)]
+pub struct TransactionMemory {
+    /// The bytes that its account is charged.
+    pub charged: Cell<usize>,
+    /// What the buffer pool has given up for the rest.
+    loan: RefCell<Option<Loan>>,
+}
 
 #[derive(Default)]
 pub struct FixedMemory {
@@ -67,7 +76,7 @@ impl State {
 
     /// Makes room in the buffer pool for `bytes` more that a transaction uses and its account does not know of.
     pub fn lend_to(&self, transaction: &Transaction, bytes: usize) {
-        let mut loan = transaction.loan.borrow_mut();
+        let mut loan = transaction.memory.loan.borrow_mut();
         let loan = loan.get_or_insert_with(|| Loan::of(&self.buffer_pool.lent_bytes));
         loan.set(loan.bytes() + bytes);
         if self.buffer_pool.wants_checkpoint() {

@@ -223,7 +223,7 @@ impl State {
             }
             SchemaRecord::DropCollection(id) => {
                 if let Some(table) = shard.remove(*id) {
-                    self.set_aside.remove(*id, shard.id);
+                    self.damage.set_aside.remove(*id, shard.id);
                     self.measure(&table);
                     self.maintenance.dropped(table);
                 }

@@ -81,7 +81,7 @@ impl State {
         let Some(mark) = table.set_aside_mark() else {
             return;
         };
-        self.set_aside.add(table.id, table.shard);
+        self.damage.set_aside.add(table.id, table.shard);
         self.upcall(Upcall::SetAside {
             shard: table.shard,
             table: table.collection().name.to_string(),
@@ -93,7 +93,7 @@ impl State {
 
     /// Fails with XX001 if any shard of the node has taken the collection out of service (set it aside) after a failure.
     pub fn check_not_set_aside(&self, id: CollectionId) -> Result<()> {
-        if !self.set_aside.contains(id) {
+        if !self.damage.set_aside.contains(id) {
             return Ok(());
         }
         let tables = self.shards.values().filter_map(|shard| shard.table(id));

@@ -12,7 +12,6 @@ use std::sync::Arc;
 use nodedb_bridge::clock::{Clock, Snapshots};
 use nodedb_bridge::offload::Offload;
 use nodedb_bridge::request::Statement;
-use nodedb_bridge::set_aside::SetAsideList;
 use nodedb_bridge::upcall::Upcall;
 use nodedb_bridge::wake::Wake;
 use nodedb_types::{
@@ -68,10 +67,7 @@ pub struct State {
     pub upcalls_waiting: RefCell<VecDeque<Upcall>>,
     pub shards: BTreeMap<ShardId, Shard>,
     pub catalog: RefCell<BTreeMap<CollectionId, Arc<Collection>>>,
-    /// The tables that any core of the node has taken out of service after a failure.
-    pub set_aside: Arc<SetAsideList>,
-    /// The pages of tables that have failed their checksums since the start.
-    pub damaged_pages: RefCell<Vec<(ShardId, crate::store::extent::Extent, CollectionId)>>,
+    pub damage: super::damage::Damage,
     /// The timestamp at which an index was last added on this core. Pending rows validated before this time must be
     /// checked again, because the new index may reject them.
     pub index_added_ts: Cell<CommitTs>,

@@ -50,7 +50,7 @@ use crate::shard::intent::{
 use crate::shard::own::{OwnRows, Undone};
 use crate::shard::payload::PreparedAt;
 use crate::shard::table::Table;
-use crate::store::buffer_pool::Loan;
+
 use crate::store::row_log::pieces::Reservation;
 use crate::wal::reserve::Allowance;
 use crate::wal::{ChainId, Position, RecordKind};
@@ -83,9 +83,7 @@ pub struct Transaction {
     parts: RefCell<Rc<Vec<Part>>>,
     prepared_at: RefCell<Vec<PreparedAt>>,
     account: Option<Arc<MemoryAccount>>,
-    charged: Cell<usize>,
-    /// The memory that the buffer pool has given up for its rows.
-    pub loan: RefCell<Option<Loan>>,
+    pub memory: super::memory::TransactionMemory,
     /// Whether a client writes to this transaction statement by statement, so that it must track the rows that it has
     /// locked and written. False, for example, for a transaction recovered from the WAL.
     pub is_open: bool,
@@ -160,7 +158,7 @@ impl Drop for Preparing<'_> {
 impl Drop for Transaction {
     fn drop(&mut self) {
         if let Some(account) = &self.account {
-            account.release(self.charged.get());
+            account.release(self.memory.charged.get());
         }
     }
 }
@@ -200,8 +198,7 @@ impl Transaction {
             parts: RefCell::default(),
             prepared_at: RefCell::default(),
             account,
-            charged: Cell::new(0),
-            loan: RefCell::default(),
+            memory: Default::default(),
             is_open: false,
             own: RefCell::default(),
             indexes_seen: IndexesSeen::default(),
@@ -308,7 +305,7 @@ impl Transaction {
     pub fn charge(&self, bytes: usize) -> Result<()> {
         if let Some(account) = &self.account {
             account.charge(bytes)?;
-            self.charged.set(self.charged.get() + bytes);
+            self.memory.charged.set(self.memory.charged.get() + bytes);
         }
         Ok(())
     }
@@ -317,7 +314,7 @@ impl Transaction {
     pub fn release(&self, bytes: usize) {
         if let Some(account) = &self.account {
             account.release(bytes);
-            self.charged.set(self.charged.get() - bytes);
+            self.memory.charged.set(self.memory.charged.get() - bytes);
         }
     }
 

@@ -238,7 +238,7 @@ async fn recover_indexes(state: &Rc<State>) -> Result<()> {
         // A table that is set aside may lack indexes that it had.
         let is_set_aside = parts
             .iter()
-            .any(|(table, _)| state.set_aside.contains(table.id));
+            .any(|(table, _)| state.damage.set_aside.contains(table.id));
         if parts.len() < state.shards.len() && !is_set_aside {
             // Some shard never got it, so it was never public as a whole; or some shard has dropped the
             // collection already, and the others are about to.

@@ -360,3 +360,54 @@ fn a_write_whose_index_finds_no_memory_fails_before_it_is_logged() {
     let mut node = machine.start(2).unwrap();
     assert_eq!(node.all().unwrap(), before);
 }
+
+/// Inserts rows with scattered values, in one commit for each core.
+fn scatter(node: &mut Node, ids: std::ops::Range<i64>) {
+    let mut batches = BTreeMap::<_, Vec<_>>::new();
+    for id in ids {
+        let write = node.put(id, Some((id * 7919 % 100_003) as i32), "");
+        batches
+            .entry(node.core_of(write.shard))
+            .or_default()
+            .push(write);
+    }
+    for batch in batches.into_values() {
+        node.write(batch).unwrap().result.unwrap();
+    }
+}
+
+#[test]
+fn the_changes_of_a_large_insert_are_forgotten() {
+    let mut node = with_collection(&mut Machine::new(1, 4), 1);
+    scatter(&mut node, 0..3000);
+    (0..1000).for_each(|_| node.step());
+    let tables = node.cores[0]
+        .state
+        .shards
+        .values()
+        .flat_map(|shard| shard.tables());
+    assert!(tables.map(|table| table.history_bytes()).sum::<usize>() < 1000);
+}
+
+#[test]
+fn inserts_into_leaves_on_disk_are_buffered_and_survive_a_restart() {
+    let mut machine = Machine::new(2, 4);
+    (machine.page_faults, machine.faults.no_preload) = (false, true);
+    let mut node = with_collection(&mut machine, 1);
+    for step in index_steps(index_on_n(INDEX)) {
+        node.schema(step).unwrap().unwrap();
+    }
+    let mut end = 0;
+    for more in [4000, 60, 60, 60, 1000, 60] {
+        scatter(&mut node, end..end + more);
+        end += more;
+        assert!(more > 60 || node.cores[0].state.buffer_pool.buffered_bytes.get() > 0);
+        let below = (0..end).filter(|id| id * 7919 % 100_003 <= 30_000).count();
+        assert_eq!(node.count(INDEX, 0, 30_000).unwrap(), below as u64);
+        assert!(node.check().unwrap().is_empty());
+        checkpoint(&mut node).unwrap();
+        drop(node);
+        machine.restart(TearVariant::LoseUnsynced);
+        node = machine.start(1).unwrap();
+    }
+}

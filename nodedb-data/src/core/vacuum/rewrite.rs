@@ -29,8 +29,9 @@ impl Vacuum<'_> {
         self.free_unused(since).await?;
         self.await_dropped().await?;
         let is_target =
-            |id: CollectionId| targets.contains_key(&id) && !state.set_aside.contains(id);
+            |id: CollectionId| targets.contains_key(&id) && !state.damage.set_aside.contains(id);
         if state
+            .damage
             .set_aside
             .collections()
             .any(|id| targets.contains_key(&id))
