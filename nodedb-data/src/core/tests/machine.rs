@@ -564,7 +564,13 @@ impl Node {
 
     /// Whether a shard has taken the test collection out of service after a failure.
     pub fn is_set_aside(&self) -> bool {
-        self.cores[0].state.damage.set_aside.collections().next().is_some()
+        self.cores[0]
+            .state
+            .damage
+            .set_aside
+            .collections()
+            .next()
+            .is_some()
     }
 
     /// Runs a set query on every core at the snapshot `at`, and returns each core's reply.
