@@ -185,6 +185,9 @@ impl Driver {
             };
             // Before the cores can apply it: a read point must cover what they have applied.
             progress.fed.store(index, Ordering::SeqCst);
+            // The hashes of `CHECK CLUSTER` depend on the version.
+            let replica = &self.link.ends().replica;
+            replica.activate_version(self.position.version());
             self.link.feed(index, command);
             if let Some(Command::Step {
                 body: Body::Check, ..

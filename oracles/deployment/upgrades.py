@@ -63,6 +63,19 @@ def new_records(node):
     return sizes
 
 
+def check_nothing_is_erased(node):
+    """An old node would take erased values and removed audit rows for damage."""
+    eventually(node, "CREATE TABLE IF NOT EXISTS narrow AS SELECT 1 AS kept, 2 AS gone", [])
+    eventually(node, "ALTER TABLE narrow DROP COLUMN IF EXISTS gone", [])
+    for statement in "VACUUM FULL", "REMOVE AUDIT ROWS BEFORE 2":
+        try:
+            sql(node, statement)
+        except psycopg.errors.ObjectNotInPrerequisiteState:
+            continue
+        raise AssertionError(f"{statement} has run at cluster version 3")
+    eventually(node, "CHECK CLUSTER", [])
+
+
 def check(site):
     old = {"binary": site.old} if site.old else CAP
     first, second, third = nodes = site.cluster(3, **old)
@@ -95,6 +108,7 @@ def check(site):
     versions = "SELECT active_version, max_version FROM ndb_nodes ORDER BY id"
     eventually(second, versions, [(3, 3), (3, 4), (3, 4)])
     site.refused("needs cluster version 4", "serve", "--data-dir", "early", "--no-vote", *site.joining(second))
+    check_nothing_is_erased(second)
     # An absent node holds the version back too.
     first.kill()
     if site.is_long:

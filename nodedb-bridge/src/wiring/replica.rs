@@ -19,6 +19,9 @@ use crate::event::LowMark;
 use crate::set_aside::SetAsideList;
 use crate::wake::Wake;
 
+/// The cluster version that introduced `VACUUM FULL` and `REMOVE AUDIT ROWS`. An older node takes their results for damage.
+pub const ERASURE_VERSION: u16 = 4;
+
 /// A message from the Raft thread to a core. Messages arrive in the order of the Raft log, and `index` is the index of the
 /// log entry.
 #[derive(Clone, Debug)]

@@ -4,6 +4,7 @@
 
 use std::sync::Arc;
 
+use nodedb_bridge::replica::ERASURE_VERSION;
 use nodedb_bridge::space::Retainer;
 use nodedb_types::{Collection, Failure, Result, SqlState};
 
@@ -56,6 +57,7 @@ pub(super) async fn vacuum(
             .map(|()| notices);
     }
     session.check_leading("VACUUM FULL")?;
+    check_cluster_version(session, "VACUUM FULL")?;
     let scopes = match named.is_empty() && owns_all {
         true => vec![Scope::Database(worker.database())],
         false => tables
@@ -73,6 +75,19 @@ pub(super) async fn vacuum(
         deadline.check()?;
     }
     Ok(notices)
+}
+
+/// Fails with 55000 while the cluster may have a node that does not know `command` (R8).
+fn check_cluster_version(session: &Session, command: &str) -> Result<()> {
+    let cluster = session.worker.node.cluster();
+    if cluster.is_some_and(|own| own.replica.active_version() < ERASURE_VERSION) {
+        let message = format!("{command} needs cluster version {ERASURE_VERSION}");
+        return Err(
+            Failure::new(SqlState::ObjectNotInPrerequisiteState, message)
+                .with_hint("Upgrade all nodes first."),
+        );
+    }
+    Ok(())
 }
 
 fn warning(place: &str, hint: &str) -> Failure {
@@ -193,6 +208,7 @@ pub(super) async fn remove_audit_rows(
 ) -> Result<Execution> {
     session.check_alone(REMOVAL)?;
     session.check_writable(REMOVAL)?;
+    check_cluster_version(session, REMOVAL)?;
     let worker = &session.worker;
     let _alone = deadline.guard(worker.node.audit.removing.lock()).await?;
     if let Some((rows, write)) = deadline.guard(audit::plan_removal(worker, first)).await?? {

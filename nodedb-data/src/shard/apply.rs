@@ -369,7 +369,7 @@ impl Table {
     /// Whether the table still keeps data for old snapshots that [`Table::trim`] could release later.
     pub fn has_history(&self) -> bool {
         // The inserts of a commit have one entry in the history, but each has its own among the changes.
-self.history.borrow().oldest().is_some() || self.changes.borrow().remembered() > 0
+        self.history.borrow().oldest().is_some() || self.changes.borrow().remembered() > 0
     }
 
     /// The bytes of memory kept for old snapshots: old row versions and the record of changed rows.

@@ -1,6 +1,6 @@
 //! `CHECK CLUSTER`: hashes all rows at one entry of the Raft log. No later entry is applied meanwhile.
 
-use nodedb_bridge::replica::{Digest, FromCore};
+use nodedb_bridge::replica::{Digest, ERASURE_VERSION, FromCore};
 use nodedb_types::row::RowView;
 use nodedb_types::row::stub::{Reduced, is_stub, with_place, without};
 use nodedb_types::{Failure, Result};
@@ -31,11 +31,12 @@ fn hash_cells(row: &[u8], seed: u64) -> Result<u64> {
 
 impl State {
     pub(super) async fn send_digests(&self, replication: &Replication, index: u64) -> Result<()> {
+        let may_erase = replication.shared.active_version() >= ERASURE_VERSION;
         self.until_applied(replication).await;
         let mut tables = Vec::new();
         for shard in self.shards.values() {
             for table in shard.tables() {
-                tables.push(self.digest(shard, &table).await);
+                tables.push(self.digest(shard, &table, may_erase).await);
             }
         }
         let mut message = FromCore::Digests { index, tables };
@@ -48,7 +49,7 @@ impl State {
     }
 
     /// A row that cannot be read is left out, so the digest differs from those of other nodes.
-    async fn digest(&self, shard: &Shard, table: &Table) -> Digest {
+    async fn digest(&self, shard: &Shard, table: &Table, may_erase: bool) -> Digest {
         let mut digest = Digest {
             shard: shard.id,
             collection: table.id,
@@ -56,8 +57,11 @@ impl State {
             rows: 0,
             hash: 0,
         };
-        // Each node erases the values of dropped columns in its own time.
-        let dropped = table.collection().dropped_columns();
+        // Each node erases the values of dropped columns in its own time. Earlier cluster versions hash them.
+        let dropped = match may_erase {
+            true => table.collection().dropped_columns(),
+            false => Vec::new(),
+        };
         let mut from = Some(0);
         while let Some(first) = from {
             let rows = table.alive_from(first, PIECE);
