@@ -173,6 +173,24 @@ def salvage(ndb, data, rows):
     return "salvage: listed losses" if missing else "salvage: all rows"
 
 
+def vacuum_beside_damage(ndb):
+    """`VACUUM FULL` of a whole table passes the damaged rows of another one."""
+    with Server(ndb, cores=1) as server:
+        with psycopg.connect(server.url(), autocommit=True) as db:
+            db.execute("CREATE TABLE whole (id int); CREATE TABLE broken (id int, body text) WITH (shards = 1)")
+            db.execute("INSERT INTO broken VALUES (1, 'QZXJKWVYPLMH'), (2, ''), (3, '')")
+            db.execute("DELETE FROM broken WHERE id = 2")
+        server.stop()
+        for path in pathlib.Path(server.data_dir).glob("store/*"):
+            path.write_bytes(path.read_bytes().replace(b"XJKWVYP", b"YJKWVYP"))
+        server.start()
+        with psycopg.connect(server.url(), autocommit=True) as db:
+            warnings = []
+            db.add_notice_handler(lambda notice: warnings.append(notice.message_primary))
+            db.execute("VACUUM FULL whole")
+        assert any("damaged" in warning for warning in warnings), warnings
+
+
 def main():
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawTextHelpFormatter)
     parser.add_argument("--ndb", required=True)
@@ -181,6 +199,7 @@ def main():
     parser.add_argument("--seed", type=int, default=random.randrange(10**6))
     args = parser.parse_args()
     r, outcomes, failures = random.Random(args.seed), collections.Counter(), 0
+    vacuum_beside_damage(args.ndb)
     with tempfile.TemporaryDirectory() as name:
         folder = pathlib.Path(name)
         (rows, expected), data = make_originals(args.ndb, folder), folder / "data"

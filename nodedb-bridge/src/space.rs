@@ -135,6 +135,6 @@ pub enum Retainer {
     Streams,
     /// WAL that waits for the next backup, or files that are being copied.
     Backup,
-    /// A table that is set aside is not rewritten.
+    /// Damaged rows and tables that are set aside are not rewritten.
     SetAside,
 }

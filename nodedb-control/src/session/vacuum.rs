@@ -117,7 +117,7 @@ fn of_files(session: &Session, retained: &Retained) -> Vec<Failure> {
                 "Make a backup in a new place, run VACUUM FULL again, and delete the older backups.",
             ),
             Retainer::SetAside => warning(
-                "in a table that is set aside",
+                "in a table that is damaged or set aside",
                 "Restore the table or drop it, and delete its files in the folder set-aside.",
             ),
         });

@@ -7,7 +7,7 @@ use std::rc::Rc;
 
 use nodedb_bridge::space::{Retainer, VacuumTargets};
 use nodedb_types::schema::IndexState;
-use nodedb_types::{CollectionId, CommitTs, IndexId, Result};
+use nodedb_types::{CollectionId, CommitTs, IndexId, Result, SqlState};
 
 use super::{Vacuum, poll_pause};
 use crate::pace::UNITS_PER_TURN;
@@ -102,10 +102,14 @@ impl Vacuum<'_> {
                     still_read.extend(Some(segment).filter(exists));
                 }
                 Ok(false) => {}
-                Err(miss) => {
-                    miss.fetch().await?;
-                    continue;
-                }
+                Err(miss) => match miss.fetch().await {
+                    Ok(()) => continue,
+                    // The segment may belong to any table, so it must not fail the statement (N1).
+                    Err(failure) if failure.code() == SqlState::DataCorrupted => {
+                        self.report(Retainer::SetAside);
+                    }
+                    Err(failure) => return Err(failure),
+                },
             }
             from = segment + 1;
             self.pace(PAGE_UNITS).await?;
