@@ -191,6 +191,16 @@ def vacuum_beside_damage(ndb):
         assert any("damaged" in warning for warning in warnings), warnings
 
 
+def salvage_with_stored_settings(ndb):
+    """The settings of a database do not keep it from being dumped."""
+    with Server(ndb, cores=1) as server:
+        with psycopg.connect(server.url(), autocommit=True) as db:
+            db.execute("ALTER DATABASE nodedb SET default_transaction_read_only = on")
+        server.stop()
+        status, said = run(ndb, "salvage", server.data_dir, f"{server.folder}/salvaged")
+        assert status == 0, said
+
+
 def main():
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawTextHelpFormatter)
     parser.add_argument("--ndb", required=True)
@@ -200,6 +210,7 @@ def main():
     args = parser.parse_args()
     r, outcomes, failures = random.Random(args.seed), collections.Counter(), 0
     vacuum_beside_damage(args.ndb)
+    salvage_with_stored_settings(args.ndb)
     with tempfile.TemporaryDirectory() as name:
         folder = pathlib.Path(name)
         (rows, expected), data = make_originals(args.ndb, folder), folder / "data"

@@ -53,6 +53,13 @@ pub async fn run(salvage: &Salvage) -> Result<Exit> {
 
 /// Returns whether all databases were dumped.
 async fn dump_all(node: &Embedded, output: &Path) -> Result<bool> {
+    // The copy has the stored settings of the databases and the roles.
+    for setting in [
+        "SET statement_timeout = 0",
+        "SET default_transaction_read_only = off",
+    ] {
+        node.client().execute(setting, &[]).await?;
+    }
     let role = format!("salvage_{:x}", getrandom::u32()?);
     let password = format!("{:016x}{:016x}", getrandom::u64()?, getrandom::u64()?);
     node.client()
@@ -61,6 +68,8 @@ async fn dump_all(node: &Embedded, output: &Path) -> Result<bool> {
             &[],
         )
         .await?;
+    let unlimited = format!("ALTER ROLE {role} SET statement_timeout = 0");
+    node.client().execute(&unlimited, &[]).await?;
     let url = |database: &str| {
         format!(
             "postgres://{role}:{password}@{}/{database}",
