@@ -201,6 +201,15 @@ def salvage_with_stored_settings(ndb):
         assert status == 0, said
 
 
+def salvage_of_a_member(ndb):
+    """A salvage does not read the Raft log, so it must not claim to have all rows."""
+    with Server(ndb, cores=1) as server:
+        server.stop()
+        assert run(ndb, "cluster", "init", "--data-dir", server.data_dir)[0] == 0
+        status, said = run(ndb, "salvage", server.data_dir, f"{server.folder}/salvaged")
+        assert status == 1 and "Raft log" in said, said
+
+
 def main():
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawTextHelpFormatter)
     parser.add_argument("--ndb", required=True)
@@ -211,6 +220,7 @@ def main():
     r, outcomes, failures = random.Random(args.seed), collections.Counter(), 0
     vacuum_beside_damage(args.ndb)
     salvage_with_stored_settings(args.ndb)
+    salvage_of_a_member(args.ndb)
     with tempfile.TemporaryDirectory() as name:
         folder = pathlib.Path(name)
         (rows, expected), data = make_originals(args.ndb, folder), folder / "data"

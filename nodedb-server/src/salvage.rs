@@ -24,9 +24,14 @@ pub fn copy_readable(from: &Path, to: &Path) -> Result<Losses> {
         path: to,
         database: data_dir::random_word()?,
     };
-    let losses = with_io(IoChoice::Threads, async |io| {
+    let mut losses = with_io(IoChoice::Threads, async |io| {
         salvage::salvage(io, from, to, stored.space(), stored.shards).await
     })?;
+    // A cluster acknowledges a commit before it is in a WAL (R1).
+    if crate::cluster::is_member(from.path) {
+        let what = "the newest commits, which may be only in the Raft log or on other nodes";
+        losses.unknown.push(what.to_owned());
+    }
     let manifest = Manifest {
         database: format!("{:016x}", to.database),
         restored: true,
