@@ -173,6 +173,43 @@ def salvage(ndb, data, rows):
     return "salvage: listed losses" if missing else "salvage: all rows"
 
 
+def vacuum_beside_damage(ndb):
+    """`VACUUM FULL` of a whole table passes the damaged rows of another one."""
+    with Server(ndb, cores=1) as server:
+        with psycopg.connect(server.url(), autocommit=True) as db:
+            db.execute("CREATE TABLE whole (id int); CREATE TABLE broken (id int, body text) WITH (shards = 1)")
+            db.execute("INSERT INTO broken VALUES (1, 'QZXJKWVYPLMH'), (2, ''), (3, '')")
+            db.execute("DELETE FROM broken WHERE id = 2")
+        server.stop()
+        for path in pathlib.Path(server.data_dir).glob("store/*"):
+            path.write_bytes(path.read_bytes().replace(b"XJKWVYP", b"YJKWVYP"))
+        server.start()
+        with psycopg.connect(server.url(), autocommit=True) as db:
+            warnings = []
+            db.add_notice_handler(lambda notice: warnings.append(notice.message_primary))
+            db.execute("VACUUM FULL whole")
+        assert any("damaged" in warning for warning in warnings), warnings
+
+
+def salvage_with_stored_settings(ndb):
+    """The settings of a database do not keep it from being dumped."""
+    with Server(ndb, cores=1) as server:
+        with psycopg.connect(server.url(), autocommit=True) as db:
+            db.execute("ALTER DATABASE nodedb SET default_transaction_read_only = on")
+        server.stop()
+        status, said = run(ndb, "salvage", server.data_dir, f"{server.folder}/salvaged")
+        assert status == 0, said
+
+
+def salvage_of_a_member(ndb):
+    """A salvage does not read the Raft log, so it must not claim to have all rows."""
+    with Server(ndb, cores=1) as server:
+        server.stop()
+        assert run(ndb, "cluster", "init", "--data-dir", server.data_dir)[0] == 0
+        status, said = run(ndb, "salvage", server.data_dir, f"{server.folder}/salvaged")
+        assert status == 1 and "Raft log" in said, said
+
+
 def main():
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawTextHelpFormatter)
     parser.add_argument("--ndb", required=True)
@@ -181,6 +218,9 @@ def main():
     parser.add_argument("--seed", type=int, default=random.randrange(10**6))
     args = parser.parse_args()
     r, outcomes, failures = random.Random(args.seed), collections.Counter(), 0
+    vacuum_beside_damage(args.ndb)
+    salvage_with_stored_settings(args.ndb)
+    salvage_of_a_member(args.ndb)
     with tempfile.TemporaryDirectory() as name:
         folder = pathlib.Path(name)
         (rows, expected), data = make_originals(args.ndb, folder), folder / "data"
