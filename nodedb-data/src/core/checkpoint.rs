@@ -77,6 +77,8 @@ pub struct Checkpoint {
     pub older_bytes: Cell<u64>,
     /// `VACUUM FULL` wants the segments of the current WAL chain with lower numbers to be removed.
     pub switched_at: Cell<u32>,
+    /// The values of `switched_at` before which segments may still exist.
+    pub switches: RefCell<Vec<u32>>,
     /// Every shard here has a checkpoint of this start.
     is_checkpointed: Cell<bool>,
     pub stats: Cell<CheckpointStats>,

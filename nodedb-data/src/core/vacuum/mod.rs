@@ -34,6 +34,8 @@ const POLL_NS: u64 = 5_000_000;
 const PATIENCE_NS: u64 = 3_000_000_000;
 /// Further checkpoints that may remove WAL which a short transaction has needed.
 const LOG_RETRIES: usize = 3;
+/// The most WAL segments that were ended early and are retained. A retention counts only their used bytes (B2).
+const RETAINED_SWITCHES_MAX: usize = 8;
 /// Units for freeing a piece of a large value.
 const FREE_UNITS: u32 = 50;
 
@@ -172,6 +174,25 @@ impl Vacuum<'_> {
         Ok(())
     }
 
+    /// Reports the streams and backups if they retain too many segments that were ended early. Returns whether they do.
+    fn report_retained_switches(&self) -> bool {
+        let state = self.state;
+        let mut switches = state.checkpoint.switches.borrow_mut();
+        switches.retain(|first| state.wal().bytes_before(*first) > 0);
+        if switches.len() < RETAINED_SWITCHES_MAX {
+            return false;
+        }
+        let has_streams = state.kept_for_streams() > 0;
+        let has_backup = state.keeps_log_for_backups();
+        if has_streams {
+            self.report(Retainer::Streams);
+        }
+        if has_backup {
+            self.report(Retainer::Backup);
+        }
+        has_streams || has_backup
+    }
+
     /// Logs an empty record in a new segment. The next checkpoint then needs no earlier segment.
     async fn switch_log(&self) -> Result<()> {
         let (state, wal) = (self.state, self.state.wal());
@@ -180,11 +201,15 @@ impl Vacuum<'_> {
             payload: &[],
         };
         self.until(|| wal.has_room(record.encoded_bytes())).await?;
+        if self.report_retained_switches() {
+            return Ok(());
+        }
         // Change streams learn from the timestamp that the log is complete from here on.
         let followed = state.replication.as_ref().map(|own| own.newest());
         record.header.commit_ts = state.clock.now().max(followed.unwrap_or_default());
         let first = wal.switch_segment();
         state.checkpoint.switched_at.set(first);
+        state.checkpoint.switches.borrow_mut().push(first);
         let ticket = match &state.replication {
             Some(replication) => state.append_local(replication, &record),
             None => {
