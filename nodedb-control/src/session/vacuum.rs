@@ -58,6 +58,8 @@ pub(super) async fn vacuum(
     }
     session.check_leading("VACUUM FULL")?;
     check_cluster_version(session, "VACUUM FULL")?;
+    let turn = worker.node.space.vacuum_turn(deadline.claimant());
+    let _alone = deadline.guard(turn.lock()).await?;
     let scopes = match named.is_empty() && owns_all {
         true => vec![Scope::Database(worker.database())],
         false => tables

@@ -9,6 +9,7 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 
+use nodedb_bridge::share::Claimant;
 use nodedb_bridge::space::{Size, SpaceReport};
 use nodedb_expr::catalog::{Counted, Fields};
 use nodedb_types::access::{Authority, ObjectKind, Privilege};
@@ -28,6 +29,7 @@ pub struct State {
     /// The timestamp of the last request for `VACUUM FULL` that this node of a cluster has carried out, if it is known.
     /// The lock is held during that work.
     pub vacuuming: futures::lock::Mutex<Option<i64>>,
+    vacuum_turns: Mutex<BTreeMap<Claimant, Arc<futures::lock::Mutex<()>>>>,
     latest: Mutex<Arc<Measurement>>,
 }
 
@@ -42,6 +44,16 @@ pub struct Measurement {
 }
 
 impl State {
+    /// Returns the lock that a claimant holds during `VACUUM FULL`. So it has one place in the queues of the cores (B2).
+    pub fn vacuum_turn(&self, claimant: Claimant) -> Arc<futures::lock::Mutex<()>> {
+        let mut turns = self
+            .vacuum_turns
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner);
+        turns.retain(|_, turn| Arc::strong_count(turn) > 1);
+        turns.entry(claimant).or_default().clone()
+    }
+
     /// Keeps a measurement, unless a later one has finished first.
     pub fn publish(&self, measurement: Measurement) {
         let mut latest = self.latest.lock().unwrap_or_else(PoisonError::into_inner);
