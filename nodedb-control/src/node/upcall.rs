@@ -67,6 +67,7 @@ fn note_space(worker: &Worker, is_full: bool) {
             tracing::error!("the disk is full: writes fail until there is space, reads still work");
         }
     } else if cores.fetch_sub(1, Ordering::Relaxed) == 1 {
+        worker.node.space.renew_reserve();
         tracing::info!("disk space is available again: writes are accepted");
     }
 }

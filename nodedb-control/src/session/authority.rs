@@ -21,6 +21,7 @@ use nodedb_types::{ActorId, Collection, Failure, RelationName, Result, RoleId, S
 use super::Session;
 use crate::catalog::Snapshot;
 use crate::catalog::snapshot::SessionCatalog;
+use crate::node::space::charge_reserve;
 
 /// Fails with 42501 for a role that may not connect to the database.
 pub fn may_connect(catalog: &Snapshot, role: &Role) -> Result<()> {
@@ -313,6 +314,11 @@ impl Session {
     /// Fails with 42501 if the role may not run a utility statement. Some need a superuser, and others need the owner of
     /// the tables concerned.
     pub(super) fn may_run(&self, parsed: &Parsed) -> Result<()> {
+        if parsed.syntax.class == Class::Schema {
+            let tag = parsed.syntax.tag;
+            let frees = tag.starts_with("DROP") || tag.starts_with("TRUNCATE");
+            charge_reserve(&self.worker.node, self.claimant(), frees.then_some(0))?;
+        }
         let who = self.who();
         if who.is_superuser {
             return Ok(());

@@ -27,6 +27,7 @@ use super::body::{Body, Refusal, too_long};
 use super::request::Query;
 use nodedb_control::background::{BackgroundJob, JobContext};
 use nodedb_control::catalog::system;
+use nodedb_control::node::space::charge_reserve;
 use nodedb_control::node::{Counters, Worker};
 use nodedb_control::persist::store;
 use nodedb_control::session::Session;
@@ -144,6 +145,11 @@ async fn run(
     if body.text.len() > REPLY_BYTES_MAX {
         return Err(too_long(REPLY_BYTES_MAX).into());
     }
+    charge_reserve(
+        &session.worker().node,
+        session.claimant(),
+        Some(body.text.len()),
+    )?;
     let row = key.row(now_ms(session.worker()), Value::Text(body.text.clone()));
     let row = store::row_replace(system::REPLIES, &row)?;
     session.write_system(system::REPLIES, vec![row]).await?;

@@ -7,19 +7,25 @@ mod view;
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 
 use nodedb_bridge::share::Claimant;
 use nodedb_bridge::space::{Size, SpaceReport};
 use nodedb_expr::catalog::{Counted, Fields};
 use nodedb_types::access::{Authority, ObjectKind, Privilege};
-use nodedb_types::{Collection, CollectionId, Index, Value};
+use nodedb_types::{Collection, CollectionId, Failure, Index, Result, SqlState, Value};
 
 use super::Node;
 use crate::catalog::Snapshot;
 
 pub(super) use view::SpaceTable;
 pub use view::log_readers;
+
+/// The bytes that a role may add to the system tables while the disk is full. They come from the disk reserve.
+const RESERVE_BYTES_PER_ROLE: usize = 1 << 20;
+/// An estimate of what any statement adds, such as its row in the audit log.
+const STATEMENT_BYTES: usize = 8 << 10;
 
 /// What a node knows about its disk space.
 #[derive(Default)]
@@ -30,6 +36,8 @@ pub struct State {
     /// The lock is held during that work.
     pub vacuuming: futures::lock::Mutex<Option<i64>>,
     vacuum_turns: Mutex<BTreeMap<Claimant, Arc<futures::lock::Mutex<()>>>>,
+    /// The bytes that each role was charged since the disk became full.
+    reserve_used: Mutex<BTreeMap<Claimant, usize>>,
     latest: Mutex<Arc<Measurement>>,
 }
 
@@ -54,6 +62,14 @@ impl State {
         turns.entry(claimant).or_default().clone()
     }
 
+    /// Forgets the charges of [`charge_reserve`], because the disk has space again.
+    pub(super) fn renew_reserve(&self) {
+        self.reserve_used
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .clear();
+    }
+
     /// Keeps a measurement, unless a later one has finished first.
     pub fn publish(&self, measurement: Measurement) {
         let mut latest = self.latest.lock().unwrap_or_else(PoisonError::into_inner);
@@ -68,6 +84,27 @@ impl State {
             .unwrap_or_else(PoisonError::into_inner)
             .clone()
     }
+}
+
+/// On a full disk, charges a role for a statement that adds `bytes` to the system tables. `None` stands for any amount.
+/// Fails with 53100 beyond the role's share, so that a superuser can still free the disk (B2).
+pub fn charge_reserve(node: &Node, claimant: Claimant, bytes: Option<usize>) -> Result<()> {
+    if claimant == Claimant::Superuser || node.counters.disk_full.load(Ordering::Relaxed) == 0 {
+        return Ok(());
+    }
+    let mut all = node
+        .space
+        .reserve_used
+        .lock()
+        .unwrap_or_else(PoisonError::into_inner);
+    let used = all.entry(claimant).or_default();
+    let total = *used + STATEMENT_BYTES + bytes.unwrap_or(RESERVE_BYTES_PER_ROLE);
+    if total > RESERVE_BYTES_PER_ROLE {
+        return Err(Failure::new(SqlState::DiskFull, "the disk is full")
+            .with_hint("Until there is space, only a superuser can run this statement."));
+    }
+    *used = total;
+    Ok(())
 }
 
 /// Whether a role may see the sizes of all objects in all databases, and those of the node's own files.
