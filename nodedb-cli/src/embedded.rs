@@ -21,11 +21,19 @@ impl Embedded {
     /// Starts a node inside this process, listening on free ports of 127.0.0.1. Creates `data_dir` if it does not exist.
     pub async fn open(data_dir: &Path) -> Result<Embedded> {
         // What would be a line of a server's log is of interest here only when something is wrong.
-        Embedded::open_logging(data_dir, LevelFilter::WARN).await
+        Embedded::start(data_dir, LevelFilter::WARN, false).await
     }
 
-    /// Like [`Embedded::open`], with the least level of the lines that the node logs.
-    pub async fn open_logging(data_dir: &Path, level: LevelFilter) -> Result<Embedded> {
+    /// Like [`Embedded::open`], but the node logs nothing and lets nobody in without a password.
+    pub async fn open_private(data_dir: &Path) -> Result<Embedded> {
+        Embedded::start(data_dir, LevelFilter::OFF, true).await
+    }
+
+    async fn start(
+        data_dir: &Path,
+        level: LevelFilter,
+        requires_passwords: bool,
+    ) -> Result<Embedded> {
         log::start(&LogConfig {
             level,
             ..LogConfig::default()
@@ -42,6 +50,7 @@ impl Embedded {
             pg_port: 0,
             http_port: 0,
             native_port: 0,
+            requires_passwords,
             ..Config::default()
         };
         let node = Node::open_with(&config, Some(Arc::new(LocalFiles))).map_err(|failure| {

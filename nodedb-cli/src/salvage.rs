@@ -9,7 +9,6 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result};
 use clap::Args;
-use nodedb_server::log::LevelFilter;
 use nodedb_server::salvage::{Losses, LostRows, copy_readable};
 
 use crate::dump::{self, Dump};
@@ -37,8 +36,8 @@ pub async fn run(salvage: &Salvage) -> Result<Exit> {
     let path = output.join("report.txt");
     report(&losses, true, BufWriter::new(File::create(&path)?))?;
     report(&losses, false, std::io::stdout())?;
-    // Its warnings would be about the indexes and the log that the copy lacks.
-    let node = Embedded::open_logging(&copy, LevelFilter::OFF).await;
+    // Its warnings would be about the indexes and the log that the copy lacks. It may lack the superuser's password too.
+    let node = Embedded::open_private(&copy).await;
     let node = node.context("the catalog cannot be used, so only a backup can help")?;
     let dumped = dump_all(&node, output).await;
     node.close()?;

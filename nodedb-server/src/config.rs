@@ -60,6 +60,8 @@ pub struct Config {
     pub proxies: nodedb_protocol::proxies::Proxies,
     /// Whether clients may use TLS. It is false for a node that only its own process connects to.
     pub has_tls: bool,
+    /// Whether local clients need a password even if the superuser has none. It is for a node without a cluster.
+    pub requires_passwords: bool,
     /// The PEM file with the TLS certificate. Set it together with `tls_key`, or set neither to let the server generate a
     /// certificate.
     pub tls_cert: Option<PathBuf>,
@@ -623,6 +625,7 @@ impl Default for Config {
             unix_socket_dir: None,
             proxies: Default::default(),
             has_tls: false,
+            requires_passwords: false,
             tls_cert: None,
             tls_key: None,
             tls_client_ca: None,

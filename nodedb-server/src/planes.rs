@@ -572,6 +572,11 @@ fn scheduler(config: &Config, node: &nodedb_control::node::Node, pool: Pool) -> 
 /// Fails with 28000 if the node would listen on a non-loopback address without TLS or without a superuser password.
 pub(crate) fn check_listen(config: &Config, node: &nodedb_control::node::Node) -> Result<()> {
     if config.listen.is_loopback() {
+        // A node on a network trusts no client.
+        node.is_on_network.fetch_or(
+            config.requires_passwords,
+            std::sync::atomic::Ordering::Relaxed,
+        );
         return Ok(());
     }
     let refused = |why: &str| {
