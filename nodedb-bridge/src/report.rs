@@ -19,7 +19,7 @@ pub struct CoreReport {
     /// The tables that are set aside (out of service) because a shard of the node cannot load or replay them. The core may
     /// have only a placeholder for their definitions.
     pub set_aside: Vec<CollectionId>,
-    /// The tables in which a read of this core has found a damaged page. Their other rows are in use.
+    /// The tables of the node that are set aside, or in which a read has found a damaged page.
     pub damaged: Vec<CollectionId>,
     /// The number of rows in user collections on this core, not counting deleted rows.
     pub rows: u64,

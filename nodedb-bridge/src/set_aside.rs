@@ -17,6 +17,9 @@ pub struct SetAsideList {
     used: AtomicUsize,
 }
 
+/// Marks the entry of a table that is still in use, although a read has found a damaged page.
+const IN_USE: u64 = 1 << 63;
+
 fn pack(collection: CollectionId, shard: ShardId) -> u64 {
     (u64::from(collection.0) << 16) | u64::from(shard.0)
 }
@@ -35,7 +38,15 @@ impl Default for SetAsideList {
 impl SetAsideList {
     /// Records that a user table is set aside (out of service) in one shard. Only the core of that shard calls this.
     pub fn add(&self, collection: CollectionId, shard: ShardId) {
-        let entry = pack(collection, shard);
+        self.enter(pack(collection, shard));
+    }
+
+    /// Records that a read has found a damaged page of a table that stays in use. Call it once for a table and a shard.
+    pub fn add_damaged(&self, collection: CollectionId, shard: ShardId) {
+        self.enter(pack(collection, shard) | IN_USE);
+    }
+
+    fn enter(&self, entry: u64) {
         let takes = |slot: &AtomicU64| slot.compare_exchange(0, entry, SeqCst, SeqCst).is_ok();
         if let Some(at) = self.slots.iter().position(takes) {
             self.used.fetch_max(at + 1, SeqCst);
@@ -46,7 +57,7 @@ impl SetAsideList {
     /// that shard calls this.
     pub fn remove(&self, collection: CollectionId, shard: ShardId) {
         for slot in &self.slots[..self.used.load(SeqCst)] {
-            if slot.load(SeqCst) == pack(collection, shard) {
+            if slot.load(SeqCst) & !IN_USE == pack(collection, shard) {
                 slot.store(0, SeqCst);
             }
         }
@@ -54,10 +65,19 @@ impl SetAsideList {
 
     /// Returns the tables that are set aside (out of service). A table appears once for each shard that cannot use it.
     pub fn collections(&self) -> impl Iterator<Item = CollectionId> {
+        self.without(IN_USE)
+    }
+
+    /// Like [`SetAsideList::collections`], but includes the damaged tables that are still in use.
+    pub fn all_damaged(&self) -> impl Iterator<Item = CollectionId> {
+        self.without(0)
+    }
+
+    fn without(&self, flags: u64) -> impl Iterator<Item = CollectionId> {
         let entries = self.slots[..self.used.load(SeqCst)].iter();
         let entries = entries
             .map(|slot| slot.load(SeqCst))
-            .filter(|entry| *entry != 0);
+            .filter(move |entry| *entry != 0 && entry & flags == 0);
         entries.map(|entry| CollectionId((entry >> 16) as u32))
     }
 

@@ -151,6 +151,8 @@ async fn write(client: &Client, dump: &Dump, out: &mut impl Write) -> Result<Exi
     ask(client, SETTINGS).await?;
     // A role that does not see all rows is told so, and does not dump a part of them.
     ask(client, "SET row_security = off").await?;
+    // A timeout of the role or the database is meant for applications.
+    ask(client, "SET statement_timeout = 0").await?;
     // Every session reads these forms as the same values.
     ask(
         client,

@@ -86,7 +86,10 @@ async fn dump_all(node: &Embedded, output: &Path) -> Result<bool> {
         let name = escaped(name);
         let file = output.join(format!("{name}.sql"));
         match dump::run(&Dump::of_everything(url(&name), file.clone())).await {
-            Ok(_) => writeln!(std::io::stdout(), "wrote {}", file.display())?,
+            Ok(exit) => {
+                is_complete &= matches!(exit, Exit::Good);
+                writeln!(std::io::stdout(), "wrote {}", file.display())?;
+            }
             Err(error) => {
                 eprintln!("cannot dump the database {name}: {error:#}");
                 is_complete = false;

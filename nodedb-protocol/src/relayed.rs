@@ -49,7 +49,9 @@ pub async fn serve(
         Protocol::Http => {
             let requests = node.shared().relayed_http.get();
             // A full queue closes the connection.
-            let _ = requests.map(|requests| requests.try_send((stream, eviction)));
+            if let Some(requests) = requests {
+                let _ = requests.try_send((stream, eviction));
+            }
             return;
         }
     };

@@ -274,7 +274,7 @@ impl Shared {
         } else if busy_for > STALL_MAX {
             Some("its disk is stalled")
         } else if self.lacks_a_table(&cores) {
-            Some("it has set aside a table that another node has")
+            Some("a table is damaged or set aside here, and another node has it")
         } else if self.time.unix_ms().abs_diff(self.cluster_time_ms()) > CLOCK_OFFSET_MS_MAX {
             Some("its clock differs from those of the other nodes")
         } else if !cores.replica.is_promoted() && self.lag() > LAG_MAX {
@@ -285,10 +285,10 @@ impl Shared {
         }
     }
 
-    /// Whether a table is set aside here and not on some reachable node. One that all nodes lack is no reason to move the lead.
+    /// Whether a table is damaged here and not on some reachable node. One that all nodes lack is no reason to move the lead.
     fn lacks_a_table(&self, cores: &Cores) -> bool {
         let has_more = |other: &Vec<u32>| {
-            (cores.replica.set_aside.collections()).any(|own| !other.contains(&own.0))
+            (cores.replica.set_aside.all_damaged()).any(|own| !other.contains(&own.0))
         };
         self.peer_statuses(|status, _| status.set_aside.as_ref().is_some_and(has_more))
             .contains(&true)
@@ -308,7 +308,7 @@ impl Shared {
 
     pub fn status(&self) -> Status {
         let set_aside = |cores: Arc<Cores>| {
-            let ids = cores.replica.set_aside.collections().map(|id| id.0);
+            let ids = cores.replica.set_aside.all_damaged().map(|id| id.0);
             ids.collect()
         };
         // A borrow inside the struct expression would last until its end. `lag` borrows `applied` again, which deadlocks

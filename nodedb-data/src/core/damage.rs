@@ -46,15 +46,6 @@ impl State {
         });
     }
 
-    /// The existing tables in which a read of this core has found a damaged page. A table may appear several times.
-    pub fn damaged_tables(&self) -> Vec<CollectionId> {
-        let pages = self.damage.pages.borrow();
-        let tables = pages
-            .iter()
-            .filter_map(|(shard, _, id)| self.shards[shard].table(*id));
-        tables.map(|table| table.id).collect()
-    }
-
     async fn confine(&self, shard: ShardId, extent: Extent, cause: Failure) -> Result<()> {
         let shard = self.shard(shard)?;
         let is_this =
@@ -78,6 +69,13 @@ impl State {
         };
         let mut pages = self.damage.pages.borrow_mut();
         if pages.len() < REMEMBERED_MAX {
+            if !table.is_dropped()
+                && pages
+                    .iter()
+                    .all(|page| (page.0, page.2) != (shard.id, table.id))
+            {
+                self.damage.set_aside.add_damaged(table.id, shard.id);
+            }
             pages.push((shard.id, extent, table.id));
             self.upcall(Upcall::Damaged {
                 table: table.collection().name.to_string(),

@@ -595,7 +595,7 @@ fn report(state: &State, turns: Turns) -> CoreReport {
         indexes: state.known_indexes(),
         emitting: emitting(state),
         set_aside: state.damage.set_aside.collections().collect(),
-        damaged: state.damaged_tables(),
+        damaged: state.damage.set_aside.all_damaged().collect(),
         rows: tables.filter(|t| !t.id.is_system()).map(|t| t.rows()).sum(),
         requests: turns.requests,
         turns_cpu: turns.cpu,

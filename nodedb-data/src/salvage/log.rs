@@ -152,10 +152,20 @@ impl<'a> Log<'a> {
         let (stored, open) = checkpoint.map_or((Lsn(0), &[][..]), |own| {
             (own.root.lsn, &own.manifest.open[..])
         });
+        // A crash can leave copies for a table that has applied the records after all. They would undo its later changes.
+        let tables = checkpoint.iter().flat_map(|own| &own.manifest.tables);
+        let behind = tables.filter(|entry| {
+            entry
+                .set_aside
+                .as_ref()
+                .is_some_and(|mark| mark.has_skipped)
+        });
+        let behind = Vec::from_iter(behind.map(|entry| entry.collection.id));
         // The first pass has reported these.
         let known = &mut Vec::new();
         let mut skipped = async |record: &Record<'_>| match record.header.shard == shard
             && record.header.kind != RecordKind::Schema
+            && behind.contains(&record.header.collection)
         {
             true => self.apply(record, target, &mut pieces, losses).await,
             false => Ok(()),

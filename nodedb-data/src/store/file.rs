@@ -247,13 +247,16 @@ impl StoreFile {
         buf.fill(0);
         buf[..root.len()].copy_from_slice(root);
         let offset = sequence % 2 * BLOCK_BYTES as u64;
-        let (written, mut buf) = self.io.write_synced(self.file, offset, buf).await;
+        let (mut written, mut buf) = self.io.write_synced(self.file, offset, buf).await;
         if written.is_ok() {
-            // The checkpoint counts even if this fails, and the next root goes to this block first.
-            (_, buf) = self
+            (written, buf) = self
                 .io
                 .write(self.file, BLOCK_BYTES as u64 - offset, buf)
                 .await;
+            // The checkpoint counts without its copy, and the next root goes to this block first.
+            if matches!(written, Err(error) if error.kind == IoErrorKind::NoSpace) {
+                written = Ok(());
+            }
         }
         self.io.recycle(buf);
         written

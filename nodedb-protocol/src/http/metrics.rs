@@ -270,9 +270,7 @@ type PerCore = (
 );
 
 fn damaged_tables(out: &mut String, reports: &[CoreReport]) {
-    let tables = reports
-        .iter()
-        .flat_map(|own| own.set_aside.iter().chain(&own.damaged));
+    let tables = reports.iter().flat_map(|own| &own.damaged);
     let count = std::collections::BTreeSet::from_iter(tables).len();
     head(
         out,

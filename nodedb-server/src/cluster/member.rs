@@ -238,7 +238,19 @@ impl Supervisor {
         // The inventory describes the files that are about to be replaced. The next start makes one of the new files.
         crate::data_dir::remove_inventory(&self.setup.config.data_dir)?;
         let installed = snapshot.run();
-        installed.map_err(|e| cannot("cannot install the snapshot", &e))
+        installed.map_err(|e| cannot("cannot install the snapshot", &e))?;
+        // The snapshot includes the changes that damaged tables have skipped here.
+        match std::fs::remove_dir_all(
+            self.setup
+                .config
+                .data_dir
+                .join(nodedb_data::shard::set_aside::FOLDER),
+        ) {
+            Err(e) if e.kind() != std::io::ErrorKind::NotFound => {
+                Err(cannot("cannot remove the folder set-aside", &e))
+            }
+            _ => Ok(()),
+        }
     }
 
     /// Opens the planes as a follower.

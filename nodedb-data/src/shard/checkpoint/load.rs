@@ -90,7 +90,10 @@ pub async fn load(
     reader.finish()?;
     shard.restore_lsn(root.lsn);
     let store = &shard.store;
-    store.sequence.set(root.sequence);
+    // If only the copy of the root is valid, the next root must not overwrite that block first.
+    let original = &file.read_roots().await?[root.sequence as usize % 2];
+    let is_copy = Root::decode(original, root.database, root.shard).is_none();
+    store.sequence.set(root.sequence + u64::from(is_copy));
     store.replay_from.set(Some((root.chain, root.from)));
     *store.manifest.borrow_mut() = root.manifest.iter().map(|&p| file.own(p)).collect();
     let index_snapshots = parts.len() as u64;
