@@ -23,7 +23,11 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use nodedb_types::limits::CONSUMER_LOG_BYTES_MAX;
 
 use crate::core::state::State;
+use crate::wal::reserve::PIECES;
 use crate::wal::{Chain, Position};
+
+/// Lack of space never reduces the log that is retained for backups below this, in bytes.
+const BACKUP_LOG_BYTES_MIN: u64 = 8 << 20;
 
 /// Tracks how much of a core's current WAL chain the change streams still need.
 pub struct Retention {
@@ -116,10 +120,18 @@ impl State {
     }
 
     /// The most bytes of log that wait for the next backup. Others need the disk, too.
+    ///
+    /// A full disk still retains half the size of its reserve, so that a working archive gets no gap. That is less than
+    /// deletions may take from the reserve.
     fn kept_for_backups(&self) -> u64 {
+        let wal = self.wal();
+        let reserved = wal
+            .reserve()
+            .map_or(0, |reserve| reserve.piece_bytes * PIECES as u64);
+        let floor = BACKUP_LOG_BYTES_MIN.max(reserved / 2);
         self.config
             .backup_log_bytes
-            .min(self.wal().free_bytes() / 4)
+            .min(floor.max(wal.free_bytes() / 4))
     }
 
     /// Returns the earliest position in this core's current WAL chain that change streams or backups still need.
