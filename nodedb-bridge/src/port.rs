@@ -404,9 +404,20 @@ pub struct BackupStatus {
     pub stored_ms: u64,
     /// The archive has every commit that is older than this. It is 0 without an archive.
     pub archive_lag_ms: u64,
-    pub archive_failures: u64,
+    pub archive: ArchiveCounts,
     /// How often a backup or the archive could not continue its log, and left a period that cannot be restored.
     pub gaps: u64,
+}
+
+/// What the archive has done since the start. The times are Unix times in milliseconds.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub struct ArchiveCounts {
+    /// The rounds that have stored something.
+    pub stored: u64,
+    pub last_stored_ms: Option<u64>,
+    /// The steps that have failed.
+    pub failed: u64,
+    pub last_failed_ms: Option<u64>,
 }
 
 /// The summary of a finished backup.

@@ -100,6 +100,11 @@ pub async fn make(client: &Client, backup: &Backup) -> Result<Exit> {
     Ok(Exit::Good)
 }
 
+fn warn(warning: String) {
+    // Without a standard error there is nobody to tell.
+    let _ = writeln!(std::io::stderr(), "ndb: WARNING: {warning}");
+}
+
 /// Restores a backup into a data directory.
 pub fn restore(restore: &Restore) -> Result<Exit> {
     let moment = match &restore.to {
@@ -107,7 +112,7 @@ pub fn restore(restore: &Restore) -> Result<Exit> {
         None => Moment::Newest,
     };
     let storage = restore.key.storage(&restore.backup)?;
-    let until = backup::restore(&storage, &restore.data_dir, moment)?;
+    let until = backup::restore(&storage, &restore.data_dir, moment, &warn)?;
     writeln!(
         std::io::stdout(),
         "restored to commit {until}; serve it with ndb serve --data-dir {}",
@@ -122,7 +127,7 @@ pub fn restore(restore: &Restore) -> Result<Exit> {
 
 /// Runs `ndb backups`, which prints the periods that can be restored.
 pub fn list(list: &List) -> Result<Exit> {
-    let summaries = backup::summaries(&list.key.storage(&list.backup)?)?;
+    let summaries = backup::summaries(&list.key.storage(&list.backup)?, &warn)?;
     let mut out = std::io::stdout().lock();
     let periods = summaries.iter().flat_map(|summary| summary.periods.clone());
     for (since, until) in backup::joined(periods.collect()) {

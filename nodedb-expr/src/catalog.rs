@@ -248,6 +248,7 @@ pub enum Counted<'a> {
 /// Identifies a system view whose rows come from the running node, such as `pg_locks` or `pg_cursors`.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum StateView {
+    Archiver,
     Checkpoints,
     Cursors,
     Locks,

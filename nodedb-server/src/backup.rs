@@ -9,11 +9,13 @@ mod node;
 pub mod settings;
 mod storage;
 
+use std::cmp::Reverse;
 use std::fs;
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
 use nodedb_data::backup::check::{self, Findings};
+use nodedb_data::backup::contents::Base;
 use nodedb_data::backup::mark::{self, Ends};
 use nodedb_data::backup::restore::Backup;
 use nodedb_data::core::run::IoChoice;
@@ -26,6 +28,12 @@ use crate::data_dir::{self, Manifest, refuse_url, with_io};
 pub use encryption::Keys;
 pub(crate) use node::NodeBackups;
 pub use storage::Storage;
+
+/// A restore tries so many bases of each backup. If the log is damaged, all older bases fail too, and each takes longer.
+const BASES_TRIED_MAX: usize = 2;
+
+/// Receives the warnings about damage that a command works around.
+pub type Warn<'a> = &'a dyn Fn(String);
 
 /// Reads the WAL positions that the last backup of this data directory reached.
 pub(crate) fn mark(data_dir: &Path) -> Result<Ends> {
@@ -66,10 +74,20 @@ pub struct Summary {
 }
 
 /// Opens the backups at a location. Fails with 55000 if there is none, or if they are of different databases.
-fn open_all(storage: &Storage) -> Result<Vec<Backup>> {
-    let mut backups = storage.backups()?;
+/// Unreadable ones are skipped, unless there is no other.
+fn open_all(storage: &Storage, warn: Warn<'_>) -> Result<Vec<Backup>> {
+    let (mut backups, unreadable) = storage.backups()?;
     // The archive of a former node has an empty list while it is removed.
     backups.retain(|backup| backup.contents.manifest().is_some());
+    for failure in unreadable {
+        if backups.is_empty() {
+            return Err(failure);
+        }
+        warn(format!(
+            "{}; skipping this archive, which may have newer commits than the others",
+            failure.message()
+        ));
+    }
     let what = match backups.first().map(|first| first.contents.database) {
         None => "is not a backup, or the backup is incomplete",
         Some(first) if backups.iter().all(|other| other.contents.database == first) => {
@@ -85,14 +103,14 @@ fn open_all(storage: &Storage) -> Result<Vec<Backup>> {
 }
 
 /// Describes the backups at a location. It reads only their main lists.
-pub fn summaries(storage: &Storage) -> Result<Vec<Summary>> {
+pub fn summaries(storage: &Storage, warn: Warn<'_>) -> Result<Vec<Summary>> {
     let summary = |Backup { objects, contents }| Summary {
         location: objects.location().to_owned(),
         bases: contents.bases.len(),
         bytes: contents.bytes(),
         periods: contents.ranges(),
     };
-    Ok(open_all(storage)?.into_iter().map(summary).collect())
+    Ok(open_all(storage, warn)?.into_iter().map(summary).collect())
 }
 
 /// Joins the periods that overlap, and returns them in their order.
@@ -109,15 +127,17 @@ pub fn joined(mut periods: Vec<(CommitTs, CommitTs)>) -> Vec<(CommitTs, CommitTs
 }
 
 /// Returns the newest moment in an archive, or `None` if it is still empty. Fails if a server with this data directory
-/// could not continue it.
+/// could not continue it, or if one of its lists is unreadable.
 pub fn newest_archived(storage: &Storage, data_dir: &Path) -> Result<Option<CommitTs>> {
     let database = match fs::read_to_string(data_dir.join("manifest")) {
         Ok(text) => data_dir::read_manifest(data_dir, &text)?.database_id()?,
         Err(_) => 0,
     };
-    storage.check_usable(database)?;
-    let ranges = storage
-        .backups()?
+    if let Some(unreadable) = storage.check_usable(database)?.pop() {
+        return Err(unreadable);
+    }
+    let (backups, _) = storage.backups()?;
+    let ranges = backups
         .into_iter()
         .filter_map(|backup| backup.contents.range());
     Ok(ranges.map(|(_, until)| until).max())
@@ -165,10 +185,11 @@ impl Moment {
 
 /// Restores a backup into a new or empty data directory, and returns the last commit that was restored. Background jobs in
 /// the restored copy are held until `RESUME JOBS`.
-pub fn restore(storage: &Storage, data_dir: &Path, to: Moment) -> Result<CommitTs> {
+///
+/// After damage it tries the other bases and archives that cover the same moment.
+pub fn restore(storage: &Storage, data_dir: &Path, to: Moment, warn: Warn<'_>) -> Result<CommitTs> {
     refuse_url(data_dir)?;
-    let database = crate::data_dir::random_word()?;
-    let backups = open_all(storage)?;
+    let backups = open_all(storage, warn)?;
     let periods = joined(
         backups
             .iter()
@@ -176,20 +197,51 @@ pub fn restore(storage: &Storage, data_dir: &Path, to: Moment) -> Result<CommitT
             .collect(),
     );
     let until = to.commit(&periods);
+    let mut candidates = Vec::new();
+    for backup in &backups {
+        let bases = backup.contents.bases_for(until).rev().take(BASES_TRIED_MAX);
+        candidates.extend(bases.map(|base| (backup, base)));
+    }
     // The newest base needs the least log.
-    let base_time = |backup: &&Backup| backup.contents.base_for(until).map(|base| base.since);
-    let backup = backups
-        .iter()
-        .max_by_key(base_time)
-        .expect("there is a backup");
-    let stored = manifest_of(backup)?;
-    if base_time(&backup).is_none() {
+    candidates.sort_by_key(|(_, base)| Reverse(base.since));
+    let Some((last, last_base)) = candidates.pop() else {
+        // A backup of another format is refused as such.
+        manifest_of(&backups[0])?;
         let shown = |(since, until)| format!("from {} to {}", with_time(since), with_time(until));
         let periods: Vec<String> = periods.into_iter().map(shown).collect();
         let message = "the backup does not cover the requested point in time";
         let detail = format!("The backup covers the time {}.", periods.join(", and "));
         return Err(Failure::new(SqlState::InvalidParameterValue, message).with_detail(detail));
+    };
+    for (backup, base) in candidates {
+        match restore_base(backup, base, data_dir, until) {
+            Err(failure) if failure.code() == SqlState::DataCorrupted => {
+                warn(format!("{}; trying another full backup", failure.message()))
+            }
+            restored => return restored,
+        }
     }
+    restore_base(last, last_base, data_dir, until).map_err(|failure| {
+        // An earlier moment lacks commits, so the operator must choose it.
+        let ends = backups
+            .iter()
+            .flat_map(|backup| backup.contents.ranges())
+            .map(|(_, end)| end);
+        match ends.filter(|end| *end < until).max() {
+            Some(end) if failure.code() == SqlState::DataCorrupted && failure.hint().is_none() => {
+                failure.with_hint(format!(
+                    "Another backup here reaches {}. Restore it with --to {end}.",
+                    time_of(end)
+                ))
+            }
+            _ => failure,
+        }
+    })
+}
+
+/// Restores one base and its log up to `until`. After a failure the data directory is empty again.
+fn restore_base(backup: &Backup, base: Base, data_dir: &Path, until: CommitTs) -> Result<CommitTs> {
+    let (stored, database) = (manifest_of(backup)?, data_dir::random_word()?);
     with_io(IoChoice::Threads, async |io| {
         let manifest = Manifest {
             database: format!("{database:016x}"),
@@ -198,7 +250,7 @@ pub fn restore(storage: &Storage, data_dir: &Path, to: Moment) -> Result<CommitT
         };
         let _lock = data_dir::open_empty(data_dir)?;
         let restored = backup
-            .restore(io, data_dir, manifest.shards, database, until)
+            .restore(io, data_dir, manifest.shards, database, base, until)
             .await;
         // The manifest comes last: without it no server takes the folder for a data directory.
         match restored.and_then(|()| data_dir::write_manifest(data_dir, &manifest)) {
@@ -249,7 +301,7 @@ pub fn check(storage: &Storage) -> Result<Findings> {
         ));
     }
     if all.problems.is_empty() {
-        for backup in open_all(storage)? {
+        for backup in open_all(storage, &drop)? {
             manifest_of(&backup)?;
         }
     }
@@ -315,7 +367,7 @@ mod tests {
         fs::write(backup.join("data-manifest"), manifest).unwrap();
         fs::write(backup.join("backup.list"), list).unwrap();
         let backup = Storage::new(Location::Local(backup), Keys::default());
-        let restored = restore(&backup, &data, Moment::Newest).map(drop);
+        let restored = restore(&backup, &data, Moment::Newest, &drop).map(drop);
         for refused in [restored, check(&backup).map(drop)] {
             let failure = refused.unwrap_err();
             assert_eq!(failure.code(), SqlState::FormatVersion);

@@ -23,7 +23,7 @@ use serde::{Deserialize, Serialize};
 pub const FORMAT: u32 = 9;
 
 /// The entries that a file system or a storage system puts into a new volume. A directory with only these counts as empty.
-const VOLUME_ENTRIES: [&str; 4] = ["lost+found", ".snapshot", ".snapshots", ".zfs"];
+pub(crate) const VOLUME_ENTRIES: [&str; 4] = ["lost+found", ".snapshot", ".snapshots", ".zfs"];
 
 /// The contents of a data directory's `manifest` file: the parameters that the directory was created with.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]

@@ -148,10 +148,11 @@ impl Planes {
         let raft_ends = raft_ends.transpose().map_err(no_rings)?;
         let replica = raft_ends.as_ref().map(|ends| ends.replica.clone());
         let io = io_choice(config.io)?;
+        let reserve = crate::reserve::open(&data_dir.path, config.disk_reserve);
         let shared = Shared {
             clock: clock.clone(),
             snapshots: snapshots.clone(),
-            reserve: Some(crate::reserve::open(&data_dir.path, config.disk_reserve)),
+            reserve: Some(reserve.clone()),
             read_only: ReadOnlyFlag::default(),
             watermarks: LogWatermarks::after_backup(layout.cores, backup::mark(&data_dir.path)?),
         };
@@ -201,6 +202,7 @@ impl Planes {
             &config.backups,
             keys,
             source.clone(),
+            reserve,
             io,
             pool.clone(),
             node.clock.clone(),

@@ -167,6 +167,7 @@ impl SessionTables for Registry {
                 let activity = self.activity(SessionId(u64::from(process_id as u32)));
                 activity.map_or_else(Vec::new, |own| own.listed.rows(view))
             }
+            StateView::Archiver => vec![monitor::archiver(&node)],
             StateView::Checkpoints => vec![monitor::checkpoints(&node)],
             StateView::Wal => vec![monitor::wal(&node)],
             StateView::Replication => monitor::replication(&node, &reader.who),

@@ -174,6 +174,20 @@ pub(super) fn wal(node: &Node) -> Fields {
     ]
 }
 
+/// The row of `pg_stat_archiver`.
+pub(super) fn archiver(node: &Node) -> Fields {
+    let status = node.backups.get().map(|backups| backups.status());
+    let counts = status.unwrap_or_default().archive;
+    let time = |ms: Option<u64>| ms.map_or(Value::Null, |ms| Value::TimestampTz(ms as i64 * 1000));
+    vec![
+        ("archived_count", Value::Int8(counts.stored as i64)),
+        ("last_archived_time", time(counts.last_stored_ms)),
+        ("failed_count", Value::Int8(counts.failed as i64)),
+        ("last_failed_time", time(counts.last_failed_ms)),
+        ("stats_reset", Value::TimestampTz(node.started_us)),
+    ]
+}
+
 /// The row of `pg_stat_database` with `datid` 0. All databases share the buffer pools and the temporary files.
 pub(super) fn shared_by_databases(node: &Node, reader: &Authority) -> Fields {
     let mut row: Fields = vec![("datid", Value::Int8(0))];

@@ -5,7 +5,6 @@
 
 use std::path::Path;
 use std::rc::Rc;
-use std::sync::Arc;
 
 use nodedb_types::{CommitTs, CoreId, Failure, Result, ShardId, SqlState};
 
@@ -13,13 +12,14 @@ use super::check::check_shard;
 use super::contents::{Base, Contents, Listed, LogEnd, LogFile};
 use super::file::Reader;
 use super::log::{LogCopy, LogFiles};
-use super::make::{Cut, Task, put_root};
+use super::make::{Cut, Source, Task, put_root};
 use super::name::Name;
 use super::objects::{Upload, piece_bytes, remove_where};
 use super::restore::stream_retention;
-use super::{check_wanted, damaged};
+use super::{Wanted, damaged};
 use crate::io::IoHandle;
 use crate::shard::manifest::Root;
+use crate::wal::watermarks::Hold;
 
 /// How often a follower asks for its closed timestamp while that is older than its checkpoints.
 const CUTS_MAX: usize = 30;
@@ -36,7 +36,12 @@ pub struct NewBase {
 }
 
 /// Takes the next base of the backup whose main list is `contents`. On failure, removes the files that it has written.
-pub async fn take(io: &Rc<IoHandle>, task: &Task, contents: &Contents) -> Result<NewBase> {
+pub async fn take(
+    io: &Rc<IoHandle>,
+    task: &Task,
+    contents: &Contents,
+    wanted: Wanted<'_>,
+) -> Result<NewBase> {
     let source = &task.source;
     assert_eq!(
         contents.database, source.database,
@@ -48,17 +53,14 @@ pub async fn take(io: &Rc<IoHandle>, task: &Task, contents: &Contents) -> Result
         remove_where(&*task.objects, |name, _| name.base() >= Some(number))?;
     }
     let mut upload = Upload::begin(&task.objects)?;
-    let (log_hold, _extent_hold) = (
+    let (log_hold, extent_hold) = (
         source.watermarks.hold_log(),
         source.watermarks.hold_extents(),
     );
     task.cores.checkpoint(&task.cancelled)?;
     let roots = source.read_roots(io).await?;
-    if roots.iter().any(|root| root.chain.epoch != source.epoch) {
-        return Err(Failure::internal(
-            "a shard without a checkpoint of this start",
-        ));
-    }
+    let held = hold_roots(io, source, &roots).await?;
+    drop(extent_hold);
     let since = roots
         .iter()
         .map(|root| root.clock)
@@ -71,7 +73,7 @@ pub async fn take(io: &Rc<IoHandle>, task: &Task, contents: &Contents) -> Result
         base: number,
         piece,
     };
-    let mut log = LogFiles::new(&mut upload, &name, Arc::clone(&task.cancelled));
+    let mut log = LogFiles::new(&mut upload, &name, wanted);
     let mut copy = LogCopy::from_base(io, source, &roots);
     if stream_retention(io, &source.shard_path(ShardId::CATALOG), &roots[0]).await? > 0 {
         copy.copy_retained(&mut log).await?;
@@ -89,15 +91,15 @@ pub async fn take(io: &Rc<IoHandle>, task: &Task, contents: &Contents) -> Result
     }
     drop(log_hold);
 
-    for root in &roots {
+    for (root, (size, hold)) in roots.iter().zip(held) {
         let path = source.shard_path(root.shard);
-        let problems = check_shard(io, &path, root.shard, root, &task.cancelled).await?;
+        let problems = check_shard(io, &path, root.shard, root, wanted).await?;
         if let Some(problem) = problems.first() {
             return Err(damaged(&path, problem));
         }
         let shard = root.shard;
         let put = |piece, bytes| {
-            check_wanted(&task.cancelled)?;
+            wanted()?;
             upload.put(
                 Name::Shard {
                     base: number,
@@ -107,7 +109,10 @@ pub async fn take(io: &Rc<IoHandle>, task: &Task, contents: &Contents) -> Result
                 bytes,
             )
         };
-        files.files.extend(copy_shard(io, &path, root, put).await?);
+        files
+            .files
+            .extend(copy_shard(io, &path, root, size, put).await?);
+        drop(hold);
     }
     let list = upload.put(Name::BaseList { base: number }, files.encode().into_bytes())?;
     upload.keep();
@@ -129,6 +134,28 @@ pub async fn take(io: &Rc<IoHandle>, task: &Task, contents: &Contents) -> Result
     })
 }
 
+/// Holds the extents of each root. Returns each guard with the present size of the shard's file: what is written behind
+/// that end belongs to later checkpoints.
+async fn hold_roots(
+    io: &Rc<IoHandle>,
+    source: &Source,
+    roots: &[Root],
+) -> Result<Vec<(u64, Hold)>> {
+    let mut held = Vec::new();
+    for root in roots {
+        if root.chain.epoch != source.epoch {
+            return Err(Failure::internal(
+                "a shard without a checkpoint of this start",
+            ));
+        }
+        let reader = open_shard(io, &source.shard_path(root.shard)).await?;
+        let hold = source.watermarks.hold_root(root.shard, root.sequence);
+        held.push((reader.size().await?, hold));
+        reader.close().await?;
+    }
+    Ok(held)
+}
+
 /// Returns a cut at `since` or later. A follower's checkpoints may hold commits that are not closed yet.
 fn cut_from(task: &Task, since: CommitTs) -> Result<Cut> {
     for _ in 0..CUTS_MAX {
@@ -141,17 +168,20 @@ fn cut_from(task: &Task, since: CommitTs) -> Result<Cut> {
     Err(Failure::new(SqlState::CannotConnectNow, message))
 }
 
-/// Copies a shard's file with this root alone. `put` stores the piece with the given number.
+async fn open_shard(io: &Rc<IoHandle>, path: &Path) -> Result<Reader> {
+    let reader = Reader::open(io, path).await?;
+    reader.ok_or_else(|| damaged(path, "the file is missing"))
+}
+
+/// Copies the first `size` bytes of a shard's file with this root alone. `put` stores the piece with the given number.
 async fn copy_shard(
     io: &Rc<IoHandle>,
     path: &Path,
     root: &Root,
+    size: u64,
     mut put: impl FnMut(u32, Vec<u8>) -> Result<Listed>,
 ) -> Result<Vec<Listed>> {
-    let reader = Reader::open(io, path).await?;
-    let mut reader = reader.ok_or_else(|| damaged(path, "the file is missing"))?;
-    // What is written behind this end from now on belongs to later checkpoints.
-    let mut left = reader.size().await?;
+    let (mut reader, mut left) = (open_shard(io, path).await?, size);
     let (mut files, mut piece) = (Vec::new(), Vec::new());
     while left > 0 {
         let bytes = reader.next().await?;

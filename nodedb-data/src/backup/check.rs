@@ -3,14 +3,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::rc::Rc;
-use std::sync::atomic::AtomicBool;
 
 use nodedb_types::{Lsn, Result, ShardId, SqlState};
 
 use super::contents::Listed;
 use super::file::{self, Reader};
 use super::objects::{Objects, read_contents, read_pieces, read_sublist};
-use super::{check_wanted, damaged};
+use super::{Wanted, damaged};
 use crate::inventory;
 use crate::io::{AlignedBuf, IoError, IoErrorKind, IoHandle};
 use crate::shard::manifest::{Manifest, PageGroups, Root, missing_for};
@@ -136,8 +135,7 @@ pub async fn check_data(
         findings.add(&path, problems);
         if let Some(root) = root {
             lsns.insert(shard, root.lsn);
-            let cancelled = AtomicBool::new(false);
-            let problems = check_shard(io, &path, shard, &root, &cancelled).await?;
+            let problems = check_shard(io, &path, shard, &root, &|| Ok(())).await?;
             findings.add(&path, problems);
             roots.push(root);
         }
@@ -238,12 +236,12 @@ pub async fn check_shard(
     path: &Path,
     shard: ShardId,
     root: &Root,
-    cancelled: &AtomicBool,
+    wanted: Wanted<'_>,
 ) -> Result<Vec<String>> {
     let file = OpenFile::open(io, path, shard).await?;
     let mut check = CheckShard {
         file,
-        cancelled,
+        wanted,
         problems: Vec::new(),
     };
     let checked = check.root(root).await;
@@ -254,7 +252,7 @@ pub async fn check_shard(
 
 struct CheckShard<'a> {
     file: OpenFile,
-    cancelled: &'a AtomicBool,
+    wanted: Wanted<'a>,
     problems: Vec<String>,
 }
 
@@ -315,11 +313,15 @@ impl CheckShard<'_> {
                     continue;
                 };
                 let what = format!("of the index \"{}\"", index.definition.name);
+                let known = self.problems.len();
                 if let Some(pages) = &index_snapshot.pages {
                     self.pages(pages, &what).await?;
                 }
                 for extent in index_snapshot.parts.iter().flat_map(|(_, extents)| extents) {
                     self.extent(*extent, &what).await?;
+                }
+                for problem in &mut self.problems[known..] {
+                    problem.push_str("; REINDEX INDEX repairs it");
                 }
             }
         }
@@ -367,7 +369,7 @@ impl CheckShard<'_> {
 
     /// The bytes of an extent; `None` when they are not what was written.
     async fn extent(&mut self, extent: Extent, what: &str) -> Result<Option<AlignedBuf>> {
-        check_wanted(self.cancelled)?;
+        (self.wanted)()?;
         match self.file.read(extent).await {
             Ok(bytes) => Ok(Some(bytes)),
             Err(failure) if failure.code() == SqlState::DataCorrupted => {

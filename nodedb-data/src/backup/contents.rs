@@ -225,9 +225,13 @@ impl Contents {
 
     /// Returns the newest base backup from which replaying the WAL can reach the time `moment`, if there is one.
     pub fn base_for(&self, moment: CommitTs) -> Option<Base> {
-        let bases = self.bases.iter();
-        let bases = bases.filter(|base| base.since <= moment && self.reaches(base, moment));
-        bases.max_by_key(|base| base.since).copied()
+        self.bases_for(moment).max_by_key(|base| base.since)
+    }
+
+    /// Returns all bases from which `moment` can be restored, in the order in which they were taken.
+    pub fn bases_for(&self, moment: CommitTs) -> impl DoubleEndedIterator<Item = Base> {
+        let bases = self.bases.iter().copied();
+        bases.filter(move |base| base.since <= moment && self.reaches(base, moment))
     }
 
     /// Removes the bases, runs and log that no moment from `horizon` on needs. The newest base always stays.

@@ -5,8 +5,7 @@
 //! are missing since the last one.
 
 use std::rc::Rc;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::Ordering;
 
 use nodedb_types::{CommitTs, CoreId, Failure, Result};
 
@@ -14,7 +13,7 @@ use super::contents::{Listed, LogEnd, LogFile, LogPart};
 use super::make::Source;
 use super::name::Name;
 use super::objects::{self, Objects, Upload, piece_bytes};
-use super::{check_wanted, damaged};
+use super::{Wanted, damaged};
 use crate::io::IoHandle;
 use crate::shard::manifest::Root;
 use crate::wal::codec::FRAME_ALIGNMENT;
@@ -32,7 +31,7 @@ pub(super) struct LogFiles<'a> {
     upload: &'a mut Upload,
     /// Names the file with the given number.
     name: &'a dyn Fn(u32) -> Name,
-    cancelled: Arc<AtomicBool>,
+    wanted: Wanted<'a>,
     /// The frames that are not stored yet, and where they come from.
     frames: Vec<u8>,
     parts: Vec<LogPart>,
@@ -43,12 +42,12 @@ impl<'a> LogFiles<'a> {
     pub fn new(
         upload: &'a mut Upload,
         name: &'a dyn Fn(u32) -> Name,
-        cancelled: Arc<AtomicBool>,
+        wanted: Wanted<'a>,
     ) -> LogFiles<'a> {
         LogFiles {
             upload,
             name,
-            cancelled,
+            wanted,
             frames: Vec::new(),
             parts: Vec::new(),
             stored: Vec::new(),
@@ -87,7 +86,7 @@ impl<'a> LogFiles<'a> {
 
 impl FrameSink for LogFiles<'_> {
     fn add(&mut self, chain: ChainId, frame: &Frame) -> Result<()> {
-        check_wanted(&self.cancelled)?;
+        (self.wanted)()?;
         let (from, frame) = (frame.position(), frame.to_bytes());
         if self.frames.len() + frame.len() > piece_bytes() {
             self.flush()?;

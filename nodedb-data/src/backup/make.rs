@@ -14,7 +14,7 @@ use super::base::NewBase;
 use super::contents::{Base, CONTENTS, Contents, LogFile, LogList, Run};
 use super::log::{LogCopy, LogFiles};
 use super::name::Name;
-use super::objects::{Objects, Upload, read_contents};
+use super::objects::{Objects, Upload, read_contents, read_sublist};
 use super::{check_wanted, damaged, file, mark};
 use crate::io::IoHandle;
 use crate::shard::manifest::Root;
@@ -171,6 +171,15 @@ impl BackupWriter {
         last.map_or(1, |base| base.number + 1) == new.base.number
     }
 
+    /// Whether `new` was taken for the present list and is still stored. Another writer may have removed its files.
+    pub fn is_unchanged_since(&self, new: &NewBase) -> Result<bool> {
+        let list = new.base.list.expect("a new base has a sublist");
+        match read_sublist(&*self.task.objects, list) {
+            Err(failure) if failure.code() == SqlState::DataCorrupted => Ok(false),
+            read => read.map(|_| new.base.sequence == self.contents.sequence + 1),
+        }
+    }
+
     /// Continues the last run up to now, and adds the base `new` to it. Returns `None` and changes nothing if the node lacks
     /// log that the run needs.
     ///
@@ -194,7 +203,8 @@ impl BackupWriter {
         let cut = task.cores.cut(&task.cancelled, !is_periodic)?;
         let sequence = next.sequence + 1;
         let name = |piece| Name::Log { sequence, piece };
-        let mut files = LogFiles::new(&mut upload, &name, task.cancelled.clone());
+        let wanted = || check_wanted(&task.cancelled);
+        let mut files = LogFiles::new(&mut upload, &name, &wanted);
         let mut copy = LogCopy::after(io, &task.source, next.end.clone());
         if !copy.extend(&mut files, &roots).await? {
             return Ok(None);

@@ -4,7 +4,8 @@
 //!
 //! 1. Every core checkpoints its shards. From then on no extent that a checkpoint names is
 //!    overwritten, and no log is removed.
-//! 2. The roots of the shards are read. They are the backup's *base*.
+//! 2. The roots of the shards are read. They are the backup's *base*. Now only their extents stay held, each shard's
+//!    until it is copied.
 //! 3. The timestamp is taken, and each core waits until its log holds all commits up to it.
 //! 4. The log from the base up to there is copied, with the earlier log that change streams retain. Then the shards'
 //!    files are checked and copied.
@@ -46,6 +47,9 @@ pub fn damaged(path: &Path, what: impl std::fmt::Display) -> Failure {
         format!("{}: {what}", path.display()),
     )
 }
+
+/// Long work calls this between its steps, and ends with the error that it returns.
+pub type Wanted<'a> = &'a dyn Fn() -> Result<()>;
 
 /// Fails with 57014 once the backup has been cancelled.
 pub fn check_wanted(cancelled: &AtomicBool) -> Result<()> {

@@ -57,19 +57,20 @@ impl Backup {
 
     /// Restores the backup into `data_dir`, with all commits up to the timestamp `until`. It creates the folders `store`,
     /// `wal` and `inventory`. `database` is the id of the new data directory, which is written into the restored files.
-    /// Panics unless the backup covers `until`.
+    /// Panics unless `base` covers `until`.
     pub async fn restore(
         &self,
         io: &Rc<IoHandle>,
         data_dir: &Path,
         shards: u16,
         database: u64,
+        base: Base,
         until: CommitTs,
     ) -> Result<()> {
-        let base = self
-            .contents
-            .base_for(until)
-            .expect("the moment is covered");
+        assert!(
+            self.contents.bases_for(until).any(|own| own == base),
+            "the moment is covered"
+        );
         assert!(base.since <= until, "the base holds no later commit");
         let (files, log) = self.files_for(base, until)?;
         let store = open_store(io, data_dir).await?;

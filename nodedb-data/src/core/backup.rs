@@ -8,6 +8,14 @@ use crate::executor::first_of;
 use crate::offload::cancelled;
 
 impl State {
+    /// The number of this core's shards in which a backup keeps checkpoints from freeing space.
+    pub(super) fn held_shards(&self) -> usize {
+        let shards = self.shards.values();
+        shards
+            .filter_map(|shard| self.watermarks.newest_held(shard.id))
+            .count()
+    }
+
     /// Handles `Op::Checkpoint`: checkpoints all shards of this core for a backup.
     pub async fn checkpoint_for_backup(&self, reply: &Reply) -> Result<()> {
         // Before its log has begun a core makes no checkpoints.

@@ -324,7 +324,7 @@ impl State {
             let from = self.needed_from();
             let snapshot = self.snapshot_between_commits(id).await?;
             self.copy_out_skipped(shard).await?;
-            let held = || self.watermarks.are_extents_held();
+            let held = || self.watermarks.newest_held(id);
             let is_at_rest = || self.wal().stats().bytes == checkpoint.log_bytes.get();
             let written = shard
                 .write_checkpoint(snapshot, &self.io, &dir, &self.budget, held, is_at_rest)

@@ -128,7 +128,7 @@ impl State {
             return;
         };
         let (mut was_short, mut older_segments) = (false, None);
-        let (mut logged, mut checkpoints) = (None, 0);
+        let (mut seen, mut checkpoints) = (None, 0);
         loop {
             if self.config.core.0 == 0 {
                 // A running checkpoint may need the part that it was given.
@@ -144,8 +144,16 @@ impl State {
             if !wal.has_begun() || keeps_raft_going && reserve.free_bytes() < MARGIN_BYTES / 2 {
                 reserve.take(&self.io, Allowance::Checkpoint).await;
             }
-            let now = (self.is_out_of_space() && wal.has_begun()).then(|| wal.stats().bytes);
-            let has_changed = std::mem::replace(&mut logged, now) != now;
+            // The progress of a backup lets checkpoints free more, like a change.
+            let progress = || {
+                (
+                    wal.stats().bytes,
+                    self.held_shards(),
+                    self.watermarks.backed_up(self.config.core),
+                )
+            };
+            let now = (self.is_out_of_space() && wal.has_begun()).then(progress);
+            let has_changed = std::mem::replace(&mut seen, now) != now;
             if has_changed || self.maintenance.is_freeing() || self.buffer_pool.dirty() > 0 {
                 checkpoints = CHECKPOINTS_PER_CHANGE;
             }

@@ -198,7 +198,7 @@ impl<'a> Target<'a> {
             self.io,
             self.dir,
             self.pool.budget(),
-            || false,
+            || None,
             || false,
         );
         written.await.map(drop)

@@ -257,7 +257,7 @@ impl Shard {
 
     /// Writes `snapshot` as the shard's new checkpoint, and returns the number of bytes written.
     ///
-    /// `held` returns true while a backup is reading older checkpoints. Their disk space is then kept. `is_at_rest`
+    /// `held` returns the number of the newest checkpoint that a backup may be reading. Its disk space is kept. `is_at_rest`
     /// returns true if nothing has been logged for a while. More free space is then returned to the file system.
     ///
     /// Fails with 53100 if the disk is full, and with 58030 on an I/O error. The previous checkpoint then stays valid.
@@ -267,7 +267,7 @@ impl Shard {
         io: &Rc<IoHandle>,
         dir: &Path,
         budget: &Budget,
-        held: impl Fn() -> bool,
+        held: impl Fn() -> Option<u64>,
         is_at_rest: impl Fn() -> bool,
     ) -> Result<u64> {
         assert!(
@@ -276,16 +276,13 @@ impl Shard {
         );
         let _writing = self.store.begin_writing().await;
         let file = self.store_file(io, dir).await?;
+        file.note_held(held(), self.store.sequence.get());
         let freed = file.take_pending_free();
         let written = self.write_extents(&file, &snapshot, budget).await;
         drop(snapshot);
         match written {
-            Ok(bytes) if held() => {
-                file.put_back(freed);
-                Ok(bytes)
-            }
             Ok(bytes) => {
-                free(&file, &freed, budget).await;
+                free(&file, &file.without_held(freed, held()), budget).await;
                 file.give_back(budget, is_at_rest()).await;
                 Ok(bytes)
             }

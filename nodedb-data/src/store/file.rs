@@ -5,6 +5,7 @@
 //! has a valid root with valid extents, and a torn root leaves the previous one. The bytes are in
 //! `docs/format/store.md`; `crate::shard::manifest` says what the extents mean.
 
+mod backup;
 mod release;
 
 use std::cell::{Cell, RefCell};
@@ -152,6 +153,7 @@ pub struct StoreFile {
     unnamed: RefCell<BTreeSet<u32>>,
     /// First blocks of the extents of tables and indexes that could not be loaded. They are not freed before the next start.
     kept: RefCell<BTreeSet<u32>>,
+    held: RefCell<backup::HeldExtents>,
 }
 
 /// Returns the folder of the shards' files, `<data>/store`, and creates it durably if it is missing.
@@ -220,6 +222,7 @@ impl StoreFile {
             has_unreleased: Cell::new(true),
             unnamed: RefCell::default(),
             kept: RefCell::default(),
+            held: RefCell::default(),
         }
     }
 
@@ -396,6 +399,7 @@ impl StoreFile {
             Failure::new(SqlState::ProgramLimitExceeded, "a shard's file is full")
         })?;
         self.unnamed.borrow_mut().insert(extent.block);
+        self.held.borrow_mut().note_allocated(extent.block);
         Ok(OwnedExtent::new(extent, &self.pending_free))
     }
 }

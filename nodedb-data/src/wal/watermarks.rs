@@ -12,7 +12,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 
-use nodedb_types::{CoreId, TxnId};
+use nodedb_types::limits::SHARDS_MAX;
+use nodedb_types::{CoreId, ShardId, TxnId};
 
 use crate::wal::{ChainId, Position};
 
@@ -34,6 +35,13 @@ struct BackedUp {
 #[derive(Clone, Debug)]
 pub struct LogWatermarks(Arc<Inner>);
 
+#[derive(Debug, Default)]
+struct RootHolds {
+    count: AtomicU32,
+    /// The highest sequence number that was ever held.
+    newest: AtomicU64,
+}
+
 #[derive(Debug)]
 struct Inner {
     recovered: AtomicU32,
@@ -41,8 +49,10 @@ struct Inner {
     older_gone: AtomicBool,
     /// Backups under way that still need what there is of the logs.
     log_holds: AtomicU32,
-    /// Backups under way that still need what checkpoints name.
+    /// Backups under way that may need what any checkpoint names.
     extent_holds: AtomicU32,
+    /// By shard: the backups that have chosen a checkpoint and have not copied it yet.
+    root_holds: Box<[RootHolds]>,
     backed_up: BackedUp,
     /// See [`LogWatermarks::consumers_from`].
     consumers_from: Arc<AtomicU64>,
@@ -72,6 +82,7 @@ impl LogWatermarks {
             older_gone: AtomicBool::new(false),
             log_holds: AtomicU32::new(0),
             extent_holds: AtomicU32::new(0),
+            root_holds: (0..SHARDS_MAX).map(|_| RootHolds::default()).collect(),
             open: (0..cores).map(|_| AtomicU64::new(0)).collect(),
         }))
     }
@@ -149,21 +160,49 @@ impl LogWatermarks {
 
     /// Prevents the removal of any WAL until the returned guard is dropped.
     pub fn hold_log(&self) -> Hold {
-        Hold::new(self, |inner| &inner.log_holds)
+        Hold::new(self, Held::Log)
     }
 
     /// Keeps the cores from overwriting the file ranges (extents) that a checkpoint refers to, so that a backup can copy
     /// them. The protection lasts until the returned guard is dropped.
     pub fn hold_extents(&self) -> Hold {
-        Hold::new(self, |inner| &inner.extent_holds)
+        Hold::new(self, Held::Extents)
+    }
+
+    /// Protects only the extents of a shard's checkpoint number `sequence`. The caller must have had a guard of
+    /// [`LogWatermarks::hold_extents`] since before it read that root, and may drop it afterwards.
+    pub fn hold_root(&self, shard: ShardId, sequence: u64) -> Hold {
+        assert!(self.is_held(Held::Extents), "the root is still whole");
+        let holds = &self.0.root_holds[usize::from(shard.0)];
+        holds.newest.fetch_max(sequence, Ordering::SeqCst);
+        Hold::new(self, Held::Root(shard))
+    }
+
+    /// Returns the highest sequence number of a shard's checkpoints that a backup may read, or `None` if none reads any.
+    pub fn newest_held(&self, shard: ShardId) -> Option<u64> {
+        // In this order, a backup that exchanges one guard for the other is not missed.
+        if self.is_held(Held::Extents) {
+            return Some(u64::MAX);
+        }
+        let holds = &self.0.root_holds[usize::from(shard.0)];
+        self.is_held(Held::Root(shard))
+            .then(|| holds.newest.load(Ordering::SeqCst))
+    }
+
+    fn holds(&self, held: Held) -> &AtomicU32 {
+        match held {
+            Held::Log => &self.0.log_holds,
+            Held::Extents => &self.0.extent_holds,
+            Held::Root(shard) => &self.0.root_holds[usize::from(shard.0)].count,
+        }
+    }
+
+    fn is_held(&self, held: Held) -> bool {
+        self.holds(held).load(Ordering::SeqCst) > 0
     }
 
     pub fn is_log_held(&self) -> bool {
-        self.0.log_holds.load(Ordering::SeqCst) > 0
-    }
-
-    pub fn are_extents_held(&self) -> bool {
-        self.0.extent_holds.load(Ordering::SeqCst) > 0
+        self.is_held(Held::Log)
     }
 
     /// Publishes the oldest transaction that is open on a core. `None` means that the core has none.
@@ -186,22 +225,31 @@ impl LogWatermarks {
 #[derive(Debug)]
 pub struct Hold {
     watermarks: LogWatermarks,
-    count: fn(&Inner) -> &AtomicU32,
+    held: Held,
+}
+
+#[derive(Clone, Copy, Debug)]
+enum Held {
+    Log,
+    Extents,
+    Root(ShardId),
 }
 
 impl Hold {
-    fn new(watermarks: &LogWatermarks, count: fn(&Inner) -> &AtomicU32) -> Hold {
-        count(&watermarks.0).fetch_add(1, Ordering::SeqCst);
+    fn new(watermarks: &LogWatermarks, held: Held) -> Hold {
+        watermarks.holds(held).fetch_add(1, Ordering::SeqCst);
         Hold {
             watermarks: watermarks.clone(),
-            count,
+            held,
         }
     }
 }
 
 impl Drop for Hold {
     fn drop(&mut self) {
-        (self.count)(&self.watermarks.0).fetch_sub(1, Ordering::SeqCst);
+        self.watermarks
+            .holds(self.held)
+            .fetch_sub(1, Ordering::SeqCst);
     }
 }
 

@@ -123,7 +123,7 @@ fn backups(out: &mut String, worker: &Worker) {
     let metrics = [
         ("ndb_last_backup_timestamp_seconds", "gauge", "Unix time up to which a backup or the archive of this node has all commits; 0 without any.", status.stored_ms as f64 / 1000.0),
         ("ndb_archive_lag_seconds", "gauge", "The archive has all commits that are older than this; 0 without an archive.", status.archive_lag_ms as f64 / 1000.0),
-        ("ndb_archive_failures_total", "counter", "Failed steps of the archive.", status.archive_failures as f64),
+        ("ndb_archive_failures_total", "counter", "Failed steps of the archive.", status.archive.failed as f64),
         ("ndb_backup_gaps_total", "counter", "Full backups that left a period before them which cannot be restored.", status.gaps as f64),
     ];
     for (name, kind, help, value) in metrics {

@@ -25,9 +25,7 @@ pub(super) static TABLES: &[Table] = &[
     named("pg_stat_xact_all_tables", tables),
     named("pg_stat_xact_user_tables", tables),
     // These views always have one row.
-    named("pg_stat_archiver", |_| {
-        vec![row! { archived_count: 0, failed_count: 0 }]
-    }),
+    named("pg_stat_archiver", |own| state(own, StateView::Archiver)),
     named("pg_stat_bgwriter", |own| state(own, StateView::Checkpoints)),
     named("pg_stat_recovery_prefetch", |_| vec![Row::new()]),
     named("pg_stat_wal", |own| state(own, StateView::Wal)),

@@ -14,12 +14,12 @@ use nodedb_bridge::schedule;
 use nodedb_data::backup::base::NewBase;
 use nodedb_data::backup::check_wanted;
 use nodedb_data::backup::contents::{CONTENTS, Contents};
-use nodedb_data::backup::make::{BackupWriter, Cut};
+use nodedb_data::backup::make::{BackupWriter, Cut, Task};
 use nodedb_data::backup::objects::{Objects, read_contents, remove_where};
 use nodedb_types::{CommitTs, Failure, Result, SqlState};
 
 use super::node::{NodeBackups, remove_garbage, report};
-use super::storage::{Storage, in_use};
+use super::storage::{Storage, in_use, warn_of_skipped};
 use crate::bucket::{Location, receive};
 
 /// How long a server that stops waits for the archive to store the rest of the log.
@@ -30,6 +30,8 @@ const STOP_MAX: Duration = Duration::from_secs(1);
 const RETRY_PAUSE_MIN: Duration = Duration::from_secs(1);
 /// The pause before a failed base is taken again. It doubles with each failure, up to [`CLEANUP_EVERY`].
 const BASE_PAUSE_MIN: Duration = Duration::from_secs(2);
+/// The longest such pause while no log can be stored without a new base.
+const NEEDED_BASE_PAUSE_MAX: Duration = Duration::from_secs(300);
 /// Unneeded files are removed when a base expires, and at least this often.
 const CLEANUP_EVERY: Duration = Duration::from_secs(3600);
 /// Failures are logged at most this often.
@@ -66,8 +68,7 @@ impl Archive {
             has_written: false,
             new_base: None,
             taking: None,
-            base_from: Instant::now(),
-            base_pause: BASE_PAUSE_MIN,
+            failed_base: None,
             cleaning: None,
             cleaned: None,
             warned: None,
@@ -119,6 +120,28 @@ fn join<T>(thread: JoinHandle<Result<T>>) -> Result<T> {
     thread.join().unwrap_or_else(panicked)
 }
 
+/// Fails with 53100 while the disk reserve is short. A base holds blocks that SQL must be able to free then.
+fn check_space(backups: &NodeBackups) -> Result<()> {
+    let message = "the archive takes no full backup while the disk is full";
+    match backups.reserve.is_short() {
+        true => Err(Failure::new(SqlState::DiskFull, message).with_hint("Free some disk space.")),
+        false => Ok(()),
+    }
+}
+
+/// Takes a base, and gives it up if the disk becomes full.
+fn take_base(backups: &NodeBackups, task: &Task, contents: &Contents) -> Result<NewBase> {
+    let wanted = || check_wanted(&task.cancelled).and_then(|()| check_space(backups));
+    backups.take_base(task, contents, &wanted)
+}
+
+/// The failure of the last base, and the pause before the next one.
+struct FailedBase {
+    failure: Failure,
+    at: Instant,
+    pause: Duration,
+}
+
 /// The state of the archive's thread.
 struct Archiver {
     backups: Arc<NodeBackups>,
@@ -131,9 +154,7 @@ struct Archiver {
     has_written: bool,
     new_base: Option<NewBase>,
     taking: Option<JoinHandle<Result<NewBase>>>,
-    /// No base is begun in the background before this time.
-    base_from: Instant,
-    base_pause: Duration,
+    failed_base: Option<FailedBase>,
     cleaning: Option<JoinHandle<Result<()>>>,
     /// When the last removal of files began, and the number of the oldest base at that time.
     cleaned: Option<(Instant, u32)>,
@@ -181,7 +202,10 @@ impl Archiver {
         ) {
             return;
         }
-        self.backups.archive_failures.fetch_add(1, Relaxed);
+        let mut counts = self.backups.archive_counts();
+        counts.failed += 1;
+        counts.last_failed_ms = Some(self.backups.now_ms());
+        drop(counts);
         if self.warned.is_none_or(|at| at.elapsed() >= WARN_EVERY) {
             self.warned = Some(Instant::now());
             tracing::error!(
@@ -211,7 +235,11 @@ impl Archiver {
         if !writer.is_own_run() {
             // The files of a base in progress may be gone with the list that it was meant for.
             let _ = self.taking.take().map(join);
-            self.new_base = None;
+            if let Some(new) = &self.new_base
+                && !writer.is_unchanged_since(new)?
+            {
+                self.new_base = None;
+            }
             // Two servers must not take the archive from each other in turns. The one that started later keeps it.
             if self.has_written && !writer.contents.bases.is_empty() {
                 let hint =
@@ -237,6 +265,9 @@ impl Archiver {
         self.backups.archived_ms.fetch_max(cut.unix_ms, Relaxed);
         if writer.contents.sequence != sequence {
             self.backups.save_history();
+            let mut counts = self.backups.archive_counts();
+            counts.stored += 1;
+            counts.last_stored_ms = Some(self.backups.now_ms());
         }
         if !std::mem::replace(&mut self.has_written, true) {
             tracing::info!(location = %writer.task.objects.location().display(), "the archive is up to date");
@@ -269,11 +300,19 @@ impl Archiver {
             Some(cut) => cut,
             None => {
                 self.finish_base();
-                let new = match self.new_base.take() {
-                    Some(new) => new,
-                    None => self.backups.take_base(&writer.task, &writer.contents)?,
-                };
-                self.backups.begin_run(writer, &new)?;
+                if self.new_base.is_none() {
+                    // A `BACKUP` statement tries at once.
+                    self.check_base_allowed(if is_periodic {
+                        NEEDED_BASE_PAUSE_MAX
+                    } else {
+                        Duration::ZERO
+                    })?;
+                    self.note_base(take_base(&self.backups, &writer.task, &writer.contents))?;
+                }
+                // If the list cannot be written, the next round uses the same base.
+                let new = self.new_base.as_ref().expect("a base was taken");
+                self.backups.begin_run(writer, new)?;
+                self.new_base = None;
                 // The base may have taken long. The moment that is reported must not be older than the call.
                 let lost = || {
                     Failure::new(
@@ -292,7 +331,7 @@ impl Archiver {
     }
 
     fn begin_base(&mut self, writer: &BackupWriter) -> Result<()> {
-        if self.taking.is_none() && Instant::now() >= self.base_from {
+        if self.taking.is_none() && self.check_base_allowed(Duration::MAX).is_ok() {
             let (backups, task, contents) = (
                 self.backups.clone(),
                 writer.task.clone(),
@@ -300,7 +339,7 @@ impl Archiver {
             );
             self.taking = Some(spawn(move || {
                 schedule::low_priority();
-                backups.take_base(&task, &contents)
+                take_base(&backups, &task, &contents)
             })?);
         }
         Ok(())
@@ -308,15 +347,33 @@ impl Archiver {
 
     /// Waits for the base that is being taken, if there is one.
     fn finish_base(&mut self) {
-        match self.taking.take().map(join) {
-            None => {}
-            Some(Ok(new)) => (self.new_base, self.base_pause) = (Some(new), BASE_PAUSE_MIN),
-            Some(Err(failure)) => {
-                self.note_failure("taking a base", &failure);
-                self.base_from = Instant::now() + self.base_pause;
-                self.base_pause = CLEANUP_EVERY.min(self.base_pause * 2);
-            }
+        if let Some(taken) = self.taking.take().map(join)
+            && let Err(failure) = self.note_base(taken)
+        {
+            self.note_failure("taking a base", &failure);
         }
+    }
+
+    /// Fails while the disk is full, and during the pause after a failed base, which ends after `pause_max` at the latest.
+    fn check_base_allowed(&self, pause_max: Duration) -> Result<()> {
+        match &self.failed_base {
+            Some(last) if last.at.elapsed() < last.pause.min(pause_max) => {
+                Err(last.failure.clone())
+            }
+            _ => check_space(&self.backups),
+        }
+    }
+
+    /// Keeps a complete base for the next list, or begins the pause after a failed one.
+    fn note_base(&mut self, taken: Result<NewBase>) -> Result<()> {
+        let last = self.failed_base.take();
+        self.failed_base = taken.as_ref().err().map(|failure| FailedBase {
+            failure: failure.clone(),
+            at: Instant::now(),
+            pause: last.map_or(BASE_PAUSE_MIN, |last| CLEANUP_EVERY.min(last.pause * 2)),
+        });
+        self.new_base = Some(taken?);
+        Ok(())
     }
 
     /// Begins to remove unneeded files, if that is due. The list no longer names them (O4).
@@ -361,7 +418,8 @@ fn remove_former_nodes(backups: &NodeBackups, storage: &Storage, horizon: Commit
         if members.iter().any(|member| member.id == id) {
             continue;
         }
-        let Some((contents, version)) = read_contents(&*former.for_reading()?)? else {
+        let read = read_contents(&*former.for_reading()?).inspect_err(warn_of_skipped);
+        let Ok(Some((contents, version))) = read else {
             continue;
         };
         if contents.database == backups.source.database

@@ -5,22 +5,24 @@
 
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
-use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 
 use nodedb_bridge::clock::Clock;
-use nodedb_bridge::port::{BackupReport, BackupStatus, Backups};
+use nodedb_bridge::port::{ArchiveCounts, BackupReport, BackupStatus, Backups};
 use nodedb_control::worker::pool::Pool;
 use nodedb_data::backup::base::{self, NewBase};
 use nodedb_data::backup::contents::Contents;
 use nodedb_data::backup::make::{BackupWriter, Cut, Source, Task};
 use nodedb_data::backup::objects::{Objects, remove_where};
+use nodedb_data::backup::{Wanted, check_wanted};
 use nodedb_data::core::run::IoChoice;
+use nodedb_data::wal::reserve::Reserve;
 use nodedb_types::Result;
 
 use super::archive::Archive;
 use super::cores::NodeCores;
 use super::settings::BackupConfig;
-use super::storage::{Storage, replace_file};
+use super::storage::{Storage, replace_file, warn_of_skipped};
 use super::{Keys, with_time};
 use crate::bucket::Location;
 use crate::data_dir::{random_word, with_io};
@@ -35,7 +37,8 @@ pub(crate) struct NodeBackups {
     pub(super) config: BackupConfig,
     pub(super) keys: Keys,
     pub(super) cores: Arc<NodeCores>,
-    pub(super) archive_failures: AtomicU64,
+    pub(super) reserve: Arc<Reserve>,
+    archive_counts: Mutex<ArchiveCounts>,
     /// The archive has every commit from before this time. Before its first success, it is the time of the start.
     pub(super) archived_ms: AtomicU64,
     stored_ms: AtomicU64,
@@ -61,6 +64,7 @@ impl NodeBackups {
         config: &BackupConfig,
         keys: Keys,
         source: Source,
+        reserve: Arc<Reserve>,
         io: IoChoice,
         pool: Pool,
         clock: Arc<Clock>,
@@ -74,7 +78,8 @@ impl NodeBackups {
             keys,
             config: config.clone(),
             cores: Arc::new(NodeCores { pool, last_cut }),
-            archive_failures: AtomicU64::new(0),
+            reserve,
+            archive_counts: Mutex::default(),
             archived_ms: time("archived").unwrap_or(clock.time().unix_ms()).into(),
             stored_ms: time("stored").unwrap_or(0).into(),
             gaps: AtomicU64::new(0),
@@ -116,6 +121,12 @@ impl NodeBackups {
         self.clock.time().unix_ms()
     }
 
+    pub(super) fn archive_counts(&self) -> MutexGuard<'_, ArchiveCounts> {
+        self.archive_counts
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+    }
+
     pub(super) fn save_history(&self) {
         let _alone = self.saving.lock().unwrap_or_else(PoisonError::into_inner);
         let mut lines = vec![format!("stored {}\n", self.stored_ms.load(Relaxed))];
@@ -143,15 +154,28 @@ impl NodeBackups {
             retains_log: archive.is_none_or(|archive| *archive == storage.location),
         })?;
         if writer.contents.bases.is_empty() {
-            storage.check_usable(self.source.database)?;
+            for failure in storage.check_usable(self.source.database)? {
+                // Only a node of a cluster expects the archives of others there.
+                if !self.source.is_replica {
+                    return Err(failure);
+                }
+                warn_of_skipped(&failure);
+            }
         }
         // The id of this start must be durable before a list names it.
         self.save_history();
         Ok(writer)
     }
 
-    pub(super) fn take_base(&self, task: &Task, contents: &Contents) -> Result<NewBase> {
-        with_io(self.io, async |io| base::take(io, task, contents).await)
+    pub(super) fn take_base(
+        &self,
+        task: &Task,
+        contents: &Contents,
+        wanted: Wanted<'_>,
+    ) -> Result<NewBase> {
+        with_io(self.io, async |io| {
+            base::take(io, task, contents, wanted).await
+        })
     }
 
     /// Continues the last run, as [`BackupWriter::continue_run`] does.
@@ -224,7 +248,8 @@ impl Backups for NodeBackups {
         let mut writer = self.open(&storage, storage.for_writing(&self.source.data_dir)?)?;
         let is_continued = self.continue_run(&mut writer, None, false)?.is_some();
         if !is_continued || writer.is_base_due() {
-            let new = self.take_base(&writer.task, &writer.contents)?;
+            let wanted = || check_wanted(&storage.cancelled);
+            let new = self.take_base(&writer.task, &writer.contents, &wanted)?;
             if !is_continued || self.continue_run(&mut writer, Some(&new), false)?.is_none() {
                 self.begin_run(&mut writer, &new)?;
             }
@@ -244,7 +269,7 @@ impl Backups for NodeBackups {
             } else {
                 0
             },
-            archive_failures: self.archive_failures.load(Relaxed),
+            archive: *self.archive_counts(),
             gaps: self.gaps.load(Relaxed),
         }
     }

@@ -121,17 +121,26 @@ impl Storage {
     }
 
     /// Opens the complete backups at this location and in the archives of all nodes under it.
-    pub(super) fn backups(&self) -> Result<Vec<Backup>> {
-        let mut backups = Vec::new();
+    /// Also returns the errors of those whose lists are unreadable.
+    pub(super) fn backups(&self) -> Result<(Vec<Backup>, Vec<Failure>)> {
+        let (mut backups, mut unreadable) = (Vec::new(), Vec::new());
+        let is_folder = matches!(self.location, Location::Local(_));
         for storage in self.with_nodes()? {
-            backups.extend(Backup::open(storage.for_reading()?)?);
+            match Backup::open(storage.for_reading()?) {
+                // An outage of a bucket passes, and must not make a restore choose an older archive.
+                Err(failure) if is_folder || failure.code() == SqlState::DataCorrupted => {
+                    unreadable.push(failure)
+                }
+                opened => backups.extend(opened?),
+            }
         }
-        Ok(backups)
+        Ok((backups, unreadable))
     }
 
-    /// Fails with 55000 unless this location is empty, or has only backups of this database.
-    pub(super) fn check_usable(&self, database: u64) -> Result<()> {
-        let (objects, backups) = (self.for_reading()?, self.backups()?);
+    /// Fails with 55000 unless this location is empty, or has only backups of this database. Returns the errors of the
+    /// backups that cannot be checked because their lists are unreadable.
+    pub(super) fn check_usable(&self, database: u64) -> Result<Vec<Failure>> {
+        let (objects, (backups, unreadable)) = (self.for_reading()?, self.backups()?);
         if backups
             .iter()
             .any(|backup| backup.contents.database != database)
@@ -139,13 +148,24 @@ impl Storage {
             return Err(unusable(&*objects, "contains a backup of another node"));
         }
         let is_own = |name: &String| {
-            name == NODES || name.starts_with(CONTENTS) || Name::parse(name).is_some()
+            name == NODES
+                || name.starts_with(CONTENTS)
+                || Name::parse(name).is_some()
+                || data_dir::VOLUME_ENTRIES.contains(&name.as_str())
         };
         match backups.is_empty() && !objects.list()?.iter().all(is_own) {
             true => Err(unusable(&*objects, "is neither empty nor a backup")),
-            false => Ok(()),
+            false => Ok(unreadable),
         }
     }
+}
+
+/// Logs that the server goes on without another node's archive.
+pub(super) fn warn_of_skipped(failure: &Failure) {
+    tracing::warn!(
+        detail = failure.message(),
+        "the archive of another node is unreadable and is skipped"
+    );
 }
 
 /// Creates the 55006 error for a backup that another writer is using.

@@ -36,7 +36,9 @@ pub(super) struct Files {
     /// Each with the number of its first piece. An empty file has one piece.
     parts: Vec<(u64, Part)>,
     pieces: u64,
-    _holds: [Hold; 2],
+    _log_hold: Hold,
+    /// Holds the extents of all checkpoints until the roots are chosen, and then only theirs.
+    extent_holds: Vec<Hold>,
 }
 
 /// `None` for a file that does not exist.
@@ -51,7 +53,8 @@ impl Files {
     pub fn of(source: &Source, is_open: Arc<AtomicBool>) -> Files {
         let watermarks = &source.watermarks;
         Files {
-            _holds: [watermarks.hold_log(), watermarks.hold_extents()],
+            _log_hold: watermarks.hold_log(),
+            extent_holds: vec![watermarks.hold_extents()],
             source: source.clone(),
             is_open,
             parts: Vec::new(),
@@ -121,11 +124,16 @@ impl SnapshotFiles for Files {
             valid: bytes,
             root: None,
         }];
+        let watermarks = &self.source.watermarks;
         // The roots come first: the log must reach them.
         for shard in (0..self.source.shards).map(ShardId) {
             parts.extend(self.shard(shard)?);
         }
         parts.extend(self.segments()?);
+        let roots = parts.iter().filter_map(|part| part.root.as_ref());
+        self.extent_holds = roots
+            .map(|root| watermarks.hold_root(root.shard, root.sequence))
+            .collect();
         for part in parts {
             let pieces = part.bytes.div_ceil(PIECE_BYTES).max(1);
             self.parts.push((self.pieces, part));

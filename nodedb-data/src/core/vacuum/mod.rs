@@ -64,10 +64,10 @@ pub(super) async fn run(state: &Rc<State>, step: &VacuumStep, reply: &Reply) -> 
         VacuumStep::Release { .. } => {}
     }
     // A backup that ends during the checkpoint may have kept it from freeing blocks.
-    let was_held = state.watermarks.are_extents_held();
+    let was_held = state.held_shards() > 0;
     vacuum.checkpoint().await?;
     if let VacuumStep::Release { erases } = step {
-        if was_held || state.watermarks.are_extents_held() {
+        if was_held || state.held_shards() > 0 {
             vacuum.report(Retainer::Backup);
         }
         vacuum.release(*erases).await?;
