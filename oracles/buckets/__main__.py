@@ -8,7 +8,7 @@ import sys
 import time
 import traceback
 
-from . import archive, files
+from . import archive, bases, files
 from .store import Store
 from .trial import Trial
 
@@ -24,6 +24,11 @@ TRIALS = [
     (archive.commit_rate, 0, 1),
     (archive.two_writers, 0, 1),
     (archive.commands, 1, 1),
+    (bases.slow_base, 1, 2),
+    (bases.failed_list, 1, 1),
+    (bases.damaged_archives, 1, 1),
+    (bases.damaged_index, 0, 1),
+    (bases.full_disk, 0, 1),
     (files.pruning, 1, 2),
     (files.statements, 1, 1),
     (files.large_file, 0, 1),
