@@ -240,6 +240,10 @@ pub struct LoadRows {
 
 /// Adds the table and the line number of a `COPY` to the detail of an error.
 pub fn at_line(failure: Failure, collection: &str, line: u64) -> Failure {
+    // The load of an `INSERT` gives no name, because its rows have no lines.
+    if collection.is_empty() {
+        return failure;
+    }
     let place = format!("COPY {collection}, line {line}");
     let detail = match failure.detail() {
         Some(detail) => format!("{detail} ({place})"),

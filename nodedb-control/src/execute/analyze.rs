@@ -49,6 +49,7 @@ async fn sample(worker: &Worker, table: &Arc<Collection>, deadline: &Deadline) -
     let (seen, snapshot) = (statistics.changes(), worker.slot.acquire());
     let statement = worker.statement_for(deadline.claimant(), snapshot.snapshot());
     let rows = count_at(worker, &statement, table.id).await?;
+    drop(snapshot);
     statistics.set_count(rows, seen);
     let ordered = catalog
         .indexes_of(table.id)
@@ -57,7 +58,7 @@ async fn sample(worker: &Worker, table: &Arc<Collection>, deadline: &Deadline) -
     let sampler = Sampler::new(all, table.clone(), rows, &indexed);
     let (mut wanted, mut sample) = (SAMPLE_ROWS.min(rows), None);
     while wanted > 0 {
-        match fetch(worker, &statement, &sampler, wanted).await {
+        match fetch(worker, deadline, &sampler, wanted).await {
             Err(failure) if failure.code() == SqlState::OutOfMemory => wanted /= 8,
             fetched => {
                 let (batches, _memory) = fetched?;
@@ -74,15 +75,21 @@ async fn sample(worker: &Worker, table: &Arc<Collection>, deadline: &Deadline) -
 /// Reads about `wanted` random rows. Fails with 53200 if they are too large.
 async fn fetch(
     worker: &Worker,
-    statement: &Arc<Statement>,
+    deadline: &Deadline,
     sampler: &Sampler,
     wanted: u64,
 ) -> Result<(Vec<RecordBatch>, Charge)> {
     let query = |core: CoreId| Op::Query(Arc::new(sampler.query(wanted, core.0)));
-    let (mut batches, mut memory) = (Vec::new(), Charge::new(statement.account.clone()));
+    let (mut batches, mut memory) = (
+        Vec::new(),
+        Charge::new(worker.node.account(deadline.claimant())),
+    );
     // One core at a time, so that the others stay free and few replies wait in memory.
     for core in worker.dispatcher.all_cores() {
-        let mut reader = worker.dispatcher.send(core, statement, query(core)).await;
+        // A sample of a table on disk takes long, and a snapshot keeps the history of all writes meanwhile.
+        let snapshot = worker.slot.acquire();
+        let statement = worker.statement_for(deadline.claimant(), snapshot.snapshot());
+        let mut reader = worker.dispatcher.send(core, &statement, query(core)).await;
         loop {
             match reader.next().await.ok_or_else(broken_off)? {
                 Frame::Batch(batch) => {

@@ -7,12 +7,14 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-use nodedb_bridge::plan::{LoadRow, LoadRows, RowList};
+use nodedb_bridge::plan::{LoadRow, LoadRows, OnConflict, RowAction, RowList, RowWrite};
 use nodedb_bridge::reply::ReplyReader;
 use nodedb_bridge::request::{Op, Statement};
 use nodedb_query::NewRow;
 use nodedb_types::row::RowView;
-use nodedb_types::{Collection, CollectionId, CoreId, DataType, Failure, Result, ShardId};
+use nodedb_types::{
+    Collection, CollectionId, CoreId, DataType, Failure, Result, ShardId, SqlState, threshold,
+};
 
 use super::new_rows::NewRows;
 use super::pipeline::Pipeline;
@@ -28,6 +30,59 @@ const UNDER_WAY_MAX: usize = 3;
 const LARGE_REQUEST_BYTES: usize = 4 << 20;
 /// What a row takes beside its key and content, bytes.
 const ROW_BYTES: usize = 64;
+
+/// Short rows that are buffered between two looks at the deadline and at the buffers.
+const ROWS_PER_CHECK: u64 = 256;
+/// An `INSERT` becomes a load from this many bytes on.
+const INSERT_BYTES_MIN: usize = 4 << 20;
+
+/// Returns the row of a write that is a plain insert.
+fn inserted(write: &RowWrite) -> Option<NewRow<'_>> {
+    let RowAction::Insert {
+        row,
+        on_conflict: OnConflict::Fail,
+    } = &write.action
+    else {
+        return None;
+    };
+    Some(NewRow {
+        shard: write.shard,
+        key: &write.key,
+        row,
+        values: None,
+    })
+}
+
+/// Whether writes of `bytes` bytes are plain inserts, and so many that a load takes less time and memory.
+pub(super) fn suits(rows: &[RowWrite], bytes: usize) -> bool {
+    bytes >= threshold(INSERT_BYTES_MIN, 512) && rows.iter().all(|write| inserted(write).is_some())
+}
+
+/// Commits the rows of an autocommit `INSERT` as a load, without counting them in the table's statistics. Returns false,
+/// and has written nothing, if the table cannot be loaded or a lock is in the way.
+pub(super) async fn insert(
+    context: &StatementContext,
+    table: &Arc<Collection>,
+    rows: &[RowWrite],
+) -> Result<bool> {
+    // The statement holds a table lock that deadlock detection does not attribute to the load. So the load must not wait.
+    let mut context = context.clone();
+    context.lock_timeouts.lock_timeout_ns = Some(0);
+    let loaded = async {
+        let Some(mut load) = Load::begin(&context, table).await? else {
+            return Ok(false);
+        };
+        (load.is_counted, load.relation) = (false, Arc::default());
+        match load.push_all(rows).await {
+            Ok(()) => load.finish().await.map(|_| true),
+            Err(failure) => Err(load.give_up(failure).await),
+        }
+    };
+    match loaded.await {
+        Err(failure) if failure.code() == SqlState::LockNotAvailable => Ok(false),
+        loaded => loaded,
+    }
+}
 
 /// Rows of one collection that are not sent yet, by shard. The first is the table, the others have the entries of
 /// its unique indexes.
@@ -62,6 +117,8 @@ pub struct Load {
     /// By shard: its position in `parts`.
     part_of_shard: Vec<usize>,
     rows: u64,
+    /// Whether the load adds its rows to the table's statistics.
+    is_counted: bool,
 }
 
 impl Load {
@@ -126,6 +183,7 @@ impl Load {
             parts,
             part_of_shard,
             rows: 0,
+            is_counted: true,
             context,
         }))
     }
@@ -140,6 +198,19 @@ impl Load {
         } = row;
         self.put(0, shard, LoadRow { key, row, line });
         self.rows += 1;
+        Ok(())
+    }
+
+    async fn push_all(&mut self, rows: &[RowWrite]) -> Result<()> {
+        for row in rows.iter().filter_map(inserted) {
+            self.push(row, 0)?;
+            if self.rows.is_multiple_of(ROWS_PER_CHECK)
+                || row.row.len() > LARGE_REQUEST_BYTES / ROWS_PER_CHECK as usize
+            {
+                self.context.deadline.check()?;
+                self.send_full().await?;
+            }
+        }
         Ok(())
     }
 
@@ -266,8 +337,10 @@ impl Load {
         self.constraints
             .check_references(&self.context, &self.command)
             .await?;
-        self.context
-            .count_write(CountedWrite::load(self.table.id), self.rows);
+        if self.is_counted {
+            self.context
+                .count_write(CountedWrite::load(self.table.id), self.rows);
+        }
         let pipeline = Pipeline::after_load(&self.table, self.rows);
         Box::pin(pipeline.finish(&self.context, &self.command)).await?;
         match self.own_transaction {

@@ -342,6 +342,15 @@ async fn keyed(context: &StatementContext, target: Target, rows: Vec<RowWrite>) 
     if let Some(core) = core.filter(|_| is_plain && bytes <= threshold(ONE_TURN_BYTES_MAX, 64)) {
         return one_turn(context, core, target, rows).await;
     }
+    if returning.is_none()
+        && load::suits(&rows, bytes)
+        && Box::pin(load::insert(context, &target.collection, &rows)).await?
+    {
+        return Ok(Done {
+            affected: rows.len() as u64,
+            ..Done::default()
+        });
+    }
     Box::pin(over_cores(context, target, rows)).await
 }
 

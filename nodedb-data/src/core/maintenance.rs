@@ -16,7 +16,7 @@ use crate::index::SharedIndex;
 use crate::index::step::Stop;
 use crate::pace::{Budget, UNITS_PER_TURN};
 use crate::shard::table::Table;
-use crate::store::buffer_pool::{PageMiss, SWEEP_UNITS};
+use crate::store::buffer_pool::{Loan, PageMiss, SWEEP_UNITS};
 
 /// What each of the pieces that are counted beforehand may take of a turn. They run before merging
 /// and dismantling, which take what is left.
@@ -39,6 +39,9 @@ const _: () = assert!(
     "a turn that trims, frees and sweeps has something left for merging"
 );
 
+/// However small the memory is, the lists of changed rows may take this much. A change takes about 72 bytes.
+const HISTORY_LIST_BYTES_MIN: usize = 32 << 20;
+
 /// What an index that is behind gets beyond a turn that is used up. Else the queries that it slows would starve it.
 const CATCH_UP_UNITS: u32 = UNITS_PER_TURN / 5;
 
@@ -52,6 +55,8 @@ pub struct Maintenance {
     dropped: RefCell<VecDeque<Rc<Table>>>,
     /// Of dropped indexes and tables.
     dropped_indexes: RefCell<VecDeque<SharedIndex>>,
+    /// The memory of the lists of changed rows in `aged`.
+    history_loan: RefCell<Option<Loan>>,
     /// The snapshot below which the last round trimmed: nothing more can go until it moves.
     trimmed_to: Cell<CommitTs>,
     /// Tables that were looked at in turn without finding anything, and the snapshot below which.
@@ -158,11 +163,11 @@ impl State {
     /// Releases up to `left` versions and subtracts them; true when more could be done at once.
     fn trim_next_table(&self, left: &mut usize) -> bool {
         let maintenance = &self.maintenance;
+        let forced = self.forced_trim();
         if maintenance.aged.borrow().is_empty() {
             return false;
         }
         let oldest = self.snapshots.oldest();
-        let forced = self.forced_trim();
         if oldest == maintenance.trimmed_to.get() && forced.is_none() {
             return false;
         }
@@ -183,12 +188,13 @@ impl State {
             maintenance.released.notify();
         }
         let mut aged = maintenance.aged.borrow_mut();
+        let is_alone = aged.is_empty();
         if table.has_history() {
             aged.push_back(table);
         } else {
             table.is_aged.set(false);
         }
-        if !trimmed.more && (aged.len() <= 1 || fruitless >= aged.len()) {
+        if !trimmed.more && (is_alone || fruitless >= aged.len()) {
             maintenance.trimmed_to.set(oldest);
             return false;
         }
@@ -204,11 +210,16 @@ impl State {
     }
 
     /// When history takes too much room: the table with most of it, by its place among the aged,
-    /// and up to where it loses some. Readers below that fail.
+    /// and up to where it loses some. Readers below that fail. The buffer pool shrinks by the lists of the history.
     fn forced_trim(&self) -> Option<(usize, CommitTs)> {
         let aged = self.maintenance.aged.borrow();
         let bytes = || aged.iter().map(|table| table.history_bytes());
-        if bytes().sum::<usize>() <= self.config.history_bytes_max {
+        let listed = aged.iter().map(|table| table.history_list_bytes()).sum();
+        let mut loan = self.maintenance.history_loan.borrow_mut();
+        loan.get_or_insert_with(|| Loan::of(&self.buffer_pool.lent_bytes))
+            .set(listed);
+        let listed_max = (self.config.data_bytes_max / 2).max(HISTORY_LIST_BYTES_MIN);
+        if listed <= listed_max && bytes().sum::<usize>() <= self.config.history_bytes_max {
             return None;
         }
         let (at, _) = bytes().enumerate().max_by_key(|(_, bytes)| *bytes)?;

@@ -368,13 +368,17 @@ impl Table {
 
     /// Whether the table still keeps data for old snapshots that [`Table::trim`] could release later.
     pub fn has_history(&self) -> bool {
-        // The inserts of a commit have one entry in the history, but each has its own among the changes.
-        self.history.borrow().oldest().is_some() || self.changes.borrow().remembered() > 0
+        self.history.borrow().oldest().is_some()
     }
 
     /// The bytes of memory kept for old snapshots: old row versions and the record of changed rows.
     pub fn history_bytes(&self) -> usize {
         self.history.borrow().memory() + self.changes.borrow().heap_bytes()
+    }
+
+    /// The part of [`Table::history_bytes`] that is outside the buffer pool.
+    pub fn history_list_bytes(&self) -> usize {
+        self.history_bytes() - self.history.borrow().bytes()
     }
 
     /// Returns the oldest snapshot that would stay readable if the `count` oldest superseded row versions were released.

@@ -139,7 +139,7 @@ pub struct BufferPool {
     pinned: Cell<usize>,
     /// Bytes of pages that the vector graphs of this core need in memory. The graphs count them, to limit their growth.
     pub graph_bytes: Cell<usize>,
-    /// Bytes that large transactions use beyond what their accounts are charged. The pool shrinks by as much.
+    /// Bytes that large transactions and the MVCC history use, and that no account is charged. The pool shrinks by as much.
     pub lent_bytes: Rc<Cell<usize>>,
     /// Bytes of index entries that wait for their pages. The ordered indexes count them, to limit their total.
     pub buffered_bytes: Rc<Cell<usize>>,

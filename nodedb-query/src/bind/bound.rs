@@ -31,7 +31,7 @@ impl Bound {
     /// Returns the expression of a statement of the form `SELECT expression`, or `None` if the statement does anything
     /// more.
     pub fn simple_expression(&self) -> Option<SimpleExpression> {
-        if self.shows_sizes || self.shows_row_counts {
+        if self.shows.sizes || self.shows_row_counts {
             return None;
         }
         let Template::Query(planned) = &self.template else {
@@ -44,7 +44,7 @@ impl Bound {
         let is_one_row = matches!(&**input, Rel::Values { columns, rows } if columns.is_empty() && rows.len() == 1);
         match (&expressions[..], &query.columns[..]) {
             ([(_, e)], [_]) if is_one_row && !self.calls.sequences && !self.calls.routines => {
-                SimpleExpression::of(e).filter(|_| !self.shows_core_counters)
+                SimpleExpression::of(e).filter(|_| !self.shows.core_counters)
             }
             _ => None,
         }
@@ -84,17 +84,17 @@ impl Bound {
 
     /// Whether the statement reads counters that the cores keep. They must be collected before it runs.
     pub fn shows_core_counters(&self) -> bool {
-        self.shows_core_counters
+        self.shows.core_counters
     }
 
     /// Whether the statement reads a view that shows the row counts of tables. The rows must be counted before it runs.
     pub fn shows_row_counts(&self) -> bool {
-        self.shows_row_counts
+        self.shows.row_counts
     }
 
     /// Whether the statement calls a size function or reads `ndb_space`. The sizes must be measured before it runs.
     pub fn shows_sizes(&self) -> bool {
-        self.shows_sizes
+        self.shows.sizes
     }
 
     /// Whether row policies or a security barrier view hide rows from the statement's role. If so, information about the

@@ -182,12 +182,10 @@ pub struct Bound {
     schema_versions: Arc<[(CollectionId, SchemaVersion)]>,
     template: Template,
     reads_catalog: bool,
-    shows_row_counts: bool,
-    shows_sizes: bool,
+    shows: Figures,
     hides_rows: bool,
     view: Option<nodedb_types::RelationName>,
     owners: permit::Owners,
-    shows_core_counters: bool,
     calls: Calls,
     notifies: bool,
     procedure: Option<ProcedureCall>,
@@ -325,12 +323,14 @@ fn finish_statement(mut binder: Binder<'_>, parts: Parts) -> Result<Bound> {
         schema_versions: state.schema_versions.into(),
         template,
         reads_catalog: state.reads_catalog,
-        shows_row_counts: state.effects.shows_row_counts,
-        shows_sizes: state.effects.shows_sizes,
+        shows: Figures {
+            row_counts: state.effects.shows_row_counts,
+            sizes: state.effects.shows_sizes,
+            core_counters: state.effects.shows_core_counters,
+        },
         hides_rows: state.effects.hides_rows,
         view: state.effects.view,
         owners: state.effects.owners,
-        shows_core_counters: state.effects.shows_core_counters,
         calls: Calls {
             routines: state.calls.routines || procedure.is_some(),
             ..state.calls
@@ -678,4 +678,11 @@ fn common_type_of<'e>(
 /// Returns the type of an expression, or `None` if the type has not been resolved yet.
 pub(crate) fn type_of(e: &Expr) -> Option<DataType> {
     (!e.is_unknown()).then(|| e.data_type())
+}
+
+/// The figures that a statement shows, which the session must get from the cores first.
+struct Figures {
+    row_counts: bool,
+    sizes: bool,
+    core_counters: bool,
 }

@@ -211,8 +211,8 @@ fn a_flipped_bit_in_the_store_is_never_a_wrong_answer() {
         machine.restart(TearVariant::LoseUnsynced);
         machine.disk.flip_bit(path, at, 3);
     }
-    // The rows, which repeat themselves, take a single one.
-    assert!(found > 3, "{found} of {} blocks matter", len / 8192);
+    // The rows, which repeat themselves, take a single one. A root has a copy, and the key index is rebuilt.
+    assert!(found >= 3, "{found} of {} blocks matter", len / 8192);
 }
 
 pub(super) fn bytes_in(machine: &Machine, folder: &str) -> u64 {
