@@ -10,7 +10,6 @@ use nodedb_types::{Failure, Result, ShardId, SqlState};
 use super::Transaction;
 use super::record::put_participants;
 use crate::core::commit::Part;
-use crate::core::full_disk::allowance_of;
 use crate::core::state::State;
 use crate::fields::malformed;
 use crate::large::{PIECE_UNITS, read_piece};
@@ -18,6 +17,7 @@ use crate::shard::effect::{self, EffectRef, Piece};
 use crate::shard::intent::Dependencies;
 use crate::shard::table::Table;
 use crate::store::row_log::pieces::{PIECE_BYTES, Reservation};
+use crate::wal::reserve::Allowance;
 
 /// Room for the participants and the header of a piece, bytes.
 const HEADER_BYTES: usize = 1024;
@@ -39,6 +39,8 @@ pub(super) struct LargeRows<'a> {
     /// The total size in bytes of the large rows (rows with out-of-line values) that this transaction has written to the
     /// WAL so far.
     pub bytes: u64,
+    /// How much of the disk reserve the rows of the current table may use.
+    pub allowance: Allowance,
 }
 
 impl LargeRows<'_> {
@@ -106,7 +108,7 @@ impl LargeRows<'_> {
                 self.dependencies,
                 part,
                 payload,
-                allowance_of(part, &part.effects),
+                self.allowance,
             )
             .await
     }

@@ -50,8 +50,10 @@ impl State {
             dependencies,
             participants,
             bytes: 0,
+            allowance: Allowance::Nothing,
         };
         for part in parts {
+            large.allowance = allowance_of(part, &part.effects);
             let mut rest = &part.effects[..];
             while let Some(first) = rest.first() {
                 if first.is_large() {
