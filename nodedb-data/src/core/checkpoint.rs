@@ -214,6 +214,8 @@ impl State {
     /// The core's background task that writes checkpoints whenever they are requested.
     pub async fn checkpoint_loop(self: Rc<State>) {
         let checkpoint = &self.checkpoint;
+        // It lasts from a round that finds the disk full until the end of the next round.
+        let mut _claim = None;
         loop {
             let asked = checkpoint.wanted.wait();
             if !checkpoint.is_wanted.get() {
@@ -242,12 +244,12 @@ impl State {
             let log_bytes = checkpoint.log_bytes.replace(self.wal().stats().bytes);
             let (before, began_ns) = (checkpoint.stats.get(), self.timers.now_ns());
             let ended = self.checkpoint_round().await;
-            if ended
-                .as_ref()
-                .is_err_and(|why| why.code() == SqlState::DiskFull)
-            {
-                self.make_room_for_checkpoint().await;
-            }
+            _claim = match &ended {
+                Err(why) if why.code() == SqlState::DiskFull => {
+                    self.make_room_for_checkpoint().await
+                }
+                _ => None,
+            };
             self.note_written();
             let after = checkpoint.stats.get();
             self.upcall(Upcall::Checkpointed {

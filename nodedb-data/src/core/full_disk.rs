@@ -12,8 +12,8 @@ use super::commit::Part;
 use super::state::State;
 use crate::shard::effect::RowEffect;
 use crate::shard::schema_codec::SchemaRecord;
-use crate::wal::WalError;
-use crate::wal::reserve::{Allowance, MARGIN_BYTES, Reserve};
+use crate::wal::reserve::{Allowance, FreeSpaceGuard, MARGIN_BYTES, Reserve};
+use crate::wal::{RecordHeader, RecordKind, WalError};
 
 /// The pause between two looks at the free space: while it is ample, and otherwise.
 const LOOK_AMPLE_NS: u64 = 1_000_000_000;
@@ -51,6 +51,18 @@ pub(super) fn allowance_of(part: &Part, effects: &[RowEffect]) -> Allowance {
 pub(super) fn allowance_of_parts(parts: &[Part]) -> Allowance {
     let allowances = parts.iter().map(|part| allowance_of(part, &part.effects));
     allowances.min().unwrap_or(Allowance::Everything)
+}
+
+/// Returns how much of the disk reserve a follower may use for a record, or `None` if it changes neither rows nor a schema.
+///
+/// Inserts count as deletions, because a follower must get past them to reach the records that free space.
+pub(super) fn allowance_of_followed(header: &RecordHeader) -> Option<Allowance> {
+    match header.kind {
+        RecordKind::Seal | RecordKind::Decision | RecordKind::Decided | RecordKind::Abort => None,
+        RecordKind::Schema => Some(Allowance::Everything),
+        RecordKind::Prepare if header.collection.is_system() => Some(Allowance::Everything),
+        _ => Some(Allowance::Deletion),
+    }
 }
 
 impl State {
@@ -110,15 +122,17 @@ impl State {
     }
 
     /// Frees space for the next attempt after a checkpoint has found the disk full.
-    pub(super) async fn make_room_for_checkpoint(&self) {
-        let Some(reserve) = self.wal().reserve() else {
-            return;
-        };
+    pub(super) async fn make_room_for_checkpoint(&self) -> Option<FreeSpaceGuard<'_>> {
+        let reserve = self.wal().reserve()?;
         for shard in self.shards.values() {
             // The next checkpoint reports a disk that does not work.
             let _ = shard.release_free_blocks(&self.budget, false).await;
         }
-        reserve.take(&self.io, Allowance::Checkpoint).await;
+        let allowance = match &self.replication {
+            Some(replication) if !replication.is_leading.get() => Allowance::FollowerCheckpoint,
+            _ => Allowance::Checkpoint,
+        };
+        Some(reserve.claim(&self.io, allowance).await)
     }
 
     /// The core's background task that requests checkpoints on a full disk. On core 0 it also maintains the reserve.
@@ -131,7 +145,7 @@ impl State {
         let (mut logged, mut checkpoints) = (None, 0);
         loop {
             if self.config.core.0 == 0 {
-                // A running checkpoint may need the part that it was given.
+                // A running checkpoint may need the free space. One that has failed, on any core, holds a claim on it.
                 reserve.refill(&self.io, self.checkpoint.is_idle()).await;
                 if reserve.is_short() != was_short {
                     was_short = !was_short;

@@ -32,6 +32,8 @@ pub enum Allowance {
     Deletion,
     /// Checkpoints, which turn deletions into free space.
     Checkpoint,
+    /// Checkpoints of a follower. It cannot refuse writes, so its Raft log may have used the file for checkpoints.
+    FollowerCheckpoint,
     /// Schema changes and decided commits. So `DROP` still works after a `DELETE` that was too large.
     Everything,
 }
@@ -43,6 +45,7 @@ impl Allowance {
             Allowance::Nothing => PIECES,
             Allowance::Deletion => 3,
             Allowance::Checkpoint => 2,
+            Allowance::FollowerCheckpoint => 1,
             Allowance::Everything => 0,
         }
     }
@@ -59,6 +62,18 @@ pub struct Reserve {
     is_short: AtomicBool,
     is_changing: AtomicBool,
     free_bytes: AtomicU64,
+    /// The number of [`FreeSpaceGuard`]s, and the free bytes of the disk when the last one was made.
+    claims: AtomicUsize,
+    claimed_bytes: AtomicU64,
+}
+
+/// Keeps the space that was freed for a checkpoint from going back into the reserve, until it is dropped.
+pub struct FreeSpaceGuard<'a>(&'a AtomicUsize);
+
+impl Drop for FreeSpaceGuard<'_> {
+    fn drop(&mut self) {
+        assert!(self.0.fetch_sub(1, SeqCst) > 0, "the claim was counted");
+    }
 }
 
 /// The exclusive right to create or delete files of the reserve.
@@ -87,6 +102,8 @@ impl Reserve {
             is_short: AtomicBool::new((1..PIECES).contains(&pieces)),
             is_changing: AtomicBool::new(false),
             free_bytes: AtomicU64::new(u64::MAX),
+            claims: AtomicUsize::new(0),
+            claimed_bytes: AtomicU64::new(0),
         }
     }
 
@@ -120,6 +137,22 @@ impl Reserve {
     pub async fn take(&self, io: &IoHandle, allowance: Allowance) -> bool {
         let seen = self.pieces.load(SeqCst);
         let _changing = self.begin_change().await;
+        self.delete_piece(io, allowance, seen).await
+    }
+
+    /// Frees space like [`Reserve::take`], and keeps [`Reserve::refill`] from using what is free then.
+    pub async fn claim(&self, io: &IoHandle, allowance: Allowance) -> FreeSpaceGuard<'_> {
+        let seen = self.pieces.load(SeqCst);
+        let _changing = self.begin_change().await;
+        self.delete_piece(io, allowance, seen).await;
+        let free = io.free_space(&*self.data_dir).await;
+        self.claimed_bytes.store(free.unwrap_or(0), SeqCst);
+        self.claims.fetch_add(1, SeqCst);
+        FreeSpaceGuard(&self.claims)
+    }
+
+    /// `seen` is the number of files before the caller waited for the right to change them.
+    async fn delete_piece(&self, io: &IoHandle, allowance: Allowance, seen: usize) -> bool {
         let pieces = self.pieces.load(SeqCst);
         // Cores find the disk full at the same moment, and one file may do for all of them.
         if pieces < seen || !self.has_piece_for(allowance) {
@@ -148,7 +181,11 @@ impl Reserve {
             return;
         }
         let first = self.pieces.load(SeqCst);
-        let fitting = free.saturating_sub(MARGIN_BYTES) / self.piece_bytes;
+        let claimed = match self.claims.load(SeqCst) {
+            0 => 0,
+            _ => self.claimed_bytes.load(SeqCst),
+        };
+        let fitting = free.saturating_sub(MARGIN_BYTES.max(claimed)) / self.piece_bytes;
         let end = first + fitting.min((PIECES - first) as u64) as usize;
         for number in (first..end).filter(|_| in_part || end == PIECES) {
             match self.create(io, number).await {

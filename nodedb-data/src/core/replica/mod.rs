@@ -24,6 +24,7 @@ use nodedb_types::limits::REPLICA_UNAPPLIED_BYTES_MAX;
 use nodedb_types::{CommitTs, CoreId, Failure, Result, SqlState, TxnId};
 
 use super::commit::{Work, WorkKind};
+use super::full_disk::allowance_of_followed;
 use super::state::State;
 use crate::executor::Signal;
 use crate::wal::codec::{encode_records, records_of};
@@ -53,7 +54,7 @@ pub struct Replication {
     has_sent: Cell<bool>,
     /// A task waits for this while the ring is empty.
     delivered: Signal,
-    is_leading: Cell<bool>,
+    pub(super) is_leading: Cell<bool>,
     /// No more deliveries are taken: the tenure is over, or a follower stops.
     is_closed: Cell<bool>,
     proposed: RefCell<VecDeque<Work>>,
@@ -313,7 +314,20 @@ impl State {
             let is_urgent = work.is_urgent || self.is_awaited(&work.what);
             let bytes = work.records.clone();
             let records: Vec<Record<'_>> = records_of(&bytes).collect();
-            if let Err(refused) = wal.append_outcome(&records, work) {
+            // A leader has checked its own disk before it proposed the records.
+            let is_followed = matches!(work.what, WorkKind::Followed);
+            let followed = records.iter().filter(|_| is_followed);
+            let appended = match followed
+                .filter_map(|own| allowance_of_followed(&own.header))
+                .max()
+            {
+                Some(allowance) => {
+                    wal.allow_reserve(allowance);
+                    wal.append(&records, work)
+                }
+                None => wal.append_outcome(&records, work),
+            };
+            if let Err(refused) = appended {
                 return self.break_with(refused.error.into());
             }
             if is_urgent {
