@@ -92,6 +92,14 @@ def check(site):
     restart(third, True)
     restart(second, True)
     lead(second)
+    eventually(second, "GRANT pg_run_redis_scripts TO nodedb", [])
+    uses = "GRANT pg_monitor TO nodedb", "CREATE USER u IN ROLE pg_monitor", "CREATE SCHEMA s AUTHORIZATION pg_monitor"
+    for statement in uses:
+        try:
+            sql(second, statement)
+        except psycopg.errors.ObjectNotInPrerequisiteState:
+            continue
+        raise AssertionError(f"{statement} has run at cluster version 3")
     versions = "SELECT active_version, max_version FROM ndb_nodes ORDER BY id"
     eventually(second, versions, [(3, 3), (3, 4), (3, 4)])
     site.refused("needs cluster version 4", "serve", "--data-dir", "early", "--no-vote", *site.joining(second))
@@ -104,6 +112,7 @@ def check(site):
 
     start(first, True)
     eventually(first, versions, [(4, 4)] * 3)
+    eventually(first, uses[0], [])
     # Memberships and marks are smaller.
     until("compressed entries", lambda: all(max(new_records(node), default=0) > 1000 for node in nodes))
     victim = leader(nodes)

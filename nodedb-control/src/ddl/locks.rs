@@ -16,8 +16,12 @@ use super::change::DdlContext;
 use super::object;
 use super::stop::Stop;
 use crate::catalog::object::Object;
+use crate::catalog::snapshot::RUN_REDIS_SCRIPTS;
 use crate::node::Worker;
 use crate::transaction::locks::table;
+
+/// The cluster version that introduced the predefined roles, except `pg_run_redis_scripts`.
+const PREDEFINED_ROLES_VERSION: u16 = 4;
 
 /// Ids from here on are no collections'.
 const DEFINITIONS: u32 = table::OF_DEFINITIONS;
@@ -149,9 +153,25 @@ impl DdlContext {
     }
 
     /// Keeps a role from being dropped until the transaction ends. Call it before giving the role an object or a privilege.
+    /// Fails with 55000 while the cluster may have a node that does not know the role (R8).
     pub(super) async fn keep_role(&self, id: RoleId, stop: &mut Stop) -> Result<()> {
         if [RoleId::PUBLIC, RoleId::OWNER].contains(&id) {
             return Ok(());
+        }
+        if id.is_predefined()
+            && id != RUN_REDIS_SCRIPTS
+            && let Some(cluster) = self.worker().node.cluster()
+            && cluster.replica.active_version() < PREDEFINED_ROLES_VERSION
+            && let Some(role) = self.catalog().role_by_id(id)
+        {
+            let message = format!(
+                "role \"{}\" needs cluster version {PREDEFINED_ROLES_VERSION}",
+                role.name
+            );
+            return Err(
+                Failure::new(SqlState::ObjectNotInPrerequisiteState, message)
+                    .with_hint("Upgrade all nodes first."),
+            );
         }
         self.share(CollectionId(EXISTING_ROLES | id.0 & ID_MASK), stop)
             .await?;
