@@ -12,12 +12,14 @@ use nodedb_bridge::reply::Frame;
 use nodedb_bridge::request::Op;
 use nodedb_bridge::space::{Retainer, VacuumStep, VacuumTargets};
 use nodedb_types::{Collection, CollectionId, DatabaseId, Result, SqlState, Value};
+use xxhash_rust::xxh3::xxh3_64;
 
 use crate::catalog::Snapshot;
 use crate::catalog::system::{self, COUNTERS};
 use crate::dispatch::collect::unexpected;
 use crate::node::Worker;
 use crate::node::cluster::Role;
+use crate::node::space::VacuumProgress;
 use crate::persist::store;
 
 /// The file in the data directory with the timestamp of the last request that the node has carried out.
@@ -26,6 +28,9 @@ const REQUEST_PREFIX: &str = "vacuum ";
 /// The pause between two looks for requests, and the pause after a failure.
 const LOOK_NS: u64 = 1_000_000_000;
 const RETRY_NS: u64 = 60_000_000_000;
+/// The looks that are skipped after transactions have retained values. The number doubles with each attempt.
+const SKIPPED_LOOKS_MIN: u32 = 2;
+const SKIPPED_LOOKS_MAX: u32 = 3600;
 
 /// What `VACUUM FULL` rewrites, beside the system tables and the remains of dropped tables.
 #[derive(Clone, Copy)]
@@ -145,7 +150,7 @@ pub async fn full(worker: &Worker, scopes: &[Scope]) -> Result<Retained> {
     if node.cluster().is_none() {
         return rewrite(worker, &keys.collect()).await;
     }
-    let mut done = node.space.vacuuming.lock().await;
+    let mut progress = node.space.vacuuming.lock().await;
     let earlier = requests(worker).await?;
     // A follower may look between two commits, so each row has its own timestamp.
     let rows = keys.map(|key| vec![Value::Text(key), Value::Int8(node.clock.next().0 as i64)]);
@@ -166,7 +171,7 @@ pub async fn full(worker: &Worker, scopes: &[Scope]) -> Result<Retained> {
     {
         store::delete(worker, COUNTERS, &Value::Text(key)).await?;
     }
-    carry_out(worker, &mut done).await
+    carry_out(worker, &mut progress).await
 }
 
 /// Returns the key and the timestamp of each stored request.
@@ -198,25 +203,51 @@ async fn with_file<T: Send + 'static>(
     receiver.await.ok()?
 }
 
-/// Carries out the requests that are newer than `done`, and advances it.
-async fn carry_out(worker: &Worker, done: &mut Option<i64>) -> Result<Retained> {
+/// Returns the content of the file [`DONE`]: the timestamp and its checksum.
+fn encode_done(ts: i64) -> String {
+    format!("{ts} {:016x}", xxh3_64(&ts.to_le_bytes()))
+}
+
+fn decode_done(text: &str) -> Option<i64> {
+    let ts = text.split_once(' ')?.0.parse().ok()?;
+    (encode_done(ts) == text).then_some(ts)
+}
+
+/// Carries out the open requests. They stay open if transactions retain values.
+async fn carry_out(worker: &Worker, progress: &mut VacuumProgress) -> Result<Retained> {
     let mut open = requests(worker).await?;
-    if done.is_none() && !open.is_empty() {
-        *done = with_file(worker, |path| {
-            std::fs::read_to_string(path).ok()?.parse().ok()
+    if progress.done.is_none() && !open.is_empty() {
+        progress.done = with_file(worker, |path| {
+            decode_done(&std::fs::read_to_string(path).ok()?)
         })
         .await;
     }
-    open.retain(|(_, ts)| Some(*ts) > *done);
+    open.retain(|(_, ts)| Some(*ts) > progress.done);
     let Some(newest) = open.iter().map(|(_, ts)| *ts).max() else {
         return Ok(Retained::default());
     };
+    if progress.postponed != Some(newest) {
+        progress.looks_to_skip = 0;
+    } else if progress.skipped_looks < progress.looks_to_skip {
+        progress.skipped_looks += 1;
+        return Ok(Retained::default());
+    }
     let retained = rewrite(worker, &open.into_iter().map(|(key, _)| key).collect()).await?;
-    *done = Some(newest);
-    with_file(worker, move |path| {
-        std::fs::write(path, newest.to_string()).ok()
-    })
-    .await;
+    if retained.on_cores.contains(&Retainer::Transaction) {
+        (progress.postponed, progress.skipped_looks) = (Some(newest), 0);
+        progress.looks_to_skip =
+            (2 * progress.looks_to_skip).clamp(SKIPPED_LOOKS_MIN, SKIPPED_LOOKS_MAX);
+        tracing::info!("this node will repeat VACUUM FULL, because transactions retain values");
+        return Ok(retained);
+    }
+    progress.done = Some(newest);
+    // Otherwise the next start frees more, and carries out the requests again.
+    if !retained.on_cores.contains(&Retainer::Unloaded) {
+        with_file(worker, move |path| {
+            std::fs::write(path, encode_done(newest)).ok()
+        })
+        .await;
+    }
     let (retained_by, in_raft_log) = (format!("{:?}", retained.on_cores), retained.in_raft_log);
     tracing::info!(
         retained_by,
@@ -242,14 +273,30 @@ pub async fn follow_requests(worker: Rc<Worker>) {
             Role::Following => cluster.catalog_read_at.lock().await.is_some(),
             role => role == Role::Leading,
         };
-        let mut done = worker.node.space.vacuuming.lock().await;
+        let mut progress = worker.node.space.vacuuming.lock().await;
         if has_catalog
-            && let Err(failure) = carry_out(&worker, &mut done).await
+            && let Err(failure) = carry_out(&worker, &mut progress).await
             && !failure.retry()
             && failure.code() != SqlState::SnapshotTooOld
         {
             tracing::warn!("the requests for VACUUM FULL will be tried again: {failure}");
             pause_ns = RETRY_NS;
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{decode_done, encode_done};
+
+    #[test]
+    fn a_flipped_bit_makes_the_last_request_unknown() {
+        let text = encode_done(1_234_567);
+        assert_eq!(decode_done(&text), Some(1_234_567));
+        for bit in 0..8 * text.len() {
+            let mut bytes = text.clone().into_bytes();
+            bytes[bit / 8] ^= 1 << (bit % 8);
+            assert_eq!(decode_done(&String::from_utf8_lossy(&bytes)), None);
         }
     }
 }

@@ -25,10 +25,21 @@ pub use view::log_readers;
 pub struct State {
     /// The server sets it at startup.
     pub data_dir: OnceLock<PathBuf>,
-    /// The timestamp of the last request for `VACUUM FULL` that this node of a cluster has carried out, if it is known.
-    /// The lock is held during that work.
-    pub vacuuming: futures::lock::Mutex<Option<i64>>,
+    /// The lock is held while this node of a cluster runs `VACUUM FULL`.
+    pub vacuuming: futures::lock::Mutex<VacuumProgress>,
     latest: Mutex<Arc<Measurement>>,
+}
+
+/// How far a node of a cluster has come with the requests for `VACUUM FULL`.
+#[derive(Default)]
+pub struct VacuumProgress {
+    /// The timestamp of the last request that was carried out, if it is known.
+    pub done: Option<i64>,
+    /// The timestamp of the last request for which transactions have retained values.
+    pub postponed: Option<i64>,
+    /// The looks to skip before that request is tried again, and those skipped so far.
+    pub looks_to_skip: u32,
+    pub skipped_looks: u32,
 }
 
 /// The sizes of everything that a node stores.
