@@ -6,9 +6,10 @@
   sizes      The view is compared with `du`, and the size of a table with what dropping it frees.
   erasure    Marked values are erased in every engine and kind of index. Then all files are searched for them.
   retention  A marked value that stays in a file must be reported, and must go when its holder does.
+  damage     Damage to one table stops no erasure in another. Its own values are reported, and go after a restart.
   crashes    `VACUUM FULL` runs beside writers and a reader, and is killed. A model judges the rows.
   full       A small file system is filled, and freed by SQL alone. Mounting it needs root.
-  cluster    A marked value leaves the files of three nodes.
+  cluster    A marked value leaves the files of three nodes, once a transaction has ended.
 
 Each mark is first seen in the files, so the search is known to find it. Exit status 1 after any finding.
 """
@@ -301,6 +302,53 @@ def retention(options, rng):
             check(db.run("CHECK AUDIT")[0][2] is None, "the chain of the audit log is broken")
 
 
+def damage(options, rng):
+    with Server(options.ndb, cores=1, options=OPTIONS) as server:
+        db, marks = Client(server.url()), Marks(rng)
+
+        def restart(spoiled=None, fault=""):
+            """Flips a bit wherever the store has the bytes `spoiled`."""
+            server.stop()
+            for path in pathlib.Path(server.data_dir).glob("store/*") if spoiled else ():
+                path.write_bytes(path.read_bytes().replace(spoiled, bytes([spoiled[0] ^ 1]) + spoiled[1:]))
+            server.environment = {"NODEDB_TEST_FAULT": fault}
+            server.start()
+            return Client(server.url())
+
+        def erase_after_restart(db, what):
+            check("could not be loaded" in db.vacuum(), f"no warning names {what}")
+            marks.check_present(server.data_dir)
+            db = restart()
+            check(not db.vacuum(), f"a restart does not free {what}")
+            marks.check_gone(server.data_dir, f"without {what}")
+            check(contents(db, ["whole"]) == before, "another table has changed")
+            return db
+
+        db.run("CREATE TABLE whole AS SELECT repeat('a', g * g * g) AS t FROM generate_series(1, 90, 8) g")
+        before = contents(db, ["whole"])
+        # Only the index has the word in lower case.
+        db.run("CREATE TABLE t (t text) WITH (shards = 1)", "CREATE INDEX ON t USING fulltext (t)")
+        db.run(f"INSERT INTO t VALUES ('QZXJKWVYP {marks.text('index')}')")
+        db = restart(b"zxjkwvy")
+        db.run("DROP TABLE t")
+        db = erase_after_restart(db, "a rebuilt index")
+
+        # Both the key index and the row from which it would be rebuilt are damaged.
+        db.run("CREATE TABLE t (k text PRIMARY KEY, t text) WITH (shards = 1)")
+        db.run(f"INSERT INTO t VALUES ('QZXJKWVYP', '{marks.text('row')}')")
+        db.run(f"INSERT INTO t VALUES ('', repeat('a', 600000) || '{marks.text('large')}')")
+        db = restart(b"ZXJKWVY")
+        db.run("DROP TABLE t")
+        db = erase_after_restart(db, "a table that could not be loaded")
+
+        db.run("CREATE TABLE t (n int, t text) WITH (shards = 1)", "CREATE INDEX ON t (n)")
+        db.run("INSERT INTO t VALUES (1, 'QZXJKWVYP')", f"INSERT INTO whole VALUES ('{marks.text('other')}')")
+        db = restart(b"ZXJKWVY", "no_preload")
+        db.run("DELETE FROM whole WHERE length(t) = 40", "VACUUM")
+        check("set aside" in db.vacuum(), "no warning names the damaged table")
+        marks.check_gone(server.data_dir, "beside a damaged table")
+
+
 class Writer:
     """Changes the rows of one table, and knows what it holds."""
 
@@ -462,13 +510,18 @@ def full(options, rng):
 
 def cluster(options, rng):
     with LocalCluster(options.ndb, 3, ("--cores", "1", *OPTIONS)) as nodes:
-        db, marks = Client(f"postgres://nodedb@{nodes.nodes[0]['pg']}/nodedb"), Marks(rng)
+        url = f"postgres://nodedb@{nodes.nodes[0]['pg']}/nodedb"
+        db, reader, marks = Client(url), Client(url), Marks(rng)
         db.run("CREATE TABLE t (id int PRIMARY KEY, t text UNIQUE, c text, large text)")
         db.run(f"INSERT INTO t VALUES (1, '{marks.text('row')}', '', '')")
         db.run(f"INSERT INTO t VALUES (2, '', '{marks.text('column')}', repeat('a', 600000))")
         marks.check_present(nodes.data_dir)
-        db.run("DELETE FROM t WHERE id = 1", "ALTER TABLE t DROP c")
-        check("other nodes" in db.vacuum("t"), "no warning names the other nodes")
+        db.run("ALTER TABLE t DROP c")
+        reader.run("BEGIN ISOLATION LEVEL REPEATABLE READ", "SELECT id FROM t")
+        db.run("DELETE FROM t WHERE id = 1")
+        warnings = db.vacuum("t")
+        check("other nodes" in warnings and "transactions" in warnings, f"a warning is missing: {warnings}")
+        reader.run("COMMIT")
         eventually(lambda: not marks.found(nodes.data_dir))
         marks.check_gone(nodes.data_dir, "in a cluster")
         differences = db.run("INSERT INTO t VALUES (3)", "CHECK CLUSTER")
@@ -476,7 +529,7 @@ def cluster(options, rng):
 
 
 def main():
-    parts = {part.__name__: part for part in (sizes, erasure, retention, crashes, full, cluster)}
+    parts = {part.__name__: part for part in (sizes, erasure, retention, damage, crashes, full, cluster)}
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--ndb", required=True, type=os.path.abspath)
     parser.add_argument("--seed", type=int, default=random.randrange(1_000_000))

@@ -133,6 +133,8 @@ pub enum Retainer {
     Transaction,
     /// WAL that change streams or consumers retain.
     Streams,
+    /// The blocks of a table or index that this start could not load. Only a later start frees them.
+    Unloaded,
     /// WAL that waits for the next backup, or files that are being copied.
     Backup,
     /// A table that is set aside is not rewritten.

@@ -97,6 +97,10 @@ fn of_files(session: &Session, retained: &Retained) -> Vec<Failure> {
                 "They are removed when later writes exceed the retention. Or drop these objects, and run VACUUM FULL again.",
             )
             .with_detail(format!("The WAL is retained by {}.", readers(session))),
+            Retainer::Unloaded => warning(
+                "in the blocks of a damaged table or index that could not be loaded",
+                "Drop the tables that are set aside, if any. Then restart the server, and run VACUUM FULL again.",
+            ),
             Retainer::Backup => warning(
                 "in backups, and in the files that are kept for the next backup",
                 "Make a backup in a new place, run VACUUM FULL again, and delete the older backups.",

@@ -91,6 +91,8 @@ impl State {
     /// True when something was due.
     async fn convert_table(&self, table: &Table, id_ranges: &[u32], is_quiet: bool) -> bool {
         let mut was_due = false;
+        // This task holds the shard's tables, and a checkpoint may fit the disk only once a dropped one is freed.
+        let make_room = async || Ok(self.until_written(|| self.maintenance.has_dropped()).await);
         for &id_range in id_ranges {
             let _alone = self.maintenance.conversions.enter().await;
             let due = table.due(id_range, is_quiet);
@@ -103,10 +105,13 @@ impl State {
             // Rows that cannot be read or converted stay in the row log. Reading such a row fails.
             let is_held_back = match due {
                 RangeAction::Nothing => Ok(false),
-                RangeAction::Tail => self.convert_id_range(table, id_range, None, &[]).await,
+                RangeAction::Tail => {
+                    self.convert_id_range(table, id_range, None, &[], make_room)
+                        .await
+                }
                 RangeAction::All => {
                     let first = table.first_ordinal(id_range);
-                    self.convert_id_range(table, id_range, Some(first), &[])
+                    self.convert_id_range(table, id_range, Some(first), &[], make_room)
                         .await
                 }
                 RangeAction::ToRowLog => self
@@ -123,16 +128,21 @@ impl State {
 
     /// Converts the rows of an id range from an ordinal on, or those after its row groups. True
     /// when some must be converted later. The columns `erased` become NULL.
+    ///
+    /// `make_room` is awaited before each row group, and returns whether to go on.
     pub(super) async fn convert_id_range(
         &self,
         table: &Table,
         id_range: u32,
         from: Option<u64>,
         erased: &[usize],
+        make_room: impl AsyncFn() -> Result<bool>,
     ) -> Result<bool> {
         let (mut from, mut rows_max, mut is_held_back) = (from, usize::MAX, false);
         loop {
-            self.until_written().await;
+            if !make_room().await? {
+                return Ok(true);
+            }
             let mut conversion = table.begin_conversion(id_range, from, rows_max);
             conversion.erase(erased);
             self.copy(table, &mut conversion).await?;

@@ -28,7 +28,7 @@ impl State {
             let released = self.maintenance.released.wait();
             for shard in self.shards.values() {
                 while let Some(segment) = shard.take_sparse() {
-                    self.until_written().await;
+                    self.until_written(|| false).await;
                     // A segment that cannot be read stays as it is. Reading a row of it fails.
                     let _ = self.compact(shard, segment).await;
                 }
@@ -38,14 +38,18 @@ impl State {
     }
 
     /// Waits until a checkpoint has written most of the dirty pages. Compaction calls this because the rows that it has
-    /// moved cannot be evicted from memory until they are written.
-    pub(super) async fn until_written(&self) {
+    /// moved cannot be evicted from memory until they are written. Returns false if `gives_up` has ended the wait.
+    pub(super) async fn until_written(&self, gives_up: impl Fn() -> bool) -> bool {
         while self.buffer_pool.wants_checkpoint()
             || self.is_out_of_space() && self.has_too_much_for_disk()
         {
             self.want_checkpoint();
+            if gives_up() {
+                return false;
+            }
             self.pause().await;
         }
+        true
     }
 
     /// Moves the newest versions of live rows out of a segment.

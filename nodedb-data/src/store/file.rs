@@ -313,6 +313,11 @@ impl StoreFile {
         self.pending_free.put_back(extents);
     }
 
+    /// Whether the file keeps extents of a table or index that could not be loaded.
+    pub fn has_kept(&self) -> bool {
+        !self.kept.borrow().is_empty()
+    }
+
     /// Frees these extents for reuse. No durable checkpoint may still refer to them.
     pub fn free(&self, extents: &[Extent]) {
         self.freed.update(|freed| freed + bytes_of(extents));

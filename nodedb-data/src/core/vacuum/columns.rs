@@ -30,7 +30,7 @@ impl Vacuum<'_> {
         let state = self.state;
         // A conversion would move rows to where they are not looked for again.
         let _alone = match table.has_columns() {
-            true => Some(state.maintenance.conversions.enter().await),
+            true => Some(self.enter(&state.maintenance.conversions).await?),
             false => None,
         };
         self.rewrite_row_groups(table, dropped).await?;
@@ -65,14 +65,16 @@ impl Vacuum<'_> {
             }
             let (old, erased) = (table.row_groups(id_range), still_dropped(table, dropped));
             let first = Some(table.first_ordinal(id_range));
+            let make_room = async || self.pace(1).await.map(|()| !table.is_dropped());
             self.state
-                .convert_id_range(table, id_range, first, &erased)
+                .convert_id_range(table, id_range, first, &erased, make_room)
                 .await?;
             let is_gone = || {
-                !table
-                    .row_groups(id_range)
-                    .iter()
-                    .any(|own| old.contains(own))
+                table.is_dropped()
+                    || !table
+                        .row_groups(id_range)
+                        .iter()
+                        .any(|own| old.contains(own))
             };
             self.await_readers(is_gone).await?;
         }

@@ -21,8 +21,10 @@ use nodedb_bridge::space::{Retainer, VacuumStep};
 use nodedb_types::{CommitTs, Result, SqlState};
 
 use super::commit::{Work, WorkKind};
+use super::queue::{Queue, QueueGuard};
 use super::reply::Reply;
 use super::state::State;
+use crate::executor::first_of;
 use crate::offload::cancelled;
 use crate::shard::Shard;
 use crate::wal::reserve::{Allowance, PIECES};
@@ -86,6 +88,30 @@ async fn poll_pause(state: &State) {
 impl Vacuum<'_> {
     fn report(&self, retainer: Retainer) {
         self.retainers.borrow_mut().insert(retainer);
+    }
+
+    /// Turns the error for a damaged page into a retainer, so that the other tables are still vacuumed (N1).
+    fn pass_damage(&self, result: Result<()>) -> Result<()> {
+        match result {
+            Err(failure) if failure.code() == SqlState::DataCorrupted => {
+                self.report(Retainer::SetAside);
+                Ok(())
+            }
+            other => other,
+        }
+    }
+
+    /// Waits for its turn in `queue`. The task ahead may wait for a checkpoint, so this fails if none can be made.
+    async fn enter<'q>(&self, queue: &'q Queue) -> Result<QueueGuard<'q>> {
+        let (mut entering, mut place) = (std::pin::pin!(queue.enter()), None);
+        loop {
+            let entered = async { place = Some(entering.as_mut().await) };
+            first_of(entered, self.state.pause()).await;
+            match place.take() {
+                Some(place) => return Ok(place),
+                None => self.pace(1).await?,
+            }
+        }
     }
 
     fn check(&self) -> Result<()> {
@@ -161,7 +187,7 @@ impl Vacuum<'_> {
         for shard in self.state.shards.values() {
             let end = shard.log.borrow().end();
             while let Some(segment) = shard.take_sparse() {
-                self.state.compact(shard, segment).await?;
+                self.pass_damage(self.state.compact(shard, segment).await)?;
                 self.pace(1).await?;
                 // Concurrent writes would keep this going.
                 if segment >= end {
@@ -214,6 +240,9 @@ impl Vacuum<'_> {
             self.report_old_log().await?;
         }
         for shard in state.shards.values() {
+            if shard.has_unloaded_blocks() {
+                self.report(Retainer::Unloaded);
+            }
             let released = shard.release_free_blocks(&state.budget, erases).await;
             // A failed sync may have lost pages that were written since the checkpoint (W1).
             if let Err(failure) = &released

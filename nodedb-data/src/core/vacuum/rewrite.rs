@@ -22,7 +22,7 @@ const CATCH_UP_STEPS_PER_ROW: u64 = 4;
 impl Vacuum<'_> {
     pub(super) async fn rewrite(&self, targets: &VacuumTargets, since: CommitTs) -> Result<()> {
         let state = self.state;
-        let _alone = state.maintenance.rewrites.enter().await;
+        let _alone = self.enter(&state.maintenance.rewrites).await?;
         let is_unread = self
             .within_patience(|| !state.snapshots.any_until(since))
             .await?;
@@ -46,15 +46,15 @@ impl Vacuum<'_> {
                     self.report(Retainer::Transaction);
                 }
                 // A statement that began before a column was dropped may still read it.
-                self.rewrite_columns(&table, if is_unread { dropped } else { &[] })
-                    .await?;
+                let erased = if is_unread { dropped } else { &[] };
+                self.pass_damage(self.rewrite_columns(&table, erased).await)?;
             }
             self.rewrite_row_log(shard, is_target).await?;
         }
         for shard in state.shards.values() {
             for table in ids().filter_map(|id| shard.table(id)) {
-                self.rewrite_keys(&table).await?;
-                self.rebuild_indexes(shard, &table).await?;
+                self.pass_damage(self.rewrite_keys(&table).await)?;
+                self.pass_damage(self.rebuild_indexes(shard, &table).await)?;
             }
         }
         self.free_unused(since).await

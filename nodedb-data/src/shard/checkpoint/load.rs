@@ -1,5 +1,7 @@
 //! Loads a shard from its checkpoint. A damaged index is left to be rebuilt, and a damaged table is set aside (N1).
 
+use std::collections::BTreeMap;
+
 use super::*;
 
 /// Reads the newest valid root block of a shard's file, which describes the last checkpoint. Returns `None` if no
@@ -71,6 +73,7 @@ pub async fn load(
         .map_err(of_manifest)?;
     *shard.log.borrow_mut() = RowLog::from_snapshot(segments, manifest.next_segment);
     let (mut parts, mut dropped) = (Parts::new(), Vec::new());
+    let row_bytes = Cell::new(Some(0));
     for entry in &manifest.tables {
         let mut load = LoadTable {
             shard,
@@ -78,6 +81,7 @@ pub async fn load(
             budget,
             clock: root.clock,
             damaged_rows: &damaged_rows,
+            row_bytes: &row_bytes,
         };
         let table = load.table_or_placeholder(entry, &mut parts, &file).await?;
         if entry.dropped {
@@ -88,6 +92,9 @@ pub async fn load(
         }
     }
     reader.finish()?;
+    if row_bytes.get().is_some_and(|own| own < shard.row_bytes()) {
+        discard_orphaned_rows(shard, &dropped, budget).await;
+    }
     shard.restore_lsn(root.lsn);
     let store = &shard.store;
     store.sequence.set(root.sequence);
@@ -103,6 +110,28 @@ pub async fn load(
     })
 }
 
+/// Frees the rows of tables that were dropped while they could not be loaded. All other tables must be loaded.
+async fn discard_orphaned_rows(shard: &Shard, dropped: &[Rc<Table>], budget: &Budget) {
+    let mut referenced = BTreeMap::new();
+    for table in shard.tables().iter().chain(dropped) {
+        let mut next = Some(0);
+        while let Some(from) = next {
+            let mut seen = 0;
+            next = table.locations.borrow().walk(from, |_, location| {
+                if let Some(segment) = location.segment() {
+                    *referenced.entry(segment).or_default() += location.bytes();
+                }
+                seen += 1;
+                seen < 1024
+            });
+            if !budget.spend(seen / 4 + 1) {
+                budget.turn().await;
+            }
+        }
+    }
+    shard.log.borrow_mut().discard_unreferenced(&referenced);
+}
+
 struct LoadTable<'a, 'b> {
     shard: &'a Shard,
     reader: &'a mut ExtentReader<'b>,
@@ -110,6 +139,8 @@ struct LoadTable<'a, 'b> {
     clock: CommitTs,
     /// Segments of the row log that do not hold what was written.
     damaged_rows: &'a [Extent],
+    /// The bytes of the row log that the tables so far refer to. It is `None` if one of them could not be loaded.
+    row_bytes: &'a Cell<Option<usize>>,
 }
 
 impl LoadTable<'_, '_> {
@@ -137,6 +168,7 @@ impl LoadTable<'_, '_> {
             }
             Err(failure) => return Err(failure),
         };
+        self.row_bytes.set(None);
         let (groups, extents) = entry.extents();
         self.reader.keep(count, &groups, extents).await?;
         let (shard, collection) = (self.shard, entry.collection.clone());
@@ -332,6 +364,7 @@ impl LoadTable<'_, '_> {
                 } else {
                     lost |= !log.borrow().could_hold(location);
                     self.check_segment(table, location);
+                    self.row_bytes.update(|sum| Some(sum? + location.bytes()));
                     last.0 = last.0.max(location.0);
                     table.alive.borrow_mut().insert(surrogate.get());
                 }

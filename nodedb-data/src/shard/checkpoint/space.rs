@@ -20,6 +20,12 @@ impl Shard {
         Ok(file.release_all(erases).await?)
     }
 
+    /// Whether the shard's file keeps blocks of a table or index that this start could not load.
+    pub fn has_unloaded_blocks(&self) -> bool {
+        let file = self.store.file.borrow();
+        file.as_ref().is_some_and(|file| file.has_kept())
+    }
+
     /// Returns the bytes that the last checkpoint holds of an index beside its pages.
     pub fn snapshot_bytes(&self, index: IndexId) -> u64 {
         let parts = self.store.parts.borrow();

@@ -1,5 +1,7 @@
 //! How the segments of the row log are used: their live and dead bytes, for the size functions and `VACUUM FULL`.
 
+use std::collections::BTreeMap;
+
 use nodedb_bridge::space::Size;
 
 use super::pieces::is_piece;
@@ -20,6 +22,20 @@ impl RowLog {
         {
             assert!(!is_piece(&self.segments, number), "a piece has no versions");
             self.close(table);
+        }
+    }
+
+    /// Counts the versions that no table refers to as dead. `referenced` has the bytes of all others, by segment. Call it
+    /// only right after loading a checkpoint.
+    pub fn discard_unreferenced(&mut self, referenced: &BTreeMap<u32, usize>) {
+        let numbers = self.segments.numbers();
+        for number in Vec::from_iter(numbers.filter(|n| !is_piece(&self.segments, *n))) {
+            let current = self.segments.note(number).unwrap_or(0) as usize;
+            let excess = current.saturating_sub(referenced.get(&number).copied().unwrap_or(0));
+            if excess > 0 {
+                self.add_current(number, -(excess as i64));
+                self.release_bytes(number, excess);
+            }
         }
     }
 
