@@ -11,6 +11,7 @@ import urllib.error
 import urllib.request
 
 import psycopg
+
 from harness import NDB, Server, attempt, expect, run, wrong
 
 

@@ -8,6 +8,7 @@ import sys
 import time
 
 import psycopg
+
 from harness import NDB, OwnServer, expect, run, wrong
 
 MARK = "QZJXKWVYGHPMBUTR"

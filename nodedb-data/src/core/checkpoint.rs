@@ -47,11 +47,9 @@ const PENDING_FREE_BYTES_MIN: u64 = 1 << 20;
 /// Tracks checkpointing on one core: whether a checkpoint is due or running, and how the last one ended.
 #[derive(Default)]
 pub struct Checkpoint {
-    /// Units that applying took since the last round began.
-    replay_units: Cell<u64>,
     /// Bytes that the log had then.
     log_bytes: Cell<u64>,
-    replay_reads: ReplayReads,
+    replay: ReplayCost,
     is_wanted: Cell<bool>,
     is_running: Cell<bool>,
     wanted: Signal,
@@ -84,9 +82,11 @@ pub struct Checkpoint {
     pub stats: Cell<CheckpointStats>,
 }
 
-/// Estimates the pages that a replay of the log since the last round would read.
+/// What a replay of the log since the last round began would cost.
 #[derive(Default)]
-struct ReplayReads {
+struct ReplayCost {
+    /// Units that applying took.
+    units: Cell<u64>,
     /// Rows that were updated or deleted. About every second one makes a replay read a page.
     rewritten: Cell<u64>,
     /// The buffer pool's count of pages that had become dirty when the round began.
@@ -115,18 +115,18 @@ impl Checkpoint {
     /// Adds the CPU work of applying one WAL record to the total since the last checkpoint. The total estimates the cost of
     /// crash recovery, and triggers a checkpoint when it gets too large.
     pub fn note_units(&self, units: u32) {
-        let so_far = self.replay_units.get();
-        self.replay_units.set(so_far + u64::from(units));
+        let so_far = self.replay.units.get();
+        self.replay.units.set(so_far + u64::from(units));
     }
 
     /// Counts an applied update or deletion.
     pub fn note_rewritten(&self) {
-        self.replay_reads.rewritten.update(|rows| rows + 1);
+        self.replay.rewritten.update(|rows| rows + 1);
     }
 
     /// Returns the estimated CPU work of replaying the WAL since the last checkpoints, in pace units.
     pub fn replay_units(&self) -> u64 {
-        self.replay_units.get()
+        self.replay.units.get()
     }
 
     /// Remembers that the two-phase commit decision for `txn` is durable in this core's WAL, in the frame at position `at`.
@@ -149,10 +149,10 @@ impl State {
         let log_bytes = self.wal().stats().bytes - checkpoint.log_bytes.get();
         // On a small disk the log must be released before it takes the space that checkpoints need.
         let share = (self.wal().free_bytes() / 4).max(LOG_BYTES_MIN);
-        let reads = checkpoint.replay_reads.rewritten.get() / 2 + self.buffer_pool.stats().dirtied
-            - checkpoint.replay_reads.dirtied.get();
+        let reads = checkpoint.replay.rewritten.get() / 2 + self.buffer_pool.stats().dirtied
+            - checkpoint.replay.dirtied.get();
         let due = reads >= REPLAY_READS_MAX && self.buffer_pool.exceeds_preload()
-            || checkpoint.replay_units.get() >= self.config.checkpoint_units
+            || checkpoint.replay.units.get() >= self.config.checkpoint_units
             || log_bytes >= self.config.checkpoint_log_bytes.min(share)
             || self.buffer_pool.wants_checkpoint();
         if due {
@@ -182,7 +182,7 @@ impl State {
     /// Requests a final round of checkpoints when the core stops, if anything has changed since the last one.
     pub fn checkpoint_at_stop(&self) {
         let changed =
-            self.checkpoint.replay_units.get() > 0 || self.maintenance.has_caught_up.get();
+            self.checkpoint.replay.units.get() > 0 || self.maintenance.has_caught_up.get();
         // Where the log could not be begun for want of space, nobody makes checkpoints.
         if changed && self.may_checkpoint() && self.wal().has_begun() {
             self.want_checkpoint();
@@ -237,10 +237,10 @@ impl State {
             checkpoint.is_wanted.set(false);
             let round = checkpoint.begun.get() + 1;
             checkpoint.begun.set(round);
-            let units = checkpoint.replay_units.replace(0);
-            checkpoint.replay_reads.rewritten.set(0);
+            let units = checkpoint.replay.units.replace(0);
+            checkpoint.replay.rewritten.set(0);
             checkpoint
-                .replay_reads
+                .replay
                 .dirtied
                 .set(self.buffer_pool.stats().dirtied);
             let log_bytes = checkpoint.log_bytes.replace(self.wal().stats().bytes);
@@ -264,8 +264,9 @@ impl State {
             checkpoint.is_running.set(false);
             if ended.is_err() {
                 checkpoint
-                    .replay_units
-                    .set(checkpoint.replay_units.get() + units);
+                    .replay
+                    .units
+                    .set(checkpoint.replay.units.get() + units);
                 checkpoint.log_bytes.set(log_bytes);
             }
             if let Err(failure) = &ended
@@ -296,7 +297,7 @@ impl State {
             ended: stats.ended,
             abandoned: stats.abandoned,
             written_bytes: stats.bytes,
-            replay_us: self.checkpoint.replay_units.get() / UNITS_PER_US,
+            replay_us: self.checkpoint.replay.units.get() / UNITS_PER_US,
             ..CheckpointReport::default()
         };
         for shard in self.shards.values() {

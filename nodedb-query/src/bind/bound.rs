@@ -31,7 +31,7 @@ impl Bound {
     /// Returns the expression of a statement of the form `SELECT expression`, or `None` if the statement does anything
     /// more.
     pub fn simple_expression(&self) -> Option<SimpleExpression> {
-        if self.shows.sizes || self.shows_row_counts {
+        if self.shows.sizes || self.shows.row_counts {
             return None;
         }
         let Template::Query(planned) = &self.template else {

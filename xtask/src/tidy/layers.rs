@@ -70,8 +70,8 @@ const ORDERS: &[(&str, &str)] = &[
     ),
     (
         "nodedb-server",
-        "data_dir local_models planted time bucket backup salvage log processors config certificate jobs memory \
-         unix_socket reserve sockets temporary traces reload process planes cluster embedded node",
+        "data_dir local_models planted time bucket backup log processors config certificate jobs memory \
+         unix_socket reserve sockets temporary traces reload process planes cluster salvage embedded node",
     ),
     (
         "nodedb-services",
