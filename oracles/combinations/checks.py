@@ -92,6 +92,8 @@ def same_by_shard_columns(node):
 def same_without_indexes(round_):
     node = round_.node.connection
     same_by_shard_columns(node)
+    # It rewrites rows and indexes in place, so the checks below also judge its result.
+    node.must("VACUUM FULL")
     for table in round_.schema.tables:
         if problems := node.must(f"CHECK COLLECTION {table.sql}"):
             raise Difference(f"CHECK COLLECTION {table.sql} finds {problems}")
