@@ -204,7 +204,11 @@ def marked_tables(marks, rows):
     [x] = marks.numbers("places", "d")
     yield table("places", "t geometry", f"ST_MakePoint(CASE g WHEN 2 THEN {x} ELSE g END, g)", index("rtree"))
     for name, kind, size in (("graph", "vector", 4), ("lists", "vector", 64), ("sparse", "sparsevec", 4)):
-        mark = [*marks.numbers(name, "fff"), *[1] * (size - 3)]
+        # A row's first bytes are delta-encoded, and compression can merge the ends of a mark with their neighbours.
+        lead = size // 8
+        mark = [*[1] * lead, *marks.numbers(name, "fff"), *[1] * (size - lead - 3)]
+        if kind == "vector":
+            marks.binary[name] = marks.binary[name][1:-2]
         value = f"(CASE g WHEN 2 THEN '{mark}' ELSE '[' || g || repeat(',1', {size - 1}) || ']' END)::vector::{kind}"
         yield table(name, f"t {kind}({size})", value, index("hnsw", f"t {kind}_l2_ops"))
     # A sparse vector stores each element after its position, in a form that sorts.
