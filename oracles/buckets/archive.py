@@ -77,6 +77,8 @@ def lost_cluster(trial):
     nodes = cluster(trial, trial.options.every)
     writers = Writers(trial, nodes)
     wait_until_stored(*nodes)
+    # The archives have begun at different moments. Only after another round do they overlap.
+    wait_until_stored(*nodes)
     if trial.number % 2:
         leader_of(nodes).restart(trial.random.choice([1, 2, 4]))
         wait_until_stored(*nodes)
