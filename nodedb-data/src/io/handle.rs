@@ -138,6 +138,29 @@ impl IoHandle {
         (result.map(|value| bytes(value) as usize), buf)
     }
 
+    /// Reads ranges of a file concurrently. Each is an offset and a length in bytes. Returns a buffer for each, which is
+    /// shorter only at the end of the file.
+    pub async fn read_ranges(
+        &self,
+        file: FileId,
+        ranges: &[(u64, usize)],
+    ) -> Result<Vec<AlignedBuf>, IoError> {
+        let start = |&(offset, len): &(u64, usize)| {
+            let buf = self.buffer(len);
+            self.submit(IoOp::Read { file, offset, buf })
+        };
+        let reads: Vec<_> = ranges.iter().map(start).collect();
+        let mut buffers = Vec::with_capacity(reads.len());
+        for read in reads {
+            let (result, mut buf) = with_buf(read.await);
+            buffers.push(result.map(|value| {
+                buf.set_len(bytes(value) as usize);
+                buf
+            }));
+        }
+        buffers.into_iter().collect()
+    }
+
     /// Writes all of `buf` to the file at `offset`, without a sync. The buffer is handed back even if the write fails.
     pub async fn write(
         &self,

@@ -266,13 +266,18 @@ impl BufferPool {
     /// Decides whether a start reads a page of `bytes` bytes now, and counts it if so. Evictable pages are read while there
     /// is room, up to a fixed amount, so the time of a start does not grow with the memory.
     pub fn preloads(&self, kind: PageKind, bytes: usize) -> bool {
-        if !kind.is_evictable() {
-            return true;
+        if kind.is_evictable() {
+            self.preloaded.update(|sum| sum + bytes.max(READ_BYTES_MIN));
         }
-        self.preloaded.update(|sum| sum + bytes.max(READ_BYTES_MIN));
-        self.faults.is_none()
-            && self.bytes() < self.limit()
-            && self.preloaded.get() <= PRELOAD_BYTES_MAX
+        self.is_preloading(kind)
+    }
+
+    /// Whether a start would read a further page of this kind now.
+    pub fn is_preloading(&self, kind: PageKind) -> bool {
+        !kind.is_evictable()
+            || self.faults.is_none()
+                && self.bytes() < self.limit()
+                && self.preloaded.get() < PRELOAD_BYTES_MAX
     }
 
     /// Makes [`BufferPool::preloads`] refuse all further evictable pages.

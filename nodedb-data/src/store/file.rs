@@ -5,16 +5,18 @@
 //! has a valid root with valid extents, and a torn root leaves the previous one. The bytes are in
 //! `docs/format/store.md`; `crate::shard::manifest` says what the extents mean.
 
+mod ahead;
 mod backup;
 mod release;
 
 use std::cell::{Cell, RefCell};
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
 
 use nodedb_types::{Failure, Result, ShardId, SqlState};
 
+use self::ahead::EXTENTS_AHEAD;
 use super::compression::{Compressor, decompress, decompress_units};
 use super::extent::{
     BLOCK_BYTES, BlockAllocator, EXTENT_BYTES_MAX, Extent, FIRST_BLOCK, OwnedExtent,
@@ -617,6 +619,8 @@ pub struct ExtentReader<'a> {
     window: AlignedBuf,
     /// Where the window begins in the file.
     start: u64,
+    /// What [`ExtentReader::read_ahead`] has read, by offset in the file.
+    ahead: BTreeMap<u64, AlignedBuf>,
     /// The content of the last extent that was compressed.
     decompressed: Vec<u8>,
     /// All that was read, for [`StoreFile::occupy`].
@@ -632,6 +636,7 @@ impl<'a> ExtentReader<'a> {
             budget,
             window: AlignedBuf::default(),
             start: 0,
+            ahead: BTreeMap::new(),
             decompressed: Vec::new(),
             seen: Vec::new(),
             damaged: None,
@@ -707,6 +712,7 @@ impl<'a> ExtentReader<'a> {
         self.seen.push(extent);
         let len = extent.stored_bytes();
         let offset = u64::from(extent.block) * BLOCK_BYTES as u64;
+        self.use_ahead(offset);
         let loaded = self.start..self.start + self.window.len() as u64;
         if !(loaded.contains(&offset) && offset + len as u64 <= loaded.end) {
             // Reading ahead pays only while the extents follow each other.
@@ -780,8 +786,16 @@ impl<'a> ExtentReader<'a> {
                 ));
             }
             let mut loaded = Vec::with_capacity(entries.len());
-            for entry in entries {
-                loaded.push(self.get_page(entry, &page_table).await?);
+            for entries in entries.chunks(EXTENTS_AHEAD) {
+                if page_table.is_preloading() {
+                    let extents = entries
+                        .iter()
+                        .filter_map(|entry| Extent::decode(&entry[..Extent::ENCODED]));
+                    self.read_ahead(extents).await?;
+                }
+                for entry in entries {
+                    loaded.push(self.get_page(entry, &page_table).await?);
+                }
             }
             page_table.restore(number, self.file.own(table), loaded);
         }

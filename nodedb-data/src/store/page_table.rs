@@ -551,6 +551,11 @@ impl<L: Pageable> PageTable<L> {
         entry.frame.charge(memory.unwrap_or(0));
     }
 
+    /// Whether a start would read a further page of this table now.
+    pub fn is_preloading(&self) -> bool {
+        self.buffer_pool.is_preloading(self.kind)
+    }
+
     /// Decides whether a start reads the page at `extent` now, or leaves it on disk. See [`BufferPool::preloads`].
     pub fn preloads(&self, extent: Extent) -> bool {
         self.buffer_pool.preloads(self.kind, extent.bytes as usize)
