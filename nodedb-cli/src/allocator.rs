@@ -6,7 +6,8 @@ mod cache;
 
 use std::alloc::{GlobalAlloc, Layout};
 use std::sync::OnceLock;
-use std::thread::Thread;
+use std::thread::{self, Thread};
+use std::time::{Duration, Instant};
 
 use nodedb_types::budget::note_allocation;
 
@@ -98,46 +99,72 @@ pub fn limit_free_memory() {
     }
 }
 
-/// Starts a thread that returns freed memory from glibc's allocator to the operating system, so that it does not pile
-/// up in per-thread arenas.
+/// Starts a thread that returns freed memory to the operating system, so that it does not pile up in the allocator's arenas.
 ///
-/// `limit` is the node's memory limit in bytes. The thread wakes after a large allocation or a memory peak, and acts
-/// only if resident memory exceeds half of the limit.
+/// `limit` is the node's memory limit in bytes. After a large allocation or a statement's memory peak, the thread acts if
+/// resident memory exceeds half of the limit. Without such a cause, it acts above seven eighths.
 pub fn start_trimmer(limit: u64) {
+    /// Trimming locks the arenas, so it is followed by a pause that is this many times as long.
+    const PAUSE_FACTOR: u32 = 10;
+    /// The interval between two measurements, above and below half of the limit.
+    const INTERVALS: [Duration; 2] = [Duration::from_millis(100), Duration::from_secs(2)];
+    let watch = move || {
+        let mut interval = INTERVALS[0];
+        loop {
+            let parked = Instant::now();
+            thread::park_timeout(interval);
+            let start = Instant::now();
+            let was_woken = start - parked < interval;
+            let resident = resident_bytes().unwrap_or(0);
+            if resident > if was_woken { limit / 2 } else { limit / 8 * 7 } {
+                trim();
+            }
+            interval = INTERVALS[usize::from(resident <= limit / 2)];
+            // reason: the pause limits the share of time in which other threads may wait for an arena.
+            thread::sleep(start.elapsed() * PAUSE_FACTOR);
+        }
+    };
+    // The server also works without it.
+    if let Ok(handle) = thread::Builder::new().name("trim".to_owned()).spawn(watch) {
+        nodedb_server::unpark_after_peaks(TRIMMER.get_or_init(|| handle.thread().clone()).clone());
+    }
+}
+
+fn resident_bytes() -> Option<u64> {
+    let status = std::fs::read_to_string("/proc/self/status").ok()?;
+    let line = status
+        .lines()
+        .find_map(|line| line.strip_prefix("VmRSS:"))?;
+    Some(line.split_whitespace().next()?.parse::<u64>().ok()? << 10)
+}
+
+/// Returns the allocator's free pages to the operating system. By itself, jemalloc keeps them for up to ten seconds.
+fn trim() {
+    #[cfg(feature = "jemalloc")]
+    {
+        use std::ffi::{c_char, c_int, c_void};
+        use std::ptr::null_mut;
+        unsafe extern "C" {
+            #[link_name = "_rjem_mallctl"]
+            fn mallctl(
+                name: *const c_char,
+                old: *mut c_void,
+                old_len: *mut usize,
+                new: *mut c_void,
+                new_len: usize,
+            ) -> c_int;
+        }
+        // 4096 is MALLCTL_ARENAS_ALL.
+        let name = c"arena.4096.purge".as_ptr();
+        // SAFETY: this control neither reads nor writes a value, and may be called at any time.
+        unsafe { mallctl(name, null_mut(), null_mut(), null_mut(), 0) };
+    }
     #[cfg(all(target_env = "gnu", not(feature = "jemalloc")))]
     {
-        use std::thread;
-        /// Trimming locks the arenas, so it is followed by a pause that is this many times as long.
-        const PAUSE_FACTOR: u32 = 10;
         unsafe extern "C" {
             fn malloc_trim(pad: usize) -> std::ffi::c_int;
         }
-        fn resident_bytes() -> Option<u64> {
-            let status = std::fs::read_to_string("/proc/self/status").ok()?;
-            let line = status
-                .lines()
-                .find_map(|line| line.strip_prefix("VmRSS:"))?;
-            Some(line.split_whitespace().next()?.parse::<u64>().ok()? << 10)
-        }
-        let trim = move || {
-            loop {
-                thread::park();
-                let start = std::time::Instant::now();
-                if resident_bytes().is_some_and(|bytes| bytes > limit / 2) {
-                    // SAFETY: malloc_trim takes a number and may be called at any time.
-                    unsafe { malloc_trim(0) };
-                }
-                // reason: the pause limits the share of time in which other threads may wait for an arena.
-                thread::sleep(start.elapsed() * PAUSE_FACTOR);
-            }
-        };
-        // The server also works without it.
-        if let Ok(handle) = thread::Builder::new().name("trim".to_owned()).spawn(trim) {
-            nodedb_server::unpark_after_peaks(
-                TRIMMER.get_or_init(|| handle.thread().clone()).clone(),
-            );
-        }
+        // SAFETY: malloc_trim takes a number and may be called at any time.
+        unsafe { malloc_trim(0) };
     }
-    #[cfg(not(all(target_env = "gnu", not(feature = "jemalloc"))))]
-    let _ = limit;
 }
