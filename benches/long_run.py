@@ -5,12 +5,13 @@ TPC-C runs on all warehouses. Beside it run text and vector searches on a changi
 view, schema changes, and the archive into a local folder. The run fails unless:
 
 * TPC-C's consistency conditions hold, no acknowledged commit is lost, and the consumers agree with their tables;
+* a restore from the archive has all new orders and payments;
 * the process stays within `--memory` and a tenth, and each start takes at most 10 s;
 * memory, disk per row and the time to start are at most a fifth worse in the last third than in the second.
 
     python3 benches/long_run.py --ndb target/release/ndb [--minutes 45] [--plot docs/images/long-run.svg]
 
-Needs psycopg, matplotlib for the plot, and free space of three times the data.
+Needs psycopg, matplotlib for the plot, and free space of four times the data.
 """
 
 import argparse
@@ -21,7 +22,9 @@ import pathlib
 import random
 import re
 import statistics
+import subprocess
 import sys
+import tempfile
 import threading
 import time
 
@@ -64,7 +67,7 @@ def disk_bytes(folder):
 
 
 def load(server, data_bytes):
-    """Loads one warehouse, and copies it until the store has `data_bytes`. Returns the scale."""
+    """Loads one warehouse, and copies it until the store has `data_bytes`."""
     tpcc.load(argparse.Namespace(foreign_keys=False), tpcc.Scale(1, 1), server)
     with psycopg.connect(server.url(), autocommit=True) as db:
         templates, warehouses = {}, 1
@@ -85,18 +88,28 @@ def load(server, data_bytes):
         for first in range(0, DOCUMENTS, 2000):
             db.execute(f"INSERT INTO documents {rows}", (first, first + 1999))
         db.execute(CONSUMERS)
-    return tpcc.Scale(warehouses, 1)
+
+
+def count_rows(server, table):
+    with psycopg.connect(server.url()) as db:
+        return db.execute(f"SELECT count(*) FROM {table}").fetchone()[0]
+
+
+def count_transactions(server, scale):
+    """The new orders and the payments that the database has committed since its load."""
+    loaded = len(scale.warehouses) * len(tpcc.DISTRICTS) * scale.customers
+    return {"new_order": count_rows(server, "orders") - loaded, "payment": count_rows(server, "history") - loaded}
 
 
 class Clients:
     """Threads that connect again after a kill. Any other error ends the run."""
 
-    def __init__(self, server, scale, terminals):
+    def __init__(self, server, scale, terminals, think_s):
         self.server, self.scale, self.is_over, self.starts = server, scale, threading.Event(), 0
         self.is_up, self.errors, self.latencies = threading.Event(), [], collections.defaultdict(list)
         self.counts, self.changes = [collections.Counter() for _ in range(terminals)], 0
         self.is_up.set()
-        work = [("TPC-C", 0, functools.partial(self.transact, counts)) for counts in self.counts]
+        work = [("TPC-C", think_s, functools.partial(self.transact, counts)) for counts in self.counts]
         work += [("search", 0.1, self.search), ("edit", 0.1, self.edit), ("schema change", 20, self.change_schema)]
         self.threads = [threading.Thread(target=self.repeat, args=one, daemon=True) for one in work]
         for thread in self.threads:
@@ -170,15 +183,13 @@ def watch(server, clients, args):
     return figures
 
 
-def check_data(server, clients):
-    acknowledged, found = sum(clients.counts, collections.Counter()), {}
-    loaded = len(clients.scale.warehouses) * len(tpcc.DISTRICTS) * clients.scale.customers
+def check_data(server, clients, before):
+    acknowledged, found = sum(clients.counts, collections.Counter(before)), count_transactions(server, clients.scale)
+    for kind, count in found.items():
+        # A kill can come between a commit and its answer.
+        if not 0 <= count - acknowledged[kind] <= clients.starts * len(clients.counts):
+            yield f"{kind} was committed {count} times, and acknowledged {acknowledged[kind]} times"
     with psycopg.connect(server.url(), autocommit=True) as db:
-        for table, kind in [("orders", "new_order"), ("history", "payment")]:
-            found[kind] = db.execute(f"SELECT count(*) FROM {table}").fetchone()[0] - loaded
-            # A kill can come between a commit and its answer.
-            if not 0 <= found[kind] - acknowledged[kind] <= clients.starts * len(clients.counts):
-                yield f"{table} has {found[kind]} new rows, and {acknowledged[kind]} were acknowledged"
         for consumer, derived, source in [
             ("history.paying", "paid", "SELECT w_id, w_ytd FROM warehouse"),
             ("topics", "topics", "SELECT topic, count(*) FROM documents GROUP BY 1"),
@@ -191,10 +202,25 @@ def check_data(server, clients):
     tpcc.check(clients.scale, server, found)
 
 
+def check_archive(server, scale, archive):
+    """Stops the server, which stores the rest of its log, and compares it with a copy from the archive."""
+    expected = count_transactions(server, scale)
+    server.stop()
+    with Server(server.ndb, options=server.options[:2], is_started=False) as copy:
+        began = time.monotonic()
+        subprocess.run([server.ndb, "restore", archive, "--data-dir", copy.data_dir], check=True)
+        copy.start()
+        print(f"an archive of {disk_bytes(archive) >> 20} MiB serves after {time.monotonic() - began:.0f} s")
+        if (found := count_transactions(copy, scale)) != expected:
+            yield f"the archive has {found} instead of {expected}"
+
+
 def check_figures(figures, args):
     for name, limit in ("peak", args.memory_mb * 1.1), ("start, s", START_S_MAX):
-        if (worst := max((value for _, value in figures[name]), default=0)) > limit:
-            yield f"{name} has reached {worst:.1f}, and the limit is {limit:.0f}"
+        worst = max((value for _, value in figures[name]), default=0)
+        print(f"{name}: at most {worst:.1f}, with a limit of {limit:.0f}")
+        if worst > limit:
+            yield f"{name} exceeds its limit"
     for name, noise in ("memory, MiB", 0), ("disk per row, bytes", 0), ("start, s", START_NOISE_S):
         thirds = [[value for minute, value in figures[name] if minute * 3 // args.minutes == n] for n in (1, 2)]
         if all(thirds):
@@ -225,18 +251,25 @@ def main():
     parser.add_argument("--memory-mb", type=int, default=512)
     parser.add_argument("--factor", type=float, default=10, help="the size of the data, in multiples of the memory")
     parser.add_argument("--terminals", type=int, default=4)
+    parser.add_argument("--think-ms", type=float, default=20, help="the pause of a terminal between two transactions")
+    parser.add_argument("--data-dir", help="keeps the data there, and skips the load if it exists")
     parser.add_argument("--no-archive", action="store_true")
     parser.add_argument("--plot")
     args = parser.parse_args()
-    with Server(args.ndb, options=["--memory", f"{args.memory_mb}MB"]) as server:
-        scale = load(server, args.factor * args.memory_mb * 2**20)
+    is_loaded = args.data_dir and pathlib.Path(args.data_dir).exists()
+    options = ["--memory", f"{args.memory_mb}MB"]
+    with tempfile.TemporaryDirectory() as archive, Server(args.ndb, args.data_dir, options=options) as server:
+        if not is_loaded:
+            load(server, args.factor * args.memory_mb * 2**20)
+        scale = tpcc.Scale(count_rows(server, "warehouse"), 1)
+        before = count_transactions(server, scale)
         peak = server.status("VmHWM") / 1024
         print(
             f"{len(scale.warehouses)} warehouses, {disk_bytes(server.data_dir) >> 20} MiB; peak {peak:.0f}", flush=True
         )
-        server.options += [] if args.no_archive else ["--archive", f"{server.folder}/archive"]
+        server.options += [] if args.no_archive else ["--archive", archive]
         server.restart()
-        clients = Clients(server, scale, args.terminals)
+        clients = Clients(server, scale, args.terminals, args.think_ms / 1000)
         figures = watch(server, clients, args)
         clients.stop()
         for kind, seconds in clients.latencies.items():
@@ -244,9 +277,11 @@ def main():
             print(f"{kind}: {len(seconds):,} times, median {median:.0f} ms, p99 {p99_ms(seconds):.0f} ms", flush=True)
         if args.plot:
             plot(figures, args.plot)
-        problems = clients.errors or list(check_data(server, clients))
+        problems = clients.errors or list(check_data(server, clients, before))
         figures["peak"] += [(0, peak), (args.minutes, server.status("VmHWM") / 1024)]
         problems += check_figures(figures, args)
+        if not problems and not args.no_archive:
+            problems += check_archive(server, scale, archive)
     print("\n".join(problems) or "all checks hold")
     return bool(problems)
 

@@ -5,11 +5,13 @@
 //! their operands qualify: below `CASE` or `OR`, an early call could recurse without end.
 //!
 //! `embed()` cannot recurse, so it qualifies anywhere in a condition, an order or a select list. A vector index then gets a constant.
-//! So do the words of a text search and the operands of a distance.
+//! So do the words of a text search and the operands of a distance. Such an operand may also be computed from uncorrelated
+//! subqueries, as the difference of two stored vectors is.
 
 use std::convert::Infallible;
 
 use nodedb_expr::expr::{ColumnId, Expr};
+use nodedb_expr::rel::recursion::is_in_recursion;
 use nodedb_expr::rel::{Rel, Subquery, SubqueryKind, search};
 use nodedb_expr::routine::{Internal, Language};
 
@@ -28,7 +30,8 @@ pub(super) fn compute_once(rel: &mut Rel) {
         other => is_condition || matches!(other, Rel::Sort { .. }),
     };
     for slot in rel.expressions_mut() {
-        if !slot.calls_routine() {
+        let has_routine = slot.calls_routine();
+        if !has_routine && !slot.has_subquery() {
             continue;
         }
         let taken = std::mem::replace(slot, Expr::bool(true));
@@ -37,7 +40,10 @@ pub(super) fn compute_once(rel: &mut Rel) {
                 compute_once(&mut subquery.rel);
             }
             if has_rows && (search::deferred(&part).is_some() || search::is_distance(&part)) {
-                return part.map_children(&mut |e| Ok(if is_fixed(&e) { subquery(e) } else { e }));
+                let is_distance = search::is_distance(&part);
+                let qualifies =
+                    |e: &Expr| is_fixed(e) || is_distance && is_computed_from_subqueries(e);
+                return part.map_children(&mut |e| Ok(if qualifies(&e) { subquery(e) } else { e }));
             }
             let is_embed = matches!(&part, Expr::Routine { callee, .. }
                 if callee.routine.language == Language::Internal(Internal::Embed));
@@ -48,7 +54,9 @@ pub(super) fn compute_once(rel: &mut Rel) {
             })
         });
         *slot = match e {
-            e if is_condition => Expr::all(e.conjuncts().into_iter().map(term).collect()),
+            e if is_condition && has_routine => {
+                Expr::all(e.conjuncts().into_iter().map(term).collect())
+            }
             e => e,
         };
     }
@@ -68,6 +76,23 @@ fn term(e: Expr) -> Expr {
 fn is_fixed(e: &Expr) -> bool {
     let varies = |part: &Expr| matches!(part, Expr::Column { .. } | Expr::Subquery(_));
     e.calls_routine() && !e.is_volatile() && !e.any(varies)
+}
+
+/// Whether `e` has one value for the statement, and is more than a cast of a subquery, which the executor folds itself.
+fn is_computed_from_subqueries(e: &Expr) -> bool {
+    let varies = |part: &Expr| match part {
+        Expr::Subquery(own) => {
+            own.operand.is_some()
+                || !own.rel.outer_columns().is_empty()
+                || is_in_recursion(&mut own.rel.clone(), &mut Vec::new())
+        }
+        other => matches!(other, Expr::Column { .. }),
+    };
+    match e {
+        Expr::Cast { operand, .. } => is_computed_from_subqueries(operand),
+        Expr::Subquery(_) => false,
+        _ => e.has_subquery() && !e.is_volatile() && !e.any(varies),
+    }
 }
 
 fn subquery(e: Expr) -> Expr {
