@@ -5,7 +5,9 @@
 //! the system's trusted roots. `cert=FILE&key=FILE` name a client certificate and its key, which can replace a password.
 //!
 //! `postgres://` URLs and their parameters mean what they mean to libpq. In every URL, a host that begins with `/` is the
-//! directory of a Unix socket.
+//! directory of a Unix socket. libpq's form `host=… port=…` counts as a `postgres://` URL.
+
+mod keywords;
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -96,6 +98,19 @@ impl Address {
 
     /// Parses a URL that may list several hosts, separated by commas. Returns one address for each host.
     pub(crate) fn parse_all(url: &str) -> Result<Vec<Address>> {
+        if keywords::is_keyword_form(url) {
+            // The text is not shown, because it may contain a password.
+            let url = keywords::to_url(url).ok_or_else(|| {
+                Failure::new(
+                    SqlState::InvalidParameterValue,
+                    "the server address is malformed",
+                )
+                .with_hint(
+                    "Write host=HOST port=PORT, and put a value with spaces in single quotes.",
+                )
+            })?;
+            return Address::parse_all(&url);
+        }
         let end = url.find('?').unwrap_or(url.len());
         let after_user = url[..end].rfind('@').map(|at| at + 1);
         let start = after_user.or(url[..end].find("://").map(|at| at + 3));
@@ -315,6 +330,24 @@ mod tests {
                 .all(|one| one.password == "p,w" && one.trusted == file)
         );
         assert!(Address::parse_all("ndb://a:1,").is_err());
+    }
+
+    #[test]
+    fn keywords_and_values() {
+        let text = r" host=a,::1,/run port = 7 user='' password='p@ \'&?' dbname=x\ y ";
+        let all = Address::parse_all(text).expect("addresses");
+        let shown: Vec<String> = all.iter().map(Address::to_string).collect();
+        assert_eq!(shown, ["a:7", "::1:7", "/run/.s.PGSQL.7"]);
+        assert_eq!((&*all[2].user, &*all[2].password), ("nodedb", "p@ '&?"));
+        assert_eq!(all[2].database.as_deref(), Some("x y"));
+        assert_eq!(Address::parse_all("host=a").expect("a host")[0].port, 5432);
+        for rest in ["", "host='a", "host=a b", "host=a port=1,2", "host=a x=y"] {
+            let refused = Address::parse_all(&format!("password = secret {rest}"));
+            assert!(
+                refused.is_err_and(|failure| !failure.to_string().contains("secret")),
+                "{rest}"
+            );
+        }
     }
 
     #[test]

@@ -29,6 +29,7 @@ def check_urls(site):
     plain = [
         f"ndb://{login}@127.0.0.1:{native}/app",
         f"postgres://localhost:1,localhost:{pg}/app?connect_timeout=60",
+        f"host=127.0.0.1 port={pg} dbname=app password='{PASSWORD}'",
         f"postgresql:///app?host={site.folder}&port={pg}",
         f"ndb://token:{token}@{urllib.parse.quote(str(site.folder), safe='')}:{pg}/app",
     ]
