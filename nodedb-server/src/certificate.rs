@@ -119,7 +119,7 @@ fn make(folder: &Path, config: &Config) -> Result<()> {
     // With a number, so that clients do not take the certificate of one server for that of another.
     let name = format!("NodeDB {:016x}", random_word()?);
     let mut names = names(config.listen);
-    names.extend_from_slice(config.proxies.host_names());
+    names.extend_from_slice(config.proxies.get().host_names());
     let made = self_signed(name, names);
     let (certificate, key) =
         made.map_err(|e| Failure::internal(format!("cannot make a TLS certificate: {e}")))?;

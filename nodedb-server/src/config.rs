@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use nodedb_bridge::reloadable::Reloadable;
 use nodedb_protocol::outbound::AllowList;
+use nodedb_protocol::proxies::Proxies;
 use nodedb_query::settings::parse_duration;
 use nodedb_query::settings::server::Logging;
 use nodedb_types::name::similar;
@@ -57,7 +58,7 @@ pub struct Config {
     pub points_port: Option<u16>,
     /// The directory of the Unix socket. `None` disables the listener.
     pub unix_socket_dir: Option<PathBuf>,
-    pub proxies: nodedb_protocol::proxies::Proxies,
+    pub proxies: Reloadable<Proxies>,
     /// Whether clients may use TLS. It is false for a node that only its own process connects to.
     pub has_tls: bool,
     /// Whether local clients need a password even if the superuser has none. It is for a node without a cluster.
@@ -237,13 +238,23 @@ pub static SETTINGS: &[Setting] = &[
         name: "trusted_proxies",
         help: "proxies that may end TLS and name their clients, such as 127.0.0.1,10.1.0.0/16",
         default: "none",
-        set: |c, v| c.proxies.set_trusted(v),
+        set: |c, v| {
+            let mut proxies = Proxies::clone(&c.proxies.get());
+            proxies.set_trusted(v)?;
+            c.proxies = proxies.into();
+            Ok(())
+        },
     },
     Setting {
         name: "host_names",
         help: "names by which clients reach the server, such as db.example.com, separated by commas",
         default: "none",
-        set: |c, v| c.proxies.set_host_names(v),
+        set: |c, v| {
+            let mut proxies = Proxies::clone(&c.proxies.get());
+            proxies.set_host_names(v)?;
+            c.proxies = proxies.into();
+            Ok(())
+        },
     },
     Setting {
         name: "cluster_port",
@@ -464,14 +475,15 @@ pub static SETTINGS: &[Setting] = &[
         name: "archive_every",
         help: "interval at which the archive stores new commits, such as 1s or 5min",
         default: "10s",
-        set: |c, v| period(v).map(|every| c.backups.archive_every = every),
+        set: |c, v| period(v).map(|every| c.backups.archive_every = every.into()),
     },
     Setting {
         name: "archive_keep",
         help: "how far back the archive can be restored, such as 14d; older files are removed",
         default: "forever",
         set: |c, v| {
-            c.backups.archive_keep = (v != "forever").then(|| period(v)).transpose()?;
+            let keep = (v != "forever").then(|| period(v)).transpose()?;
+            c.backups.archive_keep = keep.into();
             Ok(())
         },
     },

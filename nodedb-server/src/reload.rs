@@ -14,9 +14,12 @@ use crate::{log, memory};
 /// Copies one setting from a new configuration to the current one.
 type Apply = fn(&mut Config, &Config);
 
-/// The settings that a reload applies. The listeners and the consumers share their lists with the current configuration.
+/// The settings that a reload applies. The listeners, the consumers and the archive share their values with the current configuration.
 #[rustfmt::skip]
 const RELOADED: &[(&str, Class, Apply)] = &[
+    ("archive_every", Class::Reload, |c, new| c.backups.archive_every.set(new.backups.archive_every.get())),
+    ("archive_keep", Class::Reload, |c, new| c.backups.archive_keep.set(new.backups.archive_keep.get())),
+    ("host_names", Class::Reload, |c, new| c.proxies.set(new.proxies.get())),
     ("http_allow_origin", Class::Reload, |c, new| c.http_allow_origin.replace(&new.http_allow_origin)),
     ("log_file", Class::Reload, |c, new| c.log.file.clone_from(&new.log.file)),
     ("log_format", Class::Reload, |c, new| c.log.format = new.log.format),
@@ -24,6 +27,7 @@ const RELOADED: &[(&str, Class, Apply)] = &[
     (SLOW_STATEMENTS, Class::Session, |c, new| c.logging.slow_ns = new.logging.slow_ns),
     ("log_parameters", Class::Reload, |c, new| c.logging.parameters = new.logging.parameters),
     ("outbound_allow", Class::Reload, |c, new| c.consumers.outbound_allow.set(new.consumers.outbound_allow.get())),
+    ("trusted_proxies", Class::Reload, |c, new| c.proxies.set(new.proxies.get())),
 ];
 
 /// The sizes that depend on the disk or on the load unless they are set.

@@ -105,6 +105,8 @@ def main():
         with site.single() as node:
             for check in figures.CHECKS + reloads.CHECKS:
                 run(check.__name__, check, node)
+        for check in (reloads.proxies, reloads.archive):
+            run(check.__name__, check, site)
         site.start_cluster(**archiving_to(site.folder / "archive"))
         site.leader().sql(CONSUMER)
         for check in (dashboard, rules, healthy_cluster):

@@ -1,5 +1,6 @@
 """Each setting that reloads takes effect in a running server. The others wait for a restart."""
 
+import base64
 import itertools
 import json
 import urllib.error
@@ -9,7 +10,7 @@ from pathlib import Path
 import psycopg
 
 from .figures import sqlstate
-from .site import wait
+from .site import PASSWORD, wait
 
 SLOW = "log_min_duration_statement"
 MARKS = itertools.count()
@@ -107,6 +108,44 @@ def lists(node):
         with node.connect() as connection:
             refusal = sqlstate(connection, f"CREATE WEBHOOK hook{next(MARKS)} ON TOPIC outbox {target}")
         assert (status, refusal) == ((200, None) if changes else (403, "42501")), (status, refusal)
+
+
+def proxies(site):
+    def ask(headers):
+        body = json.dumps({"sql": "SELECT inet_client_addr()::text"}).encode()
+        login = base64.b64encode(f"prometheus:{PASSWORD}".encode()).decode()
+        headers = {"Authorization": f"Basic {login}", "Content-Type": "application/json", **headers}
+        try:
+            return urllib.request.urlopen(urllib.request.Request(f"http://{node.http}/v1/query", body, headers)).read()
+        except urllib.error.HTTPError as error:
+            return str(error.code).encode()
+
+    # A server whose superuser has no password refuses all proxies.
+    password = site.folder / "superuser"
+    password.write_text(PASSWORD)
+    with site.single(superuser_password_file=password) as node:
+        for changes in ({"trusted_proxies": "127.0.0.1", "host_names": "db.example.com"}, {}):
+            reload(node, **changes)
+            named = ask({"Host": "db.example.com"})
+            forwarded = ask({"X-Forwarded-For": "192.0.2.7", "X-Forwarded-Proto": "https"})
+            assert (named != b"421") == (b"192.0.2.7" in forwarded) == bool(changes), (named, forwarded)
+
+
+def archive(site):
+    """A shorter interval ends the wait that has begun, and a new retention removes the first full backup."""
+    folder = site.folder / "reloaded"
+    with site.single(archive=folder, archive_every="30d") as node:
+        node.sql(f"BACKUP TO '{folder}'")
+        assert node.sql("SELECT current_setting('archive_every'), current_setting('archive_mode')") == [("30d", "on")]
+        first = list(folder.glob("base-000001*"))
+        assert first
+        reload(node, archive_every="100ms", archive_keep="200ms")
+
+        def has_expired():
+            node.sql("UPDATE items SET n = n + 1")
+            return not any(path.exists() for path in first)
+
+        wait("the retention", has_expired)
 
 
 CHECKS = [slow_log, bad_files, pending_restart, log_file, lists]

@@ -182,7 +182,7 @@ async fn connection(
     let origin = stream.origin(node, Protocol::Http);
     let certified = Certified(stream.certified().map(Arc::from));
     let admission = stream.admission.clone();
-    let proxies = Arc::new(stream.proxies(node).clone());
+    let proxies = stream.proxies(node);
     let answer = service_fn(move |mut request: Request<Incoming>| {
         // The certificate of a proxy does not identify its clients.
         let (origin, certified) = match forwarded::origin(&proxies, origin, request.headers()) {

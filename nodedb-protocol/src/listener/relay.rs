@@ -145,7 +145,7 @@ async fn introduce(
         certified: stream.certified(),
         certificate_hash: stream.certificate_hash().map(<[u8]>::to_vec),
         is_unix: stream.is_unix(),
-        proxies: stream.proxies(node).clone(),
+        proxies: Proxies::clone(&stream.proxies(node)),
     })?;
     let length = u16::try_from(introduction.len()).map_err(io::Error::other)?;
     let mut tunnel = peers.dial(leader).await?;

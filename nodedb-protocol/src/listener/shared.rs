@@ -4,6 +4,7 @@ use std::any::Any;
 use std::sync::{Arc, OnceLock};
 
 use nodedb_bridge::descriptors::Eviction;
+use nodedb_bridge::reloadable::Reloadable;
 use nodedb_bridge::share::Claimant;
 use nodedb_control::node::Node;
 use nodedb_types::role::Role;
@@ -28,7 +29,7 @@ pub struct Shared {
     /// The TLS configuration, which the server sets if it has a certificate. Without it, clients cannot use TLS.
     pub tls: OnceLock<Tls>,
     /// The trusted proxies and the host names. The server sets them before it accepts clients.
-    pub proxies: OnceLock<Proxies>,
+    pub proxies: OnceLock<Reloadable<Proxies>>,
     /// The interface to the other nodes of the cluster. The server sets it if this node belongs to a cluster.
     pub peers: OnceLock<Box<dyn Peers>>,
     /// The channel that passes connections relayed by followers to the HTTP listener.

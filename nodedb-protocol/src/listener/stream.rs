@@ -168,10 +168,10 @@ impl Stream {
     }
 
     /// The trusted proxies and host names of the node that the client has connected to.
-    pub(crate) fn proxies<'a>(&'a self, node: &'a Node) -> &'a Proxies {
+    pub(crate) fn proxies(&self, node: &Node) -> Arc<Proxies> {
         match self.introduction() {
-            Some(introduction) => &introduction.proxies,
-            None => node.shared().proxies.get_or_init(Proxies::default),
+            Some(introduction) => Arc::new(introduction.proxies.clone()),
+            None => node.shared().proxies.get_or_init(Default::default).get(),
         }
     }
 

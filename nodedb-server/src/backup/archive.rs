@@ -34,6 +34,8 @@ const BASE_PAUSE_MIN: Duration = Duration::from_secs(2);
 const NEEDED_BASE_PAUSE_MAX: Duration = Duration::from_secs(300);
 /// Unneeded files are removed when a base expires, and at least this often.
 const CLEANUP_EVERY: Duration = Duration::from_secs(3600);
+/// A waiting archive notices a reloaded interval within this time.
+const RELOAD_DELAY_MAX: Duration = Duration::from_secs(1);
 /// Failures are logged at most this often.
 const WARN_EVERY: Duration = Duration::from_secs(60);
 
@@ -163,17 +165,19 @@ struct Archiver {
 
 impl Archiver {
     fn run(mut self, orders: &Receiver<Order>) {
-        let every = self.backups.config.archive_every;
-        let (mut due, mut failures) = (Instant::now(), 0);
+        // The next round is due one interval after `since`, or after `pause_max` if that is shorter.
+        let (mut since, mut pause_max, mut failures) = (Instant::now(), Duration::ZERO, 0);
         let ended = loop {
-            let (is_periodic, waiting) =
-                match orders.recv_timeout(due.saturating_duration_since(Instant::now())) {
-                    Ok(Order::Store(is_periodic, waiting)) => (is_periodic, Some(waiting)),
-                    Err(RecvTimeoutError::Timeout) => (true, None),
-                    Ok(Order::Stop(ended)) => break Some(ended),
-                    Err(RecvTimeoutError::Disconnected) => break None,
-                };
-            due = Instant::now() + every;
+            let every = *self.backups.config.archive_every.get();
+            let left = every.min(pause_max).saturating_sub(since.elapsed());
+            let (is_periodic, waiting) = match orders.recv_timeout(left.min(RELOAD_DELAY_MAX)) {
+                Ok(Order::Store(is_periodic, waiting)) => (is_periodic, Some(waiting)),
+                Err(RecvTimeoutError::Timeout) if left > RELOAD_DELAY_MAX => continue,
+                Err(RecvTimeoutError::Timeout) => (true, None),
+                Ok(Order::Stop(ended)) => break Some(ended),
+                Err(RecvTimeoutError::Disconnected) => break None,
+            };
+            (since, pause_max) = (Instant::now(), Duration::MAX);
             let stored = self.round(is_periodic);
             match &stored {
                 Ok(_) if std::mem::take(&mut failures) > 0 => {
@@ -182,7 +186,7 @@ impl Archiver {
                 Ok(_) => {}
                 Err(failure) => {
                     self.note_failure("storing the log", failure);
-                    due = Instant::now() + every.min(RETRY_PAUSE_MIN * (1 << failures));
+                    (since, pause_max) = (Instant::now(), RETRY_PAUSE_MIN * (1 << failures));
                     failures = (failures + 1).min(8_u32);
                 }
             }
@@ -254,11 +258,8 @@ impl Archiver {
     fn round(&mut self, is_periodic: bool) -> Result<BackupReport> {
         check_wanted(&self.storage.cancelled)?;
         let mut writer = self.writer.take().map_or_else(|| self.open(), Ok)?;
-        let keep_ms = self
-            .backups
-            .config
-            .archive_keep
-            .map_or(u64::MAX, |keep| keep.as_millis() as u64);
+        let keep = *self.backups.config.archive_keep.get();
+        let keep_ms = keep.map_or(u64::MAX, |keep| keep.as_millis() as u64);
         writer.horizon = CommitTs(self.backups.now_ms().saturating_sub(keep_ms) << 16);
         let sequence = writer.contents.sequence;
         let cut = self.store(&mut writer, is_periodic)?;
@@ -385,7 +386,8 @@ impl Archiver {
         {
             self.note_failure("removing expired files", &failure);
         }
-        let every = CLEANUP_EVERY.min(self.backups.config.archive_keep.unwrap_or(CLEANUP_EVERY));
+        let keep = *self.backups.config.archive_keep.get();
+        let every = CLEANUP_EVERY.min(keep.unwrap_or(CLEANUP_EVERY));
         let oldest = writer.contents.bases.first().map_or(0, |base| base.number);
         let is_recent = |(at, base): (Instant, u32)| base == oldest && at.elapsed() < every;
         if self.cleaning.is_some() || self.cleaned.is_some_and(is_recent) {

@@ -3,6 +3,7 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
+use nodedb_bridge::reloadable::Reloadable;
 use nodedb_query::settings::parse_duration;
 
 use crate::bucket::Location;
@@ -13,9 +14,9 @@ pub struct BackupConfig {
     /// The file with the keys that encrypt backups and the archive.
     pub key_file: Option<PathBuf>,
     pub archive: Option<Location>,
-    pub archive_every: Duration,
+    pub archive_every: Reloadable<Duration>,
     /// How far back the archive can be restored. `None` keeps everything.
-    pub archive_keep: Option<Duration>,
+    pub archive_keep: Reloadable<Option<Duration>>,
 }
 
 impl Default for BackupConfig {
@@ -23,8 +24,8 @@ impl Default for BackupConfig {
         BackupConfig {
             key_file: None,
             archive: None,
-            archive_every: Duration::from_secs(10),
-            archive_keep: None,
+            archive_every: Duration::from_secs(10).into(),
+            archive_keep: Reloadable::default(),
         }
     }
 }
