@@ -302,6 +302,7 @@ impl Settings {
             }
             (Some(modes), "transaction_read_only") => return switch(modes.is_read_only),
             (Some(modes), "transaction_deferrable") => return switch(modes.is_deferrable),
+            (_, "archive_mode") => return switch(Some(self.has_archive())),
             (_, SLOW_STATEMENTS) if let Some(value) = self.inherited_threshold() => return value,
             _ => {}
         }

@@ -580,7 +580,7 @@ pub static SETTINGS: &[Setting] = &[
 /// The settings that are on or off. Their flags mean `on` if no value follows.
 pub const SWITCHES: &[&str] = &["no_vote", "log_parameters"];
 
-fn on_or_off(text: &str) -> std::result::Result<bool, String> {
+pub(crate) fn on_or_off(text: &str) -> std::result::Result<bool, String> {
     match text {
         "on" | "true" => Ok(true),
         "off" | "false" => Ok(false),

@@ -4,11 +4,14 @@
 //! file before it applies anything, so a bad file changes nothing. A setting that is not in [`RELOADED`] keeps its value,
 //! and is reported as pending until a restart.
 
+use std::path::Path;
+use std::time::Duration;
+
 use nodedb_query::settings::parse_duration;
 use nodedb_query::settings::server::{Class, SLOW_STATEMENTS, ServerSetting};
 use nodedb_types::Result;
 
-use crate::config::{self, Config, Given, SETTINGS, Setting};
+use crate::config::{self, Config, Given, SETTINGS, SWITCHES, Setting};
 use crate::{log, memory};
 
 /// Copies one setting from a new configuration to the current one.
@@ -31,7 +34,12 @@ const RELOADED: &[(&str, Class, Apply)] = &[
 ];
 
 /// The sizes that depend on the disk or on the load unless they are set.
-const AUTOMATIC_SIZES: [&str; 3] = ["backup_log", "checkpoint_log", "temp_file_limit"];
+const AUTOMATIC_SIZES: [&str; 4] = [
+    "backup_log",
+    "checkpoint_log",
+    "disk_reserve",
+    "temp_file_limit",
+];
 
 impl Setting {
     /// When a change of this setting takes effect.
@@ -108,11 +116,40 @@ pub(crate) fn describe(config: &Config, pending: &[&str]) -> Vec<ServerSetting> 
             is_pending: pending.contains(&setting.name),
         }
     };
-    SETTINGS.iter().map(describe).collect()
+    SETTINGS
+        .iter()
+        .map(describe)
+        .chain(postgres_names(config))
+        .collect()
+}
+
+/// Describes the server's address and paths under the names by which PostgreSQL's tools ask for them.
+fn postgres_names(config: &Config) -> [ServerSetting; 4] {
+    let absolute = |path: Option<&Path>| {
+        let path = path.and_then(|path| std::path::absolute(path).ok());
+        path.unwrap_or_default().display().to_string()
+    };
+    #[rustfmt::skip]
+    let all = [
+        ("config_file", absolute(config.file.as_deref()), "absolute path of the configuration file"),
+        ("data_directory", absolute(Some(config.data_dir.as_path())), "absolute path of data_dir"),
+        ("listen_addresses", config.listen.to_string(), "the value of listen"),
+        ("unix_socket_directories", absolute(config.unix_socket_dir.as_deref()), "absolute path of unix_socket_dir"),
+    ];
+    all.map(|(name, value, description)| ServerSetting {
+        name,
+        value,
+        unit: None,
+        kind: "string",
+        class: Class::Start,
+        source: "override",
+        description,
+        is_pending: false,
+    })
 }
 
 /// Returns the value of a setting, its type and its unit. The type of most settings follows from their default. A default
-/// that is described in words is shown as an empty string, or as -1 for a size.
+/// that is described in words is shown as an empty string, or as -1 for a number.
 fn typed(config: &Config, setting: &Setting) -> (String, &'static str, Option<&'static str>) {
     let default = Some(setting.default).filter(|own| !own.contains(' ') && *own != "none");
     let default = default.unwrap_or_default();
@@ -121,14 +158,20 @@ fn typed(config: &Config, setting: &Setting) -> (String, &'static str, Option<&'
         let value = number.map_or_else(|| "-1".to_owned(), |own| own.to_string());
         (value, "integer", unit)
     };
+    let period =
+        |time: Option<Duration>| integer(time.map(|own| own.as_millis() as u64), Some("ms"));
     match setting.name {
+        "archive_every" => period(Some(*config.backups.archive_every.get())),
+        "archive_keep" => period(*config.backups.archive_keep.get()),
         "cores" => integer(config.cores.map(u64::from), None),
         "shards" => integer(config.shards.map(u64::from), None),
         "memory" => integer(Some(memory::of_node(config)), Some("B")),
         "data_dir" => (config.data_dir.display().to_string(), "string", None),
         "trace_ratio" => (text.to_owned(), "real", None),
-        "log_parameters" if config.logging.parameters => ("on".to_owned(), "bool", None),
-        "log_parameters" => ("off".to_owned(), "bool", None),
+        name if SWITCHES.contains(&name) => {
+            let is_on = config::on_or_off(text) == Ok(true);
+            (if is_on { "on" } else { "off" }.to_owned(), "bool", None)
+        }
         SLOW_STATEMENTS => (config.logging.slow_ms().to_string(), "integer", Some("ms")),
         _ if default.parse::<u64>().is_ok() => integer(text.parse().ok(), None),
         _ if parse_duration(default).is_some() => integer(parse_duration(text), Some("ms")),

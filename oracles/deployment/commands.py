@@ -19,6 +19,7 @@ def check_urls(site):
     node = site.serve("ndb-data", *options, "--unix-socket-dir", str(site.folder), "--log-file", "server.log")
     stranger = site.serve("stranger")
     (_, pg), (_, native) = node.address("pg"), node.address("native")
+    same(sql(node, "SHOW unix_socket_directories"), [(str(site.folder),)])
     sql(node, "CREATE DATABASE app")
     sql(node, "CREATE TABLE t (n INT)", dbname="app")
     [(token, *_)] = sql(node, "CREATE TOKEN ci VALID FOR '1 hour'")

@@ -25,7 +25,7 @@ const REPLICATION: &str = "PostgreSQL's replication is not supported.";
 
 #[rustfmt::skip]
 pub(super) static TABLE: &[Definition] = &[
-    fact("archive_mode", "off", "The log is kept by backups."),
+    fact("archive_mode", "off", "Whether the server writes a continuous archive."),
     single("array_nulls", "on", on),
     fact("autovacuum", "on", "Dead row versions are reclaimed, and tables are sampled, in the background."),
     single("backslash_quote", "safe_encoding", |v| only(v, &["safe_encoding", "on"], &["off"])),
@@ -59,7 +59,6 @@ pub(super) static TABLE: &[Definition] = &[
     fact("track_activity_query_size", "4kB", "Length to which the statement of an idle session is cut."),
     fact("track_commit_timestamp", "off", "Commit times are not kept by transaction id."),
     single("transform_null_equals", "off", off),
-    fact("unix_socket_directories", "", "Always empty. The server's setting is unix_socket_dir."),
     fact("wal_block_size", "8192", SIZE),
     fact("wal_level", "minimal", REPLICATION),
     fact("wal_segment_size", "16MB", SIZE),

@@ -193,6 +193,12 @@ impl Settings {
             .cloned()
     }
 
+    /// Whether the server writes a continuous archive.
+    pub(super) fn has_archive(&self) -> bool {
+        self.of_server("archive")
+            .is_some_and(|own| !matches!(own.value.as_str(), "" | "none"))
+    }
+
     /// A number that grows with each reload of the server's settings.
     pub fn reloads(&self) -> u64 {
         let server = self.server.as_ref();
