@@ -755,6 +755,7 @@ impl Config {
             let value = match value {
                 toml::Value::String(text) => text,
                 toml::Value::Integer(n) => n.to_string(),
+                toml::Value::Float(n) => n.to_string(),
                 toml::Value::Boolean(is_on) if SWITCHES.contains(&&*name) => is_on.to_string(),
                 other => {
                     return Err(bad(format!(
@@ -805,6 +806,15 @@ mod tests {
         ];
         let config = Config::load(None, pairs(&environment), pairs(&[("pg_port", "7")])).unwrap();
         assert_eq!((config.pg_port, config.cores), (7, Some(2)));
+    }
+
+    #[test]
+    fn a_file_can_have_a_fraction() {
+        let file = std::env::temp_dir().join(format!("ndb-ratio-{}.toml", std::process::id()));
+        std::fs::write(&file, "trace_ratio = 0.25").unwrap();
+        let config = Config::load(Some(&file), pairs(&[]), pairs(&[]));
+        std::fs::remove_file(&file).unwrap();
+        assert_eq!(config.unwrap().traces.ratio, Some(0.25));
     }
 
     #[test]
