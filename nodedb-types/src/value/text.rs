@@ -99,7 +99,7 @@ pub fn parse_in(text: &str, data_type: &DataType, style: &Style) -> Result<Value
             datetime::parse_interval_as(text, style.formats.intervals).map(Value::Interval)
         }
         &time::TIME => datetime::parse_time_as("time", text, order)
-            .map(|read| time::after_midnight(read.micros)),
+            .and_then(|read| time::from_micros(read.micros)),
         _ => range::parse_in(text, *data_type, style),
     }
 }
