@@ -19,6 +19,7 @@ def check_urls(site):
     node = site.serve("ndb-data", *options, "--unix-socket-dir", str(site.folder), "--log-file", "server.log")
     stranger = site.serve("stranger")
     (_, pg), (_, native) = node.address("pg"), node.address("native")
+    same(sql(node, "SHOW unix_socket_directories"), [(str(site.folder),)])
     sql(node, "CREATE DATABASE app")
     sql(node, "CREATE TABLE t (n INT)", dbname="app")
     [(token, *_)] = sql(node, "CREATE TOKEN ci VALID FOR '1 hour'")
@@ -29,6 +30,7 @@ def check_urls(site):
     plain = [
         f"ndb://{login}@127.0.0.1:{native}/app",
         f"postgres://localhost:1,localhost:{pg}/app?connect_timeout=60",
+        f"host=127.0.0.1 port={pg} dbname=app password='{PASSWORD}'",
         f"postgresql:///app?host={site.folder}&port={pg}",
         f"ndb://token:{token}@{urllib.parse.quote(str(site.folder), safe='')}:{pg}/app",
     ]
