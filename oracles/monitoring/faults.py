@@ -292,7 +292,7 @@ def archiving_to(folder):
     return {"archive": folder, "archive_every": "1s"}
 
 
-@fault("ArchiveBehind")
+@fault("ArchiveBehind", "ArchiveFailing")
 def lost_archive(site):
     store, aside = site.folder / "store", site.folder / "aside"
     store.mkdir()

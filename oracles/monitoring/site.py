@@ -75,7 +75,7 @@ class Node(Server):
 def hastened(rules):
     """Shortens the times of alert rules. Their metrics, operators and other thresholds stay as they are."""
     rules = re.sub(r" +for: .*\n", "", rules)
-    rules = re.sub(r"\[(\d+)m\]", r"[\1s]", rules)
+    rules = re.sub(r"\[(\d+)[mh]\]", r"[\1s]", rules)
     return re.sub(r"> \d+ \* 60\b", "> 3", rules)
 
 

@@ -174,6 +174,16 @@ groups:
           summary: "The archive of {{ $labels.instance }} is {{ $value | humanizeDuration }} behind."
           runbook: docs/guides/troubleshooting.md#the-archive-is-behind
 
+      # A failed full backup is repeated at least once an hour, so this ignores a short outage.
+      - alert: NodeDBArchiveFailing
+        expr: increase(ndb_archive_failures_total[3h]) > 0
+        for: 6h
+        labels:
+          severity: warning
+        annotations:
+          summary: "The archive of {{ $labels.instance }} keeps failing."
+          runbook: docs/guides/troubleshooting.md#the-archive-keeps-failing
+
       - alert: NodeDBConsumerBehind
         expr: (ndb_consumer_lag_seconds > 10 * 60 unless ndb_consumer_state == 4) or ndb_consumer_state == 3
         for: 5m
