@@ -22,6 +22,7 @@ use super::consumers::ConsumerTable;
 use super::monitor;
 use super::recall_table::RecallTable;
 use super::registry::Registry;
+use super::statistics::hides_totals;
 use crate::catalog::Snapshot;
 use crate::catalog::snapshot::{SessionCatalog, SessionTables};
 
@@ -119,7 +120,11 @@ impl SessionTables for Registry {
                     |own: &&Arc<Activity>| own.database == id && own.origin.client.is_some();
                 let sessions = self.activities();
                 let clients = sessions.iter().filter(is_client).inspect(|own| own.flush());
-                database(id).fields(clients.count(), node.started_us)
+                let mut fields = database(id).fields(clients.count(), node.started_us);
+                if hides_totals(&reader.who, catalog) {
+                    fields.retain(|(name, _)| !name.starts_with("tup_"));
+                }
+                fields
             }
             Counted::Table(own) => {
                 let has_index =

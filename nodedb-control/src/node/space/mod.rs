@@ -17,6 +17,7 @@ use nodedb_types::access::{Authority, ObjectKind, Privilege};
 use nodedb_types::{Collection, CollectionId, Failure, Index, Result, SqlState, Value};
 
 use super::Node;
+use super::statistics::hides_totals;
 use crate::catalog::Snapshot;
 
 pub(super) use view::SpaceTable;
@@ -198,14 +199,17 @@ pub(super) fn sizes(node: &Node, of: Counted<'_>, catalog: &Snapshot, who: &Auth
             .is_some_and(|own| own.access.is_owned_by(who))
     };
     let (relation, history, indexes) = match of {
-        Counted::Database(id) if sees_all_sizes(who) || owns(id) => match node.catalogs.get(id) {
-            _ if id == catalog.database_id() => (all.database(catalog), none, none),
-            other => (
-                other.map_or(none, |own| all.database(&own.load())),
-                none,
-                none,
-            ),
-        },
+        Counted::Database(id) if sees_all_sizes(who) || owns(id) => {
+            let visible = |own: &Snapshot| (!hides_totals(who, own)).then(|| all.database(own));
+            let size = match node.catalogs.get(id) {
+                _ if id == catalog.database_id() => visible(catalog),
+                other => other.map_or(Some(none), |own| visible(&own.load())),
+            };
+            let Some(size) = size else {
+                return Fields::new();
+            };
+            (size, none, none)
+        }
         // Its rows are in its partitions.
         Counted::Table(table) | Counted::Index(table, _) if table.is_partitioned() => {
             (none, none, none)

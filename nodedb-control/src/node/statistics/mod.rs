@@ -30,6 +30,11 @@ pub(crate) fn is_restricted(who: &Authority, catalog: &Snapshot) -> bool {
     tables.any(|table| table.policies.hold_for(&table.access, who))
 }
 
+/// Whether a role must not see the totals of a database, because they count rows that policies hide from it (S1).
+pub(super) fn hides_totals(who: &Authority, catalog: &Snapshot) -> bool {
+    !who.reads_all_stats() && is_restricted(who, catalog)
+}
+
 /// An atomic counter for the statistics views.
 #[derive(Default)]
 pub struct Counter(AtomicU64);

@@ -109,9 +109,10 @@ impl Statements {
 
     /// Returns the rows of `pg_stat_statements` that a role sees in a database. A superuser sees all. Other roles see no
     /// rows of other databases, and no query text or examined rows of other roles. A role that a row policy restricts sees
-    /// no examined rows at all. `pg_read_all_stats` shows all rows and texts, but no more examined rows.
+    /// no counts of rows at all. `pg_read_all_stats` shows everything but more examined rows.
     pub(in crate::node) fn rows(&self, reader: &Authority, catalog: &Snapshot) -> Vec<Fields> {
         let (database, is_restricted) = (catalog.database_id(), is_restricted(reader, catalog));
+        let shows_rows = !super::hides_totals(reader, catalog);
         let mut all = Vec::new();
         for part in &self.parts {
             let part = lock(part);
@@ -142,7 +143,7 @@ impl Statements {
                 ("max_exec_time", entry.most.into()),
                 ("mean_exec_time", entry.mean.into()),
                 ("stddev_exec_time", (entry.squares / calls).sqrt().into()),
-                ("rows", (entry.rows as i64).into()),
+                ("rows", shows_rows.then_some(entry.rows as i64).into()),
                 (
                     "rows_examined",
                     is_counted.then_some(entry.examined as i64).into(),
