@@ -5,6 +5,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use nodedb_bridge::runtime;
+use nodedb_bridge::share::Claimant;
 use nodedb_types::sequence::Position;
 use nodedb_types::{CollectionId, DatabaseId, Result, Value};
 
@@ -14,6 +15,7 @@ use crate::catalog::sequence::{Row, Values, read_sequence};
 use crate::catalog::snapshot::NodeSequence;
 use crate::catalog::{database, system};
 use crate::node::Worker;
+use crate::node::space::charge_bookkeeping;
 use crate::shutdown;
 
 /// Reads every sequence in `scope` with its stored position. It deletes orphaned rows that an interrupted schema change has
@@ -108,6 +110,8 @@ async fn reserve(worker: &Worker, sequence: &NodeSequence, call: Option<u64>) ->
     while *row != Row::Gone
         && let Some(next) = values.plan(definition, call, worker.runtime.now_ns())
     {
+        // One reservation serves all callers, so the owner is charged.
+        charge_bookkeeping(&worker.node, Claimant::Role(definition.access.owner), 0)?;
         *row = Row::Written;
         store::put(
             worker,

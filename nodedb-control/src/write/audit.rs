@@ -12,6 +12,7 @@ use crate::catalog::Snapshot;
 use crate::catalog::pending::Change;
 use crate::catalog::system::AUDIT;
 use crate::node::activity::{Activity, cut};
+use crate::node::space::{charge_bookkeeping, charge_reserve};
 use crate::persist::store;
 use crate::shutdown;
 use crate::transaction::{Command, StatementContext, Transaction};
@@ -170,6 +171,11 @@ pub async fn written(
     let activity = sessions.activity(context.session);
     let activity = activity.ok_or_else(shutdown::terminated)?;
     let by = By::new(context.clone(), &activity);
+    let (node, claimant) = (&context.worker.node, context.deadline.claimant());
+    match command {
+        plan::Command::Delete => charge_reserve(node, claimant, Some(0))?,
+        _ => charge_bookkeeping(node, claimant, cut(&by.statement).len())?,
+    }
     let object = named("table", &table.name);
     by.add(outer_command, word(command), &object, Some(row_count))
         .await

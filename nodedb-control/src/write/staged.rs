@@ -8,17 +8,19 @@ use arrow::array::{AsArray, RecordBatch, UInt32Array};
 use arrow::compute::{concat_batches, take_record_batch};
 use nodedb_bridge::account::Charge;
 use nodedb_bridge::plan::{
-    Expected, OutputColumn, RowWrite, StageRows, StagedRow, TransactionRef, WriteBatch,
+    Expected, OutputColumn, RowAction, RowWrite, StageRows, StagedRow, TransactionRef, WriteBatch,
 };
 use nodedb_bridge::request::{Op, Statement};
+use nodedb_bridge::share::Claimant;
 use nodedb_planner::plan::{self, WritePlan, WriteSource};
 use nodedb_types::limits::STAGE_CHUNK_BYTES_MAX;
 use nodedb_types::{CollectionId, Failure, Result, ShardId, SqlState, threshold};
 
 use super::{Done, Drained, Target, autocommit, check_size, drain, pause, pipeline, write_bytes};
-use crate::catalog::system::SYNC;
+use crate::catalog::system::{DEAD_LETTERS, GROUP_POSITIONS, SCHEDULE_RUNS, SYNC};
 use crate::dispatch::route::{Pace, into_requests};
 use crate::node::Counters;
+use crate::node::space::charge_bookkeeping;
 use crate::persist::sync;
 use crate::transaction::deadlock::unless_deadlocked;
 use crate::transaction::two_phase::staged_bytes;
@@ -285,6 +287,32 @@ async fn in_parts(
     })
 }
 
+/// Charges the role for rows of the system tables that it can make the server write again and again on a full disk.
+fn charge_recurring(
+    context: &StatementContext,
+    collection: CollectionId,
+    rows: &[RowWrite],
+) -> Result<()> {
+    let claimant = context.deadline.claimant();
+    let is_new = |row: &RowWrite| !matches!(row.action, RowAction::Rewrite(_));
+    let recurs = match collection {
+        GROUP_POSITIONS | SCHEDULE_RUNS => true,
+        DEAD_LETTERS => rows.iter().any(is_new),
+        // A superuser must be able to delete from a synced table.
+        SYNC => claimant != Claimant::Superuser,
+        _ => false,
+    };
+    // A schema change was charged as a whole.
+    if !recurs || context.info.schema_change_us.is_some() {
+        return Ok(());
+    }
+    charge_bookkeeping(
+        &context.worker.node,
+        claimant,
+        rows.iter().map(write_bytes).sum(),
+    )
+}
+
 /// Writes rows to a system table within the transaction, and returns the number of changed rows. At every isolation
 /// level it changes the newest version of a row, even one that the transaction's snapshot cannot see.
 pub async fn write_system(
@@ -293,6 +321,7 @@ pub async fn write_system(
     collection: CollectionId,
     mut rows: Vec<RowWrite>,
 ) -> Result<u64> {
+    charge_recurring(context, collection, &rows)?;
     if collection != SYNC {
         return write_system_part(context, command, collection, rows).await;
     }

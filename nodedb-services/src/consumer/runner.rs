@@ -17,6 +17,7 @@ use nodedb_control::catalog::consumer::{self, Definition, Position};
 use nodedb_control::catalog::system::{CONSUMERS, DEAD_LETTERS};
 use nodedb_control::node::Worker;
 use nodedb_control::node::consumers::{State, Status};
+use nodedb_control::node::space::charge_bookkeeping;
 use nodedb_control::persist::consumer::{self as stored, Edit, Row};
 use nodedb_control::persist::store;
 use nodedb_control::session::Session;
@@ -208,6 +209,8 @@ impl<H: Handler> Runner<H> {
     async fn apply(&mut self) -> Result<()> {
         let count = self.retries.events_max().min(self.batch.events.len());
         let mut session = self.begin()?;
+        // The new position is charged first, so that a webhook sends nothing whose delivery it cannot record.
+        charge_bookkeeping(&self.worker.node, session.claimant(), 0)?;
         let failure = match self.try_events(&mut session, count).await {
             Ok(()) => {
                 self.retries.grow();

@@ -16,6 +16,7 @@ use nodedb_control::ddl::locks::check_not_dropped;
 use nodedb_control::node::Worker;
 use nodedb_control::node::activity::{Origin, cut};
 use nodedb_control::node::consumers::State;
+use nodedb_control::node::space::charge_bookkeeping;
 use nodedb_control::persist::{consumer, parts, store};
 use nodedb_control::session::Session;
 use nodedb_control::session::compute::only_one;
@@ -121,6 +122,12 @@ impl Database for JobDatabase {
     async fn record(&self, schedule: &Schedule, run: &Run) -> Result<()> {
         // The row would outlive a dropped database.
         check_not_dropped(&self.0.worker)?;
+        let bytes = run.result.as_deref().map_or(0, |result| cut(result).len());
+        charge_bookkeeping(
+            &self.0.worker.node,
+            self.claimant(schedule.access.owner),
+            bytes,
+        )?;
         store::put(&self.0.worker, SCHEDULE_RUNS, row(schedule, run.clone())).await
     }
 

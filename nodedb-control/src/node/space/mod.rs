@@ -8,7 +8,7 @@ mod view;
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 
 use nodedb_bridge::share::Claimant;
 use nodedb_bridge::space::{Size, SpaceReport};
@@ -25,6 +25,8 @@ pub use view::log_readers;
 
 /// The bytes that a role may add to the system tables while the disk is full. They come from the disk reserve.
 const RESERVE_BYTES_PER_ROLE: usize = 1 << 20;
+/// The bytes of bookkeeping that all roles together may add while the disk is full. The smallest default reserve has 16 MB.
+const BOOKKEEPING_BYTES_MAX: usize = 3 << 20;
 /// An estimate of what any statement adds, such as its row in the audit log.
 const STATEMENT_BYTES: usize = 8 << 10;
 
@@ -36,9 +38,16 @@ pub struct State {
     /// The lock is held while this node of a cluster runs `VACUUM FULL`.
     pub vacuuming: futures::lock::Mutex<VacuumProgress>,
     vacuum_turns: Mutex<BTreeMap<Claimant, Arc<futures::lock::Mutex<()>>>>,
-    /// The bytes that each role was charged since the disk became full.
-    reserve_used: Mutex<BTreeMap<Claimant, usize>>,
+    reserve_used: Mutex<ReserveUsed>,
     latest: Mutex<Arc<Measurement>>,
+}
+
+/// The bytes that each role was charged since the disk became full. There are two accounts, so that a role's background
+/// jobs cannot keep it from dropping a table.
+#[derive(Default)]
+struct ReserveUsed {
+    statements: BTreeMap<Claimant, usize>,
+    bookkeeping: BTreeMap<Claimant, usize>,
 }
 
 /// How far a node of a cluster has come with the requests for `VACUUM FULL`.
@@ -74,12 +83,15 @@ impl State {
         turns.entry(claimant).or_default().clone()
     }
 
-    /// Forgets the charges of [`charge_reserve`], because the disk has space again.
-    pub(super) fn renew_reserve(&self) {
+    fn reserve_used(&self) -> MutexGuard<'_, ReserveUsed> {
         self.reserve_used
             .lock()
             .unwrap_or_else(PoisonError::into_inner)
-            .clear();
+    }
+
+    /// Forgets the charges of [`charge_reserve`] and [`charge_bookkeeping`], because the disk has space again.
+    pub(super) fn renew_reserve(&self) {
+        *self.reserve_used() = ReserveUsed::default();
     }
 
     /// Keeps a measurement, unless a later one has finished first.
@@ -104,18 +116,31 @@ pub fn charge_reserve(node: &Node, claimant: Claimant, bytes: Option<usize>) -> 
     if claimant == Claimant::Superuser || node.counters.disk_full.load(Ordering::Relaxed) == 0 {
         return Ok(());
     }
-    let mut all = node
-        .space
-        .reserve_used
-        .lock()
-        .unwrap_or_else(PoisonError::into_inner);
-    let used = all.entry(claimant).or_default();
+    let mut all = node.space.reserve_used();
+    let used = all.statements.entry(claimant).or_default();
     let total = *used + STATEMENT_BYTES + bytes.unwrap_or(RESERVE_BYTES_PER_ROLE);
     if total > RESERVE_BYTES_PER_ROLE {
         return Err(Failure::new(SqlState::DiskFull, "the disk is full")
             .with_hint("Until there is space, only a superuser can run this statement."));
     }
     *used = total;
+    Ok(())
+}
+
+/// On a full disk, charges a role for a write of `bytes` to the system tables that frees nothing, such as the row of a
+/// schedule's run. Fails with 53100 beyond the role's share. Superusers have a share too, because their jobs recur (B2).
+pub fn charge_bookkeeping(node: &Node, claimant: Claimant, bytes: usize) -> Result<()> {
+    if node.counters.disk_full.load(Ordering::Relaxed) == 0 {
+        return Ok(());
+    }
+    let (mut all, bytes) = (node.space.reserve_used(), STATEMENT_BYTES + bytes);
+    let of_all: usize = all.bookkeeping.values().sum();
+    let used = all.bookkeeping.entry(claimant).or_default();
+    if *used + bytes > RESERVE_BYTES_PER_ROLE || of_all + bytes > BOOKKEEPING_BYTES_MAX {
+        return Err(Failure::new(SqlState::DiskFull, "the disk is full")
+            .with_hint("Free some disk space, for example with DROP or TRUNCATE."));
+    }
+    *used += bytes;
     Ok(())
 }
 

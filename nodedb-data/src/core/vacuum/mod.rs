@@ -205,7 +205,8 @@ impl Vacuum<'_> {
         let state = self.state;
         let mut switches = state.checkpoint.switches.borrow_mut();
         switches.retain(|first| state.wal().bytes_before(*first) > 0);
-        if switches.len() < RETAINED_SWITCHES_MAX {
+        // On a full disk the new segment would come from the reserve, and the old one would stay.
+        if switches.len() < RETAINED_SWITCHES_MAX && !state.is_out_of_space() {
             return false;
         }
         let has_streams = state.kept_for_streams() > 0;
