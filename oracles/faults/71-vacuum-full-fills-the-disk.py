@@ -9,9 +9,10 @@ from harness import OwnServer, expect, run, wrong
 for word, holder in (("streams", "CREATE CHANGE STREAM s ON t"), ("backups", "BACKUP TO '{}/backup'")):
     with OwnServer("--cores", "1", "--shards", "4") as server:
         run(server.connect(), "CREATE USER eve", "CREATE TABLE t (id int PRIMARY KEY)", holder.format(server.folder))
-        eve, warnings = server.connect("eve"), []
+        # The runs of a superuser's login are not paced.
+        eve, warnings = server.connect(), []
         eve.add_notice_handler(lambda notice, to=warnings: to.append(notice.message_primary))
-        run(eve, "CREATE TEMP TABLE own (n int)", *["VACUUM FULL own"] * 20)
+        run(eve, "SET ROLE eve", "CREATE TEMP TABLE own (n int)", *["VACUUM FULL own"] * 20)
         segments = len(list(pathlib.Path(server.data_dir, "wal").glob("wal-*")))
         expect(segments <= 12, f"{word} retain {segments} nearly empty segments")
         expect(sum(word in text for text in warnings) == 20, f"not every run warns of {word}")

@@ -50,16 +50,25 @@ pub(super) async fn vacuum(
     if tables.is_empty() && !owns_all {
         return Ok(notices);
     }
+    let (pace, runtime) = (&worker.node.space.vacuum_pace, &worker.runtime);
+    let start = || pace.start(deadline.claimant(), runtime.now_ns());
     if !is_full {
-        return deadline
-            .guard(vacuum::plain(worker))
-            .await?
-            .map(|()| notices);
+        if start().is_ok() {
+            timed(session, deadline, vacuum::plain(worker)).await?;
+        } else {
+            let message = "skipping VACUUM because this role has run it too often";
+            let hint = "One run covers all tables, and compaction goes on in the background.";
+            notices.push(Failure::new(SqlState::Warning, message).with_hint(hint));
+        }
+        return Ok(notices);
     }
     session.check_leading("VACUUM FULL")?;
     check_cluster_version(session, "VACUUM FULL")?;
     let turn = worker.node.space.vacuum_turn(deadline.claimant());
     let _alone = deadline.guard(turn.lock()).await?;
+    while let Err(due_ns) = start() {
+        deadline.guard(runtime.sleep_until(due_ns)).await?;
+    }
     let scopes = match named.is_empty() && owns_all {
         true => vec![Scope::Database(worker.database())],
         false => tables
@@ -67,7 +76,7 @@ pub(super) async fn vacuum(
             .map(|table| Scope::Table(table.first_id()))
             .collect(),
     };
-    let retained = deadline.guard(vacuum::full(worker, &scopes)).await??;
+    let retained = timed(session, deadline, vacuum::full(worker, &scopes)).await?;
     notices.extend(of_files(session, &retained));
     notices.extend(deadline.guard(of_copies(session, &tables)).await??);
     // The planner's statistics are only in memory, but `pg_stats` shows their values.
@@ -77,6 +86,19 @@ pub(super) async fn vacuum(
         deadline.check()?;
     }
     Ok(notices)
+}
+
+/// Awaits the work of a `VACUUM`, and counts its duration against the role.
+async fn timed<T>(
+    session: &Session,
+    deadline: &Deadline,
+    work: impl Future<Output = Result<T>>,
+) -> Result<T> {
+    let (node, runtime) = (&session.worker.node, &session.worker.runtime);
+    let (pace, started_ns) = (&node.space.vacuum_pace, runtime.now_ns());
+    let outcome = deadline.guard(work).await;
+    pace.end(deadline.claimant(), started_ns, runtime.now_ns());
+    outcome?
 }
 
 /// Fails with 55000 while the cluster may have a node that does not know `command` (R8).

@@ -3,6 +3,7 @@
 //! A statement that shows sizes measures them before it is planned (`execute::space`). A size reveals how many rows
 //! exist, so a role sees it only if it may read all of them (S1).
 
+mod pace;
 mod view;
 
 use std::collections::BTreeMap;
@@ -37,6 +38,7 @@ pub struct State {
     pub data_dir: OnceLock<PathBuf>,
     /// The lock is held while this node of a cluster runs `VACUUM FULL`.
     pub vacuuming: futures::lock::Mutex<VacuumProgress>,
+    pub vacuum_pace: pace::VacuumPace,
     vacuum_turns: Mutex<BTreeMap<Claimant, Arc<futures::lock::Mutex<()>>>>,
     reserve_used: Mutex<ReserveUsed>,
     latest: Mutex<Arc<Measurement>>,
