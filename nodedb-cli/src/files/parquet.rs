@@ -24,6 +24,7 @@ use parquet::file::reader::ChunkReader;
 
 use super::output::Destination;
 use super::{Columns, Scan, places, statistics};
+use crate::load::parquet_limits::CheckedPages;
 use crate::load::parquet_values::{self, Nanoseconds};
 use nodedb_server::text_file::sample::place_of;
 
@@ -37,7 +38,7 @@ const PIECE_BYTES: usize = 4 << 20;
 const GROUP_ROWS_MAX: usize = 128 << 10;
 const GROUP_BYTES_MAX: usize = 64 << 20;
 
-fn builder<R: ChunkReader + 'static>(file: R) -> Result<Builder<R>> {
+fn builder<R: ChunkReader + 'static>(file: R) -> Result<Builder<CheckedPages<R>>> {
     decoded(|| parquet_values::open(file))
 }
 

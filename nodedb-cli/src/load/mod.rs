@@ -10,6 +10,7 @@ pub mod csv;
 pub mod ndjson;
 pub mod npy;
 mod parquet;
+pub mod parquet_limits;
 pub mod parquet_values;
 mod shapes;
 pub mod source;

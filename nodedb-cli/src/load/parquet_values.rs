@@ -33,11 +33,16 @@ use parquet::arrow::arrow_reader::{
 use parquet::basic::{LogicalType, Type as Physical};
 use parquet::file::reader::ChunkReader;
 
+use super::parquet_limits::{CheckedPages, check_file};
+
 const NANOS_PER_MICRO: i64 = 1_000;
 const NANOS_PER_SECOND: i64 = 1_000_000_000;
 
 /// Opens a Parquet file: reads its metadata, and returns a builder for a reader of its rows.
-pub fn open<R: ChunkReader + 'static>(source: R) -> parquet::errors::Result<Builder<R>> {
+pub fn open<R: ChunkReader + 'static>(
+    source: R,
+) -> parquet::errors::Result<Builder<CheckedPages<R>>> {
+    check_file(&source)?;
     let mut metadata = ArrowReaderMetadata::load(&source, ArrowReaderOptions::new())?;
     let leaves = metadata.parquet_schema().columns().iter();
     let is_int96 = leaves.map(|leaf| leaf.physical_type() == Physical::INT96);
@@ -50,7 +55,7 @@ pub fn open<R: ChunkReader + 'static>(source: R) -> parquet::errors::Result<Buil
         .collect();
     let options = ArrowReaderOptions::new().with_schema(Arc::new(Schema::new(fields)));
     metadata = ArrowReaderMetadata::try_new(metadata.metadata().clone(), options)?;
-    Ok(Builder::new_with_metadata(source, metadata))
+    Ok(Builder::new_with_metadata(CheckedPages(source), metadata))
 }
 
 /// A field whose strings are read as views, so that the values of a dictionary are not copied for each row.
