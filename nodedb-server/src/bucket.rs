@@ -186,6 +186,12 @@ impl Bucket {
     }
 
     fn wait<T: Send + 'static>(&self, task: BoxFuture<'static, T>) -> Result<T> {
+        // Some expressions are bound only on a worker, such as the condition of `COPY`. They can name a view over a bucket.
+        if nodedb_control::worker::pool::is_worker_thread() {
+            return Err(Failure::unsupported(
+                "reading a bucket in this part of a statement",
+            ));
+        }
         (self.check)()?;
         let runtime = RUNTIME.as_ref().map_err(|error| {
             let message = format!("could not start the threads for object storage: {error}");

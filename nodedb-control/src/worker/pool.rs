@@ -3,6 +3,7 @@
 //! *Control workers* answer clients. *Event workers* run background jobs and consumers, at the priority of queries, so that
 //! a busy consumer takes no time from clients. Both kinds have their own rings to the cores, and can run sessions.
 
+use std::cell::Cell;
 use std::convert::Infallible;
 use std::io;
 use std::pin::pin;
@@ -28,6 +29,15 @@ use crate::dispatch::Dispatcher;
 use crate::node::{Node, Worker, cancel, upcall};
 use crate::persist::{audit, sequence};
 use crate::shutdown::{self, FAREWELL, GRACE, Stage};
+
+thread_local! {
+    static IS_WORKER: Cell<bool> = const { Cell::new(false) };
+}
+
+/// Whether the calling thread is a worker. Many sessions share it, so it must not block.
+pub fn is_worker_thread() -> bool {
+    IS_WORKER.get()
+}
 
 /// A job for a worker. It runs to completion on that worker's thread.
 pub type Job = Box<dyn FnOnce(Rc<Worker>) -> LocalBoxFuture<'static, ()> + Send>;
@@ -210,6 +220,7 @@ fn run(
     load: Arc<Load>,
     duty: Duty,
 ) {
+    IS_WORKER.set(true);
     let is_event_worker = matches!(duty, Duty::Event(_));
     let (ended, _running) = match duty {
         Duty::First(ended) => (Some(ended), None),
