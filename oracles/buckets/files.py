@@ -138,6 +138,11 @@ def statements(trial):
     connection.execute(f"CREATE VIEW v AS {total}; CREATE MATERIALIZED VIEW m AS SELECT * FROM v")
     assert connection.execute(f"CREATE TABLE c AS SELECT * FROM {file}").rowcount == 2
     assert connection.execute("SELECT * FROM m").fetchall() == [(5,)]
+    trial.proxy.requests.clear()
+    with connect(trial.servers[0], role="guest") as guest:
+        assert refusal(guest, "SELECT * FROM v") == "42501"
+    assert refusal(connection, "COPY u FROM STDIN WHERE id IN (SELECT * FROM v)") == "0A000"
+    assert not [path for _, path, _ in trial.proxy.requests if "parts" in path]
 
     other = trial.stack.enter_context(connect(trial.servers[0]))
     trial.proxy.is_running.clear()

@@ -62,6 +62,8 @@ impl Relation {
 #[derive(Default)]
 pub(super) struct Permissions {
     readings: Vec<Reading>,
+    /// The outermost view being bound of which its reader may read no column.
+    closed_view: Option<Arc<View>>,
     /// The statement's column references, in binding order. They are recorded only for column privilege checks, or if
     /// `notes_names` is set. `None` stands for a reference in a table's own definition, which needs no privilege.
     pub named: Vec<Option<ColumnId>>,
@@ -187,6 +189,42 @@ impl Binder<'_> {
                 since: self.statement.permissions.named.len(),
                 is_written,
             });
+        }
+    }
+
+    /// Runs `bind`, which binds the query of a view, and tells [`Binder::may_open_files`] whether the role may read the view.
+    pub(super) fn reading_view<T>(
+        &mut self,
+        view: &Arc<View>,
+        bind: impl FnOnce(&mut Self) -> Result<T>,
+    ) -> Result<T> {
+        let (access, who) = (&view.access, self.who());
+        let may = |at: usize| {
+            access
+                .allows_part(Part::Column(at), &who)
+                .has(Privilege::Select)
+        };
+        // A schema change also binds views that it does not read. During the load of a dump their owners lack privileges.
+        let is_open = self.source.view.is_some() && self.context.session.schema_change_us.is_some()
+            || access
+                .allows(ObjectKind::Table, &who)
+                .has(Privilege::Select)
+            || (0..view.columns.len()).any(may);
+        if is_open || self.statement.permissions.closed_view.is_some() {
+            return bind(self);
+        }
+        self.statement.permissions.closed_view = Some(view.clone());
+        let bound = bind(self);
+        self.statement.permissions.closed_view = None;
+        bound
+    }
+
+    /// Fails with 42501 inside a view that the role may not read. The check after binding would come too late, because
+    /// opening files sends requests, and its errors describe them.
+    pub(super) fn may_open_files(&self) -> Result<()> {
+        match &self.statement.permissions.closed_view {
+            Some(view) => Err(denied("view", &view.name)),
+            None => Ok(()),
         }
     }
 

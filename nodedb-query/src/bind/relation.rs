@@ -87,7 +87,8 @@ impl Binder<'_> {
             return Ok((rel, relation));
         }
         if let Some(view) = self.context.catalog.view(&relation) {
-            let (mut rel, mut relation) = view::bind(self, &view, alias)?;
+            let (mut rel, mut relation) =
+                self.reading_view(&view, |binder| view::bind(binder, &view, alias))?;
             if self.statement.effects.locks_rows {
                 lock::note_lockable_view(self, &view, &mut rel);
             }
@@ -290,6 +291,7 @@ impl Binder<'_> {
             let message = "must be superuser to read files of the server";
             return Err(Failure::new(SqlState::InsufficientPrivilege, message));
         }
+        self.may_open_files()?;
         // A body with a subquery is not inlined anyway, and the binder may have more privileges than its author (S2).
         let files = self
             .context
