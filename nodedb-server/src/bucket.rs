@@ -41,6 +41,8 @@ const DELETED_MAX: usize = 1000;
 /// The size of the first parts of an upload. It doubles after each [`PARTS_PER_SIZE`], so that S3's 10,000 parts hold 8 TB.
 const PART_BYTES_MIN: usize = 8 << 20;
 const PARTS_PER_SIZE: usize = 1000;
+/// The most bytes that one request reads into memory (B1). The files of a backup are far smaller.
+pub(crate) const READ_BYTES_MAX: u64 = 128 << 20;
 
 static RUNTIME: LazyLock<std::io::Result<Runtime>> = LazyLock::new(|| {
     let mut runtime = tokio::runtime::Builder::new_multi_thread();
@@ -231,9 +233,12 @@ impl Bucket {
         key: &str,
         range: Option<Range<u64>>,
     ) -> Result<Option<(Bytes, Option<String>)>> {
-        self.run(key, move |client, key| {
+        let found = self.run(key, move |client, key| {
             get(client, key, range.clone(), None).map(existing)
-        })
+        })?;
+        found
+            .map(|read| read.ok_or_else(|| too_large(&self.url(key))))
+            .transpose()
     }
 
     /// Reads ranges of objects, all at once. Fails if an object no longer has the version of its entry.
@@ -247,7 +252,8 @@ impl Bucket {
         let answers = self.wait(futures::future::join_all(requests).boxed())?;
         let both = answers.into_iter().zip(ranges);
         both.map(|(answer, (entry, _))| match answer {
-            Ok((bytes, _)) => Ok(bytes),
+            Ok(Some((bytes, _))) => Ok(bytes),
+            Ok(None) => Err(too_large(&self.url(&entry.key))),
             Err(error) => Err(failure(&self.url(&entry.key), &error)),
         })
         .collect()
@@ -347,20 +353,29 @@ fn check_environment(url: &Url) -> Result<()> {
     Ok(())
 }
 
+/// Returns the bytes and the version, or `None` if there are more than [`READ_BYTES_MAX`] bytes.
 async fn get(
     client: AmazonS3,
     key: Key,
     range: Option<Range<u64>>,
     if_match: Option<String>,
-) -> Answer<(Bytes, Option<String>)> {
+) -> Answer<Option<(Bytes, Option<String>)>> {
     let options = GetOptions {
         range: range.map(Into::into),
         if_match,
         ..GetOptions::default()
     };
     let found = client.get_opts(&key, options).await?;
+    if found.range.end.saturating_sub(found.range.start) > READ_BYTES_MAX {
+        return Ok(None);
+    }
     let version = found.meta.e_tag.clone();
-    Ok((found.bytes().await?, version))
+    Ok(Some((found.bytes().await?, version)))
+}
+
+fn too_large(url: &str) -> Failure {
+    let message = format!("{url}: cannot read more than {READ_BYTES_MAX} bytes at once");
+    Failure::new(SqlState::DataCorrupted, message)
 }
 
 fn existing<T>(answer: Answer<T>) -> Answer<Option<T>> {

@@ -18,7 +18,7 @@ use nodedb_data::backup::restore::Backup;
 use nodedb_types::{Failure, Result, SqlState};
 
 use super::encryption::{Encrypted, Keys};
-use crate::bucket::{Bucket, Location, Url};
+use crate::bucket::{Bucket, Location, READ_BYTES_MAX, Url};
 use crate::data_dir::{self, random_word};
 
 /// The folder in which each node of a cluster has an archive of its own, named by its id.
@@ -299,7 +299,8 @@ impl Objects for Folder {
     }
 
     fn get(&self, name: &str, range: Option<Range<u64>>) -> Result<Option<Object>> {
-        let (path, range) = (self.path.join(name), range.unwrap_or(0..u64::MAX));
+        // A longer file is not one of a backup, and its beginning fails the checksum.
+        let (path, range) = (self.path.join(name), range.unwrap_or(0..READ_BYTES_MAX));
         let read = File::open(&path).and_then(|mut file| {
             let (mut bytes, version) = (Vec::new(), String::new());
             file.seek(SeekFrom::Start(range.start))?;
