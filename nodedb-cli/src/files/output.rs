@@ -71,7 +71,9 @@ impl Output {
             path: path.to_owned(),
             unfinished: path.with_file_name(unfinished),
         };
-        let file = File::create(&output.unfinished).map_err(|error| output.failure(&error))?;
+        // The name can be guessed, so another user may have put a link there. If it cannot be removed, the next call fails.
+        let _ = std::fs::remove_file(&output.unfinished);
+        let file = File::create_new(&output.unfinished).map_err(|error| output.failure(&error))?;
         Ok((output, file))
     }
 

@@ -267,11 +267,12 @@ fn existing<T>(what: &str, path: &Path, result: io::Result<T>) -> Result<Option<
 }
 
 fn write_file(path: &Path, bytes: &[u8]) -> io::Result<()> {
+    // An existing file may be a link or belong to another user. If it cannot be removed, the next call fails.
+    let _ = fs::remove_file(path);
     let mut options = OpenOptions::new();
     let mut file = options
         .write(true)
-        .create(true)
-        .truncate(true)
+        .create_new(true)
         .mode(0o600)
         .open(path)?;
     file.write_all(bytes)?;
@@ -383,6 +384,16 @@ fn open_target(target: &Path, data_dir: &Path) -> Result<(PathBuf, File)> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn no_file_is_written_through_a_link() {
+        let root = std::env::temp_dir().join(format!("ndb-link-{}", std::process::id()));
+        fs::create_dir_all(&root).unwrap();
+        std::os::unix::fs::symlink(root.join("other"), root.join("a.new")).unwrap();
+        replace_file(&root, "a", b"content").unwrap();
+        assert!(!root.join("other").exists());
+        fs::remove_dir_all(&root).unwrap();
+    }
 
     #[test]
     fn a_backup_goes_to_a_directory_of_its_own() {
