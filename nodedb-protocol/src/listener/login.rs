@@ -5,7 +5,7 @@
 //! needs a role's password or a certificate ([`crate::client_certificate`]). An unknown user is asked for a password too,
 //! so clients cannot probe for names.
 //!
-//! After failed logins, all answers to that address are delayed. The delay grows with each failure.
+//! After failed logins, all answers to that address or IPv6 network are delayed. The delay grows with each failure.
 //!
 //! Passwords that clients send are checked on threads of their own, which are divided among the addresses (B2).
 //!
@@ -57,7 +57,7 @@ const REMEMBERED_MAX: usize = 10_000;
 pub struct Logins {
     /// Random bytes of this start.
     secret: OnceLock<[u8; 32]>,
-    failures: Mutex<HashMap<IpAddr, Failed>>,
+    failures: Mutex<HashMap<Claimant, Failed>>,
     /// By a keyed hash of user and password, the verifier that it fits.
     right: Mutex<HashMap<[u8; 32], Verifier>>,
     /// The threads that check passwords. The first check starts them.
@@ -146,7 +146,7 @@ impl Logins {
     /// How long an address has to wait for an answer to a password.
     fn delay(&self, from: IpAddr) -> Duration {
         let failures = lock(&self.failures);
-        let failed = failures.get(&from);
+        let failed = failures.get(&Claimant::of_address(from));
         let recent = failed.filter(|failed| failed.last.elapsed() < FORGOTTEN_AFTER);
         recent.map_or(Duration::ZERO, |failed| {
             DELAY * 2_u32.pow((failed.times - 1).min(DOUBLED_MAX))
@@ -165,7 +165,7 @@ impl Logins {
             times: 0,
             last: Instant::now(),
         };
-        let failed = failures.entry(from).or_insert(new);
+        let failed = failures.entry(Claimant::of_address(from)).or_insert(new);
         if failed.last.elapsed() >= FORGOTTEN_AFTER {
             failed.times = 0;
         }
