@@ -399,10 +399,16 @@ pub fn without_secrets(text: &str) -> Cow<'_, str> {
             .starts_with(['\'', '$'])
     };
     let key = std::iter::successors(find(0, "api_key"), |end| find(*end, "api_key")).find(is_given);
+    // Such a URL is refused, but other systems take `s3://id:key@bucket`.
+    let has_login = |end: &usize| {
+        let is_of_name = |c: char| c.is_ascii_alphanumeric() || "-._".contains(c);
+        text[*end..].trim_start_matches(is_of_name).starts_with(':')
+    };
+    let login = std::iter::successors(find(0, "s3://"), |end| find(*end, "s3://")).find(has_login);
     match of_webhook
         .chain(of_model)
         .chain(of_subscription)
-        .chain([key])
+        .chain([key, login])
         .chain([password, find(0, "whsec_")])
         .flatten()
         .min()
