@@ -12,6 +12,7 @@ import urllib.error
 import urllib.request
 
 import psycopg
+
 from harness import NDB, Server, attempt, expect, run, wrong
 
 FAILS = "LANGUAGE plpgsql AS $$ BEGIN PERFORM pg_advisory_xact_lock_shared(1); RAISE '%', repeat('e', 4000); END $$"

@@ -5,6 +5,7 @@ import sys
 import time
 
 import psycopg
+
 from fake_store import FakeStore
 from harness import expect, run, wrong
 

@@ -5,6 +5,7 @@ import pathlib
 import sys
 
 import psycopg
+
 from fake_store import FakeStore
 from harness import attempt, expect, run, wrong
 

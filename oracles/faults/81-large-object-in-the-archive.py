@@ -5,6 +5,7 @@ import sys
 import tempfile
 
 import psycopg
+
 from fake_store import FakeStore
 from harness import attempt, expect, wrong
 
