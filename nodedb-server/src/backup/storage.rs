@@ -18,7 +18,7 @@ use nodedb_data::backup::restore::Backup;
 use nodedb_types::{Failure, Result, SqlState};
 
 use super::encryption::{Encrypted, Keys};
-use crate::bucket::{Bucket, Location, Url};
+use crate::bucket::{Bucket, Location, READ_BYTES_MAX, Url};
 use crate::data_dir::{self, random_word};
 
 /// The folder in which each node of a cluster has an archive of its own, named by its id.
@@ -267,11 +267,12 @@ fn existing<T>(what: &str, path: &Path, result: io::Result<T>) -> Result<Option<
 }
 
 fn write_file(path: &Path, bytes: &[u8]) -> io::Result<()> {
+    // An existing file may be a link or belong to another user. If it cannot be removed, the next call fails.
+    let _ = fs::remove_file(path);
     let mut options = OpenOptions::new();
     let mut file = options
         .write(true)
-        .create(true)
-        .truncate(true)
+        .create_new(true)
         .mode(0o600)
         .open(path)?;
     file.write_all(bytes)?;
@@ -299,7 +300,8 @@ impl Objects for Folder {
     }
 
     fn get(&self, name: &str, range: Option<Range<u64>>) -> Result<Option<Object>> {
-        let (path, range) = (self.path.join(name), range.unwrap_or(0..u64::MAX));
+        // A longer file is not one of a backup, and its beginning fails the checksum.
+        let (path, range) = (self.path.join(name), range.unwrap_or(0..READ_BYTES_MAX));
         let read = File::open(&path).and_then(|mut file| {
             let (mut bytes, version) = (Vec::new(), String::new());
             file.seek(SeekFrom::Start(range.start))?;
@@ -382,6 +384,16 @@ fn open_target(target: &Path, data_dir: &Path) -> Result<(PathBuf, File)> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn no_file_is_written_through_a_link() {
+        let root = std::env::temp_dir().join(format!("ndb-link-{}", std::process::id()));
+        fs::create_dir_all(&root).unwrap();
+        std::os::unix::fs::symlink(root.join("other"), root.join("a.new")).unwrap();
+        replace_file(&root, "a", b"content").unwrap();
+        assert!(!root.join("other").exists());
+        fs::remove_dir_all(&root).unwrap();
+    }
 
     #[test]
     fn a_backup_goes_to_a_directory_of_its_own() {

@@ -3,12 +3,13 @@
 //! A statement that shows sizes measures them before it is planned (`execute::space`). A size reveals how many rows
 //! exist, so a role sees it only if it may read all of them (S1).
 
+mod pace;
 mod view;
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 
 use nodedb_bridge::share::Claimant;
 use nodedb_bridge::space::{Size, SpaceReport};
@@ -17,6 +18,7 @@ use nodedb_types::access::{Authority, ObjectKind, Privilege};
 use nodedb_types::{Collection, CollectionId, Failure, Index, Result, SqlState, Value};
 
 use super::Node;
+use super::statistics::hides_totals;
 use crate::catalog::Snapshot;
 
 pub(super) use view::SpaceTable;
@@ -24,6 +26,8 @@ pub use view::log_readers;
 
 /// The bytes that a role may add to the system tables while the disk is full. They come from the disk reserve.
 const RESERVE_BYTES_PER_ROLE: usize = 1 << 20;
+/// The bytes of bookkeeping that all roles together may add while the disk is full. The smallest default reserve has 16 MB.
+const BOOKKEEPING_BYTES_MAX: usize = 3 << 20;
 /// An estimate of what any statement adds, such as its row in the audit log.
 const STATEMENT_BYTES: usize = 8 << 10;
 
@@ -34,10 +38,18 @@ pub struct State {
     pub data_dir: OnceLock<PathBuf>,
     /// The lock is held while this node of a cluster runs `VACUUM FULL`.
     pub vacuuming: futures::lock::Mutex<VacuumProgress>,
+    pub vacuum_pace: pace::VacuumPace,
     vacuum_turns: Mutex<BTreeMap<Claimant, Arc<futures::lock::Mutex<()>>>>,
-    /// The bytes that each role was charged since the disk became full.
-    reserve_used: Mutex<BTreeMap<Claimant, usize>>,
+    reserve_used: Mutex<ReserveUsed>,
     latest: Mutex<Arc<Measurement>>,
+}
+
+/// The bytes that each role was charged since the disk became full. There are two accounts, so that a role's background
+/// jobs cannot keep it from dropping a table.
+#[derive(Default)]
+struct ReserveUsed {
+    statements: BTreeMap<Claimant, usize>,
+    bookkeeping: BTreeMap<Claimant, usize>,
 }
 
 /// How far a node of a cluster has come with the requests for `VACUUM FULL`.
@@ -73,12 +85,15 @@ impl State {
         turns.entry(claimant).or_default().clone()
     }
 
-    /// Forgets the charges of [`charge_reserve`], because the disk has space again.
-    pub(super) fn renew_reserve(&self) {
+    fn reserve_used(&self) -> MutexGuard<'_, ReserveUsed> {
         self.reserve_used
             .lock()
             .unwrap_or_else(PoisonError::into_inner)
-            .clear();
+    }
+
+    /// Forgets the charges of [`charge_reserve`] and [`charge_bookkeeping`], because the disk has space again.
+    pub(super) fn renew_reserve(&self) {
+        *self.reserve_used() = ReserveUsed::default();
     }
 
     /// Keeps a measurement, unless a later one has finished first.
@@ -103,18 +118,31 @@ pub fn charge_reserve(node: &Node, claimant: Claimant, bytes: Option<usize>) -> 
     if claimant == Claimant::Superuser || node.counters.disk_full.load(Ordering::Relaxed) == 0 {
         return Ok(());
     }
-    let mut all = node
-        .space
-        .reserve_used
-        .lock()
-        .unwrap_or_else(PoisonError::into_inner);
-    let used = all.entry(claimant).or_default();
+    let mut all = node.space.reserve_used();
+    let used = all.statements.entry(claimant).or_default();
     let total = *used + STATEMENT_BYTES + bytes.unwrap_or(RESERVE_BYTES_PER_ROLE);
     if total > RESERVE_BYTES_PER_ROLE {
         return Err(Failure::new(SqlState::DiskFull, "the disk is full")
             .with_hint("Until there is space, only a superuser can run this statement."));
     }
     *used = total;
+    Ok(())
+}
+
+/// On a full disk, charges a role for a write of `bytes` to the system tables that frees nothing, such as the row of a
+/// schedule's run. Fails with 53100 beyond the role's share. Superusers have a share too, because their jobs recur (B2).
+pub fn charge_bookkeeping(node: &Node, claimant: Claimant, bytes: usize) -> Result<()> {
+    if node.counters.disk_full.load(Ordering::Relaxed) == 0 {
+        return Ok(());
+    }
+    let (mut all, bytes) = (node.space.reserve_used(), STATEMENT_BYTES + bytes);
+    let of_all: usize = all.bookkeeping.values().sum();
+    let used = all.bookkeeping.entry(claimant).or_default();
+    if *used + bytes > RESERVE_BYTES_PER_ROLE || of_all + bytes > BOOKKEEPING_BYTES_MAX {
+        return Err(Failure::new(SqlState::DiskFull, "the disk is full")
+            .with_hint("Free some disk space, for example with DROP or TRUNCATE."));
+    }
+    *used += bytes;
     Ok(())
 }
 
@@ -198,14 +226,17 @@ pub(super) fn sizes(node: &Node, of: Counted<'_>, catalog: &Snapshot, who: &Auth
             .is_some_and(|own| own.access.is_owned_by(who))
     };
     let (relation, history, indexes) = match of {
-        Counted::Database(id) if sees_all_sizes(who) || owns(id) => match node.catalogs.get(id) {
-            _ if id == catalog.database_id() => (all.database(catalog), none, none),
-            other => (
-                other.map_or(none, |own| all.database(&own.load())),
-                none,
-                none,
-            ),
-        },
+        Counted::Database(id) if sees_all_sizes(who) || owns(id) => {
+            let visible = |own: &Snapshot| (!hides_totals(who, own)).then(|| all.database(own));
+            let size = match node.catalogs.get(id) {
+                _ if id == catalog.database_id() => visible(catalog),
+                other => other.map_or(Some(none), |own| visible(&own.load())),
+            };
+            let Some(size) = size else {
+                return Fields::new();
+            };
+            (size, none, none)
+        }
         // Its rows are in its partitions.
         Counted::Table(table) | Counted::Index(table, _) if table.is_partitioned() => {
             (none, none, none)
