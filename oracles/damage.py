@@ -201,13 +201,41 @@ def salvage_with_stored_settings(ndb):
         assert status == 0, said
 
 
+def marks_of(data):
+    """The number of `Marks` records in a node's Raft log. See docs/format/raft.md."""
+    return sum(len(re.findall(rb"NDBR.{16}\x03", path.read_bytes(), re.S)) for path in data.glob("raft/log-*"))
+
+
 def salvage_of_a_member(ndb):
-    """A salvage does not read the Raft log, so it must not claim to have all rows."""
-    with Server(ndb, cores=1) as server:
-        server.stop()
-        assert run(ndb, "cluster", "init", "--data-dir", server.data_dir)[0] == 0
-        status, said = run(ndb, "salvage", server.data_dir, f"{server.folder}/salvaged")
-        assert status == 1 and "Raft log" in said, said
+    """A salvage has the commits that are only in the Raft log, and reports damage to that log."""
+    with Server(ndb, cores=2, options=["--cluster-port", "0"], is_started=False) as server:
+        data, copy = pathlib.Path(server.data_dir), pathlib.Path(server.folder, "copy")
+        assert run(ndb, "cluster", "init", "--data-dir", data)[0] == 0
+        server.start()
+        server.wait_until(lambda: server.get("/readyz") == "ready: leader", 0.05)
+        with psycopg.connect(server.url(), autocommit=True) as db:
+            db.execute("CREATE TABLE t (id int PRIMARY KEY, body text)")
+            # The log must not have noted that the WAL holds the rows, which it does from time to time.
+            for _ in range(30):
+                db.execute("DELETE FROM t")
+                db.execute("CHECKPOINT")
+                shutil.rmtree(copy, ignore_errors=True)
+                before = marks_of(data)
+                shutil.copytree(data, copy, ignore=shutil.ignore_patterns("reserve", "spare-*", "raft"))
+                db.execute("INSERT INTO t SELECT i, repeat('x', 5000) FROM generate_series(1, 30) i")
+                db.execute("DELETE FROM t WHERE id = 1")
+                (copy / "raft").mkdir()
+                for path in [data / "raft/identity", *data.glob("raft/log-*")]:
+                    shutil.copy(path, copy / "raft")
+                if marks_of(copy) == before:
+                    break
+        server.kill()
+        status, said = run(ndb, "salvage", copy, copy.with_name("whole"))
+        assert len(dumped_rows((copy.with_name("whole") / "nodedb.sql").read_text())) == 29, said
+        assert status == 1 and said.count("possibly lost") == 1 and "other nodes" in said, said
+        max(copy.glob("raft/log-*")).write_bytes(b"damaged")
+        status, said = run(ndb, "salvage", copy, copy.with_name("damaged"))
+        assert status == 1 and "cannot use the Raft log" in said and "nodedb.sql" in said, said
 
 
 def main():

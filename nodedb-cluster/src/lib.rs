@@ -36,6 +36,7 @@ mod wire;
 
 use raft::{machine, shared, snapshot};
 
+pub use self::log::LogTail;
 pub use node::{Cluster, ClusterConfig, Handle};
 pub use shared::{Event, Host};
 pub use snapshot::{Install, SnapshotFiles};

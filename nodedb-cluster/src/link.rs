@@ -95,6 +95,28 @@ pub struct Sequence {
     ceiling: u64,
 }
 
+impl Sequence {
+    /// Whether a step with this tenure and number is the next one that counts (R3).
+    fn expects(&self, tenure: u64, number: u64) -> bool {
+        (tenure, number) == (self.tenure, self.number + 1)
+    }
+
+    /// Moves past an entry, and returns whether it is a step that counts. The ceiling is not updated.
+    pub(crate) fn pass(&mut self, command: &Command) -> bool {
+        match *command {
+            Command::Begin { tenure, .. } => {
+                (self.tenure, self.number) = (tenure, 0);
+                false
+            }
+            Command::Step { tenure, number, .. } => {
+                let counts = self.expects(tenure, number);
+                self.number += u64::from(counts);
+                counts
+            }
+        }
+    }
+}
+
 /// Faults to inject into a cluster node, to prove that the tests detect such bugs.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Faults {
@@ -285,8 +307,7 @@ impl Link {
     }
 
     fn is_expected(&self, tenure: u64, number: u64) -> bool {
-        let expected = (self.sequence.tenure, self.sequence.number + 1);
-        (tenure, number) == expected || self.faults.ignore_numbers
+        self.sequence.expects(tenure, number) || self.faults.ignore_numbers
     }
 
     fn feed_begin(&mut self, id: u64, ceiling: u64) {

@@ -2,6 +2,7 @@
 
 use std::path::Path;
 
+use nodedb_cluster::LogTail;
 use nodedb_data::core::run::IoChoice;
 use nodedb_data::salvage::{self, Directory};
 pub use nodedb_data::salvage::{Losses, LostRows};
@@ -24,14 +25,26 @@ pub fn copy_readable(from: &Path, to: &Path) -> Result<Losses> {
         path: to,
         database: data_dir::random_word()?,
     };
-    let mut losses = with_io(IoChoice::Threads, async |io| {
-        salvage::salvage(io, from, to, stored.space(), stored.shards).await
-    })?;
+    let raft = from.path.join(nodedb_cluster::FOLDER);
+    let (mut tail, mut unknown) = (LogTail::default(), None);
     // A cluster acknowledges a commit before it is in a WAL (R1).
     if crate::cluster::is_member(from.path) {
-        let what = "the newest commits, which may be only in the Raft log or on other nodes";
-        losses.unknown.push(what.to_owned());
+        unknown = Some(match LogTail::open(&raft) {
+            Ok(read) => {
+                tail = read;
+                "the newest commits, if only other nodes have received them".to_owned()
+            }
+            Err(error) => format!("the newest commits: cannot use the Raft log: {error}"),
+        });
     }
+    let replicated = |batch: usize| {
+        tail.records(batch)
+            .map_err(|error| data_dir::io("cannot read", &raft, &error))
+    };
+    let mut losses = with_io(IoChoice::Threads, async |io| {
+        salvage::salvage(io, from, &replicated, to, stored.space(), stored.shards).await
+    })?;
+    losses.unknown.extend(unknown);
     let manifest = Manifest {
         database: format!("{:016x}", to.database),
         restored: true,

@@ -5,6 +5,7 @@
 
 mod segment;
 mod synced;
+mod tail;
 #[cfg(test)]
 mod tests;
 mod writer;
@@ -28,6 +29,7 @@ use tokio::sync::oneshot;
 use crate::types::{Entry, LogId, Position, Types, Vote, invalid, lock};
 pub use segment::Marks;
 use segment::{Record, SEGMENT_BYTES};
+pub use tail::LogTail;
 use writer::{Done, Job, Progress, Write, Writer};
 
 /// Bytes of durable entries that stay in memory. Each counts with its struct.

@@ -174,6 +174,40 @@ fn a_committed_entry_has_the_next_index_and_no_lower_term() {
     assert_eq!([(2, 5), (2, 7), (1, 6)].map(follows), [false; 3]);
 }
 
+#[test]
+fn the_tail_has_only_the_steps_that_count() {
+    let step = |tenure: u64, number: u64, byte: u8| Command::Step {
+        tenure,
+        number,
+        ceiling: 2,
+        closed: 1,
+        body: Body::Records(Blob(vec![byte].into())),
+    };
+    let begin = |tenure: u64| Command::Begin { tenure, ceiling: 2 };
+    // `b` follows a gap, and `c` is of an older tenure.
+    let commands = [
+        begin(7),
+        step(7, 1, b'a'),
+        step(7, 3, b'b'),
+        begin(8),
+        step(7, 1, b'c'),
+        step(8, 1, b'd'),
+    ];
+    let entries = commands.into_iter().zip(1..).map(|(command, index)| Entry {
+        log_id: id(1, index),
+        payload: EntryPayload::Normal(command),
+    });
+    let folder = Folder::new();
+    let log = folder.open().expect("a log");
+    let (done, written) = durable();
+    log.add(entries, done);
+    written.block().expect("it is written");
+    log.close();
+    let tail = LogTail::open(&folder.0).expect("a whole log");
+    assert_eq!(tail.records(0).expect("a batch"), Some(b"ad".to_vec()));
+    assert!(tail.records(1).expect("the end").is_none());
+}
+
 /// A log of five entries, and where each of them is.
 async fn five() -> (Folder, Vec<usize>) {
     let folder = Folder::new();

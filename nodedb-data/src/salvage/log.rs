@@ -3,6 +3,7 @@
 //! A first pass finds the committed transactions. So the second one applies a Prepare record when it meets it, and keeps
 //! nothing in memory. That keeps the order of each row's changes, because a row is locked from the Prepare to the outcome.
 
+use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
@@ -13,7 +14,7 @@ use nodedb_types::{CommitTs, Lsn, Result, TxnId};
 
 use super::checkpoint::Checkpoint;
 use super::target::Target;
-use super::{Directory, Losses, noted};
+use super::{Directory, Losses, Replicated, noted};
 use crate::backup::{damaged, file};
 use crate::fields::{Fields, malformed};
 use crate::io::{IoErrorKind, IoHandle};
@@ -32,6 +33,7 @@ pub(super) struct Log<'a> {
     io: &'a Rc<IoHandle>,
     from: Directory<'a>,
     chains: Vec<Chain>,
+    replicated: Replicated<'a>,
     commits: BTreeMap<TxnId, CommitTs>,
     /// The newest timestamp in any record.
     pub clock: CommitTs,
@@ -41,6 +43,7 @@ impl<'a> Log<'a> {
     pub async fn open(
         io: &'a Rc<IoHandle>,
         from: Directory<'a>,
+        replicated: Replicated<'a>,
         losses: &mut Losses,
     ) -> Result<Log<'a>> {
         let chains = scan_chains(io, &from.path.join("wal"), from.database).await;
@@ -51,6 +54,7 @@ impl<'a> Log<'a> {
             io,
             from,
             chains,
+            replicated,
             commits: BTreeMap::new(),
             clock,
         };
@@ -63,6 +67,7 @@ impl<'a> Log<'a> {
         };
         log.each_skipped(&mut losses.unknown, &mut note).await?;
         log.each_logged(&mut losses.unknown, &mut note).await?;
+        log.each_replicated(Lsn(0), &mut note).await?;
         Ok(Log {
             commits,
             clock,
@@ -141,6 +146,29 @@ impl<'a> Log<'a> {
         Ok(())
     }
 
+    /// Visits the records of the Raft log whose LSN is above `after`.
+    async fn each_replicated(
+        &self,
+        after: Lsn,
+        see: &mut impl AsyncFnMut(&Record<'_>) -> Result<()>,
+    ) -> Result<()> {
+        let mut batch = 0;
+        while let Some(bytes) = (self.replicated)(batch)? {
+            let mut rest = &bytes[..];
+            while !rest.is_empty() {
+                let decoded = decode_record(rest);
+                let (record, taken) =
+                    decoded.ok_or_else(|| malformed("an entry of the Raft log"))?;
+                if record.header.lsn > after {
+                    see(&record).await?;
+                }
+                rest = &rest[taken..];
+            }
+            batch += 1;
+        }
+        Ok(())
+    }
+
     /// Applies the records of one shard that its checkpoint lacks.
     pub async fn replay(
         &self,
@@ -171,7 +199,7 @@ impl<'a> Log<'a> {
             false => Ok(()),
         };
         self.each_skipped(known, &mut skipped).await?;
-        let mut last = stored;
+        let last = Cell::new(stored);
         let mut logged = async |record: &Record<'_>| {
             let header = &record.header;
             let is_numbered = !matches!(
@@ -184,16 +212,17 @@ impl<'a> Log<'a> {
             {
                 return Ok(());
             }
-            if header.lsn.0 > last.0 + 1 {
-                let (count, next) = (header.lsn.0 - last.0 - 1, header.commit_ts.0);
+            if header.lsn.0 > last.get().0 + 1 {
+                let (count, next) = (header.lsn.0 - last.get().0 - 1, header.commit_ts.0);
                 losses.unknown.push(format!(
                     "shard {shard} lacks {count} log records from before commit {next}"
                 ));
             }
-            last = last.max(header.lsn);
+            last.set(last.get().max(header.lsn));
             self.apply(record, target, &mut pieces, losses).await
         };
-        self.each_logged(known, &mut logged).await
+        self.each_logged(known, &mut logged).await?;
+        self.each_replicated(last.get(), &mut logged).await
     }
 
     async fn apply(

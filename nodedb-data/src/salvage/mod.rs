@@ -3,7 +3,8 @@
 //! The source is only read. One shard is copied at a time, on the caller's thread:
 //!
 //! 1. [`checkpoint`] reads the rows of the last checkpoint. A row needs its own page, and its location or its key's entry.
-//! 2. [`log`] applies the records that set-aside tables have skipped, and then the WAL. It goes on behind a damaged frame.
+//! 2. [`log`] applies the records that set-aside tables have skipped, the WAL, and the rest of the Raft log. It goes on
+//!    behind a damaged frame.
 //! 3. [`target`] collects the rows and writes them as a checkpoint.
 //!
 //! The result is made for a dump. Its secondary indexes are invalid, and its unique entries may name lost rows.
@@ -33,6 +34,10 @@ pub struct Directory<'a> {
     pub path: &'a Path,
     pub database: u64,
 }
+
+/// Returns a batch of the concatenated WAL records at the end of the Raft log, or `None` after the last batch. Batches
+/// count from 0.
+pub type Replicated<'a> = &'a dyn Fn(usize) -> Result<Option<Vec<u8>>>;
 
 /// What a salvage could not read.
 #[derive(Default)]
@@ -67,6 +72,7 @@ fn noted<T>(list: &mut Vec<String>, what: &str, read: Result<T>) -> Result<Optio
 pub async fn salvage(
     io: &Rc<IoHandle>,
     from: Directory<'_>,
+    replicated: Replicated<'_>,
     to: Directory<'_>,
     space: IdSpace,
     shards: u16,
@@ -89,7 +95,7 @@ pub async fn salvage(
             .flatten(),
         );
     }
-    let log = log::Log::open(io, from, &mut losses).await?;
+    let log = log::Log::open(io, from, replicated, &mut losses).await?;
     let clocks = checkpoints.iter().flatten().map(|own| own.root.clock);
     let info = CheckpointInfo {
         database: to.database,
