@@ -8,7 +8,7 @@ import sys
 import time
 import traceback
 
-from . import archive, bases, files
+from . import archive, bases, continuity, files
 from .store import Store
 from .trial import Trial
 
@@ -29,6 +29,7 @@ TRIALS = [
     (bases.damaged_archives, 1, 1),
     (bases.damaged_index, 0, 1),
     (bases.full_disk, 0, 1),
+    (continuity.new_cluster, 1, 1),
     (files.pruning, 1, 2),
     (files.statements, 1, 1),
     (files.large_file, 0, 1),

@@ -23,6 +23,8 @@ const CATCH_UP_NS_MAX: u64 = 1_000_000_000;
 const PROMOTION_POLL_NS: u64 = 20_000_000;
 /// A new leader's timestamps are less than this far ahead of its wall clock.
 const CLOCK_LEAD_MS_MAX: u64 = 3_000;
+/// The commit clock of a new cluster stays below this time until a leader has taken a timestamp.
+const UNSET_CLOCK_MS_MAX: u64 = 1_000;
 
 pub(super) struct NodeCores {
     pub pool: Pool,
@@ -61,6 +63,7 @@ impl NodeCores {
 impl Cores for NodeCores {
     fn checkpoint(&self, cancelled: &AtomicBool) -> Result<()> {
         self.run(cancelled, |worker| async move {
+            until_clock_is_set(&worker).await;
             // The checkpoints record the clock as the base's time, and the clock of an idle node stands still.
             worker.node.clock.next();
             let statement = worker.system_statement(worker.node.clock.now());
@@ -100,6 +103,18 @@ impl Cores for NodeCores {
                 false => Ok(cut),
             }
         })
+    }
+}
+
+/// On a node of a new cluster, waits until the node leads or has seen a leader's timestamp.
+async fn until_clock_is_set(worker: &Worker) {
+    let (node, runtime) = (&worker.node, &*worker.runtime);
+    while node.clock.now().unix_ms() < UNSET_CLOCK_MS_MAX
+        && node.cluster().is_some_and(|cluster| !cluster.is_leading())
+    {
+        runtime
+            .sleep_until(runtime.now_ns() + PROMOTION_POLL_NS)
+            .await;
     }
 }
 
