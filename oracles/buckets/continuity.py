@@ -1,15 +1,26 @@
 """Trials in which the archive, the data directory or the clock is no longer as the last backup has left it."""
 
+import glob
 import time
 
 from .archive import leader_of
+from .bases import DIGEST, restored_digest
 from .trial import connect
+
+CREATE = "CREATE TABLE t AS SELECT 1 AS id, 'first' AS note"
+UPDATE = "UPDATE t SET note = 'second'"
 
 
 def execute(server, *statements):
     with connect(server) as connection:
         for statement in statements:
             connection.execute(statement)
+
+
+def check_restore(trial, server):
+    """A restore must have the table as this server has it."""
+    with connect(server) as connection:
+        assert restored_digest(trial)[0] == connection.execute(DIGEST).fetchone()
 
 
 def new_cluster(trial):
@@ -19,3 +30,19 @@ def new_cluster(trial):
     execute(leader_of([trial.archiving(3600, "--cluster-port", "0", name="first")]), f"BACKUP TO '{trial.url}'")
     [(since, _)] = trial.periods()
     assert since >> 16 >= began * 1000, since
+
+
+def earlier_clock(trial):
+    """The wall clock is set back by an hour during a restart."""
+    libraries = glob.glob("/usr/lib*/*/faketime/libfaketimeMT.so.1")
+    if not libraries:
+        return "skipped: libfaketime is not installed"
+    trial.url, usual = f"{trial.folder}/archive", trial.environment
+    ahead = {"FAKETIME": "+1h", "FAKETIME_DONT_FAKE_MONOTONIC": "1", "FAKETIME_FORCE_MONOTONIC_FIX": "0"}
+    trial.environment = usual | ahead | {"LD_PRELOAD": libraries[0], "NO_FAKE_STAT": "1"}
+    server, backup = trial.archiving(3600), f"BACKUP TO '{trial.url}'"
+    execute(server, CREATE, backup, "SELECT pg_sleep(0.1)", backup)
+    server.environment = trial.environment = usual
+    server.restart()
+    execute(server, UPDATE, backup)
+    check_restore(trial, server)

@@ -162,6 +162,13 @@ impl NodeBackups {
                 warn_of_skipped(&failure);
             }
         }
+        // No WAL record has the timestamp at which a backup ends. After a restart with an earlier wall clock, new cuts would
+        // stay below it, and a restore would leave out their log. In a cluster the logged ceiling prevents that.
+        if !self.source.is_replica
+            && let Some((_, until)) = writer.contents.range()
+        {
+            self.clock.observe(until);
+        }
         // The id of this start must be durable before a list names it.
         self.save_history();
         Ok(writer)
