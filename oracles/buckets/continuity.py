@@ -1,6 +1,7 @@
 """Trials in which the archive, the data directory or the clock is no longer as the last backup has left it."""
 
 import glob
+import shutil
 import time
 
 from .archive import leader_of
@@ -45,4 +46,18 @@ def earlier_clock(trial):
     server.environment = trial.environment = usual
     server.restart()
     execute(server, UPDATE, backup)
+    check_restore(trial, server)
+
+
+def rolled_back_volume(trial):
+    """A snapshot of a running server's volume does not continue a backup that was made after it."""
+    trial.url, other = f"{trial.folder}/backup", f"BACKUP TO '{trial.folder}/other'"
+    trial.environment["NODEDB_TEST_THRESHOLDS"] = ""
+    server, backup = trial.serve(), f"BACKUP TO '{trial.url}'"
+    execute(server, CREATE, other)
+    shutil.copytree(server.data_dir, f"{trial.folder}/snapshot", ignore=shutil.ignore_patterns("reserve", "spare-*"))
+    execute(server, UPDATE, backup)
+    server = trial.serve(name="snapshot")
+    # After the other backup, the checkpoints remove the log of the first start.
+    execute(server, other, "CHECKPOINT", "CHECKPOINT", backup)
     check_restore(trial, server)

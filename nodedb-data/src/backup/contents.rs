@@ -14,6 +14,7 @@ use nodedb_types::{CommitTs, CoreId, Failure, Lsn, Result, ShardId, SqlState};
 use super::damaged;
 use super::mark::Ends;
 use super::name::Name;
+use crate::shard::manifest::Root;
 use crate::wal::{ChainId, Position};
 
 /// The name of the main list of a backup.
@@ -148,6 +149,15 @@ pub struct LogEnd {
     pub chains: Ends,
     /// For each shard, the LSN of the last record in the copied WAL or in the checkpoint at which the copy began.
     pub lsns: BTreeMap<ShardId, Lsn>,
+}
+
+impl LogEnd {
+    /// Whether the run has records of a shard that its checkpoint `root` lacks.
+    pub(super) fn is_beyond(&self, root: &Root) -> bool {
+        self.lsns
+            .get(&root.shard)
+            .is_some_and(|last| *last > root.lsn)
+    }
 }
 
 /// The main list of a backup, or a sublist. A sublist has only `files` and `log`.

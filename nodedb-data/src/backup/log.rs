@@ -11,6 +11,7 @@ use nodedb_types::{CommitTs, CoreId, Failure, Result};
 
 use super::contents::{Listed, LogEnd, LogFile, LogPart};
 use super::make::Source;
+use super::mark::Ends;
 use super::name::Name;
 use super::objects::{self, Objects, Upload, piece_bytes};
 use super::{Wanted, damaged};
@@ -190,6 +191,9 @@ impl<'a> LogCopy<'a> {
             std::cmp::Ordering::Greater => return Ok(false),
         };
         drop(hold);
+        if self.has_diverged(&ends, roots) {
+            return Ok(false);
+        }
         for (id, mut segments) in segments
             .into_iter()
             .filter(|(id, _)| id.epoch >= last_epoch)
@@ -230,6 +234,16 @@ impl<'a> LogCopy<'a> {
         let last_epoch = self.last_epoch();
         self.end.chains.retain(|chain, _| chain.epoch == last_epoch);
         Ok(self.reaches(roots))
+    }
+
+    /// Whether the run has log of an earlier start that this data directory never had, because it is an older copy of the one
+    /// that was backed up. `ends` says where the chains of earlier starts end, also those that have been removed.
+    fn has_diverged(&self, ends: &Ends, roots: &[Root]) -> bool {
+        let epoch = self.last_epoch();
+        let mut last = self.end.chains.iter().filter(|(id, _)| id.epoch == epoch);
+        let mut later = roots.iter().filter(|root| root.chain.epoch > epoch);
+        last.any(|(id, copied)| ends.get(id).is_some_and(|end| end < copied))
+            || later.any(|root| self.end.is_beyond(root))
     }
 
     fn last_epoch(&self) -> u32 {
