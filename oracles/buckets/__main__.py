@@ -32,6 +32,8 @@ TRIALS = [
     (continuity.new_cluster, 1, 1),
     (continuity.earlier_clock, 1, 1),
     (continuity.rolled_back_volume, 1, 1),
+    (continuity.emptied_folder, 1, 1),
+    (continuity.dropped_key, 1, 1),
     (files.pruning, 1, 2),
     (files.statements, 1, 1),
     (files.large_file, 0, 1),

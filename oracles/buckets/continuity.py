@@ -1,12 +1,13 @@
 """Trials in which the archive, the data directory or the clock is no longer as the last backup has left it."""
 
 import glob
+import pathlib
 import shutil
 import time
 
 from .archive import leader_of
 from .bases import DIGEST, restored_digest
-from .trial import connect
+from .trial import connect, refusal
 
 CREATE = "CREATE TABLE t AS SELECT 1 AS id, 'first' AS note"
 UPDATE = "UPDATE t SET note = 'second'"
@@ -60,4 +61,29 @@ def rolled_back_volume(trial):
     server = trial.serve(name="snapshot")
     # After the other backup, the checkpoints remove the log of the first start.
     execute(server, other, "CHECKPOINT", "CHECKPOINT", backup)
+    check_restore(trial, server)
+
+
+def emptied_folder(trial):
+    """The archive notices that its files are gone, and begins again."""
+    trial.url = f"{trial.folder}/archive"
+    server, backup = trial.archiving(3600), f"BACKUP TO '{trial.url}'"
+    execute(server, CREATE, backup)
+    for path in pathlib.Path(trial.url).iterdir():
+        path.unlink()
+    with connect(server) as connection:
+        assert [refusal(connection, backup) for _ in range(2)] == ["XX001", None]
+    check_restore(trial, server)
+
+
+def dropped_key(trial):
+    """A backup can be restored with the keys of the server that has made it."""
+    trial.url, keys = f"{trial.folder}/backup", pathlib.Path(trial.folder, "key")
+    trial.encrypt()
+    server, backup = trial.serve(), f"BACKUP TO '{trial.url}'"
+    execute(server, CREATE, backup)
+    for change in trial.encrypt, lambda: keys.write_text(keys.read_text().split()[0]):
+        change()
+        server.restart()
+        execute(server, backup)
     check_restore(trial, server)

@@ -11,10 +11,10 @@ use std::sync::atomic::{AtomicBool, AtomicU64};
 use nodedb_types::{CommitTs, Failure, Result, ShardId, SqlState, threshold};
 
 use super::base::NewBase;
-use super::contents::{Base, CONTENTS, Contents, LogFile, LogList, Run};
+use super::contents::{Base, CONTENTS, Contents, LogFile, LogList, Run, Sum};
 use super::log::{LogCopy, LogFiles};
 use super::name::Name;
-use super::objects::{Objects, Upload, read_contents, read_sublist};
+use super::objects::{self, Objects, Upload, read_contents, read_sublist};
 use super::{check_wanted, damaged, file, mark};
 use crate::io::IoHandle;
 use crate::shard::manifest::Root;
@@ -163,6 +163,28 @@ impl BackupWriter {
     /// Whether the log since the last base has become longer than that base.
     pub fn is_base_due(&self) -> bool {
         self.contents.allowance == 0
+    }
+
+    /// Reads the manifest and the sublist of the newest base, which may have been removed or have lost their key. Without
+    /// them no new log could be restored. So the manifest is stored again, and a new base becomes due. Returns the damage.
+    pub fn repair(&mut self) -> Result<Vec<Failure>> {
+        let (stored, manifest) = (&*self.task.objects, self.task.source.manifest.as_bytes());
+        let base = self.contents.bases.last().and_then(|base| base.list);
+        let mut damage = Vec::new();
+        for file in self.contents.manifest().into_iter().chain(base) {
+            let Err(failure) = objects::read(stored, file) else {
+                continue;
+            };
+            match (failure.code(), file.name) {
+                (SqlState::DataCorrupted, Name::BaseList { .. }) => self.contents.allowance = 0,
+                (SqlState::DataCorrupted, Name::Manifest) if file.sum == Sum::of(manifest) => {
+                    stored.put(&file.file_name(), manifest.to_vec())?
+                }
+                _ => return Err(failure),
+            }
+            damage.push(failure);
+        }
+        Ok(damage)
     }
 
     /// Whether `new` is the next base of this backup. It is not if a write that seemed to fail has already added it.

@@ -18,7 +18,7 @@ use nodedb_data::backup::make::{BackupWriter, Cut, Task};
 use nodedb_data::backup::objects::{Objects, read_contents, remove_where};
 use nodedb_types::{CommitTs, Failure, Result, SqlState};
 
-use super::node::{NodeBackups, remove_garbage, report};
+use super::node::{NodeBackups, remove_garbage, repair, report};
 use super::storage::{Storage, in_use, warn_of_skipped};
 use crate::bucket::{Location, receive};
 
@@ -235,6 +235,8 @@ impl Archiver {
         if !writer.is_own_run() {
             // The files of a base in progress may be gone with the list that it was meant for.
             let _ = self.taking.take().map(join);
+            // A removal that goes by that list would take the files of a new one for expired.
+            let _ = self.cleaning.take().map(join);
             if let Some(new) = &self.new_base
                 && !writer.is_unchanged_since(new)?
             {
@@ -272,6 +274,7 @@ impl Archiver {
         if !std::mem::replace(&mut self.has_written, true) {
             tracing::info!(location = %writer.task.objects.location().display(), "the archive is up to date");
         }
+        self.clean_up(&mut writer)?;
         // Log can expire only up to a base, so each period of retention gets one.
         let stored = report(&mut writer);
         let since = writer
@@ -283,7 +286,6 @@ impl Archiver {
         {
             self.begin_base(&writer)?;
         }
-        self.clean_up(&writer)?;
         self.writer = Some(writer);
         Ok(stored)
     }
@@ -376,8 +378,9 @@ impl Archiver {
         Ok(())
     }
 
-    /// Begins to remove unneeded files, if that is due. The list no longer names them (O4).
-    fn clean_up(&mut self, writer: &BackupWriter) -> Result<()> {
+    /// Begins to remove unneeded files, if that is due. The list no longer names them (O4). It first checks that the
+    /// newest base is still there.
+    fn clean_up(&mut self, writer: &mut BackupWriter) -> Result<()> {
         if let Some(Err(failure)) = self
             .cleaning
             .take_if(|thread| thread.is_finished())
@@ -391,6 +394,7 @@ impl Archiver {
         if self.cleaning.is_some() || self.cleaned.is_some_and(is_recent) {
             return Ok(());
         }
+        repair(writer)?;
         self.cleaned = Some((Instant::now(), oldest));
         let (backups, storage, horizon) =
             (self.backups.clone(), self.storage.clone(), writer.horizon);

@@ -220,6 +220,17 @@ impl NodeBackups {
     }
 }
 
+/// Makes sure that new log can be restored, as [`BackupWriter::repair`] does, and logs the damage.
+pub(super) fn repair(writer: &mut BackupWriter) -> Result<()> {
+    for failure in writer.repair()? {
+        tracing::warn!(
+            detail = failure.message(),
+            "a part of the backup is unreadable and will be replaced; earlier points in time may be lost"
+        );
+    }
+    Ok(())
+}
+
 /// Removes the files that have expired, or that unfinished backups have left. `contents` must be a list that was stored.
 pub(super) fn remove_garbage(objects: &dyn Objects, contents: &Contents) -> Result<()> {
     remove_where(objects, |name, token| contents.is_garbage(name, token))
@@ -253,6 +264,7 @@ impl Backups for NodeBackups {
             cancelled,
         };
         let mut writer = self.open(&storage, storage.for_writing(&self.source.data_dir)?)?;
+        repair(&mut writer)?;
         let is_continued = self.continue_run(&mut writer, None, false)?.is_some();
         if !is_continued || writer.is_base_due() {
             let wanted = || check_wanted(&storage.cancelled);

@@ -9,12 +9,12 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
 use bytes::Bytes;
-use nodedb_data::backup::check_wanted;
 use nodedb_data::backup::contents::CONTENTS;
 use nodedb_data::backup::make::unusable;
 use nodedb_data::backup::name::Name;
 use nodedb_data::backup::objects::{Object, Objects};
 use nodedb_data::backup::restore::Backup;
+use nodedb_data::backup::{check_wanted, damaged};
 use nodedb_types::{Failure, Result, SqlState};
 
 use super::encryption::{Encrypted, Keys};
@@ -320,7 +320,11 @@ impl Objects for Folder {
         write_file(&path, &bytes).map_err(|e| data_dir::io("cannot write", &path, &e))
     }
 
-    fn replace(&self, name: &str, bytes: Vec<u8>, _: Option<&str>) -> Result<String> {
+    fn replace(&self, name: &str, bytes: Vec<u8>, version: Option<&str>) -> Result<String> {
+        // The lock does not keep the folder from being emptied or unmounted.
+        if version.is_some() && self.get(name, Some(0..0))?.is_none() {
+            return Err(damaged(&self.path.join(name), "the file is missing"));
+        }
         replace_file(&self.path, name, &bytes).map(|()| String::new())
     }
 
