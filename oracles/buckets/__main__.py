@@ -34,6 +34,7 @@ TRIALS = [
     (continuity.rolled_back_volume, 1, 1),
     (continuity.emptied_folder, 1, 1),
     (continuity.dropped_key, 1, 1),
+    (continuity.outdated_copy, 1, 1),
     (files.pruning, 1, 2),
     (files.statements, 1, 1),
     (files.large_file, 0, 1),

@@ -247,18 +247,22 @@ def commit_rate(trial):
 def two_writers(trial):
     """A copy of the data directory archives to the same prefix. One server must fail, and the backup stays whole."""
     first = trial.archiving(0.2)
-    writers = Writers(trial, [first])
+    Writers(trial, [first]).stop()
     wait_until_stored(first)
     first.stop()
     shutil.copytree(first.data_dir, f"{trial.folder}/twin")
     first.start()
     wait_until_stored(first)
     servers = [first, trial.archiving(0.2, name="twin")]
-    wait("a conflict", lambda: any("55006" in server.output() for server in servers))
-    writers.stop()
-    wait_until_stored(servers[1])
-    with connect(first) as connection:
-        assert [refusal(connection, f"BACKUP TO '{trial.url}'") for _ in range(2)] == ["55006"] * 2
+    connections = [trial.stack.enter_context(connect(server)) for server in servers]
+
+    def refusals():
+        return [refusal(connection, f"BACKUP TO '{trial.url}'") for connection in connections]
+
+    # The twin keeps the archive, unless the first server has logged something since the copy.
+    outcomes = [["55006", None], [None, "55000"]]
+    wait("a conflict", lambda: refusals() in outcomes)
+    assert refusals() == refusals() in outcomes
     lose(*servers)
     trial.ndb("check", trial.url)
     for _, until in trial.periods():

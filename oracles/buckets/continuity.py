@@ -87,3 +87,21 @@ def dropped_key(trial):
         server.restart()
         execute(server, backup)
     check_restore(trial, server)
+
+
+def outdated_copy(trial):
+    """An older copy of the data directory leaves the archive to the original, even while that is down."""
+    trial.url = f"{trial.folder}/archive"
+    server, backup = trial.archiving(3600), f"BACKUP TO '{trial.url}'"
+    execute(server, CREATE, backup)
+    server.kill()
+    shutil.copytree(server.data_dir, f"{trial.folder}/older", ignore=shutil.ignore_patterns("reserve"))
+    server.start()
+    execute(server, UPDATE, backup)
+    server.kill()
+    with connect(trial.archiving(3600, name="older")) as connection:
+        assert refusal(connection, backup) == "55000"
+    server.start()
+    execute(server, backup)
+    assert len(trial.periods()) == 1
+    check_restore(trial, server)

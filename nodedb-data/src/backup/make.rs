@@ -160,6 +160,20 @@ impl BackupWriter {
         }
     }
 
+    /// Whether the last run has commits that this single server lacks, because its data directory is an older copy of the one
+    /// that was backed up. A copy that has since written more to every shard is not recognized.
+    pub async fn is_ahead_of_source(&self, io: &Rc<IoHandle>) -> Result<bool> {
+        let (task, contents) = (&self.task, &self.contents);
+        // Log of the present start may be stored before it is applied.
+        let is_present = task.starts.last() == Some(&contents.writer);
+        if task.source.is_replica || is_present || contents.runs.is_empty() {
+            return Ok(false);
+        }
+        task.cores.checkpoint(&task.cancelled)?;
+        let roots = task.source.read_roots(io).await?;
+        Ok(roots.iter().any(|root| contents.end.is_beyond(root)))
+    }
+
     /// Whether the log since the last base has become longer than that base.
     pub fn is_base_due(&self) -> bool {
         self.contents.allowance == 0

@@ -66,6 +66,7 @@ impl Archive {
             objects: None,
             writer: None,
             has_written: false,
+            is_outdated: false,
             new_base: None,
             taking: None,
             failed_base: None,
@@ -152,6 +153,8 @@ struct Archiver {
     /// `None` after a failure, because the list may or may not have been replaced.
     writer: Option<BackupWriter>,
     has_written: bool,
+    /// The archive has commits that this server lacks. That stays true, however much the server writes.
+    is_outdated: bool,
     new_base: Option<NewBase>,
     taking: Option<JoinHandle<Result<NewBase>>>,
     failed_base: Option<FailedBase>,
@@ -244,17 +247,36 @@ impl Archiver {
             }
             // Two servers must not take the archive from each other in turns. The one that started later keeps it.
             if self.has_written && !writer.contents.bases.is_empty() {
-                let hint =
-                    "Give each server its own archive. To take this one back, restart this server.";
+                let hint = "Give each server its own archive, and restart this server.";
                 return Err(in_use(writer.task.objects.location()).with_hint(hint));
             }
         }
         Ok(writer)
     }
 
+    /// Fails with 55000 if the archive has commits that this server lacks. A new run would hide them from a restore, and
+    /// retention would remove them.
+    fn check_not_outdated(&mut self) -> Result<()> {
+        if !self.is_outdated {
+            return Ok(());
+        }
+        // The server that has these commits needs the lock of a folder.
+        self.objects = None;
+        let message = format!(
+            "{} has newer commits than this data directory",
+            self.storage.location
+        );
+        Err(
+            Failure::new(SqlState::ObjectNotInPrerequisiteState, message).with_hint(
+                "Restore the archive to get them, or restart this server with a new --archive.",
+            ),
+        )
+    }
+
     /// Stores the log up to now.
     fn round(&mut self, is_periodic: bool) -> Result<BackupReport> {
         check_wanted(&self.storage.cancelled)?;
+        self.check_not_outdated()?;
         let mut writer = self.writer.take().map_or_else(|| self.open(), Ok)?;
         let keep_ms = self
             .backups
@@ -309,6 +331,8 @@ impl Archiver {
                     } else {
                         Duration::ZERO
                     })?;
+                    self.is_outdated = self.backups.is_behind(writer)?;
+                    self.check_not_outdated()?;
                     self.note_base(take_base(&self.backups, &writer.task, &writer.contents))?;
                 }
                 // If the list cannot be written, the next round uses the same base.

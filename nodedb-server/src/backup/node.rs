@@ -185,6 +185,11 @@ impl NodeBackups {
         })
     }
 
+    /// See [`BackupWriter::is_ahead_of_source`].
+    pub(super) fn is_behind(&self, writer: &BackupWriter) -> Result<bool> {
+        with_io(self.io, async |io| writer.is_ahead_of_source(io).await)
+    }
+
     /// Continues the last run, as [`BackupWriter::continue_run`] does.
     pub(super) fn continue_run(
         &self,
