@@ -18,7 +18,7 @@ use nodedb_data::backup::make::{BackupWriter, Cut, Task};
 use nodedb_data::backup::objects::{Objects, read_contents, remove_where};
 use nodedb_types::{CommitTs, Failure, Result, SqlState};
 
-use super::node::{NodeBackups, remove_garbage, report};
+use super::node::{NodeBackups, remove_garbage, repair, report};
 use super::storage::{Storage, in_use, warn_of_skipped};
 use crate::bucket::{Location, receive};
 
@@ -68,6 +68,7 @@ impl Archive {
             objects: None,
             writer: None,
             has_written: false,
+            is_outdated: false,
             new_base: None,
             taking: None,
             failed_base: None,
@@ -154,6 +155,8 @@ struct Archiver {
     /// `None` after a failure, because the list may or may not have been replaced.
     writer: Option<BackupWriter>,
     has_written: bool,
+    /// The archive has commits that this server lacks. That stays true, however much the server writes.
+    is_outdated: bool,
     new_base: Option<NewBase>,
     taking: Option<JoinHandle<Result<NewBase>>>,
     failed_base: Option<FailedBase>,
@@ -239,6 +242,8 @@ impl Archiver {
         if !writer.is_own_run() {
             // The files of a base in progress may be gone with the list that it was meant for.
             let _ = self.taking.take().map(join);
+            // A removal that goes by that list would take the files of a new one for expired.
+            let _ = self.cleaning.take().map(join);
             if let Some(new) = &self.new_base
                 && !writer.is_unchanged_since(new)?
             {
@@ -246,17 +251,36 @@ impl Archiver {
             }
             // Two servers must not take the archive from each other in turns. The one that started later keeps it.
             if self.has_written && !writer.contents.bases.is_empty() {
-                let hint =
-                    "Give each server its own archive. To take this one back, restart this server.";
+                let hint = "Give each server its own archive, and restart this server.";
                 return Err(in_use(writer.task.objects.location()).with_hint(hint));
             }
         }
         Ok(writer)
     }
 
+    /// Fails with 55000 if the archive has commits that this server lacks. A new run would hide them from a restore, and
+    /// retention would remove them.
+    fn check_not_outdated(&mut self) -> Result<()> {
+        if !self.is_outdated {
+            return Ok(());
+        }
+        // The server that has these commits needs the lock of a folder.
+        self.objects = None;
+        let message = format!(
+            "{} has newer commits than this data directory",
+            self.storage.location
+        );
+        Err(
+            Failure::new(SqlState::ObjectNotInPrerequisiteState, message).with_hint(
+                "Restore the archive to get them, or restart this server with a new --archive.",
+            ),
+        )
+    }
+
     /// Stores the log up to now.
     fn round(&mut self, is_periodic: bool) -> Result<BackupReport> {
         check_wanted(&self.storage.cancelled)?;
+        self.check_not_outdated()?;
         let mut writer = self.writer.take().map_or_else(|| self.open(), Ok)?;
         let keep = *self.backups.config.archive_keep.get();
         let keep_ms = keep.map_or(u64::MAX, |keep| keep.as_millis() as u64);
@@ -273,6 +297,7 @@ impl Archiver {
         if !std::mem::replace(&mut self.has_written, true) {
             tracing::info!(location = %writer.task.objects.location().display(), "the archive is up to date");
         }
+        self.clean_up(&mut writer)?;
         // Log can expire only up to a base, so each period of retention gets one.
         let stored = report(&mut writer);
         let since = writer
@@ -284,7 +309,6 @@ impl Archiver {
         {
             self.begin_base(&writer)?;
         }
-        self.clean_up(&writer)?;
         self.writer = Some(writer);
         Ok(stored)
     }
@@ -308,6 +332,8 @@ impl Archiver {
                     } else {
                         Duration::ZERO
                     })?;
+                    self.is_outdated = self.backups.is_behind(writer)?;
+                    self.check_not_outdated()?;
                     self.note_base(take_base(&self.backups, &writer.task, &writer.contents))?;
                 }
                 // If the list cannot be written, the next round uses the same base.
@@ -377,8 +403,9 @@ impl Archiver {
         Ok(())
     }
 
-    /// Begins to remove unneeded files, if that is due. The list no longer names them (O4).
-    fn clean_up(&mut self, writer: &BackupWriter) -> Result<()> {
+    /// Begins to remove unneeded files, if that is due. The list no longer names them (O4). It first checks that the
+    /// newest base is still there.
+    fn clean_up(&mut self, writer: &mut BackupWriter) -> Result<()> {
         if let Some(Err(failure)) = self
             .cleaning
             .take_if(|thread| thread.is_finished())
@@ -393,6 +420,7 @@ impl Archiver {
         if self.cleaning.is_some() || self.cleaned.is_some_and(is_recent) {
             return Ok(());
         }
+        repair(writer)?;
         self.cleaned = Some((Instant::now(), oldest));
         let (backups, storage, horizon) =
             (self.backups.clone(), self.storage.clone(), writer.horizon);

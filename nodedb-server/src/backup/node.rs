@@ -162,6 +162,13 @@ impl NodeBackups {
                 warn_of_skipped(&failure);
             }
         }
+        // No WAL record has the timestamp at which a backup ends. After a restart with an earlier wall clock, new cuts would
+        // stay below it, and a restore would leave out their log. In a cluster the logged ceiling prevents that.
+        if !self.source.is_replica
+            && let Some((_, until)) = writer.contents.range()
+        {
+            self.clock.observe(until);
+        }
         // The id of this start must be durable before a list names it.
         self.save_history();
         Ok(writer)
@@ -176,6 +183,11 @@ impl NodeBackups {
         with_io(self.io, async |io| {
             base::take(io, task, contents, wanted).await
         })
+    }
+
+    /// See [`BackupWriter::is_ahead_of_source`].
+    pub(super) fn is_behind(&self, writer: &BackupWriter) -> Result<bool> {
+        with_io(self.io, async |io| writer.is_ahead_of_source(io).await)
     }
 
     /// Continues the last run, as [`BackupWriter::continue_run`] does.
@@ -213,6 +225,17 @@ impl NodeBackups {
     }
 }
 
+/// Makes sure that new log can be restored, as [`BackupWriter::repair`] does, and logs the damage.
+pub(super) fn repair(writer: &mut BackupWriter) -> Result<()> {
+    for failure in writer.repair()? {
+        tracing::warn!(
+            detail = failure.message(),
+            "a part of the backup is unreadable and will be replaced; earlier points in time may be lost"
+        );
+    }
+    Ok(())
+}
+
 /// Removes the files that have expired, or that unfinished backups have left. `contents` must be a list that was stored.
 pub(super) fn remove_garbage(objects: &dyn Objects, contents: &Contents) -> Result<()> {
     remove_where(objects, |name, token| contents.is_garbage(name, token))
@@ -246,6 +269,7 @@ impl Backups for NodeBackups {
             cancelled,
         };
         let mut writer = self.open(&storage, storage.for_writing(&self.source.data_dir)?)?;
+        repair(&mut writer)?;
         let is_continued = self.continue_run(&mut writer, None, false)?.is_some();
         if !is_continued || writer.is_base_due() {
             let wanted = || check_wanted(&storage.cancelled);

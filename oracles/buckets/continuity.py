@@ -1,0 +1,107 @@
+"""Trials in which the archive, the data directory or the clock is no longer as the last backup has left it."""
+
+import glob
+import pathlib
+import shutil
+import time
+
+from .archive import leader_of
+from .bases import DIGEST, restored_digest
+from .trial import connect, refusal
+
+CREATE = "CREATE TABLE t AS SELECT 1 AS id, 'first' AS note"
+UPDATE = "UPDATE t SET note = 'second'"
+
+
+def execute(server, *statements):
+    with connect(server) as connection:
+        for statement in statements:
+            connection.execute(statement)
+
+
+def check_restore(trial, server):
+    """A restore must have the table as this server has it."""
+    with connect(server) as connection:
+        assert restored_digest(trial)[0] == connection.execute(DIGEST).fetchone()
+
+
+def new_cluster(trial):
+    """The archive of a new cluster covers no time before the cluster."""
+    trial.url, began = f"{trial.folder}/archive", time.time()
+    trial.ndb("cluster", "init", "--data-dir", f"{trial.folder}/first")
+    execute(leader_of([trial.archiving(3600, "--cluster-port", "0", name="first")]), f"BACKUP TO '{trial.url}'")
+    [(since, _)] = trial.periods()
+    assert since >> 16 >= began * 1000, since
+
+
+def earlier_clock(trial):
+    """The wall clock is set back by an hour during a restart."""
+    libraries = glob.glob("/usr/lib*/*/faketime/libfaketimeMT.so.1")
+    if not libraries:
+        return "skipped: libfaketime is not installed"
+    trial.url, usual = f"{trial.folder}/archive", trial.environment
+    ahead = {"FAKETIME": "+1h", "FAKETIME_DONT_FAKE_MONOTONIC": "1", "FAKETIME_FORCE_MONOTONIC_FIX": "0"}
+    trial.environment = usual | ahead | {"LD_PRELOAD": libraries[0], "NO_FAKE_STAT": "1"}
+    server, backup = trial.archiving(3600), f"BACKUP TO '{trial.url}'"
+    execute(server, CREATE, backup, "SELECT pg_sleep(0.1)", backup)
+    server.environment = trial.environment = usual
+    server.restart()
+    execute(server, UPDATE, backup)
+    check_restore(trial, server)
+
+
+def rolled_back_volume(trial):
+    """A snapshot of a running server's volume does not continue a backup that was made after it."""
+    trial.url, other = f"{trial.folder}/backup", f"BACKUP TO '{trial.folder}/other'"
+    trial.environment["NODEDB_TEST_THRESHOLDS"] = ""
+    server, backup = trial.serve(), f"BACKUP TO '{trial.url}'"
+    execute(server, CREATE, other)
+    shutil.copytree(server.data_dir, f"{trial.folder}/snapshot", ignore=shutil.ignore_patterns("reserve", "spare-*"))
+    execute(server, UPDATE, backup)
+    server = trial.serve(name="snapshot")
+    # After the other backup, the checkpoints remove the log of the first start.
+    execute(server, other, "CHECKPOINT", "CHECKPOINT", backup)
+    check_restore(trial, server)
+
+
+def emptied_folder(trial):
+    """The archive notices that its files are gone, and begins again."""
+    trial.url = f"{trial.folder}/archive"
+    server, backup = trial.archiving(3600), f"BACKUP TO '{trial.url}'"
+    execute(server, CREATE, backup)
+    for path in pathlib.Path(trial.url).iterdir():
+        path.unlink()
+    with connect(server) as connection:
+        assert [refusal(connection, backup) for _ in range(2)] == ["XX001", None]
+    check_restore(trial, server)
+
+
+def dropped_key(trial):
+    """A backup can be restored with the keys of the server that has made it."""
+    trial.url, keys = f"{trial.folder}/backup", pathlib.Path(trial.folder, "key")
+    trial.encrypt()
+    server, backup = trial.serve(), f"BACKUP TO '{trial.url}'"
+    execute(server, CREATE, backup)
+    for change in trial.encrypt, lambda: keys.write_text(keys.read_text().split()[0]):
+        change()
+        server.restart()
+        execute(server, backup)
+    check_restore(trial, server)
+
+
+def outdated_copy(trial):
+    """An older copy of the data directory leaves the archive to the original, even while that is down."""
+    trial.url = f"{trial.folder}/archive"
+    server, backup = trial.archiving(3600), f"BACKUP TO '{trial.url}'"
+    execute(server, CREATE, backup)
+    server.kill()
+    shutil.copytree(server.data_dir, f"{trial.folder}/older", ignore=shutil.ignore_patterns("reserve"))
+    server.start()
+    execute(server, UPDATE, backup)
+    server.kill()
+    with connect(trial.archiving(3600, name="older")) as connection:
+        assert refusal(connection, backup) == "55000"
+    server.start()
+    execute(server, backup)
+    assert len(trial.periods()) == 1
+    check_restore(trial, server)
