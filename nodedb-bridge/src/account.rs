@@ -42,6 +42,8 @@ pub struct MemoryPool {
     /// The pool that this one is a part of.
     parent: Option<Arc<MemoryPool>>,
     claimant: Claimant,
+    /// The most bytes of temporary files for one query that uses this pool.
+    temporary_bytes_max: Option<u64>,
     /// The shares of this pool that are in use.
     shares: Mutex<BTreeMap<Claimant, Weak<MemoryPool>>>,
 }
@@ -56,6 +58,7 @@ impl MemoryPool {
             used: AtomicUsize::new(0),
             limit,
             is_at_peak: AtomicBool::new(false),
+            temporary_bytes_max: parent.as_ref().and_then(|all| all.temporary_bytes_max),
             parent,
             claimant,
             shares: Mutex::default(),
@@ -65,6 +68,15 @@ impl MemoryPool {
     /// Creates a sub-pool with a lower limit. Memory that is borrowed from the sub-pool also counts against this pool.
     pub fn part(self: &Arc<Self>, limit: usize) -> Arc<MemoryPool> {
         MemoryPool::within(Some(self.clone()), self.claimant, limit)
+    }
+
+    /// Creates a sub-pool of the same size. Each query that uses it may have at most `bytes_max` of temporary files.
+    pub fn with_temporary_limit(self: &Arc<Self>, bytes_max: Option<u64>) -> Arc<MemoryPool> {
+        let mut part = self.part(self.limit);
+        Arc::get_mut(&mut part)
+            .expect("it is new")
+            .temporary_bytes_max = bytes_max;
+        part
     }
 
     /// Returns the sub-pool that limits `claimant`, such as a role, to its fair share ([`allowance`]). All memory accounts
@@ -307,6 +319,11 @@ impl MemoryAccount {
     /// Returns who this account's memory is charged to, such as a role. The memory counts against their fair share.
     pub fn claimant(&self) -> Claimant {
         (self.pool.as_ref()).map_or(Claimant::Superuser, |pool| pool.claimant)
+    }
+
+    /// The most bytes of temporary files that the budget of the account's role allows for one query.
+    pub fn temporary_bytes_max(&self) -> Option<u64> {
+        self.pool.as_ref()?.temporary_bytes_max
     }
 
     /// The maximum number of bytes that may be charged to this account at one time.

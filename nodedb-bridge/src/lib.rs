@@ -32,6 +32,7 @@ mod flag;
 pub mod key_operation;
 pub mod latency;
 pub mod live;
+pub mod meter;
 pub mod offload;
 pub mod op;
 pub mod outbound;

@@ -28,6 +28,8 @@ pub enum Claimant {
     /// A role's fair share of resources. A session uses the share of its login role, even after `SET ROLE`. A background
     /// job uses the share of its owner.
     Role(RoleId),
+    /// One end user of a role, by a hash of the subject.
+    Subject(RoleId, u64),
     /// The clients from one network address that have not logged in yet.
     Address(IpAddr),
 }

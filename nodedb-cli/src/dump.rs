@@ -9,6 +9,7 @@
 //! so that it deletes nothing during the load.
 
 mod access;
+mod end_users;
 mod events;
 mod extension;
 mod extras;
@@ -162,6 +163,7 @@ async fn write(client: &Client, dump: &Dump, out: &mut impl Write) -> Result<Exi
     let schema = Schema::read(client, dump).await?;
     let synced = sync::read(client, dump).await?;
     let models = models::read(client, dump).await?;
+    let end_users = end_users::read(client, dump).await?;
     out.comment("NodeDB dump")?;
     writeln!(out, "\nSET client_encoding = 'UTF8';")?;
     out.append(&search_path::initial(dump)?)?;
@@ -213,6 +215,7 @@ async fn write(client: &Client, dump: &Dump, out: &mut impl Write) -> Result<Exi
     out.append(&events.consumers)?;
     out.append(&events.retention)?;
     out.append(&schema.retention)?;
+    out.append(&end_users)?;
     if Schema::read(client, dump).await? != schema {
         bail!("the schema changed during the dump\n  run ndb dump again");
     }

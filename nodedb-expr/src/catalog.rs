@@ -631,6 +631,31 @@ pub struct SessionInfo {
     pub trusted_owners: Option<Vec<String>>,
     /// The time of the transaction, if the statement is a schema change or is nested in one.
     pub schema_change_us: Option<i64>,
+    pub end_user: EndUser,
+}
+
+/// The end user for whom a session works, as its statements see it.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct EndUser {
+    /// The setting `request.jwt.claims`.
+    pub claims: Option<Arc<str>>,
+    /// The claim `sub`. A gateway may have set it, so it need not be verified.
+    pub uid: Option<Arc<str>>,
+    /// The subject, if the server has verified it.
+    pub subject: Option<nodedb_types::role::Subject>,
+    /// Whether the allow lists of functions and relations apply. They do in a restricted session, except in code that runs
+    /// as another role. Bound statements depend on this field, and on no other one.
+    pub is_restricted: bool,
+}
+
+impl EndUser {
+    /// Returns the name under which the audit log and histories record a change by `role`: `role:subject`, or just the role.
+    pub fn author(&self, role: &str) -> String {
+        match &self.subject {
+            Some(subject) => format!("{role}:{}", subject.name),
+            None => role.to_owned(),
+        }
+    }
 }
 
 /// Whether PostgreSQL has an operator class of this name for B-tree, hash or BRIN indexes.

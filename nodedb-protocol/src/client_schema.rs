@@ -7,6 +7,8 @@ use std::collections::{HashMap, HashSet};
 
 use nodedb_control::catalog::Snapshot;
 use nodedb_control::session::Session;
+use nodedb_query::restricted;
+use nodedb_types::access::{Authority, ObjectKind};
 use nodedb_types::failure::Object;
 use nodedb_types::schema::{Identity, View};
 use nodedb_types::{Collection, DataType, Failure, RelationName, Result, SqlState, arrow_map};
@@ -134,11 +136,16 @@ impl Table {
             })
     }
 
-    fn check(&self, catalog: &Snapshot) -> Result<()> {
+    fn check(&self, catalog: &Snapshot, who: &Authority) -> Result<()> {
         catalog.check_uses(Some(&self.schema))?;
         let name = RelationName::new(&self.schema, &*self.name);
         let table = catalog.collection(&name).filter(|t| !t.id.is_system());
         let actual = match (table, catalog.view(&name)) {
+            _ if !is_shown(catalog, who, &name) => {
+                return Err(
+                    self.mismatch(None, "does not exist, or is closed to restricted sessions")
+                );
+            }
             (Some(table), _) => Table::of_collection(table),
             (None, Some(view)) => Table::of_view(view),
             (None, None) => return Err(self.mismatch(None, "does not exist")),
@@ -169,6 +176,18 @@ impl Table {
     }
 }
 
+/// A restricted session learns only of the relations that are open to it, and on which it has a privilege.
+fn is_shown(catalog: &Snapshot, who: &Authority, name: &RelationName) -> bool {
+    let access = match (catalog.collection(name), catalog.view(name)) {
+        _ if !who.is_restricted => return true,
+        (Some(table), _) if restricted::is_table_open(table, who) => &table.access,
+        (_, Some(view)) if restricted::is_view_open(view) => &view.access,
+        _ => return false,
+    };
+    !access.allows(ObjectKind::Table, who).is_empty()
+        || access.parts.iter().any(|grant| who.has_role(grant.to))
+}
+
 fn invalid(why: impl std::fmt::Display) -> Failure {
     let message = format!("the client's schema is not valid: {why}");
     Failure::new(SqlState::InvalidParameterValue, message)
@@ -185,8 +204,11 @@ impl ClientSchema {
     /// and history tables are left out.
     pub(crate) fn describe(session: &Session) -> ClientSchema {
         let catalog = session.catalog();
+        let who = session.who();
         let is_listed = |name: &RelationName| {
-            !name.is_temporary() && catalog.check_uses(Some(name.schema())).is_ok()
+            is_shown(&catalog, &who, name)
+                && !name.is_temporary()
+                && catalog.check_uses(Some(name.schema())).is_ok()
         };
         let tables = catalog.all_collections().filter(|table| {
             let is_part =
@@ -232,6 +254,7 @@ impl ClientSchema {
     /// affects the client.
     pub(crate) fn check(&self, session: &Session) -> Result<()> {
         let catalog = session.catalog();
-        self.tables.iter().try_for_each(|t| t.check(&catalog))
+        let who = session.who();
+        self.tables.iter().try_for_each(|t| t.check(&catalog, &who))
     }
 }

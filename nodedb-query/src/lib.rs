@@ -15,6 +15,7 @@ mod catalog_tables;
 mod context;
 pub mod copy;
 pub mod plans;
+pub mod restricted;
 pub mod settings;
 
 #[cfg(test)]

@@ -80,6 +80,8 @@ pub struct Prepared {
     pub path: Arc<SearchPath>,
     pub row_security: bool,
     pub is_replica: bool,
+    /// Whether it was bound under the allow lists of a restricted session.
+    pub is_restricted: bool,
     pub system_time: Option<Arc<str>>,
     /// The memory reservation for the bound statement. `None` if the statement is small.
     pub memory: Option<Charge>,
@@ -242,6 +244,7 @@ struct Key {
     path: Arc<SearchPath>,
     row_security: bool,
     is_replica: bool,
+    is_restricted: bool,
     system_time: Option<Arc<str>>,
     /// Whether `text` is the key of a [`shared`] statement.
     is_shared: bool,
@@ -265,6 +268,7 @@ impl Key {
             path: session.path.clone(),
             row_security: session.row_security,
             is_replica: session.is_replica,
+            is_restricted: session.end_user.is_restricted,
             system_time: session.system_time.clone(),
             is_shared: false,
         }
@@ -371,6 +375,7 @@ impl PlanCache {
             path: prepared.path.clone(),
             row_security: prepared.row_security,
             is_replica: prepared.is_replica,
+            is_restricted: prepared.is_restricted,
             system_time: prepared.system_time.clone(),
             is_shared: false,
         };
@@ -443,6 +448,7 @@ mod tests {
             path: Arc::default(),
             row_security: true,
             is_replica: false,
+            is_restricted: false,
             system_time: None,
             memory: None,
             query_id: Default::default(),
@@ -473,6 +479,7 @@ mod tests {
             acts_for: None,
             trusted_owners: None,
             schema_change_us: None,
+            end_user: Default::default(),
         };
         cache
             .get(

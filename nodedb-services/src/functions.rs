@@ -14,6 +14,7 @@ use nodedb_types::value::Record;
 use nodedb_types::{CommitTs, DataType, Failure, Result, SqlState, Value};
 
 use crate::embedding::models;
+use crate::end_users;
 use crate::group::Member;
 use crate::listing::Listing;
 use crate::stream::changes::{Change, Changes};
@@ -126,6 +127,7 @@ async fn list(
         statement,
         catalog: session.catalog(),
         who: session.who(),
+        subject: session.principal().subject(),
     };
     match function {
         EventFunction::Topics => listing.topics().await,
@@ -135,6 +137,11 @@ async fn list(
         EventFunction::ScheduleRuns => listing.runs().await,
         EventFunction::Models => models::models(&listing.catalog, &listing.who, false),
         EventFunction::Embeddings => models::embeddings(&listing.catalog),
+        EventFunction::AuthProviders => Ok(end_users::providers(&listing.catalog)),
+        EventFunction::AuthSecrets => Ok(end_users::secrets(&listing)),
+        EventFunction::RestrictedAccess => Ok(end_users::opened(&listing.catalog)),
+        EventFunction::Budgets => Ok(end_users::budgets(&listing.catalog)),
+        EventFunction::BudgetUse => Ok(end_users::budget_use(&listing)),
         EventFunction::SyncedTables => Ok(sync::listing::synced_tables(&listing)),
         EventFunction::SyncConflicts => sync::listing::conflicts(&listing).await,
         EventFunction::Subscriptions => sync::listing::subscriptions(&listing).await,

@@ -18,11 +18,12 @@
 //! | [`retention`] | deletes old rows, old versions and expired rows |
 //! | [`sync`] | offline sync |
 //! | [`json_value`] | values as JSON, for sync and the listeners |
-//! | `listing`, `functions`, `statements` | the views, functions and statements that control passes on |
+//! | `listing`, `end_users`, `functions`, `statements` | the views, functions and statements that control passes on |
 
 pub mod analyze;
 mod consumer;
 mod embedding;
+mod end_users;
 mod functions;
 pub mod group;
 pub mod json_value;

@@ -238,6 +238,8 @@ pub struct Access {
     /// means the default privileges.
     pub whole: Option<Vec<Grant>>,
     pub parts: Vec<Grant>,
+    /// What the owner has opened to restricted sessions: the whole object, or change streams of a table.
+    pub opened: Vec<Part>,
 }
 
 impl Default for Access {
@@ -253,6 +255,7 @@ impl Access {
             owner,
             whole: None,
             parts: Vec::new(),
+            opened: Vec::new(),
         }
     }
 
@@ -343,6 +346,11 @@ impl Access {
         own.fold(Privileges::NONE, |all, grant| all.and(grant.passable))
     }
 
+    /// Whether `who` is in a restricted session, and the owner has not opened `part` of the object to such sessions.
+    pub fn is_closed(&self, part: Part, who: &Authority) -> bool {
+        who.is_restricted && !self.opened.contains(&part)
+    }
+
     /// Iterates over the owner and all grantees and grantors.
     pub fn roles(&self) -> impl Iterator<Item = RoleId> {
         let grants = self.whole.iter().flatten().chain(&self.parts);
@@ -399,6 +407,8 @@ pub struct Authority {
     pub is_superuser: bool,
     /// Whether the role is exempt from row-level security, as with `BYPASSRLS`.
     pub bypasses_policies: bool,
+    /// Whether the statement is under the allow lists of a restricted session.
+    pub is_restricted: bool,
     /// Tables to which an internal statement has full access. Neither privileges nor row policies are checked for them.
     pub unrestricted_tables: Vec<RelationName>,
     /// Its own, those whose rights it has inherited, and [`RoleId::PUBLIC`]; ascending.
@@ -415,6 +425,7 @@ impl Authority {
             role,
             is_superuser: false,
             bypasses_policies: false,
+            is_restricted: false,
             unrestricted_tables: Vec::new(),
             roles,
         }

@@ -8,6 +8,7 @@ use std::fmt::Write;
 
 use sha2::{Digest, Sha256};
 
+use crate::RelationName;
 use crate::RoleId;
 use crate::scram::is_same;
 
@@ -29,6 +30,16 @@ pub struct AccessToken {
     pub created: i64,
     /// The time at which the token expires, in microseconds since 1970.
     pub valid_until: i64,
+    /// Set if the token's sessions are restricted.
+    pub restriction: Option<Restriction>,
+}
+
+/// How a restricted session is limited beyond the lists that hold for all such sessions.
+#[derive(Clone, Default, PartialEq, Eq, Debug)]
+pub struct Restriction {
+    pub is_read_only: bool,
+    /// If there are any, the client's statements can use only the routines of these names, and no relation.
+    pub routines: Vec<RelationName>,
 }
 
 impl AccessToken {
@@ -65,6 +76,11 @@ pub fn hash(text: &str) -> [u8; 32] {
     Sha256::digest(text).into()
 }
 
+/// Whether a text has the form of a signed JSON Web Token: three parts, of which the first encodes a JSON object.
+pub fn is_jwt(text: &str) -> bool {
+    (text.starts_with("ey") || text.starts_with("ew")) && text.matches('.').count() == 2
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -95,6 +111,7 @@ mod tests {
     fn a_token_fits_its_hash_until_it_expires() {
         let text = new_text(RoleId::OWNER, [1; SECRET_BYTES]);
         let token = AccessToken {
+            restriction: None,
             name: "ci".to_owned(),
             hash: hash(&text),
             created: 0,

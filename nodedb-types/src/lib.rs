@@ -23,6 +23,7 @@ pub mod notice;
 pub mod numeric;
 pub mod quote;
 pub mod role;
+pub mod role_budget;
 pub mod schema;
 pub mod scram;
 pub mod sequence;

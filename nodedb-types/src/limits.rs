@@ -7,6 +7,16 @@ pub const ENDED_TRANSACTIONS_MAX: usize = 1 << 16;
 /// Most snapshots that one transaction exports. Each is kept by a task until the transaction ends.
 pub const EXPORTED_SNAPSHOTS_MAX: usize = 100;
 
+/// The longest JSON Web Token, in bytes. It is parsed before its client has logged in.
+pub const JWT_BYTES_MAX: usize = 8 << 10;
+/// The longest subject of a JSON Web Token, in bytes, as in OpenID Connect. It fits into [`VERSION_END_BYTES`].
+pub const SUBJECT_BYTES_MAX: usize = 255;
+/// The largest key set of an auth provider, in bytes.
+pub const KEY_SET_BYTES_MAX: usize = 256 << 10;
+/// The pause before a client is told that it has exceeded its budget, in milliseconds. Without it, a client that tries
+/// again at once would keep a worker busy with refusals.
+pub const BUDGET_REFUSAL_PAUSE_MS: u64 = 250;
+
 /// The minimum number of shards in a data directory. It is enough to use all cores of a laptop.
 pub const SHARDS_MIN: u16 = 4;
 /// The maximum number of shards. Each step of a schema change writes a record per shard, which must stay cheap.

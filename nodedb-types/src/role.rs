@@ -7,6 +7,7 @@ use crate::access::{ObjectKind, Privileges};
 use crate::access_token::AccessToken;
 use crate::database::StoredSettings;
 use crate::id::DatabaseId;
+use crate::role_budget::Budget;
 use crate::scram::Verifier;
 use crate::{NamespaceId, RoleId};
 
@@ -95,6 +96,7 @@ pub struct Role {
     /// The settings from `ALTER ROLE … SET`, by database. The key `None` stands for all databases.
     pub settings: BTreeMap<Option<DatabaseId>, StoredSettings>,
     pub tokens: Vec<AccessToken>,
+    pub budget: Budget,
     pub comment: Option<String>,
 }
 
@@ -148,6 +150,7 @@ impl Role {
             defaults: Vec::new(),
             settings: BTreeMap::new(),
             tokens: Vec::new(),
+            budget: Budget::default(),
             comment: None,
         }
     }
@@ -160,6 +163,25 @@ impl Role {
         self.rights.retain(|known| *known != right);
         if is_given {
             self.rights.push(right);
+        }
+    }
+}
+
+/// An end user, as an identity provider has named it. Many subjects share one role.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub struct Subject {
+    /// The claim `sub`.
+    pub name: Arc<str>,
+    /// A collision-resistant hash of the issuer and the name. What belongs to the subject is stored under it.
+    pub id: u128,
+}
+
+impl Subject {
+    pub fn new(issuer: &str, name: &str) -> Subject {
+        let hash = crate::access_token::hash(&format!("{}:{issuer}{name}", issuer.len()));
+        Subject {
+            name: name.into(),
+            id: u128::from_le_bytes(std::array::from_fn(|at| hash[at])),
         }
     }
 }

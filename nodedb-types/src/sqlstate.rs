@@ -152,6 +152,7 @@ states! {
     OutOfMemory = "53200", "The statement has reached its memory limit.";
     TooManyConnections = "53300", "too many connections";
     ConfigurationLimitExceeded = "53400", "temporary files exceed their limit";
+    BudgetExceeded = "53N01", "a role or an end user has reached a limit of its budget";
     ProgramLimitExceeded = "54000", "the statement exceeds a limit";
     StatementTooComplex = "54001", "the statement is nested too deeply or has too many terms";
     TooManyColumns = "54011", "too many columns";

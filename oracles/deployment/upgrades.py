@@ -107,14 +107,14 @@ def check(site):
     lead(second)
     eventually(second, "GRANT pg_run_redis_scripts TO nodedb", [])
     uses = "GRANT pg_monitor TO nodedb", "CREATE USER u IN ROLE pg_monitor", "CREATE SCHEMA s AUTHORIZATION pg_monitor"
-    for statement in uses:
+    for statement in (*uses, "ALTER ROLE nodedb BUDGET (sessions = 1)"):
         try:
             sql(second, statement)
         except psycopg.errors.ObjectNotInPrerequisiteState:
             continue
         raise AssertionError(f"{statement} has run at cluster version 3")
     versions = "SELECT active_version, max_version FROM ndb_nodes ORDER BY id"
-    eventually(second, versions, [(3, 3), (3, 4), (3, 4)])
+    eventually(second, versions, [(3, 3), (3, 5), (3, 5)])
     site.refused("needs cluster version 4", "serve", "--data-dir", "early", "--no-vote", *site.joining(second))
     check_nothing_is_erased(second)
     # An absent node holds the version back too.
@@ -125,7 +125,7 @@ def check(site):
     same([new_records(node) for node in nodes], [[], [], []])
 
     start(first, True)
-    eventually(first, versions, [(4, 4)] * 3)
+    eventually(first, versions, [(5, 5)] * 3)
     eventually(first, uses[0], [])
     # Memberships and marks are smaller.
     until("compressed entries", lambda: all(max(new_records(node), default=0) > 1000 for node in nodes))
@@ -133,7 +133,7 @@ def check(site):
     victim.kill()
     same(site.refused("version", "serve", "--data-dir", victim.data_dir, "--cluster-port", "0", **old).returncode, 4)
     start(victim, True)
-    site.refused("cluster version 4 is active", "serve", "--data-dir", "late", *site.joining(first), **old)
+    site.refused("cluster version 5 is active", "serve", "--data-dir", "late", *site.joining(first), **old)
     load.stop()
 
     for node in nodes:

@@ -62,6 +62,13 @@ pub(crate) fn put(definition: &mut Map<String, Json>, access: &Access) {
     if let Some(whole) = &access.whole {
         json["whole"] = list(whole);
     }
+    if !access.opened.is_empty() {
+        let stream = |part: &Part| match part {
+            Part::Stream(id) => Some(id.0),
+            _ => None,
+        };
+        json["opened"] = access.opened.iter().map(stream).collect();
+    }
     definition.insert("access".to_owned(), json);
 }
 
@@ -77,7 +84,19 @@ pub(crate) fn member(definition: &Json) -> Option<Access> {
             Some(whole) => Some(read_grants(whole)?),
         },
         parts: read_grants(access.get("parts")?)?,
+        opened: access["opened"]
+            .as_array()
+            .into_iter()
+            .flatten()
+            .map(opened_part)
+            .collect(),
     })
+}
+
+/// What is open to restricted sessions is stored as the id of a change stream, or as null for the whole object.
+fn opened_part(json: &Json) -> Part {
+    json.as_u64()
+        .map_or(Part::Whole, |id| Part::Stream(StreamId(id as u32)))
 }
 
 fn put_condition(condition: &Condition) -> Json {
@@ -247,6 +266,7 @@ mod tests {
             passable: select,
         };
         let access = Access {
+            opened: vec![Part::Whole, Part::Stream(StreamId(3))],
             owner: RoleId(16_384),
             whole: Some(vec![grant(Part::Whole)]),
             parts: vec![grant(Part::Column(3)), grant(Part::Stream(StreamId(7)))],

@@ -3,8 +3,10 @@
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use nodedb_types::DatabaseId;
-use nodedb_types::access_token::AccessToken;
+use nodedb_types::RelationName;
+use nodedb_types::access_token::{AccessToken, Restriction};
 use nodedb_types::role::{Right, Role};
+use nodedb_types::role_budget::{Budget, Limit, Limits};
 use nodedb_types::scram::Verifier;
 use nodedb_types::{Result, RoleId, Value};
 use serde_json::{Value as Json, json};
@@ -25,6 +27,8 @@ pub fn row(role: &Role) -> Result<Vec<Value>> {
         "member_of": access::memberships_json(&role.member_of),
         "defaults": access::defaults_json(&role.defaults),
         "tokens": tokens_json(&role.tokens),
+        "budget": limits_json(&role.budget.each),
+        "total_budget": limits_json(&role.budget.total),
         "comment": role.comment,
         "settings": settings.collect::<Json>(),
     });
@@ -72,6 +76,10 @@ pub fn read(row: &[Value]) -> Result<Role> {
         member_of: access::memberships(&definition).ok_or_else(bad)?,
         defaults: access::defaults(&definition).ok_or_else(bad)?,
         tokens: read_tokens(&definition["tokens"]).ok_or_else(bad)?,
+        budget: Budget {
+            each: read_limits(&definition["budget"]).ok_or_else(bad)?,
+            total: read_limits(&definition["total_budget"]).ok_or_else(bad)?,
+        },
         comment: definition["comment"].as_str().map(str::to_owned),
     })
 }
@@ -84,6 +92,7 @@ fn tokens_json(tokens: &[AccessToken]) -> Json {
             "sha256": STANDARD.encode(token.hash),
             "created": token.created,
             "valid_until": token.valid_until,
+            "restriction": token.restriction.as_ref().map(restriction_json),
         })
     };
     tokens.iter().map(definition).collect()
@@ -98,9 +107,46 @@ fn read_tokens(definitions: &Json) -> Option<Vec<AccessToken>> {
             hash: hash.try_into().ok()?,
             created: definition["created"].as_i64()?,
             valid_until: definition["valid_until"].as_i64()?,
+            restriction: match &definition["restriction"] {
+                Json::Null => None,
+                own => Some(read_restriction(own)?),
+            },
         })
     };
     definitions.as_array()?.iter().map(token).collect()
+}
+
+fn limits_json(limits: &Limits) -> Json {
+    limits
+        .iter()
+        .map(|(limit, value)| (limit.name(), *value))
+        .collect()
+}
+
+fn read_limits(json: &Json) -> Option<Limits> {
+    let all = json.as_object().into_iter().flatten();
+    all.map(|(name, value)| Limit::named(name).ok().zip(value.as_u64()))
+        .collect()
+}
+
+fn restriction_json(own: &Restriction) -> Json {
+    let routines = own
+        .routines
+        .iter()
+        .map(|name| json!([name.schema(), &**name]));
+    json!({"read_only": own.is_read_only, "routines": routines.collect::<Json>()})
+}
+
+fn read_restriction(json: &Json) -> Option<Restriction> {
+    let name = |pair: &Json| Some(RelationName::new(pair[0].as_str()?, pair[1].as_str()?));
+    Some(Restriction {
+        is_read_only: json["read_only"].as_bool()?,
+        routines: json["routines"]
+            .as_array()?
+            .iter()
+            .map(name)
+            .collect::<Option<_>>()?,
+    })
 }
 
 #[cfg(test)]
@@ -110,6 +156,7 @@ mod tests {
     #[test]
     fn tokens_are_read_as_they_are_written() {
         let token = |name: &str| AccessToken {
+            restriction: Some(Restriction::default()),
             name: name.to_owned(),
             hash: [7; 32],
             created: 1,

@@ -191,6 +191,7 @@ fn session_of_node(catalog: &Snapshot) -> SessionInfo {
         acts_for: None,
         trusted_owners: None,
         schema_change_us: None,
+        end_user: Default::default(),
     }
 }
 

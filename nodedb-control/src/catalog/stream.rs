@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use nodedb_expr::catalog::similar;
 use nodedb_expr::name::denied;
+use nodedb_query::restricted::closed;
 use nodedb_types::access::{Authority, ObjectKind, Part, Privilege};
 use nodedb_types::schema::{Stream, StreamOptions};
 use nodedb_types::{Collection, DataType, Failure, Result, SqlState, StreamId, Value};
@@ -65,8 +66,10 @@ pub fn readable(catalog: &Snapshot, who: &Authority, name: &str) -> Result<Vec<C
         let failure = Failure::new(SqlState::UndefinedObject, message);
         return Err(
             match similar(name, catalog.all_streams().map(|s| s.shown_name())) {
-                Some(similar) => failure.with_hint(format!("did you mean \"{similar}\"?")),
-                None => failure,
+                Some(similar) if !who.is_restricted => {
+                    failure.with_hint(format!("did you mean \"{similar}\"?"))
+                }
+                _ => failure,
             },
         );
     }
@@ -82,6 +85,9 @@ fn check_privileges(
     stream: &Stream,
     table: &Collection,
 ) -> Result<()> {
+    if table.access.is_closed(Part::Stream(stream.id), who) {
+        return Err(closed("change stream", stream.shown_name()));
+    }
     let name = table.name.schema();
     if let Some(schema) = catalog.schema(name)
         && !schema

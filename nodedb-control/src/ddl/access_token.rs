@@ -8,6 +8,7 @@ use nodedb_types::role::Role;
 use nodedb_types::{Failure, Result, SqlState};
 
 use super::change::{DdlContext, Outcome, duplicate, missing};
+use super::object::end_user;
 use super::role::{held, write};
 use super::stop::Stop;
 use crate::node::activity::now_us;
@@ -53,6 +54,7 @@ pub async fn create(
     name: String,
     role: &str,
     valid_for: Interval,
+    restriction: Option<access_token::Restriction>,
     stop: &mut Stop,
 ) -> Result<String> {
     let may = |role: &Role| check_permitted(ddl, role);
@@ -65,6 +67,10 @@ pub async fn create(
         let hint = "Use DROP TOKEN to remove tokens that are no longer needed.";
         return Err(Failure::new(SqlState::ProgramLimitExceeded, message).with_hint(hint));
     }
+    if restriction.is_some() {
+        end_user::check_version(ddl)?;
+        end_user::check_restrictable(&role)?;
+    }
     let created = now_us(&ddl.worker().node.clock);
     let valid_until = expiry(created, valid_for, &ddl.context.info.style.zone)?;
     let text = access_token::new_text(role.id, random()?);
@@ -73,6 +79,7 @@ pub async fn create(
         hash: access_token::hash(&text),
         created,
         valid_until,
+        restriction,
     });
     write(ddl, role).await?;
     Ok(text)

@@ -211,6 +211,10 @@ fn dependents_in(
             }
         }
     }
+    let providers = catalog
+        .auth_providers()
+        .filter(|own| own.roles.contains(&role));
+    lines.extend(providers.map(|own| format!("role of auth provider {}", own.name)));
     let others = object::owned_without_privileges(catalog, role);
     lines.extend(others.iter().map(|address| format!("owner of {address}")));
     for other in catalog.all_roles() {

@@ -258,6 +258,7 @@ pub async fn create(
         defaults: Vec::new(),
         settings: Default::default(),
         tokens: Vec::new(),
+        budget: Default::default(),
         comment: None,
     };
     check_may(

@@ -217,6 +217,7 @@ impl RunAs {
                 path: info.path.clone(),
                 row_security: info.row_security,
                 is_replica: info.is_replica,
+                is_restricted: info.end_user.is_restricted,
                 system_time: info.system_time.clone(),
                 memory: None,
                 query_id: Default::default(),
@@ -363,6 +364,7 @@ impl RunAs {
             let info = Arc::make_mut(&mut info);
             let before = std::mem::replace(&mut info.user, role.name.to_string());
             info.role = role.id;
+            info.end_user.is_restricted = false;
             info.acts_for.get_or_insert(before);
             let home = self.tables.first().filter(|name| !name.is_temporary());
             let schemas = [

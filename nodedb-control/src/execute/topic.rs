@@ -7,7 +7,8 @@ use nodedb_bridge::plan::{Get, OutputColumn};
 use nodedb_bridge::request::{Op, Statement};
 use nodedb_bridge::share::Claimant;
 use nodedb_expr::name::denied;
-use nodedb_types::access::{Authority, ObjectKind, Privilege};
+use nodedb_query::restricted::closed;
+use nodedb_types::access::{Authority, ObjectKind, Part, Privilege};
 use nodedb_types::limits::GROUP_BATCH_BYTES;
 use nodedb_types::{Collection, Failure, Result, ShardId, SqlState, Value, key};
 
@@ -27,6 +28,9 @@ pub fn check_privilege(
     topic: &Collection,
     privilege: Privilege,
 ) -> Result<()> {
+    if topic.access.is_closed(Part::Whole, who) {
+        return Err(closed("topic", &topic.name));
+    }
     let name = topic.name.schema();
     if let Some(schema) = catalog.schema(name)
         && !schema

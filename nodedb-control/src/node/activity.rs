@@ -118,6 +118,8 @@ pub struct Activity {
     pub database: DatabaseId,
     pub database_name: Arc<str>,
     pub origin: Origin,
+    /// Whether a client's session ends when its role loses `LOGIN`. That of an end user does not.
+    pub needs_login: bool,
     /// The time when the session began. Like all times in this type, it is in microseconds since 1970.
     pub begun_us: i64,
     pub listed: Listed,
@@ -209,6 +211,7 @@ impl Activity {
             database: database.id,
             database_name: database.name.clone(),
             origin,
+            needs_login: true,
             begun_us,
             listed: Listed::default(),
             clock,
@@ -399,7 +402,7 @@ pub fn now_us(clock: &Clock) -> i64 {
 /// Failures that an operator should look at.
 fn is_of_server(code: SqlState) -> bool {
     // Insufficient resources, system errors, internal errors.
-    ["53", "58", "XX"].contains(&&code.code()[..2])
+    ["53", "58", "XX"].contains(&&code.code()[..2]) && code != SqlState::BudgetExceeded
 }
 
 /// Truncates text, such as a statement's SQL, to at most `SHOWN_BYTES_MAX` bytes for display or logging.

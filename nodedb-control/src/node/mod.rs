@@ -17,6 +17,7 @@ pub mod model;
 pub mod monitor;
 pub mod notifications;
 pub mod polls;
+pub mod principal;
 pub mod recall;
 mod recall_table;
 pub mod registry;

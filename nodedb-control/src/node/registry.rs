@@ -25,6 +25,8 @@ pub struct Registry {
     last: AtomicU64,
     open: Mutex<HashMap<u64, Entry>>,
     shares: Shares,
+    /// What roles and subjects have used of their budgets.
+    pub meters: nodedb_bridge::meter::Meters,
     pub notifications: Queue,
     pub consumers: Consumers,
     /// Measurements of how many of the true nearest rows vector searches have found (their recall). Later searches use them
@@ -128,8 +130,10 @@ impl Registry {
     pub fn end_revoked(&self, catalog: &Snapshot) {
         self.end_those(|session| {
             let has_role = match session.origin.client {
-                Some(_) => (catalog.role(&session.user)).is_some_and(|role| role.has(Right::Login)),
-                None => catalog.role_by_id(session.role).is_some(),
+                Some(_) if session.needs_login => {
+                    (catalog.role(&session.user)).is_some_and(|role| role.has(Right::Login))
+                }
+                _ => catalog.role_by_id(session.role).is_some(),
             };
             !has_role || catalog.database_by_id(session.database).is_none()
         });

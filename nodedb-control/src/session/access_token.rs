@@ -8,10 +8,11 @@ use std::sync::Arc;
 
 use nodedb_expr::catalog::ResultColumn;
 use nodedb_sql::name;
-use nodedb_sql::statement::access_token::TokenStatement;
+use nodedb_sql::statement::access_token::{Restricted, TokenStatement};
+use nodedb_types::access_token::Restriction;
 use nodedb_types::datetime::parse_interval;
 use nodedb_types::role::{Right, Role};
-use nodedb_types::{DataType, Result, Value};
+use nodedb_types::{DataType, Failure, Result, SqlState, Value};
 use sqlparser::ast::Ident;
 
 use super::Session;
@@ -44,6 +45,7 @@ fn shown_columns() -> Arc<[ResultColumn]> {
         ("role", TEXT),
         ("created", DataType::TimestampTz),
         ("valid_until", DataType::TimestampTz),
+        ("restriction", TEXT),
     ])
 }
 
@@ -62,14 +64,19 @@ pub(super) async fn run_token_statement(
             name,
             role: of,
             valid_for,
+            restricted,
         } => {
             let (name, role) = (name::fold(name)?, role(of)?);
             let valid_for = parse_interval(valid_for)?;
+            let restriction = restricted
+                .as_ref()
+                .map(|own| resolved(session, own))
+                .transpose()?;
             let made = Rc::new(Cell::new(String::new()));
             let result = made.clone();
             let task = move |ddl, mut stop| async move {
                 let stop = &mut stop;
-                let token = access_token::create(&ddl, name, &role, valid_for, stop);
+                let token = access_token::create(&ddl, name, &role, valid_for, restriction, stop);
                 result.set(token.await?);
                 Ok(Outcome::Done)
             };
@@ -110,10 +117,40 @@ fn show_tokens(session: &Session) -> Result<Execution> {
                 text(&*role.name),
                 Value::TimestampTz(token.created),
                 Value::TimestampTz(token.valid_until),
+                token.restriction.as_ref().map_or(Value::Null, clause),
             ]
         }));
     }
     let columns = shown_columns();
     let batches = rows(&columns, values)?;
     Ok(Execution::ready(columns, Tag::Plain("SHOW"), batches))
+}
+
+/// Looks up the routines of the clause `RESTRICTED`. Fails with 42883 for an unknown one.
+fn resolved(session: &Session, clause: &Restricted) -> Result<Restriction> {
+    let mut routines = Vec::new();
+    for written in &clause.routines {
+        let (schema, name) = name::relation(written)?;
+        let found = session
+            .catalog()
+            .routines_called(schema.as_deref(), &name)?;
+        let missing = || {
+            Failure::new(
+                SqlState::UndefinedFunction,
+                format!("routine {name} does not exist"),
+            )
+        };
+        routines.push(found.first().ok_or_else(missing)?.name.clone());
+    }
+    Ok(Restriction {
+        is_read_only: clause.is_read_only,
+        routines,
+    })
+}
+
+fn clause(restriction: &Restriction) -> Value {
+    text(nodedb_sql::print::text(&Restricted {
+        is_read_only: restriction.is_read_only,
+        routines: restriction.routines.iter().map(name::written).collect(),
+    }))
 }

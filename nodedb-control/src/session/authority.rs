@@ -5,8 +5,10 @@
 use std::sync::Arc;
 
 use nodedb_bridge::expression::RowTest;
+use nodedb_expr::catalog::SessionInfo;
 use nodedb_expr::name::denied;
 use nodedb_query::BindContext;
+use nodedb_query::restricted;
 use nodedb_query::settings::{REPLICATION_ROLE, SESSION_USER, check_may_set};
 use nodedb_sql::name;
 use nodedb_sql::parse::{Parsed, Statement};
@@ -21,6 +23,7 @@ use nodedb_types::{ActorId, Collection, Failure, RelationName, Result, RoleId, S
 use super::Session;
 use crate::catalog::Snapshot;
 use crate::catalog::snapshot::SessionCatalog;
+use crate::node::principal::Principal;
 use crate::node::space::charge_reserve;
 
 /// Fails with 42501 for a role that may not connect to the database.
@@ -36,20 +39,22 @@ pub fn may_connect(catalog: &Snapshot, role: &Role) -> Result<()> {
     }
 }
 
-/// Removes the `DETAIL` of an error about a table if it could reveal row values that `role` may not see. That is the
+/// Removes the `DETAIL` of an error about a table if it could reveal row values that the session may not see. That is the
 /// case if the table's row policies apply to the role, or if the role lacks `SELECT` on the table.
-pub fn redacted(catalog: &Snapshot, role: RoleId, failure: Failure) -> Failure {
+///
+/// In a restricted session it is always removed, because a table can be closed to a role that has `SELECT`.
+pub fn redacted(catalog: &Snapshot, session: &SessionInfo, failure: Failure) -> Failure {
     let (Some(table), Some(_)) = (&failure.object().table, failure.detail()) else {
         return failure;
     };
-    let who = catalog.authority(role);
+    let who = catalog.authority(session.role);
     let hides = |of: &Arc<Collection>| {
         let may = of.access.allows(ObjectKind::Table, &who);
         of.policies.hold_for(&of.access, &who) || !may.has(Privilege::Select)
     };
     // A row of a partition may have been written through a table above it.
     let mut tables = std::iter::successors(catalog.collection(table), |own| catalog.parent(own));
-    match tables.any(hides) {
+    match session.end_user.is_restricted || tables.any(hides) {
         true => failure.without_detail(),
         false => failure,
     }
@@ -62,6 +67,8 @@ const NOBODY: RoleId = RoleId(u32::MAX);
 pub(super) struct Login {
     pub id: RoleId,
     pub name: Arc<str>,
+    /// The client as it has logged in. Nothing changes it.
+    pub principal: Principal,
     /// Whether the node has opened the session for its own maintenance.
     pub is_of_node: bool,
     /// For the session of a background job: the only tables that its statements may name. The first is the table that the
@@ -102,10 +109,16 @@ impl Session {
         }
     }
 
+    /// Returns the client as it has logged in.
+    pub fn principal(&self) -> &Principal {
+        &self.login.principal
+    }
+
     /// Returns the role and privileges for the session's next statement.
     pub fn who(&self) -> Arc<Authority> {
         let mut who = self.catalog().authority(self.info.role);
         who.unrestricted_tables = self.unrestricted_tables();
+        who.is_restricted = self.info.end_user.is_restricted;
         Arc::new(who)
     }
 
@@ -223,8 +236,12 @@ impl Session {
         }
     }
 
-    /// Fails with 42501 for the role while a `SECURITY DEFINER` routine runs.
+    /// Fails with 42501 for the role while a `SECURITY DEFINER` routine runs, and for the role and the claims of a
+    /// restricted session.
     fn may_change(&self, name: &str) -> Result<()> {
+        if self.principal().is_restricted() && restricted::is_identity(name) {
+            return Err(restricted::refused(format_args!("changing \"{name}\"")));
+        }
         if ["role", SESSION_USER].contains(&&*name.to_lowercase()) && self.definer.is_some() {
             let message =
                 format!("cannot set parameter \"{name}\" within security-definer function");
@@ -238,6 +255,7 @@ impl Session {
     pub(crate) fn settings_changed(&mut self) {
         self.settings_version += 1;
         self.take_role();
+        super::end_user::refresh(self);
         let row_security = self.settings.has_row_security();
         if self.info.row_security != row_security {
             Arc::make_mut(&mut self.info).row_security = row_security;
@@ -268,7 +286,10 @@ impl Session {
             self.look_up_in(self.info.path.temporary.clone());
         }
         let application = self.settings.get("application_name").unwrap_or_default();
-        self.registered.activity.set_application(&application);
+        let subject = self.principal().subject().map(|own| &*own.name);
+        self.registered
+            .activity
+            .set_application(subject.unwrap_or(&application));
         self.registered
             .activity
             .set_slow_ns(self.settings.slow_ns());

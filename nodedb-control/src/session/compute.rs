@@ -71,6 +71,7 @@ impl Session {
         }
         self.registered.cancel.clear();
         let timeout = self.timeout_ns.or(self.settings.statement_timeout_ns());
+        let timeout = super::budget::timeout_ns(self, timeout);
         let left = timeout.map(|ns| ns.saturating_sub(self.preparing.ns.get()));
         Deadline {
             cancel: self.registered.cancel.clone(),
@@ -99,6 +100,7 @@ impl Session {
         work: impl FnOnce() -> Result<T> + Send + 'static,
     ) -> Result<(T, Option<Charge>)> {
         let (deadline, runtime) = (self.deadline(), &self.worker.runtime);
+        let _turn = super::budget::turn(self)?;
         let from_ns = runtime.now_ns();
         let measured = move || Ok((work()?, budget::held()));
         let result = offload(&self.worker, &deadline, measured).await;
@@ -283,6 +285,7 @@ impl Session {
         parsed: &Arc<Parsed>,
         declared: Declared<'_>,
     ) -> Result<Rc<Prepared>> {
+        super::end_user::check_statement(self, parsed)?;
         if bindable(&parsed.statement).is_none() {
             return self.bind(parsed.clone(), declared, None);
         }

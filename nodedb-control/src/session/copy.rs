@@ -76,6 +76,7 @@ pub struct CopyIn {
     running: Running,
     /// Ends with it.
     _span: Option<nodedb_bridge::trace::Span>,
+    _turn: Option<super::budget::Turn>,
 }
 
 /// Rows that are not sent to the cores yet.
@@ -136,6 +137,7 @@ impl Session {
         if copy.file.is_some() {
             return Ok(None);
         }
+        super::end_user::check_statement(self, parsed)?;
         let prepared = self.prepare_copy_query(copy, &parsed.text).await?;
         if !prepared.parameters.is_empty() {
             let message = "there is no parameter $1";
@@ -190,7 +192,9 @@ impl Session {
         }
         let begun = self
             .admit(&parsed.statement)
-            .and_then(|()| self.begin_copy(copy, &parsed.text, read_binary));
+            .and_then(|()| super::end_user::check_statement(self, parsed))
+            .and_then(|()| super::budget::begin(self, &parsed.statement))
+            .and_then(|_turn| self.begin_copy(copy, &parsed.text, read_binary));
         begun
             .map(Some)
             .inspect_err(|f| self.activity().failed(&parsed.text, f))
@@ -209,6 +213,7 @@ impl Session {
                     && catalog.is_extension_relation(&name)
                     && catalog.collection(&name).is_none() =>
             {
+                super::end_user::check_statement(self, parsed)?;
                 self.admit(&parsed.statement).map(|()| true)
             }
             _ => Ok(false),
@@ -330,6 +335,7 @@ impl Session {
             filter,
             expects_duplicates: false,
             _span: span,
+            _turn: super::budget::turn(self)?,
         })
     }
 }
@@ -453,7 +459,7 @@ impl CopyIn {
     /// A failure without values that the role may not read, such as defaults and generated columns.
     fn redacted(&self, failure: Failure) -> Failure {
         let catalog = self.context.worker.catalog.load();
-        redacted(&catalog, self.context.info.role, failure)
+        redacted(&catalog, &self.context.info, failure)
     }
 
     async fn take(&mut self, data: &[u8]) -> Result<()> {

@@ -1,9 +1,14 @@
-//! A session's database: who may connect, the settings that it begins with, and the statements that run in another one.
+//! The start of a session in its database: who may connect, the settings that it begins with, and the statements that
+//! run in another database.
 
+use std::cell::Cell;
 use std::rc::Rc;
 use std::sync::Arc;
 
-use nodedb_query::settings::{Settings, check_may_set};
+use nodedb_bridge::meter::Allowance;
+use nodedb_expr::catalog::SessionInfo;
+use nodedb_query::restricted;
+use nodedb_query::settings::{FollowerReads, Settings, check_may_set};
 use nodedb_sql::name::fold;
 use nodedb_sql::statement::database::{Action, DatabaseStatement, StoredSetting};
 use nodedb_sql::statement::role::RoleStatement;
@@ -12,15 +17,20 @@ use nodedb_types::notice::Level;
 use nodedb_types::role::{Right, Role};
 use nodedb_types::{Collection, DatabaseId, Failure, Result, SqlState};
 
-use super::Session;
+use super::budget::Spending;
 use super::execution::{Execution, Tag};
+use super::{
+    Preparing, Session, authority, cursor, end_user, kept, shown, statistics, transaction,
+};
 use crate::catalog::Snapshot;
 use crate::catalog::object::Kind;
 use crate::ddl::{locks, statement};
 use crate::node::Worker;
-use crate::node::activity::{Activity, Origin};
+use crate::node::activity::{Activity, Origin, Recipients};
 use crate::node::cancel::Deadline;
+use crate::node::principal::{Basis, Principal};
 use crate::persist::boot;
+use crate::transaction::locks::advisory::SessionLocks;
 
 /// The settings that the database and the role give to a client. Later ones take precedence.
 fn stored_settings(catalog: &Snapshot, role: &Role) -> Vec<(String, String)> {
@@ -45,11 +55,30 @@ impl Session {
         parameters: impl IntoIterator<Item = (&'a str, &'a str)>,
         secret: Vec<u8>,
     ) -> Result<Session> {
+        let principal = Principal::unrestricted(Arc::new(role.clone()));
+        Session::open(worker, origin, &principal, parameters, secret)
+    }
+
+    /// Like [`Session::new`], for a login that may be restricted.
+    pub fn open<'a>(
+        worker: &Rc<Worker>,
+        origin: Origin,
+        principal: &Principal,
+        parameters: impl IntoIterator<Item = (&'a str, &'a str)>,
+        secret: Vec<u8>,
+    ) -> Result<Session> {
+        let (role, terms) = (&*principal.role, principal.restricted.as_deref());
         let worker = &origin
             .database
             .map_or_else(|| Ok(worker.clone()), |id| worker.with_database(id))?;
         let catalog = worker.catalog.load();
-        super::authority::may_connect(&catalog, role)?;
+        principal.check(&worker.node)?;
+        if matches!(principal.basis(), Some(Basis::Provider(own, _)) if *own != worker.database()) {
+            return Err(restricted::refused(
+                "another database than that of the auth provider",
+            ));
+        }
+        authority::may_connect(&catalog, role)?;
         let stored = origin
             .client
             .map(|_| stored_settings(&catalog, role))
@@ -57,18 +86,137 @@ impl Session {
         let mut settings: Vec<(&str, &str)> = stored
             .iter()
             .map(|(name, value)| (&**name, &**value))
+            .filter(|(name, _)| terms.is_none() || !restricted::is_identity(name))
             .collect();
         for (name, value) in parameters {
             check_may_set(name, || role.has(Right::Superuser))?;
+            terms.map_or(Ok(()), |_| restricted::check_set(name))?;
             settings.push((name, value));
         }
-        let mut session = Session::without_connect_check(worker, origin, role, settings, secret)?;
+        settings.extend(terms.and_then(|own| Some((restricted::CLAIMS, own.claims.as_deref()?))));
+        let allowance = principal.allowance(&worker.node);
+        let mut session = Session::start(worker, origin, principal, allowance, settings, secret)?;
+        if terms.is_some_and(|own| own.restriction.is_read_only) {
+            session.confine();
+        }
+        end_user::watch(&session);
         if origin.client.is_some() {
             session.check_admitted(role)?;
         }
         if worker.node.is_following() {
             session.settings.set_on_follower();
         }
+        Ok(session)
+    }
+
+    /// Creates a session without checking the role's `CONNECT` privilege. Used for a table's background work, such as
+    /// async triggers.
+    pub fn without_connect_check<'a>(
+        worker: &Rc<Worker>,
+        origin: Origin,
+        role: &Role,
+        parameters: impl IntoIterator<Item = (&'a str, &'a str)>,
+        secret: Vec<u8>,
+    ) -> Result<Session> {
+        let principal = Principal::unrestricted(Arc::new(role.clone()));
+        let allowance = principal.allowance(&worker.node);
+        Session::start(worker, origin, &principal, allowance, parameters, secret)
+    }
+
+    /// Creates and registers a session. `allowance` is its budget, if it has one.
+    pub(super) fn start<'a>(
+        worker: &Rc<Worker>,
+        origin: Origin,
+        principal: &Principal,
+        allowance: Option<Allowance>,
+        parameters: impl IntoIterator<Item = (&'a str, &'a str)>,
+        secret: Vec<u8>,
+    ) -> Result<Session> {
+        let role = &*principal.role;
+        let spending = allowance
+            .map(|own| Spending::new(own, origin))
+            .transpose()?;
+        let mut settings = Settings::new(&role.name, parameters)?;
+        if let Some(server) = origin.server {
+            settings.show_connection(server.port(), origin.encryption.is_some());
+        }
+        let node = &worker.node;
+        let claimant = principal.claimant();
+        worker.runtime.work_for(claimant);
+        settings.server = Some(node.config.settings.clone());
+        let recipients = Recipients::of(worker, origin);
+        let registered = node.sessions.enter(claimant, secret, |id| {
+            let (clock, database) = (node.clock.clone(), worker.catalog.load().database());
+            let mut activity = Activity::new(id, (role, &database), origin, clock, recipients);
+            activity.needs_login = principal.needs_login();
+            activity
+        })?;
+        if origin.client.is_some() {
+            registered.cancel.attach_to_task();
+        } else {
+            // It is registered, so `DROP DATABASE` either ends it or is seen here.
+            locks::check_not_dropped(worker)?;
+        }
+        let info = SessionInfo {
+            user: role.name.to_string(),
+            role: role.id,
+            session_user: role.name.to_string(),
+            database: worker.catalog.load().database().name.to_string(),
+            server_version: nodedb_query::settings::SERVER_VERSION.to_owned(),
+            process_id: registered.id.0 as i32,
+            style: settings.style().clone(),
+            text: settings.text().clone(),
+            path: settings.path().clone(),
+            row_security: true,
+            shows_stored_definitions: false,
+            is_replica: false,
+            system_time: None,
+            acts_for: None,
+            trusted_owners: None,
+            schema_change_us: None,
+            end_user: Default::default(),
+        };
+        let locks = SessionLocks::new(node.clone(), worker.database(), registered.id, claimant);
+        let is_read_only = node.is_following() || settings.follower_reads() != FollowerReads::Off;
+        let counted = statistics::Counted::new(worker, origin);
+        let mut session = Session {
+            worker: worker.clone(),
+            shared_settings: shown(&settings),
+            settings,
+            settings_version: 0,
+            info: Arc::new(info),
+            role: role.name.clone(),
+            definer: None,
+            login: authority::Login {
+                id: role.id,
+                name: role.name.clone(),
+                principal: principal.clone(),
+                is_of_node: false,
+                tables: Vec::new(),
+                is_exclusive: false,
+                is_read_only,
+                is_confined: false,
+                event_depth: 0,
+            },
+            registered,
+            timeout_ns: None,
+            block: transaction::Block::default(),
+            sequences: Arc::default(),
+            locks,
+            named: cursor::Named::default(),
+            at_commit: false,
+            preparing: Preparing {
+                ns: Cell::new(0),
+                policies: Cell::new(node.policy_changes.epoch()),
+                is_export: false,
+            },
+            kept: kept::Kept::new(node, claimant, counted, spending),
+            inner: Rc::default(),
+            is_pausing: false,
+        };
+        session.charge_settings(0)?;
+        session.settings_changed();
+        session.check_role()?;
         Ok(session)
     }
 
@@ -80,7 +228,9 @@ impl Session {
             node.relations.is_taken(locks::sessions_of(id)),
             node.catalogs.shared(),
         );
-        if !(catalog.role_by_id(role.id)).is_some_and(|now| now.has(Right::Login)) {
+        if !(catalog.role_by_id(role.id))
+            .is_some_and(|now| now.has(Right::Login) || !self.activity().needs_login)
+        {
             let message = format!("role \"{}\" is not permitted to log in", role.name);
             return Err(Failure::new(SqlState::InvalidAuthorization, message));
         }
@@ -165,6 +315,15 @@ impl Session {
                 catalog
                     .all_collections()
                     .any(|table| table.properties.takes_part_in_sync()),
+            ),
+            ("auth providers", catalog.auth_providers().next().is_some()),
+            (
+                "grants of restricted access",
+                catalog
+                    .all_collections()
+                    .map(|table| &table.access)
+                    .chain(catalog.all_objects().map(|own| own.header().access))
+                    .any(|access| !access.opened.is_empty()),
             ),
             ("property graphs", catalog.all_graphs().next().is_some()),
             (

@@ -13,6 +13,7 @@ use nodedb_types::limits::PADDED_BATCH_BYTES_MAX;
 use nodedb_types::row::RowView;
 use nodedb_types::{DataType, Failure, Result, budget};
 
+use super::budget::Turn;
 use super::statistics::Measurement;
 use crate::node::activity::Running;
 use crate::node::cancel::Deadline;
@@ -77,6 +78,10 @@ struct Measured {
     span: Option<Span>,
     /// The number of rows that the statement has returned so far, or has changed.
     rows: u64,
+    /// The number of rows of a result that was computed at once.
+    ready_rows: u64,
+    /// Set while the statement counts against a budget.
+    turn: Option<Turn>,
 }
 
 impl Drop for Measured {
@@ -137,20 +142,10 @@ impl Execution {
 
     /// Creates a result from batches of rows that are already computed.
     pub fn ready(columns: Arc<[ResultColumn]>, tag: Tag, batches: Vec<RecordBatch>) -> Execution {
-        Execution {
-            columns: Some(columns),
-            tag,
-            notices: Vec::new(),
-            rows: Rows::Stream(futures::stream::iter(batches.into_iter().map(Ok)).boxed_local()),
-            deadline: None,
-            running: None,
-            memory: None,
-            cursor: None,
-            rest: None,
-            padding: None,
-            is_padded: true,
-            measured: Measured::default(),
-        }
+        let mut own = Execution::row(columns, tag, None);
+        own.measured.ready_rows = batches.iter().map(|batch| batch.num_rows() as u64).sum();
+        own.rows = Rows::Stream(futures::stream::iter(batches.into_iter().map(Ok)).boxed_local());
+        own
     }
 
     /// Creates a result whose rows are produced on demand, until `deadline` stops the statement.
@@ -220,6 +215,15 @@ impl Execution {
         self
     }
 
+    /// Counts the statement against a budget until its last row. Fails with 53N01 if it has computed too many rows already.
+    pub(super) fn with_turn(mut self, turn: Option<Turn>) -> Result<Execution> {
+        if let Some(turn) = turn.filter(|_| self.has_batches()) {
+            turn.check_rows(self.measured.ready_rows)?;
+            self.measured.turn = Some(turn);
+        }
+        Ok(self)
+    }
+
     #[must_use]
     pub fn with_notices(mut self, notices: Vec<Failure>) -> Execution {
         self.notices.extend(notices);
@@ -276,6 +280,15 @@ impl Execution {
                 .try_for_each(super::row_size::check)
                 .map(|()| batch)
         });
+        let next = match (next, &self.measured.turn) {
+            (Ok(Some(batch)), Some(turn)) => {
+                let sent = self.running.as_ref().map_or(0, |own| own.rows);
+                turn.check_rows(sent + batch.num_rows() as u64)
+                    .map(|()| Some(batch))
+            }
+            (Err(failure), Some(turn)) => Err(turn.explain(failure)),
+            (next, _) => next,
+        };
         if let (Err(failure), Some(running)) = (&next, &self.running) {
             running.failed(failure);
             self.measured.statistics = None;
@@ -287,6 +300,7 @@ impl Execution {
         if !matches!(next, Ok(Some(_))) {
             self.rows = Rows::None;
             self.cursor = None;
+            self.measured.turn = None;
         }
         let batch = next?.map(|batch| self.pad_first(batch)).transpose()?;
         self.count_rows(batch.as_ref().map_or(0, RecordBatch::num_rows));

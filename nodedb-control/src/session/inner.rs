@@ -269,9 +269,7 @@ impl Session {
                 Ok(execution)
             }
             // A handler can read the detail, so it is removed here and not only for the client.
-            Err(failure) => {
-                Err(redacted(&self.catalog(), self.info.role, failure).without_position())
-            }
+            Err(failure) => Err(redacted(&self.catalog(), &self.info, failure).without_position()),
         }
     }
 

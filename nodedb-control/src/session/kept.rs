@@ -22,6 +22,7 @@ use nodedb_types::limits::{
 use nodedb_types::{DataType, Failure, Result, SqlState};
 
 use super::Session;
+use super::budget::Spending;
 use super::statistics::Counted;
 use crate::node::Node;
 
@@ -37,6 +38,7 @@ pub(super) struct Kept {
     /// For the largest size that the settings have had.
     settings: Charge,
     pub counted: Counted,
+    pub spending: Option<Rc<Spending>>,
 }
 
 /// A guard for a query that is paused in a cursor or a portal. The query counts against the session's limit of paused
@@ -97,10 +99,18 @@ impl KeptStatement {
 }
 
 impl Kept {
-    pub fn new(node: &Node, claimant: Claimant, counted: Counted) -> Kept {
+    pub fn new(
+        node: &Node,
+        claimant: Claimant,
+        counted: Counted,
+        spending: Option<Rc<Spending>>,
+    ) -> Kept {
         let all = node.memory.limit();
         let account = MemoryAccount::of(node.kept.share_of(claimant), all / KEPT_SHARE_OF_SESSION);
-        let statements = node.memory.share_of(claimant);
+        let statements = match &spending {
+            Some(own) => own.allowance.memory(&node.memory, claimant),
+            None => node.memory.share_of(claimant),
+        };
         let cursors = statements.part(all / CURSOR_SHARE_OF_SESSION);
         let account = Arc::new(account);
         Kept {
@@ -110,6 +120,7 @@ impl Kept {
             cursors,
             statements,
             counted,
+            spending,
         }
     }
 }

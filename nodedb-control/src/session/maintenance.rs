@@ -21,6 +21,7 @@ use super::Session;
 use crate::catalog::Snapshot;
 use crate::node::Worker;
 use crate::node::activity::Origin;
+use crate::node::principal::Principal;
 
 pub fn table_changed() -> Failure {
     Failure::new(SqlState::ObjectInUse, "the table was changed concurrently")
@@ -51,8 +52,9 @@ impl Session {
         let role = role.ok_or_else(table_changed)?;
         let lock_wait = RETENTION_LOCK_WAIT_MS.to_string();
         let settings = [("lock_timeout", &*lock_wait), ("search_path", "")];
-        let mut session =
-            Session::without_connect_check(worker, origin, &role, settings, Vec::new())?;
+        // The node's own work is not held to the budget of a table's owner.
+        let principal = Principal::unrestricted(role);
+        let mut session = Session::start(worker, origin, &principal, None, settings, Vec::new())?;
         session.login.is_of_node = true;
         Ok(session)
     }
@@ -119,6 +121,7 @@ impl Session {
     /// Fails if a statement uses an object that the session's settings forbid. The error is 42501 for `trusted_owners`, and
     /// 55000 for `restrict_nonsystem_relation_kind`. Imports and dumps use these settings.
     pub(super) fn check_objects(&self, bound: &Bound) -> Result<()> {
+        super::end_user::check_bound(self, bound)?;
         if self.info.trusted_owners.is_some() {
             self.catalog().check_trusted(&self.info, bound.owners())?;
         }

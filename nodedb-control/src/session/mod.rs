@@ -26,6 +26,7 @@
 //! | [`kept`] | memory that stays between statements |
 //! | `database` | admission to a database, and creating and dropping one |
 //! | [`authority`] | the current role, `SET ROLE` |
+//! | [`end_user`], [`budget`] | restricted sessions; the ceilings of a role |
 //! | `maintenance` | the sessions of background jobs |
 //! | `confined`, `trace` | sessions that can only read; the spans of statements |
 
@@ -33,6 +34,7 @@ pub mod access_token;
 mod advisory;
 pub mod authority;
 mod backup;
+pub mod budget;
 mod check;
 pub mod compute;
 mod confined;
@@ -40,6 +42,7 @@ pub mod copy;
 mod cursor;
 mod database;
 mod document;
+pub mod end_user;
 pub mod execution;
 pub mod explain;
 mod inner;
@@ -72,18 +75,16 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use nodedb_bridge::plan::GetRow;
-use nodedb_bridge::share::Claimant;
 use nodedb_expr::catalog::environment::Environment;
 use nodedb_expr::catalog::{ResultColumn, SessionInfo};
 use nodedb_planner::plan::{self, Plan, WritePlan};
 use nodedb_query::plans::{BoundVariables, Declared, Kind, Prepared};
-use nodedb_query::settings::{FollowerReads, Settings};
+use nodedb_query::settings::Settings;
 use nodedb_query::{BindContext, Bound};
 use nodedb_sql::parse::{self, Parsed, Statement};
 use nodedb_sql::statement::maintenance::Maintenance;
 use nodedb_types::limits::STATEMENT_RETRIES_MAX;
 use nodedb_types::name::SearchPath;
-use nodedb_types::role::Role;
 use nodedb_types::text::Style;
 use nodedb_types::{DataType, Failure, Result, SqlState, Value};
 use sqlparser::ast;
@@ -91,7 +92,7 @@ use sqlparser::ast;
 use crate::catalog::policy_changes::Epoch;
 use crate::catalog::{Snapshot, system};
 use crate::execute::{export, read};
-use crate::node::activity::{Activity, Origin, Recipients};
+use crate::node::activity::Activity;
 use crate::node::cancel::{self, Deadline};
 use crate::node::registry::Registered;
 use crate::node::{Counters, Worker, monitor};
@@ -148,94 +149,6 @@ struct Preparing {
 }
 
 impl Session {
-    /// Creates a session without checking the role's `CONNECT` privilege. Used for a table's background work, such as
-    /// async triggers.
-    pub fn without_connect_check<'a>(
-        worker: &Rc<Worker>,
-        origin: Origin,
-        role: &Role,
-        parameters: impl IntoIterator<Item = (&'a str, &'a str)>,
-        secret: Vec<u8>,
-    ) -> Result<Session> {
-        let mut settings = Settings::new(&role.name, parameters)?;
-        if let Some(server) = origin.server {
-            settings.show_connection(server.port(), origin.encryption.is_some());
-        }
-        let node = &worker.node;
-        let claimant = Claimant::of_role(role);
-        worker.runtime.work_for(claimant);
-        settings.server = Some(node.config.settings.clone());
-        let recipients = Recipients::of(worker, origin);
-        let registered = node.sessions.enter(claimant, secret, |id| {
-            let (clock, database) = (node.clock.clone(), worker.catalog.load().database());
-            Activity::new(id, (role, &database), origin, clock, recipients)
-        })?;
-        if origin.client.is_some() {
-            registered.cancel.attach_to_task();
-        } else {
-            // It is registered, so `DROP DATABASE` either ends it or is seen here.
-            crate::ddl::locks::check_not_dropped(worker)?;
-        }
-        let info = SessionInfo {
-            user: role.name.to_string(),
-            role: role.id,
-            session_user: role.name.to_string(),
-            database: worker.catalog.load().database().name.to_string(),
-            server_version: nodedb_query::settings::SERVER_VERSION.to_owned(),
-            process_id: registered.id.0 as i32,
-            style: settings.style().clone(),
-            text: settings.text().clone(),
-            path: settings.path().clone(),
-            row_security: true,
-            shows_stored_definitions: false,
-            is_replica: false,
-            system_time: None,
-            acts_for: None,
-            trusted_owners: None,
-            schema_change_us: None,
-        };
-        let locks = SessionLocks::new(node.clone(), worker.database(), registered.id, claimant);
-        let is_read_only = node.is_following() || settings.follower_reads() != FollowerReads::Off;
-        let mut session = Session {
-            worker: worker.clone(),
-            shared_settings: shown(&settings),
-            settings,
-            settings_version: 0,
-            info: Arc::new(info),
-            role: role.name.clone(),
-            definer: None,
-            login: authority::Login {
-                id: role.id,
-                name: role.name.clone(),
-                is_of_node: false,
-                tables: Vec::new(),
-                is_exclusive: false,
-                is_read_only,
-                is_confined: false,
-                event_depth: 0,
-            },
-            registered,
-            timeout_ns: None,
-            block: transaction::Block::default(),
-            sequences: Arc::default(),
-            locks,
-            named: cursor::Named::default(),
-            at_commit: false,
-            preparing: Preparing {
-                ns: Cell::new(0),
-                policies: Cell::new(node.policy_changes.epoch()),
-                is_export: false,
-            },
-            kept: kept::Kept::new(node, claimant, statistics::Counted::new(worker, origin)),
-            inner: Rc::default(),
-            is_pausing: false,
-        };
-        session.charge_settings(0)?;
-        session.settings_changed();
-        session.check_role()?;
-        Ok(session)
-    }
-
     /// Looks names up where the settings say, and before that among these temporary tables.
     fn look_up_in(&mut self, temporary: Option<Arc<str>>) {
         let schemas = self.settings.path().schemas.clone();
@@ -351,6 +264,7 @@ impl Session {
             Some(done) => (done.snapshot, Some(done.bound), done.memory),
             None => (self.catalog(), None, None),
         };
+        end_user::check_statement(self, &parsed)?;
         self.check_tables(&parsed, &snapshot)?;
         let catalog_version = snapshot.version();
         let (hints, uses) = (declared.hints, Cell::new(Vec::new()));
@@ -373,6 +287,7 @@ impl Session {
             path: self.info.path.clone(),
             row_security: self.info.row_security,
             is_replica: self.info.is_replica,
+            is_restricted: self.info.end_user.is_restricted,
             system_time: self.info.system_time.clone(),
             memory,
             query_id: Default::default(),
@@ -443,6 +358,7 @@ impl Session {
         if temporary::watches_commits(self)
             && matches!(prepared.kind, Kind::Bound(_))
             && prepared.writes()
+            || budget::needs_transaction(self, prepared)
         {
             self.begin_implicit();
             let run = Box::pin(self.run(prepared, parameters)).await;
@@ -459,8 +375,11 @@ impl Session {
         let mut deadline = self.deadline();
         let measurement = self.measure(prepared, &mut deadline);
         let running = self.activity().run(prepared.text(), parameters);
+        let mut turn = None;
         let read = self
             .admit(&prepared.parsed.statement)
+            .and_then(|()| budget::begin(self, &prepared.parsed.statement))
+            .map(|taken| turn = taken)
             .and_then(|()| self.row_read(prepared, prepared.values(parameters)));
         let run = match read {
             Ok(Some(RowRead {
@@ -484,7 +403,7 @@ impl Session {
             Err(failure) => Err(failure),
         };
         self.forget_preparing();
-        match run {
+        match run.and_then(|execution| execution.with_turn(turn)) {
             Ok(mut execution) => {
                 self.queue_notices(&mut execution);
                 if !self.is_in_transaction() {
@@ -493,10 +412,11 @@ impl Session {
                 Ok(execution.with_running(running).measured(measurement, span))
             }
             Err(failure) => {
+                let failure = Box::pin(budget::refusal(self, failure)).await;
                 Counters::add(&self.worker.node.counters.failures, 1);
                 running.failed(&failure);
                 span.iter_mut().for_each(|span| span.fail(&failure));
-                Err(redacted(&self.catalog(), self.info.role, failure))
+                Err(redacted(&self.catalog(), &self.info, failure))
             }
         }
     }
@@ -527,6 +447,7 @@ impl Session {
         parameters: &Arc<[Value]>,
         deadline: Deadline,
     ) -> Result<Execution> {
+        end_user::check_statement(self, &prepared.parsed)?;
         let mut prepared = prepared.clone();
         for attempt in 0.. {
             prepared = self.current(prepared).await?;
@@ -562,10 +483,8 @@ impl Session {
                     .await
                 }
                 Kind::Explain { bound, options } => {
-                    Box::pin(explain::explain(
-                        self, bound, *options, parameters, &deadline,
-                    ))
-                    .await
+                    let run = explain::explain(self, bound, *options, parameters, &deadline);
+                    Box::pin(run).await
                 }
                 Kind::Bound(bound) if bound.calls_routines() || bound.takes_locks_in_parts() => {
                     let columns = prepared.columns.clone();
@@ -635,6 +554,7 @@ impl Session {
             && prepared.path == self.info.path
             && prepared.row_security == self.info.row_security
             && prepared.is_replica == self.info.is_replica
+            && prepared.is_restricted == self.info.end_user.is_restricted
             && prepared.system_time == self.info.system_time
             && (!shows_settings || prepared.settings_version == self.settings_version())
     }

@@ -324,7 +324,7 @@ impl Session {
             .is_some_and(|transaction| transaction.deferred.has_triggers());
         if has_triggers && let Err(failure) = Box::pin(self.run_deferred(true, deadline)).await {
             self.roll_back().await;
-            return Err(redacted(&self.catalog(), self.info.role, failure));
+            return Err(redacted(&self.catalog(), &self.info, failure));
         }
         // After the triggers, which may read and create temporary tables.
         if self.at_commit
@@ -353,8 +353,7 @@ impl Session {
             None => Ok(()),
         };
         // A deferred foreign key fails here, with the values of a row.
-        let committed =
-            committed.map_err(|failure| redacted(&self.catalog(), self.info.role, failure));
+        let committed = committed.map_err(|failure| redacted(&self.catalog(), &self.info, failure));
         self.leave(committed.is_err());
         committed
     }

@@ -6,13 +6,15 @@
 //! 2. Long polls add to the debt of that role. Time in which the role has no long poll pays the debt off.
 //! 3. At [`DEBT_NS_MAX`] all tasks of the role pause, and the other tasks get many short rounds.
 //!
+//! Each end user counts as a role of its own.
+//!
 //! Superusers never pause. A role that keeps a worker busy with long polls loses a ninth of that time.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::task::Waker;
 
-use nodedb_types::RoleId;
+use nodedb_bridge::share::Claimant;
 
 /// Shorter polls are not counted, nanoseconds. The steps of ordinary statements are shorter.
 const LONG_POLL_NS: u64 = 250_000;
@@ -27,17 +29,17 @@ const DEBT_PER_PAUSE: u64 = 8;
 pub(super) struct Fairness {
     /// The database role that is charged for the worker time of the task now running. `None` if that task works for a
     /// superuser, for the node itself, or for a client that has not logged in.
-    pub role: Cell<Option<RoleId>>,
+    pub role: Cell<Option<Claimant>>,
     /// For each role with a debt, the time at which it is paid off.
-    paid_at_ns: RefCell<BTreeMap<RoleId, u64>>,
+    paid_at_ns: RefCell<BTreeMap<Claimant, u64>>,
     /// For each role that pauses, its ready tasks in their order.
-    paused: RefCell<BTreeMap<RoleId, Vec<Waker>>>,
+    paused: RefCell<BTreeMap<Claimant, Vec<Waker>>>,
 }
 
 impl Fairness {
     /// Returns whether the role is paused for using too much of the worker's time. If so, registers `task`, which
     /// [`Fairness::resume`] will wake.
-    pub fn holds(&self, role: RoleId, task: &Waker) -> bool {
+    pub fn holds(&self, role: Claimant, task: &Waker) -> bool {
         let mut paused = self.paused.borrow_mut();
         let tasks = paused.get_mut(&role);
         tasks.map(|tasks| tasks.push(task.clone())).is_some()
@@ -45,7 +47,7 @@ impl Fairness {
 
     /// Charges `role` for the time from `from_ns` to `until_ns`, during which one of its tasks ran on this worker. If the
     /// role has now exceeded its fair share, returns how many nanoseconds its tasks must pause.
-    pub fn count(&self, role: RoleId, from_ns: u64, until_ns: u64) -> Option<u64> {
+    pub fn count(&self, role: Claimant, from_ns: u64, until_ns: u64) -> Option<u64> {
         let poll_ns = until_ns.saturating_sub(from_ns);
         if poll_ns < LONG_POLL_NS {
             return None;
@@ -62,7 +64,7 @@ impl Fairness {
     }
 
     /// Wakes the tasks of a role that was paused for using more than its fair share of the worker's time.
-    pub fn resume(&self, role: RoleId) {
+    pub fn resume(&self, role: Claimant) {
         let tasks = self.paused.borrow_mut().remove(&role);
         tasks.into_iter().flatten().for_each(Waker::wake);
     }
@@ -73,7 +75,7 @@ mod tests {
     use super::*;
 
     const MS: u64 = 1_000_000;
-    const EVE: RoleId = RoleId(100);
+    const EVE: Claimant = Claimant::Role(nodedb_types::RoleId(100));
 
     /// The first pause of a role that has a poll of a millisecond in each period.
     fn first_pause(fairness: &Fairness, period_ns: u64) -> Option<u64> {
@@ -88,7 +90,10 @@ mod tests {
             first_pause(&fairness, MS),
             Some(DEBT_NS_MAX / DEBT_PER_PAUSE)
         );
-        assert!(fairness.holds(EVE, Waker::noop()) && !fairness.holds(RoleId(101), Waker::noop()));
+        assert!(
+            fairness.holds(EVE, Waker::noop())
+                && !fairness.holds(Claimant::Role(nodedb_types::RoleId(101)), Waker::noop())
+        );
         fairness.resume(EVE);
         assert!(!fairness.holds(EVE, Waker::noop()));
     }

@@ -97,7 +97,7 @@ impl Runtime for TokioRuntime {
 
     fn work_for(&self, claimant: Claimant) {
         self.fairness.role.set(match claimant {
-            Claimant::Role(role) => Some(role),
+            Claimant::Role(_) | Claimant::Subject(..) => Some(claimant),
             Claimant::Superuser | Claimant::Address(_) => None,
         });
     }

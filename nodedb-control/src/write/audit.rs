@@ -68,7 +68,7 @@ impl By {
             Value::Int8(i64::MIN + timestamp.0 as i64),
             Value::TimestampTz(self.executed_us),
             text(&info.user),
-            text(&info.session_user),
+            text(&info.end_user.author(&info.session_user)),
             client.map_or(Value::Null, |client| text(&client.ip().to_string())),
             text(self.activity.origin.protocol.name()),
             text(command),

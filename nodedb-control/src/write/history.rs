@@ -44,7 +44,7 @@ pub(super) async fn record(
     let now: Edge = [
         Value::TimestampTz(PENDING_US),
         Value::Int8(PENDING_COMMIT),
-        Value::Text(role.clone()),
+        Value::Text(context.info.end_user.author(role)),
     ];
     let never: Edge = [Value::TimestampTz(OPEN), Value::Int8(OPEN), Value::Null];
     let insert = |row: &Watched, start: &Edge, end: &Edge, version: i64| {

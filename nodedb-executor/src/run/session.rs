@@ -193,6 +193,7 @@ pub(super) fn run(
         let row = budget::scope(|| constant_row(&plan, expressions));
         return stream::once(async move { row }).boxed();
     }
+    let files = files.map(|all| all.for_query(context.account.temporary_bytes_max()));
     start(plan, context, files)
         .map(|started| match started {
             Ok(rows) => rows,

@@ -26,6 +26,7 @@ use futures::stream::BoxStream;
 use futures::{StreamExt, stream};
 use nodedb_bridge::descriptors;
 use nodedb_bridge::share::Claimant;
+use nodedb_types::role_budget::Limit;
 use nodedb_types::{Failure, SqlState};
 
 use super::error::wrap;
@@ -51,7 +52,14 @@ pub struct TemporaryFilesConfig {
 
 /// Creates the node's temporary files, such as those that queries spill to, and limits their total size.
 #[derive(Clone, Debug)]
-pub struct TemporaryFiles(Arc<Budget>);
+pub struct TemporaryFiles(Arc<Budget>, Option<Arc<QueryLimit>>);
+
+/// The bytes that the files of one query have, and the most that the budget of its role allows.
+#[derive(Debug)]
+struct QueryLimit {
+    used: AtomicU64,
+    bytes_max: u64,
+}
 
 #[derive(Debug)]
 struct Budget {
@@ -62,11 +70,25 @@ struct Budget {
 
 impl TemporaryFiles {
     pub fn new(config: TemporaryFilesConfig) -> TemporaryFiles {
-        TemporaryFiles(Arc::new(Budget {
-            config,
-            used: ByteLedger::default(),
-            written: AtomicU64::new(0),
-        }))
+        TemporaryFiles(
+            Arc::new(Budget {
+                config,
+                used: ByteLedger::default(),
+                written: AtomicU64::new(0),
+            }),
+            None,
+        )
+    }
+
+    /// Returns a handle for one query. If its files together would exceed `bytes_max`, writing fails with 53N01.
+    pub(super) fn for_query(self, bytes_max: Option<u64>) -> TemporaryFiles {
+        let limit = |bytes_max| {
+            Arc::new(QueryLimit {
+                used: AtomicU64::new(0),
+                bytes_max,
+            })
+        };
+        TemporaryFiles(self.0, self.1.or_else(|| bytes_max.map(limit)))
     }
 
     /// The current total size of the temporary files, in bytes.
@@ -107,6 +129,7 @@ impl TemporaryFiles {
             bytes: AtomicU64::new(0),
             budget: self.0.clone(),
             claimant: threads::claimant(),
+            query: self.1.clone(),
         })))
     }
 }
@@ -161,6 +184,7 @@ struct Named {
     bytes: AtomicU64,
     budget: Arc<Budget>,
     claimant: Claimant,
+    query: Option<Arc<QueryLimit>>,
 }
 
 impl Drop for Named {
@@ -170,6 +194,9 @@ impl Drop for Named {
         if deleted.map_or_else(|e| e.kind() == ErrorKind::NotFound, |()| true) {
             let bytes = *self.bytes.get_mut();
             self.budget.release(self.claimant, bytes);
+            if let Some(query) = &self.query {
+                query.used.fetch_sub(bytes, Ordering::Relaxed);
+            }
         }
     }
 }
@@ -184,8 +211,14 @@ impl TemporaryFile {
             bytes: length,
             budget,
             claimant,
+            query,
         } = &*self.0;
         let count = bytes.len() as u64;
+        if let Some(query) = query
+            && query.used.fetch_add(count, Ordering::Relaxed) + count > query.bytes_max
+        {
+            return Err(Limit::TemporaryBytes.exceeded(query.bytes_max));
+        }
         budget.charge(*claimant, count)?;
         budget.written.fetch_add(count, Ordering::Relaxed);
         let start = length.fetch_add(count, Ordering::Relaxed);

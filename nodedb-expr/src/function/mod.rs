@@ -10,6 +10,7 @@ mod accumulate;
 mod advisory;
 pub(crate) mod arithmetic;
 pub mod array;
+pub mod auth;
 pub mod bit;
 mod byte_count;
 mod bytes;

@@ -1,4 +1,4 @@
-//! The built-in functions of change streams, topics, schedules, models and sync. The session runs them, like any routine.
+//! The built-in functions of change streams, topics, schedules, models, sync and end users. The session runs them, like any routine.
 
 use std::sync::{Arc, LazyLock};
 
@@ -27,6 +27,11 @@ pub enum EventFunction {
     SyncedTables,
     SyncConflicts,
     Subscriptions,
+    AuthProviders,
+    AuthSecrets,
+    RestrictedAccess,
+    Budgets,
+    BudgetUse,
 }
 
 /// Above the ids of the other internal routines, and below those of users' objects.
@@ -36,7 +41,7 @@ const EVENT: &str = "commit_ts int8, op text, key jsonb, before jsonb, after jso
 
 /// The name, the inputs, how many of them are required, and the columns of the result. The others default to NULL.
 #[rustfmt::skip]
-const FUNCTIONS: [(&str, EventFunction, &str, usize, &str); 15] = [
+const FUNCTIONS: [(&str, EventFunction, &str, usize, &str); 20] = [
     ("ndb_stream", EventFunction::Stream, "stream text, since int8", 1, EVENT),
     ("ndb_stream_json", EventFunction::StreamJson, "stream text, since int8", 1, "commit_ts int8, key jsonb, event jsonb"),
     ("ndb_consume_stream", EventFunction::ConsumeStream, "stream text, group_name text, max_rows int8, wait interval", 2, EVENT),
@@ -67,6 +72,14 @@ const FUNCTIONS: [(&str, EventFunction, &str, usize, &str); 15] = [
          role_name text, written_at timestamptz, recorded_at timestamptz, detail text"),
     ("ndb_subscriptions", EventFunction::Subscriptions, "", 0,
         "name text, tables text, url text, enabled bool, pending int8, synced_at timestamptz, last_error text"),
+    ("ndb_auth_providers", EventFunction::AuthProviders, "", 0,
+        "name text, issuer text, audience text, jwks text, roles text[], role_claim text"),
+    ("ndb_auth_secrets", EventFunction::AuthSecrets, "", 0, "name text, secret text"),
+    ("ndb_restricted_access", EventFunction::RestrictedAccess, "", 0, "kind text, schema_name text, name text, object text"),
+    ("ndb_budgets", EventFunction::Budgets, "", 0, "role_name text, is_total bool, name text, value text"),
+    ("ndb_budget_use", EventFunction::BudgetUse, "", 0,
+        "role_name text, subject text, is_total bool, sessions int8, concurrent_statements int8, live_queries int8, \
+         memory int8, requests int8, refusals int8"),
 ];
 
 pub(super) fn parameters(list: &str, mode: Mode) -> impl Iterator<Item = Parameter> {

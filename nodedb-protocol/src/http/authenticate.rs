@@ -9,17 +9,24 @@ use axum::http::{HeaderMap, Method, StatusCode, header};
 use axum::middleware::Next;
 use axum::response::Response;
 use nodedb_control::node::activity::Origin;
+use nodedb_control::node::principal::Principal;
 use nodedb_control::node::{Node, cluster};
 use nodedb_control::persist::follower;
 use nodedb_control::session::may_connect;
+use nodedb_types::limits::BUDGET_REFUSAL_PAUSE_MS;
 use nodedb_types::role::OWNER;
-use nodedb_types::{DatabaseId, Failure, SqlState, access_token};
+use nodedb_types::role_budget::Limit;
+use nodedb_types::{DatabaseId, Failure, SqlState};
 
 use super::forwarded::is_forwarded;
 use super::listener::Certified;
 use super::{DATABASE_HEADER, Server, failed, problem, routes, sessions};
 use crate::admission::Admission;
+use crate::listener::jwt;
 use crate::login::{self, Admitted, Credentials, Demand};
+
+/// Carries the claims of the end user as whom a superuser runs a request.
+const RUN_AS_HEADER: &str = "run-as";
 
 /// The method by which a client has authenticated.
 #[derive(Clone, Copy)]
@@ -43,7 +50,7 @@ impl How {
     }
 }
 
-/// Middleware that authenticates a request. It passes the role, the [`Admitted`] login and the authentication method
+/// Middleware that authenticates a request. It passes the principal, the [`Admitted`] login and the authentication method
 /// ([`How`]) on to the handlers.
 pub(super) async fn authenticate(
     State(server): State<Server>,
@@ -80,19 +87,31 @@ pub(super) async fn authenticate(
     }
     match admit(&server, headers, origin, certified).await {
         Ok((mut login, how)) => {
-            if let Err(failure) = admission.log_in(&server.node, &login.role) {
+            if let Err(failure) = admission.count_for(&server.node, login.principal.claimant()) {
                 return failed(&failure);
             }
+            if let Some(claims) = headers.get(RUN_AS_HEADER) {
+                login.principal =
+                    match jwt::run_as(&server.node, &login.principal, claims.as_bytes()) {
+                        Ok(principal) => principal,
+                        Err(failure) => return failed(&failure),
+                    };
+            }
+            let principal = login.principal.clone();
             login.origin.database = match database_of(&server.node, headers) {
                 Ok(database) => database,
                 Err(failure) => return failed(&failure),
             };
             let known = request.extensions_mut();
             known.insert(ConnectInfo(login.origin));
-            known.insert(login.role.clone());
+            // A handler that asks for a bare role would open an unrestricted session. Without one it does not run.
+            if !principal.is_restricted() {
+                known.insert(principal.role.clone());
+            }
+            known.insert(principal.clone());
             known.insert(how);
             known.insert(login);
-            next.run(request).await
+            within_budget(&server.node, &principal, request, next).await
         }
         Err(_) if is_of_session && !headers.contains_key(header::AUTHORIZATION) => {
             next.run(request).await
@@ -107,6 +126,40 @@ pub(super) async fn authenticate(
     }
 }
 
+/// Counts a request against the budget of its principal, and runs it if that allows. Every refusal by the budget is delayed.
+async fn within_budget(
+    node: &Node,
+    principal: &Principal,
+    request: Request,
+    next: Next,
+) -> Response {
+    let Some(allowance) = principal.allowance(node) else {
+        return next.run(request).await;
+    };
+    let spent = allowance.spend(Limit::RequestsPerSecond, node.clock.time().monotonic_ns());
+    let response = match spent {
+        Ok(()) => next.run(request).await,
+        Err(failure) => failed(&failure),
+    };
+    if response.status() == StatusCode::TOO_MANY_REQUESTS {
+        allowance.note_refusal();
+        // reason: a client that ignores Retry-After must not keep the server busy.
+        tokio::time::sleep(std::time::Duration::from_millis(BUDGET_REFUSAL_PAUSE_MS)).await;
+    }
+    response
+}
+
+/// Authenticates a client by a token, for the database that its request names.
+pub(super) async fn with_token(
+    node: &Node,
+    token: &str,
+    origin: Origin,
+    headers: &HeaderMap,
+) -> Result<Principal, Failure> {
+    let database = database_of(node, headers).ok().flatten();
+    login::with_token(node, token, Origin { database, ..origin }).await
+}
+
 async fn admit(
     server: &Server,
     headers: &HeaderMap,
@@ -118,17 +171,17 @@ async fn admit(
         Err(Failure::new(SqlState::InvalidAuthorization, message).with_hint(hint))
     };
     let header = headers.get(header::AUTHORIZATION);
-    let (role, token, how) = match header.map(|header| Credentials::read(header.as_bytes())) {
+    let (principal, token, how) = match header.map(|header| Credentials::read(header.as_bytes())) {
         Some(Some(Credentials::Password {
             user: name,
             password,
         })) => {
             let role = login::with_password(node, &name, &password, origin, user).await?;
-            (role, None, How::Password)
+            (Principal::unrestricted(role), None, How::Password)
         }
         Some(Some(Credentials::Token(token))) => {
-            let role = login::with_token(node, &token, origin).await?;
-            (role, Some(access_token::hash(&token)), How::Token)
+            let principal = with_token(node, &token, origin, headers).await?;
+            (principal, Some(token), How::Token)
         }
         Some(None) => {
             return refused(
@@ -140,25 +193,27 @@ async fn admit(
             return Ok((server.sessions.resume(node, headers, origin)?, How::Session));
         }
         None => match login::demand(node, user.unwrap_or(OWNER), origin, user)? {
-            Demand::Nothing(role) => (role, None, user.map_or(How::Nothing, |_| How::Certificate)),
+            Demand::Nothing(role) => (
+                Principal::unrestricted(role),
+                None,
+                user.map_or(How::Nothing, |_| How::Certificate),
+            ),
             Demand::Password(_) => {
                 let hint = "Send a user and a password (curl -u user), or a token (Authorization: Bearer).";
                 return refused("authentication required", hint);
             }
         },
     };
-    let login = Admitted {
-        role,
-        origin,
-        certified,
-        token,
-        session: None,
-    };
+    let login = Admitted::new(principal, origin, certified, token.as_deref());
     Ok((login, how))
 }
 
 /// Creates a 401 response. `offers_basic` adds the `Basic` challenge, which makes a browser show its own login dialog.
 pub(super) fn unauthorized(failure: &Failure, offers_basic: bool) -> Response {
+    // Other credentials would not help.
+    if failure.code() == SqlState::CannotConnectNow {
+        return failed(failure);
+    }
     let mut response = problem(StatusCode::UNAUTHORIZED, failure);
     for wanted in &CHALLENGES[usize::from(!offers_basic)..] {
         let wanted = header::HeaderValue::from_static(wanted);
@@ -187,7 +242,9 @@ pub(super) fn check_connect(node: &Node, login: &Admitted) -> Result<(), Failure
     let catalog = node
         .catalogs
         .get(login.origin.database.unwrap_or(DatabaseId::DEFAULT));
-    catalog.map_or(Ok(()), |catalog| may_connect(&catalog.load(), &login.role))
+    catalog.map_or(Ok(()), |catalog| {
+        may_connect(&catalog.load(), &login.principal.role)
+    })
 }
 
 /// Marks a request that names a server on the loopback address by one of its `host_names`. It has come through a proxy.

@@ -1,6 +1,6 @@
 //! `DELETE /v1/queries/{id}` cancels the request that its client has named with the header `Query-Id`.
 //!
-//! Each role has its own names. Unlike closing the connection, this leaves the client with a reply that says whether the
+//! Each role and each end user has its own names. Unlike closing the connection, this leaves the client with a reply that says whether the
 //! request has taken effect.
 
 use std::collections::HashMap;
@@ -15,8 +15,8 @@ use axum::http::{HeaderMap, StatusCode};
 use axum::response::{IntoResponse, Response};
 use futures::task::AtomicWaker;
 use nodedb_control::node::cancel::Cancel;
-use nodedb_types::role::Role;
-use nodedb_types::{Failure, Result, RoleId, SqlState};
+use nodedb_control::node::principal::{Principal, PrincipalId};
+use nodedb_types::{Failure, Result, SqlState};
 
 use super::routes::Segment;
 use super::{Server, problem};
@@ -24,7 +24,7 @@ use super::{Server, problem};
 const HEADER: &str = "query-id";
 const NAME_BYTES_MAX: usize = 128;
 
-type Key = (RoleId, String);
+type Key = (PrincipalId, String);
 
 /// The registry of running HTTP requests that have a `Query-Id`, by which they can be cancelled. Its size is bounded,
 /// because each request occupies a connection.
@@ -63,7 +63,11 @@ impl Queries {
 
     /// Registers a request under its `Query-Id` header, if it has one. Fails with 22023 for a malformed id, and with 42710
     /// for one that is in use.
-    pub(super) fn enter(self: &Arc<Self>, role: RoleId, headers: &HeaderMap) -> Result<Named> {
+    pub(super) fn enter(
+        self: &Arc<Self>,
+        owner: PrincipalId,
+        headers: &HeaderMap,
+    ) -> Result<Named> {
         let Some(name) = headers.get(HEADER) else {
             return Ok(Named(None));
         };
@@ -74,7 +78,7 @@ impl Queries {
             );
             return Err(Failure::new(SqlState::InvalidParameterValue, message));
         }
-        let key = (role, String::from_utf8_lossy(name.as_bytes()).into_owned());
+        let key = (owner, String::from_utf8_lossy(name.as_bytes()).into_owned());
         let mut all = self.lock();
         if all.contains_key(&key) {
             let message = format!("a request with the Query-Id \"{}\" is running", key.1);
@@ -117,10 +121,10 @@ impl Named {
 
 pub(super) async fn delete(
     State(server): State<Server>,
-    Extension(role): Extension<Arc<Role>>,
+    Extension(principal): Extension<Principal>,
     Segment(name): Segment,
 ) -> Response {
-    let Some(wish) = server.queries.lock().get(&(role.id, name)).cloned() else {
+    let Some(wish) = server.queries.lock().get(&(principal.id(), name)).cloned() else {
         let failure = Failure::new(
             SqlState::UndefinedObject,
             "no request with this Query-Id is running",

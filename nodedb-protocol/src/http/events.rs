@@ -96,7 +96,7 @@ pub(super) async fn events(
     let (pieces_tx, pieces) = mpsc::channel::<Bytes>(WAITING);
     let submitted = server.pool.submit(Box::new(move |worker: Rc<Worker>| {
         Box::pin(async move {
-            let session = Session::new(&worker, login.origin, &login.role, [], Vec::new());
+            let session = Session::open(&worker, login.origin, &login.principal, [], Vec::new());
             let opened = async { Subscription::open(session?, &name, since).await };
             match opened.await {
                 Err(failure) => {
@@ -169,8 +169,15 @@ async fn send(
     let (node, shutdown) = (&worker.node, &worker.node.shutdown);
     let mut last_sent = Instant::now();
     loop {
-        // reason: a silent connection gets a heartbeat.
-        let heartbeat = tokio::time::sleep_until(last_sent + HEARTBEAT);
+        let left_ns = login
+            .principal
+            .expires_ns(node)
+            .map(|ns| ns.saturating_sub(worker.runtime.now_ns()));
+        let silence_max = left_ns.map_or(HEARTBEAT, |ns| {
+            HEARTBEAT.min(last_sent.elapsed() + Duration::from_nanos(ns))
+        });
+        // reason: a silent connection gets a heartbeat, and ends with its token.
+        let heartbeat = tokio::time::sleep_until(last_sent + silence_max);
         let next = tokio::select! {
             () = shutdown.reached(Stage::Stopping) => Err(terminated()),
             next = follower.next(heartbeat) => next,

@@ -46,6 +46,7 @@ use axum::http::{HeaderMap, StatusCode, header};
 use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
 use futures::channel::oneshot;
+use nodedb_control::node::principal::Principal;
 use nodedb_types::limits::MESSAGE_BYTES_MAX;
 use nodedb_types::role::Role;
 use nodedb_types::{Failure, SqlState};
@@ -344,7 +345,7 @@ async fn metrics(State(server): State<Server>, Extension(role): Extension<Arc<Ro
 async fn query(
     State(server): State<Server>,
     ConnectInfo(origin): ConnectInfo<Origin>,
-    Extension(role): Extension<Arc<Role>>,
+    Extension(principal): Extension<Principal>,
     RawQuery(address): RawQuery,
     headers: HeaderMap,
     Received(body): Received,
@@ -353,7 +354,7 @@ async fn query(
         Ok(body) => body,
         Err(failure) => return failed(&failure),
     };
-    let buffers = server.node.shared().buffers_of(&role);
+    let buffers = server.node.shared().buffers.of(principal.claimant());
     let mut query = match Query::read(&headers, address.as_deref(), &body, &buffers) {
         Ok(query) => query,
         Err((status, failure)) => return problem(status, &failure),
@@ -382,11 +383,11 @@ async fn query(
         ));
     }
     query.trace = trace::parent(&headers);
-    query.named = match server.queries.enter(role.id, &headers) {
+    query.named = match server.queries.enter(principal.id(), &headers) {
         Ok(named) => named,
         Err(failure) => return failed(&failure),
     };
-    let key = match key(&server, &headers, (&role, origin), shape, &body) {
+    let key = match key(&server, &headers, (&principal, origin), shape, &body) {
         Ok(key) => key,
         Err((status, failure)) => return problem(status, &failure),
     };
@@ -396,10 +397,10 @@ async fn query(
     let submitted = match headers.get(transactions::HEADER) {
         Some(token) => server
             .transactions
-            .query(token.as_bytes(), role.id, query, reply),
+            .query(token.as_bytes(), principal.id(), query, reply),
         None => server.pool.submit(Box::new(move |worker: Rc<Worker>| {
             Box::pin(async move {
-                match Session::new(&worker, origin, &role, [], Vec::new()) {
+                match Session::open(&worker, origin, &principal, [], Vec::new()) {
                     Ok(mut session) => match key {
                         Some(key) => replies::answer(&mut session, &query, &key, reply).await,
                         None => answer(&mut session, &query, reply).await,
@@ -437,7 +438,7 @@ async fn query(
 fn key(
     server: &Server,
     headers: &HeaderMap,
-    (role, origin): (&Role, Origin),
+    (principal, origin): (&Principal, Origin),
     shape: Shape,
     body: &[u8],
 ) -> Result<Option<Key>, (StatusCode, Failure)> {
@@ -457,7 +458,7 @@ fn key(
     // The same body in another database is another request.
     let database = origin.database.map(|id| id.0.to_be_bytes());
     let body = &[database.as_ref().map_or(&[][..], |id| id), body].concat();
-    let key = Key::read(header.as_bytes(), role.id, body, server.replies_kept);
+    let key = Key::read(header.as_bytes(), principal.id(), body, server.replies_kept);
     key.map(Some)
         .map_err(|failure| (StatusCode::BAD_REQUEST, failure))
 }
@@ -500,6 +501,7 @@ fn status_of(code: SqlState) -> StatusCode {
         | SqlState::DeadlockDetected
         | SqlState::InFailedTransaction
         | SqlState::SerializationFailure => StatusCode::CONFLICT,
+        SqlState::BudgetExceeded => StatusCode::TOO_MANY_REQUESTS,
         SqlState::SchemaMismatch => StatusCode::PRECONDITION_FAILED,
         SqlState::FeatureNotSupported => StatusCode::NOT_IMPLEMENTED,
         // Not 408: browsers and proxies send the request again after that, and the statement would run twice.
@@ -531,6 +533,11 @@ fn refused(status: StatusCode, refusal: &Refusal) -> Response {
     json["title"] = status.canonical_reason().unwrap_or_default().into();
     let kind = [(header::CONTENT_TYPE, "application/problem+json")];
     let mut response = (status, kind, json.to_string()).into_response();
+    if status == StatusCode::TOO_MANY_REQUESTS {
+        response
+            .headers_mut()
+            .insert(header::RETRY_AFTER, header::HeaderValue::from_static("1"));
+    }
     response.extensions_mut().insert(refusal.failure.clone());
     response
 }

@@ -1,11 +1,15 @@
 //! Cross-origin resource sharing (CORS): the sites whose pages may use the HTTP interface.
 //!
 //! There is no wildcard. On a server without a password, every request is the superuser's.
+//!
+//! Credentials are allowed only for login sessions. A browser also adds a password that it remembers and its certificate to such
+//! a request, and these must not count.
 
+use super::sessions;
 use std::str::FromStr;
 
 use axum::extract::{Request, State};
-use axum::http::{HeaderValue, Method, StatusCode, header};
+use axum::http::{HeaderMap, HeaderValue, Method, StatusCode, header};
 use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
 use nodedb_bridge::reloadable::Reloadable;
@@ -52,6 +56,13 @@ impl Origins {
         self.0.set(new.0.get());
     }
 
+    /// Returns the `Origin` header of a request, if it is one of these origins.
+    pub(super) fn of_request<'a>(&self, headers: &'a HeaderMap) -> Option<&'a HeaderValue> {
+        headers
+            .get(header::ORIGIN)
+            .filter(|origin| self.allow(origin))
+    }
+
     pub(super) fn allow(&self, origin: &HeaderValue) -> bool {
         self.0.get().iter().any(|allowed| origin == allowed)
     }
@@ -61,16 +72,27 @@ impl Origins {
 /// credentials, and adds the headers that let their pages read all replies.
 pub(super) async fn share(
     State(origins): State<Origins>,
-    request: Request,
+    mut request: Request,
     next: Next,
 ) -> Response {
     let headers = request.headers();
-    let origin = headers.get(header::ORIGIN);
-    let Some(origin) = origin.filter(|origin| origins.allow(origin)).cloned() else {
+    let Some(origin) = origins.of_request(headers).cloned() else {
         return next.run(request).await;
     };
     let is_preflight = request.method() == Method::OPTIONS
         && headers.contains_key(header::ACCESS_CONTROL_REQUEST_METHOD);
+    let asked = headers
+        .get(header::ACCESS_CONTROL_REQUEST_HEADERS)
+        .filter(|_| is_preflight)
+        .cloned();
+    let has_session = headers.contains_key(sessions::HEADER)
+        || asked
+            .as_ref()
+            .is_some_and(|all| all.to_str().is_ok_and(|all| all.contains(sessions::HEADER)));
+    let is_of_session = has_session || request.uri().path() == sessions::PATH;
+    if has_session {
+        request.headers_mut().remove(header::AUTHORIZATION);
+    }
     let mut response = match is_preflight {
         true => {
             let allowed = [
@@ -87,8 +109,16 @@ pub(super) async fn share(
     headers.insert(header::ACCESS_CONTROL_ALLOW_ORIGIN, origin);
     headers.insert(
         header::ACCESS_CONTROL_EXPOSE_HEADERS,
-        HeaderValue::from_static("*"),
+        HeaderValue::from_static(if is_of_session { "retry-after" } else { "*" }),
     );
+    if is_of_session {
+        headers.insert(
+            header::ACCESS_CONTROL_ALLOW_CREDENTIALS,
+            HeaderValue::from_static("true"),
+        );
+        // With credentials, a wildcard stands for itself.
+        headers.extend(asked.map(|names| (header::ACCESS_CONTROL_ALLOW_HEADERS, names)));
+    }
     headers.append(header::VARY, HeaderValue::from_static("origin"));
     response
 }

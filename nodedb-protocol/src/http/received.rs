@@ -8,7 +8,7 @@ use axum::body::Bytes;
 use axum::extract::{FromRequest, Request};
 use axum::http::{HeaderMap, StatusCode, header};
 use futures::StreamExt;
-use nodedb_types::role::Role;
+use nodedb_control::node::principal::Principal;
 use nodedb_types::{Failure, Result, SqlState};
 use serde::de::DeserializeOwned;
 
@@ -88,8 +88,8 @@ pub(super) fn incomplete() -> Failure {
 
 fn buffers_of(request: &Request, server: &Server) -> Arc<Buffers> {
     let shared = server.node.shared();
-    match request.extensions().get::<Arc<Role>>() {
-        Some(role) => shared.buffers_of(role),
+    match request.extensions().get::<Principal>() {
+        Some(principal) => shared.buffers.of(principal.claimant()),
         None => shared.buffers.clone(),
     }
 }

@@ -17,6 +17,7 @@ use axum::http::StatusCode;
 use futures::future::LocalBoxFuture;
 use nodedb_bridge::expression::{BatchExpression, Input, Rewrite, RowRewrite};
 use nodedb_bridge::plan::Source;
+use nodedb_control::node::principal::PrincipalId;
 use nodedb_types::limits::{REPLY_BYTES_MAX, REPLY_KEY_BYTES_MAX};
 use nodedb_types::row::{RowView, ValueRef};
 use nodedb_types::{DataType, Failure, Result, RoleId, SqlState, Value};
@@ -54,8 +55,13 @@ pub(super) struct Key {
 
 impl Key {
     /// Parses an `Idempotency-Key` header. Fails with 22023 if it is empty, too long or not printable ASCII. The key
-    /// includes `role`, so that no role gets a reply that was stored for another.
-    pub(super) fn read(header: &[u8], role: RoleId, body: &[u8], kept: Duration) -> Result<Key> {
+    /// includes `owner`, so that no role or end user gets a reply that was stored for another.
+    pub(super) fn read(
+        header: &[u8],
+        owner: PrincipalId,
+        body: &[u8],
+        kept: Duration,
+    ) -> Result<Key> {
         let name = std::str::from_utf8(header).ok();
         let name = name.filter(|n| !n.is_empty() && n.len() <= REPLY_KEY_BYTES_MAX);
         let name = name.filter(|n| n.bytes().all(|byte| (b' '..=b'~').contains(&byte)));
@@ -67,9 +73,10 @@ impl Key {
                 ),
             )
         })?;
-        let name = match role {
-            RoleId::OWNER => name.to_owned(),
-            role => format!("\n{role}\n{name}"),
+        let name = match (owner.role, owner.within) {
+            (role, Some(within)) => format!("\n{role}\n{within:x}\n{name}"),
+            (RoleId::OWNER, None) => name.to_owned(),
+            (role, None) => format!("\n{role}\n{name}"),
         };
         Ok(Key {
             name: Value::Text(name),

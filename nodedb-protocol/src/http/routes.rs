@@ -1,12 +1,15 @@
 //! The table of routes. `openapi.json` describes the same ones, and a test compares the two.
 
 use axum::Router;
+use axum::extract::Request;
 use axum::extract::{FromRequestParts, Path};
 use axum::handler::Handler;
 use axum::http::request::Parts;
 use axum::http::{HeaderMap, Method, StatusCode, header};
+use axum::middleware::{Next, from_fn};
 use axum::response::{IntoResponse, Response};
 use axum::routing::{MethodFilter, MethodRouter, get, on};
+use nodedb_control::node::principal::Principal;
 use nodedb_types::{Failure, SqlState};
 
 use super::{
@@ -76,6 +79,33 @@ fn all() -> Vec<Route> {
     ]
 }
 
+/// The routes that a restricted login can use (S4).
+const OF_RESTRICTED: [&str; 12] = [
+    "/v1/query",
+    "/v1/queries/{id}",
+    "/v1/transactions",
+    "/v1/transactions/commit",
+    "/v1/transactions/rollback",
+    sessions::PATH,
+    "/v1/streams/{name}/events",
+    "/v1/topics/{name}/messages",
+    "/v1/sync/push",
+    "/v1/sync/pull",
+    live::PATH,
+    "/mcp",
+];
+
+async fn refuse_restricted(request: Request, next: Next) -> Response {
+    let is_restricted = request
+        .extensions()
+        .get()
+        .is_some_and(Principal::is_restricted);
+    match is_restricted {
+        true => failed(&nodedb_query::restricted::refused("this resource")),
+        false => next.run(request).await,
+    }
+}
+
 /// Builds the HTTP router, with all API routes and the files of the web console.
 pub(super) fn router(server: &Server) -> Router<Server> {
     let mut router = Router::new();
@@ -88,6 +118,10 @@ pub(super) fn router(server: &Server) -> Router<Server> {
         {
             Some(tracer) => trace::traced(route.handler, tracer.clone(), route.path),
             None => route.handler,
+        };
+        let handler = match OF_RESTRICTED.contains(&route.path) {
+            true => handler,
+            false => handler.route_layer(from_fn(refuse_restricted)),
         };
         router = router.route(route.path, handler);
     }

@@ -16,6 +16,7 @@ use axum::http::{HeaderMap, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use nodedb_control::node::Node;
 use nodedb_control::node::activity::Origin;
+use nodedb_control::node::principal::Principal;
 use nodedb_control::random::random;
 use nodedb_types::role::Right;
 use nodedb_types::{DatabaseId, Failure, Result, SqlState, access_token};
@@ -39,6 +40,9 @@ const IDLE_MAX: Duration = Duration::from_secs(2 * 3600);
 const SESSIONS_MAX: usize = 10_000;
 /// Beyond this, a login ends the role's session that was used longest ago.
 const OF_ROLE_MAX: usize = 100;
+/// The sessions of all restricted logins, and those of one subject. They leave room for other logins (B2).
+const RESTRICTED_MAX: usize = SESSIONS_MAX / 4 * 3;
+const OF_SUBJECT_MAX: usize = 10;
 
 type Key = [u8; 32];
 
@@ -84,25 +88,29 @@ impl Sessions {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn begin(&self, key: Key, login: &mut Admitted, now: Instant) -> Result<()> {
+    fn begin(&self, key: Key, login: &mut Admitted, now: Instant, lasts: Duration) -> Result<()> {
         let mut all = self.lock();
         all.retain(|_, entry| !entry.is_over(now));
+        let (most, most_own) = match login.principal.is_restricted() {
+            true => (RESTRICTED_MAX, OF_SUBJECT_MAX),
+            false => (SESSIONS_MAX, OF_ROLE_MAX),
+        };
         let own = || {
             all.iter()
-                .filter(|(_, entry)| entry.login.role.id == login.role.id)
+                .filter(|(_, entry)| entry.login.principal.id() == login.principal.id())
         };
         let oldest = own()
             .min_by_key(|(_, entry)| entry.used)
             .map(|(key, _)| *key);
-        let oldest = oldest.filter(|_| own().count() >= OF_ROLE_MAX);
+        let oldest = oldest.filter(|_| own().count() >= most_own);
         if let Some(entry) = oldest.and_then(|key| all.remove(&key)) {
             entry.lifetime.end();
         }
-        if all.len() >= SESSIONS_MAX {
-            let message = format!("too many login sessions (at most {SESSIONS_MAX})");
+        if all.len() >= most {
+            let message = format!("too many login sessions (at most {most})");
             return Err(Failure::new(SqlState::TooManyConnections, message));
         }
-        let lifetime = Arc::new(Lifetime::until(now + LIFETIME));
+        let lifetime = Arc::new(Lifetime::until(now + lasts.min(LIFETIME)));
         login.session = Some(lifetime.clone());
         let entry = Entry {
             login: login.clone(),
@@ -138,9 +146,8 @@ impl Sessions {
             .with_hint("Log in again with POST /v1/session.")
         };
         let login = self.find(headers, Instant::now()).ok_or_else(ended)?;
-        let login = Admitted { origin, ..login };
-        match login.current_role(node) {
-            Ok(role) => Ok(Admitted { role, ..login }),
+        match login.clone().resumed(node, origin) {
+            Ok(login) => Ok(login),
             Err(_) => {
                 // Undoing the change of the role does not bring it back.
                 login.session.iter().for_each(|lifetime| lifetime.end());
@@ -155,12 +162,16 @@ fn described(node: &Node, login: &Admitted, how: How) -> Json {
         .catalogs
         .get(login.origin.database.unwrap_or(DatabaseId::DEFAULT));
     let mut json = json!({
-        "user": &*login.role.name,
-        "superuser": login.role.has(Right::Superuser),
+        "user": &*login.principal.role.name,
+        "superuser": login.principal.role.has(Right::Superuser),
         "authentication": how.name(),
         "database": database.map(|catalog| catalog.load().database().name.to_string()),
         "version": env!("CARGO_PKG_VERSION"),
     });
+    if login.principal.is_restricted() {
+        json["restricted"] = true.into();
+        json["subject"] = json!(login.principal.subject().map(|own| &*own.name));
+    }
     if let Some(lifetime) = &login.session {
         json["expires_in_ms"] = (lifetime.left(Instant::now()).as_millis() as u64).into();
     }
@@ -212,9 +223,22 @@ fn cookie(
     let page = headers.get(header::ORIGIN);
     let is_secure = origin.encryption.is_some()
         || page.is_some_and(|page| page.as_bytes().starts_with(b"https:"));
-    let secure = if is_secure { "; Secure" } else { "" };
+    let other = server.origins.of_request(headers);
+    let is_cross_site = other.is_some()
+        && headers
+            .get("sec-fetch-site")
+            .is_some_and(|own| own == "cross-site");
+    let attributes = match (is_cross_site, is_secure) {
+        (true, _) => "None; Secure; Partitioned",
+        (false, true) => "Strict; Secure",
+        (false, false) => "Strict",
+    };
+    // The pages of each origin have their own cookie, so they do not end each other's sessions.
+    let of_page = other.map_or_else(String::new, |own| {
+        format!("_{:x}", xxhash_rust::xxh3::xxh3_64(own.as_bytes()))
+    });
     let line = format!(
-        "{COOKIE}{port}={value}; Path=/; Max-Age={seconds}; HttpOnly; SameSite=Strict{secure}"
+        "{COOKIE}{port}{of_page}={value}; Path=/; Max-Age={seconds}; HttpOnly; SameSite={attributes}"
     );
     [(header::SET_COOKIE, line)]
 }
@@ -228,35 +252,33 @@ pub(super) async fn log_in(
     request: Request,
 ) -> Response {
     let node = &server.node;
+    // A browser presents its certificate without asking, so a page of another origin must not log in with it.
+    let certified = certified.filter(|_| server.origins.of_request(&headers).is_none());
     let read = received::json(request, &server, login::MESSAGE_BYTES_MAX);
     // reason: a client that is not known yet must not hold a connection.
-    let (role, token) = match tokio::time::timeout(login::AUTHENTICATION_TIMEOUT, read).await {
+    let (principal, token) = match tokio::time::timeout(login::AUTHENTICATION_TIMEOUT, read).await {
         Ok(Ok((Credentials::Password { user, password }, _))) => {
             let role = login::with_password(node, &user, &password, origin, certified.as_deref());
-            (role.await, None)
+            (role.await.map(Principal::unrestricted), None)
         }
         Ok(Ok((Credentials::Token { token }, _))) => {
-            let role = login::with_token(node, &token, origin).await;
-            (role, Some(access_token::hash(&token)))
+            let principal = super::authenticate::with_token(node, &token, origin, &headers).await;
+            (principal, Some(token))
         }
         Ok(Err((status, failure))) => return super::problem(status, &failure),
         Err(_) => return failed(&received::incomplete()),
     };
-    let mut login = match role {
-        Ok(role) => Admitted {
-            role,
-            origin,
-            certified,
-            token,
-            session: None,
-        },
+    let mut login = match principal {
+        Ok(principal) => Admitted::new(principal, origin, certified, token.as_deref()),
         Err(failure) => return unauthorized(&failure, false),
     };
+    let left = |ns: u64| Duration::from_nanos(ns.saturating_sub(node.clock.time().monotonic_ns()));
+    let lasts = login.principal.expires_ns(node).map_or(LIFETIME, left);
     let begun = random::<64>().and_then(|bytes| {
         let (value, token) = (hex(&bytes[..32]), hex(&bytes[32..]));
         server
             .sessions
-            .begin(key_of(&value, &token), &mut login, Instant::now())?;
+            .begin(key_of(&value, &token), &mut login, Instant::now(), lasts)?;
         Ok((value, token))
     });
     match begun {
@@ -296,15 +318,14 @@ mod tests {
 
     fn begun(sessions: &Sessions, number: usize, now: Instant) -> HeaderMap {
         let (value, token) = (format!("{number}"), "0".repeat(64));
-        let mut login = Admitted {
-            role: Arc::new(Role::owner()),
-            origin: Origin::default(),
-            certified: None,
-            token: None,
-            session: None,
-        };
+        let mut login = Admitted::new(
+            Principal::unrestricted(Arc::new(Role::owner())),
+            Origin::default(),
+            None,
+            None,
+        );
         sessions
-            .begin(key_of(&value, &token), &mut login, now)
+            .begin(key_of(&value, &token), &mut login, now, LIFETIME)
             .expect("room");
         let mut headers = HeaderMap::new();
         let cookies = format!("other=1; {COOKIE}1=x; {COOKIE}2={value}");

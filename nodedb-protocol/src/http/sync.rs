@@ -1,7 +1,6 @@
 //! `POST /v1/sync/push` and `POST /v1/sync/pull`. Each runs in a session of its own, which ends if the client goes away.
 
 use std::rc::Rc;
-use std::sync::Arc;
 
 use axum::Extension;
 use axum::extract::{ConnectInfo, Request, State};
@@ -11,12 +10,12 @@ use futures::channel::oneshot;
 use futures::future::LocalBoxFuture;
 use nodedb_control::node::Worker;
 use nodedb_control::node::activity::Origin;
+use nodedb_control::node::principal::Principal;
 use nodedb_control::session::Session;
 use nodedb_control::shutdown::{Stage, stopping};
 use nodedb_services::json_value::check_exact;
 use nodedb_services::sync;
 use nodedb_sync::{CHANGE_BYTES_MAX, PullRequest, PushRequest, to_json};
-use nodedb_types::role::Role;
 use nodedb_types::{Failure, Result, SqlState};
 use serde::de::DeserializeOwned;
 use serde_json::value::RawValue;
@@ -33,22 +32,22 @@ type Handler<T> = for<'a> fn(&'a mut Session, &'a T) -> LocalBoxFuture<'a, Resul
 pub(super) async fn push(
     State(server): State<Server>,
     ConnectInfo(origin): ConnectInfo<Origin>,
-    Extension(role): Extension<Arc<Role>>,
+    Extension(principal): Extension<Principal>,
     request: Request,
 ) -> Response {
     let push: Handler<PushRequest> =
         |session, body| Box::pin(async move { Ok(to_json(&sync::push(session, body).await?)) });
-    answer(server, (origin, role), request, push).await
+    answer(server, (origin, principal), request, push).await
 }
 
 pub(super) async fn pull(
     State(server): State<Server>,
     ConnectInfo(origin): ConnectInfo<Origin>,
-    Extension(role): Extension<Arc<Role>>,
+    Extension(principal): Extension<Principal>,
     request: Request,
 ) -> Response {
     let pull: Handler<PullRequest> = |session, body| Box::pin(sync::pull(session, body));
-    answer(server, (origin, role), request, pull).await
+    answer(server, (origin, principal), request, pull).await
 }
 
 /// Fails instead of changing a value, which as a key would name another row.
@@ -68,7 +67,7 @@ fn message<T: DeserializeOwned>(body: &RawValue) -> Result<T> {
 
 async fn answer<T: DeserializeOwned + Send + 'static>(
     server: Server,
-    (origin, role): (Origin, Arc<Role>),
+    (origin, principal): (Origin, Principal),
     request: Request,
     handler: Handler<T>,
 ) -> Response {
@@ -86,13 +85,13 @@ async fn answer<T: DeserializeOwned + Send + 'static>(
         Ok(body) => body,
         Err(failure) => return failed(&failure),
     };
-    let buffers = server.node.shared().buffers_of(&role);
+    let buffers = server.node.shared().buffers.of(principal.claimant());
     let (mut sender, reply) = oneshot::channel();
     let submitted = server.pool.submit(Box::new(move |worker: Rc<Worker>| {
         Box::pin(async move {
             let work = async {
                 handler(
-                    &mut Session::new(&worker, origin, &role, [], Vec::new())?,
+                    &mut Session::open(&worker, origin, &principal, [], Vec::new())?,
                     &body,
                 )
                 .await

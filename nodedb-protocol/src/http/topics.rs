@@ -3,14 +3,12 @@
 //!
 //! Each is a query with parameters. So transactions, `Idempotency-Key` and the forms of the reply are those of `/v1/query`.
 
-use std::sync::Arc;
-
 use axum::Extension;
 use axum::extract::{ConnectInfo, RawQuery, State};
 use axum::http::{HeaderMap, StatusCode, Uri, header};
 use axum::response::Response;
 use nodedb_control::node::activity::Origin;
-use nodedb_types::role::Role;
+use nodedb_control::node::principal::Principal;
 use nodedb_types::{Failure, Result, SqlState};
 use serde_json::{Value as Json, json};
 
@@ -74,7 +72,7 @@ fn as_query(path: &str, name: &str, body: &[u8]) -> Result<Json> {
 pub(super) async fn request(
     server: State<Server>,
     origin: ConnectInfo<Origin>,
-    role: Extension<Arc<Role>>,
+    principal: Extension<Principal>,
     Segment(name): Segment,
     uri: Uri,
     headers: HeaderMap,
@@ -88,7 +86,7 @@ pub(super) async fn request(
         );
         return problem(StatusCode::UNSUPPORTED_MEDIA_TYPE, &failure);
     }
-    let buffers = server.node.shared().buffers_of(&role);
+    let buffers = server.node.shared().buffers.of(principal.claimant());
     let query = body.and_then(|body| {
         let mut memory = BodyMemory::new(&body, &buffers);
         memory.count(&body)?;
@@ -100,5 +98,5 @@ pub(super) async fn request(
         Ok(counted.attach(query.into_bytes()))
     });
     let address = RawQuery(uri.query().map(str::to_owned));
-    super::query(server, origin, role, address, headers, Received(body)).await
+    super::query(server, origin, principal, address, headers, Received(body)).await
 }

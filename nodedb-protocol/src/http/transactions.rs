@@ -15,9 +15,9 @@ use axum::extract::{ConnectInfo, State};
 use axum::http::{HeaderMap, StatusCode};
 use axum::response::{IntoResponse, Response};
 use futures::channel::oneshot;
+use nodedb_control::node::principal::{Principal, PrincipalId};
 use nodedb_types::limits::HTTP_TRANSACTIONS_MAX;
-use nodedb_types::role::Role;
-use nodedb_types::{Failure, Result, RoleId, SqlState};
+use nodedb_types::{Failure, Result, SqlState};
 use serde_json::json;
 use tokio::sync::mpsc;
 
@@ -26,7 +26,7 @@ use super::body::Body;
 use super::received::Received;
 use super::request::Query;
 use super::{Server, failed, hex};
-use nodedb_bridge::share::{Claimant, Permit, Shares};
+use nodedb_bridge::share::{Permit, Shares};
 use nodedb_bridge::trace::SpanContext;
 use nodedb_control::node::Worker;
 use nodedb_control::node::activity::Origin;
@@ -64,8 +64,8 @@ pub(super) struct Transactions {
     shares: Shares,
 }
 
-/// Each with the role that has begun it.
-type ByToken = HashMap<Token, (RoleId, mpsc::Sender<Job>)>;
+/// Each with the principal that has begun it.
+type ByToken = HashMap<Token, (PrincipalId, mpsc::Sender<Job>)>;
 
 /// A transaction's place among the open ones, until this is dropped.
 struct Entered {
@@ -99,12 +99,12 @@ impl Transactions {
         self.by_token.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn enter(self: &Arc<Self>, role: &Role) -> Result<(Entered, mpsc::Receiver<Job>)> {
+    fn enter(self: &Arc<Self>, principal: &Principal) -> Result<(Entered, mpsc::Receiver<Job>)> {
         let token: Token = nodedb_control::random::random()?;
         let (jobs, taken) = mpsc::channel(WAITING_MAX);
         let permit = self
             .shares
-            .take(Claimant::of_role(role), HTTP_TRANSACTIONS_MAX);
+            .take(principal.claimant(), HTTP_TRANSACTIONS_MAX);
         let _permit = permit.ok_or_else(|| {
             Failure::new(
                 SqlState::TooManyConnections,
@@ -112,7 +112,7 @@ impl Transactions {
             )
             .with_detail(nodedb_bridge::share::exceeded(HTTP_TRANSACTIONS_MAX))
         })?;
-        self.lock().insert(token, (role.id, jobs));
+        self.lock().insert(token, (principal.id(), jobs));
         let all = self.clone();
         Ok((
             Entered {
@@ -124,10 +124,10 @@ impl Transactions {
         ))
     }
 
-    /// Hands a job to the transaction that a header names, and that the role has begun.
-    fn send(&self, header: &[u8], role: RoleId, job: Job) -> Result<()> {
+    /// Hands a job to the transaction that a header names, and that `owner` has begun.
+    fn send(&self, header: &[u8], owner: PrincipalId, job: Job) -> Result<()> {
         let found = read(header).and_then(|token| self.lock().get(&token).cloned());
-        let found = found.filter(|(by, _)| *by == role);
+        let found = found.filter(|(by, _)| *by == owner);
         let (_, jobs) = found.ok_or_else(unknown)?;
         jobs.try_send(job).map_err(|error| match error {
             mpsc::error::TrySendError::Full(_) => Failure::new(
@@ -144,11 +144,11 @@ impl Transactions {
     pub(super) fn query(
         &self,
         header: &[u8],
-        role: RoleId,
+        owner: PrincipalId,
         query: Query,
         body: Body,
     ) -> Result<()> {
-        self.send(header, role, Job::Query(Box::new((query, body))))
+        self.send(header, owner, Job::Query(Box::new((query, body))))
     }
 }
 
@@ -164,7 +164,7 @@ pub(super) fn ended(server: &Server) -> Failure {
 pub(super) async fn begin(
     State(server): State<Server>,
     ConnectInfo(origin): ConnectInfo<Origin>,
-    Extension(role): Extension<Arc<Role>>,
+    Extension(principal): Extension<Principal>,
     Received(body): Received,
 ) -> Response {
     if !body.is_ok_and(|body| body.is_empty()) {
@@ -172,7 +172,7 @@ pub(super) async fn begin(
             .with_hint("Use SET TRANSACTION to choose the isolation level.");
         return failed(&failure);
     }
-    let (entered, jobs) = match server.transactions.enter(&role) {
+    let (entered, jobs) = match server.transactions.enter(&principal) {
         Ok(entered) => entered,
         Err(failure) => return failed(&failure),
     };
@@ -180,7 +180,7 @@ pub(super) async fn begin(
     let (begun_tx, begun) = oneshot::channel();
     let submitted = server.pool.submit(Box::new(move |worker: Rc<Worker>| {
         Box::pin(async move {
-            let session = Session::new(&worker, origin, &role, [], Vec::new());
+            let session = Session::open(&worker, origin, &principal, [], Vec::new());
             let session = session.and_then(|mut session| {
                 session.begin_block(Modes::default())?;
                 Ok(session)
@@ -253,21 +253,26 @@ async fn serve(mut session: Session, mut jobs: mpsc::Receiver<Job>) {
 
 pub(super) async fn commit(
     State(server): State<Server>,
-    Extension(role): Extension<Arc<Role>>,
+    Extension(principal): Extension<Principal>,
     headers: HeaderMap,
 ) -> Response {
-    end(&server, &role, &headers, true).await
+    end(&server, &principal, &headers, true).await
 }
 
 pub(super) async fn rollback(
     State(server): State<Server>,
-    Extension(role): Extension<Arc<Role>>,
+    Extension(principal): Extension<Principal>,
     headers: HeaderMap,
 ) -> Response {
-    end(&server, &role, &headers, false).await
+    end(&server, &principal, &headers, false).await
 }
 
-async fn end(server: &Server, role: &Role, headers: &HeaderMap, commits: bool) -> Response {
+async fn end(
+    server: &Server,
+    principal: &Principal,
+    headers: &HeaderMap,
+    commits: bool,
+) -> Response {
     let Some(token) = headers.get(HEADER) else {
         let message = "the request names no transaction";
         let failure = Failure::new(SqlState::ProtocolViolation, message)
@@ -281,7 +286,10 @@ async fn end(server: &Server, role: &Role, headers: &HeaderMap, commits: bool) -
         trace,
         done,
     };
-    if let Err(failure) = server.transactions.send(token.as_bytes(), role.id, job) {
+    if let Err(failure) = server
+        .transactions
+        .send(token.as_bytes(), principal.id(), job)
+    {
         return failed(&failure);
     }
     match ended.await {

@@ -174,7 +174,12 @@ async fn known(node: &Node, incoming: &mut Incoming, origin: Origin) -> Result<A
         Some(Credentials::Password { user, password }) => {
             login::with_password(node, &user, &password, origin, certified).await
         }
-        Some(Credentials::Token(token)) => login::with_token(node, &token, origin).await,
+        Some(Credentials::Token(token)) => match login::with_token(node, &token, origin).await? {
+            own if own.is_restricted() => {
+                Err(nodedb_query::restricted::refused("the line protocol"))
+            }
+            own => Ok(own.role),
+        },
         None => Err(Failure::new(
             SqlState::InvalidAuthorization,
             "invalid Authorization line",

@@ -75,6 +75,11 @@ impl Admission {
     /// Counts the connection against a role's share of connections. Only the connection's first login is counted. Fails
     /// with 53300 if there are too many connections.
     pub(crate) fn log_in(&self, node: &Node, role: &Role) -> Result<()> {
+        self.count_for(node, Claimant::of_role(role))
+    }
+
+    /// Like [`Admission::log_in`], for a client that may be an end user, who has a share of its own.
+    pub(crate) fn count_for(&self, node: &Node, claimant: Claimant) -> Result<()> {
         let mut state = self.state();
         if !matches!(*state, State::Opening(_)) {
             return Ok(());
@@ -83,7 +88,7 @@ impl Admission {
         let most = (capacity(node) / 8 * 7).min(CONNECTIONS_MAX);
         let refused = || too_many_clients(most);
         let known = &node.shared().connections.known;
-        let permit = known.take(Claimant::of_role(role), most);
+        let permit = known.take(claimant, most);
         let _permit = permit.ok_or_else(refused)?;
         let before = std::mem::replace(&mut *state, State::Known { _permit });
         let stays = match before {

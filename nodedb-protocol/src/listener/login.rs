@@ -24,6 +24,7 @@ use nodedb_bridge::offload::Offload;
 use nodedb_bridge::share::Claimant;
 use nodedb_control::execute::bulk;
 use nodedb_control::node::activity::{Origin, Protocol, Via, now_us};
+use nodedb_control::node::principal::{Basis, Principal, Restricted};
 use nodedb_control::node::{Node, Worker};
 use nodedb_control::random::random;
 use nodedb_control::session::Session;
@@ -33,8 +34,10 @@ use nodedb_sql::sql;
 use nodedb_types::limits::PASSWORD_CHECKS_MAX;
 use nodedb_types::role::{OWNER, Right, Role};
 use nodedb_types::scram::{Exchange, Verifier, authenticated, is_same};
-use nodedb_types::{Failure, Result, SqlState, access_token};
+use nodedb_types::{DatabaseId, Failure, Result, SqlState, access_token};
 
+use super::jwt;
+use super::key_set::KeySets;
 use crate::admission::claimant_of;
 use crate::shared::Listening;
 
@@ -64,6 +67,7 @@ pub struct Logins {
     checks: Mutex<Option<Offload>>,
     /// The checks of one user from one address run one after the other, so they delay no other user.
     turns: Mutex<HashMap<(Claimant, String), Weak<Turn>>>,
+    pub(super) key_sets: KeySets,
 }
 
 type Turn = tokio::sync::Mutex<()>;
@@ -89,7 +93,7 @@ pub struct Asked {
     verifier: Verifier,
 }
 
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+pub(super) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
@@ -366,10 +370,29 @@ impl Drop for Guess<'_> {
     }
 }
 
-/// Authenticates a client by its access token, and returns its role. A wrong token and an expired one fail with the same
-/// 28P01.
-pub async fn with_token(node: &Node, token: &str, origin: Origin) -> Result<Arc<Role>> {
+/// Returns `origin` with the database of this name, or with the default database if there is none. A client learns that
+/// only after its login.
+pub fn in_database(node: &Node, origin: Origin, name: Option<&str>) -> Origin {
+    let database = name.and_then(|name| Some(node.catalogs.shared().database_named(name).ok()?.id));
+    Origin { database, ..origin }
+}
+
+/// Authenticates a client by an access token, or by a JSON Web Token for the database of `origin`. A wrong token and an
+/// expired one fail with the same 28P01.
+pub async fn with_token(node: &Node, token: &str, origin: Origin) -> Result<Principal> {
     check_encrypted(origin)?;
+    if access_token::is_jwt(token) {
+        // Such tokens expire all the time, so a failure does not delay the other clients of the address.
+        let verified = jwt::verify(node, token, origin.database.unwrap_or(DatabaseId::DEFAULT));
+        return Box::pin(verified).await.inspect_err(|failure| {
+            let client = origin.client.map(|client| client.to_string());
+            tracing::info!(
+                client,
+                detail = failure.detail(),
+                "a JSON Web Token was refused"
+            );
+        });
+    }
     let catalog = node.catalogs.shared();
     let role = access_token::role_of(token).and_then(|id| catalog.role_by_id(id));
     let (hash, now) = (access_token::hash(token), now_us(&node.clock));
@@ -377,7 +400,22 @@ pub async fn with_token(node: &Node, token: &str, origin: Origin) -> Result<Arc<
         && has_token(role, &hash, now)
     {
         // Without a delay, because nobody can guess a token.
-        return check(role).map(|()| role.clone());
+        check(role)?;
+        let own = role.tokens.iter().find(|own| own.fits(&hash, now));
+        let restricted = own.and_then(|own| {
+            Some(Arc::new(Restricted {
+                restriction: own.restriction.clone()?,
+                subject: None,
+                claims: None,
+                expires_us: own.valid_until,
+                basis: Basis::Token(hash),
+            }))
+        });
+        let principal = Principal {
+            role: role.clone(),
+            restricted,
+        };
+        return principal.check(node).map(|()| principal);
     }
     wait(node, origin).await;
     let user = role.as_ref().map_or("", |role| &role.name);
@@ -416,8 +454,9 @@ impl Lifetime {
 /// whether the login is still valid.
 #[derive(Clone)]
 pub struct Admitted {
-    /// The role as it was defined at the time of the login.
-    pub role: Arc<Role>,
+    /// The role whose credentials the client has sent, as it was defined then. Sessions are opened for `principal`.
+    role: Arc<Role>,
+    pub principal: Principal,
     pub origin: Origin,
     /// The user name in the client's TLS certificate, if it has presented one.
     pub certified: Option<Arc<str>>,
@@ -428,6 +467,32 @@ pub struct Admitted {
 }
 
 impl Admitted {
+    /// Records a login. `token` is the token that the client has sent, if it has.
+    pub fn new(
+        principal: Principal,
+        origin: Origin,
+        certified: Option<Arc<str>>,
+        token: Option<&str>,
+    ) -> Admitted {
+        Admitted {
+            role: principal.role.clone(),
+            principal,
+            origin,
+            certified,
+            token: token.map(access_token::hash),
+            session: None,
+        }
+    }
+
+    /// Returns the login for a later request from `origin`, with the current definition of its role. Fails with 28000 if the
+    /// login is no longer valid.
+    pub fn resumed(mut self, node: &Node, origin: Origin) -> Result<Admitted> {
+        self.origin = origin;
+        self.role = self.current_role(node)?;
+        self.principal.role = self.role.clone();
+        Ok(self)
+    }
+
     /// Checks that the login is still valid. Fails with 28000 if its credentials would now be refused.
     pub fn check(&self, node: &Node) -> Result<()> {
         self.current_role(node).map(drop)
@@ -435,7 +500,10 @@ impl Admitted {
 
     /// Returns the current catalog entry of the logged-in role. Fails with 28000 if the login is no longer valid.
     pub fn current_role(&self, node: &Node) -> Result<Arc<Role>> {
+        self.principal.check(node)?;
+        let is_end_user = matches!(self.principal.basis(), Some(Basis::Provider(..)));
         let role = match &self.token {
+            _ if is_end_user => node.catalogs.shared().role_by_id(self.role.id),
             Some(hash) => {
                 let (role, now) = (
                     node.catalogs.shared().role_by_id(self.role.id),
@@ -462,6 +530,7 @@ impl Admitted {
             None => true,
         };
         match role.filter(|role| role.id == self.role.id && goes_on(role)) {
+            Some(role) if is_end_user => Ok(role),
             Some(role) => check(&role).map(|()| role),
             None => Err(Failure::new(
                 SqlState::InvalidAuthorization,

@@ -1,6 +1,8 @@
 //! What every protocol does with a connection: admission, TLS, login, and the relay to the leader.
 
 pub(crate) mod admission;
+pub(crate) mod jwt;
+mod key_set;
 pub mod login;
 pub mod proxies;
 pub mod relay;

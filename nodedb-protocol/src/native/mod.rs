@@ -20,8 +20,10 @@ use bytes::Bytes;
 use futures::future::{Either, select};
 use nodedb_control::execute::bulk;
 use nodedb_control::node::activity::{Origin, Protocol};
+use nodedb_control::node::principal::Principal;
 use nodedb_control::node::{Counters, Worker};
 use nodedb_control::session::Session;
+use nodedb_control::session::budget;
 use nodedb_control::session::execution::{Execution, Tag};
 use nodedb_control::session::transaction::{Status, idle_in_transaction};
 use nodedb_control::shutdown::{self, FAREWELL};
@@ -29,7 +31,7 @@ use nodedb_query::plans::Prepared;
 use nodedb_sql::parse::Statement;
 use nodedb_sql::statement::transaction::Modes;
 use nodedb_types::database::DEFAULT_DATABASE;
-use nodedb_types::role::Role;
+use nodedb_types::role_budget::Limit;
 use nodedb_types::wire::{
     self, Challenge, Done, HEADER_BYTES, Header, Hello, Kind, Login, Request, Writer,
 };
@@ -177,12 +179,12 @@ impl Connection {
         worker: &Rc<Worker>,
         idle: &Cell<bool>,
     ) -> Result<(), End> {
-        let role = self.known(read, worker).await?;
-        (self.admission.log_in(&worker.node, &role)).map_err(End::Broken)?;
+        let principal = self.known(read, worker).await?;
+        (self.admission.count_for(&worker.node, principal.claimant())).map_err(End::Broken)?;
         let worker = &worker
             .in_database(self.database.as_deref().unwrap_or(DEFAULT_DATABASE))
             .map_err(End::Broken)?;
-        let session = Session::new(worker, self.origin, &role, [], Vec::new());
+        let session = Session::open(worker, self.origin, &principal, [], Vec::new());
         let mut session = session.map_err(End::Broken)?;
         session.set_exclusive(self.is_exclusive);
         Counters::add(&worker.node.counters.connections, 1);
@@ -265,7 +267,7 @@ impl Connection {
         &mut self,
         read: &mut BufReader<ReadHalf<Stream>>,
         worker: &Worker,
-    ) -> Result<Arc<Role>, End> {
+    ) -> Result<Principal, End> {
         let known = async {
             self.greet(read).await?;
             self.authenticate(read, worker).await
@@ -279,7 +281,7 @@ impl Connection {
         &mut self,
         read: &mut BufReader<ReadHalf<Stream>>,
         worker: &Worker,
-    ) -> Result<Arc<Role>, End> {
+    ) -> Result<Principal, End> {
         let (node, origin) = (&worker.node, self.origin);
         let demand = |user| login::demand(node, user, origin, self.certified.as_deref());
         let begun = login_frame(read).await?;
@@ -288,18 +290,21 @@ impl Connection {
             is_done: true,
         };
         if !begun.pass.is_empty() {
-            let role = match begun.pass.starts_with(access_token::PREFIX) {
+            let origin = login::in_database(node, origin, self.database.as_deref());
+            let is_token =
+                begun.pass.starts_with(access_token::PREFIX) || access_token::is_jwt(&begun.pass);
+            let principal = match is_token {
                 true => login::with_token(node, &begun.pass, origin).await,
-                false => login::with_pass(node, &begun.pass),
+                false => login::with_pass(node, &begun.pass).map(Principal::unrestricted),
             };
-            let role = role.map_err(End::Broken)?;
+            let principal = principal.map_err(End::Broken)?;
             self.challenge(&done(String::new())).await?;
-            return Ok(role);
+            return Ok(principal);
         }
         let asked = match demand(&begun.user).map_err(End::Broken)? {
             Demand::Nothing(role) => {
                 self.challenge(&done(String::new())).await?;
-                return Ok(role);
+                return Ok(Principal::unrestricted(role));
             }
             Demand::Password(asked) => asked,
         };
@@ -314,7 +319,7 @@ impl Connection {
         let role = asked.shown(node, answer.is_some()).await;
         let role = role.map_err(End::Broken)?;
         self.challenge(&done(answer.unwrap_or_default())).await?;
-        Ok(role)
+        Ok(Principal::unrestricted(role))
     }
 
     async fn challenge(&mut self, challenge: &Challenge) -> Result<(), End> {
@@ -387,6 +392,11 @@ impl Connection {
             data,
             _counted,
         } = decoded;
+        if let Err(failure) = admit(session, &request) {
+            return Ok(Err(Box::pin(budget::refusal(session, failure))
+                .await
+                .into()));
+        }
         session.settings.requested_accuracy = match statement::accuracy(&request) {
             Ok(accuracy) => accuracy,
             Err(failure) => return Ok(Err(failure.into())),
@@ -484,6 +494,15 @@ impl Connection {
             _ => sent,
         };
         Ok(Ok(Done { command, rows }))
+    }
+}
+
+/// Fails if the session's login has ended, or if the request exceeds its budget. The end of a transaction is not counted.
+fn admit(session: &Session, request: &Request) -> Result<()> {
+    session.principal().check(&session.worker().node)?;
+    match request {
+        Request::Commit | Request::Rollback if session.is_in_transaction() => Ok(()),
+        _ => budget::spend(session, Limit::RequestsPerSecond),
     }
 }
 

@@ -12,13 +12,13 @@ use std::sync::Arc;
 use bytes::Bytes;
 use futures::future::{Either, select};
 use nodedb_control::node::activity::{Origin, Protocol};
+use nodedb_control::node::principal::Principal;
 use nodedb_control::node::{Counters, Worker, cluster};
 use nodedb_control::persist::follower;
 use nodedb_control::session::Session;
 use nodedb_control::session::transaction::idle_in_transaction;
 use nodedb_control::shutdown::{self, FAREWELL};
 use nodedb_query::settings::FollowerReads;
-use nodedb_types::role::Role;
 use nodedb_types::scram::{BOUND_MECHANISM, MECHANISM};
 use nodedb_types::{Failure, Result, SqlState, access_token};
 
@@ -184,10 +184,13 @@ async fn start(
     } else {
         &secret[..4]
     };
-    let role = authenticate(socket, worker, origin, &parameters).await?;
-    let admitted = socket.stream.admission.log_in(&worker.node, &role);
+    let principal = authenticate(socket, worker, origin, &parameters).await?;
+    let admitted = socket
+        .stream
+        .admission
+        .count_for(&worker.node, principal.claimant());
     admitted.map_err(End::Broken)?;
-    let session = open(worker, origin, &role, &parameters, secret.to_vec());
+    let session = open(worker, origin, &principal, &parameters, secret.to_vec());
     let session = session.map_err(End::Broken)?;
     // A follower that was promoted during the login has ended only the sessions that were open by then.
     let is_promoted = |known: &Arc<cluster::Cluster>| known.role() != cluster::Role::Following;
@@ -261,20 +264,21 @@ async fn authenticate(
     worker: &Worker,
     origin: Origin,
     parameters: &[(String, String)],
-) -> Result<Arc<Role>, End> {
+) -> Result<Principal, End> {
     let user = user(parameters).map_err(End::Broken)?;
     // A role may have this name, and an ordinary password.
     if user == access_token::USER && worker.node.catalogs.shared().role(user).is_none() {
         login::check_encrypted(origin).map_err(End::Broken)?;
         reply::authentication(&mut socket.out, &Authentication::Cleartext);
         let token = frame::said(&socket.proof().await?).map_err(End::Broken)?;
-        let role = login::with_token(&worker.node, token.trim_end_matches('\0'), origin);
-        return role.await.map_err(End::Broken);
+        let origin = login::in_database(&worker.node, origin, parameter(parameters, "database"));
+        let principal = login::with_token(&worker.node, token.trim_end_matches('\0'), origin);
+        return principal.await.map_err(End::Broken);
     }
     let certified = socket.stream.certified();
     let demand = login::demand(&worker.node, user, origin, certified.as_deref());
     let asked = match demand.map_err(End::Broken)? {
-        Demand::Nothing(role) => return Ok(role),
+        Demand::Nothing(role) => return Ok(Principal::unrestricted(role)),
         Demand::Password(asked) => asked,
     };
     let certificate = socket.stream.certificate_hash().map(<[u8]>::to_vec);
@@ -303,14 +307,14 @@ async fn authenticate(
     let role = role.map_err(End::Broken)?;
     let answer = answer.unwrap_or_default();
     reply::authentication(&mut socket.out, &Authentication::Final(&answer));
-    Ok(role)
+    Ok(Principal::unrestricted(role))
 }
 
 /// Checks what the client connects to, and opens the session.
 fn open(
     worker: &Rc<Worker>,
     origin: Origin,
-    role: &Role,
+    principal: &Principal,
     parameters: &[(String, String)],
     secret: Vec<u8>,
 ) -> Result<Session> {
@@ -319,7 +323,7 @@ fn open(
     let database = of("database").filter(|d| !d.is_empty()).unwrap_or(user);
     let worker = &match worker.in_database(database) {
         // Clients name the database after their user by default. That name is no role's on a node without passwords.
-        Err(_) if database == user && *role.name != *user => worker.clone(),
+        Err(_) if database == user && *principal.role.name != *user => worker.clone(),
         found => found?,
     };
     if of("replication").is_some_and(|r| !matches!(r, "false" | "off" | "no" | "0")) {
@@ -327,7 +331,7 @@ fn open(
     }
     let settings = settings(parameters)?;
     let settings = settings.iter().map(|(n, v)| (n.as_str(), v.as_str()));
-    Session::new(worker, origin, role, settings, secret)
+    Session::open(worker, origin, principal, settings, secret)
 }
 
 /// The settings that a start-up message asks for.

@@ -11,8 +11,10 @@ use futures::FutureExt;
 use nodedb_control::node::Worker;
 use nodedb_control::node::activity::Origin;
 use nodedb_control::session::Session;
+use nodedb_control::session::budget::{limit, pace};
 use nodedb_control::write::batch::Outcome;
 use nodedb_types::role::OWNER;
+use nodedb_types::role_budget::Limit;
 use nodedb_types::{Failure, SqlState, budget};
 
 use super::blocking::{self, Blocked};
@@ -349,6 +351,11 @@ impl Client {
     /// Runs a client's Redis requests in order, and appends their replies to `out`. Stops early if a blocking command, such
     /// as `BLPOP`, has to wait.
     pub async fn answer_all(&mut self, requests: Vec<Words>, out: &mut Vec<u8>) {
+        if let Some(session) = &self.session
+            && limit(session, Limit::RequestsPerSecond).is_some()
+        {
+            Box::pin(pace(session, requests.len())).await;
+        }
         let bytes = requests.iter().map(|words| footprint(words)).sum();
         match self.hold(Held::Requests, bytes) {
             Ok(()) => self.answer_each(requests, out).await,

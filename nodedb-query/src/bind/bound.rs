@@ -117,6 +117,12 @@ impl Bound {
         self.owners.iter().map(|(owner, name)| (*owner, name))
     }
 
+    /// Whether the statement of a restricted session names no table or view, and no routines but these.
+    pub fn calls_only(&self, routines: &[nodedb_types::RelationName]) -> bool {
+        let direct = self.permitted.direct();
+        !direct.has_relations && direct.routines.iter().all(|name| routines.contains(name))
+    }
+
     /// Whether the statement calls sequence functions, and so needs [`Environment::sequences`].
     pub fn calls_sequences(&self) -> bool {
         self.calls.sequences

@@ -90,6 +90,9 @@ fn current_setting(binder: &mut Binder<'_>, arguments: &[&ast::Expr]) -> Result<
         [name, missing_ok] => (binder.expr(name)?, binder.expr(missing_ok)?),
         _ => return Err(undefined("current_setting", &[])),
     };
+    if let Some(claims) = super::end_user::setting(binder, &name)? {
+        return Ok(Some(claims));
+    }
     if super::set_config::may_change_settings(binder) {
         let arguments = vec![
             binder.coerce(name, TEXT)?,

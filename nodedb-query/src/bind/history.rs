@@ -252,7 +252,7 @@ pub(super) fn history_of(
         .scan
         .clone()
         .ok_or_else(|| Failure::internal("a history that is no scan"))?;
-    binder.reads(Relation::Table(table.clone()), &scan.columns, false);
+    binder.reads(Relation::Table(table.clone()), &scan.columns, false)?;
     binder.hide_keys(&Relation::Table(table.clone()), &scan.columns, &mut rel);
     let in_time = time_conditions(binder, &scan, versioning, versions.clone())?;
     // A moment from an outer row is an ordinary condition, which the planner makes a join of.

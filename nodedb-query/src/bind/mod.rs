@@ -42,6 +42,7 @@ mod derived;
 mod document;
 mod domain;
 mod duration;
+mod end_user;
 pub(crate) mod exclusion_index;
 mod expression;
 mod extension;
@@ -191,7 +192,7 @@ pub struct Bound {
     procedure: Option<ProcedureCall>,
     /// Expressions and columns that it was bound to.
     parts: usize,
-    _permitted: Permitted,
+    permitted: Permitted,
     /// The definitions of its enums and row types.
     _types: Vec<nodedb_types::datatype::Pin>,
 }
@@ -338,7 +339,7 @@ fn finish_statement(mut binder: Binder<'_>, parts: Parts) -> Result<Bound> {
         notifies: state.effects.notifies,
         procedure,
         parts: state.expressions + state.last_column as usize,
-        _permitted: permitted,
+        permitted,
         _types: state.rows.pins,
     })
 }

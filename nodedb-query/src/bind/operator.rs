@@ -286,6 +286,7 @@ impl Binder<'_> {
         if let Some(call) = zone::call_in_zone(self, resolved.function, &mut arguments)? {
             return Ok(call);
         }
+        super::end_user::check_function(self, resolved.function)?;
         self.statement.calls.sequences |= resolved.function.is_of_sequences();
         self.statement.calls.locks |= resolved.function.takes_locks();
         self.statement.effects.notifies |= resolved.function.notifies();

@@ -13,12 +13,19 @@ use nodedb_types::access::{Access, Authority, ObjectKind, Part, Privilege};
 use nodedb_types::schema::View;
 use nodedb_types::{Collection, Failure, RelationName, Result, RoleId};
 
+use super::end_user::{self, DirectUses};
 use super::name::{NamedColumn, NamedRelation};
 use super::select::search::own_scans;
 use super::{Binder, variable};
 
 /// Proof that the privilege check of a statement has passed.
-pub(super) struct Permitted(());
+pub(super) struct Permitted(DirectUses);
+
+impl Permitted {
+    pub(super) fn direct(&self) -> &DirectUses {
+        &self.0
+    }
+}
 
 /// Maps each owning role to the name of one object that it owns.
 pub(super) type Owners = BTreeMap<RoleId, RelationName>;
@@ -62,6 +69,7 @@ impl Relation {
 #[derive(Default)]
 pub(super) struct Permissions {
     readings: Vec<Reading>,
+    pub direct: DirectUses,
     /// The statement's column references, in binding order. They are recorded only for column privilege checks, or if
     /// `notes_names` is set. `None` stands for a reference in a table's own definition, which needs no privilege.
     pub named: Vec<Option<ColumnId>>,
@@ -140,7 +148,7 @@ impl Permissions {
                 return Err(reading.relation.denied());
             }
         }
-        Ok(Permitted(()))
+        Ok(Permitted(self.direct.clone()))
     }
 }
 
@@ -166,8 +174,13 @@ impl Binder<'_> {
     }
 
     /// Records that the statement reads a relation, for the privilege check after binding. The check ignores column
-    /// references that were bound before this call.
-    pub(super) fn reads(&mut self, relation: Relation, columns: &[ColumnId], is_written: bool) {
+    /// references that were bound before this call. Fails with 42501 if the relation is closed to a restricted session.
+    pub(super) fn reads(
+        &mut self,
+        relation: Relation,
+        columns: &[ColumnId],
+        is_written: bool,
+    ) -> Result<()> {
         if let Some(read) = &mut self.statement.permissions.read
             && self.source.view.is_none()
         {
@@ -176,8 +189,9 @@ impl Binder<'_> {
         let who = self.who();
         if matches!(&relation, Relation::Table(table) if who.unrestricted_tables.contains(&table.name))
         {
-            return;
+            return Ok(());
         }
+        end_user::check_relation(self, &relation)?;
         let allowed = relation.access().allows(ObjectKind::Table, &who);
         if !allowed.has(Privilege::Select) {
             self.statement.permissions.readings.push(Reading {
@@ -188,6 +202,7 @@ impl Binder<'_> {
                 is_written,
             });
         }
+        Ok(())
     }
 
     /// Marks the scans in `rel` whose primary key the role cannot read through `relation`. `columns` are the relation's.
@@ -246,6 +261,9 @@ impl Binder<'_> {
         how: Privilege,
         columns: &[usize],
     ) -> Result<()> {
+        if how == Privilege::Truncate && end_user::is_restricted(self) {
+            return Err(crate::restricted::refused("DELETE HISTORY"));
+        }
         let (access, who) = (&collection.access, self.who());
         if access.allows(ObjectKind::Table, &who).has(how)
             || who.unrestricted_tables.contains(&collection.name)

@@ -22,6 +22,9 @@ use super::state::OptionalDefinition;
 use super::{Binder, catalog, document, type_of};
 use crate::catalog_tables::Lookup;
 
+/// The OIDs of built-in types are below this.
+const FIRST_USER_OID: i64 = 16_384;
+
 /// Whether an expression is a string literal, or an array constructor with one among its elements.
 fn has_name_literal(e: &ast::Expr) -> bool {
     match e {
@@ -50,7 +53,7 @@ fn lookup_call(
 ) -> Expr {
     binder.pin_type(returns);
     Expr::Access {
-        function,
+        function: super::end_user::lookup_function(binder, function, returns),
         arguments,
         returns,
         lookup: catalog::shared_lookup(binder),
@@ -198,6 +201,7 @@ pub(super) fn looked_up_as(
     registry: Registry,
     must_exist: bool,
 ) -> Result<Expr> {
+    super::end_user::check_registry(binder, registry)?;
     let to = registry.data_type();
     let Expr::Unknown(Unknown::Text(name, position)) = e else {
         return match type_of(&e) {
@@ -279,7 +283,9 @@ pub(super) fn with_names(binder: &mut Binder<'_>, e: Expr) -> Expr {
         return e;
     }
     // The result of `pg_typeof` needs no catalog when the statement runs.
-    if let Some(oid) = e.constant().and_then(oid_in).filter(|_| of == REGTYPE) {
+    if let Some(oid) = e.constant().and_then(oid_in).filter(|_| of == REGTYPE)
+        && (oid < FIRST_USER_OID || !super::end_user::is_restricted(binder))
+    {
         let name = binder.context.lookup().name_of(Registry::Type, oid);
         return Expr::Constant(Registry::Type.named_value(oid, &name), of.named_form());
     }

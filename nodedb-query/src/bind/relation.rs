@@ -74,7 +74,7 @@ impl Binder<'_> {
             if let Some(scan) = &relation.scan {
                 let table = Relation::Table(collection);
                 self.hide_keys(&table, &scan.columns, &mut rel);
-                self.reads(table, &scan.columns, false);
+                self.reads(table, &scan.columns, false)?;
             }
             let rel = policy::seen(self, rel, PolicyCommand::Select)?;
             if let Some(scan) = relation
@@ -95,7 +95,7 @@ impl Binder<'_> {
             let columns: Vec<ColumnId> = relation.columns.iter().map(|c| c.id).collect();
             let view = Relation::View(view);
             self.hide_keys(&view, &columns, &mut rel);
-            self.reads(view, &columns, false);
+            self.reads(view, &columns, false)?;
             return Ok((rel, relation));
         }
         if let Some(rows) = catalog_tables::sequence_table(&relation, &self.context.catalog) {
@@ -226,6 +226,7 @@ impl Binder<'_> {
         name: String,
         alias: Option<&ast::TableAlias>,
     ) -> Result<(Rel, NamedRelation)> {
+        super::end_user::check_virtual(self, &found.name)?;
         let own = found.name.strip_prefix("pg_catalog.");
         if own.is_some_and(catalog_tables::is_secret)
             && !self.who().is_superuser
@@ -329,6 +330,9 @@ impl Binder<'_> {
             SqlState::UndefinedTable,
             format!("relation \"{shown}\" does not exist"),
         );
+        if super::end_user::is_restricted(self) {
+            return failure;
+        }
         let catalog = &self.context.catalog;
         let schema = schema_and_name(written)
             .ok()

@@ -215,6 +215,7 @@ pub(super) fn call(
     };
     if let Expr::Constant(Value::Int8(oid), _) = &sequence
         && sequence_of_oid(*oid).is_none()
+        && !super::end_user::is_restricted(binder)
         && let Some(other) = binder.context.lookup().relation(&Value::Int8(*oid))?
     {
         let message = format!("\"{}\" is not a sequence", other.name);

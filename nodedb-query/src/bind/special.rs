@@ -116,6 +116,9 @@ impl Binder<'_> {
     pub(super) fn function(&mut self, function: &ast::Function) -> Result<Expr> {
         let span = function.name.span();
         let (schema, name, _) = schema_and_name(&function.name)?;
+        if let Some(call) = super::end_user::auth_call(self, schema.as_deref(), &name, function) {
+            return Ok(call);
+        }
         if let Some(call) = self.routine_call(function)? {
             return Ok(call);
         }

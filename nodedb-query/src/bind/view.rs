@@ -130,7 +130,8 @@ pub(super) fn in_view<'a, T>(
     let lends = usize::from(!view.options.is_invoker() && !view.access.is_owned_by(&binder.who()));
     binder.statement.effects.lending_views += lends;
     // The privileges may also be lent by a view around the barrier.
-    let hides = binder.statement.effects.lending_views > 0 && view.options.is_barrier();
+    let hides =
+        binder.statement.effects.lending_views > 0 && super::end_user::is_barrier(binder, view);
     binder.statement.effects.hides_rows |= hides;
     binder.statement.effects.hiding_views += usize::from(hides);
     binder.note_owner(&view.access, &view.name);
@@ -181,10 +182,10 @@ pub(super) fn bind(
         });
     let mut relation = named(view.name.to_string(), columns.collect(), alias)?;
     relation.schema = alias.is_none().then(|| view.name.schema().to_owned());
-    if view.options.is_barrier() {
+    if super::end_user::is_barrier(binder, view) {
         binder.statement.note_barrier(&bound.rel);
     }
-    Ok(match view.options.is_barrier() {
+    Ok(match super::end_user::is_barrier(binder, view) {
         true => (bound.rel.barrier(), relation),
         false => (bound.rel, relation),
     })

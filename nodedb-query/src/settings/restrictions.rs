@@ -37,6 +37,11 @@ pub(super) fn role_names(value: &str) -> Checked {
 }
 
 impl Settings {
+    /// The setting `request.jwt.claims`, or `None` if it was never set.
+    pub fn claims(&self) -> Option<&str> {
+        self.own.get(crate::restricted::CLAIMS).map(String::as_str)
+    }
+
     /// Whether `session_replication_role` is `replica`.
     pub fn is_replica(&self) -> bool {
         self.values

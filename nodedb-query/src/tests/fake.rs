@@ -255,6 +255,7 @@ impl Db {
                 acts_for: None,
                 trusted_owners: None,
                 schema_change_us: None,
+                end_user: Default::default(),
                 session_user: "ada".to_owned(),
                 database: "nodedb".to_owned(),
                 server_version: "15.0".to_owned(),

@@ -42,6 +42,8 @@ const SPECIAL_FUNCTIONS: &[[&str; 4]] = &[
     ["rrf(ranking, … [, weights => array] [, k => n] [, depth => n])", "`double precision`", "reciprocal rank fusion of distances and text scores; the first key of `ORDER BY`, descending", "hybrid-search.md#fusion"],
     ["facet(value [, n]) OVER ()", "`jsonb`", "the counts of the values, or of the n most frequent, before `LIMIT`", "hybrid-search.md#facets"],
     ["embed(model, text)", "`vector`", "the embedding of a text", "embeddings.md"],
+    ["auth.jwt()", "`jsonb`", "the claims of the end user", "end-users.md#claims-in-sql"],
+    ["auth.uid()", "`text`", "the subject of the end user", "end-users.md#claims-in-sql"],
     ["time_bucket_gapfill(width, time [, zone] [, start, end])", "the type of `time`", "`time_bucket` that also adds the empty buckets", "time-series.md#gap-filling"],
     ["locf(value [, prev => value] [, treat_null_as_missing => boolean])", "the type of `value`", "fills an empty bucket with the previous value", "time-series.md#gap-filling"],
     ["interpolate(value)", "a number", "fills an empty bucket by linear interpolation", "time-series.md#gap-filling"],

@@ -24,6 +24,7 @@ use nodedb_bridge::runtime::until;
 use nodedb_control::catalog::stream_history::ANY_STREAM;
 use nodedb_control::node::cancel::Deadline;
 use nodedb_control::session::{Session, authority};
+use nodedb_control::session::{budget, end_user};
 use nodedb_control::shutdown::{self, Stage};
 use nodedb_query::plans::Prepared;
 use nodedb_sql::parse::{Parsed, Statement};
@@ -86,6 +87,9 @@ impl<'a> LiveQueries<'a> {
         parameters: Arc<[Value]>,
     ) -> Result<(QueryId, Update)> {
         let session = &mut *self.session;
+        end_user::check_beyond_routines(session)?;
+        session.principal().check(&session.worker().node)?;
+        let _turn = budget::wait_for(session, budget::turn).await?;
         let prepared = match &prepared.parsed.statement {
             Statement::Live(query) => {
                 let text = without_keyword(&prepared.parsed.text);
@@ -115,7 +119,8 @@ impl<'a> LiveQueries<'a> {
                         .sleep_until(query.pause_until_ns)
                         .await;
                 }
-                update => break update?,
+                Err(failure) => return Err(budget::refusal(session, failure).await),
+                Ok(update) => break update,
             }
         };
         self.keep(id, query);
@@ -167,12 +172,17 @@ impl<'a> LiveQueries<'a> {
                 }
             };
             let due_ns = self.due.first().map(|(ns, _)| *ns);
+            let due_ns = due_ns
+                .into_iter()
+                .chain(self.session.principal().expires_ns(node))
+                .min();
             deadline.guard(until(&**runtime, due_ns, news)).await?;
         }
         deadline.check()?;
         if node.shutdown.has_begun() {
             return Err(shutdown::terminated());
         }
+        self.session.principal().check(node)?;
         self.begin_round()
     }
 
@@ -211,7 +221,9 @@ impl<'a> LiveQueries<'a> {
                 continue;
             };
             match serve(self.session, &mut query, changes).await {
-                Err(failure) => return Some((id, Err(failure))),
+                Err(failure) => {
+                    return Some((id, Err(budget::refusal(self.session, failure).await)));
+                }
                 Ok(update) => {
                     self.keep(id, query);
                     if let Some(update) = update.filter(|update| !update.events.is_empty()) {
@@ -229,6 +241,7 @@ async fn serve(
     query: &mut LiveQuery,
     changes: Changes,
 ) -> Result<Option<Update>> {
+    let _turn = budget::wait_for(session, budget::turn).await?;
     let node = &session.worker().node;
     node.stream_commits
         .published(ANY_STREAM, node.clock.now())

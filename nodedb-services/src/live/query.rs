@@ -13,12 +13,14 @@ use std::sync::atomic::Ordering;
 use arrow::array::RecordBatch;
 use nodedb_bridge::account::Charge;
 use nodedb_bridge::live::{Inbox, QueryId, RowChange, Term, Watch};
+use nodedb_bridge::meter::Held;
 use nodedb_control::catalog::Published;
 use nodedb_control::catalog::policy_changes::Epoch;
 use nodedb_control::execute::compute::Computer;
 use nodedb_control::execute::read;
 use nodedb_control::node::{Counters, Node};
 use nodedb_control::session::Session;
+use nodedb_control::session::budget;
 use nodedb_control::session::execution::{self, Execution, Tag};
 use nodedb_expr::catalog::ResultColumn;
 use nodedb_planner::live::{LivePlan, RowQuery};
@@ -28,6 +30,7 @@ use nodedb_query::plans::{Kind, Prepared};
 use nodedb_sql::parse::Statement;
 use nodedb_sql::statement::transaction::{Isolation, Modes};
 use nodedb_types::limits::{LIVE_PAUSE_MS_MIN, LIVE_POLL_MS, LIVE_ROWS_MAX};
+use nodedb_types::role_budget::Limit;
 use nodedb_types::{CommitTs, Failure, Result, SqlState, Value};
 use sqlparser::ast;
 
@@ -76,6 +79,8 @@ pub(super) struct LiveQuery {
     pub pause_until_ns: u64,
     /// Whether the client's copy of the result is out of date, so that the query must run again.
     pub is_stale: bool,
+    /// The query's unit of its principal's budget.
+    _place: Option<Held>,
 }
 
 fn bound_of(prepared: &Prepared) -> Result<&Arc<Bound>> {
@@ -97,7 +102,12 @@ fn computer(session: &Session) -> Computer {
         .computer()
 }
 
-fn check_size(rows: usize) -> Result<()> {
+fn check_size(session: &Session, rows: usize) -> Result<()> {
+    if let Some(most) =
+        budget::limit(session, Limit::RowsReturned).filter(|most| rows as u64 > *most)
+    {
+        return Err(Limit::RowsReturned.exceeded(most));
+    }
     if rows <= LIVE_ROWS_MAX {
         return Ok(());
     }
@@ -160,6 +170,7 @@ impl LiveQuery {
         parameters: Arc<[Value]>,
         (id, inbox): (QueryId, &Arc<Inbox>),
     ) -> Result<LiveQuery> {
+        let _place = budget::take(session, Limit::LiveQueries)?;
         let plan = plan_of(session, &prepared, &parameters).await?;
         let hasher = Hasher {
             columns: prepared.columns.clone().unwrap_or_else(|| [].into()),
@@ -182,6 +193,7 @@ impl LiveQuery {
             policies: session.policy_epoch(),
             pause_until_ns: 0,
             is_stale: true,
+            _place,
         })
     }
 
@@ -282,7 +294,7 @@ impl LiveQuery {
         let mut memory = Charge::new(session.account());
         while let Some(batch) = execution.next().await? {
             rows += batch.num_rows();
-            check_size(rows)?;
+            check_size(session, rows)?;
             memory.add(batch.get_array_memory_size())?;
             batches.push(batch);
         }
@@ -320,7 +332,7 @@ impl LiveQuery {
             .filter_map(|key| self.result.remove(*key))
             .collect();
         events.extend(rows.into_iter().filter_map(|row| self.result.put(row)));
-        check_size(self.result.len())?;
+        check_size(session, self.result.len())?;
         let memory = Charge::new(session.account());
         self.update(session, vec![batch], events, memory).map(Some)
     }

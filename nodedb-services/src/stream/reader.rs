@@ -14,6 +14,7 @@ use nodedb_bridge::port::{StreamRequest, StreamRows, TableVersion};
 use nodedb_control::catalog::Snapshot;
 use nodedb_control::catalog::stream::{Captured, readable};
 use nodedb_control::catalog::stream_history::{ANY_STREAM, FIRST_NUMBER, History, next_number};
+use nodedb_control::session::end_user;
 use nodedb_control::session::{Session, authority};
 use nodedb_control::shutdown;
 use nodedb_types::access::{Authority, Policy};
@@ -37,6 +38,7 @@ impl Found {
     /// Looks up the tables of the change stream `name`. Fails with 42704 if there is no such stream, and with 42501 if the
     /// role may not read it.
     pub fn all(session: &Session, catalog: &Snapshot, name: &str) -> Result<Vec<Found>> {
+        end_user::check_beyond_routines(session)?;
         let who = session.who();
         let found = |Captured { stream, table }| Found {
             history: catalog.history(stream.id),

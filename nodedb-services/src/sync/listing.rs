@@ -57,7 +57,9 @@ pub(crate) fn synced_tables(listing: &Listing<'_>) -> Rows {
 /// A row may have been hidden when it had the losing value. So a role under policies sees only values that it has pushed.
 fn is_shown(listing: &Listing<'_>, table: &Collection, conflict: &Conflict) -> bool {
     let who = &listing.who;
-    let is_own = conflict.role == who.role.0 && conflict.is_pushed;
+    let is_own = conflict.role == who.role.0
+        && conflict.is_pushed
+        && super::split_stamped(&conflict.replica).1 == super::subject_key(listing.subject);
     let may_read_value = match conflict.column {
         Some(at) => {
             table
@@ -68,7 +70,7 @@ fn is_shown(listing: &Listing<'_>, table: &Collection, conflict: &Conflict) -> b
         }
         None => table.kept().all(|at| may_read(who, table, at)),
     };
-    may_read_value && (is_own || !table.policies.hold_for(&table.access, who))
+    may_read_value && (is_own || !who.is_restricted && !table.policies.hold_for(&table.access, who))
 }
 
 pub(crate) async fn conflicts(listing: &Listing<'_>) -> Result<Rows> {
@@ -97,7 +99,7 @@ pub(crate) async fn conflicts(listing: &Listing<'_>) -> Result<Rows> {
                     optional(conflict.column.map(|at| table.columns[at].name.clone())),
                     conflict.value.map_or(Value::Null, Value::Jsonb),
                     text(conflict.reason),
-                    optional(Some(conflict.replica)),
+                    optional(Some(super::split_stamped(&conflict.replica).0.to_owned())),
                     optional(
                         catalog
                             .role_by_id(RoleId(conflict.role))

@@ -26,10 +26,13 @@ mod values;
 use std::sync::Arc;
 
 use nodedb_control::session::Session;
+use nodedb_control::session::end_user;
 use nodedb_control::transaction::StatementContext;
+use nodedb_query::restricted;
 use nodedb_sql::build::Sql;
 use nodedb_sql::sql;
 use nodedb_types::access::{Authority, ObjectKind, Part, Privilege};
+use nodedb_types::role::Subject;
 use nodedb_types::{Collection, Failure, Result, SqlState};
 
 pub use pull::pull;
@@ -94,6 +97,10 @@ fn next_command(session: &Session) -> StatementContext {
 fn synced_table(session: &Session, name: &str) -> Result<Arc<Collection>> {
     let catalog = session.catalog();
     let table = catalog.require(&catalog.relation_in(name)?)?;
+    end_user::check_beyond_routines(session)?;
+    if session.info().end_user.is_restricted && !restricted::is_table_open(table, &session.who()) {
+        return Err(restricted::closed("table", &table.name));
+    }
     if table.properties.synced.is_none() {
         let message = format!("table \"{}\" is not synced", table.name);
         return Err(
@@ -102,4 +109,23 @@ fn synced_table(session: &Session, name: &str) -> Result<Arc<Collection>> {
         );
     }
     Ok(table.clone())
+}
+
+/// The text under which the state of sync stores a subject. It is empty for a login without one.
+fn subject_key(subject: Option<&Subject>) -> String {
+    subject.map_or_else(String::new, |own| format!("{:x}", own.id))
+}
+
+/// The name of a replica in stamps and conflicts: its id, and for an end user a slash and the [`subject_key`]. The id alone
+/// could pass to another subject after its ledger has expired.
+fn stamped_name(session: &Session, replica: &str) -> String {
+    match session.principal().subject() {
+        None => replica.to_owned(),
+        subject => format!("{replica}/{}", subject_key(subject)),
+    }
+}
+
+/// Splits a [`stamped_name`] into the replica's id and the [`subject_key`].
+fn split_stamped(name: &str) -> (&str, &str) {
+    name.split_once('/').unwrap_or((name, ""))
 }

@@ -84,7 +84,7 @@ async fn aside<T: Send + 'static>(
     }
 }
 
-/// A position counts only for the same role and the same subscriptions.
+/// A position counts only for the same role, claims and subscriptions.
 fn position_name(
     session: &Session,
     request: &PullRequest,
@@ -101,6 +101,8 @@ fn position_name(
         random,
         session.worker().database().0,
         session.info().role.0,
+        super::subject_key(session.principal().subject()),
+        session.info().end_user.claims.as_deref(),
         &request.replica,
         request.text,
         tables,
@@ -205,13 +207,15 @@ async fn poll(
         let due = position
             .copies
             .iter()
-            .map(|copy| due_ns(copy, catalog_version, false));
+            .map(|copy| due_ns(copy, catalog_version, false))
+            .chain(session.principal().expires_ns(node));
         let mut deadline = session.deadline();
         deadline.deadline_ns = None;
         if deadline
             .guard(until(&**runtime, due.chain([deadline_ns]).min(), news))
             .await?
             == Some(false)
+            || session.principal().check(node).is_err()
         {
             break reply;
         }

@@ -38,6 +38,8 @@ const TRANSIENT: [&str; 8] = ["25006", "40", "53", "55006", "55P03", "57", "58",
 #[derive(Serialize, Deserialize)]
 pub(super) struct Account {
     role: u32,
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    subject: String,
     /// Until then the row is not stored, so a role that can write nothing takes no space.
     has_merged: bool,
     pub ledger: Ledger,
@@ -96,7 +98,7 @@ pub async fn push(session: &mut Session, request: &PushRequest) -> Result<PushRe
         };
         session.roll_back_block().await;
         if tries == TRIES_MAX || !failure.code().code().starts_with("40") {
-            return Err(redacted(&session.catalog(), session.info().role, failure));
+            return Err(redacted(&session.catalog(), session.info(), failure));
         }
         tries += 1;
     }
@@ -113,6 +115,7 @@ fn account_key(session: &Session, replica: &str) -> Vec<u8> {
 /// Returns the stored state of a replica as the transaction sees it, or a new state if there is none.
 pub(super) async fn account_of(session: &Session, replica: &str) -> Result<Account> {
     let ((statement, _snapshot), role) = (next_command(session).snapshot(), session.info().role.0);
+    let subject = super::subject_key(session.principal().subject());
     let account = match sync::get(
         session.worker(),
         &statement,
@@ -125,12 +128,14 @@ pub(super) async fn account_of(session: &Session, replica: &str) -> Result<Accou
         Some(entry) => entry.parse()?,
         None => Account {
             role,
+            subject: subject.clone(),
             has_merged: false,
             ledger: Ledger::default(),
         },
     };
-    if account.role != role {
-        let message = format!("replica \"{replica}\" belongs to another role");
+    if account.role != role || account.subject != subject {
+        let other = if account.role == role { "user" } else { "role" };
+        let message = format!("replica \"{replica}\" belongs to another {other}");
         return Err(Failure::new(SqlState::InsufficientPrivilege, message));
     }
     Ok(account)
@@ -160,7 +165,7 @@ async fn merge_all(session: &mut Session, request: &PushRequest) -> Result<Accou
         .deferred
         .replay
         .replica
-        .replace(Some(replica.clone()));
+        .replace(Some(super::stamped_name(session, replica)));
     let stored = account.ledger.parts();
     // The oldest part expires first. The reply then tells the replica to begin again.
     if stored > 0
@@ -234,7 +239,7 @@ async fn take_part(
     match done {
         Err(failure) if is_transient(&failure) => return Err(failure),
         Err(failure) => {
-            let failure = redacted(&session.catalog(), session.info().role, failure);
+            let failure = redacted(&session.catalog(), session.info(), failure);
             ledger.refuse(Refusal {
                 number: last.transaction(),
                 code: failure.sqlstate().to_owned(),
@@ -311,6 +316,7 @@ async fn replay(
 }
 
 async fn merge_part(session: &mut Session, replica: &str, part: &Part<'_>) -> Result<()> {
+    let replica = &super::stamped_name(session, replica);
     for change in part.changes.iter() {
         Box::pin(change::merge_change(
             session,

@@ -1,20 +1,21 @@
 //! `CREATE TOKEN`, `DROP TOKEN` and `SHOW TOKENS`.
 
-use sqlparser::ast::Ident;
+use sqlparser::ast::{Ident, ObjectName};
 use sqlparser::parser::Parser;
 
 use super::Statement;
 use crate::grammar::{Grammar, ParseResult};
-use crate::print::{Literal, Print, Printer, clause, when};
+use crate::print::{Literal, Print, Printer, clause, items, when};
 
 /// A statement about access tokens. If it names no role, it applies to the session's role.
 #[derive(Debug, Clone, PartialEq)]
 pub enum TokenStatement {
-    /// `CREATE TOKEN name [FOR role] VALID FOR 'interval'`.
+    /// `CREATE TOKEN name [FOR role] VALID FOR 'interval' [RESTRICTED …]`.
     Create {
         name: Ident,
         role: Option<Ident>,
         valid_for: String,
+        restricted: Option<Restricted>,
     },
     /// `DROP TOKEN [IF EXISTS] name [FOR role]`: deletes an access token.
     Drop {
@@ -24,6 +25,13 @@ pub enum TokenStatement {
     },
     /// `SHOW TOKENS`: lists access tokens.
     Show,
+}
+
+/// The clause `RESTRICTED [READ ONLY] [ROUTINES (name, …)]` of `CREATE TOKEN`.
+#[derive(Debug, Clone, PartialEq)]
+pub struct Restricted {
+    pub is_read_only: bool,
+    pub routines: Vec<ObjectName>,
 }
 
 impl From<TokenStatement> for Statement {
@@ -40,8 +48,21 @@ pub(super) fn create(parser: &mut Parser) -> ParseResult<Statement> {
         name,
         role,
         valid_for: parser.string()?,
+        restricted: parser.after("restricted", restricted)?,
     }
     .into())
+}
+
+fn restricted(parser: &mut Parser) -> ParseResult<Restricted> {
+    let is_read_only = parser.eat("read only");
+    let routines = match parser.eat("routines") {
+        true => parser.in_parentheses(|parser| parser.list(Grammar::qualified_name))?,
+        false => Vec::new(),
+    };
+    Ok(Restricted {
+        is_read_only,
+        routines,
+    })
 }
 
 pub(super) fn drop(parser: &mut Parser) -> ParseResult<Statement> {
@@ -67,6 +88,7 @@ impl Print for TokenStatement {
                 name,
                 role,
                 valid_for,
+                restricted,
             } => {
                 out.put((
                     "CREATE TOKEN ",
@@ -75,6 +97,7 @@ impl Print for TokenStatement {
                     " VALID FOR ",
                     Literal(valid_for),
                 ));
+                out.put(clause(" ", restricted));
             }
             TokenStatement::Drop {
                 name,
@@ -90,5 +113,12 @@ impl Print for TokenStatement {
             }
             TokenStatement::Show => out.put("SHOW TOKENS"),
         }
+    }
+}
+
+impl Print for Restricted {
+    fn print(&self, out: &mut Printer<'_>) {
+        out.put(("RESTRICTED", when(self.is_read_only, " READ ONLY")));
+        out.put(items(" ROUTINES (", &self.routines, ")"));
     }
 }

@@ -194,7 +194,7 @@ const ROUTINE_PLURALS: [(&str, Option<RoutineKind>); 3] = [
     ("ALL ROUTINES IN SCHEMA", None),
 ];
 
-fn objects(parser: &mut Parser) -> ParseResult<Objects> {
+pub(super) fn objects(parser: &mut Parser) -> ParseResult<Objects> {
     let names = |parser: &mut Parser| parser.list(Grammar::qualified_name);
     let idents = |parser: &mut Parser| parser.list(Grammar::name);
     if let Some(kind) = parser.choose(&ROUTINE_PLURALS) {

@@ -19,6 +19,7 @@ pub mod create_extension;
 pub mod cursor;
 mod data;
 pub mod database;
+pub mod end_user;
 pub mod grant;
 pub mod index;
 pub mod maintenance;

@@ -166,7 +166,9 @@ fn statements(text: &str) -> Result<Vec<Parsed>> {
                     if matches!(
                         **change,
                         SchemaStatement::Role(_)
-                            | SchemaStatement::Object(ObjectStatement::Webhook(_))
+                            | SchemaStatement::Object(
+                                ObjectStatement::Webhook(_) | ObjectStatement::EndUser(_)
+                            )
                     ) =>
                 {
                     without_secrets(own).into()
@@ -402,7 +404,10 @@ pub fn without_secrets(text: &str) -> Cow<'_, str> {
     match of_webhook
         .chain(of_model)
         .chain(of_subscription)
-        .chain([key])
+        .chain([
+            key,
+            statement_on("auth").and_then(|about| find(about, "secret")),
+        ])
         .chain([password, find(0, "whsec_")])
         .flatten()
         .min()

@@ -123,6 +123,9 @@ pub(super) fn alter(parser: &mut Parser) -> ParseResult<Statement> {
     if let Some(to) = parser.after("rename to", Grammar::name)? {
         return Ok(SchemaStatement::Role(RoleStatement::Rename { name, to }).into());
     }
+    if parser.sees("budget") || parser.sees("total budget") {
+        return super::end_user::budget(parser, name);
+    }
     let database = parser.after("in database", Grammar::name)?;
     match stored_setting(parser)? {
         Some(setting) => {

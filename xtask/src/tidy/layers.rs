@@ -16,7 +16,7 @@ const ORDERS: &[(&str, &str)] = &[
     (
         "nodedb-bridge",
         "clock cron examined expression ffi flag key_operation latency outbound reloadable report schedule set_aside share space \
-         runtime upcall account descriptors op threads trace wake event live offload plan port reply request wiring",
+         runtime upcall account meter descriptors op threads trace wake event live offload plan port reply request wiring",
     ),
     (
         "nodedb-cli",
@@ -25,7 +25,7 @@ const ORDERS: &[(&str, &str)] = &[
     ),
     (
         "nodedb-client",
-        "address verifier query target connection live servers channel cell copy fetch search topic \
+        "address verifier query target connection servers live channel cell copy fetch search topic \
          transaction typed url",
     ),
     (
@@ -66,7 +66,7 @@ const ORDERS: &[(&str, &str)] = &[
     ),
     (
         "nodedb-query",
-        "copy settings context catalog_tables bind plans",
+        "copy restricted settings context catalog_tables bind plans",
     ),
     (
         "nodedb-server",
@@ -76,7 +76,7 @@ const ORDERS: &[(&str, &str)] = &[
     (
         "nodedb-services",
         "analyze stream topic group live consumer trigger webhook embedding view supervisor schedule \
-         retention listing json_value sync functions statements",
+         retention listing end_users json_value sync functions statements",
     ),
     (
         "nodedb-sql",
@@ -87,7 +87,7 @@ const ORDERS: &[(&str, &str)] = &[
     (
         "nodedb-types",
         "comment id limits name quote simd sqlstate threshold yield_point access failure acl \
-         budget database datetime delimited notice scram access_token geo numeric role value \
+         budget database datetime delimited notice scram access_token geo numeric role_budget role value \
          arrow_map audit schema sequence wire",
     ),
     ("xtask", "dist header soak tidy"),

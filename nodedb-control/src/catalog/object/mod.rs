@@ -11,6 +11,7 @@
 //! | `source` | the SQL text of the definition, such as a view's query |
 //! | `definition` | `kind`, `database`, the owner and privileges, and what the kind adds |
 
+mod auth_provider;
 mod collation;
 mod configuration;
 mod entry;
@@ -44,6 +45,7 @@ use super::system::{corrupt, json_of, jsonb, text};
 use super::webhook::Webhook;
 use super::{Snapshot, access};
 
+pub use auth_provider::AuthProvider;
 pub use entry::{Namespace, OnDrop, Ownership, Rules};
 pub use routine::KeyedRoutine;
 
@@ -144,6 +146,7 @@ kinds! {
     Collation(nodedb_expr::collation::UserCollation) = collation::ENTRY,
     /// A text search configuration.
     Configuration(nodedb_expr::text_search::configuration::UserConfiguration) = configuration::ENTRY,
+    AuthProvider(AuthProvider) = auth_provider::ENTRY,
 }
 
 impl Kind {

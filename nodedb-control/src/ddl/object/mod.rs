@@ -3,6 +3,7 @@
 mod called;
 pub mod collation;
 pub mod configuration;
+pub(super) mod end_user;
 pub mod extension;
 pub mod group;
 pub(super) mod indirect;
@@ -42,6 +43,7 @@ pub(super) async fn run(
         ObjectStatement::Group(own) => Box::pin(group::run(ddl, own, stop)).await,
         ObjectStatement::Webhook(own) => Box::pin(webhook::run(ddl, own, stop)).await,
         ObjectStatement::Model(own) => Box::pin(model::run(ddl, own, stop)).await,
+        ObjectStatement::EndUser(own) => Box::pin(end_user::run(ddl, own, stop)).await,
         ObjectStatement::Schedule(own) => Box::pin(schedule::run(ddl, own, stop)).await,
         ObjectStatement::Graph(own) => Box::pin(property_graph::run(ddl, own, stop)).await,
         ObjectStatement::Collation(own) => Box::pin(collation::run(ddl, own, stop)).await,

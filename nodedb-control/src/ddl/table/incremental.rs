@@ -176,6 +176,7 @@ fn bind(
         acts_for: None,
         trusted_owners: None,
         schema_change_us: None,
+        end_user: Default::default(),
     };
     let context = BindContext {
         catalog: Arc::new(SessionCatalog {

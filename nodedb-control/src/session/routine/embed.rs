@@ -5,11 +5,13 @@ use std::sync::Arc;
 
 use nodedb_bridge::account::Charge;
 use nodedb_types::limits::{CONSUMER_BACKOFF_MS_MIN, EMBED_ATTEMPTS};
+use nodedb_types::role_budget::Limit;
 use nodedb_types::{Result, Value};
 
 use crate::catalog::model::Model;
 use crate::node::model::Embedder;
 use crate::session::Session;
+use crate::session::budget;
 
 /// `embed()` fails instead of waiting longer than this for an endpoint that has sent `Retry-After`.
 const PAUSE_MS_MAX: u64 = 5_000;
@@ -36,7 +38,14 @@ pub(crate) async fn embed(session: &Session, model: &str, text: &str) -> Result<
         return Ok(Value::Null);
     }
     let mut calls = session.inner.model_calls.take();
-    let of = Some((session.inner.statement_start_us(), model.clone()));
+    // Where calls are limited, a live search must not pay for its text again in each run.
+    let is_limited = budget::limit(session, Limit::ModelCallsPerMinute).is_some();
+    let start_us = if is_limited {
+        0
+    } else {
+        session.inner.statement_start_us()
+    };
+    let of = Some((start_us, model.clone()));
     if calls.of != of
         || calls
             .memory
@@ -46,6 +55,7 @@ pub(crate) async fn embed(session: &Session, model: &str, text: &str) -> Result<
         (calls.of, calls.vectors, calls.memory) = (of, HashMap::new(), None);
     }
     if !calls.vectors.contains_key(text) {
+        budget::spend(session, Limit::ModelCallsPerMinute)?;
         let vector = embed_with_retries(session, &mut calls.embedder, &model, text).await?;
         let memory = calls
             .memory

@@ -120,7 +120,7 @@ pub(super) async fn post(
     headers: HeaderMap,
     Received(body): Received,
 ) -> Response {
-    let buffers = server.node.shared().buffers_of(&login.role);
+    let buffers = server.node.shared().buffers.of(login.principal.claimant());
     let query = match body {
         Ok(body) => Query::read(&headers, address.as_deref(), &body, &buffers),
         Err(failure) => return failed(&failure),
@@ -165,7 +165,8 @@ async fn events(server: &Server, login: Admitted, statement: Text, options: Quer
         Box::pin(async move {
             let mut begun = Some(begun_tx);
             let sent = async {
-                let mut session = Session::new(&worker, login.origin, &login.role, [], Vec::new())?;
+                let mut session =
+                    Session::open(&worker, login.origin, &login.principal, [], Vec::new())?;
                 // A function that claims to be stable could have effects.
                 session.confine();
                 if let Some(schema) = &options.schema {

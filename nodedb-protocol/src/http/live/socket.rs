@@ -19,6 +19,7 @@ use hyper_util::rt::TokioIo;
 use nodedb_bridge::live::QueryId;
 use nodedb_control::node::{Node, Worker};
 use nodedb_control::session::Session;
+use nodedb_control::session::budget;
 use nodedb_control::shutdown::{FAREWELL, Stage, stopping, terminated};
 use nodedb_services::live::{LiveQueries, Update};
 use nodedb_types::{Failure, Result, SqlState};
@@ -72,7 +73,7 @@ pub(super) async fn upgrade(server: &Server, login: Admitted, mut request: Reque
     let (opened_tx, opened) = oneshot::channel::<Result<()>>();
     let submitted = server.pool.submit(Box::new(move |worker: Rc<Worker>| {
         Box::pin(async move {
-            let session = Session::new(&worker, login.origin, &login.role, [], Vec::new());
+            let session = Session::open(&worker, login.origin, &login.principal, [], Vec::new());
             let opened = session.as_ref().map(drop).map_err(Failure::clone);
             if let (Ok(()), Ok(session)) = (opened_tx.send(opened), session)
                 && let Ok(upgraded) = upgraded.await
@@ -108,7 +109,7 @@ async fn serve(mut session: Session, login: &Admitted, upgraded: Upgraded) {
         let mut connection = Connection {
             socket: &mut socket,
             node: &node,
-            buffers: node.shared().buffers_of(&login.role),
+            buffers: node.shared().buffers.of(login.principal.claimant()),
             live: LiveQueries::new(&mut session)?,
             ids: HashMap::new(),
             names: HashMap::new(),
@@ -210,6 +211,7 @@ impl Connection<'_> {
                     None
                 }
             };
+            budget::pace(self.live.session(), usize::from(message.is_some())).await;
             login.check(self.node)?;
             match message {
                 Some(Message::Text(text)) => self.obey(Command::read(&text)?).await?,

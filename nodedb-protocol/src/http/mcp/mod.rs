@@ -8,7 +8,6 @@ mod tools;
 
 use std::collections::HashMap;
 use std::rc::Rc;
-use std::sync::Arc;
 
 use axum::Extension;
 use axum::extract::{ConnectInfo, RawQuery, Request, State};
@@ -17,9 +16,9 @@ use axum::response::{IntoResponse, Response};
 use futures::channel::oneshot;
 use nodedb_control::node::Worker;
 use nodedb_control::node::activity::Origin;
+use nodedb_control::node::principal::Principal;
 use nodedb_control::session::Session;
 use nodedb_control::shutdown::{Stage, stopping};
-use nodedb_types::role::Role;
 use nodedb_types::{Failure, Result, SqlState};
 use serde_json::value::RawValue;
 use serde_json::{Value as Json, json};
@@ -78,7 +77,7 @@ fn initialized(params: &Json) -> Json {
 pub(super) async fn post(
     State(server): State<Server>,
     ConnectInfo(origin): ConnectInfo<Origin>,
-    Extension(role): Extension<Arc<Role>>,
+    Extension(principal): Extension<Principal>,
     RawQuery(address): RawQuery,
     headers: HeaderMap,
     request: Request,
@@ -134,7 +133,7 @@ pub(super) async fn post(
             };
             let arguments = member(&body, "params").and_then(|params| member(params, "arguments"));
             let arguments = arguments.map_or("{}", RawValue::get).to_owned();
-            tools::result(call(&server, (role, origin), &headers, tool, arguments).await)
+            tools::result(call(&server, (principal, origin), &headers, tool, arguments).await)
         }
         _ => {
             return error(
@@ -157,7 +156,7 @@ fn member<'a>(object: &'a RawValue, name: &str) -> Option<&'a RawValue> {
 /// Runs a tool in a new session. It stops when the client goes away.
 async fn call(
     server: &Server,
-    (role, origin): (Arc<Role>, Origin),
+    (principal, origin): (Principal, Origin),
     headers: &HeaderMap,
     tool: Tool,
     arguments: String,
@@ -168,7 +167,7 @@ async fn call(
         Box::pin(async move {
             let called = async {
                 let settings = [("application_name", "mcp")];
-                let mut session = Session::new(&worker, origin, &role, settings, Vec::new())?;
+                let mut session = Session::open(&worker, origin, &principal, settings, Vec::new())?;
                 session.trace_under(parent);
                 if tool != Tool::Execute {
                     session.confine();

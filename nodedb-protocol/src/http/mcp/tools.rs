@@ -9,6 +9,7 @@ use serde::de::DeserializeOwned;
 use serde_json::value::RawValue;
 use serde_json::{Value as Json, json};
 
+use crate::client_schema::ClientSchema;
 use crate::http::body::{columns_json, failure_json, row_json};
 use crate::http::request::{Params, Text};
 
@@ -182,7 +183,10 @@ impl Tool {
 
     pub(super) async fn run(self, session: &mut Session, arguments: &str) -> Result<Json> {
         limit_time(session, TIMEOUT_MS_DEFAULT);
+        let is_restricted = session.principal().is_restricted();
         match self {
+            Tool::ListTables if is_restricted => Ok(list_open(session, read(arguments)?)),
+            Tool::DescribeTable if is_restricted => describe_open(session, read(arguments)?),
             Tool::ListTables => {
                 let OfSchema { schema } = read(arguments)?;
                 let (tables, is_cut) = objects(session, TABLES, vec![schema.into()]).await?;
@@ -298,9 +302,7 @@ async fn describe(session: &mut Session, OfTable { table, schema }: OfTable) -> 
     let (mut found, _) =
         objects(session, TABLE, vec![table.as_str().into(), schema.into()]).await?;
     let Some(Json::Object(mut described)) = found.pop() else {
-        let message = format!("there is no table or view \"{table}\" that you may read");
-        return Err(Failure::new(SqlState::UndefinedTable, message)
-            .with_hint("list_tables shows the names."));
+        return Err(no_table(&table));
     };
     let oid = described.shift_remove("oid").unwrap_or_default();
     for (name, sql) in PARTS {
@@ -308,4 +310,27 @@ async fn describe(session: &mut Session, OfTable { table, schema }: OfTable) -> 
         described.insert(name.to_owned(), part.into());
     }
     Ok(described.into())
+}
+
+fn no_table(table: &str) -> Failure {
+    let message = format!("there is no table or view \"{table}\" that you may read");
+    Failure::new(SqlState::UndefinedTable, message).with_hint("list_tables shows the names.")
+}
+
+/// Lists the tables of a restricted session, which cannot query the catalog.
+fn list_open(session: &Session, OfSchema { schema }: OfSchema) -> Json {
+    let all = ClientSchema::describe(session).tables.into_iter();
+    let wanted = all.filter(|own| schema.as_ref().is_none_or(|name| *name == own.schema));
+    let tables: Json = wanted
+        .map(|own| json!({"schema": own.schema, "name": own.name}))
+        .collect();
+    json!({"tables": tables, "truncated": false})
+}
+
+/// Describes a table to a restricted session: its key, and the names and types of its columns.
+fn describe_open(session: &Session, OfTable { table, schema }: OfTable) -> Result<Json> {
+    let name = session.catalog().find(schema.as_deref(), &table);
+    let mut all = ClientSchema::describe(session).tables.into_iter();
+    let found = all.find(|own| own.name == table && own.schema == name.schema());
+    found.map(|own| json!(own)).ok_or_else(|| no_table(&table))
 }

@@ -24,6 +24,7 @@ use futures::StreamExt;
 use futures::channel::oneshot;
 use nodedb_control::node::Worker;
 use nodedb_control::node::activity::Origin;
+use nodedb_control::node::principal::Principal;
 use nodedb_control::random::random;
 use nodedb_control::session::Session;
 use nodedb_control::shutdown::{Stage, stopping};
@@ -208,7 +209,7 @@ pub(super) async fn create(
     if let Err(failure) = super::authenticate::check_connect(&server.node, &login) {
         return failed(&failure);
     }
-    let role = login.role;
+    let role = login.principal.role;
     // These are what the form of another site can send, and what curl sends unless it is told otherwise.
     let kind = received::media_type(&headers);
     if [
@@ -346,7 +347,7 @@ impl Drop for Importing {
 pub(super) async fn import(
     State(server): State<Server>,
     ConnectInfo(origin): ConnectInfo<Origin>,
-    Extension(role): Extension<Arc<Role>>,
+    Extension(principal): Extension<Principal>,
     Segment(id): Segment,
     headers: HeaderMap,
     request: Request,
@@ -363,7 +364,7 @@ pub(super) async fn import(
             "an import with a Transaction or an Idempotency-Key",
         ));
     }
-    let Some(upload) = server.uploads.find(&id, &role) else {
+    let Some(upload) = server.uploads.find(&id, &principal.role) else {
         return unknown();
     };
     if upload.is_importing.swap(true, Ordering::SeqCst) {
@@ -371,7 +372,7 @@ pub(super) async fn import(
         return problem(StatusCode::CONFLICT, &failure);
     }
     let upload = Importing(upload);
-    let named = match server.queries.enter(role.id, &headers) {
+    let named = match server.queries.enter(principal.id(), &headers) {
         Ok(named) => named,
         Err(failure) => return failed(&failure),
     };
@@ -380,7 +381,7 @@ pub(super) async fn import(
     let submitted = server.pool.submit(Box::new(move |worker: Rc<Worker>| {
         Box::pin(async move {
             let imported = async {
-                let mut session = Session::new(&worker, origin, &role, [], Vec::new())?;
+                let mut session = Session::open(&worker, origin, &principal, [], Vec::new())?;
                 session.trace_under(parent);
                 let cancel = session.cancel().clone();
                 named

@@ -431,6 +431,9 @@ impl Binder<'_> {
         if is_evaluated && !allowed.has(Privilege::Execute) {
             return Err(denied(routine.kind.name(), &routine.name));
         }
+        if is_evaluated {
+            super::end_user::check_routine(self, routine)?;
+        }
         inline::check_schema(self, routine)?;
         self.note_called(routine.id);
         super::set_config::note_settings_in(self, &routine.source);

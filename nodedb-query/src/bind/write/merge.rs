@@ -119,7 +119,7 @@ impl Binder<'_> {
                 // `DO NOTHING` shows which rows match, so it needs the privilege to read.
                 true => {
                     let table = crate::bind::permit::Relation::Table(scan.collection.clone());
-                    self.reads(table, &scan.columns, false);
+                    self.reads(table, &scan.columns, false)?;
                     Action::Nothing
                 }
                 false => {

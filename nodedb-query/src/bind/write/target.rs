@@ -21,6 +21,7 @@ use nodedb_types::{Collection, DataType, Failure, RelationName, Result, SqlState
 use sqlparser::ast;
 
 use crate::bind::aggregate::Grouping;
+use crate::bind::end_user;
 use crate::bind::from::named;
 use crate::bind::history::not_versioned;
 use crate::bind::name::{NamedColumn, NamedRelation, Scope, fold_case};
@@ -47,6 +48,8 @@ pub(super) struct Target {
 
 /// A view that a write passes through.
 struct Level {
+    /// Whether the view is a security barrier for this statement.
+    is_barrier: bool,
     view: Arc<View>,
     /// The role that needs privileges on it.
     who: Arc<Authority>,
@@ -107,7 +110,7 @@ impl Target {
             if let Some(predicate) = level.condition.clone() {
                 let input = Box::new(rel);
                 rel = Rel::Filter { input, predicate };
-                if level.view.options.is_barrier() {
+                if level.is_barrier {
                     rel = rel.barrier();
                 }
             }
@@ -118,10 +121,7 @@ impl Target {
     /// Returns the conditions of the views that have `security_barrier` or lie below such a view, starting with the
     /// innermost. The expressions of an upsert must not see a row that fails one of them.
     pub fn barrier_conditions(&self) -> Vec<(Violation, Expr)> {
-        let guarded = self
-            .views
-            .iter()
-            .skip_while(|level| !level.view.options.is_barrier());
+        let guarded = self.views.iter().skip_while(|level| !level.is_barrier);
         let condition = |level: &Level| {
             Some((
                 Violation::Barrier(level.view.name.clone()),
@@ -345,7 +345,7 @@ impl Binder<'_> {
         self.may_write(table, Privilege::Truncate, &[])?;
         let (scan, mut relation) = define::scan_of(self, &history)?;
         (relation.name, relation.schema) = (of.relation.name.clone(), of.relation.schema.clone());
-        self.reads(Relation::Table(table.clone()), &scan.columns, true);
+        self.reads(Relation::Table(table.clone()), &scan.columns, true)?;
         Ok(Target {
             scan,
             table: relation.clone(),
@@ -402,7 +402,7 @@ impl Binder<'_> {
             relation.columns.retain(is_known);
         }
         self.statement.permissions.notes_names |= policy::is_guarded(self, &collection);
-        self.reads(Relation::Table(collection), &scan.columns, true);
+        self.reads(Relation::Table(collection), &scan.columns, true)?;
         Ok(Some(Target {
             scan,
             table,
@@ -453,7 +453,7 @@ impl Binder<'_> {
                 expressions,
             });
         }
-        self.reads(Relation::View(view.clone()), &scan.columns, true);
+        self.reads(Relation::View(view.clone()), &scan.columns, true)?;
         Ok(Target {
             scan,
             relation: table.clone(),
@@ -489,6 +489,7 @@ impl Binder<'_> {
             return Err(not_updatable(view, command, why));
         }
         let level = Level {
+            is_barrier: end_user::is_barrier(self, view),
             view: view.clone(),
             who: self.who(),
             columns: columns.iter().map(|column| column.id).collect(),
@@ -496,13 +497,13 @@ impl Binder<'_> {
             condition: definition.condition,
             reads: definition.reads,
         };
-        self.reads(Relation::View(view.clone()), &level.columns, true);
+        self.reads(Relation::View(view.clone()), &level.columns, true)?;
         target.views.insert(0, level);
         if command != Command::Insert {
             let searches = &mut self.statement.searches;
             searches.note_derived(&Rel::Scan(target.scan.clone()));
         }
-        if view.options.is_barrier() {
+        if end_user::is_barrier(self, view) {
             self.statement.note_written_barrier(&target.rows());
         }
         target.relation = named(view.name.to_string(), columns, None)?;

@@ -1,0 +1,200 @@
+//! Counts what roles and subjects use of their budgets (B2).
+//!
+//! Each subject has a meter, and so has each role as a whole. An [`Allowance`] pairs these two with the limits of one login.
+//! The subject's meter is asked first, so a subject that is refused takes nothing from the others. Rates are counted by the
+//! generic cell rate algorithm (ITU-T I.371), with a burst of one period.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, Weak};
+
+use nodedb_types::role::{Role, Subject};
+use nodedb_types::role_budget::Limit;
+use nodedb_types::{Result, RoleId};
+
+use crate::account::MemoryPool;
+use crate::share::{Claimant, lock};
+
+const SECOND_NS: u64 = 1_000_000_000;
+/// The longest period of a rate. A meter that was unused for so long is discarded (B1).
+const MINUTE_NS: u64 = 60 * SECOND_NS;
+
+/// Whose use a meter counts, within one role.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub enum Scope {
+    /// All sessions of the role.
+    Total,
+    /// One subject, or all logins that have none.
+    Each(Option<Subject>),
+}
+
+/// What one meter has counted.
+#[derive(Clone, Default)]
+pub struct Use {
+    /// For a rate, the time at which all of it is available again. For any other limit, the units that are held.
+    counts: BTreeMap<Limit, u64>,
+    memory: Weak<MemoryPool>,
+    used_ns: u64,
+    pub requests: u64,
+    pub refusals: u64,
+}
+
+impl Use {
+    /// The units of a limit, such as sessions, that are held now.
+    pub fn held(&self, limit: Limit) -> u64 {
+        self.counts.get(&limit).copied().unwrap_or(0)
+    }
+
+    pub fn memory_bytes(&self) -> usize {
+        self.memory.upgrade().map_or(0, |pool| pool.used())
+    }
+
+    /// Returns the part of `parent` that the sessions of this meter share.
+    fn pool(&mut self, parent: &Arc<MemoryPool>, most: Option<u64>) -> Arc<MemoryPool> {
+        let limit = most
+            .map_or(usize::MAX, |bytes| bytes as usize)
+            .min(parent.limit());
+        let known = self.memory.upgrade().filter(|pool| pool.limit() == limit);
+        let pool = known.unwrap_or_else(|| parent.part(limit));
+        self.memory = Arc::downgrade(&pool);
+        pool
+    }
+}
+
+type Meter = Arc<Mutex<Use>>;
+
+/// The meters of a node.
+#[derive(Default)]
+pub struct Meters(Mutex<Table>);
+
+#[derive(Default)]
+struct Table {
+    meters: BTreeMap<(RoleId, Scope), Meter>,
+    /// When unused meters are discarded next.
+    sweep_ns: u64,
+}
+
+impl Meters {
+    /// Returns the allowance of a login. `now_ns` is from the monotonic clock.
+    pub fn allowance(
+        &self,
+        role: &Arc<Role>,
+        subject: Option<&Subject>,
+        is_restricted: bool,
+        now_ns: u64,
+    ) -> Allowance {
+        let mut table = lock(&self.0);
+        if now_ns >= table.sweep_ns {
+            table.sweep_ns = now_ns + MINUTE_NS;
+            table.meters.retain(|_, meter| {
+                Arc::strong_count(meter) > 1 || now_ns < lock(meter).used_ns + MINUTE_NS
+            });
+        }
+        let scopes = [Scope::Each(subject.cloned()), Scope::Total];
+        Allowance {
+            meters: scopes.map(|scope| table.meters.entry((role.id, scope)).or_default().clone()),
+            role: role.clone(),
+            is_restricted,
+        }
+    }
+
+    /// Returns the use of the meters for which `is_wanted` returns true.
+    pub fn uses(&self, is_wanted: impl Fn(RoleId, &Scope) -> bool) -> Vec<(RoleId, Scope, Use)> {
+        let table = lock(&self.0);
+        let wanted = table
+            .meters
+            .iter()
+            .filter(|((role, scope), _)| is_wanted(*role, scope));
+        wanted
+            .map(|((role, scope), meter)| (*role, scope.clone(), lock(meter).clone()))
+            .collect()
+    }
+}
+
+/// The budget of one login, with the meters of its subject and its role.
+pub struct Allowance {
+    role: Arc<Role>,
+    is_restricted: bool,
+    meters: [Meter; 2],
+}
+
+/// One unit of a limit, such as a session. Dropping it releases the unit.
+pub struct Held {
+    meters: [Meter; 2],
+    limit: Limit,
+}
+
+impl Drop for Held {
+    fn drop(&mut self) {
+        for meter in &self.meters {
+            *lock(meter).counts.entry(self.limit).or_insert(1) -= 1;
+        }
+    }
+}
+
+impl Allowance {
+    /// Returns the lower of the subject's and the role's value of a limit, or `None` if it is unlimited.
+    pub fn limit(&self, limit: Limit) -> Option<u64> {
+        self.values(limit).into_iter().flatten().min()
+    }
+
+    fn values(&self, limit: Limit) -> [Option<u64>; 2] {
+        let budget = &self.role.budget;
+        [
+            budget.of_each(limit, self.is_restricted),
+            budget.of_total(limit),
+        ]
+    }
+
+    /// Replaces the count of a limit on both meters, or on neither. `next` gets a count and the value of its limit, and
+    /// returns `None` to refuse.
+    fn advance(&self, limit: Limit, next: impl Fn(u64, u64) -> Option<u64>) -> Result<()> {
+        let mut uses = self.meters.each_ref().map(|meter| lock(meter));
+        let mut counts = [0; 2];
+        for (at, most) in self.values(limit).into_iter().enumerate() {
+            let most = most.unwrap_or(u64::MAX);
+            counts[at] = next(uses[at].held(limit), most).ok_or_else(|| limit.exceeded(most))?;
+        }
+        for (own, count) in uses.iter_mut().zip(counts) {
+            own.counts.insert(limit, count);
+        }
+        Ok(())
+    }
+
+    /// Takes one unit of a limit. Fails with 53N01 if all are held.
+    pub fn take(&self, limit: Limit) -> Result<Held> {
+        self.advance(limit, |held, most| (held < most).then_some(held + 1))?;
+        let meters = self.meters.clone();
+        Ok(Held { meters, limit })
+    }
+
+    /// Counts one event against a rate. Fails with 53N01 if it comes too early.
+    pub fn spend(&self, limit: Limit, now_ns: u64) -> Result<()> {
+        let is_request = limit == Limit::RequestsPerSecond;
+        let period_ns = if is_request { SECOND_NS } else { MINUTE_NS };
+        self.advance(limit, |full_ns, most| {
+            Some(full_ns.max(now_ns) + period_ns / most).filter(|ns| *ns <= now_ns + period_ns)
+        })?;
+        for meter in &self.meters {
+            let mut own = lock(meter);
+            own.used_ns = now_ns;
+            own.requests += u64::from(is_request);
+        }
+        Ok(())
+    }
+
+    /// Counts that the client was told that it has exceeded its budget.
+    pub fn note_refusal(&self) {
+        for meter in &self.meters {
+            lock(meter).refusals += 1;
+        }
+    }
+
+    /// Returns the pool for the statements of the login. `node` is the pool of all statements. A subject gets a fair
+    /// share of what its role has.
+    pub fn memory(&self, node: &Arc<MemoryPool>, claimant: Claimant) -> Arc<MemoryPool> {
+        let ([own, all], [each, total]) = (&self.meters, self.values(Limit::Memory));
+        let of_role = lock(all).pool(&node.share_of(Claimant::of_role(&self.role)), total);
+        let pool = lock(own).pool(&of_role.share_of(claimant), each);
+        pool.with_temporary_limit(self.limit(Limit::TemporaryBytes))
+    }
+}

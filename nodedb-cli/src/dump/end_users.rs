@@ -1,0 +1,62 @@
+//! What a dump has for end users: the opened objects, the auth providers, and the budgets of their roles.
+//!
+//! They come last, so that no end user logs in to a database that is half loaded.
+
+use anyhow::Result;
+use tokio_postgres::Client;
+
+use super::{Dump, Script, ask, literal, quoted};
+
+const OPENED: &str = "SELECT kind, object FROM pg_catalog.ndb_restricted_access ORDER BY 1, 2";
+const BUDGETS: &str = "SELECT role_name, is_total, string_agg(name || ' = ' || quote_literal(value), ', ' ORDER BY name) \
+     FROM pg_catalog.ndb_budgets WHERE role_name IN (SELECT unnest(roles) FROM pg_catalog.ndb_auth_providers) \
+     GROUP BY 1, 2 ORDER BY 1, 2";
+const PROVIDERS: &str = "SELECT p.name, issuer, audience, role_claim, jwks, secret, string_agg(quote_ident(r), ', ' ORDER BY n) \
+     FROM pg_catalog.ndb_auth_providers p LEFT JOIN pg_catalog.ndb_auth_secrets s ON s.name = p.name, \
+     unnest(p.roles) WITH ORDINALITY AS u (r, n) GROUP BY 1, 2, 3, 4, 5, 6 ORDER BY 1";
+
+/// Builds the statements. Only a superuser can create providers and budgets, so the dump of another role leaves them out.
+pub async fn read(client: &Client, dump: &Dump) -> Result<Script> {
+    let mut out = Script::default();
+    if dump.postgres || dump.no_privileges {
+        return Ok(out);
+    }
+    for row in ask(client, OPENED).await? {
+        writeln!(
+            out,
+            "GRANT RESTRICTED ACCESS ON {} {};\n",
+            row.text(0),
+            row.text(1)
+        )?;
+    }
+    let providers = ask(client, PROVIDERS).await?;
+    let shown = ask(client, "SHOW is_superuser").await?;
+    if providers.is_empty() || shown.iter().all(|row| row.text(0) != "on") {
+        for row in providers {
+            eprintln!("left out: auth provider {}", row.text(0));
+        }
+        return Ok(out);
+    }
+    for row in ask(client, BUDGETS).await? {
+        let total = if row.text(1) == "t" { "TOTAL " } else { "" };
+        writeln!(
+            out,
+            "ALTER ROLE {} {total}BUDGET ({});\n",
+            quoted(row.text(0)),
+            row.text(2)
+        )?;
+    }
+    for row in providers {
+        let (name, roles) = (quoted(row.text(0)), row.text(6));
+        let [issuer, audience, claim] = [1, 2, 3].map(|at| literal(row.text(at)));
+        let keys = match row.field(4) {
+            Some(set) => format!("JWKS {}", literal(set)),
+            None => format!("SECRET {}", literal(row.text(5))),
+        };
+        writeln!(
+            out,
+            "CREATE AUTH PROVIDER {name} ISSUER {issuer} AUDIENCE {audience} {keys} ROLES ({roles}) ROLE CLAIM {claim};\n"
+        )?;
+    }
+    Ok(out)
+}

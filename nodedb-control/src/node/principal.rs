@@ -1,0 +1,151 @@
+//! Who a client is: a role, and for a restricted login also its subject, its claims and its expiry.
+//!
+//! Listeners open sessions for a [`Principal`], and key what a client owns by its [`PrincipalId`]. A subject exists only inside
+//! [`Restricted`], so no end user can have a session without the allow lists (S4).
+
+use std::sync::Arc;
+
+use nodedb_bridge::meter::Allowance;
+use nodedb_bridge::share::Claimant;
+use nodedb_types::access_token::Restriction;
+use nodedb_types::role::{Right, Role, Subject};
+use nodedb_types::{DatabaseId, Failure, Result, RoleId, SqlState};
+
+use super::Node;
+use crate::catalog::object::AuthProvider;
+
+/// An authenticated client.
+#[derive(Clone)]
+pub struct Principal {
+    /// The role as it was defined at the login.
+    pub role: Arc<Role>,
+    pub restricted: Option<Arc<Restricted>>,
+}
+
+/// The terms of a login whose sessions are restricted.
+pub struct Restricted {
+    pub restriction: Restriction,
+    pub subject: Option<Subject>,
+    /// The claims, as the text of a `jsonb`.
+    pub claims: Option<String>,
+    /// When the login ends, in microseconds since 1970.
+    pub expires_us: i64,
+    pub basis: Basis,
+}
+
+/// What a restricted login depends on. The login ends when this is dropped or changed.
+pub enum Basis {
+    /// The access token with this hash.
+    Token([u8; 32]),
+    /// A provider of this database, which has signed the client's JSON Web Token.
+    Provider(DatabaseId, Arc<AuthProvider>),
+    /// The superuser who runs a request as an end user.
+    Superuser(RoleId),
+}
+
+/// Identifies the owner of a transaction, a stored reply or a running request.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
+pub struct PrincipalId {
+    pub role: RoleId,
+    /// For a restricted login, a hash of its subject, or else of its token.
+    pub within: Option<u128>,
+}
+
+impl Principal {
+    /// The principal of a login with all rights of its role.
+    pub fn unrestricted(role: Arc<Role>) -> Principal {
+        Principal {
+            role,
+            restricted: None,
+        }
+    }
+
+    pub fn is_restricted(&self) -> bool {
+        self.restricted.is_some()
+    }
+
+    pub fn subject(&self) -> Option<&Subject> {
+        self.restricted.as_ref()?.subject.as_ref()
+    }
+
+    pub fn basis(&self) -> Option<&Basis> {
+        self.restricted.as_ref().map(|own| &own.basis)
+    }
+
+    /// Whether the role must have the attribute `LOGIN`. That of an end user need not.
+    pub fn needs_login(&self) -> bool {
+        matches!(self.basis(), None | Some(Basis::Token(_)))
+    }
+
+    pub fn id(&self) -> PrincipalId {
+        let within = self.basis().map(|basis| match (self.subject(), basis) {
+            (Some(subject), _) => subject.id,
+            (None, Basis::Token(hash)) => u128::from_le_bytes(std::array::from_fn(|at| hash[at])),
+            (None, _) => 0,
+        });
+        PrincipalId {
+            role: self.role.id,
+            within,
+        }
+    }
+
+    /// Returns whose fair share of the node the client uses (B2).
+    pub fn claimant(&self) -> Claimant {
+        match self.subject() {
+            Some(subject) => Claimant::Subject(self.role.id, subject.id as u64),
+            None => Claimant::of_role(&self.role),
+        }
+    }
+
+    /// Returns the client's budget, or `None` if it has none.
+    pub fn allowance(&self, node: &Node) -> Option<Allowance> {
+        let (role, is_restricted) = (&self.role, self.is_restricted());
+        (is_restricted || !role.budget.is_empty() && !role.has(Right::Superuser)).then(|| {
+            let now_ns = node.clock.time().monotonic_ns();
+            node.sessions
+                .meters
+                .allowance(role, self.subject(), is_restricted, now_ns)
+        })
+    }
+
+    /// Returns the time of the monotonic clock at which a restricted login has expired.
+    pub fn expires_ns(&self, node: &Node) -> Option<u64> {
+        let time = node.clock.time();
+        let left_us = self
+            .restricted
+            .as_ref()?
+            .expires_us
+            .saturating_sub(time.unix_us());
+        let left_ns = left_us.max(0).cast_unsigned().checked_mul(1000)?;
+        time.monotonic_ns().checked_add(left_ns)
+    }
+
+    /// Fails with 28000 if a restricted login has expired, or if what it depends on has changed.
+    pub fn check(&self, node: &Node) -> Result<()> {
+        let Some(own) = &self.restricted else {
+            return Ok(());
+        };
+        let (shared, now_us) = (node.catalogs.shared(), node.clock.time().unix_us());
+        let has_basis = |role: &Role| match &own.basis {
+            Basis::Token(hash) => role.tokens.iter().any(|token| token.fits(hash, now_us)),
+            Basis::Provider(database, provider) => node
+                .catalogs
+                .get(*database)
+                .is_some_and(|catalog| catalog.load().auth_providers().any(|now| now == provider)),
+            Basis::Superuser(id) => shared.authority(*id).is_superuser,
+        };
+        let message = match shared.role_by_id(self.role.id) {
+            _ if now_us >= own.expires_us => "the token has expired",
+            Some(role) if role.has(Right::Superuser) => {
+                "a superuser cannot have a restricted session"
+            }
+            Some(role)
+                if has_basis(&role) && role.valid_until.is_none_or(|until| now_us < until) =>
+            {
+                return Ok(());
+            }
+            _ => "the token is no longer valid",
+        };
+        Err(Failure::new(SqlState::InvalidAuthorization, message))
+    }
+}

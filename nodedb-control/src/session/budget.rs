@@ -1,0 +1,210 @@
+//! Holds a session to the budget of its login. [`nodedb_bridge::meter`] counts.
+//!
+//! Time and memory are part of every statement's deadline. [`Session::run`] takes a [`Turn`], which also counts the rows.
+//! Listeners count their requests. The session of a background job is limited only through its deadlines.
+
+use std::cell::{Cell, RefCell};
+use std::rc::{Rc, Weak};
+
+use nodedb_bridge::meter::{Allowance, Held};
+use nodedb_query::plans::{Kind, Prepared};
+use nodedb_sql::parse::Statement;
+use nodedb_sql::statement::cursor::PreparedStatement;
+use nodedb_types::limits::BUDGET_REFUSAL_PAUSE_MS;
+use nodedb_types::role_budget::Limit;
+use nodedb_types::{Failure, Result, SqlState};
+
+use super::Session;
+use super::kept::KeptStatement;
+use crate::node::activity::{Origin, Protocol};
+
+const NS_PER_MS: u64 = 1_000_000;
+/// How often work that waits for its budget tries again.
+const RETRY_NS: u64 = 20 * NS_PER_MS;
+
+/// The budget of one session.
+pub(super) struct Spending {
+    pub allowance: Allowance,
+    /// The session's unit of [`Limit::Sessions`]. `None` if it has no client.
+    place: Option<Held>,
+    /// Its unit of [`Limit::ConcurrentStatements`], which its statements share.
+    running: RefCell<Weak<Held>>,
+    /// Whether the last timeout was that of the budget, and not a shorter one of the client.
+    sets_timeout: Cell<bool>,
+}
+
+impl Spending {
+    /// Fails with 53N01 if the client has too many sessions.
+    pub fn new(allowance: Allowance, origin: Origin) -> Result<Rc<Spending>> {
+        let place = origin.client.map(|_| allowance.take(Limit::Sessions));
+        Ok(Rc::new(Spending {
+            place: place.transpose()?,
+            allowance,
+            running: RefCell::default(),
+            sets_timeout: Cell::new(false),
+        }))
+    }
+
+    /// Turns a timeout or a lack of memory into 53N01, if the budget limits that.
+    fn explain(&self, failure: Failure) -> Failure {
+        let limit = match failure.code() {
+            SqlState::QueryCanceled
+                if self.sets_timeout.get() && failure.message().ends_with("timeout") =>
+            {
+                Limit::StatementTimeout
+            }
+            SqlState::OutOfMemory => Limit::Memory,
+            _ => return failure,
+        };
+        match (self.allowance.limit(limit), failure.detail()) {
+            (Some(value), Some(detail)) => limit.exceeded(value).with_detail(detail),
+            (Some(value), None) => limit.exceeded(value),
+            (None, _) => failure,
+        }
+    }
+}
+
+/// A statement's place among those that its principal may run at once. Dropping it releases the place.
+pub struct Turn {
+    spending: Rc<Spending>,
+    _held: Rc<Held>,
+}
+
+impl Turn {
+    /// Fails with 53N01 if a statement may not return so many rows.
+    pub(super) fn check_rows(&self, rows: u64) -> Result<()> {
+        match self.spending.allowance.limit(Limit::RowsReturned) {
+            Some(most) if rows > most => Err(Limit::RowsReturned.exceeded(most)),
+            _ => Ok(()),
+        }
+    }
+
+    /// Turns a timeout or a lack of memory into 53N01, if the budget limits that.
+    pub(super) fn explain(&self, failure: Failure) -> Failure {
+        self.spending.explain(failure)
+    }
+}
+
+fn of_client(session: &Session) -> Option<&Rc<Spending>> {
+    session
+        .kept
+        .spending
+        .as_ref()
+        .filter(|own| own.place.is_some())
+}
+
+/// Returns the value of a limit for the session of a client, or `None` if it is unlimited.
+pub fn limit(session: &Session, limit: Limit) -> Option<u64> {
+    of_client(session)?.allowance.limit(limit)
+}
+
+/// Takes one unit of a limit, such as a live query. Fails with 53N01 if none is left.
+pub fn take(session: &Session, limit: Limit) -> Result<Option<Held>> {
+    of_client(session)
+        .map(|own| own.allowance.take(limit))
+        .transpose()
+}
+
+/// Counts one event against a rate. Fails with 53N01 if it comes too early.
+pub fn spend(session: &Session, limit: Limit) -> Result<()> {
+    of_client(session).map_or(Ok(()), |own| {
+        own.allowance.spend(limit, session.worker.runtime.now_ns())
+    })
+}
+
+/// Returns the timeout of a statement for which the session has asked for `wanted_ns`.
+pub(super) fn timeout_ns(session: &Session, wanted_ns: Option<u64>) -> Option<u64> {
+    let Some(own) = &session.kept.spending else {
+        return wanted_ns;
+    };
+    let most_ns = own
+        .allowance
+        .limit(Limit::StatementTimeout)
+        .map(|ms| ms * NS_PER_MS);
+    let least_ns = most_ns.into_iter().chain(wanted_ns).min();
+    own.sets_timeout.set(least_ns == most_ns);
+    least_ns
+}
+
+/// Takes a turn. Fails with 53N01 if too many other sessions of the principal run a statement.
+pub fn turn(session: &Session) -> Result<Option<Turn>> {
+    let Some(spending) = of_client(session).cloned() else {
+        return Ok(None);
+    };
+    let shared = spending.running.borrow().upgrade();
+    let _held = match shared {
+        Some(held) => held,
+        None => Rc::new(spending.allowance.take(Limit::ConcurrentStatements)?),
+    };
+    spending.running.replace(Rc::downgrade(&_held));
+    Ok(Some(Turn { spending, _held }))
+}
+
+/// Admits a statement of the client. Fails with 28000 if its login has ended, and with 53N01 beyond its budget.
+pub(super) fn begin(session: &Session, statement: &Statement) -> Result<Option<Turn>> {
+    session.principal().check(&session.worker.node)?;
+    if matches!(statement, Statement::Transaction(_)) && session.is_in_transaction() {
+        return Ok(None);
+    }
+    // The other protocols have requests of their own.
+    if session.activity().origin.protocol == Protocol::Postgres {
+        spend(session, Limit::RequestsPerSecond)?;
+    }
+    turn(session)
+}
+
+/// Repeats `attempt` until the budget allows it. Fails only if the session is terminated.
+pub async fn wait_for<T>(session: &Session, attempt: impl Fn(&Session) -> Result<T>) -> Result<T> {
+    let runtime = &session.worker.runtime;
+    loop {
+        match attempt(session) {
+            Err(_) if !session.cancel().is_terminated() => {
+                runtime.sleep_until(runtime.now_ns() + RETRY_NS).await
+            }
+            done => return done,
+        }
+    }
+}
+
+/// Counts requests, and waits until the rate allows them. It is for protocols whose clients expect no refusal.
+pub async fn pace(session: &Session, requests: usize) {
+    for _ in 0..requests {
+        // The listener notices a terminated session.
+        let _ = wait_for(session, |own| spend(own, Limit::RequestsPerSecond)).await;
+    }
+}
+
+/// Whether a statement needs a transaction, so that its writes are undone if it returns too many rows.
+pub(super) fn needs_transaction(session: &Session, prepared: &Prepared) -> bool {
+    if limit(session, Limit::RowsReturned).is_none()
+        || session.is_in_transaction()
+        || prepared.columns.is_none()
+    {
+        return false;
+    }
+    let writes = |own: &Prepared| matches!(&own.kind, Kind::Bound(bound) if bound.procedure().is_none() && (own.writes() || bound.calls_routines()));
+    match &prepared.parsed.statement {
+        Statement::Prepared(own) if let PreparedStatement::Execute { name, .. } = &**own => {
+            matches!(session.executable(name), Ok(KeptStatement::Whole(named)) if writes(named))
+        }
+        _ => writes(prepared),
+    }
+}
+
+/// Returns the failure that the client gets. If the budget has caused it, that is 53N01, after a pause. The HTTP listener
+/// pauses by itself.
+pub async fn refusal(session: &Session, failure: Failure) -> Failure {
+    let Some(own) = of_client(session) else {
+        return failure;
+    };
+    let (failure, runtime) = (own.explain(failure), &session.worker.runtime);
+    if failure.code() == SqlState::BudgetExceeded
+        && session.activity().origin.protocol != Protocol::Http
+    {
+        own.allowance.note_refusal();
+        runtime
+            .sleep_until(runtime.now_ns() + BUDGET_REFUSAL_PAUSE_MS * NS_PER_MS)
+            .await;
+    }
+    failure
+}

@@ -1,0 +1,209 @@
+//! Verifies the JSON Web Token of an end user (RFC 7519, with the advice of RFC 8725).
+//!
+//! Before the signature is verified, the issuer and the audience only select providers. A provider's kind of key decides the
+//! algorithm. Keys and URLs in the token's header are never used.
+
+use std::sync::Arc;
+
+use base64::Engine;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use nodedb_control::catalog::Snapshot;
+use nodedb_control::catalog::object::AuthProvider;
+use nodedb_control::node::Node;
+use nodedb_control::node::activity::now_us;
+use nodedb_control::node::principal::{Basis, Principal, Restricted};
+use nodedb_sql::statement::end_user::Keys;
+use nodedb_types::limits::{JWT_BYTES_MAX, SUBJECT_BYTES_MAX};
+use nodedb_types::role::{Right, Role, Subject};
+use nodedb_types::{DatabaseId, Failure, Result, SqlState, budget, json};
+use ring::hmac;
+use serde_json::Value as Json;
+
+use super::key_set::{self, Key};
+use crate::shared::Listening;
+
+/// How far the clock of a provider may be ahead of the server's, in seconds.
+const CLOCK_SKEW_SECONDS: f64 = 30.0;
+
+fn refused(why: impl Into<String>) -> Failure {
+    Failure::new(SqlState::InvalidPassword, "token authentication failed").with_detail(why)
+}
+
+/// The claims of a token.
+struct Payload {
+    json: Json,
+    /// The claims as a `jsonb`. `json` is parsed from this text, so SQL sees what was checked.
+    text: String,
+}
+
+impl Payload {
+    fn parse(bytes: &[u8]) -> Option<Payload> {
+        let written = std::str::from_utf8(bytes).ok()?;
+        let text = budget::scope(|| json::canonical(written)).ok()?;
+        let json = serde_json::from_str(&text).ok().filter(Json::is_object)?;
+        Some(Payload { json, text })
+    }
+
+    fn subject(&self) -> Option<Subject> {
+        let name = self.json["sub"].as_str()?;
+        let is_valid =
+            (1..=SUBJECT_BYTES_MAX).contains(&name.len()) && !name.contains(char::is_control);
+        is_valid.then(|| Subject::new(self.json["iss"].as_str().unwrap_or_default(), name))
+    }
+
+    fn is_for(&self, provider: &AuthProvider) -> bool {
+        let audiences = match &self.json["aud"] {
+            Json::Array(all) => &all[..],
+            one => std::slice::from_ref(one),
+        };
+        self.json["iss"] == provider.issuer && audiences.iter().any(|own| *own == provider.audience)
+    }
+
+    fn principal(self, role: Arc<Role>, expires_us: i64, basis: Basis) -> Principal {
+        let terms = Restricted {
+            restriction: Default::default(),
+            subject: self.subject(),
+            claims: Some(self.text),
+            expires_us,
+            basis,
+        };
+        Principal {
+            role,
+            restricted: Some(Arc::new(terms)),
+        }
+    }
+}
+
+/// A token whose signature is not verified yet.
+struct Unverified<'a> {
+    header: Json,
+    claims: Payload,
+    signed: &'a [u8],
+    signature: Vec<u8>,
+}
+
+impl Unverified<'_> {
+    fn parse(text: &str) -> Option<Unverified<'_>> {
+        let decode = |part: &str| URL_SAFE_NO_PAD.decode(part).ok();
+        let (signed, signature) = text
+            .rsplit_once('.')
+            .filter(|_| text.len() <= JWT_BYTES_MAX)?;
+        let (header, claims) = signed.split_once('.')?;
+        // `crit` lists extensions that a reader must understand.
+        let header = serde_json::from_slice(&decode(header)?)
+            .ok()
+            .filter(|own: &Json| own.get("crit").is_none())?;
+        Some(Unverified {
+            header,
+            claims: Payload::parse(&decode(claims)?)?,
+            signed: signed.as_bytes(),
+            signature: decode(signature)?,
+        })
+    }
+
+    async fn is_signed_with(&self, keys: &Keys, node: &Node) -> Result<bool> {
+        let (algorithm, id) = (self.header["alg"].as_str(), self.header["kid"].as_str());
+        let fits = |key: &Key| {
+            algorithm == Some(key.algorithm())
+                && key.is_named(id)
+                && key.verifies(self.signed, &self.signature)
+        };
+        Ok(match (keys, algorithm) {
+            (Keys::Secret(secret), Some("HS256")) => {
+                let key = hmac::Key::new(hmac::HMAC_SHA256, secret.0.as_bytes());
+                hmac::verify(&key, self.signed, &self.signature).is_ok()
+            }
+            (Keys::Set(set), _) if set.starts_with('{') => {
+                key_set::parse(set.as_bytes()).is_some_and(|all| all.iter().any(fits))
+            }
+            (Keys::Set(url), Some("RS256" | "ES256")) => {
+                node.shared()
+                    .logins
+                    .key_sets
+                    .has_key(node, url, fits)
+                    .await?
+            }
+            _ => false,
+        })
+    }
+}
+
+/// Returns the principal that a token stands for in a database. Fails with 28P01, whose detail has the reason, or with 57P03
+/// if the provider's keys cannot be fetched.
+pub(super) async fn verify(node: &Node, text: &str, database: DatabaseId) -> Result<Principal> {
+    let token =
+        Unverified::parse(text).ok_or_else(|| refused("The token is malformed or too long."))?;
+    let mut failure = refused("No auth provider of the database has this issuer and audience.");
+    let Some(catalog) = node.catalogs.get(database).map(|own| own.load()) else {
+        return Err(failure);
+    };
+    let providers: Vec<_> = catalog
+        .auth_providers()
+        .filter(|own| token.claims.is_for(own))
+        .cloned()
+        .collect();
+    for provider in providers {
+        failure = match token.is_signed_with(&provider.keys, node).await {
+            Ok(true) => return admit(node, &catalog, provider, token.claims),
+            Ok(false) => {
+                refused("The signature or its algorithm fits no key of the auth provider.")
+            }
+            Err(failure) => failure,
+        };
+    }
+    Err(failure)
+}
+
+/// Checks the claims of a token that `provider` has signed.
+fn admit(
+    node: &Node,
+    catalog: &Snapshot,
+    provider: Arc<AuthProvider>,
+    claims: Payload,
+) -> Result<Principal> {
+    let (json, now) = (&claims.json, now_us(&node.clock) as f64 / 1e6);
+    let (Some(expires), Some(_)) = (json["exp"].as_f64(), claims.subject()) else {
+        return Err(refused("The token needs valid claims exp and sub."));
+    };
+    if expires <= now {
+        return Err(refused("The token has expired."));
+    }
+    if json.get("nbf").is_some_and(|from| {
+        from.as_f64()
+            .is_none_or(|from| from > now + CLOCK_SKEW_SECONDS)
+    }) {
+        return Err(refused("The token is not valid yet."));
+    }
+    let wanted = json.get(&provider.role_claim);
+    let role = provider
+        .roles
+        .iter()
+        .filter_map(|id| catalog.role_by_id(*id))
+        .find(|role| wanted.is_none_or(|name| name.as_str() == Some(&*role.name)));
+    let role = role
+        .ok_or_else(|| refused("The token names a role that its auth provider does not list."))?;
+    let basis = Basis::Provider(catalog.database_id(), provider);
+    let principal = claims.principal(role, (expires * 1e6) as i64, basis);
+    principal.check(node).map(|()| principal)
+}
+
+/// Returns the principal that the HTTP header `Run-As` describes. Fails with 42501 unless `by` is a superuser.
+pub(crate) fn run_as(node: &Node, by: &Principal, header: &[u8]) -> Result<Principal> {
+    if by.is_restricted() || !by.role.has(Right::Superuser) {
+        return Err(Failure::new(
+            SqlState::InsufficientPrivilege,
+            "must be superuser to use Run-As",
+        ));
+    }
+    let read = || {
+        let claims = Payload::parse(header)
+            .filter(|own| own.json.get("sub").is_some() == own.subject().is_some())?;
+        let role = node.catalogs.shared().role(claims.json["role"].as_str()?)?;
+        Some(claims.principal(role, i64::MAX, Basis::Superuser(by.role.id)))
+    };
+    let principal = read().ok_or_else(|| {
+        Failure::new(SqlState::InvalidParameterValue, "invalid Run-As header")
+            .with_hint("Send claims that name an existing role, such as {\"role\": \"app_user\", \"sub\": \"ada\"}.")
+    })?;
+    principal.check(node).map(|()| principal)
+}

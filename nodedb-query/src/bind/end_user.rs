@@ -1,0 +1,173 @@
+//! End users in the binder: `auth.uid()` and `auth.jwt()`, and the allow lists of [`crate::restricted`] (S4).
+//!
+//! Each check here is called where the binder checks the privilege on the same thing. The text of a row policy is exempt, and
+//! so is that of a view with its owner's rights, which must itself be open.
+
+use nodedb_expr::catalog::Registry;
+use nodedb_expr::expr::{Expr, Unknown};
+use nodedb_expr::function::{Argument, Function, Kernel, Returns, auth};
+use nodedb_expr::routine::{Language, Routine};
+use nodedb_types::access::Part;
+use nodedb_types::schema::View;
+use nodedb_types::{DataType, RelationName, Result};
+use sqlparser::ast;
+
+use super::permit::Relation;
+use super::{Binder, record};
+use crate::restricted::{self, closed, refused};
+
+/// What the statement of a restricted session names in its own text.
+#[derive(Clone, Default)]
+pub(super) struct DirectUses {
+    pub has_relations: bool,
+    pub routines: Vec<RelationName>,
+}
+
+/// Stands for a lookup in the catalog that a restricted session may not make.
+static NO_LOOKUP: Function = Function::new(
+    "no_lookup",
+    &[Argument::Any],
+    Returns::Same,
+    Kernel::Access(|_, _| Err(refused("looking up the name of an object"))),
+    "",
+);
+
+/// Whether the allow lists apply to the text that is being bound.
+pub(super) fn is_restricted(binder: &Binder<'_>) -> bool {
+    let source = &binder.source;
+    binder.context.session.end_user.is_restricted
+        && source.guarding.is_empty()
+        && source
+            .view
+            .as_ref()
+            .is_none_or(|view| view.options.is_invoker())
+}
+
+/// Whether the statement's conditions must not be evaluated on rows that a view leaves out. In a restricted session that
+/// holds for every view with its owner's rights, because an error could show such a row.
+pub(super) fn is_barrier(binder: &Binder<'_>, view: &View) -> bool {
+    view.options.is_barrier()
+        || binder.context.session.end_user.is_restricted && !view.options.is_invoker()
+}
+
+/// Fails with 42501 if a table or a view is closed to the session.
+pub(super) fn check_relation(binder: &mut Binder<'_>, relation: &Relation) -> Result<()> {
+    if !is_restricted(binder) {
+        return Ok(());
+    }
+    binder.statement.permissions.direct.has_relations = true;
+    match relation {
+        Relation::Table(table) if restricted::is_table_open(table, &binder.who()) => Ok(()),
+        Relation::Table(table) => Err(closed(table.kind_name(), &table.name)),
+        Relation::View(view) if restricted::is_view_open(view) => Ok(()),
+        Relation::View(view) => Err(closed("view", &view.name)),
+    }
+}
+
+/// Fails with 42501 if the session may not read a catalog table, a sequence or a file.
+pub(super) fn check_virtual(binder: &Binder<'_>, name: &str) -> Result<()> {
+    match is_restricted(binder) && !restricted::allows_relation(name) {
+        true => Err(refused(format_args!("reading {name}"))),
+        false => Ok(()),
+    }
+}
+
+/// Fails with 42501 if the session may not call a built-in function.
+pub(super) fn check_function(binder: &Binder<'_>, function: &Function) -> Result<()> {
+    match is_restricted(binder) && !restricted::allows_function(function) {
+        true => Err(refused(format_args!("{}()", function.name))),
+        false => Ok(()),
+    }
+}
+
+/// Fails with 42501 if a routine is closed to the session.
+pub(super) fn check_routine(binder: &mut Binder<'_>, routine: &Routine) -> Result<()> {
+    if !is_restricted(binder) {
+        return Ok(());
+    }
+    binder
+        .statement
+        .permissions
+        .direct
+        .routines
+        .push(routine.name.clone());
+    if matches!(routine.language, Language::Internal(own) if !restricted::allows_internal(own)) {
+        return Err(refused(format_args!("{}()", routine.name)));
+    }
+    match routine.attributes.is_security_definer && !routine.access.opened.contains(&Part::Whole) {
+        true => Err(closed(routine.kind.name(), &routine.name)),
+        false => Ok(()),
+    }
+}
+
+/// Fails with 42501 if the session may not look up a literal name of this kind, such as that of a role.
+pub(super) fn check_registry(binder: &Binder<'_>, registry: Registry) -> Result<()> {
+    let is_listed =
+        matches!(registry, Registry::Relation | Registry::Type) || registry.is_of_text_search();
+    match is_restricted(binder) && !is_listed {
+        true => Err(refused(format_args!("type {}", registry.type_name()))),
+        false => Ok(()),
+    }
+}
+
+/// Returns the function that converts between names and OIDs of the type `of`. In a restricted session that is one which
+/// fails, because counting through the OIDs would list all roles and tables.
+pub(super) fn lookup_function(
+    binder: &Binder<'_>,
+    function: &'static Function,
+    of: DataType,
+) -> &'static Function {
+    let is_listed = Registry::of(of.element_or_self()).is_some_and(Registry::is_of_text_search);
+    match is_restricted(binder) && !is_listed {
+        true => &NO_LOOKUP,
+        false => function,
+    }
+}
+
+/// Checks the argument of `current_setting`. Returns the call for the claims if it names them and they cannot change.
+pub(super) fn setting(binder: &Binder<'_>, name: &Expr) -> Result<Option<Expr>> {
+    let name = match name {
+        Expr::Unknown(Unknown::Text(name, _))
+        | Expr::Constant(nodedb_types::Value::Text(name), _) => name,
+        _ if is_restricted(binder) => return Err(refused("current_setting() of a computed name")),
+        _ => return Ok(None),
+    };
+    if is_restricted(binder) {
+        restricted::check_show(name)?;
+    }
+    let is_fixed = binder.context.session.end_user.is_restricted
+        && name.eq_ignore_ascii_case(restricted::CLAIMS);
+    Ok(is_fixed.then(|| record::call(&auth::CLAIMS, Vec::new(), DataType::Text(None))))
+}
+
+/// Binds `auth.uid()` or `auth.jwt()`. Returns `None` for any other call.
+///
+/// Existing applications define these functions themselves. Such a function is called instead, but only if its owner rules
+/// the database. Otherwise any role that can create a schema could take over the policies of others (S3).
+pub(super) fn auth_call(
+    binder: &Binder<'_>,
+    schema: Option<&str>,
+    name: &str,
+    call: &ast::Function,
+) -> Option<Expr> {
+    let (function, returns) = match (schema?, name) {
+        ("auth", "uid") => (&auth::UID, DataType::Text(None)),
+        ("auth", "jwt") => (&auth::JWT, DataType::Jsonb),
+        _ => return None,
+    };
+    let catalog = &binder.context.catalog;
+    let is_replaced = catalog
+        .routines_named(&RelationName::new("auth", name))
+        .iter()
+        .any(|own| {
+            catalog
+                .database()
+                .access
+                .is_owned_by(&catalog.authority(own.access.owner))
+        });
+    let is_plain = call.over.is_none()
+        && call.filter.is_none()
+        && call.within_group.is_empty()
+        && binder.plain_arguments(call).ok()?.is_empty();
+    (is_plain && !is_replaced).then(|| record::call(function, Vec::new(), returns))
+}

@@ -1,0 +1,155 @@
+//! The rows of `ndb_auth_providers`, `ndb_auth_secrets`, `ndb_restricted_access`, `ndb_budgets` and `ndb_budget_use`.
+
+use std::collections::BTreeSet;
+
+use nodedb_bridge::meter::Scope;
+use nodedb_control::catalog::Snapshot;
+use nodedb_control::session::utility::text;
+use nodedb_expr::name::qualified;
+use nodedb_expr::routine::Declared;
+use nodedb_sql::statement::end_user::Keys;
+use nodedb_types::access::{Access, Part};
+use nodedb_types::quote::quoted;
+use nodedb_types::role_budget::Limit;
+use nodedb_types::{RelationName, RoleId, Value};
+
+use crate::listing::Listing;
+
+type Rows = Vec<Vec<Value>>;
+
+fn role_name(catalog: &Snapshot, id: RoleId) -> Option<String> {
+    catalog.role_by_id(id).map(|role| role.name.to_string())
+}
+
+pub(crate) fn providers(catalog: &Snapshot) -> Rows {
+    let mut rows = Vec::new();
+    for own in catalog.auth_providers() {
+        let roles: Vec<String> = own
+            .roles
+            .iter()
+            .filter_map(|id| role_name(catalog, *id))
+            .collect();
+        let key_set = match &own.keys {
+            Keys::Set(set) => text(set),
+            Keys::Secret(_) => Value::Null,
+        };
+        rows.push(vec![
+            text(&*own.name),
+            text(&own.issuer),
+            text(&own.audience),
+            key_set,
+            roles.into(),
+            text(&own.role_claim),
+        ]);
+    }
+    rows
+}
+
+pub(crate) fn secrets(listing: &Listing<'_>) -> Rows {
+    let all = listing.catalog.auth_providers();
+    all.filter_map(|own| match &own.keys {
+        Keys::Secret(secret) if listing.who.is_superuser => {
+            Some(vec![text(&*own.name), text(&secret.0)])
+        }
+        _ => None,
+    })
+    .collect()
+}
+
+/// Lists the objects that are open to restricted sessions.
+pub(crate) fn opened(catalog: &Snapshot) -> Rows {
+    let is_open = |name: &RelationName, access: &Access| {
+        access.opened.contains(&Part::Whole) && !name.is_temporary()
+    };
+    let row = |kind: &str, name: &RelationName, arguments: &str| {
+        vec![
+            text(kind),
+            text(name.schema()),
+            text(&**name),
+            text(qualified(name) + arguments),
+        ]
+    };
+    let mut rows = Vec::new();
+    let tables = catalog
+        .all_collections()
+        .map(|own| (&own.name, &own.access));
+    for (name, access) in tables.chain(catalog.all_views().map(|own| (&own.name, &own.access))) {
+        rows.extend(is_open(name, access).then(|| row("TABLE", name, "")));
+    }
+    for routine in catalog
+        .all_routines()
+        .filter(|own| is_open(&own.name, &own.access))
+    {
+        let types = routine.inputs().map(|input| match &input.declared {
+            Declared::Named { name, is_array } => {
+                qualified(name) + if *is_array { "[]" } else { "" }
+            }
+            built_in => built_in.to_string(),
+        });
+        rows.push(row(
+            "ROUTINE",
+            &routine.name,
+            &format!("({})", Vec::from_iter(types).join(", ")),
+        ));
+    }
+    let streams = catalog.all_streams().filter(|stream| {
+        let table = catalog.collection_by_id(stream.collection);
+        table.is_some_and(|own| own.access.opened.contains(&Part::Stream(stream.id)))
+    });
+    for name in BTreeSet::from_iter(streams.map(|stream| stream.shown_name())) {
+        rows.push(vec![
+            text("CHANGE STREAM"),
+            Value::Null,
+            text(name),
+            text(quoted(name)),
+        ]);
+    }
+    rows
+}
+
+pub(crate) fn budgets(catalog: &Snapshot) -> Rows {
+    let mut rows = Vec::new();
+    for role in catalog.all_roles() {
+        for (is_total, limits) in [(false, &role.budget.each), (true, &role.budget.total)] {
+            rows.extend(limits.iter().map(|(limit, value)| {
+                vec![
+                    text(&*role.name),
+                    Value::Bool(is_total),
+                    text(limit.name()),
+                    text(limit.show(*value)),
+                ]
+            }));
+        }
+    }
+    rows
+}
+
+pub(crate) fn budget_use(listing: &Listing<'_>) -> Rows {
+    let (who, own) = (&listing.who, Scope::Each(listing.subject.cloned()));
+    let sees_all = who.reads_all_stats() && !who.is_restricted;
+    let (meters, mut rows) = (&listing.worker.node.sessions.meters, Vec::new());
+    for (role, scope, used) in
+        meters.uses(|role, scope| sees_all || role == who.role && *scope == own)
+    {
+        let Some(role) = role_name(&listing.catalog, role) else {
+            continue;
+        };
+        let subject = match &scope {
+            Scope::Each(Some(subject)) => text(&*subject.name),
+            _ => Value::Null,
+        };
+        let held = [
+            Limit::Sessions,
+            Limit::ConcurrentStatements,
+            Limit::LiveQueries,
+        ]
+        .map(|limit| used.held(limit));
+        let numbers =
+            held.into_iter()
+                .chain([used.memory_bytes() as u64, used.requests, used.refusals]);
+        let mut row = vec![text(role), subject, Value::Bool(scope == Scope::Total)];
+        row.extend(numbers.map(|number| Value::Int8(number.cast_signed())));
+        rows.push(row);
+    }
+    rows
+}

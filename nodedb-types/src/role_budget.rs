@@ -1,0 +1,146 @@
+//! The budget of a role: ceilings on its use of the server, which the role cannot lift.
+//!
+//! This module has the limits as data. `nodedb_bridge::meter` counts the use.
+
+use std::collections::BTreeMap;
+
+use crate::{Failure, Result, SqlState};
+
+/// One of the limits of a budget. Times are in milliseconds, and sizes in bytes.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub enum Limit {
+    StatementTimeout,
+    TransactionTimeout,
+    RowsReturned,
+    TemporaryBytes,
+    Memory,
+    ConcurrentStatements,
+    Sessions,
+    LiveQueries,
+    RequestsPerSecond,
+    ModelCallsPerMinute,
+}
+
+/// The suffixes that a value can have, each with its factor, in ascending order.
+type Units = &'static [(&'static str, u64)];
+
+const COUNT: Units = &[("", 1)];
+const TIME: Units = &[
+    ("", 1),
+    ("ms", 1),
+    ("s", 1000),
+    ("min", 60_000),
+    ("h", 3_600_000),
+];
+const SIZE: Units = &[("", 1), ("kB", 1 << 10), ("MB", 1 << 20), ("GB", 1 << 30)];
+
+/// Each limit with its name, its units and its default in a restricted session, in the order of [`Limit`].
+#[rustfmt::skip]
+const LIMITS: [(Limit, &str, Units, u64); 10] = [
+    (Limit::StatementTimeout, "statement_timeout", TIME, 10_000),
+    (Limit::TransactionTimeout, "transaction_timeout", TIME, 60_000),
+    (Limit::RowsReturned, "rows_returned", COUNT, 100_000),
+    (Limit::TemporaryBytes, "temporary_bytes", SIZE, 1 << 30),
+    (Limit::Memory, "memory", SIZE, 256 << 20),
+    (Limit::ConcurrentStatements, "concurrent_statements", COUNT, 16),
+    (Limit::Sessions, "sessions", COUNT, 64),
+    (Limit::LiveQueries, "live_queries", COUNT, 100),
+    (Limit::RequestsPerSecond, "requests_per_second", COUNT, 200),
+    (Limit::ModelCallsPerMinute, "model_calls_per_minute", COUNT, 120),
+];
+
+/// The stored value of a limit that is lifted.
+const UNLIMITED: u64 = 0;
+/// The largest value of a limit. So many milliseconds still fit the clock as nanoseconds.
+const VALUE_MAX: u64 = 1 << 42;
+
+impl Limit {
+    /// Looks up a limit by its name in SQL. Fails with 22023 if there is none.
+    pub fn named(name: &str) -> Result<Limit> {
+        let found = LIMITS.iter().find(|row| row.1 == name);
+        found.map(|row| row.0).ok_or_else(|| {
+            let names = LIMITS.map(|row| row.1).join(", ");
+            let message = format!("unrecognized limit \"{name}\"");
+            Failure::new(SqlState::InvalidParameterValue, message)
+                .with_hint(format!("A budget has {names}."))
+        })
+    }
+
+    pub fn name(self) -> &'static str {
+        LIMITS[self as usize].1
+    }
+
+    /// Whether the limit counts a sum over several sessions, so that it can be part of a total budget.
+    pub fn is_sum(self) -> bool {
+        self >= Limit::Memory
+    }
+
+    /// Parses a value such as `5s`, `64MB` or `unlimited` into its stored form. Fails with 22023 if it is invalid.
+    pub fn parse(self, text: &str) -> Result<u64> {
+        if text.eq_ignore_ascii_case("unlimited") {
+            return Ok(UNLIMITED);
+        }
+        let in_unit = |(suffix, factor): &(&str, u64)| {
+            let number: u64 = text.strip_suffix(suffix)?.trim().parse().ok()?;
+            number.checked_mul(*factor)
+        };
+        let (_, name, units, default) = LIMITS[self as usize];
+        let value = units.iter().find_map(in_unit);
+        value
+            .filter(|value| (1..=VALUE_MAX).contains(value))
+            .ok_or_else(|| {
+                let message = format!("invalid value for limit \"{name}\": \"{text}\"");
+                let hint = format!(
+                    "Use a positive value such as '{}', or 'unlimited'.",
+                    self.show(default)
+                );
+                Failure::new(SqlState::InvalidParameterValue, message).with_hint(hint)
+            })
+    }
+
+    /// Formats a stored value as [`Limit::parse`] reads it.
+    pub fn show(self, value: u64) -> String {
+        let mut units = LIMITS[self as usize].2.iter();
+        match units.rfind(|(_, factor)| value.is_multiple_of(*factor)) {
+            Some((suffix, factor)) if value != UNLIMITED => format!("{}{suffix}", value / factor),
+            _ => "unlimited".to_owned(),
+        }
+    }
+
+    /// Returns the 53N01 error for exceeding this limit, whose value is `value`.
+    pub fn exceeded(self, value: u64) -> Failure {
+        let message = format!("budget exceeded: {} is {}", self.name(), self.show(value));
+        Failure::new(SqlState::BudgetExceeded, message)
+    }
+}
+
+/// The limits that were set, with their values in the form of [`Limit::parse`].
+pub type Limits = BTreeMap<Limit, u64>;
+
+/// What `ALTER ROLE … BUDGET` has set for a role.
+#[derive(Clone, Default, PartialEq, Eq, Debug)]
+pub struct Budget {
+    /// The limits for each subject. The logins without a subject count as one.
+    pub each: Limits,
+    /// The limits for all sessions of the role together.
+    pub total: Limits,
+}
+
+impl Budget {
+    pub fn is_empty(&self) -> bool {
+        self.each.is_empty() && self.total.is_empty()
+    }
+
+    /// Returns the value of a limit for one subject, or `None` if it is unlimited. A restricted session has defaults.
+    pub fn of_each(&self, limit: Limit, is_restricted: bool) -> Option<u64> {
+        let default = is_restricted.then_some(LIMITS[limit as usize].3);
+        let value = self.each.get(&limit).copied().or(default);
+        value.filter(|value| *value != UNLIMITED)
+    }
+
+    /// Returns the value of a limit for the whole role, or `None` if it is unlimited.
+    pub fn of_total(&self, limit: Limit) -> Option<u64> {
+        let value = self.total.get(&limit).copied();
+        value.filter(|value| *value != UNLIMITED)
+    }
+}
