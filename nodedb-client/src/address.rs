@@ -84,14 +84,16 @@ impl Address {
     pub(crate) fn set_login(&mut self, user: &str, password: &str) {
         (self.user, self.password) = (user.to_owned(), password.to_owned());
         // A role may have this name, and an ordinary password.
-        if user == access_token::USER && access_token::role_of(password).is_some() {
+        if user == access_token::USER
+            && (access_token::role_of(password).is_some() || access_token::is_jwt(password))
+        {
             self.pass = std::mem::take(&mut self.password);
         }
     }
 
     /// Whether the connection authenticates with an access token, which an eavesdropper could reuse.
     pub(crate) fn has_token(&self) -> bool {
-        self.pass.starts_with(access_token::PREFIX)
+        self.pass.starts_with(access_token::PREFIX) || access_token::is_jwt(&self.pass)
     }
 
     /// Parses a URL that may list several hosts, separated by commas. Returns one address for each host.

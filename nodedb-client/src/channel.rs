@@ -16,7 +16,7 @@ use crate::{Query, Rows};
 pub struct Channel {
     /// The connection that was opened first. A transaction never uses another one.
     pub(crate) connection: Connection,
-    /// For a client of a cluster: its nodes, and the connection that has replaced the first one.
+    /// For a client of a cluster or with a token function: its servers, and the connection that has replaced the first one.
     cluster: Option<(Arc<Servers>, Mutex<Option<Connection>>)>,
 }
 
@@ -35,14 +35,16 @@ impl Channel {
         let cluster = self
             .cluster
             .as_ref()
-            .filter(|_| self.connection.has_failed());
+            .filter(|(servers, _)| servers.tokens.is_some() || self.connection.has_failed());
         let Some((servers, newest)) = cluster else {
             return Ok(Cow::Borrowed(&self.connection));
         };
         let mut newest = newest.lock().await;
-        Ok(Cow::Owned(match &*newest {
-            Some(connection) if !connection.has_failed() => connection.clone(),
-            _ => newest.insert(Box::pin(servers.open()).await?).clone(),
+        let last = newest.as_ref().unwrap_or(&self.connection).clone();
+        let is_usable = !last.has_failed() && !servers.has_outlived(&last).await?;
+        Ok(Cow::Owned(match is_usable {
+            true => last,
+            false => newest.insert(Box::pin(servers.open()).await?).clone(),
         }))
     }
 

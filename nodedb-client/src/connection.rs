@@ -45,8 +45,12 @@ struct Shared {
     ended: Mutex<Option<Failure>>,
     /// A request has failed with that.
     has_told: AtomicBool,
+    /// A request has failed because the login is no longer valid.
+    is_expired: AtomicBool,
     /// The tasks that write to and read from the connection.
     tasks: Mutex<Vec<AbortHandle>>,
+    /// The token with which it has logged in.
+    token: String,
 }
 
 impl Shared {
@@ -157,7 +161,9 @@ impl Connection {
             next: AtomicU32::new(1),
             ended: Mutex::new(None),
             has_told: AtomicBool::new(false),
+            is_expired: AtomicBool::new(false),
             tasks: Mutex::default(),
+            token: login.pass,
         });
         let (outbox, frames) = mpsc::channel(OUTBOX_MAX);
         let writing = tokio::spawn(write_frames(write, frames));
@@ -169,6 +175,13 @@ impl Connection {
     /// Whether the connection has ended, and a request has already failed because of that.
     pub(crate) fn has_failed(&self) -> bool {
         self.shared.has_told.load(Ordering::Relaxed)
+    }
+
+    /// Whether the connection has logged in with this token, and can still be used.
+    pub(crate) fn serves(&self, token: &str) -> bool {
+        self.shared.token == token
+            && !self.shared.is_expired.load(Ordering::Relaxed)
+            && !self.has_ended()
     }
 
     pub(crate) fn has_ended(&self) -> bool {
@@ -319,6 +332,13 @@ async fn read_answers(mut read: BufReader<Input>, shared: Arc<Shared>) {
             break wire::Reader::new(&payload)
                 .failure()
                 .unwrap_or_else(|failure| failure);
+        }
+        if header.kind == Kind::Failed
+            && wire::Reader::new(&payload)
+                .failure()
+                .is_ok_and(|own| own.code() == SqlState::InvalidAuthorization)
+        {
+            shared.is_expired.store(true, Ordering::Relaxed);
         }
         let reader = lock(&shared.waiting).get(&header.request).cloned();
         if let Some(reader) = reader {

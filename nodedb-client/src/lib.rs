@@ -137,6 +137,26 @@ impl Client {
         Client::open(Arc::new(Servers::new(url)?)).await
     }
 
+    /// Connects like [`Client::connect`], and logs in with the tokens that `token` returns, such as the JSON Web Tokens of an
+    /// end user.
+    ///
+    /// `token` is called before each request, and should return a cached token until shortly before that expires. For another
+    /// token the client opens a new session. If the server refuses a login, `token` is called once more, with `true`.
+    ///
+    /// A live query outlasts its token: one update removes all its rows, and adds those that the new token sees. A request or
+    /// a transaction that meets an expired token fails with 28000 and has no effect.
+    pub async fn connect_with_tokens<F>(
+        url: &str,
+        token: impl Fn(bool) -> F + Send + Sync + 'static,
+    ) -> Result<Client>
+    where
+        F: Future<Output = Result<String>> + Send + 'static,
+    {
+        let mut servers = Servers::new(url)?;
+        servers.tokens = Some(Arc::new(move |renew| Box::pin(token(renew))));
+        Client::open(Arc::new(servers)).await
+    }
+
     /// Connects like [`Client::connect`], for a program that sends one statement at a time, such as a shell. The session
     /// accepts `BEGIN`, `COMMIT` and `ROLLBACK` as statements. Requests from clones of the client are part of such a
     /// transaction.
@@ -172,7 +192,7 @@ impl Client {
     }
 
     async fn open(servers: Arc<Servers>) -> Result<Client> {
-        let cluster = servers.is_cluster().then(|| servers.clone());
+        let cluster = (servers.is_cluster() || servers.tokens.is_some()).then(|| servers.clone());
         Ok(Client {
             channel: Arc::new(Channel::new(servers.open().await?, cluster)),
             spares: Arc::new(Spares::new(servers)),
@@ -200,8 +220,7 @@ impl Client {
     /// Starts a `LIVE SELECT`, which returns the rows of a query and then their changes. The live query has its own
     /// connection, so this client's session settings do not apply to it.
     pub async fn live(&self, text: &str, params: &[Value]) -> Result<Live> {
-        let connection = self.spares.servers.open().await?;
-        Live::start(connection, text, params).await
+        Live::start(&self.spares.servers, text, params).await
     }
 
     /// Opens another session as the same user. It uses `database`, or the database of this client's URL if that is `None`.

@@ -1,10 +1,12 @@
 //! Live queries: the rows of a query, and then their changes.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use nodedb_types::{DataType, Failure, Result, SqlState, Value};
 
 use crate::connection::Connection;
+use crate::servers::Servers;
 use crate::{Row, Rows};
 
 /// The server sends these columns before those of the query: the event, the row's id, the id of the row before it, and
@@ -39,6 +41,17 @@ pub struct Live {
     columns: Arc<[(String, DataType)]>,
     /// The changes of an update that has not arrived whole.
     partial: Vec<Change>,
+    renewal: Option<Renewal>,
+}
+
+/// What a client with a token function needs to start a live query again.
+struct Renewal {
+    servers: Arc<Servers>,
+    text: String,
+    params: Vec<Value>,
+    /// The rows that the caller has.
+    ids: BTreeSet<u64>,
+    is_due: bool,
 }
 
 fn malformed() -> Failure {
@@ -51,10 +64,11 @@ fn malformed() -> Failure {
 
 impl Live {
     pub(crate) async fn start(
-        connection: Connection,
+        servers: &Arc<Servers>,
         text: &str,
         params: &[Value],
     ) -> Result<Live> {
+        let connection = servers.open().await?;
         let mut rows = connection.send_sql(text, params).await?;
         let columns = rows.columns().await?;
         Ok(Live {
@@ -62,6 +76,13 @@ impl Live {
             connection,
             rows,
             partial: Vec::new(),
+            renewal: servers.tokens.is_some().then(|| Renewal {
+                servers: servers.clone(),
+                text: text.to_owned(),
+                params: params.to_vec(),
+                ids: BTreeSet::new(),
+                is_due: false,
+            }),
         })
     }
 
@@ -76,6 +97,38 @@ impl Live {
     ///
     /// Dropping the future loses no update, so it can be used with a timeout.
     pub async fn next(&mut self) -> Result<Vec<Change>> {
+        loop {
+            if let Some(old) = self.renewal.as_ref().filter(|own| own.is_due) {
+                let mut new = Box::pin(Live::start(&old.servers, &old.text, &old.params)).await?;
+                new.partial
+                    .extend(old.ids.iter().map(|id| Change::Leave { id: *id }));
+                new.renewal = self.renewal.take().map(|own| Renewal {
+                    is_due: false,
+                    ..own
+                });
+                *self = new;
+            }
+            match (self.read_update().await, &mut self.renewal) {
+                (Err(failure), Some(own)) if failure.code() == SqlState::InvalidAuthorization => {
+                    own.is_due = true
+                }
+                (Ok(changes), Some(own)) => {
+                    for change in &changes {
+                        match change {
+                            Change::Enter { id, .. } | Change::Change { id, .. } => {
+                                own.ids.insert(*id)
+                            }
+                            Change::Leave { id } => own.ids.remove(id),
+                        };
+                    }
+                    return Ok(changes);
+                }
+                (update, _) => return update,
+            }
+        }
+    }
+
+    async fn read_update(&mut self) -> Result<Vec<Change>> {
         loop {
             let row = self.rows.next().await?.ok_or_else(malformed)?;
             let [

@@ -1,7 +1,8 @@
 //! The servers that a URL names: one, or the nodes of a cluster.
 
+use std::pin::Pin;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use nodedb_types::wire::Request;
@@ -14,7 +15,12 @@ use crate::target::{Dialer, Protocol, Target};
 /// The time for one node of several. It is longer than a node waits for a leader.
 const ATTEMPT_MAX: Duration = Duration::from_secs(7);
 
+/// The function of [`Client::connect_with_tokens`](crate::Client::connect_with_tokens).
+pub(crate) type Tokens =
+    Arc<dyn Fn(bool) -> Pin<Box<dyn Future<Output = Result<String>> + Send>> + Send + Sync>;
+
 pub(crate) struct Servers {
+    pub(crate) tokens: Option<Tokens>,
     targets: Vec<Target>,
     /// The one that has answered last. It is tried first.
     preferred: AtomicUsize,
@@ -36,6 +42,7 @@ impl Servers {
             targets: targets.collect::<Result<_>>()?,
             preferred: AtomicUsize::new(0),
             schema: Mutex::default(),
+            tokens: None,
         })
     }
 
@@ -66,6 +73,7 @@ impl Servers {
         }
         Servers {
             targets,
+            tokens: self.tokens.clone(),
             schema: Mutex::new(self.schema().clone().filter(|_| name.is_none())),
             preferred: AtomicUsize::new(self.preferred.load(Ordering::Relaxed)),
         }
@@ -83,13 +91,47 @@ impl Servers {
 
     /// Connects to one of the servers, and sends it the expected schema if one is set.
     pub(crate) async fn open(&self) -> Result<Connection> {
-        let connection = self.open_any(Connection::open).await?;
+        let connection = match &self.tokens {
+            None => self.open_any(Connection::open).await?,
+            Some(tokens) => match self.open_with(tokens(false).await?).await {
+                Err(failure) if failure.sqlstate().starts_with("28") => {
+                    self.open_with(tokens(true).await?).await?
+                }
+                opened => opened?,
+            },
+        };
         let schema = self.schema().clone();
         if let Some(schema) = schema {
             let request = Request::ExpectSchema { schema };
             connection.send(&request).await?.finish().await?;
         }
         Ok(connection)
+    }
+
+    async fn open_with(&self, token: String) -> Result<Connection> {
+        let open = |target: &Target| {
+            let mut target = target.clone();
+            target.address.pass.clone_from(&token);
+            async move {
+                // Without a token, a server that has no password would let the client in as the superuser.
+                match target.address.has_token() {
+                    true => Connection::open(&target).await,
+                    false => Err(Failure::new(
+                        SqlState::InvalidAuthorization,
+                        "the token function has not returned a token",
+                    )),
+                }
+            }
+        };
+        Box::pin(self.open_any(open)).await
+    }
+
+    /// Whether the next request needs another connection than this one, because of the client's token function.
+    pub(crate) async fn has_outlived(&self, connection: &Connection) -> Result<bool> {
+        match &self.tokens {
+            Some(tokens) => Ok(!connection.serves(&tokens(false).await?)),
+            None => Ok(false),
+        }
     }
 
     /// Connects to the first server that answers. A refused login is final. Otherwise the last failure is returned.

@@ -50,4 +50,4 @@ export const asDatabaseError = (error: unknown, code = "XX000") =>
 
 /** Whether the same request can succeed later without a change by anyone. */
 export const isTransient = ({ code, status }: Problem) =>
-  /^(0800.|57P0.|40...|53300)$/.test(code) || status === 503 || status === 507;
+  /^(0800.|57P0.|40...|53300)$/.test(code) || status === 429 || status === 503 || status === 507;

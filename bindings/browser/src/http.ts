@@ -8,8 +8,11 @@ const TOKEN_WAIT_MS_MAX = 30_000;
 export interface ClientOptions {
   /** The server's HTTP address, such as `https://db.example.com`. It may have a path, and be relative to the page. */
   url: string | URL;
-  /** An access token. A function is called before each request and connection, so it can return a renewed one. */
-  token?: string | (() => string | Promise<string>);
+  /**
+   * An access token or a JWT. A function is called before each request and connection. After the server has refused
+   * its token, it is called with `renew`, and should return the new token from then on.
+   */
+  token?: string | ((options: { renew: boolean }) => string | Promise<string>);
   /** The default is `nodedb`. */
   database?: string;
 }
@@ -20,13 +23,15 @@ export interface Request {
   body?: string;
   headers?: Record<string, string | undefined>;
   signal?: AbortSignal;
-  /** In place of the current one. */
+  /** In place of the current one. It is not renewed. */
   token?: string;
 }
 
 export class Http {
   readonly base: URL;
   readonly #options: ClientOptions;
+  /** Requests that fail together share one renewal: a provider may accept a refresh token only once. */
+  #renewal?: { refused?: string; token: Promise<string | undefined> };
 
   constructor(options: ClientOptions) {
     this.#options = options;
@@ -39,7 +44,7 @@ export class Http {
   }
 
   /** The current token. Fails with 08001 if its function fails or takes too long, or if `signal` is aborted first. */
-  async token(signal?: AbortSignal): Promise<string | undefined> {
+  async token(signal?: AbortSignal, renew = false): Promise<string | undefined> {
     const { token } = this.#options;
     if (typeof token !== "function") return token;
     let giveUp = () => {};
@@ -50,13 +55,36 @@ export class Http {
     signal?.addEventListener("abort", giveUp);
     try {
       // Without a token, a server that has no password would run the request as the superuser.
-      return (await Promise.race([token(), timeout])) ?? "";
+      return (await Promise.race([token({ renew }), timeout])) ?? "";
     } catch (error) {
       // The function usually asks another server, so its failure is worth another attempt.
       throw asDatabaseError(error, "08001");
     } finally {
       clearTimeout(timer);
       signal?.removeEventListener("abort", giveUp);
+    }
+  }
+
+  /** Runs `attempt` with the current token, and once more with a renewed one if the server does not let it in. */
+  async withToken<T>(signal: AbortSignal | undefined, attempt: (token?: string) => Promise<T>): Promise<T> {
+    const token = await this.token(signal);
+    try {
+      return await attempt(token);
+    } catch (error) {
+      // Only 28P01 proves that nothing has run.
+      const { code, status } = asDatabaseError(error);
+      if (code !== "28P01" || status !== 401 || typeof this.#options.token !== "function") throw error;
+      if (!this.#renewal || this.#renewal.refused !== token)
+        this.#renewal = { refused: token, token: this.token(undefined, true) };
+      const renewal = this.#renewal;
+      try {
+        const renewed = await renewal.token;
+        if (renewed === token) throw error;
+        return await attempt(renewed);
+      } catch (error) {
+        if (this.#renewal === renewal && /^(28P01|08001)$/.test(asDatabaseError(error).code)) this.#renewal = undefined;
+        throw error;
+      }
     }
   }
 
@@ -70,8 +98,12 @@ export class Http {
   }
 
   /** Sends a request, by default a POST. Fails unless the status is 2xx. */
-  async send(path: string, { method = "POST", body, headers, signal, token: own }: Request = {}): Promise<Response> {
-    const token = own ?? (await this.token(signal));
+  send(path: string, request: Request = {}): Promise<Response> {
+    if (request.token !== undefined) return this.#sendOnce(path, request);
+    return this.withToken(request.signal, (token) => this.#sendOnce(path, { ...request, token }));
+  }
+
+  async #sendOnce(path: string, { method = "POST", body, headers, signal, token }: Request): Promise<Response> {
     const all = Object.entries({
       Authorization: token === undefined ? undefined : `Bearer ${token}`,
       // A header carries bytes, so the name is sent as UTF-8.

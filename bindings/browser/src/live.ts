@@ -252,6 +252,8 @@ export class LiveSocket {
         entry.isAwaited = false;
         if (message.event === "error") {
           const error = new DatabaseError(message.error);
+          // The token has expired.
+          if (error.code === "28000") return lose();
           return isTransient(error) ? end(error) : this.#fail(message.query, error);
         }
         try {

@@ -1,6 +1,7 @@
 // Queries and live queries, in a page of another origin than the server's.
 
 import assert from "node:assert/strict";
+import { createHmac } from "node:crypto";
 import { readFileSync } from "node:fs";
 import { after, afterEach, before, test } from "node:test";
 import type { WebSocket } from "playwright-core";
@@ -240,6 +241,66 @@ test("a live query continues with a renewed token", async () => {
     await db.query("INSERT INTO ticks VALUES (1)");
     await live.until(({ rows }) => rows.length === 1);
   }, tokens);
+});
+
+test("requests, live queries and replicas renew a refused JWT", async () => {
+  const [first, second] = ["1".repeat(32), "2".repeat(32)];
+  const encode = (part: object) => Buffer.from(JSON.stringify(part)).toString("base64url");
+  const sign = (sub: string, secret: string) => {
+    const signed = `${encode({ alg: "HS256" })}.${encode({ iss: "i", aud: "a", sub, exp: Math.ceil(Date.now() / 1000) + 3600 })}`;
+    return `${signed}.${createHmac("sha256", secret).update(signed).digest("base64url")}`;
+  };
+  await world.sql(
+    "CREATE ROLE visitor",
+    `CREATE AUTH PROVIDER login ISSUER 'i' AUDIENCE 'a' SECRET '${first}' ROLES (visitor)`,
+    "CREATE TABLE diary (id INT PRIMARY KEY, owner TEXT) WITH (sync = true)",
+    "ALTER TABLE diary ENABLE ROW LEVEL SECURITY",
+    "CREATE POLICY own ON diary USING (owner = auth.uid())",
+    "GRANT ALL ON diary TO visitor",
+  );
+  const page = await open();
+  const tokens = [sign("ada", "wrong"), sign("ada", first), sign("ada", second), sign("bob", second)];
+  const outcome = await page.evaluate(
+    async ({ tokens, second }) => {
+      let renewals = 0;
+      const client = new sdk.Client({ url: address, token: ({ renew }) => tokens[renew ? ++renewals : renewals]! });
+      await Promise.all([1, 2, 3].map(() => client.query("SELECT 1")));
+      const live = client.live("SELECT * FROM diary");
+      const stop = live.subscribe(() => {});
+      await live.until(({ status }) => status === "live");
+      const replica = await sdk.openReplica(client, "diary");
+      await replica.subscribe("diary");
+      await replica.sync();
+      await db.query(`ALTER AUTH PROVIDER login SECRET '${second}'`);
+      await db.query("INSERT INTO diary VALUES (1, 'ada'), (2, 'bob')");
+      await replica.sync();
+      const { rows } = await live.until(({ rows }) => rows.length > 0);
+      stop();
+      return [rows, renewals++, (await failure(replica.sync())).message];
+    },
+    { tokens, second },
+  );
+  assert.deepEqual(outcome, [
+    [{ id: 1, owner: "ada" }],
+    2,
+    'the replica belongs to "visitor:ada", not to "visitor:bob"',
+  ]);
+});
+
+test("a page of an allowed origin has a login session", async () => {
+  await world.sql("CREATE USER guest PASSWORD 'secret'");
+  const page = await open();
+  const { rows } = await page.evaluate(async () => {
+    const post = async (path: string, body: object, more = {}) => {
+      const headers = { "Content-Type": "application/json", ...more };
+      return (
+        await fetch(address + path, { method: "POST", credentials: "include", headers, body: JSON.stringify(body) })
+      ).json();
+    };
+    const session = await post("/v1/session", { user: "guest", password: "secret" });
+    return post("/v1/query", { sql: "SELECT current_user" }, { "X-CSRF-Token": session.csrf_token });
+  });
+  assert.deepEqual(rows, [["guest"]]);
 });
 
 test("the hooks follow writes and parameters, and stop with their component", async () => {

@@ -25,7 +25,7 @@ afterEach(async () => {
 
 async function run(script: string) {
   const page = await (await world.device()).tab();
-  await page.evaluate((token) => (localStorage.token = token), await world.tokenOf("ada"));
+  await page.evaluate((token) => (localStorage.token = token), await world.tokenOf("ada", "RESTRICTED"));
   const printed: string[] = [];
   page.on("console", (message) => message.type() === "log" && printed.push(message.text()));
   world.files.set("/script.js", bundle(script));
@@ -54,7 +54,7 @@ test("the React component follows the table", async () => {
 });
 
 async function openNotes(user: string) {
-  const [device, token] = [await world.device(), await world.tokenOf(user)];
+  const [device, token] = [await world.device(), await world.tokenOf(user, "RESTRICTED")];
   device.context.on("dialog", (dialog) => dialog.accept(token));
   const page = await device.tab("/notes/");
   await page.evaluate(() => navigator.serviceWorker.ready.then(() => {}));

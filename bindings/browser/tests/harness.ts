@@ -110,8 +110,8 @@ export async function start() {
   }
 
   let tokens = 0;
-  const tokenOf = async (role: string): Promise<string> =>
-    (await sql(`CREATE TOKEN t${++tokens} FOR ${role} VALID FOR '1 day'`))[0]![0];
+  const tokenOf = async (role: string, clause = ""): Promise<string> =>
+    (await sql(`CREATE TOKEN t${++tokens} FOR ${role} VALID FOR '1 day' ${clause}`))[0]![0];
 
   /** The uncaught exceptions of all pages. */
   const exceptions: string[] = [];

@@ -1,6 +1,8 @@
 //! Access tokens over HTTP and the native protocol.
 
-use nodedb_client::SqlState;
+use std::sync::atomic::{AtomicUsize, Ordering};
+
+use nodedb_client::{Change, SqlState};
 use tokio_postgres::{Client, SimpleQueryMessage};
 
 use crate::http::{JSON, Reply, SQL, request};
@@ -163,4 +165,60 @@ async fn a_token_is_shown_once() {
     assert!(server.terminate().success());
     let log = std::fs::read_to_string(log).expect("a log");
     assert!(log.contains("CREATE TOKEN ci") && !log.contains(secret));
+}
+
+#[tokio::test]
+async fn a_client_and_its_live_query_continue_with_a_renewed_token() {
+    let folder = Folder::new("tokens-renewed");
+    let server = start(&folder);
+    let owner = server.connect().await;
+    let make = "CREATE USER ada; CREATE TABLE t (id INT PRIMARY KEY); INSERT INTO t VALUES (1);
+        GRANT SELECT ON t TO ada; GRANT RESTRICTED ACCESS ON t";
+    owner.batch_execute(make).await.expect("a table");
+    let tokens = [
+        String::new(),
+        made(
+            &owner,
+            "CREATE TOKEN a FOR ada VALID FOR '1 day' RESTRICTED",
+        )
+        .await,
+        made(
+            &owner,
+            "CREATE TOKEN b FOR ada VALID FOR '1 day' RESTRICTED",
+        )
+        .await,
+    ];
+    let renewals = AtomicUsize::new(0);
+    let token = move |renew: bool| {
+        renewals.fetch_add(renew.into(), Ordering::Relaxed);
+        std::future::ready(Ok(tokens[renewals.load(Ordering::Relaxed)].clone()))
+    };
+    let url = format!("ndb://{}", server.native);
+    let client = nodedb_client::Client::connect_with_tokens(&url, token)
+        .await
+        .expect("a login");
+    let mut live = client
+        .live("LIVE SELECT id FROM t", &[])
+        .await
+        .expect("a query");
+    assert_eq!(live.next().await.expect("the rows").len(), 1);
+
+    owner
+        .batch_execute("DROP TOKEN a FOR ada")
+        .await
+        .expect("dropped");
+    let update = live.next().await.expect("the rows again");
+    assert!(
+        matches!(update[..], [Change::Leave { .. }, Change::Enter { .. }]),
+        "{update:?}"
+    );
+    client
+        .execute("SELECT id FROM t", &[])
+        .await
+        .expect("a new session");
+    let refused = client.execute("SELECT * FROM pg_roles", &[]).await;
+    assert_eq!(
+        refused.err().map(|own| own.code()),
+        Some(SqlState::InsufficientPrivilege)
+    );
 }

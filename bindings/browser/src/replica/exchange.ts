@@ -163,19 +163,18 @@ export class Exchange {
     return (this.#lastPush = this.#lastPush.then(push, push));
   }
 
-  /** The current token. Fails with 28000 if it is another user's, who must not send these changes or fill this copy. */
-  async #tokenOfOwner(signal: AbortSignal) {
-    const token = await this.#http.token(signal);
-    if (this.#checked && this.#checked.token === token) return token;
-    const body = '{"sql":"SELECT session_user"}';
-    const [[user]] = (await this.#http.json<{ rows: [[string]] }>("v1/query", { body, signal, token })).rows;
+  /** Fails with 28000 if the token is another user's, who must not send these changes or fill this copy. */
+  async #checkOwner(token: string | undefined, signal: AbortSignal) {
+    if (this.#checked && this.#checked.token === token) return;
+    const body = '{"sql":"SELECT session_user, auth.uid()"}';
+    const { rows } = await this.#http.json<{ rows: [(string | null)[]] }>("v1/query", { body, signal, token });
+    const user = rows[0].filter((part) => part !== null).join(":");
     const owner = await this.#store.ownerOr(user);
     if (owner !== user) {
       const hint = "Give the replica of each user another name.";
       throw new DatabaseError({ code: "28000", message: `the replica belongs to "${owner}", not to "${user}"`, hint });
     }
     this.#checked = { token };
-    return token;
   }
 
   async #post(route: "push" | "pull", body: string, waitMs: number, signal: AbortSignal): Promise<string> {
@@ -186,8 +185,10 @@ export class Exchange {
     signal.addEventListener("abort", drop);
     addEventListener("offline", drop);
     try {
-      const token = await this.#tokenOfOwner(connection.signal);
-      const response = await this.#http.send(`v1/sync/${route}`, { body, token, signal: connection.signal });
+      const response = await this.#http.withToken(connection.signal, async (token) => {
+        await this.#checkOwner(token, connection.signal);
+        return this.#http.send(`v1/sync/${route}`, { body, token, signal: connection.signal });
+      });
       const reader = response.body!.pipeThrough(new TextDecoderStream()).getReader();
       let text = "";
       for (let piece; !(piece = await reader.read().catch((cause) => Promise.reject(connectionFailure(cause)))).done;) {
