@@ -34,6 +34,7 @@ const STEPS: &[(&str, &str, &str)] = &[
     ("deployment", "NODEDB_TEST_ALL_CASES", "1"),
     ("space", "NODEDB_TEST_ALL_CASES", "1"),
     ("traps", "NODEDB_TEST_ALL_CASES", "1"),
+    ("end_users", "NODEDB_TEST_ALL_CASES", "1"),
     ("literals", "NODEDB_TEST_ALL_CASES", "1"),
     ("cost", "NODEDB_TEST_ALL_CASES", "1"),
     ("long_run", "NODEDB_TEST_MINUTES", "45"),

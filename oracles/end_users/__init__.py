@@ -1,0 +1,13 @@
+"""End users: their tokens, what their restricted sessions can do, and their budgets.
+
+    python -m end_users --ndb PATH [--only PART …] [--requests 5000] [--flood-seconds 0]
+
+tokens      tokens that PyJWT has signed, forged ones, rotated keys, expiry, login sessions
+lists       every statement of the grammar, every catalog relation and function, closed objects, detours
+subjects    two subjects of one role in random requests over every way in, against a model
+budgets     each limit holds, and only for the subject that reaches it
+floods      one subject floods the server, and the p99 of another at most doubles; needs an idle machine
+lasting     definitions survive kill -9, a dump and a template
+
+The last line says "end_users: N passed N failed".
+"""

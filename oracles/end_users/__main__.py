@@ -1,0 +1,38 @@
+"""Runs the parts, each in a database of its own."""
+
+import argparse
+import sys
+import time
+
+from server import Server
+
+from . import __doc__ as about
+from . import budgets, lasting, lists, subjects, tokens
+from .site import ORIGIN, Site
+
+PARTS = {
+    "tokens": tokens.run,
+    "lists": lists.run,
+    "subjects": subjects.run,
+    "budgets": budgets.run,
+    "floods": budgets.floods,
+    "lasting": lasting.run,
+}
+
+parser = argparse.ArgumentParser(description=about, formatter_class=argparse.RawDescriptionHelpFormatter)
+parser.add_argument("--ndb", required=True)
+parser.add_argument("--only", nargs="+", choices=PARTS, default=list(PARTS))
+parser.add_argument("--seed", type=int, default=1)
+parser.add_argument("--requests", type=int, default=5000)
+parser.add_argument("--flood-seconds", type=float, default=0, help="for each flood; 0 leaves them out")
+options = parser.parse_args()
+results = []
+with Server(options.ndb, cores=2, options=["--outbound-allow", "127.0.0.1", "--http-allow-origin", ORIGIN]) as server:
+    for name in options.only:
+        started, site = time.monotonic(), Site(server, name)
+        PARTS[name](site, options)
+        site.check("panicked" not in server.output(0), "the server has panicked")
+        results += site.results
+        print(f"{name} took {time.monotonic() - started:.1f} s for {len(site.results)} checks")
+print(f"end_users: {results.count(True)} passed {results.count(False)} failed")
+sys.exit(not all(results))

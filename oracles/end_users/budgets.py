@@ -1,0 +1,154 @@
+"""Each limit of a budget stops the subject that reaches it, and no other."""
+
+import multiprocessing
+import os
+import threading
+import time
+from concurrent.futures import ThreadPoolExecutor
+
+import psycopg
+
+from embeddings import Endpoint
+
+from .site import DENIED, EXCEEDED, until
+
+ENDLESS = "SELECT count(*) FROM generate_series(1, 1000000) a, generate_series(1, 1000000) b WHERE a + b = 0"
+LARGE = "SELECT length(string_agg(repeat('x', 10000), '')) FROM generate_series(1, 5000)"
+SPILLING = "SELECT repeat(md5(g::text), 8) FROM generate_series(1, 400000) g ORDER BY 1 OFFSET 399999"
+MANY = "SELECT generate_series(1, 100000)"
+EMBEDDING = "SELECT count(embed('m', random()::text)) FROM generate_series(1, 40)"
+
+
+def limit(site, limits, kind=""):
+    """Replaces the budget. Returns two new subjects."""
+    site.sql(
+        f"ALTER ROLE $role BUDGET DEFAULT; ALTER ROLE $role TOTAL BUDGET DEFAULT; ALTER ROLE $role {kind} BUDGET ({limits})"
+    )
+    return [site.user(f"{name}{len(site.results)}") for name in ("eve", "ada")]
+
+
+def create_model(site):
+    site.sql(Endpoint().model("m"))
+    site.same(site.user("eve").http(EMBEDDING), DENIED, "a model without USAGE")
+    site.sql("GRANT USAGE ON MODEL m TO $role")
+
+
+def is_refused(site, user, answer, name):
+    site.check(answer == EXCEEDED and name in user.heard, f"{name}: {answer!r:.80} {user.heard}")
+
+
+def run(site, _):
+    create_model(site)
+    pool = ThreadPoolExecutor(8)
+    for limits, sql in [
+        ("statement_timeout = '100ms'", ENDLESS),
+        ("memory = '8MB'", LARGE),
+        ("temporary_bytes = '100kB', memory = '24MB'", SPILLING),
+        ("model_calls_per_minute = 5", EMBEDDING),
+        ("rows_returned = 10", MANY),
+    ]:
+        eve, ada = limit(site, limits)
+        eve.postgres("SET statement_timeout = 0")
+        is_refused(site, eve, eve.postgres(sql), limits.split()[0])
+    sql = "INSERT INTO notes (id) SELECT generate_series(1, 11) RETURNING id"
+    tries = [pool.submit(eve.copy().ways[at], sql) for at in range(4)] + [pool.submit(eve.live, MANY)]
+    site.same([own.result() for own in tries], [EXCEEDED] * 5, "too many rows over each way")
+    site.same(site.sql("TABLE notes"), [], "a refused write has no effect")
+
+    eve, ada = limit(site, "statement_timeout = '100ms'")
+    reply = eve.request("POST", "/v1/query", {"sql": "SELECT nap(60)", "timeout_ms": 600_000})
+    site.same([reply.get("status"), eve.response.headers["Retry-After"]], [429, "1"], "timeout_ms and a definer")
+    site.sql("CREATE ROLE free; GRANT free TO $role; ALTER ROLE $role LOGIN CREATEROLE")
+    eve.connection = psycopg.connect(site.server.url(site.database, site.role), autocommit=True)
+    site.same(eve.postgres(f"ALTER ROLE {site.role} BUDGET DEFAULT"), DENIED, "lifting one's own budget")
+    site.same(eve.postgres("SET ROLE free; SELECT pg_sleep(60)"), EXCEEDED, "an ordinary login after SET ROLE")
+
+    eve, ada = limit(site, "transaction_timeout = '100ms'")
+    eve.postgres("BEGIN; INSERT INTO notes VALUES (1)")
+    site.same(site.sql("INSERT INTO notes VALUES (1, 'x') RETURNING id"), [[1]], "the lock of an idle transaction ends")
+
+    eve, ada = limit(site, "sessions = 1")
+    site.same([way("TABLE notes") for way in (eve.postgres, eve.http, ada.http)], [[], EXCEEDED, []], "sessions")
+    eve, ada = limit(site, "requests_per_second = 1")
+    tries = [pool.submit(until, lambda at=at: eve.copy().ways[at]("SELECT 1") == EXCEEDED) for at in range(4)]
+    site.check(all(own.result() for own in tries) and ada.http("SELECT 1") == [[1]], "requests")
+    for kind, wanted in [("", []), ("TOTAL", EXCEEDED)]:
+        eve, ada = limit(site, "concurrent_statements = 1", kind)
+        running = pool.submit(eve.postgres, "SELECT nap(60)")
+        until(lambda: site.sql("SELECT 1 FROM ndb_budget_use WHERE concurrent_statements = 1 AND role_name = '$role'"))
+        answers = pool.map(lambda user: user.http("TABLE notes"), [eve, ada])
+        site.same(list(answers), [EXCEEDED, wanted], f"{kind} concurrent statements")
+        eve.connection.cancel()
+        site.same(running.result(), "57014", "a cancelled statement")
+    # This comes last, because their reruns count as statements.
+    eve, ada = limit(site, "live_queries = 1")
+    site.same(
+        [user.live("TABLE notes") for user in (eve, eve, eve.copy(), ada)], [[], [], EXCEEDED, []], "live queries"
+    )
+
+
+FLOOD_BUDGET = """statement_timeout = '500ms', transaction_timeout = '1s', memory = '24MB', temporary_bytes = '1MB',
+    concurrent_statements = 2, sessions = 20, live_queries = 10, requests_per_second = 100, rows_returned = 1000,
+    model_calls_per_minute = 10"""
+FLOOD_CLIENTS = 16
+FLOODS = {
+    "statement_timeout": lambda user: user.http(ENDLESS),
+    "memory": lambda user: user.http(LARGE),
+    "temporary_bytes": lambda user: user.http(SPILLING),
+    "rows_returned": lambda user: user.http(MANY),
+    "concurrent_statements": lambda user: user.http("SELECT nap(0.4)"),
+    "requests_per_second": lambda user: user.http("TABLE notes"),
+    "model_calls_per_minute": lambda user: user.http(EMBEDDING),
+    "live_queries": lambda user: user.live("SELECT count(*), now() FROM notes", time.time_ns()),
+    "sessions and transaction_timeout": lambda user: user.request("POST", "/v1/transactions").get("code"),
+}
+
+
+def flood(user, attack, is_on, refusals):
+    """Runs in a process of its own, at a low priority: a real attacker does not use the server's processors."""
+    os.nice(19)
+
+    def repeat(own):
+        while is_on.wait():
+            try:
+                is_refused = attack(own) == EXCEEDED
+                refusals.value += is_refused
+            except Exception:
+                own = user.copy()
+
+    for _ in range(FLOOD_CLIENTS):
+        threading.Thread(target=repeat, args=[user.copy()]).start()
+    threading.Event().wait()
+
+
+def latencies(site, user, seconds):
+    times, end = [], time.monotonic() + seconds
+    while (started := time.monotonic()) < end:
+        if (answer := user.http("SELECT body FROM notes WHERE id = 1")) != []:
+            site.check(False, f"the other subject has got {answer}")
+        times.append(time.monotonic() - started)
+        time.sleep(0.011)
+    return times
+
+
+def floods(site, options):
+    if not options.flood_seconds:
+        return
+    create_model(site)
+    processes, rounds = multiprocessing.get_context("fork"), 3
+    for name, attack in FLOODS.items():
+        eve, ada = limit(site, FLOOD_BUDGET)
+        is_on, refusals, calm, flooded = processes.Event(), processes.RawValue("i"), [], []
+        process = processes.Process(target=flood, args=[eve, attack, is_on, refusals], daemon=True)
+        process.start()
+        # In turns, so that other load on the machine counts for both.
+        for _ in range(rounds):
+            calm += latencies(site, ada, options.flood_seconds / rounds)
+            is_on.set()
+            flooded += latencies(site, ada, options.flood_seconds / rounds)
+            is_on.clear()
+            time.sleep(0.6)
+        process.kill()
+        before, during = (1000 * sorted(times)[len(times) * 99 // 100] for times in (calm, flooded))
+        print(f"{name}: p99 {before:.1f} ms alone, {during:.1f} ms in the flood; {refusals.value} refusals")
+        site.check(refusals.value and during <= 2 * before, name)

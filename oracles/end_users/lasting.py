@@ -1,0 +1,38 @@
+"""Providers, opened objects, budgets and restricted tokens survive a template, kill -9 and a dump."""
+
+import subprocess
+
+from .site import DENIED, User
+
+
+def state(site):
+    views = ["auth_providers", "auth_secrets", "restricted_access", "budgets"]
+    return [site.sql(f"TABLE ndb_{view}") for view in views], site.user("ada").http('SELECT auth.uid() FROM "Open"')
+
+
+def run(site, options):
+    site.sql("""CREATE TABLE "Open" AS SELECT 1 AS a; CREATE VIEW v AS SELECT 1; GRANT SELECT ON "Open" TO $role;
+        CREATE TYPE mood AS ENUM (); CREATE PROCEDURE p(mood[], varchar) SECURITY DEFINER LANGUAGE sql AS '';
+        GRANT RESTRICTED ACCESS ON "Open", v; GRANT RESTRICTED ACCESS ON PROCEDURE p;
+        ALTER TABLE "Open" ALTER a TYPE bigint; CREATE ROLE "Z, y"; ALTER ROLE $role LOGIN;
+        ALTER AUTH PROVIDER login ROLES ($role, "Z, y") ROLE CLAIM 'it''s'; ALTER ROLE $role TOTAL BUDGET (memory = '1GB')""")
+    [[token]] = site.sql("CREATE TOKEN t FOR $role VALID FOR '1 hour' RESTRICTED ROUTINES (nap)")
+    before = state(site)
+    site.same(before[1], [["ada"]], "the opened table")
+    site.sql("CREATE DATABASE copied TEMPLATE lasting")
+    site.sql("CREATE DATABASE loaded")
+    site.server.restart()
+    for site.database in ["lasting", "copied"]:
+        site.connect()
+        site.same(state(site), before, "after kill -9")
+    site.same([User(site, token).http(sql) for sql in ("SELECT nap(0)", "TABLE notes")], [[[1]], DENIED], "the token")
+
+    site.sql("CREATE CHANGE STREAM changes ON notes")
+    site.sql("GRANT RESTRICTED ACCESS ON CHANGE STREAM changes")
+    before, file = state(site), f"{site.server.folder}/dump.sql"
+    subprocess.run([options.ndb, "dump", file, "--url", site.server.url("copied")], check=True)
+    site.sql("ALTER ROLE $role TOTAL BUDGET DEFAULT")
+    subprocess.run([options.ndb, "load", file, "--url", site.server.url("loaded")], check=True)
+    site.database = "loaded"
+    site.connect()
+    site.same(state(site), before, "after a dump")
