@@ -13,12 +13,19 @@ use nodedb_types::access::{Access, Authority, ObjectKind, Part, Privilege};
 use nodedb_types::schema::View;
 use nodedb_types::{Collection, Failure, RelationName, Result, RoleId};
 
+use super::end_user::{self, DirectUses};
 use super::name::{NamedColumn, NamedRelation};
 use super::select::search::own_scans;
 use super::{Binder, variable};
 
 /// Proof that the privilege check of a statement has passed.
-pub(super) struct Permitted(());
+pub(super) struct Permitted(DirectUses);
+
+impl Permitted {
+    pub(super) fn direct(&self) -> &DirectUses {
+        &self.0
+    }
+}
 
 /// Maps each owning role to the name of one object that it owns.
 pub(super) type Owners = BTreeMap<RoleId, RelationName>;
@@ -64,6 +71,7 @@ pub(super) struct Permissions {
     readings: Vec<Reading>,
     /// The outermost view being bound of which its reader may read no column.
     closed_view: Option<Arc<View>>,
+    pub direct: DirectUses,
     /// The statement's column references, in binding order. They are recorded only for column privilege checks, or if
     /// `notes_names` is set. `None` stands for a reference in a table's own definition, which needs no privilege.
     pub named: Vec<Option<ColumnId>>,
@@ -142,7 +150,7 @@ impl Permissions {
                 return Err(reading.relation.denied());
             }
         }
-        Ok(Permitted(()))
+        Ok(Permitted(self.direct.clone()))
     }
 }
 
@@ -168,8 +176,13 @@ impl Binder<'_> {
     }
 
     /// Records that the statement reads a relation, for the privilege check after binding. The check ignores column
-    /// references that were bound before this call.
-    pub(super) fn reads(&mut self, relation: Relation, columns: &[ColumnId], is_written: bool) {
+    /// references that were bound before this call. Fails with 42501 if the relation is closed to a restricted session.
+    pub(super) fn reads(
+        &mut self,
+        relation: Relation,
+        columns: &[ColumnId],
+        is_written: bool,
+    ) -> Result<()> {
         if let Some(read) = &mut self.statement.permissions.read
             && self.source.view.is_none()
         {
@@ -178,8 +191,9 @@ impl Binder<'_> {
         let who = self.who();
         if matches!(&relation, Relation::Table(table) if who.unrestricted_tables.contains(&table.name))
         {
-            return;
+            return Ok(());
         }
+        end_user::check_relation(self, &relation)?;
         let allowed = relation.access().allows(ObjectKind::Table, &who);
         if !allowed.has(Privilege::Select) {
             self.statement.permissions.readings.push(Reading {
@@ -190,6 +204,7 @@ impl Binder<'_> {
                 is_written,
             });
         }
+        Ok(())
     }
 
     /// Runs `bind`, which binds the query of a view, and tells [`Binder::may_open_files`] whether the role may read the view.
@@ -284,6 +299,9 @@ impl Binder<'_> {
         how: Privilege,
         columns: &[usize],
     ) -> Result<()> {
+        if how == Privilege::Truncate && end_user::is_restricted(self) {
+            return Err(crate::restricted::refused("DELETE HISTORY"));
+        }
         let (access, who) = (&collection.access, self.who());
         if access.allows(ObjectKind::Table, &who).has(how)
             || who.unrestricted_tables.contains(&collection.name)
