@@ -5,6 +5,9 @@ const short = new Intl.NumberFormat("en", { maximumSignificantDigits: 3 });
 
 export const count = (n: number | bigint) => whole.format(n);
 
+/** Three significant digits. */
+export const rounded = (n: number) => short.format(n);
+
 export const plural = (n: number, one: string, many = `${one}s`) => `${count(n)} ${n === 1 ? one : many}`;
 
 export const percent = (share: number) => (share > 0 && share < 0.0001 ? "<0.01%" : `${short.format(share * 100)}%`);

@@ -30,12 +30,18 @@ export function load<T>(key: string, fallback: T): T {
   }
 }
 
-/** Writes JSON to the browser's storage; `null` removes it. */
+/** Writes JSON to the browser's storage; `null` removes it. Returns whether that has worked. */
 export function save(key: string, value: unknown) {
   try {
     if (value === null) localStorage.removeItem(`nodedb.${key}`);
     else localStorage.setItem(`nodedb.${key}`, JSON.stringify(value));
+    return true;
   } catch {
     // The storage is full or blocked. The value then lasts as long as the page.
+    return false;
   }
 }
+
+/** Calls `listener` when another window of the console has written `key`. */
+export const onStored = (key: string, listener: () => void) =>
+  addEventListener("storage", (event) => event.key === `nodedb.${key}` && listener());

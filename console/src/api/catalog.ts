@@ -13,6 +13,10 @@ export interface TableColumn extends Column {
   isIdentity: boolean;
   isGenerated: boolean;
   isReadable: boolean;
+  /** The values of an enum. */
+  labels?: string[];
+  /** The model that computes this vector, and the column with the text. */
+  embedding?: { model: string; source: string };
 }
 
 export interface Index {
@@ -34,10 +38,12 @@ export interface Table {
   sql: string;
   /** A storage engine, or `view`, `materialized view` or `topic`. */
   engine: string;
+  /** It is neither a view nor a topic. */
+  isTable: boolean;
   hasRowSecurity: boolean;
   /** It is `WITH SYSTEM VERSIONING`. */
   isVersioned: boolean;
-  may: { select: boolean; insert: boolean; update: boolean; delete: boolean; alter: boolean };
+  may: { select: boolean; insert: boolean; update: boolean; delete: boolean; alter: boolean; grant: boolean };
   columns: TableColumn[];
   /** The columns of the primary key; empty without one. */
   key: string[];
@@ -75,9 +81,11 @@ const STATEMENTS = [
    ORDER BY i.indisprimary DESC, i.indexrelid`,
   `SELECT name, definition FROM ndb_property_graphs ORDER BY name`,
   `SELECT 1 FROM pg_namespace WHERE nspname = 'ndb_demo'`,
+  `SELECT format_type(enumtypid, NULL) AS type, enumlabel AS label FROM pg_enum ORDER BY enumsortorder`,
+  `SELECT schema_name AS schema, table_name AS table, column_name AS name, source_column AS source, model FROM ndb_embeddings`,
 ];
 
-type RelationRow = Table["may"] &
+type RelationRow = Omit<Table["may"], "grant"> &
   Pick<Table, "oid" | "schema" | "name"> & {
     kind: string;
     options: string[] | null;
@@ -119,6 +127,7 @@ function tableOf(row: RelationRow, columns: TableColumn[], indexRows: IndexRow[]
     schema,
     name,
     engine,
+    isTable,
     indexes,
     label: schema === "public" ? name : `${schema}.${name}`,
     sql: `${quoteName(schema)}.${quoteName(name)}`,
@@ -130,6 +139,7 @@ function tableOf(row: RelationRow, columns: TableColumn[], indexRows: IndexRow[]
       update: isTable && row.update,
       delete: isTable && row.delete,
       alter: isTable && row.alter,
+      grant: row.alter,
     },
     columns: hidesDocument ? [...columns, { ...DOCUMENT, isReadable: columns.every((c) => c.isReadable) }] : columns,
     key: indexes.find((index) => index.isPrimary)?.columns ?? [],
@@ -138,15 +148,23 @@ function tableOf(row: RelationRow, columns: TableColumn[], indexRows: IndexRow[]
 
 async function fetchCatalog(): Promise<Catalog> {
   const statements = STATEMENTS.map((sql) => ({ sql: marked(sql) }));
-  const reply = await requestJson<{ results: [Result, Result, Result, Result, Result] }>("/v1/query", {
+  const reply = await requestJson<{ results: [Result, Result, Result, Result, Result, Result, Result] }>("/v1/query", {
     json: { statements, read_only: true },
   });
-  const [relations, columnRows, indexRows, graphs, demo] = reply.results;
+  const [relations, columnRows, indexRows, graphs, demo, labelRows, embeddingRows] = reply.results;
   const columns = Map.groupBy(records<TableColumn & { oid: number }>(columnRows), ({ oid }) => oid);
   const indexes = Map.groupBy(records<IndexRow>(indexRows), ({ oid }) => oid);
-  const tables = records<RelationRow>(relations).map((row) =>
-    tableOf(row, columns.get(row.oid) ?? [], indexes.get(row.oid) ?? []),
-  );
+  const enums = Map.groupBy(records<{ type: string; label: string }>(labelRows), ({ type }) => type);
+  const embeddings = records<Record<"schema" | "table" | "name" | "source" | "model", string>>(embeddingRows);
+  const columnsOf = (row: RelationRow) =>
+    (columns.get(row.oid) ?? []).map((column) => ({
+      ...column,
+      labels: enums.get(column.type)?.map(({ label }) => label),
+      embedding: embeddings.find(
+        ({ schema, table, name }) => schema === row.schema && table === row.name && name === column.name,
+      ),
+    }));
+  const tables = records<RelationRow>(relations).map((row) => tableOf(row, columnsOf(row), indexes.get(row.oid) ?? []));
   return {
     tables,
     graphs: records<{ name: string; definition: string }>(graphs)

@@ -65,14 +65,14 @@ export const sessionHeaders = (): Record<string, string> => ({
 });
 
 /** The failure that a reply with an error status stands for. An expired session leads to the login form. */
-export function failureOf(status: number, body: string): Failure {
+export function failureOf(status: number, body: string, isOfSession = true): Failure {
   let problem: Problem;
   try {
     problem = JSON.parse(body);
   } catch {
     problem = { message: `the server answered with status ${status}` };
   }
-  if (status === 401 && problem.code === "28000" && token) restartWith(null);
+  if (status === 401 && problem.code === "28000" && token && isOfSession) restartWith(null);
   return new Failure(problem);
 }
 
@@ -94,7 +94,7 @@ export async function request(path: string, { method, json, headers, signal }: R
   }).catch((error) => {
     throw signal?.aborted ? error : new Failure(UNREACHABLE);
   });
-  if (!response.ok) throw failureOf(response.status, await response.text());
+  if (!response.ok) throw failureOf(response.status, await response.text(), !headers?.Authorization);
   return response;
 }
 

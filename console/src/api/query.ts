@@ -3,6 +3,7 @@
 import { useQuery } from "@tanstack/react-query";
 import { inCatalog } from "../sql/text";
 import { Failure, pieces, request, requestJson, UNREACHABLE, type Problem } from "./http";
+import { withIdentity, type Headers, type Identity } from "./identity";
 import { parseJson, type Value } from "./json";
 
 export interface Column {
@@ -25,6 +26,13 @@ export interface Statement {
   params?: Value[];
 }
 
+/** What a user's statement may do. The default is all that the login may. */
+export interface Rights {
+  runAs?: Identity;
+  /** Why the statement can only read: its text has come from a link, or the console has generated it. */
+  readOnly?: "link" | "generated";
+}
+
 /** Marks the console's own statements, so that the Server page can leave them out. */
 export const OWN_MARK = "/* console */";
 
@@ -45,6 +53,26 @@ export const execute = ({ sql, params }: Statement) =>
 /** Runs a statement that the user has typed. Its names follow the user's search path. */
 export const executeTyped = (sql: string) => requestJson<Result>("/v1/query", { json: { sql: withMark(sql) } });
 
+/** Runs the statements of a form as one transaction, exactly as the form shows them. Returns the last result. */
+export async function executeAll(texts: string[]): Promise<Result> {
+  const statements = texts.map((sql) => ({ sql }));
+  // Some statements, such as BACKUP, cannot be in a list.
+  if (statements.length === 1) return requestJson<Result>("/v1/query", { json: statements[0] });
+  return (await requestJson<{ results: Result[] }>("/v1/query", { json: { statements } })).results.at(-1)!;
+}
+
+/** Reads with a statement that contains the user's text. It can have no effect. */
+export const queryTyped = (statement: Statement, rights: Rights | undefined, signal: AbortSignal) =>
+  withIdentity(rights?.runAs, (headers) =>
+    requestJson<Result>("/v1/query", { json: { ...statement, read_only: true }, headers, signal }),
+  );
+
+/** Reads as `query` does, and returns the rows as the server's CSV. */
+export const queryCsv = async ({ sql, params }: Statement) =>
+  (
+    await request("/v1/query", { json: { sql: marked(sql), params, read_only: true }, headers: { Accept: "text/csv" } })
+  ).blob();
+
 /** Rows as objects, by the names of their columns. */
 export const records = <T>({ columns, rows }: Rows) =>
   rows.map((row) => Object.fromEntries(columns.map(({ name }, at) => [name, row[at]])) as T);
@@ -57,17 +85,28 @@ export const useRecords = <T>(statement: Statement, everyMs?: number) =>
     refetchInterval: everyMs,
   });
 
-/** Runs a statement in a transaction that is always rolled back. */
-export async function queryAndRollBack(statement: Statement, signal: AbortSignal): Promise<Result> {
-  const { transaction } = await requestJson<{ transaction: string }>("/v1/transactions", { method: "POST" });
-  const headers = { Transaction: transaction };
+/** Calls `send` with the headers of a transaction that is always rolled back. */
+async function rolledBack<T>(identity: Headers, send: (headers: Headers) => Promise<T>): Promise<T> {
+  const { transaction } = await requestJson<{ transaction: string }>("/v1/transactions", {
+    method: "POST",
+    headers: identity,
+  });
+  const headers = { ...identity, Transaction: transaction };
   try {
-    return await requestJson<Result>("/v1/query", { json: statement, headers, signal });
+    return await send(headers);
   } finally {
     // If this fails, the server rolls back when the transaction has been idle for a minute.
     await request("/v1/transactions/rollback", { method: "POST", headers }).catch(() => {});
   }
 }
+
+/** Runs a statement, and keeps none of its writes. */
+export const queryAndRollBack = (statement: Statement, rights: Rights, signal: AbortSignal) =>
+  rights.readOnly
+    ? queryTyped(statement, rights, signal)
+    : withIdentity(rights.runAs, (identity) =>
+        rolledBack(identity, (headers) => requestJson<Result>("/v1/query", { json: statement, headers, signal })),
+      );
 
 /** Browsers cannot scroll much further than so many rows, and a tab has limited memory. */
 const ROWS_MAX = 500_000;
@@ -81,15 +120,30 @@ export interface Streamed {
   isCut: boolean;
 }
 
-/** Runs statements as one transaction, and reports the number of rows received. */
-export async function streamQuery(
-  statements: Statement[],
-  signal: AbortSignal,
-  onRows: (rows: number) => void,
-): Promise<Streamed> {
+interface StreamOptions {
+  rights: Rights;
+  isRolledBack: boolean;
+  signal: AbortSignal;
+  /** Gets the number of rows received. */
+  onRows(rows: number): void;
+}
+
+/** Runs statements as one transaction. */
+export function streamQuery(statements: Statement[], options: StreamOptions): Promise<Streamed> {
+  const { rights, isRolledBack } = options;
+  const send = (headers: Headers) => stream(statements, headers, options);
+  return withIdentity(rights.runAs, (identity) =>
+    isRolledBack && !rights.readOnly ? rolledBack(identity, send) : send(identity),
+  );
+}
+
+async function stream(statements: Statement[], headers: Headers, { rights, signal, onRows }: StreamOptions) {
   const response = await request("/v1/query", {
-    json: statements.length === 1 ? statements[0] : { statements },
-    headers: { Accept: "application/x-ndjson" },
+    json: {
+      ...(statements.length === 1 ? statements[0] : { statements }),
+      ...(rights.readOnly && { read_only: true }),
+    },
+    headers: { ...headers, Accept: "application/x-ndjson" },
     signal,
   });
   const results: Result[] = [];
@@ -116,6 +170,7 @@ export async function streamQuery(
     onRows(rows);
   }
   // A list of statements ends with one more line, for its commit.
-  if (results.length < statements.length + Number(statements.length > 1)) throw new Failure(UNREACHABLE);
+  if (results.length < statements.length + Number(statements.length > 1 && !headers.Transaction))
+    throw new Failure(UNREACHABLE);
   return { results: results.slice(0, statements.length), isCut: false };
 }

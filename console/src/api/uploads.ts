@@ -25,11 +25,26 @@ export interface ImportOptions {
   primary_key?: string[];
 }
 
+/** How a text file writes its values. */
+export interface Notation {
+  /** The fields that mean NULL, besides an empty one. */
+  nulls: string[];
+  /** Such as `DD/MM/YYYY`. Without it, dates are as in ISO 8601. */
+  dates?: string;
+}
+
 /** `onProgress` gets the share that was sent, from 0 to 1. Only `XMLHttpRequest` reports it. */
-export function upload(file: File, onProgress: (share: number) => void, signal: AbortSignal): Promise<Upload> {
+export function upload(
+  file: File,
+  { nulls, dates }: Notation,
+  onProgress: (share: number) => void,
+  signal: AbortSignal,
+): Promise<Upload> {
   return new Promise((resolve, reject) => {
     const xhr = new XMLHttpRequest();
-    xhr.open("POST", `/v1/uploads?name=${encodeURIComponent(file.name)}`);
+    const options = new URLSearchParams({ name: file.name, ...(dates && { date_format: dates }) });
+    for (const text of nulls) options.append("null", text);
+    xhr.open("POST", `/v1/uploads?${options}`);
     const headers = { ...sessionHeaders(), "Content-Type": "application/octet-stream" };
     Object.entries(headers).forEach(([name, value]) => xhr.setRequestHeader(name, value));
     xhr.upload.onprogress = (event) => onProgress(event.loaded / (event.total || 1));

@@ -4,11 +4,14 @@ import { useQuery } from "@tanstack/react-query";
 import {
   Activity,
   Boxes,
+  CircleHelp,
+  Database,
   Funnel,
   LogOut,
   Moon,
   Radio,
   Search,
+  ShieldCheck,
   SquareTerminal,
   Sun,
   Table2,
@@ -19,13 +22,16 @@ import { Component, lazy, Suspense, useEffect, useState, type ReactNode } from "
 import { hasOtherDatabase, switchDatabase } from "../api/http";
 import { useRecords } from "../api/query";
 import { fetchSession, logOut, SessionContext, useSession } from "../api/session";
+import { restoreWorkspace } from "../pages/query/tabs";
 import { useStore } from "../store";
 import { Button } from "../ui/controls";
 import { Dialog } from "../ui/Dialog";
-import { ErrorNote, Loading } from "../ui/states";
+import { DialogButton } from "../ui/StatementDialog";
+import { Empty, ErrorNote, Loading } from "../ui/states";
 import { FileDrop } from "./FileDrop";
+import { Help } from "./Help";
 import { LoginForm } from "./LoginForm";
-import { href, useRoute } from "./route";
+import { amend, href, useRoute } from "./route";
 import { theme, toggleTheme } from "./theme";
 import "./shell.css";
 
@@ -37,11 +43,18 @@ const PAGES = [
   { id: "search", title: "Search", icon: Search, View: lazy(() => import("../pages/search/SearchPage")) },
   { id: "graph", title: "Graph", icon: Waypoints, View: lazy(() => import("../pages/graph/GraphPage")) },
   { id: "events", title: "Events", icon: Radio, View: lazy(() => import("../pages/events/EventsPage")) },
+  { id: "access", title: "Access", icon: ShieldCheck, View: lazy(() => import("../pages/access/AccessPage")) },
   { id: "server", title: "Server", icon: Activity, View: lazy(() => import("../pages/server/ServerPage")) },
 ] as const;
 
+async function openSession() {
+  const session = await fetchSession();
+  if (session) restoreWorkspace(session);
+  return session;
+}
+
 export function App() {
-  const session = useQuery({ queryKey: ["session"], queryFn: fetchSession, staleTime: "static" });
+  const session = useQuery({ queryKey: ["session"], queryFn: openSession, staleTime: "static" });
   if (session.isPending) return <Loading />;
   if (session.data) {
     return (
@@ -69,6 +82,7 @@ function Frame() {
   const page = PAGES.find(({ id }) => id === route.page) ?? PAGES[0];
   const isDark = useStore(theme) === "dark";
   const { user, database } = useSession();
+  const linked = route.params.get("database") ?? database;
   const [showsAccount, setShowsAccount] = useState(false);
   useEffect(() => {
     document.title = `${page.title} · NodeDB`;
@@ -92,6 +106,15 @@ function Frame() {
           ))}
         </nav>
         <div className="sidebar-end">
+          <DialogButton
+            className="help"
+            variant="ghost"
+            icon={CircleHelp}
+            label="Help"
+            dialog={(onClose) => <Help page={page.title} onClose={onClose} />}
+          >
+            <span className="wide-only">Help</span>
+          </DialogButton>
           <button className="account" onClick={() => setShowsAccount(true)} title="User and database">
             <UserRound />
             <span>
@@ -110,7 +133,21 @@ function Frame() {
       <main tabIndex={-1}>
         <PageBoundary key={page.id}>
           <Suspense fallback={<Loading />}>
-            <page.View />
+            {linked === database ? (
+              <page.View />
+            ) : (
+              <Empty
+                icon={Database}
+                title={`This link is for the database ${linked}`}
+                actions={
+                  <Button variant="primary" onClick={() => switchDatabase(linked)}>
+                    Switch to it
+                  </Button>
+                }
+              >
+                You are in {database}.
+              </Empty>
+            )}
           </Suspense>
         </PageBoundary>
       </main>
@@ -133,7 +170,10 @@ function Account({ onClose }: { onClose(): void }) {
       </p>
       <label className="field">
         Database
-        <select value={database} onChange={(event) => switchDatabase(event.target.value)}>
+        <select
+          value={database}
+          onChange={(event) => (amend({ database: undefined }), switchDatabase(event.target.value))}
+        >
           {(databases.data ?? [{ name: database }]).map(({ name }) => (
             <option key={name} value={name}>
               {name}

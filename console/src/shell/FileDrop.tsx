@@ -45,7 +45,7 @@ export function FileDrop() {
         <div className="drop">
           <FileUp />
           <b>Drop the file to import it</b>
-          CSV, TSV, NDJSON or Parquet
+          CSV, TSV, JSON or Parquet
         </div>
       )}
       <Suspense>{file && <ImportDialog file={file} onClose={() => fileToImport.set(null)} />}</Suspense>

@@ -1,4 +1,4 @@
-// SQL as text: tokens, the statements of a script, and quoting. Values are never quoted here; they are parameters.
+// SQL as text: tokens, the statements of a script, and quoting.
 
 import type { Value } from "../api/json";
 
@@ -115,6 +115,9 @@ export const isKeyword = (word: string) => RESERVED.has(word.toLowerCase());
 
 export const quoteName = (name: string) =>
   /^[a-z_][a-z0-9_]*$/.test(name) && !RESERVED.has(name) ? name : `"${name.replaceAll('"', '""')}"`;
+
+/** A literal, for statements that take no parameters. */
+export const quoteText = (text: string) => `${text.includes("\\") ? "E" : ""}'${text.replace(/['\\]/g, "$&$&")}'`;
 
 export const unquoteName = ({ kind, text }: Token) =>
   kind === "name" ? text.slice(1, -1).replaceAll('""', '"') : text;

@@ -35,3 +35,18 @@ export function valueSummary(value: Value | undefined, kind: Kind = "text"): str
   }
   return valueText(value, kind).slice(0, 300);
 }
+
+/** The types that forms suggest for a new column. */
+export const COMMON_TYPES = [
+  "text",
+  "bigint",
+  "integer",
+  "double precision",
+  "numeric",
+  "boolean",
+  "date",
+  "timestamp with time zone",
+  "jsonb",
+  "uuid",
+  "geography",
+];

@@ -17,6 +17,7 @@ export function Dialog({ title, size, footer, children, onClose }: Props) {
   useLayoutEffect(() => {
     const dialog = ref.current!;
     dialog.showModal();
+    dialog.querySelector<HTMLElement>(".stack > input, form > .field > input, .pair input")?.focus();
     return () => dialog.close();
   }, []);
   return (

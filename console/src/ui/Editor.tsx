@@ -95,6 +95,8 @@ export interface EditorHandle {
   /** The selected text, or else all of it. */
   selection(): Span;
   cursor(): number;
+  /** Replaces the selection. */
+  insert(text: string): void;
   /** Puts the cursor at an offset. */
   reveal(offset: number): void;
 }
@@ -222,6 +224,10 @@ export function Editor({ label, value, onChange, onRun, onExplain, hint = "", ma
       return empty ? { sql: state.doc.toString(), from: 0 } : { sql: state.sliceDoc(from, to), from };
     },
     cursor: () => view.current.state.selection.main.head,
+    insert(text) {
+      view.current.dispatch(view.current.state.replaceSelection(text));
+      view.current.focus();
+    },
     reveal(offset) {
       view.current.dispatch({
         selection: { anchor: Math.min(offset, view.current.state.doc.length) },

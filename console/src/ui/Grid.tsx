@@ -2,7 +2,17 @@
 
 import { useVirtualizer } from "@tanstack/react-virtual";
 import { ArrowDown, ArrowUp } from "lucide-react";
-import { memo, useEffect, useId, useMemo, useRef, useState, type KeyboardEvent, type PointerEvent } from "react";
+import {
+  memo,
+  useEffect,
+  useId,
+  useMemo,
+  useRef,
+  useState,
+  type KeyboardEvent,
+  type PointerEvent,
+  type ReactNode,
+} from "react";
 import type { Value } from "../api/json";
 import type { Column, Rows } from "../api/query";
 import { count, cut } from "../format";
@@ -28,6 +38,8 @@ interface Props extends Rows {
   onSort?(sort: Sort | undefined): void;
   /** Enter or a double click. By default a dialog shows the row's whole values. */
   onOpen?(row: number): void;
+  /** The editor that a double click or F2 lays over a cell. A cell without one opens its row. */
+  editorOf?(row: number, column: number, onClose: () => void): ReactNode;
   onSelect?(row: number): void;
   /** The number of the first row. */
   first?: number;
@@ -41,12 +53,13 @@ function naturalWidth({ name, type }: Column, values: (Value | undefined)[]): nu
   return Math.ceil(Math.min(WIDTH_MAX, Math.max(WIDTH_MIN, characters * CHARACTER_WIDTH + 26)));
 }
 
-export function Grid({ label, columns, rows, sort, onSort, onOpen, onSelect, first = 1, changed }: Props) {
+export function Grid({ label, columns, rows, sort, onSort, onOpen, onSelect, editorOf, first = 1, changed }: Props) {
   const id = useId();
   const scroller = useRef<HTMLDivElement>(null);
   // Row -1 is the header.
   const [active, setActive] = useState<{ row: number; column: number }>();
   const [opened, setOpened] = useState<Value[]>();
+  const [edited, setEdited] = useState<typeof active>();
   const [resized, setResized] = useState<Record<number, number>>({});
   const kinds = useMemo(() => columns.map(({ type }) => kindOf(type)), [columns]);
   const natural = useMemo(
@@ -84,7 +97,13 @@ export function Grid({ label, columns, rows, sort, onSort, onOpen, onSelect, fir
   const shownRows = down.getVirtualItems();
 
   const open = (row: number) => (onOpen ? onOpen(row) : setOpened(rows[row]));
+  const stopEditing = () => (setEdited(undefined), scroller.current?.focus());
+  const editorAt = (row: number, column: number) =>
+    rows[row] && columns[column] && editorOf?.(row, column, stopEditing);
+  const edit = (row: number, column: number) => (editorAt(row, column) ? setEdited({ row, column }) : open(row));
+  const columnOf = (cell: EventTarget) => Number((cell as HTMLElement).ariaColIndex) - 2;
   const sortBy = (column: number) =>
+    !edited &&
     onSort?.(
       sort?.column !== column
         ? { column, isDescending: false }
@@ -97,11 +116,13 @@ export function Grid({ label, columns, rows, sort, onSort, onOpen, onSelect, fir
     row = Math.max(-1, Math.min(rows.length - 1, row));
     column = Math.max(0, Math.min(columns.length - 1, column));
     setActive({ row, column });
+    setEdited(undefined);
     if (row >= 0) onSelect?.(row);
     return { row, column };
   }
 
   function onKeyDown(event: KeyboardEvent) {
+    if (event.target !== event.currentTarget) return;
     const { row, column } = active ?? { row: -1, column: 0 };
     const isControl = event.ctrlKey || event.metaKey;
     const page = Math.floor(scroller.current!.clientHeight / ROW_HEIGHT) - 2;
@@ -123,7 +144,8 @@ export function Grid({ label, columns, rows, sort, onSort, onOpen, onSelect, fir
     } else if (event.key === "Enter" && active) {
       if (row < 0) sortBy(column);
       else if (rows[row]) open(row);
-    } else if (event.key === "c" && isControl && rows[row])
+    } else if (event.key === "F2" && rows[row]) edit(row, column);
+    else if (event.key === "c" && isControl && rows[row])
       void navigator.clipboard?.writeText(valueText(rows[row][column], kinds[column]));
     else return;
     event.preventDefault();
@@ -199,8 +221,8 @@ export function Grid({ label, columns, rows, sort, onSort, onOpen, onSelect, fir
               aria-selected={active?.row === row}
               data-changed={changed?.has(rows[row]!) || undefined}
               style={{ top: start, height: ROW_HEIGHT }}
-              onDoubleClick={() => open(row)}
-              onClick={(event) => activate(row, Number((event.target as HTMLElement).ariaColIndex) - 2)}
+              onDoubleClick={(event) => edit(row, columnOf(event.target))}
+              onClick={(event) => activate(row, columnOf(event.target))}
             >
               <div role="rowheader" className="grid-number" aria-colindex={1} style={{ width: gutter }}>
                 {count(first + row)}
@@ -218,6 +240,19 @@ export function Grid({ label, columns, rows, sort, onSort, onOpen, onSelect, fir
               ))}
             </div>
           ))}
+          {edited && (
+            <div
+              role="row"
+              className="grid-editor"
+              style={{
+                top: HEAD_HEIGHT + edited.row * ROW_HEIGHT,
+                left: across.measurementsCache[edited.column]?.start,
+                width: across.measurementsCache[edited.column]?.size,
+              }}
+            >
+              <div role="gridcell">{editorAt(edited.row, edited.column)}</div>
+            </div>
+          )}
         </div>
       </div>
       {opened && <RowDialog columns={columns} row={opened} onClose={() => setOpened(undefined)} />}

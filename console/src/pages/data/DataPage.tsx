@@ -1,45 +1,60 @@
-// The Data page: a table's rows a page at a time, with filters and editing.
+// The Data page: a table's rows a page at a time or as a chart, with filters and editing. The address holds what is shown.
 
-import { keepPreviousData, useQuery } from "@tanstack/react-query";
-import { ChevronLeft, ChevronRight, FileUp, History, Pencil, Plus, Table2 } from "lucide-react";
-import { useState, type FormEvent } from "react";
+import { keepPreviousData, useMutation, useQuery } from "@tanstack/react-query";
+import {
+  ChartColumn,
+  ChevronLeft,
+  ChevronRight,
+  Download,
+  FileUp,
+  History,
+  Pencil,
+  Plus,
+  SquareTerminal,
+  Table2,
+} from "lucide-react";
+import { lazy, Suspense, useState } from "react";
 import { chooseTable, readable, useCatalog, type Table } from "../../api/catalog";
 import type { Value } from "../../api/json";
-import { query, useRecords } from "../../api/query";
+import { query, queryCsv, useRecords } from "../../api/query";
 import { count } from "../../format";
 import { chooseFile } from "../../shell/FileDrop";
-import { useRoute } from "../../shell/route";
-import { containing, Parameters, quoteName } from "../../sql/text";
+import { amend, jsonParam, listParam, useRoute } from "../../shell/route";
+import { ShareButton } from "../../shell/ShareButton";
+import { Parameters, quoteName } from "../../sql/text";
 import { kindOf } from "../../sql/values";
-import { Button, Chip, PageHead } from "../../ui/controls";
+import { areSettings, dimensionsOf } from "../../ui/chart/settings";
+import { Button, PageHead, Segments } from "../../ui/controls";
+import { saveFile } from "../../ui/download";
 import { Grid, type Sort } from "../../ui/Grid";
-import { Empty, Loaded } from "../../ui/states";
+import { Empty, ErrorNote, Loaded, Loading, Note } from "../../ui/states";
 import { TablePicker } from "../../ui/TablePicker";
+import { openIn } from "../query/tabs";
+import { CellEditor } from "./CellEditor";
+import { areFilters, conditionOf, FilterForm } from "./filters";
 import { RowEditor } from "./RowEditor";
 import { RowHistory } from "./RowHistory";
 import "./data.css";
 
-const PAGE_ROWS = 200;
-const OPERATORS = ["contains", "=", "<>", "<", "<=", ">", ">=", "IS NULL", "IS NOT NULL"];
+const Chart = lazy(() => import("../../ui/chart/Chart"));
 
-interface Filter {
-  column: string;
-  operator: string;
-  value: string;
-}
+const PAGE_ROWS = 200;
 
 export default function DataPage() {
   const name = useRoute().params.get("table");
+  const catalog = useCatalog();
+  const table = chooseTable(catalog.data?.tables ?? [], name);
   return (
     <>
       <PageHead title="Data">
-        <Button className="push" icon={FileUp} onClick={chooseFile}>
+        <span className="push" />
+        <ShareButton page="data" params={{ table: name ?? table?.sql }} />
+        <Button icon={FileUp} onClick={chooseFile}>
           Import a file
         </Button>
       </PageHead>
-      <Loaded query={useCatalog()}>
+      <Loaded query={catalog}>
         {({ tables }) => {
-          const table = chooseTable(tables, name);
           if (table && name !== null && table.sql !== name)
             return <Empty icon={Table2} title={`There is no table ${name} that you can read`} />;
           if (!table)
@@ -69,23 +84,24 @@ function stableOrder(table: Table): string[] {
 }
 
 function TableRows({ table }: { table: Table }) {
-  const [filters, setFilters] = useState<Filter[]>([]);
-  const [sort, setSort] = useState<Sort>();
-  const [page, setPage] = useState(0);
-  const [selected, setSelected] = useState<number>();
+  const { params } = useRoute();
+  const [selected, setSelected] = useState<Value[]>();
   const [editing, setEditing] = useState<{ key?: Value[] }>();
   const [historyKey, setHistoryKey] = useState<Value[]>();
   const names = readable(table).map(({ name }) => name);
+  const [asked, chart] = [jsonParam(params, "filters"), jsonParam(params, "chart")];
+  const filters = areFilters(asked) ? asked : [];
+  const sorted = names.indexOf(params.get("sort") ?? "");
+  const sort = sorted < 0 ? undefined : { column: sorted, isDescending: params.get("order") === "descending" };
+  const page = Math.max(1, Number(params.get("page")) | 0) - 1;
+  const hasChart = dimensionsOf(readable(table)).length > 0;
+  const view = hasChart && params.get("view") === "Chart" ? "Chart" : "Rows";
   const parameters = new Parameters();
-  const conditions = filters.map(({ column, operator, value }) =>
-    operator === "contains"
-      ? `${quoteName(column)}::text ILIKE ${parameters.add(containing(value))}`
-      : `${quoteName(column)} ${operator} ${operator.startsWith("IS") ? "" : parameters.add(value)}`,
-  );
-  const from = `FROM ${table.sql} WHERE ${conditions.join(" AND ") || "true"}`;
+  const conditions = filters.map((filter) => conditionOf(filter, parameters));
+  const from = `FROM ${table.sql}${filters.length ? `\nWHERE ${conditions.join("\n  AND ")}` : ""}`;
   const key = table.key.every((name) => names.includes(name)) ? table.key : [];
   const order = [
-    ...(sort ? [`${sort.column + 1}${sort.isDescending ? " DESC" : ""}`] : []),
+    ...(sort ? [`${quoteName(names[sort.column]!)}${sort.isDescending ? " DESC" : ""}`] : []),
     ...(key.length ? key.map(quoteName) : stableOrder(table)),
   ];
   // The key comes once more as text, because JSON does not keep every value exactly.
@@ -108,63 +124,99 @@ function TableRows({ table }: { table: Table }) {
   const mayEdit = key.length > 0 && (table.may.update || table.may.delete);
   // The times and roles of versions need the right to read every column.
   const hasHistory = table.isVersioned && names.length === table.columns.length;
-  const keyOf = (row: number) => rows[row]!.slice(names.length);
-  const edit = (row: number) => setEditing({ key: keyOf(row) });
-  const showHistory = (row: number) => setHistoryKey(keyOf(row));
-  const turnTo = (page: number) => (setPage(page), setSelected(undefined));
-  const filterBy = (filters: Filter[]) => (setFilters(filters), turnTo(0));
+  const keyOf = (row: Value[]) => row.slice(names.length);
+  const edit = (row: Value[]) => setEditing({ key: keyOf(row) });
+  const showHistory = (row: Value[]) => setHistoryKey(keyOf(row));
+  const open = mayEdit ? edit : hasHistory ? showHistory : undefined;
+  const chosen = selected && rows.find((row) => keyOf(row).every((part, at) => part === keyOf(selected)[at]));
+  const show: typeof amend = (part) => (setSelected(undefined), amend({ table: table.sql, page: undefined, ...part }));
+  const turnTo = (page: number) => show({ page: String(page + 1) });
+  const sortBy = (sort?: Sort) =>
+    show({ sort: sort && names[sort.column], order: sort?.isDescending ? "descending" : undefined });
+  const select = (rest = "") => ({
+    sql: `SELECT ${names.map(quoteName).join(", ")}\n${from}${rest}`,
+    params: parameters.values,
+  });
+  const orderBy = sort || key.length ? `\nORDER BY ${(key.length ? order : order.slice(0, 1)).join(", ")}` : "";
+  const exporting = useMutation({
+    mutationFn: async () => saveFile(await queryCsv(select(orderBy)), `${table.name}.csv`),
+  });
 
-  function addFilter(event: FormEvent<HTMLFormElement>) {
-    event.preventDefault();
-    filterBy([...filters, Object.fromEntries(new FormData(event.currentTarget)) as unknown as Filter]);
+  function editorOf(row: number, at: number, onClose: () => void) {
+    const column = readable(table)[at]!;
+    if (key.length === 0 || !table.may.update || column.isGenerated) return undefined;
+    return <CellEditor table={table} column={column} rowKey={keyOf(rows[row]!)} onClose={onClose} />;
   }
 
   return (
     <div className="fill">
-      <form className="toolbar filter" onSubmit={addFilter}>
-        <select name="column" aria-label="Column">
-          {names.map((name) => (
-            <option key={name} value={name}>
-              {name}
-            </option>
-          ))}
-        </select>
-        <select name="operator" aria-label="Comparison">
-          {OPERATORS.map((operator) => (
-            <option key={operator}>{operator}</option>
-          ))}
-        </select>
-        <input name="value" aria-label="Value" placeholder="Value" />
-        <Button type="submit">Filter</Button>
-        {filters.map((filter, at) => (
-          <Chip
-            key={at}
-            text={`${filter.column} ${filter.operator} ${filter.operator.startsWith("IS") ? "" : filter.value}`}
-            onRemove={() => filterBy(filters.toSpliced(at, 1))}
+      <div className="toolbar">
+        {hasChart && (
+          <Segments
+            label="Show as"
+            options={["Rows", "Chart"]}
+            icons={{ Rows: Table2, Chart: ChartColumn }}
+            value={view}
+            onChange={(view) => show({ view })}
           />
-        ))}
+        )}
+        <Button
+          variant="ghost"
+          icon={SquareTerminal}
+          label="Open as SQL"
+          onClick={() => openIn("query", { ...select(`${orderBy}\nLIMIT 1000`), readOnly: "generated" }, table.label)}
+        >
+          <span className="wide-only">Open as SQL</span>
+        </Button>
+        <Button
+          variant="ghost"
+          icon={Download}
+          label="Export as CSV"
+          isBusy={exporting.isPending}
+          onClick={() => exporting.mutate()}
+        >
+          <span className="wide-only">Export as CSV</span>
+        </Button>
         <span className="row push">
-          {hasHistory && (
-            <Button icon={History} disabled={!rows[selected ?? -1]} onClick={() => showHistory(selected!)}>
-              History
+          {hasHistory && view === "Rows" && (
+            <Button icon={History} label="History" disabled={!chosen} onClick={() => showHistory(chosen!)}>
+              <span className="wide-only">History</span>
             </Button>
           )}
-          {mayEdit && (
-            <Button icon={Pencil} disabled={!rows[selected ?? -1]} onClick={() => edit(selected!)}>
-              Edit
+          {mayEdit && view === "Rows" && (
+            <Button icon={Pencil} label="Edit" disabled={!chosen} onClick={() => edit(chosen!)}>
+              <span className="wide-only">Edit</span>
             </Button>
           )}
           {table.may.insert && (
-            <Button icon={Plus} onClick={() => setEditing({})}>
-              New row
+            <Button icon={Plus} label="New row" onClick={() => setEditing({})}>
+              <span className="wide-only">New row</span>
             </Button>
           )}
         </span>
-      </form>
+      </div>
+      <FilterForm
+        columns={readable(table)}
+        filters={filters}
+        onChange={(filters) => show({ filters: listParam(filters) })}
+      />
+      {params.has("filters") && !areFilters(asked) && (
+        <Note hue="amber">The filters of this link are not valid, so all rows are shown.</Note>
+      )}
+      <ErrorNote error={exporting.error} />
       <Loaded query={result}>
         {({ columns }) =>
           rows.length === 0 ? (
             <Empty icon={Table2} title={filters.length ? "No row passes the filters" : "No rows"} />
+          ) : view === "Chart" ? (
+            <Suspense fallback={<Loading />}>
+              <Chart
+                sample={{ columns, rows }}
+                source={{ statement: select() }}
+                settings={areSettings(chart, columns) ? chart : undefined}
+                onChange={(settings) => show({ chart: JSON.stringify(settings) })}
+              />
+            </Suspense>
           ) : (
             <Grid
               key={`${page} ${filters.length}`}
@@ -173,35 +225,42 @@ function TableRows({ table }: { table: Table }) {
               rows={rows}
               first={page * PAGE_ROWS + 1}
               sort={sort}
-              onSort={(sort) => (setSort(sort), turnTo(0))}
-              onSelect={setSelected}
-              onOpen={mayEdit ? edit : hasHistory ? showHistory : undefined}
+              onSort={sortBy}
+              onSelect={(row) => setSelected(rows[row])}
+              onOpen={open && ((row) => open(rows[row]!))}
+              editorOf={editorOf}
             />
           )
         }
       </Loaded>
-      <div className="toolbar pager muted">
-        <span role="status">
-          {rows.length > 0 &&
-            `Rows ${count(page * PAGE_ROWS + 1)} to ${count(page * PAGE_ROWS + rows.length)}${total === undefined ? "" : ` of ${count(total)}`}`}
-        </span>
-        {table.may.update && key.length === 0 && <small>Editing needs a primary key.</small>}
-        <Button
-          className="push"
-          variant="ghost"
-          icon={ChevronLeft}
-          label="Previous page"
-          disabled={page === 0}
-          onClick={() => turnTo(page - 1)}
-        />
-        <Button
-          variant="ghost"
-          icon={ChevronRight}
-          label="Next page"
-          disabled={rows.length < PAGE_ROWS || total === (page + 1) * PAGE_ROWS}
-          onClick={() => turnTo(page + 1)}
-        />
-      </div>
+      {view === "Rows" && (
+        <div className="toolbar pager muted">
+          <span role="status">
+            {rows.length > 0 &&
+              `Rows ${count(page * PAGE_ROWS + 1)} to ${count(page * PAGE_ROWS + rows.length)}${total === undefined ? "" : ` of ${count(total)}`}`}
+          </span>
+          {table.may.update && (
+            <small className="wide-only">
+              {key.length ? "· Double-click a cell to edit it." : "· Editing needs a primary key."}
+            </small>
+          )}
+          <Button
+            className="push"
+            variant="ghost"
+            icon={ChevronLeft}
+            label="Previous page"
+            disabled={page === 0}
+            onClick={() => turnTo(page - 1)}
+          />
+          <Button
+            variant="ghost"
+            icon={ChevronRight}
+            label="Next page"
+            disabled={rows.length < PAGE_ROWS || total === (page + 1) * PAGE_ROWS}
+            onClick={() => turnTo(page + 1)}
+          />
+        </div>
+      )}
       {editing && <RowEditor table={table} rowKey={editing.key} onClose={() => setEditing(undefined)} />}
       {historyKey && <RowHistory table={table} rowKey={historyKey} onClose={() => setHistoryKey(undefined)} />}
     </div>

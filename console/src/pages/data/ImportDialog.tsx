@@ -2,43 +2,44 @@
 
 import { useMutation, useQuery } from "@tanstack/react-query";
 import { ChartColumn, CircleCheck } from "lucide-react";
-import { useEffect, useState } from "react";
+import { useEffect, useState, type ReactNode } from "react";
 import { refresh } from "../../api/cache";
 import { useCatalog } from "../../api/catalog";
-import { discardUpload, fetchUpload, importUpload, upload, type Upload } from "../../api/uploads";
+import { discardUpload, fetchUpload, importUpload, upload, type Notation, type Upload } from "../../api/uploads";
 import { bytes, cut, plural } from "../../format";
 import { go } from "../../shell/route";
 import { quoteName } from "../../sql/text";
-import { Button } from "../../ui/controls";
+import { COMMON_TYPES } from "../../sql/values";
+import { Button, Choice } from "../../ui/controls";
 import { Dialog } from "../../ui/Dialog";
 import { List } from "../../ui/List";
 import { Empty, ErrorNote, Note } from "../../ui/states";
-import { openIn } from "../query/draft";
 
-const TYPES = [
-  "text",
-  "bigint",
-  "integer",
-  "double precision",
-  "numeric",
-  "boolean",
-  "date",
-  "timestamp with time zone",
-  "jsonb",
-  "uuid",
-  "geography",
-];
+const DATE_FORMATS = ["YYYY-MM-DD", "DD/MM/YYYY", "MM/DD/YYYY", "DD.MM.YYYY", "DD-MM-YYYY", "MM-DD-YYYY", "YYYY/MM/DD"];
 
 export default function ImportDialog({ file, onClose }: { file: File; onClose(): void }) {
   const [share, setShare] = useState(0);
   const [uploaded, setUploaded] = useState<Upload>();
+  const [notation, setNotation] = useState<Notation>({ nulls: [] });
+  const [table, setTable] = useState<string>();
   const [error, setError] = useState<unknown>();
   useEffect(() => {
     const abort = new AbortController();
-    upload(file, setShare, abort.signal).then(setUploaded, setError);
+    upload(file, notation, setShare, abort.signal).then(setUploaded, setError);
     return () => abort.abort();
-  }, [file]);
-  if (uploaded) return <Preview upload={uploaded} onClose={onClose} />;
+  }, [file, notation]);
+  if (uploaded) {
+    // The types depend on the notation, so the server gets the file again.
+    const readAgain = (next: Notation) =>
+      discardUpload(uploaded.id).then(() => (setUploaded(undefined), setNotation(next)));
+    return (
+      <Preview upload={uploaded} table={table ?? uploaded.table} setTable={setTable} onClose={onClose}>
+        {uploaded.format !== "parquet" && (
+          <NotationForm notation={notation} hasNulls={uploaded.format !== "ndjson"} onChange={readAgain} />
+        )}
+      </Preview>
+    );
+  }
   return (
     <Dialog title={`Import ${file.name}`} onClose={onClose}>
       {error ? <ErrorNote error={error} /> : <progress aria-label="Upload" value={share < 1 ? share : undefined} />}
@@ -46,8 +47,56 @@ export default function ImportDialog({ file, onClose }: { file: File; onClose():
   );
 }
 
-function Preview({ upload, onClose }: { upload: Upload; onClose(): void }) {
-  const [table, setTable] = useState(upload.table);
+function NotationForm({
+  notation,
+  hasNulls,
+  onChange,
+}: {
+  notation: Notation;
+  hasNulls: boolean;
+  onChange(notation: Notation): void;
+}) {
+  const [nulls, setNulls] = useState(notation.nulls.join(", "));
+  const { dates } = notation;
+  const next = {
+    nulls: nulls
+      .split(",")
+      .map((text) => text.trim())
+      .filter(Boolean),
+    dates,
+  };
+  return (
+    <form className="row" onSubmit={(event) => (event.preventDefault(), onChange(next))}>
+      <Choice
+        label="Dates"
+        options={DATE_FORMATS}
+        value={dates ? DATE_FORMATS.indexOf(dates) : 0}
+        onChange={(at) => onChange({ ...next, dates: at ? DATE_FORMATS[at] : undefined })}
+      />
+      {hasNulls && (
+        <label className="inline-field">
+          Missing values{" "}
+          <input size={12} placeholder="N/A, -" value={nulls} onChange={({ target }) => setNulls(target.value)} />
+        </label>
+      )}
+      {JSON.stringify(next) !== JSON.stringify(notation) && (
+        <Button type="submit" variant="primary">
+          Apply to the file
+        </Button>
+      )}
+    </form>
+  );
+}
+
+interface PreviewProps {
+  upload: Upload;
+  table: string;
+  setTable(name: string): void;
+  children: ReactNode;
+  onClose(): void;
+}
+
+function Preview({ upload, table, setTable, children, onClose }: PreviewProps) {
   const [columns, setColumns] = useState(
     upload.columns.map((column, source) => ({ ...column, source, isTaken: true, isKey: false })),
   );
@@ -101,7 +150,7 @@ function Preview({ upload, onClose }: { upload: Upload; onClose(): void }) {
               <Button
                 variant="primary"
                 icon={ChartColumn}
-                onClick={() => (onClose(), openIn("query", { sql: `SELECT * FROM ${name}` }, "Chart"))}
+                onClick={() => (onClose(), go("data", { table: name, view: "Chart" }))}
               >
                 Draw a chart
               </Button>
@@ -138,6 +187,7 @@ function Preview({ upload, onClose }: { upload: Upload; onClose(): void }) {
         <label className="inline-field">
           Table <input value={table} onChange={(event) => setTable(event.target.value)} />
         </label>
+        {!load.isPending && children}
         <span className="muted push">
           {upload.format.toUpperCase()} · {bytes(upload.bytes)} · {plural(columns.length, "column")}
         </span>
@@ -150,7 +200,7 @@ function Preview({ upload, onClose }: { upload: Upload; onClose(): void }) {
         </Note>
       )}
       <datalist id="types">
-        {TYPES.map((type) => (
+        {COMMON_TYPES.map((type) => (
           <option key={type} value={type} />
         ))}
       </datalist>

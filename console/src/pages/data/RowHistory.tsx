@@ -11,7 +11,7 @@ import { Badge, Button } from "../../ui/controls";
 import { Dialog } from "../../ui/Dialog";
 import { List } from "../../ui/List";
 import { ErrorNote, Loading } from "../../ui/states";
-import { asText } from "./RowEditor";
+import { asText } from "./row";
 
 const PAGE_VERSIONS = 50;
 const HUES = { Inserted: "green", Updated: "blue", Deleted: "red", "Oldest kept": "grey" } as const;

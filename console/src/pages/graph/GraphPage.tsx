@@ -4,7 +4,7 @@ import { keepPreviousData, useMutation, useQuery } from "@tanstack/react-query";
 import { Waypoints } from "lucide-react";
 import { useMemo, useState } from "react";
 import { useCatalog } from "../../api/catalog";
-import { plural } from "../../format";
+import { count, plural } from "../../format";
 import { go, useRoute } from "../../shell/route";
 import { hueAt } from "../../shell/theme";
 import type { Graph } from "../../sql/graph";
@@ -12,7 +12,7 @@ import { kindOf, valueSummary } from "../../sql/values";
 import { Badge, Button, Choice, PageHead } from "../../ui/controls";
 import Network, { type Edge } from "../../ui/Network";
 import { Empty, ErrorNote, Loaded } from "../../ui/states";
-import { findVertices, NEIGHBOURS_MAX, neighboursOf, propertiesOf, type Found } from "./neighbours";
+import { countNeighbours, findVertices, NEIGHBOURS_MAX, neighboursOf, propertiesOf, type Found } from "./neighbours";
 import "./graph.css";
 
 const VERTICES_MAX = 500;
@@ -73,6 +73,16 @@ function Explorer({ graph }: { graph: Graph }) {
     queryFn: () => propertiesOf(selected!),
     enabled: !!selected,
   });
+  const degree = useQuery({
+    queryKey: ["degree", graph.name, selectedId],
+    queryFn: () => countNeighbours(graph, selected!),
+    enabled: !!selected,
+  }).data;
+  const joined = new Set(
+    [...shown.edges.values()].flatMap(({ source, target }) =>
+      source === selectedId ? [target] : target === selectedId ? [source] : [],
+    ),
+  );
   const expansion = useMutation({
     mutationFn: (vertex: Shown) => neighboursOf(graph, vertex, vertex.offset!),
     onSuccess({ neighbours, hasMore }, vertex) {
@@ -150,6 +160,11 @@ function Explorer({ graph }: { graph: Graph }) {
                 <h2 className="ellipsis">{selected.label}</h2>
                 <Badge>{selected.of.alias}</Badge>
               </div>
+              {degree !== undefined && (
+                <p>
+                  Showing {count(joined.size)} of {plural(degree, "neighbour")}
+                </p>
+              )}
               <Button
                 variant="primary"
                 disabled={selected.offset === null || isFull}

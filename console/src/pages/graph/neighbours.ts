@@ -3,6 +3,7 @@
 import { readable } from "../../api/catalog";
 import type { Value } from "../../api/json";
 import { query } from "../../api/query";
+import { sum } from "../../format";
 import type { Graph, VertexTable } from "../../sql/graph";
 import { containing, Parameters, quoteName } from "../../sql/text";
 import { valueSummary, valueText } from "../../sql/values";
@@ -46,26 +47,48 @@ export async function findVertices(graph: Graph, text: string): Promise<Found[]>
   return (await Promise.all(lists)).flat();
 }
 
+/** For each edge table and direction, the `FROM` clause whose rows `v` are a vertex's neighbours. The key is `params`. */
+function hopsOf(graph: Graph, { of, key }: Found) {
+  const { equal, values: params } = new Parameters();
+  const condition = equal(of.key, key, "s.");
+  const hops = graph.edges
+    .flatMap((edge) => [
+      { edge, near: edge.source, far: edge.destination },
+      { edge, near: edge.destination, far: edge.source },
+    ])
+    .filter(({ near }) => near.vertex.alias === of.alias)
+    .map(({ edge, near, far }) => {
+      const from = `FROM ${of.table.sql} s JOIN ${edge.table.sql} e ON ${join("e", near.columns, "s", near.references)}
+        JOIN ${far.vertex.table.sql} v ON ${join("e", far.columns, "v", far.references)} WHERE ${condition}`;
+      return { edge, near, far, from };
+    });
+  return { hops, params };
+}
+
+/** The number of a vertex's neighbours. One that several edges lead to counts once. */
+export async function countNeighbours(graph: Graph, vertex: Found) {
+  const { hops, params } = hopsOf(graph, vertex);
+  const counts = [...Map.groupBy(hops, ({ far }) => far.vertex.alias).values()].map(async (hops) => {
+    const lists = hops.map(
+      ({ far, from }) => `SELECT DISTINCT ${far.vertex.key.map((name) => `v.${quoteName(name)}`)} ${from}`,
+    );
+    return Number((await query({ sql: `SELECT count(*) FROM (${lists.join(" UNION ")}) n`, params })).rows[0]![0]);
+  });
+  return sum(await Promise.all(counts));
+}
+
 /** The neighbours in both directions: for each edge table and direction, `NEIGHBOURS_MAX` after the first `offset`. */
-export async function neighboursOf(graph: Graph, { id, of, key }: Found, offset: number) {
-  const hops = graph.edges.flatMap((edge) => [
-    { edge, near: edge.source, far: edge.destination },
-    { edge, near: edge.destination, far: edge.source },
-  ]);
+export async function neighboursOf(graph: Graph, start: Found, offset: number) {
+  const { hops, params } = hopsOf(graph, start);
   const lists = await Promise.all(
-    hops
-      .filter(({ near }) => near.vertex.alias === of.alias)
-      .map(async ({ edge, near, far }) => {
-        const parameters = new Parameters();
-        const sql = `SELECT DISTINCT ${listOf(far.vertex)} FROM ${of.table.sql} s JOIN ${edge.table.sql} e ON ${join("e", near.columns, "s", near.references)}
-      JOIN ${far.vertex.table.sql} v ON ${join("e", far.columns, "v", far.references)}
-      WHERE ${parameters.equal(of.key, key, "s.")} ORDER BY 1, 2 LIMIT ${NEIGHBOURS_MAX + 1} OFFSET ${offset}`;
-        return (await query({ sql, params: parameters.values })).rows.map((row) => {
-          const vertex = found(far.vertex, row);
-          const [source, target] = near === edge.source ? [id, vertex.id] : [vertex.id, id];
-          return { vertex, edge: { source, target, label: edge.alias } };
-        });
-      }),
+    hops.map(async ({ edge, near, far, from }) => {
+      const sql = `SELECT DISTINCT ${listOf(far.vertex)} ${from} ORDER BY 1, 2 LIMIT ${NEIGHBOURS_MAX + 1} OFFSET ${offset}`;
+      return (await query({ sql, params })).rows.map((row) => {
+        const vertex = found(far.vertex, row);
+        const [source, target] = near === edge.source ? [start.id, vertex.id] : [vertex.id, start.id];
+        return { vertex, edge: { source, target, label: edge.alias } };
+      });
+    }),
   );
   return {
     neighbours: lists.flatMap((list) => list.slice(0, NEIGHBOURS_MAX)),

@@ -5,18 +5,19 @@ import { useEffect, useRef, useState } from "react";
 import { useCatalog } from "../../api/catalog";
 import { problemOf, type Problem } from "../../api/http";
 import { toJson } from "../../api/json";
-import { query, queryAndRollBack } from "../../api/query";
+import { queryAndRollBack } from "../../api/query";
 import { count, duration, plural, sum } from "../../format";
-import { splitStatements } from "../../sql/text";
+import { inCatalog, splitStatements } from "../../sql/text";
 import { Store, useStore } from "../../store";
 import { Code } from "../../ui/Code";
 import { Bar, Button, Card, CopyButton, Figures, PageHead } from "../../ui/controls";
 import type { EditorHandle, Mark } from "../../ui/Editor";
 import { List, type ListColumn } from "../../ui/List";
 import { Empty, Loading, Note, ProblemNote } from "../../ui/states";
-import { markOf, pendingRun, withParameters, type Draft } from "../query/draft";
-import { DraftEditor, useDraft } from "../query/DraftEditor";
+import { markOf, withParameters, type Draft } from "../query/draft";
+import { DraftEditor, RightsBar, useDraft } from "../query/DraftEditor";
 import { examples } from "../query/examples";
+import { pendingRun, workspace } from "../query/tabs";
 import { Funnel } from "./Funnel";
 import {
   cpuOf,
@@ -42,8 +43,18 @@ interface Analysis {
 
 const lastAnalysis = new Store<Analysis | undefined>(undefined);
 
+// A plan belongs to one tab and one user. Analyze must not run another statement than the one that is shown.
+const subjectOf = ({ active } = workspace.get()) => JSON.stringify([active.id, active.draft?.runAs]);
+let subject = subjectOf();
+workspace.subscribe(() => {
+  if (subject === subjectOf()) return;
+  subject = subjectOf();
+  lastAnalysis.get()?.running?.abort();
+  lastAnalysis.set(undefined);
+});
+
 /** Explains the statement at the cursor. With `isRun` it is executed, and its writes are rolled back. */
-async function analyze(draft: Draft, cursor: number, isRun: boolean, send = queryAndRollBack) {
+async function analyze(draft: Draft, cursor: number, isRun: boolean, qualify = (sql: string) => sql) {
   const spans = splitStatements(draft.sql);
   const span = spans.findLast(({ from }) => from <= cursor) ?? spans[0];
   if (!span) return;
@@ -54,7 +65,7 @@ async function analyze(draft: Draft, cursor: number, isRun: boolean, send = quer
   lastAnalysis.get()?.running?.abort();
   lastAnalysis.set({ sql, running });
   try {
-    const { rows } = await send(withParameters(prefix + sql, draft), running.signal);
+    const { rows } = await queryAndRollBack(withParameters(prefix + qualify(sql), draft), draft, running.signal);
     const plan = (rows[0]![0] as unknown as Plan[])[0];
     if (!plan?.Plan) throw new Error("this statement has no plan to draw");
     if (!running.signal.aborted) lastAnalysis.set({ sql, plan });
@@ -77,8 +88,8 @@ export default function PlanPage() {
   // Only a statement that the user has asked for runs by itself, or the demo's example, which can only read.
   useEffect(() => {
     const isExample = catalog?.isDemo && draft.sql === examples(catalog)[0]!.sql;
-    if (pendingRun.get()) start();
-    else if (isExample && !analysis) void analyze(draft, 0, true, query);
+    if (pendingRun.get() === "plan") start();
+    else if (isExample && !analysis) void analyze({ ...draft, readOnly: "generated" }, 0, true, inCatalog);
     pendingRun.set(undefined);
   }, [catalog]);
 
@@ -102,6 +113,7 @@ export default function PlanPage() {
           </Button>
         )}
       </PageHead>
+      <RightsBar />
       {showsEditor ? (
         <DraftEditor ref={editor} onRun={start} onExplain={start} mark={analysis?.mark} />
       ) : (
@@ -125,6 +137,8 @@ export default function PlanPage() {
   );
 }
 
+const fetchedBy = (scan?: PlanNode) => sum(scan?.Cores?.map((core) => core["Rows Fetched"]) ?? []);
+
 function PlanView({ plan }: { plan: Plan }) {
   const root = plan.Plan;
   const scans = nodesOf(root).filter((node) => node.Set !== undefined);
@@ -132,6 +146,7 @@ function PlanView({ plan }: { plan: Plan }) {
   const top = useRef<HTMLDivElement>(null);
   const stages = scan ? stagesOf(scan, root) : [];
   const cores = scans.flatMap((scan) => scan.Cores ?? []);
+  const others = scans.filter((other) => other !== scan && other.Cores);
   const ms = plan["Execution Time"];
   const choose = (node: PlanNode) => (setScan(node), top.current!.scrollIntoView({ block: "nearest" }));
   return (
@@ -145,10 +160,19 @@ function PlanView({ plan }: { plan: Plan }) {
               [`CPU on ${plural(new Set(cores.map(({ Core }) => Core)).size, "core")}`]: duration(
                 sum(scans.map(cpuOf)),
               ),
-              "Rows fetched": count(sum(cores.map((core) => core["Rows Fetched"]))),
+              "Fetched by this scan": count(fetchedBy(scan)),
+              ...(others.length > 0 && {
+                [`By ${plural(others.length, "other scan")}`]: count(sum(others.map(fetchedBy))),
+              }),
             }),
           }}
         />
+      )}
+      {sum(scans.map(fetchedBy)) > (plan.Rows ?? 0) && (
+        <small className="muted">
+          Scans fetch more rows than the answer has: each core sends its own best rows, and graph patterns, joins and
+          subqueries read theirs. The tree below has the number for each scan.
+        </small>
       )}
       <div ref={top}>
         {scan ? (
@@ -281,7 +305,9 @@ function Step({ node, ...shared }: StepProps) {
           ))}
           {node.Cores && (
             <>
-              <small className="push muted">{duration(cpuOf(node))}</small>
+              <small className="push muted">
+                {plural(fetchedBy(node), "row")} · {duration(cpuOf(node))}
+              </small>
               <Bar parts={[{ share: cpuOf(node) / (cpuMax || 1), hue: "indigo" }]} />
             </>
           )}

@@ -1,19 +1,56 @@
-// The editor of the shared draft, with a field for each parameter.
+// The editor of the active tab, with a field for each parameter.
 
+import { Lock, UserRound } from "lucide-react";
 import { useMemo, type Ref } from "react";
 import { useCatalog } from "../../api/catalog";
-import { useSession } from "../../api/session";
+import { identityName } from "../../api/identity";
 import { parameterCount } from "../../sql/text";
 import { useStore } from "../../store";
+import { Button } from "../../ui/controls";
 import { Editor, type EditorHandle, type Mark } from "../../ui/Editor";
-import { draft, editDraft, firstDraft, type Draft } from "./draft";
+import type { Draft } from "./draft";
+import { examples } from "./examples";
+import { editTab, EMPTY, workspace } from "./tabs";
 import "./query.css";
 
-export function useDraft(): [Draft, (draft: Draft) => void] {
-  const session = useSession();
+/** The draft of the active tab, and a function that changes parts of it. */
+export function useDraft(): [Draft, (part: Partial<Draft>) => void] {
   const catalog = useCatalog().data;
-  const first = useMemo(() => firstDraft(session, catalog), [session, catalog]);
-  return [useStore(draft) ?? first, (next) => editDraft(session, next)];
+  const draft =
+    useStore(workspace).active.draft ?? (catalog?.isDemo ? { ...EMPTY, sql: examples(catalog)[0]!.sql } : EMPTY);
+  return [draft, (part) => editTab({ draft: { ...draft, ...part } })];
+}
+
+/** Says that the active tab runs with other rights than the login's. */
+export function RightsBar() {
+  const [{ runAs, readOnly }, edit] = useDraft();
+  return (
+    <>
+      {runAs && (
+        <div className="rights" data-hue="violet">
+          <UserRound />
+          <span>
+            This tab runs as <b>{identityName(runAs)}</b>.
+          </span>
+          <Button isSmall onClick={() => edit({ runAs: undefined })}>
+            Run as myself
+          </Button>
+        </div>
+      )}
+      {readOnly && (
+        <div className="rights" data-hue={readOnly === "link" ? "amber" : "grey"}>
+          <Lock />
+          <span>
+            {readOnly === "link" && "This text came from a link. Read all of it before you run it. "}This tab can only
+            read.
+          </span>
+          <Button isSmall onClick={() => edit({ readOnly: undefined })}>
+            Allow writes
+          </Button>
+        </div>
+      )}
+    </>
+  );
 }
 
 export const RUN_KEYS = /Mac|iP/.test(navigator.platform) ? "⌘ Enter" : "Ctrl Enter";
@@ -22,14 +59,15 @@ export function DraftEditor(props: { onRun(): void; onExplain(): void; mark?: Ma
   const [{ sql, params }, setDraft] = useDraft();
   const count = useMemo(() => parameterCount(sql), [sql]);
   const values = Array.from({ length: count }, (_, at) => (params[at] === undefined ? "" : params[at]));
-  const set = (at: number, value: string | null) => setDraft({ sql, params: values.with(at, value) });
+  const set = (at: number, value: string | null) => setDraft({ params: values.with(at, value) });
   return (
     <div className="draft">
       <Editor
+        key={useStore(workspace).active.id}
         label="SQL"
         hint="Write SQL. Ctrl-Space completes names."
         value={sql}
-        onChange={(sql) => setDraft({ sql, params })}
+        onChange={(sql) => setDraft({ sql })}
         {...props}
       />
       {count > 0 && (

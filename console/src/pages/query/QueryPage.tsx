@@ -1,100 +1,143 @@
-// The Query page: the editor above, and the outcome of the last run below.
+// The Query page: tabs, each with an editor and the outcome of its last run, beside the saved queries and the tables.
 
-import { CircleCheck, FileUp, Funnel, History, Play, Square, SquareTerminal } from "lucide-react";
+import {
+  Bookmark,
+  CircleCheck,
+  FileUp,
+  Funnel,
+  History,
+  PanelLeft,
+  Play,
+  Square,
+  SquareTerminal,
+  UserRound,
+} from "lucide-react";
 import { useEffect, useRef, useState } from "react";
-import { refresh } from "../../api/cache";
 import { useCatalog } from "../../api/catalog";
-import { CANCELLED, problemOf, type Problem } from "../../api/http";
-import { streamQuery, type Streamed } from "../../api/query";
-import { useSession, type Session } from "../../api/session";
-import { count, duration, moment, plural } from "../../format";
+import { identityName } from "../../api/identity";
+import type { Value } from "../../api/json";
+import { useSession } from "../../api/session";
+import { count, cut, duration, moment, plural } from "../../format";
 import { chooseFile } from "../../shell/FileDrop";
-import { go } from "../../shell/route";
-import { splitStatements, type Span } from "../../sql/text";
-import { Store, useStore } from "../../store";
+import { go, href, isTextList, jsonParam, listParam, useRoute } from "../../shell/route";
+import { ShareButton } from "../../shell/ShareButton";
+import { useStore } from "../../store";
 import { Code } from "../../ui/Code";
 import { Button, Choice, PageHead } from "../../ui/controls";
 import { Dialog } from "../../ui/Dialog";
-import type { EditorHandle, Mark } from "../../ui/Editor";
+import type { EditorHandle } from "../../ui/Editor";
+import { DialogButton } from "../../ui/StatementDialog";
 import { Empty, Note, ProblemNote } from "../../ui/states";
-import {
-  clearHistory,
-  liveQuery,
-  loadHistory,
-  markOf,
-  openIn,
-  pendingRun,
-  remember,
-  withParameters,
-  type Draft,
-} from "./draft";
-import { DraftEditor, RUN_KEYS, useDraft } from "./DraftEditor";
+import { RunAsDialog } from "../access/RunAsDialog";
+import { clearHistory, loadHistory, mayStore, withParameters } from "./draft";
+import { DraftEditor, RightsBar, RUN_KEYS, useDraft } from "./DraftEditor";
 import { examples } from "./examples";
+import { Library } from "./Library";
 import { ResultView } from "./ResultView";
+import { runs, runTab, type Done } from "./run";
+import { SaveDialog } from "./SaveDialog";
+import { TabBar } from "./TabBar";
+import { openIn, openTab, pendingRun, workspace } from "./tabs";
 
-type Done = { state: "done"; start: number; ms: number; view?: "Chart" } & Streamed;
-type Run =
-  | { state: "running"; abort: AbortController; rows: number }
-  | Done
-  | { state: "failed"; problem: Problem; mark?: Mark };
+/** For a chart, a result up to this size is sent back to the server. The query of a larger one runs again. */
+const SENT_ROWS_MAX = 5000;
 
-const lastRun = new Store<Run | undefined>(undefined);
-
-async function execute(session: Session, draft: Draft, selection: Span, view?: "Chart") {
-  const spans = splitStatements(selection.sql).map(({ sql, from }) => ({ sql, from: from + selection.from }));
-  // The statements are one transaction anyway.
-  if (/^begin\W*$/i.test(spans[0]?.sql ?? "") && /^(commit|end)\W*$/i.test(spans.at(-1)!.sql))
-    (spans.shift(), spans.pop());
-  if (spans.length === 0 || lastRun.get()?.state === "running") return;
-  if (spans.length === 1 && /^live\b/i.test(spans[0]!.sql)) {
-    liveQuery.set(spans[0]!.sql);
-    return go("events", { tab: "Live query" });
-  }
-  const [abort, start] = [new AbortController(), performance.now()];
-  const entry = { sql: selection.sql, params: draft.params };
-  lastRun.set({ state: "running", abort, rows: 0 });
-  try {
-    const statements = spans.map(({ sql }) => withParameters(sql, draft));
-    const streamed = await streamQuery(statements, abort.signal, (rows) =>
-      lastRun.set({ state: "running", abort, rows }),
+/** Moves the query of a shared link from the address into a tab that can only read. It does not run the query. */
+function useSharedQuery() {
+  const { params } = useRoute();
+  const sql = params.get("sql");
+  useEffect(() => {
+    if (!sql) return;
+    const values = jsonParam(params, "params");
+    pendingRun.set(undefined);
+    openTab(
+      { sql, params: isTextList(values) ? values : [], chart: jsonParam(params, "chart"), readOnly: "link" },
+      cut(params.get("name") ?? "", 60),
     );
-    lastRun.set({ state: "done", start, ms: performance.now() - start, view, ...streamed });
-    remember(session, entry, streamed.results.at(-1)?.command ?? "stopped");
-    if (streamed.results.some(({ command }) => !command?.startsWith("SELECT"))) void refresh();
-  } catch (error) {
-    const problem = abort.signal.aborted ? CANCELLED : problemOf(error);
-    if (problem.hint?.includes("/v1/transactions"))
-      problem.hint = "Each run is one transaction, which commits unless a statement fails.";
-    lastRun.set({ state: "failed", problem, mark: markOf(problem, draft.sql, spans[(problem.statement ?? 1) - 1]) });
-    remember(session, entry, problem.message);
-  }
+    location.replace(href("query"));
+  }, [sql]);
 }
 
 export default function QueryPage() {
   const session = useSession();
   const catalog = useCatalog().data;
-  const [draft, setDraft] = useDraft();
-  const [run, pending] = [useStore(lastRun), useStore(pendingRun)];
+  const [draft, editDraft] = useDraft();
+  const { id, name } = useStore(workspace).active;
+  const [run, pending] = [useStore(runs)[id], useStore(pendingRun)];
   const editor = useRef<EditorHandle>(null);
-  const [showsHistory, setShowsHistory] = useState(false);
-  const start = () => void execute(session, draft, editor.current!.selection());
-  const explain = () => openIn("plan", draft);
+  const start = () => void runTab(session, id, draft, editor.current!.selection());
+  const explain = () => (pendingRun.set("plan"), go("plan"));
   const mark = run?.state === "failed" ? run.mark : undefined;
+  const library = (onDone = () => {}) => (
+    <Library runAs={draft.runAs} onInsert={(text) => (onDone(), editor.current!.insert(text))} onOpened={onDone} />
+  );
 
+  useSharedQuery();
   useEffect(() => {
-    if (!pending || location.hash.startsWith("#/plan")) return;
+    if (pendingRun.get() !== "query") return;
     pendingRun.set(undefined);
-    void execute(session, draft, { sql: draft.sql, from: 0 }, pending.view);
+    void runTab(session, id, draft, { sql: draft.sql, from: 0 });
   }, [pending]);
 
   return (
     <>
       <PageHead title="Query">
-        <Button className="push" variant="ghost" icon={History} label="History" onClick={() => setShowsHistory(true)}>
-          <span className="wide-only">History</span>
-        </Button>
-        <Button icon={Funnel} onClick={explain}>
-          Explain
+        <span className="row push tools">
+          <DialogButton
+            className="library-button"
+            variant="ghost"
+            icon={PanelLeft}
+            label="Saved queries and tables"
+            dialog={(onClose) => (
+              <Dialog title="Saved queries and tables" onClose={onClose}>
+                {library(onClose)}
+              </Dialog>
+            )}
+          />
+          <DialogButton
+            variant="ghost"
+            icon={History}
+            label="History"
+            dialog={(onClose) => <HistoryDialog onClose={onClose} />}
+          >
+            <span className="wide-only">History</span>
+          </DialogButton>
+          <DialogButton
+            variant="ghost"
+            icon={Bookmark}
+            label="Save"
+            disabled={!draft.sql}
+            dialog={(onClose) => <SaveDialog draft={draft} onClose={onClose} />}
+          >
+            <span className="wide-only">Save</span>
+          </DialogButton>
+          <ShareButton
+            page="query"
+            params={{
+              name,
+              sql: draft.sql,
+              params: listParam(withParameters(draft.sql, draft).params!),
+              chart: JSON.stringify(draft.chart),
+            }}
+            refusal={
+              mayStore(draft) ? undefined : "This text is too long or may hold a credential, so it gets no link."
+            }
+          />
+          {session.superuser && (
+            <DialogButton
+              variant="ghost"
+              icon={UserRound}
+              label="Run as"
+              dialog={(onClose) => (
+                <RunAsDialog first={draft.runAs} onChoose={(runAs) => editDraft({ runAs })} onClose={onClose} />
+              )}
+            >
+              <span className="wide-only">Run as</span>
+            </DialogButton>
+          )}
+        </span>
+        <Button icon={Funnel} label="Explain" onClick={explain}>
+          <span className="wide-only">Explain</span>
         </Button>
         {run?.state === "running" ? (
           <Button variant="danger" icon={Square} onClick={() => run.abort.abort()}>
@@ -109,70 +152,87 @@ export default function QueryPage() {
           </Button>
         )}
       </PageHead>
-      <DraftEditor ref={editor} onRun={start} onExplain={explain} mark={mark} />
-      <div className="fill">
-        {!run && (
-          <Empty
-            icon={SquareTerminal}
-            title="Run a statement to see its result"
-            actions={
-              <>
-                {catalog &&
-                  examples(catalog).map(({ title, sql }) => (
-                    <Button key={title} onClick={() => openIn("query", { sql })}>
-                      <span className="ellipsis">{title}</span>
-                    </Button>
-                  ))}
-                <Button icon={FileUp} onClick={chooseFile}>
-                  Import a file
-                </Button>
-              </>
-            }
-          >
-            Write SQL above, start from an example, or drop a CSV file anywhere.
-          </Empty>
-        )}
-        {run?.state === "running" && (
-          <Empty title="Running…">{run.rows > 0 && `${plural(run.rows, "row")} so far`}</Empty>
-        )}
-        {run?.state === "failed" && (
-          <ProblemNote
-            problem={run.problem}
-            action={
-              mark?.text === draft.sql && (
-                <Button isSmall onClick={() => editor.current!.reveal(mark.offset)}>
-                  Line {mark.text.slice(0, mark.offset).split("\n").length}
-                </Button>
-              )
-            }
-          />
-        )}
-        {run?.state === "done" && <Outcome key={run.start} run={run} />}
-      </div>
-      {showsHistory && <HistoryDialog onChoose={setDraft} onClose={() => setShowsHistory(false)} />}
+      <div className="split">
+        <aside className="picker" aria-label="Saved queries and tables">
+          {library()}
+        </aside>
+        <div className="fill">
+          <TabBar />
+          <RightsBar />
+          <DraftEditor ref={editor} onRun={start} onExplain={explain} mark={mark} />
+          {!run && (
+            <Empty
+              icon={SquareTerminal}
+              title="Run a statement to see its result"
+              actions={
+                <>
+                  {catalog &&
+                    examples(catalog).map(({ title, ...example }) => (
+                      <Button key={title} onClick={() => openIn("query", { ...example, runAs: draft.runAs }, title)}>
+                        <span className="ellipsis">{title}</span>
+                      </Button>
+                    ))}
+                  <Button icon={FileUp} onClick={chooseFile}>
+                    Import a file
+                  </Button>
+                </>
+              }
+            >
+              Write SQL above, start from an example, or drop a CSV file anywhere.
+            </Empty>
+          )}
+          {run?.state === "running" && (
+            <Empty title="Running…">{run.rows > 0 && `${plural(run.rows, "row")} so far`}</Empty>
+          )}
+          {run?.state === "failed" && (
+            <ProblemNote
+              problem={run.problem}
+              action={
+                mark?.text === draft.sql && (
+                  <Button isSmall onClick={() => editor.current!.reveal(mark.offset)}>
+                    Line {mark.text.slice(0, mark.offset).split("\n").length}
+                  </Button>
+                )
+              }
+            />
+          )}
+          {run?.state === "done" && <Outcome key={run.start} run={run} />}
+        </div>
+      </div>{" "}
     </>
   );
 }
 
-function Outcome({ run: { results, ms, isCut, view } }: { run: Done }) {
+function Outcome({ run: { results, ms, isCut, statements, rights, isRolledBack } }: { run: Done }) {
   const [at, setAt] = useState(results.length - 1);
   const result = results[at]!;
+  const isPart = isCut && at === results.length - 1;
+  const canRunAgain = statements.length === 1 && /^(select|with|table|values|\()/i.test(statements[0]!.sql);
+  const source = (rows: Value[][]) =>
+    canRunAgain && (isPart || rows.length > SENT_ROWS_MAX)
+      ? { statement: statements[0]!, rights }
+      : isPart
+        ? undefined
+        : { rows };
+  const user = rights.runAs ? ` as ${identityName(rights.runAs)}` : "";
   const choice = results.length > 1 && (
     <Choice
       label="Statement"
-      options={results.map(({ command }, at) => `${at + 1}: ${command ?? "stopped"}`)}
+      options={results.map((_, at) => `${at + 1}: ${cut(statements[at]!.sql.replace(/\s+/g, " "), 60)}`)}
       value={at}
       onChange={setAt}
     />
   );
+  const warning = isCut && (
+    <Note hue="amber">
+      The console keeps only the first {count(results.at(-1)!.rows.length)} rows and has closed the request. Writes that
+      it had not committed are rolled back.
+    </Note>
+  );
   return (
     <>
-      {isCut && (
-        <Note hue="amber">
-          The console keeps only the first {count(results.at(-1)!.rows.length)} rows and has closed the request. Writes
-          that it had not committed are rolled back.
-        </Note>
-      )}
+      {result.columns.length === 0 && warning}
+      {isRolledBack && <Note>The transaction was rolled back.</Note>}
       {result.notices?.slice(0, 20).map(({ message }, at) => (
         <Note key={at}>{message}</Note>
       ))}
@@ -180,20 +240,21 @@ function Outcome({ run: { results, ms, isCut, view } }: { run: Done }) {
         <ResultView
           key={at}
           result={result}
-          status={`${plural(result.rows.length, "row")} · ${duration(ms)}`}
-          firstView={view}
+          status={`${isPart ? "The first " : ""}${plural(result.rows.length, "row")} · ${duration(ms)}${user}`}
+          source={source}
+          warning={warning}
           extra={choice}
         />
       ) : (
         <Empty icon={CircleCheck} title={result.command ?? "Done"} actions={choice}>
-          Done in {duration(ms)}.
+          Done in {duration(ms) + user}.
         </Empty>
       )}
     </>
   );
 }
 
-function HistoryDialog({ onChoose, onClose }: { onChoose(draft: Draft): void; onClose(): void }) {
+function HistoryDialog({ onClose }: { onClose(): void }) {
   const session = useSession();
   const [filter, setFilter] = useState("");
   const entries = loadHistory(session).filter(({ sql }) => sql.toLowerCase().includes(filter.toLowerCase()));
@@ -215,11 +276,12 @@ function HistoryDialog({ onChoose, onClose }: { onChoose(draft: Draft): void; on
         onChange={(event) => setFilter(event.target.value)}
       />
       {entries.length === 0 && <Empty title="No statements">Those that you run are kept in this browser.</Empty>}
-      {entries.map(({ sql, params, at, outcome }) => (
-        <button key={sql} className="history-entry" onClick={() => (onChoose({ sql, params }), onClose())}>
-          <Code sql={sql} lengthMax={300} />
+      {entries.map(({ at, outcome, ...draft }) => (
+        <button key={draft.sql} className="history-entry" onClick={() => (openTab(draft), onClose())}>
+          <Code sql={draft.sql} lengthMax={300} />
           <small className="muted ellipsis">
             {moment(at)} · {outcome}
+            {draft.runAs && ` · as ${identityName(draft.runAs)}`}
           </small>
         </button>
       ))}

@@ -6,13 +6,16 @@ import type { Value } from "../../api/json";
 import type { Rows } from "../../api/query";
 import { count } from "../../format";
 import { kindOf, valueText } from "../../sql/values";
+import type { Source } from "../../ui/chart/series";
+import { areSettings } from "../../ui/chart/settings";
 import { Button, Segments } from "../../ui/controls";
+import { download } from "../../ui/download";
 import { Grid, type Sort } from "../../ui/Grid";
 import { Empty, Loading, Note } from "../../ui/states";
-import { download } from "./download";
+import { useDraft } from "./DraftEditor";
 import { EDGES_MAX, networkOf, SHAPES_MAX, shapesOf, viewsOf, type ViewName } from "./views";
 
-const Chart = lazy(() => import("./Chart"));
+const Chart = lazy(() => import("../../ui/chart/Chart"));
 const WorldMap = lazy(() => import("../../ui/WorldMap"));
 const Network = lazy(() => import("../../ui/Network"));
 const ICONS = { Table: Table2, Chart: ChartColumn, Map: MapIcon, Graph: Waypoints };
@@ -32,25 +35,36 @@ function sorted({ columns, rows }: Rows, { column, isDescending }: Sort): Value[
 export function ResultView({
   result,
   status,
-  firstView,
+  source,
   extra,
+  warning,
 }: {
   result: Rows;
   status: string;
-  firstView?: ViewName;
+  /** Gives the source of a chart for the rows in their shown order, unless rows are missing that cannot be read again. */
+  source(rows: Value[][]): Source | undefined;
   extra?: ReactNode;
+  /** Says that rows are missing. A chart has all rows, so it is shown without this. */
+  warning?: ReactNode;
 }) {
   const views = useMemo(() => viewsOf(result), [result]);
-  const [view, setView] = useState(firstView && views.includes(firstView) ? firstView : "Table");
+  const [{ chart }, editDraft] = useDraft();
+  const [view, setView] = useState<ViewName>(chart && views.includes("Chart") ? "Chart" : "Table");
+  const [settings, setSettings] = useState(areSettings(chart, result.columns) ? chart : undefined);
+  const showAs = (view: ViewName) => (
+    setView(view),
+    editDraft({ chart: view === "Chart" ? (settings ?? {}) : undefined })
+  );
   const [sort, setSort] = useState<Sort>();
   const shown = useMemo(() => (sort ? { ...result, rows: sorted(result, sort) } : result), [result, sort]);
   const shapes = useMemo(() => view === "Map" && shapesOf(result), [result, view]);
   const network = useMemo(() => view === "Graph" && networkOf(result), [result, view]);
+  const charted = source(shown.rows);
   const rowsMax = shapes ? SHAPES_MAX : network ? EDGES_MAX : Infinity;
   return (
     <>
       <div className="toolbar">
-        <Segments label="Show as" options={views} icons={ICONS} value={view} onChange={setView} />
+        <Segments label="Show as" options={views} icons={ICONS} value={view} onChange={showAs} />
         {extra}
         <span className="muted" role="status">
           {status}
@@ -71,6 +85,7 @@ export function ResultView({
         </span>
       </div>
       {result.rows.length > rowsMax && <Note>Only the first {count(rowsMax)} rows are drawn.</Note>}
+      {view !== "Chart" && warning}
       <Suspense fallback={<Loading />}>
         {view === "Table" &&
           (result.rows.length > 0 ? (
@@ -78,7 +93,19 @@ export function ResultView({
           ) : (
             <Empty title="No rows">The statement ran, and nothing matched.</Empty>
           ))}
-        {view === "Chart" && <Chart {...shown} />}
+        {view === "Chart" &&
+          (charted ? (
+            <Chart
+              sample={shown}
+              source={charted}
+              settings={settings}
+              onChange={(chart) => (setSettings(chart), editDraft({ chart }))}
+            />
+          ) : (
+            <Empty title="The console has only a part of the rows">
+              Run the query alone for a chart of all its rows.
+            </Empty>
+          ))}
         {shapes && <WorldMap shapes={shapes} />}
         {network && <Network {...network} />}
       </Suspense>

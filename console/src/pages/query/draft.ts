@@ -1,20 +1,18 @@
-// The statement in the editor, which the Query and Plan pages share, and its history. Both are kept per user and database.
+// The content of a tab, which the Query and Plan pages share, and the history. The history is kept per user and database.
 
-import type { Catalog } from "../../api/catalog";
 import type { Problem } from "../../api/http";
-import type { Statement } from "../../api/query";
+import type { Rights, Statement } from "../../api/query";
 import type { Session } from "../../api/session";
-import { go } from "../../shell/route";
 import { parameterCount, type Span } from "../../sql/text";
-import { valueText } from "../../sql/values";
 import { load, save, Store } from "../../store";
 import type { Mark } from "../../ui/Editor";
-import { examples } from "./examples";
 
-export interface Draft {
+export interface Draft extends Rights {
   sql: string;
   /** The values of `$1`, `$2`, … as text, or NULL. */
   params: (string | null)[];
+  /** The settings of a chart, if the result is shown as one. They may come from a link, or be those of other columns. */
+  chart?: unknown;
 }
 
 export interface HistoryEntry extends Draft {
@@ -22,36 +20,18 @@ export interface HistoryEntry extends Draft {
   outcome: string;
 }
 
-export const draft = new Store<Draft | undefined>(undefined);
-
-/** Set by another page: the next page runs the draft at once, and shows this view of the result. */
-export const pendingRun = new Store<{ view?: "Chart" } | undefined>(undefined);
-
 /** The live query that the Events page follows. */
 export const liveQuery = new Store<string | undefined>(undefined);
-
-export function openIn(page: "query" | "plan", { sql, params = [] }: Statement, view?: "Chart") {
-  draft.set({ sql, params: params.map((value) => (value === null ? null : valueText(value))) });
-  pendingRun.set({ view });
-  go(page);
-}
 
 const HISTORY_MAX = 100;
 const STORED_CHARACTERS_MAX = 50_000;
 
-const keyOf = (name: string, { user, database }: Session) => `${name}.${JSON.stringify([user, database])}`;
+export const keyOf = (name: string, { user, database }: Session) => `${name}.${JSON.stringify([user, database])}`;
 
-/** Statements that may hold a credential are never stored. */
-const mayStore = (draft: Draft) =>
-  !/\b(password|secret)\b/i.test(draft.sql) && JSON.stringify(draft).length < STORED_CHARACTERS_MAX;
-
-export const firstDraft = (session: Session, catalog?: Catalog): Draft =>
-  load(keyOf("draft", session), { sql: catalog?.isDemo ? examples(catalog)[0]!.sql : "", params: [] });
-
-export function editDraft(session: Session, next: Draft) {
-  draft.set(next);
-  save(keyOf("draft", session), mayStore(next) ? next : null);
-}
+/** Statements that may hold a credential are never stored or put into a link. */
+export const mayStore = (draft: Draft) =>
+  !/\b(password|secret|api_key)\b|ndbt_|:\/\/[^\s/]+@/i.test(draft.sql) &&
+  JSON.stringify(draft).length < STORED_CHARACTERS_MAX;
 
 export const loadHistory = (session: Session) => load<HistoryEntry[]>(keyOf("history", session), []);
 

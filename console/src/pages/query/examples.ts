@@ -15,7 +15,11 @@ SELECT name, (SELECT sum(count) FROM downloads WHERE package = hits.id) AS downl
   round(distance::numeric, 3) AS distance, d.debian.section::text, location
 FROM hits JOIN details d USING (id) ORDER BY hits.distance`,
   },
-  { title: "A chart", sql: "SELECT section, count(*) AS packages\nFROM packages GROUP BY 1 ORDER BY 2 DESC LIMIT 20" },
+  {
+    title: "A chart",
+    chart: {},
+    sql: "SELECT section, count(*) AS packages\nFROM packages GROUP BY 1 ORDER BY 2 DESC LIMIT 20",
+  },
   { title: "A map", sql: "SELECT name, place, location FROM packages" },
   {
     title: "A graph",
@@ -27,4 +31,8 @@ FROM hits JOIN details d USING (id) ORDER BY hits.distance`,
 export const examples = ({ isDemo, tables }: Catalog) =>
   isDemo
     ? DEMO
-    : tables.slice(0, 4).map((table) => ({ title: table.label, sql: `SELECT * FROM ${shortName(table)} LIMIT 100` }));
+    : tables.slice(0, 4).map((table) => ({
+        title: table.label,
+        sql: `SELECT * FROM ${shortName(table)} LIMIT 100`,
+        readOnly: "generated" as const,
+      }));

@@ -1,56 +1,77 @@
-// The Schema page: the definition of one table, or the keys between all of them.
+// The Schema page: the definition of one table, the keys between all of them, models, and other objects.
 
-import { Boxes, Pencil } from "lucide-react";
+import { Boxes, Pencil, Plus } from "lucide-react";
 import { lazy, useState } from "react";
-import { chooseTable, useCatalog, type Table } from "../../api/catalog";
-import { useRecords, type Statement } from "../../api/query";
-import { go, useRoute } from "../../shell/route";
+import { chooseTable, useCatalog, type Table, type TableColumn } from "../../api/catalog";
+import { useRecords } from "../../api/query";
+import { bytes } from "../../format";
+import { useRoute } from "../../shell/route";
+import { TabbedPage } from "../../shell/TabbedPage";
+import { quoteName } from "../../sql/text";
 import { Code } from "../../ui/Code";
-import { Badge, Button, Card, PageHead, Segments } from "../../ui/controls";
+import { Badge, Button, Card } from "../../ui/controls";
 import { List } from "../../ui/List";
+import { DialogButton } from "../../ui/StatementDialog";
 import { Empty, Loaded } from "../../ui/states";
 import { engineOf, TablePicker } from "../../ui/TablePicker";
 import { lookOf } from "../plan/plan";
+import { Models } from "./Models";
+import { NewTableDialog } from "./NewTableDialog";
+import { Definitions, Objects } from "./Objects";
 
 const Diagram = lazy(() => import("./Diagram"));
 const AlterDialog = lazy(() => import("./AlterDialog"));
 
+const TABS = { Tables, Diagram: () => <Tables isDiagram />, Models, "Other objects": Objects };
+
 export default function SchemaPage() {
-  const { params } = useRoute();
-  const view = params.get("view") === "Diagram" ? "Diagram" : "Tables";
   return (
-    <>
-      <PageHead title="Schema">
-        <Segments
-          label="View"
-          options={["Tables", "Diagram"]}
-          value={view}
-          onChange={(view) => go("schema", { view })}
-        />
-      </PageHead>
-      <Loaded query={useCatalog()}>
-        {(catalog) => {
-          const table = chooseTable(catalog.tables, params.get("table"));
-          if (!table)
-            return (
-              <Empty
-                icon={Boxes}
-                title="There are no tables that you can read"
-                example="CREATE TABLE notes (id BIGINT PRIMARY KEY, body TEXT)"
-              />
-            );
-          if (view === "Diagram") return <Diagram catalog={catalog} />;
+    <TabbedPage title="Schema" tabs={TABS}>
+      <DialogButton className="push" icon={Plus} dialog={(onClose) => <NewTableDialog onClose={onClose} />}>
+        New table
+      </DialogButton>
+    </TabbedPage>
+  );
+}
+
+function Size({ table }: { table: Table }) {
+  const size = useRecords<{ size: number | null }>({
+    sql: "SELECT pg_total_relation_size($1::oid) AS size",
+    params: [table.oid],
+  }).data?.[0]?.size;
+  return !!size && <span className="muted">{bytes(size)} with its indexes</span>;
+}
+
+function defaultOf({ embedding, isIdentity, isGenerated, default: value }: TableColumn) {
+  if (embedding) return `EMBED (${quoteName(embedding.source)}) USING ${quoteName(embedding.model)}`;
+  return isIdentity ? "IDENTITY" : `${isGenerated ? "GENERATED " : ""}${value ?? ""}`;
+}
+
+function Tables({ isDiagram }: { isDiagram?: boolean }) {
+  const { params } = useRoute();
+  return (
+    <Loaded query={useCatalog()}>
+      {(catalog) => {
+        const table = chooseTable(catalog.tables, params.get("table"));
+        if (!table)
           return (
-            <div className="split">
-              <TablePicker page="schema" tables={catalog.tables} chosen={table} />
-              <div className="fill table-scroll" tabIndex={0}>
-                <Definition key={table.oid} table={table} />
-              </div>
-            </div>
+            <Empty
+              icon={Boxes}
+              title="There are no tables that you can read"
+              example="CREATE TABLE notes (id BIGINT PRIMARY KEY, body TEXT)"
+            />
           );
-        }}
-      </Loaded>
-    </>
+        if (isDiagram) return <Diagram catalog={catalog} />;
+        return (
+          <div className="split">
+            <TablePicker page="schema" tables={catalog.tables} chosen={table} />
+            <div className="fill table-scroll" tabIndex={0}>
+              <Definition key={table.oid} table={table} />
+            </div>
+          </div>
+        );
+      }}
+    </Loaded>
   );
 }
 
@@ -64,6 +85,7 @@ function Definition({ table }: { table: Table }) {
         <h2 className="ellipsis">{table.label}</h2>
         <Badge icon={Icon}>{engine}</Badge>
         {table.hasRowSecurity && <Badge hue="amber">row-level security</Badge>}
+        {table.may.alter && <Size table={table} />}
         {table.may.alter && (
           <Button className="push" icon={Pencil} onClick={() => setIsAltering(true)}>
             Change the table
@@ -89,9 +111,7 @@ function Definition({ table }: { table: Table }) {
             {
               title: "Default",
               style: "wide",
-              cell: (c) => (
-                <Code sql={c.isIdentity ? "IDENTITY" : `${c.isGenerated ? "GENERATED " : ""}${c.default ?? ""}`} />
-              ),
+              cell: (column) => <Code sql={defaultOf(column)} />,
             },
           ]}
         />
@@ -142,25 +162,5 @@ function Definition({ table }: { table: Table }) {
       />
       {isAltering && <AlterDialog table={table} onClose={() => setIsAltering(false)} />}
     </div>
-  );
-}
-
-function Definitions({ title, statement }: { title: string; statement: Statement }) {
-  return (
-    <Card title={title}>
-      <Loaded query={useRecords<{ name: string; sql: string }>(statement)}>
-        {(rows) => (
-          <List
-            label={title}
-            rows={rows}
-            empty={`No ${title.toLowerCase()}.`}
-            columns={[
-              { title: "Name", cell: ({ name }) => name },
-              { title: "Definition", style: "wide", cell: ({ sql }) => <Code sql={sql} /> },
-            ]}
-          />
-        )}
-      </Loaded>
-    </Card>
   );
 }

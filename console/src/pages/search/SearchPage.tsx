@@ -2,26 +2,27 @@
 
 import { keepPreviousData, useQuery } from "@tanstack/react-query";
 import { CircleHelp, Funnel, Search, Sparkles } from "lucide-react";
-import { useMemo, useState } from "react";
+import { useEffect, useMemo, useState } from "react";
 import { chooseTable, useCatalog, type Table } from "../../api/catalog";
 import type { Value } from "../../api/json";
-import { query, records, useRecords, type Statement } from "../../api/query";
+import { query, records } from "../../api/query";
 import { count, plural } from "../../format";
-import { go, useRoute } from "../../shell/route";
+import { go, href, useRoute } from "../../shell/route";
+import { ShareButton } from "../../shell/ShareButton";
 import { parseGeometry } from "../../sql/geometry";
 import { quoteName } from "../../sql/text";
-import { valueSummary } from "../../sql/values";
-import { Code } from "../../ui/Code";
-import { Badge, Button, Card, Chip, Choice, PageHead } from "../../ui/controls";
-import { Dialog } from "../../ui/Dialog";
-import { List } from "../../ui/List";
-import { Empty, Loaded } from "../../ui/states";
+import { valueSummary, valueText } from "../../sql/values";
+import { Button, Card, Chip, Choice, PageHead } from "../../ui/controls";
+import { DialogButton } from "../../ui/StatementDialog";
+import { Empty, Loaded, Note } from "../../ui/states";
 import WorldMap from "../../ui/WorldMap";
-import { openIn } from "../query/draft";
-import { fieldsOf, MARK_END, MARK_START, searchStatement, type Criteria } from "./search";
+import { openIn } from "../query/tabs";
+import { criteriaOf, HITS, HITS_MAX, isVector, paramsOf, type Criteria } from "./criteria";
+import { fieldsOf, MARK_END, MARK_START, searchStatement } from "./search";
+import { Suggestion } from "./Suggestion";
+import { Why, type Explained } from "./Why";
 import "./search.css";
 
-const [HITS, HITS_MAX] = [20, 100];
 const RADII = [10, 50, 250, 500, 1000, 1500, 5000];
 
 type Hit = {
@@ -46,7 +47,8 @@ export default function SearchPage() {
       const { texts, vector, place } = fieldsOf(table);
       return texts.length > 0 || vector || place;
     }) ?? [];
-  const table = chooseTable(tables, useRoute().params.get("table"));
+  const name = useRoute().params.get("table");
+  const table = chooseTable(tables, name);
   return (
     <>
       <PageHead title="Search">
@@ -58,10 +60,18 @@ export default function SearchPage() {
             onChange={(at) => go("search", { table: tables[at]!.sql })}
           />
         )}
+        <span className="push" />
+        <ShareButton page="search" params={{ table: name ?? table?.sql }} />
       </PageHead>
       <Loaded query={catalog}>
         {() =>
-          table ? (
+          table && name !== null && table.sql !== name ? (
+            <Empty
+              icon={Search}
+              title={`There is no table ${name} that you can search`}
+              actions={<Button onClick={() => go("search")}>Search {table.label}</Button>}
+            />
+          ) : table ? (
             <TableSearch key={table.oid} table={table} />
           ) : (
             <Empty
@@ -90,13 +100,27 @@ async function chooseFacets(table: Table): Promise<string[]> {
 
 function TableSearch({ table }: { table: Table }) {
   const fields = fieldsOf(table);
-  const [criteria, setCriteria] = useState<Criteria>({ words: "", facets: [], limit: HITS });
-  const [words, setWords] = useState("");
-  const [explained, setExplained] = useState<Hit>();
-  const change = (part: Partial<Criteria>) => setCriteria({ ...criteria, limit: HITS, ...part });
-  const { vector, circle } = criteria;
+  const address = useRoute().params.toString();
+  const criteria = useMemo(() => criteriaOf(new URLSearchParams(address)), [address]);
+  const [words, setWords] = useState(criteria.words);
+  const [similar, setSimilar] = useState(criteria.similar);
+  useEffect(() => setWords(criteria.words), [criteria.words]);
+  useEffect(() => setSimilar(criteria.similar), [criteria.similar]);
+  const [explained, setExplained] = useState<Explained>();
+  const change = (part: Partial<Criteria>) =>
+    go("search", { table: table.sql, ...paramsOf({ ...criteria, limit: HITS, ...part }) });
+  const { like, circle } = criteria;
+  const search = searchStatement(table, criteria);
+  const open = (page: "query" | "plan") =>
+    openIn(page, { ...search, readOnly: "generated" }, `Search in ${table.label}`);
+  const findSimilar = (hit: Hit) =>
+    change(table.key.length > 0 ? { like: [titleOf(hit), ...hit["#key"]], similar: "" } : { similar: hit["#vector"]! });
+  const narrow = (column: string, value: string | null) =>
+    change({
+      facets: [...criteria.facets.filter((other) => other[0] !== column || other[1] !== value), [column, value]],
+    });
   const result = useQuery({
-    queryKey: ["search", table.oid, searchStatement(table, criteria)],
+    queryKey: ["search", table.oid, search],
     placeholderData: keepPreviousData,
     async queryFn({ signal, client }) {
       const facets = await client.fetchQuery({
@@ -131,28 +155,29 @@ function TableSearch({ table }: { table: Table }) {
 
   return (
     <div className="page-body">
-      <form className="row" role="search" onSubmit={(event) => (event.preventDefault(), change({ words }))}>
+      <form
+        className="row"
+        role="search"
+        onSubmit={(event) => (event.preventDefault(), change({ words, similar, like: similar ? undefined : like }))}
+      >
         {fields.texts.length > 0 && (
-          <>
-            <input
-              className="search-words"
-              type="search"
-              aria-label="Words"
-              placeholder={`Words in ${fields.texts.join(", ")}`}
-              value={words}
-              onChange={(event) => setWords(event.target.value)}
-            />
-            <Button type="submit" variant="primary" icon={Search} isBusy={result.isFetching}>
-              Search
-            </Button>
-          </>
+          <input
+            className="search-words"
+            type="search"
+            aria-label="Words"
+            placeholder={`Words in ${fields.texts.join(", ")}`}
+            value={words}
+            onChange={({ target }) => (setWords(target.value), target.value || change({ words: "" }))}
+          />
         )}
         {fields.vector && (
           <input
-            className="search-near"
-            aria-label="Vector"
-            placeholder="Similar to [0.1, 0.7, …]"
-            onKeyDown={onEnter((text) => change({ vector: { label: "the given vector", text } }))}
+            className={fields.model ? "search-words" : "search-near"}
+            type="search"
+            aria-label="Similar to"
+            placeholder={fields.model ? "Similar to: say it in your own words" : "Similar to [0.1, 0.7, …]"}
+            value={similar}
+            onChange={({ target }) => (setSimilar(target.value), target.value || change({ similar: "" }))}
           />
         )}
         {fields.place && (
@@ -166,11 +191,22 @@ function TableSearch({ table }: { table: Table }) {
             })}
           />
         )}
+        {(fields.texts.length > 0 || fields.vector) && (
+          <Button type="submit" variant="primary" icon={Search}>
+            Search
+          </Button>
+        )}
       </form>
-      {(vector || circle || criteria.facets.length > 0) && (
+      {criteria.similar.trim() && !isVector(criteria.similar) && !fields.model && (
+        <Note hue="amber">
+          The words in “Similar to” are not used, because no model computes the vectors of this table. Enter a vector,
+          press Similar on a hit, or <a href={href("schema", { tab: "Models" })}>embed a column</a>.
+        </Note>
+      )}
+      {(like || circle || criteria.facets.length > 0) && (
         <div className="row">
-          {vector && <Chip text={`similar to ${vector.label}`} onRemove={() => change({ vector: undefined })} />}
-          {criteria.facets.map(({ column, value }, at) => (
+          {like && <Chip text={`similar to ${like[0]}`} onRemove={() => change({ like: undefined })} />}
+          {criteria.facets.map(([column, value], at) => (
             <Chip
               key={at}
               text={`${column}: ${valueSummary(value)}`}
@@ -193,20 +229,25 @@ function TableSearch({ table }: { table: Table }) {
           )}
         </div>
       )}
-      <div className="search">
+      <div className="search" aria-busy={result.isPlaceholderData}>
         <Card
           title={<span role="status">{hits ? plural(total, "match", "matches") : "Matches"}</span>}
           aside={
             <>
-              <Button variant="ghost" isSmall onClick={() => openIn("query", searchStatement(table, criteria))}>
+              {table.key.length > 0 && (
+                <DialogButton
+                  variant="ghost"
+                  isSmall
+                  icon={CircleHelp}
+                  dialog={(onClose) => <Why table={table} search={search} onClose={onClose} />}
+                >
+                  Missing a row?
+                </DialogButton>
+              )}
+              <Button variant="ghost" isSmall onClick={() => open("query")}>
                 Open as SQL
               </Button>
-              <Button
-                variant="ghost"
-                isSmall
-                icon={Funnel}
-                onClick={() => openIn("plan", searchStatement(table, criteria))}
-              >
+              <Button variant="ghost" isSmall icon={Funnel} onClick={() => open("plan")}>
                 Show the plan
               </Button>
             </>
@@ -215,7 +256,11 @@ function TableSearch({ table }: { table: Table }) {
           <Loaded query={result}>
             {({ hits }) =>
               hits.length === 0 ? (
-                <Empty icon={Search} title="Nothing matches">
+                <Empty
+                  icon={Search}
+                  title="Nothing matches"
+                  actions={<Suggestion table={table} words={criteria.words} onChoose={(words) => change({ words })} />}
+                >
                   Try other words, or remove a condition.
                 </Empty>
               ) : (
@@ -228,17 +273,17 @@ function TableSearch({ table }: { table: Table }) {
                         </b>
                         <span className="push">
                           {hit["#vector"] && (
-                            <Button
-                              variant="ghost"
-                              isSmall
-                              icon={Sparkles}
-                              onClick={() => change({ vector: { label: titleOf(hit), text: hit["#vector"]! } })}
-                            >
+                            <Button variant="ghost" isSmall icon={Sparkles} onClick={() => findSimilar(hit)}>
                               Similar
                             </Button>
                           )}
                           {table.key.length > 0 && (
-                            <Button variant="ghost" isSmall icon={CircleHelp} onClick={() => setExplained(hit)}>
+                            <Button
+                              variant="ghost"
+                              isSmall
+                              icon={CircleHelp}
+                              onClick={() => setExplained({ title: titleOf(hit), key: hit["#key"] })}
+                            >
                               Why?
                             </Button>
                           )}
@@ -276,17 +321,7 @@ function TableSearch({ table }: { table: Table }) {
                 <Card key={column} title={column}>
                   <div className="facet">
                     {hits[0][`#facet${at}`]?.map(({ value, count: rows }, at) => (
-                      <button
-                        key={at}
-                        onClick={() =>
-                          change({
-                            facets: [
-                              ...criteria.facets.filter((other) => other.column !== column || other.value !== value),
-                              { column, value },
-                            ],
-                          })
-                        }
-                      >
+                      <button key={at} onClick={() => narrow(column, value === null ? null : valueText(value))}>
                         <span className="ellipsis">{valueSummary(value)}</span>
                         <span className="muted">{count(rows)}</span>
                       </button>
@@ -297,47 +332,7 @@ function TableSearch({ table }: { table: Table }) {
           )}
         </div>
       </div>
-      {explained && (
-        <Why hit={explained} search={searchStatement(table, criteria)} onClose={() => setExplained(undefined)} />
-      )}
+      {explained && <Why table={table} hit={explained} search={search} onClose={() => setExplained(undefined)} />}
     </div>
-  );
-}
-
-function Why({ hit, search: { sql, params = [] }, onClose }: { hit: Hit; search: Statement; onClose(): void }) {
-  const key = hit["#key"].map((_, at) => `$${params.length + at + 1}`);
-  const steps = useRecords<{
-    step: string;
-    expression: string | null;
-    value: string | null;
-    passed: boolean | null;
-    rank: number | null;
-  }>({
-    sql: `EXPLAIN WHY ${key.length > 1 ? `(${key})` : key} ${sql}`,
-    params: [...params, ...hit["#key"]],
-  });
-  return (
-    <Dialog title={`Why ${titleOf(hit)} matches`} size="large" onClose={onClose}>
-      <Loaded query={steps}>
-        {(rows) => (
-          <List
-            label="Steps"
-            rows={rows}
-            columns={[
-              { title: "Step", cell: ({ step }) => step },
-              {
-                title: "Passed",
-                cell: ({ passed }) => (
-                  <Badge hue={passed ? "green" : "red"}>{passed === null ? "NULL" : passed ? "yes" : "no"}</Badge>
-                ),
-              },
-              { title: "Rank", style: "number", cell: ({ rank }) => rank },
-              { title: "Expression", style: "wide", cell: ({ expression }) => <Code sql={expression ?? ""} /> },
-              { title: "Value", style: "wide", cell: ({ value }) => value && valueSummary(value) },
-            ]}
-          />
-        )}
-      </Loaded>
-    </Dialog>
   );
 }

@@ -1,31 +1,33 @@
 // Builds the statement of a search from its words, vector, place and facets.
 
-import { readable, shortName, type Table } from "../../api/catalog";
-import type { Value } from "../../api/json";
+import { readable, shortName, type Table, type TableColumn } from "../../api/catalog";
 import { Parameters, quoteName } from "../../sql/text";
-import { kindOf, valueText } from "../../sql/values";
-import type { Circle } from "../../ui/WorldMap";
+import { kindOf } from "../../sql/values";
+import { isVector, type Criteria } from "./criteria";
 
 /** Characters for private use mark highlights, so that a text needs no escaping. */
 export const [MARK_START, MARK_END] = ["\uE000", "\uE001"];
-
-export interface Criteria {
-  words: string;
-  vector?: { label: string; text: string };
-  circle?: Circle;
-  facets: { column: string; value: Value }[];
-  limit: number;
-}
 
 /** The columns by which a table can be searched. */
 export function fieldsOf(table: Table) {
   const columns = readable(table);
   const ofKind = (...kinds: string[]) => columns.filter(({ type }) => kinds.includes(kindOf(type)));
   const texts = table.indexes.find(({ method }) => method === "fulltext")?.columns ?? [];
-  const index = table.indexes.find(({ method }) => method === "hnsw");
+  const indexOf = (column?: string) =>
+    table.indexes.find(({ method, columns }) => method === "hnsw" && columns[0] === column);
+  // A vector with a model is preferred, because words can search it. Then one with an index is.
+  const weight = ({ name, embedding }: TableColumn) => (embedding ? 2 : 0) + (indexOf(name) ? 1 : 0);
+  const [vector] = ofKind("vector").sort((a, b) => weight(b) - weight(a));
+  const index = indexOf(vector?.name);
   return {
     texts,
-    vector: index?.columns[0] ?? ofKind("vector")[0]?.name,
+    /** The texts that a hit shows. */
+    shown:
+      texts.length > 0
+        ? texts
+        : columns.filter(({ name }) => name === vector?.embedding?.source).map(({ name }) => name),
+    vector: vector?.name,
+    model: vector?.embedding?.model,
     operator: /_l2_ops/.test(index?.definition ?? "") ? "<->" : /_ip_ops/.test(index?.definition ?? "") ? "<#>" : "<=>",
     place: columns.find(({ type }) => type.startsWith("geography"))?.name,
     title: (columns.find(({ name }) => /^(name|title)$/i.test(name)) ?? ofKind("text")[0] ?? columns[0]!).name,
@@ -39,26 +41,34 @@ export function fieldsOf(table: Table) {
 /** With `facets`, the statement has the columns that the page draws. Without, it is the plain search. */
 export function searchStatement(
   table: Table,
-  { words, vector, circle, facets: chosen, limit }: Criteria,
+  { words, similar, like, circle: near, facets: chosen, limit }: Criteria,
   facets?: string[],
 ) {
   const fields = fieldsOf(table);
-  const { add, values } = new Parameters();
+  const { add, equal, values } = new Parameters();
   const name = quoteName(table.name);
-  const text = words.trim() && add(words);
-  const conditions = chosen.map(({ column, value }) => {
+  const circle = fields.place ? near : undefined;
+  const text = fields.texts.length > 0 && words.trim() && add(words);
+  const conditions = chosen.map(([column, value]) => {
     const isArray = table.columns.some(({ name, type }) => name === column && kindOf(type) === "array");
     return value === null
       ? `${quoteName(column)} IS NULL`
       : isArray
-        ? `${add(valueText(value))} = ANY (${quoteName(column)})`
-        : `${quoteName(column)} = ${add(valueText(value))}`;
+        ? `${add(value)} = ANY (${quoteName(column)})`
+        : `${quoteName(column)} = ${add(value)}`;
   });
   const centre = circle && `ST_Point(${circle.longitude}, ${circle.latitude})`;
   if (text) conditions.unshift(`text_search(${name}, ${text})`);
   if (circle) conditions.push(`ST_DWithin(${quoteName(fields.place!)}, ${centre}, ${circle.kilometres * 1000})`);
   const score = text && `text_search_score(${name}, ${text})`;
-  const distance = vector && `${quoteName(fields.vector!)} ${fields.operator} ${add(vector.text)}`;
+  function target(column: string) {
+    if (like && table.key.length > 0)
+      return `(SELECT ${column} FROM ${table.sql} WHERE ${equal(table.key, like.slice(1))})`;
+    if (isVector(similar)) return add(similar);
+    return similar.trim() && fields.model && `embed(${add(fields.model)}, ${add(similar)})`;
+  }
+  const vector = fields.vector && target(quoteName(fields.vector));
+  const distance = vector && `${quoteName(fields.vector!)} ${fields.operator} ${vector}`;
   const order =
     score && distance
       ? `rrf(${distance}, ${score}) DESC`
@@ -68,10 +78,10 @@ export function searchStatement(
       ? `text_search_highlight(${quoteName(column)}, ${text}, '${MARK_START}', '${MARK_END}', 32)`
       : `left(${quoteName(column)}::text, 220) || CASE WHEN length(${quoteName(column)}::text) > 220 THEN '…' ELSE '' END`;
   const list = !facets
-    ? [...new Set([...table.key, fields.title, ...fields.texts])].map(quoteName)
+    ? [...new Set([...table.key, fields.title, ...fields.shown])].map(quoteName)
     : [
         `${marked(fields.title)} AS "#title"`,
-        `ARRAY[${fields.texts
+        `ARRAY[${fields.shown
           .filter((column) => column !== fields.title)
           .map(marked)
           .join(", ")}]::text[] AS "#texts"`,

@@ -1,5 +1,6 @@
 // Latencies and the age of the backups, from readings of the metrics.
 
+import type { ReactNode } from "react";
 import { count, duration, moment } from "../../format";
 import { Badge, Card } from "../../ui/controls";
 import { List } from "../../ui/List";
@@ -40,7 +41,7 @@ export function Latency({ now, since }: { now: Reading; since: Reading }) {
   );
 }
 
-export function Backups({ now }: { now: Reading }) {
+export function Backups({ now, aside }: { now: Reading; aside?: ReactNode }) {
   const storedMs = total(now, "last_backup_timestamp_seconds") * 1000;
   const ageMs = Math.max(0, Date.now() - storedMs);
   const rows = [
@@ -50,7 +51,7 @@ export function Backups({ now }: { now: Reading }) {
       .map(({ value }) => ({ title: "Continuous archive", ms: value * 1000, msMax: ARCHIVE_LAG_MS_MAX })),
   ];
   return (
-    <Card title="Backups">
+    <Card title="Backups" aside={aside}>
       {rows.length ? (
         <List
           label="Backups"
@@ -67,7 +68,7 @@ export function Backups({ now }: { now: Reading }) {
           ]}
         />
       ) : (
-        <Empty title="No backup is known">Run ndb backup, or turn on the continuous archive.</Empty>
+        <Empty title="No backup is known">Make one, schedule them, or turn on the continuous archive.</Empty>
       )}
     </Card>
   );

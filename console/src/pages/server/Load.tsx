@@ -7,6 +7,7 @@ import { Bar, Card, Figures } from "../../ui/controls";
 import { List } from "../../ui/List";
 import { Loaded, Note } from "../../ui/states";
 import { Backups, Latency } from "./Health";
+import { History } from "./History";
 import { rates, read, select, total, type Reading } from "./metrics";
 
 const [EVERY_MS, READINGS_KEPT] = [1500, 41];
@@ -53,6 +54,7 @@ export function Load() {
                 "Free disk": bytes(total(now, "disk_free_bytes")),
               }}
             />
+            <History now={now} />
             <div className="columns">
               <Latency now={now} since={readings[0]!} />
               <Backups now={now} />

@@ -15,7 +15,7 @@ export async function read(): Promise<Reading> {
     labels: Object.fromEntries([...labels.matchAll(/(\w+)="([^"]*)"/g)].map(([, key, text]) => [key, text])),
     value: Number(value),
   }));
-  return { seconds: performance.now() / 1000, samples };
+  return { seconds: Date.now() / 1000, samples };
 }
 
 export const select = ({ samples }: Reading, name: string, labels: Record<string, string> = {}) =>

@@ -1,1 +1,0 @@
-var{rawJSON:e}=JSON;function t(e,t,n){return typeof t==`number`&&!Number.isSafeInteger(t)&&/^-?\d+$/.test(n?.source??``)?BigInt(n.source):t}function n(e){return/(?<![.\d])\d{16}/.test(e)?JSON.parse(e,t):JSON.parse(e)}var r=(t,n)=>JSON.stringify(t,(t,n)=>typeof n==`bigint`?e(String(n)):n,n);export{r as n,n as t};
