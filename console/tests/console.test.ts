@@ -1,33 +1,10 @@
-// Drives the console in Chromium against the demo. Every test also fails on a console error or a request to another host.
+// Drives the console in Chromium against the demo. The imported scenarios share its server, and run first.
 
-import axe from "axe-core";
 import assert from "node:assert/strict";
-import { readFileSync } from "node:fs";
-import { after, test } from "node:test";
-import type { BrowserContextOptions } from "playwright-core";
-import { start, TOUR, type Tab } from "./harness";
-
-const node = await start();
-after(node.stop);
-
-function scenario(name: string, body: (tab: Tab) => Promise<void>, options?: BrowserContextOptions) {
-  test(name, async (context) => {
-    const tab = await node.open(options);
-    context.after(() => tab.page.close());
-    await body(tab).catch(async (error) =>
-      assert.fail(`${error}\n${tab.problems}\n${await tab.page.getByRole("alert").allInnerTexts()}`),
-    );
-    assert.deepEqual(tab.problems, []);
-  });
-}
-
-async function checkAccessibility({ page, problems }: Tab) {
-  const { violations } = await page.evaluate<axe.AxeResults>(
-    `${axe.source}; axe.run({ preload: false, resultTypes: ["violations"] })`,
-  );
-  const serious = violations.filter(({ impact }) => impact === "serious" || impact === "critical");
-  problems.push(...serious.map(({ id, nodes }) => `${page.url()}: ${id}: ${nodes[0]!.html.slice(0, 150)}`));
-}
+import { TOUR, type Tab } from "./harness";
+import { checkAccessibility, node, scenario } from "./scenario";
+import "./workspace";
+import "./forms";
 
 for (const [colorScheme, width] of [
   ["light", 1360],
@@ -104,6 +81,13 @@ scenario("a dropped CSV file becomes a chart, and NDJSON documents", async ({ pa
   await click("Import 2 rows");
   await click("Draw a chart");
   await page.getByRole("img", { name: "Chart of people by town, with 2 values" }).waitFor();
+  await drop("bills.csv", "Order Date,Amount\n02/01/2025,0.10\n13/01/2025,N/A\n14/01/2025,\n15/01/2025,0.20\n");
+  await page.getByLabel("Missing values").fill("N/A");
+  await page.getByLabel("Dates").selectOption("DD/MM/YYYY");
+  await see("0.10 · NULL · NULL");
+  await click("Import 4 rows");
+  await click("Browse the rows");
+  assert.deepEqual(await node.sql("SELECT min(order_date), sum(amount) FROM bills"), [["2025-01-02", "0.30"]]);
   await drop("details.ndjson", '{"id": 999999, "new": true}');
   await see("as a whole document");
   await click("Import 1 row");
@@ -113,7 +97,8 @@ scenario("a dropped CSV file becomes a chart, and NDJSON documents", async ({ pa
 scenario("rows are edited, changes are previewed, and hits are explained", async (tab) => {
   const { page, visit, click, see } = tab;
   await visit("data?table=public.details");
-  await page.getByRole("gridcell").first().dblclick();
+  await page.getByRole("gridcell").first().click();
+  await click("Edit");
   await page.getByRole("textbox", { name: "document" }).fill('{"edited": 9007199254740993}');
   await click("Save");
   await see('{"edited":9007199254740993}');
@@ -125,7 +110,7 @@ scenario("rows are edited, changes are previewed, and hits are explained", async
   await TOUR.search!(tab);
   await click("Similar");
   await click("Why?");
-  await see("ranking 2");
+  await see("Ranking by meaning");
 });
 
 scenario(
@@ -163,7 +148,6 @@ scenario("rows are inserted, filtered and deleted", async ({ page, visit, click,
     await click("Save");
     await see(`Rows 1 to ${at + 1} of`);
   }
-  await page.getByLabel("Column", { exact: true }).selectOption("name");
   await page.getByLabel("Value").fill("o'm");
   await click("Filter");
   await see("Rows 1 to 1 of 1");
@@ -180,7 +164,8 @@ scenario("rows are inserted, filtered and deleted", async ({ page, visit, click,
   );
   await visit("data?table=public.twins");
   await page.reload();
-  await page.getByRole("gridcell", { name: "text" }).dblclick();
+  await page.getByRole("gridcell", { name: "text" }).click();
+  await click("Edit");
   await click("Delete");
   await click("Really delete");
   await see("Rows 1 to 1 of 1");
@@ -252,25 +237,29 @@ scenario(
   },
 );
 
-scenario("a result is exported, and the history keeps no secret", async ({ page, visit, run, click, see }) => {
-  await visit("query");
-  await run(`BEGIN; SELECT 9007199254740993 AS id, 'a,"b' AS said, NULL AS nothing, ARRAY['a', NULL] AS list; COMMIT;`);
-  for (const [format, expected] of [
-    ["CSV", 'id,said,nothing,list\n9007199254740993,"a,""b",,"{""a"",NULL}"\n'],
-    ["JSON", '[\n{"id":9007199254740993,"said":"a,\\"b","nothing":null,"list":["a",null]}\n]\n'],
-  ]) {
-    const [download] = await Promise.all([page.waitForEvent("download"), click(`Export as ${format}`)]);
-    assert.equal(readFileSync(await download.path(), "utf8"), expected);
-  }
-  await run("CREATE ROLE grace PASSWORD 'Hopper'");
-  await see("Done in");
-  assert.doesNotMatch(await page.evaluate(() => JSON.stringify(localStorage)), /Hopper/);
-  await page.reload();
-  await click("History");
-  await page.getByRole("dialog").getByText("nothing").click();
-  await click("Run");
-  await page.getByRole("gridcell", { name: "9007199254740993" }).waitFor();
-});
+scenario(
+  "a result is exported, and the history keeps no secret",
+  async ({ page, download, visit, run, click, see }) => {
+    await visit("query");
+    await run(
+      `BEGIN; SELECT 9007199254740993 AS id, 'a,"b' AS said, NULL AS nothing, ARRAY['a', NULL] AS list; COMMIT;`,
+    );
+    for (const [format, expected] of [
+      ["CSV", 'id,said,nothing,list\n9007199254740993,"a,""b",,"{""a"",NULL}"\n'],
+      ["JSON", '[\n{"id":9007199254740993,"said":"a,\\"b","nothing":null,"list":["a",null]}\n]\n'],
+    ]) {
+      assert.equal(await download(`Export as ${format}`), expected);
+    }
+    await run("CREATE ROLE grace PASSWORD 'Hopper'");
+    await see("Done in");
+    assert.doesNotMatch(await page.evaluate(() => JSON.stringify(localStorage)), /Hopper/);
+    await page.reload();
+    await click("History");
+    await page.getByRole("dialog").getByText("nothing").click();
+    await click("Run");
+    await page.getByRole("gridcell", { name: "9007199254740993" }).waitFor();
+  },
+);
 
 scenario("the Server page cancels a statement, and the browser does not send it again", async (tab) => {
   await tab.visit("query");

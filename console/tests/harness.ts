@@ -2,11 +2,11 @@
 
 import { execFileSync, spawn } from "node:child_process";
 import { once } from "node:events";
-import { mkdtempSync, rmSync } from "node:fs";
+import { mkdtempSync, readFileSync, rmSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { createInterface } from "node:readline";
-import { chromium, type BrowserContextOptions } from "playwright-core";
+import { chromium, type BrowserContextOptions, type Page } from "playwright-core";
 
 const POLICY =
   "default-src 'none'; script-src 'self'; style-src 'self' 'nonce-__CSP_NONCE__'; img-src 'self' data: blob:; font-src 'self'; connect-src 'self'; base-uri 'none'; form-action 'none'";
@@ -16,13 +16,43 @@ export function launch() {
   return chromium.launch({ executablePath });
 }
 
+/** `CONSOLE_FROM_DISK=1` tests `dist/` without building the server again. */
+export async function serveFromDisk(page: Page) {
+  if (process.env.CONSOLE_FROM_DISK) {
+    await page.route(
+      ({ pathname }) => !pathname.startsWith("/v1/"),
+      (route) => {
+        const { pathname } = new URL(route.request().url());
+        return route.fulfill({
+          path: `dist${pathname === "/" ? "/index.html" : pathname}`,
+          headers: { "Content-Security-Policy": POLICY },
+        });
+      },
+    );
+  }
+}
+
 export async function start() {
   const ndb = process.env.NDB ?? "../target/debug/ndb";
   const data = mkdtempSync(join(tmpdir(), "ndb-console-"));
   execFileSync(ndb, ["demo", "--data-dir", data], { stdio: "ignore" });
   const server = spawn(
     ndb,
-    ["serve", "--data-dir", data, "--cores", "4", "--pg-port", "0", "--http-port", "0", "--native-port", "0"],
+    [
+      "serve",
+      "--data-dir",
+      data,
+      "--cores",
+      "4",
+      "--pg-port",
+      "0",
+      "--http-port",
+      "0",
+      "--native-port",
+      "0",
+      "--outbound-allow",
+      "127.0.0.1",
+    ],
     { stdio: ["ignore", "pipe", "ignore"] },
   );
   process.on("exit", () => server.kill());
@@ -55,19 +85,7 @@ export async function start() {
     page.on("pageerror", (error) => problems.push(String(error)));
     page.on("dialog", (dialog) => (problems.push("a script ran"), dialog.dismiss()));
     page.on("request", (request) => request.url().startsWith(`${url}/`) || problems.push(request.url()));
-    // `CONSOLE_FROM_DISK=1` tests `dist/` without building the server again.
-    if (process.env.CONSOLE_FROM_DISK) {
-      await page.route(
-        ({ pathname }) => !pathname.startsWith("/v1/"),
-        (route) => {
-          const { pathname } = new URL(route.request().url());
-          return route.fulfill({
-            path: `dist${pathname === "/" ? "/index.html" : pathname}`,
-            headers: { "Content-Security-Policy": POLICY },
-          });
-        },
-      );
-    }
+    await serveFromDisk(page);
     const click = (name: string | RegExp) => page.getByRole("button", { name, exact: true }).first().click();
     const see = (text: string | RegExp) => page.getByText(text).filter({ visible: true }).first().waitFor();
     const visit = (address: string) => page.goto(`${url}/#/${address}`);
@@ -82,10 +100,17 @@ export async function start() {
       await page.keyboard.insertText(text);
     }
     const run = async (text: string) => (await write(text), await click("Run"));
+    const field = (label: string) => page.getByLabel(label, { exact: true }).last();
+    const cell = (name: string) => page.getByRole("gridcell", { name, exact: true }).first();
+    /** Presses a button, and returns the file that it downloads. */
+    async function download(name: string) {
+      const [file] = await Promise.all([page.waitForEvent("download"), click(name)]);
+      return readFileSync(await file.path(), "utf8");
+    }
     /** Chromium logs each reply with an error status. This accepts those so far. */
     const expectStatus = (status: number) =>
       problems.splice(0, Infinity, ...problems.filter((text) => !text.includes(`status of ${status}`)));
-    return { page, problems, expectStatus, click, see, visit, write, run };
+    return { page, problems, expectStatus, click, see, visit, write, run, field, cell, download };
   }
 
   async function stop() {
@@ -110,8 +135,13 @@ export const TOUR: Record<string, (tab: Tab) => Promise<unknown>> = {
     await click("Search");
     await page.locator("mark").first().waitFor();
   },
-  graph: async ({ click, see }) => (await click("zlib1g"), await see("installed_kib")),
+  graph: async ({ click, see }) => (
+    await click("zlib1g"),
+    await see("installed_kib"),
+    await see(/^Showing \d+ of [\d,]+ neighbours/)
+  ),
   events: ({ see }) => see("There are no change streams"),
+  access: ({ see }) => see("can log in"),
   server: async ({ see }) => (
     await see("Last minute"),
     await see("Disk syncs"),

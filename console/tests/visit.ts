@@ -1,12 +1,13 @@
 // Logs in to a running server and opens every page of the console. `oracles/traps.py` runs it.
 //   tsx tests/visit.ts URL USER PASSWORD TABLE
 
-import { launch, TOUR } from "./harness";
+import { launch, serveFromDisk, TOUR } from "./harness";
 
 const [url, user, password, table] = process.argv.slice(2) as [string, string, string, string];
 const browser = await launch();
 const page = await browser.newPage();
 page.setDefaultTimeout(120_000);
+await serveFromDisk(page);
 
 // Pages poll and keep streams open, so only queries count.
 const running = new Set<unknown>();
@@ -20,7 +21,10 @@ await page.locator("input[type=password]").fill(password);
 await page.locator("button[type=submit]").click();
 await page.locator("input[type=password]").waitFor({ state: "detached" });
 const tabs = [
-  "schema?view=Diagram&",
+  "data?view=Chart&",
+  "server?tab=Backups&",
+  ...["Diagram", "Models", "Other objects"].map((tab) => `schema?tab=${tab}&`),
+  ...["Tokens", "Policies", "End users"].map((tab) => `access?tab=${tab}&`),
   ...["Streams", "Topics", "Consumers", "Schedules"].map((tab) => `events?tab=${tab}&`),
 ];
 for (const address of [...Object.keys(TOUR).map((name) => `${name}?`), ...tabs]) {

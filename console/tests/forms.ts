@@ -1,0 +1,115 @@
+// Scenarios for the forms that create objects, for running as another user, and for searching with a model.
+
+import assert from "node:assert/strict";
+import { once } from "node:events";
+import { createServer } from "node:http";
+import type { AddressInfo } from "node:net";
+import { json } from "node:stream/consumers";
+import type { Tab } from "./harness";
+import { node, scenario } from "./scenario";
+
+/** Fills the fields of the open dialog, submits it, and waits until it has closed. */
+async function submit({ page, field }: Tab, values: Record<string, string> = {}) {
+  for (const [label, value] of Object.entries(values)) await field(label).fill(value);
+  await page.locator("dialog [type=submit]").click();
+  await page.getByRole("dialog").waitFor({ state: "detached" });
+}
+
+scenario(
+  "forms make a table, a role, a policy and a token, and that role's code gains nothing from Run as",
+  async (tab) => {
+    const { page, visit, run, click, see, field, cell } = tab;
+    await visit("schema?tab=Other objects");
+    await click("New table");
+    await submit(tab, { Name: "Diary", "Name of column 2": "owner" });
+    await visit("access");
+    await click("New role");
+    await submit(tab, { Name: 'mal"lory', Password: "it's \\ hidden" });
+    await click("Privileges");
+    await field("SELECT on Diary").check();
+    await submit(tab);
+    await click("Tokens");
+    await click("New token");
+    await field("Name").fill("deploy");
+    await page.keyboard.press("Enter");
+    await see("ndbt_");
+    await click("Done");
+    await click("Drop deploy");
+    await submit(tab);
+    await click("End users");
+    await see("There are no auth providers");
+    await click("Policies");
+    await click("New policy on Diary");
+    await submit(tab, { Name: "own", "Condition for existing rows": "owner = coalesce(auth.uid(), current_user)" });
+    await node.sql(
+      `INSERT INTO "Diary" (owner) VALUES ('mal"lory'), ('zoë'), ('nodedb')`,
+      `CREATE FUNCTION break_out() RETURNS text LANGUAGE plpgsql AS $$ DECLARE attempt text; BEGIN
+       FOREACH attempt IN ARRAY ARRAY['RESET SESSION AUTHORIZATION', 'RESET ROLE', 'SELECT set_config(''role'', ''nodedb'', true)', 'ALTER ROLE "mal""lory" SUPERUSER'] LOOP
+         BEGIN EXECUTE attempt; EXCEPTION WHEN OTHERS THEN NULL; END;
+       END LOOP;
+       RETURN session_user || ' sees ' || (SELECT string_agg(owner, ', ') FROM "Diary");
+     END $$`,
+    );
+    await click("Read as a user: Diary");
+    await submit(tab);
+    await see(/^1 row .* as mal"lory/);
+    await run("SELECT break_out()");
+    await cell('mal"lory sees mal"lory').waitFor();
+    await click("Run as");
+    await field("As an end user, in a restricted session").check();
+    await submit(tab, { Subject: "zoë" });
+    await run("BEGIN; SELECT break_out(); ROLLBACK");
+    await cell('mal"lory sees zoë').waitFor();
+    // Without the header, the statement must not run as the login.
+    await page.route("**/v1/*", (route) => route.continue({ headers: { "Content-Type": "application/json" } }));
+    await click("Run");
+    await see("so nothing was run");
+    assert.deepEqual(await node.sql("SELECT rolname FROM pg_roles WHERE rolsuper"), [["nodedb"]]);
+    assert.deepEqual(await node.sql("SHOW TOKENS"), []);
+    assert.doesNotMatch(await page.evaluate(() => JSON.stringify(localStorage)), /hidden|ndbt_/);
+  },
+);
+
+scenario("a search takes words for a model, corrects typing errors, and explains a missing row", async (tab) => {
+  const { page, visit, click, see, field } = tab;
+  const model = createServer(async (request, response) => {
+    const { input } = (await json(request)) as { input: string[] };
+    response.end(
+      JSON.stringify({
+        data: input.map((text, index) => ({ index, embedding: /cat|kitten/.test(text) ? [1, 0] : [0, 1] })),
+      }),
+    );
+  });
+  await once(model.listen(0, "127.0.0.1").unref(), "listening");
+  await node.sql(
+    "CREATE TABLE tips (id INT PRIMARY KEY, title TEXT)",
+    "INSERT INTO tips VALUES (1, 'Memory profiler'), (2, 'A sneezing kitten')",
+    "CREATE INDEX ON tips USING fulltext (title)",
+  );
+  await visit("schema?tab=Models");
+  await click("New model");
+  await submit(tab, {
+    Name: "toy",
+    URL: `http://127.0.0.1:${(model.address() as AddressInfo).port}/`,
+    Dimensions: "2",
+  });
+  await click("Embed a column");
+  await field("Text").selectOption("tips.title");
+  await submit(tab);
+  await node.sql("WAIT FOR CONSUMER tips.meaning");
+  await visit("search?table=public.tips&similar=my cat is ill");
+  await page.locator(".hit:first-child", { hasText: "kitten" }).waitFor();
+  await field("Similar to").fill("");
+  await field("Words").fill("memroy profiler");
+  await page.keyboard.press("Enter");
+  await click(/^Did you mean memory profiler/);
+  await see("1 match");
+  assert.match(page.url(), /tips&words=memory\+profiler$/);
+  await click("Missing a row?");
+  await field("Find a row").fill("kit");
+  await click("A sneezing kitten");
+  await see("it fails a condition");
+  await see("text_search(tips, 'memory profiler')");
+  await node.sql("DROP TABLE tips");
+  model.close();
+});
