@@ -21,7 +21,7 @@ declare global {
   function failure(promise: Promise<unknown>): Promise<Sdk.Problem>;
 }
 
-const NDB = process.env.NDB ?? "../../target/debug/ndb";
+export const NDB = process.env.NDB ?? "../../target/debug/ndb";
 
 const TYPES: Record<string, string> = { ".js": "text/javascript", ".wasm": "application/wasm" };
 
@@ -68,6 +68,11 @@ async function startProxy(port: () => number) {
   return Object.assign(proxy, { url: await listen(server.unref()) });
 }
 
+export function launch() {
+  const executablePath = process.env.CHROMIUM ?? execFileSync("sh", ["-c", "command -v chromium"]).toString().trim();
+  return chromium.launch({ executablePath });
+}
+
 export async function start() {
   const files = new Map([["/", PAGE]]);
   const site = createHttpServer(({ url, socket }, response) => {
@@ -94,8 +99,7 @@ export async function start() {
   }
   let server = await serve();
   const kill = () => (server.kill("SIGKILL"), once(server, "exit"));
-  const executablePath = process.env.CHROMIUM ?? execFileSync("sh", ["-c", "command -v chromium"]).toString().trim();
-  const browser = await chromium.launch({ executablePath });
+  const browser = await launch();
 
   /** Runs statements as the superuser. Returns the rows of the last one. */
   async function sql(...statements: string[]) {

@@ -1,0 +1,149 @@
+// Starts all that the example needs: NodeDB with the migrations, an identity provider, a model, and a server of static files.
+// README.md lists the options.
+
+import { execFileSync, spawn } from "node:child_process";
+import { generateKeyPairSync, randomBytes } from "node:crypto";
+import { once } from "node:events";
+import { existsSync, mkdirSync, openSync, readFileSync, writeFileSync } from "node:fs";
+import { dirname, extname, join, resolve } from "node:path";
+import { createInterface } from "node:readline";
+import { parseArgs } from "node:util";
+import { serve } from "./http.js";
+import { identityProvider } from "./identity.js";
+import { DIMENSIONS, model } from "./model.js";
+
+const EXAMPLE = resolve(import.meta.dirname, "..");
+const DATA = join(EXAMPLE, ".data");
+const SDK = resolve(EXAMPLE, "../../bindings/browser");
+const BUILDS = ["release", "debug"].map((profile) => resolve(EXAMPLE, "../../target", profile, "ndb"));
+const NDB = process.env.NDB ?? BUILDS.find(existsSync) ?? "ndb";
+const AUDIENCE = "notes";
+const TYPES = {
+  ".html": "text/html",
+  ".css": "text/css",
+  ".js": "text/javascript",
+  ".svg": "image/svg+xml",
+  ".wasm": "application/wasm",
+};
+
+const { values: options } = parseArgs({
+  options: {
+    port: { type: "string", default: "8000" },
+    "token-seconds": { type: "string", default: "300" },
+    "model-url": { type: "string" },
+    model: { type: "string", default: "stand-in" },
+  },
+});
+
+/** The ports follow `--port`. With 0 the system chooses all of them. */
+const port = (offset) => Number(options.port) && Number(options.port) + offset;
+const literal = (text) => `'${text.replaceAll("'", "''")}'`;
+
+/** The content of a file in the data folder. The first start creates it. */
+function secret(name, create) {
+  const path = join(DATA, name);
+  if (!existsSync(path)) writeFileSync(path, create(), { mode: 0o600 });
+  return readFileSync(path, "utf8");
+}
+
+function buildSdk() {
+  if (["index.js", "replica.wasm"].every((file) => existsSync(join(SDK, "dist", file)))) return;
+  console.log("Building the browser SDK, only this once.");
+  for (const words of [["ci"], ["run", "build"]]) execFileSync("npm", words, { cwd: SDK, stdio: "inherit" });
+}
+
+/** Serves `app/`, the SDK below `/sdk/`, and the addresses of the services as `/config.js`. */
+function staticFile({ pathname }, config) {
+  const file = pathname.startsWith("/sdk/")
+    ? join(SDK, "dist", pathname.slice("/sdk/".length))
+    : join(EXAMPLE, "app", pathname === "/" ? "index.html" : pathname);
+  const headers = { "Content-Type": TYPES[extname(file)] ?? "text/plain", "Cache-Control": "no-cache" };
+  if (pathname === "/config.js")
+    return new Response(`export default ${JSON.stringify(config, null, 2)};\n`, { headers });
+  return existsSync(file) ? new Response(readFileSync(file), { headers }) : new Response("not found", { status: 404 });
+}
+
+/** Starts NodeDB and returns its addresses. This program and the server end together. */
+async function startDatabase(site) {
+  const flags = {
+    "data-dir": join(DATA, "database"),
+    "superuser-password-file": join(DATA, "password"),
+    "http-allow-origin": site,
+    "outbound-allow": "127.0.0.1",
+    "http-port": port(3),
+    "native-port": port(4),
+    "pg-port": port(5),
+    cores: 1,
+  };
+  const log = join(DATA, "server.log");
+  const words = Object.entries(flags).flatMap(([name, value]) => [`--${name}`, String(value)]);
+  const server = spawn(NDB, ["serve", ...words], { stdio: ["ignore", "pipe", openSync(log, "w")], detached: true });
+  await once(server, "spawn").catch(() => {
+    throw new Error(`cannot run ${NDB}: build it with "cargo build --release", or set NDB to its path`);
+  });
+  server.on("exit", () => {
+    if (!server.killed) console.error(`NodeDB has stopped:\n${readFileSync(log, "utf8").slice(-2000)}`);
+    process.exit(server.killed ? 0 : 1);
+  });
+  for (const event of ["SIGINT", "SIGTERM", "SIGHUP", "exit"]) process.on(event, () => server.killed || server.kill());
+  const [ready] = await once(createInterface(server.stdout), "line");
+  return Object.fromEntries(ready.split(" ").map((word) => word.split("=")));
+}
+
+/** The statements that differ between development and production, and so are in no migration. */
+const environmentSql = (issuer, modelUrl) => `
+  DO $$ BEGIN CREATE ROLE notes_user; EXCEPTION WHEN duplicate_object THEN NULL; END $$;
+  ALTER ROLE notes_user BUDGET (statement_timeout = '5s', requests_per_second = 100, live_queries = 20);
+  CREATE AUTH PROVIDER IF NOT EXISTS login
+    ISSUER '${issuer}' AUDIENCE '${AUDIENCE}' JWKS '${issuer}/keys' ROLES (notes_user);
+  ALTER AUTH PROVIDER login ISSUER '${issuer}' JWKS '${issuer}/keys';
+  CREATE MODEL IF NOT EXISTS notes_model WITH (url = ${literal(modelUrl)}, dimensions = ${DIMENSIONS});
+  ALTER MODEL notes_model SET (url = ${literal(modelUrl)}, model = ${literal(options.model)});`;
+
+async function start() {
+  buildSdk();
+  mkdirSync(DATA, { recursive: true, mode: 0o700 });
+  const password = secret("password", () => randomBytes(12).toString("hex"));
+  const key = secret("identity.pem", () =>
+    generateKeyPairSync("ec", { namedCurve: "P-256" }).privateKey.export({ type: "pkcs8", format: "pem" }),
+  );
+
+  let config;
+  const site = await serve(port(0), ({ url }) =>
+    config ? staticFile(url, config) : new Response("starting", { status: 503 }),
+  );
+  const issuer = await serve(
+    port(1),
+    identityProvider({ key, site, audience: AUDIENCE, tokenSeconds: Number(options["token-seconds"]) }),
+  );
+  const modelUrl = options["model-url"] ?? `${await serve(port(2), model)}/v1/embeddings`;
+  const { http, native } = await startDatabase(site);
+
+  const url = `ndb://nodedb:${password}@${native}`;
+  const ndb = (...words) => execFileSync(NDB, words, { env: { ...process.env, NODEDB_URL: url }, stdio: "pipe" });
+  ndb("sql", "-c", environmentSql(issuer, modelUrl));
+  process.stdout.write(ndb("migrate", "up", "--dir", join(EXAMPLE, "migrations")));
+
+  config = {
+    database: `http://${http}`,
+    authorizeUrl: `${issuer}/authorize`,
+    tokenUrl: `${issuer}/token`,
+    clientId: AUDIENCE,
+  };
+  const path = NDB.includes("/") ? ` PATH="${resolve(dirname(NDB))}:$PATH"` : "";
+  console.log(`
+Notes     ${site}
+Console   http://${http}  (user nodedb, password ${password})
+For ndb   export NODEDB_URL=${url}${path}
+
+Ready. Ctrl-C stops everything.`);
+}
+
+await start().catch((error) => {
+  console.error(
+    error.code === "EADDRINUSE"
+      ? `port ${error.port} is in use: choose others, as in "npm start -- --port 9000"`
+      : error.message,
+  );
+  process.exit(1);
+});
