@@ -5,6 +5,7 @@
 //! belongs to.
 
 use crate::RelationName;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
 use crate::{RoleId, StreamId};
@@ -29,11 +30,13 @@ pub enum Privilege {
     Create,
     Temporary,
     Connect,
+    /// Reading the plain values of masked columns.
+    Unmask,
 }
 
 impl Privilege {
     /// All privileges, in the order in which PostgreSQL shows them.
-    pub const ALL: [Privilege; 12] = [
+    pub const ALL: [Privilege; 13] = [
         Privilege::Insert,
         Privilege::Select,
         Privilege::Update,
@@ -46,6 +49,7 @@ impl Privilege {
         Privilege::Create,
         Privilege::Temporary,
         Privilege::Connect,
+        Privilege::Unmask,
     ];
 
     pub fn word(self) -> &'static str {
@@ -62,6 +66,7 @@ impl Privilege {
             Privilege::Create => "CREATE",
             Privilege::Temporary => "TEMPORARY",
             Privilege::Connect => "CONNECT",
+            Privilege::Unmask => "UNMASK",
         }
     }
 
@@ -87,6 +92,7 @@ impl Privilege {
             Privilege::Create => 'C',
             Privilege::Temporary => 'T',
             Privilege::Connect => 'c',
+            Privilege::Unmask => 'M',
         }
     }
 }
@@ -176,6 +182,14 @@ pub enum ObjectKind {
 
 impl ObjectKind {
     /// All privileges that can be granted on this kind of object.
+    pub fn grantable(self) -> Privileges {
+        match self {
+            ObjectKind::Table | ObjectKind::Column => self.all().with(Privilege::Unmask),
+            _ => self.all(),
+        }
+    }
+
+    /// The privileges that `GRANT ALL` gives on this kind of object. `UNMASK` must be granted by name.
     pub fn all(self) -> Privileges {
         use Privilege as P;
         let list: &[Privilege] = match self {
@@ -335,7 +349,7 @@ impl Access {
     /// also applies to every part.
     pub fn passable(&self, kind: ObjectKind, part: Part, who: &Authority) -> Privileges {
         if self.is_owned_by(who) {
-            return kind.all();
+            return kind.grantable();
         }
         let whole = self.whole.iter().flatten();
         let parts = self.parts.iter().filter(|grant| grant.part == part);
@@ -451,6 +465,8 @@ pub struct Policies {
     pub is_forced: bool,
     /// All row-level security policies of the table, sorted by name.
     pub all: Vec<Policy>,
+    /// The column masks. They apply whether or not row-level security is enabled.
+    pub masks: Masks,
 }
 
 impl Policies {
@@ -458,6 +474,29 @@ impl Policies {
     /// owner, named in `access`, is restricted only with `FORCE ROW LEVEL SECURITY`.
     pub fn hold_for(&self, access: &Access, who: &Authority) -> bool {
         self.is_enabled && !who.bypasses_policies && (self.is_forced || !access.is_owned_by(who))
+    }
+}
+
+/// The masks of a table, by the positions of their columns.
+pub type Masks = BTreeMap<usize, Mask>;
+
+/// What a role without `UNMASK` reads in place of a column.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum Mask {
+    /// The expression of `SET MASK`, as SQL.
+    Declared(String),
+    /// The column is computed from the columns at these positions, which have declared masks. It is NULL for a role from
+    /// which any of them is hidden.
+    Derived(BTreeSet<usize>),
+}
+
+impl Mask {
+    /// Returns the SQL text of the value that replaces the column.
+    pub fn expression(&self) -> &str {
+        match self {
+            Mask::Declared(text) => text,
+            Mask::Derived(_) => "NULL",
+        }
     }
 }
 

@@ -2,6 +2,7 @@
 
 pub mod dropped;
 pub mod history;
+mod mask;
 pub mod partition;
 pub mod properties;
 pub mod sharding;

@@ -47,6 +47,10 @@ const DEFAULTS: &str = "SELECT pg_get_userbyid(d.defaclrole), quote_ident(n.nspn
 const GUARDED: &str = "SELECT quote_ident(n.nspname) || '.' || quote_ident(c.relname), c.relforcerowsecurity, \
      c.relrowsecurity FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace \
      WHERE (c.relrowsecurity OR c.relforcerowsecurity) AND c.relpersistence <> 't' ORDER BY c.oid";
+/// Table, column and expression of each declared mask. Partitions get theirs from their table.
+const MASKS: &str = "SELECT quote_ident(m.schema_name) || '.' || quote_ident(m.table_name), quote_ident(m.column_name), \
+     m.expression FROM ndb_masks m JOIN pg_class c ON c.oid = m.relid \
+     WHERE NOT m.is_derived AND NOT c.relispartition AND c.relpersistence <> 't' ORDER BY c.oid, 2";
 /// Tables whose writes are in the audit log.
 const AUDITED: &str = "SELECT quote_ident(n.nspname) || '.' || quote_ident(c.relname) \
      FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace \
@@ -70,8 +74,9 @@ pub async fn write(
     out: &mut Script,
 ) -> Result<()> {
     let schemas = ask(client, SCHEMAS).await?;
-    let relations = ask(client, RELATIONS).await?;
+    let relations = ask(client, &for_target(RELATIONS, dump)).await?;
     let relations: Vec<&Row> = relations.iter().filter(|r| has(r.text(1))).collect();
+    write_masks(client, dump, &has, out).await?;
     for table in ask(client, GUARDED).await? {
         for (at, how) in [(2, "ENABLE"), (1, "FORCE")] {
             if has(table.text(0)) && table.text(at) == "t" {
@@ -100,7 +105,7 @@ pub async fn write(
     }
     write_schemas(&schemas, out)?;
     write_relations(&relations, out)?;
-    for column in ask(client, COLUMNS).await? {
+    for column in ask(client, &for_target(COLUMNS, dump)).await? {
         if has(column.text(0)) {
             let on = On {
                 kind: ObjectKind::Column,
@@ -117,10 +122,47 @@ pub async fn write(
             on.write(&[], stream.text(1), stream.field(2), out)?;
         }
     }
-    for default in ask(client, DEFAULTS).await? {
+    for default in ask(client, &for_target(DEFAULTS, dump)).await? {
         write_default(&default, out)?;
     }
     Ok(())
+}
+
+/// Writes one statement for each mask. Fails if a dump for PostgreSQL would grant access to columns without their masks.
+async fn write_masks(
+    client: &Client,
+    dump: &Dump,
+    has: impl Fn(&str) -> bool,
+    out: &mut Script,
+) -> Result<()> {
+    for mask in ask(client, MASKS)
+        .await?
+        .iter()
+        .filter(|own| has(own.text(0)))
+    {
+        let (table, column, value) = (mask.text(0), mask.text(1), mask.text(2));
+        match (dump.postgres, dump.no_privileges) {
+            (false, _) => writeln!(
+                out,
+                "\nALTER TABLE {table} ALTER COLUMN {column} SET MASK ({value});"
+            )?,
+            (true, true) => eprintln!("left out: mask of column {column} of {table}"),
+            (true, false) => anyhow::bail!(
+                "column {column} of {table} has a mask, which PostgreSQL lacks; add --no-privileges, so that no role gains access to it"
+            ),
+        }
+    }
+    Ok(())
+}
+
+/// In a dump for PostgreSQL, makes a query leave `UNMASK` out of its access control lists.
+fn for_target(query: &str, dump: &Dump) -> String {
+    match dump.postgres {
+        false => query.to_owned(),
+        true => query
+            .replace("array_to_string(", "regexp_replace(array_to_string(")
+            .replace(r"E'\n')", r"E'\n'), '(=[A-Za-z*]*)M[*]?/', '\1/', 'g')"),
+    }
 }
 
 /// Writes the owners and privileges of schemas and tables once more, for the part of the dump before the rows. During a load,
@@ -131,7 +173,7 @@ pub async fn write_early(
     has: impl Fn(&str) -> bool,
     out: &mut Script,
 ) -> Result<()> {
-    let relations = ask(client, RELATIONS).await?;
+    let relations = ask(client, &for_target(RELATIONS, dump)).await?;
     let is_table = |r: &&Row| matches!(r.text(0), "r" | "p") && has(r.text(1));
     let tables: Vec<&Row> = relations.iter().filter(is_table).collect();
     if dump.no_owner || tables.iter().all(|table| table.text(2) == OWNER) {

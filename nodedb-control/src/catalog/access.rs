@@ -4,7 +4,8 @@
 //! are any.
 
 use nodedb_types::access::{
-    Access, Condition, Grant, ObjectKind, Part, Policies, Policy, PolicyCommand, Privileges,
+    Access, Condition, Grant, Mask, Masks, ObjectKind, Part, Policies, Policy, PolicyCommand,
+    Privileges,
 };
 use nodedb_types::name::PUBLIC;
 use nodedb_types::role::{DefaultGrant, Membership};
@@ -128,12 +129,30 @@ pub(super) fn put_policies(definition: &mut Map<String, Json>, policies: &Polici
         })
     };
     let all: Json = policies.all.iter().map(policy).collect();
-    let json = json!({
+    let mut json = json!({
         "enabled": policies.is_enabled,
         "forced": policies.is_forced,
         "all": all,
     });
+    if !policies.masks.is_empty() {
+        let mask = |(at, mask): (&usize, &Mask)| match mask {
+            Mask::Declared(text) => json!([at, text]),
+            Mask::Derived(sources) => json!([at, sources]),
+        };
+        json["masks"] = policies.masks.iter().map(mask).collect();
+    }
     definition.insert("policies".to_owned(), json);
+}
+
+fn read_masks(json: &Json) -> Option<Masks> {
+    let read = |pair: &Json| {
+        let mask = match pair.get(1)? {
+            Json::String(text) => Mask::Declared(text.clone()),
+            sources => Mask::Derived(serde_json::from_value(sources.clone()).ok()?),
+        };
+        Some((pair.get(0)?.as_u64()? as usize, mask))
+    };
+    json.as_array()?.iter().map(read).collect()
 }
 
 fn read_policy(json: &Json) -> Option<Policy> {
@@ -167,6 +186,9 @@ pub(super) fn policies(definition: &Json) -> Option<Policies> {
         is_enabled: policies.get("enabled")?.as_bool()?,
         is_forced: policies.get("forced")?.as_bool()?,
         all: all.map(read_policy).collect::<Option<_>>()?,
+        masks: policies
+            .get("masks")
+            .map_or(Some(Masks::new()), read_masks)?,
     })
 }
 
@@ -254,6 +276,11 @@ mod tests {
         let policies = Policies {
             is_enabled: true,
             is_forced: false,
+            masks: [
+                (1, Mask::Declared("0".into())),
+                (2, Mask::Derived([1].into())),
+            ]
+            .into(),
             all: vec![Policy {
                 name: "own".into(),
                 command: PolicyCommand::Update,

@@ -36,6 +36,8 @@ pub enum Part {
     /// A column's `EMBED` clause, which fills the column with embeddings. It is identified by the column's name.
     Embedding,
     Index,
+    /// The expression of a column's mask. It is identified by the column's name. Dropping it leaves the mask `NULL`.
+    Mask,
     Policy,
     Stream,
     Trigger,
@@ -107,6 +109,7 @@ impl fmt::Display for Address {
                     Part::Default => write!(f, "default value for column {name} of table {table}"),
                     Part::Constraint => write!(f, "constraint {name} on table {table}"),
                     Part::Index => write!(f, "index {name}"),
+                    Part::Mask => write!(f, "mask expression for column {name} of table {table}"),
                     Part::Embedding => write!(f, "embedding for column {name} of table {table}"),
                     Part::Trigger => write!(f, "trigger {name} on table {table}"),
                     Part::Policy => write!(f, "policy {name} on table {table}"),

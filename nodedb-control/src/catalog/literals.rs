@@ -68,6 +68,9 @@ impl References {
                 self.add(text, || part(Part::Index, &index.name));
             }
         }
+        for (at, text) in table.declared_masks() {
+            self.add(text, || part(Part::Mask, &table.columns[at].name));
+        }
         for policy in &table.policies.all {
             for condition in policy.using.iter().chain(&policy.check) {
                 self.add(&condition.text, || part(Part::Policy, &policy.name));

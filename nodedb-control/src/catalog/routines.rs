@@ -409,6 +409,10 @@ impl Search<'_> {
             .iter()
             .filter(|check| self.finds(CallSite::OfRow(table, &check.condition)));
         all.extend(checks.map(|check| part(Part::Constraint, &check.name)));
+        let masks = table
+            .declared_masks()
+            .filter(|(_, text)| self.finds(CallSite::OfRow(table, text)));
+        all.extend(masks.map(|(at, _)| part(Part::Mask, &table.columns[at].name)));
         for policy in &table.policies.all {
             let mut conditions = [&policy.using, &policy.check].into_iter().flatten();
             if conditions.any(|condition| self.finds(CallSite::Policy(table, condition))) {

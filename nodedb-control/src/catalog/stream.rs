@@ -97,8 +97,13 @@ fn check_privileges(
     };
     // A table may have no columns.
     let by_columns = table.kept().any(|at| table.point_id() != Some(at)) && table.kept().all(may);
+    let listed = stream.options.columns.as_ref();
+    let shown = table
+        .kept()
+        .filter(|at| listed.is_none_or(|all| all.contains(at)));
+    let read = shown.chain(stream.options.filtered_columns.iter().copied());
     match by_columns || may_read(who, stream, table, Part::Stream(stream.id)) {
-        true => Ok(()),
+        true => table.require_unmasked(read, who, "A change stream that shows or tests the column"),
         false => Err(denied("change stream", stream.shown_name())),
     }
 }

@@ -141,6 +141,13 @@ pub fn of_table(catalog: &Snapshot, table: &Collection) -> Vec<Use> {
             named(catalog, &check.condition, false),
         );
     }
+    for (at, text) in table.declared_masks() {
+        add(
+            Part::Mask,
+            &table.columns[at].name,
+            named(catalog, text, false),
+        );
+    }
     for policy in &table.policies.all {
         for condition in [&policy.using, &policy.check].into_iter().flatten() {
             add(

@@ -163,7 +163,12 @@ async fn lock(ddl: &DdlContext, address: &Address, stop: &mut Stop) -> Result<()
         Address::Object(kind, name) => object::lock(ddl, *kind, name, stop).await.map(drop),
         Address::Part(
             table,
-            Part::Column | Part::Constraint | Part::Embedding | Part::Index | Part::Policy,
+            Part::Column
+            | Part::Constraint
+            | Part::Embedding
+            | Part::Index
+            | Part::Mask
+            | Part::Policy,
             _,
         ) => ddl.table(table, |_| Ok(()), stop).await.map(drop),
         // Writers of the table are not blocked.
@@ -318,6 +323,7 @@ async fn delete_part(
             changed.checks.retain(|check| check.name != name);
             ddl.replace(changed).await?;
         }
+        Part::Mask => super::table::mask::make_null(ddl, changed, name).await?,
         Part::Policy => {
             changed.policies.all.retain(|policy| policy.name != name);
             ddl.replace(changed).await?;

@@ -113,6 +113,20 @@ impl DdlContext {
         found.map_or(Ok(()), |(access, kind)| self.owns(access, kind, name))
     }
 
+    /// Fails with 42501 unless the role has the `REFERENCES` privilege on these columns of a table, and sees them unmasked.
+    pub(crate) fn may_refer(&self, to: &Collection, columns: &[usize]) -> Result<()> {
+        let who = self.who();
+        let may = |column: &usize| {
+            let single = to.access.allows_part(Part::Column(*column), &who);
+            single.has(Privilege::References)
+        };
+        let whole = to.access.allows(ObjectKind::Table, &who);
+        match whole.has(Privilege::References) || columns.iter().all(may) {
+            true => to.require_unmasked(columns.iter().copied(), &who, "A foreign key"),
+            false => Err(denied("table", &to.name)),
+        }
+    }
+
     /// Fails with 42501 unless the role may create objects in the schema.
     pub(super) fn may_create_in(&self, schema: &str) -> Result<()> {
         let (catalog, who) = (self.catalog(), self.who());
@@ -213,6 +227,14 @@ pub async fn run(ddl: &DdlContext, statement: GrantStatement, stop: &mut Stop) -
             SqlState::FeatureNotSupported,
             "grantor must be current user",
         ));
+    }
+    if let GrantStatement::Privileges { what, .. } | GrantStatement::Defaults { what, .. } =
+        &statement
+        && what
+            .iter()
+            .any(|own| own.privilege == Some(Privilege::Unmask))
+    {
+        ddl.require_cluster_version(super::table::mask::MASKS_VERSION, "UNMASK")?;
     }
     match statement {
         GrantStatement::Privileges {
@@ -439,7 +461,7 @@ async fn on_objects(
     };
     let mut notices = Vec::new();
     for object in &objects {
-        let (whole, columns) = privileges(what, object.kind())?;
+        let (whole, columns) = privileges(what, object.kind(), passing.is_grant)?;
         let mut parts = vec![(Part::Whole, whole)];
         for (privileges, name) in columns {
             parts.push((Part::Column(column(ddl, object, name)?), privileges));
@@ -486,7 +508,7 @@ async fn on_streams(
     passing: &Passing,
     stop: &mut Stop,
 ) -> Result<Outcome> {
-    let (whole, _) = privileges(what, ObjectKind::Stream)?;
+    let (whole, _) = privileges(what, ObjectKind::Stream, passing.is_grant)?;
     let mut notices = Vec::new();
     for name in names {
         let (name, catalog) = (fold(name)?, ddl.catalog());
@@ -768,7 +790,7 @@ async fn defaults(
     (kind, passing): (ObjectKind, &Passing),
     stop: &mut Stop,
 ) -> Result<Outcome> {
-    let (whole, columns) = privileges(what, kind)?;
+    let (whole, columns) = privileges(what, kind, passing.is_grant)?;
     if !columns.is_empty() {
         let message = "default privileges cannot be set for columns";
         return Err(Failure::new(SqlState::InvalidGrantOperation, message));

@@ -152,6 +152,19 @@ impl DdlContext {
         }
     }
 
+    /// Fails with 55000 while the cluster may have a node that lacks `version`, and so does not know `feature` (R8).
+    pub(super) fn require_cluster_version(&self, version: u16, feature: &str) -> Result<()> {
+        let cluster = self.worker().node.cluster();
+        if cluster.is_none_or(|own| own.replica.active_version() >= version) {
+            return Ok(());
+        }
+        let message = format!("{feature} needs cluster version {version}");
+        Err(
+            Failure::new(SqlState::ObjectNotInPrerequisiteState, message)
+                .with_hint("Upgrade all nodes first."),
+        )
+    }
+
     /// Keeps a role from being dropped until the transaction ends. Call it before giving the role an object or a privilege.
     /// Fails with 55000 while the cluster may have a node that does not know the role (R8).
     pub(super) async fn keep_role(&self, id: RoleId, stop: &mut Stop) -> Result<()> {
@@ -160,18 +173,12 @@ impl DdlContext {
         }
         if id.is_predefined()
             && id != RUN_REDIS_SCRIPTS
-            && let Some(cluster) = self.worker().node.cluster()
-            && cluster.replica.active_version() < PREDEFINED_ROLES_VERSION
             && let Some(role) = self.catalog().role_by_id(id)
         {
-            let message = format!(
-                "role \"{}\" needs cluster version {PREDEFINED_ROLES_VERSION}",
-                role.name
-            );
-            return Err(
-                Failure::new(SqlState::ObjectNotInPrerequisiteState, message)
-                    .with_hint("Upgrade all nodes first."),
-            );
+            self.require_cluster_version(
+                PREDEFINED_ROLES_VERSION,
+                &format!("role \"{}\"", role.name),
+            )?;
         }
         self.share(CollectionId(EXISTING_ROLES | id.0 & ID_MASK), stop)
             .await?;

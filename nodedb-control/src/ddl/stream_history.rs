@@ -127,7 +127,7 @@ fn for_readers(table: &Collection) -> Collection {
         comments: Default::default(),
         policies: Policies {
             all: Vec::new(),
-            ..table.policies
+            ..table.policies.clone()
         },
         ..table.clone()
     }

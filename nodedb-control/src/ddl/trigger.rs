@@ -201,7 +201,7 @@ async fn create(
     let may = |found: &Collection, kind: &str| {
         let allowed = found.access.allows(ObjectKind::Table, &ddl.who());
         match allowed.has(Privilege::Trigger) {
-            true => Ok(()),
+            true => found.require_unmasked(found.kept(), &ddl.who(), "Creating a trigger"),
             false => Err(nodedb_expr::name::denied(kind, table)),
         }
     };

@@ -37,7 +37,7 @@ pub fn may_connect(catalog: &Snapshot, role: &Role) -> Result<()> {
 }
 
 /// Removes the `DETAIL` of an error about a table if it could reveal row values that `role` may not see. That is the
-/// case if the table's row policies apply to the role, or if the role lacks `SELECT` on the table.
+/// case if the table's row policies or masks apply to the role, or if the role lacks `SELECT` on the table.
 pub fn redacted(catalog: &Snapshot, role: RoleId, failure: Failure) -> Failure {
     let (Some(table), Some(_)) = (&failure.object().table, failure.detail()) else {
         return failure;
@@ -45,7 +45,7 @@ pub fn redacted(catalog: &Snapshot, role: RoleId, failure: Failure) -> Failure {
     let who = catalog.authority(role);
     let hides = |of: &Arc<Collection>| {
         let may = of.access.allows(ObjectKind::Table, &who);
-        of.policies.hold_for(&of.access, &who) || !may.has(Privilege::Select)
+        of.policies.hold_for(&of.access, &who) || of.masks_any(&who) || !may.has(Privilege::Select)
     };
     // A row of a partition may have been written through a table above it.
     let mut tables = std::iter::successors(catalog.collection(table), |own| catalog.parent(own));

@@ -166,6 +166,12 @@ impl Session {
                     .all_collections()
                     .any(|table| table.properties.takes_part_in_sync()),
             ),
+            (
+                "masks",
+                catalog
+                    .all_collections()
+                    .any(|table| !table.policies.masks.is_empty()),
+            ),
             ("property graphs", catalog.all_graphs().next().is_some()),
             (
                 "histories and periods",

@@ -83,6 +83,7 @@ impl Session {
                 &[Event::Insert, Event::Update, Event::Delete],
                 "Redis commands",
             )?;
+            table.require_unmasked(table.kept(), &who, "A Redis command")?;
             let has_others = table.policies.is_enabled
                 && table.policies.hold_for(&table.access, &who)
                 || table.is_audited

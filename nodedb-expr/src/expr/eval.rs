@@ -24,6 +24,7 @@ use super::fold::may_be_long;
 use super::list::ConstantSet;
 use crate::batch::{Evaluated, array_of, arrow_failure, batch_of};
 use crate::function::compare::{CompareOp, with_one_nan};
+use crate::function::mask::MASK;
 use crate::function::user_type::EACH_ELEMENT;
 use crate::function::{Kernel, cast, decimal};
 use crate::routine::not_callable;
@@ -88,6 +89,11 @@ pub fn eval(expr: &Expr, batch: &RecordBatch) -> Result<Evaluated> {
             arguments,
             ..
         } if std::ptr::eq(*function, &EACH_ELEMENT) => each_element(arguments, batch)?,
+        Expr::Call {
+            function,
+            arguments,
+            ..
+        } if std::ptr::eq(*function, &MASK) => null_on_error(&arguments[1], batch)?,
         Expr::Call {
             function,
             arguments,
@@ -215,6 +221,28 @@ pub fn eval(expr: &Expr, batch: &RecordBatch) -> Result<Evaluated> {
             )));
         }
     })
+}
+
+/// Evaluates an expression, with NULL for each row for which it fails. A cancellation or a lack of memory stays an error.
+fn null_on_error(expr: &Expr, batch: &RecordBatch) -> Result<Evaluated> {
+    use nodedb_types::SqlState::{AdminShutdown, OutOfMemory, QueryCanceled};
+    let attempt = |rows: &RecordBatch| match eval(expr, rows) {
+        Err(failure) if [AdminShutdown, OutOfMemory, QueryCanceled].contains(&failure.code()) => {
+            Err(failure)
+        }
+        outcome => Ok(outcome.ok()),
+    };
+    if let Some(all) = attempt(batch)? {
+        return Ok(all);
+    }
+    let (data_type, mut values) = (expr.data_type(), Vec::new());
+    for row in 0..batch.num_rows() {
+        values.push(match attempt(&batch.slice(row, 1))? {
+            Some(one) => one.value(0, &data_type)?,
+            None => Value::Null,
+        });
+    }
+    Ok(Evaluated::per_row(array_of(&data_type, &values)?))
 }
 
 /// Splits a batch into single rows if the expressions contain more than one call of a sequence function. Otherwise returns

@@ -90,7 +90,7 @@ fn wanted(list: &str, kind: ObjectKind) -> Result<Wanted> {
         if kind == ObjectKind::Table && word == "RULE" {
             continue;
         }
-        let privilege = Privilege::named(word).filter(|privilege| kind.all().has(*privilege));
+        let privilege = Privilege::named(word).filter(|privilege| kind.grantable().has(*privilege));
         let privilege = privilege.ok_or_else(|| unknown_privilege(item))?;
         let list = if has_option {
             &mut passable
@@ -110,7 +110,10 @@ impl Wanted {
             return Value::Bool(!plain.and(passable).is_empty());
         }
         let of_parts = parts.iter().map(|part| access.allows_part(*part, who));
-        let allowed = of_parts.fold(access.allows(kind, who), Privileges::and);
+        let mut allowed = of_parts.fold(access.allows(kind, who), Privileges::and);
+        if access.is_owned_by(who) {
+            allowed = allowed.with(Privilege::Unmask);
+        }
         let of_parts = parts.iter().map(|part| access.passable(kind, *part, who));
         let may_pass = access.passable(kind, Part::Whole, who);
         let may_pass = of_parts.fold(may_pass, Privileges::and);

@@ -160,7 +160,9 @@ fn fill_attributes(
     let first = array.key[0];
     let first = Expr::column(scan.columns[first], array.columns[first].data_type);
     let attributes = table.columns.iter();
-    let attributes = attributes.filter_map(|column| Some((scan.position(column.id)?, column)));
+    let masked = &binder.statement.permissions.masked;
+    let attributes =
+        attributes.filter_map(|column| Some((scan.position(masked.plain(column.id))?, column)));
     let mut attributes: Vec<_> = attributes.filter(|(at, _)| !array.is_key(*at)).collect();
     // Generated columns read the others.
     attributes.sort_by_key(|(at, _)| array.columns[*at].is_generated);

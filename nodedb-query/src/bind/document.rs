@@ -176,11 +176,12 @@ pub(super) fn field_named(
     binder.statement.permissions.names(found.column);
     resolution::record_column(binder, depth, found.column, found.steps.first());
     super::resolve::note_column(binder, written, qualifiers, depth, found.column);
-    let of = Expr::Column {
+    let column = super::name::NamedColumn {
+        name: String::new(),
         id: found.column,
         data_type: DataType::Jsonb,
-        outer: depth > 0,
     };
+    let of = binder.value_of(&column, depth > 0);
     if found.steps.is_empty() {
         return Ok(Some(of));
     }

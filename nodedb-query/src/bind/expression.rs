@@ -74,6 +74,10 @@ impl Binder<'_> {
             ast::Expr::Nested(_) if self.depth == 0 => self.expr_node(e)?,
             _ => self.nested(|binder| binder.expr_node(e))?,
         };
+        self.statement
+            .permissions
+            .masked
+            .refuse_vector_search(&bound)?;
         self.pin_type(bound.data_type());
         Ok(registry::without_names(self, bound))
     }

@@ -246,7 +246,7 @@ pub(super) fn history_of(
             "a locking clause with FOR SYSTEM_TIME",
         ));
     }
-    let (mut rel, mut relation) = binder.collection(Arc::new(history), alias)?;
+    let (mut rel, mut relation) = binder.masked_collection(Arc::new(history), alias)?;
     resolve::note_relation(binder, (name, alias), &table.name, &mut relation)?;
     let scan = relation
         .scan
@@ -280,7 +280,7 @@ pub(super) fn history_of(
             predicate: Expr::all(correlated),
         };
     }
-    Ok((rel, relation))
+    Ok((super::mask::read(binder, rel, &mut relation)?, relation))
 }
 
 fn time_conditions(

@@ -80,6 +80,11 @@ impl Incremental {
         let mut binder = Binder::new(context, &[]);
         let query = view::query_of_view(&mut binder, view)?;
         binder.statement.permissions.check()?;
+        if binder.statement.permissions.masked.count() > 0 {
+            return Err(refused(
+                "a table with a column that is masked for the view's owner",
+            ));
+        }
         if !binder.statement.searches.extras.is_empty() {
             return Err(refused("a full-text search"));
         }

@@ -55,6 +55,7 @@ mod history;
 mod incremental;
 pub(crate) mod literals;
 mod lock;
+mod mask;
 mod name;
 mod named;
 mod notation;
@@ -143,6 +144,7 @@ pub use derived::{Derived, RowRule, RowRules, calling_rules, check_predicate, se
 pub use domain::check_domain;
 pub use fixed::with_fixed_literals;
 pub use incremental::{Bucket, Incremental};
+pub use mask::check_mask;
 pub use partition::{PartitionCheck, is_same_condition};
 pub use policy::{rows_seen, stream_filter};
 pub use property_graph::graph_of;

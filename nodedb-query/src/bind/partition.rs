@@ -161,7 +161,12 @@ fn bind_level(
                 .iter()
                 .map(|_| binder.column_id())
                 .collect();
-            let scan = leaf_scan(binder, &partition, columns)?;
+            let mut scan = leaf_scan(binder, &partition, columns)?;
+            scan.indexes = binder
+                .statement
+                .permissions
+                .masked
+                .usable_indexes(root, &scan);
             let indexes = same_indexes(
                 (&root.collection, &root.indexes),
                 (&partition, scan.indexes.to_vec()),

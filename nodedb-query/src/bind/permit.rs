@@ -62,6 +62,7 @@ impl Relation {
 #[derive(Default)]
 pub(super) struct Permissions {
     readings: Vec<Reading>,
+    pub masked: super::mask::Masked,
     /// The statement's column references, in binding order. They are recorded only for column privilege checks, or if
     /// `notes_names` is set. `None` stands for a reference in a table's own definition, which needs no privilege.
     pub named: Vec<Option<ColumnId>>,
@@ -90,7 +91,10 @@ impl Permissions {
 
     /// Whether the statement has referenced any of `columns`.
     pub(super) fn has_named(&self, columns: &[ColumnId]) -> bool {
-        self.named.iter().flatten().any(|id| columns.contains(id))
+        self.named
+            .iter()
+            .flatten()
+            .any(|id| columns.contains(&self.masked.plain(*id)))
     }
 
     /// Returns the relation and the name of each column that the statement refers to. See [`Permissions::read`].
@@ -120,6 +124,7 @@ impl Permissions {
     /// Checks the read privileges of the bound statement. Fails with 42501 if the role lacks `SELECT` on something that it
     /// reads.
     pub(super) fn check(&self) -> Result<Permitted> {
+        self.masked.check(&self.named)?;
         for reading in &self.readings {
             let access = reading.relation.access();
             let may = |column: usize| {
@@ -129,7 +134,7 @@ impl Permissions {
             let named = &self.named[reading.since..];
             let columns = reading.columns.iter().enumerate();
             let mut own = columns
-                .filter(|(_, id)| named.contains(&Some(**id)))
+                .filter(|(_, id)| named.contains(&Some(self.masked.shown(**id))))
                 .peekable();
             let is_allowed = match own.peek() {
                 Some(_) => own.all(|(at, _)| may(at)),

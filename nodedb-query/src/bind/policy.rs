@@ -215,6 +215,7 @@ pub(super) fn new_policy(
     let locks_rows = std::mem::take(&mut binder.statement.effects.locks_rows);
     let into = binder.levels.current.into.take();
     binder.source.guarding.push(collection.id);
+    let owner = binder.source.policy_owner.replace(collection.access.owner);
     let bound = binder.seeing(0, |binder| {
         binder.levels.scopes.push(Scope {
             relations: vec![own.clone()],
@@ -227,6 +228,7 @@ pub(super) fn new_policy(
         bound
     });
     binder.source.guarding.pop();
+    binder.source.policy_owner = owner;
     binder.levels.current.into = into;
     binder.statement.effects.locks_rows = locks_rows;
     binder.levels.ctes = ctes;

@@ -17,8 +17,8 @@ use super::name::{NamedColumn, NamedRelation, fold_case};
 use super::permit::Relation;
 use super::routine::statement;
 use super::{
-    Binder, collation, define, history, lock, partition, policy, resolve, system_column, variable,
-    view,
+    Binder, collation, define, history, lock, mask, partition, policy, resolve, system_column,
+    variable, view,
 };
 use crate::catalog_tables;
 
@@ -66,7 +66,7 @@ impl Binder<'_> {
             if let Some(versions) = history::implied_versions(self, &collection)? {
                 return history::history_of(self, &collection, (name, alias), &versions);
             }
-            let (mut rel, mut relation) = self.collection(collection.clone(), alias)?;
+            let (mut rel, mut relation) = self.masked_collection(collection.clone(), alias)?;
             if let Rel::Scan(scan) = &mut rel {
                 partition::add_partitions(self, scan, &mut relation, is_only)?;
             }
@@ -84,7 +84,7 @@ impl Binder<'_> {
             {
                 lock::note_lockable_table(self, scan)?;
             }
-            return Ok((rel, relation));
+            return Ok((mask::read(self, rel, &mut relation)?, relation));
         }
         if let Some(view) = self.context.catalog.view(&relation) {
             let (mut rel, mut relation) = view::bind(self, &view, alias)?;
@@ -263,7 +263,8 @@ impl Binder<'_> {
         self.statement.reads_catalog = true;
         self.statement.effects.shows_row_counts |=
             columns.iter().any(|column| column.name == "n_live_tup");
-        self.statement.effects.shows_sizes |= own == Some("ndb_space");
+        self.statement.effects.shows_sizes |=
+            matches!(own, Some("ndb_space" | "ndb_database_budgets"));
         let schema = found
             .name
             .split_once('.')
@@ -374,6 +375,20 @@ impl Binder<'_> {
             }
         };
         collection.columns.iter().enumerate().map(named).collect()
+    }
+
+    /// Like [`Binder::collection`], for a table that the statement names. Its hidden columns are recorded, so the statement
+    /// is refused if it reads one of them before [`mask::read`] or [`mask::written`] has replaced them.
+    pub(super) fn masked_collection(
+        &mut self,
+        collection: Arc<Collection>,
+        alias: Option<&ast::TableAlias>,
+    ) -> Result<(Rel, NamedRelation)> {
+        let (mut rel, mut relation) = self.collection(collection, alias)?;
+        if let Rel::Scan(scan) = &mut rel {
+            mask::hide(self, scan, &mut relation)?;
+        }
+        Ok((rel, relation))
     }
 
     /// A scan of a collection under the name that the statement gives it.

@@ -393,7 +393,7 @@ impl Binder<'_> {
     fn select_body(&mut self, select: &ast::Select, tail: &Tail<'_>) -> Result<Query> {
         let into = self.levels.current.into.take();
         let from = self.from(&select.from)?;
-        let sole_scan = match &from {
+        let sole_scan = match from.as_ref().map(super::mask::below) {
             Some(Rel::Scan(scan)) => Some(scan.clone()),
             _ => None,
         };

@@ -8,7 +8,8 @@ use super::Binder;
 use crate::catalog_tables::{ancestors, visible_statistics};
 
 /// Returns the hints for a new scan of `table`. The statistics are hidden if a policy or a barrier view can hide rows from
-/// the statement's role. They have only the row count unless that role itself may read the whole table.
+/// the statement's role. They have only the row count unless that role itself may read the whole table without
+/// masks.
 pub(super) fn hints(binder: &Binder<'_>, table: &Collection) -> ScanHints {
     let catalog = &*binder.context.catalog;
     let who = catalog.who();
@@ -19,6 +20,7 @@ pub(super) fn hints(binder: &Binder<'_>, table: &Collection) -> ScanHints {
     };
     let statistics = match visible_statistics(catalog, table) {
         all if binder.statement.effects.hiding_views > 0 => all.map(|all| all.hidden()),
+        all if table.masks_any(&who) => all.map(|all| all.without_values()),
         all if may_read(table) || ancestors(catalog, table).any(|own| may_read(&own)) => all,
         all => all.map(|all| all.without_values()),
     };

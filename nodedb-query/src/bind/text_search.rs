@@ -306,7 +306,8 @@ pub(super) fn call(
     };
     let id = match (&relation.scan, column) {
         (Some(scan), Some(column)) => search.of_scan(binder, scan, &[column]),
-        (Some(scan), None) => search.of_scan(binder, scan, &scan.columns),
+        (Some(scan), None) => super::mask::guard::check_text_search(binder, scan)
+            .and_then(|()| search.of_scan(binder, scan, &scan.columns)),
         (None, _) => {
             let shown = relation
                 .columns
@@ -524,7 +525,13 @@ fn target_of(
         binder.statement.permissions.names_all(&relation.columns);
         return Ok((relation, None));
     }
-    if let Expr::Column { id, .. } = binder.expr(target)? {
+    let searched = binder.expr(target)?;
+    binder
+        .statement
+        .permissions
+        .masked
+        .refuse(&searched, "A text search")?;
+    if let Expr::Column { id, .. } = searched {
         let mut relations = binder
             .levels
             .scopes

@@ -160,7 +160,13 @@ pub(super) fn bind(
 ) -> Result<(Rel, NamedRelation)> {
     binder.statement.relation_id()?;
     let width = width_in_view(&mut binder.source, &view.name, view.columns.len());
+    let masks = binder.statement.permissions.masked.count();
     let bound = query_of_view(binder, view)?;
+    binder
+        .statement
+        .permissions
+        .masked
+        .check_view(view, &bound.rel, masks)?;
     if bound.columns.len() != view.columns.len() {
         let name = &view.name;
         return Err(Failure::internal(format!(

@@ -759,6 +759,7 @@ impl Binder<'_> {
         }
         assignments.extend(parts);
         document::remove_fields(self, paths, &mut assignments)?;
+        super::mask::guard::check_assignments(self, scan, &assignments)?;
         Ok(assignments)
     }
 }

@@ -1,5 +1,5 @@
 //! Owners, privileges and row policies as `pg_catalog` shows them: access control lists, and the tables
-//! `pg_auth_members`, `pg_default_acl`, `pg_policy` and `pg_policies`.
+//! `pg_auth_members`, `pg_default_acl`, `pg_policy`, `pg_policies` and `ndb_masks`.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -35,6 +35,11 @@ pub(super) static TABLES: &[Table] = &[
         "pg_policies",
         "schemaname, tablename, policyname, permissive, roles, cmd, qual, with_check",
         policy_view,
+    ),
+    table_of(
+        "ndb_masks",
+        "relid, schema_name, table_name, column_name, expression, is_derived",
+        masks,
     ),
 ];
 
@@ -258,4 +263,23 @@ fn policy_view(snapshot: &Snapshot) -> Vec<Values> {
             condition(snapshot, collection, policy.check.as_ref()),
         ]
     })
+}
+
+fn masks(snapshot: &Snapshot) -> Vec<Values> {
+    let mut rows = Vec::new();
+    for table in snapshot.catalog.collections() {
+        for at in table.kept() {
+            rows.extend(table.policies.masks.get(&at).map(|mask| {
+                vec![
+                    oid(table_oid(&table)),
+                    text(table.name.schema()),
+                    text(&*table.name),
+                    text(&table.columns[at].name),
+                    text(mask.expression()),
+                    Value::Bool(matches!(mask, nodedb_types::access::Mask::Derived(_))),
+                ]
+            }));
+        }
+    }
+    rows
 }

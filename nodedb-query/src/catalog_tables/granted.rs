@@ -265,7 +265,7 @@ fn on_columns(snapshot: &Snapshot, is_own: bool) -> Vec<Values> {
             let mut known = Vec::new();
             for (grant, privilege, is_passable) in each(grants.iter().filter(is_shown)) {
                 let one = (grant.by, grant.to, privilege, is_passable);
-                if !ObjectKind::Column.all().has(privilege) || known.contains(&one) {
+                if !ObjectKind::Column.grantable().has(privilege) || known.contains(&one) {
                     continue;
                 }
                 known.push(one);

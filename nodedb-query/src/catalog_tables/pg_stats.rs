@@ -44,7 +44,7 @@ fn rows(snapshot: &Snapshot) -> Vec<Row> {
             let allowed = whole.and(table.access.allows_part(Part::Column(at), &who));
             let statistics = sample
                 .column(&table, at)
-                .filter(|_| allowed.has(Privilege::Select));
+                .filter(|_| allowed.has(Privilege::Select) && !table.masks_column(at, &who));
             rows.extend(statistics.map(|own| row_of(snapshot, &table, column, own)));
         }
     }

@@ -41,8 +41,9 @@ pub fn versions(
         let collection = ended_by.map_or(table, |entry| &entry.before);
         let is_guarded = collection.policies.hold_for(&collection.access, who);
         let mut shown = columns.shown(collection, |column| {
-            ended_by.is_none()
-                || !is_guarded && may_read(who, stream, collection, Part::Column(column))
+            !collection.masks_column(column, who)
+                && (ended_by.is_none()
+                    || !is_guarded && may_read(who, stream, collection, Part::Column(column)))
         });
         if let Some(listed) = &stream.options.columns {
             shown.retain(|at| listed.contains(at));

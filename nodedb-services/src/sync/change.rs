@@ -272,6 +272,10 @@ pub(super) async fn merge_change(
     if change.op == Op::Insert && stored.is_some() {
         typed.join_existing();
     }
+    if stored.is_some() && change.op == Op::Insert || change.op == Op::Update {
+        // A merge compares the pushed values with the stored ones.
+        table.require_unmasked(typed.columns(), &session.who(), "Pushing a change of it")?;
+    }
     let fields = Vec::from_iter(typed.set.iter().map(|(at, _)| *at));
     let action = before.merge(stored.is_some(), replica, change, &fields);
     if action == Action::Refuse || action == Action::Lose && is_guarded {

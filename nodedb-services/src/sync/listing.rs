@@ -65,8 +65,9 @@ fn is_shown(listing: &Listing<'_>, table: &Collection, conflict: &Conflict) -> b
                 .get(at)
                 .is_some_and(|column| !column.is_hidden)
                 && may_read(who, table, at)
+                && !table.masks_column(at, who)
         }
-        None => table.kept().all(|at| may_read(who, table, at)),
+        None => table.kept().all(|at| may_read(who, table, at)) && !table.masks_any(who),
     };
     may_read_value && (is_own || !table.policies.hold_for(&table.access, who))
 }

@@ -133,6 +133,10 @@ pub enum ColumnChange {
         to: ast::DataType,
         using: Option<Expr>,
     },
+    SetMask(Expr),
+    DropMask {
+        if_exists: bool,
+    },
     AddEmbed(super::model::Embed),
     DropEmbed {
         if_exists: bool,
@@ -469,6 +473,12 @@ fn column_change(parser: &mut Parser) -> ParseResult<ColumnChange> {
         ColumnChange::SetDefault(parser.expr()?)
     } else if parser.eat("drop default") {
         ColumnChange::DropDefault
+    } else if parser.eat("set mask") {
+        ColumnChange::SetMask(parser.in_parentheses(Grammar::expr)?)
+    } else if parser.eat("drop mask") {
+        ColumnChange::DropMask {
+            if_exists: parser.eat("if exists"),
+        }
     } else if parser.eat("set not null") {
         ColumnChange::SetNotNull
     } else if parser.eat("drop not null") {
@@ -615,6 +625,10 @@ impl Print for ColumnChange {
                 out.put(("DROP EMBED", when(*if_exists, " IF EXISTS")))
             }
             ColumnChange::DropDefault => out.put("DROP DEFAULT"),
+            ColumnChange::SetMask(value) => out.put(("SET MASK (", value, ")")),
+            ColumnChange::DropMask { if_exists } => {
+                out.put(("DROP MASK", when(*if_exists, " IF EXISTS")))
+            }
             ColumnChange::AddIdentity(identity, options) => {
                 out.put(("ADD ", &ColumnClause::Identity(*identity, options.clone())))
             }

@@ -302,9 +302,12 @@ pub(super) fn defaults(parser: &mut Parser) -> ParseResult<Statement> {
 
 /// Splits the requested privileges into those on the whole object and those on columns. Fails with 0LP01 for a privilege
 /// that does not apply to this kind of object.
+///
+/// `ALL` includes `UNMASK` only in a `REVOKE`, for which `is_grant` is false.
 pub fn privileges(
     what: &[Wanted],
     kind: ObjectKind,
+    is_grant: bool,
 ) -> nodedb_types::Result<(Privileges, Vec<(Privileges, &Ident)>)> {
     let (mut whole, mut columns) = (Privileges::NONE, Vec::new());
     for wanted in what {
@@ -316,8 +319,13 @@ pub fn privileges(
                 return Err(Failure::new(SqlState::InvalidGrantOperation, message));
             }
         };
-        let privileges = wanted.privilege.map_or(kind.all(), Privileges::of);
-        if privileges.common(kind.all()) != privileges {
+        let all = if is_grant {
+            kind.all()
+        } else {
+            kind.grantable()
+        };
+        let privileges = wanted.privilege.map_or(all, Privileges::of);
+        if privileges.common(kind.grantable()) != privileges {
             let word = wanted.privilege.map_or("ALL", Privilege::word);
             let of = match kind {
                 ObjectKind::Table => "relation",

@@ -185,6 +185,8 @@ fn parts_of(
     }
     let checks = table.checks.iter().filter(|check| uses(&check.condition));
     all.extend(checks.map(|check| part(Part::Constraint, &check.name)));
+    let masks = table.declared_masks().filter(|(_, text)| uses(text));
+    all.extend(masks.map(|(at, _)| part(Part::Mask, &table.columns[at].name)));
     let policies = table.policies.all.iter();
     let policies = policies.filter(|own| {
         own.using

@@ -76,6 +76,9 @@ impl Uses {
     fn add_table(&mut self, table: &Collection) {
         self.add_texts(table.columns.iter().flat_map(|column| &column.default));
         self.add_texts(table.checks.iter().map(|check| &check.condition));
+        self.add_texts(
+            Vec::from_iter(table.declared_masks().map(|(_, text)| text.to_owned())).iter(),
+        );
         let policies = table.policies.all.iter();
         let conditions = policies.flat_map(|policy| policy.using.iter().chain(&policy.check));
         self.add_texts(conditions.map(|condition| &condition.text));

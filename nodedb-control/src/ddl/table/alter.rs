@@ -11,13 +11,12 @@ use arrow::array::RecordBatch;
 use nodedb_bridge::plan::SchemaStep;
 use nodedb_bridge::port::TableEvent;
 use nodedb_expr::catalog::Files;
-use nodedb_expr::name::denied;
 use nodedb_query::BindContext;
 use nodedb_sql::build::Sql;
 use nodedb_sql::statement::alter_table::{ColumnChange, Operation, TemporalChange};
 use nodedb_sql::statement::table::{Constraint, ConstraintKind};
 use nodedb_sql::{name, sql};
-use nodedb_types::access::{Authority, ObjectKind, Part, Privilege};
+use nodedb_types::access::Authority;
 use nodedb_types::arrow_map::value_at;
 use nodedb_types::failure::Object;
 use nodedb_types::schema::{Check, EXPIRES_AT, Reference};
@@ -242,6 +241,12 @@ async fn carry_out(
         }
         Operation::AlterColumn { name, change } => {
             let name = name::fold(&name)?;
+            if matches!(
+                change,
+                ColumnChange::SetMask(_) | ColumnChange::DropMask { .. }
+            ) {
+                return Box::pin(super::mask::alter(ddl, &collection, &name, change)).await;
+            }
             columns::refuse_document(&collection, &name)?;
             let at = columns::require(&collection, &name)?;
             if matches!(change, ColumnChange::SetType { .. }) {
@@ -343,20 +348,6 @@ async fn change_temporal(
 }
 
 impl DdlContext {
-    /// Fails with 42501 unless the role has the `REFERENCES` privilege on these columns of a table.
-    pub(crate) fn may_refer(&self, to: &Collection, columns: &[usize]) -> Result<()> {
-        let who = self.who();
-        let may = |column: &usize| {
-            let single = to.access.allows_part(Part::Column(*column), &who);
-            single.has(Privilege::References)
-        };
-        let whole = to.access.allows(ObjectKind::Table, &who);
-        match whole.has(Privilege::References) || columns.iter().all(may) {
-            true => Ok(()),
-            false => Err(denied("table", &to.name)),
-        }
-    }
-
     /// Returns the privileges with which an internal query validates a table's rows. They are the current role's privileges
     /// plus full access to the table. The role must own the table.
     pub(super) fn validating(&self, table: &RelationName) -> RunAs {
@@ -473,6 +464,12 @@ impl DdlContext {
 
     /// Locks a collection's definition and replaces it in the catalog with `changed`.
     pub(crate) async fn replace(&self, mut changed: Collection) -> Result<()> {
+        super::mask::fit(self, &mut changed)?;
+        self.replace_reworded(changed).await
+    }
+
+    /// Like [`DdlContext::replace`], if only names and literals in expressions have changed. These need not bind yet.
+    pub(crate) async fn replace_reworded(&self, mut changed: Collection) -> Result<()> {
         self.lock(Definition::Table(changed.id)).await?;
         self.fit_to_engine(&mut changed)?;
         comment::prune(&mut changed);

@@ -380,6 +380,7 @@ fn dependents_of(
     }));
     all.extend(crate::ddl::trigger::dependents(table, at));
     all.extend(embedding::dependents(table, at));
+    all.extend(super::mask::dependents(ddl, table, at));
     // So do the defaults of the same column in the partitions.
     let default_in = |of: &RelationName| Address::part(of, Part::Default, &table.columns[at].name);
     let (catalog, mut own) = (ddl.catalog(), vec![default_in(&table.name)]);
@@ -465,6 +466,9 @@ pub async fn alter(
         }
         ColumnChange::DropNotNull => column.not_null = false,
         ColumnChange::Tune => return Ok(Outcome::Done),
+        ColumnChange::SetMask(_) | ColumnChange::DropMask { .. } => {
+            return Err(Failure::internal("a change of a mask has reached a column"));
+        }
         ColumnChange::AddEmbed(embed) => {
             return Box::pin(embedding::add(ddl, table, &name, &embed, stop))
                 .await

@@ -10,7 +10,7 @@ use nodedb_expr::catalog::ResultColumn;
 use nodedb_expr::collation::declared_columns;
 use nodedb_planner::plan::Plan;
 use nodedb_sql::build::Sql;
-use nodedb_sql::statement::alter_table::Operation;
+use nodedb_sql::statement::alter_table::{ColumnChange, Operation};
 use nodedb_sql::statement::table::CreateTable;
 use nodedb_sql::statement::view::{CreateMaterializedView, Refresh};
 use nodedb_sql::{name, sql};
@@ -344,6 +344,10 @@ pub(super) fn check_operation(of: &Collection, operation: &Operation) -> Result<
         | Operation::RenameColumn { .. }
         | Operation::SetSchema(_)
         | Operation::Keep => Ok(()),
+        Operation::AlterColumn {
+            change: ColumnChange::SetMask(_) | ColumnChange::DropMask { .. },
+            ..
+        } => Ok(()),
         Operation::ClusterOn(_) if of.consumer().is_none() => Ok(()),
         Operation::SetOptions(all) if all.iter().all(|(name, _)| is_storage(name)) => Ok(()),
         Operation::ResetOptions(all) if all.iter().all(|name| is_storage(name)) => Ok(()),

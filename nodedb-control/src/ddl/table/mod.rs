@@ -13,6 +13,7 @@ pub mod history;
 pub mod identity;
 pub mod incremental;
 pub mod like;
+pub mod mask;
 pub mod materialized;
 pub mod options;
 pub mod partition;

@@ -130,6 +130,10 @@ impl Subject<'_> {
             Operation::DropConstraint { name, .. } => {
                 by_key(collection.has_primary_key() && collection.key_name() == name::fold(name)?)
             }
+            Operation::AlterColumn {
+                name,
+                change: ColumnChange::SetMask(_) | ColumnChange::DropMask { .. },
+            } if collection.target_column(&name::fold(name)?).is_some() => by_key(false),
             Operation::AlterColumn { name, change } => {
                 let at = require(collection, &name::fold(name)?)?;
                 match change {

@@ -71,6 +71,12 @@ async fn replace(
         check.condition = reword(&check.condition)?;
     }
     changed.policies = renamed_policies(ddl, collection, rename)?;
+    for (at, text) in collection.declared_masks() {
+        changed
+            .policies
+            .masks
+            .insert(at, nodedb_types::access::Mask::Declared(reword(text)?));
+    }
     crate::ddl::stream::reword(ddl, collection.id, reword).await?;
     for column in changed.columns.iter_mut().filter(|c| c.is_generated) {
         column.default = column.default.as_deref().map(reword).transpose()?;

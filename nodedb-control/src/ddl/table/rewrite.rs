@@ -123,6 +123,7 @@ pub(super) async fn rebuild(
     ddl.command.transaction.check_settled(old.id)?;
     super::sync::rewrite(old, &mut new, !matches!(rows, Rows::None))?;
     ddl.fit_to_engine(&mut new)?;
+    super::mask::fit(ddl, &mut new)?;
     let catalog = ddl.catalog();
     let has_rows = !matches!(rows, Rows::None) && !old.is_partitioned();
     if has_rows {

@@ -23,11 +23,11 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// Whether the row policies of any table in a database restrict a role. Such a role sees no counts of examined rows,
+/// Whether the policies or masks of any table in a database restrict a role. Such a role sees no counts of examined rows,
 /// because its statements can reach hidden rows without naming their table, as through a foreign key.
 pub(crate) fn is_restricted(who: &Authority, catalog: &Snapshot) -> bool {
     let mut tables = catalog.all_collections();
-    tables.any(|table| table.policies.hold_for(&table.access, who))
+    tables.any(|table| table.policies.hold_for(&table.access, who) || table.masks_any(who))
 }
 
 /// An atomic counter for the statistics views.

@@ -45,7 +45,7 @@ struct MergeRow {
     columns: Vec<usize>,
     /// Assigns these columns from the proposed row, or says why the role must not.
     update: Result<Arc<dyn RowRewrite>>,
-    /// Row policies hold for the role. An equal row may then be that of another tenant, which only `update` can tell.
+    /// Row policies or masks hold for the role. An equal row must then pass `update` too, or the role could test for it.
     is_guarded: bool,
 }
 
@@ -162,7 +162,8 @@ impl Merging {
             OnConflict::Rewrite(update) => Ok(update),
             OnConflict::Fail | OnConflict::Nothing => Err(Failure::internal("no update")),
         });
-        let is_guarded = table.policies.hold_for(&table.access, &session.who());
+        let is_guarded = table.policies.hold_for(&table.access, &session.who())
+            || table.masks_any(&session.who());
         Ok(Merging {
             on_conflict: OnConflict::Rewrite(Arc::new(MergeRow {
                 columns,

@@ -460,6 +460,7 @@ fn property_of(rows: &ElementRows, name: &str, data_type: DataType) -> Expr {
 
 /// The scan of an element table below its row policies. `None` for a view.
 fn scan_of(rel: &Rel) -> Option<&Scan> {
+    let rel = super::mask::below(rel);
     match rel {
         Rel::Scan(scan) => Some(scan),
         Rel::Filter { input, .. } => scan_of(input),

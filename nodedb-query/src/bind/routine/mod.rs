@@ -82,6 +82,11 @@ impl RoutineState {
         !self.inlining.is_empty()
     }
 
+    /// The ids of the routines and the extensions that the statement calls.
+    pub fn called_ids(&self) -> impl Iterator<Item = CollectionId> {
+        self.called.iter().map(|(id, _)| *id)
+    }
+
     pub fn has_called(&self) -> bool {
         !self.called.is_empty()
     }

@@ -86,6 +86,7 @@ pub(super) fn page_end(limits: &Limits, least: i64) -> Expr {
 
 /// Returns the scan if the relation is a single table with nothing but filters and row policies above it.
 pub(super) fn sole_table(rel: &Rel) -> Option<&Scan> {
+    let rel = crate::bind::mask::below(rel);
     match rel {
         Rel::Scan(scan) => Some(scan),
         Rel::Filter { input, .. } => sole_table(input),

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use nodedb_types::name::SearchPath;
 use nodedb_types::schema::View;
-use nodedb_types::{CollectionId, RelationName};
+use nodedb_types::{CollectionId, RelationName, RoleId};
 
 /// The rules for reading names and literals in the SQL text being bound. They change while a view, a policy or a default is
 /// expanded.
@@ -22,6 +22,8 @@ pub(in crate::bind) struct Source {
     /// The stack of tables whose row policies are being bound. A policy can query a table that has policies itself, so this
     /// is needed to detect infinite recursion.
     pub guarding: Vec<CollectionId>,
+    /// The owner of the table whose row policy is being bound. Masks apply to the policy as they do to that role.
+    pub policy_owner: Option<RoleId>,
     /// Whether the SQL being bound is a definition that the catalog stores, such as a view. If so, its literals must not
     /// depend on session settings such as the time zone.
     pub is_stored: bool,
@@ -42,6 +44,7 @@ impl Source {
             reads: Vec::new(),
             policy_reads: None,
             guarding: Vec::new(),
+            policy_owner: None,
             is_stored: false,
             is_existing: false,
             has_default_formats: false,

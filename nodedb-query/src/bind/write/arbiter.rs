@@ -36,7 +36,7 @@ pub(super) fn infer(
 ) -> Result<(bool, Vec<Arc<Index>>)> {
     let (scan, relation) = (&written.scan, &written.relation);
     let collection = &scan.collection;
-    let target = match extension::arbiter(target) {
+    let mut target = match extension::arbiter(target) {
         Arbiter::Constraint(name) => {
             return constraint(collection, unique, &schema_and_name(name)?.1);
         }
@@ -48,6 +48,9 @@ pub(super) fn infer(
             conflict_elements(binder, elements, condition, relation)?
         }
     };
+    for e in target.elements.iter_mut().chain(&mut target.condition) {
+        *e = crate::bind::mask::with_plain_columns(e.clone(), scan);
+    }
     let column = |at: &usize| {
         let data_type = collection.columns[*at].data_type;
         Expr::column(scan.columns[*at], data_type)

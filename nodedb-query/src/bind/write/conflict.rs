@@ -149,6 +149,13 @@ impl Binder<'_> {
             )
             .with_hint("For example, ON CONFLICT (column_name)."));
         }
+        for index in &*indexes {
+            self.statement.permissions.masked.refuse_index(
+                &written.scan,
+                index,
+                "Finding the row for DO UPDATE",
+            )?;
+        }
         if !exclusions.is_empty() {
             let message = "ON CONFLICT DO UPDATE not supported with exclusion constraints";
             return Err(Failure::new(SqlState::WrongObjectType, message));
@@ -226,6 +233,7 @@ impl Binder<'_> {
         // The proposed row has defaults and generated values, so reading it needs the same privileges.
         for (own, proposed) in pairs {
             if self.statement.permissions.has_named(&[proposed]) {
+                let own = self.statement.permissions.masked.shown(own);
                 self.statement.permissions.names(own);
             }
         }

@@ -240,6 +240,7 @@ fn assigned_field(
         }
     });
     let id = id.ok_or_else(|| Failure::internal("a document without its column"))?;
+    let id = binder.statement.permissions.masked.plain(id);
     binder.statement.permissions.names(id);
     Ok(Some((column, parts, Expr::column(id, DataType::Jsonb))))
 }

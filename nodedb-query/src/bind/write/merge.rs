@@ -45,7 +45,12 @@ struct Clause {
 impl Binder<'_> {
     pub(in crate::bind) fn merge(&mut self, merge: &ast::Merge) -> Result<BoundWrite> {
         self.statement.overriding = None;
-        let Target { scan, relation, .. } = self.target_factor(&merge.table, Command::Merge)?;
+        let Target {
+            scan,
+            table,
+            relation,
+            ..
+        } = self.target_factor(&merge.table, Command::Merge)?;
         let source = ast::TableWithJoins {
             relation: merge.source.clone(),
             joins: Vec::new(),
@@ -96,7 +101,7 @@ impl Binder<'_> {
             self.levels.scopes.pop();
             clauses.push(clause?);
         }
-        self.merged(scan, relation, source, on, &clauses)
+        self.merged(scan, table, source, on, &clauses)
     }
 
     fn merge_clause(

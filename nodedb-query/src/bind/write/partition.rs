@@ -286,11 +286,15 @@ pub(super) fn leaf_writes(
     let (mut writes, mut moves) = (Vec::new(), Vec::new());
     for leaf in &tree.leaves {
         let columns = shared_ids(&mut binder.statement, leaf, &root.columns);
-        let scan = Scan {
+        let mut scan = Scan {
             id: root.id,
             identity: root.identity,
             ..partition::leaf_scan(binder, &leaf.scan.collection, columns)?
         };
+        // An insert reads no index, but looks for its arbiters among them.
+        if of.command != Command::Insert {
+            scan.indexes = leaf.scan.indexes.clone();
+        }
         let to = &Destination { root, leaf, scan };
         let kind = match &of.kind {
             WriteKind::Rows { conflict, .. } | WriteKind::Query { conflict, .. } => {

@@ -25,7 +25,7 @@ use crate::bind::from::named;
 use crate::bind::history::not_versioned;
 use crate::bind::name::{NamedColumn, NamedRelation, Scope, fold_case};
 use crate::bind::permit::Relation;
-use crate::bind::{Binder, define, partition, policy, resolve, variable, view};
+use crate::bind::{Binder, define, mask, partition, policy, resolve, variable, view};
 use crate::context::BindContext;
 
 const NO_SINGLE_TABLE: &str = "that do not select from a single table or view";
@@ -343,12 +343,15 @@ impl Binder<'_> {
         let history = table.history().filter(|_| !of.is_view());
         let history = Arc::new(history.ok_or_else(|| not_versioned(&of.relation.name))?);
         self.may_write(table, Privilege::Truncate, &[])?;
-        let (scan, mut relation) = define::scan_of(self, &history)?;
+        let (mut scan, mut relation) = define::scan_of(self, &history)?;
+        mask::hide(self, &mut scan, &mut relation)?;
         (relation.name, relation.schema) = (of.relation.name.clone(), of.relation.schema.clone());
         self.reads(Relation::Table(table.clone()), &scan.columns, true);
+        let table = relation.clone();
+        mask::written(self, &scan, &mut relation)?;
         Ok(Target {
             scan,
-            table: relation.clone(),
+            table,
             relation,
             views: Vec::new(),
             instead: None,
@@ -394,6 +397,7 @@ impl Binder<'_> {
         let scanned = define::scan_of(self, &collection);
         self.source.view = view;
         let (mut scan, mut table) = scanned?;
+        mask::hide(self, &mut scan, &mut table)?;
         partition::add_partitions(self, &mut scan, &mut table, is_only)?;
         let mut relation = table.clone();
         if self.source.view.is_some() {
@@ -401,6 +405,7 @@ impl Binder<'_> {
             let is_known = |column: &NamedColumn| scan.position(column.id) < Some(width);
             relation.columns.retain(is_known);
         }
+        mask::written(self, &scan, &mut relation)?;
         self.statement.permissions.notes_names |= policy::is_guarded(self, &collection);
         self.reads(Relation::Table(collection), &scan.columns, true);
         Ok(Some(Target {
@@ -472,16 +477,25 @@ impl Binder<'_> {
         self.statement.relation_id()?;
         self.statement.permissions.notes_names = true;
         let query = parse::query(&view.query)?;
+        let masks = self.statement.permissions.masked.count();
         let definition = view::in_view(self, view, |binder| {
             binder.definition(view, &query, command)
         })?;
+        if let Some(condition) = &definition.condition {
+            self.statement
+                .permissions
+                .masked
+                .check_written_view(view, condition, masks)?;
+        }
         let mut target = definition.below;
         let (mut columns, mut positions) = (Vec::new(), Vec::new());
         for ((name, _), value) in view.columns.iter().zip(definition.values) {
-            positions.push(match &value {
-                Expr::Column { id, .. } => target.scan.position(*id),
-                _ => None,
-            });
+            positions.push(
+                match &mask::with_plain_columns(value.clone(), &target.scan) {
+                    Expr::Column { id, .. } => target.scan.position(*id),
+                    _ => None,
+                },
+            );
             columns.push(self.column_for(name, value));
         }
         if command != Command::Delete && positions.iter().all(Option::is_none) {
@@ -734,7 +748,9 @@ impl Binder<'_> {
         };
         let mut columns = Vec::new();
         for column in &target.relation.columns {
-            let value = self.value_of(column, false).replace(&of_proposed);
+            // The proposed row holds what the statement has given, which no mask hides.
+            let value = mask::with_plain_columns(self.value_of(column, false), &target.scan)
+                .replace(&of_proposed);
             columns.push(self.column_for(&column.name, value));
         }
         named("excluded".to_owned(), columns, None)

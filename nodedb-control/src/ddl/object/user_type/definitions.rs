@@ -352,7 +352,7 @@ impl Reworded {
 
     async fn store(self, ddl: &DdlContext) -> Result<()> {
         for table in self.tables {
-            ddl.replace(table).await?;
+            ddl.replace_reworded(table).await?;
         }
         for (_, index) in self.indexes {
             ddl.replace_index(index).await?;
@@ -427,6 +427,12 @@ fn of_table(table: &Arc<Collection>, reword: Reword<'_>) -> Result<Collection> {
     }
     for check in &mut new.checks {
         check.condition = reword(Place::Row(table, None), &check.condition)?;
+    }
+    for (at, text) in table.declared_masks() {
+        let text = reword(Place::Row(table, Some(table.columns[at].data_type)), text)?;
+        new.policies
+            .masks
+            .insert(at, nodedb_types::access::Mask::Declared(text));
     }
     for policy in &mut new.policies.all {
         for condition in [&mut policy.using, &mut policy.check].into_iter().flatten() {

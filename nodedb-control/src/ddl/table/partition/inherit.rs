@@ -363,6 +363,8 @@ pub(super) fn column_operation(
         Operation::AlterColumn { change, .. } => match change {
             ColumnChange::AddIdentity(..)
             | ColumnChange::AlterIdentity(..)
+            | ColumnChange::SetMask(_)
+            | ColumnChange::DropMask { .. }
             | ColumnChange::DropIdentity { .. } => None,
             ColumnChange::SetDefault(_) | ColumnChange::DropDefault | ColumnChange::DropNotNull
                 if is_only =>
@@ -457,6 +459,7 @@ pub(super) async fn add_all(
     name: &RelationName,
     stop: &mut Stop,
 ) -> Result<()> {
+    Box::pin(crate::ddl::table::mask::inherit(ddl, parent, name)).await?;
     let before = ddl.catalog();
     add(
         ddl,

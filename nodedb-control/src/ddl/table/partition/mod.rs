@@ -507,7 +507,11 @@ fn check_operation(
         Operation::DropColumn { name, .. } => table.column(&fold(name)?).map(|_| "drop"),
         Operation::RenameColumn { from, .. } => table.column(&fold(from)?).map(|_| "rename"),
         Operation::AlterColumn {
-            change: ColumnChange::SetType { .. } | ColumnChange::DropExpression { .. },
+            change:
+                ColumnChange::SetType { .. }
+                | ColumnChange::DropExpression { .. }
+                | ColumnChange::SetMask(_)
+                | ColumnChange::DropMask { .. },
             ..
         } => Some("alter"),
         Operation::AddConstraint(own) if leaves_partitions => match own.kind {

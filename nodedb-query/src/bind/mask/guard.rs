@@ -1,0 +1,257 @@
+//! Refuses the statements that would tell something about the plain values of masked columns, or that a mask would turn
+//! into a leak of other values. Each refusal depends only on definitions, never on rows.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use nodedb_expr::expr::Expr;
+use nodedb_expr::rel::search::is_distance;
+use nodedb_expr::rel::{ColumnId, Rel, Scan};
+use nodedb_types::schema::View;
+use nodedb_types::{Collection, DataType, Failure, Index, Result};
+
+use super::{Hidden, Masked, column_name};
+use crate::bind::{Binder, define};
+use crate::context::BindContext;
+
+/// Functions that succeed for all texts.
+const TOTAL: [&str; 7] = [
+    "btrim",
+    "length",
+    "lower",
+    "md5",
+    "setweight",
+    "to_tsvector",
+    "upper",
+];
+
+impl Masked {
+    /// Returns the hidden column whose mask `e` is.
+    fn find(&self, e: &Expr) -> Option<&Hidden> {
+        self.0.iter().rfind(|own| {
+            e.as_column() == Some(own.shown)
+                || column_name(e) == Some(&*own.table.columns[own.at].name)
+        })
+    }
+
+    /// Fails with 42501 if `e` is a masked column. `action` is as for [`Collection::masked`].
+    pub fn refuse(&self, e: &Expr, action: &str) -> Result<()> {
+        self.find(e)
+            .map_or(Ok(()), |own| Err(own.table.masked(own.at, action)))
+    }
+
+    /// Fails with 42501 if `e` is a distance from a masked vector.
+    pub fn refuse_vector_search(&self, e: &Expr) -> Result<()> {
+        if self.0.is_empty() || !is_distance(e) {
+            return Ok(());
+        }
+        for mut operand in e.children() {
+            while let Expr::Cast { operand: inner, .. } = operand {
+                operand = inner;
+            }
+            if !matches!(
+                operand.data_type(),
+                DataType::Geometry(_) | DataType::Geography(_) | DataType::Text(_)
+            ) {
+                self.refuse(operand, "A vector search")?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Fails with 42501 if an index of a scan's table contains a hidden column.
+    pub fn refuse_index(&self, scan: &Scan, index: &Index, action: &str) -> Result<()> {
+        let hidden = index.columns.iter().find(|at| self.hides(scan, **at));
+        hidden.map_or(Ok(()), |at| Err(scan.collection.masked(*at, action)))
+    }
+
+    /// Fails with 42501 if a view chooses its rows, `rel`, by a column that is hidden from the reader but not from the
+    /// view's owner. With the mask in its place, the view could show rows that it is meant to hide. `since` is
+    /// [`Masked::count`] from before the view was bound.
+    pub fn check_view(&self, view: &View, rel: &Rel, since: usize) -> Result<()> {
+        let mut imposed = self.0[since..].iter().filter(|own| own.is_plain_for_view);
+        let deciding = imposed.find(|own| {
+            !view.options.is_invoker() && chooses_by(rel, &mut BTreeSet::from([own.shown]))
+        });
+        deciding.map_or(Ok(()), |own| Err(in_view(own, view)))
+    }
+
+    /// Like [`Masked::check_view`], for the condition of a view that a statement writes through.
+    pub fn check_written_view(&self, view: &View, condition: &Expr, since: usize) -> Result<()> {
+        let rel = Rel::Filter {
+            input: Box::new(crate::bind::set::no_columns()),
+            predicate: condition.clone(),
+        };
+        self.check_view(view, &rel, since)?;
+        let mut imposed = self.0[since..].iter().filter(|own| own.is_plain_for_view);
+        let deciding = imposed.find(|own| {
+            !view.options.is_invoker() && has_mask(&rel, &own.table.columns[own.at].name)
+        });
+        deciding.map_or(Ok(()), |own| Err(in_view(own, view)))
+    }
+}
+
+fn in_view(column: &Hidden, view: &View) -> Failure {
+    column
+        .table
+        .masked(column.at, &format!("A condition of view \"{}\"", view.name))
+}
+
+/// Whether a tree has the mask of a write's target column of this name.
+fn has_mask(rel: &Rel, name: &str) -> bool {
+    let is_it = |e: &Expr| match e {
+        Expr::Subquery(own) => has_mask(&own.rel, name),
+        other => column_name(other) == Some(name),
+    };
+    let rel = super::below(rel);
+    rel.expressions().into_iter().any(|e| e.any(is_it))
+        || rel.inputs().into_iter().any(|input| has_mask(input, name))
+}
+
+/// Whether the values of `columns` decide which rows or which other values `rel` returns. Adds the columns that are computed
+/// from them.
+fn chooses_by(rel: &Rel, columns: &mut BTreeSet<ColumnId>) -> bool {
+    let mut chooses = rel
+        .inputs()
+        .into_iter()
+        .any(|input| chooses_by(input, columns));
+    for e in rel.expressions() {
+        chooses |=
+            e.any(|part| matches!(part, Expr::Subquery(own) if chooses_by(&own.rel, columns)));
+    }
+    let reads = |e: &Expr| {
+        e.any(|part| match part {
+            Expr::Column { id, .. } => columns.contains(id),
+            Expr::Subquery(own) => own.columns.iter().any(|(id, _)| columns.contains(id)),
+            _ => false,
+        })
+    };
+    let is_read = |rel: &Rel| rel.expressions().into_iter().any(reads);
+    let is_choice = |e: &Expr| {
+        matches!(e, Expr::Case { branches, .. } if branches.iter().any(|(test, _)| reads(test))
+            && e.columns().iter().any(|(id, _)| !columns.contains(id)))
+    };
+    let given = BTreeSet::from_iter(
+        rel.inputs()
+            .into_iter()
+            .flat_map(Rel::columns)
+            .map(|own| own.0),
+    );
+    let is_given = !given.is_disjoint(columns);
+    chooses |= match rel {
+        Rel::Filter { .. } | Rel::Join { .. } | Rel::Distinct { .. } => is_read(rel),
+        Rel::Limit { input, .. } if !rel.is_barrier() => {
+            input.any_operator(&|own| matches!(own, Rel::Sort { .. }) && is_read(own))
+        }
+        Rel::SetOperation { kind, .. } => is_given && *kind != nodedb_expr::rel::SetKind::Union,
+        _ => rel.expressions().into_iter().any(|e| e.any(is_choice)),
+    };
+    let computed: Vec<ColumnId> = match rel {
+        Rel::Project { expressions, .. } => expressions
+            .iter()
+            .filter(|(_, e)| reads(e))
+            .map(|(id, _)| *id)
+            .collect(),
+        // An operator without expressions, such as a union, may give its input new ids.
+        _ if is_read(rel) || is_given && rel.expressions().is_empty() && rel.inputs().len() > 1 => {
+            rel.columns()
+                .into_iter()
+                .map(|own| own.0)
+                .filter(|id| !given.contains(id))
+                .collect()
+        }
+        _ => Vec::new(),
+    };
+    columns.extend(computed);
+    chooses
+}
+
+/// Fails with 42501 if a search of the whole table would use a full-text index that contains a hidden column.
+pub(in crate::bind) fn check_text_search(binder: &Binder<'_>, scan: &Scan) -> Result<()> {
+    let masked = &binder.statement.permissions.masked;
+    if masked.0.is_empty() {
+        return Ok(());
+    }
+    let all = binder
+        .context
+        .catalog
+        .indexes_of(&scan.collection)
+        .into_iter();
+    let oldest = all
+        .filter(|index| index.method == "fulltext")
+        .min_by_key(|index| index.id.0);
+    oldest.map_or(Ok(()), |index| {
+        masked.refuse_index(scan, &index, "A text search")
+    })
+}
+
+/// Fails with 42501 if an update assigns a column that a rule of the table combines with a hidden column which it does not
+/// assign. With `CHECK (bonus < salary)`, for example, a few updates of `bonus` would find the salary.
+pub(in crate::bind) fn check_assignments(
+    binder: &Binder<'_>,
+    scan: &Scan,
+    assignments: &[(usize, Expr)],
+) -> Result<()> {
+    let (masked, root) = (&binder.statement.permissions.masked, &scan.collection);
+    if !root.policies.masks.keys().any(|at| masked.hides(scan, *at)) {
+        return Ok(());
+    }
+    let is_assigned = |at: &usize| assignments.iter().any(|(own, _)| own == at);
+    let leaves = scan.partitions.iter().flat_map(|tree| &tree.leaves);
+    for table in leaves.map(|leaf| &leaf.scan.collection).chain([root]) {
+        for read in fallible_rules(table, binder.context)? {
+            let read = Vec::from_iter(
+                read.iter()
+                    .filter_map(|at| root.target_column(&table.columns[*at].name)),
+            );
+            let hidden = read
+                .iter()
+                .find(|at| masked.hides(scan, **at) && !is_assigned(at));
+            if let (Some(hidden), Some(assigned)) = (hidden, read.iter().find(|at| is_assigned(at)))
+            {
+                let name = &root.columns[*assigned].name;
+                let action = format!(
+                    "A constraint or a stored expression combines it with \"{name}\", so updating that column alone"
+                );
+                return Err(root.masked(*hidden, &action));
+            }
+        }
+    }
+    Ok(())
+}
+
+/// For each rule that can reject a row of a table, returns the positions of the columns that decide it.
+fn fallible_rules(
+    table: &Arc<Collection>,
+    context: &BindContext<'_>,
+) -> Result<Vec<BTreeSet<usize>>> {
+    Binder::new(context, &[]).of_row(true, |binder| {
+        let (scan, relation) = define::scan_of(binder, table)?;
+        let (mut rules, mut sources) = (Vec::new(), BTreeMap::new());
+        for (at, e) in define::generated_of(binder, table, &relation)? {
+            let read = define::read_by(&e, &scan);
+            rules.extend((table.columns[at].not_null || e.any(can_fail)).then(|| read.clone()));
+            sources.insert(at, read);
+        }
+        for (_, check) in define::checks_of(binder, table, &relation)? {
+            let read = define::read_by(&check, &scan).into_iter();
+            rules.push(
+                read.flat_map(|at| sources.get(&at).cloned().unwrap_or_else(|| [at].into()))
+                    .collect(),
+            );
+        }
+        Ok(rules)
+    })
+}
+
+/// Whether the top node of a generated column's expression can fail for some values.
+fn can_fail(e: &Expr) -> bool {
+    match e {
+        Expr::Call {
+            function, returns, ..
+        } if function.name == "||" => matches!(returns, DataType::Array(_)),
+        Expr::Call { function, .. } => !TOTAL.contains(&function.name),
+        Expr::Cast { to, .. } => *to != DataType::Text(None),
+        other => matches!(other, Expr::Routine { .. }),
+    }
+}
