@@ -9,6 +9,7 @@
   damage     Damage to one table stops no erasure in another. Its own values are reported, and go after a restart.
   crashes    `VACUUM FULL` runs beside writers and a reader, and is killed. A model judges the rows.
   full       A small file system is filled, and freed by SQL alone. Mounting it needs root.
+  quota      Each kind of write fills a database with a quota. It stops near the quota, and deletions free it.
   cluster    A marked value leaves the files of three nodes, once a transaction has ended.
 
 Each mark is first seen in the files, so the search is known to find it. Exit status 1 after any finding.
@@ -29,6 +30,7 @@ import time
 
 import psycopg
 
+from redis_commands import Connection
 from server import LocalCluster, Server
 
 # Other data consists of hexadecimal digits. Compression may cut a mark, so any window of it counts.
@@ -512,6 +514,68 @@ def full(options, rng):
                 subprocess.run(["umount", "-l", folder])
 
 
+def is_over_quota(work, *arguments):
+    try:
+        return "quota" in str(work(*arguments))
+    except psycopg.errors.DiskFull as error:
+        return "quota" in str(error)
+
+
+def quota(options, rng):
+    limit = 1 << 19
+    with Server(options.ndb, cores=2, options=(*OPTIONS, "--resp-port", "0")) as server:
+        db, keys = Client(server.url()), lambda *commands: Connection(server.address("resp")[1], 2).ask(commands)
+        text = lambda: rng.randbytes(20_000).hex()
+        rows = lambda n: f"SELECT g, '{rng.randbytes(1000).hex()}' AS t FROM generate_series({n}01, {n}20) g"
+        db.run(
+            "CREATE TABLE t (id int PRIMARY KEY, t text)",
+            "CREATE TABLE u (id int UNIQUE, t text) WITH (engine = 'columnar')",
+            "CREATE TABLE h (id int PRIMARY KEY, t text) WITH SYSTEM VERSIONING",
+            "CREATE TOPIC news",
+            "CREATE ROLE tenant",
+            "CREATE DATABASE other OWNER tenant",
+            f"ALTER DATABASE nodedb BUDGET (size = {limit})",
+        )
+        sql = lambda *texts: lambda n=0: db.run(*(own.format(n=n, text=text(), rows=rows(n)) for own in texts))
+        # How to write, and how to delete.
+        kinds = {
+            "inserts": (
+                sql("INSERT INTO t VALUES ({n}, '{text}')"),
+                sql("DELETE FROM t WHERE id = 1", "DELETE FROM t"),
+            ),
+            "updates": (
+                sql("INSERT INTO t VALUES ({n})", "UPDATE t SET t = '{text}' WHERE id = {n}"),
+                sql("TRUNCATE t"),
+            ),
+            "columns": (sql("INSERT INTO u {rows}"), sql("DELETE FROM u WHERE id < 9", "TRUNCATE u")),
+            "history": (sql("INSERT INTO h VALUES ({n}, '{text}')"), sql("DELETE FROM h", "DELETE HISTORY FROM h")),
+            "topic": (sql("""PUBLISH TO news VALUE '"{text}"'"""), sql("DROP TOPIC news")),
+            "uncommitted tables": (sql("BEGIN", "CREATE TABLE n{n} AS {rows}"), sql("ROLLBACK")),
+            "uncommitted rows": (sql("BEGIN", "INSERT INTO t {rows}"), sql("ROLLBACK")),
+            "Redis": (lambda n: keys(["HSET", "h", n, text()]), lambda: keys(["HDEL", "h", 1], ["DEL", "h"])),
+        }
+        other = Client(server.url("other"))
+        for name, (write, delete) in kinds.items():
+            accepted = next((n for n in range(60) if is_over_quota(write, n)), 60)
+            used = other.value("SELECT used_bytes FROM ndb_database_budgets")
+            check(2 < accepted < 60 and used < 1.3 * limit, f"{name}: {accepted} writes take {used} bytes")
+            other.run("ALTER DATABASE nodedb BUDGET (size = 1)", "CREATE TABLE t AS SELECT 1", "DROP TABLE t")
+            check(not is_over_quota(delete), f"{name}: a deletion is refused")
+            other.run(f"ALTER DATABASE nodedb BUDGET (size = {limit})")
+        check(any(is_over_quota(kinds["inserts"][0], n) for n in range(60)), "the quota is not reached")
+        db.run("DELETE FROM t")
+        check(not is_over_quota(kinds["inserts"][0], 1), "a deletion makes no room")
+        db.run("ALTER DATABASE nodedb BUDGET (size = '1kB')")
+        server.restart()
+        db = Client(server.url())
+        for statement in "INSERT INTO t VALUES (0)", "CREATE INDEX ON t USING fulltext (t)", "CREATE INDEX ON t (id)":
+            check(is_over_quota(db.run, statement), f"after a restart, {statement} works")
+        db.run("ALTER DATABASE nodedb BUDGET DEFAULT", "INSERT INTO t VALUES (0)")
+        with contextlib.suppress(psycopg.errors.InsufficientPrivilege):
+            db.run("SET ROLE tenant", "ALTER DATABASE other BUDGET DEFAULT")
+            check(False, "an owner can lift its quota")
+
+
 def cluster(options, rng):
     with LocalCluster(options.ndb, 3, ("--cores", "1", *OPTIONS)) as nodes:
         url = f"postgres://nodedb@{nodes.nodes[0]['pg']}/nodedb"
@@ -533,7 +597,7 @@ def cluster(options, rng):
 
 
 def main():
-    parts = {part.__name__: part for part in (sizes, erasure, retention, damage, crashes, full, cluster)}
+    parts = {part.__name__: part for part in (sizes, erasure, retention, damage, crashes, full, quota, cluster)}
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--ndb", required=True, type=os.path.abspath)
     parser.add_argument("--seed", type=int, default=random.randrange(1_000_000))

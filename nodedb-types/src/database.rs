@@ -20,6 +20,8 @@ pub struct Database {
     pub allows_connections: bool,
     /// The maximum number of concurrent sessions in this database, not counting superusers.
     pub connections_max: Option<u32>,
+    /// The quota: the size from which the database accepts only deletions.
+    pub bytes_max: Option<u64>,
     /// Whether the database is a template. Any role that may create databases can copy a template.
     pub is_template: bool,
     pub settings: StoredSettings,
@@ -38,6 +40,7 @@ impl Database {
             comment: None,
             allows_connections: true,
             connections_max: None,
+            bytes_max: None,
             is_template: false,
             settings: Vec::new(),
             global_settings: Vec::new(),

@@ -64,6 +64,7 @@ pub fn row(database: &Database) -> Result<Vec<Value>> {
         "comment": database.comment,
         "closed": !database.allows_connections,
         "connections_max": database.connections_max,
+        "bytes_max": database.bytes_max,
         "template": database.is_template,
         "settings": database.settings,
         "global_settings": database.global_settings,
@@ -98,6 +99,7 @@ pub fn read(row: &[Value]) -> Result<Database> {
         connections_max: definition["connections_max"]
             .as_u64()
             .map(|most| most as u32),
+        bytes_max: definition["bytes_max"].as_u64(),
         is_template: definition["template"] == true,
         settings: pairs(&definition["settings"]).ok_or_else(bad)?,
         global_settings: pairs(&definition["global_settings"]).ok_or_else(bad)?,

@@ -11,11 +11,13 @@ use tokio::sync::Notify;
 use tokio::sync::futures::Notified;
 
 use super::Snapshot;
+use crate::dispatch::quota::{Limit, Quota};
 
 /// The newest catalog snapshot of one database.
 #[derive(Debug)]
 pub struct Published {
     pub database: DatabaseId,
+    pub quota: Arc<Quota>,
     newest: RwLock<Arc<Snapshot>>,
     version: AtomicU64,
     changed: Notify,
@@ -23,7 +25,10 @@ pub struct Published {
 
 impl Published {
     fn new(snapshot: Snapshot) -> Arc<Published> {
+        let quota = Arc::new(Quota::default());
+        quota.set(limit_of(&snapshot));
         Arc::new(Published {
+            quota,
             database: snapshot.database_id(),
             version: AtomicU64::new(snapshot.version()),
             newest: RwLock::new(Arc::new(snapshot)),
@@ -49,12 +54,39 @@ impl Published {
     }
 
     fn store(&self, snapshot: Snapshot) {
+        self.quota.set(limit_of(&snapshot));
         let mut newest = self.newest.write().unwrap_or_else(PoisonError::into_inner);
         self.version.store(snapshot.version(), Ordering::Release);
         *newest = Arc::new(snapshot);
         drop(newest);
         self.changed.notify_waiters();
     }
+}
+
+/// Returns the quota of a catalog's database, if it has one.
+fn limit_of(catalog: &Snapshot) -> Option<Limit> {
+    let database = catalog.database();
+    let mut limit = Limit {
+        bytes_max: database.bytes_max?,
+        database: database.name.to_string(),
+        ..Limit::default()
+    };
+    for table in catalog.all_collections() {
+        limit.collections.insert(table.id);
+        limit
+            .histories
+            .extend(table.properties.versioning.iter().map(|own| own.history));
+    }
+    limit.collections.extend(&limit.histories);
+    for index in catalog.all_indexes() {
+        limit
+            .indexes
+            .extend([index.id].into_iter().chain(index.properties.history));
+        limit
+            .collections
+            .extend(index.unique.map(|own| own.entries));
+    }
+    Some(limit)
 }
 
 /// The current catalogs of all databases on this node, one for each database.

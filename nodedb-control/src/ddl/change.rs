@@ -496,7 +496,7 @@ async fn draw_and_build(
     public.state = IndexState::Public;
     ddl.note(Change::MakeIndex(Arc::new(public)));
     build_on_history(ddl, collection, &index, job, stop).await?;
-    build(worker, index, job, stop).await
+    build(ddl, index, job, stop).await
 }
 
 /// Allocates an id for the counterpart of a new index on the history of a system-versioned table. Returns `None` for other
@@ -524,22 +524,28 @@ pub(super) async fn build_on_history(
     let versioning = table.properties.versioning.as_ref();
     if let Some(mut counterpart) = versioning.and_then(|own| index.of_history(own.history)) {
         counterpart.state = IndexState::WriteOnly;
-        build(ddl.worker(), counterpart, job, stop).await?;
+        build(ddl, counterpart, job, stop).await?;
     }
     Ok(())
 }
 
 async fn build(
-    worker: &Rc<Worker>,
+    ddl: &DdlContext,
     mut index: Index,
     job: &Arc<Job>,
     stop: &mut Stop,
 ) -> Result<Index> {
+    let worker = ddl.worker();
     everywhere(worker, &SchemaStep::AddIndex(Arc::new(index.clone()))).await?;
     // Every row committed up to here is added by the build, every later one by its write.
     let snapshot = worker.slot.acquire();
     let filled = backfill(worker, index.id, snapshot.snapshot(), job);
     stop.unless(filled).await??;
+    let statement = worker.system_statement(snapshot.snapshot());
+    let charged = worker
+        .dispatcher
+        .charge_index(&statement, ddl.command.transaction.id, &index);
+    stop.unless(Box::pin(charged)).await??;
     drop(snapshot);
     // The cores write a large index into a checkpoint first. One that is stopped here may log this
     // step still, before or behind the one that drops the index: there it says nothing.

@@ -29,6 +29,8 @@ use crate::persist::store;
 
 /// The pause between two looks whether the sessions of a database have ended, nanoseconds.
 const LOOK_AGAIN_NS: u64 = 5_000_000;
+/// The cluster version that introduced quotas. An older leader would ignore them.
+const QUOTA_VERSION: u16 = 5;
 
 /// Runs `CREATE`, `ALTER` or `DROP DATABASE`. For `CREATE` and `DROP`, `ddl` must use the catalog of the database that
 /// is being created or dropped, not that of the session's database.
@@ -43,6 +45,7 @@ pub async fn run(
         Action::Create(options) => create(ddl, &name, &options, stop).await?,
         Action::Drop { is_forced, .. } => drop(ddl, &name, is_forced, stop).await?,
         Action::Rename(to) => rename(ddl, &name, &fold(&to)?, stop).await?,
+        Action::Quota(size) => set_quota(ddl, &name, size.as_deref(), stop).await?,
         Action::Set(setting) => {
             let change = |database: &mut Database| {
                 owns(database).and_then(|()| store_setting(ddl, &mut database.settings, &setting))
@@ -68,6 +71,33 @@ pub async fn run(
         }
     }
     Ok(Outcome::Done)
+}
+
+/// Runs `ALTER DATABASE … BUDGET`. The quota limits the owner too, so it needs a superuser.
+async fn set_quota(
+    ddl: &DdlContext,
+    name: &str,
+    size: Option<&str>,
+    stop: &mut Stop,
+) -> Result<()> {
+    if !ddl.who().is_superuser {
+        let message = "must be superuser to change the budget of a database";
+        return Err(Failure::new(SqlState::InsufficientPrivilege, message));
+    }
+    ddl.require_cluster_version(QUOTA_VERSION, "the budget of a database")?;
+    let size = size.filter(|size| !size.eq_ignore_ascii_case("unlimited"));
+    let parse =
+        |size| nodedb_types::budget::scope(|| nodedb_expr::function::byte_count::bytes(size));
+    let bytes_max = match size.map(parse).transpose()? {
+        None => None,
+        Some(Value::Int8(bytes @ 1..)) => Some(bytes as u64),
+        Some(_) => return Err(invalid("the size of a budget must be positive".to_owned())),
+    };
+    let change = |database: &mut Database| {
+        database.bytes_max = bytes_max;
+        Ok(())
+    };
+    redefine(ddl, name, change, stop).await
 }
 
 /// Runs `ALTER ROLE ALL … SET` or `RESET`. In one database, that is the same as `ALTER DATABASE`.

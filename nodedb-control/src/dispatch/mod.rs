@@ -13,6 +13,7 @@
 //! [`route`] maps shards to cores, and [`collect`] reads complete replies.
 
 pub mod collect;
+pub mod quota;
 pub mod route;
 
 use std::cell::{Cell, OnceCell, RefCell};
@@ -31,14 +32,17 @@ use nodedb_bridge::wiring::WorkerEnds;
 use nodedb_types::{CoreId, limits};
 
 use self::collect::Gathered;
+use self::quota::Quota;
 
 /// How long a sender waits before it looks at a full ring again without having been told,
 /// nanoseconds.
 const FULL_RETRY_NS: u64 = 100_000;
 
 /// Sends a worker's requests to the cores. Clones share the same state, and stay on the worker's thread.
+///
+/// The second field is the quota that its writes are charged to.
 #[derive(Clone)]
-pub struct Dispatcher(Rc<Inner>);
+pub struct Dispatcher(Rc<Inner>, Arc<Quota>);
 
 struct Inner {
     worker: u16,
@@ -119,7 +123,16 @@ impl Dispatcher {
             runtime,
         });
         inner.runtime.spawn(Box::pin(ring(Rc::downgrade(&inner))));
-        Dispatcher(inner)
+        Dispatcher(inner, Arc::default())
+    }
+
+    /// Returns a handle to this dispatcher whose writes are charged to `quota`.
+    pub fn with_quota(&self, quota: Arc<Quota>) -> Dispatcher {
+        Dispatcher(self.0.clone(), quota)
+    }
+
+    pub fn quota(&self) -> &Arc<Quota> {
+        &self.1
     }
 
     /// Assigns a CPU to each core thread. A request to all cores then wakes each thread on its own CPU. Does nothing
@@ -154,7 +167,17 @@ impl Dispatcher {
     }
 
     /// Sends a request and opens its reply stream. Waits while the core's ring is full.
-    pub async fn send(&self, core: CoreId, statement: &Arc<Statement>, op: Op) -> ReplyReader {
+    pub async fn send(&self, core: CoreId, statement: &Arc<Statement>, mut op: Op) -> ReplyReader {
+        if self.quota().is_set()
+            && let Err(failure) = Box::pin(self.admit(statement, &mut op)).await
+        {
+            let wake = self.0.channels[core.0 as usize].wake.clone();
+            let (mut writer, reader) =
+                reply::open(limits::REPLY_CREDITS, self.0.worker, wake, None);
+            let sent = writer.try_send(Frame::Failed(failure));
+            assert!(sent.is_ok(), "a new stream has credit");
+            return reader;
+        }
         self.send_within(core, statement, op, None).await
     }
 

@@ -86,11 +86,17 @@ impl SessionTables for Registry {
             "ndb_nodes" => Some(Arc::new(super::cluster::NodeTable(
                 self.cluster.get().cloned(),
             ))),
-            "ndb_space" => Some(Arc::new(super::space::SpaceTable {
-                node: Arc::downgrade(&self.node()?),
-                catalog: reader.snapshot.clone(),
-                reader: reader.who.clone(),
-            })),
+            view @ ("ndb_space" | "ndb_database_budgets") => {
+                let space = super::space::SpaceTable {
+                    node: Arc::downgrade(&self.node()?),
+                    catalog: reader.snapshot.clone(),
+                    reader: reader.who.clone(),
+                };
+                match view {
+                    "ndb_space" => Some(Arc::new(space)),
+                    _ => Some(Arc::new(super::space::BudgetTable(space))),
+                }
+            }
             "ndb_vector_recall" => Some(Arc::new(RecallTable {
                 sessions: self,
                 catalog: reader.snapshot.clone(),

@@ -342,6 +342,8 @@ impl Node {
 /// catalog and the cores. It is used only on that thread.
 pub struct Worker {
     pub catalog: Arc<Published>,
+    /// It charges writes to the quota of the catalog's database.
+    pub dispatcher: Dispatcher,
     state: Rc<WorkerState>,
 }
 
@@ -356,7 +358,6 @@ impl std::ops::Deref for Worker {
 /// The state of a worker that is shared across all databases.
 pub struct WorkerState {
     pub node: Arc<Node>,
-    pub dispatcher: Dispatcher,
     pub slot: SnapshotSlot,
     pub runtime: Rc<dyn Runtime>,
     pub plans: PlanCache,
@@ -380,7 +381,6 @@ impl Worker {
         let state = Rc::new(WorkerState {
             runtime: dispatcher.runtime().clone(),
             node,
-            dispatcher,
             slot,
             plans: PlanCache::default(),
             nested_plans: PlanCache::default(),
@@ -390,13 +390,23 @@ impl Worker {
             text_statistics: text_statistics::RecentStatistics::default(),
             counted: statistics::Cache::default(),
         });
-        Rc::new(Worker { catalog, state })
+        let dispatcher = dispatcher.with_quota(catalog.quota.clone());
+        Rc::new(Worker {
+            catalog,
+            dispatcher,
+            state,
+        })
     }
 
     /// Returns a handle to this worker for the database of the given catalog.
     pub fn with_catalog(&self, catalog: Arc<Published>) -> Rc<Worker> {
         let state = self.state.clone();
-        Rc::new(Worker { catalog, state })
+        let dispatcher = self.dispatcher.with_quota(catalog.quota.clone());
+        Rc::new(Worker {
+            catalog,
+            dispatcher,
+            state,
+        })
     }
 
     /// Returns a handle to this worker for the named database. Fails with 3D000 if there is no such database.

@@ -715,6 +715,7 @@ impl Drop for Transaction {
     /// Its client has gone.
     fn drop(&mut self) {
         self.abort_later();
+        self.worker.dispatcher.quota().end(self.id);
     }
 }
 

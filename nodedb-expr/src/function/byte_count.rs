@@ -31,7 +31,8 @@ fn pretty(values: &[Value]) -> Result<Value> {
     Ok(Value::Text(format!("{text} {}", UNITS[unit])))
 }
 
-fn bytes(text: &str) -> Result<Value> {
+/// Parses a size such as `10 MB` into a `bigint`, as `pg_size_bytes` does.
+pub fn bytes(text: &str) -> Result<Value> {
     let invalid = || {
         let failure = Failure::new(
             SqlState::InvalidParameterValue,

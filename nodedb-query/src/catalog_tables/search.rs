@@ -15,6 +15,7 @@ use super::monitoring;
 const PROVIDED: &[&str] = &[
     "ndb_audit",
     "ndb_consumers",
+    "ndb_database_budgets",
     "ndb_nodes",
     "ndb_space",
     "ndb_vector_recall",

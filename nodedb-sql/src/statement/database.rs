@@ -25,6 +25,8 @@ pub enum Action {
     /// `DEFAULT` are omitted.
     Create(Options),
     Alter(Options),
+    /// `BUDGET (size = '…')`, or `None` for `BUDGET (size = DEFAULT)`, which removes the quota.
+    Quota(Option<String>),
     Rename(Ident),
     Set(StoredSetting),
     Drop {
@@ -76,12 +78,26 @@ pub(super) fn alter(parser: &mut Parser) -> ParseResult<Statement> {
     }
     let action = if let Some(to) = parser.after("rename to", Grammar::name)? {
         Action::Rename(to)
+    } else if parser.eat("budget default") {
+        Action::Quota(None)
+    } else if parser.eat("budget") {
+        Action::Quota(parser.in_parentheses(quota)?)
     } else if let Some(setting) = stored_setting(parser)? {
         Action::Set(setting)
     } else {
         Action::Alter(options(parser)?)
     };
     statement(name, action)
+}
+
+fn quota(parser: &mut Parser) -> ParseResult<Option<String>> {
+    parser.need("size")?;
+    parser.need("=")?;
+    match parser.number() {
+        None if parser.eat("default") => Ok(None),
+        None => parser.string().map(Some),
+        number => Ok(number),
+    }
 }
 
 pub(super) fn drop(parser: &mut Parser) -> ParseResult<Statement> {
@@ -170,6 +186,14 @@ impl Print for DatabaseStatement {
                     out.put((" ", Name(name), " = ", Literal(value)));
                 }
             }
+            Action::Quota(None) => out.put(("ALTER DATABASE ", name, " BUDGET (size = DEFAULT)")),
+            Action::Quota(Some(size)) => out.put((
+                "ALTER DATABASE ",
+                name,
+                " BUDGET (size = ",
+                Literal(size),
+                ")",
+            )),
             Action::Rename(to) => out.put(("ALTER DATABASE ", name, " RENAME TO ", to)),
             Action::Set(setting) => out.put(("ALTER DATABASE ", name, " ", setting)),
             Action::Drop {

@@ -3,6 +3,7 @@
 //! A statement that shows sizes measures them before it is planned (`execute::space`). A size reveals how many rows
 //! exist, so a role sees it only if it may read all of them (S1).
 
+mod budgets;
 mod view;
 
 use std::collections::BTreeMap;
@@ -19,6 +20,7 @@ use nodedb_types::{Collection, CollectionId, Failure, Index, Result, SqlState, V
 use super::Node;
 use crate::catalog::Snapshot;
 
+pub(super) use budgets::BudgetTable;
 pub(super) use view::SpaceTable;
 pub use view::log_readers;
 
@@ -132,7 +134,8 @@ fn sees_size_of(table: &Collection, catalog: &Snapshot, who: &Authority) -> bool
             .has(Privilege::Select)
     };
     sees_all_sizes(who)
-        || tables().any(may_read) && !tables().any(|own| own.policies.hold_for(&own.access, who))
+        || tables().any(may_read)
+            && !tables().any(|own| own.policies.hold_for(&own.access, who) || own.masks_any(who))
 }
 
 impl Measurement {

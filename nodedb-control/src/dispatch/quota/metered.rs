@@ -1,0 +1,156 @@
+//! Charges a quota for the rows that a core computes: those of updates by key, and of key operations such as Redis commands.
+//!
+//! This code runs on the cores, so it uses only atomic operations (P2).
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+
+use nodedb_bridge::expression::{Rewrite, RowRewrite};
+use nodedb_bridge::key_operation::{KeyOperation, KeyRow, KeyRows, ListedRow, Stop};
+use nodedb_bridge::plan::{OnConflict, RowAction};
+use nodedb_bridge::request::Op;
+use nodedb_types::Result;
+
+use super::{Limit, Quota, row_bytes};
+
+/// The bytes that a key operation may add for free if it deletes a row. Deleting a large Redis key writes a note.
+const DELETION_BYTES_MAX: u64 = 256;
+
+/// The part of a quota that one request may use.
+#[derive(Debug)]
+pub(super) struct Allowance {
+    pub quota: Arc<Quota>,
+    pub limit: Arc<Limit>,
+    pub room: AtomicU64,
+    /// The counter of the request's transaction, or the quota's own.
+    pub account: Arc<AtomicU64>,
+}
+
+impl Allowance {
+    /// Charges `bytes`. Fails with 53100 if they do not fit.
+    pub fn take(&self, bytes: u64) -> Result<()> {
+        if self
+            .room
+            .fetch_update(Relaxed, Relaxed, |room| room.checked_sub(bytes))
+            .is_err()
+        {
+            self.quota.is_full.store(true, Relaxed);
+            return Err(self.limit.exceeded());
+        }
+        self.account.fetch_add(bytes, Relaxed);
+        Ok(())
+    }
+}
+
+/// Makes the callbacks of a request charge `allowance` for the rows that they write.
+pub(super) fn wrap(op: &mut Op, allowance: &Arc<Allowance>) {
+    match op {
+        Op::Write(batch) => {
+            for row in &mut batch.rows {
+                if let RowAction::Rewrite(inner)
+                | RowAction::Insert {
+                    on_conflict: OnConflict::Rewrite(inner),
+                    ..
+                } = &mut row.action
+                {
+                    *inner = Arc::new(Metered(inner.clone(), allowance.clone()));
+                }
+            }
+        }
+        Op::Run(run) => {
+            for placed in &mut run.operations {
+                placed.operation = Arc::new(Metered(placed.operation.clone(), allowance.clone()));
+            }
+        }
+        _ => {}
+    }
+}
+
+#[derive(Debug)]
+struct Metered<T>(T, Arc<Allowance>);
+
+impl RowRewrite for Metered<Arc<dyn RowRewrite>> {
+    fn rewrite(&self, current: &[u8], proposed: Option<&[u8]>) -> Result<Rewrite> {
+        let rewrite = self.0.rewrite(current, proposed)?;
+        if let Rewrite::Replace(row) = &rewrite {
+            // The request was charged for the proposed row.
+            self.1
+                .take(row.len().saturating_sub(proposed.map_or(0, <[u8]>::len)) as u64)?;
+        }
+        Ok(rewrite)
+    }
+}
+
+impl KeyOperation for Metered<Arc<dyn KeyOperation>> {
+    /// Only the growth is charged, because a command that removes an item also rewrites the row of its key.
+    fn run(&self, rows: &mut dyn KeyRows) -> Result<Box<[u8]>, Stop> {
+        let mut rows = CountingRows {
+            rows,
+            sizes: BTreeMap::new(),
+            added: 0,
+            removed: 0,
+            has_deleted: false,
+        };
+        let answer = self.0.run(&mut rows)?;
+        let free = rows.removed
+            + if rows.has_deleted {
+                DELETION_BYTES_MAX
+            } else {
+                0
+            };
+        self.1
+            .take(rows.added.saturating_sub(free))
+            .map_err(Stop::Failed)?;
+        Ok(answer)
+    }
+
+    fn first_key(&self) -> Option<&[u8]> {
+        self.0.first_key()
+    }
+
+    fn is_large(&self) -> bool {
+        self.0.is_large()
+    }
+}
+
+/// Counts the bytes that a key operation adds and removes.
+struct CountingRows<'a> {
+    rows: &'a mut dyn KeyRows,
+    /// The sizes of the rows that the operation has read or written, by table and key.
+    sizes: BTreeMap<(usize, Vec<u8>), u64>,
+    added: u64,
+    removed: u64,
+    has_deleted: bool,
+}
+
+impl KeyRows for CountingRows<'_> {
+    fn now_us(&self) -> i64 {
+        self.rows.now_us()
+    }
+
+    fn expect(&mut self, table: usize, keys: &[Vec<u8>]) -> Result<(), Stop> {
+        self.rows.expect(table, keys)
+    }
+
+    fn get(&mut self, table: usize, key: &[u8]) -> Result<Option<KeyRow>, Stop> {
+        let found = self.rows.get(table, key)?;
+        if let Some(own) = &found {
+            self.sizes
+                .insert((table, key.to_vec()), row_bytes(key, &own.row));
+        }
+        Ok(found)
+    }
+
+    fn list(&mut self, table: usize, prefix: &[u8]) -> Result<Arc<[ListedRow]>, Stop> {
+        self.rows.list(table, prefix)
+    }
+
+    fn put(&mut self, table: usize, key: &[u8], row: Option<Vec<u8>>) -> Result<(), Stop> {
+        let bytes = row.as_ref().map_or(0, |row| row_bytes(key, row));
+        self.added += bytes;
+        self.removed += self.sizes.insert((table, key.to_vec()), bytes).unwrap_or(0);
+        self.has_deleted |= row.is_none();
+        self.rows.put(table, key, row)
+    }
+}
