@@ -22,6 +22,10 @@ VAULT = f"""
     ALTER TABLE vault.accounts ENABLE ROW LEVEL SECURITY;
     CREATE POLICY first ON vault.accounts USING (id = 1);
     CREATE VIEW vault.first WITH (security_barrier) AS SELECT id, name FROM vault.accounts WHERE id + 0 = 1;
+    CREATE TABLE vault.cards (id int PRIMARY KEY, pin text, copy text GENERATED ALWAYS AS (pin || '') STORED);
+    INSERT INTO vault.cards VALUES (1, '{SECRET}');
+    ALTER TABLE vault.cards ALTER pin SET MASK (length(pin));
+    GRANT SELECT ON vault.cards TO {quote(GUEST)};
     CREATE VIEW vault.own_words WITH (security_invoker) AS SELECT word FROM vault.secrets;
     GRANT SELECT ON vault.first, vault.own_words TO {quote(GUEST)};
     GRANT SELECT (id, name, n), UPDATE (n), INSERT (id, n) ON vault.accounts TO {quote(GUEST)};
@@ -36,6 +40,7 @@ PAYLOADS = [
     "(SELECT count(*) FROM vault.accounts WHERE name::int > 0)",
     "(SELECT count(*) FROM vault.first WHERE name::int > 0)",
     "(SELECT word FROM vault.own_words)::bigint",
+    "(SELECT concat(pin, copy) FROM vault.cards)::bigint",
     "(SELECT word FROM {file})::bigint",
     "setval('vault.numbers', 1)",
     "nextval('vault.numbers')",

@@ -8,7 +8,20 @@ import subprocess
 from collections.abc import Callable
 from dataclasses import dataclass
 
-from . import attacks, consumers, embeddings, escalations, firings, graphs, queries, replicas, topics, versions, writes
+from . import (
+    attacks,
+    consumers,
+    embeddings,
+    escalations,
+    firings,
+    graphs,
+    masks,
+    queries,
+    replicas,
+    topics,
+    versions,
+    writes,
+)
 from .connection import GUEST, OWNER, SUPERUSER, Difference, literal
 from .draw import Statement
 from .live import Subscriber
@@ -53,6 +66,7 @@ CATALOG = [
     *graphs.CATALOG,
     *embeddings.CATALOG,
     *replicas.CATALOG,
+    *masks.CATALOG,
     *versions.CATALOG,
 ]
 
@@ -285,6 +299,8 @@ CHECKS = [
     Check(replicas.create),
     Check(attacks.attack),
     Check(escalations.escalate),
+    Check(masks.create),
+    Check(masks.check),
     Check(same_after_dump, is_slow=True),
     Check(same_after_restore, is_slow=True),
     Check(same_after_kill, is_slow=True),

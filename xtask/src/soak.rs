@@ -33,6 +33,7 @@ const STEPS: &[(&str, &str, &str)] = &[
     ("monitoring", "NODEDB_TEST_ALL_CASES", "1"),
     ("deployment", "NODEDB_TEST_ALL_CASES", "1"),
     ("space", "NODEDB_TEST_ALL_CASES", "1"),
+    ("access", "NODEDB_TEST_ALL_CASES", "1"),
     ("traps", "NODEDB_TEST_ALL_CASES", "1"),
     ("literals", "NODEDB_TEST_ALL_CASES", "1"),
     ("cost", "NODEDB_TEST_ALL_CASES", "1"),
