@@ -40,7 +40,7 @@ pub fn may_connect(catalog: &Snapshot, role: &Role) -> Result<()> {
 }
 
 /// Removes the `DETAIL` of an error about a table if it could reveal row values that the session may not see. That is the
-/// case if the table's row policies apply to the role, or if the role lacks `SELECT` on the table.
+/// case if the table's row policies or masks apply to the role, or if the role lacks `SELECT` on the table.
 ///
 /// In a restricted session it is always removed, because a table can be closed to a role that has `SELECT`.
 pub fn redacted(catalog: &Snapshot, session: &SessionInfo, failure: Failure) -> Failure {
@@ -50,7 +50,7 @@ pub fn redacted(catalog: &Snapshot, session: &SessionInfo, failure: Failure) -> 
     let who = catalog.authority(session.role);
     let hides = |of: &Arc<Collection>| {
         let may = of.access.allows(ObjectKind::Table, &who);
-        of.policies.hold_for(&of.access, &who) || !may.has(Privilege::Select)
+        of.policies.hold_for(&of.access, &who) || of.masks_any(&who) || !may.has(Privilege::Select)
     };
     // A row of a partition may have been written through a table above it.
     let mut tables = std::iter::successors(catalog.collection(table), |own| catalog.parent(own));

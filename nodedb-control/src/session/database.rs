@@ -325,6 +325,12 @@ impl Session {
                     .chain(catalog.all_objects().map(|own| own.header().access))
                     .any(|access| !access.opened.is_empty()),
             ),
+            (
+                "masks",
+                catalog
+                    .all_collections()
+                    .any(|table| !table.policies.masks.is_empty()),
+            ),
             ("property graphs", catalog.all_graphs().next().is_some()),
             (
                 "histories and periods",

@@ -4,6 +4,7 @@
 //! exist, so a role sees it only if it may read all of them (S1).
 
 mod pace;
+mod budgets;
 mod view;
 
 use std::collections::BTreeMap;
@@ -21,6 +22,7 @@ use super::Node;
 use super::statistics::hides_totals;
 use crate::catalog::Snapshot;
 
+pub(super) use budgets::BudgetTable;
 pub(super) use view::SpaceTable;
 pub use view::log_readers;
 
@@ -160,7 +162,8 @@ fn sees_size_of(table: &Collection, catalog: &Snapshot, who: &Authority) -> bool
             .has(Privilege::Select)
     };
     sees_all_sizes(who)
-        || tables().any(may_read) && !tables().any(|own| own.policies.hold_for(&own.access, who))
+        || tables().any(may_read)
+            && !tables().any(|own| own.policies.hold_for(&own.access, who) || own.masks_any(who))
 }
 
 impl Measurement {
