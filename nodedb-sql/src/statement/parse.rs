@@ -411,7 +411,8 @@ pub fn without_secrets(text: &str) -> Cow<'_, str> {
         .chain(of_model)
         .chain(of_subscription)
         .chain([
-            key, login,
+            key,
+            login,
             statement_on("auth").and_then(|about| find(about, "secret")),
         ])
         .chain([password, find(0, "whsec_")])

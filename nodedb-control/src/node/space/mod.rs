@@ -3,8 +3,8 @@
 //! A statement that shows sizes measures them before it is planned (`execute::space`). A size reveals how many rows
 //! exist, so a role sees it only if it may read all of them (S1).
 
-mod pace;
 mod budgets;
+mod pace;
 mod view;
 
 use std::collections::BTreeMap;
