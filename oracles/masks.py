@@ -65,7 +65,7 @@ CREATE INDEX ON p USING hnsw (v vector_l2_ops); CREATE INDEX ON p (name, (pay + 
 CREATE CHANGE STREAM whole ON p; CREATE CHANGE STREAM names ON p (id, name) WITH (snapshot = true);
 CREATE CHANGE STREAM rich ON p (id, name) WHERE pay > 500;
 INSERT INTO p SELECT id, 'n' || id % 2, id % 3 || 'zq' || {n}, {n} + 1, 0, array_fill(1, ARRAY[{n} % 3 + 1]),
-    '2024-01-01+00'::timestamptz + {n} * interval '1 minute', ARRAY[{n}, 1], to_jsonb('zq' || {n}) FROM generate_series(1, 300) id;
+    '2024-01-01+00'::timestamptz + {n} * interval '1 minute', ARRAY[{n}, 1], to_jsonb('zq' || {n}) FROM generate_series(1, 40) id;
 ALTER TABLE p ALTER mail SET MASK (left(mail, 1)), ALTER pay SET MASK (0), ALTER tags SET MASK (NULL),
     ALTER at SET MASK (date_trunc('day', at)), ALTER v SET MASK (NULL), ALTER info SET MASK (to_jsonb(info::text::int));
 CREATE VIEW lent AS SELECT * FROM p WHERE id < 9 WITH CHECK OPTION; CREATE VIEW paid AS SELECT id FROM p WHERE pay > 500;
@@ -110,7 +110,7 @@ PATHS = {
         INSERT INTO lent (id, name) VALUES (1, '') ON CONFLICT (id) DO UPDATE SET name = lent.mail RETURNING *
         MERGE INTO p USING (SELECT 1 AS k) s ON id = k WHEN MATCHED AND pay < 500 THEN UPDATE SET name = mail; TABLE lent
         UPDATE gone SET id = gone.id FROM p WHERE p.id = gone.id RETURNING p.*
-        WITH d AS (DELETE FROM p WHERE id > 295 RETURNING *) SELECT * FROM d
+        WITH d AS (DELETE FROM p WHERE id > 35 RETURNING *) SELECT * FROM d
         DECLARE c CURSOR FOR SELECT * FROM p WHERE id = 1 FOR UPDATE; FETCH c; UPDATE p SET name = '' WHERE CURRENT OF c RETURNING *
         CREATE TEMP TABLE mine AS TABLE p; SELECT * FROM mine ORDER BY id LIMIT 3
         CREATE TEMP TABLE mine AS SELECT 1 AS x; CREATE POLICY a ON mine USING ((SELECT max(mail) FROM p)::int > 0); ALTER TABLE mine ENABLE ROW LEVEL SECURITY, FORCE ROW LEVEL SECURITY; TABLE mine
@@ -291,6 +291,7 @@ def restarted(site, _):
 def other_paths(sites):
     for salt, site in enumerate(sites):
         site.load(["DROP TABLE IF EXISTS e", *SCHEMA.replace("{n}", number(salt)).split(";")], NO_SETTINGS)
+    check(ask(sites[0].admin, "SELECT 1 FROM pg_stats WHERE attname = 'mail'").rows, "there are no statistics to hide")
     for code, lines in PATHS.items():
         for text in map(str.strip, lines.strip().splitlines()):
             first, second = (undone(site, text)[0] for site in sites)
