@@ -24,6 +24,7 @@ parser.add_argument("--ndb", required=True)
 parser.add_argument("--only", nargs="+", choices=PARTS, default=list(PARTS))
 parser.add_argument("--seed", type=int, default=1)
 parser.add_argument("--requests", type=int, default=5000)
+parser.add_argument("--detours", type=int, help="the ways in which each forbidden statement is tried; by default all")
 parser.add_argument("--flood-seconds", type=float, default=0, help="for each flood; 0 leaves them out")
 options = parser.parse_args()
 results = []

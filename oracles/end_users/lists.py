@@ -3,7 +3,9 @@
 The role has every privilege that the statements need, so only the restriction refuses them.
 """
 
+import random
 import re
+from functools import partial
 from pathlib import Path
 
 import psycopg
@@ -121,7 +123,8 @@ def catalog(site, user):
         site.check(isinstance(user.postgres(sql), str), sql)
 
 
-def detours(site, user):
+def detours(site, user, options):
+    draw = random.Random(options.seed)
     # Plans are cached by role, also those in routines. Each worker has its own cache.
     for _ in range(4):
         with psycopg.connect(site.server.url(site.database, site.role), autocommit=True) as free:
@@ -132,7 +135,8 @@ def detours(site, user):
         if sql in split(QUERIES):
             forms += [f"DEALLOCATE ALL; PREPARE p AS {sql}; EXECUTE p", f"DECLARE c CURSOR FOR {sql}; FETCH c"]
             site.check(user.live(sql) in (DENIED, "0A000", "25006"), f"live {sql}: {user.heard}")
-        for way, form in [(way, sql) for way in user.ways] + [(user.postgres, form) for form in forms]:
+        tries = [(way, sql) for way in user.ways] + [(user.postgres, form) for form in forms]
+        for way, form in draw.sample(tries, options.detours or len(tries)):
             site.check(is_restricted(way, form), f"{form} over {way.__name__}: {user.heard}")
     for sql in [
         "SELECT 1 INTO x",
@@ -218,9 +222,9 @@ def restricted_tokens(site):
         site.same(user.native("SELECT 1"), EXPIRED, "a dropped token")
 
 
-def run(site, _):
+def run(site, options):
     site.sql(SCHEMA)
     site.sql("CREATE CHANGE STREAM changes ON notes")
-    for step in [grammar, catalog, detours, without_sql, opening]:
+    for step in [grammar, catalog, partial(detours, options=options), without_sql, opening]:
         step(site, site.user("ada"))
     restricted_tokens(site)
