@@ -498,6 +498,11 @@ impl Session {
 
     /// Returns a cursor's query with the hidden columns that `WHERE CURRENT OF` needs, if it can have them.
     async fn with_row_keys(&self, query: &Rc<Prepared>) -> Result<Rc<Prepared>> {
+        // The tree of a shared plan has parameters in place of literals, so its text is no key for it.
+        let query = &match query.instance.is_some() {
+            true => Box::pin(self.prepare_again(query)).await?,
+            false => query.clone(),
+        };
         let keyed = match &query.parsed.statement {
             Statement::Sql(statement) => clauses::with_row_keys(statement),
             _ => None,

@@ -144,7 +144,7 @@ impl Session {
                 };
                 let hints = types.iter().map(hint);
                 let hints = hints.collect::<Result<Vec<_>>>()?;
-                let (whole, text) = (text.trim_end(), parse::behind(text, "as")?);
+                let (whole, text) = (text.trim_ascii_end(), parse::behind(text, "as")?);
                 let head = whole.strip_suffix(text).unwrap_or_default();
                 let parsed = Parsed::new(text, statement.clone());
                 let prepared = self.prepare(&Arc::new(parsed), &hints).await?;

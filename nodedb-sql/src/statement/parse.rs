@@ -156,7 +156,8 @@ fn statements(text: &str) -> Result<Vec<Parsed>> {
         }
         let source = Source { text, end };
         let (syntax, statement) = source.read(own, Vec::new(), statement::statement)?;
-        let own = text[from..to].trim_end();
+        // The text is a key of the plan cache, and white space beyond ASCII can be a name.
+        let own = text[from..to].trim_ascii_end();
         offset += text[before..from].chars().count() as u32;
         before = from;
         parsed.push(Parsed {
@@ -434,7 +435,7 @@ pub fn behind<'a>(text: &'a str, word: &str) -> Result<&'a str> {
             Token::LParen => depth += 1,
             Token::RParen => depth -= 1,
             other if depth == 0 && is(other, word) => {
-                return Ok(text[starts.byte(token.span.end)..].trim());
+                return Ok(text[starts.byte(token.span.end)..].trim_ascii());
             }
             _ => {}
         }
