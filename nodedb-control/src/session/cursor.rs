@@ -68,6 +68,8 @@ pub(super) struct Cursor {
     /// Set by `SCROLL` or `NO SCROLL`.
     scrolls: Option<bool>,
     is_held: bool,
+    /// Whether trusted code of a restricted session has opened it, and has not given it to the client.
+    is_private: bool,
     /// The statement that has declared it, until its transaction has committed.
     declared_in: Option<CommandNumber>,
 }
@@ -305,6 +307,13 @@ impl Named {
         self.cursors.values().map(position).collect()
     }
 
+    /// Closes the cursors that trusted code has left open in a restricted session. With `are_given` the client gets them
+    /// instead.
+    pub fn end_trusted_code(&mut self, are_given: bool) {
+        self.cursors
+            .retain(|_, cursor| !std::mem::take(&mut cursor.is_private) || are_given);
+    }
+
     pub fn forget_all(&mut self) {
         self.cursors.clear();
         self.statements.clear();
@@ -401,6 +410,7 @@ impl Session {
             position,
             scrolls: Some(false),
             is_held: false,
+            is_private: false,
             declared_in,
         };
         self.named.cursors.insert(name.to_owned(), cursor);
@@ -598,6 +608,7 @@ impl Session {
             position: 0,
             scrolls,
             is_held,
+            is_private: super::end_user::is_in_trusted_code(self),
             declared_in: self
                 .transaction()
                 .map(|transaction| transaction.last_command()),

@@ -62,6 +62,11 @@ pub(super) fn check_statement(session: &Session, parsed: &Parsed) -> Result<()> 
     }
 }
 
+/// Whether a restricted session runs code of another role, which can read what the client cannot.
+pub(super) fn is_in_trusted_code(session: &Session) -> bool {
+    session.principal().is_restricted() && !session.info.end_user.is_restricted
+}
+
 /// The routines to which the session's token limits it. `None` if there is no such limit, or inside a routine.
 fn only_routines(session: &Session) -> Option<&[RelationName]> {
     let routines = &session

@@ -94,7 +94,15 @@ pub(super) fn check_routine(binder: &mut Binder<'_>, routine: &Routine) -> Resul
     if matches!(routine.language, Language::Internal(own) if !restricted::allows_internal(own)) {
         return Err(refused(format_args!("{}()", routine.name)));
     }
-    match routine.attributes.is_security_definer && !routine.access.opened.contains(&Part::Whole) {
+    check_definer(binder, routine)
+}
+
+/// Fails with 42501 for a `SECURITY DEFINER` routine that is closed to the session.
+pub(super) fn check_definer(binder: &Binder<'_>, routine: &Routine) -> Result<()> {
+    match is_restricted(binder)
+        && routine.attributes.is_security_definer
+        && !routine.access.opened.contains(&Part::Whole)
+    {
         true => Err(closed(routine.kind.name(), &routine.name)),
         false => Ok(()),
     }

@@ -21,6 +21,7 @@ use super::extra;
 use super::frame::Frame;
 use super::machine::{HEAVY_WORK, Machine};
 use crate::session::Session;
+use crate::session::end_user::is_in_trusted_code;
 use crate::session::execution::Tag;
 
 /// A statement with the values of its parameters.
@@ -29,11 +30,16 @@ pub(super) struct Ready {
     pub parameters: Arc<[Value]>,
     /// The row type of the statement's result, if it is already known.
     pub layout: Option<Rc<Layout>>,
+    /// Whether the text can hold values that the client must not see.
+    is_secret: bool,
 }
 
 impl Ready {
     /// Adds this statement's text to the context of `failure`, an error that the statement has raised.
     pub fn failed(&self, failure: Failure) -> Failure {
+        if self.is_secret {
+            return failure;
+        }
         failure.with_context(format!("SQL statement \"{}\"", self.prepared.parsed.text))
     }
 }
@@ -245,6 +251,7 @@ impl Machine<'_> {
                 .map(|used| self.frame.value(*used))
                 .collect::<Result<_>>()?,
             layout: plan.layout.clone(),
+            is_secret: is_in_trusted_code(self.session),
         })
     }
 
@@ -330,6 +337,7 @@ impl Machine<'_> {
                     parameters: prepared.arguments(values)?,
                     prepared,
                     layout: None,
+                    is_secret: is_in_trusted_code(self.session),
                 });
             }
         };

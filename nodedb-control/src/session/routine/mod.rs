@@ -23,7 +23,8 @@ mod sql;
 use std::sync::Arc;
 
 use nodedb_bridge::account::Charge;
-use nodedb_expr::routine::{Internal, Language, Routine};
+use nodedb_expr::routine::{Declared, Internal, Language, Routine};
+use nodedb_types::datatype::table::refcursor::REFCURSOR;
 use nodedb_types::{Failure, Result, RoleId, SqlState, Value};
 
 use super::plpgsql::call::run_plpgsql;
@@ -126,6 +127,8 @@ struct Scope<'s> {
     /// That of the caller, if the routine has changed it.
     definer: Option<Definer>,
     settings: Vec<Saved>,
+    /// Whether the routine's signature has a cursor.
+    gives_cursors: bool,
 }
 
 /// A setting as it was before the call.
@@ -138,10 +141,16 @@ struct Saved {
 
 impl<'s> Scope<'s> {
     fn enter(session: &'s mut Session, routine: &Routine) -> Result<Scope<'s>> {
+        let is_cursor = |declared: &Declared| matches!(declared, Declared::Is(of) if of.element_or_self() == REFCURSOR);
         let mut scope = Scope {
             session,
             definer: None,
             settings: Vec::new(),
+            gives_cursors: is_cursor(&routine.returns)
+                || routine
+                    .parameters
+                    .iter()
+                    .any(|own| is_cursor(&own.declared)),
         };
         let session = &mut *scope.session;
         if routine.attributes.is_security_definer {
@@ -189,5 +198,8 @@ impl Drop for Scope<'_> {
             }
         }
         session.settings_changed();
+        if session.info.end_user.is_restricted {
+            session.named.end_trusted_code(self.gives_cursors);
+        }
     }
 }

@@ -476,7 +476,7 @@ fn collecting(
     })
 }
 
-/// Fails with 42501 unless the owner of an aggregate may still call its functions.
+/// Fails with 42501 unless the owner of an aggregate may still call its functions, and none is closed to the session.
 fn check_owner(binder: &Binder<'_>, aggregate: &Routine) -> Result<()> {
     if binder.statement.routines.is_unchecked
         || binder.definition.is_view()
@@ -492,6 +492,7 @@ fn check_owner(binder: &Binder<'_>, aggregate: &Routine) -> Result<()> {
         if !allowed.has(Privilege::Execute) {
             return Err(denied(function.kind.name(), &function.name));
         }
+        crate::bind::end_user::check_definer(binder, &function)?;
     }
     Ok(())
 }
