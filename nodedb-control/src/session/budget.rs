@@ -10,6 +10,7 @@ use nodedb_bridge::meter::{Allowance, Held};
 use nodedb_query::plans::{Kind, Prepared};
 use nodedb_sql::parse::Statement;
 use nodedb_sql::statement::cursor::PreparedStatement;
+use nodedb_sql::statement::transaction::Control;
 use nodedb_types::limits::BUDGET_REFUSAL_PAUSE_MS;
 use nodedb_types::role_budget::Limit;
 use nodedb_types::{Failure, Result, SqlState};
@@ -21,6 +22,10 @@ use crate::node::activity::{Origin, Protocol};
 const NS_PER_MS: u64 = 1_000_000;
 /// How often work that waits for its budget tries again.
 const RETRY_NS: u64 = 20 * NS_PER_MS;
+/// The units that one counted statement pays for: its text, and the messages around it. See [`is_message_paid`].
+const STATEMENT_UNITS: u8 = 16;
+/// The units of a message with SQL text. Any other message has one.
+const TEXT_UNITS: u8 = STATEMENT_UNITS / 2 + 1;
 
 /// The budget of one session.
 pub(super) struct Spending {
@@ -31,6 +36,8 @@ pub(super) struct Spending {
     running: RefCell<Weak<Held>>,
     /// Whether the last timeout was that of the budget, and not a shorter one of the client.
     sets_timeout: Cell<bool>,
+    /// What is left of [`STATEMENT_UNITS`].
+    units: Cell<u8>,
 }
 
 impl Spending {
@@ -42,6 +49,7 @@ impl Spending {
             allowance,
             running: RefCell::default(),
             sets_timeout: Cell::new(false),
+            units: Cell::new(STATEMENT_UNITS),
         }))
     }
 
@@ -143,14 +151,37 @@ pub fn turn(session: &Session) -> Result<Option<Turn>> {
 /// Admits a statement of the client. Fails with 28000 if its login has ended, and with 53N01 beyond its budget.
 pub(super) fn begin(session: &Session, statement: &Statement) -> Result<Option<Turn>> {
     session.principal().check(&session.worker.node)?;
-    if matches!(statement, Statement::Transaction(_)) && session.is_in_transaction() {
+    let Some(own) = of_client(session) else {
+        return Ok(None);
+    };
+    let is_control = matches!(statement, Statement::Transaction(_)) && session.is_in_transaction();
+    let is_end = matches!(
+        statement,
+        Statement::Transaction(
+            Control::Commit { chain: false } | Control::Rollback { chain: false }
+        )
+    );
+    own.units.set(STATEMENT_UNITS);
+    if is_control && is_end {
         return Ok(None);
     }
     // The other protocols have requests of their own.
     if session.activity().origin.protocol == Protocol::Postgres {
         spend(session, Limit::RequestsPerSecond)?;
     }
-    turn(session)
+    if is_control { Ok(None) } else { turn(session) }
+}
+
+/// Whether a counted statement pays for a message of PostgreSQL's protocol. If not, the listener must count the message as a
+/// request. So a restricted session also pays for texts that fail to parse or to bind, and for those that it never runs.
+pub fn is_message_paid(session: &Session, has_text: bool) -> bool {
+    let Some(own) = of_client(session).filter(|_| session.principal().is_restricted()) else {
+        return true;
+    };
+    let units = if has_text { TEXT_UNITS } else { 1 };
+    let left = own.units.get().checked_sub(units);
+    own.units.set(left.unwrap_or(STATEMENT_UNITS - units));
+    left.is_some()
 }
 
 /// Repeats `attempt` until the budget allows it. Fails only if the session is terminated.

@@ -94,7 +94,7 @@ impl Cursor {
                 break;
             };
             let bytes = rows.get_array_memory_size();
-            let memory = match self.is_held {
+            let memory = match self.is_held || session.principal().is_restricted() {
                 true => session.keep(bytes)?,
                 false => {
                     let mut memory = Charge::new(self.account.clone());
@@ -613,7 +613,8 @@ impl Session {
                 .transaction()
                 .map(|transaction| transaction.last_command()),
         };
-        if is_held {
+        // A paused query computes ahead of its reader, with no timeout and no turn of a budget.
+        if is_held || self.principal().is_restricted() {
             deadline.guard(cursor.read_to(None, self)).await??;
         }
         self.named.cursors.insert(name, cursor);

@@ -1,9 +1,13 @@
 //! A statement that runs: its rows, batch by batch, and its command tag.
 
+use std::cell::RefCell;
+use std::rc::Rc;
 use std::sync::Arc;
+use std::task::Poll;
 
 use arrow::array::{Array, RecordBatch, StringBuilder};
 use futures::StreamExt;
+use futures::channel::oneshot;
 use futures::stream::LocalBoxStream;
 use nodedb_bridge::account::{Charge, MemoryAccount};
 use nodedb_bridge::trace::Span;
@@ -16,7 +20,7 @@ use nodedb_types::{DataType, Failure, Result, budget};
 use super::budget::Turn;
 use super::statistics::Measurement;
 use crate::node::activity::Running;
-use crate::node::cancel::Deadline;
+use crate::node::cancel::{Deadline, timed_out};
 use crate::transaction::Cursor;
 
 /// The command tag that reports a completed statement to the client, such as `SELECT 5`.
@@ -220,6 +224,10 @@ impl Execution {
         if let Some(turn) = turn.filter(|_| self.has_batches()) {
             turn.check_rows(self.measured.ready_rows)?;
             self.measured.turn = Some(turn);
+            if let (Rows::Stream(rows), Some(deadline)) = (&mut self.rows, &self.deadline) {
+                let unlimited = std::mem::replace(rows, futures::stream::empty().boxed_local());
+                *rows = until_timeout(unlimited, deadline);
+            }
         }
         Ok(self)
     }
@@ -339,7 +347,7 @@ impl Execution {
     }
 
     /// Runs the statement to its end, and keeps its rows in memory until they are asked for.
-    pub(super) async fn buffer(&mut self, account: Arc<MemoryAccount>) -> Result<()> {
+    pub async fn buffer(&mut self, account: Arc<MemoryAccount>) -> Result<()> {
         let (Rows::Stream(rows), Some(deadline)) = (&mut self.rows, &self.deadline) else {
             return Ok(());
         };
@@ -361,6 +369,35 @@ impl Execution {
         }
         Ok(batches)
     }
+}
+
+/// Drops `rows` at the timeout even if nobody reads them, because a query computes ahead of its reader. The next read then
+/// fails with 57014.
+fn until_timeout(
+    rows: LocalBoxStream<'static, Result<RecordBatch>>,
+    deadline: &Deadline,
+) -> LocalBoxStream<'static, Result<RecordBatch>> {
+    let Some(ns) = deadline.deadline_ns else {
+        return rows;
+    };
+    let rows = Rc::new(RefCell::new(Some(rows)));
+    let (weak, alarm) = (Rc::downgrade(&rows), deadline.runtime.sleep_until(ns));
+    let (reader, reader_gone) = oneshot::channel::<()>();
+    deadline.runtime.spawn(Box::pin(async move {
+        futures::future::select(reader_gone, alarm).await;
+        if let Some(rows) = weak.upgrade() {
+            *rows.borrow_mut() = None;
+        }
+    }));
+    futures::stream::poll_fn(move |cx| {
+        // The task ends when this stream is dropped.
+        let _reader = &reader;
+        match rows.borrow_mut().as_mut() {
+            Some(rows) => rows.poll_next_unpin(cx),
+            None => Poll::Ready(Some(Err(timed_out()))),
+        }
+    })
+    .boxed_local()
 }
 
 /// Padding holds a value twice: by itself and in its array.

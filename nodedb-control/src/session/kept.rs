@@ -19,6 +19,7 @@ use nodedb_types::limits::{
     CURSOR_SHARE_OF_SESSION, CURSORS_PER_SESSION_MAX, KEPT_SHARE_OF_SESSION, KEPT_SHARE_OF_TREES,
     PAUSED_QUERY_BYTES, SETTINGS_BYTES_MAX,
 };
+use nodedb_types::role_budget::Limit;
 use nodedb_types::{DataType, Failure, Result, SqlState};
 
 use super::Session;
@@ -28,6 +29,8 @@ use crate::node::Node;
 
 pub(super) struct Kept {
     account: Arc<MemoryAccount>,
+    /// What `account` draws from: the memory of the login's budget, or else the node's part for idle sessions.
+    pool: Arc<MemoryPool>,
     /// The pool from which the session's statements reserve memory. The node's memory for statements is shared out among
     /// roles, and this pool is the share of the session's role.
     pub statements: Arc<MemoryPool>,
@@ -106,14 +109,21 @@ impl Kept {
         spending: Option<Rc<Spending>>,
     ) -> Kept {
         let all = node.memory.limit();
-        let account = MemoryAccount::of(node.kept.share_of(claimant), all / KEPT_SHARE_OF_SESSION);
         let statements = match &spending {
             Some(own) => own.allowance.memory(&node.memory, claimant),
             None => node.memory.share_of(claimant),
         };
         let cursors = statements.part(all / CURSOR_SHARE_OF_SESSION);
-        let account = Arc::new(account);
+        let is_limited = spending
+            .as_ref()
+            .is_some_and(|own| own.allowance.limit(Limit::Memory).is_some());
+        let (pool, share) = match is_limited {
+            true => (statements.clone(), statements.clone()),
+            false => (node.kept.clone(), node.kept.share_of(claimant)),
+        };
+        let account = Arc::new(MemoryAccount::of(share, all / KEPT_SHARE_OF_SESSION));
         Kept {
+            pool,
             settings: Charge::new(account.clone()),
             account,
             paused: Arc::new(MemoryAccount::of(cursors.clone(), usize::MAX)),
@@ -167,7 +177,7 @@ impl Session {
         prepared: Rc<Prepared>,
         more: usize,
     ) -> Result<(KeptStatement, Charge)> {
-        let (own, all) = (&self.kept.account, &self.worker.node.kept);
+        let (own, all) = (&self.kept.account, &self.kept.pool);
         let bytes = prepared.kept_bytes() + more;
         if own.used() + bytes <= own.limit() / KEPT_SHARE_OF_TREES
             && all.used() + bytes <= all.limit() / KEPT_SHARE_OF_TREES

@@ -87,7 +87,7 @@ pub(super) async fn authenticate(
     }
     match admit(&server, headers, origin, certified).await {
         Ok((mut login, how)) => {
-            if let Err(failure) = admission.count_for(&server.node, login.principal.claimant()) {
+            if let Err(failure) = admission.count_http(&server.node, &login.principal) {
                 return failed(&failure);
             }
             if let Some(claims) = headers.get(RUN_AS_HEADER) {
@@ -111,7 +111,7 @@ pub(super) async fn authenticate(
             known.insert(principal.clone());
             known.insert(how);
             known.insert(login);
-            within_budget(&server.node, &principal, request, next).await
+            within_budget(&server.node, &principal, next.run(request)).await
         }
         Err(_) if is_of_session && !headers.contains_key(header::AUTHORIZATION) => {
             next.run(request).await
@@ -127,18 +127,17 @@ pub(super) async fn authenticate(
 }
 
 /// Counts a request against the budget of its principal, and runs it if that allows. Every refusal by the budget is delayed.
-async fn within_budget(
+pub(super) async fn within_budget(
     node: &Node,
     principal: &Principal,
-    request: Request,
-    next: Next,
+    answer: impl Future<Output = Response>,
 ) -> Response {
     let Some(allowance) = principal.allowance(node) else {
-        return next.run(request).await;
+        return answer.await;
     };
     let spent = allowance.spend(Limit::RequestsPerSecond, node.clock.time().monotonic_ns());
     let response = match spent {
-        Ok(()) => next.run(request).await,
+        Ok(()) => answer.await,
         Err(failure) => failed(&failure),
     };
     if response.status() == StatusCode::TOO_MANY_REQUESTS {

@@ -23,7 +23,7 @@ use nodedb_types::{DatabaseId, Failure, Result, SqlState, access_token};
 use serde::Deserialize;
 use serde_json::{Value as Json, json};
 
-use super::authenticate::{How, unauthorized};
+use super::authenticate::{How, unauthorized, within_budget};
 use super::listener::{Certified, Scope};
 use super::{Server, failed, hex, received};
 use crate::login::{self, Admitted, Lifetime};
@@ -272,6 +272,13 @@ pub(super) async fn log_in(
         Ok(principal) => Admitted::new(principal, origin, certified, token.as_deref()),
         Err(failure) => return unauthorized(&failure, false),
     };
+    let counted = within_budget(node, &login.principal, async {
+        StatusCode::OK.into_response()
+    })
+    .await;
+    if counted.status() != StatusCode::OK {
+        return counted;
+    }
     let left = |ns: u64| Duration::from_nanos(ns.saturating_sub(node.clock.time().monotonic_ns()));
     let lasts = login.principal.expires_ns(node).map_or(LIFETIME, left);
     let begun = random::<64>().and_then(|bytes| {

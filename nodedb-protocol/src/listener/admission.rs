@@ -8,6 +8,7 @@
 //! A follower does not count the connections that it relays. The leader does, and its decisions close them on both nodes.
 //! A relayed client that stops reading counts as an opening of the follower until it reads again.
 
+use std::collections::HashMap;
 use std::net::{IpAddr, SocketAddr};
 use std::os::fd::AsRawFd;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -16,11 +17,14 @@ use std::time::Duration;
 use nodedb_bridge::descriptors::{self, Eviction, Opening, Openings};
 use nodedb_bridge::share::{Claimant, Permit, Shares};
 use nodedb_control::node::Node;
+use nodedb_control::node::principal::Principal;
 use nodedb_control::node::registry::too_many_clients;
 use nodedb_types::Result;
 use nodedb_types::limits::{CONNECTIONS_MAX, OPENING_BYTES, OPENINGS_MAX, OPENINGS_MIN};
 use nodedb_types::role::Role;
+use nodedb_types::role_budget::Limit;
 
+use super::login::lock;
 use crate::shared::Listening;
 
 /// Counts a node's client connections, before and after their login, to enforce its connection limits.
@@ -28,6 +32,8 @@ use crate::shared::Listening;
 pub struct Connections {
     openings: Openings,
     known: Shares,
+    /// For each end user, a value of which each of its counted HTTP connections holds a clone.
+    of_subjects: Mutex<HashMap<Claimant, Arc<()>>>,
 }
 
 /// A permit that counts one connection against the node's connection limits. Clones share the permit. The default
@@ -42,6 +48,7 @@ enum State {
     Opening(Opening),
     Known {
         _permit: Permit,
+        _of_subject: Option<Arc<()>>,
     },
 }
 
@@ -80,6 +87,31 @@ impl Admission {
 
     /// Like [`Admission::log_in`], for a client that may be an end user, who has a share of its own.
     pub(crate) fn count_for(&self, node: &Node, claimant: Claimant) -> Result<()> {
+        self.count(node, claimant, None)
+    }
+
+    /// Like [`Admission::count_for`], for an HTTP connection, which has no session while it is idle. An end user keeps as many
+    /// as its budget has sessions. Further ones stay openings: they may be those of a proxy, so they are not refused.
+    pub(crate) fn count_http(&self, node: &Node, principal: &Principal) -> Result<()> {
+        let claimant = principal.claimant();
+        let is_new = matches!(*self.state(), State::Opening(_));
+        let most = principal.role.budget.of_each(Limit::Sessions, true);
+        let Some(most) = most.filter(|_| is_new && principal.subject().is_some()) else {
+            return self.count_for(node, claimant);
+        };
+        let mut all = lock(&node.shared().connections.of_subjects);
+        // Subjects without connections are removed before the map grows.
+        if all.len() == all.capacity() {
+            all.retain(|_, own| Arc::strong_count(own) > 1);
+        }
+        let own: &Arc<()> = all.entry(claimant).or_default();
+        match Arc::strong_count(own) as u64 > most {
+            true => Ok(()),
+            false => self.count(node, claimant, Some(own.clone())),
+        }
+    }
+
+    fn count(&self, node: &Node, claimant: Claimant, _of_subject: Option<Arc<()>>) -> Result<()> {
         let mut state = self.state();
         if !matches!(*state, State::Opening(_)) {
             return Ok(());
@@ -90,7 +122,13 @@ impl Admission {
         let known = &node.shared().connections.known;
         let permit = known.take(claimant, most);
         let _permit = permit.ok_or_else(refused)?;
-        let before = std::mem::replace(&mut *state, State::Known { _permit });
+        let before = std::mem::replace(
+            &mut *state,
+            State::Known {
+                _permit,
+                _of_subject,
+            },
+        );
         let stays = match before {
             State::Opening(opening) => opening.end(),
             _ => true,

@@ -16,6 +16,7 @@ use nodedb_control::node::principal::Principal;
 use nodedb_control::node::{Counters, Worker, cluster};
 use nodedb_control::persist::follower;
 use nodedb_control::session::Session;
+use nodedb_control::session::budget::{is_message_paid, pace};
 use nodedb_control::session::transaction::idle_in_transaction;
 use nodedb_control::shutdown::{self, FAREWELL};
 use nodedb_query::settings::FollowerReads;
@@ -418,6 +419,9 @@ impl Connection<'_> {
             };
             self.idle.set(false);
             let kind = frame.kind;
+            if !is_message_paid(&self.session, matches!(kind, b'Q' | b'P')) {
+                Box::pin(pace(&self.session, 1)).await;
+            }
             if let Some(worker) = &self.follower
                 && let Some(cluster) = worker.node.cluster()
                 && self.socket.stream.take_has_read()

@@ -5,6 +5,7 @@ use std::rc::Rc;
 
 use arrow::array::RecordBatch;
 use nodedb_control::session::Session;
+use nodedb_control::session::budget::refusal;
 use nodedb_control::session::execution::Execution;
 use nodedb_control::session::portal::read_cursor;
 use nodedb_sql::parse::Statement;
@@ -47,7 +48,15 @@ pub(in crate::pgwire) async fn execute(
                 watched(socket, run).await
             };
             session.is_pausing = false;
-            (run??, None)
+            let mut execution = run??;
+            // Suspended portals would all compute at once, on one turn of the budget.
+            if rows_max > 0 && session.principal().is_restricted() {
+                let mut buffer = Box::pin(execution.buffer(session.account()));
+                if let Err(failure) = watched(socket, buffer.as_mut()).await? {
+                    return Err(Stop::Failed(Box::pin(refusal(session, failure)).await));
+                }
+            }
+            (execution, None)
         }
         Run::Open {
             execution, rest, ..
