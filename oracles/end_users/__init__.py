@@ -2,6 +2,7 @@
 
     python -m end_users --ndb PATH [--only PART …] [--requests 5000] [--flood-seconds 0]
 
+attacks     planted plans, what routines leave behind, and ways around a budget
 tokens      tokens that PyJWT has signed, forged ones, rotated keys, expiry, login sessions
 lists       every statement of the grammar, every catalog relation and function, closed objects, detours
 subjects    two subjects of one role in random requests over every way in, against a model
