@@ -68,6 +68,8 @@ pub(super) struct Cursor {
     /// Set by `SCROLL` or `NO SCROLL`.
     scrolls: Option<bool>,
     is_held: bool,
+    /// Whether trusted code of a restricted session has opened it, and has not given it to the client.
+    is_private: bool,
     /// The statement that has declared it, until its transaction has committed.
     declared_in: Option<CommandNumber>,
 }
@@ -92,7 +94,7 @@ impl Cursor {
                 break;
             };
             let bytes = rows.get_array_memory_size();
-            let memory = match self.is_held {
+            let memory = match self.is_held || session.principal().is_restricted() {
                 true => session.keep(bytes)?,
                 false => {
                     let mut memory = Charge::new(self.account.clone());
@@ -305,6 +307,13 @@ impl Named {
         self.cursors.values().map(position).collect()
     }
 
+    /// Closes the cursors that trusted code has left open in a restricted session. With `are_given` the client gets them
+    /// instead.
+    pub fn end_trusted_code(&mut self, are_given: bool) {
+        self.cursors
+            .retain(|_, cursor| !std::mem::take(&mut cursor.is_private) || are_given);
+    }
+
     pub fn forget_all(&mut self) {
         self.cursors.clear();
         self.statements.clear();
@@ -401,6 +410,7 @@ impl Session {
             position,
             scrolls: Some(false),
             is_held: false,
+            is_private: false,
             declared_in,
         };
         self.named.cursors.insert(name.to_owned(), cursor);
@@ -498,6 +508,11 @@ impl Session {
 
     /// Returns a cursor's query with the hidden columns that `WHERE CURRENT OF` needs, if it can have them.
     async fn with_row_keys(&self, query: &Rc<Prepared>) -> Result<Rc<Prepared>> {
+        // The tree of a shared plan has parameters in place of literals, so its text is no key for it.
+        let query = &match query.instance.is_some() {
+            true => Box::pin(self.prepare_again(query)).await?,
+            false => query.clone(),
+        };
         let keyed = match &query.parsed.statement {
             Statement::Sql(statement) => clauses::with_row_keys(statement),
             _ => None,
@@ -593,11 +608,13 @@ impl Session {
             position: 0,
             scrolls,
             is_held,
+            is_private: super::end_user::is_in_trusted_code(self),
             declared_in: self
                 .transaction()
                 .map(|transaction| transaction.last_command()),
         };
-        if is_held {
+        // A paused query computes ahead of its reader, with no timeout and no turn of a budget.
+        if is_held || self.principal().is_restricted() {
             deadline.guard(cursor.read_to(None, self)).await??;
         }
         self.named.cursors.insert(name, cursor);
