@@ -186,7 +186,8 @@ pub(in crate::bind) fn check_text_search(binder: &Binder<'_>, scan: &Scan) -> Re
 }
 
 /// Fails with 42501 if an update assigns a column that a rule of the table combines with a hidden column which it does not
-/// assign. With `CHECK (bonus < salary)`, for example, a few updates of `bonus` would find the salary.
+/// assign. With `CHECK (bonus < salary)`, for example, a few updates of `bonus` would find the salary. A mask is such a
+/// rule too: under `CASE WHEN login = current_user THEN phone END`, an update of `login` would show the phone.
 pub(in crate::bind) fn check_assignments(
     binder: &Binder<'_>,
     scan: &Scan,
@@ -197,9 +198,13 @@ pub(in crate::bind) fn check_assignments(
         return Ok(());
     }
     let is_assigned = |at: &usize| assignments.iter().any(|(own, _)| own == at);
+    let is_hidden = |name: &str| {
+        root.target_column(name)
+            .is_some_and(|at| masked.hides(scan, at))
+    };
     let leaves = scan.partitions.iter().flat_map(|tree| &tree.leaves);
     for table in leaves.map(|leaf| &leaf.scan.collection).chain([root]) {
-        for read in fallible_rules(table, binder.context)? {
+        for read in revealing_rules(table, &is_hidden, binder.context)? {
             let read = Vec::from_iter(
                 read.iter()
                     .filter_map(|at| root.target_column(&table.columns[*at].name)),
@@ -211,7 +216,7 @@ pub(in crate::bind) fn check_assignments(
             {
                 let name = &root.columns[*assigned].name;
                 let action = format!(
-                    "A constraint or a stored expression combines it with \"{name}\", so updating that column alone"
+                    "A mask, a constraint or a stored expression combines it with \"{name}\", so updating that column alone"
                 );
                 return Err(root.masked(*hidden, &action));
             }
@@ -220,9 +225,11 @@ pub(in crate::bind) fn check_assignments(
     Ok(())
 }
 
-/// For each rule that can reject a row of a table, returns the positions of the columns that decide it.
-fn fallible_rules(
+/// For each rule that can reject a row of a table, and for the mask of each hidden column, returns the positions of the
+/// columns that decide it. `is_hidden` takes the name of a column.
+fn revealing_rules(
     table: &Arc<Collection>,
+    is_hidden: &dyn Fn(&str) -> bool,
     context: &BindContext<'_>,
 ) -> Result<Vec<BTreeSet<usize>>> {
     Binder::new(context, &[]).of_row(true, |binder| {
@@ -233,8 +240,17 @@ fn fallible_rules(
             rules.extend((table.columns[at].not_null || e.any(can_fail)).then(|| read.clone()));
             sources.insert(at, read);
         }
+        let mut reads = Vec::new();
         for (_, check) in define::checks_of(binder, table, &relation)? {
-            let read = define::read_by(&check, &scan).into_iter();
+            reads.push(define::read_by(&check, &scan));
+        }
+        for (at, _) in table.declared_masks() {
+            if is_hidden(&table.columns[at].name) {
+                reads.push(super::check_mask(table, at, context)?);
+            }
+        }
+        for read in reads {
+            let read = read.into_iter();
             rules.push(
                 read.flat_map(|at| sources.get(&at).cloned().unwrap_or_else(|| [at].into()))
                     .collect(),
