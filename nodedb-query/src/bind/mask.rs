@@ -107,7 +107,8 @@ impl Masked {
 /// Decides which columns of a new scan are hidden, and removes their indexes from it.
 ///
 /// A view does not lend its owner's `UNMASK`: both the owner and the statement's role need it. The subquery of a row policy
-/// reads what the owner of the policy's table may read, so that a mask does not change which rows a policy allows.
+/// reads what the owner of the policy's table may read, so that a mask does not change which rows a policy allows. It does not
+/// lend that to the owners of the views in it.
 pub(super) fn hide(
     binder: &mut Binder<'_>,
     scan: &mut Scan,
@@ -118,20 +119,20 @@ pub(super) fn hide(
     if table.policies.masks.is_empty() || binder.definition.is_view() {
         return Ok(());
     }
-    let reader = match binder.source.policy_owner {
-        Some(owner) => Arc::new(catalog.authority(owner)),
-        None => catalog.who(),
+    let authors = &binder.source.policy_authors;
+    let readers = match authors.is_empty() {
+        true => vec![catalog.who()],
+        false => Vec::from_iter(authors.iter().map(|id| Arc::new(catalog.authority(*id)))),
     };
     let view = binder.source.view.as_ref();
-    let lender =
-        view.filter(|view| !view.options.is_invoker() && binder.source.policy_owner.is_none());
+    let lender = view.filter(|view| !view.options.is_invoker() && authors.is_empty());
     let lender = lender.map(|view| catalog.authority(view.access.owner));
     for at in table.policies.masks.keys().copied() {
         let hides = |who: &Authority| {
             table.masks_column(at, who) && !who.unrestricted_tables.contains(&table.name)
         };
         let is_hidden_from_view = lender.as_ref().is_some_and(hides);
-        if !is_hidden_from_view && !hides(&reader) {
+        if !is_hidden_from_view && !readers.iter().map(Arc::as_ref).any(hides) {
             continue;
         }
         if !binder.context.session.row_security {

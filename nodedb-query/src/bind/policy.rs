@@ -215,7 +215,10 @@ pub(super) fn new_policy(
     let locks_rows = std::mem::take(&mut binder.statement.effects.locks_rows);
     let into = binder.levels.current.into.take();
     binder.source.guarding.push(collection.id);
-    let owner = binder.source.policy_owner.replace(collection.access.owner);
+    let authors = std::mem::replace(
+        &mut binder.source.policy_authors,
+        vec![collection.access.owner],
+    );
     let bound = binder.seeing(0, |binder| {
         binder.levels.scopes.push(Scope {
             relations: vec![own.clone()],
@@ -228,7 +231,7 @@ pub(super) fn new_policy(
         bound
     });
     binder.source.guarding.pop();
-    binder.source.policy_owner = owner;
+    binder.source.policy_authors = authors;
     binder.levels.current.into = into;
     binder.statement.effects.locks_rows = locks_rows;
     binder.levels.ctes = ctes;

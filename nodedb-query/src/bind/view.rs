@@ -142,9 +142,14 @@ pub(super) fn in_view<'a, T>(
         .view
         .get_or_insert_with(|| view.name.clone());
     let around = binder.source.view.replace(view.clone());
+    let authors = binder.source.policy_authors.len();
+    if authors > 0 {
+        binder.source.policy_authors.push(view.access.owner);
+    }
     let bind = |binder: &mut Binder<'a>| binder.seeing(0, bind);
     let bound = style::existing(binder, |binder| binder.nested(bind));
     binder.source.view = around;
+    binder.source.policy_authors.truncate(authors);
     binder.statement.effects.lending_views -= lends;
     binder.statement.effects.hiding_views -= usize::from(hides);
     binder.source.policy_reads = policy_reads;

@@ -22,8 +22,9 @@ pub(in crate::bind) struct Source {
     /// The stack of tables whose row policies are being bound. A policy can query a table that has policies itself, so this
     /// is needed to detect infinite recursion.
     pub guarding: Vec<CollectionId>,
-    /// The owner of the table whose row policy is being bound. Masks apply to the policy as they do to that role.
-    pub policy_owner: Option<RoleId>,
+    /// The owner of the table whose row policy is being bound, and the owners of the views between that policy and the
+    /// current text. A mask applies there if it does to any of these roles. The list is empty outside of policies.
+    pub policy_authors: Vec<RoleId>,
     /// Whether the SQL being bound is a definition that the catalog stores, such as a view. If so, its literals must not
     /// depend on session settings such as the time zone.
     pub is_stored: bool,
@@ -44,7 +45,7 @@ impl Source {
             reads: Vec::new(),
             policy_reads: None,
             guarding: Vec::new(),
-            policy_owner: None,
+            policy_authors: Vec::new(),
             is_stored: false,
             is_existing: false,
             has_default_formats: false,
