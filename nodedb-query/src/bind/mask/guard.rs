@@ -97,12 +97,17 @@ fn in_view(column: &Hidden, view: &View) -> Failure {
         .masked(column.at, &format!("A condition of view \"{}\"", view.name))
 }
 
-/// Whether a tree has the mask of a write's target column of this name.
-fn has_mask(rel: &Rel, name: &str) -> bool {
-    let is_it = |e: &Expr| match e {
+/// Whether `e` is the mask of a write's target column of this name, or a subquery that has it.
+fn is_mask_of(e: &Expr, name: &str) -> bool {
+    match e {
         Expr::Subquery(own) => has_mask(&own.rel, name),
         other => column_name(other) == Some(name),
-    };
+    }
+}
+
+/// Whether a tree has the mask of a write's target column of this name.
+fn has_mask(rel: &Rel, name: &str) -> bool {
+    let is_it = |e: &Expr| is_mask_of(e, name);
     let rel = super::below(rel);
     rel.expressions().into_iter().any(|e| e.any(is_it))
         || rel.inputs().into_iter().any(|input| has_mask(input, name))
@@ -197,6 +202,7 @@ pub(in crate::bind) fn check_assignments(
     if !root.policies.masks.keys().any(|at| masked.hides(scan, *at)) {
         return Ok(());
     }
+    check_write_back(binder, root, assignments)?;
     let is_assigned = |at: &usize| assignments.iter().any(|(own, _)| own == at);
     let is_hidden = |name: &str| {
         root.target_column(name)
@@ -223,6 +229,44 @@ pub(in crate::bind) fn check_assignments(
         }
     }
     Ok(())
+}
+
+/// Fails with 42501 if a routine computes the new value of a hidden column from its mask. A trigger with
+/// `SET balance = balance + NEW.amount` would lose the balance, and neither its author nor the role would notice.
+fn check_write_back(
+    binder: &Binder<'_>,
+    table: &Collection,
+    assignments: &[(usize, Expr)],
+) -> Result<()> {
+    if binder.statement.variables.in_scope.is_none() {
+        return Ok(());
+    }
+    for (at, value) in assignments {
+        let name = &*table.columns[*at].name;
+        if value.any(|part| is_mask_of(part, name)) {
+            return Err(table.masked(
+                *at,
+                "A routine that computes the new value from the old one",
+            ));
+        }
+    }
+    Ok(())
+}
+
+/// Fails with 42501 if a view that its `INSTEAD OF` triggers write reads a hidden column. The triggers would take the masks
+/// in `OLD` and `NEW` for the values, and store them. `since` is [`Masked::count`] from before the view was bound.
+pub(in crate::bind) fn check_instead_of(
+    binder: &Binder<'_>,
+    view: &View,
+    since: usize,
+) -> Result<()> {
+    let permissions = &binder.statement.permissions;
+    let mut hidden = permissions.masked.0[since..].iter();
+    let read = hidden.find(|own| permissions.has_named(&[own.plain]));
+    read.map_or(Ok(()), |own| {
+        let action = format!("An INSTEAD OF trigger of view \"{}\"", view.name);
+        Err(own.table.masked(own.at, &action))
+    })
 }
 
 /// For each rule that can reject a row of a table, and for the mask of each hidden column, returns the positions of the

@@ -435,7 +435,9 @@ impl Binder<'_> {
         table.scan = None;
         let mut instead = None;
         if is_read {
+            let masks = self.statement.permissions.masked.count();
             let (input, shown) = view::bind(self, view, None)?;
+            mask::guard::check_instead_of(self, view, masks)?;
             let values = shown
                 .columns
                 .iter()
