@@ -196,6 +196,16 @@ def opening(site, user):
         site.same(site.sql(sql), [[f"{site.role}:ada"]], sql)
 
 
+def masks(site, user):
+    """A mask sees each reader's subject, and may call what the reader may not."""
+    site.sql("""CREATE TABLE phones (who text, phone text); INSERT INTO phones VALUES ('ada', '1'), ('bob', '2');
+        ALTER TABLE phones ALTER phone SET MASK (CASE WHEN who = auth.uid() AND pg_backend_pid() <> 0 THEN phone END);
+        GRANT ALL ON phones TO $role; GRANT RESTRICTED ACCESS ON phones""")
+    for reader, phone in (user, "1"), (site.user("bob"), "2"):
+        site.same(reader.http("SELECT phone FROM phones WHERE phone IS NOT NULL"), [[phone]], "a mask by subject")
+    site.same(user.http("UPDATE phones SET who = auth.uid() RETURNING phone"), DENIED, "the input of a mask")
+
+
 def restricted_tokens(site):
     probes = [
         "TABLE plain",
@@ -221,6 +231,6 @@ def restricted_tokens(site):
 def run(site, _):
     site.sql(SCHEMA)
     site.sql("CREATE CHANGE STREAM changes ON notes")
-    for step in [grammar, catalog, detours, without_sql, opening]:
+    for step in [grammar, catalog, detours, without_sql, opening, masks]:
         step(site, site.user("ada"))
     restricted_tokens(site)
