@@ -245,6 +245,20 @@ def dumped(site, _):
     check(done.returncode and "masked" in done.stderr, "the dump must fail", done.stderr)
 
 
+def granted_late(site, _):
+    """A function in a user's table makes a dump grant privileges before the rows, but not on a table with a mask."""
+    site.admin.execute("CREATE DATABASE early")
+    url, file = site.server.url("early", password=PASSWORD), f"{site.server.folder}/early.sql"
+    with psycopg.connect(url, autocommit=True) as admin:
+        admin.execute("""CREATE TABLE cards (n text); ALTER TABLE cards ALTER n SET MASK (''); GRANT SELECT ON cards TO ada;
+            CREATE FUNCTION f(int) RETURNS int IMMUTABLE LANGUAGE plpgsql AS 'BEGIN RETURN 1; END';
+            CREATE TABLE hers (n int CHECK (f(n) > 0)); ALTER TABLE hers OWNER TO ada""")
+    subprocess.run([site.ndb, "dump", file, "--url", url], capture_output=True, check=True, timeout=120)
+    with open(file) as dump:
+        text = dump.read()
+    check(text.index("SET MASK") < text.index("GRANT SELECT"), "a dump grants a table before it masks it", text)
+
+
 def replicated(site, _):
     replica = Replica(site.server, "mine", "p", USER, USER_PASSWORD, is_text=True)
     replica.pull()
@@ -296,7 +310,7 @@ def other_paths(sites):
             first, second = (undone(site, text)[0] for site in sites)
             check(first.code == code, f"expected {code}: {text}", first)
             equal(text, *(re.sub(r"[\d.]+ ms", "", str(vars(answer))) for answer in (first, second)))
-    for path in copied, dumped, replicated, live, commanded, restarted:
+    for path in copied, dumped, granted_late, replicated, live, commanded, restarted:
         equal(path.__name__, *(path(site, salt) for salt, site in enumerate(sites)))
 
 

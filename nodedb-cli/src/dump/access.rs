@@ -51,6 +51,10 @@ const GUARDED: &str = "SELECT quote_ident(n.nspname) || '.' || quote_ident(c.rel
 const MASKS: &str = "SELECT quote_ident(m.schema_name) || '.' || quote_ident(m.table_name), quote_ident(m.column_name), \
      m.expression FROM ndb_masks m JOIN pg_class c ON c.oid = m.relid \
      WHERE NOT m.is_derived AND NOT c.relispartition AND c.relpersistence <> 't' ORDER BY c.oid, 2";
+/// Tables with row-level security or masks.
+const PROTECTED: &str = "SELECT quote_ident(n.nspname) || '.' || quote_ident(c.relname) \
+     FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace \
+     WHERE c.relrowsecurity OR c.oid IN (SELECT relid FROM ndb_masks)";
 /// Tables whose writes are in the audit log.
 const AUDITED: &str = "SELECT quote_ident(n.nspname) || '.' || quote_ident(c.relname) \
      FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace \
@@ -167,6 +171,8 @@ fn for_target(query: &str, dump: &Dump) -> String {
 
 /// Writes the owners and privileges of schemas and tables once more, for the part of the dump before the rows. During a load,
 /// the routines of a table's constraints, generated columns and indexes run as its owner (S3).
+///
+/// Policies and masks follow the rows, so a table that has them gets no privileges yet (S1).
 pub async fn write_early(
     client: &Client,
     dump: &Dump,
@@ -175,7 +181,7 @@ pub async fn write_early(
 ) -> Result<()> {
     let relations = ask(client, &for_target(RELATIONS, dump)).await?;
     let is_table = |r: &&Row| matches!(r.text(0), "r" | "p") && has(r.text(1));
-    let tables: Vec<&Row> = relations.iter().filter(is_table).collect();
+    let mut tables: Vec<&Row> = relations.iter().filter(is_table).collect();
     if dump.no_owner || tables.iter().all(|table| table.text(2) == OWNER) {
         return Ok(());
     }
@@ -185,6 +191,8 @@ pub async fn write_early(
         return Ok(());
     }
     write_schemas(&schemas, out)?;
+    let protected = ask(client, PROTECTED).await?;
+    tables.retain(|table| protected.iter().all(|own| own.text(0) != table.text(1)));
     write_relations(&tables, out)
 }
 
