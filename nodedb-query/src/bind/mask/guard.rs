@@ -97,12 +97,17 @@ fn in_view(column: &Hidden, view: &View) -> Failure {
         .masked(column.at, &format!("A condition of view \"{}\"", view.name))
 }
 
-/// Whether a tree has the mask of a write's target column of this name.
-fn has_mask(rel: &Rel, name: &str) -> bool {
-    let is_it = |e: &Expr| match e {
+/// Whether `e` is the mask of a write's target column of this name, or a subquery that has it.
+fn is_mask_of(e: &Expr, name: &str) -> bool {
+    match e {
         Expr::Subquery(own) => has_mask(&own.rel, name),
         other => column_name(other) == Some(name),
-    };
+    }
+}
+
+/// Whether a tree has the mask of a write's target column of this name.
+fn has_mask(rel: &Rel, name: &str) -> bool {
+    let is_it = |e: &Expr| is_mask_of(e, name);
     let rel = super::below(rel);
     rel.expressions().into_iter().any(|e| e.any(is_it))
         || rel.inputs().into_iter().any(|input| has_mask(input, name))
@@ -186,7 +191,8 @@ pub(in crate::bind) fn check_text_search(binder: &Binder<'_>, scan: &Scan) -> Re
 }
 
 /// Fails with 42501 if an update assigns a column that a rule of the table combines with a hidden column which it does not
-/// assign. With `CHECK (bonus < salary)`, for example, a few updates of `bonus` would find the salary.
+/// assign. With `CHECK (bonus < salary)`, for example, a few updates of `bonus` would find the salary. A mask is such a
+/// rule too: under `CASE WHEN login = current_user THEN phone END`, an update of `login` would show the phone.
 pub(in crate::bind) fn check_assignments(
     binder: &Binder<'_>,
     scan: &Scan,
@@ -196,10 +202,15 @@ pub(in crate::bind) fn check_assignments(
     if !root.policies.masks.keys().any(|at| masked.hides(scan, *at)) {
         return Ok(());
     }
+    check_write_back(binder, root, assignments)?;
     let is_assigned = |at: &usize| assignments.iter().any(|(own, _)| own == at);
+    let is_hidden = |name: &str| {
+        root.target_column(name)
+            .is_some_and(|at| masked.hides(scan, at))
+    };
     let leaves = scan.partitions.iter().flat_map(|tree| &tree.leaves);
     for table in leaves.map(|leaf| &leaf.scan.collection).chain([root]) {
-        for read in fallible_rules(table, binder.context)? {
+        for read in revealing_rules(table, &is_hidden, binder.context)? {
             let read = Vec::from_iter(
                 read.iter()
                     .filter_map(|at| root.target_column(&table.columns[*at].name)),
@@ -211,7 +222,7 @@ pub(in crate::bind) fn check_assignments(
             {
                 let name = &root.columns[*assigned].name;
                 let action = format!(
-                    "A constraint or a stored expression combines it with \"{name}\", so updating that column alone"
+                    "A mask, a constraint or a stored expression combines it with \"{name}\", so updating that column alone"
                 );
                 return Err(root.masked(*hidden, &action));
             }
@@ -220,9 +231,49 @@ pub(in crate::bind) fn check_assignments(
     Ok(())
 }
 
-/// For each rule that can reject a row of a table, returns the positions of the columns that decide it.
-fn fallible_rules(
+/// Fails with 42501 if a routine computes the new value of a hidden column from its mask. A trigger with
+/// `SET balance = balance + NEW.amount` would lose the balance, and neither its author nor the role would notice.
+fn check_write_back(
+    binder: &Binder<'_>,
+    table: &Collection,
+    assignments: &[(usize, Expr)],
+) -> Result<()> {
+    if binder.statement.variables.in_scope.is_none() {
+        return Ok(());
+    }
+    for (at, value) in assignments {
+        let name = &*table.columns[*at].name;
+        if value.any(|part| is_mask_of(part, name)) {
+            return Err(table.masked(
+                *at,
+                "A routine that computes the new value from the old one",
+            ));
+        }
+    }
+    Ok(())
+}
+
+/// Fails with 42501 if a view that its `INSTEAD OF` triggers write reads a hidden column. The triggers would take the masks
+/// in `OLD` and `NEW` for the values, and store them. `since` is [`Masked::count`] from before the view was bound.
+pub(in crate::bind) fn check_instead_of(
+    binder: &Binder<'_>,
+    view: &View,
+    since: usize,
+) -> Result<()> {
+    let permissions = &binder.statement.permissions;
+    let mut hidden = permissions.masked.0[since..].iter();
+    let read = hidden.find(|own| permissions.has_named(&[own.plain]));
+    read.map_or(Ok(()), |own| {
+        let action = format!("An INSTEAD OF trigger of view \"{}\"", view.name);
+        Err(own.table.masked(own.at, &action))
+    })
+}
+
+/// For each rule that can reject a row of a table, and for the mask of each hidden column, returns the positions of the
+/// columns that decide it. `is_hidden` takes the name of a column.
+fn revealing_rules(
     table: &Arc<Collection>,
+    is_hidden: &dyn Fn(&str) -> bool,
     context: &BindContext<'_>,
 ) -> Result<Vec<BTreeSet<usize>>> {
     Binder::new(context, &[]).of_row(true, |binder| {
@@ -233,8 +284,17 @@ fn fallible_rules(
             rules.extend((table.columns[at].not_null || e.any(can_fail)).then(|| read.clone()));
             sources.insert(at, read);
         }
+        let mut reads = Vec::new();
         for (_, check) in define::checks_of(binder, table, &relation)? {
-            let read = define::read_by(&check, &scan).into_iter();
+            reads.push(define::read_by(&check, &scan));
+        }
+        for (at, _) in table.declared_masks() {
+            if is_hidden(&table.columns[at].name) {
+                reads.push(super::check_mask(table, at, context)?);
+            }
+        }
+        for read in reads {
+            let read = read.into_iter();
             rules.push(
                 read.flat_map(|at| sources.get(&at).cloned().unwrap_or_else(|| [at].into()))
                     .collect(),
