@@ -4,6 +4,7 @@
 //! statement that needs a database for itself takes [`locks::sessions_of`], which keeps new clients out, and waits for the
 //! others to leave.
 
+mod events;
 mod template;
 
 use std::sync::Arc;
@@ -299,7 +300,6 @@ pub(super) async fn redefine<T>(
 async fn vacate(
     ddl: &DdlContext,
     database: &Database,
-    title: &str,
     is_forced: bool,
     stop: &mut Stop,
 ) -> Result<()> {
@@ -328,7 +328,7 @@ async fn vacate(
     while let count @ 1.. = others().count() {
         if runtime.now_ns() >= end {
             let message = format!(
-                "{title} \"{}\" is being accessed by other users",
+                "database \"{}\" is being accessed by other users",
                 database.name
             );
             return Err(
@@ -415,10 +415,10 @@ async fn create(
     let mut catalog = published.load();
     // Without rows, one snapshot of the catalog is a consistent copy.
     if catalog.all_collections().next().is_some() || catalog.all_sequences().next().is_some() {
-        vacate(ddl, &source, "source database", false, stop).await?;
+        ddl.take(locks::schema_changes_in(source.id), stop).await?;
         catalog = published.load();
     }
-    Box::pin(template::copy(ddl, &catalog, stop)).await?;
+    Box::pin(template::copy(ddl, &catalog, new.access.owner, stop)).await?;
     // `public` belongs to the owner of the database, as in PostgreSQL.
     if let Some(public) = ddl
         .catalog()
@@ -458,7 +458,7 @@ async fn rename(ddl: &DdlContext, name: &str, to: &str, stop: &mut Stop) -> Resu
         return Err(Failure::unsupported("renaming the current database"));
     }
     take_name(ddl, to, stop).await?;
-    vacate(ddl, &database, "database", false, stop).await?;
+    vacate(ddl, &database, false, stop).await?;
     ddl.delete(system::NAMES, name_key(name)).await?;
     database.name = to.into();
     write(ddl, database).await
@@ -480,7 +480,7 @@ async fn drop(ddl: &DdlContext, name: &str, is_forced: bool, stop: &mut Stop) ->
         )
         .without_retry());
     }
-    vacate(ddl, &database, "database", is_forced, stop).await?;
+    vacate(ddl, &database, is_forced, stop).await?;
     end_background_work(ddl, stop).await?;
     // Its owner drops what others own in it. No expression runs.
     let owner = &ddl.with_info(|info| info.role = RoleId::OWNER);

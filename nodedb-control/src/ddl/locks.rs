@@ -31,6 +31,7 @@ const ROUTINE_NAMES: u32 = DEFINITIONS | 3 << 28;
 const ROLES: u32 = 2 << 30;
 const EXISTING_ROLES: u32 = ROLES | 1 << 28;
 const DATABASES: u32 = ROLES | 2 << 28;
+const DATABASE_SCHEMAS: u32 = DATABASES | 1 << 27;
 const DATABASE_SESSIONS: u32 = ROLES | 3 << 28;
 const DATABASE_CONTENTS: u32 = DATABASE_SESSIONS | 1 << 27;
 const ID_MASK: u32 = (1 << 28) - 1;
@@ -85,6 +86,12 @@ pub(super) fn contents_of(id: DatabaseId) -> CollectionId {
     CollectionId(DATABASE_CONTENTS | id.0 & ID_MASK)
 }
 
+/// Returns the id of the lock that keeps the schema of a database as it is. Every schema change in the database takes it in
+/// shared mode, and `CREATE DATABASE` takes that of its template exclusively.
+pub(super) fn schema_changes_in(id: DatabaseId) -> CollectionId {
+    CollectionId(DATABASE_SCHEMAS | id.0 & ID_MASK)
+}
+
 /// Fails with 3D000 if the worker's database is gone, or if `DROP DATABASE` has begun to empty it.
 pub fn check_not_dropped(worker: &Worker) -> Result<()> {
     let (node, id) = (&worker.node, worker.database());
@@ -105,7 +112,7 @@ fn dropped_database() -> Failure {
 }
 
 impl DdlContext {
-    /// Keeps the session's database from being dropped until the transaction ends. Fails with 3D000 if it is gone.
+    /// Keeps the session's database from being dropped or copied until the transaction ends. Fails with 3D000 if it is gone.
     pub(super) async fn keep_database(&self, stop: &mut Stop) -> Result<()> {
         let session = self.worker().node.sessions.activity(self.context.session);
         // `CREATE DATABASE` and `DROP DATABASE` run in a database that is not their session's.
@@ -113,6 +120,7 @@ impl DdlContext {
             return Ok(());
         }
         self.share(contents_of(self.database()), stop).await?;
+        self.share(schema_changes_in(self.database()), stop).await?;
         check_exists(self.worker())
     }
 

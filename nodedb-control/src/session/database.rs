@@ -291,6 +291,13 @@ impl Session {
         let task = |ddl, mut stop| async move {
             statement::run(&ddl, SchemaStatement::Database(of), &mut stop).await
         };
-        self.schema_change(context, tag, task).await
+        let worker = context.worker.clone();
+        let done = self.schema_change(context, tag, task).await?;
+        // The status in memory must show which of the copied consumers are paused.
+        let copied = crate::catalog::consumer::all(&worker.catalog.load());
+        for consumer in copied {
+            crate::persist::consumer::load(&worker, consumer.id).await?;
+        }
+        Ok(done)
     }
 }

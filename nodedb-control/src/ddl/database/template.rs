@@ -1,7 +1,7 @@
 //! Copies a template into a database that is being created.
 //!
 //! Schemas and the objects of `sys.objects` keep their ids, so stored values of enums and composite types stay valid.
-//! Tables, indexes and sequences get new ones. Rows are copied as they are, so no expression of a user runs (S2).
+//! Tables, indexes, sequences, streams and consumers get new ones. Rows are copied as they are, so no expression of a user runs (S2).
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -14,11 +14,12 @@ use nodedb_types::name::PUBLIC;
 use nodedb_types::role::DefaultGrant;
 use nodedb_types::schema::Namespace;
 use nodedb_types::{
-    Collection, CollectionId, Failure, Index, IndexId, RelationName, Result, Value, row,
+    Collection, CollectionId, Failure, Index, IndexId, RelationName, Result, RoleId, Value, row,
 };
 
+use super::events::Events;
 use crate::catalog::pending::Change;
-use crate::catalog::{Snapshot, consumer, system};
+use crate::catalog::{Snapshot, system};
 use crate::ddl::change::{self, DdlContext};
 use crate::ddl::index::{entries, placeholder};
 use crate::ddl::stop::Stop;
@@ -26,33 +27,24 @@ use crate::ddl::table::{history, rewrite};
 use crate::ddl::{namespace, object, role, sequence};
 use crate::persist::store;
 
-fn check_copyable(template: &Snapshot) -> Result<()> {
+/// Copies the definitions and rows of a database. The caller must keep the template's schema from changing. `owner` owns
+/// the new database.
+pub(super) async fn copy(
+    ddl: &DdlContext,
+    template: &Snapshot,
+    owner: RoleId,
+    stop: &mut Stop,
+) -> Result<()> {
     if template.all_subscribed().next().is_some() {
         return Err(Failure::unsupported(
             "copying a database with subscriptions",
         ));
     }
-    let has_topic = template.all_collections().any(|table| table.is_topic());
-    let has_model = template.all_models().next().is_some();
-    if has_topic
-        || has_model
-        || template.all_streams().next().is_some()
-        || !consumer::all(template).is_empty()
-    {
-        let what = "copying a database with streams, topics, schedules, models, async triggers or incremental views";
-        return Err(Failure::unsupported(what).with_hint("Use ndb dump."));
-    }
-    Ok(())
-}
-
-pub(super) async fn copy(ddl: &DdlContext, template: &Snapshot, stop: &mut Stop) -> Result<()> {
-    check_copyable(template)?;
+    // One snapshot for all tables and consumers, because the template's clients and jobs go on writing.
+    let (statement, _snapshot) = ddl.reader().snapshot();
+    let events = Events::new(ddl, template, &statement, stop).await?;
     let mut names = Vec::new();
-    match template.public() {
-        Some(public) if *public == Namespace::public() => {}
-        Some(public) => put_schema(ddl, public).await?,
-        None => namespace::delete(ddl, PUBLIC, stop).await?,
-    }
+    copy_public(ddl, template, stop).await?;
     for schema in template.all_namespaces() {
         let name = RelationName::new(&schema.name, "");
         if !name.is_temporary() {
@@ -62,7 +54,7 @@ pub(super) async fn copy(ddl: &DdlContext, template: &Snapshot, stop: &mut Stop)
     }
     for object in template
         .all_objects()
-        .filter(|object| !object.header().name.is_temporary())
+        .filter(|object| !object.header().name.is_temporary() && !events.has(object))
     {
         names.extend(
             object
@@ -78,10 +70,9 @@ pub(super) async fn copy(ddl: &DdlContext, template: &Snapshot, stop: &mut Stop)
         .filter(|table| !table.name.is_temporary())
         .collect();
     let mut copies = BTreeMap::new();
-    // One snapshot for all tables: the template has no clients, but retention goes on deleting its rows.
-    let (statement, _snapshot) = ddl.reader().snapshot();
     for table in &tables {
         let mut new = Collection::clone(table);
+        events.renumber(&mut new);
         new.properties.first_id = Some(table.first_id());
         if let Some(versioning) = &mut new.properties.versioning {
             versioning.history = object::new_id(ddl, stop).await?;
@@ -131,6 +122,20 @@ pub(super) async fn copy(ddl: &DdlContext, template: &Snapshot, stop: &mut Stop)
             .map(|sequence| sequence.definition.name.clone()),
     );
     sequence::copy(ddl, sequences.collect(), id_of, stop).await?;
+    Box::pin(events.copy(id_of, owner, stop)).await?;
+    put_names(ddl, &names).await?;
+    copy_default_privileges(ddl, template, stop).await
+}
+
+async fn copy_public(ddl: &DdlContext, template: &Snapshot, stop: &mut Stop) -> Result<()> {
+    match template.public() {
+        Some(public) if *public == Namespace::public() => Ok(()),
+        Some(public) => put_schema(ddl, public).await,
+        None => namespace::delete(ddl, PUBLIC, stop).await,
+    }
+}
+
+async fn put_names(ddl: &DdlContext, names: &[RelationName]) -> Result<()> {
     for names in names.chunks(crate::persist::parts::ROWS_AT_A_TIME) {
         let row = |name: &RelationName| {
             store::row_write(
@@ -141,7 +146,7 @@ pub(super) async fn copy(ddl: &DdlContext, template: &Snapshot, stop: &mut Stop)
         ddl.write(system::NAMES, names.iter().map(row).collect::<Result<_>>()?)
             .await?;
     }
-    copy_default_privileges(ddl, template, stop).await
+    Ok(())
 }
 
 async fn put_schema(ddl: &DdlContext, schema: Arc<Namespace>) -> Result<()> {
