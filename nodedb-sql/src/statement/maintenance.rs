@@ -122,7 +122,7 @@ pub(super) fn show(parser: &mut Parser) -> ParseResult<Statement> {
     parser.need("show")?;
     Ok(Statement::from(if parser.eat("jobs") {
         Maintenance::ShowJobs
-    } else if parser.eat("collections") {
+    } else if parser.eat("collections") || parser.eat("tables") {
         Maintenance::ShowCollections
     } else {
         parser.eat("change");

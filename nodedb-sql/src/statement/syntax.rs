@@ -235,6 +235,7 @@ pub const STATEMENTS: &[Syntax] = &[
     row("show tokens", access_token::show, "SHOW", Inspection, "Lists access tokens."),
     row("show jobs", maintenance::show, "SHOW", Inspection, "Lists index builds and their progress."),
     row("show collections", maintenance::show, "SHOW", Inspection, "Lists tables with their engines."),
+    row("show tables", maintenance::show, "SHOW", Inspection, "The same as `SHOW COLLECTIONS`."),
     row("show streams", maintenance::show, "SHOW", Inspection, "Lists change streams."),
     row("show change streams", maintenance::show, "SHOW", Inspection, "The same as `SHOW STREAMS`."),
     row("show", setting::show, "SHOW", Session, "Shows one setting, or all."),

@@ -82,6 +82,9 @@ pub async fn preview(
         if prediction.failing > 0 {
             lines.push(format!("        Fails for: {}", prediction.failing));
         }
+        if let lost @ 1.. = of.lost_values(operation).await? {
+            lines.push(format!("        Values lost: {lost}"));
+        }
     }
     Ok(lines)
 }
@@ -169,6 +172,17 @@ impl Subject<'_> {
             | Operation::Temporal(_)
             | Operation::OfType(_)
             | Operation::RowSecurity(_) => Ok(Prediction::of(Effect::Untouched)),
+        }
+    }
+
+    /// The values other than NULL in a column that the operation drops.
+    async fn lost_values(&self, operation: &Operation) -> Result<u64> {
+        let Operation::DropColumn { name, .. } = operation else {
+            return Ok(0);
+        };
+        match self.collection.column(&name::fold(name)?) {
+            Some(at) => Ok(self.total.saturating_sub(self.nulls(&[at]).await?)),
+            None => Ok(0),
         }
     }
 
