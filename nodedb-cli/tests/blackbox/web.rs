@@ -174,15 +174,15 @@ async fn an_upload_is_previewed_and_imported_whole_or_not_at_all() {
         request(&server, &what, &format!("{FILE}{ada}"), text.as_bytes()).await
     };
     // Only the last row shows that the sizes are no integers.
-    let rows = String::from_iter((1..=5000).map(|n| format!("{n},01067,2026-01-02,{n}\n")));
+    let rows = String::from_iter((1..=5000).map(|n| format!("{n},01067,31.01.2026,{n}\n")));
     let preview = upload(
-        "My%20Towns.csv",
-        &format!("id,zip,day,size\n{rows}0,,,1.5\n"),
+        "My%20Towns.csv&null=N/A&date_format=DD.MM.YYYY",
+        &format!("ID,Zip,day,size\n{rows}0,,N/A,1.5\n"),
     )
     .await
     .json();
     let types = Vec::from_iter((0..4).map(|at| &preview["columns"][at]["type"]));
-    assert_eq!(types, ["bigint", "text", "date", "double precision"]);
+    assert_eq!(types, ["bigint", "text", "date", "numeric"]);
     assert_eq!(
         (&preview["table"], &preview["row_count"]),
         (&json!("my_towns"), &json!(5001))

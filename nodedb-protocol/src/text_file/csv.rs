@@ -133,7 +133,9 @@ impl<R: BufRead> Records<R> {
         let ends = |byte: &u8| [self.delimiter, b'\r', b'\n'].contains(byte);
         let length = rest.iter().position(ends).unwrap_or(rest.len());
         self.at += length;
-        (length > 0).then(|| rest[..length].to_vec())
+        // The width is 0 while the header is read.
+        let is_marker = self.width > 0 && self.lines.notation.is_null(&rest[..length]);
+        (length > 0 && !is_marker).then(|| rest[..length].to_vec())
     }
 
     /// A field from its first quote on. `room`: bytes that it may have.

@@ -20,6 +20,9 @@ const EXACT_INTEGER_MAX: u64 = 1 << 53;
 /// Significant digits that every double in its normal range keeps.
 const EXACT_DIGITS_MAX: usize = 15;
 
+/// Digits after the decimal point that an amount of money may have.
+const AMOUNT_SCALE_MAX: usize = 4;
+
 /// The syntactic form of a value in a text file: a CSV field, or a kind of JSON value.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Written {
@@ -73,16 +76,27 @@ pub(super) struct Guess {
     written: Option<Written>,
     /// For each type of [`TRIED`], whether some value is not of it.
     is_excluded: [bool; TRIED.len()],
+    /// Whether some value is not written like an amount of money.
+    has_other_than_amounts: bool,
 }
 
 impl Guess {
     pub(super) fn see(&mut self, written: Written, text: &str) {
         let is_alike = self.written.is_none_or(|known| known == written);
         self.written = Some(if is_alike { written } else { Written::Nested });
+        self.has_other_than_amounts = self.has_other_than_amounts || !is_amount(text);
         for (data_type, is_excluded) in TRIED.iter().zip(&mut self.is_excluded) {
             *is_excluded = *is_excluded
                 || !written.suits(text, data_type)
                 || text::parse(text, data_type).is_err();
+        }
+    }
+
+    /// The type for a column of a new table. Amounts are `numeric` there, so that their sums are exact.
+    pub(super) fn stored_type(&self) -> DataType {
+        match self.data_type() {
+            DataType::Float8 if !self.has_other_than_amounts => DataType::Numeric(None),
+            other => other,
         }
     }
 
@@ -104,6 +118,11 @@ fn are_digits(text: &str) -> bool {
 fn is_integer(text: &str) -> bool {
     let digits = text.strip_prefix('-').unwrap_or(text);
     are_digits(digits) && (digits == "0" || !digits.starts_with('0'))
+}
+
+fn is_amount(text: &str) -> bool {
+    let (whole, fraction) = text.split_once('.').unwrap_or((text, "0"));
+    is_integer(whole) && are_digits(fraction) && fraction.len() <= AMOUNT_SCALE_MAX
 }
 
 /// Whether the nearest double is shown with the same digits.
@@ -139,7 +158,7 @@ fn after_number(text: &str, digits: usize, bound: u32) -> Option<&str> {
 }
 
 /// The text behind a date whose year comes first.
-fn after_date(text: &str) -> Option<&str> {
+pub(super) fn after_date(text: &str) -> Option<&str> {
     let month = after_number(text, 4, 10_000)?.strip_prefix(['-', '/'])?;
     let day = after_number(month, 2, 13)?.strip_prefix(['-', '/'])?;
     after_number(day, 2, 32)

@@ -1,4 +1,4 @@
-//! Reads CSV, TSV and NDJSON, for uploads, `ndb import` and files in queries.
+//! Reads CSV, TSV, NDJSON and JSON arrays, for uploads, `ndb import` and files in queries.
 //!
 //! Text is UTF-8, with or without a byte order mark. Lines are read as bytes, so an error can name the row with invalid
 //! UTF-8. Their length is limited, so an unterminated quote cannot fill the memory. Malformed text fails with 22P04. All of
@@ -7,16 +7,21 @@
 pub mod csv;
 pub mod exact;
 mod infer;
+pub mod names;
 pub mod ndjson;
+mod notation;
+mod objects;
 pub mod sample;
 pub mod shape;
 
-use std::io::{BufRead, Read};
+use std::io::{BufRead, Cursor, Read};
 
+use flate2::read::MultiGzDecoder;
 use nodedb_types::limits::{COLUMNS_MAX, MESSAGE_BYTES_MAX};
 use nodedb_types::{Failure, Result, SqlState};
 
 pub use infer::Written;
+pub use notation::Notation;
 
 /// Fields of a record, members of an object, and columns of a file. They are matched by name, which takes quadratic time.
 const FIELDS_MAX: usize = 4 * COLUMNS_MAX;
@@ -44,6 +49,32 @@ fn unreadable(error: std::io::Error) -> Failure {
         .unwrap_or_else(|error| malformed(error.to_string()))
 }
 
+/// Decompresses a file if it begins as gzip or zstd do. With `window_log_max`, zstd may take at most 2 to the power of that
+/// for its window, in bytes.
+pub fn decompressed(
+    mut file: impl Read + Send + 'static,
+    window_log_max: Option<u32>,
+) -> Result<Box<dyn Read + Send>> {
+    let mut first = Vec::new();
+    (&mut file)
+        .take(4)
+        .read_to_end(&mut first)
+        .map_err(unreadable)?;
+    let whole = Cursor::new(first.clone()).chain(file);
+    Ok(match first[..] {
+        [0x1f, 0x8b, ..] => Box::new(MultiGzDecoder::new(whole)),
+        // The second is a skippable frame, with which parallel compressors begin.
+        [0x28, 0xb5, 0x2f, 0xfd] | [0x50..=0x5f, 0x2a, 0x4d, 0x18] => {
+            let mut decoder = zstd::stream::read::Decoder::new(whole).map_err(unreadable)?;
+            if let Some(most) = window_log_max {
+                decoder.window_log_max(most).map_err(unreadable)?;
+            }
+            Box::new(decoder)
+        }
+        _ => Box::new(whole),
+    })
+}
+
 /// A reader of the lines of a text file.
 pub struct Lines<R> {
     source: R,
@@ -52,6 +83,9 @@ pub struct Lines<R> {
     /// The size limit in bytes for one record of the file: a line, or a CSV row that spans lines. A longer record is an
     /// error. The default is the maximum size of a message.
     pub record_bytes_max: usize,
+    /// How the file writes NULL and dates.
+    pub notation: Notation,
+    place: objects::Place,
 }
 
 impl<R: BufRead> Lines<R> {
@@ -70,6 +104,8 @@ impl<R: BufRead> Lines<R> {
             source,
             number: 0,
             record_bytes_max: MESSAGE_BYTES_MAX,
+            notation: Notation::default(),
+            place: objects::Place::Start,
         })
     }
 

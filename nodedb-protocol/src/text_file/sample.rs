@@ -6,7 +6,7 @@ use nodedb_types::{DataType, Failure, Result};
 
 use super::csv::Records;
 use super::infer::{Guess, Written};
-use super::{FIELDS_MAX, Lines, TextFormat, malformed, ndjson, too_many_columns, utf8};
+use super::{FIELDS_MAX, Lines, Notation, TextFormat, malformed, ndjson, too_many_columns, utf8};
 
 /// The number of rows that are sampled to infer the column types, over all files together.
 pub const SAMPLE_ROWS: usize = 20_000;
@@ -43,19 +43,13 @@ impl Reader {
     }
 }
 
-/// Reads the next NDJSON object, and returns each member's name and raw value. Returns `None` at the end of the file.
+/// Reads the next JSON object, and returns each member's name and raw value. Returns `None` at the end of the file.
 pub fn next_object<'l>(
     lines: &mut Source,
     line: &'l mut Vec<u8>,
 ) -> Result<Option<Vec<(String, &'l str)>>> {
-    loop {
-        line.clear();
-        if !lines.add_to(line)? {
-            return Ok(None);
-        }
-        if !line.trim_ascii().is_empty() {
-            break;
-        }
+    if !lines.next_json(line)? {
+        return Ok(None);
     }
     let members = utf8(line).and_then(|text| ndjson::members(text.trim()));
     members.map(Some)
@@ -87,6 +81,7 @@ impl Sample {
 
     /// Reads up to `most` rows of a CSV, TSV or NDJSON file, and uses them to refine the inferred column names and types.
     pub fn add_rows(&mut self, lines: Source, format: TextFormat, most: usize) -> Result<()> {
+        let notation = lines.notation.clone();
         let mut reader = Reader::new(lines, format)?;
         let mut places = Vec::new();
         if let Reader::Fields(_, names) = &reader {
@@ -96,7 +91,7 @@ impl Sample {
             }
         }
         for number in 1..=most {
-            let seen = self.see_row(&mut reader, &places);
+            let seen = self.see_row(&mut reader, &places, &notation);
             if !seen.map_err(|failure| in_row(number, &failure))? {
                 break;
             }
@@ -106,7 +101,12 @@ impl Sample {
     }
 
     /// False at the end. `places`: the columns of a record's fields.
-    fn see_row(&mut self, reader: &mut Reader, places: &[usize]) -> Result<bool> {
+    fn see_row(
+        &mut self,
+        reader: &mut Reader,
+        places: &[usize],
+        notation: &Notation,
+    ) -> Result<bool> {
         match reader {
             Reader::Fields(records, _) => {
                 let Some(record) = records.next_record()? else {
@@ -114,7 +114,10 @@ impl Sample {
                 };
                 for (place, field) in places.iter().zip(&record) {
                     if let Some(field) = field {
-                        self.guesses[*place].see(Written::Field, &String::from_utf8_lossy(field));
+                        self.guesses[*place].see(
+                            Written::Field,
+                            &notation.in_iso(&String::from_utf8_lossy(field)),
+                        );
                     }
                 }
             }
@@ -127,7 +130,7 @@ impl Sample {
                     let place = place.map_or_else(|| self.add_column(&name), Ok)?;
                     if value != "null" {
                         let (written, text) = Written::of_json(value);
-                        self.guesses[place].see(written, text);
+                        self.guesses[place].see(written, &notation.in_iso(text));
                     }
                 }
             }
@@ -151,6 +154,12 @@ impl Sample {
     /// Returns the number of rows read so far from the input files to infer their column types.
     pub fn rows(&self) -> usize {
         self.rows
+    }
+
+    /// Returns the columns with their types in a new table. Unlike in [`Sample::columns`], amounts of money are `numeric`.
+    pub fn stored_columns(self) -> Vec<(String, DataType)> {
+        let types = self.guesses.iter().map(Guess::stored_type);
+        self.names.into_iter().zip(types).collect()
     }
 
     pub fn columns(self) -> Vec<(String, DataType)> {

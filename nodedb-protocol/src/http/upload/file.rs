@@ -3,11 +3,9 @@
 //! Reading blocks, so each pass over a file has a thread of low priority. It stops when its result is no longer wanted.
 
 use std::io::{self, BufRead, BufReader, Read};
-use std::os::unix::fs::FileExt;
 use std::sync::Arc;
 
 use axum::body::Bytes;
-use flate2::read::MultiGzDecoder;
 use nodedb_bridge::schedule;
 use nodedb_control::node::Node;
 use nodedb_executor::{TemporaryFile, TemporaryFiles};
@@ -18,7 +16,7 @@ use tokio::sync::mpsc;
 
 use crate::text_file::sample::{Reader, Sample, Source, in_row, next_object, position};
 use crate::text_file::shape::Shape;
-use crate::text_file::{Lines, TextFormat, malformed, ndjson, utf8};
+use crate::text_file::{Lines, Notation, TextFormat, decompressed, malformed, names, ndjson, utf8};
 
 /// Longest row of a text file, bytes.
 const RECORD_BYTES_MAX: usize = 8 << 20;
@@ -77,6 +75,7 @@ pub(super) struct File {
     /// The budget that it is part of.
     all: TemporaryFiles,
     pub format: Format,
+    pub notation: Notation,
     pub bytes: u64,
     /// Reads Parquet.
     tables: Option<Arc<dyn Files>>,
@@ -84,6 +83,8 @@ pub(super) struct File {
 
 pub(super) struct Preview {
     pub columns: Vec<(String, DataType)>,
+    /// The names of these columns in a new table.
+    pub names: Vec<String>,
     pub row_count: u64,
     pub rows: Vec<Vec<Option<String>>>,
 }
@@ -193,6 +194,7 @@ impl File {
             stored: files.create_with_ending(ending)?,
             all: files.clone(),
             format,
+            notation: Notation::default(),
             bytes: 0,
             tables: node.files.get().cloned(),
         })
@@ -266,7 +268,7 @@ impl File {
                 let mut sample = Sample::default();
                 sample.add_rows(self.lines(is_abandoned)?, format, usize::MAX)?;
                 let rows = sample.rows() as u64;
-                (sample.columns(), rows)
+                (sample.stored_columns(), rows)
             }
             Format::Parquet => {
                 let table = self.table()?;
@@ -300,6 +302,7 @@ impl File {
             Ok(rows.len() < PREVIEW_ROWS && bytes < PREVIEW_BYTES)
         })?;
         Ok(Preview {
+            names: names::of_columns(names.iter().map(String::as_str)),
             columns,
             row_count,
             rows,
@@ -309,17 +312,7 @@ impl File {
     /// Compression is recognized by the first bytes.
     fn lines(&self, is_abandoned: &IsAbandoned) -> Result<Source> {
         let file = std::fs::File::open(self.stored.path()).map_err(of_io)?;
-        let mut first = [0; 4];
-        file.read_at(&mut first, 0).map_err(of_io)?;
-        let contents: Box<dyn Read + Send> = match first {
-            [0x1f, 0x8b, ..] => Box::new(MultiGzDecoder::new(file)),
-            [0x28, 0xb5, 0x2f, 0xfd] => {
-                let mut decoder = zstd::stream::read::Decoder::new(file).map_err(of_io)?;
-                decoder.window_log_max(WINDOW_LOG_MAX).map_err(of_io)?;
-                Box::new(decoder)
-            }
-            _ => Box::new(file),
-        };
+        let contents = decompressed(file, Some(WINDOW_LOG_MAX))?;
         let contents: Box<dyn BufRead + Send> = Box::new(BufReader::new(Guarded {
             contents,
             bytes_left: CONTENTS_BYTES_MAX,
@@ -327,6 +320,7 @@ impl File {
         }));
         let mut lines = Lines::new(contents)?;
         lines.record_bytes_max = RECORD_BYTES_MAX;
+        lines.notation = self.notation.clone();
         Ok(lines)
     }
 
@@ -363,7 +357,7 @@ impl File {
         };
         let mut reader = Reader::new(self.lines(is_abandoned)?, format)?;
         for number in 1.. {
-            if !visit_row(&mut reader, names, wanted, visit)
+            if !visit_row(&mut reader, &self.notation, names, wanted, visit)
                 .map_err(|failure| in_row(number, &failure))?
             {
                 break;
@@ -408,6 +402,7 @@ impl File {
 /// False at the end.
 fn visit_row(
     reader: &mut Reader,
+    notation: &Notation,
     names: &[String],
     wanted: &Wanted,
     visit: Visit<'_>,
@@ -417,10 +412,13 @@ fn visit_row(
             let Some(record) = records.next_record()? else {
                 return Ok(false);
             };
-            let cells = columns
-                .iter()
-                .map(|own| record[own.source].as_deref().map(utf8).transpose());
-            visit(&cells.collect::<Result<Vec<_>>>()?, &[])
+            let cell = |own: &Target| {
+                let text = record[own.source].as_deref().map(utf8).transpose()?;
+                text.map(|text| notation.input(text.into(), &own.data_type))
+                    .transpose()
+            };
+            let cells = columns.iter().map(cell).collect::<Result<Vec<_>>>()?;
+            visit(&Vec::from_iter(cells.iter().map(Option::as_deref)), &[])
         }
         (Reader::Objects(lines, line), Wanted::Columns(columns)) => {
             let Some(members) = next_object(lines, line)? else {
@@ -431,9 +429,11 @@ fn visit_row(
                 let at = position(names, &name, at).ok_or_else(broken_off)?;
                 ndjson::place(&mut found[at], &name, value)?;
             }
-            let cells = columns
-                .iter()
-                .map(|own| ndjson::text_of(found[own.source].unwrap_or("null"), &own.data_type));
+            let cells = columns.iter().map(|own| {
+                let text = ndjson::text_of(found[own.source].unwrap_or("null"), &own.data_type)?;
+                text.map(|text| notation.input(text, &own.data_type))
+                    .transpose()
+            });
             let cells = cells.collect::<Result<Vec<_>>>()?;
             let is_omitted =
                 |at: &usize| columns[*at].has_default && found[columns[*at].source].is_none();

@@ -22,13 +22,13 @@ use super::file::{Format, Piece, Target, Wanted, broken_off};
 use super::{Upload, invalid};
 use crate::http::cancel::Named;
 use crate::text_file::TextFormat;
+use crate::text_file::names::matching;
 use crate::text_file::shape::Shape;
 
 /// Longest name of a type, bytes.
 const TYPE_BYTES_MAX: usize = 256;
 
-/// The body of an HTTP request to import an uploaded file into a table. Its table and column names are used exactly as
-/// written.
+/// The body of an HTTP request to import an uploaded file into a table. Its names are not quoted.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(super) struct Import {
@@ -93,6 +93,11 @@ impl Import {
                 .get(source)
                 .ok_or_else(|| invalid(format!("the file has no column at position {source}")))?;
             let data_type = Sql::data_type(data_type);
+            let name = if self.create {
+                &upload.preview.names[source]
+            } else {
+                name
+            };
             Ok(Chosen {
                 source,
                 name,
@@ -149,7 +154,7 @@ impl Import {
         let parts = self.schema.iter().chain([&self.table]);
         let parts = parts.map(|part| name(part).map(|_| Ident::with_quote('"', part)));
         let written = ObjectName::from(parts.collect::<Result<Vec<_>>>()?);
-        let chosen = self.chosen(upload)?;
+        let mut chosen = self.chosen(upload)?;
         let relation = match self.create {
             true => {
                 let relation = session.catalog().new_relation(&written)?;
@@ -163,6 +168,19 @@ impl Import {
         let are_documents = table.engine == Engine::Document
             && upload.file.format == Format::Text(TextFormat::Ndjson)
             && self.columns.is_none();
+        if are_documents && !upload.file.notation.is_default() {
+            return Err(Failure::unsupported("a date format for documents"));
+        }
+        let known = Vec::from_iter(table.shown().map(|(_, own)| own.name.as_str()));
+        for own in chosen.iter_mut().filter(|_| !are_documents) {
+            match matching(own.name, &known) {
+                Some(at) => own.name = known[at],
+                None if table.target_column(own.name).is_some() => {}
+                None => break,
+            }
+            // A name that is not exact is compared with each of the table's.
+            tokio::task::yield_now().await;
+        }
         // COPY reports a column that the table lacks.
         let of_table = |own: &Chosen<'_>| {
             let found = table.target_column(own.name).map(|at| &table.columns[at]);

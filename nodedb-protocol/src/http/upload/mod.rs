@@ -35,6 +35,7 @@ use super::influx::parameters;
 use super::routes::Segment;
 use super::{Server, failed, hex, problem, received, trace};
 use crate::login::Admitted;
+use crate::text_file::{Notation, TextFormat, names};
 use file::{File, Format, Preview};
 
 /// How long an upload is kept, and how long it may take to arrive.
@@ -137,22 +138,16 @@ fn table_name(file: &str) -> String {
         .rsplit(['/', '\\'])
         .next()
         .and_then(|name| name.split('.').next());
-    let stem = stem.unwrap_or_default().to_lowercase();
-    let words = stem
-        .split(|c: char| !c.is_alphanumeric())
-        .filter(|word| !word.is_empty());
-    let name = match words.collect::<Vec<_>>().join("_") {
+    match names::normalized(stem.unwrap_or_default(), "t_") {
         name if name.is_empty() => "imported".to_owned(),
-        name if name.starts_with(char::is_numeric) => format!("t_{name}"),
         name => name,
-    };
-    name[..name.floor_char_boundary(63)].to_owned()
+    }
 }
 
 impl Upload {
     fn json(&self) -> Json {
-        let columns = self.preview.columns.iter();
-        let columns = columns.map(|(name, of)| json!({"name": name, "type": of.name()}));
+        let columns = self.preview.columns.iter().zip(&self.preview.names);
+        let columns = columns.map(|((_, of), name)| json!({"name": name, "type": of.name()}));
         json!({
             "id": self.id,
             "name": self.name,
@@ -168,9 +163,10 @@ impl Upload {
     }
 }
 
-/// The file's name and format.
-fn described(address: &str) -> Result<(String, Format)> {
+/// The file's name, format and notation.
+fn described(address: &str) -> Result<(String, Format, Notation)> {
     let (mut name, mut format) = (String::new(), None);
+    let (mut nulls, mut dates) = (Vec::new(), None);
     for (parameter, value) in parameters(address) {
         match &*parameter {
             "name" if value.len() <= NAME_BYTES_MAX => name = value,
@@ -180,6 +176,8 @@ fn described(address: &str) -> Result<(String, Format)> {
                 )));
             }
             "format" => format = Some(value),
+            "null" => nulls.push(value),
+            "date_format" => dates = Some(value),
             _ => {
                 return Err(invalid(format!(
                     "unrecognized URL parameter \"{parameter}\""
@@ -195,7 +193,14 @@ fn described(address: &str) -> Result<(String, Format)> {
         invalid("the format of the file is not known")
             .with_hint("Add ?name= with the file name and its extension, or ?format= with csv, tsv, ndjson or parquet.")
     };
-    Ok((name, format.ok_or_else(unknown)?))
+    let format = format.ok_or_else(unknown)?;
+    if !nulls.is_empty() && !matches!(format, Format::Text(TextFormat::Csv | TextFormat::Tsv)) {
+        return Err(invalid("the parameter \"null\" is for CSV and TSV"));
+    }
+    if dates.is_some() && format == Format::Parquet {
+        return Err(invalid("the parameter \"date_format\" is for text files"));
+    }
+    Ok((name, format, Notation::new(nulls, dates.as_deref())?))
 }
 
 pub(super) async fn create(
@@ -263,7 +268,7 @@ async fn receive(
     headers: &HeaderMap,
     body: Body,
 ) -> Result<Upload> {
-    let (name, format) = described(address)?;
+    let (name, format, notation) = described(address)?;
     if format == Format::Parquet && !role.has(Right::Superuser) {
         // The memory that its reader takes has no limit.
         return Err(Failure::new(
@@ -288,6 +293,7 @@ async fn receive(
     )?;
     let slot = server.uploads.reserve(role.id)?;
     let (mut file, mut chunks) = (File::create(&server.node, format)?, body.into_data_stream());
+    file.notation = notation;
     let began = Instant::now();
     loop {
         let patience = SILENCE_MAX.min(KEPT.saturating_sub(began.elapsed()));

@@ -1,0 +1,60 @@
+//! Makes the names of tables and columns from those in a file, and matches a file's columns with those of a table.
+
+use std::collections::HashSet;
+
+const NAME_BYTES_MAX: usize = 63;
+
+/// Writes a text in lower case, with underscores between its words: `Order Date` and `orderDate` become `order_date`.
+/// `prefix` is put before a leading digit. The result is empty if the text has no letter or digit.
+pub fn normalized(text: &str, prefix: &str) -> String {
+    let (mut name, mut last) = (String::new(), ' ');
+    let is_kept = |c: char| c.is_alphanumeric() || c == '_';
+    for c in text.chars() {
+        if is_kept(c) {
+            if name.is_empty() && c.is_numeric() {
+                name.push_str(prefix);
+            } else if !name.is_empty()
+                && (!is_kept(last) || last.is_lowercase() && c.is_uppercase())
+            {
+                name.push('_');
+            }
+            name.extend(c.to_lowercase());
+        }
+        last = c;
+    }
+    name.truncate(name.floor_char_boundary(NAME_BYTES_MAX));
+    name
+}
+
+/// Returns distinct, normalized names for the columns of a new table.
+pub fn of_columns<'a>(headers: impl Iterator<Item = &'a str>) -> Vec<String> {
+    let mut taken = HashSet::new();
+    let name = |(mut number, header): (usize, &str)| {
+        let stem = match normalized(header, "c_") {
+            none if none.is_empty() => format!("column{number}"),
+            stem => stem,
+        };
+        let mut name = stem.clone();
+        while !taken.insert(name.clone()) {
+            let suffix = format!("_{number}");
+            name = [
+                &stem[..stem.floor_char_boundary(NAME_BYTES_MAX - suffix.len())],
+                &suffix,
+            ]
+            .concat();
+            number += 1;
+        }
+        name
+    };
+    (1..).zip(headers).map(name).collect()
+}
+
+/// Finds the column for a header: the one of that name, or else the only one that differs just in case and punctuation.
+pub fn matching(header: &str, columns: &[&str]) -> Option<usize> {
+    columns.iter().position(|name| *name == header).or_else(|| {
+        let letters = |name: &str| normalized(name, "c_").replace('_', "");
+        let wanted = Some(letters(header)).filter(|own| !own.is_empty())?;
+        let mut alike = (0..columns.len()).filter(|at| letters(columns[*at]) == wanted);
+        alike.next().filter(|_| alike.next().is_none())
+    })
+}
