@@ -66,6 +66,16 @@ pub(super) fn is_number(data_type: &DataType) -> bool {
     matches!(data_type, Int2 | Int4 | Int8 | Float4 | Float8 | Numeric(_))
 }
 
+/// A geometry or a geography as text that people can read. Its text in SQL is hexadecimal.
+fn place(value: &nodedb_client::Value) -> Option<String> {
+    use nodedb_client::Value::{Geography, Geometry};
+    use nodedb_types::geo::{ewkb, wkt};
+    match value {
+        Geometry(bytes) | Geography(bytes) => Some(wkt::format_ewkt(&ewkb::decode(bytes).ok()?)),
+        _ => None,
+    }
+}
+
 impl Grid {
     pub fn new(columns: &Columns, mut layout: Layout) -> Grid {
         if is_plan(columns) {
@@ -99,7 +109,11 @@ impl Grid {
     }
 
     fn cells(&self, row: &Row) -> Vec<String> {
-        let text = |value| cell(value, &self.style).unwrap_or_else(|| self.layout.null.clone());
+        let text = |value| {
+            place(value)
+                .or_else(|| cell(value, &self.style))
+                .unwrap_or_else(|| self.layout.null.clone())
+        };
         row.values().iter().map(|v| self.shown(text(v))).collect()
     }
 

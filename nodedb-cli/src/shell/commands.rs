@@ -200,6 +200,11 @@ impl Shell {
         let (name, rest) = line.split_once(char::is_whitespace).unwrap_or((line, ""));
         let name = name.trim_end_matches(';');
         let Some((command, modifiers)) = find(name) else {
+            if ["\\set", "\\unset", "\\gset"].contains(&name) {
+                return refuse(format!(
+                    "{name} is not supported, because this shell has no variables\n  A script always stops at its first error. For variables, use psql."
+                ));
+            }
             let names = COMMANDS.iter().flat_map(|command| command.names).copied();
             return refuse(match similar(name, names).filter(|_| name.len() > 3) {
                 Some(near) => format!("invalid command {name}\n  did you mean {near}?"),

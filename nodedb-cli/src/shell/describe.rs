@@ -174,6 +174,9 @@ pub(super) const DATABASES: Listing = Listing {
 #[rustfmt::skip]
 const SECTIONS: &[(&str, &str)] = &[
     ("Options", "SELECT array_to_string(reloptions, ', ') FROM pg_catalog.pg_class WHERE oid = {}"),
+    ("Embeddings", "SELECT e.column_name || ' EMBED (' || e.source_column || ') USING ' || e.model \
+        FROM pg_catalog.ndb_embeddings e JOIN pg_catalog.pg_namespace n ON n.nspname = e.schema_name \
+        JOIN pg_catalog.pg_class c ON c.relnamespace = n.oid AND c.relname = e.table_name WHERE c.oid = {} ORDER BY 1"),
     ("Indexes", "SELECT c.relname || CASE WHEN i.indisprimary THEN ' PRIMARY KEY' WHEN i.indisunique THEN ' UNIQUE' ELSE '' END \
         || ' ' || substring(pg_get_indexdef(c.oid) FROM ' (USING .*)$') FROM pg_catalog.pg_index i \
         JOIN pg_catalog.pg_class c ON c.oid = i.indexrelid WHERE i.indrelid = {} ORDER BY i.indisprimary DESC, 1"),
@@ -181,7 +184,10 @@ const SECTIONS: &[(&str, &str)] = &[
         WHERE conrelid = {} AND contype IN ('c', 'f', 'x') ORDER BY 1"),
     ("Referenced by", "SELECT c.relname || ' ' || pg_get_constraintdef(k.oid) FROM pg_catalog.pg_constraint k \
         JOIN pg_catalog.pg_class c ON c.oid = k.conrelid WHERE k.confrelid = {} ORDER BY 1"),
-    ("Policies", "SELECT concat(p.polname, ' USING ' || pg_get_expr(p.polqual, p.polrelid), \
+    ("Policies", "SELECT concat(p.polname, CASE WHEN NOT p.polpermissive THEN ' AS RESTRICTIVE' END, \
+        ' FOR ' || CASE p.polcmd WHEN 'r' THEN 'SELECT' WHEN 'a' THEN 'INSERT' WHEN 'w' THEN 'UPDATE' WHEN 'd' THEN 'DELETE' END, \
+        ' TO ' || (SELECT string_agg(r.rolname, ', ' ORDER BY r.rolname) FROM pg_catalog.pg_roles r WHERE r.oid = ANY (p.polroles)), \
+        ' USING ' || pg_get_expr(p.polqual, p.polrelid), \
         ' WITH CHECK ' || pg_get_expr(p.polwithcheck, p.polrelid), \
         CASE WHEN NOT c.relrowsecurity THEN ' (row security is off)' END) FROM pg_catalog.pg_policy p \
         JOIN pg_catalog.pg_class c ON c.oid = p.polrelid WHERE p.polrelid = {} ORDER BY 1"),

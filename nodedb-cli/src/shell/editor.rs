@@ -18,6 +18,7 @@ use reedline::{
 use unicode_width::UnicodeWidthStr;
 
 use super::complete::{Catalog, SqlCompleter, is_keyword};
+use super::menu::QuietMenu;
 use super::output::program;
 use super::prompt::is_complete;
 use super::{Outcome, Stop, cannot, tell};
@@ -67,7 +68,7 @@ impl Editor {
             .with_highlighter(Box::new(Syntax))
             .with_quick_completions(true)
             .with_partial_completions(true)
-            .with_menu(ReedlineMenu::EngineCompleter(Box::new(menu)))
+            .with_menu(ReedlineMenu::EngineCompleter(Box::new(QuietMenu(menu))))
             .with_edit_mode(Box::new(Emacs::new(keys)))
             .with_history(Box::new(SafeHistory::open()))
             .with_history_exclusion_prefix(Some(" ".to_owned()));

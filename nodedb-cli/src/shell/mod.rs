@@ -19,6 +19,7 @@ mod describe;
 mod editor;
 mod help;
 mod input;
+mod menu;
 mod output;
 mod progress;
 mod prompt;
