@@ -23,6 +23,7 @@ mod storage;
 mod sync;
 mod triggers;
 mod types;
+mod view_order;
 
 use std::io::Write;
 use std::os::unix::fs::OpenOptionsExt;
@@ -48,7 +49,7 @@ const SETTINGS: &str = "SET search_path = ''; SET default_transaction_read_only 
 /// Bytes of rows in one `COPY`, about: each is a statement that must fit a server's memory.
 const COPY_BYTES: usize = 8 << 20;
 
-#[derive(Args)]
+#[derive(Args, Default)]
 pub struct Dump {
     /// The file to write; otherwise standard output
     file: Option<PathBuf>,
@@ -59,6 +60,9 @@ pub struct Dump {
     /// btree, change streams, property graphs
     #[arg(long)]
     postgres: bool,
+    /// Leave out the rows, histories, and positions of sequences and consumer groups
+    #[arg(long)]
+    schema_only: bool,
     /// Leave out the owners of objects
     #[arg(long)]
     no_owner: bool,
@@ -160,6 +164,36 @@ async fn write(client: &Client, dump: &Dump, out: &mut impl Write) -> Result<Exi
     )
     .await?;
     let schema = Schema::read(client, dump).await?;
+    let exit = write_statements(client, dump, &schema, out).await?;
+    if Schema::read(client, dump).await? != schema {
+        bail!("the schema changed during the dump\n  run ndb dump again");
+    }
+    writeln!(out)?;
+    out.comment("end of the dump")?;
+    out.flush()?;
+    Ok(exit)
+}
+
+/// Returns what `ndb dump --schema-only` writes. The session must have an empty search path, and may be in a transaction.
+/// Unless `as_written` is set, expressions and queries have their resolved form.
+pub async fn definitions(client: &Client, as_written: bool) -> Result<String> {
+    let (mut text, schema_only) = (Vec::new(), true);
+    let dump = Dump {
+        schema_only,
+        ..Dump::default()
+    };
+    ask(client, &format!("SET stored_definitions = {as_written}")).await?;
+    let schema = Schema::read(client, &dump).await?;
+    write_statements(client, &dump, &schema, &mut Script::to(&mut text)).await?;
+    Ok(String::from_utf8(text)?)
+}
+
+async fn write_statements(
+    client: &Client,
+    dump: &Dump,
+    schema: &Schema,
+    out: &mut Script<impl Write>,
+) -> Result<Exit> {
     let synced = sync::read(client, dump).await?;
     let models = models::read(client, dump).await?;
     out.comment("NodeDB dump")?;
@@ -169,14 +203,20 @@ async fn write(client: &Client, dump: &Dump, out: &mut impl Write) -> Result<Exi
     writeln!(out, "SET check_function_bodies = off;\n")?;
     out.append(&models.definitions)?;
     out.append(&schema.before)?;
-    let lost = set_aside(client, &schema.tables, &history::tables(client).await?).await;
+    let (tables, sequences) = match dump.schema_only {
+        true => (&[][..], &[][..]),
+        false => (&schema.tables[..], &schema.sequences[..]),
+    };
+    let lost = set_aside(client, tables, &history::tables(client).await?).await;
     for name in &lost {
         // Escaped, because a name can have a line break.
         out.comment(&format!("INCOMPLETE: the rows of {name:?} are missing"))?;
         writeln!(out)?;
     }
-    let readable = || schema.tables.iter().filter(|own| !lost.contains(&own.name));
-    ask(client, "BEGIN ISOLATION LEVEL REPEATABLE READ").await?;
+    let readable = || tables.iter().filter(|own| !lost.contains(&own.name));
+    if !dump.schema_only {
+        ask(client, "BEGIN ISOLATION LEVEL REPEATABLE READ").await?;
+    }
     // A view may need the history of a table, so the rows of such a table cannot wait for the views.
     let versioned = history::tables(client).await?;
     let is_late = |table: &&Table| table.has_names && !versioned.contains(&table.name);
@@ -192,10 +232,13 @@ async fn write(client: &Client, dump: &Dump, out: &mut impl Write) -> Result<Exi
     for table in readable().filter(is_late) {
         copy(client, table, out).await?;
     }
-    let after = orphans::marked(client, &schema.after, &lost).await?;
-    ask(client, "COMMIT").await?;
+    let mut after = schema.after.clone();
+    if !dump.schema_only {
+        after = orphans::marked(client, &after, &lost).await?;
+        ask(client, "COMMIT").await?;
+    }
     // Whatever value is in a row was taken from its sequence before.
-    for name in &schema.sequences {
+    for name in sequences {
         let position = ask(client, &format!("SELECT last_value, is_called FROM {name}")).await?;
         let [position] = &position[..] else {
             bail!("the sequence {name} was dropped during the dump");
@@ -213,12 +256,6 @@ async fn write(client: &Client, dump: &Dump, out: &mut impl Write) -> Result<Exi
     out.append(&events.consumers)?;
     out.append(&events.retention)?;
     out.append(&schema.retention)?;
-    if Schema::read(client, dump).await? != schema {
-        bail!("the schema changed during the dump\n  run ndb dump again");
-    }
-    writeln!(out)?;
-    out.comment("end of the dump")?;
-    out.flush()?;
     Ok(match lost.is_empty() {
         true => Exit::Good,
         false => Exit::CommandFailed,
@@ -301,9 +338,7 @@ impl Dump {
         Dump {
             file: Some(file),
             url,
-            postgres: false,
-            no_owner: false,
-            no_privileges: false,
+            ..Dump::default()
         }
     }
 }

@@ -8,10 +8,10 @@ use tokio_postgres::Client;
 
 use super::{Dump, Script, ask, literal, quoted};
 
-/// The name, what stands in `WITH (…)`, and the options of retention.
+/// The name, what stands in `WITH (…)`, the options of retention, and `WITH (…)` without offsets.
 const TOPICS: &str = "SELECT quote_ident(t.schema_name) || '.' || quote_ident(t.name), concat_ws(', ', \
      'partitions = ' || t.partitions, 'next_offsets = ' || quote_literal(p.offsets)), concat_ws(', ', \
-     'retention = ' || quote_literal(t.retention::text), 'retention_bytes = ' || t.retention_bytes) \
+     'retention = ' || quote_literal(t.retention::text), 'retention_bytes = ' || t.retention_bytes), 'partitions = ' || t.partitions \
      FROM pg_catalog.ndb_topics t JOIN (SELECT schema_name, topic, \
      string_agg(next_offset::text, ',' ORDER BY partition) AS offsets FROM pg_catalog.ndb_topic_partitions GROUP BY 1, 2) p \
      ON p.schema_name = t.schema_name AND p.topic = t.name ORDER BY 1";
@@ -48,7 +48,7 @@ pub async fn read(client: &Client, dump: &Dump) -> Result<Events> {
             out.topics,
             "CREATE TOPIC {} FROM TABLE WITH ({});\n",
             topic.text(0),
-            topic.text(1)
+            topic.text(if dump.schema_only { 3 } else { 1 })
         )?;
         let [name, options] = [0, 2].map(|at| topic.text(at));
         if !options.is_empty() {
@@ -124,7 +124,10 @@ async fn write_groups(client: &Client, dump: &Dump, out: &mut Script) -> Result<
             "CREATE CONSUMER GROUP {name} ON {} {source};",
             kind.to_uppercase()
         )?;
-        for row in group.iter().filter(|_| kind == "topic") {
+        for row in group
+            .iter()
+            .filter(|_| kind == "topic" && !dump.schema_only)
+        {
             writeln!(
                 out,
                 "ALTER CONSUMER GROUP {name} RESET TO {} PARTITION {};",

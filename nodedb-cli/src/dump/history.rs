@@ -54,6 +54,18 @@ pub async fn write(
             eprintln!("left out: the history of table {name}");
             continue;
         }
+        let mut retention: Script = Script::default();
+        if let Some(time) = row.field(2).map(literal) {
+            writeln!(
+                retention,
+                "ALTER TABLE {name} SET (history_retention = {time});"
+            )?;
+        }
+        if dump.schema_only {
+            writeln!(out, "ALTER TABLE {name} ADD SYSTEM VERSIONING;\n")?;
+            out.append(&retention)?;
+            continue;
+        }
         // A generated column may be part of the key.
         let stored = [&columns[..], generated].concat();
         let data = stored.join(", ");
@@ -80,13 +92,7 @@ pub async fn write(
             "ALTER TABLE {name} ADD SYSTEM VERSIONING USING ndb_versions SINCE {};",
             literal(row.text(1))
         )?;
-        if let Some(retention) = row.field(2) {
-            writeln!(
-                out,
-                "ALTER TABLE {name} SET (history_retention = {});",
-                literal(retention)
-            )?;
-        }
+        out.append(&retention)?;
         writeln!(out, "DROP TABLE ndb_versions;\n")?;
     }
     Ok(())

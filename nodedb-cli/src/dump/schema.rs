@@ -1,12 +1,13 @@
 //! Everything of a database but its rows, as SQL made from `pg_catalog`.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use anyhow::{Result, bail};
 use nodedb_types::schema::POINT_ID;
 use tokio_postgres::Client;
 
 use super::routines::Routines;
+use super::view_order::{break_cycles, sort_views};
 use super::{Dump, Row, Script, access, ask, literal, quoted, search_path};
 
 /// Names of types that PostgreSQL has only by extensions begin so.
@@ -73,6 +74,7 @@ struct Definitions {
     comments: Vec<Row>,
     /// PostgreSQL reads the dump.
     is_for_postgres: bool,
+    has_rows: bool,
 }
 
 const SCHEMAS: &str = "SELECT quote_ident(nspname) FROM pg_namespace \
@@ -286,6 +288,7 @@ impl Definitions {
             engines: ask(client, ENGINES).await?,
             comments: ask(client, COMMENTS).await?,
             is_for_postgres: dump.postgres,
+            has_rows: !dump.schema_only,
         };
         all.views.extend(ask(client, GRAPHS).await?);
         Ok(all)
@@ -727,7 +730,10 @@ impl Definitions {
             }
             routines.after(of_view[0].text(4), out)?;
             let has_retention = |table: &Row| table.field(2).is_some();
-            if of_view[0].text(7) == INCREMENTAL && self.engines.iter().any(has_retention) {
+            if self.has_rows
+                && of_view[0].text(7) == INCREMENTAL
+                && self.engines.iter().any(has_retention)
+            {
                 eprintln!("left out: the frozen buckets of {name}, if it has any");
             }
         }
@@ -809,52 +815,6 @@ fn needs_relation(expression: &str, routines: &Routines) -> bool {
 fn write_indexes<'r>(indexes: impl IntoIterator<Item = &'r Row>, out: &mut Script) -> Result<()> {
     let mut indexes = indexes.into_iter();
     indexes.try_for_each(|index| writeln!(out, "\n{};", index.text(2)))
-}
-
-/// Removes the edges by which a view needs itself through a function. Returns the OIDs of these views.
-fn break_cycles(columns: &[Row], edges: &mut Vec<Row>) -> BTreeSet<String> {
-    let mut users: BTreeMap<String, BTreeSet<String>> = BTreeMap::new();
-    for edge in edges.iter() {
-        let of_required = users.entry(edge.text(1).to_owned()).or_default();
-        of_required.insert(edge.text(0).to_owned());
-    }
-    let plain = columns.iter().filter(|column| column.text(5) == "v");
-    let mut postponed = BTreeSet::new();
-    for view in BTreeSet::from_iter(plain.map(|column| column.text(4))) {
-        let (mut needing, mut next) = (BTreeSet::new(), vec![view]);
-        while let Some(required) = next.pop() {
-            let direct = users.get(required).into_iter().flatten();
-            next.extend(
-                direct
-                    .map(String::as_str)
-                    .filter(|user| needing.insert(*user)),
-            );
-        }
-        if needing.contains(view) {
-            edges.retain(|edge| edge.text(0) != view || !needing.contains(edge.text(1)));
-            postponed.insert(view.to_owned());
-        }
-    }
-    postponed
-}
-
-/// Puts each view after those that it reads. `CREATE OR REPLACE VIEW` can make a view read a younger one.
-fn sort_views(columns: &mut [Row], dependencies: &[Row]) {
-    // The length of the longest chain of views below each. The graph has no cycle.
-    let mut depths: BTreeMap<&str, usize> = BTreeMap::new();
-    for _ in dependencies {
-        let mut is_changed = false;
-        for edge in dependencies {
-            let below = depths.get(edge.text(1)).map_or(0, |depth| *depth);
-            let depth = depths.entry(edge.text(0)).or_default();
-            is_changed |= *depth <= below;
-            *depth = (*depth).max(below + 1);
-        }
-        if !is_changed {
-            break;
-        }
-    }
-    columns.sort_by_key(|column| depths.get(column.text(4)).copied());
 }
 
 /// Removes the extra pair of parentheses that `pg_get_constraintdef` puts around a `CHECK` condition. Otherwise the
