@@ -109,22 +109,36 @@ pub async fn connect(url: &str) -> Result<Client, Failure> {
 
 /// Connects as [`connect`] does, but over PostgreSQL's protocol.
 pub async fn connect_postgres(url: &str) -> Result<tokio_postgres::Client, Failure> {
+    Ok(log_in_postgres(url).await?.0)
+}
+
+/// Connects as [`connect_postgres`] does, and also returns the URL with the credentials that the server has accepted.
+pub async fn log_in_postgres(url: &str) -> Result<(tokio_postgres::Client, Url), Failure> {
     with_credentials(url, async |url: &Url| {
-        url.connect_postgres(async |transport| start_postgres(url, transport).await)
-            .await
+        Ok((connect_to_database(url, url.database()).await?, url.clone()))
     })
     .await
 }
 
+/// Connects over PostgreSQL's protocol to a database of the URL's server, with the URL's credentials.
+pub async fn connect_to_database(
+    url: &Url,
+    database: &str,
+) -> Result<tokio_postgres::Client, Failure> {
+    url.connect_postgres(async |transport| start_postgres(url, database, transport).await)
+        .await
+}
+
 async fn start_postgres(
     url: &Url,
+    database: &str,
     transport: Transport,
 ) -> Result<tokio_postgres::Client, Failure> {
     let mut config = tokio_postgres::Config::new();
     config
         .user(url.user())
         .password(url.secret())
-        .dbname(url.database());
+        .dbname(database);
     if let Some(options) = url.options() {
         config.options(options);
     }

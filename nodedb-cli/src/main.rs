@@ -15,13 +15,17 @@ mod generate;
 mod load;
 mod login;
 mod manual;
+mod migrate;
 mod render;
 mod salvage;
+mod schema;
 mod script;
 mod serve;
 mod shell;
 mod split;
+mod sql_file;
 mod transfer;
+mod words;
 
 use std::io::{IsTerminal, Write};
 use std::path::{Path, PathBuf};
@@ -78,8 +82,12 @@ enum Command {
     Serve(serve::Settings),
     /// Run statements on a server
     Sql(Sql),
-    /// Load a CSV, TSV, NDJSON, Parquet or .npy file into a collection, or copy a SQLite or PostgreSQL database
+    /// Load a CSV, TSV, JSON, Parquet or .npy file into a collection, or copy a SQLite or PostgreSQL database
     Import(Import),
+    /// Create numbered SQL files, and apply each of them once
+    Migrate(migrate::Migrate),
+    /// Compare SQL files with a database, and print or run the statements that make it match them
+    Schema(schema::Schema),
     /// Back up a running server
     Backup(backup::Backup),
     /// List the points in time to which a backup or an archive can be restored
@@ -120,35 +128,94 @@ struct Statements {
     /// Run the statements of a file and exit; - is standard input
     #[arg(short, long, value_name = "FILE", conflicts_with = "commands")]
     file: Option<PathBuf>,
+    /// Run all statements in one transaction, which is rolled back if one fails
+    #[arg(short = '1', long)]
+    single_transaction: bool,
     /// The output format
     #[arg(long, value_enum, default_value = "table")]
     format: Format,
 }
 
 #[derive(Args)]
-#[command(after_help = EXIT_CODES)]
+#[command(after_help = EXIT_CODES, disable_help_flag = true)]
 struct Sql {
     /// The server
     #[arg(long, default_value = URL, env = URL_VARIABLE, hide_env_values = true)]
     url: String,
+    /// The server's host, as for psql. Any of -h, -p, -U and -d replaces the whole URL
+    #[arg(short = 'h', long, num_args = 0..=1, default_missing_value = "")]
+    host: Option<String>,
+    /// The server's port
+    #[arg(short, long)]
+    port: Option<u16>,
+    /// The user
+    #[arg(short = 'U', long)]
+    username: Option<String>,
+    /// The database
+    #[arg(short, long)]
+    dbname: Option<String>,
     #[command(flatten)]
     statements: Statements,
+    /// Print help
+    #[arg(long, action = clap::ArgAction::Help)]
+    help: Option<bool>,
+}
+
+impl Sql {
+    /// The URL of the server. With psql's options it is one of PostgreSQL's, which uses TLS for other machines.
+    fn address(&self) -> Result<String> {
+        if self.host.as_deref() == Some("") {
+            // `-h` without a host asks for help, as it does in the other commands.
+            Cli::command().get_matches_from(["ndb", "sql", "--help"]);
+        }
+        if self.port.is_none()
+            && [&self.host, &self.username, &self.dbname]
+                .iter()
+                .all(|own| own.is_none())
+        {
+            return Ok(self.url.clone());
+        }
+        if self.host.is_none() && self.url != URL {
+            bail!(
+                "-p, -U and -d do not change a URL\n  add -h, or put them into --url or {URL_VARIABLE}"
+            );
+        }
+        let escaped = |text: &String| {
+            Vec::from_iter(text.bytes().map(|byte| format!("%{byte:02X}"))).concat()
+        };
+        let user = self
+            .username
+            .as_ref()
+            .map(|name| escaped(name) + "@")
+            .unwrap_or_default();
+        let host = match self.host.as_deref().unwrap_or("127.0.0.1") {
+            address if address.contains(':') => format!("[{address}]"),
+            name => name.replace('/', "%2F"),
+        };
+        let database = self.dbname.as_ref().map_or("nodedb".to_owned(), escaped);
+        Ok(format!(
+            "postgres://{user}{host}:{}/{database}",
+            self.port.unwrap_or(6432)
+        ))
+    }
 }
 
 #[derive(Args)]
 struct Import {
-    /// A .csv, .tsv, .ndjson, .jsonl, .parquet or .npy file, text also as .zst; - is standard input.
+    /// A .csv, .tsv, .json, .ndjson, .jsonl, .parquet or .npy file, text also as .gz or .zst; - is standard input.
     /// Or a whole database: a SQLite file, or postgres://user@host/name
     file: PathBuf,
     /// The file's format; by default its extension decides
     #[arg(long, value_enum)]
     format: Option<FileFormat>,
-    /// The existing collection that receives the rows of a file
+    /// The table that receives the rows of a file; a missing one is created
     #[arg(long)]
     into: Option<String>,
     /// The server; by default the running one, or else an embedded node in ./ndb-data
     #[arg(long, env = URL_VARIABLE, hide_env_values = true)]
     url: Option<String>,
+    #[command(flatten)]
+    mapping: load::mapping::MappingOptions,
     #[command(flatten)]
     placement: load::npy::Placement,
 }
@@ -249,13 +316,15 @@ fn run_client(mut cli: Cli) -> Result<Exit> {
     let runtime = runtime.build().context("cannot start")?;
     runtime.block_on(async {
         match cli.command {
-            Some(Command::Sql(sql)) => statements_at(&sql.url, sql.statements).await,
+            Some(Command::Sql(sql)) => statements_at(&sql.address()?, sql.statements).await,
             Some(Command::Backup(wanted)) => match login::connect(&wanted.url).await {
                 Ok(client) => backup::make(&client, &wanted).await,
                 Err(failure) => Ok(not_connected(&failure)),
             },
             Some(Command::Dump(wanted)) => dump::run(&wanted).await,
             Some(Command::Load(wanted)) => script::run(&wanted).await,
+            Some(Command::Migrate(wanted)) => migrate::run(&wanted).await,
+            Some(Command::Schema(wanted)) => schema::run(&wanted).await,
             Some(Command::Generate(wanted)) => generate::run(&wanted).await,
             Some(Command::Passwd(wanted)) => login::passwd(&wanted).await,
             Some(Command::Backups(wanted)) => backup::list(&wanted),
@@ -331,18 +400,44 @@ async fn statements_at(url: &str, wanted: Statements) -> Result<Exit> {
 }
 
 async fn statements(client: Client, statements: Statements) -> Result<Exit> {
-    let mut shell = Shell::new(client, statements.format);
-    match statements.file {
+    if statements.single_transaction {
+        if statements.commands.is_empty()
+            && statements.file.is_none()
+            && std::io::stdin().is_terminal()
+        {
+            bail!("-1 needs -c, -f or statements on standard input");
+        }
+        client.execute("BEGIN", &[]).await?;
+    }
+    let mut shell = Shell::new(client.clone(), statements.format);
+    let exit = match statements.file {
         None if !statements.commands.is_empty() => shell.run_arguments(&statements.commands).await,
         Some(path) if path != Path::new("-") => shell.run_file(&path).await,
         Some(_) => shell.run_stdin().await,
         None => shell.run_input().await,
+    }?;
+    if statements.single_transaction && exit != Exit::ConnectionLost {
+        let end = if exit == Exit::Good {
+            "COMMIT"
+        } else {
+            "ROLLBACK"
+        };
+        if let Err(failure) = client.execute(end, &[]).await {
+            eprint!("{}", render::failure(&failure, end));
+            return Ok(Exit::StatementFailed);
+        }
     }
+    Ok(exit)
 }
 
 async fn import_file(import: Import) -> Result<Exit> {
     let into = match (&import.into, transfer::is_database(&import.file)) {
         (Some(into), false) => into,
+        (None, true) if !load::mapping::Mapping::new(&import.mapping)?.is_default() => {
+            wrong_import(
+                "--column, --null and --date-format cannot be used when importing a whole database",
+            )
+        }
         (None, true) => {
             return transfer::run(&import.file, import.url.as_deref(), Path::new(DATA_DIR)).await;
         }
@@ -370,6 +465,7 @@ async fn import_file(import: Import) -> Result<Exit> {
         import.format,
         into,
         &import.placement,
+        &import.mapping,
         &progress,
     )
     .await;
@@ -408,6 +504,15 @@ async fn run_demo(demo: Demo) -> Result<Exit> {
     }
     let node = Embedded::open(&demo.data_dir).await?;
     demo::run(node.client(), demo.full.as_deref(), demo.check).await?;
+    if !(std::io::stdin().is_terminal() && std::io::stdout().is_terminal()) {
+        let dir = demo.data_dir.display();
+        writeln!(
+            std::io::stdout(),
+            "To explore this data in the console or with psql, run:\n  ndb serve --data-dir {dir}"
+        )?;
+        node.close()?;
+        return Ok(Exit::Good);
+    }
     let addresses = node.addresses();
     writeln!(
         std::io::stdout(),
@@ -418,12 +523,9 @@ async fn run_demo(demo: Demo) -> Result<Exit> {
         addresses.pg.port(),
         addresses.http,
     )?;
-    let mut exit = Exit::Good;
-    if std::io::stdin().is_terminal() && std::io::stdout().is_terminal() {
-        exit = Shell::new(node.client().clone(), Format::Table)
-            .run_input()
-            .await?;
-    }
+    let exit = Shell::new(node.client().clone(), Format::Table)
+        .run_input()
+        .await?;
     node.close()?;
     Ok(exit)
 }

@@ -14,7 +14,7 @@ use crate::exit::Exit;
 use crate::{login, split};
 
 /// Bytes of rows that are sent at a time.
-const PIECE_BYTES: usize = 64 << 10;
+pub const PIECE_BYTES: usize = 64 << 10;
 /// The end of the rows.
 const END: &[u8] = b"\\.";
 
@@ -157,7 +157,7 @@ impl<R: Read> Script<R> {
 }
 
 /// Whether rows follow the statement.
-fn copies_in(statement: &str) -> bool {
+pub fn copies_in(statement: &str) -> bool {
     let words = split::skip_blank(statement).to_ascii_lowercase();
     let mut words = words.split_whitespace();
     if words.next() != Some("copy") {

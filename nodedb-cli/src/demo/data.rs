@@ -130,8 +130,9 @@ pub async fn prepare(client: &Client, full: Option<&Path>) -> Result<()> {
     for statement in BEFORE_LOADING {
         client.execute(statement, &[]).await?;
     }
-    let packages = load::parquet(client, packages, "packages", &progress).await?;
-    let depends = load::parquet(client, depends, "depends", &progress).await?;
+    let packages =
+        load::parquet(client, packages, "packages", &Default::default(), &progress).await?;
+    let depends = load::parquet(client, depends, "depends", &Default::default(), &progress).await?;
     let bar = ProgressBar::new(AFTER_LOADING.len() as u64);
     bar.set_style(ProgressStyle::with_template("{bar:32} {wide_msg}")?);
     for statement in AFTER_LOADING {

@@ -23,7 +23,7 @@ use nodedb_server::{FileWriter, Files, Pieces, Pruning, ResultColumn, VirtualTab
 use nodedb_types::{DataType, Failure, Result, SqlState};
 
 use crate::load::parquet_values::Nanoseconds;
-use crate::load::source::{FileFormat, by_ending};
+use crate::load::source::{FileFormat, by_ending, lines};
 
 /// A statement keeps so many bytes of the footers that it has fetched for their columns. A scan fetches the others again.
 const FOOTER_BYTES_MAX: usize = 16 << 20;
@@ -35,14 +35,10 @@ impl LocalFiles {
     fn open(path: &str, nanos: Nanoseconds) -> Result<Arc<dyn VirtualTable>> {
         let location = Location::parse(path)?;
         let mut files = find(&location)?;
-        let (format, is_compressed) = format_of(&files[0].name())?;
-        let format = Format {
-            format,
-            is_compressed,
-            nanos,
-        };
+        let format = format_of(&files[0].name())?;
+        let format = Format { format, nanos };
         for file in &files {
-            if format_of(&file.name())? != (format.format, format.is_compressed) {
+            if format_of(&file.name())? != format.format {
                 let message = format!("\"{path}\" matches files of several formats");
                 return Err(Failure::unsupported(message));
             }
@@ -69,10 +65,10 @@ impl Files for LocalFiles {
 
     fn create(&self, path: &str, columns: &[ResultColumn]) -> Result<Box<dyn FileWriter>> {
         match (by_ending(Path::new(path)), Location::parse(path)?) {
-            (Ok((Some(FileFormat::Parquet), false)), location) => {
+            ((Some(FileFormat::Parquet), false), location) => {
                 Ok(Box::new(parquet::Writer::create(location, columns)?))
             }
-            (Ok((Some(FileFormat::Npy), false)), Location::Local(path)) => {
+            ((Some(FileFormat::Npy), false), Location::Local(path)) => {
                 Ok(Box::new(npy::Writer::create(&path, columns)?))
             }
             (_, Location::Bucket(_)) => Err(Failure::unsupported(
@@ -89,7 +85,6 @@ impl Files for LocalFiles {
 #[derive(Clone, Copy)]
 struct Format {
     format: FileFormat,
-    is_compressed: bool,
     nanos: Nanoseconds,
 }
 
@@ -231,9 +226,8 @@ impl Format {
             let mut sample = Sample::default();
             for file in files {
                 let (opened, explain) = file.open()?;
-                let lines = text::lines(opened.sequential(), self.is_compressed);
-                lines
-                    .and_then(|lines| sample.add(lines, text::text_format(self.format)))
+                lines(opened.sequential())
+                    .and_then(|lines| sample.add(lines, self.format.text()))
                     .map_err(explain)?;
             }
             return Ok((sample.columns().into(), None));
@@ -271,7 +265,7 @@ impl Format {
             (FileFormat::Parquet, Opened::Bucket(file)) => {
                 parquet::read(file.clone(), scan, self.nanos, |groups| file.expect(groups))
             }
-            (format, opened) => text::lines(opened.sequential(), self.is_compressed)
+            (format, opened) => lines(opened.sequential())
                 .and_then(|lines| text::read(lines, format, &scan.columns, &scan.wanted)),
         };
         Ok(Box::new(
@@ -315,16 +309,14 @@ fn unreadable(path: &Path, error: &std::io::Error) -> Failure {
     Failure::new(code, format!("cannot read \"{}\": {error}", path.display()))
 }
 
-fn format_of(path: &Path) -> Result<(FileFormat, bool)> {
+fn format_of(path: &Path) -> Result<FileFormat> {
     let unknown = || {
         Failure::unsupported(format!("the format of \"{}\"", path.display()))
-            .with_hint("The file name must end in .parquet, .csv, .tsv, .ndjson or .jsonl. For text files, .zst may follow.")
+            .with_hint("The file name must end in .parquet, .csv, .tsv, .json, .ndjson or .jsonl. For text files, .gz or .zst may follow.")
     };
     match by_ending(path) {
-        Ok((Some(FileFormat::Parquet), true)) | Ok((None | Some(FileFormat::Npy), _)) | Err(_) => {
-            Err(unknown())
-        }
-        Ok((Some(format), is_compressed)) => Ok((format, is_compressed)),
+        (Some(FileFormat::Parquet), true) | (None | Some(FileFormat::Npy), _) => Err(unknown()),
+        (Some(format), _) => Ok(format),
     }
 }
 

@@ -3,14 +3,13 @@
 //! Column types are inferred from the first [`SAMPLE_ROWS`] rows ([`nodedb_server::text_file`]). A later value that its column's
 //! type cannot hold unchanged fails the statement.
 
-use std::io::{BufRead, BufReader, Read};
 use std::sync::Arc;
 
 use nodedb_server::Pieces;
 use nodedb_server::text_file::sample::{
     Reader, SAMPLE_ROWS, Source, in_row, next_object, position,
 };
-use nodedb_server::text_file::{Lines, TextFormat, Written, malformed, ndjson, utf8};
+use nodedb_server::text_file::{Written, ndjson, utf8};
 use nodedb_types::arrow_map::BatchBuilder;
 use nodedb_types::{DataType, Failure, Result, SqlState, Value, text as values};
 
@@ -20,26 +19,6 @@ use crate::load::source::FileFormat;
 /// Rows and bytes of a piece.
 const PIECE_ROWS: usize = 4096;
 const PIECE_BYTES: usize = 1 << 20;
-
-pub(super) fn lines(file: impl Read + Send + 'static, is_compressed: bool) -> Result<Source> {
-    let plain: Box<dyn BufRead + Send> = match is_compressed {
-        false => Box::new(BufReader::new(file)),
-        true => {
-            let decoder = zstd::stream::read::Decoder::new(file);
-            let decoder = decoder.map_err(|error| malformed(error.to_string()))?;
-            Box::new(BufReader::new(decoder))
-        }
-    };
-    Lines::new(plain)
-}
-
-pub(super) fn text_format(format: FileFormat) -> TextFormat {
-    match format {
-        FileFormat::Csv => TextFormat::Csv,
-        FileFormat::Tsv => TextFormat::Tsv,
-        _ => TextFormat::Ndjson,
-    }
-}
 
 /// Reads the wanted columns of a file.
 struct Scan {
@@ -57,7 +36,7 @@ pub(super) fn read(
     columns: &Columns,
     wanted: &Arc<[usize]>,
 ) -> Result<Pieces> {
-    let reader = Reader::new(lines, text_format(format))?;
+    let reader = Reader::new(lines, format.text())?;
     let mut scan = Scan {
         places: match &reader {
             Reader::Fields(_, names) => places(columns, wanted, names)?,

@@ -8,6 +8,7 @@ use nodedb_client::{Client, Value};
 use nodedb_server::text_file::csv::{Field, Records};
 use nodedb_server::text_file::{Lines, utf8};
 
+use super::mapping::Mapping;
 use super::source::plain;
 use super::watch::Progress;
 use super::{Loader, Rows};
@@ -17,12 +18,18 @@ pub(super) async fn load(
     lines: Lines<impl BufRead>,
     delimiter: u8,
     collection: &str,
+    mapping: &Mapping,
     progress: &Arc<Progress>,
 ) -> Result<u64> {
-    let (records, names) = Records::open(lines, delimiter)
+    let (records, mut names) = Records::open(lines, delimiter)
         .map_err(plain)
         .context("the header")?;
-    let loader = Loader::new(client, collection, &names, None, progress).await?;
+    for (number, name) in (1..).zip(&mut names).filter(|(_, name)| name.is_empty()) {
+        *name = format!("column{number}");
+    }
+    let mut loader =
+        Loader::new(client, collection, &mapping.names(&names), None, progress).await?;
+    loader.notation = mapping.notation.clone();
     loader.load(&mut Table { records }).await
 }
 

@@ -7,6 +7,7 @@
 //! [`watch`] handles interrupts.
 
 pub mod csv;
+pub mod mapping;
 pub mod ndjson;
 pub mod npy;
 mod parquet;
@@ -21,8 +22,8 @@ use anyhow::{Context, Result, anyhow, bail};
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 use nodedb_client::{Client, DataType, Failure, Row, SqlState, Value};
 use nodedb_server::schedule;
-use nodedb_server::text_file::exact;
 use nodedb_server::text_file::shape::Shape;
+use nodedb_server::text_file::{Notation, exact, names::matching};
 use nodedb_types::quote::quoted;
 use nodedb_types::schema::DOCUMENT;
 use tokio::task::JoinHandle;
@@ -76,6 +77,14 @@ pub fn quoted_relation(name: &str) -> String {
     name.split('.').map(quoted).collect::<Vec<_>>().join(".")
 }
 
+/// Finds a file's column among the `known` columns of a collection.
+fn column_for(name: &str, known: &[&str], collection: &str) -> Result<usize> {
+    matching(name, known).with_context(|| {
+        let known = known.join(", ");
+        format!("collection {collection} has no column \"{name}\"; it has {known}\n  --column '{name}=NAME' chooses one")
+    })
+}
+
 /// Inserts the rows of an imported file into a table, in batches. On a terminal, it shows a progress bar once the
 /// import has run for half a second.
 pub struct Loader<'a> {
@@ -87,6 +96,7 @@ pub struct Loader<'a> {
     shapes: Vec<(String, Shape)>,
     /// Positions in `columns` of the source's columns.
     chosen: Vec<usize>,
+    notation: Notation,
     batch_rows: usize,
     pending: Cells,
     pending_rows: usize,
@@ -144,17 +154,9 @@ impl<'a> Loader<'a> {
             *of = shape.written_as();
         }
         let mut chosen = Vec::new();
+        let known = Vec::from_iter(columns.iter().map(|(name, _)| name.as_str()));
         for name in names {
-            let at = columns
-                .iter()
-                .position(|(column, _)| column == name)
-                .ok_or_else(|| {
-                    let known: Vec<&str> = columns.iter().map(|(c, _)| c.as_str()).collect();
-                    anyhow!(
-                        "collection {collection} has no column \"{name}\"; it has {}",
-                        known.join(", ")
-                    )
-                })?;
+            let at = column_for(name, &known, collection)?;
             if chosen.contains(&at) {
                 bail!("the file names column \"{name}\" twice");
             }
@@ -175,6 +177,7 @@ impl<'a> Loader<'a> {
             shapes,
             columns,
             chosen,
+            notation: Notation::default(),
             batch_rows: BATCH_ROWS,
             pending: Cells::default(),
             pending_rows: 0,
@@ -201,7 +204,11 @@ impl<'a> Loader<'a> {
 
     /// Casts text to the type of the source's column `at`.
     fn cast(&self, at: usize, cell: &str) -> Result<Value> {
-        exact::parse(cell, self.data_type(at)).map_err(|failure| self.fault(at, &failure))
+        let of = self.data_type(at);
+        let input = self.notation.input(cell.into(), of);
+        input
+            .and_then(|text| exact::parse(&text, of))
+            .map_err(|failure| self.fault(at, &failure))
     }
 
     /// Turns the values that only the server can cast into texts. Fails if that cast would change one.

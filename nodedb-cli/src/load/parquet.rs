@@ -8,6 +8,7 @@ use nodedb_client::{Client, Value};
 use parquet::arrow::arrow_reader::ParquetRecordBatchReader;
 use parquet::file::reader::ChunkReader;
 
+use super::mapping::Mapping;
 use super::parquet_values::{self, Nanoseconds};
 use super::watch::Progress;
 use super::{Loader, Rows};
@@ -20,13 +21,14 @@ pub async fn parquet<R: ChunkReader + 'static>(
     client: &Client,
     source: R,
     collection: &str,
+    mapping: &Mapping,
     progress: &Arc<Progress>,
 ) -> Result<u64> {
     let builder = parquet_values::open(source)?;
     let total = u64::try_from(builder.metadata().file_metadata().num_rows()).ok();
     let fields = builder.schema().fields();
     let names: Vec<String> = fields.iter().map(|field| field.name().clone()).collect();
-    let loader = Loader::new(client, collection, &names, total, progress).await?;
+    let loader = Loader::new(client, collection, &mapping.names(&names), total, progress).await?;
     let batches = builder.with_batch_size(BATCH_ROWS).build()?;
     let mut rows = Batches {
         batches,

@@ -1,16 +1,20 @@
-//! Opens a file to import. Its format and compression come from its extension or from an option.
+//! Opens a file to import. Its format comes from its extension or from an option, and its compression from its first bytes.
 
 use std::fs::File;
-use std::io::{self, BufReader, Read};
+use std::io::{self, BufRead, BufReader, Read, Seek};
+use std::os::fd::AsFd;
+use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 use std::sync::Arc;
 
 use anyhow::{Context, Result, anyhow, bail};
-use nodedb_client::{Client, Failure};
-use nodedb_server::text_file::Lines;
+use nodedb_client::{Client, DataType, Failure};
+use nodedb_server::text_file::sample::{Sample, Source};
+use nodedb_server::text_file::{Lines, TextFormat, decompressed};
 
+use super::mapping::{Mapping, MappingOptions, is_missing};
 use super::watch::Progress;
-use super::{csv, ndjson, npy, parquet};
+use super::{csv, ndjson, npy, parquet, parquet_values};
 
 /// What a file holds.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, clap::ValueEnum)]
@@ -19,56 +23,103 @@ pub enum FileFormat {
     Csv,
     /// Fields between tabs, a header first
     Tsv,
-    /// A JSON object per line
-    #[value(alias = "jsonl")]
+    /// A JSON object per line, or one JSON array of objects
+    #[value(aliases = ["jsonl", "json"])]
     Ndjson,
     Parquet,
     /// An array of NumPy
     Npy,
 }
 
+impl FileFormat {
+    /// The reader for a format that is text.
+    pub fn text(self) -> TextFormat {
+        match self {
+            FileFormat::Csv => TextFormat::Csv,
+            FileFormat::Tsv => TextFormat::Tsv,
+            _ => TextFormat::Ndjson,
+        }
+    }
+}
+
+/// Reads the lines of a text file, which may be compressed.
+pub fn lines(file: impl Read + Send + 'static) -> Result<Source, Failure> {
+    let plain: Box<dyn BufRead + Send> = Box::new(BufReader::new(decompressed(file, None)?));
+    Lines::new(plain)
+}
+
+/// Returns a file that can be read twice. The contents of a pipe are copied to a temporary file without a name.
+fn seekable(mut file: File) -> Result<File> {
+    if file.metadata()?.is_file() && file.stream_position()? == 0 {
+        return Ok(file);
+    }
+    let path = std::env::temp_dir().join(format!("ndb-import-{:x}", getrandom::u64()?));
+    let copy = File::options()
+        .read(true)
+        .write(true)
+        .create_new(true)
+        .mode(0o600)
+        .open(&path);
+    let mut copy = copy.with_context(|| format!("cannot create {}", path.display()))?;
+    std::fs::remove_file(&path)?;
+    io::copy(&mut file, &mut copy)?;
+    copy.rewind()?;
+    Ok(copy)
+}
+
+/// The columns of a file with their types. A text file is read to its end, so every row fits.
+fn columns(file: File, format: FileFormat, mapping: &Mapping) -> Result<Vec<(String, DataType)>> {
+    if format == FileFormat::Parquet {
+        let all = parquet_values::columns(&parquet_values::open(file)?).into_iter();
+        return Ok(all
+            .map(|(name, of)| (name, of.unwrap_or(DataType::Text(None))))
+            .collect());
+    }
+    let (mut lines, mut sample) = (lines(file).map_err(plain)?, Sample::default());
+    lines.notation = mapping.notation.clone();
+    sample
+        .add_rows(lines, format.text(), usize::MAX)
+        .map_err(plain)?;
+    Ok(sample.stored_columns())
+}
+
 /// Returns the format that the file's extension implies, and whether the file is compressed.
-pub fn by_ending(path: &Path) -> Result<(Option<FileFormat>, bool)> {
+pub fn by_ending(path: &Path) -> (Option<FileFormat>, bool) {
     let name = path.file_name().and_then(|n| n.to_str()).unwrap_or("");
     let lower = name.to_ascii_lowercase();
-    let (stem, compressed) = match lower.strip_suffix(".zst") {
+    let (stem, compressed) = match lower.strip_suffix(".zst").or(lower.strip_suffix(".gz")) {
         Some(stem) => (stem, true),
         None => (lower.as_str(), false),
     };
-    if lower.ends_with(".gz") {
-        bail!(
-            "{0}: import does not read gzip\n  gunzip -c {0} | ndb import - --format …",
-            path.display()
-        );
-    }
     let format = match Path::new(stem).extension().and_then(|e| e.to_str()) {
         Some("csv") => Some(FileFormat::Csv),
         Some("tsv") => Some(FileFormat::Tsv),
-        Some("ndjson" | "jsonl") => Some(FileFormat::Ndjson),
+        Some("ndjson" | "jsonl" | "json") => Some(FileFormat::Ndjson),
         Some("parquet") => Some(FileFormat::Parquet),
         Some("npy") => Some(FileFormat::Npy),
         _ => None,
     };
-    Ok((format, compressed))
+    (format, compressed)
 }
 
-/// Loads a file, or standard input if `path` is `-`. Returns the number of rows committed.
+/// Loads a file, or standard input if `path` is `-`. A missing table is created. Returns the number of rows committed.
 pub async fn file(
     client: &Client,
     path: &Path,
     format: Option<FileFormat>,
     collection: &str,
     placement: &npy::Placement,
+    options: &MappingOptions,
     progress: &Arc<Progress>,
 ) -> Result<u64> {
     let is_stdin = path == Path::new("-");
     let (known, compressed) = match is_stdin {
         true => (None, false),
-        false => by_ending(path)?,
+        false => by_ending(path),
     };
     let Some(format) = format.or(known) else {
         bail!(
-            "{}: unknown file format\n  specify it with --format csv, tsv, ndjson, parquet or npy",
+            "{}: unknown file format\n  specify it with --format csv, tsv, json, ndjson, parquet or npy",
             match is_stdin {
                 true => "standard input".into(),
                 false => path.display().to_string(),
@@ -78,28 +129,47 @@ pub async fn file(
     if format != FileFormat::Npy && *placement != npy::Placement::default() {
         bail!("--attribute and --origin are for .npy files");
     }
-    let open = || File::open(path).with_context(|| format!("cannot open {}", path.display()));
-    if format == FileFormat::Parquet {
-        if is_stdin || compressed {
-            bail!("Parquet input must be a regular file, because it is read from its end");
+    let mut mapping = Mapping::new(options)?;
+    match format {
+        FileFormat::Csv | FileFormat::Tsv => {}
+        _ if !options.nulls.is_empty() => bail!("--null is for CSV and TSV"),
+        FileFormat::Ndjson => {}
+        _ if options.date_format.is_some() => bail!("--date-format is for text files"),
+        FileFormat::Npy if !mapping.is_default() => {
+            bail!("--column is not for .npy files; use --attribute")
         }
-        return parquet(client, open()?, collection, progress).await;
+        FileFormat::Parquet if is_stdin || compressed => {
+            bail!("Parquet input must be a regular file, because it is read from its end")
+        }
+        _ => {}
     }
-    let bytes: Box<dyn Read> = match (is_stdin, compressed) {
-        (true, _) => Box::new(io::stdin()),
-        (false, true) => Box::new(zstd::stream::read::Decoder::new(open()?)?),
-        (false, false) => Box::new(open()?),
+    let mut file = match is_stdin {
+        true => File::from(io::stdin().as_fd().try_clone_to_owned()?),
+        false => File::open(path).with_context(|| format!("cannot open {}", path.display()))?,
     };
+    let cannot = || format!("cannot read {}", path.display());
     if format == FileFormat::Npy {
+        let bytes = decompressed(file, None)
+            .map_err(plain)
+            .with_context(cannot)?;
         return npy::load(client, bytes, collection, placement, progress).await;
     }
-    let lines = Lines::new(BufReader::new(bytes))
-        .map_err(plain)
-        .with_context(|| format!("cannot read {}", path.display()))?;
+    if is_missing(client, collection).await? {
+        file = seekable(file)?;
+        let columns = columns(file.try_clone()?, format, &mapping).with_context(cannot)?;
+        progress.check()?;
+        mapping.create_table(client, collection, columns).await?;
+        file.rewind()?;
+    }
+    if format == FileFormat::Parquet {
+        return parquet(client, file, collection, &mapping, progress).await;
+    }
+    let mut lines = lines(file).map_err(plain).with_context(cannot)?;
+    lines.notation = mapping.notation.clone();
     match format {
-        FileFormat::Csv => csv::load(client, lines, b',', collection, progress).await,
-        FileFormat::Tsv => csv::load(client, lines, b'\t', collection, progress).await,
-        _ => ndjson::load(client, lines, collection, progress).await,
+        FileFormat::Csv => csv::load(client, lines, b',', collection, &mapping, progress).await,
+        FileFormat::Tsv => csv::load(client, lines, b'\t', collection, &mapping, progress).await,
+        _ => ndjson::load(client, lines, collection, &mapping, progress).await,
     }
 }
 
@@ -114,10 +184,10 @@ mod tests {
 
     #[test]
     fn endings_tell_the_format() {
-        let of = |name: &str| by_ending(Path::new(name)).expect(name);
+        let of = |name: &str| by_ending(Path::new(name));
         assert_eq!(of("a/b.CSV"), (Some(FileFormat::Csv), false));
         assert_eq!(of("b.jsonl.zst"), (Some(FileFormat::Ndjson), true));
         assert_eq!(of("b.txt"), (None, false));
-        by_ending(Path::new("b.csv.gz")).expect_err("gzip");
+        assert_eq!(of("b.json.gz"), (Some(FileFormat::Ndjson), true));
     }
 }

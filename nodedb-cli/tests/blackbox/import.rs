@@ -92,12 +92,7 @@ async fn errors_name_the_row_and_what_was_committed() {
             1,
         ),
         ("wide.csv", b"\xff\xfei\0d\0", "UTF-16", 0),
-        (
-            "some.csv.gz",
-            b"\x1f\x8b",
-            "gunzip -c some.csv.gz | ndb import -",
-            0,
-        ),
+        ("some.csv.gz", b"\x1f\x8b", "cannot read some.csv.gz", 0),
         (
             "cut.csv.zst",
             b"\x28\xb5\x2f\xfd",

@@ -33,6 +33,7 @@ mod hostile;
 mod http;
 mod ids;
 mod import;
+mod import_new;
 mod invalid_indexes;
 mod kill;
 mod large;

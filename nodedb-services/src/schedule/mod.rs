@@ -43,10 +43,14 @@ impl BackgroundJob for ScheduleJob {
     }
 }
 
-/// Whether a schedule is paused, or is on hold after a restore.
+/// Whether a schedule is paused, is on hold after a restore, or is in a database that allows no connections.
 pub(crate) fn is_paused(worker: &Worker, schedule: &Schedule) -> bool {
     let consumers = &worker.node.sessions.consumers;
-    consumers.of(schedule.id).is_paused() || consumers.held.holds(Kind::Schedule, schedule.id)
+    let catalog = worker.node.catalogs.shared();
+    let database = catalog.database_by_id(worker.database());
+    database.is_some_and(|own| !own.allows_connections)
+        || consumers.of(schedule.id).is_paused()
+        || consumers.held.holds(Kind::Schedule, schedule.id)
 }
 
 #[derive(Clone)]

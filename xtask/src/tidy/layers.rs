@@ -21,7 +21,7 @@ const ORDERS: &[(&str, &str)] = &[
     (
         "nodedb-cli",
         "allocator ffi load render split exit files backup login serve cluster config doctor dump \
-         embedded salvage shell demo generate manual script transfer",
+         embedded salvage shell demo generate manual script transfer words sql_file migrate schema",
     ),
     (
         "nodedb-client",

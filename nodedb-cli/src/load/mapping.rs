@@ -1,0 +1,106 @@
+//! How the columns and values of a file map to those of a table, and the creation of a table that is missing.
+
+use std::io::Write;
+
+use anyhow::{Context, Result, bail};
+use nodedb_client::{Client, DataType, Value};
+use nodedb_server::text_file::sample::place_of;
+use nodedb_server::text_file::{Notation, names};
+use nodedb_types::quote::quoted;
+
+use super::quoted_relation;
+
+#[derive(clap::Args)]
+pub struct MappingOptions {
+    /// Load the file's column HEADER into the column NAME; may be repeated
+    #[arg(long = "column", value_name = "HEADER=NAME")]
+    pub columns: Vec<String>,
+    /// For CSV and TSV: an unquoted field that means NULL, such as N/A; may be repeated
+    #[arg(long = "null", value_name = "TEXT", allow_hyphen_values = true)]
+    pub nulls: Vec<String>,
+    /// How a text file writes dates, such as DD/MM/YYYY
+    #[arg(long, value_name = "FORMAT")]
+    pub date_format: Option<String>,
+}
+
+#[derive(Default)]
+pub struct Mapping {
+    pub notation: Notation,
+    /// The file's columns that have a given column in the table, and the names of those.
+    headers: Vec<String>,
+    names: Vec<String>,
+}
+
+impl Mapping {
+    pub fn new(options: &MappingOptions) -> Result<Mapping> {
+        let mut mapping = Mapping {
+            notation: Notation::new(options.nulls.clone(), options.date_format.as_deref())?,
+            ..Mapping::default()
+        };
+        for pair in &options.columns {
+            let (header, name) = pair
+                .rsplit_once('=')
+                .context("--column takes HEADER=NAME")?;
+            mapping.headers.push(header.to_owned());
+            mapping.names.push(name.to_owned());
+        }
+        Ok(mapping)
+    }
+
+    pub fn is_default(&self) -> bool {
+        self.notation.is_default() && self.headers.is_empty()
+    }
+
+    fn given(&self, headers: &[String], at: usize) -> Option<&String> {
+        place_of(headers, at, &self.headers).map(|place| &self.names[place])
+    }
+
+    /// The names by which the file's columns are looked up in the table.
+    pub fn names(&self, headers: &[String]) -> Vec<String> {
+        Vec::from_iter(
+            (0..headers.len()).map(|at| self.given(headers, at).unwrap_or(&headers[at]).clone()),
+        )
+    }
+
+    /// Creates a table with the columns of a file, under normalized names, and maps the file to it.
+    pub async fn create_table(
+        &mut self,
+        client: &Client,
+        table: &str,
+        columns: Vec<(String, DataType)>,
+    ) -> Result<()> {
+        if columns.is_empty() {
+            bail!("cannot create {table}, because the file has no columns");
+        }
+        let (headers, types): (Vec<_>, Vec<_>) = columns.into_iter().unzip();
+        let normalized = names::of_columns(headers.iter().map(String::as_str))
+            .into_iter()
+            .enumerate();
+        self.names = Vec::from_iter(
+            normalized.map(|(at, name)| self.given(&headers, at).cloned().unwrap_or(name)),
+        );
+        self.headers = headers;
+        let list = self
+            .names
+            .iter()
+            .zip(types)
+            .map(|(name, of)| format!("{} {}", quoted(name), of.name()));
+        let definition = format!(
+            "{} ({})",
+            quoted_relation(table),
+            Vec::from_iter(list).join(", ")
+        );
+        client
+            .execute(&format!("CREATE TABLE {definition}"), &[])
+            .await?;
+        Ok(writeln!(std::io::stdout(), "created table {definition}")?)
+    }
+}
+
+pub async fn is_missing(client: &Client, table: &str) -> Result<bool> {
+    let (query, name) = (
+        "SELECT 1 WHERE pg_catalog.to_regclass($1) IS NULL",
+        [Value::Text(quoted_relation(table))],
+    );
+    Ok(!client.sql(query, &name).await?.collect().await?.is_empty())
+}

@@ -1,0 +1,183 @@
+//! Applies one migration.
+//!
+//! A file is one transaction, together with its row of the ledger. A `COMMIT` in the file, or a statement that cannot run
+//! in a transaction, divides it into *parts*. Each part is recorded when it commits, so a later run continues after it.
+//! A part begins with the session's default settings and the `SET` statements that precede it, whichever run applies it.
+
+use std::ops::Range;
+
+use anyhow::{Result, anyhow, bail};
+use sha2::{Digest, Sha256};
+use tokio_postgres::Client;
+use tokio_postgres::error::SqlState;
+
+use super::File;
+use super::ledger::{self, Entry, State};
+use crate::dump::{ask, told};
+use crate::sql_file::Statement;
+
+/// A timeout of the role or the database is meant for applications.
+const RESET: &str = "RESET SESSION AUTHORIZATION; RESET ROLE; RESET ALL; SET statement_timeout = 0";
+const BEGIN: &[&str] = &["BEGIN", "START TRANSACTION"];
+const COMMIT: &[&str] = &["COMMIT", "END"];
+/// The errors of a statement outside of a transaction that runs for the second time.
+const REPEATED: [SqlState; 4] = [
+    SqlState::DUPLICATE_OBJECT,
+    SqlState::UNDEFINED_OBJECT,
+    SqlState::DUPLICATE_DATABASE,
+    SqlState::UNDEFINED_DATABASE,
+];
+
+/// The SHA-256 of statements, in hexadecimal. Line endings and the comments between the statements do not count.
+pub fn checksum(statements: &[Statement<'_>]) -> String {
+    let mut hash = Sha256::new();
+    for text in statements
+        .iter()
+        .flat_map(|own| [own.sql, own.rows.unwrap_or_default()])
+    {
+        hash.update(text.trim_end().replace("\r\n", "\n"));
+        hash.update([0]);
+    }
+    let digits = Vec::from_iter(hash.finalize().iter().map(|byte| format!("{byte:02x}")));
+    digits.concat()
+}
+
+fn is_setting(statement: &Statement<'_>) -> bool {
+    statement.starts_with(&[
+        "SET",
+        "RESET",
+        "SELECT set_config (",
+        "SELECT pg_catalog . set_config (",
+    ]) && !statement.starts_with(&["SET LOCAL", "SET TRANSACTION", "SET CONSTRAINTS"])
+}
+
+pub struct Runner<'a> {
+    pub client: &'a Client,
+    pub file: &'a File,
+    pub statements: &'a [Statement<'a>],
+}
+
+impl Runner<'_> {
+    /// Applies the statements that the file's entry in the ledger does not cover.
+    pub async fn apply(&self, entry: Option<&Entry>) -> Result<()> {
+        let to_savepoint = ["ROLLBACK TO", "ROLLBACK WORK TO", "ROLLBACK TRANSACTION TO"];
+        for own in self.statements {
+            if own.starts_with(&["ROLLBACK", "ABORT"]) && !own.starts_with(&to_savepoint) {
+                bail!(
+                    "{}:{}: a migration cannot roll back its transaction",
+                    self.file.name,
+                    own.line
+                );
+            }
+        }
+        let mut done = entry.map_or(0, |own| own.statements);
+        let mut was_started = entry.is_some_and(|own| own.state == State::Started);
+        ask(self.client, "DISCARD TEMP").await?;
+        loop {
+            let (end, outcome) = match self.statements.get(done) {
+                Some(next) if !next.is_transactional() => {
+                    (done + 1, self.alone(done, was_started).await)
+                }
+                _ => {
+                    let end = self.end_of_part(done);
+                    (end, self.transaction(done..end).await)
+                }
+            };
+            outcome.map_err(|error| match done {
+                _ if self.client.is_closed() => anyhow!("{error:#}\n  ndb migrate status shows what was applied"),
+                0 => anyhow!("{error:#}\n  nothing of {} was applied", self.file.name),
+                _ => anyhow!(
+                    "{error:#}\n  {} is applied through the statement on line {}; the next run continues after it",
+                    self.file.name,
+                    self.statements[done - 1].line
+                ),
+            })?;
+            if end == self.statements.len() {
+                return Ok(());
+            }
+            (done, was_started) = (end, false);
+        }
+    }
+
+    fn end_of_part(&self, start: usize) -> usize {
+        let ends = |at: &usize| {
+            let next = &self.statements[*at];
+            self.statements[at - 1].starts_with(COMMIT)
+                || next.starts_with(BEGIN)
+                || !next.is_transactional()
+        };
+        (start + 1..self.statements.len())
+            .find(ends)
+            .unwrap_or(self.statements.len())
+    }
+
+    fn failure(&self, statement: &Statement<'_>, error: &tokio_postgres::Error) -> anyhow::Error {
+        anyhow!("{}:{}: {}", self.file.name, statement.line, told(error))
+    }
+
+    async fn run(&self, statement: &Statement<'_>) -> Result<()> {
+        let outcome = statement.run(self.client).await;
+        outcome.map_err(|error| self.failure(statement, &error))
+    }
+
+    async fn restore_settings(&self, before: usize) -> Result<()> {
+        ask(self.client, RESET).await?;
+        for setting in self.statements[..before]
+            .iter()
+            .filter(|own| is_setting(own))
+        {
+            self.run(setting).await?;
+        }
+        Ok(())
+    }
+
+    async fn transaction(&self, part: Range<usize>) -> Result<()> {
+        self.restore_settings(part.start).await?;
+        let statements = &self.statements[part.clone()];
+        if !statements
+            .first()
+            .is_some_and(|first| first.starts_with(BEGIN))
+        {
+            ask(self.client, "BEGIN").await?;
+        }
+        for statement in statements.iter().filter(|own| !own.starts_with(COMMIT)) {
+            self.run(statement).await?;
+        }
+        // Deferred triggers must run with the file's role and settings.
+        ask(self.client, "SET CONSTRAINTS ALL IMMEDIATE").await?;
+        self.record(part, State::Partial).await?;
+        ask(self.client, "COMMIT").await.map(drop)
+    }
+
+    /// Runs a statement outside of a transaction. `was_started`: an interrupted run may have applied it.
+    async fn alone(&self, at: usize, was_started: bool) -> Result<()> {
+        self.record(at..at, State::Started).await?;
+        self.restore_settings(at).await?;
+        if let Err(error) = self.statements[at].run(self.client).await
+            && !(was_started && error.code().is_some_and(|code| REPEATED.contains(code)))
+        {
+            if error.code().is_some() && !was_started {
+                self.record(at..at, State::Partial).await?;
+            }
+            return Err(self.failure(&self.statements[at], &error));
+        }
+        self.record(at..at + 1, State::Partial).await
+    }
+
+    /// Records that these statements are applied. `state` is the file's state unless they are its last ones.
+    pub async fn record(&self, part: Range<usize>, state: State) -> Result<()> {
+        let entry = Entry {
+            version: self.file.version.clone(),
+            file: self.file.name.clone(),
+            state: if part.end == self.statements.len() {
+                State::Applied
+            } else {
+                state
+            },
+            statements: part.end,
+            checksum: checksum(&self.statements[..part.end]),
+        };
+        ask(self.client, RESET).await?;
+        ledger::write(self.client, &entry, part.start).await
+    }
+}

@@ -1,0 +1,286 @@
+//! The ways to change an item that both schemas have, without dropping it.
+
+use anyhow::{Result, bail};
+use nodedb_types::datetime::parse_interval;
+use nodedb_types::quote::quoted;
+
+use super::item::{Catalog, Item, Kind};
+use super::step::{Rows, Step, named_by, type_of};
+use crate::words::{Words, bare, identifiers, list, qualifier};
+
+/// Steps that succeed or fail together.
+pub type Way = Vec<Step>;
+
+/// The types to and from which a conversion of numbers is exact, or fails.
+const INTEGERS: [&str; 3] = ["smallint", "integer", "bigint"];
+
+/// Returns the ways to turn `old` into `new`, the best first. Without any, the item must be dropped and created again.
+pub fn ways(old: &Item, new: &Item, current: &Catalog, wanted: &Catalog) -> Result<Vec<Way>> {
+    let (name, body, table) = (&new.name, &new.body, new.table());
+    let creating = Step::creating(new, wanted);
+    let by = |sql: String| {
+        vec![Step {
+            sql,
+            ..creating.clone()
+        }]
+    };
+    let is_type = |item: &Item| matches!(item.kind, Kind::Enum | Kind::Composite | Kind::Domain);
+    Ok(match new.kind {
+        _ if old.kind != new.kind && is_type(old) => vec![set_aside(old)],
+        _ if old.kind != new.kind || old.sources != new.sources => Vec::new(),
+        Kind::Setting | Kind::Expression => vec![vec![creating]],
+        Kind::Privileges => vec![Step::removing(old).into_iter().chain([creating]).collect()],
+        Kind::Routine | Kind::View | Kind::Trigger | Kind::Schedule => {
+            let definition = new
+                .sql
+                .trim_start_matches("CREATE ")
+                .trim_start_matches("OR REPLACE ");
+            vec![
+                by(format!("CREATE OR REPLACE {definition}")),
+                Vec::from_iter(Step::removing(old)),
+            ]
+        }
+        Kind::Extension => vec![by(format!("ALTER EXTENSION {name} SET SCHEMA {body}"))],
+        Kind::Sequence => vec![by(format!("ALTER SEQUENCE {name} {body}"))],
+        Kind::Webhook | Kind::AuthProvider => vec![by(format!("ALTER {} {body}", new.key))],
+        Kind::Model => {
+            let resets = old.body.contains("send_dimensions") && !body.contains("send_dimensions");
+            let reset = if resets {
+                ", send_dimensions = false"
+            } else {
+                ""
+            };
+            vec![by(format!("ALTER MODEL {name} SET ({body}{reset})"))]
+        }
+        Kind::Collation | Kind::Domain => vec![set_aside(old)],
+        Kind::Enum => vec![add_labels(old, new).unwrap_or_else(|| set_aside(old))],
+        Kind::Composite => change_attributes(old, new)?,
+        Kind::Column => change_type(old, new, current, wanted),
+        Kind::Identity => Vec::from_iter(change_identity(old, new)),
+        Kind::Embedding => {
+            // The vectors of the old text or model would stay.
+            let clear = Step::on(new, format!("UPDATE {table} SET {name} = NULL")).slow();
+            let clear = clear.losing(
+                "the vectors",
+                &format!("{table}.{name}"),
+                Some(Rows::with_value(name)),
+            );
+            vec![
+                Step::removing(old)
+                    .into_iter()
+                    .chain([clear, creating])
+                    .collect(),
+            ]
+        }
+        Kind::PrimaryKey => vec![
+            by(format!(
+                "ALTER TABLE {table} DROP CONSTRAINT {}, ADD CONSTRAINT {name} {body}",
+                old.name
+            )),
+            Vec::from_iter(Step::removing(old)),
+        ],
+        Kind::Constraint if old.body.strip_suffix(" NOT VALID") == Some(body.as_str()) => {
+            vec![by(format!(
+                "ALTER TABLE {table} VALIDATE CONSTRAINT {name}"
+            ))]
+        }
+        Kind::TableOption if name == "tile_index" => {
+            let (schema, from, to) = (qualifier(table), named_by(&old.body), named_by(body));
+            vec![by(format!("ALTER INDEX {schema}.{from} RENAME TO {to}"))]
+        }
+        Kind::TableOption if keeps_longer(old, new) => vec![vec![Step {
+            loss: None,
+            ..creating
+        }]],
+        Kind::TableOption => vec![vec![creating]],
+        _ => Vec::new(),
+    })
+}
+
+/// Whether an option is a retention that grows.
+fn keeps_longer(old: &Item, new: &Item) -> bool {
+    let amount = |item: &Item| match item.name.as_str() {
+        "retention_bytes" => item.body.trim_matches('\'').parse::<i128>().ok(),
+        "retention" | "history_retention" => {
+            Some(parse_interval(item.body.trim_matches('\'')).ok()?.span())
+        }
+        _ => None,
+    };
+    amount(old)
+        .zip(amount(new))
+        .is_some_and(|(old, new)| old <= new)
+}
+
+/// Renames a type or a collation that cannot be altered. The next comparison then finds that the new one is missing, that
+/// columns must be converted to it, and that the old one is not wanted.
+fn set_aside(old: &Item) -> Way {
+    let word = if old.kind == Kind::Collation {
+        "COLLATION"
+    } else {
+        "TYPE"
+    };
+    let to = quoted(&format!("ndb_old_{}", bare(&old.name)));
+    vec![Step::on(
+        old,
+        format!("ALTER {word} {} RENAME TO {to}", old.name),
+    )]
+}
+
+/// `None` unless the old labels stay, in their order.
+fn add_labels(old: &Item, new: &Item) -> Option<Way> {
+    let (mut known, mut steps) = (list(&old.body).into_iter().peekable(), Vec::new());
+    for label in list(&new.body) {
+        if known.next_if_eq(&label).is_none() {
+            let place = known
+                .peek()
+                .map(|next| format!(" BEFORE {next}"))
+                .unwrap_or_default();
+            steps.push(Step::on(
+                new,
+                format!("ALTER TYPE {} ADD VALUE {label}{place}", new.name),
+            ));
+        }
+    }
+    known.next().is_none().then_some(steps)
+}
+
+fn attributes(item: &Item) -> Vec<(String, &str)> {
+    let attribute = |text| {
+        let mut words = Words::printed(text);
+        Some((words.name()?, words.rest()))
+    };
+    list(&item.body).into_iter().filter_map(attribute).collect()
+}
+
+fn change_attributes(old: &Item, new: &Item) -> Result<Vec<Way>> {
+    let (before, after, of) = (attributes(old), attributes(new), &new.name);
+    let (kept, dropped): (Vec<_>, Vec<_>) = before
+        .iter()
+        .partition(|(name, _)| after.iter().any(|own| own.0 == *name));
+    if kept.iter().zip(&after).any(|(old, new)| old.0 != new.0) {
+        bail!(
+            "the attributes of type {of} cannot change their order\n  put new attributes last, or declare a rename: \
+             -- rename: ALTER TYPE {of} RENAME ATTRIBUTE old TO new"
+        );
+    }
+    let step = |action: String| Step::on(new, format!("ALTER TYPE {of} {action}")).slow();
+    let mut steps = Vec::new();
+    for (name, _) in dropped {
+        steps.push(step(format!("DROP ATTRIBUTE {name}")).losing(
+            "the values",
+            &format!("{of}.{name}"),
+            None,
+        ));
+    }
+    for (name, data_type) in &after[kept.len()..] {
+        steps.push(step(format!("ADD ATTRIBUTE {name} {data_type}")));
+    }
+    // Only types of attributes differ. Columns are then converted through their text.
+    Ok(vec![if steps.is_empty() {
+        set_aside(old)
+    } else {
+        steps
+    }])
+}
+
+fn change_type(old: &Item, new: &Item, current: &Catalog, wanted: &Catalog) -> Vec<Way> {
+    let (column, table, from, to) = (&new.name, new.table(), type_of(old), type_of(new));
+    let target = Words::printed(to).name().and_then(|name| wanted.get(&name));
+    let labels = target
+        .filter(|own| own.kind == Kind::Enum)
+        .map(|own| &own.body);
+    let is_exact = from == to
+        || labels.is_some()
+        || ["text", "character varying"].contains(&to) && !from.starts_with("character(")
+        || INTEGERS.contains(&from)
+            && (INTEGERS.contains(&to) || to.starts_with("numeric") && !to.contains('-'))
+        || ["real", "smallint", "integer"].contains(&from) && to == "double precision";
+    // Checks and foreign keys may be verified again, even without a rewrite.
+    let mut constraints = current.of_kind(Kind::Constraint);
+    let is_constrained = constraints
+        .any(|own| own.sql.contains(table) && identifiers(&own.body).contains(&bare(column)));
+    let way = |(has_using, via): (bool, &str)| {
+        let (casts, value) = (format!("{via}::{to}"), format!("{column}{via}::{to}"));
+        let using = if has_using {
+            format!(" USING {value}")
+        } else {
+            String::new()
+        };
+        let mut step = Step::on(
+            new,
+            format!(
+                "ALTER TABLE {table} ALTER COLUMN {column} TYPE {}{using}",
+                new.body
+            ),
+        );
+        step.is_slow = is_constrained || target.is_some();
+        step.rejected = Some(match labels {
+            // The database does not have the new enum yet.
+            Some(labels) if !to.ends_with("[]") => {
+                Rows::Where(format!("{column}::text NOT IN ({labels})"))
+            }
+            _ if target.is_some() => Rows::Unknown,
+            _ => Rows::Unconvertible {
+                column: column.clone(),
+                to: to.to_owned(),
+                casts: if has_using { casts } else { String::new() },
+            },
+        });
+        if !is_exact {
+            // Not every type has an equality. The text of a numeric shows its scale, which is not its value.
+            let form = if from.starts_with("numeric") {
+                ""
+            } else {
+                "::text"
+            };
+            let changed = Rows::Where(format!(
+                "{column}{form} IS DISTINCT FROM {value}{via}::{from}{form}"
+            ));
+            step = step.losing("the exact values", &new.key, Some(changed));
+            step.loss
+                .iter_mut()
+                .for_each(|loss| loss.needs_rewrite = true);
+        }
+        step.assignment = Some((column.clone(), value));
+        vec![step]
+    };
+    [(false, ""), (true, ""), (true, "::text")].map(way).into()
+}
+
+/// Splits the clause of an identity column into `GENERATED …`, the name of its sequence, and that sequence's options.
+fn identity(item: &Item) -> Option<(&str, String, &str)> {
+    let mut words = Words::printed(&item.body);
+    Some((
+        words.through("AS IDENTITY ( SEQUENCE NAME")?,
+        words.name()?,
+        words.through(")")?,
+    ))
+}
+
+fn change_identity(old: &Item, new: &Item) -> Option<Way> {
+    let (before, (when, sequence, options)) = (identity(old)?, identity(new)?);
+    let all = [
+        (
+            before.0 != when,
+            format!(
+                "ALTER TABLE {} ALTER COLUMN {} SET {when}",
+                new.table(),
+                new.name
+            ),
+        ),
+        (
+            before.1 != sequence,
+            format!(
+                "ALTER SEQUENCE {} RENAME TO {}",
+                before.1,
+                quoted(&bare(&sequence))
+            ),
+        ),
+        (
+            before.2 != options,
+            format!("ALTER SEQUENCE {sequence} {options}"),
+        ),
+    ];
+    let needed = all.into_iter().filter(|(differs, _)| *differs);
+    Some(needed.map(|(_, sql)| Step::on(new, sql)).collect())
+}

@@ -1,0 +1,204 @@
+//! Compares two lists of items. It does not know which change must precede another: [`super::planner`] finds that out.
+
+use std::collections::{HashMap, HashSet};
+
+use anyhow::{Result, bail};
+use nodedb_types::quote::quoted;
+
+use super::alter::{self, Way};
+use super::item::{Catalog, Item, Kind};
+use super::step::Step;
+use crate::words::{bare, identifiers};
+
+/// What must happen to one item.
+pub struct Change<'a> {
+    /// The wanted item, or the present one if it is to be removed.
+    pub item: &'a Item,
+    /// The present item, if there is one.
+    pub old: Option<&'a Item>,
+    /// The alternatives, the best first.
+    pub ways: Vec<Way>,
+}
+
+#[derive(Default)]
+pub struct Diff<'a> {
+    /// Constraints, indexes and the sequences of columns that differ only in their names. They are among the other changes too.
+    pub renames: Vec<Change<'a>>,
+    /// Dependents come first. An item that must be created again is only removed: the next comparison misses it.
+    pub removals: Vec<Change<'a>>,
+    /// The items to create or alter. Dependents come last.
+    pub builds: Vec<Change<'a>>,
+}
+
+impl Diff<'_> {
+    pub fn is_empty(&self) -> bool {
+        self.removals.is_empty() && self.builds.is_empty()
+    }
+}
+
+/// The item of the other schema that corresponds to one. A table has one primary key, whatever its name.
+fn counterpart<'a>(item: &Item, other: &'a Catalog) -> Option<&'a Item> {
+    match other.get(&item.key) {
+        None if item.kind == Kind::PrimaryKey => {
+            other.of_kind(item.kind).find(|own| own.table == item.table)
+        }
+        found => found,
+    }
+}
+
+/// Whether a column gets a generation expression, which only a new column can.
+fn becomes_generated(column: &Item, current: &Catalog, wanted: &Catalog) -> bool {
+    let [old, new] =
+        [current, wanted].map(|all| all.property("EXPRESSION", &column.key).map(|own| &own.body));
+    new.is_some() && old != new
+}
+
+/// Whether a column in the partition key of a table gets another type, which only a new table can have.
+fn changes_key_type(table: &Item, current: &Catalog, wanted: &Catalog) -> bool {
+    let differs = |name: &String| {
+        let key = format!("{}.{}", table.key, quoted(name));
+        let both = current.get(&key).zip(wanted.get(&key));
+        both.is_some_and(|(old, new)| old.body != new.body)
+    };
+    let key = table.body.split_once('(').map_or("", |(_, rest)| rest);
+    table.kind == Kind::Table && identifiers(key).iter().any(differs)
+}
+
+fn renames<'a>(current: &'a Catalog, wanted: &'a Catalog) -> Vec<Change<'a>> {
+    let mut missing = Vec::from_iter(
+        wanted
+            .items
+            .iter()
+            .filter(|own| current.get(&own.key).is_none()),
+    );
+    let mut found = Vec::new();
+    for old in current
+        .items
+        .iter()
+        .filter(|own| wanted.get(&own.key).is_none())
+    {
+        let is_alike =
+            |new: &&Item| (new.kind, &new.table, &new.body) == (old.kind, &old.table, &old.body);
+        let Some(item) = missing
+            .iter()
+            .position(is_alike)
+            .map(|at| missing.remove(at))
+        else {
+            continue;
+        };
+        let sql = match (old.kind, &old.parent, &item.parent) {
+            (Kind::PrimaryKey | Kind::Constraint, ..) => {
+                format!(
+                    "ALTER TABLE {} RENAME CONSTRAINT {} TO {}",
+                    old.table(),
+                    old.name,
+                    item.name
+                )
+            }
+            (Kind::Index, ..) => format!(
+                "ALTER INDEX {} RENAME TO {}",
+                old.key,
+                quoted(&bare(&item.key))
+            ),
+            (Kind::SequenceOwner, Some(from), Some(to)) if wanted.get(from).is_none() => {
+                format!("ALTER SEQUENCE {from} RENAME TO {}", quoted(&bare(to)))
+            }
+            _ => continue,
+        };
+        let ways = vec![vec![Step::on(item, sql)]];
+        found.push(Change {
+            item,
+            old: Some(old),
+            ways,
+        });
+    }
+    found
+}
+
+/// Lists what differs. Fails if that includes something that the comparison does not understand.
+pub fn compare<'a>(current: &'a Catalog, wanted: &'a Catalog) -> Result<Diff<'a>> {
+    for (one, other) in [(current, wanted), (wanted, current)] {
+        if let Some(item) = one
+            .of_kind(Kind::Unknown)
+            .find(|own| other.get(&own.key).is_none())
+        {
+            let sql = super::report::without_secrets(&item.sql);
+            bail!(
+                "the schemas differ in an object that cannot be compared; change it in a migration:\n  {sql}"
+            );
+        }
+    }
+    let mut diff = Diff {
+        renames: renames(current, wanted),
+        ..Diff::default()
+    };
+    let (mut gone, mut altered) = (HashSet::new(), HashMap::new());
+    for old in &current.items {
+        if old
+            .parent
+            .as_ref()
+            .is_some_and(|parent| gone.contains(parent))
+        {
+            gone.insert(&old.key);
+            continue;
+        }
+        let must_go = old.sources.iter().any(|source| gone.contains(source))
+            || becomes_generated(old, current, wanted)
+            || changes_key_type(old, current, wanted);
+        if let Some(new) = counterpart(old, wanted).filter(|_| !must_go) {
+            if (old.kind, &old.key, &old.body, &old.sources)
+                == (new.kind, &new.key, &new.body, &new.sources)
+            {
+                continue;
+            }
+            let ways = alter::ways(old, new, current, wanted)?;
+            if !ways.is_empty() {
+                altered.insert(
+                    &new.key,
+                    Change {
+                        item: new,
+                        old: Some(old),
+                        ways,
+                    },
+                );
+                continue;
+            }
+        }
+        if let Some(step) = Step::removing(old) {
+            gone.insert(&old.key);
+            diff.removals.push(Change {
+                item: old,
+                old: Some(old),
+                ways: vec![vec![step]],
+            });
+        }
+    }
+    diff.removals.reverse();
+    let mut created = HashSet::new();
+    for item in &wanted.items {
+        let is_under = |keys: &HashSet<&String>| {
+            item.parent
+                .as_ref()
+                .is_some_and(|parent| keys.contains(parent))
+        };
+        if is_under(&gone) {
+            gone.insert(&item.key);
+        } else if item.is_inline && is_under(&created) {
+            created.insert(&item.key);
+        } else if counterpart(item, current).is_some() {
+            diff.builds.extend(altered.remove(&item.key));
+        } else {
+            created.insert(&item.key);
+            let placeholder = item.placeholder.clone().map(|sql| Step::on(item, sql));
+            let ways = [Step::creating(item, wanted)]
+                .into_iter()
+                .chain(placeholder);
+            diff.builds.push(Change {
+                item,
+                old: None,
+                ways: ways.map(|step| vec![step]).collect(),
+            });
+        }
+    }
+    Ok(diff)
+}

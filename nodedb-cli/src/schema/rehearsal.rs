@@ -1,0 +1,175 @@
+//! Tries steps in a scratch database that has the present schema and no rows, and records those that succeed.
+//!
+//! The server thereby decides what is possible, and shows which locks a step takes and whether it rewrites a table.
+
+use std::collections::{HashMap, HashSet};
+
+use anyhow::{Context, Result, anyhow};
+use tokio_postgres::Client;
+
+use super::files::File;
+use super::report::without_secrets;
+use super::scratch::Target;
+use super::step::{Rows, Step};
+use crate::dump::{ask, told};
+use crate::words::Words;
+
+/// For each column of a table: the table's OID, the column's number, their names, and the table's kind.
+const COLUMNS: &str = "SELECT c.oid, a.attnum, quote_ident(n.nspname) || '.' || quote_ident(c.relname), quote_ident(a.attname), \
+    c.relkind FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace \
+    LEFT JOIN pg_attribute a ON a.attrelid = c.oid AND a.attnum > 0 AND NOT a.attisdropped \
+    WHERE c.relkind IN ('r', 'p', 'm') AND n.nspname NOT IN ('pg_catalog', 'information_schema')";
+const LOCKS: &str = "SELECT relation, mode, pid = pg_backend_pid() FROM pg_locks";
+
+/// A table or a materialized view, with its columns by their numbers.
+pub struct Relation {
+    pub name: String,
+    pub columns: HashMap<String, String>,
+    has_writers: bool,
+}
+
+pub struct Rehearsal {
+    pub client: Client,
+    /// The steps that have succeeded.
+    pub steps: Vec<Step>,
+    /// The relations that exist before the plan, by their OIDs.
+    pub original: HashMap<String, Relation>,
+    /// The tables that the plan creates. They have no rows.
+    pub new_tables: HashSet<String>,
+}
+
+/// Reads the tables and materialized views of a database, by their OIDs.
+pub async fn relations(client: &Client) -> Result<HashMap<String, Relation>> {
+    let mut all = HashMap::new();
+    for row in ask(client, COLUMNS).await? {
+        let name = |at| Words::printed(row.text(at)).name();
+        let relation = all
+            .entry(row.text(0).to_owned())
+            .or_insert_with(|| Relation {
+                name: name(2).unwrap_or_default(),
+                columns: HashMap::new(),
+                has_writers: row.text(4) != "m",
+            });
+        relation
+            .columns
+            .extend(name(3).map(|column| (row.text(1).to_owned(), column)));
+    }
+    Ok(all)
+}
+
+impl Rehearsal {
+    /// Creates the scratch database from a dump of the present schema.
+    pub async fn new(target: &Target, dump: &str) -> Result<Rehearsal> {
+        let client = target.scratch("rehearsal").await?;
+        let file = File {
+            name: "ndb dump --schema-only".to_owned(),
+            text: dump.to_owned(),
+        };
+        file.load(&client)
+            .await
+            .context("cannot copy the present schema into a scratch database")?;
+        Ok(Rehearsal {
+            original: relations(&client).await?,
+            client,
+            steps: Vec::new(),
+            new_tables: HashSet::new(),
+        })
+    }
+
+    /// Runs a statement. Returns the reason if the server refuses it.
+    async fn refusal(&self, sql: &str) -> Result<Option<String>> {
+        match self.client.batch_execute(sql).await {
+            Ok(()) => Ok(None),
+            Err(error) if error.code().is_none() => Err(anyhow!(told(&error))),
+            Err(error) => Ok(Some(format!(
+                "{}\n  {}",
+                without_secrets(sql),
+                told(&error)
+            ))),
+        }
+    }
+
+    /// The id of the newest rewrite or index build.
+    async fn last_job(&self) -> Result<Option<u64>> {
+        let jobs = ask(&self.client, "SHOW JOBS").await?;
+        Ok(jobs.iter().filter_map(|row| row.text(0).parse().ok()).max())
+    }
+
+    /// Runs and records all of these steps, or none. Returns the reason if the server refuses one.
+    pub async fn run(&mut self, steps: &[Step]) -> Result<Option<String>> {
+        if let [step] = steps
+            && step.is_alone
+        {
+            let refusal = self.refusal(&step.sql).await?;
+            self.steps.extend(refusal.is_none().then(|| step.clone()));
+            return Ok(refusal);
+        }
+        let mut done = Vec::new();
+        ask(&self.client, "BEGIN").await?;
+        for step in steps {
+            let job = self.last_job().await?;
+            if let Some(refusal) = self.refusal(&step.sql).await? {
+                ask(&self.client, "ROLLBACK").await?;
+                return Ok(Some(refusal));
+            }
+            done.push(
+                self.observed(step.clone(), self.last_job().await? > job)
+                    .await?,
+            );
+        }
+        ask(&self.client, "COMMIT").await?;
+        let created = done.iter().filter(|step| step.creates_table);
+        self.new_tables
+            .extend(created.filter_map(|step| step.table.clone()));
+        self.steps.extend(done);
+        Ok(None)
+    }
+
+    /// Completes a step that has just run. `has_job`: it has rewritten a table or built an index.
+    async fn observed(&self, mut step: Step, has_job: bool) -> Result<Step> {
+        step.blocks_writers = ask(&self.client, LOCKS).await?.iter().any(|lock| {
+            let table = self.original.get(lock.text(0));
+            table.is_some_and(|own| own.has_writers)
+                && (lock.text(1), lock.text(2)) == ("AccessExclusiveLock", "t")
+        });
+        let has_rows = match &step.table {
+            Some(table) => !step.creates_table && !self.new_tables.contains(table),
+            None => step.blocks_writers,
+        };
+        step.is_slow = step.is_refresh || has_rows && (step.is_slow || has_job);
+        if !has_rows || !has_job && matches!(step.rejected, Some(Rows::Unconvertible { .. })) {
+            step.rejected = None;
+        }
+        let is_empty = step.table.is_some() && !has_rows;
+        step.loss
+            .take_if(|loss| is_empty || loss.needs_rewrite && !has_job);
+        Ok(step)
+    }
+
+    /// Finds out whether `goal` succeeds after those of `removals` that succeed, and changes nothing. If so, returns these
+    /// removals in an order that works.
+    pub async fn probe(&self, mut removals: Vec<Step>, goal: &[Step]) -> Result<Option<Vec<Step>>> {
+        let mut done = Vec::new();
+        ask(&self.client, "BEGIN").await?;
+        loop {
+            let before = done.len();
+            for step in std::mem::take(&mut removals) {
+                ask(&self.client, "SAVEPOINT probe").await?;
+                if self.refusal(&step.sql).await?.is_some() {
+                    ask(&self.client, "ROLLBACK TO probe; RELEASE probe").await?;
+                    removals.push(step);
+                } else {
+                    ask(&self.client, "RELEASE probe").await?;
+                    done.push(step);
+                }
+            }
+            if done.len() == before {
+                break;
+            }
+        }
+        let sql = Vec::from_iter(goal.iter().map(|step| step.sql.as_str())).join(";\n");
+        let refusal = self.refusal(&sql).await?;
+        ask(&self.client, "ROLLBACK").await?;
+        Ok(refusal.is_none().then_some(done))
+    }
+}

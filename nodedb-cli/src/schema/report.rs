@@ -1,0 +1,192 @@
+//! A plan: its steps in their transactions, each with a grade and its counts. It is printed as SQL or as JSON.
+
+use anyhow::Result;
+use serde_json::{Value as Json, json};
+
+use super::count::Counter;
+use super::step::{Stage, Step};
+use crate::split::{self, Kind};
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Grade {
+    /// The step changes only the catalog, and its locks end soon.
+    Instant,
+    /// The step reads all rows of a table, while writers go on.
+    Scans,
+    /// Writers of a table wait for a time that depends on the amount of data.
+    BlocksWriters,
+    LosesData,
+}
+
+impl Grade {
+    fn name(self) -> &'static str {
+        ["instant", "scans", "blocks writers", "loses data"][self as usize]
+    }
+}
+
+pub struct Graded {
+    pub step: Step,
+    pub grade: Grade,
+    /// The numbers of rows. `None` if they could not be counted.
+    pub rejected: Option<u64>,
+    lost: Option<u64>,
+}
+
+/// The transactions of a plan. A step that cannot run in a transaction has a list of its own.
+#[derive(Default)]
+pub struct Plan(pub Vec<Vec<Graded>>);
+
+/// Replaces the API keys and secrets in a statement with a mark that is not valid SQL.
+pub fn without_secrets(sql: &str) -> String {
+    let (mut shown, mut last) = (String::new(), ["", ""]);
+    let is_of_model = sql.starts_with("CREATE MODEL") || sql.starts_with("ALTER MODEL");
+    for token in split::tokens(sql) {
+        let is_secret = token.kind == Kind::Text
+            && (last[1] == "SECRET" || is_of_model && last == ["api_key", "="]);
+        shown.push_str(if is_secret { "<hidden>" } else { token.text });
+        if !token.is_blank() {
+            last = [last[1], token.text];
+        }
+    }
+    shown
+}
+
+pub fn rows(count: u64) -> String {
+    format!("{count} row{}", if count == 1 { "" } else { "s" })
+}
+
+/// Groups steps into transactions. Everything from the first to the last step of [`Stage::Main`] is one, if it can be.
+fn transactions(mut steps: Vec<Step>) -> Vec<Vec<Step>> {
+    steps.sort_by_key(|step| step.stage != Stage::Before);
+    let last = steps.iter().rposition(|step| step.stage == Stage::Main);
+    let mut all: Vec<Vec<Step>> = Vec::new();
+    for (at, step) in steps.into_iter().enumerate() {
+        let joins = |before: &Step| {
+            let are_quick = before.stage == Stage::After && !before.is_slow && !step.is_slow;
+            !before.is_alone && !step.is_alone && (Some(at) <= last || are_quick)
+        };
+        match all.last_mut() {
+            Some(open) if open.last().is_some_and(joins) => open.push(step),
+            _ => all.push(vec![step]),
+        }
+    }
+    all
+}
+
+impl Plan {
+    /// Grades the steps of a rehearsal, and counts their rows.
+    pub async fn new(steps: Vec<Step>, mut counter: Counter<'_>) -> Result<Plan> {
+        let mut plan = Plan::default();
+        for steps in transactions(steps) {
+            // A lock lasts until the transaction ends.
+            let last_slow = steps.iter().rposition(|step| step.is_slow);
+            let (mut graded, mut is_locked) = (Vec::new(), false);
+            for (at, step) in steps.into_iter().enumerate() {
+                is_locked |= step.blocks_writers;
+                let blocks =
+                    step.is_slow && is_locked || step.blocks_writers && Some(at) < last_slow;
+                let grade = match (&step.loss, blocks, step.is_slow) {
+                    (Some(_), ..) => Grade::LosesData,
+                    (None, true, _) => Grade::BlocksWriters,
+                    (None, false, true) => Grade::Scans,
+                    (None, false, false) => Grade::Instant,
+                };
+                let rejected = match &step.rejected {
+                    Some(rows) => counter.count(&step, rows).await?,
+                    None => Some(0),
+                };
+                let lost = match step.loss.as_ref().map(|loss| &loss.rows) {
+                    Some(Some(rows)) => counter.count(&step, rows).await?,
+                    Some(None) => None,
+                    None => Some(0),
+                };
+                counter.follow(&step);
+                graded.push(Graded {
+                    step,
+                    grade,
+                    rejected,
+                    lost,
+                });
+            }
+            plan.0.push(graded);
+        }
+        Ok(plan)
+    }
+
+    pub fn steps(&self) -> impl Iterator<Item = &Graded> {
+        self.0.iter().flatten()
+    }
+
+    /// The plan as a script with comments, which can be saved as a migration.
+    pub fn sql(&self, shows_secrets: bool) -> String {
+        if self.0.is_empty() {
+            return "-- no changes\n".to_owned();
+        }
+        let mut text = "SET search_path = '';\nSET check_function_bodies = off;\n".to_owned();
+        for steps in &self.0 {
+            let lines = Vec::from_iter(
+                steps
+                    .iter()
+                    .map(|own| format!("-- {}\n{};\n", own.remark(), own.sql(shows_secrets))),
+            );
+            text += &match steps[0].step.is_alone {
+                true => lines.concat(),
+                false => format!("BEGIN;\n{}COMMIT;\n", lines.concat()),
+            };
+        }
+        text
+    }
+
+    pub fn json(&self, shows_secrets: bool) -> Json {
+        let numbered = self
+            .0
+            .iter()
+            .zip(1_u32..)
+            .flat_map(|(steps, number)| steps.iter().map(move |own| (own, number)));
+        let object = |(own, number): (&Graded, u32)| {
+            json!({
+                "transaction": number,
+                "sql": own.sql(shows_secrets),
+                "grade": own.grade.name(),
+                "rejected_rows": own.rejected,
+                "lost_rows": own.lost,
+                "loss": own.step.loss.as_ref().map(|loss| &loss.name),
+            })
+        };
+        numbered.map(object).collect()
+    }
+}
+
+impl Graded {
+    pub fn sql(&self, shows_secrets: bool) -> String {
+        match shows_secrets {
+            true => self.step.sql.clone(),
+            false => without_secrets(&self.step.sql),
+        }
+    }
+
+    /// The grade and the counts, on one line.
+    fn remark(&self) -> String {
+        let mut text = self.grade.name().to_owned();
+        if let Some(loss) = &self.step.loss {
+            text += &format!(": {} of {}", loss.what, loss.name);
+            if loss.rows.is_some() {
+                text += &format!(
+                    " ({})",
+                    self.lost.map_or("rows not counted".to_owned(), rows)
+                );
+            }
+            if self.step.is_slow && self.step.blocks_writers {
+                text += "; blocks writers";
+            }
+        } else if self.grade == Grade::BlocksWriters && !self.step.is_slow {
+            text += " during the later steps";
+        }
+        match self.rejected {
+            _ if self.step.rejected.is_none() => {}
+            Some(count) => text += &format!("; rejects {}", rows(count)),
+            None => text += "; may reject rows",
+        }
+        text.replace(char::is_control, " ")
+    }
+}

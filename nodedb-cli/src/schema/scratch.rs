@@ -1,0 +1,95 @@
+//! The scratch databases of a plan, on the server of the real one.
+//!
+//! Nobody else can connect to one, and its schedules do not run, because it allows no connections. It has no rows, so its
+//! other consumers have nothing to do. Its name has the process id of the session that has created it, by which a later
+//! run finds what a killed one has left.
+
+use anyhow::{Context, Result};
+use nodedb_client::Url;
+use tokio_postgres::Client;
+
+use crate::dump::{ask, literal};
+use crate::login;
+
+/// The settings under which definitions are read and steps run. Names find only `pg_catalog` (S3).
+pub const SETTINGS: &str = "SET search_path = ''; SET check_function_bodies = off; SET statement_timeout = 0; \
+    SET DateStyle = ISO; SET IntervalStyle = postgres; SET extra_float_digits = 3";
+const SESSION: &str = "SELECT pg_backend_pid(), current_setting('TimeZone'), CASE WHEN pg_has_role(datdba, 'MEMBER') \
+    THEN 'OWNER ' || quote_ident(pg_get_userbyid(datdba)) END FROM pg_database WHERE datname = current_database()";
+/// The scratch databases of this session, and of sessions that have ended.
+const UNUSED: &str = "SELECT datname FROM pg_database WHERE datname ~ '^ndb_scratch_[0-9]+_(wanted|rehearsal)$' \
+    AND pg_has_role(datdba, 'USAGE') AND split_part(datname, '_', 3) NOT IN \
+    (SELECT pid::text FROM pg_stat_activity WHERE pid <> pg_backend_pid())";
+
+/// The connection to the real database.
+pub struct Target {
+    pub client: Client,
+    url: Url,
+    /// The search path with which sessions of the database begin.
+    search_path: String,
+}
+
+impl Target {
+    pub async fn new(client: Client, url: Url) -> Result<Target> {
+        let shown = ask(&client, "SHOW search_path").await?;
+        let search_path = shown.first().map_or("", |row| row.text(0)).to_owned();
+        ask(&client, SETTINGS).await?;
+        Ok(Target {
+            client,
+            url,
+            search_path,
+        })
+    }
+
+    /// Creates an empty database and connects to it. `purpose` is `wanted` or `rehearsal`.
+    pub async fn scratch(&self, purpose: &str) -> Result<Client> {
+        let rows = ask(&self.client, SESSION).await?;
+        let session = rows.first().context("the database was dropped")?;
+        let (name, owner) = (
+            format!("ndb_scratch_{}_{purpose}", session.text(0)),
+            session.text(2),
+        );
+        let create =
+            format!("CREATE DATABASE {name} TEMPLATE template0 ALLOW_CONNECTIONS false {owner}");
+        ask(&self.client, &create)
+            .await
+            .context("a plan needs scratch databases, and so a role with CREATEDB")?;
+        let open = format!(
+            "REVOKE CONNECT ON DATABASE {name} FROM PUBLIC; GRANT CREATE ON DATABASE {name} TO PUBLIC; \
+             ALTER DATABASE {name} ALLOW_CONNECTIONS true"
+        );
+        ask(&self.client, &open).await?;
+        let client = login::connect_to_database(&self.url, &name).await?;
+        ask(
+            &self.client,
+            &format!("ALTER DATABASE {name} ALLOW_CONNECTIONS false"),
+        )
+        .await?;
+        ask(
+            &client,
+            &format!("{SETTINGS}; SET TimeZone = {}", literal(session.text(1))),
+        )
+        .await?;
+        Ok(client)
+    }
+
+    /// The statements with which a session of a scratch database prepares for a file.
+    pub fn settings_of_files(&self) -> String {
+        let path = literal(&self.search_path);
+        format!(
+            "SELECT pg_catalog.set_config('search_path', {path}, false); SET check_function_bodies = off"
+        )
+    }
+
+    /// Drops the scratch databases of this run, and those that killed runs have left.
+    pub async fn clean_up(&self) -> Result<()> {
+        for row in ask(&self.client, UNUSED).await? {
+            ask(
+                &self.client,
+                &format!("DROP DATABASE IF EXISTS {} WITH (FORCE)", row.text(0)),
+            )
+            .await?;
+        }
+        Ok(())
+    }
+}

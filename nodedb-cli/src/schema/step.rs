@@ -1,0 +1,351 @@
+//! The steps of a plan, and what creating or removing an item does to the rows.
+
+use super::item::{Catalog, Item, Kind};
+use crate::dump::literal;
+use crate::words::{Words, bare, list};
+
+/// The options that make the server delete or merge data.
+const DELETING_OPTIONS: [&str; 5] = [
+    "retention",
+    "retention_bytes",
+    "history_retention",
+    "time_column",
+    "merge_points",
+];
+/// The types that hold a field of a document unchanged, or reject it.
+const EXACT_TYPES: [&str; 8] = [
+    "text", "jsonb", "boolean", "smallint", "integer", "bigint", "numeric", "uuid",
+];
+
+/// When a step runs, relative to the transaction that has most of the plan.
+#[derive(Clone, Copy, PartialEq, Eq, Default)]
+pub enum Stage {
+    Before,
+    #[default]
+    Main,
+    After,
+}
+
+/// Some rows of a step's table.
+#[derive(Clone)]
+pub enum Rows {
+    Where(String),
+    /// Among the rows with a condition, those whose keys an earlier one has.
+    Duplicates {
+        keys: String,
+        condition: String,
+    },
+    /// The rows `t` with a condition, for which no row `p` of `parent` matches.
+    Orphans {
+        condition: String,
+        parent: String,
+        matches: String,
+    },
+    /// The rows in which a column cannot get a type. `casts` are those of `USING`, if there is one.
+    Unconvertible {
+        column: String,
+        to: String,
+        casts: String,
+    },
+    /// In all tables, those in which a value of a domain violates a check.
+    OfDomain {
+        domain: String,
+        check: String,
+    },
+    /// Rows that cannot be counted beforehand.
+    Unknown,
+}
+
+impl Rows {
+    pub fn all() -> Rows {
+        Rows::Where("true".to_owned())
+    }
+
+    pub fn with_value(column: &str) -> Rows {
+        Rows::Where(format!("num_nonnulls({column}) > 0"))
+    }
+
+    fn duplicates(keys: &[&str], are_nulls_equal: bool, condition: &str) -> Rows {
+        let keys = keys.join(", ");
+        let condition = match are_nulls_equal {
+            true => condition.to_owned(),
+            false => format!("num_nulls({keys}) = 0 AND ({condition})"),
+        };
+        Rows::Duplicates { keys, condition }
+    }
+
+    /// The rows that violate a constraint or a unique index with this definition.
+    fn violating(definition: &str) -> Option<Rows> {
+        let mut words = Words::printed(definition);
+        Some(
+            match words.one_of(&[
+                "CHECK",
+                "UNIQUE INDEX",
+                "UNIQUE",
+                "PRIMARY KEY",
+                "FOREIGN KEY",
+            ])? {
+                "CHECK" => Rows::Where(format!("NOT ({})", words.group()?)),
+                "FOREIGN KEY" => {
+                    let own =
+                        Vec::from_iter(list(words.group()?).iter().map(|name| format!("t.{name}")));
+                    words.through("REFERENCES")?;
+                    let parent = words.name()?;
+                    let pairs = list(words.group()?).into_iter().zip(&own);
+                    let matches =
+                        Vec::from_iter(pairs.map(|(other, own)| format!("p.{other} = {own}")))
+                            .join(" AND ");
+                    let condition = match words.sees("MATCH FULL") {
+                        true => format!("num_nonnulls({}) > 0", own.join(", ")),
+                        false => format!("num_nulls({}) = 0", own.join(", ")),
+                    };
+                    Rows::Orphans {
+                        condition,
+                        parent,
+                        matches,
+                    }
+                }
+                _ => {
+                    let before = words.until(&["("]);
+                    let keys = list(words.group()?).into_iter();
+                    let keys = Vec::from_iter(
+                        keys.map(|key| Words::printed(key).until(&["ASC", "DESC", "NULLS"])),
+                    );
+                    let clauses = [before, words.until(&["WHERE"])];
+                    let condition = if words.eat("WHERE") {
+                        words.rest()
+                    } else {
+                        "true"
+                    };
+                    Rows::duplicates(
+                        &keys,
+                        clauses.iter().any(|own| own.contains("NULLS NOT DISTINCT")),
+                        condition,
+                    )
+                }
+            },
+        )
+    }
+}
+
+/// The data that a step deletes or changes.
+#[derive(Clone)]
+pub struct Loss {
+    /// The object that has the data, as `--allow-loss` names it.
+    pub name: String,
+    /// Which of its data, as in "the rows".
+    pub what: &'static str,
+    /// The rows that are affected, if the data is in rows.
+    pub rows: Option<Rows>,
+    /// Whether nothing is lost unless the table is rewritten.
+    pub needs_rewrite: bool,
+}
+
+#[derive(Clone, Default)]
+pub struct Step {
+    pub sql: String,
+    pub stage: Stage,
+    /// The table whose rows the other fields speak of.
+    pub table: Option<String>,
+    /// Whether it reads all rows of the tables that it locks. A rehearsal finds out about rewrites and index builds.
+    pub is_slow: bool,
+    /// Whether it runs the query of a materialized view.
+    pub is_refresh: bool,
+    /// Whether it cannot run in a transaction.
+    pub is_alone: bool,
+    pub creates_table: bool,
+    /// The rows for which it fails.
+    pub rejected: Option<Rows>,
+    pub loss: Option<Loss>,
+    /// A column that gets new values, and their expression.
+    pub assignment: Option<(String, String)>,
+    /// Whether it takes the exclusive lock of a table that exists before the plan. The rehearsal fills this in.
+    pub blocks_writers: bool,
+}
+
+/// The type of a column, without its collation.
+pub fn type_of(column: &Item) -> &str {
+    Words::printed(&column.body).until(&["COLLATE"])
+}
+
+impl Step {
+    /// A step that changes an item by this statement.
+    pub fn on(item: &Item, sql: String) -> Step {
+        Step {
+            sql,
+            table: item.table.clone(),
+            is_alone: item.kind == Kind::Stream,
+            ..Step::default()
+        }
+    }
+
+    pub fn slow(self) -> Step {
+        Step {
+            is_slow: true,
+            ..self
+        }
+    }
+
+    pub fn rejecting(self, rows: Rows) -> Step {
+        Step {
+            rejected: Some(rows),
+            ..self
+        }
+    }
+
+    pub fn losing(self, what: &'static str, name: &str, rows: Option<Rows>) -> Step {
+        let loss = Loss {
+            name: name.to_owned(),
+            what,
+            rows,
+            needs_rewrite: false,
+        };
+        Step {
+            loss: Some(loss),
+            ..self
+        }
+    }
+
+    /// The step that creates an item of the schema `wanted`.
+    pub fn creating(item: &Item, wanted: &Catalog) -> Step {
+        let step = Step::on(item, item.sql.clone());
+        let violating = || Rows::violating(&item.body).unwrap_or(Rows::Unknown);
+        match item.kind {
+            Kind::Table | Kind::Topic | Kind::MaterializedView => Step {
+                creates_table: true,
+                ..step
+            },
+            Kind::Column => step.adding(item, wanted),
+            Kind::NotNull => step
+                .slow()
+                .rejecting(Rows::Where(format!("num_nulls({}) > 0", item.name))),
+            Kind::Constraint | Kind::DomainRule if item.body.ends_with(" NOT VALID") => step,
+            Kind::PrimaryKey | Kind::Constraint => step.slow().rejecting(violating()),
+            Kind::Index if item.body.starts_with("UNIQUE") => step.slow().rejecting(violating()),
+            Kind::DomainRule => step.slow().rejecting(Rows::OfDomain {
+                domain: item.parent.clone().unwrap_or_default(),
+                check: item.body.trim_start_matches("CHECK").to_owned(),
+            }),
+            Kind::Attachment => step.slow().rejecting(Rows::Unknown),
+            Kind::Index | Kind::Period | Kind::Versioning | Kind::Graph | Kind::Routine => {
+                step.slow()
+            }
+            Kind::Refresh => Step {
+                is_refresh: true,
+                ..step
+            },
+            Kind::TableOption if item.name == "bounds" => step.slow().rejecting(Rows::Unknown),
+            Kind::TableOption if DELETING_OPTIONS.contains(&item.name.as_str()) => {
+                let time = wanted
+                    .property("time_column", item.table())
+                    .filter(|_| item.name == "retention");
+                let old = time.map(|own| {
+                    Rows::Where(format!(
+                        "{} < now() - {}::interval",
+                        named_by(&own.body),
+                        item.body
+                    ))
+                });
+                step.losing("the expired or merged rows", item.table(), old)
+            }
+            _ => step,
+        }
+    }
+
+    fn adding(mut self, column: &Item, wanted: &Catalog) -> Step {
+        let (name, table, of) = (&column.name, column.table(), type_of(column));
+        let property = |what| {
+            wanted
+                .property(what, &column.key)
+                .map(|own| own.body.as_str())
+        };
+        let default = property("DEFAULT").or(property("EXPRESSION"));
+        let is_numbered = property("IDENTITY").is_some()
+            || default.is_some_and(|own| own.starts_with("nextval("));
+        let mut value = match default {
+            _ if is_numbered => "row_number() OVER ()".to_owned(),
+            _ => format!("CAST({} AS {of})", default.unwrap_or("NULL")),
+        };
+        let domain = Words::printed(of).name().unwrap_or_default();
+        let has_default =
+            is_numbered || default.is_some() || wanted.property("DEFAULT", &domain).is_some();
+        let mut without_value = Rows::all();
+        let is_of_domain = wanted
+            .get(&domain)
+            .is_some_and(|own| own.kind == Kind::Domain);
+        if is_of_domain || property("EXPRESSION").is_some() {
+            self = self.rejecting(Rows::Unknown);
+        }
+        if wanted.has_engine(table, "document") {
+            // The column takes over the field of its name.
+            let field = format!("(document ->> {})", literal(&bare(name)));
+            value = format!("coalesce({field}::{of}, {value})");
+            without_value = Rows::Where(format!("{field} IS NULL"));
+            self = self.slow().rejecting(Rows::Unknown);
+            if !EXACT_TYPES.contains(&of) || property("EXPRESSION").is_some() {
+                self = self.losing(
+                    "the exact field values",
+                    &column.key,
+                    Some(Rows::with_value(&field)),
+                );
+            }
+        }
+        if !has_default
+            && (property("NOT NULL").is_some() || wanted.property("NOT NULL", &domain).is_some())
+        {
+            self = self.rejecting(without_value);
+        }
+        if has_default && name == "expires_at" && wanted.has_engine(table, "kv") {
+            self = self.losing("the expiring rows", table, Some(Rows::all()));
+        }
+        let is_known = default.is_some() || is_numbered || !has_default;
+        // An expression that cannot be bound leaves the later counts open.
+        self.assignment = Some((
+            name.clone(),
+            if is_known {
+                value
+            } else {
+                "DEFAULT".to_owned()
+            },
+        ));
+        self
+    }
+
+    /// The step that removes an item, if one does.
+    pub fn removing(item: &Item) -> Option<Step> {
+        let mut step = Step::on(item, item.removal.clone()?);
+        if item.kind == Kind::Stream
+            || item
+                .sources
+                .iter()
+                .any(|own| own.starts_with("CHANGE STREAM "))
+        {
+            step.stage = Stage::Before;
+        }
+        let (name, parent) = (&item.name, item.parent.as_deref().unwrap_or_default());
+        Some(match item.kind {
+            Kind::Table | Kind::Topic | Kind::MaterializedView => {
+                step.losing("the rows", name, Some(Rows::all()))
+            }
+            Kind::Column => step.losing("the values", &item.key, Some(Rows::with_value(name))),
+            Kind::Sequence | Kind::ConsumerGroup => step.losing("the position", name, None),
+            Kind::Identity => step.losing("the next number", parent, None),
+            Kind::Versioning => step.losing("the history", parent, None),
+            Kind::Stream | Kind::Webhook => step.losing("the unread events", name, None),
+            Kind::Trigger if item.sql.contains(" ASYNC ") => {
+                step.losing("the events that wait for a trigger", parent, None)
+            }
+            Kind::TableOption if name == "sync" => step.losing("the state of sync", parent, None),
+            Kind::Attachment => step.slow(),
+            _ => step,
+        })
+    }
+}
+
+/// The quoted name that a string literal holds.
+pub fn named_by(literal: &str) -> String {
+    let text = literal
+        .strip_prefix('\'')
+        .and_then(|own| own.strip_suffix('\''));
+    nodedb_types::quote::quoted(&text.unwrap_or(literal).replace("''", "'"))
+}

@@ -1,0 +1,115 @@
+//! The statements of a SQL file that is held in memory, such as a migration.
+
+use std::path::Path;
+
+use anyhow::{Context, Result, bail};
+use bytes::Bytes;
+use futures::SinkExt;
+use tokio_postgres::Client;
+
+use crate::words::Words;
+use crate::{script, split};
+
+/// The statements that fail in a transaction block.
+const NOT_TRANSACTIONAL: &[&str] = &[
+    "CREATE CHANGE STREAM",
+    "DROP CHANGE STREAM",
+    "CREATE DATABASE",
+    "DROP DATABASE",
+    "ALTER CONSUMER",
+    "WAIT FOR",
+    "VACUUM",
+    "BACKUP",
+    "RESUME JOBS",
+    "REMOVE AUDIT",
+    "DISCARD TEMP",
+    "DISCARD TEMPORARY",
+];
+/// The comment after which a file of dbmate undoes its changes.
+const DOWN_MARKER: &str = "-- migrate:down";
+
+pub struct Statement<'t> {
+    /// The text, without its semicolon.
+    pub sql: &'t str,
+    /// The rows that follow `COPY … FROM stdin`.
+    pub rows: Option<&'t str>,
+    /// The comments and the white space before the statement.
+    pub lead: &'t str,
+    /// The line on which the statement begins, counted from 1.
+    pub line: usize,
+}
+
+impl Statement<'_> {
+    pub fn starts_with(&self, phrases: &[&str]) -> bool {
+        let end = split::words(self.sql)
+            .nth(4)
+            .map_or(self.sql.len(), |token| token.end());
+        Words::written(&self.sql[..end]).sees_any(phrases)
+    }
+
+    /// Whether the statement can run in a transaction block.
+    pub fn is_transactional(&self) -> bool {
+        !self.starts_with(NOT_TRANSACTIONAL) || self.starts_with(&["ALTER CONSUMER GROUP"])
+    }
+
+    pub async fn run(&self, client: &Client) -> Result<(), tokio_postgres::Error> {
+        let Some(rows) = self.rows else {
+            return client.batch_execute(self.sql).await;
+        };
+        let mut sink = std::pin::pin!(client.copy_in::<_, Bytes>(self.sql).await?);
+        for piece in rows.as_bytes().chunks(script::PIECE_BYTES) {
+            sink.send(Bytes::copy_from_slice(piece)).await?;
+        }
+        sink.finish().await.map(drop)
+    }
+}
+
+/// Reads a file, without its byte order mark.
+pub fn read(path: &Path) -> Result<String> {
+    let text =
+        std::fs::read_to_string(path).with_context(|| format!("cannot read {}", path.display()))?;
+    Ok(text.trim_start_matches('\u{feff}').to_owned())
+}
+
+/// Splits a file into its statements. The last one needs no semicolon. Also returns the comments that follow it.
+pub fn statements(mut text: &str) -> Result<(Vec<Statement<'_>>, &str)> {
+    let (mut all, mut line) = (Vec::new(), 1);
+    loop {
+        let start = split::skip_blank(text);
+        let lead = &text[..text.len() - start.len()];
+        if start.is_empty() || split::tokens(lead).any(|token| token.text.starts_with(DOWN_MARKER))
+        {
+            return Ok((all, lead));
+        }
+        line += lead.matches('\n').count();
+        let (sql, mut rest) = match split::first_boundary(start, true) {
+            Some(end) if end.is(";") => (&start[..end.start], &start[end.end()..]),
+            Some(_) => bail!("line {line}: backslash commands need psql"),
+            None => (start.trim_end(), ""),
+        };
+        let mut rows = None;
+        if script::copies_in(sql) {
+            let (after, data) = rest.split_once('\n').unwrap_or_default();
+            let lines = data
+                .split_inclusive('\n')
+                .take_while(|own| own.trim_end() != "\\.");
+            let length: usize = lines.map(str::len).sum();
+            if length == data.len() || !split::is_blank(after) {
+                bail!(
+                    "line {line}: the rows of COPY must begin on the next line, and end with \\."
+                );
+            }
+            (rows, rest) = (Some(&data[..length]), &data[length + 2..]);
+        }
+        if !sql.is_empty() {
+            all.push(Statement {
+                sql,
+                rows,
+                lead,
+                line,
+            });
+        }
+        line += start[..start.len() - rest.len()].matches('\n').count();
+        text = rest;
+    }
+}

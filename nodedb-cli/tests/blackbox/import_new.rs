@@ -1,0 +1,122 @@
+//! Imports that create their table or map its columns, and the options that `ndb sql` shares with psql.
+
+use std::process::Command;
+
+use crate::import::{fed, ndb, text};
+use crate::server::{Folder, Server, Start};
+
+fn start(folder: &Folder) -> Server {
+    let start = Start {
+        cores: 1,
+        io: "auto",
+    };
+    Server::start(&folder.path().join("data"), start)
+}
+
+/// Runs each command with its input, and expects a part of its output or its errors.
+fn check(server: &Server, folder: &Folder, cases: &[(&str, &str, &str)]) {
+    for (line, input, expected) in cases {
+        let command = ndb(server, folder.path(), &Vec::from_iter(line.split(' ')));
+        let done = fed(command, input.as_bytes());
+        let said = text(&done.stdout) + &text(&done.stderr);
+        assert!(said.contains(expected), "{line}: {input}: {said}");
+    }
+}
+
+#[test]
+fn files_create_tables_and_find_their_columns() {
+    let folder = Folder::new("import-new");
+    let (csv, json) = (
+        "import - --format csv --into c --date-format DD/MM/YYYY --null N/A",
+        "import - --format json --into j",
+    );
+    let cases = [
+        (
+            csv,
+            "Day,day,,2nd\n1/2/2026,01/02/2026,0.1,N/A\nN/A,x,0.2,\"N/A\"\n",
+            "(day date, day_2 text, column3 numeric, c_2nd text)",
+        ),
+        (
+            "sql --format csv",
+            "SELECT min(day), min(day_2), sum(column3), count(c_2nd) FROM c",
+            "2026-02-01,01/02/2026,0.3,1",
+        ),
+        (csv, "DAY\n01.02.2026\n", "does not have the date format"),
+        (csv, "DAY\n02/13/2026\n", "out of range"),
+        (csv, "day,DAY\n,\n", "twice"),
+        (
+            json,
+            " [ {\"userId\": 1,\n\"s\": \"],\\\"\\\\\"} , {\"userId\": 2} ]\n",
+            "(user_id bigint, s text)\n2 rows",
+        ),
+        (json, "[]", "0 rows"),
+        (
+            json,
+            "[{\"User ID\": 3}, {",
+            "row 2: the JSON array is not closed",
+        ),
+        (json, "[{}] {}", "text follows"),
+        (json, "[{},]", "row 2: not a JSON object"),
+        (
+            "import - --format json --into j --column n=user_id",
+            "{\"n\": 4}",
+            "1 row",
+        ),
+        (
+            "sql --format csv",
+            "SELECT sum(user_id), max(length(s)) FROM j",
+            "10,4",
+        ),
+    ];
+    check(&start(&folder), &folder, &cases);
+}
+
+#[test]
+fn the_shell_serves_the_habits_of_other_databases() {
+    let folder = Folder::new("habits");
+    let server = start(&folder);
+    let table = "CREATE MODEL m WITH (url = 'https://example.com/', dimensions = 2); \
+        CREATE TABLE t (id int PRIMARY KEY, a text, v vector(2) EMBED (a) USING m); \
+        CREATE POLICY p ON t AS RESTRICTIVE FOR SELECT TO nodedb USING (true)";
+    let cases = [
+        (
+            "sql -1",
+            "CREATE TABLE t (); SELECT 1 / 0",
+            "division by zero",
+        ),
+        ("sql -1", table, "CREATE POLICY"),
+        ("sql --format csv", "SHOW TABLES", "t,document_strict"),
+        ("sql", "\\d t", "v EMBED (a) USING m"),
+        (
+            "sql",
+            "\\d t",
+            "p AS RESTRICTIVE FOR SELECT TO nodedb USING",
+        ),
+        (
+            "sql",
+            "SELECT 'POINT(1 2)'::geography",
+            "SRID=4326;POINT(1 2)",
+        ),
+        ("sql", "\\set a 1", "has no variables"),
+        ("sql -h", "", "Usage:"),
+    ];
+    check(&server, &folder, &cases);
+    let address = server.native.to_string();
+    let (host, port) = address.split_once(':').expect("an address");
+    let mut shell = Command::new(env!("CARGO_BIN_EXE_ndb"));
+    shell.args([
+        "sql",
+        "-h",
+        host,
+        "-p",
+        port,
+        "-U",
+        "nodedb",
+        "-d",
+        "postgres",
+        "-c",
+        "SELECT current_database()",
+    ]);
+    let done = shell.output().expect("it runs");
+    assert!(text(&done.stdout).contains("postgres"), "{done:?}");
+}
