@@ -10,14 +10,12 @@ import tempfile
 import time
 from collections import Counter
 
-from psycopg.conninfo import make_conninfo
-
 import combinations
 
-from .connection import GUEST, OWNER, Connection, Difference, quote
+from .connection import Difference
 from .node import ConnectedCluster, ConnectedServer
+from .reference import reference_database
 from .rounds import Round, cores_of
-from .schema import MODEL, RELATIONS
 
 
 def parse_arguments():
@@ -44,25 +42,6 @@ def parse_arguments():
     )
     parser.add_argument("--verbose", action="store_true", help="also count each kind of statement and each refusal")
     return parser.parse_args()
-
-
-@contextlib.contextmanager
-def reference_database(address):
-    """A connection to a new database in PostgreSQL."""
-    admin, name = Connection(address), f"combinations_{os.getpid()}"
-    for role in (OWNER, GUEST):
-        # Another run may be using it.
-        admin.run(f"CREATE ROLE {quote(role)}")
-    admin.must(f"CREATE DATABASE {name}")
-    # Not to the owner: DROP OWNED in another run would revoke that.
-    admin.must(f"GRANT CREATE ON DATABASE {name} TO PUBLIC")
-    try:
-        reference = Connection(make_conninfo(address, dbname=name))
-        reference.must(f"SET synchronous_commit = off; SET jit = off; {MODEL} PREPARE relations AS {RELATIONS}")
-        yield reference
-    finally:
-        admin.must(f"DROP DATABASE {name} WITH (FORCE)")
-        admin.run(f"DROP ROLE {quote(OWNER)}, {quote(GUEST)}")
 
 
 def report(arguments, number, round_, difference):

@@ -85,6 +85,14 @@ class Round:
         self.history.append(f"{sql};" + (f"  -- {note}" if note else ""))
 
     def run(self, statements):
+        self.open()
+        self.advance(statements)
+        for check in CHECKS:
+            if self.is_slow or not check.is_slow:
+                check.run(self)
+
+    def open(self):
+        """Removes what the last round has left, and runs the opening statements."""
         for sql in CLEAN_UP:
             self.node.connection.must(sql)
             self.reference.must(sql)
@@ -99,15 +107,15 @@ class Round:
             # The backup at the end of the round adds the log to this one.
             shutil.rmtree(self.backup, ignore_errors=True)
             self.back_up()
+
+    def advance(self, statements):
+        """Runs random statements until the round has had this many, and commits."""
         while self.done.total() + self.failed.total() < statements:
             self._steer_transaction()
             kind = random_kind(self.draw)
             self._step(kind, self.draw.choice(kind.roles))
         if self._savepoints is not None:
             self._end("COMMIT")
-        for check in CHECKS:
-            if self.is_slow or not check.is_slow:
-                check.run(self)
 
     def back_up(self):
         self.node.connection.must(f"BACKUP TO {literal(self.backup)}")

@@ -25,6 +25,7 @@ const LOOPS: &[(&str, &str, &str)] = &[
 /// Step of `.ci/run`, what is raised, and the number. These need PostgreSQL or Python, which that script provides.
 const STEPS: &[(&str, &str, &str)] = &[
     ("combinations", "NODEDB_TEST_COMBINATIONS", "1000"),
+    ("migrations", "NODEDB_TEST_ALL_CASES", "1"),
     ("pgdiff", "NODEDB_TEST_ALL_CASES", "1"),
     ("buckets", "NODEDB_TEST_ALL_CASES", "1"),
     ("pairs", "NODEDB_TEST_ALL_CASES", "1"),

@@ -1,0 +1,12 @@
+"""Migrations, schema plans and copies of databases.
+
+pairs      plans between random schemas of `combinations` give the wanted dump, and their grades and counts hold
+plans      written cases for what those schemas lack, for consent and for renames
+owner      a role that is no superuser plans and migrates
+changes    two written schemas in which every object differs in place, in both directions
+objects    every kind of object is created from nothing, and removed again
+writers    harmless steps on a large table do not keep a writer waiting
+ledger     the rules of `ndb migrate`
+kills      with killed runners, a killed server and two runners at once, each file is applied once
+templates  a copy of a database in use is consistent, and its streams and consumers work
+"""

@@ -1,0 +1,77 @@
+"""Two schemas in which every object differs in place, which random schemas seldom do."""
+
+import re
+from collections import Counter
+
+from .database import Database, expect
+from .pairs import check_pair
+
+# `«a¦b»` is `a` in one schema and `b` in the other. One statement on each line.
+TABLES = """
+CREATE TABLE p (k int, a «int¦bigint NOT NULL» DEFAULT «1¦2»«¦, b text DEFAULT 'b' CHECK (b <> ''), PRIMARY KEY (k)») PARTITION BY RANGE (k)
+CREATE TABLE p1 PARTITION OF p FOR VALUES FROM (0) TO («10¦20»)
+CREATE TABLE p2 PARTITION OF p DEFAULT
+«¦CREATE TABLE p3 PARTITION OF p FOR VALUES FROM (50) TO (60)»
+CREATE INDEX «by_a¦renamed» ON p (a)
+«¦CREATE INDEX ON p (lower(b))»
+ALTER TABLE p ADD CONSTRAINT «one¦two» CHECK (k >= 0)
+CREATE VIEW of_p1 AS SELECT a FROM p1
+CREATE TABLE to_p (k int«¦ REFERENCES p»)
+INSERT INTO p (k) VALUES (1), (100)
+CREATE TABLE parent (id «int¦text» PRIMARY KEY, n «int¦bigint», g bigint GENERATED ALWAYS AS (n + «1¦2») STORED UNIQUE)
+CREATE TABLE child (id «int¦text» REFERENCES parent, i int GENERATED «ALWAYS¦BY DEFAULT» AS IDENTITY (INCREMENT «1¦2»), s «serial¦bigserial»)
+CREATE POLICY seen ON child USING (id IN (SELECT id FROM parent WHERE n > 0))
+CREATE PROPERTY GRAPH graph VERTEX TABLES (parent PROPERTIES (n))
+INSERT INTO parent VALUES ('1', 1); INSERT INTO child VALUES ('1')
+CREATE TABLE keyed (a int, b int, PRIMARY KEY («a¦b»)) WITH («shard_by = 'a'¦shard_by = 'b', fillfactor = 50»)
+CREATE TABLE past (id int PRIMARY KEY, n int)«¦ WITH SYSTEM VERSIONING WITH (history_retention = '1 day')»
+CREATE TABLE cache (key text PRIMARY KEY) WITH (engine = 'kv'«¦, ttl = '1 day'»)
+CREATE TABLE points (a timestamptz NOT NULL, b timestamptz NOT NULL) WITH (engine = 'timeseries', time_column = «'a'¦'b', retention = '1 day'»)
+CREATE TABLE shared (id int PRIMARY KEY, n int)«¦ WITH (sync = true, sync_counters = 'n', audit = true)»
+CREATE TABLE stays (s date NOT NULL, e date NOT NULL«¦, PERIOD FOR during (s, e)»)
+CREATE TABLE moved (n int)«¦ WITH (engine = 'columnar')»
+CREATE VIEW of_moved AS TABLE moved
+CREATE CHANGE STREAM flow ON moved
+CREATE CONSUMER GROUP readers ON STREAM flow
+"""
+OTHERS = """
+CREATE TYPE mood AS ENUM («'a', 'c'¦'a', 'b', 'c'»)
+CREATE TYPE side AS ENUM («'l', 'r'¦'r', 'l'»)
+CREATE TABLE sides (s side PRIMARY KEY) PARTITION BY LIST (s)
+CREATE TABLE sides_l PARTITION OF sides FOR VALUES IN ('l')
+CREATE VIEW of_sides AS TABLE sides
+INSERT INTO sides VALUES ('l')
+CREATE TYPE pair AS (n «int¦bigint», m mood)
+CREATE DOMAIN small AS «int¦bigint NOT NULL» DEFAULT «1¦2» CHECK (VALUE < «10¦20»)
+CREATE COLLATION sorted (provider = icu, locale = «'de'¦'sv'»)
+CREATE FUNCTION f(«a¦b» int) RETURNS «int¦bigint» IMMUTABLE RETURN $1
+CREATE FUNCTION g(m mood) RETURNS text IMMUTABLE LANGUAGE plpgsql«¦ SECURITY DEFINER» AS 'BEGIN RETURN m; END'
+CREATE TABLE t (m mood CHECK (m <> 'c'), ms mood[], p pair, s small, c text COLLATE sorted UNIQUE, n int DEFAULT f(1) CHECK (f(n) > 0))
+INSERT INTO t VALUES ('a', '{c}', '(1,a)', 1, 'x')
+CREATE INDEX ON t (f(n))
+CREATE INDEX words ON t USING fulltext (c)«¦ WITH (analyzer = 'german')»
+CREATE VIEW found AS SELECT n FROM t WHERE text_match(t, 'x')
+CREATE VIEW low«¦ WITH (security_invoker)» AS SELECT n«¦, 1 AS more» FROM t
+CREATE VIEW high AS SELECT n FROM low
+CREATE MATERIALIZED VIEW stored AS TABLE high
+COMMENT ON VIEW high IS 'kept'
+COMMENT ON COLUMN t.n IS «NULL¦'n'»
+GRANT «SELECT (n), UPDATE¦SELECT» ON t, high TO "combinations guest"«¦ WITH GRANT OPTION»
+«¦SET ROLE "combinations guest"; GRANT SELECT ON t TO PUBLIC; RESET ROLE»
+«¦REVOKE ALL ON FUNCTION g FROM PUBLIC; GRANT EXECUTE ON FUNCTION g TO "combinations guest"»
+«¦ALTER VIEW high OWNER TO "combinations owner"; GRANT SELECT ON low TO "combinations owner"»
+«¦ALTER DEFAULT PRIVILEGES GRANT SELECT ON TABLES TO PUBLIC»
+CREATE «TABLE shape (n int)¦VIEW shape AS SELECT 1 AS n»
+CREATE SCHEDULE job EVERY '«1¦2» day' AS SELECT 1
+"""
+
+
+def check(node, _):
+    counts = Counter()
+    for text in (TABLES, OTHERS):
+        with Database(node) as first, Database(node) as second:
+            first.run_lines(re.sub("«(.*?)¦(.*?)»", r"\1", text))
+            second.run_lines(re.sub("«(.*?)¦(.*?)»", r"\2", text))
+            for database, wanted in [(first, second.dump()), (second, first.dump())]:
+                check_pair(database, wanted, [], counts)
+    expect((counts["refused"], counts["failed"]), (0, 0), "refused and failed plans")

@@ -1,0 +1,75 @@
+"""`ndb migrate`."""
+
+import random
+import time
+
+from .database import Database, expect, expect_in
+
+
+def check_ledger(node, _):
+    with Database(node) as database:
+
+        def up(*options, status=0):
+            return database.ndb("migrate", "up", *options, status=status)
+
+        expect(database.ndb("migrate", "new", "First table"), "migrations/001_first_table.sql\n", "a new file")
+        expect_in("stays pending", up())
+        first = "CREATE TABLE t (n int);\nCOPY t FROM stdin;\n1\n\\.\n-- migrate:down\nDROP TABLE t;"
+        database.write("migrations/001_first_table.sql", first)
+        parts = "CREATE SCHEMA s; SET search_path = s; CREATE TABLE u (n int);\nCREATE CHANGE STREAM c ON u;\nINSERT INTO u VALUES (1);\n"
+        database.write("migrations/9_parts.sql", parts + "SELECT 1 / 0")
+        database.write("migrations/10_last.sql", "BEGIN; INSERT INTO t SELECT n + 1 FROM s.u; COMMIT; -- the end")
+        expect_in("9_parts.sql:4: division by zero", up(status=3))
+        states = "applied 001_first_table.sql\npartial 9_parts.sql\npending 10_last.sql\n"
+        expect(database.ndb("migrate", "status", "--check", status=1), states, "the status")
+        database.write("migrations/9_parts.sql", "-- A comment may change.\n" + parts)
+        expect(up("--to", "9"), "applied 9_parts.sql\n", "the rest of a file")
+        database.write("migrations/5_late.sql", "INSERT INTO t VALUES (5)")
+        expect_in("--out-of-order", up(status=1))
+        up("--out-of-order")
+        database.write("migrations/11_known.sql", "DROP TABLE t")
+        up("--record-only")
+        expect(database.value("SELECT array_agg(n ORDER BY n) FROM t"), "{1,2,5}", "the rows")
+        database.write("migrations/5_late.sql", "INSERT INTO t VALUES (5); SELECT 1")
+        expect_in("5_late.sql has changed", up(status=1))
+        database.must('ALTER TABLE ndb_migrations.ledger OWNER TO "combinations guest"')
+        expect_in("belongs to the role", up(status=1))
+
+
+def check_kills(node, arguments):
+    """Each file logs twice. In every second one a statement that cannot run in a transaction is between."""
+    draw, files = random.Random(arguments.seed), 0
+    with Database(node) as database:
+        database.must("CREATE TABLE log (at serial, file int)")
+        for turn in range(arguments.kills + 1):
+            while files < int(database.value("SELECT count(*) / 2 FROM log")) + 6:
+                log = f"INSERT INTO log (file) VALUES ({files})"
+                middle = [
+                    f"CREATE CHANGE STREAM s{files} ON log",
+                    f"CREATE TABLE t{files} ()",
+                    f"DROP CHANGE STREAM s{files - 2}",
+                    f"DROP TABLE t{files - 2}",
+                ]
+                database.write(f"migrations/{files}_step.sql", f"{log}; {middle[files % 4]}; {log};")
+                files += 1
+            runners = [database.start("migrate", "up") for _ in range(2)]
+            if turn < arguments.kills:
+                logged = database.value("SELECT count(*) FROM log")
+                while database.value("SELECT count(*) FROM log") == logged and any(
+                    own.poll() is None for own in runners
+                ):
+                    time.sleep(0.005)
+                time.sleep(draw.uniform(0, 0.05))
+                if turn % 3 == 2:
+                    node.restart(node.server.cores)
+                    database.connection = database.connect()
+                for runner in runners:
+                    runner.kill()
+            for runner in runners:
+                _, errors = runner.communicate()
+                if turn == arguments.kills:
+                    expect(runner.returncode, 0, errors)
+        logged = [int(file) for (file,) in database.must("SELECT file FROM log ORDER BY at")]
+        expect(logged, [file for file in range(files) for _ in range(2)], "the log")
+        database.ndb("migrate", "status", "--check")
+        print(f"{files} files were applied once each, with {arguments.kills} kills")
