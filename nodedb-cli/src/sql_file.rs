@@ -25,8 +25,19 @@ const NOT_TRANSACTIONAL: &[&str] = &[
     "DISCARD TEMP",
     "DISCARD TEMPORARY",
 ];
-/// The comment after which a file of dbmate undoes its changes.
-const DOWN_MARKER: &str = "-- migrate:down";
+
+/// Whether a token is the comment after which a file of dbmate, goose or sql-migrate undoes its changes.
+fn is_down_marker(token: &str) -> bool {
+    let comment = token
+        .strip_prefix("--")
+        .unwrap_or_default()
+        .to_ascii_lowercase();
+    let words = Vec::from_iter(comment.split_whitespace());
+    matches!(
+        words[..],
+        ["migrate:down", ..] | ["+goose" | "+migrate", "down", ..]
+    )
+}
 
 pub struct Statement<'t> {
     /// The text, without its semicolon.
@@ -77,8 +88,7 @@ pub fn statements(mut text: &str) -> Result<(Vec<Statement<'_>>, &str)> {
     loop {
         let start = split::skip_blank(text);
         let lead = &text[..text.len() - start.len()];
-        if start.is_empty() || split::tokens(lead).any(|token| token.text.starts_with(DOWN_MARKER))
-        {
+        if start.is_empty() || split::tokens(lead).any(|token| is_down_marker(token.text)) {
             return Ok((all, lead));
         }
         line += lead.matches('\n').count();

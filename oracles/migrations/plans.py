@@ -74,6 +74,12 @@ def check(node, _):
         expect(database.must(left), [], "left on the server")
         database.write("schema.sql", "DO $$ BEGIN END $$")
         expect_in("schema.sql:1: this statement is not a definition", database.ndb("schema", "plan", status=1))
+    with Database(node) as database:
+        tables = """CREATE TABLE k (id int PRIMARY KEY, {} timestamptz) WITH (engine = 'kv');
+            CREATE TABLE d (id int PRIMARY KEY{}) WITH (engine = 'document');\n"""
+        database.must(tables.format("seen", ""))
+        wanted = tables.format("expires_at", ", zip int") + "-- rename: ALTER TABLE k RENAME seen TO expires_at\n"
+        expect([step["loss"] for step in database.schema("plan", wanted)], ["public.k", "public.d.zip"], "losses")
 
 
 def check_owner(node, _):

@@ -24,9 +24,13 @@ def check_ledger(node, _):
         expect(database.ndb("migrate", "status", "--check", status=1), states, "the status")
         database.write("migrations/9_parts.sql", "-- A comment may change.\n" + parts)
         expect(up("--to", "9"), "applied 9_parts.sql\n", "the rest of a file")
-        database.write("migrations/5_late.sql", "INSERT INTO t VALUES (5)")
+        database.write(
+            "migrations/5_late.sql", "-- migrate:downtime\nINSERT INTO t VALUES (5);\n-- +goose Down\nDROP TABLE t"
+        )
         expect_in("--out-of-order", up(status=1))
         up("--out-of-order")
+        database.write("migrations/11_known.sql", "BEGIN; DELETE FROM t; VACUUM; COMMIT")
+        expect_in("between BEGIN and COMMIT", up(status=3))
         database.write("migrations/11_known.sql", "DROP TABLE t")
         up("--record-only")
         expect(database.value("SELECT array_agg(n ORDER BY n) FROM t"), "{1,2,5}", "the rows")

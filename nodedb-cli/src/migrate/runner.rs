@@ -61,7 +61,16 @@ impl Runner<'_> {
     /// Applies the statements that the file's entry in the ledger does not cover.
     pub async fn apply(&self, entry: Option<&Entry>) -> Result<()> {
         let to_savepoint = ["ROLLBACK TO", "ROLLBACK WORK TO", "ROLLBACK TRANSACTION TO"];
+        let mut is_in_block = false;
         for own in self.statements {
+            if is_in_block && (own.starts_with(BEGIN) || !own.is_transactional()) {
+                bail!(
+                    "{}:{}: this statement cannot run between BEGIN and COMMIT",
+                    self.file.name,
+                    own.line
+                );
+            }
+            is_in_block = own.starts_with(BEGIN) || is_in_block && !own.starts_with(COMMIT);
             if own.starts_with(&["ROLLBACK", "ABORT"]) && !own.starts_with(&to_savepoint) {
                 bail!(
                     "{}:{}: a migration cannot roll back its transaction",

@@ -15,7 +15,7 @@ use anyhow::{Result, bail};
 use super::diff::{self, Change, Diff};
 use super::item::{Catalog, Item, Kind};
 use super::rehearsal::Rehearsal;
-use super::step::{Stage, Step};
+use super::step::{Rows, Stage, Step};
 use super::wanted::Wanted;
 use crate::dump::{ask, told};
 use crate::words::{bare, identifiers};
@@ -71,20 +71,34 @@ pub async fn rename(
             at += 1;
             continue;
         };
-        let sql = renames.remove(at);
-        if let Some(refusal) = rehearsal
-            .run(&[Step {
-                sql,
-                ..Step::default()
-            }])
-            .await?
-        {
+        let step = renaming(renames.remove(at), &current, &after);
+        if let Some(refusal) = rehearsal.run(&[step]).await? {
             bail!("a declared rename fails:\n  {refusal}");
         }
         // It may have made an earlier one possible.
         (current, at) = (after, 0);
     }
     Ok(current)
+}
+
+/// The step for a declared rename. It loses data if it gives a key-value table the column by which its rows expire.
+fn renaming(sql: String, before: &Catalog, after: &Catalog) -> Step {
+    let expiry = after.of_kind(Kind::Column).find(|own| {
+        own.name == "expires_at"
+            && before.has_engine(own.table(), "kv")
+            && before.get(&own.key).is_none()
+    });
+    match expiry {
+        Some(own) => Step::on(own, sql).losing(
+            "the expiring rows",
+            own.table(),
+            Some(Rows::with_value(&own.name)),
+        ),
+        None => Step {
+            sql,
+            ..Step::default()
+        },
+    }
 }
 
 /// The removals of the items that may depend on `subject`, dependents first. The names in their definitions decide.

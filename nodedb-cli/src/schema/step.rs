@@ -12,10 +12,8 @@ const DELETING_OPTIONS: [&str; 5] = [
     "time_column",
     "merge_points",
 ];
-/// The types that hold a field of a document unchanged, or reject it.
-const EXACT_TYPES: [&str; 8] = [
-    "text", "jsonb", "boolean", "smallint", "integer", "bigint", "numeric", "uuid",
-];
+/// The types that hold a field of a document unchanged. An integer would turn "007" into 7.
+const EXACT_TYPES: [&str; 2] = ["text", "jsonb"];
 
 /// When a step runs, relative to the transaction that has most of the plan.
 #[derive(Clone, Copy, PartialEq, Eq, Default)]

@@ -80,6 +80,11 @@ impl<'a> Events<'a> {
         if let Some(view) = table.materialized.as_mut().map(Arc::make_mut) {
             view.consumer = view.consumer.map(|old| self.consumers[&old]);
         }
+        for part in &mut table.access.opened {
+            if let Part::Stream(old) = *part {
+                *part = Part::Stream(self.stream(old));
+            }
+        }
         for grant in &mut table.access.parts {
             if let Part::Stream(old) = grant.part {
                 grant.part = Part::Stream(self.stream(old));
