@@ -80,6 +80,17 @@ def check(node, _):
         database.must(tables.format("seen", ""))
         wanted = tables.format("expires_at", ", zip int") + "-- rename: ALTER TABLE k RENAME seen TO expires_at\n"
         expect([step["loss"] for step in database.schema("plan", wanted)], ["public.k", "public.d.zip"], "losses")
+    with Database(node) as database:
+        database.must("CREATE ROLE end_user")
+        table = "CREATE TABLE p (id int PRIMARY KEY, owner text DEFAULT auth.uid(), phone text);"
+        protected = f"""{table} ALTER TABLE p ENABLE ROW LEVEL SECURITY; ALTER TABLE p ALTER phone SET MASK ('*');
+            CREATE POLICY own ON p AS RESTRICTIVE USING (owner = auth.uid()); GRANT UNMASK (phone) ON p TO end_user;
+            CREATE AUTH PROVIDER a ISSUER 'i' AUDIENCE 'a' SECRET '{"s" * 32}' ROLES (end_user);
+            GRANT RESTRICTED ACCESS ON p"""
+        for wanted in protected, protected.replace("'*'", "'#'").replace("owner =", "phone ="):
+            database.schema("apply", wanted)
+        losses = sorted(step["loss"] for step in database.schema("plan", table) if step["loss"])
+        expect(losses, ["public.p", "public.p", "public.p.phone"], "lost protections")
 
 
 def check_owner(node, _):
