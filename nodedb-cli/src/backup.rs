@@ -115,7 +115,8 @@ pub fn restore(restore: &Restore) -> Result<Exit> {
     let until = backup::restore(&storage, &restore.data_dir, moment, &warn)?;
     writeln!(
         std::io::stdout(),
-        "restored to commit {until}; serve it with ndb serve --data-dir {}",
+        "restored to commit {until} of {}; serve it with ndb serve --data-dir {}",
+        time_of(until),
         quoted(&restore.data_dir)
     )?;
     writeln!(

@@ -398,7 +398,12 @@ fn failure(url: &str, error: &Error) -> Failure {
     let text = cause.to_string();
     let reason = text.split_once("<Code>").map_or(&*text, |(_, code)| code);
     let reason = reason.split('<').next().unwrap_or_default();
-    inaccessible(url, reason.trim_end_matches([' ', ':', '\n']))
+    let mut reason = reason.trim_end_matches([' ', ':', '\n']).to_owned();
+    // The error may then be that of the cloud's metadata service.
+    if std::env::var_os("AWS_ACCESS_KEY_ID").is_none() {
+        reason.push_str(" (AWS_ACCESS_KEY_ID is not set)");
+    }
+    inaccessible(url, &reason)
 }
 
 fn inaccessible(url: &str, reason: &str) -> Failure {

@@ -85,7 +85,13 @@ pub(crate) fn io(what: &str, path: &Path, error: &std::io::Error) -> Failure {
         ErrorKind::StorageFull => SqlState::DiskFull,
         _ => SqlState::IoError,
     };
-    Failure::new(code, format!("{what} {}: {error}", path.display()))
+    let failure = Failure::new(code, format!("{what} {}: {error}", path.display()));
+    match error.kind() {
+        ErrorKind::PermissionDenied => {
+            failure.with_hint("The files must belong to the user that runs ndb.")
+        }
+        _ => failure,
+    }
 }
 
 impl DataDir {

@@ -165,9 +165,13 @@ pub fn compare<'a>(current: &'a Catalog, wanted: &'a Catalog) -> Result<Diff<'a>
             }
         }
         if let Some(mut step) = Step::removing(old) {
-if old.hides_data() && !wanted.get(&old.key).is_some_and(Item::hides_data) {
- step = step.losing("the protection", old.parent.as_deref().unwrap_or(old.table()), None);
-}
+            if old.hides_data() && !wanted.get(&old.key).is_some_and(Item::hides_data) {
+                step = step.losing(
+                    "the protection",
+                    old.parent.as_deref().unwrap_or(old.table()),
+                    None,
+                );
+            }
             gone.insert(&old.key);
             diff.removals.push(Change {
                 item: old,

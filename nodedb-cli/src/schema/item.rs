@@ -112,12 +112,14 @@ pub struct Item {
 
 impl Item {
     /// Whether roles would see more without it: row-level security, a restrictive policy or a mask.
-pub fn hides_data(&self) -> bool {
- let removal = self.removal.as_deref().unwrap_or_default();
- removal.ends_with(" ROW LEVEL SECURITY") || removal.ends_with(" DROP MASK") || removal.starts_with("DROP POLICY ") && self.sql.contains(" AS RESTRICTIVE ")
-}
+    pub fn hides_data(&self) -> bool {
+        let removal = self.removal.as_deref().unwrap_or_default();
+        removal.ends_with(" ROW LEVEL SECURITY")
+            || removal.ends_with(" DROP MASK")
+            || removal.starts_with("DROP POLICY ") && self.sql.contains(" AS RESTRICTIVE ")
+    }
 
-pub fn new(kind: Kind, key: &str, sql: &str) -> Item {
+    pub fn new(kind: Kind, key: &str, sql: &str) -> Item {
         Item {
             kind,
             key: key.to_owned(),
