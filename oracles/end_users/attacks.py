@@ -155,9 +155,17 @@ def idle_connections(site):
         user.web.close()
 
 
+def shadowed_table(site):
+    site.sql("CREATE TABLE seats (who text); CREATE VIEW seat AS SELECT who FROM seats WHERE who = auth.uid()")
+    site.sql("CREATE TEMP TABLE seats (who text)")
+    [[text]] = site.sql("SELECT pg_get_viewdef('seat')")
+    site.check("public.seats" in text and "auth.uid()" in text, f"a definition names its table: {text}")
+
+
 def run(site, _):
     for attack in [
         idle_connections,
+        shadowed_table,
         planted_plan,
         planted_cursor,
         aggregate,

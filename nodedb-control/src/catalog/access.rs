@@ -158,7 +158,8 @@ pub(super) fn put_policies(definition: &mut Map<String, Json>, policies: &Polici
             Mask::Declared(text) => json!([at, text]),
             Mask::Derived(sources) => json!([at, sources]),
         };
-        json["masks"] = policies.masks.iter().map(mask).collect();
+        // A release without masks cannot read this form, so it never serves the plain values.
+        json = json!({"rows": json, "masks": policies.masks.iter().map(mask).collect::<Json>()});
     }
     definition.insert("policies".to_owned(), json);
 }
@@ -200,14 +201,16 @@ pub(super) fn policies(definition: &Json) -> Option<Policies> {
     let Some(policies) = definition.get("policies") else {
         return Some(Policies::default());
     };
+    let (policies, masks) = match policies.get("masks") {
+        Some(masks) => (policies.get("rows")?, read_masks(masks)?),
+        None => (policies, Masks::new()),
+    };
     let all = policies.get("all")?.as_array()?.iter();
     Some(Policies {
         is_enabled: policies.get("enabled")?.as_bool()?,
         is_forced: policies.get("forced")?.as_bool()?,
         all: all.map(read_policy).collect::<Option<_>>()?,
-        masks: policies
-            .get("masks")
-            .map_or(Some(Masks::new()), read_masks)?,
+        masks,
     })
 }
 

@@ -89,7 +89,7 @@ fn tokens_json(tokens: &[AccessToken]) -> Json {
     let definition = |token: &AccessToken| {
         json!({
             "name": token.name,
-            "sha256": STANDARD.encode(token.hash),
+            hash_field(token.restriction.is_some()): STANDARD.encode(token.hash),
             "created": token.created,
             "valid_until": token.valid_until,
             "restriction": token.restriction.as_ref().map(restriction_json),
@@ -98,10 +98,20 @@ fn tokens_json(tokens: &[AccessToken]) -> Json {
     tokens.iter().map(definition).collect()
 }
 
+/// A release without restrictions finds no hash in a restricted token, so it cannot accept it with all rights of the role.
+fn hash_field(is_restricted: bool) -> &'static str {
+    if is_restricted {
+        "restricted_sha256"
+    } else {
+        "sha256"
+    }
+}
+
 /// Inverse of [`tokens_json`].
 fn read_tokens(definitions: &Json) -> Option<Vec<AccessToken>> {
     let token = |definition: &Json| {
-        let hash = STANDARD.decode(definition["sha256"].as_str()?).ok()?;
+        let field = hash_field(!definition["restriction"].is_null());
+        let hash = STANDARD.decode(definition[field].as_str()?).ok()?;
         Some(AccessToken {
             name: definition["name"].as_str()?.to_owned(),
             hash: hash.try_into().ok()?,

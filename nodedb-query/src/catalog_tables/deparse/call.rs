@@ -17,7 +17,7 @@ use super::operator::COMPARISONS;
 use super::overload::{Actual, Candidate, Given, best};
 use super::signatures::{Parameter, Signature, TABLE};
 use super::tree::Node;
-use super::types::{BOOL, Type};
+use super::types::{BOOL, TEXT, Type};
 
 /// A call whose overload is chosen.
 pub(super) struct Call {
@@ -87,6 +87,22 @@ impl Snapshot {
         let mut path = self.session.path.schemas.iter();
         schema == PG_CATALOG || path.any(|own| **own == *schema)
     }
+}
+
+/// Resolves the built-in `auth.uid()` or `auth.jwt()`.
+fn claims_call(name: &str) -> Option<Call> {
+    let returns = match name {
+        "uid" => TEXT,
+        "jwt" => Type::named("jsonb"),
+        _ => return None,
+    };
+    Some(Call {
+        arguments: Vec::new(),
+        is_variadic: false,
+        returns,
+        outputs: Vec::new(),
+        qualifier: Some("auth".to_owned()),
+    })
 }
 
 fn types_of(nodes: &[Node]) -> Vec<Type> {
@@ -258,6 +274,9 @@ impl Analyzer<'_> {
         let has_routines = !own.is_empty();
         all.extend(own);
         let Some(chosen) = best(all, &given.types, false) else {
+            if schema == Some("auth") && arguments.is_empty() {
+                return claims_call(name);
+            }
             let is_plain = !has_routines && !is_variadic && names.iter().all(Option::is_none);
             return is_plain.then(|| self.of_binder(name, arguments))?;
         };
