@@ -423,8 +423,10 @@ def crashes(options, rng):
                 key = f"lpad(g::text, 200, '0') || '{marks.text(f'key of {name}')}'"
                 db.run(f"ALTER TABLE {name} ADD c text", f"UPDATE {name} SET c = '{marks.text(f'column of {name}')}'")
                 db.run(f"INSERT INTO {name} SELECT {key}, -1, '{marks.text(name)}' {series}", "CHECKPOINT")
-                db.run(f"DELETE FROM {name} WHERE n = -1", f"ALTER TABLE {name} DROP c")
+            # After the deletion, compaction may remove a mark by itself.
             marks.check_present(server.data_dir)
+            for name in names:
+                db.run(f"DELETE FROM {name} WHERE n = -1", f"ALTER TABLE {name} DROP c")
             with repeating(server, [*steps, Client.vacuum]):
                 time.sleep(rng.uniform(0, 1.2 * took_s))
                 server.kill()
