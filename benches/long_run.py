@@ -251,7 +251,7 @@ def main():
     parser.add_argument("--memory-mb", type=int, default=512)
     parser.add_argument("--factor", type=float, default=10, help="the size of the data, in multiples of the memory")
     parser.add_argument("--terminals", type=int, default=4)
-    parser.add_argument("--think-ms", type=float, default=20, help="the pause of a terminal between two transactions")
+    parser.add_argument("--think-ms", type=float, default=50, help="the pause of a terminal between two transactions")
     parser.add_argument("--data-dir", help="keeps the data there, and skips the load if it exists")
     parser.add_argument("--no-archive", action="store_true")
     parser.add_argument("--plot")
