@@ -43,6 +43,7 @@ NOT_OF_A_STATEMENT = {
     "STREAM_WINDOW_ STREAM_PENDING_ PER_SECOND CONSUMER_ GROUP_BATCH_ EMBEDDING_ SEQUENCE_RESERVED_ EXPIRY_SKIPPED_ ATTEMPT_UNITS_ "
     "SYNC_ DEAD_LETTER VECTOR_WALK_VISITS_ IDS_BEFORE_REUSE",
     "a request of another protocol": "MESSAGE_BYTES_MAX HTTP_HEAD_ REPLY_BYTES_ REPLY_KEY_ FETCH_ PARAMETERS_MAX MERGED_POINTS_ LIVE_ NATIVE_",
+    "a login": "JWT_ SUBJECT_",
     "gigabytes, or minutes of a debug build": "LARGE_COMMIT_ LOAD_CHUNKS_ STATEMENT_BYTES_ LARGE_ROW_ ARRAY_ELEMENTS_ BITS_MAX "
     "SORTED_EXPORT_ NOTIFY_TRANSACTION_ GEOMETRY_CROSSINGS_ GEOMETRY_SEGMENTS_ GEOMETRY_PAIRS_ H3_CELLS_ STREAM_TABLE_EVENTS_ "
     "STREAM_HISTORY_ DATABASES_MAX STATEMENT_EXPANSION_",
@@ -288,6 +289,7 @@ COUNTS = {
     "SELECT_LIST_MAX": lambda n: [f"SELECT {listed('#', n)}", f"CREATE VIEW w AS SELECT {listed('# AS c#', n)}"],
     "COLUMNS_MAX": lambda n: [f"CREATE TYPE r AS ({listed('c# int', n)})", f"CREATE MATERIALIZED VIEW w AS SELECT {listed('# AS c#', n)}"],
     "ACCESS_TOKENS_MAX": lambda n: ["CREATE ROLE @ LOGIN", repeated("CREATE TOKEN k# FOR @ VALID FOR '1 day'", n)],
+    "KEY_SET_BYTES_MAX": lambda n: ["CREATE ROLE @", f"""CREATE AUTH PROVIDER @ ISSUER '@' AUDIENCE 'a' JWKS '{{"keys":[],"x":"{'x' * (n - 18)}"}}' ROLES (@)"""],
     "STATEMENT_TEXT_BYTES_MAX": lambda n: [f"SELECT length('{'x' * (n - 17)}')"],
     "STATEMENT_STATISTICS_TEXT_BYTES_MAX": lambda n: [f"SELECT 1 AS a /*{'x' * (n - 17)}é*/", "SELECT max(query) FROM pg_stat_statements"],
     "GROUPING_SETS_MAX": lambda n: [T, ROW, f"SELECT count(*) FROM t GROUP BY GROUPING SETS ({listed('(id)', n)})"],
