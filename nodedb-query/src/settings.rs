@@ -487,7 +487,9 @@ impl Settings {
             .map(|d| Setting {
                 name: d.name.into(),
                 value: match self.values.get(d.name) {
-                    None if d.name != "transaction_deferrable" => d.default.into(),
+                    None if !matches!(d.name, "transaction_deferrable" | "archive_mode") => {
+                        d.default.into()
+                    }
                     _ => self.value(d).into(),
                 },
                 description: d.description,
