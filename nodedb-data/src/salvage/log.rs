@@ -24,7 +24,7 @@ use crate::shard::payload::{participants, read_effects};
 use crate::shard::schema_codec::decode_step;
 use crate::shard::set_aside::{FOLDER, HEADER};
 use crate::wal::codec::decode_record;
-use crate::wal::{Chain, ChainReader, Record, RecordKind, scan_chains};
+use crate::wal::{Chain, ChainReader, Record, RecordKind, WalError, scan_chains};
 
 /// The pieces of each transaction's next large row.
 type Pieces = BTreeMap<TxnId, Vec<Vec<u8>>>;
@@ -128,11 +128,14 @@ impl<'a> Log<'a> {
                 Some(chain.beginning()),
             );
             loop {
-                let frame = match noted(
-                    problems,
-                    "commits in the log",
-                    reader.next().await.map_err(Into::into),
-                )? {
+                let next = reader.next().await.map_err(|error| match error {
+                    // The manifest has this release's version, so the frame's version field is damaged.
+                    WalError::OtherVersion { .. } => {
+                        damaged(&dir, "a frame has an unknown format version")
+                    }
+                    other => other.into(),
+                });
+                let frame = match noted(problems, "commits in the log", next)? {
                     Some(Some(frame)) => frame,
                     None if reader.skip_damage().await.unwrap_or(false) => continue,
                     _ => break,
