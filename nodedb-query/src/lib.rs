@@ -26,8 +26,8 @@ pub use bind::partial_index::add_condition_columns;
 pub use bind::plpgsql;
 pub use bind::{
     Bound, NewRow, Reads, RowFilter, RowMaker, Trial, bind, check_definitions, check_mask,
-    check_policy, check_transform, is_default_volatile, literal_types, policy_condition, reads_of,
-    rows_seen, stream_filter, type_over, view_of, view_types,
+    check_masked_update, check_policy, check_transform, is_default_volatile, literal_types,
+    policy_condition, reads_of, rows_seen, stream_filter, type_over, view_of, view_types,
 };
 pub use bind::{Bucket, Incremental, PartKind, cursor_tables};
 pub use bind::{

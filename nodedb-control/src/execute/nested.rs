@@ -283,6 +283,18 @@ impl RunAs {
         statement: &ast::Statement,
         hints: &[Option<DataType>],
     ) -> Result<Bound> {
+        self.with_bind_context(catalog, statement_context, |context| {
+            bind(statement, hints, context)
+        })
+    }
+
+    /// Calls `work` with the context in which the statements of this `RunAs` are bound.
+    pub fn with_bind_context<T>(
+        &self,
+        catalog: &Arc<Snapshot>,
+        statement_context: &StatementContext,
+        work: impl FnOnce(&BindContext<'_>) -> T,
+    ) -> T {
         let context = BindContext {
             catalog: Arc::new(SessionCatalog {
                 snapshot: catalog.clone(),
@@ -298,7 +310,7 @@ impl RunAs {
             session: &self.session_info(catalog, statement_context),
             text: "",
         };
-        bind(statement, hints, &context)
+        work(&context)
     }
 
     fn instantiate(

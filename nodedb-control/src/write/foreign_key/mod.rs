@@ -10,6 +10,7 @@
 
 mod deferred;
 mod keys;
+mod masks;
 mod partitions;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -151,6 +152,8 @@ pub(super) async fn enforce(
                     }
                 }
                 _ => {
+                    let key = (of, reference, &**table);
+                    Box::pin(masks::check_action(context, command, key, action, &removed)).await?;
                     if removed[0].after.is_some() {
                         actions.note(of, reference, &removed)?;
                         actions.note_moves(of, reference, &removed, written.moved_to.is_some())?;

@@ -190,9 +190,7 @@ pub(in crate::bind) fn check_text_search(binder: &Binder<'_>, scan: &Scan) -> Re
     })
 }
 
-/// Fails with 42501 if an update assigns a column that a rule of the table combines with a hidden column which it does not
-/// assign. With `CHECK (bonus < salary)`, for example, a few updates of `bonus` would find the salary. A mask is such a
-/// rule too: under `CASE WHEN login = current_user THEN phone END`, an update of `login` would show the phone.
+/// Fails with 42501 if the `SET` list of an update would reveal or overwrite a hidden column.
 pub(in crate::bind) fn check_assignments(
     binder: &Binder<'_>,
     scan: &Scan,
@@ -203,21 +201,54 @@ pub(in crate::bind) fn check_assignments(
         return Ok(());
     }
     check_write_back(binder, root, assignments)?;
-    let is_assigned = |at: &usize| assignments.iter().any(|(own, _)| own == at);
-    let is_hidden = |name: &str| {
-        root.target_column(name)
-            .is_some_and(|at| masked.hides(scan, at))
-    };
+    check_updated(
+        binder,
+        scan,
+        &Vec::from_iter(assignments.iter().map(|(at, _)| *at)),
+    )
+}
+
+/// Applies [`check_masked_update`] to the target of a write.
+pub(in crate::bind) fn check_updated(
+    binder: &Binder<'_>,
+    scan: &Scan,
+    assigned: &[usize],
+) -> Result<()> {
     let leaves = scan.partitions.iter().flat_map(|tree| &tree.leaves);
-    for table in leaves.map(|leaf| &leaf.scan.collection).chain([root]) {
-        for read in revealing_rules(table, &is_hidden, binder.context)? {
+    let is_hidden = |at| binder.statement.permissions.masked.hides(scan, at);
+    check_masked_update(
+        &scan.collection,
+        leaves.map(|leaf| &leaf.scan.collection),
+        assigned,
+        is_hidden,
+        binder.context,
+    )
+}
+
+/// Fails with 42501 if an update assigns a column that a rule of the table combines with a hidden column which it does not
+/// assign. With `CHECK (bonus < salary)`, for example, a few updates of `bonus` would find the salary. A mask is such a
+/// rule too: under `CASE WHEN login = current_user THEN phone END`, an update of `login` would show the phone.
+///
+/// `assigned` and the argument of `is_hidden` are positions of columns in `root`.
+pub fn check_masked_update<'a>(
+    root: &'a Arc<Collection>,
+    partitions: impl IntoIterator<Item = &'a Arc<Collection>>,
+    assigned: &[usize],
+    is_hidden: impl Fn(usize) -> bool,
+    context: &BindContext<'_>,
+) -> Result<()> {
+    if !root.policies.masks.keys().copied().any(&is_hidden) {
+        return Ok(());
+    }
+    let is_assigned = |at: &usize| assigned.contains(at);
+    let is_hidden_name = |name: &str| root.target_column(name).is_some_and(&is_hidden);
+    for table in partitions.into_iter().chain([root]) {
+        for read in revealing_rules(table, &is_hidden_name, context)? {
             let read = Vec::from_iter(
                 read.iter()
                     .filter_map(|at| root.target_column(&table.columns[*at].name)),
             );
-            let hidden = read
-                .iter()
-                .find(|at| masked.hides(scan, **at) && !is_assigned(at));
+            let hidden = read.iter().find(|at| is_hidden(**at) && !is_assigned(at));
             if let (Some(hidden), Some(assigned)) = (hidden, read.iter().find(|at| is_assigned(at)))
             {
                 let name = &root.columns[*assigned].name;

@@ -49,6 +49,8 @@ pub(super) fn portion(
             "FOR PORTION OF a period whose columns a foreign key refers to",
         ));
     }
+    // The rows that remain outside of the portion keep all other values, whatever the statement assigns.
+    crate::bind::mask::guard::check_updated(binder, scan, &period.columns)?;
     let mut bound = |written: &ast::Expr, at: usize| {
         let value = binder.seeing(0, |binder| {
             history::fixed_value(binder, written, "FOR PORTION OF")

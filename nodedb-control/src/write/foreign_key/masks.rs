@@ -1,0 +1,45 @@
+//! Keeps a referential action from revealing masked values (S1).
+//!
+//! An action runs as the owner of the referencing table, from whom nothing is masked. But the role of the statement chooses
+//! the new values. So an action may assign only what that role could assign in an `UPDATE` of its own.
+
+use super::*;
+
+/// Fails with 42501 if `action` would update a column that a mask, a check or a generated column combines with a column
+/// that is masked for the statement's role. The keys were all deleted, or all changed.
+pub(super) async fn check_action(
+    context: &StatementContext,
+    command: &Command,
+    (of, reference, to): (&Arc<Collection>, &Reference, &Collection),
+    action: ReferenceAction,
+    removed: &[RemovedKey],
+) -> Result<()> {
+    let is_delete = removed[0].after.is_none();
+    if of.policies.masks.is_empty() || is_delete && action == ReferenceAction::Cascade {
+        return Ok(());
+    }
+    let catalog = command.transaction.catalog();
+    let who = catalog.authority(context.info.role);
+    if !of.masks_any(&who) {
+        return Ok(());
+    }
+    let assigned = match is_delete && !reference.set_columns.is_empty() {
+        true => &reference.set_columns,
+        false => &reference.columns,
+    };
+    let checked = RunAs::owner_of(of).with_bind_context(&catalog, context, |binding| {
+        let is_hidden = |at| of.masks_column(at, &who);
+        nodedb_query::check_masked_update(of, catalog.descendants(of), assigned, is_hidden, binding)
+    });
+    let Err(refusal) = checked else {
+        return Ok(());
+    };
+    // The action is harmless if no row refers to the keys.
+    let keys = removed.iter().map(|key| key.before.clone()).collect();
+    let hint = format!("The foreign key \"{}\" would update it.", reference.name);
+    let unreferenced = unused(context, command, to, of, reference, keys).await;
+    unreferenced.map_err(|failure| match failure.code() {
+        SqlState::ForeignKeyViolation => refusal.with_hint(hint),
+        _ => failure,
+    })
+}
