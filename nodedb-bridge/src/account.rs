@@ -80,10 +80,14 @@ impl MemoryPool {
     }
 
     /// Returns the sub-pool that limits `claimant`, such as a role, to its fair share ([`allowance`]). All memory accounts
-    /// of the claimant borrow from this sub-pool.
+    /// of the claimant borrow from this sub-pool. That of an end user is part of that of its role.
     pub fn share_of(self: &Arc<Self>, claimant: Claimant) -> Arc<MemoryPool> {
         if claimant == self.claimant {
             return self.clone();
+        }
+        let group = claimant.group();
+        if group != claimant && group != self.claimant {
+            return self.share_of(group).share_of(claimant);
         }
         let mut shares = lock(&self.shares);
         shares

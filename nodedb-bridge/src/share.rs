@@ -4,6 +4,7 @@
 //!
 //! 1. A sixteenth of each resource is kept for superusers.
 //! 2. Any other [`Claimant`] may hold four times as much as it leaves free of the rest.
+//! 3. What an end user holds counts for its role too. Rule 2 divides the share of a role among its end users.
 //!
 //! So one role gets at most three quarters, a second one three quarters of what is left, and so on. Nothing is set aside
 //! for roles that are idle, and nothing is ever taken back. This is the dynamic threshold of Choudhury and Hahne
@@ -42,6 +43,14 @@ impl Claimant {
         }
     }
 
+    /// Returns the role of an end user, whose share contains that of the end user. Any other claimant is returned unchanged.
+    pub fn group(self) -> Claimant {
+        match self {
+            Claimant::Subject(role, _) => Claimant::Role(role),
+            other => other,
+        }
+    }
+
     /// Returns the claimant for a client address. IPv6 addresses are grouped by their first 64 bits, because one machine
     /// can use all addresses of such a network.
     pub fn of_address(address: IpAddr) -> Claimant {
@@ -53,13 +62,18 @@ impl Claimant {
 }
 
 /// Returns how many more units of a resource the claimant may take within its fair share. `capacity` is the size of the
-/// resource. `own` is the amount that this claimant holds, and `total` is the amount that all claimants hold.
+/// resource. `own` is the amount that this claimant holds, and `total` is the amount that all claimants hold. For an
+/// end user, the resource is the share of its role.
 pub fn allowance(claimant: Claimant, capacity: usize, total: usize, own: usize) -> usize {
     if claimant == Claimant::Superuser {
         return capacity.saturating_sub(total);
     }
     let free = (capacity - capacity / SUPERUSER_SHARE).saturating_sub(total);
-    // The largest x with own + x <= SHARE_OF_FREE_MAX * (free - x).
+    part_of_free(free, own)
+}
+
+/// Returns the largest x with `own + x <= SHARE_OF_FREE_MAX * (free - x)`.
+fn part_of_free(free: usize, own: usize) -> usize {
     free.saturating_mul(SHARE_OF_FREE_MAX).saturating_sub(own) / (SHARE_OF_FREE_MAX + 1)
 }
 
@@ -69,8 +83,10 @@ pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 
 /// How many units of a resource each claimant holds.
 #[derive(Default, Debug)]
-pub(crate) struct Holdings {
+pub struct Holdings {
     by_claimant: BTreeMap<Claimant, usize>,
+    /// The sums for each [`Claimant::group`].
+    by_group: BTreeMap<Claimant, usize>,
     total: usize,
 }
 
@@ -79,25 +95,92 @@ impl Holdings {
         self.by_claimant.get(&claimant).copied().unwrap_or(0)
     }
 
+    /// Returns the units that the claimant's role holds together with all its end users.
+    pub fn of_group(&self, claimant: Claimant) -> usize {
+        self.by_group.get(&claimant.group()).copied().unwrap_or(0)
+    }
+
+    pub fn total(&self) -> usize {
+        self.total
+    }
+
     pub fn claimants(&self) -> usize {
         self.by_claimant.len()
     }
 
+    /// Returns the number of claimants, where a role and its end users count as one.
+    pub fn groups(&self) -> usize {
+        self.by_group.len()
+    }
+
+    /// Returns how many more units the claimant may take of a resource that has `capacity` units.
+    pub fn room(&self, claimant: Claimant, capacity: usize) -> usize {
+        let of_group = allowance(
+            claimant.group(),
+            capacity,
+            self.total,
+            self.of_group(claimant),
+        );
+        match claimant {
+            Claimant::Subject(..) => part_of_free(of_group, self.of(claimant)),
+            _ => of_group,
+        }
+    }
+
     pub fn allows(&self, claimant: Claimant, capacity: usize) -> bool {
-        allowance(claimant, capacity, self.total, self.of(claimant)) > 0
+        self.room(claimant, capacity) > 0
+    }
+
+    /// Returns the units by which the end users of other roles than the claimant's exceed the largest share of a role.
+    pub fn excess_of_others(&self, claimant: Claimant, capacity: usize) -> usize {
+        let others = self
+            .by_group
+            .iter()
+            .filter(|(group, _)| **group != claimant.group());
+        others
+            .map(|(group, held)| {
+                (*held - self.of(*group)).saturating_sub(allowance(*group, capacity, 0, 0))
+            })
+            .sum()
+    }
+
+    /// Returns the claimant that holds the most within the group that holds the most.
+    pub fn largest(&self) -> Option<Claimant> {
+        let (group, _) = self.by_group.iter().max_by_key(|(_, held)| **held)?;
+        let members = self
+            .by_claimant
+            .iter()
+            .filter(|(own, _)| own.group() == *group);
+        members.max_by_key(|(_, held)| **held).map(|(own, _)| *own)
     }
 
     pub fn add(&mut self, claimant: Claimant) {
-        *self.by_claimant.entry(claimant).or_default() += 1;
-        self.total += 1;
+        self.add_units(claimant, 1);
     }
 
     pub fn remove(&mut self, claimant: Claimant) {
-        match self.of(claimant) {
-            1 => self.by_claimant.remove(&claimant),
-            held => self.by_claimant.insert(claimant, held - 1),
-        };
-        self.total -= 1;
+        self.remove_units(claimant, 1);
+    }
+
+    pub fn add_units(&mut self, claimant: Claimant, units: usize) {
+        self.update(claimant, |held| held + units);
+    }
+
+    pub fn remove_units(&mut self, claimant: Claimant, units: usize) {
+        self.update(claimant, |held| held - units);
+    }
+
+    fn update(&mut self, claimant: Claimant, next: impl Fn(usize) -> usize) {
+        for (all, key) in [
+            (&mut self.by_claimant, claimant),
+            (&mut self.by_group, claimant.group()),
+        ] {
+            match next(all.get(&key).copied().unwrap_or(0)) {
+                0 => all.remove(&key),
+                held => all.insert(key, held),
+            };
+        }
+        self.total = next(self.total);
     }
 }
 
@@ -145,6 +228,28 @@ pub fn exceeded(capacity: usize) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn end_users_divide_the_share_of_their_role() {
+        let shares = Shares::default();
+        let all = |claimant| Vec::from_iter(std::iter::from_fn(|| shares.take(claimant, 1600)));
+        let users: Vec<_> = (0..50)
+            .map(|id| all(Claimant::Subject(RoleId(1), id)))
+            .collect();
+        assert_eq!([0, 1].map(|at| users[at].len()), [960, 192]);
+        assert!(all(Claimant::Role(RoleId(2))).len() >= 240);
+        assert_eq!(
+            lock(&shares.0).largest(),
+            Some(Claimant::Subject(RoleId(1), 0))
+        );
+    }
+
+    #[test]
+    fn the_memory_of_an_end_user_counts_for_its_role() {
+        let pool = crate::account::MemoryPool::new(1600);
+        let _loan = pool.share_of(Claimant::Subject(RoleId(1), 0)).lend(100);
+        assert_eq!(pool.share_of(Claimant::Role(RoleId(1))).used(), 100);
+    }
 
     #[test]
     fn each_role_leaves_some_to_the_next_and_all_leave_some_to_superusers() {

@@ -110,9 +110,12 @@ impl<S> State<S> {
         let own = self.places.of(claimant);
         let is_guaranteed = match claimant {
             Claimant::Superuser => own < places.div_ceil(8),
+            _ if self.places.of_group(claimant) == 0 => self.places.groups() < 2 * places,
             _ => own == 0 && self.places.claimants() < 2 * places,
         };
-        is_guaranteed || self.places.allows(claimant, places)
+        // The guaranteed places of one role's end users must not use up the shares of other roles.
+        let excess = self.places.excess_of_others(claimant, places);
+        is_guaranteed || self.places.allows(claimant, places + excess)
     }
 
     fn make_ready(&mut self, claimant: Claimant, work: Work<S>) {
@@ -135,7 +138,8 @@ impl<S> State<S> {
         self.places.remove(claimant);
         loop {
             let firsts = self.waiting.iter().filter_map(|(claimant, jobs)| {
-                Some((self.places.of(*claimant), *jobs.keys().next()?, *claimant))
+                let held = (self.places.of_group(*claimant), self.places.of(*claimant));
+                Some((held, *jobs.keys().next()?, *claimant))
             });
             let next = firsts.filter(|first| self.has_place(first.2, places)).min();
             let Some((_, number, claimant)) = next else {

@@ -1,16 +1,15 @@
 //! Counts the bytes that each claimant holds of a resource that is divided into shares (B2).
 
-use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-use nodedb_bridge::share::{Claimant, allowance};
+use nodedb_bridge::share::{Claimant, Holdings};
 
 /// Tracks how many bytes of a shared resource each claimant (such as a role) holds.
 #[derive(Debug, Default)]
-pub struct ByteLedger(Mutex<BTreeMap<Claimant, usize>>);
+pub struct ByteLedger(Mutex<Holdings>);
 
 impl ByteLedger {
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<Claimant, usize>> {
+    fn lock(&self) -> MutexGuard<'_, Holdings> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -25,21 +24,19 @@ impl ByteLedger {
         capacity: impl FnOnce(usize) -> usize,
     ) -> Option<usize> {
         let mut all = self.lock();
-        let (own, total) = (all.get(&claimant).copied().unwrap_or(0), all.values().sum());
-        (bytes <= allowance(claimant, capacity(total), total, own)).then(|| {
-            all.insert(claimant, own + bytes);
+        let total = all.total();
+        (bytes <= all.room(claimant, capacity(total))).then(|| {
+            all.add_units(claimant, bytes);
             total
         })
     }
 
     pub fn release(&self, claimant: Claimant, bytes: usize) {
-        let mut all = self.lock();
-        let own = all.remove(&claimant).unwrap_or(0) - bytes;
-        all.extend((own > 0).then_some((claimant, own)));
+        self.lock().remove_units(claimant, bytes);
     }
 
     /// The number of bytes that all claimants hold together.
     pub fn total(&self) -> usize {
-        self.lock().values().sum()
+        self.lock().total()
     }
 }

@@ -6,7 +6,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use nodedb_bridge::share::{Claimant, allowance};
+use nodedb_bridge::share::{Claimant, Holdings};
 use nodedb_executor::ByteLedger;
 use nodedb_types::limits::{MESSAGE_BYTES_MAX, VALUE_BYTES_MAX};
 use nodedb_types::{Failure, Result, SqlState};
@@ -63,7 +63,7 @@ impl Buffers {
     fn take(self: &Arc<Self>, bytes: usize, alone_bytes_max: usize) -> Result<Reservation> {
         // An oversized buffer counts as the whole share of its role, so the other roles keep theirs.
         let bytes = match bytes <= alone_bytes_max {
-            true => bytes.min(allowance(self.claimant, self.limit, 0, 0)),
+            true => bytes.min(Holdings::default().room(self.claimant, self.limit)),
             false => bytes,
         };
         if self

@@ -14,6 +14,7 @@ use axum::Extension;
 use axum::extract::{ConnectInfo, Request, State};
 use axum::http::{HeaderMap, StatusCode, header};
 use axum::response::{IntoResponse, Response};
+use nodedb_bridge::share::allowance;
 use nodedb_control::node::Node;
 use nodedb_control::node::activity::Origin;
 use nodedb_control::node::principal::Principal;
@@ -40,7 +41,8 @@ const IDLE_MAX: Duration = Duration::from_secs(2 * 3600);
 const SESSIONS_MAX: usize = 10_000;
 /// Beyond this, a login ends the role's session that was used longest ago.
 const OF_ROLE_MAX: usize = 100;
-/// The sessions of all restricted logins, and those of one subject. They leave room for other logins (B2).
+/// The sessions of all restricted logins, and those of one subject. They leave room for other logins, and each role
+/// has a fair share of them (B2).
 const RESTRICTED_MAX: usize = SESSIONS_MAX / 4 * 3;
 const OF_SUBJECT_MAX: usize = 10;
 
@@ -106,7 +108,15 @@ impl Sessions {
         if let Some(entry) = oldest.and_then(|key| all.remove(&key)) {
             entry.lifetime.end();
         }
-        if all.len() >= most {
+        let role = login.principal.claimant().group();
+        let of_role = all
+            .values()
+            .filter(|entry| entry.login.principal.claimant().group() == role);
+        let is_full = match login.principal.is_restricted() {
+            true => allowance(role, most, all.len(), of_role.count()) == 0,
+            false => all.len() >= most,
+        };
+        if is_full {
             let message = format!("too many login sessions (at most {most})");
             return Err(Failure::new(SqlState::TooManyConnections, message));
         }

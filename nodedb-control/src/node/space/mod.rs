@@ -121,7 +121,7 @@ pub fn charge_reserve(node: &Node, claimant: Claimant, bytes: Option<usize>) -> 
         return Ok(());
     }
     let mut all = node.space.reserve_used();
-    let used = all.statements.entry(claimant).or_default();
+    let used = all.statements.entry(claimant.group()).or_default();
     let total = *used + STATEMENT_BYTES + bytes.unwrap_or(RESERVE_BYTES_PER_ROLE);
     if total > RESERVE_BYTES_PER_ROLE {
         return Err(Failure::new(SqlState::DiskFull, "the disk is full")
@@ -139,7 +139,7 @@ pub fn charge_bookkeeping(node: &Node, claimant: Claimant, bytes: usize) -> Resu
     }
     let (mut all, bytes) = (node.space.reserve_used(), STATEMENT_BYTES + bytes);
     let of_all: usize = all.bookkeeping.values().sum();
-    let used = all.bookkeeping.entry(claimant).or_default();
+    let used = all.bookkeeping.entry(claimant.group()).or_default();
     if *used + bytes > RESERVE_BYTES_PER_ROLE || of_all + bytes > BOOKKEEPING_BYTES_MAX {
         return Err(Failure::new(SqlState::DiskFull, "the disk is full")
             .with_hint("Free some disk space, for example with DROP or TRUNCATE."));
