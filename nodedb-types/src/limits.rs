@@ -619,7 +619,7 @@ pub const SYNC_LOG_BYTES_MAX: usize = 8 << 20;
 
 /// Limits the memory in which offline sync remembers what it has sent to each replica (the replica's position). All
 /// positions together may use `1 / SYNC_POSITIONS_SHARE_OF_NODE` of the node's memory budget for statements. Beyond
-/// that, the oldest are evicted.
+/// that, the role or end user that holds the most loses its oldest.
 pub const SYNC_POSITIONS_SHARE_OF_NODE: usize = 8;
 
 /// The minimum pause before offline sync reads a polled subscription again, in milliseconds. A subscription is polled

@@ -5,9 +5,10 @@
 //! *before* its snapshot. A commit that the next snapshot sees, and this one does not, is then still open or has a number
 //! from that one on. So [`Writes::since`] returns at least the keys that differ between the two snapshots.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use nodedb_bridge::share::{Claimant, Holdings};
 use nodedb_sync::digest::Sent;
 use nodedb_types::access::Authority;
 use nodedb_types::limits::{SYNC_KEYS_MAX, SYNC_LOG_BYTES_MAX, SYNC_REFRESH_MS};
@@ -201,10 +202,27 @@ pub type PositionName = (u64, u128);
 
 #[derive(Default)]
 struct Stored {
-    all: BTreeMap<PositionName, Position>,
-    bytes: usize,
+    all: BTreeMap<PositionName, (Claimant, Position)>,
+    by_owner: BTreeSet<(Claimant, PositionName)>,
+    bytes: Holdings,
     /// When one was last forgotten for lack of memory.
     crowded_us: u64,
+}
+
+impl Stored {
+    fn remove(&mut self, name: PositionName) -> Option<Position> {
+        let (owner, position) = self.all.remove(&name)?;
+        self.by_owner.remove(&(owner, name));
+        self.bytes.remove_units(owner, position.bytes());
+        Some(position)
+    }
+
+    /// Removes the oldest position of the owner that holds the most bytes.
+    fn evict(&mut self) -> Option<Position> {
+        let first: (Claimant, PositionName) = (self.bytes.largest()?, (0, 0));
+        let (_, name) = *self.by_owner.range(first..).next()?;
+        self.remove(name)
+    }
 }
 
 #[derive(Default)]
@@ -212,32 +230,28 @@ pub struct Positions(Mutex<Stored>);
 
 impl Positions {
     pub fn take(&self, name: PositionName) -> Option<Position> {
-        let mut stored = locked(&self.0);
-        let position = stored.all.remove(&name)?;
-        stored.bytes -= position.bytes();
-        Some(position)
+        locked(&self.0).remove(name)
     }
 
-    /// Remembers how far a replica has pulled changes in offline sync, under the key `name`. If the stored positions would
-    /// take more than `bytes_max` bytes, the oldest are evicted first.
-    pub fn put(&self, name: PositionName, position: Position, bytes_max: usize) {
+    /// Remembers how far a replica has pulled changes in offline sync, under the key `name`. While the other positions take
+    /// more than `bytes_max` bytes, the owner that holds the most loses its oldest one (B2). The new position does not
+    /// count yet, so a large one cannot displace those of other owners.
+    pub fn put(&self, owner: Claimant, name: PositionName, position: Position, bytes_max: usize) {
         let mut stored = locked(&self.0);
-        while stored.bytes + position.bytes() > bytes_max
-            && let Some((_, oldest)) = stored.all.pop_first()
-        {
-            (stored.bytes, stored.crowded_us) = (stored.bytes - oldest.bytes(), name.0);
+        while stored.bytes.total() > bytes_max && stored.evict().is_some() {
+            stored.crowded_us = name.0;
         }
-        stored.bytes += position.bytes();
-        stored.all.insert(name, position);
+        stored.bytes.add_units(owner, position.bytes());
+        stored.by_owner.insert((owner, name));
+        stored.all.insert(name, (owner, position));
     }
 
     pub fn forget_unused(&self, now_us: u64) {
         let mut stored = locked(&self.0);
-        let kept = stored
-            .all
-            .split_off(&(now_us.saturating_sub(SYNC_REFRESH_MS * 1000), 0));
-        let unused = std::mem::replace(&mut stored.all, kept);
-        stored.bytes -= unused.values().map(Position::bytes).sum::<usize>();
+        let first: PositionName = (now_us.saturating_sub(SYNC_REFRESH_MS * 1000), 0);
+        let names = Vec::from_iter(stored.all.range(..first).map(|(name, _)| *name));
+        // They are freed after the lock is released.
+        let _unused = Vec::from_iter(names.into_iter().map(|name| stored.remove(name)));
         drop(stored);
     }
 

@@ -227,6 +227,7 @@ async fn poll(
     );
     let bytes_max = node.memory.limit() / SYNC_POSITIONS_SHARE_OF_NODE;
     node.sync.positions.put(
+        session.claimant(),
         position_name(session, request, time_us, random),
         position,
         bytes_max,
