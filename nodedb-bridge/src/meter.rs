@@ -15,8 +15,24 @@ use crate::account::MemoryPool;
 use crate::share::{Claimant, lock};
 
 const SECOND_NS: u64 = 1_000_000_000;
-/// The longest period of a rate. A meter that was unused for so long is discarded (B1).
+/// A meter that was unused for so long is discarded (B1), as soon as all of its daily rate is available again.
 const MINUTE_NS: u64 = 60 * SECOND_NS;
+const DAY_NS: u64 = 24 * 60 * MINUTE_NS;
+
+/// Returns the time in which the whole amount of a rate becomes available again.
+fn period_ns(limit: Limit) -> u64 {
+    match limit {
+        Limit::RequestsPerSecond => SECOND_NS,
+        Limit::SystemBytesPerDay => DAY_NS,
+        _ => MINUTE_NS,
+    }
+}
+
+/// Returns the time in which `units` become available again, at a rate of `most` for each period.
+fn cost_ns(limit: Limit, units: u64, most: u64) -> u64 {
+    let ns = u128::from(period_ns(limit)) * u128::from(units) / u128::from(most);
+    u64::try_from(ns).unwrap_or(u64::MAX)
+}
 
 /// Whose use a meter counts, within one role.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -86,7 +102,10 @@ impl Meters {
         if now_ns >= table.sweep_ns {
             table.sweep_ns = now_ns + MINUTE_NS;
             table.meters.retain(|_, meter| {
-                Arc::strong_count(meter) > 1 || now_ns < lock(meter).used_ns + MINUTE_NS
+                let is_shared = Arc::strong_count(meter) > 1;
+                let own = lock(meter);
+                is_shared
+                    || now_ns < (own.used_ns + MINUTE_NS).max(own.held(Limit::SystemBytesPerDay))
             });
         }
         let scopes = [Scope::Each(subject.cloned()), Scope::Total];
@@ -111,6 +130,7 @@ impl Meters {
 }
 
 /// The budget of one login, with the meters of its subject and its role.
+#[derive(Clone)]
 pub struct Allowance {
     role: Arc<Role>,
     is_restricted: bool,
@@ -128,6 +148,30 @@ impl Drop for Held {
         for meter in &self.meters {
             *lock(meter).counts.entry(self.limit).or_insert(1) -= 1;
         }
+    }
+}
+
+/// Units of a rate that were spent on work which can still be rolled back. Dropping it refunds them.
+pub struct Payment {
+    allowance: Allowance,
+    limit: Limit,
+    units: u64,
+}
+
+impl Payment {
+    /// Makes the payment final, so that dropping it refunds nothing.
+    pub fn settle(&mut self) {
+        self.units = 0;
+    }
+}
+
+impl Drop for Payment {
+    fn drop(&mut self) {
+        let (limit, units) = (self.limit, self.units);
+        // A refund is never refused.
+        let _ = self.allowance.advance(limit, |full_ns, most| {
+            Some(full_ns.saturating_sub(cost_ns(limit, units, most)))
+        });
     }
 }
 
@@ -169,10 +213,24 @@ impl Allowance {
 
     /// Counts one event against a rate. Fails with 53N01 if it comes too early.
     pub fn spend(&self, limit: Limit, now_ns: u64) -> Result<()> {
+        self.spend_units(limit, 1, now_ns)
+    }
+
+    /// Counts `units` against a rate until the payment is dropped. Fails with 53N01 if fewer are available.
+    pub fn pay(&self, limit: Limit, units: u64, now_ns: u64) -> Result<Payment> {
+        self.spend_units(limit, units, now_ns)?;
+        Ok(Payment {
+            allowance: self.clone(),
+            limit,
+            units,
+        })
+    }
+
+    fn spend_units(&self, limit: Limit, units: u64, now_ns: u64) -> Result<()> {
         let is_request = limit == Limit::RequestsPerSecond;
-        let period_ns = if is_request { SECOND_NS } else { MINUTE_NS };
         self.advance(limit, |full_ns, most| {
-            Some(full_ns.max(now_ns) + period_ns / most).filter(|ns| *ns <= now_ns + period_ns)
+            let next_ns = full_ns.max(now_ns).checked_add(cost_ns(limit, units, most));
+            next_ns.filter(|ns| *ns <= now_ns + period_ns(limit))
         })?;
         for meter in &self.meters {
             let mut own = lock(meter);

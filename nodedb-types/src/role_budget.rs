@@ -13,12 +13,15 @@ pub enum Limit {
     TransactionTimeout,
     RowsReturned,
     TemporaryBytes,
+    Replicas,
     Memory,
     ConcurrentStatements,
     Sessions,
     LiveQueries,
     RequestsPerSecond,
     ModelCallsPerMinute,
+    SystemBytesPerDay,
+    LogLinesPerMinute,
 }
 
 /// The suffixes that a value can have, each with its factor, in ascending order.
@@ -36,17 +39,20 @@ const SIZE: Units = &[("", 1), ("kB", 1 << 10), ("MB", 1 << 20), ("GB", 1 << 30)
 
 /// Each limit with its name, its units and its default in a restricted session, in the order of [`Limit`].
 #[rustfmt::skip]
-const LIMITS: [(Limit, &str, Units, u64); 10] = [
+const LIMITS: [(Limit, &str, Units, u64); 13] = [
     (Limit::StatementTimeout, "statement_timeout", TIME, 10_000),
     (Limit::TransactionTimeout, "transaction_timeout", TIME, 60_000),
     (Limit::RowsReturned, "rows_returned", COUNT, 100_000),
     (Limit::TemporaryBytes, "temporary_bytes", SIZE, 1 << 30),
+    (Limit::Replicas, "replicas", COUNT, 1000),
     (Limit::Memory, "memory", SIZE, 256 << 20),
     (Limit::ConcurrentStatements, "concurrent_statements", COUNT, 16),
     (Limit::Sessions, "sessions", COUNT, 64),
     (Limit::LiveQueries, "live_queries", COUNT, 100),
     (Limit::RequestsPerSecond, "requests_per_second", COUNT, 200),
     (Limit::ModelCallsPerMinute, "model_calls_per_minute", COUNT, 120),
+    (Limit::SystemBytesPerDay, "system_bytes_per_day", SIZE, 16 << 20),
+    (Limit::LogLinesPerMinute, "log_lines_per_minute", COUNT, 60),
 ];
 
 /// The stored value of a limit that is lifted.

@@ -82,7 +82,7 @@ class Step:
         self.same(self.rival.request("POST", "/v1/transactions/commit", Transaction=token), {"command": "COMMIT"})
 
     def pull(self):
-        self.same(self.user.pull(self.other), DENIED)
+        self.same(self.user.pull(self.other), self.own())
         self.same(self.user.pull(self.name), self.own())
 
     def push(self):

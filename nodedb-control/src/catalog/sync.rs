@@ -13,6 +13,9 @@
 //! | `o` | a subscription | a timestamp | a local write that the replica has not taken |
 //! | `r` | a subscription | the name of a record of its replica | the name, NUL, and the record |
 //!
+//! For an end user, a hash of the subject and a slash come before the id of a replica. An `l` with only the slash before
+//! the id names the first subject that has used the id.
+//!
 //! Integers are big-endian, so that keys sort by them. The data is JSON.
 //!
 //! There are as many stamps as synced rows, so they are spread over the shards ([`shard_of`]). All other rows are on shard 0.

@@ -8,10 +8,12 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use nodedb_bridge::clock::Clock;
 use nodedb_bridge::latency::Latencies;
+use nodedb_bridge::meter::Allowance;
 use nodedb_query::settings::server::ServerSettings;
 use nodedb_types::DatabaseId;
 use nodedb_types::database::Database;
 use nodedb_types::role::Role;
+use nodedb_types::role_budget::Limit;
 use nodedb_types::{Failure, RoleId, SessionId, SqlState, TxnId, Value, text};
 
 use nodedb_sql::parse::without_secrets;
@@ -120,6 +122,8 @@ pub struct Activity {
     pub origin: Origin,
     /// Whether a client's session ends when its role loses `LOGIN`. That of an end user does not.
     pub needs_login: bool,
+    /// The budget of the session's client. `None` without a budget or without a client.
+    pub allowance: Option<Allowance>,
     /// The time when the session began. Like all times in this type, it is in microseconds since 1970.
     pub begun_us: i64,
     pub listed: Listed,
@@ -212,6 +216,7 @@ impl Activity {
             database_name: database.name.clone(),
             origin,
             needs_login: true,
+            allowance: None,
             begun_us,
             listed: Listed::default(),
             clock,
@@ -304,9 +309,21 @@ impl Activity {
             .add(own.idle_in_transaction_us);
     }
 
+    /// Counts a line of the log against the client's budget. Returns false if the line must be left out.
+    fn may_log(&self) -> bool {
+        self.allowance.as_ref().is_none_or(|own| {
+            let now_ns = self.clock.time().monotonic_ns();
+            own.spend(Limit::LogLinesPerMinute, now_ns).is_ok()
+        })
+    }
+
     /// Counts and logs a failed statement. The level is error if the server caused the failure, and info otherwise.
     pub fn failed(&self, statement: &str, failure: &Failure) {
         self.recipients.monitor.errors.count(failure.code());
+        // System errors and internal errors are always logged.
+        if !matches!(&failure.code().code()[..2], "58" | "XX") && !self.may_log() {
+            return;
+        }
         let (session, user) = (self.session.0, &*self.user);
         // A long text is not searched to its end, so its message counts as secret too.
         let shown = match statement.floor_char_boundary(SEARCHED_BYTES_MAX) {
@@ -380,7 +397,7 @@ impl Activity {
         let slow_ns = present
             .slow_ns
             .or(self.recipients.settings.logging().slow_ns);
-        if slow_ns.is_some_and(|ns| took_us >= ns / 1000) {
+        if slow_ns.is_some_and(|ns| took_us >= ns / 1000) && self.may_log() {
             drop(present);
             tracing::warn!(
                 session = self.session.0,

@@ -133,6 +133,7 @@ impl Session {
         secret: Vec<u8>,
     ) -> Result<Session> {
         let role = &*principal.role;
+        let of_client = allowance.clone().filter(|_| origin.client.is_some());
         let spending = allowance
             .map(|own| Spending::new(own, origin))
             .transpose()?;
@@ -149,6 +150,7 @@ impl Session {
             let (clock, database) = (node.clock.clone(), worker.catalog.load().database());
             let mut activity = Activity::new(id, (role, &database), origin, clock, recipients);
             activity.needs_login = principal.needs_login();
+            activity.allowance = of_client;
             activity
         })?;
         if origin.client.is_some() {

@@ -12,6 +12,7 @@ use std::sync::Arc;
 
 use futures::future::LocalBoxFuture;
 use nodedb_bridge::account::{Charge, MemoryAccount};
+use nodedb_bridge::meter::Payment;
 use nodedb_bridge::plan::CommandNumber;
 use nodedb_types::schema::ReferenceTiming;
 use nodedb_types::{
@@ -100,6 +101,8 @@ pub struct Deferred {
     async_writes: RefCell<Vec<(CommandNumber, CollectionId)>>,
     /// The topic messages that the transaction has published. They are written at the commit.
     pub messages: super::messages::Messages,
+    /// What each statement has paid from the client's budget. The commit makes it final.
+    pub(super) payments: RefCell<Vec<(CommandNumber, Payment)>>,
 }
 
 impl Deferred {
@@ -200,6 +203,8 @@ impl Deferred {
         self.async_writes
             .borrow_mut()
             .retain(|(command, _)| *command < from);
+        let mut payments = self.payments.borrow_mut();
+        while payments.pop_if(|(command, _)| *command >= from).is_some() {}
         self.messages.undo(from);
         self.replay.undo(from);
     }

@@ -15,6 +15,7 @@ pub mod locks;
 pub mod messages;
 pub(crate) mod moved_rows;
 pub mod notifications;
+pub mod payments;
 pub(crate) mod pinned;
 pub mod read_set;
 mod replay;
@@ -564,6 +565,9 @@ impl Transaction {
             Box::pin(self.roll_back()).await;
             return Err(failure);
         }
+        for (_, mut payment) in self.deferred.payments.take() {
+            payment.settle();
+        }
         let mut only_locking = self.cores();
         let Shards {
             written, writes, ..
@@ -675,6 +679,7 @@ impl Transaction {
 
     /// Rolls the transaction back.
     pub async fn roll_back(&self) {
+        self.deferred.payments.take();
         if let Some(end) = self.abort() {
             Box::pin(end).await;
         }

@@ -15,6 +15,7 @@ use crate::node::activity::{Activity, cut};
 use crate::node::space::{charge_bookkeeping, charge_reserve};
 use crate::persist::store;
 use crate::shutdown;
+use crate::transaction::payments::pay_for_rows;
 use crate::transaction::{Command, StatementContext, Transaction};
 
 /// Most bytes of the list of objects.
@@ -177,6 +178,7 @@ pub async fn written(
         _ => charge_bookkeeping(node, claimant, cut(&by.statement).len())?,
     }
     let object = named("table", &table.name);
+    pay_for_rows(context, [object.len() + cut(&by.statement).len()])?;
     by.add(outer_command, word(command), &object, Some(row_count))
         .await
 }

@@ -27,6 +27,7 @@ use crate::catalog::system::SYNC;
 use crate::dispatch::route::into_requests;
 use crate::persist::store;
 use crate::persist::sync::{Entry, PAGE_ROWS, now_us};
+use crate::transaction::payments::pay_for_rows;
 use crate::transaction::routine_calls::TriggerData;
 use crate::transaction::{Command, StatementContext, Transaction};
 
@@ -297,6 +298,9 @@ async fn stamp(
             Arc::new(stamping),
         )
     }));
+    // A tombstone stays when the quota of the database no longer counts its row.
+    let tombstones = all.iter().filter(|(_, stamping)| stamping.op == Op::Delete);
+    pay_for_rows(context, tombstones.map(|(key, _)| key.len()))?;
     let rewrites = all
         .iter()
         .map(|(key, stamping)| store::row_rewrite(&Value::Bytea(key.clone()), stamping.clone()));

@@ -21,6 +21,7 @@ use crate::catalog::topic::{Message, Partition};
 use crate::execute::topic::{partitions_at, row_key};
 use crate::persist::store;
 use crate::transaction::StatementContext;
+use crate::transaction::payments::pay_for_rows;
 
 /// Messages that are encoded and sent before the worker's other tasks run.
 const ROWS_AT_A_TIME: usize = 1024;
@@ -57,6 +58,7 @@ pub(crate) async fn append(context: &StatementContext) -> Result<()> {
     for (id, messages) in transaction.deferred.messages.take() {
         // The transaction may have dropped the topic itself.
         if let Some(topic) = transaction.catalog().collection_by_id(id) {
+            pay_for_rows(context, messages.iter().map(Message::bytes))?;
             append_to(context, topic, messages).await?;
         }
     }

@@ -7,6 +7,8 @@
 //!
 //! So the reply is stored if and only if the writes are committed, even after a crash. A failed request stores nothing,
 //! and runs again when it is repeated. [`ReplyCleanup`] deletes old replies.
+//!
+//! A reply that does not fit the budget of its client fails the request. No reply is deleted early to make room.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -33,6 +35,7 @@ use nodedb_control::node::{Counters, Worker};
 use nodedb_control::persist::store;
 use nodedb_control::session::Session;
 use nodedb_control::shutdown::{Stage, stopping};
+use nodedb_control::transaction::payments::pay_for_rows;
 use nodedb_sql::statement::transaction::Modes;
 
 /// The name of the HTTP header that carries a request's idempotency key.
@@ -156,6 +159,10 @@ async fn run(
         &session.worker().node,
         session.claimant(),
         Some(body.text.len()),
+    )?;
+    pay_for_rows(
+        &session.statement_context([].into(), &session.deadline()),
+        [system::text(&key.name)?.len() + body.text.len()],
     )?;
     let row = key.row(now_ms(session.worker()), Value::Text(body.text.clone()));
     let row = store::row_replace(system::REPLIES, &row)?;

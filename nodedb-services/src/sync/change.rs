@@ -15,6 +15,7 @@ use nodedb_control::persist::sync::{self, Data, Entry, now_us};
 use nodedb_control::session::Session;
 use nodedb_control::session::execution::Tag;
 use nodedb_control::transaction::locks::table;
+use nodedb_control::transaction::payments::pay_for_rows;
 use nodedb_control::write;
 use nodedb_sql::build::Sql;
 use nodedb_sql::sql;
@@ -447,6 +448,7 @@ fn conflict(
         written_us: stamp.time_us,
         detail: None,
     };
+    pay_for_rows(&next_command(session), [to_json(&conflict).len()])?;
     conflict_row(session, table, &conflict)
 }
 

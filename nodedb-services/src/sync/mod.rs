@@ -116,8 +116,8 @@ fn subject_key(subject: Option<&Subject>) -> String {
     subject.map_or_else(String::new, |own| format!("{:x}", own.id))
 }
 
-/// The name of a replica in stamps and conflicts: its id, and for an end user a slash and the [`subject_key`]. The id alone
-/// could pass to another subject after its ledger has expired.
+/// The name of a replica in stamps and conflicts: its id, and for an end user a slash and the [`subject_key`]. Several
+/// subjects can use the same id.
 fn stamped_name(session: &Session, replica: &str) -> String {
     match session.principal().subject() {
         None => replica.to_owned(),

@@ -160,7 +160,7 @@ async fn poll(
             .copies
             .iter()
             .map(|copy| copy.table.id)
-            .chain([wakeup_of(&request.replica)]);
+            .chain([wakeup_of(session, &request.replica)]);
         let mut wakeups = Vec::from_iter(sources.map(|id| node.sync.writes.wakeups.subscribe(id)));
         let (began_ns, mut read) = (runtime.now_ns(), Charge::new(session.account()));
         let modes = Modes {
@@ -245,7 +245,9 @@ async fn compare(
     let request = round.request;
     position.writes = session.worker().node.sync.writes.next();
     // This takes the snapshot.
-    let ledger = push::account_of(session, &request.replica).await?.ledger;
+    let ledger = push::account_of(session, &request.replica, request.applied)
+        .await?
+        .ledger;
     let mut is_news = request.position.is_none() || ledger.applied != request.applied;
     let (mut known, mut tables) = (std::mem::take(&mut position.copies).into_iter(), Vec::new());
     for wanted in &request.tables {

@@ -6,6 +6,8 @@
 //! A replica's transaction is applied whole or not at all (W4). The parts of a large one are held in `sys.sync` until the
 //! last one arrives. If its changes fail in their order, they are tried again as a relaxed replay, which checks the
 //! constraints between rows only at the end.
+//!
+//! A push that reaches a limit of its budget keeps the transactions before that point. The replica sends the others again.
 
 use std::borrow::Cow;
 
@@ -15,11 +17,13 @@ use nodedb_control::catalog::system::SYNC;
 use nodedb_control::persist::store;
 use nodedb_control::persist::sync::{self, Data, Entry, now_us};
 use nodedb_control::session::authority::redacted;
-use nodedb_control::session::{Session, transient};
+use nodedb_control::session::{Session, budget, transient};
+use nodedb_control::transaction::payments::pay_for_rows;
 use nodedb_control::write;
 use nodedb_sql::statement::transaction::{Isolation, Modes};
 use nodedb_sync::ledger::Ledger;
-use nodedb_sync::{Change, PushReply, PushRequest, Refusal};
+use nodedb_sync::{Change, PushReply, PushRequest, Refusal, to_json};
+use nodedb_types::role_budget::Limit;
 use nodedb_types::{CollectionId, Failure, Result, SqlState, Value};
 use serde::{Deserialize, Serialize};
 
@@ -40,7 +44,8 @@ pub(super) struct Account {
     role: u32,
     #[serde(default, skip_serializing_if = "String::is_empty")]
     subject: String,
-    /// Until then the row is not stored, so a role that can write nothing takes no space.
+    /// Until then the row is not stored, so a role that can write nothing takes no space. That of an end user is
+    /// stored with the first push, and counts against its budget.
     has_merged: bool,
     pub ledger: Ledger,
 }
@@ -67,8 +72,8 @@ fn is_transient(failure: &Failure) -> bool {
 
 /// Derives a pseudo table id from a sync replica's id. The pseudo id is the key for waking that replica's waiting pull
 /// requests.
-pub(super) fn wakeup_of(replica: &str) -> CollectionId {
-    CollectionId(xxhash_rust::xxh3::xxh3_64(replica.as_bytes()) as u32)
+pub(super) fn wakeup_of(session: &Session, replica: &str) -> CollectionId {
+    CollectionId(xxhash_rust::xxh3::xxh3_64(stored_name(session, replica).as_bytes()) as u32)
 }
 
 /// Merges the changes that a sync replica has pushed. Rejected transactions are listed in the reply, and do not
@@ -90,7 +95,7 @@ pub async fn push(session: &mut Session, request: &PushRequest) -> Result<PushRe
             Ok(account) => match session.commit_block().await {
                 Ok(()) => {
                     let wakeups = &session.worker().node.sync.writes.wakeups;
-                    wakeups.wake(wakeup_of(&request.replica));
+                    wakeups.wake(wakeup_of(session, &request.replica));
                     return Ok(account.ledger.reply(now_us(session.worker())));
                 }
                 Err(failure) => failure,
@@ -104,35 +109,63 @@ pub async fn push(session: &mut Session, request: &PushRequest) -> Result<PushRe
     }
 }
 
-fn account_key(session: &Session, replica: &str) -> Vec<u8> {
+/// The name of a replica in the keys of its ledger and its held parts. Each subject has its own ids.
+fn stored_name(session: &Session, replica: &str) -> String {
+    match session.principal().subject() {
+        None => replica.to_owned(),
+        subject => format!("{}/{replica}", super::subject_key(subject)),
+    }
+}
+
+fn ledger_key(session: &Session, name: &str) -> Vec<u8> {
     Kind::Ledger.key(
         session.worker().database(),
         CollectionId(0),
-        replica.as_bytes(),
+        name.as_bytes(),
     )
 }
 
+fn account_key(session: &Session, replica: &str) -> Vec<u8> {
+    ledger_key(session, &stored_name(session, replica))
+}
+
+/// The key of an empty [`Account`] that names the first subject that has pushed with this replica id.
+fn first_use_key(session: &Session, replica: &str) -> Vec<u8> {
+    ledger_key(session, &format!("/{replica}"))
+}
+
 /// Returns the stored state of a replica as the transaction sees it, or a new state if there is none.
-pub(super) async fn account_of(session: &Session, replica: &str) -> Result<Account> {
+///
+/// `applied` is the number of changes that the replica knows to be processed. If there are any, and only another login has
+/// used the id, this fails with 42501: the user of a device has changed, and must not send the changes of the last one.
+pub(super) async fn account_of(session: &Session, replica: &str, applied: u64) -> Result<Account> {
     let ((statement, _snapshot), role) = (next_command(session).snapshot(), session.info().role.0);
     let subject = super::subject_key(session.principal().subject());
-    let account = match sync::get(
-        session.worker(),
-        &statement,
-        &[account_key(session, replica)],
-        Data::With,
-    )
-    .await?
-    .pop()
-    {
-        Some(entry) => entry.parse()?,
-        None => Account {
-            role,
-            subject: subject.clone(),
-            has_merged: false,
-            ledger: Ledger::default(),
-        },
+    let mut account = Account {
+        role,
+        subject: subject.clone(),
+        has_merged: false,
+        ledger: Ledger::default(),
     };
+    // Older data directories have the ledger of an end user under the plain id.
+    let mut keys = vec![account_key(session, replica), ledger_key(session, replica)];
+    keys.dedup();
+    if applied > 0 && !subject.is_empty() {
+        keys.push(first_use_key(session, replica));
+    }
+    for key in keys {
+        let Some(entry) = sync::get(session.worker(), &statement, &[key], Data::With)
+            .await?
+            .pop()
+        else {
+            continue;
+        };
+        let found: Account = entry.parse()?;
+        if found.subject == subject || subject.is_empty() || applied > 0 {
+            account = found;
+            break;
+        }
+    }
     if account.role != role || account.subject != subject {
         let other = if account.role == role { "user" } else { "role" };
         let message = format!("replica \"{replica}\" belongs to another {other}");
@@ -153,13 +186,17 @@ fn account_entry(session: &Session, replica: &str, account: &Account) -> Entry {
 async fn merge_all(session: &mut Session, request: &PushRequest) -> Result<Account> {
     session.check_writable("a push")?;
     let replica = &request.replica;
-    let new = account_entry(session, replica, &account_of(session, replica).await?);
+    let known = account_of(session, replica, request.confirmed).await?;
+    let new = account_entry(session, replica, &known);
     let lock = store::row_touch(&Value::Bytea(new.key.clone()))?;
     session
         .write_system(SYNC, vec![new.insert(OnConflict::Nothing)?])
         .await?;
     session.write_system(SYNC, vec![lock]).await?;
-    let mut account = account_of(session, replica).await?;
+    let mut account = account_of(session, replica, request.confirmed).await?;
+    if !account.has_merged {
+        Box::pin(open_account(session, replica, &mut account)).await?;
+    }
     let transaction = next_command(session).require_command()?.transaction.clone();
     transaction
         .deferred
@@ -179,12 +216,15 @@ async fn merge_all(session: &mut Session, request: &PushRequest) -> Result<Accou
     if account.ledger.parts() == 0 {
         discard_parts(session, replica, stored).await?;
     }
-    for changes in transactions {
+    for (at, changes) in transactions.into_iter().enumerate() {
         let part = Part {
             is_text: request.text,
             changes: changes.into(),
         };
-        take_part(session, replica, &mut account, &part).await?;
+        match take_part(session, replica, &mut account, &part).await {
+            Err(failure) if at > 0 && failure.code() == SqlState::BudgetExceeded => break,
+            taken => taken?,
+        }
     }
     session
         .write_system(SYNC, vec![account_entry(session, replica, &account).put()?])
@@ -192,8 +232,42 @@ async fn merge_all(session: &mut Session, request: &PushRequest) -> Result<Accou
     Ok(account)
 }
 
+/// Charges the budget for a new replica. Fails with 53N01 if the subject has too many.
+async fn open_account(session: &Session, replica: &str, account: &mut Account) -> Result<()> {
+    let mut entry = account_entry(session, replica, account);
+    let bytes = entry.key.len() + entry.data.len();
+    if account.subject.is_empty() {
+        return pay_for_rows(&next_command(session), [bytes]);
+    }
+    if let Some(most) = budget::limit(session, Limit::Replicas) {
+        let (statement, _snapshot) = next_command(session).snapshot();
+        let (prefix, mut others) = (account_key(session, ""), 0_u64);
+        let count = |found: Entry| {
+            others += u64::from(found.key != entry.key);
+            Ok(())
+        };
+        sync::scan(
+            session.worker(),
+            &statement,
+            (&prefix[..], Data::Without),
+            count,
+        )
+        .await?;
+        if others >= most {
+            return Err(Limit::Replicas.exceeded(most));
+        }
+    }
+    pay_for_rows(&next_command(session), [bytes; 2])?;
+    // A replica whose changes were all refused has a past too, which must not be taken for that of another subject.
+    account.has_merged = true;
+    entry.key = first_use_key(session, replica);
+    let row = entry.insert(OnConflict::Nothing)?;
+    session.write_system(SYNC, vec![row]).await.map(drop)
+}
+
 fn part_key(session: &Session, replica: &str, number: u32) -> Vec<u8> {
-    let rest = [replica.as_bytes(), &[0], &number.to_be_bytes()].concat();
+    let name = stored_name(session, replica);
+    let rest = [name.as_bytes(), &[0], &number.to_be_bytes()].concat();
     Kind::Held.key(session.worker().database(), CollectionId(0), &rest)
 }
 
@@ -219,7 +293,7 @@ async fn discard_parts(session: &mut Session, replica: &str, count: u32) -> Resu
     Ok(())
 }
 
-/// Holds a part, or applies or refuses its transaction, and moves the ledger.
+/// Holds a part, or applies or refuses its transaction, and moves the ledger. A failure with 53N01 has no effect.
 async fn take_part(
     session: &mut Session,
     replica: &str,
@@ -240,26 +314,32 @@ async fn take_part(
         Err(failure) if is_transient(&failure) => return Err(failure),
         Err(failure) => {
             let failure = redacted(&session.catalog(), session.info(), failure);
-            ledger.refuse(Refusal {
+            let refusal = Refusal {
                 number: last.transaction(),
                 code: failure.sqlstate().to_owned(),
                 message: failure.message().to_owned(),
                 detail: failure.detail().map(str::to_owned),
-            });
+            };
+            // A ledger shortens the texts.
+            let mut sample = Ledger::default();
+            sample.refuse(refusal.clone());
+            pay_for_rows(&next_command(session), [to_json(&sample).len()])?;
+            ledger.refuse(refusal);
         }
         Ok(()) if last.ends_transaction() => {
             ledger.merged(last.number);
             account.has_merged = true;
         }
         Ok(()) => {
-            ledger.hold(last);
-            account.has_merged = true;
             let entry = Entry::new(
                 part_key(session, replica, held),
                 now_us(session.worker()),
                 true,
                 part,
             );
+            pay_for_rows(&next_command(session), [entry.key.len() + entry.data.len()])?;
+            ledger.hold(last);
+            account.has_merged = true;
             return session
                 .write_system(SYNC, vec![entry.put()?])
                 .await

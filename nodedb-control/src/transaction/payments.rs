@@ -1,0 +1,38 @@
+//! Charges the budget of a client for what its transaction leaves to the server: system state and model calls (B2).
+//!
+//! A statement pays at once, so concurrent transactions cannot exceed a limit together. A rollback refunds the payment.
+//! Otherwise a client that repeats a refused transaction would never have enough for it.
+
+use nodedb_types::Result;
+use nodedb_types::role_budget::Limit;
+
+use super::StatementContext;
+
+/// What a stored row counts beside its data, in bytes.
+const ROW_BYTES: usize = 128;
+
+/// Counts `units` against a rate, unless the statement is rolled back. Fails with 53N01 if fewer are available.
+pub(crate) fn pay(context: &StatementContext, limit: Limit, units: u64) -> Result<()> {
+    let worker = &context.worker;
+    if units > 0
+        && let Some(activity) = worker.node.sessions.activity(context.session)
+        && let Some(allowance) = &activity.allowance
+        && allowance.limit(limit).is_some()
+    {
+        let command = context.require_command()?;
+        let payment = allowance.pay(limit, units, worker.runtime.now_ns())?;
+        let mut all = command.transaction.deferred.payments.borrow_mut();
+        all.push((command.transaction_ref.command, payment));
+    }
+    Ok(())
+}
+
+/// Counts rows that the server stores for the client against `system_bytes_per_day`. `sizes` has the bytes of data of each
+/// row. Fails with 53N01 if they do not fit.
+pub fn pay_for_rows(
+    context: &StatementContext,
+    sizes: impl IntoIterator<Item = usize>,
+) -> Result<()> {
+    let bytes: usize = sizes.into_iter().map(|size| ROW_BYTES + size).sum();
+    pay(context, Limit::SystemBytesPerDay, bytes as u64)
+}
