@@ -12,6 +12,7 @@ pub mod audit;
 mod autocommit;
 pub mod batch;
 mod check_queries;
+mod embedding;
 pub(crate) mod exclusion;
 mod foreign_key;
 mod history;

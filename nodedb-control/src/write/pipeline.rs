@@ -6,7 +6,7 @@
 //! | 2. write, with `BEFORE` row triggers, the history and the outbox | for each write: the statement, a part of its WITH clause, or a referential action | [`Pipeline::write`] |
 //! | 3. unique | for each write, in their order; at once if routines can see the rows | [`Pipeline::finish`] |
 //! | 4. foreign key and portion | the same; referential actions and remainders are new writes, which join the queue | [`Pipeline::finish`] |
-//! | 5. sync and audit | the same | [`Pipeline::finish`] |
+//! | 5. model budget, sync and audit | the same | [`Pipeline::finish`] |
 //! | 6. `AFTER` triggers | the same, after the checks that are collected so far | [`Pipeline::finish`] |
 //! | 7. checks of foreign keys and exclusion constraints | once, when the queue is empty | [`Pipeline::finish`] |
 //!
@@ -29,7 +29,9 @@ use nodedb_types::{Collection, CollectionId, Result, Value};
 
 use super::optimistic::Completed;
 use super::tracked::{self, Written};
-use super::{Done, audit, exclusion, foreign_key, history, portion, staged, sync, trigger, unique};
+use super::{
+    Done, audit, embedding, exclusion, foreign_key, history, portion, staged, sync, trigger, unique,
+};
 use crate::execute::nested::Writer;
 use crate::transaction::counting::CountedWrite;
 use crate::transaction::{Command, StatementContext};
@@ -40,6 +42,8 @@ pub(super) fn is_needed(plan: &WritePlan) -> bool {
     plan.is_tracked()
         || plan.triggers.is_some()
         || plan.collection.is_audited
+        || !matches!(plan.command, plan::Command::Update | plan::Command::Delete)
+            && !plan.collection.properties.embeddings.is_empty()
         || calling_returning(plan).is_some()
 }
 
@@ -422,6 +426,7 @@ impl Pipeline {
                     .await?;
                 }
             }
+            embedding::charge(context, &written)?;
             if table.properties.takes_part_in_sync() {
                 Box::pin(sync::record(context, command, &written)).await?;
             }

@@ -283,19 +283,33 @@ impl Binder<'_> {
         let references = collection.references.iter();
         let referring: BTreeSet<usize> = references.flat_map(|r| r.columns.clone()).collect();
         let referred = catalog.referred(collection.id);
-        let embedded: BTreeSet<usize> = collection
+        let mut embedded: BTreeSet<usize> = collection
             .properties
             .embeddings
             .iter()
             .map(|own| own.source)
             .collect();
+        // A restricted session pays for each row that begins to wait for a vector. These columns decide that.
+        let is_charged = self.context.session.end_user.is_restricted && !embedded.is_empty();
+        if is_charged {
+            embedded.extend(
+                collection
+                    .properties
+                    .embeddings
+                    .iter()
+                    .map(|own| own.column),
+            );
+            embedded.extend(collection.key.iter().copied().chain(collection.expiry()));
+        }
         // A row without a primary key gets a new hidden key when one of these changes.
         let placing = collection.shard_columns().iter().copied();
         let placing: BTreeSet<usize> = placing.filter(|_| !collection.has_key()).collect();
         let changes = |columns: &BTreeSet<usize>| assigned.iter().any(|c| columns.contains(c));
         let is_key = |column: &usize| collection.is_key(*column);
         let always = match command {
-            Command::Insert | Command::Copy => !(unique.is_empty() && referring.is_empty()),
+            Command::Insert | Command::Copy => {
+                is_charged || !(unique.is_empty() && referring.is_empty())
+            }
             Command::Delete => !(unique.is_empty() && referred.is_empty()),
             Command::Select | Command::Update | Command::Merge => false,
         };
