@@ -119,6 +119,10 @@ impl Binder<'_> {
             }
             _ => return Err(undefined(name, &types)),
         };
+        // The labels are part of the catalog, and the type may be that of a closed table's column.
+        if super::end_user::is_restricted(self) {
+            return Err(crate::restricted::refused(format_args!("{name}()")));
+        }
         if self.definition.is_row_expression() {
             return Err(Failure::unsupported(format!(
                 "{name}() in the definition of a table"
