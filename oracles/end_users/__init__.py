@@ -7,6 +7,8 @@ tokens      tokens that PyJWT has signed, forged ones, rotated keys, expiry, log
 lists       every statement of the grammar, every catalog relation and function, closed objects, detours
 subjects    two subjects of one role in random requests over every way in, against a model
 budgets     each limit holds, and only for the subject that reaches it
+state       stored replies, the state of sync, log lines, replica ids, enum labels, the model calls of EMBED columns
+crowds      the subjects of one role take neither the sync positions of each other nor the share of another role
 floods      one subject floods the server, and the p99 of another at most doubles; needs an idle machine
 lasting     definitions survive kill -9, a dump and a template
 

@@ -7,7 +7,7 @@ import time
 from server import Server
 
 from . import __doc__ as about
-from . import attacks, budgets, lasting, lists, subjects, tokens
+from . import attacks, budgets, lasting, lists, state, subjects, tokens
 from .site import ORIGIN, Site
 
 PARTS = {
@@ -17,6 +17,8 @@ PARTS = {
     "lists": lists.run,
     "subjects": subjects.run,
     "budgets": budgets.run,
+    "state": state.run,
+    "crowds": state.crowds,
     "floods": budgets.floods,
     "lasting": lasting.run,
 }
