@@ -201,6 +201,25 @@ def salvage_with_stored_settings(ndb):
         assert status == 0, said
 
 
+def salvage_of_a_damaged_version(ndb):
+    """A flipped bit in the version field of a WAL frame is damage, and not the format of another release."""
+    with Server(ndb, cores=1) as server:
+        with psycopg.connect(server.url(), autocommit=True) as db:
+            db.execute("CREATE TABLE t (body text)")
+            db.execute("INSERT INTO t VALUES ('kept')")
+            db.execute("CHECKPOINT")
+            db.execute("INSERT INTO t VALUES ('QZXJKWVYPLMH')")
+        server.kill()
+        [path] = [own for own in pathlib.Path(server.data_dir).glob("wal/wal-*") if b"XJKWVYP" in own.read_bytes()]
+        content, output = bytearray(path.read_bytes()), pathlib.Path(server.folder, "salvaged")
+        # The version follows the magic bytes. See docs/format/wal.md.
+        content[content.rindex(b"NDBW", 0, content.index(b"XJKWVYP")) + 4] ^= 2
+        path.write_bytes(content)
+        status, said = run(ndb, "salvage", server.data_dir, output)
+        assert status == 1 and "possibly lost" in said, said
+        assert list(dumped_rows((output / "nodedb.sql").read_text())) == [("t", "kept")], said
+
+
 def marks_of(data):
     """The number of `Marks` records in a node's Raft log. See docs/format/raft.md."""
     return sum(len(re.findall(rb"NDBR.{16}\x03", path.read_bytes(), re.S)) for path in data.glob("raft/log-*"))
@@ -248,6 +267,7 @@ def main():
     r, outcomes, failures = random.Random(args.seed), collections.Counter(), 0
     vacuum_beside_damage(args.ndb)
     salvage_with_stored_settings(args.ndb)
+    salvage_of_a_damaged_version(args.ndb)
     salvage_of_a_member(args.ndb)
     with tempfile.TemporaryDirectory() as name:
         folder = pathlib.Path(name)
