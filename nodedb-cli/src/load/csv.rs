@@ -27,6 +27,7 @@ pub(super) async fn load(
     for (number, name) in (1..).zip(&mut names).filter(|(_, name)| name.is_empty()) {
         *name = format!("column{number}");
     }
+    mapping.check_headers(&names)?;
     let mut loader =
         Loader::new(client, collection, &mapping.names(&names), None, progress).await?;
     loader.notation = mapping.notation.clone();

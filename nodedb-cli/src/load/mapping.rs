@@ -26,8 +26,9 @@ pub struct MappingOptions {
 #[derive(Default)]
 pub struct Mapping {
     pub notation: Notation,
-    /// The file's columns that have a given column in the table, and the names of those.
+    /// The columns of the file that `--column` names, or all of them after [`Mapping::create_table`].
     headers: Vec<String>,
+    /// The table's column for each of `headers`.
     names: Vec<String>,
 }
 
@@ -55,6 +56,32 @@ impl Mapping {
         place_of(headers, at, &self.headers).map(|place| &self.names[place])
     }
 
+    /// Fails if `--column` names a column that is not among the file's `headers`. Otherwise a misspelled option would leave
+    /// the values in the column that their header matches.
+    pub fn check_headers(&self, headers: &[String]) -> Result<()> {
+        if let Some(unknown) = self.headers.iter().find(|own| !headers.contains(own)) {
+            bail!(
+                "--column: the file has no column \"{unknown}\"; it has {}",
+                headers.join(", ")
+            );
+        }
+        Ok(())
+    }
+
+    /// Returns the name by which a member of a JSON object is looked up in the table. Fails if `--column` has the member
+    /// only in another spelling. A JSON file has no header for [`Mapping::check_headers`].
+    pub fn name_of_member<'a>(&'a self, member: &'a str) -> Result<&'a str> {
+        let headers = Vec::from_iter(self.headers.iter().map(String::as_str));
+        match names::matching(member, &headers) {
+            None => Ok(member),
+            Some(at) if headers[at] == member => Ok(self.names[at].as_str()),
+            Some(at) => bail!(
+                "--column has \"{}\", but the file has \"{member}\"\n  correct the option, or add one for this spelling",
+                headers[at]
+            ),
+        }
+    }
+
     /// The names by which the file's columns are looked up in the table.
     pub fn names(&self, headers: &[String]) -> Vec<String> {
         Vec::from_iter(
@@ -73,6 +100,7 @@ impl Mapping {
             bail!("cannot create {table}, because the file has no columns");
         }
         let (headers, types): (Vec<_>, Vec<_>) = columns.into_iter().unzip();
+        self.check_headers(&headers)?;
         let normalized = names::of_columns(headers.iter().map(String::as_str))
             .into_iter()
             .enumerate();

@@ -83,8 +83,8 @@ impl<R: BufRead> Rows for Objects<'_, R> {
         for (name, value) in members(text).map_err(plain).with_context(row)? {
             if !self.places.contains_key(&name) {
                 let known = Vec::from_iter(self.names.iter().map(String::as_str));
-                let mapped = self.mapping.names(std::slice::from_ref(&name));
-                let at = column_for(&mapped[0], &known, &loader.collection).with_context(row)?;
+                let mapped = self.mapping.name_of_member(&name).with_context(row)?;
+                let at = column_for(mapped, &known, &loader.collection).with_context(row)?;
                 self.places.insert(name.clone(), at);
             }
             let at = self.places[&name];

@@ -28,6 +28,7 @@ pub async fn parquet<R: ChunkReader + 'static>(
     let total = u64::try_from(builder.metadata().file_metadata().num_rows()).ok();
     let fields = builder.schema().fields();
     let names: Vec<String> = fields.iter().map(|field| field.name().clone()).collect();
+    mapping.check_headers(&names)?;
     let loader = Loader::new(client, collection, &mapping.names(&names), total, progress).await?;
     let batches = builder.with_batch_size(BATCH_ROWS).build()?;
     let mut rows = Batches {

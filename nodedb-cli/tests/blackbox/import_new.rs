@@ -51,6 +51,21 @@ fn files_create_tables_and_find_their_columns() {
         ),
         (json, "[]", "0 rows"),
         (
+            "import - --format csv --into j --column user_id=s",
+            "User ID\n5\n",
+            "the file has no column",
+        ),
+        (
+            "import - --format csv --into k --column b=c",
+            "a\n5\n",
+            "the file has no column",
+        ),
+        (
+            "import - --format json --into j --column user_id=s",
+            "{\"userId\": 5}",
+            "correct the option",
+        ),
+        (
             json,
             "[{\"User ID\": 3}, {",
             "row 2: the JSON array is not closed",
