@@ -410,6 +410,7 @@ async fn statements(client: Client, statements: Statements) -> Result<Exit> {
         client.execute("BEGIN", &[]).await?;
     }
     let mut shell = Shell::new(client.clone(), statements.format);
+    shell.is_single_transaction = statements.single_transaction;
     let exit = match statements.file {
         None if !statements.commands.is_empty() => shell.run_arguments(&statements.commands).await,
         Some(path) if path != Path::new("-") => shell.run_file(&path).await,

@@ -66,6 +66,8 @@ pub struct Shell {
     client: Client,
     output: Output,
     timing: bool,
+    /// Whether `-1` has made all statements one transaction, which a new session would not be part of.
+    pub is_single_transaction: bool,
     /// How the session writes values.
     style: Style,
     /// A setting was changed in this session, so a new session would behave differently.
@@ -86,6 +88,7 @@ impl Shell {
             client,
             output: Output::new(format),
             timing: false,
+            is_single_transaction: false,
             style: Style::default(),
             has_settings: false,
             last: String::new(),

@@ -152,6 +152,11 @@ impl Shell {
 
     /// Runs `\c`, which opens a new session. If that fails, the old session stays.
     pub(super) async fn connect(&mut self, target: Option<&str>) -> Outcome {
+        if self.is_single_transaction {
+            return Err(Stop::Command(
+                "\\c cannot be used with -1, because it would end the transaction".to_owned(),
+            ));
+        }
         let connecting = async {
             let client = match target {
                 Some(url) if url.contains("://") => login::connect(url).await,

@@ -99,6 +99,11 @@ fn the_shell_serves_the_habits_of_other_databases() {
             "CREATE TABLE t (); SELECT 1 / 0",
             "division by zero",
         ),
+        (
+            "sql -1",
+            "\\c nodedb\nCREATE TABLE t ()",
+            "cannot be used with -1",
+        ),
         ("sql -1", table, "CREATE POLICY"),
         ("sql --format csv", "SHOW TABLES", "t,document_strict"),
         ("sql", "\\d t", "v EMBED (a) USING m"),
