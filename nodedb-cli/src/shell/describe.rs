@@ -191,6 +191,10 @@ const SECTIONS: &[(&str, &str)] = &[
         ' WITH CHECK ' || pg_get_expr(p.polwithcheck, p.polrelid), \
         CASE WHEN NOT c.relrowsecurity THEN ' (row security is off)' END) FROM pg_catalog.pg_policy p \
         JOIN pg_catalog.pg_class c ON c.oid = p.polrelid WHERE p.polrelid = {} ORDER BY 1"),
+    ("Masks", "SELECT column_name || ' MASK (' || expression || ')' FROM pg_catalog.ndb_masks WHERE relid = {} ORDER BY 1"),
+    ("Restricted access", "SELECT 'granted' FROM pg_catalog.ndb_restricted_access a \
+        JOIN pg_catalog.pg_namespace n ON n.nspname = a.schema_name \
+        JOIN pg_catalog.pg_class c ON c.relnamespace = n.oid AND c.relname = a.name WHERE a.kind = 'TABLE' AND c.oid = {}"),
     ("Triggers", "SELECT substring(pg_get_triggerdef(oid) FROM 'TRIGGER (.*)$') FROM pg_catalog.pg_trigger \
         WHERE tgrelid = {} AND NOT tgisinternal ORDER BY 1"),
     ("Change streams", "SELECT name FROM pg_catalog.ndb_streams WHERE relid = {} ORDER BY 1"),

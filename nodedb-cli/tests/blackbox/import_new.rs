@@ -92,6 +92,7 @@ fn the_shell_serves_the_habits_of_other_databases() {
     let server = start(&folder);
     let table = "CREATE MODEL m WITH (url = 'https://example.com/', dimensions = 2); \
         CREATE TABLE t (id int PRIMARY KEY, a text, v vector(2) EMBED (a) USING m); \
+        ALTER TABLE t ALTER a SET MASK (NULL); GRANT RESTRICTED ACCESS ON t; \
         CREATE POLICY p ON t AS RESTRICTIVE FOR SELECT TO nodedb USING (true)";
     let cases = [
         (
@@ -107,6 +108,7 @@ fn the_shell_serves_the_habits_of_other_databases() {
         ("sql -1", table, "CREATE POLICY"),
         ("sql --format csv", "SHOW TABLES", "t,document_strict"),
         ("sql", "\\d t", "v EMBED (a) USING m"),
+        ("sql", "\\d t", "v MASK (NULL)\nRestricted access:"),
         (
             "sql",
             "\\d t",
