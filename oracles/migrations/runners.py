@@ -34,6 +34,9 @@ def check_ledger(node, _):
         database.write("migrations/11_known.sql", "DROP TABLE t")
         up("--record-only")
         expect(database.value("SELECT array_agg(n ORDER BY n) FROM t"), "{1,2,5}", "the rows")
+        with Database(node) as fresh:
+            fresh.write("migrations/1_all.sql", database.dump())
+            expect(fresh.ndb("migrate", "up"), "applied 1_all.sql\n", "a dump with a ledger as the first file")
         database.write("migrations/5_late.sql", "INSERT INTO t VALUES (5); SELECT 1")
         expect_in("5_late.sql has changed", up(status=1))
         database.must('ALTER TABLE ndb_migrations.ledger OWNER TO "combinations guest"')

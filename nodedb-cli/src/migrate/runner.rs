@@ -20,6 +20,11 @@ use crate::sql_file::Statement;
 const RESET: &str = "RESET SESSION AUTHORIZATION; RESET ROLE; RESET ALL; SET statement_timeout = 0";
 const BEGIN: &[&str] = &["BEGIN", "START TRANSACTION"];
 const COMMIT: &[&str] = &["COMMIT", "END"];
+/// The statements with which a dump creates the ledger. They are skipped, so that a dump can serve as the first migration.
+const CREATE_LEDGER: &[&str] = &[
+    "CREATE SCHEMA ndb_migrations",
+    "CREATE TABLE ndb_migrations . ledger",
+];
 /// The errors of a statement outside of a transaction that runs for the second time.
 const REPEATED: [SqlState; 4] = [
     SqlState::DUPLICATE_OBJECT,
@@ -149,8 +154,10 @@ impl Runner<'_> {
         {
             ask(self.client, "BEGIN").await?;
         }
-        for statement in statements.iter().filter(|own| !own.starts_with(COMMIT)) {
-            self.run(statement).await?;
+        for statement in statements {
+            if !statement.starts_with(COMMIT) && !statement.starts_with(CREATE_LEDGER) {
+                self.run(statement).await?;
+            }
         }
         // Deferred triggers must run with the file's role and settings.
         ask(self.client, "SET CONSTRAINTS ALL IMMEDIATE").await?;
