@@ -31,6 +31,8 @@ def check_ledger(node, _):
         up("--out-of-order")
         database.write("migrations/11_known.sql", "BEGIN; DELETE FROM t; VACUUM; COMMIT")
         expect_in("between BEGIN and COMMIT", up(status=3))
+        database.write("migrations/11_known.sql", "BEGIN; DELETE FROM t")
+        expect_in("BEGIN has no COMMIT", up(status=3))
         database.write("migrations/11_known.sql", "DROP TABLE t")
         up("--record-only")
         expect(database.value("SELECT array_agg(n ORDER BY n) FROM t"), "{1,2,5}", "the rows")

@@ -63,8 +63,8 @@ pub struct Runner<'a> {
 }
 
 impl Runner<'_> {
-    /// Applies the statements that the file's entry in the ledger does not cover.
-    pub async fn apply(&self, entry: Option<&Entry>) -> Result<()> {
+    /// Fails if the file's own `BEGIN`, `COMMIT` and `ROLLBACK` cannot be carried out as they are written.
+    fn check_blocks(&self) -> Result<()> {
         let to_savepoint = ["ROLLBACK TO", "ROLLBACK WORK TO", "ROLLBACK TRANSACTION TO"];
         let mut is_in_block = false;
         for own in self.statements {
@@ -84,6 +84,15 @@ impl Runner<'_> {
                 );
             }
         }
+        if is_in_block {
+            bail!("{}: BEGIN has no COMMIT", self.file.name);
+        }
+        Ok(())
+    }
+
+    /// Applies the statements that the file's entry in the ledger does not cover.
+    pub async fn apply(&self, entry: Option<&Entry>) -> Result<()> {
+        self.check_blocks()?;
         let mut done = entry.map_or(0, |own| own.statements);
         let mut was_started = entry.is_some_and(|own| own.state == State::Started);
         ask(self.client, "DISCARD TEMP").await?;
