@@ -13,8 +13,8 @@ use nodedb_types::database::DEFAULT_DATABASE;
 use nodedb_types::quote::quoted;
 use nodedb_types::role::OWNER;
 use nodedb_types::scram::Verifier;
-use tokio_postgres::NoTls;
 use tokio_postgres::config::SslMode;
+use tokio_postgres::{AsyncMessage, NoTls};
 
 use crate::exit::Exit;
 use crate::{URL, not_connected};
@@ -112,6 +112,14 @@ pub async fn connect_postgres(url: &str) -> Result<tokio_postgres::Client, Failu
     Ok(log_in_postgres(url).await?.0)
 }
 
+/// Connects as [`connect_postgres`] does, and prints the server's notices and warnings to standard error.
+pub async fn connect_with_notices(url: &str) -> Result<tokio_postgres::Client, Failure> {
+    with_credentials(url, async |url: &Url| {
+        open_postgres(url, url.database(), true).await
+    })
+    .await
+}
+
 /// Connects as [`connect_postgres`] does, and also returns the URL with the credentials that the server has accepted.
 pub async fn log_in_postgres(url: &str) -> Result<(tokio_postgres::Client, Url), Failure> {
     with_credentials(url, async |url: &Url| {
@@ -125,14 +133,25 @@ pub async fn connect_to_database(
     url: &Url,
     database: &str,
 ) -> Result<tokio_postgres::Client, Failure> {
-    url.connect_postgres(async |transport| start_postgres(url, database, transport).await)
-        .await
+    open_postgres(url, database, false).await
+}
+
+async fn open_postgres(
+    url: &Url,
+    database: &str,
+    prints_notices: bool,
+) -> Result<tokio_postgres::Client, Failure> {
+    url.connect_postgres(async |transport| {
+        start_postgres(url, database, transport, prints_notices).await
+    })
+    .await
 }
 
 async fn start_postgres(
     url: &Url,
     database: &str,
     transport: Transport,
+    prints_notices: bool,
 ) -> Result<tokio_postgres::Client, Failure> {
     let mut config = tokio_postgres::Config::new();
     config
@@ -146,7 +165,7 @@ async fn start_postgres(
     let started = config
         .ssl_mode(SslMode::Disable)
         .connect_raw(transport, NoTls);
-    let (client, connection) = started.await.map_err(|error| {
+    let (client, mut connection) = started.await.map_err(|error| {
         let Some(refusal) = error.as_db_error() else {
             let message = format!("the connection failed: {:#}", anyhow::Error::new(error));
             return Failure::new(SqlState::IoError, message);
@@ -160,7 +179,13 @@ async fn start_postgres(
         refusal.hint().into_iter().fold(failure, Failure::with_hint)
     })?;
     // The pending request gets the connection's error.
-    tokio::spawn(connection);
+    tokio::spawn(async move {
+        while let Some(Ok(message)) = std::future::poll_fn(|cx| connection.poll_message(cx)).await {
+            if prints_notices && let AsyncMessage::Notice(notice) = message {
+                let _ = writeln!(std::io::stderr(), "{notice}");
+            }
+        }
+    });
     Ok(client)
 }
 

@@ -17,9 +17,9 @@ def check_ledger(node, _):
         first = "CREATE TABLE t (n int);\nCOPY t FROM stdin;\n1\n\\.\n-- migrate:down\nDROP TABLE t;"
         database.write("migrations/001_first_table.sql", first)
         parts = "CREATE SCHEMA s; SET search_path = s; CREATE TABLE u (n int);\nCREATE CHANGE STREAM c ON u;\nINSERT INTO u VALUES (1);\n"
-        database.write("migrations/9_parts.sql", parts + "SELECT 1 / 0")
+        database.write("migrations/9_parts.sql", parts + "DO $$ BEGIN RAISE WARNING 'look'; END $$; SELECT 1 / 0")
         database.write("migrations/10_last.sql", "BEGIN; INSERT INTO t SELECT n + 1 FROM s.u; COMMIT; -- the end")
-        expect_in("9_parts.sql:4: division by zero", up(status=3))
+        expect_in("WARNING: look\nndb: 9_parts.sql:4: division by zero", up(status=3))
         states = "applied 001_first_table.sql\npartial 9_parts.sql\npending 10_last.sql\n"
         expect(database.ndb("migrate", "status", "--check", status=1), states, "the status")
         database.write("migrations/9_parts.sql", "-- A comment may change.\n" + parts)

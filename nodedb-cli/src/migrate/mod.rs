@@ -162,7 +162,7 @@ pub async fn run(migrate: &Migrate) -> Result<Exit> {
         Action::Up(wanted) => (Some(wanted), false),
     };
     let files = files(&migrate.dir)?;
-    let client = match login::connect_postgres(&migrate.url).await {
+    let client = match login::connect_with_notices(&migrate.url).await {
         Ok(client) => client,
         Err(failure) => return Ok(not_connected(&failure)),
     };
