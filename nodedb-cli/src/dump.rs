@@ -9,6 +9,7 @@
 //! so that it deletes nothing during the load.
 
 mod access;
+mod claims;
 mod end_users;
 mod events;
 mod extension;

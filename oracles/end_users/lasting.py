@@ -36,3 +36,6 @@ def run(site, options):
     site.database = "loaded"
     site.connect()
     site.same(state(site), before, "after a dump")
+
+    plain = subprocess.check_output([options.ndb, "dump", "--postgres", "--url", site.server.url("loaded")], text=True)
+    site.check("CREATE FUNCTION auth.uid()" in plain.split("CREATE TABLE")[0], "PostgreSQL needs a definition")

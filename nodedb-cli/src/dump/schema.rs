@@ -181,9 +181,6 @@ impl Schema {
         all.refuse_shadowed(&ask(client, SHADOWED).await?)?;
         let name = |sequence: &Row| sequence.text(0).to_owned();
         let mut before: Script = Script::default();
-        for schema in ask(client, SCHEMAS).await? {
-            writeln!(before, "CREATE SCHEMA {};\n", schema.text(0))?;
-        }
         super::extension::write(client, dump, &mut before).await?;
         let mut owners = super::extras::write_collations(client, dump, &mut before).await?;
         super::extras::write_configurations(client, dump, &mut before, &mut owners).await?;
@@ -256,7 +253,7 @@ impl Schema {
         all.write_graph_owners(dump, &mut after)?;
         after.append(&async_triggers)?;
         Ok(Schema {
-            before,
+            before: with_schemas(client, dump, [&before, &derived, &after]).await?,
             tables,
             sequences: all.sequences.iter().map(name).collect(),
             derived,
@@ -264,6 +261,19 @@ impl Schema {
             retention: all.retention()?,
         })
     }
+}
+
+/// Returns the first of a dump's `parts`, preceded by the schemas and by the built-in functions that PostgreSQL lacks.
+async fn with_schemas(client: &Client, dump: &Dump, parts: [&Script; 3]) -> Result<Script> {
+    let mut out: Script = Script::default();
+    for schema in ask(client, SCHEMAS).await? {
+        writeln!(out, "CREATE SCHEMA {};\n", schema.text(0))?;
+    }
+    if dump.postgres {
+        super::claims::write(&parts, &mut out)?;
+    }
+    out.append(parts[0])?;
+    Ok(out)
 }
 
 impl Definitions {

@@ -4,6 +4,7 @@
 //! run as a statement of its own, with the rights of the role that loads. So every whole statement is checked here, with
 //! the rules by which `ndb load` and psql split a file.
 
+use std::borrow::Cow;
 use std::fmt::Arguments;
 use std::io::Write;
 
@@ -18,6 +19,10 @@ pub struct Script<W = Vec<u8>>(W);
 impl Script {
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
+    }
+
+    pub fn text(&self) -> Cow<'_, str> {
+        String::from_utf8_lossy(&self.0)
     }
 
     /// Whether the script has this statement. `statement` is without its semicolon.
