@@ -1,5 +1,5 @@
 //! Connects to the server of a URL, over either protocol. The password comes from the URL, `PGPASSWORD`, `~/.pgpass` or a prompt. An
-//! access token in `NODEDB_TOKEN` replaces user and password, unless the URL names a user.
+//! access token or a JWT in `NODEDB_TOKEN` replaces user and password, unless the URL names a user.
 
 use std::io::{BufRead, IsTerminal, Write};
 use std::os::unix::fs::PermissionsExt;
@@ -201,7 +201,7 @@ async fn with_credentials<T>(
     if !url.names_user()
         && let Ok(token) = std::env::var(TOKEN)
     {
-        if access_token::role_of(&token).is_none() {
+        if access_token::role_of(&token).is_none() && !access_token::is_jwt(&token) {
             let message = format!("{TOKEN} does not hold a token");
             let failure = Failure::new(SqlState::InvalidParameterValue, message);
             return Err(failure.with_hint("CREATE TOKEN makes one."));

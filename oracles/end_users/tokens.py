@@ -2,6 +2,7 @@
 
 import hmac
 import json
+import subprocess
 import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
@@ -137,7 +138,14 @@ def login_sessions(site):
     site.same(site.user("ada").http(WHO, Run_As=run_as), DENIED, "Run-As by an end user")
 
 
-def run(site, _):
+def shell(site, ndb):
+    command = [ndb, "sql", "--format", "csv", "-c", WHO, "--url", f"ndb://{site.server.native}/{site.database}"]
+    done = subprocess.run(command, env={"NODEDB_TOKEN": site.user("ada").token}, capture_output=True, text=True)
+    site.check(f"ada,{site.role}" in done.stdout, f"NODEDB_TOKEN: {done.stderr}")
+
+
+def run(site, options):
+    shell(site, options.ndb)
     site.sql("CREATE CHANGE STREAM changes ON notes")
     site.sql("GRANT RESTRICTED ACCESS ON CHANGE STREAM changes")
     login_sessions(site)
