@@ -91,9 +91,12 @@ def signatures(site):
         **{f"subject {own!r:.9}": shared(own) for own in (None, "", 7, "a\0", "x" * 256)},
         **{f"role {own}": shared(role=own) for own in ("nodedb", "editor", [site.role], "")},
     }
+    logged = lambda: site.server.output(0).count("a JSON Web Token was refused")
+    lines_before = logged()
     for what, token in forged.items():
         for way in User(site, token).ways:
             site.same(way(WHO), REFUSED, f"{what} over {way.__name__}")
+    site.check(logged() - lines_before <= 2 + time.monotonic() - started, "one refusal a second is logged")
     site.same(site.user("ada").http(WHO, Database="nodedb"), REFUSED, "another database")
 
     provider.keys = [public(third, "ES256", "new")]

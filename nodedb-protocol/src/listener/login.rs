@@ -14,7 +14,7 @@
 use std::collections::HashMap;
 use std::net::IpAddr;
 use std::rc::Rc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
 use std::time::{Duration, Instant};
 
@@ -68,6 +68,8 @@ pub struct Logins {
     /// The checks of one user from one address run one after the other, so they delay no other user.
     turns: Mutex<HashMap<(Claimant, String), Weak<Turn>>>,
     pub(super) key_sets: KeySets,
+    /// The second, since 1970, in which a refused JSON Web Token was last logged.
+    jwt_logged_second: AtomicI64,
 }
 
 type Turn = tokio::sync::Mutex<()>;
@@ -385,6 +387,12 @@ pub async fn with_token(node: &Node, token: &str, origin: Origin) -> Result<Prin
         // Such tokens expire all the time, so a failure does not delay the other clients of the address.
         let verified = jwt::verify(node, token, origin.database.unwrap_or(DatabaseId::DEFAULT));
         return Box::pin(verified).await.inspect_err(|failure| {
+            // Without a delay, a line for each refusal would let anybody fill the disk.
+            let second = now_us(&node.clock) / 1_000_000;
+            let logged = &node.shared().logins.jwt_logged_second;
+            if logged.swap(second, Ordering::Relaxed) == second {
+                return;
+            }
             let client = origin.client.map(|client| client.to_string());
             tracing::info!(
                 client,
