@@ -119,6 +119,10 @@ async fn configured(
     own.issuer = clauses.issuer.unwrap_or(own.issuer);
     own.audience = clauses.audience.unwrap_or(own.audience);
     own.keys = clauses.keys.unwrap_or(own.keys);
+    if let Keys::Set(text) = &mut own.keys {
+        // The first character tells a key set from a URL.
+        *text = text.trim().to_owned();
+    }
     own.role_claim = clauses.role_claim.unwrap_or(own.role_claim);
     if !clauses.roles.is_empty() {
         own.roles.clear();
