@@ -113,14 +113,20 @@ impl Session {
     /// async triggers.
     pub fn without_connect_check<'a>(
         worker: &Rc<Worker>,
-        origin: Origin,
         role: &Role,
         parameters: impl IntoIterator<Item = (&'a str, &'a str)>,
-        secret: Vec<u8>,
     ) -> Result<Session> {
         let principal = Principal::unrestricted(Arc::new(role.clone()));
         let allowance = principal.allowance(&worker.node);
-        Session::start(worker, origin, &principal, allowance, parameters, secret)
+        let origin = Origin::default();
+        Session::start(
+            worker,
+            origin,
+            &principal,
+            allowance,
+            parameters,
+            Vec::new(),
+        )
     }
 
     /// Creates and registers a session. `allowance` is its budget, if it has one.

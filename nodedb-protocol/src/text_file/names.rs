@@ -2,7 +2,7 @@
 
 use std::collections::HashSet;
 
-const NAME_BYTES_MAX: usize = 63;
+use nodedb_types::limits::NAME_BYTES_MAX;
 
 /// Writes a text in lower case, with underscores between its words: `Order Date` and `orderDate` become `order_date`.
 /// `prefix` is put before a leading digit. The result is empty if the text has no letter or digit.

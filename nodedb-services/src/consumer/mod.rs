@@ -20,7 +20,6 @@ use std::time::Duration;
 
 use nodedb_control::catalog::consumer::{Definition, Kind, Position};
 use nodedb_control::node::Worker;
-use nodedb_control::node::activity::Origin;
 use nodedb_control::session::Session;
 use nodedb_event::retry::OnFailure;
 use nodedb_sql::statement::transaction::Modes;
@@ -146,8 +145,7 @@ pub(crate) fn session_of(worker: &Rc<Worker>, consumer: &Definition) -> Result<S
     if consumer.kind == Kind::Webhook {
         nodedb_control::session::may_connect(&catalog, &owner)?;
     }
-    let mut session =
-        Session::without_connect_check(worker, Origin::default(), &owner, settings, Vec::new())?;
+    let mut session = Session::without_connect_check(worker, &owner, settings)?;
     session.set_timeout_ns(Some(CONSUMER_CALL_MS_MAX * 1_000_000));
     Ok(session)
 }

@@ -27,15 +27,7 @@ const SECRET_BYTES_MIN: usize = 32;
 
 /// Fails with 55000 while the cluster may have a node that knows no end users (R8).
 pub fn check_version(ddl: &DdlContext) -> Result<()> {
-    let cluster = ddl.worker().node.cluster();
-    if cluster.is_none_or(|own| own.replica.active_version() >= VERSION) {
-        return Ok(());
-    }
-    let message = format!("this statement needs cluster version {VERSION}");
-    Err(
-        Failure::new(SqlState::ObjectNotInPrerequisiteState, message)
-            .with_hint("Upgrade all nodes first."),
-    )
+    ddl.require_cluster_version(VERSION, "this statement")
 }
 
 /// Fails with 22023 for a role that can have neither restricted sessions nor a budget.
