@@ -634,6 +634,31 @@ pub struct SessionInfo {
     pub end_user: EndUser,
 }
 
+impl SessionInfo {
+    /// Creates the properties of a session of `role` that has the default settings. All its names are empty.
+    pub fn new(role: RoleId) -> SessionInfo {
+        SessionInfo {
+            user: String::new(),
+            role,
+            session_user: String::new(),
+            database: String::new(),
+            server_version: String::new(),
+            process_id: 0,
+            style: Style::default(),
+            text: Default::default(),
+            path: Arc::default(),
+            row_security: true,
+            shows_stored_definitions: false,
+            is_replica: false,
+            system_time: None,
+            acts_for: None,
+            trusted_owners: None,
+            schema_change_us: None,
+            end_user: EndUser::default(),
+        }
+    }
+}
+
 /// The end user for whom a session works, as its statements see it.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct EndUser {

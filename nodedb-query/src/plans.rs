@@ -464,22 +464,9 @@ mod tests {
     fn has(cache: &PlanCache, text: &str) -> bool {
         let session = SessionInfo {
             user: "u".into(),
-            role: RoleId::OWNER,
             session_user: "u".into(),
-            database: String::new(),
-            server_version: String::new(),
             process_id: 1,
-            style: Style::default(),
-            text: Default::default(),
-            path: Arc::default(),
-            row_security: true,
-            shows_stored_definitions: false,
-            is_replica: false,
-            system_time: None,
-            acts_for: None,
-            trusted_owners: None,
-            schema_change_us: None,
-            end_user: Default::default(),
+            ..SessionInfo::new(RoleId::OWNER)
         };
         cache
             .get(

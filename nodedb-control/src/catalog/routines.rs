@@ -175,23 +175,9 @@ impl SessionTables for NoSessions {
 
 fn session_of_node(catalog: &Snapshot) -> SessionInfo {
     SessionInfo {
-        user: String::new(),
-        role: RoleId::OWNER,
-        session_user: String::new(),
         database: catalog.database().name.to_string(),
-        server_version: String::new(),
-        process_id: 0,
         style: nodedb_types::text::Style::in_zone(TimeZone::of_offset(0)),
-        text: Default::default(),
-        path: Arc::default(),
-        row_security: true,
-        shows_stored_definitions: false,
-        is_replica: false,
-        system_time: None,
-        acts_for: None,
-        trusted_owners: None,
-        schema_change_us: None,
-        end_user: Default::default(),
+        ..SessionInfo::new(RoleId::OWNER)
     }
 }
 

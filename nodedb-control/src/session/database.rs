@@ -165,7 +165,6 @@ impl Session {
         }
         let info = SessionInfo {
             user: role.name.to_string(),
-            role: role.id,
             session_user: role.name.to_string(),
             database: worker.catalog.load().database().name.to_string(),
             server_version: nodedb_query::settings::SERVER_VERSION.to_owned(),
@@ -173,14 +172,7 @@ impl Session {
             style: settings.style().clone(),
             text: settings.text().clone(),
             path: settings.path().clone(),
-            row_security: true,
-            shows_stored_definitions: false,
-            is_replica: false,
-            system_time: None,
-            acts_for: None,
-            trusted_owners: None,
-            schema_change_us: None,
-            end_user: Default::default(),
+            ..SessionInfo::new(role.id)
         };
         let locks = SessionLocks::new(node.clone(), worker.database(), registered.id, claimant);
         let is_read_only = node.is_following() || settings.follower_reads() != FollowerReads::Off;

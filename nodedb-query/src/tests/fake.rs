@@ -243,23 +243,12 @@ impl Db {
             }),
             rows: Arc::default(),
             session: Arc::new(SessionInfo {
-                style: Default::default(),
-                text: Default::default(),
-                path: Default::default(),
                 user: "ada".to_owned(),
-                role: RoleId::OWNER,
-                row_security: true,
-                shows_stored_definitions: false,
-                is_replica: false,
-                system_time: None,
-                acts_for: None,
-                trusted_owners: None,
-                schema_change_us: None,
-                end_user: Default::default(),
                 session_user: "ada".to_owned(),
                 database: "nodedb".to_owned(),
                 server_version: "15.0".to_owned(),
                 process_id: 7,
+                ..SessionInfo::new(RoleId::OWNER)
             }),
         }
     }

@@ -160,23 +160,8 @@ fn bind(
     zone_seconds: i32,
 ) -> Result<Incremental> {
     let session = SessionInfo {
-        user: String::new(),
-        role: view.access.owner,
-        session_user: String::new(),
-        database: String::new(),
-        server_version: String::new(),
-        process_id: 0,
         style: text::Style::in_zone(TimeZone::of_offset(zone_seconds)),
-        text: Default::default(),
-        path: Arc::default(),
-        row_security: true,
-        shows_stored_definitions: false,
-        is_replica: false,
-        system_time: None,
-        acts_for: None,
-        trusted_owners: None,
-        schema_change_us: None,
-        end_user: Default::default(),
+        ..SessionInfo::new(view.access.owner)
     };
     let context = BindContext {
         catalog: Arc::new(SessionCatalog {
