@@ -17,7 +17,7 @@ pub struct Channel {
     /// The connection that was opened first. A transaction never uses another one.
     pub(crate) connection: Connection,
     /// For a client of a cluster or with a token function: its servers, and the connection that has replaced the first one.
-    cluster: Option<(Arc<Servers>, Mutex<Option<Connection>>)>,
+    reconnect: Option<(Arc<Servers>, Mutex<Option<Connection>>)>,
 }
 
 impl Channel {
@@ -25,23 +25,23 @@ impl Channel {
     pub(crate) fn new(connection: Connection, servers: Option<Arc<Servers>>) -> Channel {
         Channel {
             connection,
-            cluster: servers.map(|servers| (servers, Mutex::default())),
+            reconnect: servers.map(|servers| (servers, Mutex::default())),
         }
     }
 
     /// Returns the connection for the next request, and reconnects if needed. It does not reconnect until a request has
     /// reported the lost connection, because a new connection starts a new session.
     pub(crate) async fn current(&self) -> Result<Cow<'_, Connection>> {
-        let cluster = self
-            .cluster
+        let reconnect = self
+            .reconnect
             .as_ref()
             .filter(|(servers, _)| servers.tokens.is_some() || self.connection.has_failed());
-        let Some((servers, newest)) = cluster else {
+        let Some((servers, newest)) = reconnect else {
             return Ok(Cow::Borrowed(&self.connection));
         };
         let mut newest = newest.lock().await;
         let last = newest.as_ref().unwrap_or(&self.connection).clone();
-        let is_usable = !last.has_failed() && !servers.has_outlived(&last).await?;
+        let is_usable = !last.has_failed() && !servers.needs_new_login(&last).await?;
         Ok(Cow::Owned(match is_usable {
             true => last,
             false => newest.insert(Box::pin(servers.open()).await?).clone(),

@@ -178,7 +178,7 @@ impl Connection {
     }
 
     /// Whether the connection has logged in with this token, and can still be used.
-    pub(crate) fn serves(&self, token: &str) -> bool {
+    pub(crate) fn is_logged_in_with(&self, token: &str) -> bool {
         self.shared.token == token
             && !self.shared.is_expired.load(Ordering::Relaxed)
             && !self.has_ended()

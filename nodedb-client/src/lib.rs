@@ -192,9 +192,10 @@ impl Client {
     }
 
     async fn open(servers: Arc<Servers>) -> Result<Client> {
-        let cluster = (servers.is_cluster() || servers.tokens.is_some()).then(|| servers.clone());
+        let reconnect_to =
+            (servers.is_cluster() || servers.tokens.is_some()).then(|| servers.clone());
         Ok(Client {
-            channel: Arc::new(Channel::new(servers.open().await?, cluster)),
+            channel: Arc::new(Channel::new(servers.open().await?, reconnect_to)),
             spares: Arc::new(Spares::new(servers)),
         })
     }

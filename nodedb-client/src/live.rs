@@ -51,6 +51,7 @@ struct Renewal {
     params: Vec<Value>,
     /// The rows that the caller has.
     ids: BTreeSet<u64>,
+    /// Whether the token has expired, so that the next read must start the query again.
     is_due: bool,
 }
 

@@ -126,10 +126,10 @@ impl Servers {
         Box::pin(self.open_any(open)).await
     }
 
-    /// Whether the next request needs another connection than this one, because of the client's token function.
-    pub(crate) async fn has_outlived(&self, connection: &Connection) -> Result<bool> {
+    /// Whether a client with a token function must replace `connection`, because it has ended or has an old token.
+    pub(crate) async fn needs_new_login(&self, connection: &Connection) -> Result<bool> {
         match &self.tokens {
-            Some(tokens) => Ok(!connection.serves(&tokens(false).await?)),
+            Some(tokens) => Ok(!connection.is_logged_in_with(&tokens(false).await?)),
             None => Ok(false),
         }
     }

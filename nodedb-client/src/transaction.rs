@@ -84,7 +84,7 @@ impl Transaction {
             let spare = spares.idle().pop();
             let is_new = spare.is_none();
             let connection = match spare {
-                Some(connection) if spares.servers.has_outlived(&connection).await? => continue,
+                Some(connection) if spares.servers.needs_new_login(&connection).await? => continue,
                 Some(connection) => connection,
                 None => spares.servers.open().await?,
             };

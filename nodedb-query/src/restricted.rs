@@ -46,7 +46,7 @@ const SHOWN_SETTINGS: &[&str] = &[
     "server_version_num",
 ];
 
-/// The allowed built-in functions among those whose code gets more than their arguments.
+/// The allowed built-in functions that can read the session or the server. Pure functions need no entry.
 #[rustfmt::skip]
 const FUNCTIONS: &[&str] = &[
     "clock_timestamp", "current_date", "current_time", "current_timestamp", "localtime", "localtimestamp", "now",
@@ -172,14 +172,14 @@ pub(crate) fn allows_relation(name: &str) -> bool {
     RELATIONS.contains(&name) || name.ends_with(".spatial_ref_sys")
 }
 
-/// Whether a restricted session of `who` may use a table, as far as its privileges go.
+/// Whether a table is open to the restricted sessions of `who`. Privileges are checked separately.
 pub fn is_table_open(table: &Collection, who: &Authority) -> bool {
     let is_plain = table.materialized.is_none() && !table.is_topic();
     table.access.opened.contains(&Part::Whole)
         || is_plain && table.policies.hold_for(&table.access, who)
 }
 
-/// Whether a restricted session may use a view, as far as its privileges go.
+/// Whether a view is open to restricted sessions. Privileges are checked separately.
 pub fn is_view_open(view: &View) -> bool {
     view.access.opened.contains(&Part::Whole) || view.options.is_invoker()
 }

@@ -67,7 +67,7 @@ pub(super) fn is_number(data_type: &DataType) -> bool {
 }
 
 /// A geometry or a geography as text that people can read. Its text in SQL is hexadecimal.
-fn place(value: &nodedb_client::Value) -> Option<String> {
+fn well_known_text(value: &nodedb_client::Value) -> Option<String> {
     use nodedb_client::Value::{Geography, Geometry};
     use nodedb_types::geo::{ewkb, wkt};
     match value {
@@ -110,7 +110,7 @@ impl Grid {
 
     fn cells(&self, row: &Row) -> Vec<String> {
         let text = |value| {
-            place(value)
+            well_known_text(value)
                 .or_else(|| cell(value, &self.style))
                 .unwrap_or_else(|| self.layout.null.clone())
         };

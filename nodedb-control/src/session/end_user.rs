@@ -11,10 +11,10 @@ use nodedb_types::{RelationName, Result};
 
 use super::{Session, budget};
 
-/// How often [`watch`] looks at a session.
+/// How often [`watch`] checks a session.
 const WATCH_NS: u64 = 500_000_000;
-/// The looks for which a session outlives its login, so that its listener can tell the client why it ends.
-const GRACE_LOOKS: u32 = 4;
+/// The number of failed checks of a login before its session is terminated. Meanwhile the listener can send the reason.
+const GRACE_CHECKS: u32 = 4;
 
 /// Updates what statements see of the end user, after a change of the settings or of the current role.
 pub(super) fn refresh(session: &mut Session) {
@@ -78,7 +78,7 @@ fn only_routines(session: &Session) -> Option<&[RelationName]> {
     (!routines.is_empty() && session.inner.deadline().is_none()).then_some(routines)
 }
 
-/// Fails with 42501 if the session's token is limited to some routines. Call it before anything that is no such call.
+/// Fails with 42501 if the session's token is limited to some routines. Call it before any other kind of work.
 pub fn check_beyond_routines(session: &Session) -> Result<()> {
     match only_routines(session) {
         Some(_) => Err(restricted::refused(
@@ -107,7 +107,7 @@ pub(super) fn watch(session: &Session) {
     let (id, cancel) = (session.registered.id, session.cancel().clone());
     session.worker.runtime.spawn(Box::pin(async move {
         let (node, runtime, mut late) = (&worker.node, &worker.runtime, 0);
-        while late < GRACE_LOOKS {
+        while late < GRACE_CHECKS {
             runtime.sleep_until(runtime.now_ns() + WATCH_NS).await;
             let Some(activity) = node.sessions.activity(id) else {
                 return;

@@ -29,7 +29,7 @@ use crate::ddl::table::preview;
 use crate::dispatch::collect::unexpected;
 use crate::execute::{read, scan};
 use crate::node::cancel::Deadline;
-use crate::node::statistics::is_restricted;
+use crate::node::statistics::has_hidden_data;
 use crate::transaction::{StatementContext, Transaction};
 use crate::write::{self, word};
 
@@ -85,7 +85,7 @@ fn shows_estimates(bound: &Bound, options: ExplainOptions) -> bool {
 fn examining(session: &Session, bound: &Bound, outer: &Deadline) -> (Arc<Examined>, Deadline) {
     let who = session.who();
     let examined = Arc::new(Examined::new(who.role));
-    let hides_rows = bound.hides_rows() || is_restricted(&who, &session.catalog());
+    let hides_rows = bound.hides_rows() || has_hidden_data(&who, &session.catalog());
     examined.note_reader(who.role, hides_rows);
     let deadline = Deadline {
         examined: Some(examined.clone()),

@@ -104,7 +104,7 @@ pub(super) async fn authenticate(
             };
             let known = request.extensions_mut();
             known.insert(ConnectInfo(login.origin));
-            // A handler that asks for a bare role would open an unrestricted session. Without one it does not run.
+            // A handler that extracts a `Role` opens an unrestricted session. For a restricted login, that extraction fails.
             if !principal.is_restricted() {
                 known.insert(principal.role.clone());
             }

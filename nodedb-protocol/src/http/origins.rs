@@ -5,7 +5,6 @@
 //! Credentials are allowed only for login sessions. A browser also adds a password that it remembers and its certificate to such
 //! a request, and these must not count.
 
-use super::sessions;
 use std::str::FromStr;
 
 use axum::extract::{Request, State};
@@ -13,6 +12,8 @@ use axum::http::{HeaderMap, HeaderValue, Method, StatusCode, header};
 use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
 use nodedb_bridge::reloadable::Reloadable;
+
+use super::sessions;
 
 /// Seconds for which a browser may keep the answer to a preflight request.
 const PREFLIGHT_SECONDS: &str = "600";

@@ -1,8 +1,7 @@
 //! The table of routes. `openapi.json` describes the same ones, and a test compares the two.
 
 use axum::Router;
-use axum::extract::Request;
-use axum::extract::{FromRequestParts, Path};
+use axum::extract::{FromRequestParts, Path, Request};
 use axum::handler::Handler;
 use axum::http::request::Parts;
 use axum::http::{HeaderMap, Method, StatusCode, header};
@@ -80,7 +79,7 @@ fn all() -> Vec<Route> {
 }
 
 /// The routes that a restricted login can use (S4).
-const OF_RESTRICTED: [&str; 12] = [
+const RESTRICTED_ROUTES: [&str; 12] = [
     "/v1/query",
     "/v1/queries/{id}",
     "/v1/transactions",
@@ -119,7 +118,7 @@ pub(super) fn router(server: &Server) -> Router<Server> {
             Some(tracer) => trace::traced(route.handler, tracer.clone(), route.path),
             None => route.handler,
         };
-        let handler = match OF_RESTRICTED.contains(&route.path) {
+        let handler = match RESTRICTED_ROUTES.contains(&route.path) {
             true => handler,
             false => handler.route_layer(from_fn(refuse_restricted)),
         };

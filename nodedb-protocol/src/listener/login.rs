@@ -372,8 +372,8 @@ impl Drop for Guess<'_> {
     }
 }
 
-/// Returns `origin` with the database of this name, or with the default database if there is none. A client learns that
-/// only after its login.
+/// Returns `origin` with the database of this name, or with the default database if there is none. So a client cannot
+/// find out before its login which databases exist.
 pub fn in_database(node: &Node, origin: Origin, name: Option<&str>) -> Origin {
     let database = name.and_then(|name| Some(node.catalogs.shared().database_named(name).ok()?.id));
     Origin { database, ..origin }

@@ -150,8 +150,9 @@ pub(super) fn setting(binder: &Binder<'_>, name: &Expr) -> Result<Option<Expr>> 
 
 /// Binds `auth.uid()` or `auth.jwt()`. Returns `None` for any other call.
 ///
-/// Existing applications define these functions themselves. Such a function is called instead, but only if its owner rules
-/// the database. Otherwise any role that can create a schema could take over the policies of others (S3).
+/// Existing applications define these functions themselves. Such a function is called instead, but only if it belongs to a
+/// superuser or to the database's owner. Otherwise any role that can create a schema could take
+/// over the policies of others (S3).
 pub(super) fn auth_call(
     binder: &Binder<'_>,
     schema: Option<&str>,

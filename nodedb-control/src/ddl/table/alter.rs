@@ -468,7 +468,8 @@ impl DdlContext {
         self.replace_reworded(changed).await
     }
 
-    /// Like [`DdlContext::replace`], if only names and literals in expressions have changed. These need not bind yet.
+    /// Like [`DdlContext::replace`], for a rename that has changed only the text of expressions. It does not validate
+    /// masks, because the new names may not exist yet.
     pub(crate) async fn replace_reworded(&self, mut changed: Collection) -> Result<()> {
         self.lock(Definition::Table(changed.id)).await?;
         self.fit_to_engine(&mut changed)?;

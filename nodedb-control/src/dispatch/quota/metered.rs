@@ -14,7 +14,7 @@ use nodedb_types::Result;
 
 use super::{Limit, Quota, row_bytes};
 
-/// The bytes that a key operation may add for free if it deletes a row. Deleting a large Redis key writes a note.
+/// The bytes that a key operation may add for free if it deletes a row. Deleting a large Redis key adds a small row.
 const DELETION_BYTES_MAX: u64 = 256;
 
 /// The part of a quota that one request may use.

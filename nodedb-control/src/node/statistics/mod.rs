@@ -25,14 +25,14 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 
 /// Whether the policies or masks of any table in a database restrict a role. Such a role sees no counts of examined rows,
 /// because its statements can reach hidden rows without naming their table, as through a foreign key.
-pub(crate) fn is_restricted(who: &Authority, catalog: &Snapshot) -> bool {
+pub(crate) fn has_hidden_data(who: &Authority, catalog: &Snapshot) -> bool {
     let mut tables = catalog.all_collections();
     tables.any(|table| table.policies.hold_for(&table.access, who) || table.masks_any(who))
 }
 
 /// Whether a role must not see the totals of a database, because they count rows that policies hide from it (S1).
 pub(super) fn hides_totals(who: &Authority, catalog: &Snapshot) -> bool {
-    !who.reads_all_stats() && is_restricted(who, catalog)
+    !who.reads_all_stats() && has_hidden_data(who, catalog)
 }
 
 /// An atomic counter for the statistics views.
