@@ -191,20 +191,14 @@ def vacuum_beside_damage(ndb):
         assert any("damaged" in warning for warning in warnings), warnings
 
 
-def salvage_with_stored_settings(ndb):
-    """The settings of a database do not keep it from being dumped."""
+def salvage_of_a_damaged_version(ndb):
+    """A flipped bit in the version field of a WAL frame is damage, and not the format of another release.
+
+    The stored settings of the database do not keep it from being dumped either.
+    """
     with Server(ndb, cores=1) as server:
         with psycopg.connect(server.url(), autocommit=True) as db:
             db.execute("ALTER DATABASE nodedb SET default_transaction_read_only = on")
-        server.stop()
-        status, said = run(ndb, "salvage", server.data_dir, f"{server.folder}/salvaged")
-        assert status == 0, said
-
-
-def salvage_of_a_damaged_version(ndb):
-    """A flipped bit in the version field of a WAL frame is damage, and not the format of another release."""
-    with Server(ndb, cores=1) as server:
-        with psycopg.connect(server.url(), autocommit=True) as db:
             db.execute("CREATE TABLE t (body text)")
             db.execute("INSERT INTO t VALUES ('kept')")
             db.execute("CHECKPOINT")
@@ -216,7 +210,7 @@ def salvage_of_a_damaged_version(ndb):
         content[content.rindex(b"NDBW", 0, content.index(b"XJKWVYP")) + 4] ^= 2
         path.write_bytes(content)
         status, said = run(ndb, "salvage", server.data_dir, output)
-        assert status == 1 and "possibly lost" in said, said
+        assert status == 1 and said.count("lost") == 1 and "format version" in said, said
         assert list(dumped_rows((output / "nodedb.sql").read_text())) == [("t", "kept")], said
 
 
@@ -266,7 +260,6 @@ def main():
     args = parser.parse_args()
     r, outcomes, failures = random.Random(args.seed), collections.Counter(), 0
     vacuum_beside_damage(args.ndb)
-    salvage_with_stored_settings(args.ndb)
     salvage_of_a_damaged_version(args.ndb)
     salvage_of_a_member(args.ndb)
     with tempfile.TemporaryDirectory() as name:
