@@ -7,19 +7,20 @@ import time
 from server import Server
 
 from . import __doc__ as about
-from . import attacks, budgets, lasting, lists, state, subjects, tokens
+from . import attacks, budgets, floods, jobs, lasting, lists, state, subjects, tokens
 from .site import ORIGIN, Site
 
 PARTS = {
     # First, because it needs a server on which nothing else runs.
     "attacks": attacks.run,
     "tokens": tokens.run,
+    "jobs": jobs.run,
     "lists": lists.run,
     "subjects": subjects.run,
     "budgets": budgets.run,
     "state": state.run,
     "crowds": state.crowds,
-    "floods": budgets.floods,
+    "floods": floods.run,
     "lasting": lasting.run,
 }
 
@@ -30,6 +31,7 @@ parser.add_argument("--seed", type=int, default=1)
 parser.add_argument("--requests", type=int, default=5000)
 parser.add_argument("--detours", type=int, help="the ways in which each forbidden statement is tried; by default all")
 parser.add_argument("--flood-seconds", type=float, default=0, help="for each flood; 0 leaves them out")
+parser.add_argument("--floods", nargs="+", choices=floods.FLOODS, default=list(floods.FLOODS))
 options = parser.parse_args()
 results = []
 with Server(options.ndb, cores=2, options=["--outbound-allow", "127.0.0.1", "--http-allow-origin", ORIGIN]) as server:

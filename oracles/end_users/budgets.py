@@ -1,9 +1,5 @@
 """Each limit of a budget stops the subject that reaches it, and no other."""
 
-import multiprocessing
-import os
-import threading
-import time
 from concurrent.futures import ThreadPoolExecutor
 
 import psycopg
@@ -85,70 +81,3 @@ def run(site, _):
     site.same(
         [user.live("TABLE notes") for user in (eve, eve, eve.copy(), ada)], [[], [], EXCEEDED, []], "live queries"
     )
-
-
-FLOOD_BUDGET = """statement_timeout = '500ms', transaction_timeout = '1s', memory = '24MB', temporary_bytes = '1MB',
-    concurrent_statements = 2, sessions = 20, live_queries = 10, requests_per_second = 100, rows_returned = 1000,
-    model_calls_per_minute = 10"""
-FLOOD_CLIENTS = 16
-FLOODS = {
-    "statement_timeout": lambda user: user.http(ENDLESS),
-    "memory": lambda user: user.http(LARGE),
-    "temporary_bytes": lambda user: user.http(SPILLING),
-    "rows_returned": lambda user: user.http(MANY),
-    "concurrent_statements": lambda user: user.http("SELECT nap(0.4)"),
-    "requests_per_second": lambda user: user.http("TABLE notes"),
-    "model_calls_per_minute": lambda user: user.http(EMBEDDING),
-    "live_queries": lambda user: user.live("SELECT count(*), now() FROM notes", time.time_ns()),
-    "sessions and transaction_timeout": lambda user: user.request("POST", "/v1/transactions").get("code"),
-}
-
-
-def flood(user, attack, is_on, refusals):
-    """Runs in a process of its own, at a low priority: a real attacker does not use the server's processors."""
-    os.nice(19)
-
-    def repeat(own):
-        while is_on.wait():
-            try:
-                is_refused = attack(own) == EXCEEDED
-                refusals.value += is_refused
-            except Exception:
-                own = user.copy()
-
-    for _ in range(FLOOD_CLIENTS):
-        threading.Thread(target=repeat, args=[user.copy()]).start()
-    threading.Event().wait()
-
-
-def latencies(site, user, seconds):
-    times, end = [], time.monotonic() + seconds
-    while (started := time.monotonic()) < end:
-        if (answer := user.http("SELECT body FROM notes WHERE id = 1")) != []:
-            site.check(False, f"the other subject has got {answer}")
-        times.append(time.monotonic() - started)
-        time.sleep(0.011)
-    return times
-
-
-def floods(site, options):
-    if not options.flood_seconds:
-        return
-    create_model(site)
-    processes, rounds = multiprocessing.get_context("fork"), 3
-    for name, attack in FLOODS.items():
-        eve, ada = limit(site, FLOOD_BUDGET)
-        is_on, refusals, calm, flooded = processes.Event(), processes.RawValue("i"), [], []
-        process = processes.Process(target=flood, args=[eve, attack, is_on, refusals], daemon=True)
-        process.start()
-        # In turns, so that other load on the machine counts for both.
-        for _ in range(rounds):
-            calm += latencies(site, ada, options.flood_seconds / rounds)
-            is_on.set()
-            flooded += latencies(site, ada, options.flood_seconds / rounds)
-            is_on.clear()
-            time.sleep(0.6)
-        process.kill()
-        before, during = (1000 * sorted(times)[len(times) * 99 // 100] for times in (calm, flooded))
-        print(f"{name}: p99 {before:.1f} ms alone, {during:.1f} ms in the flood; {refusals.value} refusals")
-        site.check(refusals.value and during <= 2 * before, name)

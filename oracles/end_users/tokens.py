@@ -2,6 +2,7 @@
 
 import hmac
 import json
+import subprocess
 import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
@@ -90,9 +91,12 @@ def signatures(site):
         **{f"subject {own!r:.9}": shared(own) for own in (None, "", 7, "a\0", "x" * 256)},
         **{f"role {own}": shared(role=own) for own in ("nodedb", "editor", [site.role], "")},
     }
+    logged = lambda: site.server.output(0).count("a JSON Web Token was refused")
+    lines_before = logged()
     for what, token in forged.items():
         for way in User(site, token).ways:
             site.same(way(WHO), REFUSED, f"{what} over {way.__name__}")
+    site.check(logged() - lines_before <= 2 + time.monotonic() - started, "one refusal a second is logged")
     site.same(site.user("ada").http(WHO, Database="nodedb"), REFUSED, "another database")
 
     provider.keys = [public(third, "ES256", "new")]
@@ -137,7 +141,14 @@ def login_sessions(site):
     site.same(site.user("ada").http(WHO, Run_As=run_as), DENIED, "Run-As by an end user")
 
 
-def run(site, _):
+def shell(site, ndb):
+    command = [ndb, "sql", "--format", "csv", "-c", WHO, "--url", f"ndb://{site.server.native}/{site.database}"]
+    done = subprocess.run(command, env={"NODEDB_TOKEN": site.user("ada").token}, capture_output=True, text=True)
+    site.check(f"ada,{site.role}" in done.stdout, f"NODEDB_TOKEN: {done.stderr}")
+
+
+def run(site, options):
+    shell(site, options.ndb)
     site.sql("CREATE CHANGE STREAM changes ON notes")
     site.sql("GRANT RESTRICTED ACCESS ON CHANGE STREAM changes")
     login_sessions(site)

@@ -17,9 +17,9 @@ def check_ledger(node, _):
         first = "CREATE TABLE t (n int);\nCOPY t FROM stdin;\n1\n\\.\n-- migrate:down\nDROP TABLE t;"
         database.write("migrations/001_first_table.sql", first)
         parts = "CREATE SCHEMA s; SET search_path = s; CREATE TABLE u (n int);\nCREATE CHANGE STREAM c ON u;\nINSERT INTO u VALUES (1);\n"
-        database.write("migrations/9_parts.sql", parts + "SELECT 1 / 0")
+        database.write("migrations/9_parts.sql", parts + "DO $$ BEGIN RAISE WARNING 'look'; END $$; SELECT 1 / 0")
         database.write("migrations/10_last.sql", "BEGIN; INSERT INTO t SELECT n + 1 FROM s.u; COMMIT; -- the end")
-        expect_in("9_parts.sql:4: division by zero", up(status=3))
+        expect_in("WARNING: look\nndb: 9_parts.sql:4: division by zero", up(status=3))
         states = "applied 001_first_table.sql\npartial 9_parts.sql\npending 10_last.sql\n"
         expect(database.ndb("migrate", "status", "--check", status=1), states, "the status")
         database.write("migrations/9_parts.sql", "-- A comment may change.\n" + parts)
@@ -31,9 +31,14 @@ def check_ledger(node, _):
         up("--out-of-order")
         database.write("migrations/11_known.sql", "BEGIN; DELETE FROM t; VACUUM; COMMIT")
         expect_in("between BEGIN and COMMIT", up(status=3))
+        database.write("migrations/11_known.sql", "BEGIN; DELETE FROM t")
+        expect_in("BEGIN has no COMMIT", up(status=3))
         database.write("migrations/11_known.sql", "DROP TABLE t")
         up("--record-only")
         expect(database.value("SELECT array_agg(n ORDER BY n) FROM t"), "{1,2,5}", "the rows")
+        with Database(node) as fresh:
+            fresh.write("migrations/1_all.sql", database.dump())
+            expect(fresh.ndb("migrate", "up"), "applied 1_all.sql\n", "a dump with a ledger as the first file")
         database.write("migrations/5_late.sql", "INSERT INTO t VALUES (5); SELECT 1")
         expect_in("5_late.sql has changed", up(status=1))
         database.must('ALTER TABLE ndb_migrations.ledger OWNER TO "combinations guest"')

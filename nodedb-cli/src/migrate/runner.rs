@@ -20,6 +20,11 @@ use crate::sql_file::Statement;
 const RESET: &str = "RESET SESSION AUTHORIZATION; RESET ROLE; RESET ALL; SET statement_timeout = 0";
 const BEGIN: &[&str] = &["BEGIN", "START TRANSACTION"];
 const COMMIT: &[&str] = &["COMMIT", "END"];
+/// The statements with which a dump creates the ledger. They are skipped, so that a dump can serve as the first migration.
+const CREATE_LEDGER: &[&str] = &[
+    "CREATE SCHEMA ndb_migrations",
+    "CREATE TABLE ndb_migrations . ledger",
+];
 /// The errors of a statement outside of a transaction that runs for the second time.
 const REPEATED: [SqlState; 4] = [
     SqlState::DUPLICATE_OBJECT,
@@ -58,8 +63,8 @@ pub struct Runner<'a> {
 }
 
 impl Runner<'_> {
-    /// Applies the statements that the file's entry in the ledger does not cover.
-    pub async fn apply(&self, entry: Option<&Entry>) -> Result<()> {
+    /// Fails if the file's own `BEGIN`, `COMMIT` and `ROLLBACK` cannot be carried out as they are written.
+    fn check_blocks(&self) -> Result<()> {
         let to_savepoint = ["ROLLBACK TO", "ROLLBACK WORK TO", "ROLLBACK TRANSACTION TO"];
         let mut is_in_block = false;
         for own in self.statements {
@@ -79,6 +84,15 @@ impl Runner<'_> {
                 );
             }
         }
+        if is_in_block {
+            bail!("{}: BEGIN has no COMMIT", self.file.name);
+        }
+        Ok(())
+    }
+
+    /// Applies the statements that the file's entry in the ledger does not cover.
+    pub async fn apply(&self, entry: Option<&Entry>) -> Result<()> {
+        self.check_blocks()?;
         let mut done = entry.map_or(0, |own| own.statements);
         let mut was_started = entry.is_some_and(|own| own.state == State::Started);
         ask(self.client, "DISCARD TEMP").await?;
@@ -149,8 +163,10 @@ impl Runner<'_> {
         {
             ask(self.client, "BEGIN").await?;
         }
-        for statement in statements.iter().filter(|own| !own.starts_with(COMMIT)) {
-            self.run(statement).await?;
+        for statement in statements {
+            if !statement.starts_with(COMMIT) && !statement.starts_with(CREATE_LEDGER) {
+                self.run(statement).await?;
+            }
         }
         // Deferred triggers must run with the file's role and settings.
         ask(self.client, "SET CONSTRAINTS ALL IMMEDIATE").await?;

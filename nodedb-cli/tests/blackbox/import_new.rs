@@ -51,6 +51,21 @@ fn files_create_tables_and_find_their_columns() {
         ),
         (json, "[]", "0 rows"),
         (
+            "import - --format csv --into j --column user_id=s",
+            "User ID\n5\n",
+            "the file has no column",
+        ),
+        (
+            "import - --format csv --into k --column b=c",
+            "a\n5\n",
+            "the file has no column",
+        ),
+        (
+            "import - --format json --into j --column user_id=s",
+            "{\"userId\": 5}",
+            "correct the option",
+        ),
+        (
             json,
             "[{\"User ID\": 3}, {",
             "row 2: the JSON array is not closed",
@@ -77,6 +92,7 @@ fn the_shell_serves_the_habits_of_other_databases() {
     let server = start(&folder);
     let table = "CREATE MODEL m WITH (url = 'https://example.com/', dimensions = 2); \
         CREATE TABLE t (id int PRIMARY KEY, a text, v vector(2) EMBED (a) USING m); \
+        ALTER TABLE t ALTER a SET MASK (NULL); GRANT RESTRICTED ACCESS ON t; \
         CREATE POLICY p ON t AS RESTRICTIVE FOR SELECT TO nodedb USING (true)";
     let cases = [
         (
@@ -84,9 +100,15 @@ fn the_shell_serves_the_habits_of_other_databases() {
             "CREATE TABLE t (); SELECT 1 / 0",
             "division by zero",
         ),
+        (
+            "sql -1",
+            "\\c nodedb\nCREATE TABLE t ()",
+            "cannot be used with -1",
+        ),
         ("sql -1", table, "CREATE POLICY"),
         ("sql --format csv", "SHOW TABLES", "t,document_strict"),
         ("sql", "\\d t", "v EMBED (a) USING m"),
+        ("sql", "\\d t", "v MASK (NULL)\nRestricted access:"),
         (
             "sql",
             "\\d t",

@@ -113,14 +113,20 @@ impl Session {
     /// async triggers.
     pub fn without_connect_check<'a>(
         worker: &Rc<Worker>,
-        origin: Origin,
         role: &Role,
         parameters: impl IntoIterator<Item = (&'a str, &'a str)>,
-        secret: Vec<u8>,
     ) -> Result<Session> {
         let principal = Principal::unrestricted(Arc::new(role.clone()));
         let allowance = principal.allowance(&worker.node);
-        Session::start(worker, origin, &principal, allowance, parameters, secret)
+        let origin = Origin::default();
+        Session::start(
+            worker,
+            origin,
+            &principal,
+            allowance,
+            parameters,
+            Vec::new(),
+        )
     }
 
     /// Creates and registers a session. `allowance` is its budget, if it has one.
@@ -161,7 +167,6 @@ impl Session {
         }
         let info = SessionInfo {
             user: role.name.to_string(),
-            role: role.id,
             session_user: role.name.to_string(),
             database: worker.catalog.load().database().name.to_string(),
             server_version: nodedb_query::settings::SERVER_VERSION.to_owned(),
@@ -169,14 +174,7 @@ impl Session {
             style: settings.style().clone(),
             text: settings.text().clone(),
             path: settings.path().clone(),
-            row_security: true,
-            shows_stored_definitions: false,
-            is_replica: false,
-            system_time: None,
-            acts_for: None,
-            trusted_owners: None,
-            schema_change_us: None,
-            end_user: Default::default(),
+            ..SessionInfo::new(role.id)
         };
         let locks = SessionLocks::new(node.clone(), worker.database(), registered.id, claimant);
         let is_read_only = node.is_following() || settings.follower_reads() != FollowerReads::Off;
