@@ -16,6 +16,7 @@ use nodedb_types::{Failure, Result, SqlState};
 
 use crate::examined::Examined;
 use crate::share::{Claimant, allowance, lock};
+use crate::throttle::Throttle;
 
 /// Bytes that every statement may hold without asking the pool.
 const FREE_BYTES: usize = 256 << 10;
@@ -44,6 +45,8 @@ pub struct MemoryPool {
     claimant: Claimant,
     /// The most bytes of temporary files for one query that uses this pool.
     temporary_bytes_max: Option<u64>,
+    /// Limits the CPU time of the statements that use this pool.
+    throttle: Option<Arc<Throttle>>,
     /// The shares of this pool that are in use.
     shares: Mutex<BTreeMap<Claimant, Weak<MemoryPool>>>,
 }
@@ -59,6 +62,7 @@ impl MemoryPool {
             limit,
             is_at_peak: AtomicBool::new(false),
             temporary_bytes_max: parent.as_ref().and_then(|all| all.temporary_bytes_max),
+            throttle: parent.as_ref().and_then(|all| all.throttle.clone()),
             parent,
             claimant,
             shares: Mutex::default(),
@@ -70,12 +74,16 @@ impl MemoryPool {
         MemoryPool::within(Some(self.clone()), self.claimant, limit)
     }
 
-    /// Creates a sub-pool of the same size. Each query that uses it may have at most `bytes_max` of temporary files.
-    pub fn with_temporary_limit(self: &Arc<Self>, bytes_max: Option<u64>) -> Arc<MemoryPool> {
+    /// Creates a sub-pool of the same size, whose statements have limits on their temporary files and their CPU time.
+    pub fn with_limits(
+        self: &Arc<Self>,
+        temporary_bytes_max: Option<u64>,
+        throttle: Option<Throttle>,
+    ) -> Arc<MemoryPool> {
         let mut part = self.part(self.limit);
-        Arc::get_mut(&mut part)
-            .expect("it is new")
-            .temporary_bytes_max = bytes_max;
+        let own = Arc::get_mut(&mut part).expect("it is new");
+        own.temporary_bytes_max = temporary_bytes_max;
+        own.throttle = throttle.map(Arc::new);
         part
     }
 
@@ -323,6 +331,11 @@ impl MemoryAccount {
     /// Returns who this account's memory is charged to, such as a role. The memory counts against their fair share.
     pub fn claimant(&self) -> Claimant {
         (self.pool.as_ref()).map_or(Claimant::Superuser, |pool| pool.claimant)
+    }
+
+    /// The limit on CPU time in the budget of the account's role, if it has one.
+    pub fn throttle(&self) -> Option<&Arc<Throttle>> {
+        self.pool.as_ref()?.throttle.as_ref()
     }
 
     /// The most bytes of temporary files that the budget of the account's role allows for one query.

@@ -48,6 +48,7 @@ pub mod set_aside;
 pub mod share;
 pub mod space;
 pub mod threads;
+pub mod throttle;
 pub mod trace;
 pub mod upcall;
 pub mod wake;

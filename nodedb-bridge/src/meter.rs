@@ -5,19 +5,26 @@
 //! generic cell rate algorithm (ITU-T I.371), with a burst of one period.
 
 use std::collections::BTreeMap;
+use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, Mutex, Weak};
 
+use nodedb_types::limits::BUDGET_REFUSAL_PAUSE_MS;
 use nodedb_types::role::{Role, Subject};
 use nodedb_types::role_budget::Limit;
 use nodedb_types::{Result, RoleId};
 
 use crate::account::MemoryPool;
+use crate::clock::TimeSource;
 use crate::share::{Claimant, lock};
+use crate::throttle::{Rate, Throttle};
 
 const SECOND_NS: u64 = 1_000_000_000;
 /// A meter that was unused for so long is discarded (B1), as soon as all of its daily rate is available again.
 const MINUTE_NS: u64 = 60 * SECOND_NS;
 const DAY_NS: u64 = 24 * 60 * MINUTE_NS;
+/// The time between two refusals of a subject that has many clients, as far as [`REFUSAL_PAUSE_NS_MAX`] allows.
+const REFUSAL_INTERVAL_NS: u64 = SECOND_NS / 20;
+const REFUSAL_PAUSE_NS_MAX: u64 = 2 * SECOND_NS;
 
 /// Returns the time in which the whole amount of a rate becomes available again.
 fn period_ns(limit: Limit) -> u64 {
@@ -49,6 +56,10 @@ pub struct Use {
     /// For a rate, the time at which all of it is available again. For any other limit, the units that are held.
     counts: BTreeMap<Limit, u64>,
     memory: Weak<MemoryPool>,
+    /// See [`Rate::reserved_ns`].
+    cpu_reserved_ns: Arc<AtomicU64>,
+    /// When the last refusal is due.
+    refused_ns: u64,
     used_ns: u64,
     pub requests: u64,
     pub refusals: u64,
@@ -240,19 +251,43 @@ impl Allowance {
         Ok(())
     }
 
-    /// Counts that the client was told that it has exceeded its budget.
-    pub fn note_refusal(&self) {
-        for meter in &self.meters {
-            lock(meter).refusals += 1;
-        }
+    /// Counts a refusal by the budget. Returns the nanoseconds to wait before the client is told. They grow with the
+    /// number of the subject's clients that wait, so that more connections do not give it more attempts.
+    pub fn refuse(&self, now_ns: u64) -> u64 {
+        let [mut own, mut all] = self.meters.each_ref().map(|meter| lock(meter));
+        own.refusals += 1;
+        all.refusals += 1;
+        let backlog_ns =
+            (own.refused_ns.saturating_sub(now_ns) + REFUSAL_INTERVAL_NS).min(REFUSAL_PAUSE_NS_MAX);
+        own.refused_ns = now_ns + backlog_ns;
+        backlog_ns.max(BUDGET_REFUSAL_PAUSE_MS * 1_000_000)
+    }
+
+    fn throttle(&self, time: &Arc<dyn TimeSource>) -> Option<Throttle> {
+        let limits = self.meters.iter().zip(self.values(Limit::CpuPerSecond));
+        let rates = Vec::from_iter(limits.filter_map(|(meter, most)| {
+            Some(Rate {
+                ms_per_second: most?,
+                reserved_ns: lock(meter).cpu_reserved_ns.clone(),
+            })
+        }));
+        (!rates.is_empty()).then(|| Throttle {
+            rates,
+            time: time.clone(),
+        })
     }
 
     /// Returns the pool for the statements of the login. `node` is the pool of all statements. A subject gets a fair
     /// share of what its role has.
-    pub fn memory(&self, node: &Arc<MemoryPool>, claimant: Claimant) -> Arc<MemoryPool> {
+    pub fn memory(
+        &self,
+        node: &Arc<MemoryPool>,
+        claimant: Claimant,
+        time: &Arc<dyn TimeSource>,
+    ) -> Arc<MemoryPool> {
         let ([own, all], [each, total]) = (&self.meters, self.values(Limit::Memory));
         let of_role = lock(all).pool(&node.share_of(Claimant::of_role(&self.role)), total);
         let pool = lock(own).pool(&of_role.share_of(claimant), each);
-        pool.with_temporary_limit(self.limit(Limit::TemporaryBytes))
+        pool.with_limits(self.limit(Limit::TemporaryBytes), self.throttle(time))
     }
 }

@@ -14,6 +14,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{Context, Poll};
+use std::time::Duration;
 
 use futures::channel::oneshot;
 use nodedb_types::budget::{self, Demand, Governed, Governor};
@@ -25,7 +26,9 @@ use nodedb_types::{Failure, Result, SqlState};
 
 use crate::account::{Charge, MemoryAccount};
 pub use crate::ffi::return_free_stack;
+use crate::share::Claimant;
 use crate::threads::{self, Threads, Ticket};
+use crate::throttle::{QUANTUM_NS, Throttle};
 use crate::{ffi, schedule};
 
 /// Memory is charged in steps of this size.
@@ -35,10 +38,24 @@ const STEP_BYTES: usize = 1 << 20;
 const TRIMMED_BYTES_MIN: usize = 16 << 20;
 /// Threads that stay when there is nothing to do.
 const IDLE_THREADS_MAX: usize = 2;
+/// The CPU time of an end user's attempt on a worker, in nanoseconds. It is short, because no [`Throttle`] counts it.
+const END_USER_ATTEMPT_NS_MAX: u64 = ATTEMPT_NS_MAX / 8;
+/// How often a computation that pauses checks whether it is still wanted, in nanoseconds.
+const PAUSE_STEP_NS: u64 = 20_000_000;
 
 thread_local! {
     /// The CPU time that a scope may take on this thread, if the thread serves many statements.
     static INLINE_NS: Cell<u64> = const { Cell::new(INLINE_NS_MAX) };
+    /// The CPU time after which an attempt on this thread is abandoned.
+    static ATTEMPT_NS: Cell<u64> = const { Cell::new(ATTEMPT_NS_MAX) };
+}
+
+/// Sets for whom the calling worker computes from now on. The computations of an end user leave it sooner.
+pub fn attempt_for(claimant: Option<Claimant>) {
+    ATTEMPT_NS.set(match claimant {
+        Some(Claimant::Subject(..)) => END_USER_ATTEMPT_NS_MAX,
+        _ => ATTEMPT_NS_MAX,
+    });
 }
 
 /// Runs `task` with a larger time budget. Each synchronous computation in the task may run `factor` times as long as
@@ -79,10 +96,67 @@ impl Stop {
     }
 }
 
+/// Stops and throttles a computation that has a thread of its own.
+pub struct Pacer {
+    stop: Stop,
+    throttle: Option<Arc<Throttle>>,
+    /// The thread's CPU time at the last charge.
+    charged_ns: Cell<u64>,
+    /// The time of the monotonic clock at which the next charge is due.
+    due_ns: Cell<u64>,
+}
+
+impl Pacer {
+    /// Creates the pacer of the calling thread, which works for the statement of `account`.
+    pub fn new(stop: Stop, account: &MemoryAccount) -> Rc<Pacer> {
+        let start = |own: &Arc<Throttle>| {
+            (
+                schedule::thread_cpu_ns(),
+                own.time.monotonic_ns() + QUANTUM_NS,
+            )
+        };
+        let (charged_ns, due_ns) = account.throttle().map(start).unwrap_or_default();
+        Rc::new(Pacer {
+            stop,
+            throttle: account.throttle().cloned(),
+            charged_ns: Cell::new(charged_ns),
+            due_ns: Cell::new(due_ns),
+        })
+    }
+
+    /// Fails with 57014 if the computation was told to stop. Sleeps while its CPU time is used up, so the caller must hold
+    /// no lock that other statements need.
+    pub fn check(&self) -> Result<()> {
+        if let Some(throttle) = &self.throttle
+            && throttle.time.monotonic_ns() >= self.due_ns.get()
+        {
+            let until_ns = self.charge().unwrap_or(0);
+            while let Some(left_ns @ 1..) = until_ns.checked_sub(throttle.time.monotonic_ns()) {
+                self.stop.check()?;
+                // reason: the pause leaves the processor to other clients.
+                std::thread::sleep(Duration::from_nanos(left_ns.min(PAUSE_STEP_NS)));
+            }
+            self.due_ns.set(throttle.time.monotonic_ns() + QUANTUM_NS);
+        }
+        self.stop.check()
+    }
+
+    fn charge(&self) -> Option<u64> {
+        let (throttle, cpu_ns) = (self.throttle.as_ref()?, schedule::thread_cpu_ns());
+        throttle.charge(cpu_ns - self.charged_ns.replace(cpu_ns))
+    }
+}
+
+impl Drop for Pacer {
+    fn drop(&mut self) {
+        self.charge();
+    }
+}
+
 /// Enforces time and memory limits on the computations of one thread.
 pub struct Supervisor {
     /// `None` on a thread that serves many statements, where a scope has a fixed amount of CPU time.
-    stop: Option<Stop>,
+    pacer: Option<Rc<Pacer>>,
     account: Box<dyn Fn() -> Arc<MemoryAccount>>,
     /// What the current scope holds beyond [`SCOPE_FREE_BYTES`], at its peak.
     charge: RefCell<Option<Charge>>,
@@ -100,9 +174,9 @@ fn stack_position() -> usize {
 
 impl Supervisor {
     /// Supervises the computations of the calling thread, which works for a single statement. Their memory is charged to
-    /// `account`, and they are cancelled when `stop` is raised.
-    pub fn of_statement(stop: Stop, account: Arc<MemoryAccount>) -> Governed {
-        Supervisor::govern(Some(stop), Box::new(move || account.clone()))
+    /// `account`, and `pacer` stops and throttles them.
+    pub fn of_statement(pacer: Rc<Pacer>, account: Arc<MemoryAccount>) -> Governed {
+        Supervisor::govern(Some(pacer), Box::new(move || account.clone()))
     }
 
     /// Enforces time and memory limits on computations that run on the calling thread. It is for threads that many
@@ -112,9 +186,9 @@ impl Supervisor {
         Supervisor::govern(None, Box::new(account))
     }
 
-    fn govern(stop: Option<Stop>, account: Box<dyn Fn() -> Arc<MemoryAccount>>) -> Governed {
+    fn govern(pacer: Option<Rc<Pacer>>, account: Box<dyn Fn() -> Arc<MemoryAccount>>) -> Governed {
         budget::govern(Rc::new(Supervisor {
-            stop,
+            pacer,
             account,
             charge: RefCell::new(None),
             started_ns: Cell::new(None),
@@ -129,7 +203,7 @@ impl Supervisor {
         let spent_ns = now_ns - started_ns;
         let is_large = demand.units > ATTEMPT_UNITS_MAX || demand.bytes > SCOPE_FREE_BYTES;
         if spent_ns > INLINE_NS.get()
-            || demand.is_attempt && (is_large || spent_ns > ATTEMPT_NS_MAX)
+            || demand.is_attempt && (is_large || spent_ns > ATTEMPT_NS.get())
         {
             let ms = INLINE_NS.get() / 1_000_000;
             return Err(Failure::new(
@@ -155,8 +229,8 @@ impl Governor for Supervisor {
             ));
         }
         demand.bytes = demand.bytes.saturating_add(stack_bytes);
-        match &self.stop {
-            Some(stop) => stop.check()?,
+        match &self.pacer {
+            Some(pacer) => pacer.check()?,
             None => self.check_time(demand)?,
         }
         let Some(wanted) = demand.bytes.checked_sub(SCOPE_FREE_BYTES) else {
@@ -226,7 +300,7 @@ impl Offload {
         let own_stop = stop.clone();
         let ticket = self.0.submit(claimant, move |(), _| {
             if !done.is_canceled() {
-                let _governed = Supervisor::of_statement(own_stop, account);
+                let _governed = Supervisor::of_statement(Pacer::new(own_stop, &account), account);
                 // The job may have been dropped meanwhile.
                 let _ = done.send(budget::scope(work));
             }

@@ -13,7 +13,7 @@ pub const JWT_BYTES_MAX: usize = 8 << 10;
 pub const SUBJECT_BYTES_MAX: usize = 255;
 /// The largest key set of an auth provider, in bytes.
 pub const KEY_SET_BYTES_MAX: usize = 256 << 10;
-/// The pause before a client is told that it has exceeded its budget, in milliseconds. Without it, a client that tries
+/// The shortest pause before a client is told that it has exceeded its budget, in milliseconds. Without it, a client that tries
 /// again at once would keep a worker busy with refusals.
 pub const BUDGET_REFUSAL_PAUSE_MS: u64 = 250;
 

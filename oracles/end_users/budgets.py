@@ -1,6 +1,9 @@
 """Each limit of a budget stops the subject that reaches it, and no other."""
 
+import contextlib
+import os
 from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
 
 import psycopg
 
@@ -33,6 +36,15 @@ def is_refused(site, user, answer, name):
     site.check(answer == EXCEEDED and name in user.heard, f"{name}: {answer!r:.80} {user.heard}")
 
 
+def cpu_seconds(site, name):
+    """The CPU time of the server's threads that have this name."""
+    ticks = 0
+    for path in Path(f"/proc/{site.server.process.pid}/task").glob("*/stat"):
+        with contextlib.suppress(OSError):
+            ticks += sum(map(int, path.read_text().partition(f"({name})")[2].split()[11:13]))
+    return ticks / os.sysconf("SC_CLK_TCK")
+
+
 def run(site, _):
     create_model(site)
     pool = ThreadPoolExecutor(8)
@@ -58,6 +70,11 @@ def run(site, _):
     eve.connection = psycopg.connect(site.server.url(site.database, site.role), autocommit=True)
     site.same(eve.postgres(f"ALTER ROLE {site.role} BUDGET DEFAULT"), DENIED, "lifting one's own budget")
     site.same(eve.postgres("SET ROLE free; SELECT pg_sleep(60)"), EXCEEDED, "an ordinary login after SET ROLE")
+
+    eve, ada = limit(site, "statement_timeout = '1s', cpu_per_second = '50ms'")
+    before = cpu_seconds(site, "query")
+    site.same(list(pool.map(lambda _: eve.copy().http(ENDLESS), range(2))), [EXCEEDED] * 2, "throttled queries")
+    site.check((used := cpu_seconds(site, "query") - before) < 0.4, f"throttled queries have used {used} s")
 
     eve, ada = limit(site, "transaction_timeout = '100ms'")
     eve.postgres("BEGIN; INSERT INTO notes VALUES (1)")

@@ -11,7 +11,6 @@ use nodedb_query::plans::{Kind, Prepared};
 use nodedb_sql::parse::Statement;
 use nodedb_sql::statement::cursor::PreparedStatement;
 use nodedb_sql::statement::transaction::Control;
-use nodedb_types::limits::BUDGET_REFUSAL_PAUSE_MS;
 use nodedb_types::role_budget::Limit;
 use nodedb_types::{Failure, Result, SqlState};
 
@@ -232,9 +231,9 @@ pub async fn refusal(session: &Session, failure: Failure) -> Failure {
     if failure.code() == SqlState::BudgetExceeded
         && session.activity().origin.protocol != Protocol::Http
     {
-        own.allowance.note_refusal();
+        let now_ns = runtime.now_ns();
         runtime
-            .sleep_until(runtime.now_ns() + BUDGET_REFUSAL_PAUSE_MS * NS_PER_MS)
+            .sleep_until(now_ns + own.allowance.refuse(now_ns))
             .await;
     }
     failure

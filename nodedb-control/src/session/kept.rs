@@ -110,7 +110,9 @@ impl Kept {
     ) -> Kept {
         let all = node.memory.limit();
         let statements = match &spending {
-            Some(own) => own.allowance.memory(&node.memory, claimant),
+            Some(own) => own
+                .allowance
+                .memory(&node.memory, claimant, node.clock.time()),
             None => node.memory.share_of(claimant),
         };
         let cursors = statements.part(all / CURSOR_SHARE_OF_SESSION);

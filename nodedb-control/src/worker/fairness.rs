@@ -37,6 +37,12 @@ pub(super) struct Fairness {
 }
 
 impl Fairness {
+    /// Sets the role of the running task, and returns the previous one.
+    pub fn work_for(&self, role: Option<Claimant>) -> Option<Claimant> {
+        nodedb_bridge::offload::attempt_for(role);
+        self.role.replace(role)
+    }
+
     /// Returns whether the role is paused for using too much of the worker's time. If so, registers `task`, which
     /// [`Fairness::resume`] will wake.
     pub fn holds(&self, role: Claimant, task: &Waker) -> bool {

@@ -75,12 +75,12 @@ impl Runtime for TokioRuntime {
             if role.is_some_and(|role| fairness.holds(role, cx.waker())) {
                 return Poll::Pending;
             }
-            fairness.role.set(role);
+            fairness.work_for(role);
             let from_ns = time.monotonic_ns();
             let polled = task.as_mut().poll(cx);
             let until_ns = time.monotonic_ns();
             polls.record(until_ns.saturating_sub(from_ns));
-            role = fairness.role.take();
+            role = fairness.work_for(None);
             if let Some(role) = role
                 && let Some(pause_ns) = fairness.count(role, from_ns, until_ns)
             {
@@ -96,7 +96,7 @@ impl Runtime for TokioRuntime {
     }
 
     fn work_for(&self, claimant: Claimant) {
-        self.fairness.role.set(match claimant {
+        self.fairness.work_for(match claimant {
             Claimant::Role(_) | Claimant::Subject(..) => Some(claimant),
             Claimant::Superuser | Claimant::Address(_) => None,
         });

@@ -44,6 +44,7 @@ pub mod schema;
 mod set_aside;
 mod space;
 pub mod state;
+mod throttle;
 mod trace;
 pub mod transaction;
 mod turns;
@@ -458,6 +459,9 @@ impl Core {
         let rows = request.op.rows_written_or_locked();
         statement.account.examine(rows as u64);
         let span = (statement.trace.as_ref()).map(|parent| state.span_of(&request.op, parent));
+        // Writes never pause, because other statements may wait for them.
+        let is_query = matches!(request.op, Op::Query(_));
+        let throttle = statement.account.throttle().filter(|_| is_query).cloned();
         // What was decided must happen, whatever becomes of the request.
         let kind = match request.op {
             Op::Finish(_) => TaskKind::Background,
@@ -511,6 +515,10 @@ impl Core {
         };
         let task = match span {
             Some(span) => trace::traced(self.state.clone(), span, task),
+            None => task,
+        };
+        let task = match throttle {
+            Some(own) => throttle::throttled(self.state.clone(), own, task),
             None => task,
         };
         self.executor.start(kind, task);

@@ -308,7 +308,7 @@ async fn run(job: Job, pool: &Pool, place: &Place) {
         // The reader may be dropped while the next batch is computed.
         let gone = std::future::poll_fn(|cx| match closed.poll_ready(cx) {
             Poll::Ready(Err(_)) => Poll::Ready(()),
-            _ if closed.is_closed() => Poll::Ready(()),
+            _ if closed.is_closed() || stop::check().is_err() => Poll::Ready(()),
             _ => Poll::Pending,
         });
         let next = tokio::select! {

@@ -13,7 +13,6 @@ use nodedb_control::node::principal::Principal;
 use nodedb_control::node::{Node, cluster};
 use nodedb_control::persist::follower;
 use nodedb_control::session::may_connect;
-use nodedb_types::limits::BUDGET_REFUSAL_PAUSE_MS;
 use nodedb_types::role::OWNER;
 use nodedb_types::role_budget::Limit;
 use nodedb_types::{DatabaseId, Failure, SqlState};
@@ -141,9 +140,9 @@ pub(super) async fn within_budget(
         Err(failure) => failed(&failure),
     };
     if response.status() == StatusCode::TOO_MANY_REQUESTS {
-        allowance.note_refusal();
+        let pause_ns = allowance.refuse(node.clock.time().monotonic_ns());
         // reason: a client that ignores Retry-After must not keep the server busy.
-        tokio::time::sleep(std::time::Duration::from_millis(BUDGET_REFUSAL_PAUSE_MS)).await;
+        tokio::time::sleep(std::time::Duration::from_nanos(pause_ns)).await;
     }
     response
 }

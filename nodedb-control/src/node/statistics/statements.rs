@@ -111,7 +111,7 @@ impl Statements {
     /// rows of other databases, and no query text or examined rows of other roles. A role that a row policy restricts sees
     /// no counts of rows at all. `pg_read_all_stats` shows everything but more examined rows.
     pub(in crate::node) fn rows(&self, reader: &Authority, catalog: &Snapshot) -> Vec<Fields> {
-        let (database, is_restricted) = (catalog.database_id(), is_restricted(reader, catalog));
+        let (database, is_restricted) = (catalog.database_id(), has_hidden_data(reader, catalog));
         let shows_rows = !super::hides_totals(reader, catalog);
         let mut all = Vec::new();
         for part in &self.parts {

@@ -1,0 +1,97 @@
+//! Limits the CPU time of a subject or a role, by making its long computations pause (B2).
+//!
+//! A low priority does not protect the other clients, because their queries have the same one. So query threads and cores
+//! charge the time that they use to a [`Throttle`], and pause for as long as it says. Each charge reserves the next free
+//! interval (the generic cell rate algorithm, ITU-T I.371), so the computations of one subject run in turn.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use crate::clock::TimeSource;
+
+/// The CPU time that a computation uses between two charges, in nanoseconds. A shorter computation never pauses.
+pub const QUANTUM_NS: u64 = 500_000;
+/// How far the reserved time may be ahead of the clock without a pause, in nanoseconds.
+const BURST_NS: u64 = 50_000_000;
+/// How far the reserved time can be ahead of the clock at all, in nanoseconds (B1).
+const BACKLOG_NS_MAX: u64 = 1_000_000_000;
+
+/// One limit on CPU time.
+#[derive(Debug)]
+pub struct Rate {
+    /// The milliseconds of CPU time for each second. It is not 0.
+    pub ms_per_second: u64,
+    /// The time of the monotonic clock until which the rate is used up. All sessions under the limit share it.
+    pub reserved_ns: Arc<AtomicU64>,
+}
+
+impl Rate {
+    /// Returns the nanoseconds for which a computation must pause that has used `cpu_ns`.
+    fn charge(&self, cpu_ns: u64, now_ns: u64) -> u64 {
+        let cost_ns = cpu_ns.saturating_mul(1000) / self.ms_per_second;
+        let backlog =
+            |reserved_ns: u64| (reserved_ns.saturating_sub(now_ns) + cost_ns).min(BACKLOG_NS_MAX);
+        let next = |reserved_ns| Some(now_ns + backlog(reserved_ns));
+        let (Ok(before_ns) | Err(before_ns)) =
+            self.reserved_ns
+                .fetch_update(Ordering::Relaxed, Ordering::Relaxed, next);
+        backlog(before_ns).saturating_sub(BURST_NS)
+    }
+}
+
+/// The limits on the CPU time of one login. It takes no lock, so a core can use it.
+pub struct Throttle {
+    pub rates: Vec<Rate>,
+    pub time: Arc<dyn TimeSource>,
+}
+
+impl std::fmt::Debug for Throttle {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        self.rates.fmt(f)
+    }
+}
+
+impl Throttle {
+    /// Counts CPU time that a computation has used. If it must pause, returns the time of the monotonic clock at which it
+    /// may continue. All times are in nanoseconds.
+    pub fn charge(&self, cpu_ns: u64) -> Option<u64> {
+        let now_ns = self.time.monotonic_ns();
+        let pause_ns = self
+            .rates
+            .iter()
+            .map(|rate| rate.charge(cpu_ns, now_ns))
+            .max()?;
+        (pause_ns > 0).then_some(now_ns + pause_ns)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The milliseconds of CPU time that busy threads get in ten seconds.
+    fn granted_ms(ms_per_second: u64, threads: usize) -> u64 {
+        let rate = Rate {
+            ms_per_second,
+            reserved_ns: Arc::default(),
+        };
+        let (mut clocks, mut used_ns) = (vec![0; threads], 0);
+        while let Some(now_ns) = clocks.iter_mut().min().filter(|ns| **ns < 10_000_000_000) {
+            used_ns += QUANTUM_NS;
+            *now_ns += QUANTUM_NS + rate.charge(QUANTUM_NS, *now_ns + QUANTUM_NS);
+        }
+        used_ns / 1_000_000
+    }
+
+    #[test]
+    fn any_number_of_threads_shares_the_rate() {
+        assert_eq!(granted_ms(1000, 1), 10_000);
+        for (ms_per_second, threads) in [(100, 1), (100, 16), (1000, 16), (3000, 16)] {
+            let granted = granted_ms(ms_per_second, threads);
+            assert!(
+                granted.abs_diff(10 * ms_per_second) <= ms_per_second / 5,
+                "{granted}"
+            );
+        }
+    }
+}
