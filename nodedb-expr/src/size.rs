@@ -1,5 +1,7 @@
 //! The memory that values take, and the limit on a value that is being built.
 
+pub mod encoded;
+
 use nodedb_types::{Failure, Result, SqlState, Value, budget, limits};
 
 /// Checks the size of a value that is about to be built, and charges its memory. A function whose result can be much longer

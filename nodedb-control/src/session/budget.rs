@@ -87,6 +87,14 @@ impl Turn {
         }
     }
 
+    /// Fails with 53N01 if a statement may not return a row of this size.
+    pub(super) fn check_row_bytes(&self, bytes: usize) -> Result<()> {
+        match self.spending.allowance.limit(Limit::Memory) {
+            Some(most) if bytes as u64 > most => Err(Limit::Memory.exceeded(most)),
+            _ => Ok(()),
+        }
+    }
+
     /// Turns a timeout or a lack of memory into 53N01, if the budget limits that.
     pub(super) fn explain(&self, failure: Failure) -> Failure {
         self.spending.explain(failure)

@@ -12,6 +12,7 @@ use futures::stream::LocalBoxStream;
 use nodedb_bridge::account::{Charge, MemoryAccount};
 use nodedb_bridge::trace::Span;
 use nodedb_expr::catalog::ResultColumn;
+use nodedb_expr::size::encoded::{self, Expanding};
 use nodedb_types::arrow_map::{BatchBuilder, text};
 use nodedb_types::limits::PADDED_BATCH_BYTES_MAX;
 use nodedb_types::row::RowView;
@@ -282,12 +283,7 @@ impl Execution {
                 .and_then(Option::transpose),
             (None, None) => rows.next().await.transpose(),
         };
-        let next = next.and_then(|batch| {
-            batch
-                .iter()
-                .try_for_each(super::row_size::check)
-                .map(|()| batch)
-        });
+        let next = next.and_then(|batch| batch.map(|own| self.checked(own)).transpose());
         let next = match (next, &self.measured.turn) {
             (Ok(Some(batch)), Some(turn)) => {
                 let sent = self.running.as_ref().map_or(0, |own| own.rows);
@@ -325,22 +321,31 @@ impl Execution {
         }
     }
 
-    /// Pads as many rows as fit into a batch, and keeps the others for the next call.
+    /// Returns the batch, unless one of its rows needs more memory to be sent than the statement may take.
+    fn checked(&self, batch: RecordBatch) -> Result<RecordBatch> {
+        let bytes = encoded::largest_row(&batch)?;
+        if let (Some(turn), Some(columns)) = (&self.measured.turn, &self.columns) {
+            turn.check_row_bytes(bytes + padded_row_bytes(columns))?;
+        }
+        Ok(batch)
+    }
+
+    /// Pads as many rows as can be encoded together, and keeps the others for the next call.
     fn pad_first(&mut self, mut batch: RecordBatch) -> Result<RecordBatch> {
         let columns = self
             .columns
             .as_deref()
             .filter(|_| self.is_padded)
             .unwrap_or_default();
-        let Some(fitting) = PADDED_BATCH_BYTES_MAX.checked_div(padded_row_bytes(columns)) else {
-            return Ok(batch);
-        };
-        let rows = fitting.max(1);
+        let fitting = PADDED_BATCH_BYTES_MAX.checked_div(padded_row_bytes(columns));
+        let rows = Expanding::new(columns.iter().map(|own| own.data_type)).leading_rows(&batch)?;
+        let rows = fitting.map_or(rows, |most| most.min(rows)).max(1);
         if batch.num_rows() > rows {
             self.rest = Some(batch.slice(rows, batch.num_rows() - rows));
             batch = batch.slice(0, rows);
         }
         match self.padding {
+            _ if fitting.is_none() => Ok(batch),
             Some(_) => padded(&batch, columns),
             None => budget::scope(|| padded(&batch, columns)),
         }

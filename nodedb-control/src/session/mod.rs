@@ -56,7 +56,6 @@ mod policy_changes;
 pub mod portal;
 pub mod prepared;
 mod routine;
-mod row_size;
 mod schema;
 pub mod services;
 mod set_config;

@@ -14,6 +14,7 @@ use futures::channel::oneshot;
 use nodedb_control::session::execution::Execution;
 use nodedb_control::session::notices::Notices;
 use nodedb_expr::catalog::ResultColumn;
+use nodedb_expr::size::encoded;
 use nodedb_services::json_value;
 use nodedb_types::datatype::table::identifier::OID;
 use nodedb_types::text::Style;
@@ -245,8 +246,7 @@ impl Body {
             _ => TableWriter::csv(columns, style),
         };
         while let Some(batch) = execution.next().await? {
-            for from in (0..batch.num_rows()).step_by(ROWS_AT_A_TIME) {
-                let rows = batch.slice(from, ROWS_AT_A_TIME.min(batch.num_rows() - from));
+            for rows in encoded::parts(&batch, ROWS_AT_A_TIME) {
                 budget::scope(|| writer.write(&rows))?;
                 self.rows += rows.num_rows() as u64;
                 if writer.written().len() >= PIECE_BYTES {

@@ -27,6 +27,7 @@ use nodedb_control::session::budget;
 use nodedb_control::session::execution::{Execution, Tag};
 use nodedb_control::session::transaction::{Status, idle_in_transaction};
 use nodedb_control::shutdown::{self, FAREWELL};
+use nodedb_expr::size::encoded;
 use nodedb_query::plans::Prepared;
 use nodedb_sql::parse::Statement;
 use nodedb_sql::statement::transaction::Modes;
@@ -457,6 +458,15 @@ impl Connection {
         }
     }
 
+    /// Sends the bytes that `rows` has encoded since the last call.
+    async fn send_written(&mut self, number: u32, rows: &mut RowWriter) -> Result<(), End> {
+        let bytes = Bytes::from(rows.take());
+        for piece in bytes.chunks(PIECE_BYTES) {
+            self.send(number, Kind::Rows, piece).await?;
+        }
+        Ok(())
+    }
+
     async fn rows(&mut self, number: u32, mut execution: Execution) -> Result<Result<Done>, End> {
         let mut sent = 0;
         if let Some(columns) = execution.columns.clone() {
@@ -465,28 +475,24 @@ impl Connection {
                 Err(failure) => return Ok(Err(failure)),
             };
             loop {
-                let next = match execution.next().await {
-                    Ok(Some(batch)) => {
-                        sent += batch.num_rows() as u64;
-                        rows.write(&batch).map(|()| true)
-                    }
-                    Ok(None) => rows.finish().map(|()| false),
-                    Err(failure) => Err(failure),
-                };
-                match next {
-                    Ok(more) => {
-                        let bytes = Bytes::from(rows.take());
-                        for piece in bytes.chunks(PIECE_BYTES) {
-                            self.send(number, Kind::Rows, piece).await?;
-                        }
-                        if !more {
-                            break;
-                        }
-                        self.write.flush().await?;
-                    }
+                let batch = match execution.next().await {
+                    Ok(Some(batch)) => batch,
+                    Ok(None) => break,
                     Err(failure) => return Ok(Err(failure)),
+                };
+                sent += batch.num_rows() as u64;
+                for part in encoded::parts(&batch, usize::MAX) {
+                    if let Err(failure) = rows.write(&part) {
+                        return Ok(Err(failure));
+                    }
+                    self.send_written(number, &mut rows).await?;
                 }
+                self.write.flush().await?;
             }
+            if let Err(failure) = rows.finish() {
+                return Ok(Err(failure));
+            }
+            self.send_written(number, &mut rows).await?;
         }
         let command = execution.tag.text(sent);
         let rows = match &execution.tag {

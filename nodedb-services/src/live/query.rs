@@ -23,6 +23,7 @@ use nodedb_control::session::Session;
 use nodedb_control::session::budget;
 use nodedb_control::session::execution::{self, Execution, Tag};
 use nodedb_expr::catalog::ResultColumn;
+use nodedb_expr::size::encoded::Expanding;
 use nodedb_planner::live::{LivePlan, RowQuery};
 use nodedb_planner::plan::Cost;
 use nodedb_query::Bound;
@@ -333,7 +334,8 @@ impl LiveQuery {
             .collect();
         events.extend(rows.into_iter().filter_map(|row| self.result.put(row)));
         check_size(session, self.result.len())?;
-        let memory = Charge::new(session.account());
+        let mut memory = Charge::new(session.account());
+        memory.add(batch.get_array_memory_size())?;
         self.update(session, vec![batch], events, memory).map(Some)
     }
 
@@ -344,6 +346,7 @@ impl LiveQuery {
         events: Vec<Event>,
         memory: Charge,
     ) -> Result<Update> {
+        Expanding::new(self.hasher.columns.iter().map(|own| own.data_type)).check_all(&batches)?;
         let bytes = self.result.len() * ROW_BYTES;
         if self.memory.as_ref().map_or(0, Charge::bytes) != bytes {
             self.memory = None;

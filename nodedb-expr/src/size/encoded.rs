@@ -1,0 +1,175 @@
+//! The memory that a listener needs to encode result rows (P5).
+//!
+//! Encoding runs on a worker and cannot be interrupted, so its size is bounded beforehand. Rows can be far larger encoded
+//! than in their batch:
+//!
+//! * The columns of a batch can share one array, so `SELECT a, a, a, …` costs its statement the size of `a` once.
+//! * Arrays and row values *expand*. They hold `char(n)` values without their blanks, and fields without their names. Each
+//!   level of nesting doubles the quotes of their text.
+
+use arrow::array::{Array, ArrayRef, AsArray, RecordBatch};
+use nodedb_types::arrow_map::value_at;
+use nodedb_types::limits::VALUE_BYTES_MAX;
+use nodedb_types::value::Element;
+use nodedb_types::{DataType, Failure, Result, SqlState, Value, budget};
+
+/// Batches up to this size need no closer look, bytes.
+const SMALL_BATCH_BYTES: usize = 1 << 20;
+/// The bytes that are encoded at a time, unless one row has more.
+const PART_BYTES: usize = 4 << 20;
+/// Up to this depth of nesting, quotes enlarge a text only by a small factor.
+const PLAIN_DEPTH: u32 = 3;
+/// Up to this length, the names of fields enlarge a JSON object only by a small factor.
+const PLAIN_NAME_BYTES: usize = 24;
+
+/// Returns the bytes of the largest row of a batch, or 0 if the batch is small. Fails with 53200 if that row does not fit
+/// into the memory for statements.
+pub fn largest_row(batch: &RecordBatch) -> Result<usize> {
+    if batch.get_array_memory_size() <= SMALL_BATCH_BYTES {
+        return Ok(0);
+    }
+    let sizes = (0..batch.num_rows()).map(|row| row_bytes(batch, row));
+    let largest = sizes.max().unwrap_or_default();
+    budget::scope(|| {
+        budget::reserve(largest);
+        Ok(largest)
+    })
+}
+
+/// Cuts a batch into parts of at most `rows_max` rows, each of which is small enough to be encoded at once. `rows_max` must
+/// not be 0.
+pub fn parts(batch: &RecordBatch, rows_max: usize) -> impl Iterator<Item = RecordBatch> {
+    let is_small = batch.get_array_memory_size() <= PART_BYTES;
+    let mut from = 0;
+    std::iter::from_fn(move || {
+        let mut rows = rows_max.min(batch.num_rows() - from);
+        if !is_small {
+            let mut bytes = 0;
+            let full = (from..from + rows).position(|row| {
+                bytes += row_bytes(batch, row);
+                bytes > PART_BYTES
+            });
+            rows = full.map_or(rows, |at| at.max(1));
+        }
+        from += rows;
+        (rows > 0).then(|| batch.slice(from - rows, rows))
+    })
+}
+
+fn row_bytes(batch: &RecordBatch, row: usize) -> usize {
+    let columns = batch.columns().iter();
+    columns.map(|array| cell_bytes(array, row)).sum()
+}
+
+/// The size of a value; the average of the array for nested values.
+fn cell_bytes(array: &ArrayRef, row: usize) -> usize {
+    if let Some(texts) = array.as_string_opt::<i32>() {
+        texts.value(row).len()
+    } else if let Some(bytes) = array.as_binary_opt::<i32>() {
+        bytes.value(row).len()
+    } else if array.data_type().is_nested() {
+        array.get_buffer_memory_size() / array.len()
+    } else {
+        array.data_type().primitive_width().unwrap_or_default()
+    }
+}
+
+/// The columns of a result whose values can expand when they are encoded, each with its position and type.
+pub struct Expanding(Vec<(usize, DataType)>);
+
+impl Expanding {
+    /// `types` are those of all columns of the result.
+    pub fn new(types: impl Iterator<Item = DataType>) -> Expanding {
+        let expands = |(_, of): &(usize, DataType)| {
+            matches!(
+                of,
+                DataType::Record(_) | DataType::Array(Element::Char(_) | Element::Record(_))
+            )
+        };
+        Expanding(types.enumerate().filter(expands).collect())
+    }
+
+    /// Returns how many rows at the start of a batch expand little enough to be encoded together. Fails with 54000 if a
+    /// single row expands too much.
+    pub fn leading_rows(&self, batch: &RecordBatch) -> Result<usize> {
+        let mut bytes = 0;
+        for row in self.rows(batch) {
+            bytes += self.add_row(0, batch, row)?;
+            if bytes > PART_BYTES {
+                return Ok(row.max(1));
+            }
+        }
+        Ok(batch.num_rows())
+    }
+
+    /// Fails with 54000 if the rows of all batches expand too much to be sent in one message.
+    pub fn check_all(&self, batches: &[RecordBatch]) -> Result<()> {
+        let mut bytes = 0;
+        for batch in batches {
+            for row in self.rows(batch) {
+                bytes = self.add_row(bytes, batch, row)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// The rows of a batch that need a look.
+    fn rows(&self, batch: &RecordBatch) -> std::ops::Range<usize> {
+        let count = if self.0.is_empty() {
+            0
+        } else {
+            batch.num_rows()
+        };
+        0..count
+    }
+
+    /// Adds the expansion of a row to `bytes`. A value that cannot be read is left to the encoder.
+    fn add_row(&self, mut bytes: usize, batch: &RecordBatch, row: usize) -> Result<usize> {
+        for (at, of) in &self.0 {
+            if let Some(array) = batch.columns().get(*at)
+                && let Ok(value) = value_at(&**array, row, of)
+            {
+                bytes += expansion(&value, *of, 0);
+            }
+            if bytes > VALUE_BYTES_MAX {
+                let message = "the text of the result's arrays and row values is too large";
+                return Err(Failure::new(SqlState::ProgramLimitExceeded, message));
+            }
+        }
+        Ok(bytes)
+    }
+}
+
+/// Estimates the bytes that encoding adds to a value of the type `of`, which is inside `depth` arrays and row values.
+fn expansion(value: &Value, of: DataType, depth: u32) -> usize {
+    let own: usize = match (value, of) {
+        (Value::Null, _) => return 0,
+        (Value::Text(text), DataType::Char(length)) => (length as usize).saturating_sub(text.len()),
+        (Value::Array(array), _) => {
+            let element = DataType::from(array.element());
+            let items = (0..array.len()).filter_map(|at| array.get(at).ok());
+            items.map(|item| expansion(&item, element, depth + 1)).sum()
+        }
+        (Value::Record(row), _) => {
+            let Ok(values) = row.values() else {
+                return 0;
+            };
+            let (fields, mut bytes) = (row.fields(), 0);
+            for (field, value) in fields.iter().zip(&values) {
+                bytes += field.name.len().saturating_sub(PLAIN_NAME_BYTES);
+                bytes += expansion(value, field.data_type, depth + 1);
+            }
+            bytes
+        }
+        _ => 0,
+    };
+    if depth <= PLAIN_DEPTH {
+        return own;
+    }
+    let quotes = match value {
+        Value::Text(text) | Value::Jsonb(text) => text.matches(['"', '\\']).count(),
+        Value::Logical(value) => value.byte_length(),
+        _ => 0,
+    };
+    own + ((quotes + 1) << depth)
+}
