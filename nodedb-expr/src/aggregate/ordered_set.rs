@@ -5,12 +5,13 @@
 
 use std::cmp::Ordering;
 
-use nodedb_types::{DataType, Failure, Result, SqlState, Value};
+use nodedb_types::{DataType, Failure, Result, SqlState, Value, budget};
 
 use crate::function::compare::order;
 use crate::function::datetime::{combine, scaled};
 use crate::function::record::internal;
 use crate::function::{Argument, Function};
+use crate::size::heap_bytes;
 
 /// The aggregates that are called with `WITHIN GROUP`, such as `percentile_cont`. Each entry is a name and a one-line
 /// description for the reference documentation.
@@ -40,6 +41,7 @@ pub fn direction(is_descending: bool, are_nulls_first: bool) -> char {
 }
 
 fn compare(a: &[Value], b: &[Value], directions: &[u8]) -> Result<Ordering> {
+    budget::tick();
     for ((a, b), direction) in a.iter().zip(b).zip(directions) {
         let (order, is_reversed) = match (a.is_null(), b.is_null()) {
             (false, false) => (order(a, b)?, direction & 1 != 0),
@@ -118,7 +120,10 @@ fn percentile(sorted: &[Value], fraction: &Value, interpolates: bool) -> Result<
     }
     if !interpolates {
         let count = (fraction * sorted.len() as f64).ceil() as usize;
-        return Ok(sorted[count.max(1) - 1].clone());
+        let value = &sorted[count.max(1) - 1];
+        // An array of fractions can choose a large value many times.
+        budget::reserve(heap_bytes(value));
+        return Ok(value.clone());
     }
     let place = fraction * (sorted.len() - 1) as f64;
     let share = place.fract();
