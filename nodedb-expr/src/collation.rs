@@ -12,6 +12,7 @@
 //! A collation that a user creates is another name for one of these. Columns and stored definitions have its *stored name*,
 //! which is qualified and quoted as in SQL. The stored name of a built-in collation has no schema and no quotes.
 
+use std::borrow::Cow;
 use std::cell::RefCell;
 use std::sync::Arc;
 
@@ -24,6 +25,8 @@ use nodedb_types::name::SearchPath;
 use nodedb_types::quote::quoted;
 use nodedb_types::{CollectionId, DataType, Failure, RelationName, Result, SqlState, budget};
 use sqlparser::ast::ObjectName;
+use unicode_normalization::UnicodeNormalization;
+use unicode_normalization::char::is_combining_mark;
 
 use crate::name::{PG_CATALOG, qualified, relation_name, schema_and_name};
 
@@ -274,6 +277,18 @@ pub(crate) fn key(text: &str, order: &str) -> Result<Vec<u8>> {
     Ok(key)
 }
 
+/// Interrupts each run of more than 30 combining marks by an ignorable character, as the Stream-Safe Text Format of UAX #15
+/// does. ICU takes quadratic time for such a run, and cannot be cancelled (P5).
+fn stream_safe(text: &str) -> Cow<'_, str> {
+    const RUN_MAX: usize = 30;
+    let mut runs = text.split(|c: char| c.is_ascii() || !is_combining_mark(c));
+    // No character decomposes into more marks than it has bytes.
+    match runs.any(|run| run.len() > RUN_MAX) {
+        true => Cow::Owned(budget::ticking(text.stream_safe()).collect::<String>()),
+        false => Cow::Borrowed(text),
+    }
+}
+
 /// Computes ICU's sort key of a text.
 pub(crate) fn equality_key(text: &str, order: &str) -> Result<Vec<u8>> {
     let name = built_in_of(order);
@@ -288,7 +303,7 @@ pub(crate) fn equality_key(text: &str, order: &str) -> Result<Vec<u8>> {
     });
     let last = last.ok_or_else(|| Failure::unsupported(format!("collation \"{name}\"")))?;
     let mut key = Vec::with_capacity(3 * text.len() + 4);
-    let Ok(()) = last.1.write_sort_key_to(text, &mut key);
+    let Ok(()) = last.1.write_sort_key_to(&stream_safe(text), &mut key);
     LAST.set(Some(last));
     Ok(key)
 }
