@@ -644,8 +644,11 @@ pub struct EndUser {
     /// The subject, if the server has verified it.
     pub subject: Option<nodedb_types::role::Subject>,
     /// Whether the allow lists of functions and relations apply. They do in a restricted session, except in code that runs
-    /// as another role. Bound statements depend on this field, and on no other one.
+    /// as another role. Bound statements depend on this field, but not on the claims.
     pub is_restricted: bool,
+    /// In a restricted session, the time zone and the formats that the database and the role give it. Stored definitions
+    /// compute with these, whatever the client has set.
+    pub default_style: Option<Style>,
 }
 
 impl EndUser {

@@ -364,7 +364,9 @@ impl RunAs {
             let info = Arc::make_mut(&mut info);
             let before = std::mem::replace(&mut info.user, role.name.to_string());
             info.role = role.id;
-            info.end_user.is_restricted = false;
+            if std::mem::take(&mut info.end_user.is_restricted) {
+                info.style = info.end_user.default_style.clone().unwrap_or_default();
+            }
             info.acts_for.get_or_insert(before);
             let home = self.tables.first().filter(|name| !name.is_temporary());
             let schemas = [

@@ -69,6 +69,8 @@ pub(super) struct Login {
     pub name: Arc<str>,
     /// The client as it has logged in. Nothing changes it.
     pub principal: Principal,
+    /// In a restricted session, the settings of the database and the role. The outermost running routine holds them.
+    pub defaults: Option<Box<nodedb_query::settings::Settings>>,
     /// Whether the node has opened the session for its own maintenance.
     pub is_of_node: bool,
     /// For the session of a background job: the only tables that its statements may name. The first is the table that the

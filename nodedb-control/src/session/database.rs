@@ -88,6 +88,7 @@ impl Session {
             .map(|(name, value)| (&**name, &**value))
             .filter(|(name, _)| terms.is_none() || !restricted::is_identity(name))
             .collect();
+        let defaults = terms.map(|_| Settings::new(&role.name, settings.iter().copied()));
         for (name, value) in parameters {
             check_may_set(name, || role.has(Right::Superuser))?;
             terms.map_or(Ok(()), |_| restricted::check_set(name))?;
@@ -96,6 +97,11 @@ impl Session {
         settings.extend(terms.and_then(|own| Some((restricted::CLAIMS, own.claims.as_deref()?))));
         let allowance = principal.allowance(&worker.node);
         let mut session = Session::start(worker, origin, principal, allowance, settings, secret)?;
+        if let Some(defaults) = defaults.transpose()? {
+            Arc::make_mut(&mut session.info).end_user.default_style =
+                Some(defaults.style().clone());
+            session.login.defaults = Some(Box::new(defaults));
+        }
         if terms.is_some_and(|own| own.restriction.is_read_only) {
             session.confine();
         }
@@ -191,6 +197,7 @@ impl Session {
                 id: role.id,
                 name: role.name.clone(),
                 principal: principal.clone(),
+                defaults: None,
                 is_of_node: false,
                 tables: Vec::new(),
                 is_exclusive: false,

@@ -67,7 +67,7 @@ pub(super) fn bind(
     };
     let is_moment = |key: &SortKey| key.expr.data_type() == DataType::TimestampTz;
     let has_days = |bound: &FrameBound| bound.offset().is_some_and(may_count_days);
-    if zone::of_session(binder.context).is_some()
+    if zone::of_session(binder).is_some()
         && along.is_some()
         && order.iter().any(is_moment)
         && (has_days(&start) || has_days(&end))

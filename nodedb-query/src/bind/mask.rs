@@ -285,12 +285,13 @@ pub(super) fn with_plain_columns(e: Expr, scan: &Scan) -> Expr {
 /// The reader must not choose what a mask computes. With many time zones, for example, it could find the hour that
 /// `date_trunc` hides. So the mask gets its own binder, with the default settings.
 fn bind_mask(binder: &mut Binder<'_>, scan: &Scan, at: usize) -> Result<Expr> {
-    let session = SessionInfo {
+    let mut session = SessionInfo {
         style: Default::default(),
         text: Default::default(),
         path: Arc::default(),
         ..binder.context.session.clone()
     };
+    session.end_user.default_style = None;
     let context = BindContext {
         catalog: binder.context.catalog.clone(),
         session: &session,

@@ -700,7 +700,7 @@ impl Binder<'_> {
         for (i, e) in arguments.into_iter().enumerate() {
             cast.push(self.coerce(e, if i < 2 { data_type } else { step })?);
         }
-        if let (DataType::TimestampTz, Some(zone)) = (data_type, zone::of_session(self.context)) {
+        if let (DataType::TimestampTz, Some(zone)) = (data_type, zone::of_session(self)) {
             let name = Value::Text(zone.name().to_owned());
             cast.push(Expr::Constant(name, DataType::Text(None)));
         }

@@ -17,8 +17,7 @@ use nodedb_types::{DataType, Result, Value};
 use sqlparser::tokenizer::Span;
 
 use super::record::call;
-use super::{Binder, document, registry, type_of};
-use crate::context::BindContext;
+use super::{Binder, document, registry, style, type_of};
 
 const TEXT: DataType = DataType::Text(None);
 
@@ -59,7 +58,7 @@ pub(super) fn call_with_setting(
         let midnight = binder.convert(today, arguments[0].data_type().unrounded(), true)?;
         vec![midnight, arguments.remove(0)]
     } else if name.starts_with("jsonb_path_") {
-        with_path_zone(binder.context, std::mem::take(arguments))
+        with_path_zone(binder, std::mem::take(arguments))
     } else if text_search::FUNCTIONS.iter().any(|own| own.name == name) {
         with_configuration(binder, std::mem::take(arguments))?
     } else {
@@ -97,7 +96,7 @@ pub(super) fn set_arguments(
     arguments: Vec<Expr>,
 ) -> Result<Vec<Expr>> {
     match (name, arguments.len()) {
-        ("jsonb_path_query_tz", 2..=4) => Ok(with_path_zone(binder.context, arguments)),
+        ("jsonb_path_query_tz", 2..=4) => Ok(with_path_zone(binder, arguments)),
         (_, 1) if name.starts_with("ts_debug.") => with_configuration(binder, arguments),
         (_, 1..) if name.starts_with("ts_parse.") || name.starts_with("ts_token_type.") => {
             with_parser_name(binder, arguments)
@@ -130,11 +129,11 @@ fn with_configuration(binder: &mut Binder<'_>, mut arguments: Vec<Expr>) -> Resu
 }
 
 /// A bound statement is valid only for one time zone, so that is a constant.
-fn with_path_zone(context: &BindContext<'_>, mut arguments: Vec<Expr>) -> Vec<Expr> {
+fn with_path_zone(binder: &Binder<'_>, mut arguments: Vec<Expr>) -> Vec<Expr> {
     let rest = [
         Expr::Constant(Value::Jsonb("{}".to_owned()), DataType::Jsonb),
         Expr::bool(false),
-        Expr::Constant(context.session.style.zone.name().into(), TEXT),
+        Expr::Constant(style::of_source(binder).zone.name().into(), TEXT),
     ];
     arguments.extend(rest.into_iter().skip(arguments.len() - 2));
     arguments

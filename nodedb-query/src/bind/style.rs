@@ -18,16 +18,27 @@ use super::resolve::{self, string};
 
 const TEXT: DataType = DataType::Text(None);
 
+/// The style in which the text being bound computes. The client of a restricted session chooses only that of its own text.
+/// Otherwise it could move `current_date` in a policy, or find the hour that a view cuts off (S4).
+pub(super) fn of_source<'a>(binder: &Binder<'a>) -> &'a Style {
+    let (session, routines) = (binder.context.session, &binder.statement.routines);
+    let is_defined = binder.source.is_stored && !routines.is_of_statement || routines.is_inlining();
+    match &session.end_user.default_style {
+        Some(style) if is_defined && session.end_user.is_restricted => style,
+        _ => &session.style,
+    }
+}
+
 fn formats(binder: &Binder<'_>) -> Formats {
     match binder.source.has_default_formats {
         true => Formats::default(),
-        false => binder.context.session.style.formats,
+        false => of_source(binder).formats,
     }
 }
 
 pub(super) fn current(binder: &Binder<'_>) -> Style {
     Style {
-        zone: binder.context.session.style.zone.clone(),
+        zone: of_source(binder).zone.clone(),
         formats: formats(binder),
     }
 }

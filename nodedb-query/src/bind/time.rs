@@ -82,7 +82,7 @@ pub(super) fn named_moment(
         return relative_cast(binder, constant(), to).map(Some);
     }
     let needs_offset = to == TIMETZ
-        && zone::of_session(binder.context).is_some()
+        && zone::of_session(binder).is_some()
         && parse_time("", text).is_ok_and(|time| time.offset.is_none());
     match needs_offset {
         true => binder.convert(constant(), to, true).map(Some),

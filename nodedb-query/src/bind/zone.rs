@@ -7,7 +7,7 @@
 use nodedb_expr::coercion::plain;
 use nodedb_expr::expr::Expr;
 use nodedb_expr::function::record::{READ_IN_STYLE, SHOWN_IN_STYLE, TEXT_IN_STYLE, type_in_style};
-use nodedb_expr::function::{Function, zone};
+use nodedb_expr::function::{Function, relative_time, zone};
 use nodedb_expr::volatility::Volatility;
 use nodedb_types::datatype::table::time::TIME;
 use nodedb_types::datatype::table::timetz::TIMETZ;
@@ -17,7 +17,6 @@ use nodedb_types::{DataType, Failure, Result, Value};
 use sqlparser::tokenizer::Span;
 
 use super::{Binder, style};
-use crate::context::BindContext;
 
 const TEXT: DataType = DataType::Text(None);
 const MOMENTS: DataType = DataType::Array(Element::TimestampTz);
@@ -30,15 +29,15 @@ fn raw_cast(operand: Expr, to: DataType) -> Expr {
     }
 }
 
-/// The session's time zone, unless that is UTC.
-pub(super) fn of_session<'a>(context: &BindContext<'a>) -> Option<&'a TimeZone> {
-    let zone = &context.session.style.zone;
+/// The session's time zone for the text being bound, unless that is UTC.
+pub(super) fn of_session<'a>(binder: &Binder<'a>) -> Option<&'a TimeZone> {
+    let zone = &style::of_source(binder).zone;
     (!zone.is_utc()).then_some(zone)
 }
 
 /// A call of a function whose last argument is the session's zone.
 fn call_session(binder: &mut Binder<'_>, name: &str, mut arguments: Vec<Expr>) -> Result<Expr> {
-    let zone = Value::Text(binder.context.session.style.zone.name().to_owned());
+    let zone = Value::Text(style::of_source(binder).zone.name().to_owned());
     arguments.push(Expr::Constant(zone, TEXT));
     binder.call(name, arguments, Span::empty())
 }
@@ -52,7 +51,7 @@ pub(super) fn cast_in_zone(
     explicit: bool,
 ) -> Result<std::result::Result<Expr, Expr>> {
     let e = match style::cast_in_formats(binder, e, to, explicit)? {
-        Err(e) if of_session(binder.context).is_some() => e,
+        Err(e) if of_session(binder).is_some() => e,
         done => return Ok(done),
     };
     let cast = match (plain(e.data_type()), plain(to)) {
@@ -115,6 +114,27 @@ pub(super) fn cast_in_zone(
     Ok(Ok(cast))
 }
 
+/// Replaces a call such as `current_date`, which reads the client's time zone when it runs, if the text being bound has
+/// another zone.
+fn local_now(binder: &mut Binder<'_>, name: &str) -> Result<Option<Expr>> {
+    if style::of_source(binder).zone == binder.context.session.style.zone {
+        return Ok(None);
+    }
+    let to = match name {
+        "current_date" => DataType::Date,
+        "current_time" => TIMETZ,
+        "localtime" => TIME,
+        "localtimestamp" => DataType::Timestamp,
+        relative_time::ABSOLUTE => {
+            let what = "a text such as 'today' in a definition, after a restricted session has set its time zone,";
+            return Err(Failure::unsupported(what).with_hint("Use now() or current_date."));
+        }
+        _ => return Ok(None),
+    };
+    let now = binder.call("now", Vec::new(), Span::empty())?;
+    binder.convert(now, to, true).map(Some)
+}
+
 /// Rebuilds a function call to use the session's time zone, or returns `None` if that is not needed. If the function prints
 /// timestamps as text, converts those `arguments` in place and returns `None`.
 pub(super) fn call_in_zone(
@@ -122,6 +142,9 @@ pub(super) fn call_in_zone(
     function: &'static Function,
     arguments: &mut Vec<Expr>,
 ) -> Result<Option<Expr>> {
+    if let Some(now) = local_now(binder, function.name)? {
+        return Ok(Some(now));
+    }
     if function.name == "timezone" && function.volatility == Volatility::Stable {
         let mut arguments = std::mem::take(arguments);
         arguments.push(binder.call("now", Vec::new(), Span::empty())?);
@@ -135,7 +158,7 @@ pub(super) fn call_in_zone(
         }
         return Ok(None);
     }
-    if of_session(binder.context).is_none() {
+    if of_session(binder).is_none() {
         return Ok(None);
     }
     if let Some(name) = zone::counterpart(function) {
@@ -178,9 +201,7 @@ pub(super) fn call_in_zone(
 }
 
 fn show_moment(binder: &mut Binder<'_>, e: &mut Expr, name: &str) -> Result<()> {
-    if style::show_in_formats(binder, e, name == "session_json")
-        || of_session(binder.context).is_none()
-    {
+    if style::show_in_formats(binder, e, name == "session_json") || of_session(binder).is_none() {
         return Ok(());
     }
     let name = match (e.data_type(), name) {

@@ -2,10 +2,11 @@
 
 use std::borrow::Cow;
 
+use nodedb_expr::text_search::TextSettings;
 use nodedb_types::datetime::{DateStyle, IntervalStyle, TimeZone};
 use nodedb_types::text::encoding::Encoding;
 
-use super::{Checked, Refusal, Settings};
+use super::{Checked, Refusal, Settings, known};
 
 /// Farthest offset that is given as a number.
 const ZONE_HOURS_MAX: f64 = 167.0;
@@ -17,6 +18,32 @@ fn date_style(value: &str) -> Option<DateStyle> {
 pub(super) const STORED_DEFINITIONS: &str = "stored_definitions";
 
 impl Settings {
+    /// Whether both have the same time zone, formats and options of text search.
+    pub fn computes_like(&self, other: &Settings) -> bool {
+        self.style == other.style && self.text == other.text
+    }
+
+    /// Takes the time zone, the formats and the options of text search from `other`. The client is not told, so the caller
+    /// must undo this before the statement ends.
+    pub fn compute_like(&mut self, other: &Settings) {
+        let names = [
+            "bytea_output",
+            "DateStyle",
+            "extra_float_digits",
+            "IntervalStyle",
+            "TimeZone",
+            TextSettings::CONFIGURATION,
+        ];
+        let reported = self.reported.len();
+        for definition in names.into_iter().chain(TextSettings::THRESHOLDS).map(known) {
+            let value = other.value(definition);
+            if self.value(definition) != value {
+                self.store(definition, value);
+            }
+        }
+        self.reported.truncate(reported);
+    }
+
     /// Whether `stored_definitions` is on. The catalog then shows definitions as they are stored.
     pub fn shows_stored_definitions(&self) -> bool {
         let value = self.values.get(STORED_DEFINITIONS);

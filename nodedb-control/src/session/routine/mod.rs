@@ -23,7 +23,9 @@ mod sql;
 use std::sync::Arc;
 
 use nodedb_bridge::account::Charge;
+use nodedb_expr::name::PG_CATALOG;
 use nodedb_expr::routine::{Declared, Internal, Language, Routine};
+use nodedb_query::settings::Settings;
 use nodedb_types::datatype::table::refcursor::REFCURSOR;
 use nodedb_types::{Failure, Result, RoleId, SqlState, Value};
 
@@ -76,7 +78,7 @@ impl Session {
         let isolated = Isolated::enter(self, call.role, table, Some(&routine.name))?;
         let session = &mut *isolated.session;
         if let Language::Internal(Internal::Event(function)) = routine.language {
-            let scope = Scope::enter(session, &routine)?;
+            let scope = Scope::enter(session, &routine, may_commit)?;
             let session = &mut *scope.session;
             let services = services::registered()?;
             let called = services.call(session, function, &call, calling_command, deadline);
@@ -94,7 +96,7 @@ impl Session {
             let folded = aggregate::fold(session, &call, deadline, calling_command);
             return Box::pin(folded).await.map(Returned::Value);
         }
-        let scope = Scope::enter(session, &routine)?;
+        let scope = Scope::enter(session, &routine, may_commit)?;
         let mut memory = Charge::new(scope.session.inner.account()?);
         memory.add(scope.settings.iter().map(|saved| saved.value.len()).sum())?;
         if matches!(routine.language, Language::Sql) {
@@ -127,6 +129,10 @@ struct Scope<'s> {
     /// That of the caller, if the routine has changed it.
     definer: Option<Definer>,
     settings: Vec<Saved>,
+    /// The default settings of a restricted session, with which its routines compute (S4).
+    defaults: Option<Box<Settings>>,
+    /// The client's settings, if `defaults` have replaced some.
+    of_client: Option<Box<Settings>>,
     /// Whether the routine's signature has a cursor.
     gives_cursors: bool,
 }
@@ -140,12 +146,14 @@ struct Saved {
 }
 
 impl<'s> Scope<'s> {
-    fn enter(session: &'s mut Session, routine: &Routine) -> Result<Scope<'s>> {
+    fn enter(session: &'s mut Session, routine: &Routine, may_commit: bool) -> Result<Scope<'s>> {
         let is_cursor = |declared: &Declared| matches!(declared, Declared::Is(of) if of.element_or_self() == REFCURSOR);
         let mut scope = Scope {
             session,
             definer: None,
             settings: Vec::new(),
+            defaults: None,
+            of_client: None,
             gives_cursors: is_cursor(&routine.returns)
                 || routine
                     .parameters
@@ -157,6 +165,18 @@ impl<'s> Scope<'s> {
             let owner = session.catalog().role_by_id(routine.access.owner);
             let owner = owner.ok_or_else(|| Failure::internal("a routine without its owner"))?;
             scope.definer = Some(session.definer.replace((owner.id, owner.name.clone())));
+        }
+        // A procedure that may commit does only what its client could do, and a rollback would restore the settings.
+        let commits =
+            may_commit && scope.definer.is_none() && routine.attributes.settings.is_empty();
+        let is_built_in = matches!(routine.language, Language::Internal(_))
+            || routine.name.schema() == PG_CATALOG;
+        scope.defaults = session.login.defaults.take_if(|_| !commits && !is_built_in);
+        if let Some(defaults) = &scope.defaults
+            && !session.settings.computes_like(defaults)
+        {
+            scope.of_client = Some(Box::new(session.settings.clone()));
+            session.settings.compute_like(defaults);
         }
         for (name, value) in &routine.attributes.settings {
             // As a local change, so that a plain SET inside of the routine can be told from it.
@@ -175,12 +195,15 @@ impl<'s> Scope<'s> {
     }
 
     fn has_changes(&self) -> bool {
-        self.definer.is_some() || !self.settings.is_empty()
+        self.definer.is_some() || !self.settings.is_empty() || self.of_client.is_some()
     }
 }
 
 impl Drop for Scope<'_> {
     fn drop(&mut self) {
+        if let Some(defaults) = self.defaults.take() {
+            self.session.login.defaults = Some(defaults);
+        }
         if !self.has_changes() {
             return;
         }
@@ -196,6 +219,9 @@ impl Drop for Scope<'_> {
             if !saved.was_local {
                 session.set_for_good(&saved.name);
             }
+        }
+        if let Some(own) = &self.of_client {
+            session.settings.compute_like(own);
         }
         session.settings_changed();
         if session.info.end_user.is_restricted {

@@ -149,6 +149,11 @@ pub(super) fn as_assignments(
         .filter(is_before)
         .peekable();
     triggers.peek()?;
+    // The interpreter replaces the style that the client of a restricted session has set.
+    let default = context.session.end_user.default_style.as_ref();
+    if default.is_some_and(|style| *style != context.session.style) {
+        return None;
+    }
     let mut row = Row {
         scan,
         new: vec![None; table.columns.len()],
