@@ -66,7 +66,11 @@ impl Session {
     /// Whether a notice of this level would reach the client.
     pub(super) fn wants_notice(&self, level: Level) -> bool {
         let protocol = self.activity().origin.protocol;
-        !matches!(protocol, Protocol::Resp | Protocol::Points) && self.settings.sends(level)
+        // The author of a routine writes these levels for operators.
+        let is_private = level <= Level::Log && self.principal().is_restricted();
+        !is_private
+            && !matches!(protocol, Protocol::Resp | Protocol::Points)
+            && self.settings.sends(level)
     }
 
     /// Queues a notice, unless `client_min_messages` is above its level.
