@@ -376,7 +376,9 @@ pub(super) fn stored_default(binder: &mut Binder<'_>, text: &str) -> Result<Expr
     binder.levels.scopes.push(Scope::default());
     // It is kept with names that do not depend on who reads them.
     let path = std::mem::take(&mut binder.source.path);
+    let around = std::mem::replace(&mut binder.source.is_of_table, true);
     let bound = variable::without_variables(binder, |binder| binder.expr(&written));
+    binder.source.is_of_table = around;
     binder.source.path = path;
     binder.levels.scopes.pop();
     // No column is in scope, so each reference to one is a name that does not exist.
@@ -419,7 +421,9 @@ fn as_rule<'a>(
     bind: impl FnOnce(&mut Binder<'a>) -> Result<Expr>,
 ) -> Result<Expr> {
     binder.statement.routines.authors.push(table.access.owner);
+    let around = std::mem::replace(&mut binder.source.is_of_table, true);
     let bound = binder.of_row(false, bind);
+    binder.source.is_of_table = around;
     binder.statement.routines.authors.pop();
     bound
 }

@@ -1,7 +1,7 @@
 //! End users in the binder: `auth.uid()` and `auth.jwt()`, and the allow lists of [`crate::restricted`] (S4).
 //!
-//! Each check here is called where the binder checks the privilege on the same thing. The text of a row policy is exempt, and
-//! so is that of a view with its owner's rights, which must itself be open.
+//! Each check here is called where the binder checks the privilege on the same thing. A table's policies, defaults and checks
+//! are exempt, and so is the text of a view with its owner's rights, which must itself be open.
 
 use nodedb_expr::catalog::Registry;
 use nodedb_expr::expr::{Expr, Unknown};
@@ -37,6 +37,7 @@ pub(super) fn is_restricted(binder: &Binder<'_>) -> bool {
     let source = &binder.source;
     binder.context.session.end_user.is_restricted
         && source.guarding.is_empty()
+        && !source.is_of_table
         && source
             .view
             .as_ref()

@@ -34,6 +34,8 @@ pub(in crate::bind) struct Source {
     /// Whether the expression being bound ignores the session's `DateStyle`, `IntervalStyle`, `extra_float_digits` and
     /// `bytea_output`, and uses their defaults. This is needed if its value is stored, so that all sessions agree on it.
     pub has_default_formats: bool,
+    /// Whether the expression being bound is a default, a check or a generated column of a table.
+    pub is_of_table: bool,
 }
 
 impl Source {
@@ -49,6 +51,7 @@ impl Source {
             is_stored: false,
             is_existing: false,
             has_default_formats: false,
+            is_of_table: false,
         }
     }
 }
