@@ -6,10 +6,11 @@
 use nodedb_expr::catalog::Registry;
 use nodedb_expr::expr::{Expr, Unknown};
 use nodedb_expr::function::{Argument, Function, Kernel, Returns, auth};
+use nodedb_expr::oid::sequence_of_oid;
 use nodedb_expr::routine::{Language, Routine};
 use nodedb_types::access::Part;
 use nodedb_types::schema::View;
-use nodedb_types::{DataType, RelationName, Result};
+use nodedb_types::{DataType, RelationName, Result, Value};
 use sqlparser::ast;
 
 use super::permit::Relation;
@@ -69,6 +70,43 @@ pub(super) fn check_relation(binder: &mut Binder<'_>, relation: &Relation) -> Re
 pub(super) fn check_virtual(binder: &Binder<'_>, name: &str) -> Result<()> {
     match is_restricted(binder) && !restricted::allows_relation(name) {
         true => Err(refused(format_args!("reading {name}"))),
+        false => Ok(()),
+    }
+}
+
+/// Fails with 42501 if the session may not advance a sequence. That of a closed table is closed too, because a client could
+/// count the table's rows and use up its keys.
+pub(super) fn check_sequence(binder: &mut Binder<'_>, sequence: &Expr) -> Result<()> {
+    if !is_restricted(binder) {
+        return Ok(());
+    }
+    binder.statement.permissions.direct.has_relations = true;
+    let Expr::Constant(Value::Int8(oid), _) = sequence else {
+        return Err(refused("nextval() of a computed name"));
+    };
+    let (catalog, id) = (&binder.context.catalog, sequence_of_oid(*oid));
+    let found = catalog
+        .sequences()
+        .into_iter()
+        .find(|own| Some(own.definition.id) == id);
+    let Some(owner) = found.and_then(|own| own.definition.owner) else {
+        return Ok(());
+    };
+    let table = catalog
+        .collections()
+        .into_iter()
+        .find(|own| own.id == owner.collection);
+    match table.is_some_and(|own| restricted::is_table_open(&own, &binder.who())) {
+        true => Ok(()),
+        false => Err(refused("nextval() for a closed table")),
+    }
+}
+
+/// Fails with 42501 if the session may not choose the value of an identity column that is `GENERATED ALWAYS`. A client could
+/// take the keys that the sequence gives to others later.
+pub(super) fn check_overriding(binder: &Binder<'_>, table: &RelationName) -> Result<()> {
+    match is_restricted(binder) && !binder.who().unrestricted_tables.contains(table) {
+        true => Err(refused("OVERRIDING SYSTEM VALUE")),
         false => Ok(()),
     }
 }
@@ -136,8 +174,7 @@ pub(super) fn lookup_function(
 /// Checks the argument of `current_setting`. Returns the call for the claims if it names them and they cannot change.
 pub(super) fn setting(binder: &Binder<'_>, name: &Expr) -> Result<Option<Expr>> {
     let name = match name {
-        Expr::Unknown(Unknown::Text(name, _))
-        | Expr::Constant(nodedb_types::Value::Text(name), _) => name,
+        Expr::Unknown(Unknown::Text(name, _)) | Expr::Constant(Value::Text(name), _) => name,
         _ if is_restricted(binder) => return Err(refused("current_setting() of a computed name")),
         _ => return Ok(None),
     };

@@ -12,7 +12,6 @@ use nodedb_types::{Collection, DataType, Failure, Result, SqlState, Value};
 use sqlparser::ast;
 use sqlparser::tokenizer::Span;
 
-use super::state::Statement;
 use super::{Binder, catalog, define, resolve};
 
 pub(super) fn is_default(e: &ast::Expr) -> bool {
@@ -115,7 +114,7 @@ fn select_list<'a>(
 
 /// Whether a value that an INSERT gives for a column counts; if not, its default does.
 /// Fails with 428C9 for a column that is always generated.
-fn takes_value(statement: &Statement, collection: &Collection, target: usize) -> Result<bool> {
+fn takes_value(binder: &Binder<'_>, collection: &Collection, target: usize) -> Result<bool> {
     let column = &collection.columns[target];
     let not_default = || {
         let name = &column.name;
@@ -124,11 +123,14 @@ fn takes_value(statement: &Statement, collection: &Collection, target: usize) ->
     if column.is_generated {
         return Err(generated(not_default(), &column.name));
     }
-    match (column.identity, statement.overriding) {
+    match (column.identity, binder.statement.overriding) {
         (None, _) => Ok(true),
         (Some(_), Some(Overriding::User)) => Ok(false),
         (Some(Identity::Always), None) => Err(always_generated(not_default(), &column.name)
             .with_hint("Use OVERRIDING SYSTEM VALUE to override.")),
+        (Some(Identity::Always), _) => {
+            super::end_user::check_overriding(binder, &collection.name).map(|()| true)
+        }
         (Some(_), _) => Ok(true),
     }
 }
@@ -145,7 +147,7 @@ pub(super) fn inserted_value(
         return define::default_of(binder, collection, target);
     }
     let value = binder.expr(e)?;
-    match takes_value(&binder.statement, collection, target)? {
+    match takes_value(binder, collection, target)? {
         true => Ok(value),
         false => define::default_of(binder, collection, target),
     }
@@ -161,7 +163,7 @@ pub(super) fn inserted_columns(
 ) -> Result<Vec<Expr>> {
     let row = row.into_iter().zip(targets);
     row.map(
-        |(e, target)| match takes_value(&binder.statement, collection, *target)? {
+        |(e, target)| match takes_value(binder, collection, *target)? {
             true => Ok(e),
             false => define::default_of(binder, collection, *target),
         },
@@ -220,6 +222,9 @@ pub(super) fn call(
     {
         let message = format!("\"{}\" is not a sequence", other.name);
         return Err(Failure::new(SqlState::WrongObjectType, message));
+    }
+    if name == "nextval" {
+        super::end_user::check_sequence(binder, &sequence)?;
     }
     let mut bound = vec![sequence];
     for e in rest {
