@@ -12,6 +12,7 @@ use nodedb_types::access::Part;
 use nodedb_types::schema::View;
 use nodedb_types::{DataType, RelationName, Result, Value};
 use sqlparser::ast;
+use sqlparser::tokenizer::Span;
 
 use super::permit::Relation;
 use super::{Binder, record};
@@ -171,13 +172,24 @@ pub(super) fn lookup_function(
     }
 }
 
-/// Checks the argument of `current_setting`. Returns the call for the claims if it names them and they cannot change.
+/// Builds `auth.jwt() ->> 'name'`.
+fn claim(binder: &mut Binder<'_>, name: &str) -> Result<Expr> {
+    let all = record::call(&auth::JWT, Vec::new(), DataType::Jsonb);
+    let name = Expr::Constant(name.into(), DataType::Text(None));
+    binder.call("->>", vec![all, name], Span::empty())
+}
+
+/// Checks the argument of `current_setting`. Returns the value if it names claims and they cannot change.
 pub(super) fn setting(binder: &Binder<'_>, name: &Expr) -> Result<Option<Expr>> {
     let name = match name {
         Expr::Unknown(Unknown::Text(name, _)) | Expr::Constant(Value::Text(name), _) => name,
         _ if is_restricted(binder) => return Err(refused("current_setting() of a computed name")),
         _ => return Ok(None),
     };
+    // Older versions of PostgREST had a setting for each claim. Functions for both try it first, and then all claims.
+    if binder.context.session.end_user.is_restricted && name.starts_with("request.jwt.claim.") {
+        return Ok(Some(Expr::Constant(Value::Null, DataType::Text(None))));
+    }
     if is_restricted(binder) {
         restricted::check_show(name)?;
     }
@@ -186,21 +198,19 @@ pub(super) fn setting(binder: &Binder<'_>, name: &Expr) -> Result<Option<Expr>> 
     Ok(is_fixed.then(|| record::call(&auth::CLAIMS, Vec::new(), DataType::Text(None))))
 }
 
-/// Binds `auth.uid()` or `auth.jwt()`. Returns `None` for any other call.
+/// Binds `auth.uid()`, `auth.jwt()`, `auth.role()` or `auth.email()`. Returns `None` for any other call.
 ///
 /// Existing applications define these functions themselves. Such a function is called instead, but only if its owner rules
 /// the database. Otherwise any role that can create a schema could take over the policies of others (S3).
 pub(super) fn auth_call(
-    binder: &Binder<'_>,
+    binder: &mut Binder<'_>,
     schema: Option<&str>,
     name: &str,
     call: &ast::Function,
-) -> Option<Expr> {
-    let (function, returns) = match (schema?, name) {
-        ("auth", "uid") => (&auth::UID, DataType::Text(None)),
-        ("auth", "jwt") => (&auth::JWT, DataType::Jsonb),
-        _ => return None,
-    };
+) -> Option<Result<Expr>> {
+    if schema != Some("auth") || !matches!(name, "uid" | "jwt" | "role" | "email") {
+        return None;
+    }
     let catalog = &binder.context.catalog;
     let is_replaced = catalog
         .routines_named(&RelationName::new("auth", name))
@@ -215,5 +225,9 @@ pub(super) fn auth_call(
         && call.filter.is_none()
         && call.within_group.is_empty()
         && binder.plain_arguments(call).ok()?.is_empty();
-    (is_plain && !is_replaced).then(|| record::call(function, Vec::new(), returns))
+    (is_plain && !is_replaced).then(|| match name {
+        "uid" => Ok(record::call(&auth::UID, Vec::new(), DataType::Text(None))),
+        "jwt" => Ok(record::call(&auth::JWT, Vec::new(), DataType::Jsonb)),
+        _ => claim(binder, name),
+    })
 }

@@ -326,6 +326,7 @@ pub fn rows_seen(
         &scan.columns,
         PolicyCommand::Select,
     )?;
+    let allowed = allowed.replace(&selected_value);
     if allowed.has_subquery() {
         let what = "a change stream of a table with a subquery in its row policies";
         return Err(Failure::unsupported(what));

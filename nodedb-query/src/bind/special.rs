@@ -117,7 +117,7 @@ impl Binder<'_> {
         let span = function.name.span();
         let (schema, name, _) = schema_and_name(&function.name)?;
         if let Some(call) = super::end_user::auth_call(self, schema.as_deref(), &name, function) {
-            return Ok(call);
+            return call;
         }
         if let Some(call) = self.routine_call(function)? {
             return Ok(call);

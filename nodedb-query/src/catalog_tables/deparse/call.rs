@@ -89,10 +89,10 @@ impl Snapshot {
     }
 }
 
-/// Resolves the built-in `auth.uid()` or `auth.jwt()`.
+/// Resolves a built-in function of `auth`, such as `auth.uid()`.
 fn claims_call(name: &str) -> Option<Call> {
     let returns = match name {
-        "uid" => TEXT,
+        "uid" | "role" | "email" => TEXT,
         "jwt" => Type::named("jsonb"),
         _ => return None,
     };
