@@ -158,9 +158,10 @@ impl Text {
                 .collect()
         };
         let bytes: usize = self.params.iter().map(|json| json.get().len()).sum();
-        let values = match bytes > ROW_BYTES_MAX {
-            false => nodedb_types::budget::scope(|| read(&self.params, &prepared.parameters))?,
-            true => {
+        let attempt = || nodedb_types::budget::attempt(|| read(&self.params, &prepared.parameters));
+        let values = match (bytes <= ROW_BYTES_MAX).then(attempt).flatten() {
+            Some(values) => values?,
+            None => {
                 let (params, types) = (self.params.clone(), prepared.parameters.to_vec());
                 session
                     .prepare_aside(move || read(&params, &types))

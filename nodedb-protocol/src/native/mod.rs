@@ -7,6 +7,7 @@
 
 mod answer;
 mod copy;
+mod decode;
 mod live;
 mod schema;
 mod statement;
@@ -18,7 +19,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use futures::future::{Either, select};
-use nodedb_control::execute::bulk;
+use nodedb_bridge::account::MemoryAccount;
 use nodedb_control::node::activity::{Origin, Protocol};
 use nodedb_control::node::principal::Principal;
 use nodedb_control::node::{Counters, Worker};
@@ -196,9 +197,10 @@ impl Connection {
         let (requests, mut ahead) = mpsc::channel(AHEAD_MAX);
         let seen = cancelled.clone();
         self.buffers = self.buffers.of(session.claimant());
-        let buffers = self.buffers.clone();
+        let (buffers, account) = (self.buffers.clone(), session.account());
         let reading = async move {
-            let end = read_requests(read, &requests, &seen, &sign, &buffers, worker).await;
+            let end =
+                read_requests(read, &requests, &seen, &sign, &buffers, &account, worker).await;
             // The client is gone or cannot be followed: nobody waits for what runs.
             sign.raise();
             end
@@ -227,7 +229,7 @@ impl Connection {
                 });
                 let outcome = match decoded {
                     Ok(decoded) => {
-                        self.answer((number, &cancelled), decoded, &mut session, worker)
+                        self.answer((number, &cancelled), decoded, &mut session)
                             .await?
                     }
                     Err(failure) => Err(failure.into()),
@@ -385,7 +387,6 @@ impl Connection {
         (number, cancelled): (u32, &Cancelled),
         decoded: Decoded,
         session: &mut Session,
-        worker: &Rc<Worker>,
     ) -> Result<Result<Done, Failed>, End> {
         let Decoded {
             request,
@@ -432,7 +433,7 @@ impl Connection {
             return Ok(done.map(|()| Done::default()).map_err(Failed::from));
         }
         let mut tree = Counted::bounded(&self.buffers);
-        let statement = prepare(request, items, &mut tree, session, worker).await;
+        let statement = prepare(request, items, &mut tree, session).await;
         let (prepared, values) = match (statement, fits) {
             (Ok(statement), Ok(())) => statement,
             // A client whose schema no longer fits can still end its transaction.
@@ -536,7 +537,6 @@ async fn prepare(
     items: usize,
     tree: &mut Counted,
     session: &Session,
-    worker: &Rc<Worker>,
 ) -> Result<(Rc<Prepared>, Arc<[Value]>)> {
     let collection = match &request {
         Request::Get { collection, .. }
@@ -593,13 +593,7 @@ async fn prepare(
             ),
         ));
     }
-    let values = match bulk::is_large(&values) {
-        false => statement::fit(values, &prepared.parameters)?,
-        true => {
-            let types = prepared.parameters.clone();
-            bulk::aside(worker, move || statement::fit(values, &types)).await??
-        }
-    };
+    let values = decode::parameters(session, values, &prepared.parameters).await?;
     Ok((prepared, values))
 }
 
@@ -625,6 +619,7 @@ async fn read_requests(
     cancelled: &Cancelled,
     sign: &nodedb_control::node::cancel::Cancel,
     buffers: &Arc<Buffers>,
+    account: &Arc<MemoryAccount>,
     worker: &Worker,
 ) -> Result<(), End> {
     // The last COPY, and where its data goes.
@@ -645,12 +640,7 @@ async fn read_requests(
                     header.check(&payload)?;
                     Request::decode_counting(&payload)
                 };
-                let request = match header.length < bulk::BYTES {
-                    true => decode(),
-                    false => bulk::aside(worker, decode)
-                        .await
-                        .and_then(|request| request),
-                };
+                let request = decode::request(worker, account, header.length, decode).await;
                 let request = match request {
                     Err(failure) if failure.code() == SqlState::ProtocolViolation => {
                         return Err(End::Broken(failure));
@@ -660,8 +650,9 @@ async fn read_requests(
                 if requests.capacity() < AHEAD_MAX {
                     counted.divide_uncounted(AHEAD_MAX);
                 }
-                let decoded = request.and_then(|(request, items)| {
-                    counted.resize(header.length + items * ITEM_BYTES)?;
+                let decoded = request.and_then(|((request, items), allocated)| {
+                    // Half of what a list has allocated may never be touched.
+                    counted.resize((header.length + items * ITEM_BYTES).max(allocated / 2))?;
                     let data = matches!(request, Request::Copy { .. }).then(|| {
                         let (sender, data) = mpsc::channel(copy::PIECES_MAX);
                         copying = Some((header.request, sender));

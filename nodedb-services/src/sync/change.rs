@@ -10,6 +10,7 @@ use std::sync::Arc;
 
 use nodedb_bridge::plan::RowWrite;
 use nodedb_control::catalog::sync::{Conflict, Kind, stamps_key};
+use nodedb_control::execute::compute::offload;
 use nodedb_control::execute::nested::RunAs;
 use nodedb_control::persist::sync::{self, Data, Entry, now_us};
 use nodedb_control::session::Session;
@@ -215,7 +216,15 @@ impl Typed {
 /// Checks the values of a change and the privileges for it. Nothing but its table is locked.
 async fn typed(session: &mut Session, change: &Change, format: Format) -> Result<Typed> {
     change.check(now_us(session.worker())).map_err(failure_of)?;
-    let typed = Typed::new(entered_table(session, &change.table).await?, change, format)?;
+    let table = entered_table(session, &change.table).await?;
+    let typed = match budget::attempt(|| Typed::new(table.clone(), change, format)) {
+        Some(typed) => typed?,
+        None => {
+            let own = change.clone();
+            let read = move || Typed::new(table, &own, format);
+            offload(session.worker(), &session.deadline(), read).await?
+        }
+    };
     let hints = Vec::from_iter(typed.parameters().iter().map(Value::data_type_hint));
     session
         .prepare(&Arc::new(typed.statement(change.op).statement()?), &hints)

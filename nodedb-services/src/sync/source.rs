@@ -87,12 +87,18 @@ impl Source {
             );
             return Err(Failure::new(SqlState::ProtocolViolation, message));
         }
-        let typed = wanted.params.iter().zip(&prepared.parameters);
-        let parameters = budget::scope(|| {
+        let texts = Vec::from_iter(wanted.params.iter().map(ToString::to_string));
+        let types = prepared.parameters.clone();
+        let read = move || -> Result<Vec<Value>> {
+            let typed = texts.iter().zip(&types);
             typed
-                .map(|(json, of)| json_value::parameter(&json.to_string(), of))
+                .map(|(json, of)| json_value::parameter(json, of))
                 .collect()
-        })?;
+        };
+        let parameters = match budget::attempt(&read) {
+            Some(parameters) => parameters?,
+            None => offload(session.worker(), &session.deadline(), read).await?,
+        };
         Ok(Source {
             table,
             columns,
