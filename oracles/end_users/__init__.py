@@ -3,6 +3,8 @@
     python -m end_users --ndb PATH [--only PART …] [--requests 5000] [--flood-seconds 0]
 
 attacks     planted plans, what routines leave behind, and ways around a budget
+limits      short requests whose parameters, work or results are huge
+definitions what policies, defaults and routines can do, and what a client cannot make them do
 tokens      tokens that PyJWT has signed, forged ones, rotated keys, expiry, login sessions
 lists       every statement of the grammar, every catalog relation and function, closed objects, detours
 subjects    two subjects of one role in random requests over every way in, against a model

@@ -7,12 +7,14 @@ import time
 from server import Server
 
 from . import __doc__ as about
-from . import attacks, budgets, lasting, lists, subjects, tokens
+from . import attacks, budgets, definitions, lasting, limits, lists, subjects, tokens
 from .site import ORIGIN, Site
 
 PARTS = {
     # First, because it needs a server on which nothing else runs.
     "attacks": attacks.run,
+    "limits": limits.run,
+    "definitions": definitions.run,
     "tokens": tokens.run,
     "lists": lists.run,
     "subjects": subjects.run,

@@ -1,0 +1,113 @@
+"""What an owner has defined works in a restricted session, and the client cannot change what it computes."""
+
+from .site import DENIED, User
+
+MOMENT = "'2030-01-01 20:00+00'::timestamptz"
+SUBJECT = "a0eebc99-9c0b-4ef8-bb6d-6bb9bd380a11"
+
+
+def opened(names):
+    return f"GRANT ALL ON {names} TO $role; GRANT RESTRICTED ACCESS ON {names}"
+
+
+def guarded(table, condition):
+    return f"""GRANT ALL ON {table} TO $role; ALTER TABLE {table} ENABLE ROW LEVEL SECURITY;
+        CREATE POLICY own ON {table} USING ({condition})"""
+
+
+def chosen_settings(site):
+    body = f"LANGUAGE plpgsql AS $$BEGIN RETURN format('%s %s', {MOMENT}::date, 149::float8); END$$"
+    site.sql(f"""ALTER ROLE $role SET timezone = 'Asia/Tokyo';
+        CREATE TABLE embargo AS SELECT current_date + 4 AS day;
+        {guarded("embargo", "day <= current_date OR day <= now() OR day <= localtimestamp")};
+        CREATE VIEW days AS SELECT {MOMENT}::date::text AS day;
+        CREATE FUNCTION inlined(at timestamptz) RETURNS text STABLE RETURN at::date::text;
+        CREATE FUNCTION lent() RETURNS text SECURITY DEFINER {body}; GRANT RESTRICTED ACCESS ON FUNCTION lent;
+        CREATE FUNCTION own_zone() RETURNS text SET timezone = 'UTC' RETURN lent();
+        CREATE TABLE stamps (id int PRIMARY KEY, day text DEFAULT {MOMENT}::date::text);
+        CREATE FUNCTION stamp() RETURNS trigger LANGUAGE plpgsql AS $$BEGIN NEW.day := {MOMENT}::date::text; RETURN NEW; END$$;
+        CREATE TRIGGER stamp BEFORE UPDATE ON stamps FOR EACH ROW EXECUTE FUNCTION stamp(); {opened("days, stamps")}""")
+    chosen = "SET TIME ZONE 160; SET DateStyle = German; SET extra_float_digits = -15"
+    for key, (settings, own_day) in enumerate([("RESET timezone", "2030-01-02"), (chosen, "08.01.2030")]):
+        eve = site.user("eve")
+        eve.postgres(settings)
+        for sql, wanted in [
+            ("SELECT count(*) FROM embargo", 0),
+            ("TABLE days", "2030-01-02"),
+            (f"SELECT inlined({MOMENT})", "2030-01-02"),
+            ("SELECT lent()", "2030-01-02 149"),
+            ("SELECT own_zone()", "2030-01-01 149"),
+            (f"INSERT INTO stamps VALUES ({key}) RETURNING day", "2030-01-02"),
+            (f"UPDATE stamps SET day = '' WHERE id = {key} RETURNING day", "2030-01-02"),
+            (f"SELECT {MOMENT}::date::text", own_day),
+        ]:
+            site.same(eve.postgres(sql), [[wanted]], f"{sql} after {settings[:17]}")
+
+
+def logged_values(site):
+    site.sql("""CREATE FUNCTION logs() RETURNS void SECURITY DEFINER LANGUAGE plpgsql
+        AS $$BEGIN RAISE DEBUG 'HIDDEN'; RAISE LOG 'HIDDEN'; RAISE NOTICE 'shown'; END$$;
+        GRANT RESTRICTED ACCESS ON FUNCTION logs""")
+    eve, heard = site.user("eve"), []
+    eve.connection.add_notice_handler(lambda notice: heard.append(notice.message_primary))
+    eve.postgres("SET client_min_messages = debug5; SELECT logs()")
+    site.same(heard, ["shown"], "the messages of a routine")
+
+
+def table_rules(site):
+    site.sql(f"""CREATE FUNCTION tenant() RETURNS int STABLE SECURITY DEFINER RETURN 7;
+        CREATE TABLE orders (id int PRIMARY KEY CHECK (id < tenant()), tenant int DEFAULT tenant(),
+            written bigint DEFAULT txid_current()); {opened("orders")}""")
+    eve = site.user("eve")
+    for rest, wanted in [
+        ("(1) RETURNING tenant", [[7]]),
+        ("(8)", "23514"),
+        ("(2, DEFAULT, tenant())", DENIED),
+        ("(2) RETURNING tenant()", DENIED),
+        ("(1) ON CONFLICT (id) DO UPDATE SET tenant = DEFAULT, written = txid_current()", DENIED),
+    ]:
+        site.same(eve.postgres(f"INSERT INTO orders VALUES {rest}"), wanted, rest)
+
+
+def taken_keys(site):
+    site.sql(f"""CREATE TABLE ledger (id serial); CREATE VIEW entries AS TABLE ledger; CREATE SEQUENCE tickets;
+        CREATE TABLE posts (id int GENERATED ALWAYS AS IDENTITY PRIMARY KEY); {opened("posts, entries")};
+        GRANT USAGE ON ALL SEQUENCES IN SCHEMA public TO $role; ALTER ROLE $role LOGIN""")
+    eve = site.user("eve")
+    for sql, wanted in [
+        ("INSERT INTO entries DEFAULT VALUES RETURNING id", [[1]]),
+        ("INSERT INTO posts DEFAULT VALUES RETURNING id", [[1]]),
+        ("SELECT nextval('tickets'), nextval('posts_id_seq'::regclass)", [[1, 2]]),
+        ("SELECT nextval('ledger_id_seq')", DENIED),
+        ("SELECT nextval(lower('ledger_id_seq'))", DENIED),
+        ("INSERT INTO posts OVERRIDING SYSTEM VALUE VALUES (3)", DENIED),
+        ("INSERT INTO posts OVERRIDING SYSTEM VALUE SELECT 4", DENIED),
+        (
+            "MERGE INTO posts USING entries ON false WHEN NOT MATCHED THEN INSERT OVERRIDING SYSTEM VALUE VALUES (5)",
+            DENIED,
+        ),
+    ]:
+        site.same(eve.postgres(sql), wanted, sql)
+    token = site.sql("CREATE TOKEN t FOR $role VALID FOR '1 hour' RESTRICTED ROUTINES (nap)")[0][0]
+    site.same(User(site, token).http("SELECT nextval('tickets')"), DENIED, "a token for routines")
+
+
+def usual_policies(site):
+    """These are the forms that applications for Supabase have."""
+    site.sql(f"""CREATE TABLE todos (who text PRIMARY KEY); {guarded("todos", "who = (SELECT auth.uid())")};
+        CREATE FUNCTION uid() RETURNS uuid STABLE LANGUAGE sql AS $$SELECT coalesce(
+            nullif(current_setting('request.jwt.claim.sub', true), ''),
+            nullif(current_setting('request.jwt.claims', true), '')::jsonb ->> 'sub')::uuid$$""")
+    site.sql("CREATE CHANGE STREAM done ON todos")
+    site.sql("GRANT RESTRICTED ACCESS ON CHANGE STREAM done")
+    site.sql(f"INSERT INTO todos VALUES ('HIDDEN'), ('{SUBJECT}')")
+    ada = site.user(SUBJECT, email="ada@example.com", role=site.role)
+    site.same(ada.http("SELECT auth.role(), auth.email()"), [[site.role, "ada@example.com"]], "single claims")
+    site.same(ada.http("SELECT uid()"), [[SUBJECT]], "an application's function for the subject")
+    events = str(ada.http("SELECT * FROM STREAM done"))
+    site.check(SUBJECT in events and "HIDDEN" not in events, f"a stream under a policy: {events}")
+
+
+def run(site, _):
+    for part in [chosen_settings, logged_values, table_rules, taken_keys, usual_policies]:
+        part(site)
